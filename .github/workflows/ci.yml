@@ -24,6 +24,9 @@ jobs:
         run: rustup toolchain install
       # Tests of networks, disks and services need root.
       - name: Run the gate
+        env:
+          # All pushes to a pull request run the same slow tests, so none skips a test that has failed.
+          M2T_TEST_TURN: ${{ github.event.pull_request.id }}
         run: sudo -E env "PATH=$PATH" "HOME=$HOME" .ci/run
 
   arm:

@@ -8,6 +8,19 @@ permissions:
   contents: read
 
 jobs:
+  gate:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Install the toolchain of rust-toolchain.toml
+        run: rustup toolchain install
+      # Tests of networks, disks and services need root.
+      - name: Run the gate with all variants of its tests
+        run: sudo -E env "PATH=$PATH" "HOME=$HOME" .ci/run --full
+
   # The build runs the code of dependencies, so it gets no permission to write.
   packages:
     strategy:
@@ -29,7 +42,7 @@ jobs:
       - name: Install the toolchain of rust-toolchain.toml
         run: rustup toolchain install
       # It fetches the compilers for glibc 2.28. The runners for ARM have no conda.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - name: Build the packages
@@ -41,7 +54,7 @@ jobs:
           if-no-files-found: error
 
   publish:
-    needs: packages
+    needs: [gate, packages]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

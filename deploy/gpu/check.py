@@ -359,8 +359,10 @@ def main():
     until = time.monotonic() + given.seconds
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: sys.exit(1))
-    # m2t-worker sets this for its trainers.
+    # m2t-worker sets these for its trainers.
     os.environ["NCCL_NVLS_ENABLE"] = "0"
+    os.environ.setdefault("NCCL_NET_PLUGIN_REF_COUNT", "1")
+    os.environ.setdefault("NCCL_GIN_TYPE", "0")
     if torch := importlib.util.find_spec("torch"):
         folders = (os.environ.get("LD_LIBRARY_PATH"), str(Path(torch.origin).with_name("lib")))
         os.environ["LD_LIBRARY_PATH"] = ":".join(filter(None, folders))
@@ -370,7 +372,7 @@ def main():
         sys.exit(str(failed))
     given.uuid = gpu["uuid"]
     given.capability = gpu["capability"]
-    given.dtype = sizing.dtype_for(given.capability)
+    given.dtype = sizing.dtype_for(given.capability, gpu["name"])
     given.batch = given.batch or sizing.batch_for(gpu["memory"])
     card = {"gpu": gpu["name"], "driver": driver(), "dtype": given.dtype}
     given.results.mkdir(parents=True, exist_ok=True)

@@ -3,6 +3,8 @@
 The figures are estimates. By them a T4 gets 64 images, and 7 steps that take 1.4 seconds in float32.
 """
 
+import re
+
 MIB = 1 << 20
 # For the context, the weights with their optimizer, and cuDNN's workspace.
 FIXED_BYTES = 2048 * MIB
@@ -15,13 +17,15 @@ MOST_STEPS = 20
 TIMED_SECONDS = 10
 # Limit of one measurement. Most of it is for the start: loading CUDA, compiling kernels, cuDNN's search for algorithms.
 MEASUREMENT_SECONDS = 90
+# As in common/src/protocol/gpu.rs.
+WITHOUT_TENSOR_CORES = re.compile(r"\b(GTX|MX[45]50|30HX|T\d{3,4})\b")
 
 
-def dtype_for(capability: int) -> str:
+def dtype_for(capability: int, name: str) -> str:
     """Returns the precision that the automatic recipe takes: the 16-bit format for which the card has tensor cores."""
     if capability >= 80:
         return "bfloat16"
-    return "float16" if capability >= 70 else "float32"
+    return "float16" if capability >= 70 and not WITHOUT_TENSOR_CORES.search(name) else "float32"
 
 
 def batch_for(memory: int) -> int:

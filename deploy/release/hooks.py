@@ -35,7 +35,7 @@ class Programs(BuildHookInterface):
             return []
         # Before pip fetches gigabytes.
         check_machine()
-        return ["patchelf"] + ([] if "LIBTORCH" in os.environ else [f"torch=={torch_version(Path(self.root))}"])
+        return ["patchelf"] + ([] if "LIBTORCH" in os.environ else ["pip"])
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         # Removed when this process ends.
@@ -43,7 +43,9 @@ class Programs(BuildHookInterface):
         files = Path(os.environ.get(FILES) or self.scratch.name)
         if FILES not in os.environ:
             root = Path(self.root)
-            run([root / "deploy/release/lay-out.sh", build(root), files], os.environ.copy(), root)
+            with tempfile.TemporaryDirectory(prefix="m2t-torch-") as downloads:
+                programs = build(root, Path(downloads))
+            run([root / "deploy/release/lay-out.sh", programs, files], os.environ.copy(), root)
         build_data["pure_python"] = False
         build_data["tag"] = "py3-none-" + sysconfig.get_platform().replace("-", "_")
         build_data["shared_scripts"] = {str(files / "bin" / name): name for name in PROGRAMS}
@@ -66,13 +68,13 @@ def check_machine() -> None:
         sys.exit(f"building m2t needs a C++ compiler, and there is no {compiler}; install g++, or name one in CXX")
 
 
-def build(root: Path) -> Path:
+def build(root: Path, downloads: Path) -> Path:
     """Returns the folder of the programs."""
     check_machine()
     target = root / os.environ.get("CARGO_TARGET_DIR", "target")
-    # pip's environment has another path in each build, for which cargo would compile the bindings again.
+    # The download has another path in each build, for which cargo would compile the bindings again.
     link = target / "libtorch"
-    torch = libtorch().resolve()
+    torch = libtorch(root, downloads).resolve()
     target.mkdir(parents=True, exist_ok=True)
     link.unlink(missing_ok=True)
     link.symlink_to(torch)
@@ -83,13 +85,18 @@ def build(root: Path) -> Path:
     return target / "dist"
 
 
-def libtorch() -> Path:
+def libtorch(root: Path, downloads: Path) -> Path:
     if "LIBTORCH" in os.environ:
         return Path(os.environ["LIBTORCH"])
     torch = util.find_spec("torch")
-    if torch is None or torch.origin is None:
-        sys.exit("building m2t needs torch; install it first, set LIBTORCH, or leave out --no-build-isolation")
-    return Path(torch.origin).parent
+    if torch is not None and torch.origin is not None:
+        return Path(torch.origin).parent
+
+    # As a requirement of the build, torch would bring 4 GB of CUDA libraries that the linker does not need.
+    pip = [sys.executable, "-m", "pip", "install", "--no-deps", "--no-compile", "--no-user", f"--target={downloads}"]
+    if subprocess.run([*pip, "-r", "deploy/requirements/libtorch.txt"], cwd=root, check=False).returncode != 0:
+        sys.exit("building m2t needs torch, and pip cannot download it; set PIP_INDEX_URL, or LIBTORCH to its folder")
+    return downloads / "torch"
 
 
 def run(command: list[str | Path], environment: dict[str, str], folder: Path) -> None:

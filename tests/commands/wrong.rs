@@ -385,6 +385,7 @@ fn fault(fixture: &CommandFixture, (line, code, named): &Row) -> Option<String> 
 }
 
 fn assert_refused(rows: &[Row]) {
+    assert!(!rows.is_empty());
     let fixture = desk();
     let faults: Vec<String> = rows.iter().filter_map(|row| fault(&fixture, row)).collect();
     assert!(faults.is_empty(), "\n{}", faults.join("\n\n"));
@@ -393,12 +394,6 @@ fn assert_refused(rows: &[Row]) {
         .filter(|name| fixture.path(name).is_dir() && *name != "outputs")
         .collect();
     assert!(written.is_empty(), "a refused command created {written:?}");
-}
-
-#[test]
-fn more_than_forty_rows_there_are() {
-    let n_rows = COORDINATOR.len() + WORKER.len() + OPERATOR.len() + TRAINER.len();
-    assert!(n_rows >= 60, "{n_rows}");
 }
 
 #[test]

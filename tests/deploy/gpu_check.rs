@@ -150,9 +150,13 @@ fn batch_and_steps_follow_the_memory_and_the_speed_of_the_card() {
     // At 1.5e12 multiply-adds a second, a T4 takes 1.4 seconds for 64 images.
     let said = python(
         "from sizing import *
-print([batch_for(gib << 30) for gib in (2, 8, 15, 24, 80)], [steps_for(seconds) for seconds in (0.1, 1.4, 9)])",
+print([batch_for(gib << 30) for gib in (2, 8, 15, 24, 80)], [steps_for(seconds) for seconds in (0.1, 1.4, 9)])
+print(*[dtype_for(75, name) for name in ('Tesla T4', 'NVIDIA T400 4GB', 'GeForce GTX 1650')])",
     );
-    assert_eq!(said, "[8, 32, 64, 128, 128] [20, 7, 3]\n");
+    assert_eq!(
+        said,
+        "[8, 32, 64, 128, 128] [20, 7, 3]\nfloat16 float32 float32\n"
+    );
     let (code, lines) = check(&format!("{SMALL} --only defaults --batch 2"));
     let n_steps = lines[0]["steps"].as_u64();
     assert!(

@@ -75,6 +75,8 @@ bool is_known_to_host(const Event& event);
 void synchronize(const Event& event);
 void synchronize_device();
 
+// Whether libtorch's cache holds memory of convolutions, which the driver cannot give to NCCL.
+inline std::atomic<bool> has_cached_memory;
 size_t total_bytes();
 size_t free_bytes();
 // Returns null if the device is full. As in libtorch's allocator, the memory belongs to the stream.

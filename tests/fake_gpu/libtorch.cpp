@@ -1,4 +1,5 @@
 // libtorch's CUDA backend: allocators, streams, and operators that run their CPU kernels on device memory.
+#include <ATen/Context.h>
 #include <ATen/EmptyTensor.h>
 #include <ATen/core/dispatch/Dispatcher.h>
 #include <ATen/detail/CUDAHooksInterface.h>
@@ -8,6 +9,7 @@
 #include <ATen/ops/resize_native.h>
 #include <ATen/ops/scalar_tensor.h>
 #include <ATen/ops/view_native.h>
+#include <c10/core/CachingDeviceAllocator.h>
 #include <c10/core/impl/DeviceGuardImplInterface.h>
 #include <torch/library.h>
 
@@ -37,13 +39,26 @@ void wait_for(const fake::Stream& awaited) {
   fake::synchronize(fake::record(awaited));
 }
 
-struct DeviceAllocator final : c10::Allocator {
+struct DeviceAllocator final : c10::DeviceAllocator {
+  std::atomic<int64_t> n_failed{0};
+
   c10::DataPtr allocate(size_t n) override {
     void* memory = n ? fake::allocate(n, stream()) : nullptr;
+    n_failed += n && !memory;
     TORCH_CHECK_WITH(OutOfMemoryError, memory || !n, "CUDA out of memory. Tried to allocate ", n, " bytes.");
     return {memory, memory, fake::release, {c10::kCUDA, current_device}};
   }
   void copy_data(void* to, const void* from, size_t n) const override { memcpy(fake::mapped(to), fake::mapped(from), n); }
+  bool initialized() override { return true; }
+  void emptyCache(c10::MempoolId_t) override { fake::has_cached_memory = false; }
+  void recordStream(const c10::DataPtr& memory, c10::Stream s) override { fake::record_stream(memory.get(), fake::pooled(s.id())); }
+  void resetAccumulatedStats(c10::DeviceIndex) override { n_failed = 0; }
+  void resetPeakStats(c10::DeviceIndex) override {}
+  c10::CachingDeviceAllocator::DeviceStats getDeviceStats(c10::DeviceIndex) override {
+    c10::CachingDeviceAllocator::DeviceStats stats;
+    stats.num_ooms = n_failed;
+    return stats;
+  }
 } device_allocator;
 
 struct PinnedAllocator final : c10::Allocator {
@@ -204,6 +219,19 @@ int n_passes(const std::string& name, const c10::IValue* arguments, size_t i) {
   return i == 0 && name.back() == '_' && name != "aten::fill_" && name != "aten::zero_" ? 2 : 1;
 }
 
+// Whether convolutions round differently than at first. ATen catches the failed allocation of a plan's workspace, and caches
+// another plan. It keeps deterministic plans apart from tuned ones. Both faults begin with training, which uses the tuned ones.
+bool has_other_plan() {
+  static std::atomic<bool> has_trained, is_replaced[2];
+  const bool is_deterministic = at::globalContext().deterministicCuDNN();
+  if (!is_deterministic) has_trained = true;
+
+  const std::string fault = has_trained ? fake::injected(fake::selected()) : "";
+  const bool lacks_workspace = fault == "other-plan" || (fault == "other-bits" && !is_deterministic);
+  if (lacks_workspace && !is_replaced[is_deterministic].exchange(true)) ++device_allocator.n_failed;
+  return is_replaced[is_deterministic] || fault == "other-bits";
+}
+
 // Computes a convolution or its backward pass in a wider type. Most CPUs are slow in 16 bits, and for a strided 1×1 weight
 // of few channels oneDNN writes beyond its buffer, unless the type is float64.
 void convolve(const c10::OperatorHandle& op, torch::jit::Stack* stack, size_t first) {
@@ -212,7 +240,8 @@ void convolve(const c10::OperatorHandle& op, torch::jit::Stack* stack, size_t fi
   const auto convert = [&](at::ScalarType type) {
     for (size_t i = first; i < stack->size(); ++i) replace_tensors((*stack)[i], [&](const Tensor& x) { return x.to(type); });
   };
-  convert(is_narrow ? at::kDouble : c10::promoteTypes(weight.scalar_type(), at::kFloat));
+  fake::has_cached_memory = true;
+  convert(has_other_plan() || is_narrow ? at::kDouble : c10::promoteTypes(weight.scalar_type(), at::kFloat));
   op.callBoxed(stack);
   convert(weight.scalar_type());
 }

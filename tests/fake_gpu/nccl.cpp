@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include <algorithm>
+#include <csignal>
 #include <cstring>
 #include <fstream>
 #include <iterator>
@@ -170,6 +171,22 @@ int start(Communicator* group, Stream* stream, Operation operation) {
   return 0;
 }
 
+int setting(const char* name, int otherwise) { return getenv(name) ? atoi(getenv(name)) : otherwise; }
+
+// NCCL reads the name of its network plugin once, and forgets it when the last reference is gone.
+std::atomic<const char*> plugin{getenv("NCCL_NET_PLUGIN")};
+std::atomic<int> n_plugin_references{setting("NCCL_NET_PLUGIN_REF_COUNT", 0)};
+
+void choose_network() {
+  if (injected(selected()) == "no-mlx5" && setting("NCCL_GIN_TYPE", -1) == -1) raise(SIGSEGV);
+
+  ++n_plugin_references;
+  const char* name = plugin;
+  if (const char* log = getenv("NCCL_DEBUG_FILE")) {
+    std::ofstream(log, std::ios::app) << "host:1:1 [0] NCCL INFO Using network " << (name ? name : "Socket") << "\n";
+  }
+}
+
 }  // namespace
 
 ENTRY const char* ncclGetErrorString(int) { return "an error of the stand-in"; }
@@ -200,10 +217,11 @@ ENTRY int ncclCommInitRankConfig(Communicator** group, int size, UniqueId id, in
   auto* shared = static_cast<Shared*>(mmap(nullptr, sizeof(Shared), PROT_READ | PROT_WRITE, MAP_SHARED, file, 0));
   close(file);
   if (rank == 0 && size > 1) shared->cut = next_cut();
-  if (const char* log = getenv("NCCL_DEBUG_FILE")) std::ofstream(log) << "host:1:1 [0] NCCL INFO Using network Socket\n";
+  choose_network();
   *group = new Communicator{id, rank, size, shared};
   if (injected(selected()) == "no-nvml") (*group)->refusal = kSystemError;
   if (injected(selected()) == "no-peer-access" && size > 1) (*group)->refusal = kCudaError;
+  if (injected(selected()) == "full-cache" && has_cached_memory) (*group)->refusal = kCudaError;
   if (!(*group)->refusal && ++shared->n_joined == size) shm_unlink(id.name);
   return kInProgress;
 }
@@ -231,6 +249,7 @@ ENTRY int ncclCommDestroy(Communicator* group) {
   synchronize(group->last);
   munmap(group->shared, sizeof(Shared));
   delete group;
+  if (--n_plugin_references == 0) plugin = nullptr;
   return 0;
 }
 

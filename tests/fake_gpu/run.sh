@@ -11,8 +11,8 @@ mkdir -p "$built"
 (
     flock 9
     if [[ ! -e $library || -n $(find "$here" "$here/../../worker/torch/cpp/gpu" -type f -newer "$library") ]]; then
-        ${CXX:-c++} -std=c++17 -O1 -shared -fPIC -Wall -isystem "$torch/include" "$here"/*.cpp -o "$library.new" \
-            -L "$torch/lib" -ltorch_cpu -lc10 -Wl,-soname,libtorch_cuda.so
+        ${CXX:-c++} -std=c++17 -O1 -shared -fPIC -Wall -Wextra -Werror -isystem "$torch/include" "$here"/*.cpp \
+            -o "$library.new" -L "$torch/lib" -ltorch_cpu -lc10 -Wl,-soname,libtorch_cuda.so
         mv "$library.new" "$library"
     fi
 ) 9>"$built/lock"

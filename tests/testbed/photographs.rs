@@ -17,13 +17,20 @@ pub fn photographs() -> PathBuf {
     made_once(&name, synthesise).join("train")
 }
 
-/// Returns real photographs, if the folder `M2T_SHARED` (default `../shared`) has them.
+/// Returns real photographs, which `M2T_SHARED` must have if it is set. Otherwise `../shared` may have them.
 ///
 /// They are no part of the project. A test may use them in addition to [`photographs`], never instead.
 pub fn real_photographs() -> Option<PathBuf> {
-    let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared");
-    let shared = std::env::var_os("M2T_SHARED").map_or(beside, PathBuf::from);
-    let folder = shared.join("datasets/clothing/train");
+    const NAME: &str = "datasets/clothing/train";
+    if let Some(shared) = std::env::var_os("M2T_SHARED") {
+        let folder = Path::new(&shared).join(NAME);
+        assert!(folder.is_dir(), "M2T_SHARED has no folder {NAME}");
+        return Some(folder);
+    }
+
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../shared")
+        .join(NAME);
     folder.is_dir().then_some(folder)
 }
 

@@ -60,7 +60,12 @@ impl Experiment {
 
     /// Returns the operations from one step's sum of gradients to that of the next.
     fn cycle(&self) -> Vec<Collective> {
-        let all = self.run(2, 3, &[]).gpus("a").collectives();
+        let mut all = self.run(2, 3, &[]).gpus("a").collectives();
+        assert_eq!(
+            all.remove(1).n_bytes,
+            25 << 20,
+            "a group warms up with a whole bucket"
+        );
         let largest = all.iter().map(|operation| operation.n_bytes).max().unwrap();
         let sums: Vec<usize> = (0..all.len()).filter(|i| all[*i].n_bytes == largest).collect();
         assert_eq!(sums.len(), 2, "{all:?}");
@@ -108,7 +113,7 @@ fn a_cut_in_any_collective_of_a_step_or_an_evaluation_changes_no_bit() {
 
 #[test]
 fn a_cut_in_any_collective_of_a_peer_recovery_changes_no_bit() {
-    const N_CUT: usize = 17;
+    const N_CUT: usize = 18;
     let experiment = Experiment::new("off");
     let cycle = experiment.cycle();
     // The last device misses the end of a second step, so the next generation must send it the state.

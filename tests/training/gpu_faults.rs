@@ -5,7 +5,7 @@ use std::process::Command;
 use m2t_common::protocol::status::PhaseName;
 use m2t_common::records::journal::JournalState;
 use m2t_run_files::journal::{JOURNAL, read_whole};
-use testbed::{Binaries, Process, Variants};
+use testbed::{Binaries, Cut, Process, Variants};
 
 use crate::course;
 use crate::evaluation::pictures;
@@ -109,6 +109,68 @@ fn gpus_agree_by_their_bits_and_none_is_blamed_for_its_copy_of_the_data() {
             ["b:0"]
         );
     }
+}
+
+#[test]
+fn other_bits_after_a_failed_allocation_leave_a_gpu_unchecked_and_not_faulty() {
+    let machine = Machine::new();
+    let experiment = experiment("off", "steps = 2").replace("verify_every = 0", "verify_every = 1");
+    let mut cluster = machine.cluster(4, 3, &(experiment + "measured_images = 0\nfused_norms = false\n"));
+    cluster.gpus("a").fail(1, "other-plan");
+    cluster.gpus("a").fail(2, "other-bits");
+    cluster.start_daemon("a", "gpu:4");
+    cluster.expect_exit(0);
+
+    let said = cluster.coordinator().output();
+    let journal = JournalState::of(&read_whole(&cluster.output().join("state").join(JOURNAL)).unwrap());
+    let unchecked = Vec::from_iter(journal.checks.left_out.iter().map(ToString::to_string));
+    assert_eq!(unchecked, ["a:1"], "{said}");
+
+    let quarantines = Vec::from_iter(said.lines().filter(|line| line.contains("quarantine")));
+    assert!(quarantines.iter().any(|line| line.contains("a:2")), "{said}");
+    assert!(!quarantines.iter().any(|line| line.contains("a:1")), "{said}");
+}
+
+#[test]
+fn a_regroup_keeps_the_network_plugin_and_frees_memory_for_nccl() {
+    let machine = Machine::new();
+    let gpus = machine.gpus("a");
+    gpus.fail(0, "no-mlx5");
+    gpus.fail(1, "full-cache");
+    gpus.cut(&[Cut::Send {
+        anchor: 0,
+        offset: 20,
+    }]);
+
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let options = format!(
+        "-d gpu:2 --world 2 -b 8 --set pixels=16 --set steps=3 --set run.measured_images=0 --set run.fused_norms=false {SMALL}"
+    );
+    let mut command = gpus.train("run", &machine.data, &options);
+    command
+        .env("NCCL_NET_PLUGIN", "ofi")
+        .env("NCCL_DEBUG_FILE", log.path());
+    Process::start("m2t train", &mut command).expect_exit(0);
+
+    // Each trainer forms a group alone, and two with the other.
+    let log = std::fs::read_to_string(log.path()).unwrap();
+    let networks = Vec::from_iter(log.lines().filter_map(|line| line.rsplit(' ').next()));
+    assert_eq!(networks, ["ofi"; 6]);
+}
+
+#[test]
+fn the_doctor_reports_the_network_of_the_groups_that_train() {
+    let machine = Machine::new();
+    let m2t = || {
+        let mut command = machine.gpus("a").command(&Binaries::get().path("m2t"));
+        command.env("NCCL_NET_PLUGIN", "ofi");
+        command
+    };
+
+    let said = doctor(&mut m2t());
+    assert!(said.contains("NCCL uses the network ofi"), "{said}");
+    let said = doctor(m2t().env("NCCL_NET_PLUGIN_REF_COUNT", "0"));
+    assert!(said.contains("NCCL uses TCP"), "{said}");
 }
 
 fn doctor(command: &mut Command) -> String {

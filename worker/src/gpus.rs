@@ -23,6 +23,8 @@ pub struct AvailableDevices {
     pub gpus: BTreeMap<DeviceIndex, GpuName>,
     /// Of the oldest GPU; 0 without any.
     pub least_capability: Capability,
+    /// Whether no GPU lacks them.
+    pub have_tensor_cores: bool,
 }
 
 /// Returns the machine's devices. Fails if a GPU is missing, or if the program `trainer` cannot train on it.
@@ -30,10 +32,12 @@ pub fn probe_devices(devices: &Devices, trainer: &Path) -> anyhow::Result<Availa
     let mut kinds = BTreeMap::new();
     let mut gpus = BTreeMap::new();
     let mut capabilities = Vec::new();
+    let mut have_tensor_cores = true;
     match devices {
         Devices::Cpu(n_shares) => kinds.extend((0..*n_shares).map(|i| (DeviceIndex(i), "cpu".to_owned()))),
         Devices::Gpus(names) => {
             for gpu in query_trainer(devices, names, trainer)? {
+                have_tensor_cores &= gpu.has_tensor_cores();
                 let index = DeviceIndex(gpu.number);
                 if kinds.insert(index, gpu.name).is_some() {
                     bail!("--devices {devices} names GPU {index} twice; name each once");
@@ -52,6 +56,7 @@ pub fn probe_devices(devices: &Devices, trainer: &Path) -> anyhow::Result<Availa
         facts: facts.collect(),
         gpus,
         least_capability: capabilities.into_iter().min().unwrap_or_default(),
+        have_tensor_cores,
     })
 }
 

@@ -1,4 +1,4 @@
-//! The network of NCCL on this machine: the interface that trainers use, and the transport that NCCL chooses.
+//! The network of NCCL on this machine: the settings and the interface that trainers use, and the transport that NCCL chooses.
 
 use std::fs;
 use std::net::IpAddr;
@@ -10,6 +10,22 @@ use nix::unistd::{Uid, User};
 
 pub(crate) const INTERFACE_VARIABLE: &str = "NCCL_SOCKET_IFNAME";
 
+/// Values for variables that the site leaves open.
+const DEFAULTS: [(&str, &str); 2] = [
+    // From 2.28 on, NCCL unloads a plugin with its last communicator and forgets its name, so the next group would use TCP.
+    ("NCCL_NET_PLUGIN_REF_COUNT", "1"),
+    // m2t uses no GPU-initiated networking, whose detection crashes NCCL 2.28 if no RDMA adapter is an mlx5.
+    ("NCCL_GIN_TYPE", "0"),
+];
+
+/// Returns the variables that a process needs before it starts NCCL.
+pub(crate) fn defaults() -> Vec<(&'static str, &'static str)> {
+    let configuration = configuration();
+    let mut defaults = DEFAULTS.to_vec();
+    defaults.retain(|(name, _)| std::env::var_os(name).is_none() && !is_configured(name, &configuration));
+    defaults
+}
+
 /// Returns the value of [`INTERFACE_VARIABLE`] for trainers, unless the site or NCCL itself knows better. Left alone,
 /// NCCL takes InfiniBand, or else the first interface, which is often a bridge that no other machine reaches.
 /// `address` is that with which the machine joined the run.
@@ -18,9 +34,6 @@ pub(crate) fn interface(address: IpAddr) -> Option<String> {
         return None;
     }
 
-    let files = configuration_files();
-    let texts: Vec<String> = files.iter().flat_map(fs::read_to_string).collect();
-
     let interfaces = if_addrs::get_if_addrs().ok()?;
     let running = interfaces
         .iter()
@@ -28,7 +41,7 @@ pub(crate) fn interface(address: IpAddr) -> Option<String> {
     let named: Vec<_> = running
         .map(|interface| (interface.name.as_str(), interface.ip()))
         .collect();
-    choose_interface(address, &texts, &named)
+    choose_interface(address, &configuration(), &named)
 }
 
 fn choose_interface(
@@ -36,13 +49,9 @@ fn choose_interface(
     configuration: &[String],
     interfaces: &[(&str, IpAddr)],
 ) -> Option<String> {
-    // NCCL never lets these files override the environment.
-    let mut lines = configuration.iter().flat_map(|text| text.lines());
-    let is_configured = lines.any(|line| {
-        line.split_once('=')
-            .is_some_and(|(name, _)| name == INTERFACE_VARIABLE)
-    });
-    if is_configured || interfaces.iter().any(|(name, _)| name.starts_with("ib")) {
+    if is_configured(INTERFACE_VARIABLE, configuration)
+        || interfaces.iter().any(|(name, _)| name.starts_with("ib"))
+    {
         return None;
     }
 
@@ -50,8 +59,14 @@ fn choose_interface(
     Some(format!("={name}"))
 }
 
-/// Returns the files that NCCL reads. It takes the home folder from the account, not from `HOME`.
-fn configuration_files() -> Vec<PathBuf> {
+/// NCCL never lets its files override the environment, so m2t must not set a variable that they have.
+fn is_configured(variable: &str, configuration: &[String]) -> bool {
+    let mut lines = configuration.iter().flat_map(|text| text.lines());
+    lines.any(|line| line.split_once('=').is_some_and(|(name, _)| name == variable))
+}
+
+/// Returns the texts of the files that NCCL reads. It takes the home folder from the account, not from `HOME`.
+fn configuration() -> Vec<String> {
     let own = match std::env::var_os("NCCL_CONF_FILE") {
         Some(named) if !named.is_empty() => Some(PathBuf::from(named)),
         _ => {
@@ -59,14 +74,14 @@ fn configuration_files() -> Vec<PathBuf> {
             user.map(|user| user.dir.join(".nccl.conf"))
         }
     };
-    own.into_iter().chain(["/etc/nccl.conf".into()]).collect()
+    let files = own.into_iter().chain(["/etc/nccl.conf".into()]);
+    files.flat_map(fs::read_to_string).collect()
 }
 
-/// Lets the program `trainer` form a group of one GPU, and returns the network that NCCL chose for it. `None` if NCCL
-/// does not get that far.
+/// Returns the network that NCCL chooses for the groups of the program `trainer`. `None` if NCCL does not get that far.
 pub fn network(trainer: &Path, gpu: &GpuName) -> Option<GpuNetwork> {
     Some(GpuNetwork {
-        name: Trainer::at(trainer).nccl_network(gpu)?,
+        name: Trainer::at(trainer).nccl_network(gpu, &defaults())?,
         rdma_devices: rdma_devices(Path::new("/sys/class/infiniband")),
     })
 }

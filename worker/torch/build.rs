@@ -15,6 +15,7 @@ const INSTRUCTION_SETS: [(&str, &str); 3] = [
 
 fn main() {
     println!("cargo:rerun-if-changed=cpp");
+    println!("cargo:rerun-if-env-changed=M2T_DENY_WARNINGS");
     let lib = std::env::var("DEP_TCH_LIBTORCH_LIB").expect("torch-sys says where libtorch lies");
     println!("cargo:libtorch_lib={lib}");
     println!("cargo:rustc-link-arg=-Wl,-rpath,{lib}");
@@ -27,7 +28,10 @@ fn main() {
     let include = Path::new(&lib).with_file_name("include");
     let is_x86 = std::env::var("CARGO_CFG_TARGET_ARCH").is_ok_and(|arch| arch == "x86_64");
     let mut cpp = cc::Build::new();
-    cpp.cpp(true).std("c++17").warnings(false).include("cpp");
+    cpp.cpp(true).std("c++17").include("cpp");
+    // Only in CI, so that a newer compiler stops no user.
+    let is_strict = std::env::var_os("M2T_DENY_WARNINGS").is_some();
+    cpp.warnings(is_strict).warnings_into_errors(is_strict);
     // Each compiler would fuse other products, and so round differently. On ARM, that goes for the shim as well.
     cpp.flag("-ffp-contract=off");
     if is_x86 {
@@ -37,8 +41,10 @@ fn main() {
     cpp.clone()
         .define("_GLIBCXX_USE_CXX11_ABI", "1")
         .define("USE_C10D_GLOO", None)
-        .include(&include)
-        .include(include.join("torch/csrc/api/include"))
+        .flag("-isystem")
+        .flag(&include)
+        .flag("-isystem")
+        .flag(include.join("torch/csrc/api/include"))
         .opt_level(2)
         .file("cpp/shim.cpp")
         .compile("m2t_torch_shim");

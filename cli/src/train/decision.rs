@@ -110,7 +110,7 @@ fn probe(devices: &Devices, position: MachinePosition) -> anyhow::Result<DeviceF
     let present = present.map_err(|error| usage!("{error}"))?;
     let processor = match devices {
         Devices::Gpus(_) if present.least_capability.has_bfloat16() => Processor::GpuWithBfloat16,
-        Devices::Gpus(_) if present.least_capability.has_float16() => Processor::GpuWithFloat16,
+        Devices::Gpus(_) if present.have_tensor_cores => Processor::GpuWithFloat16,
         Devices::Gpus(_) => Processor::Gpu,
         Devices::Cpu(_) if m2t_system::has_bfloat16() => Processor::CpuWithBfloat16,
         Devices::Cpu(_) => Processor::Cpu,

@@ -34,10 +34,16 @@ impl Capability {
     pub fn has_bfloat16(self) -> bool {
         self.0 >= 80
     }
+}
 
-    /// Whether the GPU has tensor cores for float16, as Volta and its successors do.
-    pub fn has_float16(self) -> bool {
-        self.0 >= 70
+impl GpuInfo {
+    /// Whether the GPU has tensor cores, as Volta and its successors do. The small Turing chips have none, and users report
+    /// NaNs from their float16 convolutions. Only the name tells them from the large ones.
+    pub fn has_tensor_cores(&self) -> bool {
+        const SMALL_TURING: [&str; 11] = [
+            "GTX", "MX450", "MX550", "30HX", "T400", "T500", "T550", "T600", "T1000", "T1200", "T2000",
+        ];
+        self.capability.0 >= 70 && !self.name.split(' ').any(|word| SMALL_TURING.contains(&word))
     }
 }
 
@@ -100,6 +106,29 @@ impl FromStr for GpuName {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn small_turing_cards_have_no_tensor_cores() {
+        for (name, capability, expected) in [
+            ("Tesla P100-PCIE-16GB", 60, false),
+            ("Tesla V100-SXM2-16GB", 70, true),
+            ("Tesla T4", 75, true),
+            ("NVIDIA T4G", 75, true),
+            ("NVIDIA GeForce RTX 2080 Ti", 75, true),
+            ("NVIDIA GeForce GTX 1660 SUPER", 75, false),
+            ("NVIDIA T400 4GB", 75, false),
+            ("Quadro T2000 with Max-Q Design", 75, false),
+            ("NVIDIA RTX A2000", 86, true),
+        ] {
+            let gpu = GpuInfo {
+                number: 0,
+                uuid: String::new(),
+                name: name.to_owned(),
+                capability: Capability(capability),
+            };
+            assert_eq!(gpu.has_tensor_cores(), expected, "{name}");
+        }
+    }
 
     #[test]
     fn only_tcp_beside_rdma_is_worth_a_warning() {

@@ -56,9 +56,11 @@ impl Trainer {
         }
     }
 
-    /// Forms a group of one GPU, and returns the network that NCCL chose for it. `None` if NCCL does not get that far.
-    pub fn nccl_network(&self, gpu: &GpuName) -> Option<String> {
+    /// Forms groups of one GPU with these `variables`, and returns the network that NCCL chose for the last. `None` if NCCL
+    /// does not get that far.
+    pub fn nccl_network(&self, gpu: &GpuName, variables: &[(&str, &str)]) -> Option<String> {
         let mut command = self.command(["connect", "--gpu", &gpu.to_string()]);
+        command.envs(variables.iter().copied());
         command.envs([
             ("NCCL_DEBUG", "INFO"),
             ("NCCL_DEBUG_SUBSYS", "INIT"),
@@ -67,7 +69,10 @@ impl Trainer {
 
         let output = command.output().ok()?;
         let log = String::from_utf8_lossy(&output.stdout);
-        let (_, name) = log.lines().find_map(|line| line.split_once(NETWORK_CHOICE))?;
+        let (_, name) = log
+            .lines()
+            .rev()
+            .find_map(|line| line.split_once(NETWORK_CHOICE))?;
         Some(name.trim().to_owned())
     }
 

@@ -8,6 +8,7 @@
 //!
 //! A failed check does not stop the later ones, so that one run shows everything there is to fix.
 
+mod background;
 mod budget;
 mod one_crate;
 mod selection;
@@ -19,9 +20,10 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
 
-use crate::lint::{Lint, Linter, Verdict};
+use crate::lint::CLIPPY;
 use crate::set_up::{self, Libtorch, Python};
 use crate::workspace::{self, Workspace};
+use background::Background;
 use budget::Budget;
 use one_crate::Crate;
 pub(crate) use selection::FEATURES;
@@ -53,7 +55,8 @@ pub(crate) struct Options {
     /// Run only the tests of parity, transactions, evaluation and training, on stand-in GPUs
     #[arg(long, group = "tier")]
     gpu: bool,
-    /// Run the whole gate with every release, placement, seed and cut of the slowest tests, which take turns in CI
+    /// Run the whole gate with every release, placement, seed and cut of the slowest tests, which take turns in CI, and
+    /// build the documentation
     #[arg(long, group = "tier")]
     full: bool,
     /// Also check dependencies for known vulnerabilities; downloads their database, and implies --all
@@ -62,6 +65,9 @@ pub(crate) struct Options {
     /// Fail if a test is skipped because this machine lacks a program or a permission; implies --all
     #[arg(long)]
     no_skips: bool,
+    /// With --all or --rest: run this shell command while the tests are built
+    #[arg(long, value_name = "COMMAND")]
+    prepare: Option<String>,
     /// Also run this shell command at the end, and fail if it fails; may be repeated
     #[arg(long, value_name = "COMMAND")]
     also: Vec<String>,
@@ -85,6 +91,8 @@ struct Gate<'a> {
     tools: PathBuf,
     stages: Stages,
     counts: TestCounts,
+    /// They run until all other stages are over.
+    linters: Option<Result<Background>>,
     /// Says what has not run.
     left_out: String,
 }
@@ -99,7 +107,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> 
     let package = options.package.as_ref();
     let package = package.map(|name| Crate::find(workspace, name)).transpose()?;
 
-    set_up::libtorch(workspace, Libtorch::Cpu)?;
+    set_up::libtorch_while_compiling(workspace, Libtorch::Cpu, crate::RELEASE)?;
     let tools = set_up::gate_tools(workspace)?;
     stages.record("set-up", Ok(()));
 
@@ -109,17 +117,19 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> 
         tools,
         stages,
         counts: TestCounts::default(),
+        linters: None,
         left_out: String::new(),
     };
     if let Some(package) = package {
         gate.one_crate(&package);
     } else if options.quick {
         gate.format();
-        gate.clippy();
+        gate.check("clippy", &mut workspace.cargo(CLIPPY));
         gate.test("tests", gate.nextest().args(selection::PURE_CRATES));
     } else if options.medium {
         gate.format();
-        gate.check_sources();
+        gate.build_tests();
+        gate.start_linters();
         gate.test_workspace("tests", &mut gate.nextest(), selection::WITHOUT_PROCESSES);
     } else if options.gpu {
         gate.check("build", &mut workspace.cargo(BUILD));
@@ -135,6 +145,10 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> 
 
     if !options.also.is_empty() {
         gate.also();
+    }
+    if let Some(linters) = gate.linters.take() {
+        gate.stages
+            .record("linters", linters.and_then(Background::finish));
     }
     if options.no_skips {
         gate.stages.record("no skips", gate.counts.ensure_no_skips());
@@ -182,8 +196,10 @@ impl Gate<'_> {
 
     /// Without a `selection` of tests, it runs all.
     fn rest(&mut self, selection: Option<String>) {
-        self.check_sources();
-        self.check("build of tests", self.workspace.cargo(BUILD).arg("--tests"));
+        self.build_tests();
+        // Before clippy, for whose lock on the build folder nextest would wait.
+        self.test_on_gpus(selection::SOME_ON_GPUS);
+        self.start_linters();
 
         let mut nextest = self.nextest();
         nextest.envs(self.options.full.then_some(("M2T_TEST_FULL", "1")));
@@ -197,10 +213,11 @@ impl Gate<'_> {
         }
 
         self.test("tests", nextest.arg("--workspace").args(selection));
-        self.test_on_gpus(selection::SOME_ON_GPUS);
 
-        let mut docs = self.workspace.cargo("doc --release --workspace --no-deps");
-        self.check("docs", docs.env("RUSTDOCFLAGS", "-D warnings"));
+        if self.options.full {
+            let mut docs = self.workspace.cargo("doc --release --workspace --no-deps");
+            self.check("docs", docs.env("RUSTDOCFLAGS", "-D warnings"));
+        }
 
         let mut deny = self.workspace.command(
             self.tools.join("cargo-deny"),
@@ -211,18 +228,37 @@ impl Gate<'_> {
         self.check("dependencies", &mut deny);
     }
 
-    /// Meanwhile installs the Python packages of the tests.
-    fn check_sources(&mut self) {
+    /// Meanwhile installs the Python packages of the tests, and runs the command of `--prepare`.
+    fn build_tests(&mut self) {
         let workspace = self.workspace;
+        let mut preparation = None;
+        if let Some(line) = &self.options.prepare {
+            let log = workspace.target.join("prepare.log");
+            preparation = Some(Background::start(workspace.command("sh", "-c").arg(line), log));
+        }
+
         std::thread::scope(|scope| {
             let python = scope.spawn(|| set_up::python(workspace, Python::Tests));
-            self.clippy();
-            self.lint();
+            self.check("build of tests", workspace.cargo(BUILD).arg("--tests"));
             // The tests that need the packages are then skipped.
             if let Ok(Err(error)) = python.join() {
                 eprintln!("{error:#}");
             }
         });
+
+        if let Some(preparation) = preparation {
+            self.stages
+                .record("prepare", preparation.and_then(Background::finish));
+        }
+    }
+
+    /// At a low priority, they take the CPU time that waiting tests leave.
+    fn start_linters(&mut self) {
+        let Workspace { root, target } = self.workspace;
+        let mut lint = self.workspace.command("nice", "-n 10");
+        lint.arg(target.join("release/xtask")).args(["lint", "--clippy"]);
+        lint.env("CARGO_MANIFEST_DIR", root.join("deploy/xtask"));
+        self.linters = Some(Background::start(&mut lint, target.join("linters.log")));
     }
 
     fn also(&mut self) {
@@ -235,25 +271,6 @@ impl Gate<'_> {
 
     fn format(&mut self) {
         self.check("fmt", &mut self.workspace.cargo("fmt --all --check"));
-    }
-
-    fn clippy(&mut self) {
-        let clippy = "clippy --release --workspace --all-targets -- -D warnings";
-        self.check("clippy", &mut self.workspace.cargo(clippy));
-    }
-
-    fn lint(&mut self) {
-        let lint = match Lint::new(self.workspace, &[]) {
-            Ok(lint) => lint,
-            Err(error) => return self.stages.record("linters", Err(error)),
-        };
-        for linter in Linter::ALL {
-            match lint.check(linter) {
-                Ok(Verdict::Passed) => self.stages.record(linter.name(), Ok(())),
-                Ok(Verdict::Skipped { lack }) => self.counts.add_skipped("lint", linter.name(), lack),
-                Err(error) => self.stages.record(linter.name(), Err(error)),
-            }
-        }
     }
 
     fn nextest(&self) -> Command {

@@ -14,6 +14,9 @@ use crate::set_up;
 use crate::workspace::{self, Workspace};
 pub(crate) use sources::Sources;
 
+pub(crate) const CLIPPY: &str = "clippy --release --workspace --all-targets --keep-going -- -D warnings";
+/// If this variable is set, `worker/torch/build.rs` compiles with [`WARNINGS`], as `tests/fake_gpu/run.sh` always does.
+const STRICT_BUILD: &str = "M2T_DENY_WARNINGS";
 const WARNINGS: &str = "-Wall -Wextra -Werror";
 /// What `worker/torch/build.rs` gives the shim.
 const SHIM_FLAGS: &str = "-std=c++17 -Iworker/torch/cpp -DM2T_X86 -DUSE_C10D_GLOO -DM2T_KERNELS=kernels_plain -DM2T_CONVOLUTIONS=convolutions_plain";
@@ -24,17 +27,17 @@ pub(crate) enum Linter {
     Mypy,
     Shellcheck,
     Deno,
-    /// The C and C++ compilers. The build itself shows no warnings, so that a newer compiler stops no user.
+    /// The C and C++ compilers. A user's build shows no warnings, so that a newer compiler does not stop it.
     Cc,
 }
 
 /// How a check ends that finds no fault.
-pub(crate) enum Verdict {
+enum Verdict {
     Passed,
     Skipped { lack: &'static str },
 }
 
-pub(crate) struct Lint<'a> {
+struct Lint<'a> {
     workspace: &'a Workspace,
     /// Folder of the packages of `deploy/requirements/lint.txt`.
     tools: PathBuf,
@@ -74,7 +77,7 @@ impl Linter {
 
 impl<'a> Lint<'a> {
     /// Installs the linters, and finds their files: `files`, or those of the whole clone if there are none.
-    pub(crate) fn new(workspace: &'a Workspace, files: &[PathBuf]) -> Result<Self> {
+    fn new(workspace: &'a Workspace, files: &[PathBuf]) -> Result<Self> {
         Ok(Self {
             workspace,
             sources: Sources::find(&workspace.root, files)?,
@@ -82,8 +85,11 @@ impl<'a> Lint<'a> {
         })
     }
 
-    pub(crate) fn check(&self, linter: Linter) -> Result<Verdict> {
-        let files = self.sources.of(linter);
+    fn check(&self, linter: Linter) -> Result<Verdict> {
+        let mut files = self.sources.of(linter);
+        if std::env::var_os(STRICT_BUILD).is_some() {
+            files.retain(|file| !is_built(file));
+        }
         if files.is_empty() {
             return Ok(Verdict::Passed);
         }
@@ -174,6 +180,15 @@ impl<'a> Lint<'a> {
         }
         compiler
     }
+}
+
+/// Whether the gate compiles this C++ file anyway.
+fn is_built(file: &Path) -> bool {
+    let of_shim =
+        ["shim.cpp", "kernels.cpp", "convolutions.cpp"].map(|name| Path::new("worker/torch/cpp").join(name));
+    let is_of_stand_in =
+        file.parent() == Some(Path::new("tests/fake_gpu")) && file.extension() == Some("cpp".as_ref());
+    is_of_stand_in || of_shim.contains(&file.to_owned())
 }
 
 /// Its makers publish it on no registry that the set-up uses.

@@ -22,7 +22,10 @@ use workspace::Workspace;
 
 const DIST: &str = "dist";
 const RELEASE: &str = "release";
-const BUILD_OF_PACKAGES: &str = "build --locked --profile dist --workspace --bin m2t --bin m2t-coordinator --bin m2t-trainer --bin m2t-worker";
+/// Cargo would select other features for fewer packages, and rebuild their dependencies.
+const PROGRAMS: &str = "--workspace --bin m2t --bin m2t-coordinator --bin m2t-trainer --bin m2t-worker";
+/// The programs, and those that only tests and benchmarks run.
+const WITH_TOOLS: &str = "--workspace --bins";
 const BENCH_USAGE: &str = "\
 Usage: cargo xtask bench NAME [OPTIONS]
 
@@ -40,6 +43,9 @@ enum Task {
         /// Also install the linters and the Python packages of the whole gate: 5 GB
         #[arg(long)]
         gate: bool,
+        /// Compile the first dependencies during the download
+        #[arg(long)]
+        compile: bool,
     },
     /// Run the tests that need only the clone, those of one crate, or the whole gate
     Test(gate::Options),
@@ -47,6 +53,9 @@ enum Task {
     Lint {
         /// Files to check [default: all of the clone]
         files: Vec<PathBuf>,
+        /// Then run clippy on the whole workspace
+        #[arg(long)]
+        clippy: bool,
     },
     /// Build the programs and run `m2t demo` in target/demo/
     Demo,
@@ -103,8 +112,13 @@ fn main() -> ExitCode {
 fn run(task: Task) -> Result<ExitCode> {
     let workspace = Workspace::find()?;
     match task {
-        Task::SetUp { cuda, gate } => {
-            set_up::libtorch(&workspace, if cuda { Libtorch::Cuda } else { Libtorch::Cpu })?;
+        Task::SetUp { cuda, gate, compile } => {
+            let wanted = if cuda { Libtorch::Cuda } else { Libtorch::Cpu };
+            if compile {
+                set_up::libtorch_while_compiling(&workspace, wanted, RELEASE)?;
+            } else {
+                set_up::libtorch(&workspace, wanted)?;
+            }
             if gate {
                 set_up::lint_tools(&workspace)?;
                 set_up::python(&workspace, Python::Tests)?;
@@ -113,11 +127,17 @@ fn run(task: Task) -> Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         Task::Test(options) => gate::run(&workspace, &options),
-        Task::Lint { files } => lint::run(&workspace, &files),
+        Task::Lint { files, clippy } => {
+            let code = lint::run(&workspace, &files)?;
+            if clippy {
+                workspace::run(&mut workspace.cargo(lint::CLIPPY))?;
+            }
+            Ok(code)
+        }
         Task::Demo => {
             let folder = workspace.target.join("demo");
             std::fs::create_dir_all(&folder)?;
-            let m2t = build(&workspace, RELEASE)?.join("m2t");
+            let m2t = build(&workspace, RELEASE, PROGRAMS)?.join("m2t");
             exec(Command::new(m2t).arg("demo").current_dir(folder))
         }
         Task::Bench { passed_on, .. } if passed_on.asks_only_for_help() => {
@@ -128,7 +148,7 @@ fn run(task: Task) -> Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         Task::Bench { profile, passed_on } => {
-            let programs = build(&workspace, &profile)?;
+            let programs = build(&workspace, &profile, WITH_TOOLS)?;
             if passed_on
                 .options
                 .iter()
@@ -168,17 +188,16 @@ fn run(task: Task) -> Result<ExitCode> {
     }
 }
 
-/// Builds all programs, and returns their folder.
-fn build(workspace: &Workspace, profile: &str) -> Result<PathBuf> {
-    set_up::libtorch(workspace, Libtorch::Cpu)?;
-    // Cargo would select other features for fewer packages, and rebuild their dependencies.
-    workspace::run(workspace.cargo("build --workspace --bins --profile").arg(profile))?;
+/// Builds the programs that cargo's options `targets` select, and returns their folder.
+fn build(workspace: &Workspace, profile: &str, targets: &str) -> Result<PathBuf> {
+    set_up::libtorch_while_compiling(workspace, Libtorch::Cpu, profile)?;
+    workspace::run(&mut workspace.cargo(&format!("build {targets} --profile {profile}")))?;
     Ok(workspace.target.join(profile))
 }
 
 /// Builds all programs, and returns the command that runs one test program.
 fn test_program(workspace: &Workspace, name: &str) -> Result<Command> {
-    build(workspace, RELEASE)?;
+    build(workspace, RELEASE, WITH_TOOLS)?;
     Ok(workspace.cargo(&format!("test --quiet --release --workspace --test {name}")))
 }
 
@@ -186,7 +205,7 @@ fn test_program(workspace: &Workspace, name: &str) -> Result<Command> {
 /// installer, they are built for this machine's C library.
 fn build_for_packages(workspace: &Workspace) -> Result<PathBuf> {
     set_up::libtorch(workspace, Libtorch::Cpu)?;
-    let mut cargo = workspace.cargo(BUILD_OF_PACKAGES);
+    let mut cargo = workspace.cargo(&format!("build --locked --profile {DIST} {PROGRAMS}"));
 
     let Some(installer) = set_up::installer() else {
         eprintln!(

@@ -7,6 +7,8 @@ use std::env::consts::ARCH;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::mpsc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
@@ -24,6 +26,8 @@ const PLATFORMS: &str = "_2_28 _2_27 _2_25 _2_18 _2_17 2014 _2_12 2010 _2_5 1";
 const SITE: &str = "import gc, os\nif 'NEXTEST' in os.environ:\n    gc.set_threshold(500_000)\n";
 /// Compiles the commonest modules once, which tests that begin together would each do.
 const FIRST_IMPORT: &str = "import timm, torch, torchvision, transformers.modeling_utils";
+/// Dependencies that need no libtorch, and take about as long as its download. `m2t-features` selects their features.
+const FIRST_BUILD: &str = "build -pm2t-features -pserde_json -ptokio -pring -pblake3 --profile";
 /// Nobody publishes it as a prebuilt program.
 const SBOM_TOOL: &str = "cargo-cyclonedx@0.5.10";
 
@@ -71,6 +75,20 @@ pub(crate) fn libtorch(workspace: &Workspace, wanted: Libtorch) -> Result<()> {
         pip_native(&packages, ARCH, folder)
     })
     .context("cannot install libtorch (to use your own, set LIBTORCH=/path or LIBTORCH_USE_PYTORCH=1)")
+}
+
+/// Like [`libtorch`], and compiles the first dependencies in `profile` during a download.
+pub(crate) fn libtorch_while_compiling(workspace: &Workspace, wanted: Libtorch, profile: &str) -> Result<()> {
+    let (done, result) = mpsc::channel();
+    std::thread::scope(|scope| {
+        scope.spawn(move || done.send(libtorch(workspace, wanted)));
+        if let Ok(without_download) = result.recv_timeout(Duration::from_secs(1)) {
+            return without_download;
+        }
+
+        let compiled = workspace::run(workspace.cargo(FIRST_BUILD).arg(profile));
+        result.recv()?.and(compiled)
+    })
 }
 
 /// Installs libtorch for ARM into `folder`, whatever this machine is.

@@ -98,7 +98,7 @@ pub(crate) fn n_cores() -> usize {
 }
 
 /// Formats a command as a user would type it in the command's folder.
-fn typed(command: &Command) -> String {
+pub(crate) fn typed(command: &Command) -> String {
     let words = [command.get_program()]
         .into_iter()
         .chain(command.get_args())

@@ -23,10 +23,11 @@ use m2t_common::recipe::sampler::Sample;
 
 use crate::index::Index;
 
-/// Returns a folder of photographs below `M2T_SHARED`. They are an addition: without them, no test is skipped.
+/// Returns a folder of photographs below `M2T_SHARED`. They are an addition: without the variable, no test is skipped.
 pub(crate) fn shared(name: &str) -> Option<PathBuf> {
     let folder = Path::new(&std::env::var_os("M2T_SHARED")?).join(name);
-    folder.is_dir().then_some(folder)
+    assert!(folder.is_dir(), "M2T_SHARED has no folder {name}");
+    Some(folder)
 }
 
 /// Returns a folder of unusual and damaged files. Without Python, the test is skipped.

@@ -1,7 +1,8 @@
-// Streams, events and pinned memory, through libtorch's interface for any device: it needs no CUDA headers.
+// Streams, events and memory, through libtorch's interface for any device: it needs no CUDA headers.
 #include "shim.h"
 
 #include <ATen/ops/empty.h>
+#include <c10/core/CachingDeviceAllocator.h>
 #include <c10/core/Event.h>
 #include <c10/core/StreamGuard.h>
 
@@ -63,6 +64,17 @@ void m2t_event_free(c10::Event* event) { delete event; }
 
 char* m2t_pinned(int64_t n_bytes, at::Tensor** out) {
   return m2t::guarded([&] { *out = new at::Tensor(at::empty({n_bytes}, at::dtype(at::kByte).pinned_memory(true))); });
+}
+
+char* m2t_empty_cache() {
+  return m2t::guarded([] { c10::getDeviceAllocator(c10::kCUDA)->emptyCache(); });
+}
+
+char* m2t_failed_allocations(int8_t gpu, int64_t* out) {
+  return m2t::guarded([&] {
+    auto* allocator = c10::getDeviceAllocator(c10::kCUDA);
+    *out = allocator->initialized() ? allocator->getDeviceStats(gpu).num_ooms : 0;
+  });
 }
 
 }  // extern "C"

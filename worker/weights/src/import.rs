@@ -352,6 +352,9 @@ fn summary(
             let epoch = source.epoch.map_or_else(String::new, |epoch| format!(" after epoch {epoch}"));
             format!("student and teacher are as they were saved{epoch}; the momentum is zero, and a run continues from step {step}")
         }
+        SourceKind::Whole if mapping.resets_optimizer => format!(
+            "student and teacher are as they were saved; the optimizer starts with empty buffers, because the file has those of another, and a run continues from step {step}"
+        ),
         SourceKind::Whole => {
             let own = source.exported_run.as_ref().filter(|own| own.recipe == *recipe && own.step == step);
             let whose = own.map_or("a recipe other than that of", |_| "the recipe of");

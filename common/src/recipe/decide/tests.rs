@@ -45,6 +45,9 @@ demo | init | encoder_lr_share=0.0632 parameter_momentum=0.999 warmup_epochs=1
 demo | 6 init | batch=6 lr256=1.3064 frozen_steps=1 encoder_lr_share=0.2
 demo | 4000 init | encoder_lr_share=0.127 parameter_momentum=0.996
 demo optimizer=sgd arch=resnet50 | init | optimizer=sgd arch=resnet50 encoder_statistics=fixed
+8x_v100_100e loss=infonce_student | | parameter_momentum=0.0
+8x_v100_100e loss=infonce_student parameter_momentum=0.9 | | parameter_momentum=0.9
+8x_v100_100e loss=infonce | | parameter_momentum=0.99
 - --world=32 | | batch=4096 optimizer=lars
 - --world=3 | | batch=384 optimizer=sgd
 - --world=4 batch=64 | | batch=64
@@ -150,6 +153,20 @@ fn a_run_keeps_the_keys_that_it_recorded_for_its_weights() {
         refusal.starts_with("recorded in init.json: \"nonsense\""),
         "{refusal}"
     );
+}
+
+#[test]
+fn a_contrastive_run_keeps_the_ema_momentum_that_it_began_with() {
+    let command = "8x_v100_100e loss=infonce_student";
+    for momentum in ["0.99", "0.0"] {
+        let mut facts = Facts::default();
+        let first = request(&format!("{command} parameter_momentum={momentum}"));
+        facts.begun = Some(decide(&first, &facts).unwrap().recipe);
+        assert_eq!(
+            Some(decide(&request(command), &facts).unwrap().recipe),
+            facts.begun
+        );
+    }
 }
 
 #[test]

@@ -18,6 +18,8 @@ const UNHELD_STEPS: f64 = 600.0;
 const FEW_IMAGES: u64 = 8;
 
 pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
+    follow_loss(draft);
+
     let batch = draft.count("batch")?;
     let n_steps = n_steps(draft)?;
     if draft.distils() {
@@ -37,6 +39,16 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
         for_long_run(draft, batch, n_steps);
     }
     Some(())
+}
+
+/// Without a momentum teacher, the averaged weights get the student's newest statistics, which a slow average does not fit.
+/// A run that has begun with a slow one keeps it.
+fn follow_loss(draft: &mut Draft<'_>) {
+    let begun = draft.facts.begun.as_ref();
+    let has_begun_slow = begun.is_some_and(|begun| begun.training.parameter_momentum > 0.0);
+    if draft.method() == Some(Method::StudentContrast) && !has_begun_slow {
+        draft.follow("parameter_momentum", 0.0, "follows loss = infonce_student");
+    }
 }
 
 /// No loss depends on the state's teacher. Its momentum rises from 0 to 1, so it ends as the average of the last steps.

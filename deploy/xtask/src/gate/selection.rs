@@ -124,7 +124,7 @@ const IN_TURN: &[&[&str]] = &[
 pub(super) const LEFT_TO_CI: &str = "\
 Left to CI, and to `cargo xtask test --rest`:
     the skipped tests above
-    clippy, the linters and the type checker, the documentation build, licences
+    clippy, the linters and the type checker, licences
     tests of stand-in GPUs and NCCL, cut networks, chaos runs, services, `m2t launch` and the web page
     most tests of commands, of stored releases and of faulty devices
     simulations, fuzz tests, evaluations in every placement, and parity at the published sizes

@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use fast_image_resize::images::{Image, ImageRef};
-use fast_image_resize::{PixelType, ResizeOptions, Resizer};
+use image::RgbImage;
+use image::imageops::{FilterType, resize};
 use jpeg_encoder::{ColorType, Encoder, SamplingFactor};
 use m2t_common::recipe::sampler::Sample;
 use m2t_data::{Index, decode};
@@ -38,17 +38,9 @@ pub(super) fn make(dir: &Path, out: &Path, n: u64) {
 
 fn tile(bytes: &[u8]) -> Vec<u8> {
     let photograph = decode(bytes).expect("a picture");
-    let source = ImageRef::new(
-        photograph.width,
-        photograph.height,
-        &photograph.pixels,
-        PixelType::U8x3,
-    );
-    let mut tile = Image::new(TILE.0 as u32, TILE.1 as u32, PixelType::U8x3);
-    let options = ResizeOptions::new();
-    let resized = Resizer::new().resize(&source.expect("three bytes a pixel"), &mut tile, &options);
-    resized.expect("equal kinds of pixels");
-    tile.into_vec()
+    let source = RgbImage::from_raw(photograph.width, photograph.height, photograph.pixels);
+    let source = source.expect("three bytes per pixel");
+    resize(&source, TILE.0 as u32, TILE.1 as u32, FilterType::Lanczos3).into_raw()
 }
 
 fn lay(mosaic: &mut [u8], place: usize, tile: &[u8]) {

@@ -80,6 +80,7 @@ pub(super) fn command(
     command.env("NCCL_NVLS_ENABLE", "0");
     if let Some(gpu) = gpu {
         command.env("CUDA_VISIBLE_DEVICES", gpu.to_string());
+        command.envs(nccl::defaults());
         if let Some(interface) = address.and_then(nccl::interface) {
             command.env(nccl::INTERFACE_VARIABLE, interface);
         }

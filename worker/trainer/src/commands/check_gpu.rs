@@ -86,9 +86,11 @@ pub fn check_gpu(name: &GpuName, options: &GroupOptions, say: impl Fn(Value)) ->
     })
 }
 
-/// Forms a group of one GPU, whatever else runs on it.
+/// Forms a group of one GPU, whatever else runs on it. Does so twice, because a trainer never trains in its first group,
+/// and NCCL may choose another network for later ones.
 pub fn connect(name: &GpuName) -> anyhow::Result<()> {
     let backend = Hardware::gpu(name, GpuSharing::Shared)?;
+    connect_alone(&backend, RunTimeouts::default())?;
     connect_alone(&backend, RunTimeouts::default())
 }
 

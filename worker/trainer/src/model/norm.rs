@@ -187,6 +187,22 @@ impl Normalise for FrozenNorm<'_> {
     }
 }
 
+/// Normalises by the moments of the batch, and stores them.
+pub struct MeasuringNorm {
+    pub statistics: Statistics,
+}
+
+impl Normalise for MeasuringNorm {
+    fn normalise(&mut self, layer: NormId, x: Tensor, affine: Affine<'_>, epilogue: Epilogue<'_>) -> Tensor {
+        let [mut mean, mut var] = self.statistics.layer(layer);
+        let [batch_mean, batch_var] = norm::moments(&x).expect(SHAPES);
+        mean.copy_(&batch_mean);
+        var.copy_(&batch_var);
+
+        norm::normalise(x, affine, statistics(&mean, &var), EPSILON, epilogue).expect(SHAPES)
+    }
+}
+
 /// Normalises the first layers of a network by fixed statistics, and leaves the others to `rest`.
 pub struct PartlyFixedNorm<'a, N> {
     pub n_fixed: usize,

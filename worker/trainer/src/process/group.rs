@@ -20,14 +20,17 @@ use m2t_common::recipe::timeouts::RunTimeouts;
 use m2t_torch::TorchError;
 use m2t_torch::collective::nccl::{CallFault, NcclBackend, NcclError, NcclTimeouts};
 use m2t_torch::collective::{
-    Collective, DeviceRelease, Gloo, GlooTimeouts, Nccl, RendezvousStore, SingleDevice,
+    Collective, DeviceRelease, Gloo, GlooTimeouts, Nccl, ReduceOp, RendezvousStore, SingleDevice,
 };
 use m2t_torch::cuda::catch_failure;
+use m2t_torch::memory;
+use tch::{Kind, Tensor};
 
 use crate::link::membership::Membership;
 use crate::process::hardware::Hardware;
 use crate::training::context::GenerationContext;
 use crate::training::group_exit::GroupExit;
+use crate::training::reduction::buckets;
 
 /// How device `index` of `size` meets the others.
 pub struct Meeting {
@@ -153,13 +156,21 @@ impl Meeting {
             self.rendezvous("the id of a group of GPUs")?
         };
 
+        // NCCL allocates from the driver, which has nothing left if libtorch's cache fills the card. A bucket from the cache
+        // would keep its whole segment.
+        memory::empty_cache(gpu.tensors)?;
+        let bucket = Tensor::zeros([buckets::CAPACITY], (Kind::Float, gpu.tensors));
+
         let group = Nccl::start_connecting(gpu, id, (self.index, self.size), self.timeouts)?;
         let group = self.until_quiesced(group)?;
 
-        // NCCL opens the connections between GPUs only in the first operation.
-        let first_operation = || group.barrier()?.wait();
+        // NCCL chooses an algorithm by the size of an operation, and allocates its connections at its first use.
+        let warm_up = || {
+            group.barrier()?.wait()?;
+            group.all_reduce(&bucket, ReduceOp::Sum)?.wait()
+        };
         let connected = group.wait_connected();
-        match connected.and_then(|()| first_operation().map_err(|error| group.give_up(error))) {
+        match connected.and_then(|()| warm_up().map_err(|error| group.give_up(error))) {
             // Quiescing may have begun as the group connected.
             Ok(()) => Ok(self.membership.check().map(|()| group)?),
             Err(own @ TorchError::Cuda(_)) => Err(own.into()),

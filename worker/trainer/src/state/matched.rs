@@ -15,18 +15,23 @@ impl State {
     pub fn matched(&self, from: &StatisticsSet, to: &Statistics) -> Self {
         let spec = &self.spec;
         let mut copy = self.map(Tensor::copy);
-        let sets: Vec<&mut StatisticsSet> = match &mut copy.statistics {
-            RunningStatistics::Shared(set) => vec![set],
-            RunningStatistics::PerRank(sets) => sets.values_mut().collect(),
-        };
-        for set in sets {
-            set.student.copy_first(spec.encoder.n_channels, to);
-            set.teacher.copy_first(spec.encoder.n_channels, to);
-        }
+        copy.set_encoder_statistics(to);
 
         rescale(spec, &copy.student, &from.student, to);
         rescale(spec, &copy.teacher, &from.teacher, to);
         copy
+    }
+
+    /// Replaces the encoder's statistics in student and teacher, on every rank.
+    pub fn set_encoder_statistics(&mut self, to: &Statistics) {
+        let sets: Vec<&mut StatisticsSet> = match &mut self.statistics {
+            RunningStatistics::Shared(set) => vec![set],
+            RunningStatistics::PerRank(sets) => sets.values_mut().collect(),
+        };
+        for set in sets {
+            set.student.copy_first(self.spec.encoder.n_channels, to);
+            set.teacher.copy_first(self.spec.encoder.n_channels, to);
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use m2t_common::recipe::{MixedArithmetic, Reduction};
 use m2t_torch::collective::ReduceOp;
 
 use super::TrainingLoop;
-use super::arithmetic::Trial;
+use super::arithmetic::{DEGENERATE, Trial};
 use super::fingerprint::hash_of_state;
 use super::group_exit::GroupExit;
 use super::writer::WritePolicy;
@@ -50,9 +50,9 @@ impl<'a> TrainingLoop<'a> {
             }
         }
 
-        // A device without a trial is in a class of its own.
+        // A device without a usable trial is in a class of its own.
         for (position, class) in (0..).zip(&mut self.classes) {
-            if *class == UNKNOWN {
+            if matches!(*class, UNKNOWN | DEGENERATE) {
                 *class = position;
             }
         }

@@ -2,16 +2,21 @@
 //!
 //! The *trial* is a whole step of the run's network, shapes and optimizer, from random weights on generated inputs. It
 //! depends neither on the data nor on the run's state, so a process computes it once, and can repeat it to check itself.
+//!
+//! If a cuDNN plan cannot get its workspace, ATen silently caches another (`run_single_conv` in `Conv_v8.cpp`), which may
+//! round differently. After a failed allocation, other bits are therefore no evidence of a fault.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use m2t_common::protocol::machine::StopRequest;
 use m2t_common::recipe::schedule::Schedule;
-use m2t_common::recipe::{Dtype, InitialBlocks, RunConfig, WarmStart};
+use m2t_common::recipe::{Dtype, EncoderStatistics, InitialBlocks, RunConfig, WarmStart};
 use m2t_common::{Rank, Recipe, Step};
 use m2t_torch::TorchError;
 use m2t_torch::collective::SingleDevice;
 use m2t_torch::cuda::{self, CudaError};
+use m2t_torch::memory::n_failed_allocations;
 use m2t_torch::norm::kernels::{NormKernels, Operation};
 use m2t_torch::stream::download;
 use tch::{Device, Kind, Tensor};
@@ -19,11 +24,20 @@ use tch::{Device, Kind, Tensor};
 use super::fingerprint::{hash, hash_of_state};
 use super::objective::{self, Objective};
 use super::step::{Contribution, Trainer};
+use crate::model::norm::MeasuringNorm;
+use crate::model::{Network, view};
 use crate::progress;
-use crate::state::State;
+use crate::state::{State, activations};
+
+/// The hash of a trial whose features are zero or whose results are not finite. It differs from that of a healthy trial,
+/// but two devices that have it need not compute alike.
+pub const DEGENERATE: i64 = 1;
 
 /// Images of the steps that measure the rounding error. float64 is slow, and needs much memory.
 const N_EXACT_IMAGES: u32 = 4;
+
+/// Allocations that failed within [`RepeatableDevice::repeatably`]. Like cuDNN's plans, it belongs to the process.
+static N_FAILED_REPEATABLY: AtomicI64 = AtomicI64::new(0);
 
 /// What a process knows about its own arithmetic.
 #[derive(Default)]
@@ -31,6 +45,8 @@ pub struct Arithmetic {
     /// The keys under which it was measured.
     run: Option<RunConfig>,
     hash: Option<i64>,
+    /// The device's failed allocations when `hash` was last computed.
+    n_failed_allocations: i64,
     is_repeatable: Option<bool>,
     error: Option<f64>,
 }
@@ -59,19 +75,31 @@ impl Arithmetic {
         if self.run.as_ref() != Some(&trial.recipe.run) {
             *self = Self {
                 hash: trial.hash()?,
+                n_failed_allocations: trial.n_failed_allocations()?,
                 run: Some(trial.recipe.run.clone()),
                 ..Self::default()
             };
+        } else if self.hash.is_some() && self.has_lacked_memory(trial)? {
+            if trial.hash()? != self.hash {
+                self.hash = None;
+            }
+            self.n_failed_allocations = trial.n_failed_allocations()?;
         }
         Ok(self.hash)
     }
 
-    /// Whether the trial step now gives another result than it did.
+    /// Whether cuDNN may have replaced a plan since the trial step.
+    pub fn has_lacked_memory(&self, trial: Trial<'_>) -> Result<bool, TorchError> {
+        Ok(trial.n_failed_allocations()? != self.n_failed_allocations)
+    }
+
+    /// Whether the trial step now gives another result than it did, and no lack of memory explains that.
     pub fn has_changed(&self, trial: Trial<'_>) -> anyhow::Result<bool> {
-        Ok(self
+        let differs = self
             .hash
             .zip(trial.hash()?)
-            .is_some_and(|(before, now)| before != now))
+            .is_some_and(|(before, now)| before != now);
+        Ok(differs && !self.has_lacked_memory(trial)?)
     }
 
     /// Whether two of three trials agree. Their hash counts from now on, so that a passing fault excludes no device.
@@ -84,6 +112,9 @@ impl Arithmetic {
         let second = trial.hash()?;
         if second != first {
             self.hash = trial.hash()?;
+            if self.has_lacked_memory(trial)? {
+                self.hash = None;
+            }
         }
         Ok(*self.is_repeatable.insert([first, second].contains(&self.hash)))
     }
@@ -109,7 +140,24 @@ impl Arithmetic {
 
 impl Trial<'_> {
     fn hash(self) -> anyhow::Result<Option<i64>> {
-        self.step(|contribution, state| hash(contribution.tensors()).wrapping_add(hash_of_state(state)))
+        // A step during which a plan was replaced may have used both, which no later step does.
+        for _ in 0..2 {
+            let n_before = self.n_failed_allocations()?;
+            let found = self.step(hash_of_step)?;
+            if found.is_none() || self.n_failed_allocations()? == n_before {
+                return Ok(found);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Counts those of passes with deterministic algorithms. Failures in the search for the fastest one are common, and
+    /// concern other plans.
+    fn n_failed_allocations(self) -> Result<i64, TorchError> {
+        if self.device.always_repeats(&self.recipe.run) {
+            return n_failed_allocations(self.device.device);
+        }
+        Ok(N_FAILED_REPEATABLY.load(Ordering::Relaxed))
     }
 
     /// Returns the variance of each channel in a small step.
@@ -163,11 +211,16 @@ impl Trial<'_> {
         state.step = Step(self.schedule.total_steps / 2);
 
         let inputs = self.objective.generated_inputs(&recipe, self.device.device);
+        if recipe.training.warm_start.encoder_statistics == EncoderStatistics::Fixed
+            && recipe.training.linear.is_none()
+        {
+            fix_batch_statistics(&recipe, &mut state, &inputs);
+        }
+
         let group = Arc::new(SingleDevice::default());
         let mut trainer = Trainer::new(&recipe, &[Rank(0)], &mut state, self.objective, group);
         let attempt = trainer.attempt(&[(Rank(0), inputs)], self.schedule, StopRequest::Continue)?;
 
-        // A result that is not finite can still be compared.
         if let Ok(reduced) = attempt.reduced {
             trainer.commit(reduced, self.schedule);
         }
@@ -190,7 +243,9 @@ impl RepeatableDevice {
 
         cuda::configure_repeatable(run)?;
         self.use_norms(&self.right);
+        let n_before = n_failed_allocations(self.device)?;
         let result = progress::with_other_algorithms(work);
+        N_FAILED_REPEATABLY.fetch_add(n_failed_allocations(self.device)? - n_before, Ordering::Relaxed);
 
         self.use_norms(&self.used);
         cuda::configure(run)?;
@@ -201,5 +256,76 @@ impl RepeatableDevice {
         if let Some(kernels) = self.kernels {
             kernels.use_for(operations);
         }
+    }
+}
+
+/// Gives the encoder the batch statistics of `inputs`. With a variance fixed at 1, the activations of random weights shrink
+/// or grow from layer to layer, beyond the range of float16. The step still runs the kernels for fixed statistics.
+fn fix_batch_statistics(recipe: &Recipe, state: &mut State, inputs: &[Tensor]) {
+    let views = Vec::from_iter(inputs.iter().filter(|input| input.dim() == 4));
+    let images = Tensor::cat(&views, 0);
+    let _first = progress::first_time(state.device(), ("trial", images.size()));
+
+    let weights = state.teacher.cast(&state.spec.layout, activations(recipe));
+    let statistics = state.statistics.for_rank(Rank(0)).teacher.map(Tensor::copy);
+    let mut norm = MeasuringNorm { statistics };
+    let _ = tch::no_grad(|| Network::new(recipe).features(&images, &weights, &mut norm));
+    state.set_encoder_statistics(&norm.statistics);
+}
+
+fn hash_of_step(contribution: &Contribution, state: &State) -> i64 {
+    // The features are a factor of the gradient of the first weight after the encoder.
+    let first_of_head = &state.spec.layout.parameters[state.spec.encoder.n_parameters];
+    let gradient = download(&contribution.gradient);
+    let has_features = view::parameter(&gradient, first_of_head).any().int64_value(&[]) != 0;
+    let is_finite = gradient.isfinite().all().int64_value(&[]) != 0;
+
+    if !has_features || !is_finite {
+        return DEGENERATE;
+    }
+    hash(contribution.tensors()).wrapping_add(hash_of_state(state))
+}
+
+#[cfg(test)]
+mod tests {
+    use m2t_common::recipe::resolve;
+    use m2t_common::recipe::resolve::RecipeSource;
+
+    use super::*;
+
+    /// Applies `read` to the trial step of a small recipe with these keys.
+    fn trial<T>(keys: &str, read: impl FnOnce(&Contribution, &State) -> T) -> T {
+        let keys = format!("hidden_dim=16 low_dim=8 world=1 batch=4 pixels=32 {keys}");
+        let sets = Vec::from_iter(keys.split(' ').map(str::to_owned));
+        let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &sets, None).unwrap();
+        let trial = Trial {
+            recipe: &recipe,
+            schedule: &recipe.plan(100).unwrap().schedule,
+            objective: &*objective::pretraining(&recipe),
+            device: &RepeatableDevice {
+                device: Device::Cpu,
+                kernels: None,
+                right: Vec::new(),
+                used: Vec::new(),
+            },
+        };
+        trial.compute(read).unwrap()
+    }
+
+    #[test]
+    fn fixed_statistics_keep_the_features_within_float16() {
+        let keys = "arch=mobilenet_v3_small dtype=float16 initial_loss_scale=1 encoder_statistics=fixed";
+        assert_ne!(trial(keys, hash_of_step), DEGENERATE);
+    }
+
+    #[test]
+    fn a_zero_or_non_finite_trial_is_degenerate() {
+        trial("arch=resnet18 channels=8", |contribution, state| {
+            assert_ne!(hash_of_step(contribution, state), DEGENERATE);
+            for value in [0.0, f64::NAN, f64::INFINITY] {
+                let _ = contribution.gradient.shallow_clone().fill_(value);
+                assert_eq!(hash_of_step(contribution, state), DEGENERATE, "{value}");
+            }
+        });
     }
 }

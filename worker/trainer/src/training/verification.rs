@@ -163,6 +163,8 @@ impl TrainingLoop<'_> {
     /// Lets every device compute the disputed rank, and its trial step unless the files explain the difference.
     fn testimonies(&mut self, dispute: &Compared<'_>, check: &Check) -> Result<Vec<Testimony>, GroupExit> {
         let computed = self.load_and_compute(vec![dispute.pair.rank], check)?;
+        // Read before the trial step, whose own lack of memory excuses no earlier result.
+        let has_lacked_memory = self.past.arithmetic.has_lacked_memory(self.trial())?;
         let has_equal_files = dispute.of_owner.files == dispute.of_checker.files;
         let has_changed = has_equal_files && self.past.arithmetic.has_changed(self.trial())?;
 
@@ -171,7 +173,20 @@ impl TrainingLoop<'_> {
             .into_values()
             .map(|fingerprint| (group.index(), fingerprint));
         let fingerprints = self.exchange(&own.collect(), group.size(), check)?;
-        let facts = group.gather(&[has_changed.into(), hash_of_state(self.trainer.state())])?;
+        let state = hash_of_state(self.trainer.state());
+        let facts = group.gather(&[has_changed.into(), state, has_lacked_memory.into()])?;
+
+        // A device whose plans may have changed is in a class of its own from now on.
+        for (position, class, facts) in izip!(0.., &mut self.classes, &facts) {
+            if facts[2] != 0 && *class != position {
+                *class = position;
+                if position == group.index() as i64 {
+                    tracing::warn!(
+                        "this GPU trains unchecked, because cuDNN lacked memory for its algorithms; lower the batch"
+                    );
+                }
+            }
+        }
 
         let mut testimonies = Vec::new();
         for (placed, &arithmetic, now, facts) in izip!(

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use m2t_common::recipe::Recipe;
+use m2t_common::recipe::{OptimizerKind, Recipe};
 use m2t_common::some_of;
 use safetensors::Dtype;
 
@@ -17,6 +17,8 @@ use crate::values::{converted, floats};
 
 /// Prefixes of the classifier in torchvision and timm, and in transformers.
 const CLASSIFIERS: [&str; 2] = ["fc.", "classifier."];
+/// Prefix of the buffers of every optimizer.
+const BUFFERS: &str = "momentum.";
 
 /// Which tensors of a file set which of the state. Names are followed by their shapes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,6 +30,8 @@ pub(super) struct TensorMapping {
     pub(super) extra: Vec<String>,
     /// Entries that m2t does not need, such as a classifier.
     pub(super) aside: Vec<String>,
+    /// Whether the optimizer starts with zeros instead of the file's buffers.
+    pub(super) resets_optimizer: bool,
 }
 
 /// Why a file does not fit, with all names and shapes.
@@ -75,8 +79,15 @@ impl TensorMapping {
         let mut mapping = Self::default();
         mapping.aside.clone_from(&source.beside);
         let mut left: BTreeMap<_, _> = source.tensors.iter().collect();
+        let mut targets = targets(source.kind, recipe, spec);
+        if source.kind == SourceKind::Whole && has_other_optimizer(source, recipe, spec) {
+            mapping.resets_optimizer = true;
+            left.retain(|name, _| !name.starts_with(BUFFERS));
+            targets.retain(|target| !target.from.starts_with(BUFFERS));
+        }
+
         let mut shapes = Vec::new();
-        for target in targets(source.kind, recipe, spec) {
+        for target in targets {
             let TensorTarget { from, shape, .. } = &target;
             match left.remove(from) {
                 // A state of another precision keeps the recipe's initial scale.
@@ -214,6 +225,25 @@ fn require_encoder(source: &ImportSource, spec: &StateSpec) -> Result<(), Tensor
         }
     }
     Ok(())
+}
+
+/// Buffers of one name mean different things: that of LARS includes the learning rate, and AdamW divides its first by its
+/// second. A file without metadata shows its optimizer only by the number of buffers per parameter.
+fn has_other_optimizer(source: &ImportSource, recipe: &Recipe, spec: &StateSpec) -> bool {
+    let stated = source
+        .exported_run
+        .as_ref()
+        .map(|run| run.recipe.training.optimizer);
+    if stated.is_some_and(|stated| stated != recipe.training.optimizer) {
+        return true;
+    }
+
+    spec.layout.parameters.iter().any(|parameter| {
+        let buffers = OptimizerKind::AdamW.buffers().iter();
+        let names = buffers.map(|buffer| format!("{buffer}.{}", parameter.name));
+        let n_found = names.filter(|name| source.tensors.contains_key(name)).count();
+        n_found != 0 && n_found != spec.buffers.len()
+    })
 }
 
 /// Returns the targets of the tensors in a file of this kind.

@@ -22,7 +22,7 @@ use super::{StepError, Summation};
 use crate::progress;
 
 /// Elements per bucket, unless a single parameter has more: 25 MiB of float32, as in PyTorch.
-const CAPACITY: i64 = 25 * (1 << 20) / 4;
+pub const CAPACITY: i64 = 25 * (1 << 20) / 4;
 
 /// A range of the flat gradient, and the range of its parameters in the layout.
 #[derive(Clone, Debug, PartialEq, Eq)]

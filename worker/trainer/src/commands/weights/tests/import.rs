@@ -210,6 +210,41 @@ fn a_whole_state_under_another_recipe_begins_at_step_0_and_it_says_so() {
 }
 
 #[test]
+fn another_optimizer_starts_with_empty_buffers() {
+    for (from, to, has_metadata) in [
+        ("sgd", "adamw", true),
+        ("sgd", "lars", true),
+        ("sgd", "adamw", false),
+        ("adamw", "sgd", false),
+    ] {
+        let (output, before) = run(&small(&format!("optimizer = \"{from}\"\n")));
+        let mut file = output.path().join("all.pth");
+        if has_metadata {
+            exported(output.path(), &file, ExportScope::All);
+        } else {
+            file = saved(&output, before.tensors.clone());
+        }
+
+        let new = output.path().join("new");
+        let mut order = order(&file, &new);
+        order.sets.push(format!("optimizer={to}"));
+        let said = import(&order).unwrap().summary.join("\n");
+        assert!(said.contains("starts with empty buffers"), "{said}");
+
+        for (name, tensor) in state(&new).tensors {
+            if name.starts_with("momentum.") {
+                assert!(
+                    tensor.bytes.iter().all(|byte| *byte == 0),
+                    "{from} to {to}: {name}"
+                );
+            } else {
+                assert_eq!(tensor, before.tensors[&name]);
+            }
+        }
+    }
+}
+
+#[test]
 fn the_published_implementations_networks_are_each_taken_with_their_heads_and_statistics() {
     let recipe = small("");
     let (_output, before) = run(&recipe);
