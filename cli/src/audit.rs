@@ -16,8 +16,9 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use itertools::Itertools;
 use m2t_common::records::ledger::{LEDGER_FILE, RunLedger, SampleAuditReport, audit};
-use m2t_common::{Recipe, counted, refuse, usage};
+use m2t_common::{Placement, Recipe, counted, refuse, usage};
 use m2t_run_files::RECIPE;
 use serde_json::json;
 
@@ -104,7 +105,8 @@ fn prove(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<String> {
         let generation = span.generation;
         let from = span.from;
         let upto = span.upto;
-        text += &format!("generation {generation}: steps {from} to {upto} on {devices}\n");
+        let slices = describe_slices(&span.placement);
+        text += &format!("generation {generation}: steps {from} to {upto} on {devices}{slices}\n");
     }
     for mismatch in &account.mismatches {
         text += &format!("mismatch: {mismatch}\n");
@@ -129,6 +131,17 @@ fn prove(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<String> {
         }
     }
     Ok(format!("{text}{digests}"))
+}
+
+/// Returns nothing for a generation of whole ranks.
+fn describe_slices(placement: &Placement) -> String {
+    let sizes = placement.devices.iter().flat_map(|placed| &placed.slices);
+    let slices = counted(sizes.clone().count() as u64, "elastic slice");
+    match sizes.minmax().into_option() {
+        None => String::new(),
+        Some((least, most)) if least == most => format!(", in {slices} of {most} images"),
+        Some((least, most)) => format!(", in {slices} of {least} to {most} images"),
+    }
 }
 
 fn read<T: serde::de::DeserializeOwned>(run: &Path, file: &str) -> Result<T> {

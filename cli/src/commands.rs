@@ -33,9 +33,15 @@ pub enum ControlCommand {
     Readmit(MachineTarget),
     /// Stop showing a lost machine that will not return
     Dismiss(MachineTarget),
-    /// Let a run that waits for devices train on those it has, with equal results
+    /// Let a run that waits for devices train on those it has
     #[command(after_help = EXIT_CODES)]
     Begin(CoordinatorArgs),
+    /// Let the devices share each batch by their speed, for the rest of the run
+    ///
+    /// A lost or slow device then costs only its share of the speed. Batch size and samples stay the same, but the BatchNorm
+    /// groups change, so the result depends on which devices took part. For a stopped run, add --elastic to its start command.
+    #[command(after_help = EXIT_CODES)]
+    Elastic(CoordinatorArgs),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -76,6 +82,7 @@ pub fn run(command: ControlCommand, out: &mut impl Write) -> Result<ExitCode> {
         ControlCommand::Readmit(to) => (to.whom, OperatorCommand::Readmit(to.machine)),
         ControlCommand::Dismiss(to) => (to.whom, OperatorCommand::Dismiss(to.machine)),
         ControlCommand::Begin(whom) => (whom, OperatorCommand::Begin),
+        ControlCommand::Elastic(whom) => (whom, OperatorCommand::Elastic),
     };
 
     let answer = crate::event_loop()?.block_on(send(&whom.endpoint()?, command))?;
@@ -107,6 +114,7 @@ pub(crate) async fn send(coordinator: &CoordinatorEndpoint, command: OperatorCom
             client.dismiss(wire::DismissRequest { machine }).await
         }
         OperatorCommand::Begin => client.begin(wire::BeginRequest {}).await,
+        OperatorCommand::Elastic => client.elastic(wire::ElasticRequest {}).await,
     };
 
     match answer {

@@ -8,7 +8,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "While a run trains",
         &[
-            "status", "pause", "resume", "stop", "begin", "drain", "readmit", "dismiss",
+            "status", "pause", "resume", "stop", "begin", "elastic", "drain", "readmit", "dismiss",
         ],
     ),
     (

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use m2t_common::recipe::sampler::DistributedSampler;
-use m2t_common::{Rank, Recipe, Step};
+use m2t_common::{Rank, Recipe, Slice, Step};
 use m2t_data::Index;
 use m2t_data::decode::DecodeRules;
 use m2t_data::loader::{ElementType, Loader, LoaderSettings, PrecomputedFeatures};
@@ -35,7 +35,7 @@ pub(crate) fn loader_speed(index: &Index, recipe: &Recipe, n_devices: u32) -> Re
             world: 1,
             batch_per_rank,
         },
-        ranks: vec![Rank(0)],
+        slices: vec![Slice::of_rank(Rank(0), batch_per_rank)],
         cycle: recipe.view_cycle(),
         precomputed: PrecomputedFeatures::default(),
         n_views: if has_one_view { 1 } else { 2 },

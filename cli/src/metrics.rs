@@ -170,7 +170,7 @@ impl RunExport {
     }
 
     /// Opens the metrics, and opens them again after the run went back to a checkpoint and replaced the file.
-    /// Steps that were exported before are skipped, because repeated steps have equal results.
+    /// Steps that were exported before are skipped. With fixed ranks, repeated steps have equal results.
     fn reopen(&mut self, path: &Path) -> anyhow::Result<()> {
         let now = std::fs::metadata(path).ok().map(|file| file.ino());
         let open = self.lines.as_ref().map(|(inode, _)| *inode);

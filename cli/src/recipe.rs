@@ -321,13 +321,14 @@ fn diff(names: [&str; 2], out: &mut impl Write) -> anyhow::Result<ExitCode> {
         writeln!(out, "{}", line.trim_end())?;
     }
 
+    let is_elastic = one.recipe.run.elastic;
     let one = one.recipe.digest();
     let other = other.recipe.digest();
     writeln!(out, "digest {one}  {}", names[0])?;
     writeln!(out, "digest {other}  {}", names[1])?;
     let verdict = if one != other {
         "different digests: neither recipe can resume checkpoints of the other"
-    } else if rows.iter().any(|[key, ..]| can_change_result(key)) {
+    } else if is_elastic || rows.iter().any(|[key, ..]| can_change_result(key)) {
         "equal digests: each recipe can resume checkpoints of the other, but their results can differ"
     } else {
         "equal digests: both recipes compute the same result, to the bit"

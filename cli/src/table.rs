@@ -2,6 +2,7 @@
 
 mod large;
 mod missing;
+pub(crate) mod shares;
 
 use std::time::Duration;
 
@@ -86,8 +87,10 @@ pub(super) fn summary(status: &Status) -> Vec<String> {
     for text in missing::lost_machines(status) {
         rows.push(("lost", text));
     }
+    rows.extend(status.elastic_gain.map(|gain| ("hint", shares::hint(gain))));
     rows.push(("world", ranks));
     rows.extend(status.progress.iter().flat_map(progress));
+    rows.extend(status.goodput.map(|images| ("goodput", shares::goodput(&images))));
 
     let checkpoint = status.checkpoint.as_ref().map(|checkpoint| {
         let name = format!("{}  digest {}", checkpoint.name, short(&checkpoint.state_digest));
@@ -118,15 +121,8 @@ pub(super) fn summary(status: &Status) -> Vec<String> {
     rows.push(("timeouts", status.changed_timeouts().map(timeout).join(", ")));
     rows.retain(|(_, text)| !text.is_empty());
 
-    let machines = counted(status.machines.len() as u64, "machine");
-    let devices = status.machines.iter().flat_map(|machine| &machine.devices);
-    let n_used = devices.clone().filter(|device| !device.ranks.is_empty()).count();
-    let fleet = format!(
-        "{machines}, {n_used} of {} devices host the {world} ranks",
-        devices.count()
-    );
     let lines = rows.iter().map(|(name, text)| format!("{name:<14}{text}"));
-    lines.chain([String::new(), fleet]).collect()
+    lines.chain([String::new(), shares::fleet(status)]).collect()
 }
 
 fn comparison(status: &Status) -> Vec<(&'static str, String)> {
@@ -326,7 +322,8 @@ fn device(device: &DeviceStatus, sign: char) -> String {
     } = device;
     let ranks = match &device.ranks[..] {
         [] if device.is_quarantined => return format!("  {BAD} {index} {kind}  in quarantine"),
-        [] => return format!("  {IDLE} {index} {kind}  no rank"),
+        [] if device.shard.is_empty() => return format!("  {IDLE} {index} {kind}  no rank"),
+        [] => "-".to_owned(),
         all @ [Rank(first), .., Rank(last)] if all.iter().map(|rank| rank.0).eq(*first..=*last) => {
             format!("{first}-{last}")
         }

@@ -31,6 +31,7 @@ pub use protocol::backoff::Backoff;
 pub use protocol::gpu::GpuName;
 pub use protocol::placement::{DevicePlacement, Placement};
 pub use recipe::Recipe;
+pub use recipe::slice::Slice;
 
 /// Options or input that were refused before anything started. The program exits with code 2.
 #[derive(Debug, PartialEq, Eq, Error)]

@@ -15,6 +15,7 @@ pub mod random;
 pub mod resolve;
 pub mod sampler;
 pub mod schedule;
+pub mod slice;
 pub mod timeouts;
 
 mod augment;

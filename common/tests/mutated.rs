@@ -68,6 +68,7 @@ fn news() -> Vec<DeviceEvent> {
             samples: vec![RankSamples {
                 rank: Rank(3),
                 samples: vec![Sample(7), Sample(9)],
+                first: 0,
             }],
             ..StepReport::default()
         }),
@@ -115,10 +116,12 @@ fn to_trainer() -> Vec<ToTrainer> {
                     DevicePlacement {
                         device: device(0),
                         ranks: vec![Rank(0), Rank(1)],
+                        slices: Vec::new(),
                     },
                     DevicePlacement {
                         device: device(1),
                         ranks: vec![Rank(2)],
+                        slices: Vec::new(),
                     },
                 ],
             },

@@ -23,10 +23,10 @@ Exit codes:
 const EXAMPLES: &str = "\
 Examples:
   Four machines of 8 GPUs, with the published recipe for 32 ranks:
-    m2t-coordinator --world 32
+    m2t-coordinator --world 32 --elastic
     m2t-worker --coordinator HOST:7117    # on each machine
 
-  The same run, for which 8 devices are enough to start, with equal results:
+  With fixed ranks, 8 devices are enough to start, and give the result of 32:
     m2t-coordinator --world 32 --start-devices 8 \\
         --data /data/imagenet/train --output /shared/runs/resnet50
 
@@ -128,9 +128,13 @@ pub struct Args {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub min_devices: Option<u32>,
     /// Time to wait for replacements after devices are lost, such as 30s. With 0s, the run continues at once
-    /// on the remaining devices and grows when others join. The result is bit-identical either way
+    /// on the remaining devices and grows when others join. Without --elastic, the result is the same either way
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse_duration)]
     pub replace_wait: Duration,
+    /// Let the devices share each batch by their speed, so that a lost or slow device costs only its share. The result then
+    /// depends on which devices took part. A run keeps this once it is on
+    #[arg(long)]
+    pub elastic: bool,
     /// Train a finished run longer, from its last state on with the new, longer schedule
     #[arg(long)]
     pub extend: bool,

@@ -169,7 +169,7 @@ fn machines(text: &mut MetricsText, machines: &[MachineStatus]) {
     }
 
     let hosting = health::hosting(machines);
-    let help = "Devices that host ranks.";
+    let help = "Devices that host ranks, or parts of them.";
     text.gauge("m2t_devices_with_ranks", help, hosting.len() as f64);
 
     let help = "Time since the last message from a machine.";

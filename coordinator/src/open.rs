@@ -202,6 +202,8 @@ fn resume_or_begin(
         output.forget_evaluations()?;
     }
 
+    let ledger = m2t_run_files::account(&output.folder, &mut m2t_run_files::Warnings::default());
+    disk.goodput = ledger.and_then(|ledger| ledger.goodput).unwrap_or_default();
     disk.metrics = last_step;
     disk.initial_weights = init::weights_of(&output.folder);
     disk.evaluations = output.evaluations.all(|line| serde_json::from_str(line).ok())?;

@@ -110,6 +110,10 @@ impl wire::control_server::Control for ServedRun {
     async fn begin(&self, _: Request<wire::BeginRequest>) -> Answer<wire::Accepted> {
         self.send_command(OperatorCommand::Begin).await
     }
+
+    async fn elastic(&self, _: Request<wire::ElasticRequest>) -> Answer<wire::Accepted> {
+        self.send_command(OperatorCommand::Elastic).await
+    }
 }
 
 impl ServedRun {

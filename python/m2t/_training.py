@@ -33,6 +33,7 @@ def train(
     seed: int | None = None,
     devices: str | None = None,
     world: int | None = None,
+    elastic: bool = False,
     extend: bool = False,
     tensorboard: bool | AnyPath = False,
     set: Mapping[str, Any] | None = None,
@@ -67,6 +68,7 @@ def train(
         seed=seed,
         devices=devices,
         world=world,
+        elastic=elastic,
         extend=extend,
         tensorboard=tensorboard,
     )

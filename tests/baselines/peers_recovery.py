@@ -54,20 +54,22 @@ class Step:
 
 
 class Peer:
-    def __init__(self, name: str, folder: Path) -> None:
+    def __init__(self, name: str, folder: Path, n_machines: int = 2) -> None:
         self.name = name
         self.folder = folder
+        self.n_machines = n_machines
+        self.workers_per_machine = N_WORKERS // n_machines
 
     def start_machine(self, machine: int) -> None:
         raise NotImplementedError
 
     def kill_machine(self) -> None:
-        self.kill_worker(0)
-        self.kill_worker(1)
+        for index in range(self.workers_per_machine):
+            self.kill_worker(index)
 
     def kill_worker(self, index: int) -> None:
-        """Kills a worker of machine 1."""
-        os.kill(int((self.folder / f"1.{index}.pid").read_text()), signal.SIGKILL)
+        """Kills a worker of the last machine."""
+        os.kill(int((self.folder / f"{self.n_machines - 1}.{index}.pid").read_text()), signal.SIGKILL)
 
     def replace_worker(self, index: int) -> None:
         """Does what a job scheduler would, once the others have gone on."""
@@ -95,7 +97,8 @@ class Peer:
 class Torchrun(Peer):
     def start_machine(self, machine: int) -> None:
         settings = ",".join(filter(None, [f"is_host={int(machine == 0)}", TORCHRUN[self.name]]))
-        options = "--nnodes=1:2 --nproc-per-node=2 --max-restarts=10 --rdzv-backend=c10d --rdzv-endpoint=localhost"
+        options = f"--nnodes={self.n_machines - 1}:{self.n_machines} --nproc-per-node={self.workers_per_machine}"
+        options += " --max-restarts=10 --rdzv-backend=c10d --rdzv-endpoint=localhost"
         arguments = ["-m", "torch.distributed.run", *options.split(), f"--rdzv-conf={settings}"]
         arguments += [str(WORKER), "torchrun", str(self.folder)]
         # In the agents' store, restarted workers would find the addresses of their predecessors, and fail again.
@@ -109,10 +112,10 @@ class Torchrun(Peer):
 
 
 class Torchft(Peer):
-    def __init__(self, name: str, folder: Path) -> None:
+    def __init__(self, name: str, folder: Path, n_machines: int = 2) -> None:
         from torchft.coordination import LighthouseServer
 
-        super().__init__(name, folder)
+        super().__init__(name, folder, n_machines)
         # The lighthouse writes several lines a step to standard error. Only Python's own still go there.
         sys.stderr = os.fdopen(os.dup(2), "w")
         with (folder / "log").open("a") as log:
@@ -120,11 +123,11 @@ class Torchft(Peer):
         self.lighthouse = LighthouseServer(bind="[::]:0", min_replicas=1, **TORCHFT[name])
 
     def start_machine(self, machine: int) -> None:
-        self.start_worker(machine, 0)
-        self.start_worker(machine, 1)
+        for index in range(self.workers_per_machine):
+            self.start_worker(machine, index)
 
     def replace_worker(self, index: int) -> None:
-        self.start_worker(1, index)
+        self.start_worker(self.n_machines - 1, index)
 
     def start_worker(self, machine: int, index: int) -> None:
         self.spawn(

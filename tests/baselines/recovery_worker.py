@@ -1,7 +1,8 @@
 """One training process of the recovery race, under torchrun or torchft. `peers_recovery.py` starts it.
 
 It trains BYOL with the network and the batch of m2t's side of the race, on images that are already in memory. The first
-worker of machine 0 appends a line of JSON to `steps` for each step that it commits.
+worker of machine 0 appends a line of JSON to `steps` for each step that it commits. With STEP_SECONDS in its
+environment, it sleeps instead of computing.
 """
 
 import copy
@@ -63,9 +64,24 @@ class Byol(nn.Module):
         return 4 - 4 * nn.functional.cosine_similarity(predictions, targets).mean()
 
 
+class Sleeper(nn.Module):
+    """Simulates a device: a forward pass takes a fixed time, and the weights are few."""
+
+    def __init__(self, seconds: float) -> None:
+        super().__init__()
+        self.seconds = seconds
+        self.student = nn.Linear(VIEWS[-1], 1)
+        self.teacher = copy.deepcopy(self.student).requires_grad_(False)
+
+    def forward(self, views: torch.Tensor) -> torch.Tensor:
+        time.sleep(self.seconds)
+        return self.student(views).square().mean()
+
+
 class Training:
     def __init__(self) -> None:
-        self.model = Byol().to(memory_format=torch.channels_last)
+        seconds = os.environ.get("STEP_SECONDS")
+        self.model = Sleeper(float(seconds)) if seconds else Byol().to(memory_format=torch.channels_last)
         self.trained = [parameter for parameter in self.model.parameters() if parameter.requires_grad]
         self.optimizer = torch.optim.SGD(self.trained, lr=0.01, momentum=0.9, weight_decay=1e-4, fused=True)
         self.step = 0

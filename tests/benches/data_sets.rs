@@ -105,7 +105,7 @@ fn usual_folder() -> Result<PathBuf> {
 }
 
 /// Returns the files in the folders of the classes.
-fn images(part: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn images(part: &Path) -> Result<Vec<PathBuf>> {
     let classes = sorted(part)?.into_iter().filter(|class| class.is_dir());
     let by_class: Vec<Vec<PathBuf>> = classes.map(|class| sorted(&class)).collect::<Result<_>>()?;
     Ok(by_class.concat())

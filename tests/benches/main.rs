@@ -11,6 +11,8 @@ mod claim;
 mod command;
 mod data_sets;
 mod distill;
+mod elastic;
+mod elastic_accuracy;
 mod gpu_counts;
 mod index;
 mod labels;
@@ -64,6 +66,8 @@ enum Benchmark {
         #[arg(long, value_delimiter = ',', value_parser = recovery::PEERS)]
         against: Vec<String>,
     },
+    /// Speed with lost and slow devices, with fixed ranks and with elastic batches
+    Elastic(elastic::Options),
     /// Cost of the coordinator for 128 to 1,024 simulated devices
     Scale(scale::Options),
     /// Decoding an image and making its two views
@@ -95,6 +99,8 @@ enum Benchmark {
     Distill(distill::Options),
     /// k-NN accuracy over the time of training from random weights
     Accuracy(accuracy::Options),
+    /// k-NN accuracy of elastic runs that keep losing and regaining machines
+    ElasticAccuracy(elastic_accuracy::Options),
     /// Accuracy over the number of labels, with random and with chosen images
     Labels(labels::Options),
     /// Momentum statistics against synchronised and per-rank BatchNorm
@@ -135,6 +141,7 @@ fn run(options: Options) -> Result<()> {
             recovery::launch(folder, runs, &peers);
             Ok(())
         }
+        Benchmark::Elastic(options) => elastic::run(folder, runs, &options),
         Benchmark::Scale(options) => scale::run(runs, &options),
         Benchmark::Loader(options) => speed::loader(folder, runs, &options),
         Benchmark::Index => index::run(folder, runs),
@@ -147,6 +154,7 @@ fn run(options: Options) -> Result<()> {
         Benchmark::WarmStart(options) => warm_start::run(folder, &options),
         Benchmark::Distill(options) => distill::run(folder, runs, &options),
         Benchmark::Accuracy(options) => accuracy::run(folder, &options),
+        Benchmark::ElasticAccuracy(options) => elastic_accuracy::run(folder, &options),
         Benchmark::Labels(options) => labels::run(folder, runs, &options),
         Benchmark::Claim(options) => claim::run(&options),
         Benchmark::Pictures(options) => pictures::run(folder, &options),

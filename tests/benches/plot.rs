@@ -10,6 +10,8 @@ use testbed::measurement::rounded;
 
 const PANEL_PIXELS: (u32, u32) = (460, 340);
 pub(crate) const ACCURACY: &str = "k-NN accuracy, %";
+/// A curve with more points is only a line.
+const MAX_MARKED: usize = 50;
 const FONT: &str = "sans-serif";
 /// Okabe and Ito's, which people with any kind of colour vision tell apart.
 const COLOURS: [RGBColor; 5] = [
@@ -93,6 +95,9 @@ impl Panel {
                 .draw_series(line)?
                 .label(&curve.name)
                 .legend(move |(x, y)| PathElement::new([(x, y), (x + 18, y)], stroke));
+            if curve.points.len() > MAX_MARKED {
+                continue;
+            }
             chart.draw_series(curve.points.iter().map(|&Point { x, y, error }| {
                 ErrorBar::new_vertical(x, y - error, y, y + error, colour.filled(), 6)
             }))?;
@@ -103,11 +108,16 @@ impl Panel {
         Ok(legend.background_style(WHITE.mix(0.9)).draw()?)
     }
 
-    /// Returns the lower right corner, or the opposite one if a curve runs through it.
+    /// Returns a corner through which no curve runs, if it finds one.
     fn free_corner(&self, x_end: f64) -> SeriesLabelPosition {
         let Range { start, end } = self.y_range();
         let is_covered = |point: &Point| point.x > x_end / 2.0 && point.y < start + (end - start) / 3.0;
-        if self.points().any(is_covered) {
+        let mut early = self.points().filter(|point| point.x < x_end / 4.0).peekable();
+        let starts_high = early.peek().is_some() && early.all(|point| point.y > start.midpoint(end));
+
+        if starts_high {
+            SeriesLabelPosition::LowerLeft
+        } else if self.points().any(is_covered) {
             SeriesLabelPosition::UpperLeft
         } else {
             SeriesLabelPosition::LowerRight

@@ -2,6 +2,7 @@
 //!
 //! A run suffers the faults that a seed draws, and is stopped when they are over. A second run does as many steps
 //! without faults, on one machine. Both must have equal states and equal losses in every step, and the audit must pass.
+//! An elastic run is instead compared with one process that computes the slices in its ledger.
 //!
 //! `M2T_SEED` is the seed, and `M2T_CHAOS` holds the options of `cargo xtask chaos`. The seed determines the faults and
 //! their times. The speed of the machine affects which steps they hit.
@@ -23,7 +24,7 @@ use std::time::Duration;
 
 use clap::{Parser, value_parser};
 use serde_json::json;
-use testbed::{Binaries, Cluster, ClusterSettings, Network, pretend_data};
+use testbed::{Binaries, Cluster, ClusterSettings, Network, Variants, pretend_data};
 
 use faults::{ChaosRun, Sharers};
 use outage::Outage;
@@ -36,7 +37,9 @@ const FAKE_STEP: Duration = Duration::from_millis(200);
 
 #[test]
 fn chaos_with_real_trainers() {
-    chaos("real", "");
+    for options in Variants::asked_for().one_of(["", "--elastic --seconds 30"]) {
+        chaos("real", options);
+    }
 }
 
 #[test]
@@ -68,6 +71,9 @@ struct Options {
     /// Use fake trainers, to test many machines; a step is one hash and 200 ms of sleep
     #[arg(long)]
     fake: bool,
+    /// Use elastic batches, and compare with one process that computes the recorded slices
+    #[arg(long, conflicts_with_all = ["fake", "outage"])]
+    elastic: bool,
     /// Which machines share the coordinator's output folder
     #[arg(long, value_name = "WHICH", default_value = "some")]
     sharing: Sharers,
@@ -100,6 +106,7 @@ Prints one line of JSON:
   steps_lost             number of steps in metrics.jsonl that had to be repeated
   digest_equal           whether the final state equals that of a run without faults
   losses_equal           whether the loss of every step does
+  elastic_steps          number of steps whose slices were not the ranks
   audit                  result of `m2t audit`
   coordinator_mib        peak memory of the coordinator
   coordinator_cpu        its processor time, as a share of one core
@@ -109,6 +116,7 @@ If a check fails, the run prints the command that replays it, and keeps its logs
 
 Examples:
   cargo xtask chaos --minutes 10 --seed 1
+  cargo xtask chaos --elastic
   cargo xtask chaos --outage delay --minutes 5
   cargo xtask chaos --fake --machines 16 --devices 8 --minutes 5 --faults 50";
 
@@ -125,6 +133,9 @@ impl Options {
         settings.experiment += &format!("checkpoint_every = {checkpoint_every}\n");
         settings.experiment += &format!("heartbeat_timeout = {:?}\n", self.heartbeat_timeout);
         settings.experiment += "verify_every = 7\n";
+        if self.elastic {
+            settings.experiment += "elastic = true\nledger = \"full\"\n";
+        }
         if self.fake {
             settings.world = self.devices_by_machine().iter().sum();
             let batch = 2 * settings.world as usize;
@@ -190,12 +201,16 @@ fn chaos(trainers: &str, usual_options: &str) {
     } else {
         Images::AlwaysThere
     };
-    let verdict = Verdict::of(
-        &run.cluster,
-        Cluster::new(options.settings(folder.path(), n_steps)),
-        n_steps,
-        images,
-    );
+    let verdict = if options.elastic {
+        Verdict::of_elastic(&run.cluster, n_steps)
+    } else {
+        Verdict::of(
+            &run.cluster,
+            Cluster::new(options.settings(folder.path(), n_steps)),
+            n_steps,
+            images,
+        )
+    };
 
     let load = run.load.load();
     let report = json!({
@@ -203,6 +218,7 @@ fn chaos(trainers: &str, usual_options: &str) {
         "namespaces": shape.has_cables, "faults": run.faults, "refused": run.n_refused,
         "generations": verdict.n_generations, "steps": n_steps, "steps_lost": run.steps.done_again(),
         "digest_equal": verdict.digest == verdict.calm_digest, "losses_equal": verdict.difference.is_none(),
+        "elastic_steps": verdict.n_elastic_steps,
         "audit": verdict.audit, "coordinator_mib": load.coordinator_mib, "coordinator_cpu": load.coordinator_cpu,
     });
     println!("{report}");

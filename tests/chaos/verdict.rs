@@ -4,10 +4,11 @@ use m2t_common::Step;
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_run_files::MetricsLine;
 use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
-use testbed::{Cluster, Process, wait_for};
+use testbed::{Cluster, Process, Replayed, wait_for};
 
 pub(super) struct Verdict {
     pub(super) n_generations: u64,
+    pub(super) n_elastic_steps: u64,
     pub(super) digest: String,
     pub(super) calm_digest: String,
     pub(super) difference: Option<String>,
@@ -40,21 +41,48 @@ impl Verdict {
         calm.expect_exit(4);
 
         let lines = metrics(stopped);
-        let mut audit = Process::start(
-            "m2t audit",
-            stopped.program("m2t").arg("audit").arg(stopped.output()),
-        );
         Self {
             n_generations: lines.last().unwrap().generation,
+            n_elastic_steps: 0,
             digest: digest(stopped, n_steps),
             calm_digest: digest(&calm, n_steps),
             difference: first_difference(&metrics(&calm)[..n_steps as usize], &lines, images),
-            audit: if audit.wait() == Some(0) {
-                "clean".to_owned()
-            } else {
-                audit.output()
-            },
+            audit: audit(stopped),
         }
+    }
+
+    /// Compares with one process that computes the slices of `stopped`.
+    pub(super) fn of_elastic(stopped: &Cluster, n_steps: u64) -> Self {
+        let replayed = Replayed::of_cluster(stopped).unwrap();
+        let lines = metrics(stopped);
+
+        let mut expected = lines.clone();
+        expected.resize(replayed.losses.len(), MetricsLine::default());
+        for (line, (step, losses)) in expected.iter_mut().zip(replayed.losses) {
+            line.step = step;
+            line.loss_by_rank = losses.into_iter().map(Some).collect();
+        }
+
+        Self {
+            n_generations: lines.last().unwrap().generation,
+            n_elastic_steps: replayed.n_elastic_steps,
+            digest: digest(stopped, n_steps),
+            calm_digest: replayed.digest,
+            difference: first_difference(&expected, &lines, Images::AlwaysThere),
+            audit: audit(stopped),
+        }
+    }
+}
+
+fn audit(stopped: &Cluster) -> String {
+    let mut audit = Process::start(
+        "m2t audit",
+        stopped.program("m2t").arg("audit").arg(stopped.output()),
+    );
+    if audit.wait() == Some(0) {
+        "clean".to_owned()
+    } else {
+        audit.output()
     }
 }
 

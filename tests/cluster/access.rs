@@ -62,6 +62,7 @@ fn without_a_token_nobody_joins_watches_or_steers() {
         &["readmit", "a"],
         &["dismiss", "a"],
         &["begin"],
+        &["elastic"],
     ] {
         let said = ended(without_token(&cluster, "m2t", arguments), 1);
         assert!(

@@ -7,6 +7,7 @@ mod audit;
 mod clients;
 mod damaged_checkpoints;
 mod disks;
+mod elastic;
 mod faults;
 mod introductions;
 mod logs;

@@ -24,14 +24,14 @@ fn assert_first_screen(n_machines: usize, n_devices: u32, health: &str) {
     let mut cluster = Cluster::new(ClusterSettings {
         world,
         min_devices: None,
-        experiment: "arch = \"resnet18\"\nbatch = 256\nsteps = 60\nwarmup_epochs = 0\n".to_owned(),
+        experiment: "arch = \"resnet18\"\nbatch = 1024\nsteps = 60\nwarmup_epochs = 0\n".to_owned(),
         ..ClusterSettings::fake()
     });
     cluster.start_coordinator();
     let settings = FleetSettings {
         n_machines,
         n_devices,
-        n_samples: 2560,
+        n_samples: 10_240,
         step_duration: Duration::from_millis(5),
     };
     let fleet = Fleet::start(&cluster, settings);
@@ -69,6 +69,19 @@ fn assert_first_screen(n_machines: usize, n_devices: u32, health: &str) {
             true
         );
     }
+
+    // With one machine of two, the ranks are spread evenly, and slices gain nothing.
+    if n_machines > 2 {
+        browser.wait_for("#reason", |text| text.ends_with("times as fast."));
+        browser.click("#order-elastic");
+        browser.click("#confirm-yes");
+        browser.wait_for("#fleet-summary", |text| {
+            text.ends_with("120 of 120 devices share elastic batches")
+        });
+    } else {
+        browser.wait_for(".machine.good .share", |text| text == "100 %");
+    }
+    browser.wait_for("#numbers", |text| text.contains("Goodput"));
 
     browser.click(".machine.bad summary");
     browser.click(".machine.bad .orders button:first-child");

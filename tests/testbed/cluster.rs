@@ -395,7 +395,7 @@ impl Cluster {
     pub fn wait_for_devices(&self, n: usize) -> Status {
         self.wait_for(&format!("{n} devices training"), |status| {
             let devices = status.machines.iter().flat_map(|machine| &machine.devices);
-            let placed = devices.filter(|device| !device.ranks.is_empty());
+            let placed = devices.filter(|device| !device.shard.is_empty());
             status.phase == PhaseName::Training && placed.count() == n
         })
     }

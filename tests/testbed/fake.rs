@@ -12,6 +12,7 @@ mod process;
 mod star;
 mod train;
 
+use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::{Rank, Recipe, Step};
 
 pub use control::{Control, Fault, VARIABLE as CONTROL_VARIABLE};
@@ -59,4 +60,14 @@ pub fn losses(step: Step, world: u32) -> (Vec<f64>, f64) {
     let by_rank: Vec<f64> = (0..world).map(|rank| loss_of_rank(step, Rank(rank))).collect();
     let mean = by_rank.iter().sum::<f64>() / f64::from(world);
     (by_rank, mean)
+}
+
+/// Returns the images of a device as a multiple of a rank's. The time of its step is proportional to that.
+pub(crate) fn load(config: &GenerationConfig) -> f64 {
+    let index = config.placement.index_of(&config.device);
+    let placed = &config.placement.devices[index.expect("the device is placed")];
+    match placed.slices.iter().sum::<u32>() {
+        0 => placed.ranks.len() as f64,
+        n_images => f64::from(n_images) / f64::from(config.recipe.training.batch_per_rank),
+    }
 }

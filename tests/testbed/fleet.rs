@@ -25,6 +25,7 @@ pub struct FleetSettings {
     /// Of each machine. A group must have at least two.
     pub n_devices: u32,
     pub n_samples: u64,
+    /// For the images of one rank. More images take longer.
     pub step_duration: Duration,
 }
 
@@ -80,6 +81,11 @@ impl Fleet {
     pub fn kill(&self, machine: usize) {
         self.machines[machine].abort();
         self.order(Order::Lose { machine });
+    }
+
+    /// Lets the devices of a machine take `factor` times as long from now on.
+    pub fn slow_down(&self, machine: usize, factor: f64) {
+        self.order(Order::SlowDown { machine, factor });
     }
 
     fn order(&self, order: Order) {

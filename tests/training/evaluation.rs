@@ -132,7 +132,7 @@ fn an_evaluation_changes_no_bit_and_is_the_same_everywhere() {
     }
 }
 
-fn linear_head(encoder: &Cluster, more: &str) -> String {
+pub(crate) fn linear_head(encoder: &Cluster, more: &str) -> String {
     format!(
         "base = \"linear_byol\"\narch = \"resnet18\"\nchannels = 8\nstem = \"small\"\npixels = 16\nbatch = 16\nepochs = 6\n\
          [linear]\nclasses = 6\ndigest = \"{}\"\n{more}\n[run]\nencoder = {:?}\nevaluate_every = 2\ncheckpoint_every = 10\n",

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod cut_links;
+mod elastic;
 mod evaluation;
 mod fused_norms;
 mod gpu;

@@ -66,7 +66,11 @@ fn account() -> RunLedger {
     };
     let ranks = vec![Rank(0), Rank(1)];
     let placement = Placement {
-        devices: vec![DevicePlacement { device, ranks }],
+        devices: vec![DevicePlacement {
+            device,
+            ranks,
+            slices: Vec::new(),
+        }],
     };
     let mut ledger = Ledger::default();
     ledger.extend(Generation(1), &placement, Step(N_STEPS));
@@ -118,6 +122,7 @@ fn losses_by_rank_may_be_missing_only_where_a_large_group_has_ended_early() {
                     .filter(|rank| rank % n_devices == index)
                     .map(Rank)
                     .collect(),
+                slices: Vec::new(),
             };
             span.placement.devices = (0..n_devices).map(placed).collect();
             let mut next = span.clone();

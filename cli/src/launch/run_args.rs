@@ -28,7 +28,7 @@ pub(crate) struct RunArgs {
     /// Train a finished run longer, from its last state on, with more --epochs
     #[arg(long, help_heading = RECIPE)]
     pub(crate) extend: bool,
-    /// Number of ranks [default: the recipe's]. Fewer devices host several ranks each, with equal results
+    /// Number of ranks [default: the recipe's]. Fewer devices host several ranks each
     #[arg(long, value_name = "N", help_heading = MACHINES)]
     pub(crate) world: Option<u32>,
     /// Number of devices with which a new run begins, over all machines [default: all of them; for m2t launch, as many
@@ -38,6 +38,10 @@ pub(crate) struct RunArgs {
     /// Smallest number of devices with which a run that has begun continues [default: 1]
     #[arg(long, value_name = "N", help_heading = MACHINES)]
     pub(crate) min_devices: Option<u32>,
+    /// Let the devices share each batch by their speed, so that a lost or slow device costs only its share. The result then
+    /// depends on which devices took part. A run keeps this once it is on
+    #[arg(long, help_heading = MACHINES)]
+    pub(crate) elastic: bool,
     /// Keep a copy of the run in a bucket. If the output folder is empty or damaged, continue from that copy
     #[arg(long, value_name = "s3://BUCKET/FOLDER")]
     pub(crate) mirror: Option<String>,
@@ -52,6 +56,9 @@ impl RunArgs {
         // As TOML writes numbers: 1.0 and 1e-7.
         sets.extend(self.lr.map(|lr| format!("lr256={lr:?}")));
         sets.extend(self.seed.map(|seed| format!("seed={seed}")));
+        if self.elastic {
+            sets.push("run.elastic=true".to_owned());
+        }
         sets
     }
 

@@ -160,6 +160,7 @@ fn keys_of_operation_that_can_change_the_result_are_not_called_harmless() {
         "tf32 = false",
         "deterministic = true",
         "fused_norms = false",
+        "elastic = true",
         "mixed_arithmetic = \"allow\"",
         "on_not_finite = \"skip\"",
     ] {

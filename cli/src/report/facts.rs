@@ -9,12 +9,12 @@ use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::imported::{ImportRecord, model_name};
 
 use super::run::RunReport;
-use crate::table::{short, span, utc};
+use crate::table::{shares, short, span, utc};
 
 /// Computes one fact of a run. `None` if unknown.
 type Fact = fn(&RunReport) -> Option<String>;
 
-const FACTS: [(&str, Fact); 27] = [
+const FACTS: [(&str, Fact); 29] = [
     ("Result", |run| compared(run, "result")),
     ("Baseline", |run| compared(run, "baseline")),
     ("Frozen teacher", |run| compared(run, "teacher")),
@@ -35,6 +35,10 @@ const FACTS: [(&str, Fact); 27] = [
     ("Time", time),
     ("Loss, first and last", losses),
     ("Speed", speed),
+    ("Goodput", |run| {
+        run.account.as_ref()?.goodput.as_ref().map(shares::goodput)
+    }),
+    ("Elastic batches", elastic_steps),
     ("Evaluations", evaluations),
     ("Regroups", regroups),
     ("Machines", machines),
@@ -182,6 +186,14 @@ fn speed(run: &RunReport) -> Option<String> {
     speed
         .is_finite()
         .then(|| format!("{speed:.1} images/s, {waiting:.1} % waiting for data"))
+}
+
+fn elastic_steps(run: &RunReport) -> Option<String> {
+    let spans = &run.account.as_ref()?.ledger.spans;
+    let elastic = spans.iter().filter(|span| span.placement.is_elastic());
+    let lengths = elastic.map(|span| span.upto.0.saturating_sub(span.from.0));
+    let n_steps = lengths.reduce(u64::saturating_add)?;
+    Some(format!("in {}", counted(n_steps, "step")))
 }
 
 fn accuracy(run: &RunReport, line: &EvaluationLine) -> String {

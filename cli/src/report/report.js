@@ -164,7 +164,7 @@ function regroupSection({ name, regroups }) {
 function recipeSection({ names, differences }) {
   const rows = differences.map(({ key, default: usual, values }) =>
     [element("code", {}, key), usual ?? "–", ...values.map((value) => element(new Set(values).size > 1 ? "b" : "span", {}, value ?? "–"))]);
-  const text = `Keys that differ ${several ? "between the runs (bold) or " : ""}from the default. Keys of [run] never change the result.`;
+  const text = `Keys that differ ${several ? "between the runs (bold) or " : ""}from the default. Keys of [run] may change when a run is resumed.`;
   return section("Recipe differences", note(text), table(["Key", "Default", ...names], rows, "none"));
 }
 

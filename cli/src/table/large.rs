@@ -20,7 +20,10 @@ pub(super) fn is_large(status: &Status) -> bool {
 
 /// Returns all machines with their lines, the most urgent first.
 pub(super) fn machines(status: &Status) -> Vec<(&MachineStatus, Vec<String>)> {
-    let all = status.machines.iter().map(|machine| (machine, lines_of(machine)));
+    let all = status
+        .machines
+        .iter()
+        .map(|machine| (machine, lines_of(machine, status)));
     all.sorted_by_key(|(machine, lines)| calmness(machine, lines))
         .collect()
 }
@@ -57,8 +60,8 @@ pub(super) fn first_machines(status: &Status) -> Vec<String> {
     lines
 }
 
-fn lines_of(machine: &MachineStatus) -> Vec<String> {
-    let mut lines = vec![heading(machine, sign(machine)) + &totals(&machine.devices)];
+fn lines_of(machine: &MachineStatus, status: &Status) -> Vec<String> {
+    let mut lines = vec![heading(machine, sign(machine)) + &totals(&machine.devices, status)];
     if let Some(network) = &machine.network
         && network.warning().is_some()
     {
@@ -80,14 +83,19 @@ fn is_troubled(device: &DeviceStatus) -> bool {
     is_behind(device) || !device.slow_files.is_empty()
 }
 
-fn totals(devices: &[DeviceStatus]) -> String {
-    let hosts = devices.iter().filter(|device| !device.ranks.is_empty());
+fn totals(devices: &[DeviceStatus], status: &Status) -> String {
+    let hosts = devices.iter().filter(|device| !device.shard.is_empty());
     let Some(step) = hosts.clone().map(|device| device.step).min() else {
         return format!("  {}, no rank", counted(devices.len() as u64, "device"));
     };
 
-    let n_ranks: usize = hosts.clone().map(|device| device.ranks.len()).sum();
-    let ranks = counted(n_ranks as u64, "rank");
+    let work = if status.is_elastic {
+        let images = hosts.clone().map(|device| device.shard.end - device.shard.start);
+        counted(images.sum(), "image")
+    } else {
+        let ranks = hosts.clone().map(|device| device.ranks.len() as u64);
+        counted(ranks.sum(), "rank")
+    };
     let n_hosts = counted(hosts.count() as u64, "device");
-    format!("  {ranks} on {n_hosts}, step {step}")
+    format!("  {work} on {n_hosts}, step {step}")
 }

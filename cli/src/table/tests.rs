@@ -51,6 +51,9 @@ pub(crate) fn status() -> Status {
         mismatches: Vec::new(),
         lost_machines: Vec::new(),
         speed_share: None,
+        is_elastic: false,
+        elastic_gain: None,
+        goodput: None,
         is_evaluating: false,
         generation: Generation(2),
         world: 4,
@@ -285,4 +288,40 @@ lost          ✗ node2, 1 h 1 min ago (1970-01-01 00:01 UTC): silent for 3000 m
 lost          start the worker again, or give the machine up with m2t dismiss node2
 ";
     assert!(render(&status).starts_with(expected), "{}", render(&status));
+}
+
+#[test]
+fn a_device_with_a_slice_trains_even_without_a_rank() {
+    let mut status = Status {
+        is_elastic: true,
+        ..status()
+    };
+    let devices = vec![device(0, &[], 52..64)];
+    status.machines[1] = machine("b", MachineActivity::Training, "training", devices);
+
+    let text = render(&status);
+    assert!(text.contains("3 of 3 devices share elastic batches"), "{text}");
+    assert!(text.contains("● 0 cpu  ranks -    images 52..64"), "{text}");
+}
+
+#[test]
+fn a_slowed_run_shows_its_goodput_and_the_gain_of_elastic_batches() {
+    let text = render(&Status {
+        elastic_gain: Some(1.49),
+        goodput: Some(m2t_common::protocol::pace::Goodput {
+            trained: 6000,
+            missing: 2500,
+            imbalance: 1499,
+            recovery: 1,
+            repeated: 0,
+        }),
+        ..status()
+    });
+
+    for line in [
+        "hint          m2t elastic would make the run about 1.5 times as fast\n",
+        "goodput       60.0 %; lost 25.0 % to missing devices, 15.0 % to imbalance\n",
+    ] {
+        assert!(text.contains(line), "{text}");
+    }
 }

@@ -24,6 +24,8 @@ pub enum OperatorCommand {
     Dismiss(MachineName),
     /// Stop waiting for more devices.
     Begin,
+    /// Turn elastic batches on, for the rest of the run.
+    Elastic,
 }
 
 /// The immediate reply. The status shows when the command has taken effect.
@@ -58,8 +60,12 @@ pub enum CommandAccepted {
     WillDrain { machine: MachineName },
     #[display("machine {machine} no longer counts as missing; it may still join again")]
     Dismissed { machine: MachineName },
-    #[display("the run begins on {}, with equal results, and grows when others join", crate::counted(*n_devices, "device"))]
+    #[display("the run begins on {}, and grows when others join", crate::counted(*n_devices, "device"))]
     WillBegin { n_devices: u64 },
+    #[display(
+        "elastic batches are on: devices get shares of each batch by their speed, so the result is no longer bit-reproducible"
+    )]
+    Elastic,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Display)]
@@ -112,6 +118,10 @@ pub enum CommandRefused {
         "no device is ready to train; start m2t-worker on a machine, and try again when m2t status shows it"
     )]
     NoDevices,
+    #[display(
+        "a run with teacher_statistics = \"local\" cannot be elastic, because each rank has its own statistics; add devices instead"
+    )]
+    CannotBeElastic,
     /// The run has ended, or is finishing its last step.
     #[display("the run is ending and accepts no more commands")]
     Over,

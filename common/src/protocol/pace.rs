@@ -25,3 +25,37 @@ impl fmt::Display for StepTimes {
         write!(f, "compute {compute} ms, data {data} ms, peers {peers} ms")
     }
 }
+
+/// Images that all attached and lost devices could have trained on since the run's first step, and what became of them. Pauses,
+/// and time without a coordinator, are left out.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Goodput {
+    /// Images of the steps that count.
+    pub trained: u64,
+    /// Lost because devices were missing or on standby.
+    pub missing: u64,
+    /// Lost because devices waited for one with more work, or a slower one.
+    pub imbalance: u64,
+    /// Lost between two generations.
+    pub recovery: u64,
+    /// Images of steps that were undone or had to be repeated.
+    pub repeated: u64,
+}
+
+impl Goodput {
+    /// Returns the images that were lost, by cause.
+    pub fn losses(&self) -> [(&'static str, u64); 4] {
+        [
+            ("missing", self.missing),
+            ("imbalance", self.imbalance),
+            ("recovery", self.recovery),
+            ("repeated", self.repeated),
+        ]
+    }
+
+    /// Returns `n_images` as a share of what the full cluster would have done, 0 to 1.
+    pub fn share(&self, n_images: u64) -> f64 {
+        let lost: f64 = self.losses().iter().map(|(_, n)| *n as f64).sum();
+        n_images as f64 / (self.trained as f64 + lost).max(1.0)
+    }
+}

@@ -1,9 +1,10 @@
-//! Placement: which device hosts which ranks.
+//! Placement: which device computes which images of each batch.
 //!
-//! Devices receive contiguous blocks of ranks, as equal as possible, larger blocks first. With as many
-//! devices as ranks, each device hosts one rank. With fewer devices, some host several. Placement is sticky:
-//! a device keeps its block, or gets it back, if some block still starts at the same rank. Every placement
-//! gives the same result. Stickiness only preserves caches and keeps the status easy to read.
+//! Each device has a contiguous part of the batch, in *slices*, each of which is one BatchNorm group. Usually the slices are the
+//! recipe's ranks, and every such placement gives the same result. An *elastic* placement cuts the batch elsewhere.
+//! [`Planner`] makes both.
+
+mod planner;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,15 +12,19 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{DeviceId, MachineName, Rank};
+pub use planner::{CLEAR_GAIN, Planner, Slowdowns};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DevicePlacement {
     pub device: DeviceId,
-    /// At least one; ascending, without gaps.
+    /// The ranks whose first image this device computes; ascending, without gaps. Only a device with `slices` may have none.
     pub ranks: Vec<Rank>,
+    /// In an elastic generation, the images in each of its slices; empty if all devices compute whole ranks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub slices: Vec<u32>,
 }
 
-/// All devices of a generation, in order of their lowest rank. The position in this order is a device's index
+/// All devices of a generation, in the order of their images. The position in this order is a device's index
 /// in the collective group. The first device hosts rank 0, creates the rendezvous and writes checkpoints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -30,31 +35,84 @@ pub struct Placement {
 /// For each device, the lowest rank of the block that it should get back.
 pub type PreferredRanks = BTreeMap<DeviceId, Rank>;
 
+impl DevicePlacement {
+    pub fn n_images(&self, batch_per_rank: u32) -> u64 {
+        self.sizes(batch_per_rank).map(u64::from).sum()
+    }
+
+    fn sizes(&self, batch_per_rank: u32) -> impl Iterator<Item = u32> {
+        let n_whole = if self.slices.is_empty() {
+            self.ranks.len()
+        } else {
+            0
+        };
+        std::iter::repeat_n(batch_per_rank, n_whole).chain(self.slices.iter().copied())
+    }
+}
+
 impl Placement {
-    /// Places `world` ranks, first on devices with a preferred rank. Surplus devices host none.
+    /// Places `world` whole ranks on equally fast devices.
     pub fn place(world: u32, devices: &[DeviceId], homes: &PreferredRanks) -> Option<Self> {
-        let mut waiting: Vec<&DeviceId> = devices.iter().collect();
-        waiting.sort_by_key(|device| (homes.get(device).is_none(), homes.get(device), *device));
-        waiting.dedup();
-        waiting.truncate(world as usize);
-        let n_blocks = u32::try_from(waiting.len()).unwrap_or(world);
+        let planner = Planner {
+            world,
+            batch_per_rank: 1,
+            largest_slice: None,
+            min_devices: 1,
+            source: None,
+            slowdowns: &Slowdowns::default(),
+            homes,
+        };
+        planner.plan(devices)
+    }
 
-        let blocks = (0..n_blocks).map(|i| block(world, n_blocks, i));
-        let mut owners = Vec::new();
-        for ranks in blocks.clone() {
-            let is_owner = |device: &&DeviceId| homes.get(device) == Some(&Rank(ranks.start));
-            let position = waiting.iter().position(is_owner);
-            owners.push(position.map(|i| waiting.remove(i)));
+    /// Whether the batch is cut otherwise than into the recipe's ranks.
+    pub fn is_elastic(&self) -> bool {
+        self.devices.iter().any(|placed| !placed.slices.is_empty())
+    }
+
+    /// Returns each device's slices as positions in the global batch. Each slice is one BatchNorm group.
+    pub fn slices(&self, batch_per_rank: u32) -> Vec<Vec<Range<u64>>> {
+        let per_rank = u64::from(batch_per_rank);
+        let mut next = 0;
+        let mut all = Vec::new();
+        for placed in &self.devices {
+            let mut own = Vec::new();
+            for &size in &placed.slices {
+                own.push(next..next + u64::from(size));
+                next += u64::from(size);
+            }
+
+            if own.is_empty() {
+                let starts = placed.ranks.iter().map(|rank| u64::from(rank.0) * per_rank);
+                own.extend(starts.map(|start| start..start + per_rank));
+            }
+            all.push(own);
         }
+        all
+    }
 
-        let mut rest = waiting.into_iter();
+    /// Gives the devices, in order, slices of these sizes.
+    pub fn of_slices(shares: impl IntoIterator<Item = (DeviceId, Vec<u32>)>, batch_per_rank: u32) -> Self {
         let mut devices = Vec::new();
-        for (owner, ranks) in owners.into_iter().zip(blocks) {
-            let device = owner.or_else(|| rest.next())?.clone();
-            let ranks = ranks.map(Rank).collect();
-            devices.push(DevicePlacement { device, ranks });
+        let mut start = 0u32;
+        for (device, slices) in shares {
+            let end = start + slices.iter().sum::<u32>();
+            let ranks = (start.div_ceil(batch_per_rank)..end.div_ceil(batch_per_rank))
+                .map(Rank)
+                .collect();
+            devices.push(DevicePlacement {
+                device,
+                ranks,
+                slices,
+            });
+            start = end;
         }
-        (n_blocks > 0).then_some(Self { devices })
+
+        let mut sizes = devices.iter().flat_map(|placed| &placed.slices);
+        if sizes.all(|size| *size == batch_per_rank) {
+            devices.iter_mut().for_each(|placed| placed.slices.clear());
+        }
+        Self { devices }
     }
 
     pub fn index_of(&self, device: &DeviceId) -> Option<usize> {
@@ -71,24 +129,23 @@ impl Placement {
         self.devices.first().map(|placed| &placed.device)
     }
 
-    /// Gives `device` the first block. The device that had it takes the block of `device`, or leaves the placement. If it
-    /// is the one that must `stay`, it takes the last block instead; if there is no other, nothing changes.
-    pub fn put_first(&mut self, device: &DeviceId, stay: Option<&DeviceId>) {
-        let Some(before) = self.first().cloned() else {
-            return;
-        };
-
-        let vacated = match self.index_of(device) {
+    /// Puts `device` first. If it is placed, it changes places with the first device, and each keeps its share. Otherwise it
+    /// replaces that device, or the last one if the first must `stay`; if there is no other, nothing changes.
+    pub fn put_first(&mut self, device: &DeviceId, stay: Option<&DeviceId>, batch_per_rank: u32) {
+        let index = match self.index_of(device) {
             Some(index) => index,
-            None if stay == Some(&before) => self.devices.len() - 1,
-            None => {
-                self.devices[0].device = device.clone();
-                return;
-            }
+            None if self.first().is_some_and(|first| Some(first) != stay) => 0,
+            None if self.devices.len() > 1 => self.devices.len() - 1,
+            None => return,
         };
+        self.devices[index].device = device.clone();
+        self.devices.swap(0, index);
 
-        self.devices[0].device = device.clone();
-        self.devices[vacated].device = before;
+        let shares = self
+            .devices
+            .iter()
+            .map(|placed| (placed.device.clone(), placed.sizes(batch_per_rank).collect()));
+        *self = Self::of_slices(shares, batch_per_rank);
     }
 
     /// Updates `homes`. If every device hosts one rank, it prefers this rank from now on, and no other device
@@ -107,14 +164,6 @@ impl Placement {
             }
         }
     }
-}
-
-/// Returns block `i` of `n` contiguous blocks of `0..world`, larger blocks first.
-fn block(world: u32, n: u32, i: u32) -> Range<u32> {
-    let size = world / n;
-    let n_larger = world % n;
-    let start = i * size + i.min(n_larger);
-    start..start + size + u32::from(i < n_larger)
 }
 
 #[cfg(test)]
@@ -192,7 +241,7 @@ mod tests {
         let after = |world, first: &str, stay: &str| {
             let devices = ["a:0", "a:1", "b:0"].map(device);
             let mut placement = Placement::place(world, &devices, &PreferredRanks::new()).unwrap();
-            placement.put_first(&device(first), Some(&device(stay)));
+            placement.put_first(&device(first), Some(&device(stay)), 2);
             Vec::from_iter(placement.devices.iter().map(|placed| placed.device.to_string())).join(" ")
         };
         assert_eq!(after(3, "b:0", "a:0"), "b:0 a:1 a:0");

@@ -104,6 +104,9 @@ pub enum LoaderStage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RankSamples {
     pub rank: Rank,
+    /// Position of the first sample within the rank. In an elastic generation, several slices may each have a part of it.
+    #[serde(default)]
+    pub first: u32,
     /// In batch order.
     pub samples: Vec<Sample>,
 }
@@ -182,6 +185,11 @@ pub enum DeviceEvent {
     /// NCCL failed on this device while the group connected, and blames no peer. The device then leaves the group.
     NotConnected {
         reason: String,
+    },
+    /// In an elastic generation, a slice of this size, which is larger than a rank, does not fit into the device's memory. The
+    /// device then leaves the group with its state.
+    OutOfMemory {
+        n_images: u32,
     },
     /// The state is loaded and the group is connected: the next step can begin.
     Ready {

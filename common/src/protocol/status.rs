@@ -62,6 +62,15 @@ pub struct Status {
     /// device hosts; absent without a group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub speed_share: Option<f64>,
+    /// Whether each generation may split the batch by the speed of its devices.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_elastic: bool,
+    /// The estimated factor by which `m2t elastic` would speed the run up; absent unless that is a clear gain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub elastic_gain: Option<f64>,
+    /// The images trained, against what the full cluster would have done; absent before the first step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub goodput: Option<crate::protocol::pace::Goodput>,
     /// How far the run is, once its data set is known.
     pub progress: Option<RunProgress>,
     /// The newest complete checkpoint.

@@ -2,9 +2,9 @@
 //!
 //! 1. Before a group trains, its devices compare a trial step on generated inputs (`arithmetic`). Only those that agree in
 //!    it check each other.
-//! 2. In a verified step, a second device computes each rank again. All devices check at once, because the group waits as
+//! 2. In a verified step, a second device computes each slice again. All devices check at once, because the group waits as
 //!    long for one pair as for all.
-//! 3. If a pair differs, all devices compute that rank, which tells data from hardware (`inquiry`).
+//! 3. If a pair differs, all devices compute that slice, which tells data from hardware (`inquiry`).
 //!
 //! Every device derives the same pairs and the same conclusion, without the coordinator.
 
@@ -16,14 +16,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
-use crate::{DeviceId, Placement, Rank, Step};
+use crate::{DeviceId, Placement, Step};
 pub use arithmetic::{ArithmeticDifference, Mixing, Party, TrialResult};
 pub use inquiry::{Fingerprint, InputCause, InputDifference, Inquiry, Mismatch, Testimony};
 
-/// The devices that compute a rank, by their positions in the placement.
+/// The devices that compute a slice, by their positions in the placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pair {
-    pub rank: Rank,
+    /// Its number among all slices of the batch; with whole ranks, the rank.
+    pub slice: usize,
     pub owner: usize,
     pub checker: usize,
 }
@@ -54,12 +55,17 @@ pub struct MismatchReport {
     pub is_open: bool,
 }
 
-/// Pairs each rank's device with another one of the same `arithmetic`, which has a value for each device. The partners
+/// Pairs each slice's device with another one of the same `arithmetic`, which has a value for each device. The partners
 /// move on with `round`.
 pub fn pairs(placement: &Placement, arithmetic: &[i64], round: u64) -> Vec<Pair> {
     let mut classes: BTreeMap<i64, Vec<usize>> = BTreeMap::new();
     for (position, kind) in arithmetic.iter().enumerate() {
         classes.entry(*kind).or_default().push(position);
+    }
+
+    let mut firsts = vec![0];
+    for (position, slices) in placement.slices(1).iter().enumerate() {
+        firsts.push(firsts[position] + slices.len());
     }
 
     let mut pairs = Vec::new();
@@ -70,14 +76,18 @@ pub fn pairs(placement: &Placement, arithmetic: &[i64], round: u64) -> Vec<Pair>
         let shift = (round % n_others as u64) as usize + n_others / 2;
 
         for (i, &owner) in peers.iter().enumerate() {
-            for (j, &rank) in placement.devices[owner].ranks.iter().enumerate() {
+            for (j, slice) in (firsts[owner]..firsts[owner + 1]).enumerate() {
                 let checker = peers[(i + 1 + (shift + j) % n_others) % peers.len()];
-                pairs.push(Pair { rank, owner, checker });
+                pairs.push(Pair {
+                    slice,
+                    owner,
+                    checker,
+                });
             }
         }
     }
 
-    pairs.sort_by_key(|pair| pair.rank);
+    pairs.sort_by_key(|pair| pair.slice);
     pairs
 }
 
@@ -95,8 +105,8 @@ impl PassedCheck {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::DeviceIndex;
     use crate::protocol::placement::PreferredRanks;
+    use crate::{DeviceIndex, Rank};
 
     fn placement(world: u32, n_machines: u32, n_each: u32) -> Placement {
         let device = |i: u32| DeviceId {
@@ -114,17 +124,33 @@ mod tests {
             let mut met = BTreeSet::new();
             for round in 0..u64::from(n - 1) {
                 let pairs = pairs(&placement, &vec![0; n as usize], round);
-                assert!(pairs.iter().map(|pair| pair.rank.0).eq(0..world));
+                assert!(pairs.iter().map(|pair| pair.slice as u32).eq(0..world));
                 let checkers: BTreeSet<usize> = pairs.iter().map(|pair| pair.checker).collect();
                 assert_eq!(checkers.len(), n as usize, "all devices work at once");
                 for pair in pairs {
-                    assert!(placement.devices[pair.owner].ranks.contains(&pair.rank));
+                    assert!(
+                        placement.devices[pair.owner]
+                            .ranks
+                            .contains(&Rank(pair.slice as u32))
+                    );
                     assert_ne!(pair.owner, pair.checker);
                     met.insert((pair.owner, pair.checker));
                 }
             }
             assert_eq!(met.len(), (n * (n - 1)) as usize);
         }
+    }
+
+    #[test]
+    fn every_slice_is_checked_even_on_a_device_without_ranks() {
+        let devices = placement(3, 3, 1).devices.into_iter().map(|placed| placed.device);
+        let placement = Placement::of_slices(devices.zip([vec![2], vec![2], vec![5, 3]]), 4);
+        assert_eq!(placement.devices[1].ranks, []);
+
+        let pairs = pairs(&placement, &[0; 3], 0);
+        let owners = Vec::from_iter(pairs.iter().map(|pair| (pair.slice, pair.owner)));
+        assert_eq!(owners, [(0, 0), (1, 1), (2, 2), (3, 2)]);
+        assert!(pairs.iter().all(|pair| pair.owner != pair.checker));
     }
 
     #[test]

@@ -117,7 +117,7 @@ pub fn choose(named: &str, n_devices: Option<u32>) -> Result<String, RecipeError
         n => format!("there are {n} devices here"),
     };
     Err(RecipeError::Argument(format!(
-        "{named} was published with {published}, but {here}; name one of these presets instead: each runs on any number of devices, with equal results"
+        "{named} was published with {published}, but {here}; name one of these presets instead: each runs on any number of devices"
     )))
 }
 

@@ -1,4 +1,4 @@
-//! How a run is operated: the keys of `[run]`. None of them changes the mathematics.
+//! How a run is operated: the keys of `[run]`. A resumed run may change them.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -85,6 +85,8 @@ pub struct RunConfig {
     pub data_wait: Duration,
     /// What follows a machine with other instructions or GPUs than those that trained before.
     pub mixed_arithmetic: MixedArithmetic,
+    /// Whether each generation may split the batch by the speed of its devices, instead of into ranks.
+    pub elastic: bool,
     /// Whether GPUs keep to algorithms that repeat their bits.
     pub deterministic: bool,
     /// Whether convolutions on GPUs may round float32 to TF32. See [`Self::uses_tf32`].
@@ -156,9 +158,11 @@ pub struct RunConfig {
 }
 
 impl RunConfig {
-    /// The keys that can change the result although a resumed run may change them: by its rounding, or by skipped steps.
-    pub const AFFECTING_RESULT: [&str; 5] = [
+    /// The keys that can change the result although a resumed run may change them: by its rounding, its BatchNorm groups, or
+    /// skipped steps.
+    pub const AFFECTING_RESULT: [&str; 6] = [
         "run.mixed_arithmetic",
+        "run.elastic",
         "run.deterministic",
         "run.tf32",
         "run.fused_norms",

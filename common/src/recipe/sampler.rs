@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Rank, Step};
 use crate::recipe::random::RandomStream;
+use crate::recipe::slice::Slice;
 
 /// Number of a file in the sorted index of the data set, `0..N`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -153,20 +154,24 @@ impl DistributedSampler {
 
     /// Returns the positions of `rank` within each global batch, `[r·b, (r+1)·b)`.
     pub fn positions_in_batch(&self, rank: Rank) -> std::ops::Range<u64> {
-        let b = u64::from(self.batch_per_rank);
-        u64::from(rank.0) * b..(u64::from(rank.0) + 1) * b
+        Slice::of_rank(rank, self.batch_per_rank).positions()
     }
 
     /// Returns the epoch of `step`, and the samples of `rank` in batch order.
     pub fn samples(&self, step: Step, rank: Rank) -> (u64, Vec<Sample>) {
+        let slice = Slice::of_rank(rank, self.batch_per_rank);
+        (self.epoch(step), self.samples_of(step, slice))
+    }
+
+    /// Returns the samples of a slice in batch order.
+    pub fn samples_of(&self, step: Step, slice: Slice) -> Vec<Sample> {
         let epoch = self.epoch(step);
         let permutation = Permutation::new(self.n_trained(), self.seed, epoch);
         let first = self.step_in_epoch(step) * self.global_batch();
-        let samples = self
-            .positions_in_batch(rank)
+        slice
+            .positions()
             .map(|i| self.trained(permutation.at(first + i)))
-            .collect();
-        (epoch, samples)
+            .collect()
     }
 }
 

@@ -209,6 +209,9 @@ impl RawRecipe {
             check.refuse("loss", &[], problem)
         } else if self.optimizer == OptimizerKind::AdamW && self.momentum >= 1.0 {
             check.refuse("momentum", &["optimizer"], "must be below 1 for AdamW; write 0.9")
+        } else if self.run.elastic && self.teacher_statistics == TeacherStatistics::Local {
+            let problem = "does not work with teacher_statistics = \"local\", where each rank has its own statistics; leave out one of the two";
+            check.refuse("run.elastic", &["teacher_statistics"], problem)
         } else {
             Ok(())
         }

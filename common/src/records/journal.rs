@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::protocol::machine::{DatasetInfo, ObjectVersions, StateSource};
 use crate::protocol::manifest::CheckpointName;
-use crate::protocol::placement::PreferredRanks;
+use crate::protocol::placement::{PreferredRanks, Slowdowns};
 use crate::protocol::report::{CheckpointReport, ReplacedFile};
 use crate::protocol::status::{LostMachine, PauseCause};
 use crate::recipe::sampler::Sample;
@@ -51,6 +51,8 @@ pub struct JournalState {
     /// Steps that changed nothing, because they were not finite.
     pub skipped: BTreeSet<Step>,
     pub preferred_ranks: PreferredRanks,
+    pub slowdowns: Slowdowns,
+    pub is_elastic: bool,
     /// Checkpoints from which a generation can start.
     pub checkpoints: BTreeMap<CheckpointName, CheckpointReport>,
     pub writers: FailedWriters,
@@ -112,7 +114,10 @@ impl JournalState {
 
     pub fn apply(&mut self, record: &JournalRecord) {
         match record {
-            JournalRecord::Run { recipe } => self.recipe = Some((**recipe).clone()),
+            JournalRecord::Run { recipe } => {
+                self.recipe = Some((**recipe).clone());
+                self.is_elastic = false;
+            }
             JournalRecord::InitialWeights(weights) => self.initial_weights = Some(weights.clone()),
             JournalRecord::Data(info) => {
                 // The damaged files were those of an earlier data set.
@@ -193,6 +198,8 @@ impl JournalState {
                 self.reopen();
                 self.start_from = None;
             }
+            JournalRecord::Elastic => self.is_elastic = true,
+            JournalRecord::Speeds { slowdowns } => self.slowdowns.clone_from(slowdowns),
             JournalRecord::Paused => self.paused = true,
             JournalRecord::PausedBy { cause } => {
                 self.paused = true;
@@ -222,6 +229,8 @@ impl JournalState {
         self.generation = self.generation.max(generation);
         self.starts.insert(generation, start);
         self.placement = placement.clone();
+        // A journal that was rebuilt from the ledger has no other sign of it.
+        self.is_elastic |= placement.is_elastic();
         self.writers.is_to_be_replaced = false;
 
         // The new generation repeats the steps after its start.

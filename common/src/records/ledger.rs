@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::counted;
 use crate::ids::{Generation, Rank, Step};
 use crate::protocol::machine::ObjectVersions;
+use crate::protocol::pace::Goodput;
 use crate::protocol::placement::Placement;
 use crate::protocol::report::ReplacedFile;
 use crate::protocol::verification::MismatchReport;
@@ -121,6 +122,9 @@ pub struct RunLedger {
     /// If present, checkpoints of later steps are in doubt or were undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counts_upto: Option<Step>,
+    /// As of the last change to this file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub goodput: Option<Goodput>,
     /// Present once steps were undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undone: Option<UndoneStates>,
@@ -182,6 +186,7 @@ pub fn audit(ledger: &Ledger, sampler: &DistributedSampler) -> Result<AuditRepor
     let mut newest = Generation(0);
     for span in ledger.spans.iter().skip(usize::from(at > Step(0))) {
         check_span(span, at, newest, sampler.world)?;
+        check_slices(span, sampler)?;
         at = span.upto;
         newest = span.generation;
     }
@@ -224,6 +229,26 @@ fn check_span(span: &LedgerSpan, at: Step, newest: Generation, world: u32) -> Re
         return Ok(());
     };
     Err(LedgerError(problem))
+}
+
+/// Checks that the slices of an elastic generation follow each other and fill the batch.
+fn check_slices(span: &LedgerSpan, sampler: &DistributedSampler) -> Result<(), LedgerError> {
+    if !span.placement.is_elastic() {
+        return Ok(());
+    }
+
+    let batch = sampler.global_batch();
+    let slices = span.placement.slices(sampler.batch_per_rank).concat();
+    let end = slices
+        .iter()
+        .try_fold(0, |next, slice| (slice.start == next).then_some(slice.end));
+    if end == Some(batch) {
+        return Ok(());
+    }
+    Err(LedgerError(format!(
+        "the slices of generation {} do not cover each of the batch's {batch} positions once",
+        span.generation
+    )))
 }
 
 #[cfg(test)]

@@ -30,6 +30,9 @@ impl Core {
         let reply = Effect::Reply { request, reply };
         match command.clone() {
             OperatorCommand::Pause if !self.journal.paused => self.reply_after(JournalRecord::Paused, reply),
+            OperatorCommand::Elastic if !self.journal.is_elastic => {
+                self.reply_after(JournalRecord::Elastic, reply)
+            }
             OperatorCommand::Resume => self.reply_after(JournalRecord::Resumed, reply),
             OperatorCommand::ResumeFrom(step) => self.reply_after(JournalRecord::ResumedFrom { step }, reply),
             OperatorCommand::Readmit(machine) => {
@@ -59,6 +62,7 @@ impl Core {
             OperatorCommand::Readmit(machine) => self.readmit(&machine),
             OperatorCommand::Dismiss(machine) => self.stop_awaiting(&machine),
             OperatorCommand::Begin => self.stop_waiting(),
+            OperatorCommand::Elastic => {}
         }
     }
 
@@ -107,6 +111,8 @@ impl Core {
                 Err(CommandRefused::NotLost { machine, lost })
             }
             OperatorCommand::Begin => self.validate_begin(),
+            OperatorCommand::Elastic if self.keeps_state_in_memory() => Ok(CommandAccepted::Elastic),
+            OperatorCommand::Elastic => Err(CommandRefused::CannotBeElastic),
         }
     }
 

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use m2t_common::protocol::status::PhaseName;
 use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName, Recipe, Step};
 
+use crate::goodput::GoodputCounter;
 use crate::group::LiveGroup;
 use crate::phase::Phase;
 use crate::{Core, DiskState, EndCause, JournalRecord, Notice};
@@ -58,6 +59,12 @@ impl Core {
         self.phase.gather(self.out.now);
         self.await_generation(disk.metrics);
         self.begin_roll_call();
+
+        self.goodput = GoodputCounter::resume(disk.goodput, self.progress.committed);
+        self.balance.measured.clone_from(&self.journal.slowdowns);
+        if self.settings.recipe.run.elastic && !self.journal.is_elastic {
+            self.persist(JournalRecord::Elastic);
+        }
 
         // Pretrained weights are a checkpoint of step 0.
         if fresh && self.progress.committed.0 == 0 {

@@ -26,6 +26,7 @@ impl Core {
                 self.device_quiesced(device, generation, step, broken);
             }
             DeviceEvent::NotConnected { reason } => self.device_not_connected(device, generation, &reason),
+            DeviceEvent::OutOfMemory { n_images } => self.device_out_of_memory(device, generation, n_images),
             DeviceEvent::Failed { reason } => self.device_failed(device, generation, reason),
             DeviceEvent::Refused { reason } => self.device_refused(device, generation, reason),
             DeviceEvent::Mismatch(mismatch) => self.devices_mismatched(generation, &mismatch),
@@ -117,6 +118,7 @@ impl Core {
             DeviceEvent::Standby
             | DeviceEvent::Quiesced { .. }
             | DeviceEvent::NotConnected { .. }
+            | DeviceEvent::OutOfMemory { .. }
             | DeviceEvent::Mismatch(_)
             | DeviceEvent::InputsDiffer(_)
             | DeviceEvent::Failed { .. }
@@ -267,8 +269,7 @@ impl Core {
         let group = self.phase.reporting_group();
         let is_member = group.is_some_and(|group| group.has_machine(&device.machine));
         let has_trained = self.progress.has_trained || self.progress.committed > self.journal.start_step();
-        let mut placed = self.journal.preferred_ranks.keys();
-        let took_part = is_member || placed.any(|placed| placed.machine == device.machine);
+        let took_part = is_member || self.journal.has_placed(&device.machine);
         if took_part && has_trained {
             return self.device_failed(device, generation, reason);
         }

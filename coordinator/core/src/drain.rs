@@ -1,9 +1,8 @@
 //! Drains, and the ways in which a run ends. In a drain all devices stop after the same step, with a
 //! checkpoint or with their state in memory.
 //!
-//! A group that trains on fewer devices than there are ranks also grows by a drain. When other devices are on
-//! standby, all members stop at the next step boundary with their state in memory. The next generation is
-//! placed on more devices.
+//! A group also grows, or splits its batch again, by a drain (see `balance`). All members stop at the next step boundary with
+//! their state in memory, and the next generation has the better placement.
 
 use m2t_common::protocol::machine::{RunOutcome, StopRequest, ToMachine};
 use m2t_common::records::journal::RosterChange;
@@ -111,22 +110,22 @@ impl Core {
         self.begin_drain(why);
     }
 
-    /// Starts a drain if the group can grow. First waits for machines that are still joining, so that several
+    /// Starts a drain if there is a better placement. First waits for machines that are still joining, so that several
     /// newcomers cost only one drain.
     fn settle_growth(&mut self) {
-        let can_grow = self.can_grow();
+        let why = self.better_placement();
         let now = self.out.now;
         let deadline = self.growth_deadline();
-        let is_alone = can_grow && !self.is_anyone_joining();
+        let is_alone = why.is_some() && !self.is_anyone_joining();
         let Phase::Generation(_, GroupPhase::Training { spare_since, .. }) = &mut self.phase else {
             return;
         };
 
-        match (can_grow, *spare_since) {
-            (false, _) => *spare_since = None,
-            (true, None) if !is_alone => *spare_since = Some(now),
-            (true, Some(_)) if !is_alone && deadline.is_none_or(|deadline| now < deadline) => {}
-            (true, _) => self.begin_drain(DrainReason::Grow),
+        match (why, *spare_since) {
+            (None, _) => *spare_since = None,
+            (Some(_), None) if !is_alone => *spare_since = Some(now),
+            (Some(_), Some(_)) if !is_alone && deadline.is_none_or(|deadline| now < deadline) => {}
+            (Some(why), _) => self.begin_drain(why),
         }
     }
 
@@ -138,17 +137,6 @@ impl Core {
             }
             _ => None,
         }
-    }
-
-    /// Whether a rank shares its device although another device is on standby. `false` until a step is
-    /// committed: a group that cannot complete a step would only be formed again.
-    fn can_grow(&self) -> bool {
-        let Phase::Generation(group, GroupPhase::Training { .. }) = &self.phase else {
-            return false;
-        };
-        let has_room = group.members.len() < self.settings.n_wanted();
-        let is_new = |device| !self.regroup.unequal_gpus.has_left_out(&device);
-        has_room && self.progress.committed > group.start() && self.available_devices().any(is_new)
     }
 
     /// Ends a drain once every device has stopped and the checkpoint is verified.

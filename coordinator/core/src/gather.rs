@@ -1,6 +1,7 @@
 //! Gathers devices and forms generations.
 
 use m2t_common::protocol::machine::StateSource;
+use m2t_common::protocol::placement::Planner;
 use m2t_common::{DeviceId, Generation, Placement, Step};
 
 use crate::group::LiveGroup;
@@ -157,7 +158,12 @@ impl Core {
         }
 
         if pending.is_empty() && self.is_beginning() && have < needed && needed > 1 {
-            pending.push("m2t begin starts the run with fewer, with equal results".to_owned());
+            let results = if self.journal.is_elastic {
+                ""
+            } else {
+                ", with equal results"
+            };
+            pending.push(format!("m2t begin starts the run with fewer{results}"));
         }
 
         if pending.is_empty() {
@@ -195,18 +201,21 @@ impl Core {
         self.bind_dataset();
 
         let devices = &self.usable_together(devices);
-        let world = self.settings.recipe.training.world;
-        // Devices with a state come first, and take part even if others are used to their ranks.
-        let n_placed = match start_from {
-            StateSource::Peer { .. } => devices.len().min(world as usize),
-            StateSource::Initial | StateSource::Checkpoint(_) => devices.len(),
+        let source = match &start_from {
+            StateSource::Peer { device, .. } => Some(device),
+            StateSource::Initial | StateSource::Checkpoint(_) => None,
         };
-        let placement = Placement::place(world, &devices[..n_placed], &self.journal.preferred_ranks);
-        let Some(mut placement) = placement.filter(|_| self.progress.plan.is_some()) else {
+        let placement = self.place(
+            &Planner {
+                source,
+                ..self.planner()
+            },
+            devices,
+        );
+        let Some(placement) = placement.filter(|_| self.progress.plan.is_some()) else {
             return;
         };
 
-        self.choose_writer(&mut placement, devices, &start_from);
         let generation = self.journal.generation.next();
         let start = start_from.step();
         let n_devices = placement.devices.len();

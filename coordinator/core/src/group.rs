@@ -1,6 +1,7 @@
 //! The devices of the current generation and the progress of each.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use m2t_common::protocol::machine::{GroupSpec, StateSource, StopRequest};
 use m2t_common::protocol::manifest::CheckpointName;
@@ -10,6 +11,7 @@ use m2t_common::{DeviceId, Generation, MachineName, Placement, Step};
 
 use crate::machine::devices_of;
 use crate::pace::Pace;
+use crate::speeds::SpeedWindow;
 use crate::tally::Tally;
 
 #[derive(Debug)]
@@ -27,6 +29,7 @@ pub(crate) struct LiveGroup {
     pub(crate) final_digest: Option<String>,
     pub(crate) digests: DigestComparison,
     pub(crate) members: BTreeMap<DeviceId, Member>,
+    pub(crate) speeds: SpeedWindow,
     stages: Tally<MemberStage>,
     steps: Tally<Step>,
 }
@@ -35,6 +38,8 @@ pub(crate) struct LiveGroup {
 pub(crate) struct Member {
     /// Its position in the placement.
     pub(crate) position: usize,
+    /// Its positions in each global batch.
+    pub(crate) shard: Range<u64>,
     stage: MemberStage,
     /// The last step it reported. Initially, the step at which the generation starts.
     step: Step,
@@ -99,15 +104,22 @@ impl LiveGroup {
             StateSource::Initial | StateSource::Peer { .. } => None,
         };
 
-        let member = |position| Member {
-            position,
-            step: start_from.step(),
-            ..Member::default()
-        };
-        let devices = journal.placement.devices.iter().enumerate();
-        let members: BTreeMap<_, _> = devices
-            .map(|(i, placed)| (placed.device.clone(), member(i)))
-            .collect();
+        let batch_per_rank = journal.recipe.as_ref()?.training.batch_per_rank;
+        let mut members = BTreeMap::new();
+        let mut end = 0;
+        for (position, placed) in journal.placement.devices.iter().enumerate() {
+            let shard = end..end + placed.n_images(batch_per_rank);
+            end = shard.end;
+            members.insert(
+                placed.device.clone(),
+                Member {
+                    position,
+                    shard,
+                    step: start_from.step(),
+                    ..Member::default()
+                },
+            );
+        }
 
         Some(Self {
             stages: members.values().map(Member::stage).collect(),
@@ -122,6 +134,7 @@ impl LiveGroup {
             n_mismatches: journal.checks.n_faults(),
             rendezvous: None,
             final_digest: None,
+            speeds: SpeedWindow::default(),
             digests: DigestComparison::default(),
         })
     }

@@ -4,6 +4,7 @@ use m2t_common::Step;
 use m2t_common::protocol::machine::FromMachine;
 use m2t_common::protocol::manifest::{CheckpointName, Origin};
 use m2t_common::protocol::operator_command::OperatorCommand;
+use m2t_common::protocol::pace::Goodput;
 use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::quality::verdict::MeasureHistory;
@@ -99,6 +100,8 @@ pub struct DiskState {
     /// Results, oldest first.
     pub evaluations: Vec<EvaluationLine>,
     pub measures: MeasureHistory,
+    /// As the ledger file has it.
+    pub goodput: Goodput,
     /// The weights with which the run began, as far as its files name any.
     pub initial_weights: Option<InitialWeights>,
 }

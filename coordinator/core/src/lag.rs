@@ -1,7 +1,5 @@
 //! Compares the devices of a group in each step, to find those that lag. `pace` explains the terms, and counts the lags.
 
-use std::collections::BTreeMap;
-
 use m2t_common::protocol::pace::StepTimes;
 use m2t_common::protocol::report::StepReport;
 use m2t_common::{DeviceId, Step};
@@ -20,7 +18,14 @@ impl LiveGroup {
         let of_first = self.members.values().take(1);
         let steps = of_first.flat_map(|member| member.reports.range(..=upto).map(|(step, _)| *step));
         for step in steps.collect::<Vec<_>>() {
-            for (device, paced) in self.paced(step).unwrap_or_default() {
+            let all = self.paced(step).unwrap_or_default();
+            if let Some((_, PacedStep { times, .. })) = all.first() {
+                let own = all.iter().map(|(_, paced)| own_seconds(paced.times));
+                self.speeds
+                    .add(times.compute + times.data + times.peers, own.collect());
+            }
+
+            for (device, paced) in all {
                 let member = self.members.get_mut(&device);
                 if let Some(notice) = member.and_then(|member| member.pace.add(&device, paced)) {
                     out.notify(notice);
@@ -29,17 +34,21 @@ impl LiveGroup {
         }
     }
 
-    fn paced(&self, step: Step) -> Option<BTreeMap<DeviceId, PacedStep>> {
+    /// Returns the devices in the order of the placement.
+    fn paced(&self, step: Step) -> Option<Vec<(DeviceId, PacedStep)>> {
         let mut all = Vec::new();
-        let mut per_rank = Vec::new();
+        let mut per_image = Vec::new();
+        let mut most_images = 0;
         for placed in &self.placement.devices {
-            let times = times_of(self.members.get(&placed.device)?.reports.get(&step)?)?;
-            per_rank.push(own_seconds(times) / placed.ranks.len() as f64);
+            let member = self.members.get(&placed.device)?;
+            let times = times_of(member.reports.get(&step)?)?;
+            let n_images = member.shard.end - member.shard.start;
+            most_images = most_images.max(n_images);
+            per_image.push(own_seconds(times) / n_images as f64);
             all.push((placed.device.clone(), times));
         }
 
-        let n_ranks = self.placement.devices.iter().map(|placed| placed.ranks.len());
-        let expected = (lower_median(per_rank)? * n_ranks.max()? as f64).max(f64::EPSILON);
+        let expected = (lower_median(per_image)? * most_images as f64).max(f64::EPSILON);
         let paced = all
             .into_iter()
             .map(|(device, times)| (device, judge(times, expected)));

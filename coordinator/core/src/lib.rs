@@ -29,7 +29,7 @@
 //! ```
 //! - **Draining:** all devices stop after the same step. They write a checkpoint if the run stops or
 //!   pauses, if too many files are damaged, or if too few devices remain. Otherwise they keep the state in
-//!   memory, because a machine leaves or is set aside, or because the group grows. The run's last step ends
+//!   memory, because a machine leaves or is set aside, or because the batch is split again. The run's last step ends
 //!   with a drain, too.
 //! - **Paused** replaces Gathering for as long as the run is to be paused.
 //! - **Failed:** every machine is set aside, because its trainers keep failing by themselves; or more files are
@@ -52,6 +52,7 @@
 
 mod arithmetic;
 mod assignments;
+mod balance;
 mod checkpoints;
 mod commands;
 mod connect_failures;
@@ -66,6 +67,7 @@ mod effect;
 mod evaluations;
 mod first_state;
 mod gather;
+mod goodput;
 mod group;
 mod handshake;
 mod input;
@@ -90,6 +92,7 @@ mod rollback;
 mod roster;
 mod samples;
 mod settings;
+mod speeds;
 mod spools;
 mod standby;
 mod status;
@@ -121,8 +124,10 @@ pub use resume::{ResumeError, check_extension, extend};
 pub use settings::CoreSettings;
 
 use assignments::SentPlacements;
+use balance::Balance;
 use checkpoints::Checkpoints;
 use evaluations::Evaluations;
+use goodput::GoodputCounter;
 use journal::Journal;
 use links::Links;
 use majority::Majority;
@@ -154,6 +159,8 @@ pub struct Core {
     checkpoints: Checkpoints,
     regroup: Regroup,
     rollback: RollbackStage,
+    balance: Balance,
+    goodput: GoodputCounter,
     links: Links,
     evaluations: Evaluations,
     samples: PendingSamples,
@@ -188,6 +195,8 @@ impl Core {
             checkpoints: Checkpoints::default(),
             regroup: Regroup::default(),
             rollback: RollbackStage::Idle,
+            balance: Balance::default(),
+            goodput: GoodputCounter::default(),
             links: Links::default(),
             evaluations: Evaluations::default(),
             samples: PendingSamples::new(&settings.recipe),
@@ -224,6 +233,7 @@ impl Core {
             mismatches: self.mismatches(usize::MAX),
             counts_upto: self.journal.counts_upto(),
             undone: self.journal.undone_states(),
+            goodput: self.goodput(),
         }
     }
 
@@ -278,6 +288,7 @@ impl Core {
     /// forms a generation once enough devices are available, and ends a drain once every device has stopped.
     /// It runs after each input, so that no handler has to check these conditions.
     fn settle(&mut self) {
+        self.settle_goodput();
         self.settle_roll_call();
         self.settle_links();
         self.settle_run();
@@ -286,6 +297,8 @@ impl Core {
             self.settle_run();
         }
         self.settle_lost_folder();
+        // A new generation may have gone back to a checkpoint.
+        self.settle_goodput();
     }
 
     fn settle_run(&mut self) {
@@ -300,6 +313,7 @@ impl Core {
 
         if self.phase.name() == PhaseName::Training {
             self.settle_data();
+            self.settle_speeds();
             self.settle_training();
         }
 

@@ -148,6 +148,14 @@ pub enum Notice {
         "machines with unequal numbers of GPUs could not train together; trying equal numbers, with the other GPUs on standby"
     )]
     UnequalGpus,
+    #[error(
+        "splitting the batch by the devices' measured speeds, for about {percent} % of the current speed{}",
+        too_slow(standing_by)
+    )]
+    Rebalanced {
+        percent: u64,
+        standing_by: Vec<DeviceId>,
+    },
     #[error("checkpoint {name} was not used, because its steps were undone")]
     UndoneCheckpoint { name: CheckpointName },
     #[error("machine {machine} reconnected")]
@@ -301,7 +309,18 @@ fn describe_command(command: &OperatorCommand) -> String {
         OperatorCommand::Drain(machine) => format!("requested a drain of machine {machine}"),
         OperatorCommand::Readmit(machine) => format!("readmitted machine {machine}"),
         OperatorCommand::Dismiss(machine) => format!("dismissed the lost machine {machine}"),
+        OperatorCommand::Elastic => "turned elastic batches on".to_owned(),
         OperatorCommand::Begin => "let the run begin with the devices that it has".to_owned(),
+    }
+}
+
+fn too_slow(devices: &[DeviceId]) -> String {
+    match devices {
+        [] => String::new(),
+        _ => format!(
+            "; on standby until a later trial: {}",
+            crate::reason::list(devices)
+        ),
     }
 }
 

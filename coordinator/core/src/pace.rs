@@ -2,7 +2,7 @@
 //!
 //! A step lasts equally long on all devices, because they wait for each other. What differs is a device's *own time*:
 //! the step without that wait. A device *lags* in a step if its own time is well above what the step would take with
-//! the group's median time per rank. So a device does not lag merely because it hosts more ranks than others.
+//! the group's median time per image. So a device does not lag merely because it has more images than others.
 //!
 //! ```text
 //!  keeps up ── lagged in 24 of the last 30 steps ──► slow ── in fewer than 10 ──► keeps up

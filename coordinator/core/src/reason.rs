@@ -51,6 +51,10 @@ pub enum JoinRefusal {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EndCause {
+    #[error(
+        "device {device} ran out of memory on {n_images} images, so the next slices are no larger than a rank"
+    )]
+    OutOfMemory { device: DeviceId, n_images: u32 },
     #[error("the trainer of device {device} failed: {reason}")]
     TrainerFailed { device: DeviceId, reason: String },
     /// A trainer refused its input before the first step. The notice that follows has the reason.
@@ -149,6 +153,8 @@ pub enum DrainReason {
     /// Devices are on standby while others host several ranks.
     #[error("more devices are available")]
     Grow,
+    #[error("another split of the batch suits the devices better")]
+    Rebalance,
     #[error("the last step is done")]
     LastStep,
     #[error("too many files are damaged")]

@@ -164,10 +164,10 @@ impl Core {
             !has_failed(device, cause) && !self.journal.distrusts(device) && may_answer(device)
         });
 
-        // A group that grows has lost nothing that could be replaced.
-        let is_growing =
-            self.phase.drains_for(DrainReason::Grow) && matches!(cause, EndCause::Drained { .. });
-        let replace_wait = if is_growing {
+        // A group that is only placed again has lost nothing that could be replaced.
+        let is_planned =
+            self.phase.drains_for(DrainReason::Grow) || self.phase.drains_for(DrainReason::Rebalance);
+        let replace_wait = if is_planned && matches!(cause, EndCause::Drained { .. }) {
             Duration::ZERO
         } else {
             self.settings.replace_wait
@@ -313,7 +313,7 @@ impl Core {
             (
                 self.order_to_save(machine),
                 is_away,
-                self.journal.writers.order(machine),
+                self.order_as_source(device, &self.journal.slowdowns),
             )
         });
         let donor = donor.map(|(device, step)| (device.clone(), *step));

@@ -34,6 +34,7 @@ impl Core {
     pub(crate) fn enrol(&mut self, machine: &MachineName, n_devices: usize) {
         let n_devices = u32::try_from(n_devices).unwrap_or(u32::MAX);
         if self.journal.roster.attached.get(machine) != Some(&n_devices) {
+            self.forget_speeds(machine);
             let machine = machine.clone();
             self.change_roster(RosterChange::Attached { machine, n_devices });
         }
@@ -97,18 +98,5 @@ impl Core {
             self.miss_since(&machine, since, Absence::Failed(by.to_string()));
             self.notify(Notice::Lost { machine, by });
         }
-    }
-
-    /// Estimates the group's speed against that of all attached and lost devices. A step takes as long as the device with
-    /// the most ranks needs.
-    pub(crate) fn speed_share(&self) -> Option<f64> {
-        let n_training = self.phase.group()?.members.len().max(1);
-        let n_attached: usize = self.members.machines().map(Machine::n_devices).sum();
-        let lost = self.journal.roster.lost.values();
-        let n_lost: usize = lost.map(|machine| machine.n_devices as usize).sum();
-
-        let world = self.settings.n_wanted();
-        let fewest_ranks = world.div_ceil(n_training.max(n_attached + n_lost));
-        Some(fewest_ranks as f64 / world.div_ceil(n_training) as f64)
     }
 }

@@ -20,16 +20,25 @@ use crate::progress::Progress;
 #[derive(Debug)]
 pub(crate) struct PendingSamples {
     world: u32,
+    batch_per_rank: usize,
     /// Whether the recipe asks for the full ledger.
     is_kept: bool,
     pub(crate) written: Step,
-    reported: BTreeMap<Step, BTreeMap<Rank, Vec<Sample>>>,
+    reported: BTreeMap<Step, StepSamples>,
+}
+
+#[derive(Debug, Default)]
+struct StepSamples {
+    whole: BTreeMap<Rank, Vec<Sample>>,
+    /// Of ranks that an elastic generation has cut, by their first position in the rank.
+    parts: BTreeMap<Rank, BTreeMap<u32, Vec<Sample>>>,
 }
 
 impl PendingSamples {
     pub(crate) fn new(recipe: &Recipe) -> Self {
         Self {
             world: recipe.training.world,
+            batch_per_rank: recipe.training.batch_per_rank as usize,
             is_kept: recipe.run.ledger == LedgerDetail::Full,
             written: Step(0),
             reported: BTreeMap::new(),
@@ -43,9 +52,14 @@ impl PendingSamples {
         }
 
         let said = self.reported.entry(step).or_default();
-        for RankSamples { rank, samples } in of_ranks {
-            if rank.0 < self.world {
-                said.entry(rank).or_insert(samples);
+        for RankSamples { rank, first, samples } in
+            of_ranks.into_iter().filter(|part| part.rank.0 < self.world)
+        {
+            let parts = said.parts.entry(rank).or_default();
+            parts.entry(first).or_insert(samples);
+            if parts.values().map(Vec::len).sum::<usize>() >= self.batch_per_rank {
+                let joined = std::mem::take(parts).into_values().flatten().collect();
+                said.whole.entry(rank).or_insert(joined);
             }
         }
     }
@@ -54,7 +68,7 @@ impl PendingSamples {
     pub(crate) fn settle(&mut self, progress: &Progress, out: &mut Output) {
         while self.written < progress.published {
             let said = self.reported.get(&self.written.next());
-            let is_whole = said.is_some_and(|said| said.len() >= self.world as usize);
+            let is_whole = said.is_some_and(|said| said.whole.len() >= self.world as usize);
             if !is_whole {
                 return;
             }
@@ -88,7 +102,9 @@ impl PendingSamples {
             out.push(Effect::WriteSamples(SampleLine {
                 step: self.written,
                 epoch: plan.sampler.epoch(done),
-                ranks: (0..self.world).map(|rank| said.remove(&Rank(rank))).collect(),
+                ranks: (0..self.world)
+                    .map(|rank| said.whole.remove(&Rank(rank)))
+                    .collect(),
             }));
         }
     }

@@ -1,6 +1,5 @@
 //! Builds the status: the core's state as plain data, with reasons as sentences.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use m2t_common::protocol::machine::DeviceInfo;
@@ -8,7 +7,7 @@ use m2t_common::protocol::status::{
     DeviceStatus, MachineActivity, MachineStatus, PhaseName, RunProgress, Status,
 };
 use m2t_common::recipe::TrainingPlan;
-use m2t_common::{DeviceId, Rank, counted};
+use m2t_common::{DeviceId, counted};
 
 use crate::Core;
 use crate::evaluations::EvaluationProgress;
@@ -46,6 +45,9 @@ impl Core {
             machines: machines.map(|machine| self.machine_status(machine)).collect(),
             lost_machines: self.journal.roster.lost.values().cloned().collect(),
             speed_share: self.speed_share(),
+            is_elastic: self.journal.is_elastic,
+            elastic_gain: self.elastic_gain(),
+            goodput: self.goodput(),
             progress: self.progress.plan.as_ref().map(|plan| self.run_progress(plan)),
             checkpoint: self.journal.newest_checkpoint().cloned(),
             mirror: None,
@@ -300,7 +302,7 @@ impl Core {
         DeviceStatus {
             index: device.index,
             kind: kind.to_owned(),
-            shard: self.shard_of(&ranks),
+            shard: member.map_or(0..0, |member| member.shard.clone()),
             ranks,
             step: member.map(Member::step).or(kept).unwrap_or_default(),
             data_wait: member.map_or(0.0, |member| member.data_wait),
@@ -309,18 +311,6 @@ impl Core {
             times: member.and_then(|member| member.pace.times()),
             slowdown: member.and_then(|member| member.pace.slowdown()),
             ..DeviceStatus::default()
-        }
-    }
-
-    /// Returns the positions of each global batch that these ranks compute. They are contiguous.
-    fn shard_of(&self, ranks: &[Rank]) -> Range<u64> {
-        if let Some(plan) = &self.progress.plan
-            && let Some(&first) = ranks.first()
-            && let Some(&last) = ranks.last()
-        {
-            plan.sampler.positions_in_batch(first).start..plan.sampler.positions_in_batch(last).end
-        } else {
-            0..0
         }
     }
 }

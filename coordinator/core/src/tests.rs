@@ -1,6 +1,7 @@
 //! Unit tests: each builds a state, passes one input and compares the effects as text. The text leaves out
 //! notices; `Story::notices` returns their kinds.
 
+mod balance;
 mod connecting;
 mod data;
 mod ending;

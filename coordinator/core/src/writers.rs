@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use m2t_common::protocol::machine::{StateSource, StopRequest};
+use m2t_common::protocol::machine::StopRequest;
 use m2t_common::{DeviceId, Generation, MachineName, Placement};
 
 use crate::group::MemberStage;
@@ -63,18 +63,19 @@ impl Core {
     }
 
     /// Gives the first place to the one of `devices` that is most likely to write checkpoints.
-    pub(crate) fn choose_writer(&self, placement: &mut Placement, devices: &[DeviceId], start: &StateSource) {
+    pub(crate) fn choose_writer(
+        &self,
+        placement: &mut Placement,
+        devices: &[DeviceId],
+        source: Option<&DeviceId>,
+    ) {
         let placed = placement.devices.iter().map(|placed| &placed.device);
         let best = placed
             .chain(devices)
             .min_by_key(|device| self.journal.writers.order(&device.machine));
 
-        let source = match start {
-            StateSource::Peer { device, .. } => Some(device),
-            StateSource::Initial | StateSource::Checkpoint(_) => None,
-        };
         if let Some(best) = best.cloned() {
-            placement.put_first(&best, source);
+            placement.put_first(&best, source, self.settings.recipe.training.batch_per_rank);
         }
     }
 

@@ -50,6 +50,8 @@ pub(super) fn write(text: &mut MetricsText, status: &Status, history: &RunHistor
     text.counter("m2t_mismatches_total", help, counters.n_mismatches);
 
     lost_machines(text, status);
+    shares(text, status);
+    goodput(text, status);
     verification(text, status);
     paces(text, &devices);
 }
@@ -67,6 +69,38 @@ fn lost_machines(text: &mut MetricsText, status: &Status) {
 
     let help = "Estimated speed as a share of that with all attached and lost devices.";
     text.gauge("m2t_speed_ratio", help, status.speed_share);
+}
+
+fn shares(text: &mut MetricsText, status: &Status) {
+    let help = "1 if the run has elastic batches, else 0.";
+    text.gauge("m2t_elastic", help, f64::from(status.is_elastic));
+    let help = "Estimated factor by which elastic batches would speed the run up, if that is a clear gain.";
+    text.gauge("m2t_elastic_gain_ratio", help, status.elastic_gain);
+
+    let batch = f64::from(status.world) * f64::from(status.batch_per_rank);
+    text.gauges(
+        "m2t_machine_batch_ratio",
+        "Share of each batch that a machine computes.",
+    );
+    for machine in &status.machines {
+        let shards = machine.devices.iter().map(|device| &device.shard);
+        let n_images: u64 = shards.map(|shard| shard.end - shard.start).sum();
+        text.sample(&[("machine", machine.name.as_str())], n_images as f64 / batch);
+    }
+}
+
+fn goodput(text: &mut MetricsText, status: &Status) {
+    let Some(goodput) = status.goodput else { return };
+    let help = "Images trained, as a share of what all attached and lost devices could have done.";
+    text.gauge("m2t_goodput_ratio", help, goodput.share(goodput.trained));
+
+    // Not counters, because an undone step moves its images from one outcome to another.
+    let help = "Images that the full cluster could have done: those trained, and those lost to each cause.";
+    text.gauges("m2t_goodput_images", help);
+    text.sample(&[("outcome", "trained")], goodput.trained as f64);
+    for (cause, n_images) in goodput.losses() {
+        text.sample(&[("outcome", cause)], n_images as f64);
+    }
 }
 
 fn verification(text: &mut MetricsText, status: &Status) {
@@ -99,12 +133,12 @@ impl ServerFacts {
     }
 }
 
-/// Returns the devices that host ranks, each with the name of its machine.
+/// Returns the devices that compute ranks or parts of them, each with the name of its machine.
 pub(super) fn hosting(machines: &[MachineStatus]) -> Vec<(&str, &DeviceStatus)> {
     let mut devices = Vec::new();
     for machine in machines {
-        let with_ranks = machine.devices.iter().filter(|device| !device.ranks.is_empty());
-        devices.extend(with_ranks.map(|device| (machine.name.as_str(), device)));
+        let training = machine.devices.iter().filter(|device| !device.shard.is_empty());
+        devices.extend(training.map(|device| (machine.name.as_str(), device)));
     }
     devices
 }

@@ -81,9 +81,14 @@ pub(super) fn request(args: &Args) -> Result<Request, UsageError> {
         None => Base::ByWorld(presets::for_world(args.world.unwrap_or_default())),
     };
 
+    let mut sets = args.set.clone();
+    if args.elastic {
+        sets.push("run.elastic=true".to_owned());
+    }
+
     Ok(Request {
         base,
-        sets: args.set.clone(),
+        sets,
         world: args.world,
     })
 }

@@ -38,7 +38,7 @@ pub(super) async fn events(app: App) -> Answer<impl IntoResponse> {
     blocking(move || Json(app.run.history.snapshot())).await
 }
 
-/// Carries out the same commands as `m2t pause`, `resume`, `stop`, `begin`, `drain`, `readmit` and `dismiss`.
+/// Carries out the same commands as `m2t pause`, `resume`, `stop`, `begin`, `elastic`, `drain`, `readmit` and `dismiss`.
 pub(super) async fn command(
     app: App,
     headers: HeaderMap,

@@ -184,8 +184,9 @@ fn live(wholes: &[Whole], number: u64) -> u64 {
                     OperatorCommand::Drain("b".parse().unwrap()),
                     OperatorCommand::Dismiss("b".parse().unwrap()),
                     OperatorCommand::Begin,
+                    OperatorCommand::Elastic,
                 ];
-                let command = command[draw.below(6) as usize].clone();
+                let command = command[draw.below(7) as usize].clone();
                 run.feed(Input::Command {
                     request: RequestId(i),
                     command,

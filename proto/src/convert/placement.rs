@@ -14,11 +14,14 @@ value!(DeviceId => (String, u32);
     |(name, index), field| Ok(Self { machine: Field::from_wire(name, field)?, index: DeviceIndex(index) })
 );
 
-message!(DevicePlacement = DevicePlacement { ranks | device = (machine, device) } check_ranks);
+message!(DevicePlacement = DevicePlacement { ranks, slices | device = (machine, device) } check_work);
 
-fn check_ranks(placed: &wire::DevicePlacement) -> Result<(), WireError> {
-    if placed.ranks.is_empty() {
+fn check_work(placed: &wire::DevicePlacement) -> Result<(), WireError> {
+    if placed.ranks.is_empty() && placed.slices.is_empty() {
         return Err(invalid("DevicePlacement.ranks", "a device without ranks"));
+    }
+    if placed.slices.contains(&0) {
+        return Err(invalid("DevicePlacement.slices", "a slice without images"));
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use m2t_common::Step;
 use m2t_common::protocol::gpu::GpuNetwork;
 use m2t_common::protocol::manifest::CheckpointName;
-use m2t_common::protocol::pace::StepTimes;
+use m2t_common::protocol::pace::{Goodput, StepTimes};
 use m2t_common::protocol::report::{
     CheckpointCost, CheckpointReport, DeviceEvent, LoaderStage, LossScaling, RankSamples, Rendezvous,
     ReplacedFile, StepReport, TeacherPass,
@@ -33,6 +33,7 @@ one_of!(DeviceEvent = news::News {
     Quiesced { step, broken } = Held: DeviceHeld,
     Rendezvous[rendezvous] = Rendezvous,
     NotConnected { reason } = NotConnected: NotConnected,
+    OutOfMemory { n_images } = OutOfMemory: OutOfMemory,
     Ready { step } = Ready: DeviceReady,
     Stepped(report) = Stepped,
     Checkpointed(report) = Checkpointed,
@@ -144,7 +145,7 @@ value!((String, f64) => wire::Measure;
 );
 
 message!(GpuNetwork = GpuNetwork { name, rdma_devices });
-message!(RankSamples = RankSamples { rank, samples });
+message!(RankSamples = RankSamples { rank, first, samples });
 message!(
     ReplacedFile = ReplacedFile {
         sample,
@@ -276,9 +277,19 @@ value!(Option<KnnSettings> => (Option<u32>, Option<f64>);
 message!(Status = RunStatus {
     experiment, phase, reason, generation, world, batch_per_rank, min_devices, waits, machines, progress, checkpoint,
     events, evaluations, name, measures, verdicts, paused_by, is_evaluating, mirror, comparison, teacher_pass,
-    closeness, evaluated_share, verification, mismatches, lost_machines, speed_share;
+    closeness, evaluated_share, verification, mismatches, lost_machines, speed_share, is_elastic, elastic_gain, goodput;
     at = at_unix_ms
 });
+
+message!(
+    Goodput = Goodput {
+        trained,
+        missing,
+        imbalance,
+        recovery,
+        repeated
+    }
+);
 
 message!(LostMachine = LostMachine { name, cause, n_devices, has_left; at = at_unix_ms });
 

@@ -144,11 +144,13 @@ fn all_news() -> Vec<DeviceEvent> {
             samples: vec![RankSamples {
                 rank: Rank(3),
                 samples: vec![Sample(7), Sample(u64::MAX)],
+                first: 5,
             }],
             measures: Measures::from([("feature_spread".into(), 0.25)]),
             initial_measures: Measures::from([("any_2".into(), -1e300)]),
         }),
         DeviceEvent::Checkpointed(checkpoint()),
+        DeviceEvent::OutOfMemory { n_images: 43 },
         DeviceEvent::NotConnected {
             reason: "no peer access".into(),
         },
@@ -297,6 +299,7 @@ fn group() -> GroupSpec {
             index: DeviceIndex(1),
         },
         ranks: ranks.iter().copied().map(Rank).collect(),
+        slices: vec![22, 21],
     };
     GroupSpec {
         start_digest: Some("digest".to_owned()),
@@ -392,6 +395,15 @@ fn status(phase: PhaseName) -> Status {
         mismatches: vec![mismatch_report()],
         lost_machines: vec![lost_machine()],
         speed_share: Some(0.5),
+        is_elastic: true,
+        elastic_gain: Some(1.5),
+        goodput: Some(m2t_common::protocol::pace::Goodput {
+            trained: 900,
+            missing: 60,
+            imbalance: 25,
+            recovery: 10,
+            repeated: 5,
+        }),
         verification: Some(m2t_common::protocol::status::VerificationStatus {
             cycle: 500,
             passed: Step(1000),

@@ -161,6 +161,7 @@ fn news() -> Vec<DeviceEvent> {
             samples: vec![RankSamples {
                 rank: Rank(1),
                 samples: vec![Sample(7), Sample(u64::MAX)],
+                first: 0,
             }],
             measures: Measures::new(),
             initial_measures: Measures::new(),
@@ -240,6 +241,7 @@ fn to_machine() -> Vec<ToMachine> {
         let placed = |index, ranks: &[u32]| DevicePlacement {
             device: device(index),
             ranks: ranks.iter().copied().map(Rank).collect(),
+            slices: Vec::new(),
         };
         Work::Train(GroupSpec {
             start_digest: Some("digest".to_owned()),

@@ -2,7 +2,7 @@
 //!
 //! - `hold`: a step. Trainers wait before it and all later ones until the file is removed, a stop is
 //!   requested, or they must quiesce.
-//! - `pace`: duration of each step in milliseconds.
+//! - `pace`: milliseconds that a step takes for the images of one rank. More images take longer.
 //! - `pace-MACHINE:DEVICE`: the same for one device. Trainers report this time as their own, whatever the clock says.
 //! - `starved`: while the file exists, devices report half of each step as a wait for data.
 //! - `collapsed`: while the file exists, devices report the measures of a collapsed encoder.
@@ -189,7 +189,7 @@ impl Control {
         self.number::<u64>("hold").is_some_and(|held| step.0 >= held)
     }
 
-    pub(super) fn step_duration(&self, device: &DeviceId) -> Duration {
+    pub(super) fn rank_duration(&self, device: &DeviceId) -> Duration {
         let own = self.number(&format!("pace-{device}"));
         Duration::from_millis(own.or_else(|| self.number("pace")).unwrap_or(0))
     }

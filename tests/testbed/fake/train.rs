@@ -1,19 +1,20 @@
 //! One generation of the fake trainer: it connects to the group, gets the initial state, and takes steps.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
-use m2t_common::Step;
 use m2t_common::protocol::machine::{StateSource, StopRequest};
 use m2t_common::protocol::report::{DeviceEvent, RankSamples, StepReport};
 use m2t_common::protocol::trainer::{GenerationConfig, OutputKind};
 use m2t_common::recipe::{LedgerDetail, TrainingPlan};
+use m2t_common::{Rank, Step};
 
 use super::inbox::GroupMessages;
 use super::leave::GroupExit;
 use super::process::FakeProcess;
 use super::star::{Meeting, StarNode};
-use super::{State, checkpoint, losses};
+use super::{State, checkpoint, load, losses};
 
 const HELD_POLL: Duration = Duration::from_millis(5);
 const CHECKPOINT_RETRY: Duration = Duration::from_millis(100);
@@ -151,7 +152,7 @@ impl FakeGroup<'_> {
                 self.last_checkpoint(step, &state)?;
                 return Ok(GenerationEnd::Over(DeviceEvent::Stopped { step }));
             }
-            std::thread::sleep(self.process.control.step_duration(&self.config.device));
+            std::thread::sleep(self.own_time());
             state = state.after(step);
             if self.process.control.corrupts(&self.config.device, step.next()) {
                 state = state.with_a_bit_flipped();
@@ -260,12 +261,33 @@ impl FakeGroup<'_> {
             return Ok(vec![]);
         }
         let plan = self.config.recipe.plan(self.config.n_samples)?;
-        let ranks = self.config.placement.devices[self.index].ranks.iter();
-        let of_rank = |&rank| RankSamples {
-            rank,
-            samples: plan.sampler.samples(step, rank).1,
-        };
-        Ok(ranks.map(of_rank).collect())
+        let per_rank = u64::from(self.config.recipe.training.batch_per_rank);
+
+        let mut parts = Vec::new();
+        for slice in self.slices() {
+            for number in slice.start / per_rank..slice.end.div_ceil(per_rank) {
+                let rank = Rank(u32::try_from(number)?);
+                let first = slice.start.saturating_sub(number * per_rank);
+                let end = per_rank.min(slice.end - number * per_rank);
+                let (_, samples) = plan.sampler.samples(step, rank);
+                parts.push(RankSamples {
+                    rank,
+                    first: u32::try_from(first)?,
+                    samples: samples[first as usize..end as usize].to_vec(),
+                });
+            }
+        }
+        Ok(parts)
+    }
+
+    fn slices(&self) -> Vec<Range<u64>> {
+        let per_rank = self.config.recipe.training.batch_per_rank;
+        self.config.placement.slices(per_rank).swap_remove(self.index)
+    }
+
+    fn own_time(&self) -> Duration {
+        let per_rank = self.process.control.rank_duration(&self.config.device);
+        per_rank.mul_f64(load(self.config))
     }
 
     fn report(&mut self, (step, after): (Step, &State), duration: Duration) -> anyhow::Result<()> {
@@ -278,7 +300,7 @@ impl FakeGroup<'_> {
             gradient_norm: 1.0,
             duration,
             data_wait: duration / if control.is_starved() { 2 } else { 10 },
-            peer_wait: duration.checked_sub(control.step_duration(&self.config.device)),
+            peer_wait: duration.checked_sub(self.own_time()),
             measures: control.measures(),
             state_digest: self
                 .config

@@ -12,7 +12,7 @@ use m2t_worker::supervisor::{ExitKind, Input, TrainerEvent, TrainerKey};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep_until};
 
-use crate::fake::{State, checkpoint, losses};
+use crate::fake::{State, checkpoint, load, losses};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TrainerId {
@@ -24,6 +24,7 @@ pub(super) enum Order {
     Line(TrainerId, ToTrainer),
     End(TrainerId),
     Lose { machine: usize },
+    SlowDown { machine: usize, factor: f64 },
     TrainUntil(Step),
 }
 
@@ -32,7 +33,8 @@ pub(super) struct Trainers {
     trainers: BTreeMap<TrainerId, Trainer>,
     /// `None` between generations.
     group: Option<Group>,
-    step_duration: Duration,
+    /// The time that each machine needs for a rank.
+    rank_durations: Vec<Duration>,
     until: Step,
 }
 
@@ -42,6 +44,7 @@ struct Trainer {
     state: Option<(Step, State)>,
     /// Whether the generation starts from its state.
     is_donor: bool,
+    load: f64,
 }
 
 struct Group {
@@ -53,15 +56,17 @@ struct Group {
     /// `None` until all members have joined.
     state: Option<(Step, State)>,
     stepped_at: Instant,
+    /// The slowest member's time for the current step.
+    step_duration: Duration,
 }
 
 impl Trainers {
     pub(super) fn new(inboxes: Vec<Events>, step_duration: Duration) -> Self {
         Self {
+            rank_durations: vec![step_duration; inboxes.len()],
             inboxes,
             trainers: BTreeMap::new(),
             group: None,
-            step_duration,
             until: Step(0),
         }
     }
@@ -82,7 +87,7 @@ impl Trainers {
         let group = self.group.as_ref()?;
         let (step, _) = group.state?;
         let is_held = step >= self.until && group.stop_request == StopRequest::Continue;
-        (!is_held).then(|| group.stepped_at + self.step_duration)
+        (!is_held).then(|| group.stepped_at + group.step_duration)
     }
 
     fn obey(&mut self, order: Order) {
@@ -90,6 +95,9 @@ impl Trainers {
             Order::Line(id, line) => self.read(id, line),
             Order::End(id) => self.exit(id),
             Order::TrainUntil(step) => self.until = step,
+            Order::SlowDown { machine, factor } => {
+                self.rank_durations[machine] = self.rank_durations[machine].mul_f64(factor);
+            }
             Order::Lose { machine } => {
                 self.trainers.retain(|id, _| id.machine != machine);
                 let has_member = |group: &mut Group| group.members.iter().any(|id| id.machine == machine);
@@ -112,6 +120,7 @@ impl Trainers {
             ToTrainer::Prepare(_) => self.say(id, DeviceEvent::Standby),
             ToTrainer::Start(config) => {
                 trainer.generation = config.generation;
+                trainer.load = load(&config);
                 trainer.is_donor = matches!(&config.start_from, StateSource::Peer { device, .. } if *device == config.device);
                 if config.placement.first() == Some(&config.device) {
                     self.open_group(id, config);
@@ -142,6 +151,7 @@ impl Trainers {
             stop_request: StopRequest::Continue,
             state: None,
             stepped_at: Instant::now(),
+            step_duration: Duration::ZERO,
         });
         let rendezvous = Rendezvous(b"simulated".to_vec());
         self.say(first, DeviceEvent::Rendezvous { rendezvous });
@@ -176,10 +186,17 @@ impl Trainers {
             StopRequest::Stop => return self.end(&group, &DeviceEvent::Stopped { step }),
         }
         let state = state.after(step);
-        let report = self.report(&group.config, step, &state);
+        let report = Self::report(&group, step, &state);
         let step = report.step;
         self.set_state(&mut group, step, state);
-        self.say_all(&group, &DeviceEvent::Stepped(report));
+        for &id in &group.members {
+            let own = StepReport {
+                peer_wait: Some(report.duration.saturating_sub(self.own_time(id))),
+                ..report.clone()
+            };
+            self.say(id, DeviceEvent::Stepped(own));
+        }
+
         let plan = group
             .config
             .recipe
@@ -195,16 +212,21 @@ impl Trainers {
         self.group = Some(group);
     }
 
-    fn report(&self, config: &GenerationConfig, taken: Step, after: &State) -> StepReport {
+    fn own_time(&self, id: TrainerId) -> Duration {
+        let load = self.trainers.get(&id).map_or(0.0, |trainer| trainer.load);
+        self.rank_durations[id.machine].mul_f64(load)
+    }
+
+    fn report(group: &Group, taken: Step, after: &State) -> StepReport {
+        let config = &group.config;
         let (loss_by_rank, loss) = losses(taken, config.recipe.training.world);
         StepReport {
             step: taken.next(),
             loss,
             loss_by_rank,
             gradient_norm: 1.0,
-            duration: self.step_duration,
-            data_wait: self.step_duration / 200,
-            peer_wait: Some(self.step_duration / 10),
+            duration: group.step_duration,
+            data_wait: group.step_duration / 200,
             state_digest: config
                 .recipe
                 .is_desync_check(taken.next())
@@ -216,6 +238,9 @@ impl Trainers {
     fn set_state(&mut self, group: &mut Group, step: Step, state: State) {
         group.state = Some((step, state));
         group.stepped_at = Instant::now();
+        let times = group.members.iter().map(|id| self.own_time(*id));
+        group.step_duration = times.max().unwrap_or_default();
+
         for id in &group.members {
             self.trainers.entry(*id).or_default().state = group.state;
         }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use m2t_common::recipe::sampler::{DistributedSampler, ViewCycle};
 use m2t_common::recipe::{Augment, AugmentOn};
-use m2t_common::{Rank, Step};
+use m2t_common::{Rank, Slice, Step};
 use m2t_data::decode::DecodeRules;
 use m2t_data::loader::PrecomputedFeatures;
 use m2t_data::{ElementType, Index, Loader, LoaderSettings};
@@ -36,7 +36,7 @@ fn load(folder: &Path, threads: u32, seed: u64) -> f64 {
         index,
         decoding: DecodeRules::default(),
         augment: Augment::published(),
-        ranks: vec![Rank(0)],
+        slices: vec![Slice::of_rank(Rank(0), BATCH)],
         pixels: 224,
         element: ElementType::F32,
         augment_on: AugmentOn::Cpu,

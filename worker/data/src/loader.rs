@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use m2t_common::recipe::sampler::{DistributedSampler, Sample, ViewCycle};
 use m2t_common::recipe::{Augment, AugmentOn};
-use m2t_common::{Rank, Step};
+use m2t_common::{Slice, Step};
 
 use crate::base::store_failure::StoreFailure;
 use crate::index::Index;
@@ -47,8 +47,8 @@ pub struct LoaderSettings {
     pub decoding: DecodeRules,
     pub augment: Augment,
     pub shards: DistributedSampler,
-    /// Ranks to load for, in the order of a batch.
-    pub ranks: Vec<Rank>,
+    /// Slices to load for, in the order of a batch.
+    pub slices: Vec<Slice>,
     /// Lets later epochs repeat the random views of earlier ones.
     pub cycle: ViewCycle,
     pub precomputed: PrecomputedFeatures,
@@ -69,11 +69,11 @@ pub struct LoaderSettings {
     pub read_timeout: Duration,
 }
 
-/// The views of one step for the ranks of one device.
+/// The views of one step for the slices of one device.
 #[derive(Debug, PartialEq)]
 pub struct Batch {
     pub step: Step,
-    pub ranks: Vec<RankViews>,
+    pub slices: Vec<SliceViews>,
     /// How long [`Loader::next`] waited for this batch.
     pub waited: Duration,
     pub times: StageTimes,
@@ -82,8 +82,8 @@ pub struct Batch {
 }
 
 #[derive(Debug, PartialEq)]
-pub struct RankViews {
-    pub rank: Rank,
+pub struct SliceViews {
+    pub slice: Slice,
     /// In batch order, including the samples of replaced files.
     pub samples: Vec<Sample>,
     pub views: [Views; 2],
@@ -93,7 +93,7 @@ pub struct RankViews {
     pub precomputed: Option<PrecomputedImages>,
 }
 
-/// Precomputed data of a rank's images, in batch order.
+/// Precomputed data of a slice's images, in batch order.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PrecomputedImages {
     /// The features of all images, one after another, as bytes.
@@ -108,7 +108,7 @@ pub struct PrecomputedFeatures(Option<Arc<Look>>);
 
 type Look = dyn Fn(u64, &[Sample]) -> Lookup + Send + Sync;
 
-/// What is known of the features of a rank's images.
+/// What is known of the features of a slice's images.
 #[derive(Debug)]
 pub enum Lookup {
     Known(PrecomputedImages),

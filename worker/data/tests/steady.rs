@@ -14,7 +14,7 @@ use std::time::Duration;
 use jpeg_encoder::{ColorType, Encoder, SamplingFactor};
 use m2t_common::recipe::sampler::{DistributedSampler, Sample, ViewCycle};
 use m2t_common::recipe::{Augment, AugmentOn};
-use m2t_common::{Rank, Step};
+use m2t_common::{Rank, Slice, Step};
 use m2t_data::augment::Normalization;
 use m2t_data::decode::DecodeRules;
 use m2t_data::loader::PrecomputedFeatures;
@@ -82,7 +82,7 @@ fn settings(index: &Arc<Index>, batch: u32) -> LoaderSettings {
             world: 1,
             batch_per_rank: batch,
         },
-        ranks: vec![Rank(0)],
+        slices: vec![Slice::of_rank(Rank(0), batch)],
         pixels: PIXELS,
         element: ElementType::F32,
         augment_on: AugmentOn::Cpu,

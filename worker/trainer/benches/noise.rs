@@ -11,7 +11,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use clap::Parser;
 use m2t_common::recipe::AugmentOn;
-use m2t_common::{Rank, Recipe, Step};
+use m2t_common::{Rank, Recipe, Slice, Step};
 use m2t_data::decode::DecodeRules;
 use m2t_data::loader::PrecomputedFeatures;
 use m2t_data::{Cache, ElementType, Index, Loader, LoaderSettings};
@@ -83,7 +83,7 @@ fn two_batches(recipe: &Recipe, data: &Path) -> Result<[Tensor; 2]> {
         decoding: DecodeRules::of(recipe),
         augment: recipe.augment.clone(),
         shards,
-        ranks: vec![Rank(0)],
+        slices: vec![Slice::of_rank(Rank(0), BATCH)],
         cycle: recipe.view_cycle(),
         precomputed: PrecomputedFeatures::default(),
         n_views: 1,
@@ -100,7 +100,7 @@ fn two_batches(recipe: &Recipe, data: &Path) -> Result<[Tensor; 2]> {
     let mut next = || {
         let batch = loader.next()?;
         let size = [i64::from(BATCH), side, side, 3];
-        let views = Tensor::from_data_size(batch.ranks[0].views[0].bytes(), &size, Kind::Float);
+        let views = Tensor::from_data_size(batch.slices[0].views[0].bytes(), &size, Kind::Float);
         anyhow::Ok(views.permute([0, 3, 1, 2]).to_kind(kind(recipe)))
     };
     Ok([next()?, next()?])

@@ -16,6 +16,7 @@ use m2t_common::protocol::trainer::{
     GenerationConfig, UNVERSIONED, VERSION, VersionMismatch, check_versions,
 };
 use m2t_common::recipe::KnnSettings;
+use m2t_common::records::ledger::RunLedger;
 use m2t_program::log::{Audience, LogOptions, Messages, Results};
 use m2t_torch::cuda::{CudaError, catch_failure};
 use m2t_trainer::commands::check_gpu::{check_gpu, connect};
@@ -31,9 +32,9 @@ use m2t_trainer::evaluation::FeatureClassifier;
 use m2t_trainer::link::input_error::{InputError, last_event};
 use m2t_trainer::link::membership::Membership;
 use m2t_trainer::link::{DaemonConnection, EventSink, StdoutSink, TrainerTask};
-use m2t_trainer::process::TrainerProcess;
 use m2t_trainer::process::fused_norms::FusedNorms;
 use m2t_trainer::process::hardware::{self, GpuSharing, Hardware};
+use m2t_trainer::process::{TrainerProcess, replay};
 use m2t_trainer::state::checkpoint;
 use m2t_weights::{export, import};
 use signal_hook::low_level::exit;
@@ -89,6 +90,9 @@ enum Command {
         daemon_version: Option<String>,
         /// JSON file with the configuration that a daemon would send: placement, recipe, paths
         start: Option<PathBuf>,
+        /// Compute the slices of each generation in this ledger.json, and stop at its end; reproduces an elastic run
+        #[arg(long, value_name = "FILE", conflicts_with = "link")]
+        ledger: Option<PathBuf>,
         /// Train on this GPU instead of the CPU; a number or UUID
         #[arg(long, value_name = "NAME")]
         gpu: Option<GpuName>,
@@ -233,13 +237,14 @@ fn run(command: Command) -> anyhow::Result<()> {
             link,
             daemon_version,
             start,
+            ledger,
             gpu,
         } => match link {
             Some(socket) => {
                 check_versions(daemon_version.as_deref().unwrap_or(UNVERSIONED), VERSION)?;
                 under_a_daemon(&socket, gpu.as_ref())
             }
-            None => by_hand(&start.unwrap_or_default(), gpu.as_ref()),
+            None => by_hand(&start.unwrap_or_default(), ledger.as_deref(), gpu.as_ref()),
         },
         Command::Gpus { if_any: true, .. } => print_json(&hardware::gpus_if_any()?),
         Command::Gpus { names, .. } => print_json(&hardware::gpus(&names)?),
@@ -349,7 +354,11 @@ fn under_a_daemon(socket: &std::path::Path, gpu: Option<&GpuName>) -> anyhow::Re
     exit(i32::from(ended.is_err()))
 }
 
-fn by_hand(file: &std::path::Path, gpu: Option<&GpuName>) -> anyhow::Result<()> {
+fn by_hand(
+    file: &std::path::Path,
+    ledger: Option<&std::path::Path>,
+    gpu: Option<&GpuName>,
+) -> anyhow::Result<()> {
     let hardware = Hardware::named(gpu, GpuSharing::Exclusive)?;
     let text = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     let config: GenerationConfig = serde_json::from_slice(&text)
@@ -360,8 +369,17 @@ fn by_hand(file: &std::path::Path, gpu: Option<&GpuName>) -> anyhow::Result<()> 
     );
 
     let (task, tasks) = channel();
-    let membership = Arc::new(Membership::new(config.generation));
-    task.send(TrainerTask::Start(Box::new(config), membership))?;
+    if let Some(file) = ledger {
+        let text = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+        let account: RunLedger = serde_json::from_slice(&text)
+            .with_context(|| format!("{} is not the ledger.json of a run", file.display()))?;
+        for generation in replay::tasks(&config, &account.ledger)? {
+            task.send(generation)?;
+        }
+    } else {
+        let membership = Arc::new(Membership::new(config.generation));
+        task.send(TrainerTask::Start(Box::new(config), membership))?;
+    }
     drop(task);
     TrainerProcess::new(Arc::new(StdoutSink), hardware, FusedNorms::default()).run(&tasks)
 }

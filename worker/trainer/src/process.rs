@@ -11,6 +11,7 @@ pub mod generation;
 pub mod group;
 pub mod hardware;
 pub mod peer_recovery;
+pub mod replay;
 pub mod run_cache;
 
 use std::sync::Arc;

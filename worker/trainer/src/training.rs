@@ -10,10 +10,11 @@ pub mod fingerprint;
 pub mod group_exit;
 mod judging;
 mod matching;
+mod memory;
 pub mod objective;
 pub mod optimizer;
-pub mod rank_images;
 pub mod reduction;
+pub mod slice_images;
 pub mod step;
 mod teacher_pass;
 pub mod trial;
@@ -23,12 +24,12 @@ pub mod writer;
 use std::time::{Duration, Instant};
 
 use itertools::Itertools;
+use m2t_common::Step;
 use m2t_common::protocol::machine::{StateSource, StopRequest};
 use m2t_common::protocol::report::{DATA_WAIT_THRESHOLD, DeviceEvent, RankSamples, ReplacedFile, StepReport};
 use m2t_common::protocol::trainer::OutputKind;
 use m2t_common::quality::measures::Measures;
 use m2t_common::recipe::{Dtype, LedgerDetail, MAX_SKIPPED_STEPS, OnNotFinite, Recipe, TrainingPlan};
-use m2t_common::{Rank, Step};
 use m2t_data::{Batch, Index, LoadError};
 use m2t_torch::TorchError;
 use m2t_torch::collective::ReduceOp;
@@ -42,10 +43,11 @@ use crate::state::checkpoint::CheckpointMetadata;
 use crate::training::context::GenerationContext;
 use crate::training::feed::{DeviceBatch, Feed};
 use crate::training::group_exit::GroupExit;
-use crate::training::rank_images::RankImages;
 use crate::training::reduction::StepError;
+use crate::training::slice_images::SliceImages;
 use crate::training::step::{Attempt, Committed, Trainer};
 use arithmetic::{Arithmetic, RepeatableDevice};
+use memory::within_memory;
 use verification::OwnStep;
 use writer::{CheckpointJob, CheckpointWriter, WritePolicy};
 
@@ -130,7 +132,7 @@ impl TrainingLoop<'_> {
 
         let mut began = Instant::now();
         while !self.is_last() && stop_request == StopRequest::Continue {
-            let loaded = feed.batch(|event| self.context.send(event))?;
+            let loaded = within_memory(self.context, &[], || feed.batch(|event| self.context.send(event)))?;
             let Some(committed) = self.train_on(&loaded)? else {
                 return self.end();
             };
@@ -206,14 +208,13 @@ impl TrainingLoop<'_> {
     /// Runs a step. Returns `None` if it was dropped, and the run must not go on.
     fn train_on(&mut self, loaded: &DeviceBatch) -> Result<Option<Committed>, GroupExit> {
         let DeviceBatch { batch, uploaded } = loaded;
-        let membership = self.context.membership;
-        let inputs = self.inputs(batch, uploaded)?;
+        let inputs = within_memory(self.context, &[], || self.inputs(batch, uploaded))?;
         let schedule = &self.context.plan.schedule;
-        let stop_request = membership.stop_request();
+        let stop_request = self.context.membership.stop_request_in(self.step().next());
         let Attempt {
             contributions,
             reduced,
-        } = self.trainer.attempt(&inputs, schedule, stop_request)?;
+        } = within_memory(self.context, &[], || self.attempt(&inputs, stop_request))?;
 
         let own = OwnStep {
             loaded,
@@ -246,9 +247,21 @@ impl TrainingLoop<'_> {
             return Ok(None);
         }
 
+        self.context.membership.request_stop(stop_request);
         let stop_request = self.agree()?;
         let skipped = self.trainer.skip(stop_request);
         Ok(Some(Committed { check, ..skipped }))
+    }
+
+    /// Computes and reduces a step. A sum that fails is an error at once, because it too may have lacked memory.
+    fn attempt(&mut self, inputs: &[Vec<Tensor>], stop_request: StopRequest) -> Result<Attempt, GroupExit> {
+        let attempt = self
+            .trainer
+            .attempt(inputs, &self.context.plan.schedule, stop_request)?;
+        match attempt.reduced {
+            Err(StepError::Collective(error)) => Err(error.into()),
+            _ => Ok(attempt),
+        }
     }
 
     /// Sends the final event when the last checkpoint is on the disk.
@@ -335,9 +348,12 @@ impl TrainingLoop<'_> {
             path: file.path.display().to_string(),
             reason: file.reason.clone(),
         });
-        let consumed = batch.ranks.iter().map(|of_rank| RankSamples {
-            rank: of_rank.rank,
-            samples: of_rank.samples.clone(),
+        let consumed = batch.slices.iter().flat_map(|loaded| {
+            loaded.slice.parts().map(|part| RankSamples {
+                rank: part.rank,
+                first: part.first,
+                samples: loaded.samples[part.images].to_vec(),
+            })
         });
         let is_full = self.context.config.recipe.run.ledger == LedgerDetail::Full;
         let samples = if is_full { consumed.collect() } else { Vec::new() };
@@ -362,34 +378,34 @@ impl TrainingLoop<'_> {
         }
     }
 
-    /// Returns what the objective reads of each rank's images. A teacher's targets come last.
-    fn inputs(&self, batch: &Batch, uploaded: &[Vec<Tensor>]) -> Result<Vec<(Rank, Vec<Tensor>)>, GroupExit> {
+    /// Returns what the objective reads of each slice's images. A teacher's targets come last.
+    fn inputs(&self, batch: &Batch, uploaded: &[Vec<Tensor>]) -> Result<Vec<Vec<Tensor>>, GroupExit> {
         let load = |chunk: &Chunk| self.load_patiently(chunk);
-        let inputs = self.of_each_rank(batch, uploaded, |images| {
+        let inputs = self.of_each_slice(batch, uploaded, |images| {
             let mut inputs = self.trainer.objective.inputs(images);
             if let Some(teacher) = self.teacher {
                 inputs.push(teacher.targets(&images.shown(), &load)?);
             }
-            Ok((images.rank.rank, inputs))
+            Ok(inputs)
         });
 
         let inputs: anyhow::Result<_> = inputs.into_iter().collect();
         inputs.map_err(|error| self.without_inputs(error))
     }
 
-    fn of_each_rank<T>(
+    fn of_each_slice<T>(
         &self,
         batch: &Batch,
         uploaded: &[Vec<Tensor>],
-        read: impl Fn(&RankImages<'_>) -> T,
+        read: impl Fn(&SliceImages<'_>) -> T,
     ) -> Vec<T> {
-        let all = batch.ranks.iter().enumerate().map(|(i, rank)| {
-            read(&RankImages {
+        let all = batch.slices.iter().enumerate().map(|(i, loaded)| {
+            read(&SliceImages {
                 recipe: &self.context.config.recipe,
                 sampler: self.context.plan.sampler,
                 index: &self.context.index,
                 batch,
-                rank,
+                loaded,
                 uploaded: uploaded.get(i).map_or(&[], Vec::as_slice),
             })
         });
@@ -424,26 +440,29 @@ impl TrainingLoop<'_> {
     }
 }
 
-/// Describes what is not finite, with losses and images; `None` if other devices host the ranks.
+/// Describes what is not finite, with losses and images; `None` if other devices host the slices.
 fn describe(error: &StepError, batch: &Batch, index: &Index) -> Option<String> {
     const N_NAMED: usize = 3;
-    let StepError::NotFinite { what, ranks, losses } = error else {
+    let StepError::NotFinite {
+        what, own, losses, ..
+    } = error
+    else {
         return None;
     };
 
     let mut described = Vec::new();
-    for of_rank in batch.ranks.iter().filter(|of_rank| ranks.contains(&of_rank.rank)) {
-        let rank = of_rank.rank;
-        let loss = losses.iter().find(|(other, _)| *other == rank);
+    for loaded in batch.slices.iter().filter(|loaded| own.contains(&loaded.slice)) {
+        let slice = loaded.slice;
+        let loss = losses.iter().find(|(other, _)| *other == slice);
         let loss = loss.map_or_else(String::new, |(_, loss)| format!(" (loss {loss})"));
         let name = |sample: &_| index.entry(*sample).path().display().to_string();
-        let images = of_rank.samples.iter().take(N_NAMED).map(name).join(", ");
-        let others = match of_rank.samples.len().saturating_sub(N_NAMED) {
+        let images = loaded.samples.iter().take(N_NAMED).map(name).join(", ");
+        let others = match loaded.samples.len().saturating_sub(N_NAMED) {
             0 => String::new(),
             n => format!(" and {n} others"),
         };
         described.push(format!(
-            "{what} of rank {rank}{loss} is not finite for {images}{others}"
+            "{what} of {slice}{loss} is not finite for {images}{others}"
         ));
     }
     Some(described.join("; ")).filter(|text| !text.is_empty())

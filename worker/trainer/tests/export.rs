@@ -128,9 +128,9 @@ fn trained(recipe: &Recipe) -> State {
     let schedule = recipe.plan(N_SAMPLES).unwrap().schedule;
     let mut stream = RandomStream::new("training", &[]);
     for _ in 0..N_STEPS {
-        let batch: Vec<(Rank, Vec<Tensor>)> = ranks
+        let batch: Vec<Vec<Tensor>> = ranks
             .iter()
-            .map(|&rank| (rank, [(); 2].map(|()| images(recipe, &mut stream)).into()))
+            .map(|_| [(); 2].map(|()| images(recipe, &mut stream)).into())
             .collect();
         trainer.step(&batch, &schedule, StopRequest::Continue).unwrap();
     }

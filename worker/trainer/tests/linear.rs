@@ -120,14 +120,14 @@ fn train(folder: &Path, head: &str) -> PathBuf {
     let mut stream = RandomStream::new("labelled", &[]);
     let (mut features, mut right, mut rates) = (Vec::new(), Vec::new(), Vec::new());
     for step in 0..schedule.total_steps {
-        let batch: Vec<(Rank, Vec<Tensor>)> = ranks
+        let batch: Vec<Vec<Tensor>> = ranks
             .iter()
-            .map(|&rank| {
+            .map(|_| {
                 let (images, classes) = images(BATCH_PER_RANK, &mut stream);
                 let of_rank = probe.encoder.features(&images);
                 features.push(of_rank.copy());
                 right.push(labels(&classes));
-                (rank, vec![of_rank, labels(&classes)])
+                vec![of_rank, labels(&classes)]
             })
             .collect();
         rates.push(schedule.at(m2t_common::Step(step)).learning_rate as f32);

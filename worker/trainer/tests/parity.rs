@@ -94,7 +94,7 @@ fn trials() -> Vec<Trial> {
 
 /// A large case always has its last placement, with two devices.
 fn placements(case: &Case) -> Vec<Ways> {
-    let mut ways = Ways::of(case.ranks());
+    let mut ways = Ways::of(case.slices().len());
     if !case.is_large() {
         return ways;
     }
@@ -156,7 +156,7 @@ fn own_kernels(path: &Path) -> Result<(), Failed> {
         kernels: CpuKernels::M2t,
         n_steps: case.steps(),
     };
-    let way = Ways::of(case.ranks()).pop().unwrap();
+    let way = Ways::of(case.slices().len()).pop().unwrap();
     print_and_check(&case, way.name(), &device::run(path, settings, &way), TOLERANCE)
 }
 
@@ -182,7 +182,7 @@ fn float32(path: &Path) -> Result<(), Failed> {
         kernels: CpuKernels::Libtorch,
         n_steps: 1,
     };
-    let outcome = device::run(path, settings, &Ways::of(case.ranks())[0]);
+    let outcome = device::run(path, settings, &Ways::of(case.slices().len())[0]);
     print_and_check(&case, "float32, first step", &outcome, TOLERANCE_OF_FLOAT32)
 }
 

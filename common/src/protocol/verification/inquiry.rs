@@ -53,6 +53,7 @@ pub struct Inquiry<'a> {
 #[display("two devices computed different results for rank {rank}, first in {tensor}")]
 pub struct Mismatch {
     pub step: Step,
+    /// In an elastic generation, the rank of the slice's first image.
     pub rank: Rank,
     pub tensor: String,
     /// Devices that contradicted themselves, or were outvoted.

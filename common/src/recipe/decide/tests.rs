@@ -26,6 +26,11 @@ automatic optimizer=adamw | 3409 laptop init | lr256=0.003 weight_decay=0.0
 automatic --world=3 | 3409 server | batch=63
 automatic | 1281167 apart gpus | loss=distance arch=resnet50 pixels=224 batch=2048 world=32 lr256=0.05 reduction=float epochs=100
 automatic run.loader_threads=3 | 3409 gpus | arch=resnet18 batch=1120 world=32 run.more_loader_threads=false
+automatic | 3409 gpus | run.elastic=true
+automatic | 3409 server | run.elastic=false
+automatic run.deterministic=true | 3409 gpus | run.elastic=false
+automatic teacher_statistics=local | 3409 gpus | run.elastic=false
+demo | 3409 gpus | run.elastic=false
 automatic steps=350 loss=infonce_student | 3409 laptop init | batch=32 optimizer=lars lr256=0.5657 encoder_lr_share=0.2
 automatic loss=infonce_student | 3409 laptop init | encoder_statistics=matched parameter_momentum=0.0 augment.hue=0.02 augment.crop_area=[0.3,1.0]
 automatic | 3409 apart laptop init | arch=resnet34 low_dim=128 epochs=1 warmup_epochs=0 encoder_lr_share=0.2

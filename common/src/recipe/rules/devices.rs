@@ -1,9 +1,11 @@
-//! `dtype`, `cpu_kernels`, `reduction`, `run.mixed_arithmetic`, and the threads of trainers and loaders.
+//! `dtype`, `cpu_kernels`, `reduction`, `run.mixed_arithmetic`, `run.elastic`, and the threads of trainers and loaders.
 
+use crate::recipe::TeacherStatistics;
 use crate::recipe::draft::Draft;
 
 pub(super) fn apply(draft: &mut Draft<'_>) {
     choose_arithmetic(draft);
+    choose_elastic(draft);
     choose_threads(draft);
     follow_loader_threads(draft);
 }
@@ -28,6 +30,18 @@ fn choose_arithmetic(draft: &mut Draft<'_>) -> Option<()> {
         "allow",
         "so that the run continues on other hardware",
     );
+    Some(())
+}
+
+/// GPUs are not bit-reproducible unless the run is deterministic, so fixed ranks would only cost speed.
+fn choose_elastic(draft: &mut Draft<'_>) -> Option<()> {
+    let is_gpu = draft.automatic()?.devices.processor.is_gpu();
+    let is_deterministic: bool = draft.get("run.deterministic")?;
+    let statistics: TeacherStatistics = draft.get("teacher_statistics")?;
+
+    if is_gpu && draft.facts.begun.is_none() && !is_deterministic && statistics == TeacherStatistics::Global {
+        draft.choose("run.elastic", true, "so that a lost GPU costs only its share");
+    }
     Some(())
 }
 

@@ -132,6 +132,7 @@ fn impossible_values_are_refused_with_the_bounds() {
          | augment.blur_sigma=[2.0, nan] | --set | augment.blur_sigma & between 0 and 100
          | run.keep_checkpoints=0 | --set | run.keep_checkpoints = 0 & between 1 and
          | run.data_wait=0s | --set | run.data_wait = "0s" & at least "1s"
+        teacher_statistics = "local" | run.elastic=true | --set | run.elastic = true & each rank has its own
          | run.replica_check=-1 | --set | run.replica_check = -1 & not a negative one
          | run.replica_check=2000000000 | --set | run.replica_check & between 0 and
          | run.verify_every=-1 | --set | run.verify_every = -1 & not a negative one

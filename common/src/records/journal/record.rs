@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{FinalRuling, Ruling};
 use crate::protocol::machine::{DatasetInfo, ObjectVersions, StateSource};
 use crate::protocol::manifest::CheckpointName;
+use crate::protocol::placement::Slowdowns;
 use crate::protocol::report::{CheckpointReport, ReplacedFile};
 use crate::protocol::status::{LostMachine, PauseCause};
 use crate::protocol::verification::PassedCheck;
@@ -116,6 +117,12 @@ pub enum JournalRecord {
     Extended {
         from: Step,
         recipe: Box<Recipe>,
+    },
+    /// From now on, generations may cut the batch into other slices than its ranks.
+    Elastic,
+    /// The speeds by which generations are placed.
+    Speeds {
+        slowdowns: Slowdowns,
     },
     Paused,
     /// The run pauses itself.

@@ -124,3 +124,23 @@ fn an_imported_run_is_audited_from_its_first_own_step() {
         (12, 1, 16)
     );
 }
+
+#[test]
+fn slices_must_fill_the_batch_exactly() {
+    for (last, is_valid) in [
+        (vec![2], true),
+        (vec![1], false),
+        (vec![3], false),
+        (vec![], false),
+    ] {
+        let devices = on(3).devices.into_iter().map(|placed| placed.device);
+        let mut placement = Placement::of_slices(devices.zip([vec![3], vec![3], vec![2]]), 2);
+        placement.devices[if last.is_empty() { 1 } else { 2 }]
+            .slices
+            .clone_from(&last);
+
+        let mut ledger = Ledger::default();
+        ledger.extend(Generation(1), &placement, Step(5));
+        assert_eq!(audit(&ledger, &SHARDS).is_ok(), is_valid, "{last:?}");
+    }
+}

@@ -71,6 +71,7 @@ impl Notice {
             Self::EvaluationFailed { .. } => ("evaluation_failed", Warning),
             Self::Attached { .. } => ("machine_attached", Info),
             Self::LocalData { .. } => ("local_data", Info),
+            Self::Rebalanced { .. } => ("rebalanced", Info),
             Self::UnequalGpus => ("gpus_unequal", Warning),
             Self::SlowNetwork { .. } => ("network_slow", Warning),
             Self::CouldBeFaster { .. } => ("could_be_faster", Info),

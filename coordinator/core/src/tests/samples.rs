@@ -23,6 +23,7 @@ fn consumed(step: u64, rank: u32) -> DeviceEvent {
         samples: vec![RankSamples {
             rank: Rank(rank),
             samples: vec![Sample(step), Sample(u64::from(rank))],
+            first: 0,
         }],
         ..report(step)
     })

@@ -62,6 +62,11 @@ pub(crate) enum Action {
     /// Pauses, resumes or stops the run, or readmits or drains a machine.
     Order(u8),
     Begin,
+    Elastic,
+    /// Makes a device five times as slow, or fast again.
+    ToggleSpeed(u8),
+    /// Leaves a device memory for one rank only.
+    ShrinkMemory(u8),
     Dismiss(u8),
     /// Takes a machine away until it is attached by an action, or all is repaired.
     PowerOff(u8),
@@ -115,7 +120,10 @@ const FAULTS: [(u64, Make); 8] = [
 ];
 
 /// What operators do to a cluster. A new command belongs here.
-const OPERATIONS: [(u64, Make); 10] = [
+const OPERATIONS: [(u64, Make); 13] = [
+    (1, |_, _| Action::Elastic),
+    (2, |index, _| Action::ToggleSpeed(index)),
+    (1, |index, _| Action::ShrinkMemory(index)),
     (8, |_, draw| Action::ResumeFrom(draw.below(8) * 3)),
     (3, |index, _| Action::Order(index)),
     (2, |_, _| Action::Begin),

@@ -49,7 +49,7 @@ impl Arithmetic {
             .iter()
             .find(|pair| result(pair.owner) != result(pair.checker))
         {
-            outcome.mismatch = self.inquire(placement, Step(step), pair.rank);
+            outcome.mismatch = self.inquire(placement, Step(step), Rank(pair.slice as u32));
         }
         outcome.check = Some(PassedCheck::of(placement, &pairs, is_last));
         outcome

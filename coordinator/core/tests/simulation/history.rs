@@ -183,7 +183,8 @@ fn operated(seed: u64, spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<A
         replace_wait: Duration::from_secs([0, 600][draw.below(2) as usize]),
         restarts: 3,
         verify_every: [6, 100][seed as usize % 2],
-        total: 24,
+        // A measurement of the speeds takes 30 steps.
+        total: if seed.is_multiple_of(5) { 90 } else { 24 },
     };
 
     let mut actions = Vec::new();

@@ -435,6 +435,8 @@ impl Observed {
             JournalRecord::Acquitted { device } => drop(self.suspects.quarantined.remove(device)),
             JournalRecord::Renewed => self.suspects.renew(self.placements.values().next_back()),
             JournalRecord::Run { .. }
+            | JournalRecord::Elastic
+            | JournalRecord::Speeds { .. }
             | JournalRecord::Verified { .. }
             | JournalRecord::Mismatched(_)
             | JournalRecord::InitialWeights(_)
@@ -460,6 +462,7 @@ pub(crate) fn is_order(record: &JournalRecord) -> bool {
     matches!(
         record,
         JournalRecord::Paused
+            | JournalRecord::Elastic
             | JournalRecord::Resumed
             | JournalRecord::ResumedFrom { .. }
             | JournalRecord::Readmitted { .. }

@@ -32,6 +32,9 @@ pub(crate) struct Seen {
     pub(crate) undecided: u64,
     /// Rollbacks that an operator took back.
     pub(crate) restored: u64,
+    /// Generations with elastic slices, and measurements that changed a placement.
+    pub(crate) sliced: u64,
+    pub(crate) rebalanced: u64,
 }
 
 impl Seen {
@@ -56,5 +59,7 @@ impl Seen {
         self.discarded += more.discarded;
         self.undecided += more.undecided;
         self.restored += more.restored;
+        self.sliced += more.sliced;
+        self.rebalanced += more.rebalanced;
     }
 }

@@ -285,7 +285,13 @@ impl Shell {
     fn carry_out(&mut self, effect: Effect, network: &mut Network, cluster: &mut Cluster) {
         match effect {
             Effect::Persist(record) => {
-                if let JournalRecord::Generation { start_from, .. } = &record {
+                if let JournalRecord::Generation {
+                    start_from,
+                    placement,
+                    ..
+                } = &record
+                {
+                    self.seen.sliced += u64::from(placement.is_elastic());
                     self.seen.generations += 1;
                     match start_from {
                         StateSource::Initial => {}
@@ -337,6 +343,7 @@ impl Shell {
                 self.seen.discarded += u64::from(!ruling.report.is_open);
                 self.seen.undecided += u64::from(notice.kind() == "results_without_majority");
             }
+            Notice::Rebalanced { .. } => self.seen.rebalanced += 1,
             Notice::WentBack { .. } => self.seen.went_back += 1,
             Notice::CutOff { .. } => self.seen.cut_off += 1,
             Notice::Damaged { .. } => self.seen.damaged += 1,

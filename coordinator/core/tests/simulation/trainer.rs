@@ -40,6 +40,9 @@ pub(crate) struct Cluster {
     pub(crate) total: u64,
     /// Devices that cannot read their data.
     pub(crate) without_data: BTreeSet<DeviceId>,
+    pub(crate) slow: BTreeSet<DeviceId>,
+    /// Devices with memory for one rank only.
+    pub(crate) small: BTreeSet<DeviceId>,
     /// Pairs of machines of which the first cannot connect to the second.
     pub(crate) cut: BTreeSet<(MachineName, MachineName)>,
     pub(crate) storage: Storage,
@@ -97,6 +100,29 @@ impl Cluster {
             .map(|machine| machine.name)
             .collect();
         cluster
+    }
+
+    /// Times are reported only while a device is slow. An image then takes 100 ms, or five times that.
+    fn timed_report(&self, group: &GroupSpec, device: &DeviceId, step: u64) -> StepReport {
+        if self.slow.is_empty() {
+            return report(step);
+        }
+
+        let times = Vec::from_iter(group.placement.devices.iter().map(|placed| {
+            let per_image = if self.slow.contains(&placed.device) {
+                500
+            } else {
+                100
+            };
+            Duration::from_millis(per_image * placed.n_images(2))
+        }));
+        let duration = *times.iter().max().unwrap();
+        let own = times[group.placement.index_of(device).unwrap()];
+        StepReport {
+            duration,
+            peer_wait: duration.checked_sub(own),
+            ..report(step)
+        }
     }
 
     fn is_cut(&self, group: &GroupSpec) -> bool {
@@ -325,6 +351,17 @@ impl Process {
             let is_own = waits(&self.device);
             return self.wait_for_data(group, is_own, cluster);
         }
+
+        let own = &group.placement.devices[group.placement.index_of(&self.device).unwrap()];
+        if let Some(&n_images) = own.slices.first()
+            && n_images > 2
+            && cluster.small.contains(&self.device)
+        {
+            return vec![
+                DeviceEvent::OutOfMemory { n_images },
+                self.leave(cluster, Some("no memory".to_owned())),
+            ];
+        }
         self.commit(group, at, cluster)
     }
 
@@ -355,7 +392,7 @@ impl Process {
         let needs_fallback = outcome.check.is_some() && cluster.arithmetic.verify_every > 1;
         let mut event = vec![DeviceEvent::Stepped(StepReport {
             check: outcome.check,
-            ..report(at + 1)
+            ..cluster.timed_report(&group, &self.device, at + 1)
         })];
         if (at + 1).is_multiple_of(CHECKPOINT_EVERY) || needs_fallback {
             event.extend(self.checkpoint(&group, at + 1, cluster));

@@ -8,7 +8,7 @@ use m2t_common::protocol::machine::{FromMachine, RunOutcome, ToMachine};
 use m2t_common::protocol::operator_command::OperatorCommand;
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::protocol::status::{MachineActivity, PhaseName};
-use m2t_common::{Step, Timestamp};
+use m2t_common::{DeviceId, Step, Timestamp};
 use m2t_coordinator_core::{Backlog, Input, RequestId, StreamId};
 
 use crate::action::Action;
@@ -129,10 +129,7 @@ impl World {
                 }
             }
             Action::ToggleData(index) => {
-                let device = self.machines[pick(index)].device(usize::from(index) / n);
-                if !self.cluster.without_data.remove(&device) {
-                    self.cluster.without_data.insert(device);
-                }
+                toggle(&mut self.cluster.without_data, device_of(&self.machines, index))
             }
             Action::ToggleRoom(index) => self.cluster.storage.toggle_room(&self.machines[pick(index)].name),
             Action::DamageCheckpoints(n_checkpoints) => self.cluster.storage.damage(n_checkpoints),
@@ -141,10 +138,9 @@ impl World {
                 .storage
                 .damage_spool(&self.machines[pick(index)].name),
             Action::ReplaceObjects(version) => self.cluster.storage.etags = version.to_string(),
-            Action::GoWrong(index) => {
-                let device = self.machines[pick(index)].device(usize::from(index) / n);
-                self.shell.break_device(&device, &mut self.cluster);
-            }
+            Action::GoWrong(index) => self
+                .shell
+                .break_device(&device_of(&self.machines, index), &mut self.cluster),
             Action::MachineGoesWrong(index) => {
                 for device in 0..DEVICES {
                     self.shell
@@ -152,6 +148,9 @@ impl World {
                 }
             }
             Action::ResumeFrom(step) => self.resume_from(Step(step)),
+            Action::Elastic => self.ask(OperatorCommand::Elastic),
+            Action::ToggleSpeed(index) => toggle(&mut self.cluster.slow, device_of(&self.machines, index)),
+            Action::ShrinkMemory(index) => drop(self.cluster.small.insert(device_of(&self.machines, index))),
             Action::Begin => self.ask(OperatorCommand::Begin),
             Action::Dismiss(index) => {
                 self.ask(OperatorCommand::Dismiss(self.machines[pick(index)].name.clone()))
@@ -432,5 +431,16 @@ impl World {
     fn start(&mut self) {
         let now = Timestamp(self.cluster.now);
         self.shell.start(now, &mut self.network, &mut self.cluster);
+    }
+}
+
+fn device_of(machines: &[Machine], index: u8) -> DeviceId {
+    let index = usize::from(index);
+    machines[index % machines.len()].device(index / machines.len())
+}
+
+fn toggle(devices: &mut BTreeSet<DeviceId>, device: DeviceId) {
+    if !devices.remove(&device) {
+        devices.insert(device);
     }
 }

@@ -1,4 +1,5 @@
-// A card for each machine, with the ranks of each device in a cell. An open card has a table of devices.
+// A card for each machine, with its share of the batch, and each device's ranks in a cell, or its images if the run is elastic.
+// An open card has a table of devices.
 
 import { byId, element, fillTable, say } from "./elements.js";
 import { mayOrder, orderButton } from "./orders.js";
@@ -14,20 +15,22 @@ const MAX_NAMED = 4;
 
 const cards = new Map();
 
+const imagesOf = ({ shard }) => shard.end - shard.start;
+
 function cellOf(machine, device) {
   const ofMachine = health(machine);
   if (machine.isLost) return ofMachine;
   if (ofMachine === "bad" || device.is_quarantined) return "bad";
-  if (device.ranks.length === 0) return "idle";
+  if (imagesOf(device) === 0) return "idle";
   if (ofMachine === "warn" || device.data_wait > WAITS || device.slow_files || device.slowdown) return "warn";
   return "good";
 }
 
 function inWords(device) {
   if (device.is_quarantined) return `device ${device.index} (${device.kind}): in quarantine`;
-  const ranks = device.ranks.length === 0 ? "no rank" : `rank ${ranges(device.ranks)}`;
+  const ranks = device.ranks.length === 0 ? "" : `rank ${ranges(device.ranks)}, `;
   const waits = device.bottleneck ? `, waits for data ${percent(device.data_wait)} of the time (${device.bottleneck})` : "";
-  return `device ${device.index} (${device.kind}): ${ranks}, step ${whole(device.step)}${waits}${device.slowdown ? `; ${holdsBack(device)}` : ""}`;
+  return `device ${device.index} (${device.kind}): ${ranks}${counted(imagesOf(device), "image")}, step ${whole(device.step)}${waits}${device.slowdown ? `; ${holdsBack(device)}` : ""}`;
 }
 
 function holdsBack(device) {
@@ -40,6 +43,7 @@ function milliseconds(seconds) {
 
 function makeCard(machine) {
   const name = element("span", {}, machine.name);
+  const share = element("span", { class: "share", title: "Share of each batch" });
   const state = element("span", { class: "state" });
   const cells = element("span", { class: "cells" });
   const table = element("table");
@@ -49,11 +53,11 @@ function makeCard(machine) {
   const root = element(
     "details",
     { class: "machine" },
-    element("summary", {}, element("span", { class: "name" }, name, element("span", { "aria-hidden": "true" })), state, cells),
+    element("summary", {}, element("span", { class: "name" }, name, share, element("span", { "aria-hidden": "true" })), state, cells),
     element("div", { class: "scroll" }, table),
     element("div", { class: "orders" }, dismiss, drain, readmit),
   );
-  const card = { root, state, cells, table, dismiss, drain, readmit, machine };
+  const card = { root, share, state, cells, table, dismiss, drain, readmit, machine };
   root.addEventListener("toggle", () => fillCard(card));
   return card;
 }
@@ -62,7 +66,7 @@ const COLUMNS = [
   { title: "Device", number: true, cell: (device) => String(device.index) },
   { title: "Kind", cell: (device) => device.kind },
   { title: "Ranks", cell: (device) => ranges(device.ranks) || (device.is_quarantined ? "in quarantine" : "none") },
-  { title: "Batch positions", cell: (device) => (device.ranks.length ? `${device.shard.start}–${device.shard.end - 1}` : "") },
+  { title: "Batch positions", cell: (device) => (imagesOf(device) ? `${device.shard.start}–${device.shard.end - 1}` : "") },
   { title: "Step", number: true, cell: (device) => whole(device.step) },
   { title: "Compute", number: true, cell: (device) => milliseconds(device.times?.compute) },
   { title: "Data", number: true, cell: (device) => milliseconds(device.times?.data) },
@@ -76,7 +80,7 @@ function fillCard({ root, table, machine }) {
   if (root.open && !table.hidden) fillTable(table, COLUMNS, machine.devices, "No devices.");
 }
 
-function fill(card, machine) {
+function fill(card, machine, status) {
   card.machine = machine;
   const ofMachine = health(machine);
   const isTroubled = machine.state.includes(";") || machine.devices.some((device) => cellOf(machine, device) === "warn");
@@ -86,12 +90,15 @@ function fill(card, machine) {
   say(card.state, `${machine.state}${since}`);
   card.root.title = `${machine.name}${machine.isLost ? "" : ` at ${machine.address}`}: ${machine.state}`;
   const devices = machine.devices;
+  const images = devices.reduce((sum, device) => sum + imagesOf(device), 0);
+  say(card.share, images === 0 ? "" : percent(images / (status.world * status.batch_per_rank)));
+
   while (card.cells.childElementCount > devices.length) card.cells.lastElementChild.remove();
   devices.forEach((device, i) => {
     const cell = card.cells.children[i] ?? card.cells.appendChild(element("span"));
     cell.className = `cell ${cellOf(machine, device)}`;
     cell.title = machine.isLost ? "" : inWords(device);
-    say(cell, ranges(device.ranks) || "–");
+    say(cell, String((status.is_elastic ? imagesOf(device) : ranges(device.ranks)) || "–"));
   });
 
   const isExcluded = machine.activity === "set_aside" || devices.some((device) => device.is_quarantined);
@@ -108,7 +115,7 @@ function asMachine({ name, at, cause, n_devices: length, has_left: hasLeft }, no
     isLost: true,
     activity: hasLeft ? "leaving" : "connection_lost",
     state: `lost ${ago(now - at)}: ${cause}`,
-    devices: Array.from({ length }, () => ({ ranks: [] })),
+    devices: Array.from({ length }, () => ({ ranks: [], shard: { start: 0, end: 0 } })),
   };
 }
 
@@ -128,17 +135,20 @@ export function showFleet(status) {
     if (!cards.has(machine.name)) cards.set(machine.name, makeCard(machine));
     const card = cards.get(machine.name);
     if (fleet.children[i] !== card.root) fleet.insertBefore(card.root, fleet.children[i] ?? null);
-    fill(card, machine);
+    fill(card, machine, status);
   });
   const devices = status.machines.flatMap((machine) => machine.devices);
   fleet.classList.toggle("dense", devices.length > MAX_NUMBERED);
-  const hosting = devices.filter((device) => device.ranks.length > 0).length;
+  const hosting = devices.filter((device) => imagesOf(device) > 0).length;
   const several = devices.some((device) => device.ranks.length > 1) ? "; some host several ranks" : "";
+  const work = status.is_elastic ? "share elastic batches" : `host the ${status.world} ranks${several}`;
+  say(byId("legend-training"), status.is_elastic ? "images per step" : "training these ranks");
+
   const slow = status.machines.flatMap((machine) => machine.devices
     .filter((device) => device.slowdown)
     .map((device) => `; device ${machine.name}:${device.index} ${holdsBack(device)}`));
   if (slow.length > MAX_NAMED) slow.splice(MAX_NAMED, Infinity, `; and ${slow.length - MAX_NAMED} more`);
   say(byId("fleet-summary"), devices.length === 0
     ? "No machine is attached. Start m2t-worker on each machine."
-    : `${counted(status.machines.length, "machine")}${lost.length ? ` and ${lost.length} lost` : ""}, ${hosting} of ${devices.length} devices host the ${status.world} ranks${several}${slow.join("")}`);
+    : `${counted(status.machines.length, "machine")}${lost.length ? ` and ${lost.length} lost` : ""}, ${hosting} of ${devices.length} devices ${work}${slow.join("")}`);
 }

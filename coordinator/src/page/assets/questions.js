@@ -48,7 +48,8 @@ function diagnosis(status) {
 
 function showHealth(status) {
   reply("health", ...diagnosis(status));
-  say(byId("reason"), capital(status.reason));
+  const gain = status.elastic_gain ? `. Elastic batches would be about ${status.elastic_gain.toFixed(1)} times as fast.` : "";
+  say(byId("reason"), `${capital(status.reason)}${gain}`);
 
   const lost = (status.lost_machines ?? []).toSorted((a, b) => b.at - a.at);
   const lines = lost.slice(0, MAX_NAMED).map(({ name, at, cause }) => `${name} was lost ${ago(status.at - at)}, at ${moment(at)}: ${cause}`);

@@ -28,6 +28,7 @@ export function showNumbers(status) {
   const checkpoint = status.checkpoint;
   const behind = checkpoint && at ? at.step - checkpoint.step : 0;
   tile("Checkpoint", checkpoint ? `step ${whole(checkpoint.step)}` : "none yet", checkpoint ? (behind === 0 ? "up to date" : behind === 1 ? "1 step ago" : `${whole(behind)} steps ago`) : "");
+  if (status.goodput) showGoodput(status.goodput);
   if (status.mirror) showMirror(status.mirror);
   if (status.verification) showVerification(status.verification);
   for (const [name, value] of Object.entries(status.measures)) tile(titleOf(name), short(value), "of the encoder", "prepend");
@@ -42,6 +43,17 @@ export function showNumbers(status) {
     tile(`Accuracy, ${accuracy.method}`, percent(accuracy.top1), status.comparison ? `${sizeAndCost(status.comparison.result)}; ${context}` : context, "prepend");
   }
   if (at?.replaced > 0) tile("Replaced files", whole(at.replaced), "could not be decoded");
+}
+
+const LOSSES = { missing: "missing devices", imbalance: "imbalance", recovery: "recovery", repeated: "repeated steps" };
+/** Smallest loss of goodput that is listed. */
+const LEAST_LOSS = 0.0005;
+
+function showGoodput(goodput) {
+  const all = Math.max(1, Object.values(goodput).reduce((sum, images) => sum + images));
+  const causes = Object.keys(LOSSES).filter((cause) => goodput[cause] / all >= LEAST_LOSS);
+  const losses = causes.map((cause) => `${LOSSES[cause]} ${percent(goodput[cause] / all)}`);
+  tile("Goodput", percent(goodput.trained / all), losses.join(", ") || "of the full cluster");
 }
 
 function showMirror({ step, lag, lag_steps: steps, problem }) {

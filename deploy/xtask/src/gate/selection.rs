@@ -117,6 +117,14 @@ const IN_TURN: &[&[&str]] = &[
     &["^gpu::a_step_reads_back", "^fused_norms::"],
     // Machines of stand-in GPUs that are killed.
     &["^survival::on_gpus_against", "^survival::on_gpus_between"],
+    // Elastic batches with real trainers.
+    &[
+        "^elastic::(an_undisturbed|verified_pretraining)",
+        "^elastic::a_verified_distillation",
+        "^elastic::a_linear_head",
+        "^elastic::a_gpu_without_memory",
+        "^elastic_.*::float_sum",
+    ],
     // Signals to a whole command.
     &["^published::a_signal_stops", "^first_hour::signals::"],
 ];

@@ -14,16 +14,16 @@ use m2t_common::Step;
 use m2t_common::recipe::sampler::Sample;
 
 use super::views::ViewPool;
-use super::{Batch, LoadError, LoaderSettings, Lookup, RankViews, Replacement, StageTimes};
+use super::{Batch, LoadError, LoaderSettings, Lookup, Replacement, SliceViews, StageTimes};
 
 /// Memory for the two views of an image.
 type Parts = [BytesMut; 2];
 
-/// The images without precomputed features have a place each: rank by rank, in batch order.
+/// The images without precomputed features have a place each: slice by slice, in batch order.
 pub(super) struct PendingBatch {
     pub(super) step: Step,
     /// Their views are empty until the parts are joined.
-    ranks: Vec<RankViews>,
+    slices: Vec<SliceViews>,
     free: std::vec::IntoIter<ImageClaim>,
     /// The memory of each image, until a thread takes it.
     pub(super) waiting: Vec<Option<Parts>>,
@@ -69,13 +69,17 @@ impl PendingBatch {
         let look = settings.precomputed.0.as_ref();
         let view_size = settings.element.view_size(settings.pixels);
         let epoch = settings.cycle.source_epoch(sampler.epoch(step));
-        let n = settings.ranks.len() * sampler.batch_per_rank as usize;
+        let n: usize = settings
+            .slices
+            .iter()
+            .map(|slice| slice.n_images() as usize)
+            .sum();
 
-        let mut ranks = Vec::new();
+        let mut slices = Vec::new();
         let mut images = Vec::with_capacity(n);
         let mut doubted = Vec::new();
-        for &rank in &settings.ranks {
-            let (_, samples) = sampler.samples(step, rank);
+        for &slice in &settings.slices {
+            let samples = sampler.samples_of(step, slice);
             let precomputed = match look.map_or(Lookup::Unknown, |look| look(epoch, &samples)) {
                 Lookup::Known(known) => Some(known),
                 Lookup::IfUnchanged(some) if before.is_none() => {
@@ -92,8 +96,8 @@ impl PendingBatch {
                     images.push((sample, parts));
                 }
             }
-            ranks.push(RankViews {
-                rank,
+            slices.push(SliceViews {
+                slice,
                 checksums: Vec::with_capacity(samples.len()),
                 samples,
                 views,
@@ -115,7 +119,7 @@ impl PendingBatch {
 
         Self {
             step,
-            ranks,
+            slices,
             purpose,
             n_finished: n - images.len(),
             finished: images.iter().map(|_| None).collect(),
@@ -125,7 +129,7 @@ impl PendingBatch {
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        self.n_finished == self.ranks.iter().map(|rank| rank.samples.len()).sum::<usize>()
+        self.n_finished == self.slices.iter().map(|slice| slice.samples.len()).sum::<usize>()
     }
 
     pub(super) fn claim(&mut self) -> Option<ImageClaim> {
@@ -142,13 +146,13 @@ impl PendingBatch {
         let mut replaced = Vec::new();
         let mut times = StageTimes::default();
         let mut images = self.finished.into_iter();
-        for rank in self.ranks.iter_mut().filter(|rank| rank.precomputed.is_none()) {
-            for image in images.by_ref().take(rank.samples.len()) {
+        for slice in self.slices.iter_mut().filter(|slice| slice.precomputed.is_none()) {
+            for image in images.by_ref().take(slice.samples.len()) {
                 let image = image.expect("every image of a complete batch is finished");
                 replaced.extend(image.result?);
-                rank.checksums.push(image.checksum);
+                slice.checksums.push(image.checksum);
                 times += image.times;
-                for (view, part) in rank.views.iter_mut().zip(image.parts) {
+                for (view, part) in slice.views.iter_mut().zip(image.parts) {
                     view.bytes.unsplit(part);
                 }
             }
@@ -156,7 +160,7 @@ impl PendingBatch {
 
         Ok(Batch {
             step: self.step,
-            ranks: self.ranks,
+            slices: self.slices,
             waited: Duration::ZERO,
             times,
             replaced,

@@ -11,6 +11,8 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::thread::{self, ThreadId};
 
+use m2t_common::Rank;
+
 use super::*;
 use crate::fixtures::{damage, data_set};
 use crate::pictures::augment::{Canvas, Normalization, ViewKey, ViewParameters};
@@ -30,7 +32,7 @@ fn settings(index: Index) -> LoaderSettings {
         index: Arc::new(index),
         decoding: DecodeRules::default(),
         augment: Augment::published(),
-        ranks: vec![Rank(1), Rank(2)],
+        slices: vec![Slice::of_rank(Rank(1), 3), Slice::of_rank(Rank(2), 3)],
         pixels: PIXELS,
         element: ElementType::F32,
         augment_on: AugmentOn::Cpu,
@@ -113,15 +115,34 @@ fn a_resumed_loader_and_other_ranks_make_the_same_views() {
     });
     assert!(whole[7..] == resumed[..]);
     let alone = all(LoaderSettings {
-        ranks: vec![Rank(2)],
+        slices: vec![Slice::of_rank(Rank(2), 3)],
         ..settings(index)
     });
     assert!(
         whole
             .iter()
             .zip(&alone)
-            .all(|(both, alone)| both.ranks[1] == alone.ranks[0])
+            .all(|(both, alone)| both.slices[1] == alone.slices[0])
     );
+}
+
+#[test]
+fn unequal_slices_have_the_samples_and_views_of_whole_ranks() {
+    let (_dir, index) = data_set(65);
+    damage(&index, 7);
+    let whole = all(settings(index.clone()));
+    let cut = all(LoaderSettings {
+        slices: vec![Slice::new(3..7, 3), Slice::new(7..9, 3)],
+        ..settings(index)
+    });
+
+    let joined = |batch: &Batch| {
+        let samples = batch.slices.iter().flat_map(|slice| slice.samples.clone());
+        let view = |i: usize| Vec::from_iter(batch.slices.iter().flat_map(|slice| slice.views[i].f32s()));
+        (Vec::from_iter(samples), view(0), view(1), batch.replaced.clone())
+    };
+    assert_eq!(cut[0].slices[0].samples.len(), 4);
+    assert!(whole.iter().map(joined).eq(cut.iter().map(joined)));
 }
 
 #[test]
@@ -163,7 +184,7 @@ fn a_damaged_file_is_replaced_and_its_augmentation_kept() {
         );
         let size = expected.len();
         let channels_last: Vec<_> = (0..size).map(|i| expected[i % 3 * size / 3 + i / 3]).collect();
-        assert_eq!(batch.ranks[1].views[view].f32s()[size..2 * size], channels_last);
+        assert_eq!(batch.slices[1].views[view].f32s()[size..2 * size], channels_last);
     }
 }
 
@@ -223,7 +244,7 @@ fn transient_reading_errors_are_tried_again() {
     });
     for expected in expected {
         let batch = loader.next().unwrap();
-        assert!(batch.ranks == expected.ranks && batch.replaced.is_empty());
+        assert!(batch.slices == expected.slices && batch.replaced.is_empty());
     }
 }
 
@@ -256,7 +277,7 @@ fn a_folder_that_is_away_is_waited_for_and_nothing_shows() {
     );
     std::fs::rename(&away, &here).unwrap();
     for expected in expected {
-        assert!(loader.next().unwrap().ranks == expected.ranks);
+        assert!(loader.next().unwrap().slices == expected.slices);
     }
     assert_eq!(loader.outage(), None);
 }

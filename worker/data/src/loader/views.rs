@@ -1,4 +1,4 @@
-//! The memory of views: one piece per rank and view, split by image, joined without a copy, and reused.
+//! The memory of views: one piece per slice and view, split by image, joined without a copy, and reused.
 //!
 //! ```text
 //!  pool ──► piece ──split──► a part per image, owned by its thread ──join──► Views ──drop──► pool
@@ -16,7 +16,7 @@ use crate::pictures::augment::Canvas;
 /// Alignment of views in bytes: a cache line, and the widest vector of a processor.
 const ALIGNMENT: usize = 64;
 
-/// One view of each image of a rank, in batch order: `[b, pixels, pixels, 3]`.
+/// One view of each image of a slice, in batch order: `[b, pixels, pixels, 3]`.
 pub struct Views {
     pub(super) bytes: BytesMut,
     pool: ViewPool,
@@ -62,9 +62,7 @@ impl std::fmt::Debug for Views {
 impl ViewPool {
     /// Returns a piece of `size` bytes with undefined content.
     pub(super) fn take(&self, size: usize) -> Views {
-        // The pieces of a batch that failed come back incomplete.
-        let unused = lock(&self.0).pop().filter(|bytes| bytes.len() == size);
-        let bytes = unused.unwrap_or_else(|| {
+        let bytes = self.unused(size).unwrap_or_else(|| {
             let mut bytes = BytesMut::zeroed(size + ALIGNMENT);
             bytes.advance(bytes.as_ptr().align_offset(ALIGNMENT).min(ALIGNMENT));
             bytes.truncate(size);
@@ -73,6 +71,17 @@ impl ViewPool {
 
         let pool = self.clone();
         Views { bytes, pool }
+    }
+
+    fn unused(&self, size: usize) -> Option<BytesMut> {
+        let mut pieces = lock(&self.0);
+        if let Some(found) = pieces.iter().rposition(|bytes| bytes.len() == size) {
+            return Some(pieces.remove(found));
+        }
+
+        // The pieces of a batch that failed come back incomplete, and must not pile up.
+        pieces.pop();
+        None
     }
 }
 
@@ -192,7 +201,9 @@ mod tests {
         assert_eq!(views.bytes().as_ptr(), address, "nothing was copied");
         assert_eq!(views.bytes(), [[0; 12], [1; 12], [2; 12], [3; 12]].as_flattened());
         assert_eq!(views.f32s().len(), 12);
+        let of_other_slice = pool.take(12 * 5);
         drop(views);
+        drop(of_other_slice);
         let again = pool.take(12 * 4);
         assert_eq!((again.bytes.as_ptr(), again.bytes.len()), (address, 48));
     }

@@ -11,7 +11,7 @@ use m2t_common::protocol::report::Rendezvous;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::schedule::Schedule;
 use m2t_common::recipe::{Recipe, resolve};
-use m2t_common::{Generation, Rank};
+use m2t_common::{Generation, Rank, Slice};
 use m2t_torch::collective::ReduceOp;
 use m2t_torch::collective::nccl::NcclTimeouts;
 use m2t_torch::cuda::PeakMemory;
@@ -28,7 +28,7 @@ use crate::process::hardware::{GpuSharing, Hardware};
 use crate::state::State;
 use crate::training::arithmetic::{Arithmetic, RepeatableDevice, Trial};
 use crate::training::objective;
-use crate::training::rank_images::generated_views;
+use crate::training::slice_images::generated_views;
 use crate::training::step::{ReductionTiming, Trainer};
 use crate::training::trial::N_IMAGES;
 
@@ -164,7 +164,7 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
     let objective = objective::pretraining(&recipe);
     let schedule = recipe.plan(N_IMAGES)?.schedule;
     let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group);
-    let batch = [(rank, generated_views(&recipe, rank, hardware.device()))];
+    let batch = [generated_views(&recipe, rank, hardware.device())];
 
     let mut step = || trainer.step(&batch, &schedule, StopRequest::Continue);
     let mut gpu_peak = || water.as_mut().map(PeakMemory::update).transpose();
@@ -232,10 +232,11 @@ fn largest_difference(
     device: &RepeatableDevice,
 ) -> anyhow::Result<Difference> {
     let inputs = generated_views(recipe, Rank(0), device.device);
+    let slice = Slice::of_rank(Rank(0), recipe.training.batch_per_rank);
     let statistics = trainer.statistics_of_all()?;
     let own = device
         .repeatably(&recipe.run, || {
-            trainer.recompute(Rank(0), &inputs, &statistics, schedule)
+            trainer.recompute(slice, &inputs, &statistics, schedule)
         })??
         .gradient;
 

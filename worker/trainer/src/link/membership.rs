@@ -23,6 +23,8 @@ pub struct Quiesced;
 
 pub struct Membership {
     pub generation: Generation,
+    /// In a replay, the generation's last step and what follows it.
+    end: Option<(Step, StopRequest)>,
     heard: Mutex<MembershipState>,
     changed: Condvar,
 }
@@ -50,8 +52,24 @@ impl Membership {
     pub fn new(generation: Generation) -> Self {
         Self {
             generation,
+            end: None,
             heard: Mutex::default(),
             changed: Condvar::new(),
+        }
+    }
+
+    /// Makes `request` in the step that leads to `last`.
+    #[must_use]
+    pub fn ending_at(mut self, last: Step, request: StopRequest) -> Self {
+        self.end = Some((last, request));
+        self
+    }
+
+    /// Returns this device's request in the step that leads to `step`.
+    pub fn stop_request_in(&self, step: Step) -> StopRequest {
+        match self.end {
+            Some((last, request)) if step >= last => request.max(self.stop_request()),
+            _ => self.stop_request(),
         }
     }
 

@@ -68,7 +68,13 @@ pub fn run(
 
         let objective = kept.objective.as_deref().context(NO_OBJECTIVE)?;
         let state = kept.state.as_mut().context("the state is missing")?;
-        let trainer = Trainer::new(&config.recipe, ranks, state, objective, Arc::clone(&group));
+        let trainer = Trainer::of_share(
+            &config.recipe,
+            context.share(),
+            state,
+            objective,
+            Arc::clone(&group),
+        );
         let step = trainer.state().step;
         context.send(DeviceEvent::Ready { step });
 

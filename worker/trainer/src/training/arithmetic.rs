@@ -219,7 +219,7 @@ impl Trial<'_> {
 
         let group = Arc::new(SingleDevice::default());
         let mut trainer = Trainer::new(&recipe, &[Rank(0)], &mut state, self.objective, group);
-        let attempt = trainer.attempt(&[(Rank(0), inputs)], self.schedule, StopRequest::Continue)?;
+        let attempt = trainer.attempt(&[inputs], self.schedule, StopRequest::Continue)?;
 
         if let Ok(reduced) = attempt.reduced {
             trainer.commit(reduced, self.schedule);

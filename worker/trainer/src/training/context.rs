@@ -2,28 +2,32 @@
 
 use std::sync::Arc;
 
-use anyhow::Context;
-use m2t_common::Rank;
+use anyhow::{Context, ensure};
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::protocol::trainer::GenerationConfig;
-use m2t_common::recipe::TrainingPlan;
+use m2t_common::recipe::{TeacherStatistics, TrainingPlan};
+use m2t_common::{Rank, Slice};
 use m2t_data::Index;
 
 use crate::link::EventSink;
 use crate::link::membership::Membership;
+use crate::training::step::Share;
 
 pub struct GenerationContext<'a> {
     pub config: &'a GenerationConfig,
     pub plan: TrainingPlan,
-    /// Ranks of this device.
+    /// The ranks whose local statistics this device keeps.
     pub ranks: Vec<Rank>,
+    /// The slices of all devices, in batch order.
+    pub slices: Vec<Slice>,
+    pub own_slices: Vec<Slice>,
     pub index: Arc<Index>,
     pub membership: &'a Arc<Membership>,
     pub events: &'a dyn EventSink,
 }
 
 impl<'a> GenerationContext<'a> {
-    /// Fails if the device hosts no rank, or if recipe and data do not fit together.
+    /// Fails if the device has no slice, or if placement, recipe and data do not fit together.
     pub fn new(
         config: &'a GenerationConfig,
         index: Arc<Index>,
@@ -31,18 +35,45 @@ impl<'a> GenerationContext<'a> {
         events: &'a dyn EventSink,
     ) -> anyhow::Result<Self> {
         let plan = config.recipe.plan(config.n_samples)?;
-        let mut devices = config.placement.devices.iter();
-        let placed = devices.find(|placed| placed.device == config.device);
-        let placed = placed.with_context(|| format!("device {} hosts no rank", config.device))?;
+        let training = &config.recipe.training;
+        let slice = |positions| Slice::new(positions, training.batch_per_rank);
+        let by_device = config.placement.slices(training.batch_per_rank);
+        let position = config.placement.index_of(&config.device);
+        let position = position.with_context(|| format!("device {} hosts no rank", config.device))?;
+        let slices = Vec::from_iter(by_device.iter().flatten().cloned().map(slice));
+
+        if config.placement.is_elastic() {
+            let batch = plan.sampler.global_batch();
+            let is_covered = slices.iter().flat_map(|slice| slice.positions()).eq(0..batch);
+            ensure!(
+                is_covered && slices.iter().all(|slice| slice.n_images() > 0),
+                "the slices of generation {} do not split the batch of {batch} images",
+                config.generation
+            );
+            ensure!(
+                training.teacher_statistics == TeacherStatistics::Global,
+                "local teacher statistics need whole ranks, but generation {} is elastic",
+                config.generation
+            );
+        }
 
         Ok(Self {
             config,
             plan,
-            ranks: placed.ranks.clone(),
+            ranks: config.placement.devices[position].ranks.clone(),
+            slices,
+            own_slices: by_device[position].iter().cloned().map(slice).collect(),
             index,
             membership,
             events,
         })
+    }
+
+    pub fn share(&self) -> Share {
+        Share {
+            own: self.own_slices.clone(),
+            n_slices: self.slices.len() as u32,
+        }
     }
 
     pub fn send(&self, event: DeviceEvent) {

@@ -9,9 +9,9 @@ use std::time::Duration;
 use m2t_common::protocol::machine::StopRequest;
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::recipe::{AugmentOn, Dtype};
-use m2t_common::{Rank, Step};
+use m2t_common::{Slice, Step};
 use m2t_data::decode::DecodeRules;
-use m2t_data::loader::{Outage, RankViews};
+use m2t_data::loader::{Outage, SliceViews};
 use m2t_data::{Batch, ElementType, LoadError, Loader, LoaderSettings};
 use m2t_torch::TorchError;
 use m2t_torch::stream::{Event, SideStream, record_stream, upload};
@@ -43,7 +43,7 @@ pub struct Feed {
 #[derive(Debug)]
 pub struct DeviceBatch {
     pub batch: Batch,
-    /// For each rank, the bytes of its views on the GPU; empty on a CPU.
+    /// For each slice, the bytes of its views on the GPU; empty on a CPU.
     pub uploaded: Vec<Vec<Tensor>>,
 }
 
@@ -58,15 +58,15 @@ impl Feed {
         device: Device,
     ) -> Result<Self, GroupExit> {
         let steps = context.config.start_from.step().0..context.plan.schedule.total_steps;
-        Self::of(context, loading, device, context.ranks.clone(), steps)
+        Self::of(context, loading, device, context.own_slices.clone(), steps)
     }
 
-    /// Starts loading the batches of any ranks and steps.
+    /// Starts loading the batches of any slices and steps.
     pub fn of(
         context: &GenerationContext<'_>,
         loading: Loading,
         device: Device,
-        ranks: Vec<Rank>,
+        slices: Vec<Slice>,
         steps: Range<u64>,
     ) -> Result<Self, GroupExit> {
         let GenerationContext { config, plan, .. } = context;
@@ -76,7 +76,7 @@ impl Feed {
             decoding: DecodeRules::of(recipe),
             augment: recipe.augment.clone(),
             shards: plan.sampler,
-            ranks,
+            slices,
             pixels: recipe.training.pixels,
             first_step: Step(steps.start),
             last_step: steps.end,
@@ -216,8 +216,8 @@ impl Upload {
     fn start(batch: Batch, n_views: usize, device: Device) -> Self {
         Self(std::thread::spawn(move || {
             let _stream = SideStream::Upload.enter(device)?;
-            let ranks = batch.ranks.iter();
-            let uploaded = ranks.map(|rank| upload_views(rank, n_views, device)).collect();
+            let slices = batch.slices.iter();
+            let uploaded = slices.map(|slice| upload_views(slice, n_views, device)).collect();
             Ok((DeviceBatch { batch, uploaded }, Event::record(device)?))
         }))
     }
@@ -231,11 +231,11 @@ impl Upload {
     }
 }
 
-fn upload_views(rank: &RankViews, n_views: usize, device: Device) -> Vec<Tensor> {
-    if rank.precomputed.is_some() {
+fn upload_views(slice: &SliceViews, n_views: usize, device: Device) -> Vec<Tensor> {
+    if slice.precomputed.is_some() {
         return Vec::new();
     }
 
-    let views = rank.views[..n_views].iter();
+    let views = slice.views[..n_views].iter();
     views.map(|view| upload(view.bytes(), device)).collect()
 }

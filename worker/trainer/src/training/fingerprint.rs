@@ -1,4 +1,4 @@
-//! Hashes of what a device reads and computes for a rank, by which devices compare their results.
+//! Hashes of what a device reads and computes for a slice, by which devices compare their results.
 
 use std::collections::BTreeMap;
 
@@ -71,7 +71,7 @@ impl Fingerprints {
         self.parts.iter().map(|part| part.name.clone()).collect()
     }
 
-    /// Returns the fingerprint of a rank, from the hashes of its `files` and `views` and from its results.
+    /// Returns the fingerprint of a slice, from the hashes of its `files` and `views` and from its results.
     pub fn of(&self, files: Vec<i64>, views: i64, contribution: &Contribution) -> Fingerprint {
         let teacher = Vec::from_iter(contribution.teacher_statistics.iter().map(download));
         let student = Vec::from_iter(contribution.student_statistics.iter().map(download));
@@ -98,8 +98,8 @@ impl Fingerprints {
         }
     }
 
-    /// Gives every device a table of `n_rows` fingerprints with `n_files` files. Each row comes from one device at most.
-    /// Every device must call it.
+    /// Gives every device a table of `n_rows` fingerprints with `n_files` files, padded with zeros. Each row comes from one
+    /// device at most. Every device must call it.
     pub fn exchange(
         &self,
         own: &BTreeMap<usize, Fingerprint>,
@@ -110,8 +110,10 @@ impl Fingerprints {
         let width = n_files + 1 + self.parts.len();
         let mut table = vec![0; n_rows * width];
         for (row, own) in own {
-            let numbers = [&own.files[..], &[own.views][..], &own.tensors[..]].concat();
-            table[row * width..][..width].copy_from_slice(&numbers);
+            let row = &mut table[row * width..][..width];
+            row[..own.files.len()].copy_from_slice(&own.files);
+            row[n_files] = own.views;
+            row[n_files + 1..].copy_from_slice(&own.tensors);
         }
 
         let table = group.combine(&table, ReduceOp::Sum)?;
@@ -146,7 +148,6 @@ pub fn hash<'a>(tensors: impl IntoIterator<Item = &'a Tensor>) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use m2t_common::Rank;
     use m2t_weights::layout::ParameterRole;
 
     use super::*;
@@ -160,7 +161,6 @@ mod tests {
 
         let [before, after] = [1e-9, 1e-9f32.next_up()].map(|last| {
             let contribution = Contribution {
-                rank: Rank(0),
                 teacher_statistics: Vec::new(),
                 student_statistics: Vec::new(),
                 loss: Tensor::from(1f64),

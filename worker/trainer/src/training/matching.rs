@@ -3,8 +3,8 @@
 //! The matched state is a part of the first step, and counts only with its commit. So step 0 stays the untouched weights
 //! in every checkpoint and in memory, and a generation that begins there matches them again, with the same result.
 
-use m2t_common::Rank;
 use m2t_common::recipe::{EncoderKind, EncoderStatistics};
+use m2t_common::{Rank, Slice};
 use tch::Tensor;
 
 use super::TrainingLoop;
@@ -47,12 +47,15 @@ impl TrainingLoop<'_> {
     /// Returns the first views that the first ranks will train on, by rank and step.
     fn first_views(&self) -> Result<Vec<Tensor>, GroupExit> {
         let context = self.context;
-        let n_batches = N_VIEWS.div_ceil(context.config.recipe.training.batch_per_rank);
+        let batch_per_rank = context.config.recipe.training.batch_per_rank;
+        let n_batches = N_VIEWS.div_ceil(batch_per_rank);
         let n_ranks = n_batches.min(self.world());
         let steps = 0..u64::from(n_batches.div_ceil(n_ranks));
 
         let loading = Loading::of_views(1);
-        let ranks = (0..n_ranks).map(Rank).collect();
+        let ranks = (0..n_ranks)
+            .map(|rank| Slice::of_rank(Rank(rank), batch_per_rank))
+            .collect();
         let mut feed = Feed::of(
             context,
             loading,
@@ -64,7 +67,7 @@ impl TrainingLoop<'_> {
         let mut views = Vec::new();
         for _ in steps {
             let DeviceBatch { batch, uploaded } = feed.batch(|event| context.send(event))?;
-            views.extend(self.of_each_rank(&batch, &uploaded, |images| images.view(0)));
+            views.extend(self.of_each_slice(&batch, &uploaded, |images| images.view(0)));
         }
         Ok(views)
     }

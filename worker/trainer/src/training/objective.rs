@@ -1,4 +1,4 @@
-//! What a run trains: an objective computes the loss of a rank's images, its gradients, and the change of the
+//! What a run trains: an objective computes the loss of a slice's images, its gradients, and the change of the
 //! running statistics.
 //!
 //! Each file below this folder has one objective; [`open`] selects it. Step, reduction, commit and recovery
@@ -13,19 +13,20 @@ pub mod student_contrast;
 
 use std::fmt::Debug;
 
-use m2t_common::Rank;
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::schedule::Rates;
 use m2t_common::recipe::{EncoderKind, Method, Recipe};
+use m2t_common::{Rank, Slice};
 use m2t_data::Index;
 use m2t_data::loader::PrecomputedFeatures;
 use tch::{Device, Kind, Tensor};
 
 use crate::state::{State, StatisticsSet};
-use crate::training::rank_images::{RankImages, generated_views};
+use crate::training::slice_images::{SliceImages, generated_views};
 use batch_statistics::StatisticsChanges;
 use distillation::Distillation;
 use linear_probe::LinearProbe;
+pub use loss::ImageLosses;
 use momentum2_teacher::Momentum2Teacher;
 use student_contrast::StudentContrast;
 
@@ -35,9 +36,9 @@ pub trait Objective: Debug + Send {
         Loading::of_views(2)
     }
 
-    /// Returns what [`Objective::forward_backward`] reads of a rank's images: by default both views,
+    /// Returns what [`Objective::forward_backward`] reads of a slice's images: by default both views,
     /// [B, 3, H, W] each.
-    fn inputs(&self, images: &RankImages<'_>) -> Vec<Tensor> {
+    fn inputs(&self, images: &SliceImages<'_>) -> Vec<Tensor> {
         vec![images.view(0), images.view(1)]
     }
 
@@ -46,14 +47,14 @@ pub trait Objective: Debug + Send {
         generated_views(recipe, Rank(0), device)
     }
 
-    /// Runs the forward and backward passes of a rank. The inputs are on the device, those in floating point
+    /// Runs the forward and backward passes of a slice. The inputs are on the device, those in floating point
     /// in the type of the activations. The model's student gets the gradients.
     fn forward_backward(
         &self,
         model: &StepModel<'_>,
         inputs: &[Tensor],
         backward: Backward<'_>,
-    ) -> RankOutput;
+    ) -> SliceOutput;
 
     /// Returns what evaluations during the run judge: by default the encoders of teacher and student.
     fn candidates<'a>(&'a self, _state: &'a State, _statistics: &'a StatisticsSet) -> Candidates<'a> {
@@ -98,7 +99,7 @@ impl Loading {
     }
 }
 
-/// The state before the step, as a rank sees it.
+/// The state before the step, as a slice sees it.
 #[derive(Debug)]
 pub struct StepModel<'a> {
     /// Weights for forward passes, in the order of the layout.
@@ -108,61 +109,89 @@ pub struct StepModel<'a> {
     pub rates: Rates,
 }
 
-/// Results of one rank, except for the gradient.
+/// Results of one slice, except for the gradient.
 #[derive(Debug)]
-pub struct RankOutput {
-    pub loss: RankLoss,
+pub struct SliceOutput {
+    pub loss: SliceLoss,
     pub statistics: StatisticsChanges,
 }
 
-/// A rank's loss, the mean over its images. Only [`Backward::last`] creates it, so that no objective omits
+/// A slice's loss, the mean over its images. Only [`Backward::last`] creates it, so that no objective omits
 /// the call.
 #[derive(Debug)]
-pub struct RankLoss(Tensor);
+pub struct SliceLoss {
+    mean: Tensor,
+    /// One vector `[B]` per backward pass.
+    by_image: Vec<Tensor>,
+}
 
-impl RankLoss {
+impl SliceLoss {
     /// Returns the loss in float64, on its device.
     pub fn value(&self) -> &Tensor {
-        &self.0
+        &self.mean
+    }
+
+    /// Returns what each of [`Slice::parts`] adds to the mean loss of its rank.
+    pub fn by_rank(&self, slice: Slice) -> Tensor {
+        // A sum over the images would round differently than the loss itself.
+        if slice.is_whole_rank() {
+            return self.mean.view([1]);
+        }
+
+        let lengths = Vec::from_iter(slice.parts().map(|part| part.images.len() as i64));
+        let parts = Tensor::stack(&self.by_image, 1).split_with_sizes(lengths, 0);
+        let sums = Vec::from_iter(parts.iter().map(|part| part.sum(Kind::Double)));
+        Tensor::stack(&sums, 0) * (slice.weight() / f64::from(slice.n_images()))
+    }
+
+    fn include(&mut self, part: &ImageLosses) {
+        self.mean = part.mean.detach().to_kind(Kind::Double) + &self.mean;
+        self.by_image.push(part.by_image.shallow_clone());
     }
 }
 
-/// The backward passes of a rank. Their gradients add up, because the rank's loss is the sum of its parts.
+/// The backward passes of a slice. Their gradients add up, because the slice's loss is the sum of its parts.
 pub struct Backward<'a> {
-    loss: Tensor,
-    /// The factor on the gradients, in float16.
-    scale: Option<f64>,
+    loss: SliceLoss,
+    /// The factor on the gradients: the slice's weight, times the loss scale of float16.
+    scale: f64,
     before_last: Box<dyn FnOnce() + 'a>,
 }
 
 impl<'a> Backward<'a> {
     /// `before_last` runs before the last pass, and starts the reduction of its gradients if they are awaited.
-    pub(crate) fn new(scale: Option<f64>, before_last: impl FnOnce() + 'a) -> Self {
+    pub(crate) fn new(scale: f64, before_last: impl FnOnce() + 'a) -> Self {
         Self {
-            loss: Tensor::from(0f64),
+            loss: SliceLoss {
+                mean: Tensor::from(0f64),
+                by_image: Vec::new(),
+            },
             scale,
             before_last: Box::new(before_last),
         }
     }
 
     /// Runs a pass that is not the last one. Afterwards its activations need no memory.
-    pub fn part(&mut self, loss: &Tensor) {
-        pass(loss, self.scale);
-        self.loss = loss.detach().to_kind(Kind::Double) + &self.loss;
+    pub fn part(&mut self, loss: &ImageLosses) {
+        scaled(&loss.mean, self.scale).backward();
+        self.loss.include(loss);
     }
 
     /// Runs the last or only pass.
-    pub fn last(self, loss: &Tensor) -> RankLoss {
+    pub fn last(mut self, loss: &ImageLosses) -> SliceLoss {
         (self.before_last)();
-        pass(loss, self.scale);
-        RankLoss(loss.detach().to_kind(Kind::Double) + self.loss)
+        scaled(&loss.mean, self.scale).backward();
+        self.loss.include(loss);
+        self.loss
     }
 }
 
-fn pass(loss: &Tensor, scale: Option<f64>) {
-    match scale {
-        Some(scale) => (loss * scale).backward(),
-        None => loss.backward(),
+/// Multiplies, without a kernel for a factor of 1.
+fn scaled(x: &Tensor, factor: f64) -> Tensor {
+    if factor == 1.0 {
+        x.shallow_clone()
+    } else {
+        x * factor
     }
 }
 

@@ -1,11 +1,11 @@
-//! Sums over ranks: first over the ranks of a device, then over devices.
+//! Sums over slices: first over the slices of a device, then over devices.
 //!
 //! [`Reduction::Exact`] adds integers at one power-of-two scale per segment, so that every placement and
 //! order gives equal bits. [`Reduction::Float`] adds in floating point. Neither reads a number back from
 //! the device: a value that is not finite makes the sum so, and the step checks its sums once, before the commit.
 //! The same read has the group's proof, without which no sum of this module counts.
-//! Gradients are summed in [`buckets`] while the last rank's backward pass runs. Everything else that a step needs
-//! from all ranks is in one vector of float64 ([`statistics`]).
+//! Gradients are summed in [`buckets`] while the last slice's backward pass runs. Everything else that a step needs
+//! from all slices is in one vector of float64 ([`statistics`]).
 
 pub mod buckets;
 pub mod exact;
@@ -14,8 +14,8 @@ pub mod statistics;
 use std::sync::Arc;
 
 use itertools::Itertools;
-use m2t_common::Rank;
 use m2t_common::recipe::Reduction;
+use m2t_common::{Rank, Slice};
 use m2t_torch::collective::{Collective, ReduceOp};
 use m2t_torch::{TorchError, flat};
 use tch::Tensor;
@@ -34,8 +34,10 @@ pub enum StepError {
     NotFinite {
         what: &'static str,
         ranks: Vec<Rank>,
-        /// Of the ranks of this device, if they were known.
-        losses: Vec<(Rank, f64)>,
+        /// The slices of this device that are at fault.
+        own: Vec<Slice>,
+        /// Of the slices of this device, if they were known.
+        losses: Vec<(Slice, f64)>,
     },
     #[error("the gradient overflows at this loss scale")]
     Overflow,
@@ -43,21 +45,23 @@ pub enum StepError {
     ReducerGone,
 }
 
-/// One vector per rank of this device, in ascending order, with the same length, kind and device.
-pub type RankVectors<'a> = &'a [(Rank, Tensor)];
+/// One vector per slice of this device, in ascending order, with the same length, kind and device.
+pub type SliceVectors<'a> = &'a [(Slice, Tensor)];
 
-/// Sums over the `world` ranks of a run, which the devices of `group` host.
+/// Sums over the slices of a batch, which the devices of `group` host.
 #[derive(Clone)]
 pub struct Summation {
     pub reduction: Reduction,
+    /// The sum of all slices' weights.
     pub world: u32,
+    pub n_slices: u32,
     pub group: Arc<dyn Collective>,
 }
 
 impl Summation {
-    /// Averages long flat vectors over all ranks, with a single scale and few passes. Every device calls it
-    /// with vectors of the same length, in the same order.
-    pub fn mean(&self, parts: RankVectors<'_>, into: &mut Tensor) -> Result<(), TorchError> {
+    /// Averages long flat vectors over all slices, with a single scale and few passes. Every device calls it
+    /// with vectors of the same length, in the same order. Each already includes the weight of its slice.
+    pub fn mean(&self, parts: SliceVectors<'_>, into: &mut Tensor) -> Result<(), TorchError> {
         match self.reduction {
             Reduction::Exact => exact::mean(parts, self, into),
             Reduction::Float => {
@@ -68,9 +72,9 @@ impl Summation {
         }
     }
 
-    /// Sums vectors over all ranks. `segments` are the lengths of their parts, each with a scale of its own. Every
+    /// Sums vectors over all slices. `segments` are the lengths of their parts, each with a scale of its own. Every
     /// device calls it with the same segments, in the same order.
-    pub fn sum(&self, parts: RankVectors<'_>, segments: &[i64]) -> Result<Tensor, TorchError> {
+    pub fn sum(&self, parts: SliceVectors<'_>, segments: &[i64]) -> Result<Tensor, TorchError> {
         match self.reduction {
             Reduction::Exact => exact::sum(parts, segments, self),
             Reduction::Float => {
@@ -87,7 +91,7 @@ impl Summation {
         &self,
         what: &'static str,
         sum: &Tensor,
-        parts: RankVectors<'_>,
+        parts: SliceVectors<'_>,
     ) -> Result<(), StepError> {
         let is_finite = |vector| flat::largest(vector).map(|largest| largest.double_value(&[0]).is_finite());
         if is_finite(sum)? {
@@ -95,8 +99,12 @@ impl Summation {
         }
 
         let mut flags = vec![0.0; self.world as usize];
-        for (rank, part) in parts {
-            flags[rank.0 as usize] = f64::from(!is_finite(part)?);
+        let mut own = Vec::new();
+        for (slice, vector) in parts {
+            if !is_finite(vector)? {
+                own.push(*slice);
+                slice.parts().for_each(|part| flags[part.rank.0 as usize] = 1.0);
+            }
         }
         let flags = self.group.combine(&flags, ReduceOp::Max)?;
 
@@ -104,11 +112,12 @@ impl Summation {
         Err(StepError::NotFinite {
             what,
             ranks: flagged.map(|(rank, _)| Rank(rank)).collect(),
+            own,
             losses: Vec::new(),
         })
     }
 
-    fn float_sum(&self, parts: RankVectors<'_>, sum: &mut Tensor) -> Result<(), TorchError> {
+    fn float_sum(&self, parts: SliceVectors<'_>, sum: &mut Tensor) -> Result<(), TorchError> {
         sum.copy_(&parts[0].1);
         for (_, part) in &parts[1..] {
             *sum += part;

@@ -1,11 +1,12 @@
 //! One training step as a transaction.
 //!
 //! ```text
-//! begin ─► forward_backward (each hosted rank) ─► reduce (sums over all ranks, and their proof) ─► commit
+//! begin ─► forward_backward (each hosted slice) ─► reduce (sums over all slices, and their proof) ─► commit
 //!   └── any failure, or an overflow of float16: drop `PendingStep` ──┘
 //! ```
-//! Nothing changes the state before `commit`, and `commit` cannot fail. A device runs its ranks one after the
-//! other. The last one's gradients are reduced, bucket by bucket, while its backward pass runs.
+//! Nothing changes the state before `commit`, and `commit` cannot fail. A device runs its slices one after the
+//! other. The last one's gradients are reduced, bucket by bucket, while its backward pass runs. A slice's gradient,
+//! loss and statistics count by its [`Slice::weight`], which is 1 for a whole rank.
 
 mod contribution;
 mod loss_scale;
@@ -13,12 +14,12 @@ mod loss_scale;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use m2t_common::Rank;
 use m2t_common::protocol::machine::StopRequest;
 use m2t_common::protocol::report::LossScaling;
 use m2t_common::protocol::verification::PassedCheck;
 use m2t_common::recipe::schedule::Schedule;
 use m2t_common::recipe::{Recipe, WarmStart};
+use m2t_common::{Rank, Slice};
 use m2t_torch::autograd;
 use m2t_torch::collective::Collective;
 use m2t_torch::stream::Moment;
@@ -27,21 +28,21 @@ use tch::{Kind, Tensor};
 use crate::progress;
 use crate::state::{Parameters, State, StatisticsSet, activations};
 use crate::training::objective::batch_statistics::{self, StatisticsChanges};
-use crate::training::objective::{Backward, Objective, RankOutput, StepModel};
+use crate::training::objective::{Backward, Objective, SliceOutput, StepModel};
 use crate::training::optimizer::{self, Optimizer, Update};
 use crate::training::reduction::buckets::{BucketReadiness, GradientReducer, ReducedGradient, build_buckets};
-use crate::training::reduction::statistics::{RankValues, ReducedValues, SummedValues};
+use crate::training::reduction::statistics::{ReducedValues, SliceValues, SummedValues};
 use crate::training::reduction::{StepError, Summation};
 pub use contribution::Contribution;
 use loss_scale::LossScale;
 
-/// Trains the ranks of one device, in a group. It borrows the state, which is always that of the last commit.
+/// Trains the slices of one device, in a group. It borrows the state, which is always that of the last commit.
 pub struct Trainer<'a> {
     state: &'a mut State,
     /// Takes the place of `state` in the next step, and replaces it at that step's commit.
     prepared: Option<State>,
     pub objective: &'a dyn Objective,
-    ranks: Vec<Rank>,
+    slices: Vec<Slice>,
     activations: Kind,
     loss_scale: Option<LossScale>,
     optimizer: Box<dyn Optimizer>,
@@ -49,23 +50,33 @@ pub struct Trainer<'a> {
     projector_lr_share: f64,
     summation: Summation,
     readiness: Arc<BucketReadiness>,
-    /// Of each hosted rank.
+    /// Of each hosted slice.
     gradients: Vec<Parameters>,
+}
+
+/// A device's part of every batch.
+#[derive(Clone, Debug)]
+pub struct Share {
+    /// At least one, in batch order.
+    pub own: Vec<Slice>,
+    /// Number of slices of all devices.
+    pub n_slices: u32,
 }
 
 /// The results of a step before its commit. If they are dropped, the step has no effect on the state.
 #[derive(Debug)]
 pub struct PendingStep {
-    /// Weights for the forward passes, cast once for all ranks.
+    /// Weights for the forward passes, cast once for all slices.
     student: Vec<Tensor>,
     teacher: Vec<Tensor>,
-    outputs: Vec<(Rank, RankOutput)>,
+    outputs: Vec<(Slice, SliceOutput)>,
     reducer: Option<GradientReducer>,
     readiness: Arc<BucketReadiness>,
 }
 
-/// What the passes of one rank read, and the buffer that they fill.
-struct RankPass<'a> {
+/// What the passes of one slice read, and the buffer that they fill.
+struct SlicePass<'a> {
+    slice: Slice,
     student: &'a [Tensor],
     teacher: &'a [Tensor],
     statistics: &'a StatisticsSet,
@@ -76,18 +87,18 @@ struct RankPass<'a> {
 /// A step that is computed and reduced, but not committed.
 #[derive(Debug)]
 pub struct Attempt {
-    /// Of this device's ranks.
+    /// Of this device's slices.
     pub contributions: Vec<Contribution>,
     pub reduced: Result<ReducedStep, StepError>,
 }
 
-/// The results of a step over all ranks.
+/// The results of a step over all slices.
 #[derive(Debug)]
 pub struct ReducedStep {
     gradient: Tensor,
     timing: ReductionTiming,
     values: ReducedValues,
-    changes: Vec<(Rank, StatisticsChanges)>,
+    changes: Vec<(Slice, StatisticsChanges)>,
 }
 
 /// Time for the reduction of gradients.
@@ -123,9 +134,25 @@ impl ReducedStep {
 }
 
 impl<'a> Trainer<'a> {
+    /// Trains whole ranks.
     pub fn new(
         recipe: &Recipe,
         ranks: &[Rank],
+        state: &'a mut State,
+        objective: &'a dyn Objective,
+        group: Arc<dyn Collective>,
+    ) -> Self {
+        let slice = |rank: &Rank| Slice::of_rank(*slice, recipe.training.batch_per_rank);
+        let share = Share {
+            own: ranks.iter().map(slice).collect(),
+            n_slices: recipe.training.world,
+        };
+        Self::of_share(recipe, share, state, objective, group)
+    }
+
+    pub fn of_share(
+        recipe: &Recipe,
+        share: Share,
         state: &'a mut State,
         objective: &'a dyn Objective,
         group: Arc<dyn Collective>,
@@ -135,16 +162,17 @@ impl<'a> Trainer<'a> {
         let gradient = |_| Parameters::new(layout, layout.prefix(), state.student.flat.zeros_like());
 
         Self {
-            gradients: ranks.iter().map(gradient).collect(),
+            gradients: share.own.iter().map(gradient).collect(),
             optimizer: optimizer::of(training),
             warm_start: training.warm_start,
             projector_lr_share: training.projector_lr_share,
             summation: Summation {
                 reduction: training.reduction,
                 world: training.world,
+                n_slices: share.n_slices,
                 group,
             },
-            ranks: ranks.to_vec(),
+            slices: share.own,
             activations: activations(recipe),
             loss_scale: LossScale::of(state),
             readiness: Arc::new(BucketReadiness::new(build_buckets(layout))),
@@ -170,10 +198,10 @@ impl<'a> Trainer<'a> {
         }
     }
 
-    /// Runs one step as a transaction. `batch` has the [`Objective::inputs`] of each hosted rank.
+    /// Runs one step as a transaction. `batch` has the [`Objective::inputs`] of each hosted slice.
     pub fn step(
         &mut self,
-        batch: &[(Rank, Vec<Tensor>)],
+        batch: &[Vec<Tensor>],
         at: &Schedule,
         stop_request: StopRequest,
     ) -> Result<Committed, StepError> {
@@ -185,7 +213,7 @@ impl<'a> Trainer<'a> {
     /// sums, so they repeat it together.
     pub fn attempt(
         &mut self,
-        batch: &[(Rank, Vec<Tensor>)],
+        batch: &[Vec<Tensor>],
         at: &Schedule,
         stop_request: StopRequest,
     ) -> Result<Attempt, StepError> {
@@ -193,7 +221,7 @@ impl<'a> Trainer<'a> {
         loop {
             let pending = self.compute(batch, at)?;
             let contributions = self.contributions(&pending);
-            let reduced = self.reduce(pending, stop_request); // gradients, statistics, losses over all ranks
+            let reduced = self.reduce(pending, stop_request); // gradients, statistics, losses over all slices
 
             match (&reduced, &mut self.loss_scale) {
                 (Err(StepError::Overflow), Some(scale)) => scale.fall(),
@@ -207,12 +235,12 @@ impl<'a> Trainer<'a> {
         }
     }
 
-    /// Runs the forward and backward passes of all hosted ranks.
-    fn compute(&mut self, batch: &[(Rank, Vec<Tensor>)], at: &Schedule) -> Result<PendingStep, StepError> {
+    /// Runs the forward and backward passes of all hosted slices.
+    fn compute(&mut self, batch: &[Vec<Tensor>], at: &Schedule) -> Result<PendingStep, StepError> {
         let mut pending = self.begin();
-        for (rank, inputs) in batch {
+        for inputs in batch {
             self.group().check_health()?; // no work for a step that cannot finish
-            self.forward_backward(&mut pending, *rank, inputs, at)?; // the last one also starts the reduction
+            self.forward_backward(&mut pending, inputs, at)?; // the last one also starts the reduction
         }
         Ok(pending)
     }
@@ -228,30 +256,30 @@ impl<'a> Trainer<'a> {
         }
     }
 
-    /// Runs forward and backward for one hosted rank. Call it once for each, in ascending order.
+    /// Runs forward and backward for one hosted slice. Call it once for each, in ascending order.
     pub fn forward_backward(
         &mut self,
         pending: &mut PendingStep,
-        rank: Rank,
         inputs: &[Tensor],
         at: &Schedule,
     ) -> Result<(), StepError> {
         let local_index = pending.outputs.len();
-        debug_assert_eq!(self.ranks[local_index], rank, "ranks come in order");
+        let slice = self.slices[local_index];
 
-        let pass = RankPass {
+        let pass = SlicePass {
+            slice,
             student: &pending.student,
             teacher: &pending.teacher,
-            statistics: self.start().statistics.for_rank(rank),
+            statistics: self.start().statistics.for_rank(slice.first_rank()),
             gradient: &self.gradients[local_index],
             inputs,
         };
 
-        // The last pass of the last rank fills the buckets.
-        let is_last = local_index + 1 == self.ranks.len();
+        // The last pass of the last slice fills the buckets.
+        let is_last = local_index + 1 == self.slices.len();
         let output = self.run_pass(&pass, at, || {
             if is_last {
-                let parts = self.gradients_by_rank();
+                let parts = self.gradients_by_slice();
                 pending.reducer = Some(GradientReducer::start(
                     &self.readiness,
                     parts,
@@ -262,17 +290,17 @@ impl<'a> Trainer<'a> {
             }
         })?;
 
-        pending.outputs.push((rank, output));
+        pending.outputs.push((slice, output));
         Ok(())
     }
 
-    /// Runs the objective for a rank. `before_last` runs before its last backward pass.
+    /// Runs the objective for a slice. `before_last` runs before its last backward pass.
     fn run_pass(
         &self,
-        pass: &RankPass<'_>,
+        pass: &SlicePass<'_>,
         at: &Schedule,
         before_last: impl FnOnce(),
-    ) -> Result<RankOutput, StepError> {
+    ) -> Result<SliceOutput, StepError> {
         let shapes = Vec::from_iter(pass.inputs.iter().map(Tensor::size));
         let _first = progress::first_time(self.state.device(), (shapes, self.activations, self.n_frozen()));
 
@@ -286,7 +314,7 @@ impl<'a> Trainer<'a> {
             rates: at.at(self.state.step),
         };
 
-        let scale = self.loss_scale.map(|scale| scale.attempt.scale);
+        let scale = pass.slice.weight() * self.loss_scale.map_or(1.0, |scale| scale.attempt.scale);
         Ok(self
             .objective
             .forward_backward(&model, &inputs, Backward::new(scale, before_last)))
@@ -334,15 +362,15 @@ impl<'a> Trainer<'a> {
         }
     }
 
-    fn gradients_by_rank(&self) -> Vec<(Rank, Tensor)> {
+    fn gradients_by_slice(&self) -> Vec<(Slice, Tensor)> {
         let gradients = self
             .gradients
             .iter()
             .map(|gradient| gradient.flat.shallow_clone());
-        self.ranks.iter().copied().zip(gradients).collect()
+        self.slices.iter().copied().zip(gradients).collect()
     }
 
-    /// Reduces over all ranks, and proves the sums. Every device of the group must call it.
+    /// Reduces over all slices, and proves the sums. Every device of the group must call it.
     pub fn reduce(
         &self,
         mut pending: PendingStep,
@@ -360,10 +388,10 @@ impl<'a> Trainer<'a> {
             gradient *= scale.attempt.scale.recip();
         }
 
-        let values = outputs.iter().map(|(rank, output)| RankValues {
-            rank: *rank,
-            loss: output.loss.value(),
-            vectors: output.statistics.numbers(&self.start().statistics),
+        let values = outputs.iter().map(|(slice, output)| SliceValues {
+            slice: *slice,
+            losses: output.loss.by_rank(*slice),
+            vectors: output.statistics.numbers(&self.start().statistics, *slice),
         });
         let sums = SummedValues::of(&values.collect::<Vec<_>>(), stop_request, &self.summation)?;
         let proof = self.group().prove()?;
@@ -375,17 +403,17 @@ impl<'a> Trainer<'a> {
             return Err(StepError::Overflow);
         }
         if !values.is_finite() {
-            // Blame only the ranks whose loss is not finite, because the gradients of sound ranks may overflow too.
+            // Blame only the slices whose loss is not finite, because the gradients of sound slices may overflow too.
             let mut checked = if self.loss_scale.is_some() && !values.is_overflow() {
                 sums.require_finite(&self.summation)
             } else {
                 self.summation
-                    .require_finite("the gradient", &gradient, &self.gradients_by_rank())
+                    .require_finite("the gradient", &gradient, &self.gradients_by_slice())
                     .and_then(|()| sums.require_finite(&self.summation))
             };
             if let Err(StepError::NotFinite { losses, .. }) = &mut checked {
-                let loss = |output: &RankOutput| output.loss.value().double_value(&[]);
-                losses.extend(outputs.iter().map(|(rank, output)| (*rank, loss(output))));
+                let loss = |output: &SliceOutput| output.loss.value().double_value(&[]);
+                losses.extend(outputs.iter().map(|(slice, output)| (*slice, loss(output))));
             }
             checked?;
         }
@@ -398,7 +426,7 @@ impl<'a> Trainer<'a> {
                 peer_wait,
             },
             values,
-            changes: Vec::from_iter(outputs.into_iter().map(|(rank, of)| (rank, of.statistics))),
+            changes: Vec::from_iter(outputs.into_iter().map(|(slice, of)| (slice, of.statistics))),
         })
     }
 

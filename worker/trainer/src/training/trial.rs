@@ -39,7 +39,7 @@ fn try_step(recipe: &Recipe, n_images: u32, device: Device) -> anyhow::Result<()
     let group = Arc::new(SingleDevice::default());
     let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group);
 
-    let batch = [(rank, objective.generated_inputs(&recipe, device))];
+    let batch = [objective.generated_inputs(&recipe, device)];
     trainer.step(&batch, &recipe.plan(N_IMAGES)?.schedule, StopRequest::Continue)?;
     Ok(())
 }

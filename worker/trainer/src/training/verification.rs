@@ -1,11 +1,11 @@
-//! Verifies a step between its reduction and its commit: other devices load and compute each rank again.
+//! Verifies a step between its reduction and its commit: other devices load and compute each slice again.
 //!
 //! `m2t_common::protocol::verification` says who checks whom. All devices see all fingerprints, so they go on or leave together.
 
 use std::collections::BTreeMap;
 
 use itertools::izip;
-use m2t_common::Rank;
+use m2t_common::Slice;
 use m2t_common::protocol::machine::StopRequest;
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::protocol::verification::{
@@ -21,30 +21,31 @@ use crate::state::running_statistics::add_as_integers;
 use crate::training::feed::{DeviceBatch, Feed};
 use crate::training::fingerprint::{Fingerprints, hash, hash_of_state};
 use crate::training::group_exit::GroupExit;
+use crate::training::memory::within_memory;
 use crate::training::objective::Loading;
-use crate::training::rank_images::RankImages;
 use crate::training::reduction::StepError;
+use crate::training::slice_images::SliceImages;
 use crate::training::step::{Contribution, ReducedStep};
 
-/// Ranks that one step looks into, because each costs all devices a pass.
+/// Slices that one step looks into, because each costs all devices a pass.
 const MOST_INQUIRIES: usize = 4;
 
 /// What this device has read and computed in the step.
 pub(super) struct OwnStep<'a> {
     pub(super) loaded: &'a DeviceBatch,
-    pub(super) inputs: &'a [(Rank, Vec<Tensor>)],
+    pub(super) inputs: &'a [Vec<Tensor>],
     pub(super) contributions: Vec<Contribution>,
 }
 
-/// What a device needs to compute any rank of the step.
+/// What a device needs to compute any slice of the step.
 struct Check {
     fingerprints: Fingerprints,
     statistics: RunningStatistics,
-    /// A teacher's targets [world, B, z], as the ranks' own devices had them. Caches decide their last bits.
+    /// A teacher's targets [global batch, z], as the slices' own devices had them. Caches decide their last bits.
     targets: Option<Tensor>,
 }
 
-/// Fingerprints by their row in an exchange: the number of their rank, or in an inquiry that of their device.
+/// Fingerprints by their row in an exchange: the number of their slice, or in an inquiry that of their device.
 type ByRow = BTreeMap<usize, Fingerprint>;
 
 /// A pair with its two results.
@@ -101,15 +102,18 @@ impl TrainingLoop<'_> {
         let position = self.trainer.group().index();
         let checked = pairs.iter().filter(|pair| pair.checker == position);
         let first = self.own_fingerprints(own, &check)?;
-        let second = self.load_and_compute(checked.map(|pair| pair.rank).collect(), &check)?;
+        let second = self.load_and_compute(
+            checked.map(|pair| self.context.slices[pair.slice]).collect(),
+            &check,
+        )?;
 
-        let world = self.world() as usize;
-        let first = self.exchange(&first, world, &check)?;
-        let second = self.exchange(&second, world, &check)?;
+        let n_slices = self.context.slices.len();
+        let first = self.exchange(&first, n_slices, &check)?;
+        let second = self.exchange(&second, n_slices, &check)?;
         let all = pairs.iter().map(|&pair| Compared {
             pair,
-            of_owner: &first[pair.rank.0 as usize],
-            of_checker: &second[pair.rank.0 as usize],
+            of_owner: &first[pair.slice],
+            of_checker: &second[pair.slice],
         });
         let (agreed, mut disputed): (Vec<_>, Vec<_>) = all.partition(|both| both.of_owner == both.of_checker);
 
@@ -129,14 +133,14 @@ impl TrainingLoop<'_> {
     /// Reports why a pair differs, and ends the group if the step may be wrong.
     fn inquire(&mut self, dispute: &Compared<'_>, check: &Check) -> Result<(), GroupExit> {
         let context = self.context;
-        let rank = dispute.pair.rank;
-        let (_, samples) = context.plan.sampler.samples(self.step(), rank);
+        let slice = context.slices[dispute.pair.slice];
+        let samples = context.plan.sampler.samples_of(self.step(), slice);
         let files = samples
             .iter()
             .map(|sample| context.index.entry(*sample).path().display().to_string());
         let inquiry = Inquiry {
             step: self.step().next(),
-            rank,
+            rank: slice.first_rank(),
             files: &Vec::from_iter(files),
             tensors: &check.fingerprints.names(),
             testimonies: &self.testimonies(dispute, check)?,
@@ -160,9 +164,9 @@ impl TrainingLoop<'_> {
         Ok(())
     }
 
-    /// Lets every device compute the disputed rank, and its trial step unless the files explain the difference.
+    /// Lets every device compute the disputed slice, and its trial step unless the files explain the difference.
     fn testimonies(&mut self, dispute: &Compared<'_>, check: &Check) -> Result<Vec<Testimony>, GroupExit> {
-        let computed = self.load_and_compute(vec![dispute.pair.rank], check)?;
+        let computed = self.load_and_compute(vec![self.context.slices[dispute.pair.slice]], check)?;
         // Read before the trial step, whose own lack of memory excuses no earlier result.
         let has_lacked_memory = self.past.arithmetic.has_lacked_memory(self.trial())?;
         let has_equal_files = dispute.of_owner.files == dispute.of_checker.files;
@@ -216,85 +220,116 @@ impl TrainingLoop<'_> {
         }
 
         let recipe = &self.context.config.recipe;
-        let shape = [self.world(), recipe.training.batch_per_rank, recipe.model.low_dim].map(i64::from);
+        let shape = [
+            self.world() * recipe.training.batch_per_rank,
+            recipe.model.low_dim,
+        ]
+        .map(i64::from);
         let all = Tensor::zeros(shape, (crate::state::kind(recipe), Device::Cpu));
-        for (rank, inputs) in own.inputs {
-            all.get(rank.0.into()).copy_(&inputs[inputs.len() - 1]);
+        for (slice, inputs) in izip!(&self.context.own_slices, own.inputs) {
+            rows_of(&all, *slice).copy_(&inputs[inputs.len() - 1]);
         }
         Ok(Some(add_as_integers(&all, self.trainer.group())?))
     }
 
-    /// Takes the results of the step itself if another device can repeat them, and otherwise computes the ranks again.
+    /// Takes the results of the step itself if another device can repeat them, and otherwise computes the slices again.
     fn own_fingerprints(&mut self, own: &OwnStep<'_>, check: &Check) -> Result<ByRow, GroupExit> {
         let DeviceBatch { batch, uploaded } = own.loaded;
-        if batch.ranks.iter().any(|rank| rank.precomputed.is_some()) {
-            return self.load_and_compute(self.context.ranks.clone(), check);
+        if batch.slices.iter().any(|slice| slice.precomputed.is_some()) {
+            return self.load_and_compute(self.context.own_slices.clone(), check);
         }
         if !self.device.always_repeats(&self.context.config.recipe.run) {
             return self.compute_repeatably(own.loaded, check);
         }
 
-        let files = self.of_each_rank(batch, uploaded, files_of);
+        let files = self.of_each_slice(batch, uploaded, files_of);
         let mut fingerprints = ByRow::new();
-        for (files, (rank, inputs), contribution) in izip!(files, own.inputs, &own.contributions) {
+        for (&slice, files, inputs, contribution) in
+            izip!(&self.context.own_slices, files, own.inputs, &own.contributions)
+        {
             let views = hash(&inputs[..inputs.len() - usize::from(check.targets.is_some())]);
             let fingerprint = check.fingerprints.of(files, views, contribution);
-            fingerprints.insert(rank.0 as usize, fingerprint);
+            fingerprints.insert(self.row_of(slice), fingerprint);
         }
         Ok(fingerprints)
     }
 
-    fn load_and_compute(&mut self, ranks: Vec<Rank>, check: &Check) -> Result<ByRow, GroupExit> {
-        if ranks.is_empty() {
+    fn load_and_compute(&mut self, slices: Vec<Slice>, check: &Check) -> Result<ByRow, GroupExit> {
+        if slices.is_empty() {
             return Ok(ByRow::new());
         }
 
         let context = self.context;
-        // The rank's own device may just have cached its features.
+        // The slice's own device may just have cached its features.
         let loading = Loading {
             precomputed: PrecomputedFeatures::default(),
             ..self.trainer.objective.loading(context.config, &context.index)
         };
         let step = self.step().0;
-        let mut feed = Feed::of(context, loading, self.device.device, ranks, step..step + 1)?;
+        let mut feed = Feed::of(
+            context,
+            loading,
+            self.device.device,
+            slices.clone(),
+            step..step + 1,
+        )?;
 
-        self.compute_repeatably(&feed.batch(|event| context.send(event))?, check)
+        let loaded = within_memory(context, &slices, || feed.batch(|event| context.send(event)))?;
+        self.compute_repeatably(&loaded, check)
     }
 
     fn compute_repeatably(&mut self, loaded: &DeviceBatch, check: &Check) -> Result<ByRow, GroupExit> {
         let context = self.context;
-        let objective = self.trainer.objective;
+        let slices = Vec::from_iter(loaded.batch.slices.iter().map(|views| views.slice));
 
+        // In this order, the device returns to its usual algorithms even if its memory runs out.
         self.device.repeatably(&context.config.recipe.run, || {
-            let read =
-                |images: &RankImages<'_>| (images.rank.rank, files_of(images), objective.inputs(images));
-            let mut fingerprints = ByRow::new();
-
-            for (rank, files, mut inputs) in self.of_each_rank(&loaded.batch, &loaded.uploaded, read) {
-                let views = hash(&inputs);
-                inputs.extend(check.targets.as_ref().map(|all| all.get(rank.0.into()).copy()));
-
-                let contribution =
-                    self.trainer
-                        .recompute(rank, &inputs, &check.statistics, &context.plan.schedule)?;
-                let fingerprint = check.fingerprints.of(files, views, &contribution);
-                fingerprints.insert(rank.0 as usize, fingerprint);
-            }
-            Ok(fingerprints)
+            within_memory(context, &slices, || self.compute_again(loaded, check))
         })?
     }
 
+    fn compute_again(&mut self, loaded: &DeviceBatch, check: &Check) -> Result<ByRow, GroupExit> {
+        let objective = self.trainer.objective;
+        let schedule = &self.context.plan.schedule;
+        let read =
+            |images: &SliceImages<'_>| (images.loaded.slice, files_of(images), objective.inputs(images));
+
+        let mut fingerprints = ByRow::new();
+        for (slice, files, mut inputs) in self.of_each_slice(&loaded.batch, &loaded.uploaded, read) {
+            let views = hash(&inputs);
+            inputs.extend(check.targets.as_ref().map(|all| rows_of(all, slice).copy()));
+
+            let contribution = self
+                .trainer
+                .recompute(slice, &inputs, &check.statistics, schedule)?;
+            let fingerprint = check.fingerprints.of(files, views, &contribution);
+            fingerprints.insert(self.row_of(slice), fingerprint);
+        }
+        Ok(fingerprints)
+    }
+
+    fn row_of(&self, slice: Slice) -> usize {
+        let found = self.context.slices.iter().position(|other| *other == slice);
+        found.expect("a check computes the slices of its generation")
+    }
+
     fn exchange(&self, own: &ByRow, n_rows: usize, check: &Check) -> Result<Vec<Fingerprint>, GroupExit> {
-        let n_files = self.context.config.recipe.training.batch_per_rank as usize;
+        let sizes = self.context.slices.iter().map(|slice| slice.n_images());
+        let n_files = sizes.max().unwrap_or(0) as usize;
         Ok(check
             .fingerprints
             .exchange(own, n_rows, n_files, self.trainer.group())?)
     }
 }
 
+/// Returns a slice's rows of a tensor that has one for each image of the batch.
+fn rows_of(all: &Tensor, slice: Slice) -> Tensor {
+    all.narrow(0, slice.positions().start as i64, slice.n_images().into())
+}
+
 /// Returns [`Fingerprint::files`].
-fn files_of(images: &RankImages<'_>) -> Vec<i64> {
-    let all = izip!(&images.rank.samples, images.shown(), &images.rank.checksums);
+fn files_of(images: &SliceImages<'_>) -> Vec<i64> {
+    let all = izip!(&images.loaded.samples, images.shown(), &images.loaded.checksums);
     all.map(|(sample, shown, &checksum)| {
         if *sample == shown {
             i64::from(checksum)

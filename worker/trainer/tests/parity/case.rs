@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use m2t_common::Rank;
+use m2t_common::Slice;
 use m2t_common::network::{Arch, Stem};
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::schedule::{LearningRateSchedule, Schedule};
@@ -56,6 +56,8 @@ struct Settings {
     pixels: u32,
     batch_per_rank: u32,
     ranks: u32,
+    /// Images of each slice, in an elastic case.
+    slices: Option<Vec<u32>>,
     steps: usize,
     total_steps: u64,
     warmup_steps: u64,
@@ -109,6 +111,18 @@ impl Case {
 
     pub(crate) fn ranks(&self) -> u32 {
         self.case.ranks
+    }
+
+    pub(crate) fn slices(&self) -> Vec<Slice> {
+        let b = self.case.batch_per_rank;
+        let whole = vec![b; self.case.ranks as usize];
+        let mut slices = Vec::new();
+        let mut start = 0;
+        for &size in self.case.slices.as_ref().unwrap_or(&whole) {
+            slices.push(Slice::new(start..start + u64::from(size), b));
+            start += u64::from(size);
+        }
+        slices
     }
 
     /// Whether a run of this case takes many seconds.
@@ -189,11 +203,14 @@ impl Case {
         }
     }
 
-    pub(crate) fn views(&self, step: usize, rank: Rank, kind: Kind) -> Vec<Tensor> {
-        let (batch, side) = (i64::from(self.case.batch_per_rank), i64::from(self.case.pixels));
+    pub(crate) fn views(&self, step: usize, slice: usize, kind: Kind) -> Vec<Tensor> {
+        let (batch, side) = (
+            i64::from(self.slices()[slice].n_images()),
+            i64::from(self.case.pixels),
+        );
         let view = |v: usize| {
             formula(
-                &format!("image/{step}/{rank}/{}", v + 1),
+                &format!("image/{step}/{slice}/{}", v + 1),
                 self.case.seed,
                 &[batch, 3, side, side],
                 4.0,

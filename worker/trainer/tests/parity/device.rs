@@ -7,7 +7,6 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use m2t_common::Rank;
 use m2t_common::protocol::machine::StopRequest;
 use m2t_common::recipe::{CpuKernels, Dtype, Reduction};
 use m2t_torch::collective::{Collective, Gloo, GlooTimeouts, RendezvousStore, SingleDevice};
@@ -16,7 +15,7 @@ use m2t_trainer::process::fused_norms::FusedNorms;
 use m2t_trainer::process::hardware::Hardware;
 use m2t_trainer::state::{State, kind, spec};
 use m2t_trainer::training::objective::pretraining;
-use m2t_trainer::training::step::Trainer;
+use m2t_trainer::training::step::{Share, Trainer};
 use serde::{Deserialize, Serialize};
 
 use crate::case::{Case, worse};
@@ -37,30 +36,30 @@ pub(crate) struct Outcome {
     pub digest: String,
 }
 
-/// A named placement: the ranks of each device.
-pub(crate) struct Ways(String, Vec<Vec<Rank>>);
+/// A named placement: the slices of each device.
+pub(crate) struct Ways(String, Vec<Vec<usize>>);
 
 impl Ways {
-    pub(crate) fn of(ranks: u32) -> Vec<Self> {
-        let all = || (0..ranks).map(Rank);
+    pub(crate) fn of(slices: usize) -> Vec<Self> {
+        let all = || 0..slices;
         let mut ways = vec![Self("one device".to_owned(), vec![all().collect()])];
         // These devices meet through Gloo, which takes no tensors of a GPU.
         if Hardware::of_tests().device().is_cuda() {
             return ways;
         }
 
-        if ranks > 1 {
+        if slices > 1 {
             ways.push(Self(
-                format!("{ranks} devices"),
-                all().map(|rank| vec![rank]).collect(),
+                format!("{slices} devices"),
+                all().map(|slice| vec![slice]).collect(),
             ));
         }
-        if ranks > 2 {
+        if slices > 2 {
             ways.push(Self(
                 "2 uneven devices".to_owned(),
-                vec![all().skip(ranks as usize - 1).collect(), Vec::new()],
+                vec![all().skip(slices - 1).collect(), Vec::new()],
             ));
-            let (first, rest): (Vec<Rank>, Vec<Rank>) = all().partition(|rank| rank.0 + 1 < ranks);
+            let (first, rest): (Vec<usize>, Vec<usize>) = all().partition(|slice| slice + 1 < slices);
             ways.last_mut().unwrap().1 = vec![first, rest];
         }
         ways
@@ -79,7 +78,7 @@ const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 pub(crate) struct Job {
     path: PathBuf,
     settings: Settings,
-    ranks: Vec<Rank>,
+    slices: Vec<usize>,
     place: (usize, usize),
     meet: Option<SocketAddr>,
 }
@@ -92,22 +91,22 @@ pub(crate) fn job_from_parent() -> Option<Job> {
 }
 
 pub(crate) fn run(path: &Path, settings: Settings, Ways(_, devices): &Ways) -> Outcome {
-    if let [ranks] = devices.as_slice() {
+    if let [slices] = devices.as_slice() {
         return train(
             path,
             settings,
-            ranks,
+            slices,
             &(Arc::new(SingleDevice::default()) as Arc<dyn Collective>),
         );
     }
     let size = devices.len();
     let mut meet = None;
     let mut processes: Vec<(Child, BufReader<std::process::ChildStdout>)> = Vec::new();
-    for (index, ranks) in devices.iter().enumerate() {
+    for (index, slices) in devices.iter().enumerate() {
         let job = Job {
             path: path.to_owned(),
             settings,
-            ranks: ranks.clone(),
+            slices: slices.clone(),
             place: (index, size),
             meet,
         };
@@ -167,11 +166,11 @@ pub(crate) fn be_one_of_several(job: &Job) {
         )
         .unwrap(),
     );
-    let outcome = train(&job.path, job.settings, &job.ranks, &group);
+    let outcome = train(&job.path, job.settings, &job.slices, &group);
     say(serde_json::to_value(outcome).unwrap());
 }
 
-fn train(path: &Path, settings: Settings, ranks: &[Rank], group: &Arc<dyn Collective>) -> Outcome {
+fn train(path: &Path, settings: Settings, slices: &[usize], group: &Arc<dyn Collective>) -> Outcome {
     let case = Case::read(path);
     let mut recipe = case.recipe(settings.dtype, settings.reduction);
     recipe.training.cpu_kernels = settings.kernels;
@@ -188,16 +187,22 @@ fn train(path: &Path, settings: Settings, ranks: &[Rank], group: &Arc<dyn Collec
     let flat = case
         .parameters(&spec.layout, kind)
         .to_device(Hardware::of_tests().device());
-    let mut state = State::from_parameters(&recipe, &spec, ranks, &flat);
+    let all = case.slices();
+    let share = Share {
+        own: slices.iter().map(|i| all[*i]).collect(),
+        n_slices: all.len() as u32,
+    };
+    let ranks = Vec::from_iter(share.own.iter().map(|slice| slice.first_rank()));
+    let mut state = State::from_parameters(&recipe, &spec, &ranks, &flat);
     case.set_statistics(&state);
     let objective = pretraining(&recipe);
-    let mut trainer = Trainer::new(&recipe, ranks, &mut state, &*objective, Arc::clone(group));
+    let mut trainer = Trainer::of_share(&recipe, share, &mut state, &*objective, Arc::clone(group));
     let schedule = case.schedule();
     let mut worst_step = 0.0;
     for step in 0..settings.n_steps {
-        let batch: Vec<_> = ranks
+        let batch: Vec<_> = slices
             .iter()
-            .map(|&rank| (rank, case.views(step, rank, kind)))
+            .map(|&slice| case.views(step, slice, kind))
             .collect();
         let committed = trainer.step(&batch, &schedule, StopRequest::Continue).unwrap();
         // In float32 only the losses are compared: with very small batches, the gradient's norm is inexact.

@@ -1,4 +1,4 @@
-"""Writes the parity cases of warm starts, BYOL, InfoNCE and AdamW, in plain PyTorch and float64, rank by rank.
+"""Writes the parity cases of warm starts, BYOL, InfoNCE and AdamW, in plain PyTorch and float64, slice by slice.
 
 Usage: .python/python worker/trainer/tests/parity/warm_start.py [CASE…]
 
@@ -54,6 +54,11 @@ CASES = {
     "infonce_student_adamw_2ranks_global": {"ranks": 2, "optimizer": "adamw", "lr": 0.002, "weight_decay": 0.05}
     | {"loss": "infonce_student", "temperature": 0.1}
     | {"warm_start": {"encoder_statistics": "batch", "frozen_steps": 0, "encoder_lr_share": 0.5}},
+    "elastic_sgd_2ranks_global": {"ranks": 2, "slices": [5, 7, 4], "optimizer": "sgd", "lr": 0.02, "steps": 3}
+    | {"warm_start": {"encoder_statistics": "batch", "frozen_steps": 0, "encoder_lr_share": 1.0}},
+    "elastic_infonce_2ranks_global": {"ranks": 2, "slices": [10, 6], "optimizer": "sgd", "lr": 0.02, "steps": 3}
+    | {"loss": "infonce_student", "temperature": 0.1}
+    | {"warm_start": {"encoder_statistics": "batch", "frozen_steps": 0, "encoder_lr_share": 1.0}},
 }
 
 
@@ -142,10 +147,10 @@ def mean_of(pairs):
 
 
 def info_nce(predictions, targets, temperature):
-    """Takes both views of all images, the first views first."""
+    """Takes both views of all images, the first views first. Returns the loss of each image."""
     n = len(predictions)
     logits = (predictions @ targets.T / temperature).fill_diagonal_(-math.inf)
-    return functional.cross_entropy(logits, torch.arange(n).roll(n // 2))
+    return functional.cross_entropy(logits, torch.arange(n).roll(n // 2), reduction="none").view(2, -1).mean(0)
 
 
 class Lars(torch.optim.Optimizer):
@@ -163,11 +168,12 @@ class Lars(torch.optim.Optimizer):
 class Run:
     def __init__(self, case):
         self.case = case
+        self.slices = case.get("slices", [case["batch_per_rank"]] * case["ranks"])
         self.student, statistics = initial(case)
         of_teacher = {name: p for name, p in self.student.items() if not name.startswith(("fc.4", "fc.5", "fc.7"))}
         self.teacher = {name: p.detach().clone() for name, p in of_teacher.items()}
-        self.running = [dict(statistics) for _ in range(case["ranks"])]
-        self.history = [{name: s for name, s in statistics.items() if name != "fc.5"} for _ in range(case["ranks"])]
+        self.running = [dict(statistics) for _ in self.slices]
+        self.history = [{name: s for name, s in statistics.items() if name != "fc.5"} for _ in self.slices]
         self.encoder = [p for name, p in self.student.items() if not name.startswith("fc.")]
         projector = [p for name, p in self.student.items() if name.startswith("fc.") and name in of_teacher]
         predictor = [p for name, p in self.student.items() if name not in of_teacher]
@@ -190,15 +196,19 @@ class Run:
         """Sets the gradients. Returns the losses of the ranks, and what the teacher's layers got."""
         self.optimizer.zero_grad()
         seen = {}
-        losses = [self.rank_loss(step, rank, alpha, seen) for rank in range(self.case["ranks"])]
-        self.backward(sum(losses) / len(losses))
-        return losses, seen
+        losses = torch.cat([self.image_losses(step, i, alpha, seen) for i in range(len(self.slices))])
+        self.backward(losses.mean())
+        return losses.view(self.case["ranks"], -1).mean(1), seen
+
+    def mean_over_images(self, by_slice: list[dict]) -> dict:
+        by_image = [own for own, n in zip(by_slice, self.slices, strict=True) for _ in range(n)]
+        return {name: mean_of([own[name] for own in by_image]) for name in by_slice[0]}
 
     def backward(self, loss):
         loss.backward()
 
-    def rank_loss(self, step, rank, alpha, seen):
-        """Adds what the teacher's layers got to `seen`, by layer, view and rank."""
+    def image_losses(self, step, rank, alpha, seen):
+        """Adds what the teacher's layers got to `seen`, by layer, view and `rank`, the number of the slice."""
 
         def of_student(name, x):
             statistics = self.running[rank][name] = tuple(s.clone() for s in self.running[rank][name])
@@ -219,7 +229,7 @@ class Run:
 
             return norm
 
-        shape = [self.case["batch_per_rank"], 3, self.case["pixels"], self.case["pixels"]]
+        shape = [self.slices[rank], 3, self.case["pixels"], self.case["pixels"]]
         views = [formula(f"image/{step}/{rank}/{view}", self.case["seed"], shape, 4.0, 0.0) for view in (1, 2)]
         if self.case.get("loss") == "infonce_student":
             z = self.network(torch.cat(views), self.student, of_student, [0])
@@ -229,10 +239,10 @@ class Run:
         q = [self.network(x, self.student, of_student, [0, 4]) for x in views]
         if self.case.get("loss") == "infonce":
             return info_nce(torch.cat(q), torch.cat(k), self.case["temperature"])
-        return (4 - 2 * (q[0] * k[1]).sum(1) - 2 * (q[1] * k[0]).sum(1)).mean()
+        return 4 - 2 * (q[0] * k[1]).sum(1) - 2 * (q[1] * k[0]).sum(1)
 
     def step(self, step):
-        case, ranks = self.case, range(self.case["ranks"])
+        case, ranks = self.case, range(len(self.slices))
         total, warmup = case["total_steps"], case["warmup_steps"]
         rate = case["lr"] * (1 + math.cos(math.pi * (step - warmup) / (total - warmup))) / 2
         rate = (case["lr"] - 1e-6) * step / warmup + 1e-6 if step <= warmup else rate
@@ -252,10 +262,10 @@ class Run:
                 new = mean_of([moments(torch.cat(xs) if is_global else xs[rank]) for xs in views])
                 self.history[rank][name] = blended(self.history[rank][name], new, alpha)
         if is_global:
-            shared = {name: mean_of([own[name] for own in self.running]) for name in self.running[0]}
+            shared = self.mean_over_images(self.running)
             self.running = [dict(shared) for _ in ranks]
         if is_global and case.get("teacher_norm") == "batch":
-            shared = {name: mean_of([own[name] for own in self.history]) for name in self.history[0]}
+            shared = self.mean_over_images(self.history)
             self.history = [dict(shared) for _ in ranks]
         if case.get("loss") == "infonce_student":
             self.history = self.running

@@ -5,7 +5,7 @@ use std::fs;
 use std::sync::Arc;
 
 use m2t_common::recipe::sampler::{DistributedSampler, Sample};
-use m2t_common::{Rank, Step};
+use m2t_common::{Rank, Slice, Step};
 
 use super::super::{Loader, LoaderSettings, Views};
 use super::settings;
@@ -61,7 +61,7 @@ fn hostile_pictures_are_replaced_and_told_once_for_each_place() {
     for threads in [1, 4] {
         let settings = LoaderSettings {
             shards: sampler,
-            ranks: vec![Rank(0)],
+            slices: vec![Slice::of_rank(Rank(0), sampler.batch_per_rank)],
             last_step: 1,
             threads,
             ..settings(Index::clone(&index))
@@ -81,7 +81,7 @@ fn hostile_pictures_are_replaced_and_told_once_for_each_place() {
         assert_eq!(reported, expected, "{threads} threads");
         assert!(batch.replaced.iter().all(|replaced| !replaced.reason.is_empty()));
         assert!(
-            batch.ranks[0]
+            batch.slices[0]
                 .views
                 .iter()
                 .flat_map(Views::f32s)

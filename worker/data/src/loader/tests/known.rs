@@ -24,7 +24,7 @@ fn what_is_known_is_handed_on_and_the_rest_is_made_as_ever() {
     let of_rank_1: Vec<Vec<Sample>> = plain
         .iter()
         .step_by(2)
-        .map(|batch| batch.ranks[0].samples.clone())
+        .map(|batch| batch.slices[0].samples.clone())
         .collect();
     let batches = all(LoaderSettings {
         precomputed: PrecomputedFeatures::from_fn(move |epoch, samples| {
@@ -37,9 +37,9 @@ fn what_is_known_is_handed_on_and_the_rest_is_made_as_ever() {
         ..settings
     });
     for (i, (batch, plain)) in batches.iter().zip(&plain).enumerate() {
-        for (rank, plain) in batch.ranks.iter().zip(&plain.ranks) {
-            assert_eq!((rank.rank, &rank.samples), (plain.rank, &plain.samples));
-            if i % 2 == 0 && rank.rank == Rank(1) {
+        for (rank, plain) in batch.slices.iter().zip(&plain.slices) {
+            assert_eq!((rank.slice, &rank.samples), (plain.slice, &plain.samples));
+            if i % 2 == 0 && rank.slice.first_rank() == Rank(1) {
                 assert_eq!(
                     rank.precomputed.as_ref(),
                     Some(&known_of(0, &rank.samples)),
@@ -67,7 +67,7 @@ fn no_file_is_read_of_what_is_known() {
     let mut loader = Loader::start_on(settings, reader).unwrap();
     for _ in 0..10 {
         let batch = loader.next().unwrap();
-        assert!(batch.ranks.iter().all(|rank| rank.precomputed.is_some()));
+        assert!(batch.slices.iter().all(|rank| rank.precomputed.is_some()));
     }
     assert!(matches!(loader.next(), Err(LoadError::Ended)));
 }
@@ -97,11 +97,11 @@ fn the_loaders_threads_read_what_may_have_changed_and_make_views_only_if_it_has(
         for (batch, plain) in batches.iter().zip(&plain) {
             assert!(
                 batch
-                    .ranks
+                    .slices
                     .iter()
                     .all(|rank| rank.precomputed.is_none() == has_changed)
             );
-            assert!(!has_changed || batch.ranks == plain.ranks);
+            assert!(!has_changed || batch.slices == plain.slices);
         }
     }
 }
@@ -115,12 +115,12 @@ fn epochs_that_draw_nothing_of_their_own_see_the_views_of_those_before() {
             cycle: ViewCycle(draws),
             first_step: Step(first),
             last_step: first + 5,
-            ranks: (0..4).map(Rank).collect(),
+            slices: (0..4).map(|rank| Slice::of_rank(Rank(rank), 3)).collect(),
             ..settings.clone()
         };
         let mut views = HashMap::new();
         for batch in all(settings) {
-            for rank in batch.ranks {
+            for rank in batch.slices {
                 let size = rank.views[0].bytes().len() / rank.samples.len();
                 for (sample, view) in rank.samples.iter().zip(rank.views[0].bytes().chunks(size)) {
                     views.insert(*sample, view.to_vec());

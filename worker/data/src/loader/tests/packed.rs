@@ -7,7 +7,7 @@ fn digest(settings: LoaderSettings) -> blake3::Hash {
     let mut hasher = blake3::Hasher::new();
     for batch in all(settings) {
         hasher.update(&batch.step.0.to_le_bytes());
-        for rank in &batch.ranks {
+        for rank in &batch.slices {
             for Sample(sample) in &rank.samples {
                 hasher.update(&sample.to_le_bytes());
             }

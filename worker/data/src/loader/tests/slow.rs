@@ -102,7 +102,7 @@ fn a_file_that_hangs_once_is_read_again_and_nothing_shows() {
     // The only thread hangs, so additional threads must make the batches.
     for expected in expected {
         let batch = loader.next().unwrap();
-        assert!(batch.step == expected.step && batch.ranks == expected.ranks);
+        assert!(batch.step == expected.step && batch.slices == expected.slices);
     }
     assert!(tries.try_iter().count() >= 2);
     storage.gate.open();
@@ -165,7 +165,7 @@ fn a_file_that_does_not_answer_is_named_and_waited_for() {
     }
     storage.gate.open();
     for expected in expected {
-        assert!(loader.next().unwrap().ranks == expected.ranks);
+        assert!(loader.next().unwrap().slices == expected.slices);
     }
     assert_eq!(loader.outage(), None);
 }
@@ -190,7 +190,7 @@ fn when_the_whole_storage_hangs_threads_stay_few_and_all_go_on_afterwards() {
     assert!(loader.window.lock().threads.len() <= 33);
     gate.open();
     for expected in expected {
-        assert!(loader.next().unwrap().ranks == expected.ranks);
+        assert!(loader.next().unwrap().slices == expected.slices);
     }
     let names: Vec<_> = loader.slow_files();
     assert!(names.is_empty(), "{names:?}");

@@ -1,20 +1,21 @@
-//! How a step changes the running statistics of BatchNorm layers: over the images of all ranks
+//! How a step changes the running statistics of BatchNorm layers: over the images of all slices
 //! (`teacher_statistics = "global"`), or for each rank over its own (`"local"`).
 //!
-//! For the former, every rank turns its change into numbers, and their sums over all ranks determine the new
+//! For the former, every slice turns its change into numbers, and their sums over all slices determine the new
 //! statistics. Moments become Σ(x−c) and Σ(x−c)² for each view and channel, where c is the mean before the
 //! step: a plain Σx² would cancel. Each kind of value of each layer is a segment with its own scale, so that
 //! large layers cost small ones no digits. All layers are computed together, on the device and in float64.
 
-use m2t_common::Rank;
+use m2t_common::Slice;
 use m2t_torch::stream::upload;
 use tch::{Kind, Tensor};
 
+use super::scaled;
 use crate::model::norm::{BatchMoments, Statistics};
 use crate::state::{RunningStatistics, StatisticsSet};
 use crate::training::reduction::statistics::Segmented;
 
-/// The changes that a rank's images make.
+/// The changes that a slice's images make.
 #[derive(Debug)]
 pub struct StatisticsChanges {
     pub student: StatisticsChange,
@@ -23,10 +24,10 @@ pub struct StatisticsChanges {
     pub n_fixed: i64,
 }
 
-/// The change of a network's statistics. All ranks make changes of the same kind.
+/// The change of a network's statistics. All slices make changes of the same kind.
 #[derive(Debug)]
 pub enum StatisticsChange {
-    /// Replaces them by these, or by the mean over all ranks.
+    /// Replaces them by these, or by the mean over all slices, weighted by their images.
     Replace(Statistics),
     /// Blends them with the moments of both views, where α is `weight`: μ ← α·(m₁+m₂)/2 + (1−α)·μ and
     /// σ² ← α·(v₁+v₂)/2 + (1−α)·σ². The variance v is unbiased, times n/(n−1), as published.
@@ -45,12 +46,12 @@ impl StatisticsChanges {
         }
     }
 
-    /// Returns the numbers to sum over all ranks; none if every rank keeps its own statistics.
-    pub fn numbers(&self, before: &RunningStatistics) -> Vec<Segmented> {
+    /// Returns the numbers to sum over all slices; none if every rank keeps its own statistics.
+    pub fn numbers(&self, before: &RunningStatistics, slice: Slice) -> Vec<Segmented> {
         match before {
             RunningStatistics::Shared(before) => {
-                let mut numbers = self.teacher.numbers(&before.teacher);
-                numbers.extend(self.student.numbers(&before.student));
+                let mut numbers = self.teacher.numbers(&before.teacher, slice);
+                numbers.extend(self.student.numbers(&before.student, slice));
                 numbers
             }
             RunningStatistics::PerRank(_) => Vec::new(),
@@ -58,11 +59,11 @@ impl StatisticsChanges {
     }
 }
 
-/// Commits the changes of this device's ranks. `sums` are those of [`StatisticsChanges::numbers`] over all
-/// `world` ranks.
+/// Commits the changes of this device's slices. `sums` are those of [`StatisticsChanges::numbers`] over all
+/// slices.
 pub fn commit(
     statistics: &mut RunningStatistics,
-    changes: Vec<(Rank, StatisticsChanges)>,
+    changes: Vec<(Slice, StatisticsChanges)>,
     sums: Vec<Tensor>,
     world: u32,
 ) {
@@ -70,16 +71,18 @@ pub fn commit(
         RunningStatistics::Shared(shared) => {
             let mut sums = sums.into_iter();
             let world = f64::from(world);
-            let (_, kind) = changes.first().expect("a device hosts at least one rank");
+            let (slice, kind) = changes.first().expect("a device hosts at least one slice");
             change_all_but(kind.n_fixed, shared, |shared| {
-                kind.teacher.commit_sums(&mut shared.teacher, &mut sums, world);
-                kind.student.commit_sums(&mut shared.student, &mut sums, world);
+                kind.teacher
+                    .commit_sums(&mut shared.teacher, &mut sums, *slice, world);
+                kind.student
+                    .commit_sums(&mut shared.student, &mut sums, *slice, world);
             });
         }
         RunningStatistics::PerRank(by_rank) => {
-            for (rank, changes) in changes {
+            for (slice, changes) in changes {
                 let own = by_rank
-                    .get_mut(&rank)
+                    .get_mut(&slice.first_rank())
                     .expect("a device has the statistics of its own ranks");
                 change_all_but(changes.n_fixed, own, |own| {
                     changes.teacher.commit(&mut own.teacher);
@@ -116,9 +119,11 @@ impl StatisticsChange {
         vectors.map(Tensor::shallow_clone).collect()
     }
 
-    fn numbers(&self, before: &Statistics) -> Vec<Segmented> {
+    fn numbers(&self, before: &Statistics, slice: Slice) -> Vec<Segmented> {
         let vectors = match self {
-            Self::Replace(running) => vec![[&running.mean, &running.var].map(|x| x.to_kind(Kind::Double))],
+            Self::Replace(running) => {
+                vec![[&running.mean, &running.var].map(|x| scaled(&x.to_kind(Kind::Double), slice.weight()))]
+            }
             Self::Blend { views, .. } => views
                 .iter()
                 .map(|view| view_numbers(view, &before.mean))
@@ -132,14 +137,14 @@ impl StatisticsChange {
         vectors.into_iter().flatten().map(segmented).collect()
     }
 
-    fn commit_sums(&self, statistics: &mut Statistics, sums: &mut Sums, world: f64) {
+    fn commit_sums(&self, statistics: &mut Statistics, sums: &mut Sums, slice: Slice, world: f64) {
         match self {
             Self::Replace(_) => {
                 statistics.mean.copy_(&(next(sums) / world));
                 statistics.var.copy_(&(next(sums) / world));
             }
             Self::Blend { views, weight } => {
-                let pooled = |view| pooled(sums, &(counts(view) * world), statistics);
+                let pooled = |view| pooled(sums, &(counts(view, slice.weight()) * world), statistics);
                 let views = views.each_ref().map(pooled);
                 blend(statistics, &views, *weight);
             }
@@ -155,21 +160,26 @@ impl StatisticsChange {
     }
 }
 
-/// Returns the number of values of each channel, `[ΣC]`. It is the same for all ranks.
-fn counts(view: &BatchMoments) -> Tensor {
+/// Returns the number of values of each channel, `[ΣC]`, divided by `weight`. With a slice's weight, that is the number
+/// in a rank, which all devices must have to the bit.
+fn counts(view: &BatchMoments, weight: f64) -> Tensor {
     let like = &view.batch.mean;
-    let counts: Vec<f64> = view.counts.iter().map(|&count| count as f64).collect();
+    let counts: Vec<f64> = view
+        .counts
+        .iter()
+        .map(|&count| (count as f64 / weight).round())
+        .collect();
     let widths = upload(&view.batch.widths(), like.device());
     upload(&counts, like.device()).repeat_interleave_self_tensor(&widths, 0, like.size()[0])
 }
 
 fn view_numbers(view: &BatchMoments, around: &Tensor) -> [Tensor; 2] {
-    let n = counts(view);
+    let n = counts(view, 1.0);
     let offset = view.batch.mean.to_kind(Kind::Double) - around;
     [&n * &offset, n * (&view.batch.var + &offset * &offset)]
 }
 
-/// Returns a view's moments over all ranks, by the law of total variance around c.
+/// Returns a view's moments over all slices, by the law of total variance around c.
 fn pooled(sums: &mut Sums, n: &Tensor, before: &Statistics) -> Statistics {
     let first = next(sums);
     let second = next(sums);
@@ -182,7 +192,7 @@ fn pooled(sums: &mut Sums, n: &Tensor, before: &Statistics) -> Statistics {
 fn own_moments(view: &BatchMoments) -> Statistics {
     let mean = view.batch.mean.to_kind(Kind::Double);
     let var = view.batch.var.to_kind(Kind::Double);
-    let n = counts(view);
+    let n = counts(view, 1.0);
     let bessel_correction = &n / (&n - 1.0);
     view.batch.with_values(mean, var * bessel_correction.square())
 }

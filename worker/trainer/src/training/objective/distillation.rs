@@ -10,10 +10,10 @@ use tch::Tensor;
 
 use super::batch_statistics::StatisticsChanges;
 use super::loss::distance;
-use super::{Backward, Loading, Objective, RankOutput, StepModel};
+use super::{Backward, Loading, Objective, SliceOutput, StepModel};
 use crate::model::Network;
 use crate::model::norm::{BatchNorm, PartlyFixedNorm};
-use crate::training::rank_images::RankImages;
+use crate::training::slice_images::SliceImages;
 
 #[derive(Debug)]
 pub struct Distillation {
@@ -37,7 +37,7 @@ impl Objective for Distillation {
     }
 
     /// Returns the view [B, 3, H, W]. The training loop adds the targets [B, z].
-    fn inputs(&self, images: &RankImages<'_>) -> Vec<Tensor> {
+    fn inputs(&self, images: &SliceImages<'_>) -> Vec<Tensor> {
         vec![images.view(0)]
     }
 
@@ -46,7 +46,7 @@ impl Objective for Distillation {
         model: &StepModel<'_>,
         inputs: &[Tensor],
         backward: Backward<'_>,
-    ) -> RankOutput {
+    ) -> SliceOutput {
         let running = model.statistics.student.map(Tensor::copy);
         let mut norm = PartlyFixedNorm {
             n_fixed: self.fixed.n_norms,
@@ -56,7 +56,7 @@ impl Objective for Distillation {
 
         let projection = self.network.project(&inputs[0], model.student, &mut norm); // [B, z], unit length
         let loss = backward.last(&distance(&projection, &inputs[1]));
-        RankOutput {
+        SliceOutput {
             loss,
             statistics: StatisticsChanges::of_student(running, self.fixed.n_channels),
         }

@@ -1,6 +1,6 @@
 //! The published linear evaluation: a linear layer and BatchNorm on frozen features, with cross entropy.
 //!
-//! The head's BatchNorm uses a rank's own images in training, and the mean running statistics in evaluations.
+//! The head's BatchNorm uses a slice's own images in training, and the mean running statistics in evaluations.
 
 use std::sync::{Arc, OnceLock};
 
@@ -14,14 +14,14 @@ use m2t_data::loader::CenterCrop;
 use tch::{Device, Kind, Tensor};
 
 use super::batch_statistics::{StatisticsChange, StatisticsChanges};
-use super::{Backward, Candidates, Loading, Objective, RankOutput, StepModel};
+use super::{Backward, Candidates, ImageLosses, Loading, Objective, SliceOutput, StepModel};
 use crate::embedding::cache::{CacheSettings, FeatureCache};
 use crate::embedding::{Choice, Encoder, Opened, Origin};
 use crate::model::head::Classifier;
 use crate::model::labels;
 use crate::model::norm::{BatchNorm, FrozenNorm, Statistics};
 use crate::state::{State, StatisticsSet, activations, checkpoint, kind};
-use crate::training::rank_images::{RankImages, generated_views};
+use crate::training::slice_images::{SliceImages, generated_views};
 
 #[derive(Debug)]
 pub struct LinearProbe {
@@ -61,6 +61,18 @@ impl LinearProbe {
         let mut norm = FrozenNorm { statistics };
         tch::no_grad(|| self.classifier.forward(features, &state.student.views, &mut norm))
     }
+
+    /// Kernels round by the size of a batch. Where bits repeat, features for the cache are therefore computed in batches of a
+    /// rank's size, whichever slice has an image first.
+    fn training_features(&self, images: &Tensor, recipe: &Recipe) -> Tensor {
+        let n = images.size()[0];
+        let b = i64::from(recipe.training.batch_per_rank);
+        let repeats_bits = recipe.run.deterministic || !images.device().is_cuda();
+        if n == b || self.cache.get().is_none() || !repeats_bits {
+            return self.encoder.features(images);
+        }
+        features_in_batches(&self.encoder, images, b)
+    }
 }
 
 impl Objective for LinearProbe {
@@ -83,16 +95,16 @@ impl Objective for LinearProbe {
     }
 
     /// Returns the features [B, d] and int64 labels `[B]`.
-    fn inputs(&self, images: &RankImages<'_>) -> Vec<Tensor> {
+    fn inputs(&self, images: &SliceImages<'_>) -> Vec<Tensor> {
         let cache = self.cache.get();
-        if let (Some(cache), Some(known)) = (cache, &images.rank.precomputed) {
+        if let (Some(cache), Some(known)) = (cache, &images.loaded.precomputed) {
             return cache.tensors(known).into();
         }
 
-        let features = self.encoder.features(&images.view(0));
+        let features = self.training_features(&images.view(0), images.recipe);
         let classes = images.classes();
         if let Some(cache) = cache {
-            cache.insert(images.view_epoch(), &images.rank.samples, &features, &classes);
+            cache.insert(images.view_epoch(), &images.loaded.samples, &features, &classes);
         }
         vec![features, labels(&classes)]
     }
@@ -112,12 +124,12 @@ impl Objective for LinearProbe {
         model: &StepModel<'_>,
         inputs: &[Tensor],
         backward: Backward<'_>,
-    ) -> RankOutput {
+    ) -> SliceOutput {
         let running = model.statistics.student.map(Tensor::copy);
         let mut norm = BatchNorm { running: &running };
         let logits = self.classifier.forward(&inputs[0], model.student, &mut norm); // [B, classes]
 
-        RankOutput {
+        SliceOutput {
             loss: backward.last(&cross_entropy(&logits, &inputs[1])),
             statistics: StatisticsChanges {
                 student: StatisticsChange::Replace(running),
@@ -179,11 +191,62 @@ fn open_encoder(
     Ok(encoder.cast(activations(recipe), kind(recipe), device))
 }
 
-/// Returns the mean over the images, in float32 at least.
-fn cross_entropy(logits: &Tensor, labels: &Tensor) -> Tensor {
+/// Computes features in batches of exactly `b` images, of which the last is padded.
+fn features_in_batches(encoder: &Encoder, images: &Tensor, b: i64) -> Tensor {
+    let n = images.size()[0];
+    let padded = Tensor::cat(&vec![images; (b / n + 2) as usize], 0);
+    let batches = (0..n)
+        .step_by(b as usize)
+        .map(|first| padded.narrow(0, first, b).copy());
+    let features = Vec::from_iter(batches.map(|batch| encoder.features(&batch)));
+    Tensor::cat(&features, 0).narrow(0, 0, n)
+}
+
+/// Returns the losses in float32 at least.
+fn cross_entropy(logits: &Tensor, labels: &Tensor) -> ImageLosses {
     let logits = match logits.kind() {
         Kind::BFloat16 | Kind::Half => logits.to_kind(Kind::Float),
         _ => logits.shallow_clone(),
     };
-    logits.cross_entropy_for_logits(labels)
+    let log_probabilities = logits.detach().log_softmax(1, None);
+    ImageLosses {
+        mean: logits.cross_entropy_for_logits(labels),
+        by_image: -log_probabilities
+            .gather(1, &labels.unsqueeze(1), false)
+            .squeeze_dim(1),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use m2t_common::recipe::resolve::{RecipeSource, resolve};
+
+    use super::*;
+
+    #[test]
+    fn cached_features_do_not_depend_on_the_size_of_the_slice() {
+        let sets = ["arch=resnet18", "channels=16", "pixels=16", "batch=24"].map(str::to_owned);
+        let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &sets, Some(1)).unwrap();
+        let state = State::initial(&recipe, &[Rank(0)], Device::Cpu);
+        let encoder = Encoder::of_state(
+            &recipe,
+            &state,
+            EncoderKind::Teacher,
+            state.statistics.for_rank(Rank(0)),
+        );
+        let images = &generated_views(&recipe, Rank(0), Device::Cpu)[0];
+
+        let of_ranks = Vec::from_iter(images.split(4, 0).iter().map(|rank| encoder.features(rank)));
+        for n in [2, 5, 21] {
+            let found = features_in_batches(&encoder, &images.narrow(0, 3, n), 4);
+            assert!(found.equal(&Tensor::cat(&of_ranks, 0).narrow(0, 3, n)), "{n}");
+        }
+    }
+
+    #[test]
+    fn cross_entropy_keeps_the_loss_of_each_image() {
+        let logits = Tensor::from_slice2(&[[0.5f32, 0.5], [0.75, 0.25]]).log();
+        let found = cross_entropy(&logits, &labels(&[0, 1])).by_image;
+        assert!(found.allclose(&Tensor::from_slice(&[2f32, 4.0]).log(), 1e-6, 0.0, false));
+    }
 }

@@ -1,21 +1,44 @@
-//! The losses of pretraining. They compare unit vectors [B, z], whose rows are the images of one rank.
+//! The losses of pretraining. They compare unit vectors [B, z], whose rows are the images of one slice.
+
+use std::ops::Add;
 
 use tch::{Kind, Tensor};
 
-/// Returns the mean over images of 2 − 2·q·k: the squared distance of unit vectors (arXiv 2101.07525, section 3).
-pub(super) fn distance(prediction: &Tensor, target: &Tensor) -> Tensor {
+#[derive(Debug)]
+pub struct ImageLosses {
+    pub mean: Tensor,
+    /// `[B]`, without a gradient. The records need it for a slice that is not a whole rank.
+    pub by_image: Tensor,
+}
+
+impl Add for ImageLosses {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            mean: self.mean + other.mean,
+            by_image: self.by_image + other.by_image,
+        }
+    }
+}
+
+/// Returns 2 − 2·q·k: the squared distance of unit vectors (arXiv 2101.07525, section 3).
+pub(super) fn distance(prediction: &Tensor, target: &Tensor) -> ImageLosses {
     let cosine = (prediction * target).sum_dim_intlist([1].as_slice(), false, None); // [B]
     let squared: Tensor = 2.0 - 2.0 * cosine;
-    squared.mean(None)
+    ImageLosses {
+        mean: squared.mean(None),
+        by_image: squared.detach(),
+    }
 }
 
 /// Returns one view's half of InfoNCE (arXiv 2002.05709, equation 1): the cross-entropy of finding an image's other view
-/// among both views of the rank's other images.
+/// among both views of the slice's other images.
 pub(super) fn info_nce(
     prediction: &Tensor,
     [same_view, other_view]: [&Tensor; 2],
     temperature: f64,
-) -> Tensor {
+) -> ImageLosses {
     let scaled = prediction / temperature;
     let is_itself = Tensor::eye(prediction.size()[0], (Kind::Bool, prediction.device()));
     let to_same = scaled
@@ -23,5 +46,9 @@ pub(super) fn info_nce(
         .masked_fill(&is_itself, f64::NEG_INFINITY);
     let logits = Tensor::cat(&[scaled.mm(&other_view.tr()), to_same], 1); // [B, 2B]
 
-    logits.log_softmax(1, None).diagonal(0, 0, 1).mean(None) / -2.0
+    let of_positives = logits.log_softmax(1, None).diagonal(0, 0, 1); // [B]
+    ImageLosses {
+        mean: of_positives.mean(None) / -2.0,
+        by_image: of_positives.detach() / -2.0,
+    }
 }

@@ -7,8 +7,8 @@ use m2t_weights::layout::LayoutPrefix;
 use tch::Tensor;
 
 use super::batch_statistics::{StatisticsChange, StatisticsChanges};
-use super::loss::{distance, info_nce};
-use super::{Backward, Objective, RankOutput, StepModel};
+use super::loss::{ImageLosses, distance, info_nce};
+use super::{Backward, Objective, SliceOutput, StepModel};
 use crate::model::Network;
 use crate::model::norm::{BatchNorm, PartlyFixedNorm, Statistics, TeacherNorm};
 
@@ -64,7 +64,7 @@ impl Momentum2Teacher {
         running: &Statistics,
         view: &Tensor,
         targets: [&Tensor; 2],
-    ) -> Tensor {
+    ) -> ImageLosses {
         let mut norm = self.partly_fixed(&model.statistics.student, BatchNorm { running });
         let q = self.network.predict(view, model.student, &mut norm); // [B, z], unit length
 
@@ -86,7 +86,7 @@ impl Objective for Momentum2Teacher {
         model: &StepModel<'_>,
         inputs: &[Tensor],
         mut backward: Backward<'_>,
-    ) -> RankOutput {
+    ) -> SliceOutput {
         let ([k1, k2], teacher) = tch::no_grad(|| self.targets(model, [&inputs[0], &inputs[1]]));
         let running = model.statistics.student.map(Tensor::copy);
 
@@ -94,7 +94,7 @@ impl Objective for Momentum2Teacher {
         backward.part(&self.loss_of_view(model, &running, &inputs[0], [&k1, &k2]));
         let loss = backward.last(&self.loss_of_view(model, &running, &inputs[1], [&k2, &k1]));
 
-        RankOutput {
+        SliceOutput {
             loss,
             statistics: StatisticsChanges {
                 student: StatisticsChange::Replace(running),

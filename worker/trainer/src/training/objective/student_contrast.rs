@@ -8,7 +8,7 @@ use tch::Tensor;
 
 use super::batch_statistics::StatisticsChanges;
 use super::loss::info_nce;
-use super::{Backward, Objective, RankOutput, StepModel};
+use super::{Backward, Objective, SliceOutput, StepModel};
 use crate::model::Network;
 use crate::model::norm::{BatchNorm, PartlyFixedNorm};
 
@@ -36,7 +36,7 @@ impl Objective for StudentContrast {
         model: &StepModel<'_>,
         inputs: &[Tensor],
         backward: Backward<'_>,
-    ) -> RankOutput {
+    ) -> SliceOutput {
         let running = model.statistics.student.map(Tensor::copy);
         let mut norm = PartlyFixedNorm {
             n_fixed: self.fixed.n_norms,
@@ -50,7 +50,7 @@ impl Objective for StudentContrast {
 
         let first = info_nce(&z[0], [&z[0], &z[1]], self.temperature);
         let second = info_nce(&z[1], [&z[1], &z[0]], self.temperature);
-        RankOutput {
+        SliceOutput {
             loss: backward.last(&(first + second)),
             statistics: StatisticsChanges::of_student(running, self.fixed.n_channels),
         }

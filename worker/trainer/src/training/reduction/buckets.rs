@@ -1,4 +1,4 @@
-//! Buckets of gradients, which are summed while the last rank's backward pass still runs.
+//! Buckets of gradients, which are summed while the last slice's backward pass still runs.
 //!
 //! The flat gradient is cut into contiguous buckets from its end, where the backward pass begins. The cut
 //! depends only on the layout. Every device sums the buckets in this order, whatever the order in which they
@@ -10,7 +10,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use m2t_common::Rank;
+use m2t_common::Slice;
 use m2t_torch::TorchError;
 use m2t_torch::cuda::catch_failure;
 use m2t_torch::stream::{Event, SideStream, record_stream};
@@ -122,16 +122,16 @@ struct Submitted {
 
 #[derive(Debug)]
 pub struct ReducedGradient {
-    /// Flat mean over all ranks.
+    /// Flat mean over all slices.
     pub gradient: Tensor,
     /// Duration of the sums, without the waits for buckets.
     pub busy: Duration,
 }
 
 impl GradientReducer {
-    /// Starts the reduction. `parts` are the gradients of this device's ranks;
+    /// Starts the reduction. `parts` are the gradients of this device's slices;
     /// the last is still being filled.
-    pub fn start(readiness: &BucketReadiness, parts: Vec<(Rank, Tensor)>, summation: Summation) -> Self {
+    pub fn start(readiness: &BucketReadiness, parts: Vec<(Slice, Tensor)>, summation: Summation) -> Self {
         let buckets = readiness.buckets.clone();
         let filled = readiness.arm();
 
@@ -162,7 +162,7 @@ impl GradientReducer {
 fn reduce(
     buckets: &[GradientBucket],
     filled: &Receiver<FilledBucket>,
-    parts: &[(Rank, Tensor)],
+    parts: &[(Slice, Tensor)],
     summation: &Summation,
 ) -> Result<ReducedGradient, StepError> {
     let gradient = parts[0].1.empty_like();
@@ -179,7 +179,7 @@ fn reduce(
         let began = Instant::now();
         let Range { start, end } = bucket.elements;
         let cut = |flat: &Tensor| flat.narrow(0, start, end - start);
-        let views: Vec<_> = parts.iter().map(|(rank, part)| (*rank, cut(part))).collect();
+        let views: Vec<_> = parts.iter().map(|(slice, part)| (*slice, cut(part))).collect();
         summation.mean(&views, &mut cut(&gradient))?;
         busy += began.elapsed();
     }

@@ -1,9 +1,9 @@
 //! Exact sums, which have the same bits in every placement.
 //!
-//! The largest |value| of a segment over all ranks determines a power of two. Values are rounded to int64 at
-//! that scale, with headroom for the sum over all ranks, added as integers within and across devices, and
-//! scaled back. Integer addition is associative, so neither the order of the ranks nor their placement
-//! matters. The error is below 2⁻⁶¹ · world of a segment's largest value, far below float32's precision.
+//! The largest |value| of a segment over all slices determines a power of two. Values are rounded to int64 at
+//! that scale, with headroom for the sum over all slices, added as integers within and across devices, and
+//! scaled back. Integer addition is associative, so neither the order of the slices nor their placement
+//! matters. The error is below 2⁻⁶¹ · slices of a segment's largest value, far below float32's precision.
 //!
 //! It takes two all-reduces: one of maxima, and one of integers.
 
@@ -13,16 +13,16 @@ use m2t_torch::flat::{self, Accumulation};
 use m2t_torch::stream::upload;
 use tch::{Kind, Tensor};
 
-use super::{RankVectors, Summation};
+use super::{SliceVectors, Summation};
 
 /// Largest exponent of a scale. It keeps the scale and its inverse finite, even for tiny values.
 const MAX_EXPONENT: i32 = 1000;
 /// A CPU without peers sums so many elements at a time, whose integers stay in its cache.
 const PIECE: i64 = 1 << 19;
-const HOSTS_A_RANK: &str = "a device hosts at least one rank";
+const HOSTS_A_SLICE: &str = "a device hosts at least one slice";
 
 /// Returns the sum in the kind of the parts.
-pub fn sum(parts: RankVectors<'_>, segments: &[i64], summation: &Summation) -> Result<Tensor, TorchError> {
+pub fn sum(parts: SliceVectors<'_>, segments: &[i64], summation: &Summation) -> Result<Tensor, TorchError> {
     let first = &parts[0].1;
     let lengths = upload(segments, first.device());
     let maxima = parts.iter().map(|(_, part)| {
@@ -35,13 +35,13 @@ pub fn sum(parts: RankVectors<'_>, segments: &[i64], summation: &Summation) -> R
     let integers = parts
         .iter()
         .map(|(_, part)| (part * &scales).round_().to_kind(Kind::Int64));
-    let total = integers.reduce(|total, part| total + part).expect(HOSTS_A_RANK);
+    let total = integers.reduce(|total, part| total + part).expect(HOSTS_A_SLICE);
     summation.all_reduce(&total, ReduceOp::Sum)?;
     Ok((total / scales).to_kind(first.kind()))
 }
 
 /// Averages flat vectors as one segment.
-pub fn mean(parts: RankVectors<'_>, summation: &Summation, into: &mut Tensor) -> Result<(), TorchError> {
+pub fn mean(parts: SliceVectors<'_>, summation: &Summation, into: &mut Tensor) -> Result<(), TorchError> {
     let maxima = parts
         .iter()
         .map(|(_, part)| flat::largest(part).map(nan_as_infinity));
@@ -68,16 +68,16 @@ pub fn mean(parts: RankVectors<'_>, summation: &Summation, into: &mut Tensor) ->
     Ok(())
 }
 
-/// Returns for each segment the power of two at which a sum over all ranks stays within ±2⁶², or NaN if a value is
-/// not finite. `maxima` has the largest |value| of each segment, for each rank of this device.
+/// Returns for each segment the power of two at which a sum over all slices stays within ±2⁶², or NaN if a value is
+/// not finite. `maxima` has the largest |value| of each segment, for each slice of this device.
 fn scales(maxima: Vec<Tensor>, summation: &Summation) -> Result<Tensor, TorchError> {
     let mut largest = maxima
         .into_iter()
         .reduce(|one, other| one.maximum(&other))
-        .expect(HOSTS_A_RANK);
+        .expect(HOSTS_A_SLICE);
     summation.all_reduce(&largest, ReduceOp::Max)?;
 
-    let n_bits = 62 - summation.world.next_power_of_two().ilog2().cast_signed();
+    let n_bits = 62 - summation.n_slices.next_power_of_two().ilog2().cast_signed();
     let largest = largest.clamp_min_(2f64.powi(n_bits - MAX_EXPONENT - 1));
     // largest = mantissa·2^e with ½ ≤ mantissa < 1, so the quotient is exactly 2^(n_bits − e).
     let (mantissa, _) = largest.frexp();

@@ -1,11 +1,11 @@
-//! The vector of float64 that carries everything but gradients between the ranks of a step.
+//! The vector of float64 that carries everything but gradients between the slices of a step.
 //!
 //! It consists of segments, each summed at a scale of its own: the losses, with a slot per rank; the stop
 //! requests of the devices, so that all follow the strongest one after the same step; and the segments of the
 //! objective. Their number and order are part of the result, because a floating-point sum depends on where the
 //! group cuts the vector.
 
-use m2t_common::Rank;
+use m2t_common::Slice;
 use m2t_common::protocol::machine::StopRequest;
 use m2t_torch::collective::Proof;
 use m2t_torch::flat;
@@ -17,12 +17,13 @@ use super::{StepError, Summation};
 /// Requests that are counted, each in a slot of its own.
 const STOP_REQUESTS: [StopRequest; 2] = [StopRequest::Quiesce, StopRequest::Stop];
 
-/// What a rank adds to the vector, in float64.
+/// What a slice adds to the vector, in float64.
 #[derive(Debug)]
-pub struct RankValues<'a> {
-    pub rank: Rank,
-    pub loss: &'a Tensor,
-    /// Of the objective, with the same segments for all ranks.
+pub struct SliceValues {
+    pub slice: Slice,
+    /// What it adds to the loss of each rank that it has images of.
+    pub losses: Tensor,
+    /// Of the objective, with the same segments for all slices.
     pub vectors: Vec<Segmented>,
 }
 
@@ -32,10 +33,10 @@ pub struct Segmented {
     pub lengths: Vec<i64>,
 }
 
-/// The sum of all ranks' vectors, on the device.
+/// The sum of all slices' vectors, on the device.
 #[derive(Debug)]
 pub struct SummedValues {
-    parts: Vec<(Rank, Tensor)>,
+    parts: Vec<(Slice, Tensor)>,
     sum: Tensor,
     /// Lengths of losses with stop requests, and of the objective's vectors.
     lengths: Vec<i64>,
@@ -65,28 +66,31 @@ impl ReducedValues {
 }
 
 impl SummedValues {
-    /// Sums the vectors of all ranks. `ranks` are those of this device.
+    /// Sums the vectors of all slices. `slices` are those of this device.
     pub fn of(
-        ranks: &[RankValues<'_>],
+        slices: &[SliceValues],
         stop_request: StopRequest,
         summation: &Summation,
     ) -> Result<Self, StepError> {
         let mut parts = Vec::new();
-        for (i, of_rank) in ranks.iter().enumerate() {
-            // Only the first rank of a device carries its request.
+        for (i, of_slice) in slices.iter().enumerate() {
+            // Only the first slice of a device carries its request.
             let mut slots = vec![0.0; summation.world as usize];
             slots.extend(STOP_REQUESTS.map(|request| f64::from(i == 0 && request == stop_request)));
-            let slots = upload(&slots, of_rank.loss.device());
-            slots.get(of_rank.rank.0.into()).copy_(of_rank.loss);
+            let slots = upload(&slots, of_slice.losses.device());
+            let first = of_slice.slice.first_rank().0.into();
+            slots
+                .narrow(0, first, of_slice.losses.size()[0])
+                .copy_(&of_slice.losses);
 
             let mut vectors = vec![&slots];
-            vectors.extend(of_rank.vectors.iter().map(|vector| &vector.values));
-            parts.push((of_rank.rank, Tensor::cat(&vectors, 0)));
+            vectors.extend(of_slice.vectors.iter().map(|vector| &vector.values));
+            parts.push((of_slice.slice, Tensor::cat(&vectors, 0)));
         }
 
         let mut segments = vec![i64::from(summation.world), STOP_REQUESTS.len() as i64];
         let mut lengths = vec![segments.iter().sum()];
-        for vector in &ranks[0].vectors {
+        for vector in &slices[0].vectors {
             segments.extend(&vector.lengths);
             lengths.push(vector.values.size()[0]);
         }

@@ -4,9 +4,9 @@ use m2t_torch::collective::SingleDevice;
 
 use super::*;
 
-fn parts(values: &[Vec<f32>]) -> Vec<(Rank, Tensor)> {
+fn parts(values: &[Vec<f32>]) -> Vec<(Slice, Tensor)> {
     (0u32..)
-        .map(Rank)
+        .map(|rank| Slice::of_rank(Rank(rank), 4))
         .zip(values.iter().map(|v| Tensor::from_slice(v)))
         .collect()
 }
@@ -15,6 +15,7 @@ fn summation(reduction: Reduction, world: u32) -> Summation {
     Summation {
         reduction,
         world,
+        n_slices: world,
         group: Arc::new(SingleDevice::default()),
     }
 }
@@ -39,9 +40,9 @@ fn the_exact_sum_does_not_see_the_order() {
     let values = contributions(7, 500);
     let segments = [200i64, 1, 299];
     let sum = |order: &[usize], segments: &[i64]| {
-        let ordered: Vec<(Rank, Tensor)> = order
+        let ordered: Vec<(Slice, Tensor)> = order
             .iter()
-            .map(|&i| (Rank(i as u32), Tensor::from_slice(&values[i])))
+            .map(|&i| (Slice::of_rank(Rank(i as u32), 4), Tensor::from_slice(&values[i])))
             .collect();
         bits(&summation(Reduction::Exact, 7).sum(&ordered, segments).unwrap())
     };
@@ -57,9 +58,9 @@ fn the_exact_sum_does_not_see_the_order() {
     }
     // The float sum of the same numbers does depend on the order.
     let float = |order: &[usize]| {
-        let ordered: Vec<(Rank, Tensor)> = order
+        let ordered: Vec<(Slice, Tensor)> = order
             .iter()
-            .map(|&i| (Rank(i as u32), Tensor::from_slice(&values[i])))
+            .map(|&i| (Slice::of_rank(Rank(i as u32), 4), Tensor::from_slice(&values[i])))
             .collect();
         bits(&summation(Reduction::Float, 7).sum(&ordered, &[500]).unwrap())
     };
@@ -104,4 +105,28 @@ fn what_is_not_finite_is_named_by_rank() {
             assert!(error.to_string().contains("the gradient of rank 3"), "{error}");
         }
     }
+}
+
+#[test]
+fn more_slices_than_ranks_do_not_overflow() {
+    let summation = Summation {
+        n_slices: 8,
+        ..summation(Reduction::Exact, 2)
+    };
+    let sum = summation.sum(&parts(&vec![vec![3.75]; 8]), &[1]).unwrap();
+    assert_eq!(sum.double_value(&[0]), 30.0);
+}
+
+#[test]
+fn a_non_finite_slice_does_not_blame_its_neighbour_in_a_rank() {
+    let slices = [0..5, 5..9, 9..12].map(|positions| Slice::new(positions, 4));
+    let vectors = [f32::NAN, 1.0, 1.0].map(|value| Tensor::from_slice(&[value]));
+    let parts = Vec::from_iter(slices.into_iter().zip(vectors));
+
+    let error = summation(Reduction::Exact, 3).require_finite("the gradient", &parts[0].1, &parts);
+    let Err(StepError::NotFinite { ranks, own, .. }) = error else {
+        panic!("{error:?}");
+    };
+    assert_eq!(ranks, [Rank(0), Rank(1)]);
+    assert_eq!(own, slices[..1]);
 }

@@ -1,19 +1,18 @@
-//! What a rank adds to a step, and how a device computes that for the rank of another.
+//! What a slice adds to a step, and how a device computes that for the slice of another.
 
-use m2t_common::Rank;
+use m2t_common::Slice;
 use m2t_common::recipe::schedule::Schedule;
 use tch::Tensor;
 
-use super::{PendingStep, RankPass, Trainer};
+use super::{PendingStep, SlicePass, Trainer};
 use crate::state::RunningStatistics;
-use crate::training::objective::RankOutput;
+use crate::training::objective::SliceOutput;
 use crate::training::reduction::StepError;
 
-/// The gradient shares a buffer of the trainer, so it holds only until the trainer computes again. In float16 it includes
-/// the loss scale.
+/// The gradient shares a buffer of the trainer, so it holds only until the trainer computes again. It includes the
+/// slice's weight, and in float16 the loss scale.
 #[derive(Debug)]
 pub struct Contribution {
-    pub rank: Rank,
     pub teacher_statistics: Vec<Tensor>,
     pub student_statistics: Vec<Tensor>,
     pub loss: Tensor,
@@ -26,9 +25,8 @@ impl Contribution {
         statistics.chain([&self.loss, &self.gradient])
     }
 
-    fn of(rank: Rank, output: &RankOutput, gradient: &Tensor) -> Self {
+    fn of(output: &SliceOutput, gradient: &Tensor) -> Self {
         Self {
-            rank,
             teacher_statistics: output.statistics.teacher.vectors(),
             student_statistics: output.statistics.student.vectors(),
             loss: output.loss.value().shallow_clone(),
@@ -38,39 +36,40 @@ impl Contribution {
 }
 
 impl Trainer<'_> {
-    /// Returns those of this device's ranks. The reduction leaves them as they are.
+    /// Returns those of this device's slices. The reduction leaves them as they are.
     pub(super) fn contributions(&self, pending: &PendingStep) -> Vec<Contribution> {
         let all = pending.outputs.iter().zip(&self.gradients);
-        all.map(|((rank, output), gradient)| Contribution::of(*rank, output, &gradient.flat))
+        all.map(|((_, output), gradient)| Contribution::of(output, &gradient.flat))
             .collect()
     }
 
-    /// Returns the statistics from which all ranks begin the next step. Every device must call it.
+    /// Returns the statistics from which all slices begin the next step. Every device must call it.
     pub fn statistics_of_all(&self) -> Result<RunningStatistics, StepError> {
         let statistics = &self.start().statistics;
         Ok(statistics.of_all_ranks(self.summation.world, self.group())?)
     }
 
-    /// Computes any rank of the next step, without an effect on it. Must not be called before the reduction is over,
-    /// because it uses the buffer of a hosted rank: a check then needs no more memory than a step.
+    /// Computes any slice of the next step, without an effect on it. Must not be called before the reduction is over,
+    /// because it uses the buffer of a hosted slice: a check then needs no more memory than a step.
     pub fn recompute(
         &mut self,
-        rank: Rank,
+        slice: Slice,
         inputs: &[Tensor],
         statistics: &RunningStatistics,
         at: &Schedule,
     ) -> Result<Contribution, StepError> {
         self.group().check_health()?;
         let weights = self.begin();
-        let pass = RankPass {
+        let pass = SlicePass {
+            slice,
             student: &weights.student,
             teacher: &weights.teacher,
-            statistics: statistics.for_rank(rank),
+            statistics: statistics.for_rank(slice.first_rank()),
             inputs,
             gradient: &self.gradients[0],
         };
 
         let output = self.run_pass(&pass, at, || {})?;
-        Ok(Contribution::of(rank, &output, &self.gradients[0].flat))
+        Ok(Contribution::of(&output, &self.gradients[0].flat))
     }
 }

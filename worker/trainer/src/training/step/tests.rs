@@ -110,7 +110,7 @@ impl Collective for Breaking {
     }
 }
 
-fn batch(step: Step) -> Vec<(Rank, Vec<Tensor>)> {
+fn batch(step: Step) -> Vec<Vec<Tensor>> {
     let image = |rank: u32, view: u64| {
         let mut stream =
             m2t_common::recipe::random::RandomStream::new("transaction", &[step.0, u64::from(rank), view]);
@@ -118,7 +118,7 @@ fn batch(step: Step) -> Vec<(Rank, Vec<Tensor>)> {
         Tensor::from_slice(&values).view([4, 3, 16, 16])
     };
     (0..WORLD)
-        .map(|rank| (Rank(rank), vec![image(rank, 0), image(rank, 1)]))
+        .map(|rank| vec![image(rank, 0), image(rank, 1)])
         .collect()
 }
 
@@ -158,11 +158,7 @@ impl Bench {
         self.step_of(&batch(self.state.step), StopRequest::Continue)
     }
 
-    fn step_of(
-        &mut self,
-        batch: &[(Rank, Vec<Tensor>)],
-        stop_request: StopRequest,
-    ) -> Result<Committed, StepError> {
+    fn step_of(&mut self, batch: &[Vec<Tensor>], stop_request: StopRequest) -> Result<Committed, StepError> {
         let schedule = self.schedule.clone();
         self.trainer().step(batch, &schedule, stop_request)
     }
@@ -177,10 +173,8 @@ impl Bench {
         let (batch, schedule) = (batch(self.state.step), self.schedule.clone());
         let mut trainer = self.trainer();
         let mut pending = trainer.begin();
-        for (rank, views) in &batch[..n_ranks] {
-            trainer
-                .forward_backward(&mut pending, *rank, views, &schedule)
-                .unwrap();
+        for views in &batch[..n_ranks] {
+            trainer.forward_backward(&mut pending, views, &schedule).unwrap();
         }
         (trainer, pending)
     }
@@ -287,7 +281,7 @@ fn a_step_of_bad_images_is_refused_by_rank_and_never_was() {
         let calm = Bench::new(&recipe).finish_run();
         let not_finite = |bench: &mut Bench| {
             let mut batch = batch(bench.state.step);
-            let _ = batch[1].1[0].fill_(f64::NAN);
+            let _ = batch[1][0].fill_(f64::NAN);
             let error = bench.step_of(&batch, StopRequest::Continue).unwrap_err();
             assert!(
                 matches!(&error, StepError::NotFinite { ranks, .. } if ranks == &[Rank(1)]),
@@ -376,7 +370,7 @@ fn a_loss_that_is_not_finite_is_no_overflow() {
     let mut bench = Bench::new(&in_float16(1 << 24));
     let before = bench.digest();
     let mut spoilt = batch(Step(0));
-    let _ = spoilt[1].1[0].fill_(f64::NAN);
+    let _ = spoilt[1][0].fill_(f64::NAN);
 
     let error = bench.step_of(&spoilt, StopRequest::Continue).unwrap_err();
     assert!(

@@ -1,11 +1,11 @@
-//! The images of a rank in one step, as tensors.
+//! The images of a slice in one step, as tensors.
 
 use m2t_common::Rank;
 use m2t_common::recipe::random::RandomStream;
 use m2t_common::recipe::sampler::{DistributedSampler, Sample};
 use m2t_common::recipe::{AugmentOn, Recipe};
 use m2t_data::augment::Normalization;
-use m2t_data::loader::RankViews;
+use m2t_data::loader::SliceViews;
 use m2t_data::{Batch, Index, ViewKey, ViewParameters};
 use tch::{Device, Kind, Tensor};
 
@@ -13,17 +13,17 @@ use crate::model::unit;
 use crate::state::activations;
 use crate::training::augment;
 
-pub struct RankImages<'a> {
+pub struct SliceImages<'a> {
     pub recipe: &'a Recipe,
     pub sampler: DistributedSampler,
     pub index: &'a Index,
     pub batch: &'a Batch,
-    pub rank: &'a RankViews,
+    pub loaded: &'a SliceViews,
     /// The bytes of each view on a GPU; empty on a CPU.
     pub uploaded: &'a [Tensor],
 }
 
-impl RankImages<'_> {
+impl SliceImages<'_> {
     /// Returns the epoch whose views the batch repeats.
     pub fn view_epoch(&self) -> u64 {
         let epoch = self.sampler.epoch(self.batch.step);
@@ -33,12 +33,12 @@ impl RankImages<'_> {
     /// Returns view 0 or 1, [B, 3, H, W]. Finishes the augmentation if the loader left it to the device.
     pub fn view(&self, view: usize) -> Tensor {
         let training = &self.recipe.training;
-        let b = i64::from(training.batch_per_rank);
+        let b = i64::from(self.loaded.slice.n_images());
         let side = i64::from(training.pixels);
         let size = [b, side, side, 3];
         let loaded = match self.uploaded.get(view) {
             Some(levels) => levels.view(size),
-            None => Tensor::from_data_size(self.rank.views[view].bytes(), &size, loaded(self.recipe)),
+            None => Tensor::from_data_size(self.loaded.views[view].bytes(), &size, loaded(self.recipe)),
         };
         let loaded = loaded.permute([0, 3, 1, 2]); // [B, 3, H, W]
 
@@ -47,7 +47,7 @@ impl RankImages<'_> {
             AugmentOn::Cpu if loaded.is_floating_point() => loaded,
             AugmentOn::Cpu => augment::normalize(&loaded, normalization),
             AugmentOn::Device => {
-                let drawn = self.rank.samples.iter().map(|&sample| {
+                let drawn = self.loaded.samples.iter().map(|&sample| {
                     let key = ViewKey {
                         seed: self.sampler.seed,
                         epoch: self.view_epoch(),
@@ -68,7 +68,7 @@ impl RankImages<'_> {
             let replaced = self.batch.replaced.iter().find(|file| file.sample == *sample);
             replaced.map_or(*sample, |file| file.by)
         };
-        self.rank.samples.iter().map(shown).collect()
+        self.loaded.samples.iter().map(shown).collect()
     }
 
     pub fn classes(&self) -> Vec<u32> {

@@ -1,0 +1,49 @@
+//! How the devices share the batch, and how much of the cluster's speed the run gets.
+
+use m2t_common::counted;
+use m2t_common::protocol::pace::Goodput;
+use m2t_common::protocol::status::Status;
+
+/// Smaller losses would be printed as 0.0 %.
+const LEAST_SHOWN: f64 = 0.0005;
+
+/// Returns the share of the images that were trained, and where the rest went.
+pub(crate) fn goodput(images: &Goodput) -> String {
+    let causes = [
+        ("missing devices", images.missing),
+        ("imbalance", images.imbalance),
+        ("recovery", images.recovery),
+        ("repeated steps", images.repeated),
+    ];
+    let mut losses = Vec::new();
+    for (cause, n_images) in causes {
+        let share = images.share(n_images);
+        if share >= LEAST_SHOWN {
+            losses.push(format!("{:.1} % to {cause}", 100.0 * share));
+        }
+    }
+
+    let trained = format!("{:.1} %", 100.0 * images.share(images.trained));
+    if losses.is_empty() {
+        return trained;
+    }
+    format!("{trained}; lost {}", losses.join(", "))
+}
+
+pub(super) fn hint(gain: f64) -> String {
+    format!("m2t elastic would make the run about {gain:.1} times as fast")
+}
+
+/// Returns the heading of the machines.
+pub(super) fn fleet(status: &Status) -> String {
+    let machines = counted(status.machines.len() as u64, "machine");
+    let devices = status.machines.iter().flat_map(|machine| &machine.devices);
+    let n_training = devices.clone().filter(|device| !device.shard.is_empty()).count();
+
+    let work = if status.is_elastic {
+        "share elastic batches".to_owned()
+    } else {
+        format!("host the {} ranks", status.world)
+    };
+    format!("{machines}, {n_training} of {} devices {work}", devices.count())
+}

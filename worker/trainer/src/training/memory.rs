@@ -1,0 +1,42 @@
+//! Survives a slice that is too large for a GPU's memory.
+//!
+//! The user has chosen a rank that fits, but the coordinator chooses the slices. A device that cannot compute a larger one
+//! is healthy: it reports the size and leaves the group with its state, and the next generation has smaller slices.
+
+use m2t_common::Slice;
+use m2t_common::protocol::report::DeviceEvent;
+use m2t_torch::cuda::{CudaError, catch_failure};
+
+use crate::training::context::GenerationContext;
+use crate::training::group_exit::GroupExit;
+
+/// Runs `work` on the device's own slices, and on those that it has `checked`. It must not change the state, because it may
+/// end at any allocation.
+pub(super) fn within_memory<T>(
+    context: &GenerationContext<'_>,
+    checked: &[Slice],
+    work: impl FnOnce() -> Result<T, GroupExit>,
+) -> Result<T, GroupExit> {
+    let slices = context.own_slices.iter().chain(checked);
+    let n_images = slices.map(|slice| slice.n_images()).max().unwrap_or(0);
+    if n_images <= context.config.recipe.training.batch_per_rank {
+        return work();
+    }
+
+    // An operation that fails within `tch::no_grad` leaves gradients off.
+    let result = tch::with_grad(|| catch_failure(work));
+    match result.unwrap_or_else(|error| Err(GroupExit::Failed(error.into()))) {
+        Err(GroupExit::Failed(error))
+            if matches!(
+                error.downcast_ref(),
+                Some(CudaError::OutOfMemory | CudaError::NoEngine)
+            ) =>
+        {
+            context.send(DeviceEvent::OutOfMemory { n_images });
+            Err(GroupExit::Broken(format!(
+                "a slice of {n_images} images does not fit into this GPU's memory"
+            )))
+        }
+        result => result,
+    }
+}
