@@ -58,7 +58,7 @@ pub struct CheckOptions {
                   a column for each class                    with 1 or 0 in its cells\n  \
                   LOC_val_solution.csv                       ImageNet's, as Kaggle provides it\n  \
                   a class on each line                       in the order of the images' numbers\n  \
-                  JSON of Label Studio, or COCO              with one class for each image\n\n\
+                  exports of Label Studio or CVAT, COCO      with one class for each image\n\n\
                   If a column marks rows as train, val or test, each part gets its own class folders.\n\n\
                   Never overwrites a file. If the command is interrupted, repeat it to finish.\n\n\
                   Exit codes: 0 all images are arranged; 1 an image has no label, a label has no\n\
@@ -83,6 +83,9 @@ pub struct ArrangeOptions {
     /// Arrange all images together, even if a column marks some as held out
     #[arg(long)]
     ignore_split: bool,
+    /// Skip and count the images that have several classes, instead of refusing the labels
+    #[arg(long)]
+    skip_multilabel: bool,
     /// Exit with 0 even if some images have no label
     #[arg(long)]
     allow_unlabelled: bool,
@@ -157,6 +160,7 @@ pub fn arrange(options: ArrangeOptions, out: &mut impl Write) -> anyhow::Result<
             class_column: options.class_column,
             encoding: options.encoding,
             ignores_split: options.ignore_split,
+            skips_multilabel: options.skip_multilabel,
         },
         transfer: match (options.moved, options.copy) {
             (true, _) => Transfer::Move,

@@ -56,6 +56,8 @@ def predict(
     labels: Labels | None = None,
     spread: bool = False,
     pool: AnyPath | None = None,
+    class_column: str | None = None,
+    skip_multilabel: bool = False,
     best: bool = False,
     side: Side | None = None,
     pixels: int | None = None,
@@ -66,8 +68,9 @@ def predict(
     `images` is a folder, an archive, an image or a list of images: paths, or images of Pillow. The results for a list
     have its order.
 
-    `labels` is a folder with one folder per class, a table, JSON of Label Studio or COCO, a list of these, or a dict
+    `labels` is a folder with one folder per class, a table, a labelling tool's export, a list of these, or a dict
     from an image to its class. A key of that is a path, a name within `images`, or a position in their list.
+    `class_column` names the column of a table, and `skip_multilabel` skips images that have several classes.
 
     `spread` also learns from the images without a label: those of the folder `pool`, or else `images`. `encoder` and
     the other arguments are those of `embed`.
@@ -79,7 +82,8 @@ def predict(
 
         options = _programs.options(to=table, spread=spread, pool=pool, details=True, json=True, threads="all")
         options += _programs.options(best=best, side=side, pixels=pixels, gpu=gpu)
-        options += label_options(labels, scratch, [file for file, _ in listed])
+        options += _programs.options(class_column=class_column, skip_multilabel=skip_multilabel)
+        options += label_options(labels, scratch, [file for file, _ in listed], None if pool else source)
         summary = json.loads(_programs.call(["predict", *options, "--", os.fspath(encoder), source]))
         rows = _read(table)
 
@@ -105,6 +109,9 @@ def choose(
     count: int | None = None,
     random: int | None = None,
     labels: Labels | None = None,
+    pool: AnyPath | None = None,
+    class_column: str | None = None,
+    skip_multilabel: bool = False,
     page: AnyPath | None = None,
     best: bool = False,
     side: Side | None = None,
@@ -119,12 +126,15 @@ def choose(
     with tempfile.TemporaryDirectory(prefix="m2t-") as scratch:
         options = _programs.options(to=to, count=count, random=random, page=page, threads="all")
         options += _programs.options(best=best, side=side, pixels=pixels, gpu=gpu)
-        options += label_options(labels, Path(scratch))
+        options += _programs.options(pool=pool, class_column=class_column, skip_multilabel=skip_multilabel)
+        options += label_options(labels, Path(scratch), folder=None if pool else images)
         _programs.call(["choose", *options, "--", os.fspath(encoder), os.fspath(images)])
     return [row["file"] for row in _read(Path(to))]
 
 
-def label_options(labels: Labels | None, scratch: Path, listed: Sequence[str] = ()) -> list[str]:
+def label_options(
+    labels: Labels | None, scratch: Path, listed: Sequence[str] = (), folder: AnyPath | None = None
+) -> list[str]:
     """Returns the options for `labels`. A dict becomes a file in `scratch`; its numbers are positions in `listed`."""
     if labels is None:
         return []
@@ -134,7 +144,7 @@ def label_options(labels: Labels | None, scratch: Path, listed: Sequence[str] = 
     classes = {}
     for image, name in labels.items():
         if isinstance(image, str | os.PathLike):
-            classes[os.fspath(image)] = str(name)
+            classes[_within(folder, image)] = str(name)
         elif image in range(len(listed)):
             classes[listed[image]] = str(name)
         else:
@@ -143,6 +153,13 @@ def label_options(labels: Labels | None, scratch: Path, listed: Sequence[str] = 
     file = scratch / "labels.json"
     file.write_text(json.dumps(classes))
     return [f"--labels={file}"]
+
+
+def _within(folder: AnyPath | None, image: AnyPath) -> str:
+    """Turns a name within `folder` into a path, which no image of another folder can share."""
+    if folder is not None and not os.path.exists(image) and Path(folder, image).is_file():
+        return str(Path(folder, image).absolute())
+    return os.fspath(image)
 
 
 def _source(images: Images, scratch: Path) -> tuple[str, list[tuple[str, str]]]:

@@ -85,6 +85,8 @@ class Run:
         labels: Labels | None = None,
         spread: bool = False,
         pool: AnyPath | None = None,
+        class_column: str | None = None,
+        skip_multilabel: bool = False,
         preprocess: bool = False,
     ) -> Path:
         """Writes the encoder and its card as `m2t export` does, and returns `to`.
@@ -95,6 +97,7 @@ class Run:
         """
         options = _programs.options(to=to, format=format, best=best, side=side, projector=projector)
         options += _programs.options(spread=spread, pool=pool, preprocess=preprocess)
+        options += _programs.options(class_column=class_column, skip_multilabel=skip_multilabel)
         with tempfile.TemporaryDirectory(prefix="m2t-") as scratch:
             _programs.call(["export", *options, *label_options(labels, Path(scratch)), "--", str(self.path)])
         return Path(to)

@@ -87,7 +87,8 @@ def both_libraries_are_read():
 
     features = ["--data", "images", "--to", "rows.npy", "--pixels", "32"]
     save_folder(of_timm, "padded", "tf_mobilenetv3_small_100")
-    assert '"tf_mobilenetv3_small_100"' in command("features", "padded", *features, code=2)
+    refusal = command("features", "padded", *features, code=2)
+    assert '"tf_mobilenetv3_small_100"' in refusal and "variants only mobilenetv3_" in refusal
     torch.save(of_timm.state_dict(), "bare.pth")
     assert "tf_mobilenetv3_small_100 would be wrong" in command("features", "bare.pth", *features)
     Path("bare.pth").rename("tf_mobilenetv3.pth")

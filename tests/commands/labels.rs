@@ -91,8 +91,17 @@ fn rounds_of_chosen_labels_classify_the_rest_and_only_random_ones_give_an_accura
             .all(|row| row[0].starts_with(&row[1]))
     );
 
+    let hint = said
+        .lines()
+        .find(|line| line.starts_with("  m2t choose"))
+        .unwrap();
+    fixture.run(hint.trim(), 0);
+    assert_eq!(rows(&fixture, "random.csv").len(), 28);
+
     // A file of features stands for the encoder.
     fixture.run("m2t features run --data photos --to photos.npy", 0);
+    let refusal = fixture.run("m2t export photos.npy --labels first.csv --to model.onnx", 2);
+    assert!(refusal.contains("holds features"), "{refusal}");
     fixture.run(
         "m2t choose photos.npy photos --labels first.csv -n 2 --random 12 --to second.csv",
         0,
@@ -202,13 +211,14 @@ fn a_person_labels_on_the_page_by_keys_and_by_touch_and_predict_reads_what_it_sa
     let mut known = Vec::new();
     for image in 0..5 {
         match known.iter().position(|class| *class == name(image)) {
-            Some(place) => browser.press(&(place + 1).to_string()),
+            Some(place) => {
+                for key in ["Escape", &(place + 1).to_string(), "Escape"] {
+                    browser.press(key);
+                }
+            }
             None => {
                 known.push(name(image));
-                name(image)
-                    .chars()
-                    .for_each(|key| browser.press(&key.to_string()));
-                browser.press("Enter");
+                type_name(&mut browser, name(image));
             }
         }
     }
@@ -246,4 +256,48 @@ fn a_person_labels_on_the_page_by_keys_and_by_touch_and_predict_reads_what_it_sa
         ],
         [16, 16]
     );
+
+    names_with_digits_are_typed_and_keys_stay_in_the_next_round(&fixture, &mut browser);
+}
+
+fn names_with_digits_are_typed_and_keys_stay_in_the_next_round(
+    fixture: &CommandFixture,
+    browser: &mut Browser,
+) {
+    let texts = |selector: &str| {
+        format!("[...document.querySelectorAll('{selector}')].map(e => e.textContent).join()")
+    };
+    let choose = "m2t choose run photos --labels saved/labels.csv";
+    fixture.run(&format!("{choose} -n 4 --to second.csv --page second.html"), 0);
+    browser.resize(LAPTOP);
+    browser.open(&format!("file://{}", fixture.path("second.html").display()));
+    browser.wait_for("#count", |text| text == "0 of 4 labelled");
+
+    // The keys then follow neither the alphabet nor the rows.
+    browser.press("ArrowRight");
+    for name in ["ok", "2mm", "1mm", "1"] {
+        type_name(browser, name);
+    }
+    assert_eq!(browser.evaluate(&texts("#tiles span")), "1,ok,2mm,1mm");
+    browser.download("#save", &fixture.path("saved/second.csv"));
+
+    fixture.run(
+        &format!("{choose} --labels saved/second.csv -n 3 --to third.csv --page third.html"),
+        0,
+    );
+    browser.open(&format!("file://{}", fixture.path("third.html").display()));
+    browser.wait_for("#count", |text| text == "0 of 3 labelled");
+    for key in ["Escape", "3", "6"] {
+        browser.press(key);
+    }
+    browser.screenshot("labels-number-keys");
+    type_name(browser, "m12");
+    assert_eq!(browser.evaluate(&texts("#tiles span")), "ok,1,m12");
+}
+
+fn type_name(browser: &mut Browser, name: &str) {
+    for key in name.chars() {
+        browser.press(&key.to_string());
+    }
+    browser.press("Enter");
 }

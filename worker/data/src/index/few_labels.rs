@@ -6,18 +6,14 @@ use super::{Index, Opener};
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
 use crate::base::note::Note;
+use crate::names::labels::means_unlabelled;
 
 /// What people call the folder of the images that they have labelled, beside that of the others.
 pub(super) const LABELLED: [&str; 2] = ["labelled", "labeled"];
 
 /// Returns the name of a folder that counts as a class, although it says that its images have none.
 pub fn named_unlabelled(index: &Index) -> Option<&str> {
-    let says_so = |name: &&str| {
-        let name = name.to_lowercase();
-        name.strip_prefix("un")
-            .is_some_and(|rest| LABELLED.contains(&rest))
-    };
-    index.classes().find(says_so)
+    index.classes().find(|name| means_unlabelled(name))
 }
 
 /// Whether the classes of `index` are those that its owner means.
@@ -31,7 +27,7 @@ pub fn within(train: &Index, cache: &Cache) -> Result<Index, IndexError> {
         return Ok(train.labelled());
     };
 
-    let is_class = |name: &&str| !name.is_empty() && *name != unlabelled;
+    let is_class = |name: &&str| !name.is_empty() && !means_unlabelled(name);
     if let [only] = Vec::from_iter(train.classes().filter(is_class))[..] {
         return Ok(Opener::new(cache).open(&train.root().join(only))?.labelled());
     }

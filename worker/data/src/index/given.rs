@@ -135,10 +135,29 @@ pub(super) fn identity(place: &Path) -> PathBuf {
 /// Returns the files that `written` may mean in the list or table `within`: from the current folder, or from its own.
 pub(super) fn files_meant(written: &str, within: &Path) -> Vec<PathBuf> {
     let beside = within.parent().unwrap_or(Path::new("")).join(written);
-    let mut files = vec![PathBuf::from(written), beside];
+    let mut files = Vec::from_iter([Path::new(written), &beside].into_iter().filter_map(as_stored));
     files.retain(|file| file.is_file());
     files.dedup_by_key(|file| identity(file));
     files
+}
+
+/// Returns the path as the disk spells its accents, if it exists.
+fn as_stored(path: &Path) -> Option<PathBuf> {
+    if path.exists() {
+        return Some(path.to_owned());
+    }
+    if path.as_os_str().is_ascii() {
+        return None;
+    }
+
+    let mut stored = PathBuf::new();
+    for name in path {
+        let others = labels::spellings(&name.to_string_lossy()).map(|name| stored.join(name));
+        stored = std::iter::once(stored.join(name))
+            .chain(others)
+            .find(|path| path.exists())?;
+    }
+    Some(stored)
 }
 
 /// Returns an index without classes, whose samples are called by these paths.

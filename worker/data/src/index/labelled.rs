@@ -3,7 +3,9 @@
 //! The rows of a table name images of the *pool*, which are those that the command works on, or else files that open as
 //! they are written.
 
-use std::collections::{BTreeMap, HashMap};
+mod namesakes;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
@@ -34,7 +36,9 @@ pub struct LabelledImages {
     pub index: Index,
     /// By sample.
     pub draws: Vec<Draw>,
-    /// Images that a table lists without a class.
+    /// The classes, in the order in which they were first given. Further labels only add to its end.
+    pub class_order: Vec<String>,
+    /// Images that a table lists without a class, or with several.
     pub passed_over: Vec<PathBuf>,
     /// The images of the class folders, if there are any.
     pub of_folders: Option<Index>,
@@ -54,6 +58,8 @@ struct Candidate {
 #[derive(Default)]
 struct Tables {
     labels: BTreeMap<Candidate, (String, Draw)>,
+    /// The classes of the folders, and then those of the tables.
+    class_order: Vec<String>,
     passed_over: Vec<PathBuf>,
     notes: Vec<(PathBuf, Note)>,
 }
@@ -69,12 +75,17 @@ impl LabelledImages {
     pub fn open(request: &LabelRequest<'_>, cache: &Cache) -> Result<Self, IndexError> {
         let (tables, folders): (Vec<_>, Vec<_>) =
             request.paths.iter().cloned().partition(|path| is_table(path));
-        let of_folders = match data_paths::join_any(&folders) {
-            Some(data) => Some(few_labels::within(&Index::open(&data, cache)?, cache)?),
-            None => None,
-        };
-
         let mut read = Tables::default();
+        let mut of_folders = None;
+        if let Some(data) = data_paths::join_any(&folders) {
+            let mut index = few_labels::within(&Index::open(&data, cache)?, cache)?;
+            if request.table.skips_multilabel {
+                index = without_multilabel(index);
+            }
+            read.class_order.extend(index.classes().map(str::to_owned));
+            of_folders = Some(index);
+        }
+
         for table in &tables {
             read.add(table, request)?;
         }
@@ -83,11 +94,15 @@ impl LabelledImages {
             _ => read.join(of_folders.as_ref(), request.pool)?,
         };
 
+        let mut class_order = index.classes().map(str::to_owned).collect_vec();
+        class_order.sort_by_cached_key(|class| read.class_order.iter().position(|given| given == class));
+
         let images = (0..index.n_samples()).map(|sample| identity(&index.locate(Sample(sample))));
         Ok(Self {
             draws: images
                 .map(|image| draws.get(&image).copied().unwrap_or(Draw::Given))
                 .collect(),
+            class_order,
             passed_over: read.passed_over,
             notes: read.notes,
             has_table: !tables.is_empty(),
@@ -103,15 +118,61 @@ fn is_table(path: &Path) -> bool {
     path.exists() && !path.is_dir() && !is_archive
 }
 
+/// Leaves out the files that lie in several class folders. CVAT exports an image with several tags that way.
+fn without_multilabel(index: Index) -> Index {
+    let all = (0..index.n_samples()).map(Sample);
+    let namesakes = all.clone().into_group_map_by(|sample| {
+        let entry = index.entry(*sample);
+        (entry.below.to_owned(), entry.size)
+    });
+
+    let mut by_content: HashMap<_, Vec<Sample>> = HashMap::new();
+    for (name, samples) in namesakes.iter().filter(|(_, samples)| samples.len() > 1) {
+        for sample in samples {
+            let mut bytes = Vec::new();
+            if index.read_file(*sample, &mut bytes).is_ok() {
+                by_content
+                    .entry((name, blake3::hash(&bytes)))
+                    .or_default()
+                    .push(*sample);
+            }
+        }
+    }
+    by_content.retain(|_, samples| samples.len() > 1);
+    if by_content.is_empty() {
+        return index;
+    }
+
+    let note = format!(
+        "skipped {} with several classes",
+        counted(by_content.len() as u64, "image")
+    );
+    let skipped: BTreeSet<Sample> = by_content.into_values().flatten().collect();
+    index.only(
+        all.filter(|sample| !skipped.contains(sample)),
+        Note::Warning(note),
+    )
+}
+
 impl Tables {
     fn add(&mut self, table: &Path, request: &LabelRequest<'_>) -> Result<(), IndexError> {
         let name = &table.display().to_string();
         let bytes = &std::fs::read(table).map_err(IndexError::unreadable(table))?;
-        let file = LabelFile {
+        let mut file = LabelFile {
             name,
             bytes,
             options: request.table,
         };
+
+        // Options for the columns are meant for the user's own tables.
+        let without_columns = TableOptions {
+            image_column: None,
+            class_column: None,
+            ..request.table.clone()
+        };
+        if labels::is_of_choose(file) {
+            file.options = &without_columns;
+        }
 
         let candidates = candidates(table, file, request)?;
         let only = request.pool.and_then(|pool| pool.only.as_ref());
@@ -127,7 +188,25 @@ impl Tables {
             )));
         }
 
+        if let Some(pool) = request.pool.filter(|_| !request.is_pool_named) {
+            let rows = labels.classes.keys().filter_map(|image| {
+                Some(namesakes::Matched {
+                    written: labels.written.get(image).unwrap_or(image),
+                    sample: candidates[image].in_pool?,
+                })
+            });
+            namesakes::check(table, &rows.collect_vec(), pool)?;
+        }
+
+        // A class folder from macOS spells its accents differently.
+        let mut known = HashMap::new();
+        for class in self.class_order.iter().rev() {
+            known.extend(labels::spellings(class).map(|spelling| (spelling, class.clone())));
+        }
+        self.class_order.extend(labels.class_order);
+
         for (image, class) in labels.classes {
+            let class = known.get(&class).cloned().unwrap_or(class);
             let draw = labels.draws.get(&image).copied().unwrap_or(Draw::Given);
             let (earlier, _) = self
                 .labels
@@ -248,7 +327,8 @@ fn candidates(
             );
         }
     }
-    if request.is_pool_named {
+    // `m2t choose` writes the paths of its own images, which need not be those of the pool.
+    if request.is_pool_named && !labels::is_of_choose(file) {
         return Ok(candidates);
     }
 
@@ -265,13 +345,12 @@ fn candidates(
             continue;
         };
 
-        // Numbered files are called alike in every folder. Copies have one size.
+        // Numbered files are called alike in every folder.
         files.extend(candidates.get(&name).map(|namesake| namesake.place.clone()));
-        if !files
-            .iter()
-            .filter_map(|file| Some(file.metadata().ok()?.len()))
-            .all_equal()
-        {
+        if files.iter().any(|other| namesakes::differ(&file, other)) {
+            if request.is_pool_named {
+                continue;
+            }
             return Err(IndexError::Table(format!(
                 "{name:?} in {} may mean {}; name the folder of its images with --pool",
                 table.display(),

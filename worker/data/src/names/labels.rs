@@ -1,4 +1,4 @@
-//! Reads the labels of images from a table, as people, pandas and spreadsheets write it, or from JSON.
+//! Reads the labels of images from a table, as people, pandas and spreadsheets write it, or from JSON or CVAT's XML.
 //!
 //! ```text
 //! IMG_1.jpg,polar bear                        a name or path and a class, in any columns, with any separator
@@ -12,19 +12,28 @@
 //! table is refused. A list of class *numbers* (`ILSVRC2012_validation_ground_truth.txt`) is refused too: another
 //! file explains them.
 
+mod answers;
 mod classes;
 mod columns;
+mod cvat;
 mod images;
 mod in_order;
 mod json;
 mod parts;
+mod records;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use itertools::Itertools;
+use m2t_common::{counted, some_of};
+
 use classes::ClassNames;
+pub(crate) use classes::means_unlabelled;
 use columns::Columns;
-use images::{ImageNames, Match, folder_of, stem};
+pub use images::spellings;
+use images::{ImageNames, Match, folder_of, path_of, stem};
+pub(crate) use parts::{other_split, split_in};
 use table::{Row, Table};
 
 /// A spreadsheet takes a cell that begins with one of these for a formula, unless an apostrophe stands before it. The
@@ -60,12 +69,20 @@ pub struct TableOptions {
     pub encoding: Option<String>,
     /// Whether a column that marks rows as held out is passed over.
     pub ignores_split: bool,
+    /// Whether images with several classes are skipped instead of refused.
+    pub skips_multilabel: bool,
 }
 
 #[derive(Debug, Default)]
 pub struct Labels {
     /// Class of each image, as the name of a folder.
     pub classes: BTreeMap<String, String>,
+    /// The classes, in the order in which they first occur.
+    pub class_order: Vec<String>,
+    /// The name or path by which the table names each labelled image.
+    pub written: BTreeMap<String, String>,
+    /// Images that were skipped because they have several classes, with these classes.
+    pub multilabel: BTreeMap<String, BTreeSet<String>>,
     /// The part of each image, as the name of a folder. Empty unless the table divides the images into several.
     pub parts: BTreeMap<String, String>,
     /// How each labelled image was picked.
@@ -111,12 +128,22 @@ pub fn lines(name: &str, bytes: &[u8]) -> Result<Vec<String>, String> {
 /// Returns the cells of a table that look like the paths of images.
 pub(crate) fn paths_in(file: LabelFile<'_>) -> Result<BTreeSet<String>, String> {
     let text = table::decode(file, &mut Vec::new())?;
-    let mut cells: BTreeSet<String> = match json::entries(file.name, &text)? {
+    let mut cells: BTreeSet<String> = match entries(file, &text)? {
         Some(entries) => entries.into_iter().flat_map(|entry| entry.cells).collect(),
         None => table::all_cells(&text).collect(),
     };
     cells.retain(|cell| images::is_image(cell));
     Ok(cells)
+}
+
+/// Whether the table has the header that `m2t choose` writes.
+pub(crate) fn is_of_choose(file: LabelFile<'_>) -> bool {
+    let text = table::decode(file, &mut Vec::new()).unwrap_or_default();
+    let header = text.lines().next().unwrap_or_default();
+    let words = header
+        .split(|c: char| !c.is_alphanumeric())
+        .filter(|word| !word.is_empty());
+    words.eq(["file", "class", Draw::COLUMN])
 }
 
 /// Finds the class of each of the `images`, which are paths below a folder called `folder`. The error is a sentence that
@@ -125,9 +152,9 @@ pub fn parse(file: LabelFile<'_>, folder: &str, images: &BTreeSet<&String>) -> R
     let mut labels = Labels::default();
     let text = table::decode(file, &mut labels.notes)?;
     let names = ImageNames::of(folder, images);
-    let entries = json::entries(file.name, &text)?;
+    let entries = entries(file, &text)?;
     let table = match &entries {
-        Some(entries) => Table::of_json(file.name, entries),
+        Some(entries) => Table::of_entries(file.name, entries),
         None => Table::split(file.name, &text, &names),
     };
 
@@ -150,13 +177,28 @@ pub fn parse(file: LabelFile<'_>, folder: &str, images: &BTreeSet<&String>) -> R
         labels.warnings.extend(columns.warnings.iter().cloned());
 
         let rows = rows_of_folder(&columns, &names, folder, &mut labels);
-        class_names = ClassNames::among(rows.iter().filter_map(|row| columns.class_of(row).ok()));
+        let cells = rows
+            .iter()
+            .flat_map(|row| columns.classes_of(row).unwrap_or_default())
+            .unique()
+            .collect_vec();
+        class_names = ClassNames::among(cells.iter().map(String::as_str));
         labels.add_rows(&rows, &columns, &names, &mut class_names)?;
+        labels.settle_multilabel(file, &mut class_names)?;
     }
 
     labels.notes.extend(class_names.notes());
     labels.warnings.extend(class_names.warnings(labels.classes.len()));
     Ok(labels)
+}
+
+/// Returns the header and the rows of JSON or XML, and `None` for any other text.
+fn entries(file: LabelFile<'_>, text: &str) -> Result<Option<Vec<records::Entry>>, String> {
+    let records = match json::records(file.name, text, file.options)? {
+        Some(records) => Some(records),
+        None => cvat::records(file.name, text)?,
+    };
+    Ok(records.as_deref().map(records::entries))
 }
 
 impl Labels {
@@ -169,17 +211,21 @@ impl Labels {
     ) -> Result<(), String> {
         let mut without_class = Vec::new();
         for row in rows {
-            let class = without_boxes(columns.class_of(row)?);
+            let mut classes = columns.classes_of(row)?;
             // A row that ends with the image's name may be a damaged one, and is refused below.
-            if class_names.is_missing(class) && (!class.is_empty() || columns.has_header) {
+            classes
+                .retain(|class| !class_names.is_missing(class) || (class.is_empty() && !columns.has_header));
+            if classes.is_empty() {
                 without_class.push(row);
                 self.passed_over
                     .extend(names.find(row.field(columns.image)).image().map(str::to_owned));
                 continue;
             }
 
-            let class = class_names.folder(row, class)?;
-            let Some(image) = self.add(row, row.field(columns.image), &class, names)? else {
+            let folders = classes
+                .iter()
+                .map(|class| class_names.folder(row, without_boxes(class)));
+            let Some(image) = self.add(row, row.field(columns.image), folders.try_collect()?, names)? else {
                 continue;
             };
             self.draws.insert(image.clone(), columns.draw_of(row));
@@ -193,6 +239,8 @@ impl Labels {
                 ));
             }
         }
+
+        self.class_order = self.class_order.drain(..).unique().collect();
 
         if let Some(first) = without_class.first() {
             if without_class.len() == rows.len() {
@@ -223,7 +271,7 @@ impl Labels {
         &mut self,
         row: &Row<'_>,
         name: &str,
-        class: &str,
+        classes: Vec<String>,
         names: &ImageNames<'_>,
     ) -> Result<Option<String>, String> {
         let image = match names.find(name) {
@@ -238,11 +286,58 @@ impl Labels {
             }
         };
 
-        if self.classes.entry(image.to_owned()).or_insert(class.to_owned()) != class {
-            let problem = format!("gives {image} another class than an earlier line");
-            return Err(row.refuse(&problem, "an image has one class, so remove the wrong one"));
+        self.written.insert(image.to_owned(), path_of(name));
+        for class in classes {
+            let first = self.classes.entry(image.to_owned()).or_insert(class.clone());
+            if *first != class {
+                let all = self.multilabel.entry(image.to_owned()).or_default();
+                all.extend([first.clone(), class.clone()]);
+            }
+            self.class_order.push(class);
         }
         Ok(Some(image.to_owned()))
+    }
+
+    /// Skips and counts the images with several classes, or refuses them all at once.
+    fn settle_multilabel(&mut self, file: LabelFile<'_>, class_names: &mut ClassNames) -> Result<(), String> {
+        if file.options.skips_multilabel {
+            let lists = class_names.remove_lists();
+            for (image, class) in self.classes.iter().filter(|(_, class)| lists.contains(class)) {
+                self.multilabel
+                    .entry(image.clone())
+                    .or_default()
+                    .insert(class.clone());
+            }
+        }
+        let Some((image, classes)) = self.multilabel.first_key_value() else {
+            return Ok(());
+        };
+
+        let problem = format!(
+            "{} gives {image:?} several classes, {:?}",
+            file.name,
+            Vec::from_iter(classes)
+        );
+        let n_images = counted(self.multilabel.len() as u64, "image");
+        if self.multilabel.len() == self.classes.len() {
+            return Err(format!(
+                "{problem}, and no image just one; give each image one class"
+            ));
+        }
+        if !file.options.skips_multilabel {
+            return Err(format!(
+                "{problem}; keep one, or add --skip-multilabel to skip {n_images} of {}",
+                self.classes.len()
+            ));
+        }
+
+        self.classes
+            .retain(|image, _| !self.multilabel.contains_key(image));
+        self.passed_over.extend(self.multilabel.keys().cloned());
+        let names = some_of(self.multilabel.keys().map(|image| image.escape_debug()));
+        self.warnings
+            .push(format!("skipped {n_images} with several classes: {names}"));
+        Ok(())
     }
 }
 
@@ -254,7 +349,7 @@ fn rows_of_folder<'a>(
     labels: &mut Labels,
 ) -> Vec<&'a Row<'a>> {
     let named = |row: &'a Row<'a>| folder_of(row.field(columns.image));
-    let is_elsewhere = |row: &&'a Row<'a>| named(row).is_some_and(|named| !names.has_folder(named));
+    let is_elsewhere = |row: &&'a Row<'a>| named(row).is_some_and(|named| !names.has_folder(&named));
     let (elsewhere, here): (Vec<_>, Vec<_>) = columns.rows.iter().copied().partition(is_elsewhere);
     let Some(first) = elsewhere.first() else {
         return here;

@@ -93,6 +93,7 @@ pub fn arrange(what: &Arrange, progress: &dyn Fn(u64, u64)) -> Result<Arranged, 
         draws,
         mut notes,
         warnings,
+        multilabel,
         ..
     } = read_labels(what, &all)?;
     if let Some(label) = missing.first().filter(|_| classes.is_empty()) {
@@ -141,7 +142,10 @@ pub fn arrange(what: &Arrange, progress: &dyn Fn(u64, u64)) -> Result<Arranged, 
         n_classes,
         n_new,
         n_there,
-        unlabelled: Vec::from_iter(flat.into_iter().filter(|name| !classes.contains_key(name))),
+        unlabelled: Vec::from_iter(
+            flat.into_iter()
+                .filter(|name| !classes.contains_key(name) && !multilabel.contains_key(name)),
+        ),
         missing: Vec::from_iter(missing),
         notes,
         warnings,
@@ -159,7 +163,17 @@ fn read_labels(what: &Arrange, images: &BTreeSet<&String>) -> Result<Labels, Arr
 
     let from = std::path::absolute(&what.from).unwrap_or_default();
     let folder = from.file_name().unwrap_or_default().to_string_lossy();
-    labels::parse(file, &folder, images).map_err(ArrangeError::Labels)
+    let mut labels = labels::parse(file, &folder, images).map_err(ArrangeError::Labels)?;
+
+    if let Some(written) = labels.written.values().next()
+        && let Some(split) = labels::other_split(&what.labels, written, &from)
+    {
+        labels.warnings.push(format!(
+            "{} seems to label the split {split:?}; check that it means the images in {folder}",
+            file.name
+        ));
+    }
+    Ok(labels)
 }
 
 /// Lists the entries of a folder for whose name and path `keep` holds.

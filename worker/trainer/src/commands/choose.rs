@@ -123,7 +123,7 @@ pub fn write(options: &ChooseOptions) -> anyhow::Result<String> {
     if let Some(to) = &options.page {
         let classes = labels
             .iter()
-            .flat_map(|labels| labels.images.index.classes())
+            .flat_map(|labels| labels.images.class_order.iter().map(String::as_str))
             .collect_vec();
         let content = page::Content {
             images: &images.index,
@@ -228,10 +228,11 @@ fn summary(options: &ChooseOptions, n_images: usize) -> String {
         .chain(&options.images)
         .map(|path| shell_word(path))
         .join(" ");
-    let labels = options.labels.labels.iter().chain([&options.to]);
-    let labels = labels
-        .map(|path| format!("--labels {}", shell_word(path)))
-        .join(" ");
+    let labels = format!(
+        "{} --labels {}",
+        options.labels.as_words(),
+        shell_word(&options.to)
+    );
     let encoder = options.encoder.as_words(options.side);
-    format!("{text}; then run\n  m2t predict {inputs}{encoder} {labels} --spread --to predictions.csv")
+    format!("{text}; then run\n  m2t predict {inputs}{encoder}{labels} --spread --to predictions.csv")
 }

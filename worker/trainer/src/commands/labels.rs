@@ -9,6 +9,7 @@ use anyhow::{bail, ensure};
 use itertools::Itertools;
 use m2t_common::quality::evaluation::Outcomes;
 use m2t_common::recipe::sampler::Sample;
+use m2t_data::file_names::shell_word;
 use m2t_data::given::GivenImages;
 use m2t_data::labelled::{LabelRequest, LabelledImages};
 use m2t_data::labels::TableOptions;
@@ -26,7 +27,7 @@ pub(super) use summary::Summary;
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Labels")]
 pub(super) struct LabelOptions {
-    /// Labelled images: a folder with one folder per class, a table, or JSON of Label Studio or COCO. May be given several times
+    /// Labelled images: a folder with one folder per class, a table, COCO, or an export of Label Studio or CVAT. May be given several times
     #[arg(long, value_name = "DIR|FILE")]
     pub(super) labels: Vec<PathBuf>,
     /// Images that the rows of a table name, and over which labels spread [default: IMAGES, if the command has any; a row
@@ -42,6 +43,9 @@ pub(super) struct LabelOptions {
     /// Encoding of the tables, such as windows-1251 [default: UTF-8 or UTF-16, or else windows-1252]
     #[arg(long, value_name = "NAME", requires = "labels")]
     encoding: Option<String>,
+    /// Skip and count the images that have several classes, instead of refusing the labels
+    #[arg(long, requires = "labels")]
+    skip_multilabel: bool,
 }
 
 /// The labelled images of a command.
@@ -52,6 +56,33 @@ pub(super) struct Labels {
 }
 
 impl LabelOptions {
+    /// Returns the options as they are typed, each after a space.
+    pub(super) fn as_words(&self) -> String {
+        let mut words = String::new();
+        for (option, paths) in [("labels", &self.labels), ("pool", &self.pool)] {
+            words.extend(
+                paths
+                    .iter()
+                    .map(|path| format!(" --{option} {}", shell_word(path))),
+            );
+        }
+        for (option, value) in [
+            ("image-column", &self.image_column),
+            ("class-column", &self.class_column),
+            ("encoding", &self.encoding),
+        ] {
+            words.extend(
+                value
+                    .iter()
+                    .map(|value| format!(" --{option} {}", shell_word(value.as_ref()))),
+            );
+        }
+        if self.skip_multilabel {
+            words += " --skip-multilabel";
+        }
+        words
+    }
+
     /// `images` are those that the command works on. Returns `None` without `--labels`.
     pub(super) fn open(&self, images: Option<&GivenImages>) -> anyhow::Result<Option<Labels>> {
         if self.labels.is_empty() {
@@ -67,6 +98,7 @@ impl LabelOptions {
             class_column: self.class_column.clone(),
             encoding: self.encoding.clone(),
             ignores_split: true,
+            skips_multilabel: self.skip_multilabel,
         };
         let request = LabelRequest {
             paths: &self.labels,

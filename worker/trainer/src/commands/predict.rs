@@ -10,6 +10,7 @@ use anyhow::{Context, ensure};
 use itertools::Itertools;
 use m2t_common::counted;
 use m2t_common::recipe::sampler::Sample;
+use m2t_data::file_names::shell_word;
 use m2t_data::given::GivenImages;
 use m2t_weights::export::ExportEncoder;
 use m2t_weights::import::frozen;
@@ -73,6 +74,8 @@ pub struct PredictOptions {
 pub struct Predicted {
     #[serde(skip)]
     to: PathBuf,
+    #[serde(skip)]
+    choose_command: String,
     n_images: u64,
     /// Images that cannot be decoded.
     n_without_class: u64,
@@ -120,10 +123,30 @@ pub fn write(options: &PredictOptions) -> anyhow::Result<Predicted> {
     summary.count(guesses.iter().flatten().map(|[first, _]| first.class));
     Ok(Predicted {
         to: options.to.clone(),
+        choose_command: choose_command(options),
         n_images: images.index.n_samples(),
         n_without_class: images.index.n_samples() - n_with_class,
         summary,
     })
+}
+
+/// Returns the command that draws random images to label, into a file that does not exist yet.
+fn choose_command(options: &PredictOptions) -> String {
+    let mut to = PathBuf::from("random.csv");
+    let mut number = 1;
+    while to.exists() {
+        number += 1;
+        to = format!("random-{number}.csv").into();
+    }
+
+    let inputs = std::iter::once(&options.source).chain(&options.images);
+    format!(
+        "m2t choose {}{}{} --random 40 --to {}",
+        inputs.map(|path| shell_word(path)).join(" "),
+        options.encoder.as_words(options.side),
+        options.labels.as_words(),
+        to.display()
+    )
 }
 
 /// Refuses to replace a file that holds no predictions, such as the user's table of labels.
@@ -254,6 +277,15 @@ impl fmt::Display for Predicted {
                 self.n_without_class
             )?;
         }
-        write!(f, "\n{}", self.summary)
+        write!(f, "\n{}", self.summary)?;
+
+        if self.summary.lacks_random_labels() {
+            write!(
+                f,
+                "\nhint: to measure the accuracy and calibrate the confidence, label some random images too:\n  {}",
+                self.choose_command
+            )?;
+        }
+        Ok(())
     }
 }

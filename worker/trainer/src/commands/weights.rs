@@ -5,6 +5,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use m2t_data::{Cache, Index};
 use m2t_weights::export::{Export, ExportError, ExportFormat, Exported, Head, Pretrained};
+use m2t_weights::features::FeatureFile;
 use m2t_weights::import::frozen::{self, FrozenNetwork, ModelView};
 use m2t_weights::import::teacher::Teacher;
 use m2t_weights::import::{Import, ImportError, Imported};
@@ -28,6 +29,12 @@ pub struct ExportOptions {
 
 impl ExportOptions {
     pub fn write(&self) -> anyhow::Result<Exported> {
+        ensure!(
+            !matches!(FeatureFile::open(&self.export.run), Ok(Some(_))),
+            "{} holds features, and no network to export; name the run or model that computed them",
+            self.export.run.display()
+        );
+
         if frozen::is_model(&self.export.run) {
             return m2t_weights::export::export_model(&self.export, state::spec, |format| {
                 self.prepare(format)

@@ -12,6 +12,7 @@ use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::{ImageRules, TeacherFacts, ValueRanges};
 use m2t_common::some_of;
 use m2t_data::decode::DecodeRules;
+use m2t_data::labels::spellings;
 use m2t_data::loader::whole_pictures;
 use m2t_data::{EntryRef, Index};
 
@@ -135,7 +136,9 @@ impl Naming {
     }
 
     pub(super) fn row(&self, names: &Names, image: EntryRef<'_>) -> Option<usize> {
-        names.find(&format!("{}{}", self.prefix, self.ending.of(image)))
+        let find = |ending: &String| names.find(&format!("{}{ending}", self.prefix));
+        let ending = self.ending.of(image);
+        find(&ending).or_else(|| spellings(&ending).iter().find_map(find))
     }
 
     /// Returns the folder of the rows, if that does not end as the folder of the `images` does.
@@ -179,6 +182,7 @@ fn best<'a>(
         let wanted: HashSet<String> = some
             .iter()
             .map(|sample| ending.of(images.entry(*sample)))
+            .flat_map(|name| spellings(&name).into_iter().chain([name]))
             .collect();
         let mut counts = BTreeMap::new();
         for row in (0..names.len()).filter(|row| is_taken.get(*row) != Some(&true)) {

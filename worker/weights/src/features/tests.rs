@@ -70,6 +70,19 @@ fn images_find_their_own_rows_however_those_are_named() {
 }
 
 #[test]
+fn composed_and_decomposed_accents_name_the_same_image() {
+    for [on_disk, listed] in [["cafe\u{301}.jpg", "café.jpg"], ["café.jpg", "cafe\u{301}.jpg"]] {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join(on_disk), "image").unwrap();
+        let images = Index::open(folder.path(), &Cache::none()).unwrap();
+        let names = Names::of_text(format!("other.jpg\0{listed}\0"));
+
+        let naming = Naming::of_training(&names, &images, "f").unwrap();
+        assert_eq!(naming.row(&names, images.entry(Sample(0))), Some(1));
+    }
+}
+
+#[test]
 fn a_row_of_another_part_does_not_stand_in_for_a_missing_one() {
     let (_folder, [train, _]) = images();
     let first = train.entry(Sample(0)).path().display().to_string();

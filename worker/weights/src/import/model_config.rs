@@ -155,6 +155,16 @@ fn difference(config: &Value) -> Option<String> {
     let stated = |key: &str| Some(setting(config, key));
     let is_plain = |name: &str| Arch::ALL.iter().any(|arch| arch.timm_name() == name);
     if let Some(architecture) = timm_architecture(config) {
+        if !is_plain(architecture) && architecture.contains("mobilenetv3") {
+            let supported = Arch::ALL.iter().map(|arch| arch.timm_name());
+            let supported = supported
+                .filter(|name| name.contains("mobilenetv3"))
+                .join(" and ");
+            return Some(format!(
+                "{}, but of timm's MobileNetV3 variants only {supported} are supported",
+                setting(config, "architecture")
+            ));
+        }
         if !is_plain(architecture) {
             return stated("architecture");
         }

@@ -92,7 +92,7 @@ impl Request {
     /// Refuses a model that m2t does not compute, and names the way around that. `what` follows its name.
     pub(super) fn refuse_model(&self, what: &str) -> ImportError {
         self.refuse(&format!(
-            "{what}; m2t computes plain ResNets, MobileNetV3, ViTs, DINOv2 and DINOv3, and distils any other model from its features: \
+            "{what}; m2t computes the standard variants of ResNet, MobileNetV3, ViT, DINOv2 and DINOv3, and distils any other model from its features: \
              give m2t train --distill a file of them, or call m2t.train(DATA, distill=model, preprocess=…) in Python"
         ))
     }

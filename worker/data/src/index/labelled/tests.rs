@@ -198,7 +198,7 @@ fn folders_and_tables_join_unless_they_disagree_and_unlabelled_is_no_class() {
 #[test]
 fn a_table_whose_paths_lead_to_other_folders_gets_a_warning() {
     let root = files(&["test/1.jpg", "test/2.jpg"]);
-    for (folder, is_warned) in [("test", false), ("train", true)] {
+    for (folder, is_warned) in [("test", false), ("camera", true)] {
         fs::write(
             root.path().join("labels"),
             format!("{folder}/1.jpg,cat\n{folder}/2.jpg,dog\n"),
@@ -211,4 +211,115 @@ fn a_table_whose_paths_lead_to_other_folders_gets_a_warning() {
             "{notes:?}"
         );
     }
+}
+
+#[test]
+fn refuses_a_table_that_fits_the_images_of_two_folders() {
+    for (table, prefix, meant, pool) in [
+        ("train.csv", "", "train", "test"),
+        ("labels.csv", "", "monday", "tuesday"),
+        ("tables/labels.csv", "", "a/images", "b/images"),
+        ("a/labels.csv", "", "a/images", "b"),
+        ("labels.csv", "/data/local-files/?d=a/", "a", "b"),
+        ("labels.csv", "D:\\a\\images\\", "a/images", "b/images"),
+        ("Training_set.csv", "", ".hidden", "test"),
+        ("labels.csv", "train/", ".hidden", "test"),
+    ] {
+        let names = [meant, pool].map(|folder| format!("{folder}/1.bmp"));
+        let root = files(&[&names[0], &names[1], table]);
+        // Both images then have the same size.
+        fs::write(root.path().join(&names[1]), [1]).unwrap();
+        fs::write(root.path().join(table), format!("{prefix}1.bmp,cat\n")).unwrap();
+
+        let refusal = open(&root, &[table], &[pool]).unwrap_err();
+        assert!(
+            refusal.contains("may mean") && refusal.contains("--pool"),
+            "{refusal}"
+        );
+    }
+}
+
+#[test]
+fn reads_a_table_whose_name_place_or_rows_show_its_folder() {
+    for (table, rows) in [
+        ("Training_set.csv", "1.jpg,cat"),
+        ("train/labels.csv", "1.jpg,cat"),
+        ("labels.csv", "train/1.jpg,cat"),
+        ("labels.csv", "1.jpg,cat\n2.jpg,dog"),
+        (
+            "labels.csv",
+            "/data/local-files/?d=train/1.jpg,cat\n/data/local-files/?d=test/1.jpg,dog",
+        ),
+    ] {
+        let root = files(&["train/1.jpg", "train/2.jpg", "test/1.jpg", "backup/1.jpg"]);
+        fs::copy(root.path().join("train/1.jpg"), root.path().join("backup/1.jpg")).unwrap();
+        fs::copy(root.path().join("train/2.jpg"), root.path().join("backup/2.jpg")).unwrap();
+        fs::write(root.path().join(table), rows).unwrap();
+
+        let labelled = open(&root, &[table], &["train"]).unwrap();
+        assert_eq!(listed(&root, &labelled)[0], "cat train/1.jpg");
+    }
+}
+
+#[test]
+fn cvat_folders_lose_no_label_and_on_request_images_with_two_tags() {
+    let root = files(&[
+        "few/cat/1.jpg",
+        "few/cat/2.jpg",
+        "few/dog/1.jpg",
+        "few/no_label/3.jpg",
+    ]);
+    fs::copy(
+        root.path().join("few/cat/2.jpg"),
+        root.path().join("few/dog/2.jpg"),
+    )
+    .unwrap();
+    assert_eq!(open(&root, &["few"], &[]).unwrap().class_order, ["cat", "dog"]);
+
+    let request = LabelRequest {
+        paths: &[root.path().join("few")],
+        pool: None,
+        is_pool_named: false,
+        table: &TableOptions {
+            skips_multilabel: true,
+            ..TableOptions::default()
+        },
+    };
+    let labelled = LabelledImages::open(&request, &Cache::none()).unwrap();
+    assert_eq!(
+        listed(&root, &labelled),
+        ["cat few/cat/1.jpg", "dog few/dog/1.jpg"]
+    );
+}
+
+#[test]
+fn a_table_of_choose_keeps_its_images_and_columns_beside_the_options_of_another() {
+    let root = files(&["train/1.jpg", "test/1.jpg"]);
+    let paths = ["own.csv", "chosen.csv"].map(|name| root.path().join(name));
+    fs::write(&paths[0], "image,label,choice\n1.jpg,emu,dog\n").unwrap();
+    fs::write(&paths[1], "file,class,chosen\ntest/1.jpg,cat,at random\n").unwrap();
+
+    let request = LabelRequest {
+        paths: &paths,
+        pool: Some(&given(&root, &["train"]).unwrap()),
+        is_pool_named: true,
+        table: &TableOptions {
+            class_column: Some("choice".to_owned()),
+            ..TableOptions::default()
+        },
+    };
+    let labelled = LabelledImages::open(&request, &Cache::none()).unwrap();
+    assert_eq!(listed(&root, &labelled), ["cat test/1.jpg", "dog train/1.jpg"]);
+    assert_eq!(labelled.class_order, ["dog", "cat"]);
+}
+
+#[test]
+fn decomposed_accents_match_composed_ones_in_lists_paths_and_classes() {
+    let root = files(&["été/cafe\u{301}.jpg", "few/ba\u{308}r/1.jpg", "few/fox/1.jpg"]);
+    fs::write(root.path().join("list.txt"), "été/café.jpg").unwrap();
+    assert_eq!(given(&root, &["list.txt"]).unwrap().index.n_samples(), 1);
+
+    fs::write(root.path().join("labels"), "été/café.jpg,bär").unwrap();
+    let index = open(&root, &["few", "labels"], &[]).unwrap().index;
+    assert_eq!((index.n_samples(), index.n_classes()), (3, 2));
 }

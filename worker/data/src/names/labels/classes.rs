@@ -14,7 +14,7 @@ const NO_VALUE: [&str; 24] = [
 ];
 /// In lower case: what people write for a missing value, but also call a class.
 const MAYBE_NO_VALUE: &str =
-    "-1 -1.0 -99 -999 ??? missing na nil none tbd undefined unk unknown unlabeled unlabelled";
+    "-1 -1.0 -99 -999 ??? missing na nil no_label none tbd undefined unk unknown unlabeled unlabelled";
 
 /// The class that each folder stands for.
 pub(super) struct ClassNames {
@@ -96,7 +96,7 @@ impl ClassNames {
 
         if let Some(class) = self.of_folders.values().find(|class| self.is_list(class)) {
             warnings.push(format!(
-                "\"{class}\" looks like several labels, but each combination is taken for a class of its own; to avoid that, keep one label for each image"
+                "\"{class}\" looks like several labels, but each combination is taken for a class of its own; to avoid that, add --skip-multilabel"
             ));
         }
 
@@ -105,6 +105,14 @@ impl ClassNames {
             warnings.push("the classes look like measurements, since most occur once; name another column with --class-column".to_owned());
         }
         warnings
+    }
+
+    /// Removes the classes that look like several labels, and returns their folders.
+    pub(super) fn remove_lists(&mut self) -> Vec<String> {
+        let lists = self.of_folders.iter().filter(|(_, class)| self.is_list(class));
+        let folders = Vec::from_iter(lists.map(|(folder, _)| folder.clone()));
+        self.of_folders.retain(|folder, _| !folders.contains(folder));
+        folders
     }
 
     fn is_list(&self, class: &str) -> bool {
@@ -121,6 +129,13 @@ impl ClassNames {
             || class.contains(['|', ';'])
             || (class.starts_with(['[', '{']) && class.contains(','))
     }
+}
+
+/// Whether a folder or a one-hot column holds the images without a class, as CVAT's `no_label` and Roboflow's `Unlabeled` do.
+pub(crate) fn means_unlabelled(name: &str) -> bool {
+    ["unlabelled", "unlabeled", "no_label"]
+        .iter()
+        .any(|word| name.eq_ignore_ascii_case(word))
 }
 
 fn may_be_missing(class: &str) -> bool {

@@ -1,15 +1,17 @@
 //! Finds in a table the header, the rows with labels, and the columns of images and classes.
 
+mod class_column;
 mod forms;
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use itertools::Itertools;
 
+use super::classes::means_unlabelled;
 use super::images::{ImageNames, Match, is_image};
 use super::parts::{Split, flag};
 use super::table::{Row, Table};
-use super::{Draw, TableOptions};
+use super::{Draw, TableOptions, answers};
 
 /// Headers, in lower case and without anything but letters and digits.
 const OF_IMAGES: [&str; 14] = [
@@ -123,6 +125,12 @@ impl<'a> Columns<'a> {
         let mut warnings = Vec::new();
         if let ClassColumns::One(class) = class {
             warnings.extend(body.one_of_many(image, class));
+            if named.is_none() && body.is_imported(class) {
+                warnings.push(format!(
+                    "column {} was imported into Label Studio, and may hide answers of the same name; use its full JSON export",
+                    body.title(class)
+                ));
+            }
             if !options.ignores_split {
                 warnings.extend(body.unread_split(image, class));
             }
@@ -161,22 +169,21 @@ impl<'a> Columns<'a> {
         }
     }
 
-    /// Returns the class as the table writes it; empty if the row has none.
-    pub(super) fn class_of<'r>(&'r self, row: &'r Row<'_>) -> Result<&'r str, String> {
-        let columns = match &self.class {
-            ClassColumns::One(column) => return Ok(row.field(*column)),
-            ClassColumns::OneHot(columns) => columns,
-        };
-
-        let marked = columns
-            .iter()
-            .filter(|(column, _)| flag(row.field(*column)) == Some(true));
-        match marked.at_most_one() {
-            Ok(marked) => Ok(marked.map_or("", |(_, class)| class)),
-            Err(_) => Err(row.refuse(
-                "marks several classes in a table with a column for each class",
-                "an image has one class, so remove such lines, or judge by one column with --class-column",
-            )),
+    /// Returns the classes of a row as the table writes them.
+    pub(super) fn classes_of(&self, row: &Row<'_>) -> Result<BTreeSet<String>, String> {
+        match &self.class {
+            ClassColumns::One(column) => answers::of_cell(row.field(*column)).ok_or_else(|| {
+                row.refuse(
+                    "has JSON without choices, a taxonomy or labelled boxes in place of a class",
+                    "name another column with --class-column",
+                )
+            }),
+            ClassColumns::OneHot(columns) => {
+                let marked = columns.iter().filter(|(column, class)| {
+                    flag(row.field(*column)) == Some(true) && !means_unlabelled(class)
+                });
+                Ok(marked.map(|(_, class)| (*class).to_owned()).collect())
+            }
         }
     }
 }
@@ -328,26 +335,6 @@ impl<'a> Body<'a> {
         ))
     }
 
-    fn class_column(&self, image: usize) -> Result<usize, String> {
-        let mut groups = OF_CLASSES.iter().map(|titles| self.titled(titles));
-        let candidates = groups
-            .find(|columns| !columns.is_empty())
-            .unwrap_or_else(|| self.others(image));
-
-        let are_numbers = |column: &usize| self.rows.iter().all(|row| is_number(row.field(*column)));
-        match candidates[..] {
-            [] => Ok(image + 1),
-            [column] => Ok(column),
-            // Tiny-ImageNet's class and box.
-            [column, ref corners @ ..]
-                if corners.len() == 4 && !are_numbers(&column) && corners.iter().all(are_numbers) =>
-            {
-                Ok(column)
-            }
-            _ => Err(self.ambiguous("does not say which column has the classes", "--class-column")),
-        }
-    }
-
     /// Returns the columns that may hold classes: not the images, the split, an empty one, or the row numbers of pandas or R.
     fn others(&self, image: usize) -> Vec<usize> {
         let is_used = |column: &usize| self.rows.iter().any(|row| !row.field(*column).is_empty());
@@ -360,6 +347,7 @@ impl<'a> Body<'a> {
         let columns = (0..self.n_columns).filter(is_used);
         columns
             .filter(|column| *column != image && Some(*column) != split && !is_index(column))
+            .filter(|column| !self.is_bookkeeping(*column))
             .collect()
     }
 

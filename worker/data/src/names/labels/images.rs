@@ -10,7 +10,8 @@ use unicode_normalization::UnicodeNormalization;
 
 use crate::base::file_names;
 
-/// Label Studio puts so many hexadecimal digits and a hyphen before the name of an uploaded file.
+/// Label Studio puts so many hexadecimal digits and a hyphen before the name of an uploaded file, and as many with two
+/// underscores before that of a file which it copies into an export.
 const UPLOAD_DIGITS: usize = 8;
 /// Characters without a width.
 const INVISIBLE: [char; 6] = [
@@ -107,7 +108,7 @@ impl<'a> ImageNames<'a> {
         let folder = folder_of(cell).filter(|folder| self.has_folder(folder));
         for (rank, (map, key)) in self.by_key.iter().zip(keys(name)).enumerate() {
             let mut candidates = map.get(&key).cloned().unwrap_or_default();
-            candidates.retain(|image| folder.is_none_or(|folder| self.folder(image) == folder));
+            candidates.retain(|image| folder.as_ref().is_none_or(|folder| self.folder(image) == *folder));
 
             match candidates
                 .into_iter()
@@ -139,7 +140,7 @@ fn agreement(cell: &str, image: &str) -> (usize, bool) {
 }
 
 /// Returns the path of an image in a URL, or in Label Studio's address of a local file.
-fn path_in_address(cell: &str) -> Option<String> {
+pub(super) fn path_in_address(cell: &str) -> Option<String> {
     let path = match cell.split_once("?d=") {
         Some((_, local)) => local,
         None => cell.split('?').next()?,
@@ -150,13 +151,18 @@ fn path_in_address(cell: &str) -> Option<String> {
 fn without_upload_prefix(path: &str) -> Option<&str> {
     let name = path.rsplit(['/', '\\']).next()?;
     let (prefix, rest) = name.split_at_checked(UPLOAD_DIGITS)?;
+    let original = match rest.strip_prefix("__") {
+        Some(copied) => copied,
+        None => rest.strip_prefix('-')?,
+    };
 
     // Eight decimal digits are more often a date.
-    let may_be_date = prefix.bytes().all(|byte| byte.is_ascii_digit()) && !path.contains("upload/");
+    let is_of_tool = path.contains("upload/") || (rest.starts_with("__") && path.contains("images"));
+    let may_be_date = prefix.bytes().all(|byte| byte.is_ascii_digit()) && !is_of_tool;
     if may_be_date || !prefix.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return None;
     }
-    rest.strip_prefix('-')
+    Some(original)
 }
 
 /// Label Studio stores files through Django, which replaces spaces and drops punctuation.
@@ -183,9 +189,33 @@ pub(super) fn tidy(cell: &str) -> String {
     visible.split_whitespace().join(" ")
 }
 
+/// Returns `name` with composed accents, and with decomposed ones, as macOS writes them.
+pub fn spellings(name: &str) -> [String; 2] {
+    [name.nfc().collect(), name.nfd().collect()]
+}
+
+/// Returns the path in a cell, with slashes. The folder of an upload is Label Studio's own, and is left out.
+pub(super) fn path_of(cell: &str) -> String {
+    if cell.contains("/data/upload/")
+        && let Some(name) = without_upload_prefix(cell)
+    {
+        return name.to_owned();
+    }
+    if (cell.contains("?d=") || cell.contains("://"))
+        && let Some(path) = path_in_address(cell)
+    {
+        return path.replace('\\', "/");
+    }
+    cell.replace('\\', "/")
+}
+
 /// Returns the name of the last folder, if `cell` is a path.
-pub(super) fn folder_of(cell: &str) -> Option<&str> {
-    cell.rsplit(['/', '\\']).nth(1).filter(|folder| *folder != ".")
+pub(super) fn folder_of(cell: &str) -> Option<String> {
+    path_of(cell)
+        .rsplit('/')
+        .nth(1)
+        .filter(|folder| *folder != ".")
+        .map(str::to_owned)
 }
 
 pub(super) fn is_image(name: &str) -> bool {

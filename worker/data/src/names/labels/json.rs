@@ -5,33 +5,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use itertools::Itertools;
 use serde_json::{Map, Value};
 
+use super::images::path_in_address;
+use super::records::{ANNOTATION_ID, BOOKKEEPING, IMAGE, Record};
+use super::{TableOptions, answers};
+
 type Object = Map<String, Value>;
-/// The cells of a row, by their headers.
-type Record = BTreeMap<String, String>;
 
-const IMAGE: &str = "image";
 const LABEL: &str = "label";
-/// What Label Studio's short export adds to each task.
-const BOOKKEEPING: [&str; 6] = [
-    "id",
-    "annotator",
-    "annotation_id",
-    "created_at",
-    "updated_at",
-    "lead_time",
-];
 
-/// A row of the table.
-pub(super) struct Entry {
-    /// From 1. The header has that of the first row.
-    pub(super) number: usize,
-    /// For messages.
-    pub(super) shown: String,
-    pub(super) cells: Vec<String>,
-}
-
-/// Returns the header and the rows; `None` if `text` is not meant as JSON. The error is a sentence.
-pub(super) fn entries(file: &str, text: &str) -> Result<Option<Vec<Entry>>, String> {
+/// Returns `None` if `text` is not meant as JSON. The error is a sentence.
+pub(super) fn records(file: &str, text: &str, options: &TableOptions) -> Result<Option<Vec<Record>>, String> {
     let is_named_so = [".json", ".jsonl"]
         .iter()
         .any(|ending| file.to_lowercase().ends_with(ending));
@@ -52,31 +35,12 @@ pub(super) fn entries(file: &str, text: &str) -> Result<Option<Vec<Entry>>, Stri
         // COCO is one object too, so its arm comes first.
         [Value::Object(coco)] if coco.get("images").is_some_and(Value::is_array) => of_coco(coco),
         [Value::Object(classes)] => of_classes(classes),
-        [Value::Array(objects)] => objects.iter().map(of_object).collect(),
-        lines => lines.iter().map(of_object).collect(),
+        [Value::Array(objects)] => of_objects(objects, options),
+        lines => of_objects(lines, options),
     };
-    let records: Vec<Record> = records.map_err(|problem| format!("the JSON of {file} {problem}"))?;
-
-    let headers: BTreeSet<&String> = records.iter().flat_map(Record::keys).collect();
-    let mut entries = vec![Entry::new(1, headers.iter().copied().cloned().collect())];
-    for (number, record) in (1..).zip(&records) {
-        let cells = headers
-            .iter()
-            .map(|header| record.get(*header).cloned().unwrap_or_default());
-        entries.push(Entry::new(number, cells.collect()));
-    }
-    Ok(Some(entries))
-}
-
-impl Entry {
-    fn new(number: usize, cells: Vec<String>) -> Self {
-        Self {
-            number,
-            // A quote would be taken for one of CSV.
-            shown: cells.join(",").replace('"', "'"),
-            cells,
-        }
-    }
+    records
+        .map(Some)
+        .map_err(|problem| format!("the JSON of {file} {problem}"))
 }
 
 fn of_classes(classes: &Object) -> Result<Vec<Record>, String> {
@@ -90,7 +54,7 @@ fn of_classes(classes: &Object) -> Result<Vec<Record>, String> {
     Ok(records)
 }
 
-/// An image has the one category of its annotations, whatever their boxes are.
+/// An image has the categories of its annotations, whatever their boxes are.
 fn of_coco(coco: &Object) -> Result<Vec<Record>, String> {
     let names: HashMap<String, String> = list(coco.get("categories"))
         .map(|category| (cell(&category["id"]), cell(&category["name"])))
@@ -109,69 +73,105 @@ fn of_coco(coco: &Object) -> Result<Vec<Record>, String> {
     }
 
     let mut records = Vec::new();
+    let mut files = HashMap::new();
     for image in list(coco.get("images")) {
+        let id = cell(&image["id"]);
         let file = cell(&image["file_name"]);
-        let classes = by_image.get(&cell(&image["id"])).into_iter().flatten();
-        let class = only_class(&file, classes.copied().cloned())?;
-        records.push(pair(file, class));
+        if let Some(other) = files.insert(id.clone(), file.clone())
+            && other != file
+        {
+            return Err(format!(
+                "gives {other:?} and {file:?} the same id; give each image its own"
+            ));
+        }
+
+        let classes = by_image.get(&id).into_iter().flatten().copied().cloned();
+        records.push(pair(file, answers::to_cell(classes.collect())));
     }
     Ok(records)
 }
 
-fn of_object(value: &Value) -> Result<Record, String> {
-    let object = value.as_object().ok_or_else(unknown_form)?;
-    if let Some(Value::Object(data)) = object.get("data") {
-        return of_task(data, object.get("annotations"));
+fn of_objects(objects: &[Value], options: &TableOptions) -> Result<Vec<Record>, String> {
+    if !objects
+        .iter()
+        .all(|object| object["data"].is_object() && object.get(ANNOTATION_ID).is_none())
+    {
+        return objects.iter().map(of_object).collect();
     }
 
-    let mut record = Record::new();
-    for (key, value) in object {
-        if object.contains_key("annotation_id") && BOOKKEEPING.contains(&key.as_str()) {
-            continue;
-        }
+    let all = objects.iter().flat_map(results).collect_vec();
+    if !all.is_empty()
+        && all
+            .iter()
+            .all(|result| answers::of_value(&result["value"]).is_none())
+    {
+        let kinds = all
+            .iter()
+            .map(|result| cell(&result["type"]))
+            .unique()
+            .collect_vec();
+        return Err(format!(
+            "has only answers of the types {kinds:?}; label the images with choices, a taxonomy or labelled regions"
+        ));
+    }
 
-        // Label Studio writes several choices as an object.
-        let text = match value.get("choices") {
-            Some(choices) => only_class(
-                &cell(&object.get(IMAGE).cloned().unwrap_or_default()),
-                list(Some(choices)).map(cell),
-            )?,
-            None => cell(value),
-        };
-        record.insert(key.clone(), text);
+    // A choice classifies the whole image, and regions then only mark details.
+    let takes_choices =
+        options.class_column.is_none() && all.iter().any(|result| is_choice_for_image(result));
+    let records = objects.iter().map(|task| {
+        of_task(
+            &task["data"],
+            results(task).filter(|result| !takes_choices || is_choice_for_image(result)),
+        )
+    });
+    Ok(records.collect())
+}
+
+fn of_object(value: &Value) -> Result<Record, String> {
+    let object = value.as_object().ok_or_else(unknown_form)?;
+    let mut record: Record = object
+        .iter()
+        .map(|(key, value)| (key.clone(), cell(value)))
+        .collect();
+    if object.contains_key(ANNOTATION_ID) {
+        record.retain(|key, _| !BOOKKEEPING.contains(&key.as_str()));
     }
     Ok(record)
 }
 
-/// Reads a task of Label Studio's full export. The predictions of its models are no labels.
-fn of_task(data: &Object, annotations: Option<&Value>) -> Result<Record, String> {
+/// Returns the answers to a task of Label Studio's full export. The predictions of its models are no labels.
+fn results(task: &Value) -> impl Iterator<Item = &Value> {
+    list(task.get("annotations").or(task.get("completions")))
+        .filter(|annotation| annotation["was_cancelled"] != true && annotation["skipped"] != true)
+        .flat_map(|annotation| list(annotation.get("result")))
+        .filter(|result| result["value"].is_object())
+}
+
+/// A choice for a region has the size of the image beside it.
+fn is_choice_for_image(result: &Value) -> bool {
+    result["type"] == "choices" && result.get("original_width").is_none()
+}
+
+fn of_task<'a>(data: &Value, results: impl Iterator<Item = &'a Value>) -> Record {
     let mut by_question: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for annotation in list(annotations).filter(|annotation| annotation["was_cancelled"] != true) {
-        for result in list(annotation.get("result")).filter(|result| result["type"] == "choices") {
-            let choices = by_question.entry(cell(&result["from_name"])).or_default();
-            choices.extend(list(result["value"].get("choices")).map(cell));
+    for result in results {
+        if let Some(classes) = answers::of_value(&result["value"]) {
+            by_question
+                .entry(cell(&result["from_name"]))
+                .or_default()
+                .extend(classes);
         }
     }
 
     // A task's data may have earlier labels, which must not pass for the annotators'.
-    let files = data.iter().map(|(key, value)| (key.clone(), cell(value)));
-    let mut record: Record = files.filter(|(_, text)| text.contains(['/', '.'])).collect();
-    let image = record.values().next().cloned().unwrap_or_default();
-    for (question, choices) in by_question {
-        record.insert(question, only_class(&image, choices.into_iter())?);
-    }
-    Ok(record)
-}
+    let fields = data.as_object().into_iter().flatten();
+    let mut record: Record = fields.map(|(key, value)| (key.clone(), cell(value))).collect();
+    record.retain(|key, text| key == IMAGE || text.contains("://") || path_in_address(text).is_some());
 
-/// Returns an empty text if there is none.
-fn only_class(image: &str, classes: impl Iterator<Item = String>) -> Result<String, String> {
-    match classes.at_most_one() {
-        Ok(class) => Ok(class.unwrap_or_default()),
-        Err(several) => Err(format!(
-            "gives {image:?} several classes, {:?}; an image has one class, so keep one",
-            several.collect_vec()
-        )),
+    for (question, classes) in by_question {
+        record.insert(question, answers::to_cell(classes));
     }
+    record
 }
 
 fn pair(image: String, class: String) -> Record {

@@ -1,4 +1,8 @@
-//! The column of a table that says which rows are held out.
+//! The split to which labels belong, by a column of the table or by its name.
+
+use std::path::Path;
+
+use itertools::Itertools;
 
 use super::table::Row;
 use crate::names::part_name::PartName;
@@ -75,4 +79,28 @@ pub(super) fn flag(cell: &str) -> Option<bool> {
         "0" | "0.0" | "-1" | "-1.0" | "false" | "no" | "" => Some(false),
         _ => None,
     }
+}
+
+/// Returns the split that the path in a row suggests, or else the name of its `table`, if `folder` holds another split.
+pub(crate) fn other_split(table: &Path, written: &str, folder: &Path) -> Option<&'static str> {
+    let of_path = written.rsplit('/').skip(1).take(2).find_map(split_in);
+    let stated = of_path.or_else(|| split_in(&table.file_stem()?.to_string_lossy()))?;
+
+    let own = split_in(&folder.file_name()?.to_string_lossy())?;
+    // Validation images are usually taken from one of the other splits, and keep their names.
+    (stated != own && ![stated, own].contains(&"val")).then_some(stated)
+}
+
+/// Returns the split that the name of a file or folder mentions, if that is just one.
+pub(crate) fn split_in(name: &str) -> Option<&'static str> {
+    let name = name.to_lowercase();
+    let splits = name.split(|c: char| !c.is_alphabetic()).filter_map(|word| {
+        match word.trim_end_matches("labels").trim_end_matches("set") {
+            "train" | "training" => Some("train"),
+            "val" | "valid" | "validation" => Some("val"),
+            "test" | "testing" => Some("test"),
+            _ => None,
+        }
+    });
+    splits.unique().exactly_one().ok()
 }

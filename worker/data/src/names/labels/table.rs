@@ -4,7 +4,7 @@ use csv::ReaderBuilder;
 use encoding_rs::{Encoding, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
 use super::images::{ImageNames, Match, tidy};
-use super::json::Entry;
+use super::records::Entry;
 use super::{FORMULA_SIGNS, LabelFile};
 
 /// In the order in which they win a tie. A space separates only the first two cells.
@@ -22,7 +22,7 @@ pub(super) struct Table<'a> {
 
 pub(super) struct Row<'a> {
     file: &'a str,
-    /// What `line` counts: lines, or the entries of JSON.
+    /// What `line` counts: lines, or the entries of JSON or XML.
     unit: &'static str,
     line: usize,
     pub(super) typed: &'a str,
@@ -71,7 +71,7 @@ pub(super) fn decode(file: LabelFile<'_>, notes: &mut Vec<String>) -> Result<Str
 }
 
 impl<'a> Table<'a> {
-    pub(super) fn of_json(file: &'a str, entries: &'a [Entry]) -> Self {
+    pub(super) fn of_entries(file: &'a str, entries: &'a [Entry]) -> Self {
         let row = |entry: &'a Entry| Row {
             file,
             unit: "entry",

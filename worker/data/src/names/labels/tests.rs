@@ -1,5 +1,7 @@
 //! Tables as pandas, R and spreadsheets save them, and those that allow two readings.
 
+mod tools;
+
 use super::*;
 
 const CLEAN: &str = "filename,label\nIMG_1.jpg,polar bear\nIMG_2.jpg,fox\nIMG_3.jpg,polar bear\n";

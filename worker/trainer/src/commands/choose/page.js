@@ -4,13 +4,13 @@ const data = JSON.parse(document.getElementById("data").textContent);
 const byId = (id) => document.getElementById(id);
 
 const SHORTCUTS = "1234567890";
-const ORDER_KEY = `m2t-classes-${data.images[0].key}`;
+const ORDER_KEY = `m2t-classes-${data.dataSet}`;
 const labelKey = (image) => `m2t-label-${image.key}`;
 
 let isStored = true;
 const labels = data.images.map((image) => recall(labelKey(image)));
-// Classes keep their places, so that their keys do not change.
-const order = [...data.classes, ...recall(ORDER_KEY).split("\n")];
+// The class of each number key. All pages of a data set share it, and a class in use never moves.
+const order = recall(ORDER_KEY).split("\n");
 let current = Math.max(labels.indexOf(""), 0);
 
 function recall(key) {
@@ -32,7 +32,27 @@ function store(key, value) {
 
 function classes() {
   const inUse = new Set([...data.classes, ...labels]);
-  return [...new Set([...order, ...labels])].filter((name) => name !== "" && inUse.has(name));
+  return order.filter((name) => name !== "" && inUse.has(name));
+}
+
+// Gives each new class the first key that is free.
+function assignKeys() {
+  for (const name of new Set([...data.classes, ...labels])) {
+    if (name === "" || order.includes(name)) continue;
+
+    const taken = classes();
+    const free = order.findIndex((other) => !taken.includes(other));
+    order[free >= 0 ? free : order.length] = name;
+    store(ORDER_KEY, order.join("\n"));
+  }
+}
+
+// A name may begin with a digit, so the page takes either names or number keys, and never both.
+function switchKeys() {
+  byId("naming").hidden = byId("numbers").checked;
+  document.activeElement.blur();
+  say("");
+  show(current);
 }
 
 function element(tag, properties, ...children) {
@@ -50,10 +70,6 @@ function say(sentence) {
 function label(name) {
   labels[current] = name;
   store(labelKey(data.images[current]), name);
-  if (!order.includes(name)) {
-    order.push(name);
-    store(ORDER_KEY, order.join("\n"));
-  }
 
   const isDone = !labels.includes("");
   say(isDone ? "All images have a class. Save the table." : "");
@@ -64,13 +80,13 @@ function label(name) {
 }
 
 function labelAsTyped() {
-  const typed = byId("name").value.replace(/[\s\p{Cc}]+/gu, " ").trim();
+  const typed = byId("name").value.normalize().replace(/[\s\p{Cc}]+/gu, " ").trim();
   if (typed === "") return;
   if (typed.startsWith(".")) return say("The name of a class cannot begin with a dot.");
 
   byId("name").value = "";
   byId("name").blur();
-  label(classes().find((name) => name.toLowerCase() === typed.toLowerCase()) ?? typed);
+  label(classes().find((name) => name.normalize().toLowerCase() === typed.toLowerCase()) ?? typed);
 }
 
 function show(place) {
@@ -80,8 +96,10 @@ function show(place) {
   byId("file").textContent = `${current + 1}. ${image.file}`;
   byId("count").textContent = `${labels.filter(Boolean).length} of ${labels.length} labelled`;
 
-  const buttons = classes().map((name, number) => {
-    const shortcut = number < SHORTCUTS.length ? [element("kbd", {}, SHORTCUTS[number])] : [];
+  assignKeys();
+  const buttons = classes().map((name) => {
+    const key = SHORTCUTS[order.indexOf(name)];
+    const shortcut = key && byId("numbers").checked ? [element("kbd", {}, key)] : [];
     const ariaPressed = String(name === labels[current]);
     return element("button", { type: "button", ariaPressed, onclick: () => label(name) }, ...shortcut, name);
   });
@@ -115,16 +133,38 @@ function press(event) {
     event.preventDefault();
     return save();
   }
-  if (event.target === byId("name") && event.key === "Escape") return byId("name").blur();
-  if (event.target === byId("name") || event.ctrlKey || event.metaKey || event.altKey) return;
+  if (event.key === "Escape" && !event.isComposing) return pressEscape();
 
-  const name = event.key.length === 1 ? classes()[SHORTCUTS.indexOf(event.key)] : undefined;
-  if (name !== undefined) label(name);
+  const isCommand = (event.ctrlKey || event.metaKey) && !event.getModifierState("AltGraph");
+  if (event.target === byId("name") || isCommand) return;
+
+  const isText = (event.key.length === 1 && event.key !== " ") || ["Dead", "Process"].includes(event.key);
+  // The browser then types the character into the field.
+  if (isText && !byId("numbers").checked) return byId("name").focus();
+  if (event.altKey) return;
+
+  if (isText && !event.repeat) labelByKey(event.key);
   else if (event.key === "ArrowLeft") show(current - 1);
   else if (event.key === "ArrowRight") show(current + 1);
   else if (event.key === "Delete" || event.key === "Backspace") label("");
-  // The browser then types the character into the field.
-  else if (event.key.length === 1 && event.key !== " ") byId("name").focus();
+}
+
+// Discards a half-typed name, or else switches between names and number keys.
+function pressEscape() {
+  if (byId("name").value === "") byId("numbers").checked = !byId("numbers").checked;
+  byId("name").value = "";
+  switchKeys();
+}
+
+function labelByKey(key) {
+  const name = order[SHORTCUTS.indexOf(key)];
+  if (classes().includes(name)) return label(name);
+
+  // Any other key begins a name, whose digits must not label further images.
+  byId("numbers").checked = false;
+  switchKeys();
+  say("Number keys are off while you type names. If this name began with a digit, check the previous image.");
+  byId("name").focus();
 }
 
 function tile(image, number) {
@@ -137,6 +177,7 @@ function tile(image, number) {
 }
 
 byId("tiles").append(...data.images.map(tile));
+byId("numbers").onchange = switchKeys;
 byId("save").onclick = save;
 byId("back").onclick = () => show(current - 1);
 byId("skip").onclick = () => show(current + 1);

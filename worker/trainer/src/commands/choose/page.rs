@@ -23,7 +23,7 @@ const AT_ONCE: usize = 8;
 pub(super) struct Content<'a> {
     pub(super) images: &'a Index,
     pub(super) rows: &'a [(Sample, Draw)],
-    /// Those of the labels so far.
+    /// Those of the labels so far, in the order of their number keys.
     pub(super) classes: &'a [&'a str],
     pub(super) table: &'a Path,
 }
@@ -60,7 +60,9 @@ impl Content<'_> {
             }
         }
 
+        let root = std::path::absolute(Path::new(".").join(self.images.root()))?;
         let data = json!({
+            "dataSet": blake3::hash(root.as_os_str().as_encoded_bytes()).to_hex().as_str(),
             "images": images,
             "classes": self.classes,
             "table": self.table.file_name().unwrap_or_default().to_string_lossy(),

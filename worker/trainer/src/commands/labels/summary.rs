@@ -141,12 +141,15 @@ impl Summary {
         }
     }
 
+    /// Whether too few of the labelled images are random ones to estimate the accuracy.
+    pub(crate) fn lacks_random_labels(&self) -> bool {
+        self.n_labelled > 0 && self.accuracy.is_none()
+    }
+
     /// Returns the sentence on the accuracy.
     pub(crate) fn sentence(&self) -> String {
         let Some(accuracy) = self.accuracy else {
-            return "m2t cannot tell the accuracy, because it picked the labelled images; label some random ones too, from \
-                    m2t choose --random 40"
-                .to_owned();
+            return "m2t cannot tell the accuracy, because it picked the labelled images".to_owned();
         };
 
         let images = match self.n_checked == self.n_labelled {

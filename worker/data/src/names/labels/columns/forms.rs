@@ -85,7 +85,7 @@ impl<'a> Body<'a> {
         ))
     }
 
-    fn header_of(&self, column: usize) -> &'a str {
+    pub(super) fn header_of(&self, column: usize) -> &'a str {
         self.header.map_or("", |header| header.field(column))
     }
 }
