@@ -1,6 +1,7 @@
 //! `m2t data`: options, progress bar and output of its commands. `m2t_data` does the work.
 
 mod decode;
+mod duplicates;
 mod packs;
 mod pictures;
 mod summary;
@@ -13,15 +14,19 @@ use std::time::Duration;
 
 use clap::Args;
 pub use decode::{DecodeOptions, decode};
+use duplicates::{DuplicateOptions, Listing};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use m2t_common::UsageError;
 use m2t_common::recipe::{Bands, ImageRules, RangeSetting};
 use m2t_data::arrange::{self, Arrange, ArrangeError, Transfer};
+use m2t_data::check::{DatasetReport, Sketching};
 use m2t_data::decode::DecodeRules;
+use m2t_data::duplicates::{Duplicates, sketches};
 use m2t_data::labels::TableOptions;
 use m2t_data::{Cache, IndexError, Note, Opener, Progress, check, classes, masks};
 pub use packs::{PackOptions, UnpackOptions, pack, unpack};
 pub use pictures::{PicturesOptions, pictures};
+use serde::Serialize;
 
 #[derive(Args)]
 #[command(
@@ -49,6 +54,17 @@ pub struct CheckOptions {
     /// Print one line of JSON instead of text
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    search: DuplicateOptions,
+}
+
+/// The line of `--json`.
+#[derive(Serialize)]
+struct Checked<'a> {
+    #[serde(flatten)]
+    report: &'a DatasetReport,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    duplicates: Option<Listing<'a>>,
 }
 
 #[derive(Args)]
@@ -106,6 +122,8 @@ pub struct ArrangeOptions {
 pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     let n_cores = m2t_system::n_cores() as usize;
     let threads = options.threads.map_or(n_cores, usize::from);
+    let search = &options.search;
+    search.check_outputs()?;
 
     // Ignore the cached index: it may not notice files that were overwritten in place.
     let cache = Cache::usual();
@@ -117,17 +135,37 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
     });
     let index = index.map_err(UsageError::of)?;
     tell(index.notes());
+    let held_out = search.held_out(&index, &cache)?;
+    let splits = Vec::from_iter([&index].into_iter().chain(&held_out));
 
     let bar = bar("reading");
-    bar.set_length(index.n_samples());
+    bar.set_length(splits.iter().map(|split| split.n_samples()).sum());
     let images = ImageRules::default()
         .with_range(options.range)
         .with_bands(options.bands);
-    let checked = check::check_by(&index, &images, threads, &|| bar.inc(1));
-    bar.finish_and_clear();
-    let report = checked.map_err(UsageError::of)?;
+    let sketching = if search.duplicates {
+        Sketching::On
+    } else {
+        Sketching::Off
+    };
+    let checked = check::check_by(&index, &images, sketching, threads, &|| bar.inc(1));
+    let mut report = checked.map_err(UsageError::of)?;
 
-    let of_masks = masks::warning(&index, DecodeRules::new(&images, report.ranges));
+    let rules = DecodeRules::new(&images, report.ranges);
+    let mut duplicates = None;
+    if search.duplicates {
+        let mut all = std::mem::take(&mut report.sketches);
+        for split in &held_out {
+            all.extend(sketches(split, rules, threads, &|| bar.inc(1)).map_err(UsageError::of)?);
+        }
+        bar.set_message("comparing");
+        let listing = Listing::new(&splits, &Duplicates::among(&splits, &all, threads));
+        search.write_files(&listing, rules)?;
+        duplicates = Some(listing);
+    }
+    bar.finish_and_clear();
+
+    let of_masks = masks::warning(&index, rules);
     let doubts = Vec::from_iter(
         of_masks
             .into_iter()
@@ -137,9 +175,16 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
     tell(&doubts);
 
     if options.json {
-        writeln!(out, "{}", serde_json::to_string(&report)?)?;
+        let line = Checked {
+            report: &report,
+            duplicates,
+        };
+        writeln!(out, "{}", serde_json::to_string(&line)?)?;
     } else {
         summary::write(&report, &index, out)?;
+        if let Some(listing) = &duplicates {
+            search.print(listing, out)?;
+        }
     }
 
     let is_sound = report.damaged.is_empty() && report.broken_links.is_empty();

@@ -98,6 +98,7 @@ fn knn(data: &DataSet, scratch: &Path) -> Result<()> {
     succeed(programs::train(data, &output, &sets.map(str::to_owned)).args(["--init", CLASSIFIER]))?;
     let ours = Cost::of(
         m2t("knn")
+            .arg("--keep-duplicates")
             .arg(&output)
             .arg("--data")
             .arg(&data.folder)

@@ -11,6 +11,7 @@ mod claim;
 mod command;
 mod data_sets;
 mod distill;
+mod duplicates;
 mod elastic;
 mod elastic_accuracy;
 mod gpu_counts;
@@ -76,6 +77,8 @@ enum Benchmark {
     Index,
     /// Fetching and listing data in a distant bucket
     Bucket,
+    /// Recall and cost of the search for duplicates
+    Duplicates(duplicates::Options),
     /// Training step
     Step(step::Options),
     /// Whole commands: the README's distillation, and m2t knn
@@ -146,6 +149,7 @@ fn run(options: Options) -> Result<()> {
         Benchmark::Loader(options) => speed::loader(folder, runs, &options),
         Benchmark::Index => index::run(folder, runs),
         Benchmark::Bucket => bucket::run(folder, runs),
+        Benchmark::Duplicates(options) => duplicates::run(folder, &options),
         Benchmark::Step(options) => step::run(runs, &options),
         Benchmark::Command(options) => command::run(folder, &options),
         Benchmark::Checkpoint { against } => speed::checkpoint(folder, runs, against.as_deref()),

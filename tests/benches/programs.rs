@@ -61,6 +61,8 @@ pub(crate) fn accuracy_on(
 ) -> Result<Accuracy> {
     let mut command = m2t(method);
     command.arg(run).arg("--data").arg(&data.folder).args(options);
+    // The peers and the published figures count all images.
+    command.arg("--keep-duplicates");
     command.arg(format!("--folds={}", data.n_folds));
     command.arg(format!("--threads={n_threads}"));
     let lines = json_lines(&mut command)?;

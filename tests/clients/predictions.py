@@ -110,6 +110,18 @@ def lists_pictures_and_dicts_give_a_table():
     assert sorted(Path(file).parent.name for file in chosen) == NAMES
 
 
+def versions_of_a_photograph_stay_in_one_fold() -> None:
+    # The classes are arbitrary, so only a version in another fold could reveal one.
+    for number, file in enumerate(sorted(Path("few").glob("*/*.png"))):
+        folder = Path("versions", "ab"[number % 2])
+        folder.mkdir(parents=True, exist_ok=True)
+        for version in range(4):
+            shutil.copy(file, folder / f"{number}-{version}.png")
+    said = command("predict", "run", "new", "--labels", "versions", "--to", "versions.csv", "--json")
+    summary = next(json.loads(line) for line in said.splitlines() if line.startswith("{"))
+    assert "include 36 duplicates" in said and summary["accuracy"] < 0.8, said
+
+
 def the_table_has_no_formula_and_replaces_no_other_file():
     line = ["predict", "run", "--labels", "few", "new", "--to"]
     for _ in range(2):
@@ -117,7 +129,7 @@ def the_table_has_no_formula_and_replaces_no_other_file():
     assert "3 images; no class for 1" in said and "by cross-validation" in said, said
     assert "copies" not in said, said
     shutil.copy(Path("few", NAMES[0], "0.png"), Path("few", NAMES[0], "again.png"))
-    assert "copies make up 1 of the 13" in command(*line, "predictions.csv")
+    assert "13 labelled images include 1 duplicate" in command(*line, "predictions.csv")
     with open("predictions.csv", newline="") as file:
         assert not any(cell.startswith(tuple("=+-@")) for row in csv.reader(file) for cell in row)
     Path("labels.csv").write_text("file,class,confidence\n")
@@ -133,4 +145,5 @@ arrange()
 every_format_is_the_classifier_of_predict()
 pretrained_weights_are_exported_with_the_classifier_of_predict()
 lists_pictures_and_dicts_give_a_table()
+versions_of_a_photograph_stay_in_one_fold()
 the_table_has_no_formula_and_replaces_no_other_file()

@@ -182,17 +182,27 @@ fn an_accuracy_comes_with_its_error_its_classes_and_the_copies_of_training_image
     let lines = fixture.json("run/evaluations.jsonl");
     let context = &lines[lines.len() - 4]["context"];
     assert_eq!(
-        (&context["n_also_trained"], &context["largest_class_share"]),
-        (&9.into(), &0.52.into())
+        (&context["n_left_out"], &context["largest_class_share"]),
+        (&9.into(), &0.25.into())
     );
     for name in [
         "standard_error",
         "mean_class_top1",
         "largest_class_share",
         "n_also_trained",
+        "n_left_out",
     ] {
         assert_eq!(offline[name], context[name], "{name}");
     }
+    assert_eq!([&offline["n"], &offline["n_also_trained"]], [16, 0]);
+    assert!(said.contains("leaves out duplicates: 9 of the 25"), "{said}");
+
+    let said = fixture.run("m2t knn run --data set --keep-duplicates", 0);
+    let offline: Value = said
+        .lines()
+        .find_map(|line| serde_json::from_str(line).ok())
+        .unwrap();
+    assert_eq!([&offline["n"], &offline["n_also_trained"]], [25, 9]);
     // The copies are all right, and all of one class.
     assert!(
         offline["mean_class_top1"].as_f64() < offline["top1"].as_f64(),

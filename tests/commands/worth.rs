@@ -198,7 +198,13 @@ fn frames_of_a_clip_stay_on_one_side_or_are_told_as_copies() {
             is_inflated,
             "{said}"
         );
-        let said = fixture.run(&format!("m2t knn run-{data} --data {data} --folds 4 --k 1"), 0);
+        let knn = format!("m2t knn run-{data} --data {data} --folds 4 --k 1");
+        let said = fixture.run(&knn, 0);
+        assert!(
+            !said.contains(too_high) && offline(&said)["top1"].as_f64() < Some(0.6),
+            "{said}"
+        );
+        let said = fixture.run(&format!("{knn} --keep-duplicates"), 0);
         assert_eq!(said.contains(too_high), is_inflated, "{said}");
         assert_eq!(offline(&said)["top1"].as_f64() > Some(0.6), is_inflated, "{said}");
     }

@@ -41,6 +41,7 @@ const PRINTERS: &[(&str, &[&str])] = &[
     ("cli/src/client.rs", &["m2t status", "m2t stop", "m2t doctor"]),
     ("cli/src/data.rs", &["m2t data arrange"]),
     ("cli/src/data/decode.rs", &["m2t data decode"]),
+    ("cli/src/data/duplicates", &["m2t data check"]),
     // It prints options to add to a run.
     ("cli/src/data/summary.rs", &[TRAIN]),
     ("cli/src/describe.rs", &["m2t completions"]),

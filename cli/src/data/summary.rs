@@ -71,7 +71,9 @@ fn rows(report: &DatasetReport) -> Vec<(&'static str, String)> {
     rows.extend(count_and_names(&report.ignored_folders).map(|names| ("ignored", names)));
     if report.n_twins > 0 {
         let [all, across] = [report.n_twins, report.n_twins_across].map(HumanCount);
-        let text = format!("{all} files equal an earlier one, {across} of them in another class");
+        let text = format!(
+            "{all} files equal an earlier one, {across} of them in another class; m2t data check --duplicates lists them"
+        );
         rows.push(("duplicates", text));
     }
 

@@ -80,6 +80,52 @@ fn a_check_tells_what_is_there_and_ends_by_what_it_found() {
 }
 
 #[test]
+fn check_lists_duplicates_and_leaks_on_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let train = data_set(dir.path());
+    let index = Index::read(train.as_ref()).unwrap();
+    let original = index.locate(Sample(0));
+    let leak = dir.path().join("set/test/other/<b>.jpg");
+    fs::create_dir_all(leak.parent().unwrap()).unwrap();
+    fs::copy(&original, &leak).unwrap();
+    fs::copy(index.locate(Sample(1)), original.with_file_name("z.jpg")).unwrap();
+
+    assert!(!call(&["check", &train, "--json"]).1.contains("pairs"));
+    let (code, said) = call(&["check", &train, "--duplicates"]);
+    assert!(
+        is(code, 0) && said.contains("train: 7 images, 1 duplicate\n") && said.contains("z.jpg"),
+        "{said}"
+    );
+
+    let [table, page] = ["pairs.csv", "pairs.html"].map(|name| dir.path().join(name).display().to_string());
+    let line = [
+        "check",
+        &train,
+        "--duplicates",
+        "--json",
+        "--to",
+        &table,
+        "--page",
+        &page,
+    ];
+    let report: serde_json::Value = serde_json::from_str(&call(&line).1).unwrap();
+    assert_eq!(
+        [0, 1, 2].map(|split| &report["duplicates"]["splits"][split]["n_leaks"]),
+        [0, 0, 1]
+    );
+    let row = format!(
+        "\n1,leak,1,true,{},{}\n2,duplicate,",
+        leak.display(),
+        original.display()
+    );
+    assert!(fs::read_to_string(&table).unwrap().contains(&row));
+    let html = fs::read_to_string(&page).unwrap();
+    assert!(html.matches("<img").count() == 4 && html.contains("&lt;b>.jpg"));
+
+    assert!(is(call(&line).0, 2), "existing files are not replaced");
+}
+
+#[test]
 fn an_arrangement_lies_beside_the_flat_folder_and_ends_by_what_it_lacks() {
     let dir = tempfile::tempdir().unwrap();
     let index = Index::read(data_set(dir.path()).as_ref()).unwrap();

@@ -64,18 +64,29 @@ pub struct AccuracyContext {
     pub largest_class_share: f64,
     /// Held-out images that are training images, too, or have the pixels of one that the evaluation read.
     pub n_also_trained: u64,
-    /// Held-out images that are copies or near copies of images on which the classifier is based.
+    /// Held-out images that are duplicates of images on which the classifier is based.
     #[serde(default)]
     pub n_copies: u64,
+    /// The duplicates that were left out. No other figure includes them.
+    #[serde(default)]
+    pub n_left_out: u64,
     /// Images that the evaluation found in more than one class, with the same pixels.
     #[serde(default)]
     pub n_in_several_classes: u64,
 }
 
 impl AccuracyContext {
-    /// Returns [`Self::warning`], and one if the labels contradict each other.
+    /// Returns [`Self::warning`], one if many duplicates were left out, and one if the labels contradict each other.
     pub fn warnings(&self, n_images: u64) -> Vec<String> {
         let mut warnings = Vec::from_iter(self.warning(n_images));
+        let n_held_out = n_images.saturating_add(self.n_left_out);
+        if share(self.n_left_out, n_held_out) >= MANY_COPIES {
+            warnings.push(format!(
+                "the accuracy leaves out duplicates: {} of the {n_held_out} held-out images are copies of training images; \
+                 m2t data check --duplicates lists them",
+                self.n_left_out
+            ));
+        }
         if share(self.n_in_several_classes, n_images) >= MANY_AMBIGUOUS {
             warnings.push(format!(
                 "the accuracy is too low: the labels put {} into several classes; give each image one class",
@@ -87,11 +98,11 @@ impl AccuracyContext {
 
     /// Returns a sentence if so many of the `n_images` held-out images are copies that their accuracy means little.
     pub fn warning(&self, n_images: u64) -> Option<String> {
-        (share(self.n_copies, n_images) >= MANY_COPIES).then(|| {
+        let n_counted = self.n_copies.saturating_sub(self.n_left_out);
+        (share(n_counted, n_images) >= MANY_COPIES).then(|| {
             format!(
-                "the accuracy is too high: {} of the {n_images} held-out images are copies or near copies of training \
-                 images; remove the copies, or give the frames of each clip a folder below their class",
-                self.n_copies
+                "the accuracy is too high: {n_counted} of the {n_images} held-out images are copies of training images; list them \
+                 with m2t data check --duplicates, or give the frames of each clip a folder below their class"
             )
         })
     }
@@ -110,10 +121,12 @@ impl std::fmt::Display for AccuracyContext {
             100.0 * self.largest_class_share
         )?;
 
-        if self.n_copies > 0 {
+        if self.n_left_out > 0 {
+            write!(f, ", {} left out", crate::counted(self.n_left_out, "duplicate"))?;
+        } else if self.n_copies > 0 {
             write!(
                 f,
-                ", {} with a near copy among the training images",
+                ", {} with a duplicate among the training images",
                 self.n_copies
             )?;
         }

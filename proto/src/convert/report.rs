@@ -233,7 +233,7 @@ message!(
 );
 
 message!(AccuracyContext = AccuracyContext {
-    standard_error, mean_class_top1, largest_class_share, n_also_trained, n_copies, n_in_several_classes
+    standard_error, mean_class_top1, largest_class_share, n_also_trained, n_copies, n_left_out, n_in_several_classes
 } check_shares);
 
 fn check_shares(sent: &wire::AccuracyContext) -> Result<(), WireError> {

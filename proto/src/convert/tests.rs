@@ -521,6 +521,7 @@ fn evaluation(method: Method) -> Evaluation {
             largest_class_share: 0.3,
             n_also_trained: 4,
             n_copies: 5,
+            n_left_out: 3,
         }),
         pixels: Some(64),
         outcomes: Some(Outcomes {

@@ -168,9 +168,9 @@ fn a_light_evaluation_keeps_a_rare_class_and_tells_images_in_two_classes() {
         0,
     );
     let context = &last(&fixture, "run", "knn")["context"];
-    // One image of each class on both sides, among them the rare one.
-    assert_eq!(context["largest_class_share"], 0.2);
-    assert!(context["n_also_trained"].as_u64().unwrap() >= 1, "{context}");
+    // One image of each class on both sides, among them the rare one, which is a duplicate.
+    assert_eq!(context["n_left_out"], 1, "{context}");
+    assert_eq!(context["largest_class_share"], 0.25);
     let said = fixture.run("m2t knn run --data set", 0);
     assert!(
         said.contains("the labels put 1 image into several classes"),

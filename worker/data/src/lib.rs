@@ -65,4 +65,4 @@ pub use pictures::augment::{self, Canvas, ViewKey, ViewParameters};
 pub use pictures::decode::{self, DecodeError, Decoder, Image, decode};
 pub use pictures::{findings, thumbnail};
 pub use storage::bucket::{bytes_of_buckets, give_up_room};
-pub use tools::{arrange, check, classes, fuzzing, masks, pack, spot_check, survey, synth};
+pub use tools::{arrange, check, classes, duplicates, fuzzing, masks, pack, spot_check, survey, synth};

@@ -31,7 +31,7 @@ use m2t_common::{Slice, Step};
 use crate::base::store_failure::StoreFailure;
 use crate::index::Index;
 use crate::pictures::decode::DecodeRules;
-pub use evaluate::{CenterCrop, CenterViews, center_views, whole_pictures};
+pub use evaluate::{CenterCrop, CenterViews, center_views, sketched_views, whole_pictures};
 use files::FileReader;
 use filler::Filler;
 pub use filler::fill_cache;

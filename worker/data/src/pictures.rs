@@ -3,5 +3,6 @@
 pub mod augment;
 pub mod decode;
 pub mod findings;
-mod simd;
+pub(crate) mod simd;
+pub(crate) mod sketch;
 pub mod thumbnail;

@@ -3,6 +3,7 @@
 pub mod arrange;
 pub mod check;
 pub mod classes;
+pub mod duplicates;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod masks;

@@ -6,20 +6,23 @@
 //!  neighbours: held-out features go to all ─► each device returns its nearest ─► the owner counts the votes
 //!  probe: all devices sum up features and classes ─► each solves the regression and classifies its chunks
 //! ```
-//! An evaluation never changes the state. Every held-out image that decodes counts once, and no result depends
-//! on the placement: chunks are the same everywhere, one device computes the features of a chunk, and the probe's
-//! sums are exact. An offline evaluation runs this code with a group of one device.
+//! An evaluation never changes the state. Every held-out image that decodes counts once, unless it is a duplicate of a
+//! training image. No result depends on the placement: chunks are the same everywhere, one device computes the features
+//! of a chunk, and the probe's sums are exact. An offline evaluation runs this code with a group of one device.
 
 pub mod accuracy;
 mod classifiers;
+mod duplicates;
 pub mod folders;
 pub mod folds;
+pub mod grouping;
 pub mod measures;
 pub mod neighbours;
 pub mod overlap;
 pub mod probe;
 mod splits;
 
+use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::anyhow;
@@ -28,16 +31,22 @@ use m2t_common::recipe::sampler::Sample;
 use m2t_data::loader::CenterCrop;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
+use parking_lot::Mutex;
 use tch::Tensor;
 
-use crate::embedding::{Embedder, ImageSet, Pass, PassError};
+use crate::embedding::{CHUNK, Embedder, ImageSet, Pass, PassError};
 use crate::model::unit;
 use accuracy::{Accuracy, Counts};
 pub use classifiers::FeatureClassifier;
+use duplicates::Sketches;
 use folders::Folders;
+use grouping::{Grouping, Member};
 use neighbours::{ChunkFeatures, DeviceFeatures};
 use overlap::{Copies, Overlap};
 pub use splits::EvaluationSettings;
+
+/// Duplicates are left out only if at least this share of the held-out images remains.
+const MIN_REMAINING: f64 = 0.1;
 
 #[derive(Clone, Debug)]
 pub struct Evaluator {
@@ -51,11 +60,18 @@ pub struct Evaluator {
     n_trained: Arc<OnceLock<u64>>,
     /// Whether they lie apart from training images without labels, so that [`Self::look_for_copies`] must find that number.
     pub may_be_copied: bool,
+    /// Whether duplicates count like other images, as in published figures.
+    pub keeps_duplicates: bool,
+    /// What the first evaluation has found, for the later ones.
+    photographs: Arc<Mutex<Option<Photographs>>>,
     /// If not 0, both sets are merged, and each of so many parts is held out once.
     n_folds: usize,
     n_classes: u32,
     classifiers: Vec<FeatureClassifier>,
 }
+
+/// For each image with a known class and then each held-out one, the first image that shows the same photograph.
+type Photographs = Arc<[usize]>;
 
 /// The result of one encoder or classifier by one method.
 #[derive(Clone, Debug)]
@@ -79,8 +95,7 @@ struct Counted {
 struct Embedded {
     /// By encoder.
     features: Vec<DeviceFeatures>,
-    thumbnails: DeviceFeatures,
-    /// Without the near ones.
+    photographs: Photographs,
     copies: Copies,
 }
 
@@ -107,11 +122,6 @@ impl Evaluator {
             return self.cross_validate(&embedded, group);
         }
 
-        let copies = Copies {
-            n_near: overlap::count_near_copies(&embedded.thumbnails, group)?,
-            ..embedded.copies
-        };
-
         let mut scores = Vec::new();
         for features in &embedded.features {
             let mut of_encoder = Vec::new();
@@ -124,7 +134,7 @@ impl Evaluator {
                     accuracy: by.classify(features, self.n_classes, group)?,
                     images: images.collect(),
                 };
-                of_encoder.push(self.score(by.method(), own, copies, group)?);
+                of_encoder.push(self.score(by.method(), own, Some(&embedded), group)?);
             }
             scores.push(of_encoder);
         }
@@ -150,13 +160,19 @@ impl Evaluator {
         })?;
 
         // A head's evaluation reads no training image.
-        Ok(self.score(Method::Linear, own, Copies::default(), pass.group)?)
+        Ok(self.score(Method::Linear, own, None, pass.group)?)
     }
 
     fn embed(&self, encoders: &[&dyn Embedder], pass: Pass<'_>) -> Result<Embedded, PassError> {
+        // A device that has just joined does not know the duplicates, and then all search again.
+        let known = self.photographs.lock().clone();
+        let is_known = pass.group.combine(&[i64::from(known.is_none())], ReduceOp::Max)? == [0];
+        let sets =
+            [&self.memory, &self.held_out].map(|set| if is_known { set.clone() } else { set.sketched() });
+        let sets = sets.each_ref();
+
         let mut features = Vec::from_iter(encoders.iter().map(|_| [Vec::new(), Vec::new()]));
-        let mut thumbnails = [Vec::new(), Vec::new()];
-        let sets = [&self.memory, &self.held_out];
+        let mut sketches = Sketches::new(&sets);
         let mut overlap = Overlap::new(sets);
         pass.for_each_chunk(&sets, encoders[0].view(), |set, chunk, loaded| {
             overlap.add(set, chunk.number, &loaded);
@@ -164,25 +180,57 @@ impl Evaluator {
                 let rows = unit(&encoder.embed_chunk(chunk, &loaded)?);
                 own[set].push(ChunkFeatures::of(chunk, &loaded, rows));
             }
-            let rows = overlap::thumbnails(&loaded.images);
-            thumbnails[set].push(ChunkFeatures::of(chunk, &loaded, rows));
+            sketches.add(set, chunk.number, loaded.sketches);
             Ok(())
         })?;
 
-        let mut copies = overlap.count(pass.group)?;
-        copies.n_also_trained = copies.n_also_trained.max(self.n_trained());
+        let photographs = match known {
+            Some(known) if is_known => known,
+            _ => sketches.photographs(pass.group)?.into(),
+        };
+        *self.photographs.lock() = Some(Arc::clone(&photographs));
 
-        let mut rows = Vec::from_iter(thumbnails.iter_mut().flatten().map(|chunk| &mut chunk.rows));
-        overlap::standardise(&mut rows, pass.group)?;
+        let leaks = self.leaks(&photographs);
+        let n_near = leaks.len() as u64;
+        let are_too_many = n_near as f64 > (1.0 - MIN_REMAINING) * self.held_out.n_images() as f64;
+        let left_out = if self.keeps_duplicates || are_too_many {
+            HashSet::new()
+        } else {
+            leaks
+        };
+        for chunk in features.iter_mut().flat_map(|[_, held_out]| held_out) {
+            for (image, label) in ((chunk.chunk * CHUNK) as usize..).zip(&mut chunk.labels.0) {
+                if left_out.contains(&image) {
+                    *label = None;
+                }
+            }
+        }
+
+        let mut copies = overlap.count(&left_out, pass.group)?;
+        copies.n_near = n_near;
+        copies.n_also_trained = copies.n_also_trained.max(self.n_trained());
 
         let classes = Vec::from_iter(self.memory.index().entries().map(|entry| entry.class));
         let of_chunks =
             |chunks| DeviceFeatures::new(chunks, classes.clone(), self.held_out.n_images(), pass.group);
         Ok(Embedded {
-            thumbnails: of_chunks(thumbnails)?,
+            photographs,
             features: features.into_iter().map(of_chunks).collect::<Result<_, _>>()?,
             copies,
         })
+    }
+
+    /// Returns the held-out images with a duplicate among the others. Folds avoid these instead.
+    fn leaks(&self, photographs: &[usize]) -> HashSet<usize> {
+        if self.n_folds > 0 {
+            return HashSet::new();
+        }
+
+        let n_known = self.memory.n_images() as usize;
+        let held_out = &photographs[n_known..];
+        (0..held_out.len())
+            .filter(|image| held_out[*image] < n_known)
+            .collect()
     }
 
     /// Joins the results of all devices.
@@ -190,7 +238,7 @@ impl Evaluator {
         &self,
         method: Method,
         own: Counted,
-        copies: Copies,
+        embedded: Option<&Embedded>,
         group: &dyn Collective,
     ) -> Result<Score, TorchError> {
         // 0 for an image that was not counted, 1 for a wrong one, and 2 for a right one.
@@ -200,14 +248,33 @@ impl Evaluator {
         }
         let marks = group.combine(&marks, ReduceOp::Sum)?;
 
-        let entries = self.held_out.index().entries();
+        // Duplicates that count although they leak are treated like other images.
+        let copies = embedded.map_or_else(Copies::default, |embedded| embedded.copies);
+        let photographs = match embedded {
+            Some(embedded) if !self.keeps_duplicates && copies.n_near == copies.n_left_out => {
+                &*embedded.photographs
+            }
+            _ => &[],
+        };
+
+        let entries = (self.memory.n_images() as usize..).zip(self.held_out.index().entries());
         let mut counted: Vec<_> = entries.zip(marks).filter(|(_, mark)| *mark > 0).collect();
-        counted.sort_by_key(|(entry, _)| (entry.class, entry.below));
-        let results: Vec<_> = counted
-            .into_iter()
-            .map(|(entry, mark)| (self.folders.find(entry), mark == 2))
-            .collect();
-        let outcomes = Outcomes::new(self.fingerprint(), &results);
+        counted.sort_by_key(|((_, entry), _)| (entry.class, entry.below));
+        let mut members = Vec::new();
+        let mut hits = Vec::new();
+        for ((image, entry), mark) in counted {
+            members.push(Member::new(
+                entry,
+                &self.folders,
+                *photographs.get(image).unwrap_or(&image),
+            ));
+            hits.push(mark == 2);
+        }
+        let mut grouping = Grouping::new(&members);
+        if grouping.is_dominated() {
+            grouping = Grouping::by_folders(&members);
+        }
+        let outcomes = grouping.outcomes(self.fingerprint(photographs), &hits);
 
         let accuracy = own.accuracy.over(group)?;
         Ok(Score {
@@ -250,7 +317,7 @@ impl Evaluator {
             Ok(known) => known,
             Err(_) => {
                 self.require_same_images(pass.group)?;
-                overlap::count_copied(&self.held_out, &trained(), view, pass)?
+                duplicates::count_copied(&self.held_out, &trained(), view, pass)?
             }
         };
 
@@ -258,8 +325,19 @@ impl Evaluator {
         Ok(())
     }
 
-    fn fingerprint(&self) -> String {
-        let of_images = self.memory.fingerprint() ^ self.held_out.fingerprint().rotate_left(1);
+    /// Duplicates among the classified images change a result, so they are part of its fingerprint.
+    fn fingerprint(&self, photographs: &[usize]) -> String {
+        let mut of_images = self.memory.fingerprint() ^ self.held_out.fingerprint().rotate_left(1);
+        let n_unclassified = if self.n_folds == 0 {
+            self.memory.n_images()
+        } else {
+            0
+        };
+        for (image, &first) in photographs.iter().enumerate().skip(n_unclassified as usize) {
+            if first != image {
+                of_images = of_images.wrapping_mul(31) ^ ((image as i64) << 32) ^ first as i64;
+            }
+        }
         format!("{:016x}", of_images ^ self.n_folds as i64)
     }
 }

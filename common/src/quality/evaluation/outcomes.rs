@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use super::chance::{self, Difference};
 
-/// The result of each held-out image that decodes, in the order of their paths.
+/// The result of each held-out image that counts, in the order of their paths. Duplicates follow the first of their group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcomes {
     /// A hash of the training and held-out images. Only results with equal hashes are compared.
     pub images: String,
     /// A bit for each image, 1 if its class was ranked first, as hexadecimal bytes. The first image has the highest bit.
     pub correct: String,
-    /// Lengths of the runs of images that share a folder below their class; absent if no two images do.
+    /// Lengths of the runs of images that share a folder below their class or are duplicates; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub folders: Vec<u32>,
     /// Whether the images classified each other, in folds; absent if not.

@@ -173,6 +173,33 @@ pub fn usual_path(train: &Index) -> Result<Option<PathBuf>, IndexError> {
     Ok(None)
 }
 
+/// Returns [`usual_path`] and the further held-out parts beside it, such as `test` beside `val`.
+pub fn all_paths(train: &Index) -> Result<Vec<PathBuf>, IndexError> {
+    let Some(usual) = usual_path(train)? else {
+        return Ok(Vec::new());
+    };
+
+    let mut names = folders_beside(&train.about.locations[0].volume, &usual)?;
+    // A volume does not list the folders within an archive.
+    if Opener::new(&train.about.cache)
+        .held_out()
+        .open(&usual.with_file_name("test"))
+        .is_ok()
+    {
+        names.push("test".into());
+    }
+
+    let own = train.root().file_name().unwrap_or_default();
+    let mut paths = vec![usual.clone()];
+    loop {
+        names.retain(|name| !paths.contains(&usual.with_file_name(name)));
+        match held_out_among(names.iter(), own) {
+            Some(name) => paths.push(usual.with_file_name(name)),
+            None => return Ok(paths),
+        }
+    }
+}
+
 /// Equal for two spellings of one location.
 fn identity(location: &Location) -> (Option<PathBuf>, Vec<OsString>, PathBuf) {
     let folder = location.volume.canonical(&location.folder).ok();
@@ -264,8 +291,14 @@ fn relative_to(mut folder: &Path, mut path: &Path) -> PathBuf {
 
 /// Finds the folder or the archives beside `train` that hold out images for a training part called `name`.
 fn named_beside(volume: &Volume, train: &Path, name: &OsStr) -> Result<Option<PathBuf>, IndexError> {
-    let Some(parent) = train.parent() else {
-        return Ok(None);
+    let found = held_out_among(folders_beside(volume, train)?.into_iter(), name);
+    Ok(train.parent().zip(found).map(|(parent, name)| parent.join(name)))
+}
+
+/// An archive counts as the folder that it stands for.
+fn folders_beside(volume: &Volume, path: &Path) -> Result<Vec<OsString>, IndexError> {
+    let Some(parent) = path.parent() else {
+        return Ok(Vec::new());
     };
 
     let folder_name = |(name, kind): (OsString, FileKind)| match kind {
@@ -273,7 +306,7 @@ fn named_beside(volume: &Volume, train: &Path, name: &OsStr) -> Result<Option<Pa
         _ => ArchiveName::parse(&name).map(|archive| OsString::from(archive.folder)),
     };
     let folders = volume.names_nearby(parent)?.into_iter().filter_map(folder_name);
-    Ok(held_out_among(folders, name).map(|name| parent.join(name)))
+    Ok(folders.collect())
 }
 
 #[cfg(test)]

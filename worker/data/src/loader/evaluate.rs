@@ -13,6 +13,7 @@ use crate::base::parallel::{catch_panic, try_map};
 use crate::index::Index;
 use crate::pictures::augment::{Canvas, Normalization, center_view};
 use crate::pictures::decode::{DecodeRules, Image};
+use crate::pictures::sketch::Sketch;
 
 /// The centres of some images, as evaluations see them.
 #[derive(Debug, Default, PartialEq)]
@@ -21,6 +22,8 @@ pub struct CenterViews {
     pub views: Vec<f32>,
     /// The images that cannot be decoded, in order.
     pub damaged: Vec<(Sample, DamagedFile)>,
+    /// One element per image. Only [`sketched_views`] fills them.
+    pub sketches: Vec<Option<Sketch>>,
 }
 
 /// How evaluations see images.
@@ -48,6 +51,24 @@ impl CenterCrop {
 
 /// Loads the centre views of `samples`. Fails with the first file, in order, that cannot be read.
 pub fn center_views(index: &Index, samples: Range<u64>, crop: CenterCrop) -> Result<CenterViews, LoadError> {
+    load_views(index, samples, crop, |_| None)
+}
+
+/// Like [`center_views`], with a sketch of each whole image that decodes.
+pub fn sketched_views(
+    index: &Index,
+    samples: Range<u64>,
+    crop: CenterCrop,
+) -> Result<CenterViews, LoadError> {
+    load_views(index, samples, crop, |image| Some(Sketch::of(image)))
+}
+
+fn load_views(
+    index: &Index,
+    samples: Range<u64>,
+    crop: CenterCrop,
+    sketch: fn(&Image) -> Option<Sketch>,
+) -> Result<CenterViews, LoadError> {
     let reader = FileReader::on_disk();
     let size = 3 * (crop.pixels as usize).pow(2);
     let mut views = vec![0.0; samples.clone().count() * size];
@@ -59,16 +80,20 @@ pub fn center_views(index: &Index, samples: Range<u64>, crop: CenterCrop) -> Res
         if let Err(error) = reader.decode(index, sample, scratch)? {
             let path = index.entry(sample).path();
             let reason = error_chain(&error);
-            return Ok(Some((sample, DamagedFile { path, reason })));
+            return Ok((Some((sample, DamagedFile { path, reason })), None));
         }
         center_view(&scratch.image, crop.framing, canvas, out);
-        Ok(None)
+        Ok((None, sketch(&scratch.image)))
     };
 
     let loaded = catch_panic(|| try_map(crop.threads as usize, places, memory, load));
     let loaded = loaded.map_err(LoadError::Panicked)??;
-    let damaged = loaded.into_iter().flatten().collect();
-    Ok(CenterViews { views, damaged })
+    let (damaged, sketches): (Vec<_>, _) = loaded.into_iter().unzip();
+    Ok(CenterViews {
+        views,
+        damaged: damaged.into_iter().flatten().collect(),
+        sketches,
+    })
 }
 
 /// Decodes `samples`, each on a thread of its own. `None` stands for an image that cannot be decoded.

@@ -17,6 +17,7 @@ use crate::index::Index;
 use crate::loader::LoadError;
 use crate::pictures::decode::{DecodeRules, Decoder, Image, ImageKind, kind};
 use crate::pictures::findings::{Appearance, Findings};
+use crate::pictures::sketch::Sketch;
 
 const IMAGENET_CLASSES: usize = 1_000;
 /// Number of images in ImageNet 2012's training and validation set.
@@ -53,6 +54,9 @@ pub struct DatasetReport {
     pub n_twins_across: u64,
     /// Set if the class folders are those of ImageNet.
     pub imagenet: Option<ImageNet>,
+    /// With [`Sketching::On`], one element per image.
+    #[serde(skip)]
+    pub sketches: Vec<Option<Sketch>>,
 }
 
 /// Width and height of the smallest, the median and the largest image, by number of pixels.
@@ -85,6 +89,13 @@ impl DatasetReport {
     }
 }
 
+/// Whether a check also prepares a search for duplicates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sketching {
+    Off,
+    On,
+}
+
 /// A file that could be read.
 struct FileCheck {
     content: blake3::Hash,
@@ -97,6 +108,7 @@ struct Picture {
     appearance: Appearance,
     /// Mean of the values and of their squares, for each channel.
     moments: [[f64; 2]; 3],
+    sketch: Option<Box<Sketch>>,
 }
 
 /// Checks every file by the rules of a new run, on `threads` threads. Calls `progress` after each file.
@@ -105,13 +117,14 @@ pub fn check(
     threads: usize,
     progress: &(dyn Fn() + Sync),
 ) -> Result<DatasetReport, IndexError> {
-    check_by(index, &ImageRules::default(), threads, progress)
+    check_by(index, &ImageRules::default(), Sketching::Off, threads, progress)
 }
 
 /// Like [`check`], by the rules `images`.
 pub fn check_by(
     index: &Index,
     images: &ImageRules,
+    sketching: Sketching,
     threads: usize,
     progress: &(dyn Fn() + Sync),
 ) -> Result<DatasetReport, IndexError> {
@@ -124,15 +137,28 @@ pub fn check_by(
     };
     let rules = DecodeRules::new(images, ranges);
 
-    let looked = parallel::try_map(threads, 0..index.n_samples(), Vec::new, |bytes, sample| {
+    let mut looked = parallel::try_map(threads, 0..index.n_samples(), Vec::new, |bytes, sample| {
         let looked = index
             .try_read_file(Sample(sample), bytes)?
-            .map(|()| look(bytes, rules, packed.get(sample as usize)));
+            .map(|()| look(bytes, rules, sketching, packed.get(sample as usize)));
         progress();
         Ok::<_, IndexError>(looked)
     })?;
 
+    let mut sketches = Vec::new();
+    if sketching == Sketching::On {
+        for file in &mut looked {
+            let picture = file.as_mut().ok().and_then(|file| file.picture.as_mut().ok());
+            sketches.push(
+                picture
+                    .and_then(|picture| picture.sketch.take())
+                    .map(|sketch| *sketch),
+            );
+        }
+    }
+
     Ok(DatasetReport {
+        sketches,
         n_classes: index.n_class_folders() as usize,
         n_samples: index.facts().n_samples,
         fingerprint: index.facts().fingerprint,
@@ -146,7 +172,7 @@ pub fn check_by(
 }
 
 /// `packed` is the hash that the file had when it was packed, if it comes from a pack.
-fn look(bytes: &[u8], rules: DecodeRules, packed: Option<&[u8; 32]>) -> FileCheck {
+fn look(bytes: &[u8], rules: DecodeRules, sketching: Sketching, packed: Option<&[u8; 32]>) -> FileCheck {
     let content = blake3::hash(bytes);
     let mut decoder = Decoder::new(rules);
     let image = match packed {
@@ -161,6 +187,7 @@ fn look(bytes: &[u8], rules: DecodeRules, packed: Option<&[u8; 32]>) -> FileChec
             size: (image.width, image.height),
             appearance: Appearance::of(&image, decoder.traits()),
             moments: moments(&image),
+            sketch: (sketching == Sketching::On).then(|| Box::new(Sketch::of(&image))),
         }),
     }
 }

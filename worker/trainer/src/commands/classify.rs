@@ -60,6 +60,9 @@ pub struct ClassifyOptions {
     /// Merge train and val, split them into N parts, and hold out each part once
     #[arg(long, default_value_t = 0, value_name = "N", hide_default_value = true)]
     folds: u32,
+    /// Count duplicates like other images, as published figures do
+    #[arg(long)]
+    keep_duplicates: bool,
     /// Compare with another run or model on the same images. It sees them at its own size
     #[arg(long, value_name = "OTHER")]
     against: Option<PathBuf>,
@@ -215,10 +218,11 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
         u64::from(n_folds) <= n,
         "{n_folds} folds of {n} images are too many; give fewer"
     );
-    let evaluator = match &val {
+    let mut evaluator = match &val {
         Some(val) => Evaluator::new(settings, &train, val)?,
         None => Evaluator::within(settings, &train, &HashSet::new())?,
     };
+    evaluator.keeps_duplicates = options.keep_duplicates;
 
     let encoder = &mut own.opened.encoder;
     if side == Some(EncoderKind::Random) {
@@ -229,7 +233,7 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
     let score = judge(encoder)?;
     if score.folds.len() < n_folds as usize {
         tracing::warn!(
-            "only {} of the {n_folds} folds have images, because each folder below a class stays in one fold",
+            "only {} of the {n_folds} folds have images, because each folder below a class stays in one fold, as do duplicates",
             score.folds.len()
         );
     }

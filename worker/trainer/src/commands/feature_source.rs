@@ -14,7 +14,6 @@ use tch::{Device, Kind, Tensor};
 
 use super::encoder_options::{CommandEncoder, EncoderOptions};
 use super::features::for_each_rows;
-use crate::evaluation::overlap;
 
 pub(super) enum FeatureSource {
     Encoder(Box<CommandEncoder>),
@@ -26,8 +25,6 @@ pub(super) struct Rows {
     pub(super) samples: Vec<Sample>,
     /// float32 [n, D], all finite.
     pub(super) features: Tensor,
-    /// Tell copies, if the images were decoded.
-    pub(super) thumbnails: Option<Tensor>,
 }
 
 impl FeatureSource {
@@ -89,32 +86,25 @@ impl FeatureSource {
             return Ok(());
         }
         let picked = index.pick(samples.iter().copied());
-        let mut check = |places: &[Sample], features: Tensor, thumbnails| {
+        let mut check = |places: &[Sample], features: Tensor| {
             ensure!(
                 features.isfinite().all().int64_value(&[]) == 1,
                 "the encoder's features of some images are not finite; check them with m2t data check"
             );
             let samples = places.iter().map(|place| samples[place.0 as usize]).collect();
-            take(Rows {
-                samples,
-                features,
-                thumbnails,
-            });
+            take(Rows { samples, features });
             Ok(())
         };
 
         match self {
-            Self::Encoder(own) => for_each_rows(&own.opened.encoder, &picked, |places, features, loaded| {
-                let (thumbnails, _) = loaded.labels.known(&overlap::thumbnails(&loaded.images));
-                check(places, features, Some(thumbnails))
-            }),
+            Self::Encoder(own) => for_each_rows(&own.opened.encoder, &picked, check),
             Self::File(file) => {
                 if let Some(warning) = file.check(&picked)? {
                     tracing::warn!("{warning}");
                 }
                 file.for_each_block(&picked, |places, bytes| {
                     let size = [places.len() as i64, file.width() as i64];
-                    check(places, Tensor::from_data_size(bytes, &size, Kind::Float), None)
+                    check(places, Tensor::from_data_size(bytes, &size, Kind::Float))
                 })
             }
         }
@@ -124,11 +114,9 @@ impl FeatureSource {
     pub(super) fn rows(&self, index: &Index, samples: &[Sample]) -> anyhow::Result<Rows> {
         let mut found = Vec::new();
         let mut features = vec![Tensor::zeros([0, self.width()], (Kind::Float, Device::Cpu))];
-        let mut thumbnails = Vec::new();
         self.for_each(index, samples, |rows| {
             found.extend(rows.samples);
             features.push(rows.features);
-            thumbnails.extend(rows.thumbnails);
         })?;
 
         let mut order = Vec::from_iter(0..found.len());
@@ -137,7 +125,6 @@ impl FeatureSource {
         Ok(Rows {
             samples: found,
             features: crate::labelling::rows_at(&Tensor::cat(&features, 0), &order),
-            thumbnails: (!thumbnails.is_empty()).then(|| Tensor::cat(&thumbnails, 0)),
         })
     }
 }

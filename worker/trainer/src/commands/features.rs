@@ -23,7 +23,7 @@ use tch::{Device, Kind, Tensor};
 
 use super::data_notes;
 use super::encoder_options::EncoderOptions;
-use crate::embedding::{CHUNK, ChunkImages, Encoder, ImageSet, Origin, Pass};
+use crate::embedding::{CHUNK, Encoder, ImageSet, Origin, Pass};
 pub use help::FEATURES as HELP;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
@@ -131,7 +131,7 @@ fn describe(options: &FeaturesOptions, origin: &Origin) -> (String, About) {
 /// Writes the features of all images that decode, and returns these images.
 fn fill(file: &mut File, encoder: &Encoder, index: &Index) -> anyhow::Result<Vec<Sample>> {
     let mut decoded = Vec::new();
-    for_each_rows(encoder, index, |samples, rows, _| {
+    for_each_rows(encoder, index, |samples, rows| {
         decoded.extend_from_slice(samples);
         Ok(file.write_all(&bytes_of(&rows))?)
     })?;
@@ -148,7 +148,7 @@ fn fill(file: &mut File, encoder: &Encoder, index: &Index) -> anyhow::Result<Vec
 pub(super) fn for_each_rows(
     encoder: &Encoder,
     index: &Index,
-    mut take: impl FnMut(&[Sample], Tensor, &ChunkImages) -> anyhow::Result<()>,
+    mut take: impl FnMut(&[Sample], Tensor) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let mut logged = Instant::now();
     Pass::alone().for_each_chunk(&[&ImageSet::all(index)], encoder.view, |_, chunk, loaded| {
@@ -165,7 +165,7 @@ pub(super) fn for_each_rows(
             .labels
             .known(&encoder.features(&loaded.images).to_device(Device::Cpu));
         let samples = Vec::from_iter(loaded.labels.decoded(chunk.number));
-        take(&samples, features.to_kind(Kind::Float), &loaded)
+        take(&samples, features.to_kind(Kind::Float))
     })?;
     Ok(())
 }

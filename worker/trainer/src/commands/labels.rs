@@ -1,5 +1,6 @@
 //! The labels of `predict`, `choose` and `export`: their options, and the classifier that is fitted to them.
 
+mod groups;
 mod summary;
 
 use std::collections::HashSet;
@@ -7,7 +8,6 @@ use std::path::PathBuf;
 
 use anyhow::{bail, ensure};
 use itertools::Itertools;
-use m2t_common::quality::evaluation::Outcomes;
 use m2t_common::recipe::sampler::Sample;
 use m2t_data::file_names::shell_word;
 use m2t_data::given::GivenImages;
@@ -17,8 +17,6 @@ use m2t_data::{Cache, held_out};
 
 use super::data_notes;
 use super::feature_source::{FeatureSource, Rows};
-use crate::evaluation::folders::Folders;
-use crate::evaluation::overlap;
 use crate::labelling::classifier::{Classifier, Learner, N_FOLDS, even_folds};
 use crate::labelling::expectation::Expectation;
 use crate::labelling::{Examples, N_CONSIDERED};
@@ -178,33 +176,16 @@ impl Labels {
     ) -> anyhow::Result<(Classifier, Summary)> {
         let index = &self.images.index;
         let (rows, examples) = self.examples(source)?;
-        if let Some(thumbnails) = rows.thumbnails
-            && let n_copies @ 1.. = overlap::count_repeated(thumbnails)?
-        {
-            tracing::warn!(
-                "{}: accuracy and confidence may be too high, because copies or near copies make up {n_copies} of the {} labelled \
-                 images; remove the copies",
-                index.root().display(),
-                rows.samples.len()
-            );
-        }
-
-        // Below a class folder, a further folder holds a clip. The folders in a table's paths may mean anything.
-        let entries = rows
-            .samples
-            .iter()
-            .map(|sample| index.entry(*sample))
-            .collect_vec();
-        let folders = (!self.images.has_table).then(|| Folders::of(&[index]));
-        let folds = match &folders {
-            Some(folders) => folders.stratified(&entries, N_FOLDS),
+        let grouping = groups::find(&self.images, &rows.samples, source.decoding(index)?)?;
+        let folds = match &grouping {
+            Some(grouping) => grouping.folds(N_FOLDS),
             None => even_folds(&examples.classes),
         };
 
         if let Some(unlabelled) = unlabelled {
             tracing::info!(
                 "spreading {} labels over {} other images",
-                entries.len(),
+                rows.samples.len(),
                 unlabelled.samples.len()
             );
         }
@@ -217,14 +198,10 @@ impl Labels {
             .map(|sample| self.images.draws[sample.0 as usize])
             .collect_vec();
         let mut expectation = Expectation::new(&examples, &draws, &unseen);
-        if let Some((folders, accuracy)) = folders.zip(expectation.accuracy.as_mut()) {
+        if let Some((grouping, accuracy)) = grouping.zip(expectation.accuracy.as_mut()) {
             // The frames of a clip are right or wrong together.
-            let clips = entries.iter().map(|entry| folders.find(*entry));
-            let outcomes = Outcomes::new(
-                String::new(),
-                &clips.zip(expectation.hits.iter().copied()).collect_vec(),
-            );
-            let of_clips = outcomes.standard_error(entries.len() as u64).unwrap_or(0.0);
+            let outcomes = grouping.outcomes(String::new(), &expectation.hits);
+            let of_clips = outcomes.standard_error(rows.samples.len() as u64).unwrap_or(0.0);
             accuracy.standard_error = accuracy.standard_error.max(of_clips);
         }
 

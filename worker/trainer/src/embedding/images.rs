@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use m2t_common::recipe::sampler::Sample;
-use m2t_data::loader::{CenterCrop, CenterViews, center_views};
+use m2t_data::duplicates::Sketch;
+use m2t_data::loader::{CenterCrop, CenterViews, center_views, sketched_views};
 use m2t_data::{Index, LoadError};
 use parking_lot::Mutex;
 use tch::Tensor;
@@ -21,8 +22,10 @@ pub struct ImageSet {
     pub is_held_out: bool,
     /// Damaged images that the log has named; `None` if it names none.
     named: Option<Arc<Mutex<BTreeSet<Sample>>>>,
+    load_views: LoadViews,
 }
 
+type LoadViews = fn(&Index, std::ops::Range<u64>, CenterCrop) -> Result<CenterViews, LoadError>;
 type LoadingThread = JoinHandle<Result<CenterViews, LoadError>>;
 
 /// A chunk of a set in one view, which is yet to be loaded.
@@ -45,6 +48,8 @@ pub struct ChunkImages {
     pub labels: ChunkLabels,
     /// A positive hash of each image's pixels; `None` if the image cannot be decoded.
     pub hashes: Vec<Option<i64>>,
+    /// All `None`, unless the set is [sketched](ImageSet::sketched).
+    pub sketches: Vec<Option<Sketch>>,
 }
 
 /// Label of each image of a chunk; `None` if the image cannot be decoded.
@@ -76,7 +81,8 @@ impl Chunk {
         let index = self.set.index.clone();
         let range = self.set.range(self.number);
         let view = self.view;
-        *self.started.lock() = Some(std::thread::spawn(move || center_views(&index, range, view)));
+        let load_views = self.set.load_views;
+        *self.started.lock() = Some(std::thread::spawn(move || load_views(&index, range, view)));
         self
     }
 
@@ -87,9 +93,9 @@ impl Chunk {
             Some(thread) => thread
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-            None => center_views(&self.set.index, self.set.range(self.number), self.view),
+            None => (self.set.load_views)(&self.set.index, self.set.range(self.number), self.view),
         };
-        Ok(self.set.images(self.number, &loaded?, self.view.pixels))
+        Ok(self.set.images(self.number, loaded?, self.view.pixels))
     }
 
     pub fn samples(&self) -> impl Iterator<Item = Sample> + use<> {
@@ -104,6 +110,7 @@ impl ImageSet {
             index: index.clone(),
             is_held_out: false,
             named: Some(Arc::default()),
+            load_views: center_views,
         }
     }
 
@@ -123,6 +130,14 @@ impl ImageSet {
     /// Leaves out damaged images without a word, for training images, which training itself reports.
     pub fn quiet(self) -> Self {
         Self { named: None, ..self }
+    }
+
+    /// Returns a set whose chunks come with sketches, for a search for duplicates.
+    pub fn sketched(&self) -> Self {
+        Self {
+            load_views: sketched_views,
+            ..self.clone()
+        }
     }
 
     pub fn chunk(&self, number: u64, view: CenterCrop) -> Chunk {
@@ -155,7 +170,7 @@ impl ImageSet {
         chunk * CHUNK..self.n_images().min((chunk + 1) * CHUNK)
     }
 
-    fn images(&self, chunk: u64, loaded: &CenterViews, pixels: u32) -> ChunkImages {
+    fn images(&self, chunk: u64, loaded: CenterViews, pixels: u32) -> ChunkImages {
         let mut labels: Vec<Option<u32>> = self.labels(chunk).into_iter().map(Some).collect();
         for (image, file) in &loaded.damaged {
             labels[(image.0 - self.range(chunk).start) as usize] = None;
@@ -178,6 +193,7 @@ impl ImageSet {
         let hashes = views.map(|(i, label)| label.map(|_| hash_of(&images.get(i))));
         ChunkImages {
             hashes: hashes.collect(),
+            sketches: loaded.sketches,
             images,
             labels: ChunkLabels(labels),
         }

@@ -108,6 +108,7 @@ impl Accuracy {
             largest_class_share: largest.unwrap_or(0) as f64 / total.n_images.max(1) as f64,
             n_also_trained: copies.n_also_trained.min(total.n_images),
             n_copies: copies.n_near,
+            n_left_out: copies.n_left_out,
             n_in_several_classes: copies.n_in_several_classes,
         }
     }

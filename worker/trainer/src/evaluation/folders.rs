@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::path::Path;
 
-use m2t_common::recipe::sampler::Permutation;
 use m2t_data::{EntryRef, Index};
 
 /// The shards of a data set are no folders that anybody chose.
@@ -49,45 +48,6 @@ impl Folders {
             name,
         })
     }
-
-    /// Returns [`Self::stratified`] folds; `None` if no image lies in a folder.
-    pub fn folds(&self, entries: &[EntryRef<'_>], n_folds: usize) -> Option<Vec<usize>> {
-        let has_folders = entries.iter().any(|entry| self.find(*entry).is_some());
-        has_folders.then(|| self.stratified(entries, n_folds))
-    }
-
-    /// Returns a fold for each image, such that no folder has two, and each class is spread evenly.
-    pub fn stratified(&self, entries: &[EntryRef<'_>], n_folds: usize) -> Vec<usize> {
-        let mut groups: Vec<Vec<usize>> = Vec::new();
-        let mut known = HashMap::new();
-        for (image, entry) in entries.iter().enumerate() {
-            let next = groups.len();
-            let group = self
-                .find(*entry)
-                .map_or(next, |folder| *known.entry(folder).or_insert(next));
-            if group == next {
-                groups.push(Vec::new());
-            }
-            groups[group].push(image);
-        }
-
-        let mut folds = vec![0; entries.len()];
-        let mut sizes: HashMap<u32, Vec<usize>> = HashMap::new();
-        let permutation = Permutation::new(groups.len() as u64, 0, 1);
-        for place in 0..groups.len() as u64 {
-            let group = &groups[permutation.at(place) as usize];
-            let sizes = sizes
-                .entry(entries[group[0]].class)
-                .or_insert_with(|| vec![0; n_folds]);
-            let smallest = (0..n_folds).min_by_key(|fold| sizes[*fold]).unwrap_or(0);
-            sizes[smallest] += group.len();
-            for image in group {
-                folds[*image] = smallest;
-            }
-        }
-
-        folds
-    }
 }
 
 fn folders_of(entry: EntryRef<'_>) -> impl Iterator<Item = &OsStr> {
@@ -107,6 +67,7 @@ mod tests {
     use m2t_data::Cache;
 
     use super::*;
+    use crate::evaluation::grouping::{Grouping, Member};
 
     fn folds(paths: &[String]) -> Option<Vec<(String, usize)>> {
         let folder = tempfile::tempdir().unwrap();
@@ -117,7 +78,11 @@ mod tests {
         }
         let index = Index::open(folder.path(), &Cache::none()).unwrap();
         let entries: Vec<_> = index.entries().collect();
-        let folds = Folders::of(&[&index]).folds(&entries, 5)?;
+        let folders = Folders::of(&[&index]);
+        let members = Vec::from_iter(entries.iter().map(|entry| Member::new(*entry, &folders, 0)));
+        let folds = Some(Grouping::by_folders(&members))
+            .filter(Grouping::has_groups)?
+            .folds(5);
         let parent = |entry: &EntryRef<'_>| entry.path().parent().unwrap().display().to_string();
         Some(entries.iter().map(parent).zip(folds).collect())
     }

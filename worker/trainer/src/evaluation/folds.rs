@@ -3,14 +3,15 @@
 //! Every device gets the features of all images, and computes all folds.
 
 use anyhow::anyhow;
+use itertools::Itertools;
 use m2t_common::quality::evaluation::Outcomes;
-use m2t_data::EntryRef;
 use m2t_torch::collective::Collective;
 use tch::Tensor;
 
 use super::accuracy::Accuracy;
+use super::grouping::{Grouping, Member, count_leaks};
 use super::neighbours::{ChunkFeatures, DeviceFeatures, on_every_device};
-use super::overlap::{self, Copies};
+use super::overlap::Copies;
 use super::{Embedded, Evaluator, FeatureClassifier, Score};
 use crate::embedding::{CHUNK, ChunkLabels, Pass, PassError};
 use crate::progress;
@@ -18,7 +19,7 @@ use crate::progress;
 /// The images of a fold, and the others, by their places among all that were decoded.
 struct Fold<'a> {
     /// Of all these images.
-    entries: &'a [EntryRef<'a>],
+    members: &'a [Member<'a>],
     held_out: Vec<usize>,
     known: Vec<usize>,
 }
@@ -30,29 +31,40 @@ impl Evaluator {
         embedded: &Embedded,
         group: &dyn Collective,
     ) -> Result<Vec<Vec<Score>>, PassError> {
-        let (thumbnails, entries) = self.merged(&embedded.thumbnails, group)?;
-        let folds = self.folds(&entries)?;
+        let (_, mut members) = self.merged(&embedded.features[0], embedded, group)?;
+        let mut photographs = &*embedded.photographs;
+        let grouping = Grouping::new(&members);
+        let mut fold_of = grouping.folds(self.n_folds);
 
         let mut copies = embedded.copies;
         // Each training image is held out once.
         copies.n_also_trained += self.memory.n_images();
-        for fold in &folds {
-            copies.n_near += overlap::count_near_copies(&fold.split(&thumbnails)?, Pass::alone().group)?;
+
+        if self.keeps_duplicates || grouping.is_dominated() || fold_of.iter().all_equal() {
+            fold_of = Grouping::by_folders(&members).folds(self.n_folds);
+            copies.n_near = count_leaks(&members, &fold_of);
+            photographs = &[];
+            for (image, member) in members.iter_mut().enumerate() {
+                member.photograph = image;
+            }
         }
+        let folds = self.folds(&members, &fold_of)?;
 
         let mut scores = Vec::new();
         for features in &embedded.features {
-            let (rows, _) = self.merged(features, group)?;
+            let (rows, _) = self.merged(features, embedded, group)?;
             let mut of_encoder = Vec::new();
             for by in &self.classifiers {
-                of_encoder.push(self.score_folds(*by, &rows, &folds, copies)?);
+                let mut score = self.score_folds(*by, &rows, &folds, copies)?;
+                score.outcomes.images = self.fingerprint(photographs);
+                of_encoder.push(score);
             }
             scores.push(of_encoder);
         }
         Ok(scores)
     }
 
-    /// Returns the score of one classifier on the `rows` of one encoder.
+    /// Returns the score of one classifier on the `rows` of one encoder, without the fingerprint of the images.
     fn score_folds(
         &self,
         by: FeatureClassifier,
@@ -66,18 +78,21 @@ impl Evaluator {
         for fold in folds {
             let own = by.classify(&fold.split(rows)?, self.n_classes, Pass::alone().group)?;
             for (&image, &is_right) in fold.held_out.iter().zip(own.hits()) {
-                results.push((self.folders.find(fold.entries[image]), image, is_right));
+                results.push((fold.members[image], image, is_right));
             }
             by_fold.push(own.total().top1());
             accuracy.merge(&own);
         }
 
         // An order that does not depend on the encoder, so that two can be compared.
-        results.sort_unstable();
-        let results = Vec::from_iter(results.iter().map(|&(folder, _, is_right)| (folder, is_right)));
+        results.sort_unstable_by_key(|(member, image, _)| (member.folder, *image));
+        let (members, hits): (Vec<_>, Vec<_>) = results
+            .into_iter()
+            .map(|(member, _, is_right)| (member, is_right))
+            .unzip();
         let outcomes = Outcomes {
             is_cross_validated: true,
-            ..Outcomes::new(self.fingerprint(), &results)
+            ..Grouping::new(&members).outcomes(String::new(), &hits)
         };
 
         Ok(Score {
@@ -89,30 +104,38 @@ impl Evaluator {
         })
     }
 
-    /// Returns the rows and the entries of the images of both sets that were decoded.
+    /// Returns the images of both sets that were decoded, with their rows.
     fn merged(
         &self,
         of: &DeviceFeatures,
+        embedded: &Embedded,
         group: &dyn Collective,
-    ) -> Result<(Tensor, Vec<EntryRef<'_>>), PassError> {
+    ) -> Result<(Tensor, Vec<Member<'_>>), PassError> {
         let mut all = Vec::new();
-        let mut entries = Vec::new();
+        let mut members = Vec::new();
+        let mut photographs = &*embedded.photographs;
         for (set, chunks) in [(&self.memory, &of.memory), (&self.held_out, &of.held_out)] {
             let (rows, images) = on_every_device(chunks, set.n_images(), group)?;
             all.push(rows.reshape([images.len() as i64, of.width]));
-            entries.extend(images.into_iter().map(|image| set.index().entry(image)));
+            for image in images {
+                members.push(Member::new(
+                    set.index().entry(image),
+                    &self.folders,
+                    photographs[image.0 as usize],
+                ));
+            }
+            photographs = &photographs[set.n_images() as usize..];
         }
-        Ok((Tensor::cat(&all, 0), entries))
+        Ok((Tensor::cat(&all, 0), members))
     }
 
     /// Leaves out the empty folds: the classes may have fewer images or folders than there are folds.
-    fn folds<'a>(&self, entries: &'a [EntryRef<'a>]) -> Result<Vec<Fold<'a>>, PassError> {
-        let fold_of = self.folders.stratified(entries, self.n_folds);
+    fn folds<'a>(&self, members: &'a [Member<'a>], fold_of: &[usize]) -> Result<Vec<Fold<'a>>, PassError> {
         let mut folds = Vec::new();
         for number in 0..self.n_folds {
-            let (held_out, known) = (0..entries.len()).partition(|image| fold_of[*image] == number);
+            let (held_out, known) = (0..members.len()).partition(|image| fold_of[*image] == number);
             folds.push(Fold {
-                entries,
+                members,
                 held_out,
                 known,
             });
@@ -132,20 +155,20 @@ impl Fold<'_> {
     /// Divides the `rows` of all images, as if one device had evaluated this fold alone.
     fn split(&self, rows: &Tensor) -> Result<DeviceFeatures, PassError> {
         progress::made();
-        let chunks = [&self.known, &self.held_out].map(|images| in_chunks(rows, self.entries, images));
-        let classes = Vec::from_iter(self.known.iter().map(|image| self.entries[*image].class));
+        let chunks = [&self.known, &self.held_out].map(|images| in_chunks(rows, self.members, images));
+        let classes = Vec::from_iter(self.known.iter().map(|image| self.members[*image].class));
         DeviceFeatures::new(chunks, classes, self.held_out.len() as u64, Pass::alone().group)
     }
 }
 
-fn in_chunks(rows: &Tensor, entries: &[EntryRef<'_>], images: &[usize]) -> Vec<ChunkFeatures> {
+fn in_chunks(rows: &Tensor, members: &[Member<'_>], images: &[usize]) -> Vec<ChunkFeatures> {
     let mut chunks = Vec::new();
     for (chunk, some) in (0..).zip(images.chunks(CHUNK as usize)) {
         let places = Vec::from_iter(some.iter().map(|image| *image as i64));
         chunks.push(ChunkFeatures {
             chunk,
             rows: rows.index_select(0, &Tensor::from_slice(&places).to_device(rows.device())),
-            labels: ChunkLabels(some.iter().map(|image| Some(entries[*image].class)).collect()),
+            labels: ChunkLabels(some.iter().map(|image| Some(members[*image].class)).collect()),
         });
     }
     chunks

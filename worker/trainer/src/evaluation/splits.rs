@@ -7,10 +7,12 @@ use anyhow::{Context, ensure};
 use m2t_common::recipe::sampler::{Permutation, Sample};
 use m2t_common::recipe::{EvaluationMode, Recipe, RunConfig};
 use m2t_data::Index;
+use m2t_data::duplicates::Duplicates;
 use m2t_data::held_out::Judges;
 use m2t_data::held_out::require_known_classes;
 
 use super::folders::Folders;
+use super::grouping::{Grouping, Member};
 use super::{Evaluator, FeatureClassifier};
 use crate::embedding::ImageSet;
 
@@ -109,6 +111,8 @@ impl Evaluator {
             classifiers: settings.classifiers,
             n_trained: Arc::new(0.into()),
             may_be_copied: false,
+            keeps_duplicates: false,
+            photographs: Arc::default(),
             n_folds: u64::from(n_folds).min(n) as usize,
             memory,
             held_out,
@@ -130,16 +134,20 @@ impl Evaluator {
 
         let n = train.n_samples();
         let folders = Folders::of(&[&train]);
-        let entries = Vec::from_iter(train.entries());
+        // No image is decoded yet, so only names show the versions of a photograph.
+        let versions = Duplicates::none(n as usize).with_versions(&[&train]);
+        let entries = train.entries().zip(versions.groups.firsts());
+        let members = Vec::from_iter(entries.map(|(entry, first)| Member::new(entry, &folders, first)));
+
         // Another order than that of the samples of a light evaluation.
         let permutation = Permutation::new(n, 0, 1);
         let samples = Vec::from_iter((0..n).map(|place| Sample(permutation.at(place))));
 
-        let mut folds = folders.folds(&entries, N_PARTS);
-        let are_unseen = folds.is_none() && !kept_out.is_empty();
-        if settings.is_stratified {
-            folds = folds.or_else(|| Some(folders.stratified(&entries, N_PARTS)));
-        }
+        let grouping = Grouping::new(&members);
+        let has_folders = members.iter().any(|member| member.folder.is_some());
+        let are_unseen = !has_folders && !kept_out.is_empty();
+        let needs_folds = has_folders || grouping.has_groups() || settings.is_stratified;
+        let folds = needs_folds.then(|| grouping.folds(N_PARTS));
 
         // The first arm precedes the folds, which a stratified evaluation has even if images were kept out of training.
         let (held_out, known): (Vec<Sample>, Vec<Sample>) = match folds {

@@ -235,9 +235,12 @@ fn baselines_outcomes_and_copies_do_not_depend_on_the_number_of_devices() {
     let mut recipe = recipe("");
     recipe.run.weights_pixels = 24;
     recipe.run.evaluate_student = false;
-    let evaluator = new_evaluator(dir.path(), &recipe);
+    // Only the first of the three devices already knows the duplicates.
+    let evaluators = [(); 3].map(|()| new_evaluator(dir.path(), &recipe));
     let of_devices = |n| {
-        let mut all = by_devices(n, |_, group| of_state(&evaluator, &recipe, group, &NoObserver));
+        let mut all = by_devices(n, |i, group| {
+            of_state(&evaluators[i], &recipe, group, &NoObserver)
+        });
         let timeless = |figure| Evaluation {
             duration: std::time::Duration::ZERO,
             ..figure
@@ -259,7 +262,9 @@ fn baselines_outcomes_and_copies_do_not_depend_on_the_number_of_devices() {
         ]
     );
     assert!(
-        alone.iter().all(|figure| figure.context.unwrap().n_copies == 1),
+        alone
+            .iter()
+            .all(|figure| (figure.n_images, figure.context.unwrap().n_left_out) == (81, 1)),
         "{alone:?}"
     );
     assert_ne!(alone[0].outcomes, alone[2].outcomes);

@@ -69,7 +69,18 @@ fn a_gain_that_has_another_explanation_is_not_called_better() {
         largest_class_share: 0.25,
         n_also_trained: 0,
         n_copies: 0,
+        n_left_out: 0,
     };
+
+    let mut lines = from_200_to(300);
+    lines[1].context = Some(AccuracyContext {
+        n_copies: 40,
+        n_left_out: 40,
+        ..sound
+    });
+    let without_duplicates = compare(&lines, &distillation(), Stage::Ended).unwrap();
+    assert_eq!(without_duplicates.change, Change::Better);
+
     for (context, is_collapsed, words) in [
         (sound, true, "collapsed; do not use it"),
         (

@@ -1,0 +1,218 @@
+#![allow(unused_parens)]
+//! Confirms that two sketches show the same picture.
+//!
+//! ```text
+//!  colour ─► best whole shift ─► fit shift and scale ─► compare block by block ─► fit and compare at twice the resolution
+//! ```
+//! Each block is judged by its own contrast. A strong outline therefore cannot hide different textures, and a common backdrop
+//! cannot hide different objects.
+
+use super::plane::{Filter, MARGIN, Plane, dot};
+use super::signature::{MAX_DISTANCE, oriented};
+use super::{COARSE, FINE, Sketch};
+
+/// The largest difference in mean brightness, in grey levels.
+const MAX_BRIGHTNESS: i32 = 48;
+/// The same for the mean difference between two channels.
+static MAX_TINT: std::sync::LazyLock<i32> = std::sync::LazyLock::new(|| std::env::var("MAX_TINT").map_or(16, |v| v.parse().unwrap()));
+/// The largest whole shift, in coarse pixels.
+const MAX_SHIFT: usize = 3;
+/// Pairs that correlate less after the best whole shift are not aligned further.
+static MIN_CORRELATION: std::sync::LazyLock<f32> = std::sync::LazyLock::new(|| std::env::var("MIN_CORRELATION").map_or(0.5, |v| v.parse().unwrap()));
+/// The contrast, in grey levels, of the detail that compression adds or removes.
+static NOISE: std::sync::LazyLock<f32> = std::sync::LazyLock::new(|| std::env::var("NOISE").map_or(0.5, |v| v.parse().unwrap()));
+/// The least agreement of the mean block.
+static MIN_SIMILARITY: std::sync::LazyLock<f32> = std::sync::LazyLock::new(|| std::env::var("MIN_SIMILARITY").map_or(0.85, |v| v.parse().unwrap()));
+/// The largest disagreement of any block.
+static MAX_MISMATCH: std::sync::LazyLock<f32> = std::sync::LazyLock::new(|| std::env::var("MAX_MISMATCH").map_or(0.5, |v| v.parse().unwrap()));
+/// Central differences underestimate the slope of fine detail by about this factor, so full steps would overshoot.
+static DAMPING: std::sync::LazyLock<f32> = std::sync::LazyLock::new(|| std::env::var("DAMPING").map_or(0.7, |v| v.parse().unwrap()));
+static N_STEPS: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| std::env::var("N_STEPS").map_or(3, |v| v.parse().unwrap()));
+const BLOCK: usize = 8;
+
+/// Maps positions along one axis of a sketch to those in the other. Both numbers are shares of the side.
+#[derive(Clone, Copy, Debug, Default)]
+struct Warp {
+    shift: f32,
+    stretch: f32,
+}
+
+/// The detail of two aligned sketches at equal contrast. Both are 0 where either has no pixels.
+struct Overlay {
+    fixed: Plane,
+    moved: Plane,
+    /// 1 where both have pixels.
+    mask: Plane,
+}
+
+pub(super) fn similarity(one: &Sketch, other: &Sketch) -> Option<f32> {
+    // Images without detail match only in this way.
+    if one == other {
+        return Some(1.0);
+    }
+    if !have_similar_colors(one, other) {
+        return None;
+    }
+
+    let distances = one.signature.distances(&other.signature);
+    let coarse = [one, other].map(|sketch| Plane::of_levels(&sketch.levels, COARSE).detail());
+    let mut orientations = (0..8).filter(|orientation| distances[orientation % 4] <= (*MAX_DISTANCE));
+    orientations.find_map(|orientation| {
+        let moving = turned(&coarse[1], orientation);
+        let mut warps = best_shift(&coarse[0], &moving)?;
+        let similarity = align(&coarse[0], &moving, &mut warps)?.similarity()?;
+        if one.side().min(other.side()) == COARSE {
+            return Some(similarity);
+        }
+
+        let fine = [one, other].map(|sketch| Plane::of_levels(&sketch.levels, FINE).detail());
+        align(&fine[0], &turned(&fine[1], orientation), &mut warps)?.similarity()
+    })
+}
+
+fn have_similar_colors(one: &Sketch, other: &Sketch) -> bool {
+    let [red, green, blue] = [0, 1, 2].map(|i| i32::from(one.color[i]) - i32::from(other.color[i]));
+    green.abs() <= MAX_BRIGHTNESS && (red - green).abs().max((blue - green).abs()) <= (*MAX_TINT)
+}
+
+fn turned(plane: &Plane, orientation: usize) -> Plane {
+    Plane::from_fn(plane.side, |x, y| {
+        plane.values[oriented(orientation, plane.side, x, y)]
+    })
+}
+
+/// Returns the horizontal and vertical shift at which `moving` correlates best with the middle of `fixed`.
+fn best_shift(fixed: &Plane, moving: &Plane) -> Option<[Warp; 2]> {
+    let inner = MARGIN + MAX_SHIFT..COARSE - MARGIN - MAX_SHIFT;
+    let mask = Plane::from_fn(COARSE, |x, y| f32::from(inner.contains(&x) && inner.contains(&y)));
+    let middle = fixed.zip_with(&mask, |value, mask| value * mask);
+    let squares = moving.zip_with(moving, |value, _| value * value);
+    let rows = inner.start * COARSE..inner.end * COARSE;
+
+    let mut best = None;
+    let mut highest = (*MIN_CORRELATION) * middle.dot(&middle).sqrt();
+    for y in 0..=2 * MAX_SHIFT {
+        for x in 0..=2 * MAX_SHIFT {
+            let start = (MARGIN + y) * COARSE + x - MAX_SHIFT;
+            let product = dot(&middle.values[rows.clone()], &moving.values[start..]);
+            if product <= 0.0 {
+                continue;
+            }
+
+            let score = product / dot(&mask.values[rows.clone()], &squares.values[start..]).sqrt();
+            if score > highest {
+                highest = score;
+                best = Some([x, y]);
+            }
+        }
+    }
+
+    Some(best?.map(|place| Warp {
+        shift: (place as f32 - MAX_SHIFT as f32) / COARSE as f32,
+        stretch: 0.0,
+    }))
+}
+
+/// Refines the `warps` by the method of Lucas and Kanade, one parameter at a time.
+fn align(fixed: &Plane, moving: &Plane, warps: &mut [Warp; 2]) -> Option<Overlay> {
+    let side = fixed.side;
+    let slopes = [1, side].map(|stride| fixed.convolved(stride, [-0.5, 0.0, 0.5]));
+    let offsets =
+        [0, 1].map(|axis| Plane::from_fn(side, |x, y| from_middle([x, y][axis], side) / side as f32));
+
+    for _ in 0..(*N_STEPS) {
+        let overlay = Overlay::new(fixed, moving, *warps)?;
+        let mut residual = overlay
+            .fixed
+            .zip_with(&overlay.moved, |fixed, moved| fixed - moved);
+        for (axis, warp) in warps.iter_mut().enumerate() {
+            let of_shift = slopes[axis].zip_with(&overlay.mask, |slope, mask| slope * mask);
+            let of_stretch = of_shift.zip_with(&offsets[axis], |slope, offset| slope * offset);
+            for (parameter, effect) in [(&mut warp.shift, of_shift), (&mut warp.stretch, of_stretch)] {
+                let pixels = residual.dot(&effect) / (effect.dot(&effect) + (*NOISE));
+                residual = residual.zip_with(&effect, |rest, effect| rest - pixels * effect);
+                *parameter += (*DAMPING) * pixels.clamp(-1.5, 1.5) / side as f32;
+            }
+        }
+    }
+    Overlay::new(fixed, moving, *warps)
+}
+
+fn from_middle(pixel: usize, side: usize) -> f32 {
+    pixel as f32 + 0.5 - 0.5 * side as f32
+}
+
+impl Warp {
+    /// Returns the Catmull-Rom interpolation, and 1 for each output that is valid in both sketches.
+    fn filter(self, side: usize) -> (Filter, Vec<f32>) {
+        let valid = MARGIN as f32 + 0.75..(side - MARGIN) as f32 - 1.75;
+        let mut filter = Filter::default();
+        let mut mask = Vec::with_capacity(side);
+        for output in 0..side {
+            let input = output as f32 + self.shift * side as f32 + self.stretch * from_middle(output, side);
+            let is_valid = valid.contains(&input) && valid.contains(&(output as f32));
+            mask.push(f32::from(is_valid));
+            if !is_valid {
+                filter.push(0, []);
+                continue;
+            }
+
+            let t = input.fract();
+            let s = 1.0 - t;
+            let near = |distance: f32| 1.0 + distance * distance * (1.5 * distance - 2.5);
+            filter.push(
+                input as usize - 1,
+                [-0.5 * t * s * s, near(t), near(s), -0.5 * s * t * t],
+            );
+        }
+        (filter, mask)
+    }
+}
+
+impl Overlay {
+    /// Returns `None` if one has far more contrast than the other, or neither has any.
+    fn new(fixed: &Plane, moving: &Plane, warps: [Warp; 2]) -> Option<Self> {
+        let [(horizontal, columns), (vertical, rows)] = warps.map(|warp| warp.filter(fixed.side));
+        let mask = Plane::from_fn(fixed.side, |x, y| columns[x] * rows[y]);
+        let fixed = fixed.zip_with(&mask, |value, mask| value * mask);
+        let moved = moving.filtered(&horizontal, &vertical);
+
+        let gain = (fixed.dot(&fixed) / moved.dot(&moved)).sqrt();
+        (0.33..3.0).contains(&gain).then(|| Self {
+            moved: moved.zip_with(&mask, |value, _| gain * value),
+            fixed,
+            mask,
+        })
+    }
+
+    /// Returns the mean agreement of the blocks that have detail, unless it is low or one block clearly differs.
+    fn similarity(&self) -> Option<f32> {
+        let errors = block_sums(&self.fixed.zip_with(&self.moved, |a, b| (a - b) * (a - b)));
+        let energies = block_sums(&self.fixed.zip_with(&self.moved, |a, b| a * a + b * b));
+        let noise = 2.0 * ((*NOISE) * BLOCK as f32).powi(2);
+
+        let mut mismatches = 0.0;
+        let mut weights = 0.0;
+        for (error, energy) in errors.iter().zip(&energies) {
+            let mismatch = error / (energy + noise);
+            if mismatch > (*MAX_MISMATCH) {
+                return None;
+            }
+            mismatches += mismatch;
+            weights += energy / (energy + noise);
+        }
+
+        Some(1.0 - mismatches / weights).filter(|similarity| *similarity >= (*MIN_SIMILARITY))
+    }
+}
+
+fn block_sums(plane: &Plane) -> Vec<f32> {
+    let n_across = plane.side / BLOCK;
+    let mut sums = vec![0.0; n_across * n_across];
+    for (y, row) in plane.values.chunks(plane.side).enumerate() {
+        for (sum, values) in sums[y / BLOCK * n_across..].iter_mut().zip(row.chunks(BLOCK)) {
+            *sum += values.iter().sum::<f32>();
+        }
+    }
+    sums
+}

@@ -1,0 +1,128 @@
+//! Runs the search of [`m2t_data::duplicates`] on all devices of a group.
+//!
+//! Each device keeps the sketches of its own chunks. All get every signature and so find the same candidates, and only the sketches
+//! of candidates travel. Sketches show whole images, so the result does not depend on an encoder's resolution.
+
+use itertools::Itertools;
+use m2t_data::duplicates::{Duplicates, Signature, Sketch, duplicates_of};
+use m2t_data::loader::CenterCrop;
+use m2t_torch::TorchError;
+use m2t_torch::collective::{Collective, ReduceOp};
+
+use crate::embedding::{CHUNK, ImageSet, Pass, PassError};
+use crate::progress;
+
+/// This device's sketches of the images of some sets, which are numbered through.
+pub(super) struct Sketches<'a> {
+    sets: &'a [&'a ImageSet],
+    own: Vec<Option<Box<Sketch>>>,
+}
+
+impl<'a> Sketches<'a> {
+    pub(super) fn new(sets: &'a [&'a ImageSet]) -> Self {
+        Self {
+            own: vec![None; n_images(sets)],
+            sets,
+        }
+    }
+
+    pub(super) fn add(&mut self, set: usize, chunk: u64, sketches: Vec<Option<Sketch>>) {
+        let first = n_images(&self.sets[..set]) + (chunk * CHUNK) as usize;
+        for (place, sketch) in self.own[first..].iter_mut().zip(sketches) {
+            *place = sketch.map(Box::new);
+        }
+    }
+
+    /// Returns for each image the first that shows the same photograph. Every device of the group must call this.
+    pub(super) fn photographs(&self, group: &dyn Collective) -> Result<Vec<usize>, TorchError> {
+        let own = self
+            .own
+            .iter()
+            .map(|sketch| Some(sketch.as_ref()?.signature().to_words()));
+        let signatures = share(own, group)?.iter().map(Signature::from_words).collect_vec();
+
+        let found = Duplicates::search(&signatures, |pairs| self.confirm(pairs, group), progress::made)?;
+        let splits = self.sets.iter().map(|set| set.index()).collect_vec();
+        Ok(found.with_versions(&splits).groups.firsts())
+    }
+
+    /// One device compares each pair, so that all agree whatever their processors.
+    fn confirm(&self, pairs: &[[usize; 2]], group: &dyn Collective) -> Result<Vec<Option<f32>>, TorchError> {
+        let own = pairs.iter().flatten().map(|image| self.words(*image));
+        let words = share(own, group)?;
+
+        let mut similarities = vec![0f32; pairs.len()];
+        for pair in (group.index()..pairs.len()).step_by(group.size()) {
+            if let [Some(one), Some(other)] = [0, 1].map(|side| Sketch::from_words(&words[2 * pair + side])) {
+                similarities[pair] = one.similarity(&other).unwrap_or(0.0);
+            }
+        }
+
+        let all = group.combine(&similarities, ReduceOp::Sum)?;
+        Ok(all
+            .into_iter()
+            .map(|similarity| (similarity > 0.0).then_some(similarity))
+            .collect())
+    }
+
+    fn words(&self, image: usize) -> Option<Vec<i64>> {
+        self.own[image].as_deref().map(Sketch::to_words)
+    }
+}
+
+/// Counts the `labelled` images with a duplicate among the `trained` ones, of which no device holds more than a chunk. Every
+/// device of the group must call this.
+pub(super) fn count_copied(
+    labelled: &ImageSet,
+    trained: &ImageSet,
+    mut view: CenterCrop,
+    pass: Pass<'_>,
+) -> Result<u64, PassError> {
+    // The views are not used.
+    view.pixels = 16;
+
+    let sets = [&labelled.sketched()];
+    let mut sketches = Sketches::new(&sets);
+    pass.for_each_chunk(&sets, view, |set, chunk, loaded| {
+        sketches.add(set, chunk.number, loaded.sketches);
+        Ok(())
+    })?;
+    let own = (0..n_images(&sets)).map(|image| sketches.words(image));
+    let wanted = share(own, pass.group)?
+        .iter()
+        .filter_map(Sketch::from_words)
+        .collect_vec();
+    if wanted.is_empty() {
+        return Ok(0);
+    }
+
+    let mut is_copied = vec![0i64; wanted.len()];
+    pass.for_each_chunk(&[&trained.sketched()], view, |_, _, loaded| {
+        for sketch in loaded.sketches.iter().flatten() {
+            for image in duplicates_of(sketch, &wanted) {
+                is_copied[image] = 1;
+            }
+        }
+        progress::made();
+        Ok(())
+    })?;
+
+    let on_any = pass.group.combine(&is_copied, ReduceOp::Max)?;
+    Ok(on_any.iter().sum::<i64>().cast_unsigned())
+}
+
+fn n_images(sets: &[&ImageSet]) -> usize {
+    sets.iter().map(|set| set.n_images() as usize).sum()
+}
+
+/// Gives all devices the rows of which each is on one device at most. They travel as a sum with zeros.
+fn share<const N: usize>(
+    rows: impl Iterator<Item = Option<Vec<i64>>>,
+    group: &dyn Collective,
+) -> Result<Vec<[i64; N]>, TorchError> {
+    let mut own = Vec::new();
+    for row in rows {
+        own.extend_from_slice(row.as_deref().unwrap_or(&[0; N]));
+    }
+    Ok(group.combine(&own, ReduceOp::Sum)?.as_chunks().0.to_vec())
+}

@@ -1,0 +1,145 @@
+//! Images that are not independent: those of one folder below a class, and the duplicates of one photograph. Such a group stays in
+//! one fold, and counts as one draw in a standard error.
+
+use std::collections::HashMap;
+
+use itertools::Itertools;
+use m2t_common::quality::evaluation::Outcomes;
+use m2t_common::recipe::sampler::Permutation;
+use m2t_data::EntryRef;
+use m2t_data::duplicates::Groups;
+
+use super::folders::{Folder, Folders};
+
+/// What connects an image with others.
+#[derive(Clone, Copy, Debug)]
+pub struct Member<'a> {
+    pub class: u32,
+    pub folder: Option<Folder<'a>>,
+    /// Equal for duplicates.
+    pub photograph: usize,
+}
+
+#[derive(Clone, Debug)]
+pub struct Grouping {
+    /// The places of each group's images, in the order of their first ones.
+    groups: Vec<Vec<usize>>,
+    classes: Vec<u32>,
+}
+
+impl<'a> Member<'a> {
+    pub fn new(entry: EntryRef<'a>, folders: &Folders, photograph: usize) -> Self {
+        Self {
+            class: entry.class,
+            folder: folders.find(entry),
+            photograph,
+        }
+    }
+}
+
+impl Grouping {
+    pub fn new(members: &[Member<'_>]) -> Self {
+        let mut joined = Groups::new(members.len());
+        let mut folders = HashMap::new();
+        let mut photographs = HashMap::new();
+        for (image, member) in members.iter().enumerate() {
+            joined.join([*photographs.entry(member.photograph).or_insert(image), image]);
+            if let Some(folder) = member.folder {
+                joined.join([*folders.entry(folder).or_insert(image), image]);
+            }
+        }
+
+        let mut groups = vec![Vec::new(); members.len()];
+        for (image, first) in joined.firsts().into_iter().enumerate() {
+            groups[first].push(image);
+        }
+        groups.retain(|group| !group.is_empty());
+
+        Self {
+            groups,
+            classes: members.iter().map(|member| member.class).collect(),
+        }
+    }
+
+    /// Like [`Self::new`], but ignores duplicates.
+    pub fn by_folders(members: &[Member<'_>]) -> Self {
+        let distinct = members.iter().enumerate().map(|(photograph, member)| Member {
+            photograph,
+            ..*member
+        });
+        Self::new(&distinct.collect_vec())
+    }
+
+    /// Whether any two images are connected.
+    pub fn has_groups(&self) -> bool {
+        self.groups.len() < self.classes.len()
+    }
+
+    /// Whether one group has most images, so that its fold would have too few to learn from.
+    pub fn is_dominated(&self) -> bool {
+        self.groups
+            .iter()
+            .any(|group| 2 * group.len() > self.classes.len())
+    }
+
+    /// Returns a fold for each image, such that no group has two, and each class is spread evenly.
+    pub fn folds(&self, n_folds: usize) -> Vec<usize> {
+        let mut folds = vec![0; self.classes.len()];
+        let mut sizes: HashMap<u32, Vec<usize>> = HashMap::new();
+        let permutation = Permutation::new(self.groups.len() as u64, 0, 1);
+        for place in 0..self.groups.len() as u64 {
+            let group = &self.groups[permutation.at(place) as usize];
+            let sizes = sizes
+                .entry(self.classes[group[0]])
+                .or_insert_with(|| vec![0; n_folds]);
+            let smallest = (0..n_folds).min_by_key(|fold| sizes[*fold]).unwrap_or(0);
+            sizes[smallest] += group.len();
+            for image in group {
+                folds[*image] = smallest;
+            }
+        }
+
+        folds
+    }
+
+    /// `hits` says whether each image was right. `images` is their fingerprint.
+    pub fn outcomes(&self, images: String, hits: &[bool]) -> Outcomes {
+        let mut results = Vec::new();
+        for (number, group) in self.groups.iter().enumerate() {
+            results.extend(group.iter().map(|image| (Some(number), hits[*image])));
+        }
+        Outcomes::new(images, &results)
+    }
+}
+
+/// Counts the images that have a duplicate in another fold.
+pub fn count_leaks(members: &[Member<'_>], folds: &[usize]) -> u64 {
+    let by_photograph = members
+        .iter()
+        .map(|member| member.photograph)
+        .zip(folds)
+        .into_group_map();
+    let leaking = by_photograph.values().filter(|folds| !folds.iter().all_equal());
+    leaking.map(|folds| folds.len() as u64).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn duplicates_share_a_fold_and_count_as_one_draw() {
+        let members = Vec::from_iter((0..30).map(|image| Member {
+            class: image as u32 % 2,
+            folder: None,
+            photograph: image % 10,
+        }));
+        let grouping = Grouping::new(&members);
+        let folds = grouping.folds(5);
+
+        assert!(folds.iter().counts().values().all(|n| *n == 6), "{folds:?}");
+        assert_eq!(count_leaks(&members, &folds), 0);
+        assert!(count_leaks(&members, &Grouping::by_folders(&members).folds(5)) > 20);
+        assert_eq!(grouping.outcomes(String::new(), &[true; 30]).folders, [3; 10]);
+    }
+}
