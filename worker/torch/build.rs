@@ -46,6 +46,8 @@ fn main() {
         .flag("-isystem")
         .flag(include.join("torch/csrc/api/include"))
         .opt_level(2)
+        // GCC reports this of libtorch's SmallVector after inlining, although it is in a system header.
+        .flag_if_supported("-Wno-maybe-uninitialized")
         .file("cpp/shim.cpp")
         .compile("m2t_torch_shim");
 

@@ -57,7 +57,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> 
         cross.test(program, filters)?;
     }
 
-    let native = crate::build(workspace, RELEASE)?;
+    let native = crate::build(workspace, RELEASE, crate::WITH_TOOLS)?;
     workspace::run(cross.script("runs.py").args([programs, native]))?;
     println!("arm: passed, on an emulated {}", options.cpu);
     Ok(ExitCode::SUCCESS)

@@ -123,7 +123,6 @@ const IN_TURN: &[&[&str]] = &[
         "^elastic::a_verified_distillation",
         "^elastic::a_linear_head",
         "^elastic::a_gpu_without_memory",
-        "^elastic_.*::float_sum",
     ],
     // Signals to a whole command.
     &["^published::a_signal_stops", "^first_hour::signals::"],
