@@ -20,11 +20,11 @@ fn experiment(evaluate: &str, keys: &str) -> String {
     pretraining(evaluate).replace("steps = 25", keys) + ELASTIC
 }
 
-/// Trains two ranks on three devices, so that one slice spans both ranks, and one device has no rank.
+/// Trains four ranks of 4 images in slices of 6, 5 and 5.
 fn on_three_devices(machine: &Machine, experiment: String, teacher: Option<PathBuf>) -> Cluster {
     let mut cluster = Cluster::new(ClusterSettings {
-        world: 2,
-        min_devices: None,
+        world: 4,
+        min_devices: Some(3),
         experiment,
         data: Some(machine.data.clone()),
         trainer: Binaries::get().path("m2t-trainer"),
@@ -66,6 +66,23 @@ fn an_undisturbed_elastic_run_equals_a_fixed_one() {
         course(&machine.finished(2, &elastic, "cpu:2")),
         course(&machine.finished(2, &fixed, "cpu:1"))
     );
+}
+
+#[test]
+fn a_spare_device_takes_a_slice_without_a_rank() {
+    let machine = Machine::new();
+    let mut cluster = machine.cluster(1, 1, &experiment("off", "steps = 100000"));
+    let mut daemon = cluster.daemon_process("a", "cpu:2", &[]);
+    let status = cluster.wait_for("two devices training", |status| {
+        let devices = status.machines.iter().flat_map(|machine| &machine.devices);
+        devices.filter(|device| !device.shard.is_empty()).count() == 2
+    });
+
+    cluster.wait_for_step(status.progress.unwrap().step.0 + 2);
+    cluster.order(&["stop"]).unwrap();
+    daemon.expect_exit(4);
+    cluster.expect_exit(4);
+    assert_one_process_agrees(&cluster);
 }
 
 #[test]

@@ -119,7 +119,9 @@ const IN_TURN: &[&[&str]] = &[
     &["^survival::on_gpus_against", "^survival::on_gpus_between"],
     // Elastic batches with real trainers.
     &[
-        "^elastic::(an_undisturbed|verified_pretraining)",
+        "^elastic::an_undisturbed_elastic_run",
+        "^elastic::a_spare_device_takes_a_slice",
+        "^elastic::verified_pretraining",
         "^elastic::a_verified_distillation",
         "^elastic::a_linear_head",
         "^elastic::a_gpu_without_memory",
