@@ -186,7 +186,7 @@ impl Evaluator {
 
         let photographs = match known {
             Some(known) if is_known => known,
-            _ => sketches.photographs(pass.group)?.into(),
+            _ => sketches.search(pass.group)?.groups.firsts().into(),
         };
         *self.photographs.lock() = Some(Arc::clone(&photographs));
 

@@ -21,7 +21,7 @@ use crate::index::Index;
 use crate::pictures::decode::{DecodeRules, Decoder};
 pub use crate::pictures::sketch::{Signature, Sketch};
 pub use groups::Groups;
-pub use search::{Duplicates, Pair, duplicates_of};
+pub use search::{Duplicates, Pair};
 
 impl Duplicates {
     /// Searches `sketches`, which has an element for each image of the `splits`.

@@ -4,7 +4,7 @@
 //! of candidates travel. Sketches show whole images, so the result does not depend on an encoder's resolution.
 
 use itertools::Itertools;
-use m2t_data::duplicates::{Duplicates, Signature, Sketch, duplicates_of};
+use m2t_data::duplicates::{Duplicates, Signature, Sketch};
 use m2t_data::loader::CenterCrop;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
@@ -33,8 +33,8 @@ impl<'a> Sketches<'a> {
         }
     }
 
-    /// Returns for each image the first that shows the same photograph. Every device of the group must call this.
-    pub(super) fn photographs(&self, group: &dyn Collective) -> Result<Vec<usize>, TorchError> {
+    /// Every device of the group must call this.
+    pub(super) fn search(&self, group: &dyn Collective) -> Result<Duplicates, TorchError> {
         let own = self
             .own
             .iter()
@@ -43,7 +43,7 @@ impl<'a> Sketches<'a> {
 
         let found = Duplicates::search(&signatures, |pairs| self.confirm(pairs, group), progress::made)?;
         let splits = self.sets.iter().map(|set| set.index()).collect_vec();
-        Ok(found.with_versions(&splits).groups.firsts())
+        Ok(found.with_versions(&splits))
     }
 
     /// One device compares each pair, so that all agree whatever their processors.
@@ -90,17 +90,19 @@ pub(super) fn count_copied(
     let own = (0..n_images(&sets)).map(|image| sketches.words(image));
     let wanted = share(own, pass.group)?
         .iter()
-        .filter_map(Sketch::from_words)
+        .map(Sketch::from_words)
         .collect_vec();
     if wanted.is_empty() {
         return Ok(0);
     }
 
+    let among_wanted = sketches.search(pass.group)?;
+    let firsts = among_wanted.groups.firsts();
     let mut is_copied = vec![0i64; wanted.len()];
     pass.for_each_chunk(&[&trained.sketched()], view, |_, _, loaded| {
         for sketch in loaded.sketches.iter().flatten() {
-            for image in duplicates_of(sketch, &wanted) {
-                is_copied[image] = 1;
+            for image in among_wanted.matches(&wanted, sketch) {
+                is_copied[firsts[image]] = 1;
             }
         }
         progress::made();
@@ -108,7 +110,7 @@ pub(super) fn count_copied(
     })?;
 
     let on_any = pass.group.combine(&is_copied, ReduceOp::Max)?;
-    Ok(on_any.iter().sum::<i64>().cast_unsigned())
+    Ok(firsts.iter().filter(|first| on_any[**first] > 0).count() as u64)
 }
 
 fn n_images(sets: &[&ImageSet]) -> usize {

@@ -1,11 +1,14 @@
-#![allow(unused_parens)]
 //! Confirms that two sketches show the same picture.
 //!
 //! ```text
 //!  colour ─► best whole shift ─► fit shift and scale ─► compare block by block ─► fit and compare at twice the resolution
 //! ```
 //! Each block is judged by its own contrast. A strong outline therefore cannot hide different textures, and a common backdrop
-//! cannot hide different objects.
+//! cannot hide different objects. Finally each frequency is judged by its own amplitude, so that a regular pattern, such as a
+//! weave, cannot hide them either.
+
+use std::f32::consts::PI;
+use std::sync::LazyLock;
 
 use super::plane::{Filter, MARGIN, Plane, dot};
 use super::signature::{MAX_DISTANCE, oriented};
@@ -14,21 +17,26 @@ use super::{COARSE, FINE, Sketch};
 /// The largest difference in mean brightness, in grey levels.
 const MAX_BRIGHTNESS: i32 = 48;
 /// The same for the mean difference between two channels.
-static MAX_TINT: std::sync::LazyLock<i32> = std::sync::LazyLock::new(|| std::env::var("MAX_TINT").map_or(16, |v| v.parse().unwrap()));
+const MAX_TINT: i32 = 16;
 /// The largest whole shift, in coarse pixels.
 const MAX_SHIFT: usize = 3;
 /// Pairs that correlate less after the best whole shift are not aligned further.
-static MIN_CORRELATION: std::sync::LazyLock<f32> = std::sync::LazyLock::new(|| std::env::var("MIN_CORRELATION").map_or(0.5, |v| v.parse().unwrap()));
+const MIN_CORRELATION: f32 = 0.5;
 /// The contrast, in grey levels, of the detail that compression adds or removes.
-static NOISE: std::sync::LazyLock<f32> = std::sync::LazyLock::new(|| std::env::var("NOISE").map_or(0.5, |v| v.parse().unwrap()));
+const NOISE: f32 = 0.5;
 /// The least agreement of the mean block.
-static MIN_SIMILARITY: std::sync::LazyLock<f32> = std::sync::LazyLock::new(|| std::env::var("MIN_SIMILARITY").map_or(0.85, |v| v.parse().unwrap()));
+const MIN_SIMILARITY: f32 = 0.85;
 /// The largest disagreement of any block.
-static MAX_MISMATCH: std::sync::LazyLock<f32> = std::sync::LazyLock::new(|| std::env::var("MAX_MISMATCH").map_or(0.5, |v| v.parse().unwrap()));
+const MAX_MISMATCH: f32 = 0.5;
+/// The least agreement of the mean frequency.
+const MIN_COHERENCE: f32 = 0.45;
 /// Central differences underestimate the slope of fine detail by about this factor, so full steps would overshoot.
-static DAMPING: std::sync::LazyLock<f32> = std::sync::LazyLock::new(|| std::env::var("DAMPING").map_or(0.7, |v| v.parse().unwrap()));
-static N_STEPS: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| std::env::var("N_STEPS").map_or(3, |v| v.parse().unwrap()));
+const DAMPING: f32 = 0.7;
+const N_STEPS: usize = 3;
 const BLOCK: usize = 8;
+
+static COARSE_COSINES: LazyLock<Filter> = LazyLock::new(|| cosines(COARSE, 20));
+static FINE_COSINES: LazyLock<Filter> = LazyLock::new(|| cosines(FINE, 32));
 
 /// Maps positions along one axis of a sketch to those in the other. Both numbers are shares of the side.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,23 +64,25 @@ pub(super) fn similarity(one: &Sketch, other: &Sketch) -> Option<f32> {
 
     let distances = one.signature.distances(&other.signature);
     let coarse = [one, other].map(|sketch| Plane::of_levels(&sketch.levels, COARSE).detail());
-    let mut orientations = (0..8).filter(|orientation| distances[orientation % 4] <= (*MAX_DISTANCE));
+    let mut orientations = (0..8).filter(|orientation| distances[orientation % 4] <= MAX_DISTANCE);
     orientations.find_map(|orientation| {
         let moving = turned(&coarse[1], orientation);
         let mut warps = best_shift(&coarse[0], &moving)?;
-        let similarity = align(&coarse[0], &moving, &mut warps)?.similarity()?;
-        if one.side().min(other.side()) == COARSE {
-            return Some(similarity);
-        }
+        let mut overlay = align(&coarse[0], &moving, &mut warps)?;
+        let mut similarity = overlay.similarity()?;
 
-        let fine = [one, other].map(|sketch| Plane::of_levels(&sketch.levels, FINE).detail());
-        align(&fine[0], &turned(&fine[1], orientation), &mut warps)?.similarity()
+        if one.side().min(other.side()) == FINE {
+            let fine = [one, other].map(|sketch| Plane::of_levels(&sketch.levels, FINE).detail());
+            overlay = align(&fine[0], &turned(&fine[1], orientation), &mut warps)?;
+            similarity = overlay.similarity()?;
+        }
+        (overlay.coherence() >= MIN_COHERENCE).then_some(similarity)
     })
 }
 
 fn have_similar_colors(one: &Sketch, other: &Sketch) -> bool {
     let [red, green, blue] = [0, 1, 2].map(|i| i32::from(one.color[i]) - i32::from(other.color[i]));
-    green.abs() <= MAX_BRIGHTNESS && (red - green).abs().max((blue - green).abs()) <= (*MAX_TINT)
+    green.abs() <= MAX_BRIGHTNESS && (red - green).abs().max((blue - green).abs()) <= MAX_TINT
 }
 
 fn turned(plane: &Plane, orientation: usize) -> Plane {
@@ -90,7 +100,7 @@ fn best_shift(fixed: &Plane, moving: &Plane) -> Option<[Warp; 2]> {
     let rows = inner.start * COARSE..inner.end * COARSE;
 
     let mut best = None;
-    let mut highest = (*MIN_CORRELATION) * middle.dot(&middle).sqrt();
+    let mut highest = MIN_CORRELATION * middle.dot(&middle).sqrt();
     for y in 0..=2 * MAX_SHIFT {
         for x in 0..=2 * MAX_SHIFT {
             let start = (MARGIN + y) * COARSE + x - MAX_SHIFT;
@@ -120,7 +130,7 @@ fn align(fixed: &Plane, moving: &Plane, warps: &mut [Warp; 2]) -> Option<Overlay
     let offsets =
         [0, 1].map(|axis| Plane::from_fn(side, |x, y| from_middle([x, y][axis], side) / side as f32));
 
-    for _ in 0..(*N_STEPS) {
+    for _ in 0..N_STEPS {
         let overlay = Overlay::new(fixed, moving, *warps)?;
         let mut residual = overlay
             .fixed
@@ -129,9 +139,9 @@ fn align(fixed: &Plane, moving: &Plane, warps: &mut [Warp; 2]) -> Option<Overlay
             let of_shift = slopes[axis].zip_with(&overlay.mask, |slope, mask| slope * mask);
             let of_stretch = of_shift.zip_with(&offsets[axis], |slope, offset| slope * offset);
             for (parameter, effect) in [(&mut warp.shift, of_shift), (&mut warp.stretch, of_stretch)] {
-                let pixels = residual.dot(&effect) / (effect.dot(&effect) + (*NOISE));
+                let pixels = residual.dot(&effect) / (effect.dot(&effect) + NOISE);
                 residual = residual.zip_with(&effect, |rest, effect| rest - pixels * effect);
-                *parameter += (*DAMPING) * pixels.clamp(-1.5, 1.5) / side as f32;
+                *parameter += DAMPING * pixels.clamp(-1.5, 1.5) / side as f32;
             }
         }
     }
@@ -185,25 +195,69 @@ impl Overlay {
         })
     }
 
+    /// Returns the mean agreement of the frequencies, from −1 to 1.
+    fn coherence(&self) -> f32 {
+        let side = self.mask.side;
+        let columns = window((0..side).map(|x| self.mask.at(x, side / 2)));
+        let rows = window((0..side).map(|y| self.mask.at(side / 2, y)));
+        let window = Plane::from_fn(side, |x, y| columns[x] * rows[y]);
+
+        let cosines = if side == FINE {
+            &FINE_COSINES
+        } else {
+            &COARSE_COSINES
+        };
+        let [fixed, moved] = [&self.fixed, &self.moved].map(|plane| {
+            let windowed = plane.zip_with(&window, |value, weight| value * weight);
+            windowed.filtered(cosines, cosines)
+        });
+        let agreements = fixed.zip_with(&moved, |a, b| {
+            1.0 - (a - b) * (a - b) / (a * a + b * b + f32::EPSILON)
+        });
+        agreements.values.iter().sum::<f32>() / agreements.values.len() as f32
+    }
+
     /// Returns the mean agreement of the blocks that have detail, unless it is low or one block clearly differs.
     fn similarity(&self) -> Option<f32> {
         let errors = block_sums(&self.fixed.zip_with(&self.moved, |a, b| (a - b) * (a - b)));
         let energies = block_sums(&self.fixed.zip_with(&self.moved, |a, b| a * a + b * b));
-        let noise = 2.0 * ((*NOISE) * BLOCK as f32).powi(2);
+        let noise = 2.0 * (NOISE * BLOCK as f32).powi(2);
 
         let mut mismatches = 0.0;
         let mut weights = 0.0;
         for (error, energy) in errors.iter().zip(&energies) {
             let mismatch = error / (energy + noise);
-            if mismatch > (*MAX_MISMATCH) {
+            if mismatch > MAX_MISMATCH {
                 return None;
             }
             mismatches += mismatch;
             weights += energy / (energy + noise);
         }
 
-        Some(1.0 - mismatches / weights).filter(|similarity| *similarity >= (*MIN_SIMILARITY))
+        Some(1.0 - mismatches / weights).filter(|similarity| *similarity >= MIN_SIMILARITY)
     }
+}
+
+/// Returns a Hann window over the run of ones in `mask`.
+fn window(mask: impl Iterator<Item = f32> + Clone) -> Vec<f32> {
+    let length: f32 = mask.clone().sum();
+    let mut position = 0.0;
+    let mut weights = Vec::new();
+    for is_valid in mask {
+        position += is_valid;
+        weights.push(is_valid * (PI * position / (length + 1.0)).sin().powi(2));
+    }
+    weights
+}
+
+/// Returns the lowest frequencies of a discrete cosine transform.
+fn cosines(side: usize, n_frequencies: usize) -> Filter {
+    let mut filter = Filter::default();
+    for frequency in 0..n_frequencies {
+        let step = PI * frequency as f32 / side as f32;
+        filter.push(0, (0..side).map(|x| (step * (x as f32 + 0.5)).cos()));
+    }
+    filter
 }
 
 fn block_sums(plane: &Plane) -> Vec<f32> {

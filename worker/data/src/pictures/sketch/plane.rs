@@ -8,7 +8,7 @@ use crate::pictures::simd::{SimdLevel, kernel, to_level};
 
 /// So many pixels at each edge of [`Plane::detail`] are not valid.
 pub(super) const MARGIN: usize = 2;
-/// The sums that a loop keeps in registers. The side of a plane is a multiple of it.
+/// The sums that a loop keeps in registers.
 const LANES: usize = 32;
 
 static LEVEL: LazyLock<SimdLevel> = LazyLock::new(SimdLevel::best);

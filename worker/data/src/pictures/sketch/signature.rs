@@ -1,4 +1,3 @@
-#![allow(unused_parens)]
 //! A perceptual hash that survives shifts.
 //!
 //! Each bit says whether one frequency of the image's detail is stronger than those around it. A shift changes only the phases
@@ -11,13 +10,13 @@ use super::COARSE;
 use super::plane::{Filter, MARGIN, Plane};
 
 /// Codes that differ in more bits are no candidates. Those of unrelated images differ in about half of their 240.
-pub(crate) static MAX_DISTANCE: std::sync::LazyLock<u32> = std::sync::LazyLock::new(|| std::env::var("MAX_DISTANCE").map_or(70, |v| v.parse().unwrap()));
+pub(crate) const MAX_DISTANCE: u32 = 70;
 const N_BYTES: usize = 30;
 /// The frequencies of a code along each axis: ½, 1½, … cycles per image.
 const N_FREQUENCIES: usize = 11;
 const HALF: usize = COARSE / 2;
 /// Detail saturates from this contrast on, in grey levels, so that a few strong edges do not decide all bits.
-static SATURATION: std::sync::LazyLock<f32> = std::sync::LazyLock::new(|| std::env::var("SATURATION").map_or(2.0, |v| v.parse().unwrap()));
+const SATURATION: f32 = 2.0;
 
 static FOURIER: LazyLock<Filter> = LazyLock::new(fourier);
 static PLACES: LazyLock<[Vec<usize>; 4]> = LazyLock::new(|| std::array::from_fn(places));
@@ -34,7 +33,7 @@ impl Signature {
     pub const N_WORDS: usize = 16;
 
     pub(super) fn of(detail: &Plane) -> Self {
-        let saturated = detail.zip_with(detail, |value, _| value / (value.abs() + (*SATURATION)));
+        let saturated = detail.zip_with(detail, |value, _| value / (value.abs() + SATURATION));
         let spectrum = amplitudes(&saturated.filtered(&FOURIER, &FOURIER));
         let excess = spectrum.zip_with(&spectrum.blurred().blurred(), |own, around| own - around);
 

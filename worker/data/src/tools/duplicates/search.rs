@@ -1,4 +1,3 @@
-#![allow(unused_parens)]
 //! Finds the duplicates among n images in O(n log n), however similar they all are.
 //!
 //! The codes of all signatures are sorted several times, each time by other bits, and only neighbours in an order are compared.
@@ -6,19 +5,25 @@
 
 use std::collections::HashSet;
 
+use itertools::Itertools;
+
 use super::groups::Groups;
 use crate::pictures::simd::{SimdLevel, kernel};
 use crate::pictures::sketch::{Code, MAX_DISTANCE, Signature, Sketch};
 
-static N_ORDERS: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| std::env::var("N_ORDERS").map_or(15, |v| v.parse().unwrap()));
+const N_ORDERS: usize = 15;
 /// Each code is compared with so many that follow it in an order, or with more if that makes fewer than `MIN_COMPARISONS`.
-static MIN_WINDOW: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| std::env::var("MIN_WINDOW").map_or(12, |v| v.parse().unwrap()));
+const MIN_WINDOW: usize = 12;
 const MIN_COMPARISONS: usize = 1 << 19;
 const N_CANDIDATES: usize = 3;
 /// An image with many duplicates has no candidates outside its group, so the search is repeated between the groups.
 const MAX_ROUNDS: usize = 4;
 /// The most pairs that are confirmed at a time.
 const BATCH: usize = 512;
+/// A group with most images, and with so many pairs, shows a scene that the data set shares, such as the view of a fixed camera.
+const MIN_SCENE: usize = 16;
+/// Duplicates within such a scene differ at most by this share of its median pair's difference.
+const SCENE_MISMATCH: f32 = 0.4;
 
 /// Two images that show the same picture.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -33,6 +38,8 @@ pub struct Duplicates {
     pub groups: Groups,
     /// Just enough to connect each group: one less than it has images.
     pub pairs: Vec<Pair>,
+    /// What a pair needs within a shared scene; 0 if there is none.
+    min_similarity: f32,
 }
 
 /// The closest images so far, with their distances, in ascending order.
@@ -44,6 +51,7 @@ impl Duplicates {
         Self {
             groups: Groups::new(n_images),
             pairs: Vec::new(),
+            min_similarity: 0.0,
         }
     }
 
@@ -84,7 +92,32 @@ impl Duplicates {
             }
             images.retain(|image| closest[*image].0.len() == N_CANDIDATES);
         }
-        Ok(found)
+        Ok(found.without_shared_scene())
+    }
+
+    /// Returns some duplicates of a further image among the searched ones, which are few and have these `sketches`.
+    pub fn matches(&self, sketches: &[Option<Sketch>], sketch: &Sketch) -> Vec<usize> {
+        let signature = sketch.signature();
+        let mut closest = Closest::default();
+        for (image, other) in sketches.iter().enumerate() {
+            let distances = other
+                .iter()
+                .flat_map(|other| signature.distances(&other.signature()));
+            if let Some(distance @ ..=MAX_DISTANCE) = distances.min() {
+                closest.offer(distance, image);
+            }
+        }
+
+        let mut found = Vec::new();
+        for (_, image) in closest.0 {
+            let similarity = sketches[image]
+                .as_ref()
+                .and_then(|other| other.similarity(sketch));
+            if similarity >= Some(self.min_similarity) {
+                found.push(image);
+            }
+        }
+        found
     }
 
     pub(super) fn add(&mut self, pair: Pair) {
@@ -92,33 +125,31 @@ impl Duplicates {
             self.pairs.push(pair);
         }
     }
-}
 
-/// Returns the places of the duplicates of one image among a few `others`.
-pub fn duplicates_of(sketch: &Sketch, others: &[Sketch]) -> Vec<usize> {
-    let signature = sketch.signature();
-    let mut candidates = Vec::new();
-    for (place, other) in others.iter().enumerate() {
-        let distance = signature
-            .distances(&other.signature())
-            .into_iter()
-            .fold(u32::MAX, u32::min);
-        if distance <= (*MAX_DISTANCE) {
-            candidates.push((distance, place));
-        }
-    }
-    candidates.sort_unstable();
+    /// Dissolves a group of most images, except for the pairs that are far more similar than its others.
+    fn without_shared_scene(self) -> Self {
+        let firsts = self.groups.firsts();
+        let similarities = self
+            .pairs
+            .iter()
+            .filter_map(|pair| Some((firsts[pair.images[0]], pair.similarity?)));
+        let mut groups = similarities.into_group_map().into_iter();
+        let Some((scene, mut usual)) =
+            groups.find(|(_, pairs)| pairs.len() >= MIN_SCENE.max(firsts.len() / 2))
+        else {
+            return self;
+        };
+        usual.sort_by(f32::total_cmp);
 
-    let mut found = Vec::new();
-    for (n_tried, (_, place)) in candidates.into_iter().enumerate() {
-        if n_tried == found.len() + N_CANDIDATES {
-            break;
+        let mut kept = Self::none(firsts.len());
+        kept.min_similarity = 1.0 - SCENE_MISMATCH * (1.0 - usual[usual.len() / 2]);
+        for pair in self.pairs {
+            if firsts[pair.images[0]] != scene || pair.similarity >= Some(kept.min_similarity) {
+                kept.add(pair);
+            }
         }
-        if sketch.similarity(&others[place]).is_some() {
-            found.push(place);
-        }
+        kept
     }
-    found
 }
 
 /// Returns the closest of the `images` in other `groups`, for each image.
@@ -137,8 +168,8 @@ fn closest(
                 .map(|code| (code, image)),
         );
     }
-    let window = (*MIN_WINDOW).max(MIN_COMPARISONS / codes.len().max(1));
-    let n_orders = if window >= codes.len() { 1 } else { (*N_ORDERS) };
+    let window = MIN_WINDOW.max(MIN_COMPARISONS / codes.len().max(1));
+    let n_orders = if window >= codes.len() { 1 } else { N_ORDERS };
 
     let mut closest = vec![Closest::default(); signatures.len()];
     let mut keys = Vec::new();
@@ -165,7 +196,7 @@ kernel! {
         for (place, &(code, image)) in sorted.iter().enumerate() {
             for &(other_code, other) in sorted[place + 1..].iter().take(window) {
                 let distance = code.distance(other_code);
-                if distance <= (*MAX_DISTANCE) && groups[image] != groups[other] {
+                if distance <= MAX_DISTANCE && groups[image] != groups[other] {
                     closest[image].offer(distance, other);
                     closest[other].offer(distance, image);
                 }

@@ -1,3 +1,5 @@
+//! The search on generated textures and on file names.
+
 use std::path::Path;
 
 use itertools::iproduct;
@@ -56,7 +58,7 @@ fn finds_resized_shifted_cropped_and_turned_duplicates() {
 }
 
 #[test]
-fn shared_lighting_outline_or_backdrop_makes_no_duplicate() {
+fn shared_lighting_outline_backdrop_or_pattern_makes_no_duplicate() {
     fn outline(seed: u32, x: f32, y: f32) -> f32 {
         let level = if (x - 0.5).hypot(y - 0.5) < 0.3 {
             220.0
@@ -68,8 +70,11 @@ fn shared_lighting_outline_or_backdrop_makes_no_duplicate() {
     fn backdrop(seed: u32, x: f32, y: f32) -> f32 {
         lit(if (x - 0.3).hypot(y - 0.3) < 0.12 { seed } else { 0 }, x, y)
     }
+    fn weave(seed: u32, x: f32, y: f32) -> f32 {
+        128.0 + 90.0 * (50.0 * x).sin() * (50.0 * y).sin() + 4.0 * grain(seed, x, y)
+    }
 
-    for scene in [lit, outline, backdrop] {
+    for scene in [lit, outline, backdrop, weave] {
         assert_eq!(
             firsts(&[1, 2, 3].map(|seed| image(96, |x, y| scene(seed, x, y)))),
             [0, 1, 2]
@@ -96,20 +101,32 @@ fn images_without_detail_match_only_if_equal() {
 #[test]
 fn many_copies_of_two_frames_form_one_group_that_lists_each_once() {
     let frames = [0.0, 0.03].map(|shift| Sketch::of(&image(64, |x, y| lit(1, x + shift, y))));
-    let sketches = (0..20)
+    let sketches = (0..14)
         .map(|i| (i != 7).then(|| frames[i % 2].clone()))
         .collect_vec();
 
     let groups = Duplicates::among(&[], &sketches, 1).by_group();
     let listed = groups[0].iter().map(|pair| pair.images[1]).sorted();
     assert!(
-        groups.len() == 1 && listed.eq((1..20).filter(|i| *i != 7)),
+        groups.len() == 1 && listed.eq((1..14).filter(|i| *i != 7)),
         "{groups:?}"
     );
+}
+
+#[test]
+fn views_of_a_fixed_camera_are_duplicates_only_if_unusually_similar() {
+    let view = |seed, light| Sketch::of(&image(32, |x, y| light + lit(0, x, y) + 5.0 * grain(seed, x, y)));
+    assert!(view(1, 0.0).similarity(&view(2, 0.0)).is_some());
+    let mut sketches = (1..=20).map(|seed| Some(view(seed, 0.0))).collect_vec();
+    sketches.push(Some(view(1, 3.5)));
+
+    let found = Duplicates::among(&[], &sketches, 1);
     assert_eq!(
-        duplicates_of(&frames[0], &sketches.into_iter().flatten().collect_vec()).len(),
-        19
+        found.pairs.iter().map(|pair| pair.images).collect_vec(),
+        [[0, 20]]
     );
+    assert_eq!(found.matches(&sketches, &view(5, 3.5)), [4]);
+    assert!(found.matches(&sketches, &view(30, 0.0)).is_empty());
 }
 
 #[test]
