@@ -62,7 +62,7 @@ impl Experiment {
     fn cycle(&self) -> Vec<Collective> {
         let mut all = self.run(2, 3, &[]).gpus("a").collectives();
         assert_eq!(
-            all.remove(1).n_bytes,
+            all.remove(0).n_bytes,
             25 << 20,
             "a group warms up with a whole bucket"
         );

@@ -115,7 +115,7 @@ fn gpus_agree_by_their_bits_and_none_is_blamed_for_its_copy_of_the_data() {
 fn other_bits_after_a_failed_allocation_leave_a_gpu_unchecked_and_not_faulty() {
     let machine = Machine::new();
     let experiment = experiment("off", "steps = 2").replace("verify_every = 0", "verify_every = 1");
-    let mut cluster = machine.cluster(4, 3, &(experiment + "measured_images = 0\nfused_norms = false\n"));
+    let mut cluster = machine.cluster(4, 4, &(experiment + "measured_images = 0\nfused_norms = false\n"));
     cluster.gpus("a").fail(1, "other-plan");
     cluster.gpus("a").fail(2, "other-bits");
     cluster.start_daemon("a", "gpu:4");

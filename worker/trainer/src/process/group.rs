@@ -166,8 +166,8 @@ impl Meeting {
 
         // NCCL chooses an algorithm by the size of an operation, and allocates its connections at its first use.
         let warm_up = || {
-            group.barrier()?.wait()?;
-            group.all_reduce(&bucket, ReduceOp::Sum)?.wait()
+            group.all_reduce(&bucket, ReduceOp::Sum)?.wait()?;
+            group.barrier()?.wait()
         };
         let connected = group.wait_connected();
         match connected.and_then(|()| warm_up().map_err(|error| group.give_up(error))) {
