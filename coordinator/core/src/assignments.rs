@@ -67,12 +67,17 @@ impl Core {
     }
 
     fn work_of(&mut self, name: &MachineName, stream: StreamId) -> Work {
+        let has_missed = self
+            .members
+            .get(name)
+            .is_some_and(|machine| machine.has_missed(self.journal.generation));
+
         // The first arm that fits counts: the members of a generation that has ended must not be told to train.
         match &self.phase {
             &Phase::Generation(_, GroupPhase::Regrouping(Survivors { within, .. })) => {
                 Work::Quiesce { within }
             }
-            Phase::Generation(group, phase) if group.has_machine(name) => {
+            Phase::Generation(group, phase) if group.has_machine(name) && !has_missed => {
                 let stop_request = match phase {
                     GroupPhase::Draining { stop_request, .. } => *stop_request,
                     _ => StopRequest::Continue,

@@ -84,8 +84,19 @@ impl Core {
         let mut own = self.journal.placement.of_machine(name);
         let is_member = own.any(|placed| !is_gone(trainers, &placed.device, newest));
         drop(own);
-        if is_given_up && is_member {
-            self.await_generation(self.progress.published);
+        if !is_given_up || !is_member {
+            return;
+        }
+
+        self.await_generation(self.progress.published);
+        for other in self.members.names() {
+            if self
+                .members
+                .get(&other)
+                .is_some_and(|machine| machine.has_missed(newest))
+            {
+                self.check_trainers(&other, &Trainers::new());
+            }
         }
     }
 

@@ -86,7 +86,8 @@ impl Core {
         } else {
             self.lose_machine(&name, LossCause::Restart);
             let warning = hello.network.as_ref().and_then(GpuNetwork::warning);
-            self.members.attach(stream, hello, self.out.now);
+            self.members
+                .attach(stream, hello, self.journal.generation, self.out.now);
             self.enrol(&name, n_devices);
             self.quarantine_faulty(&name);
             self.notify(Notice::Attached { machine, n_devices });

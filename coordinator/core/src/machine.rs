@@ -11,6 +11,8 @@ use crate::input::StreamId;
 #[derive(Debug)]
 pub(crate) struct Machine {
     pub(crate) hello: Hello,
+    /// The newest generation when it sent that `Hello`.
+    pub(crate) attached_in: Generation,
     pub(crate) connection: Connection,
     pub(crate) state: MachineState,
     pub(crate) last_heard: Timestamp,
@@ -78,6 +80,11 @@ impl Machine {
             MachineState::Ready(info) if self.stream().is_some() => Some(info),
             _ => None,
         }
+    }
+
+    /// Whether its daemon came without trainers after `generation` had formed. New ones would repeat that generation's steps.
+    pub(crate) fn has_missed(&self, generation: Generation) -> bool {
+        self.attached_in == generation && self.hello.trainers.is_empty()
     }
 
     /// Returns the devices that are not in quarantine.

@@ -118,10 +118,11 @@ impl Members {
     }
 
     /// No machine of this name may be attached.
-    pub(crate) fn attach(&mut self, stream: StreamId, hello: Hello, now: Timestamp) {
+    pub(crate) fn attach(&mut self, stream: StreamId, hello: Hello, attached_in: Generation, now: Timestamp) {
         let name = hello.machine.clone();
         let machine = Machine {
             hello,
+            attached_in,
             connection: Connection::Up(stream),
             state: MachineState::Checking,
             last_heard: now,

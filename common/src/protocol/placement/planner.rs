@@ -189,7 +189,7 @@ impl Planner<'_> {
         for share in shares {
             match self.homes.get(share.0) {
                 Some(home) if home.0 < self.world && !owners.contains_key(home) => {
-                    drop(owners.insert(*home, share))
+                    owners.insert(*home, share);
                 }
                 _ => others.push(share),
             }

@@ -178,7 +178,7 @@ fn a_step_that_does_not_come_ends_the_generation_long_after_steps_are_measured()
     story.fail(2, 1, "it did not answer");
     assert_eq!(
         story.effects()[1],
-        "persist generation 2 from 5 of a:0: a:0=0,1 b:0=2 a:1=3"
+        "persist generation 2 from 5 of a:0: a:0=0,1 a:1=2 b:0=3"
     );
     let events = story.core.status().events;
     assert!(

@@ -25,6 +25,7 @@ fn a_reload_knows_what_was_journalled_and_the_next_generation_is_higher() {
         damaged: vec![],
         metrics: Step(0),
         samples: Step(0),
+        goodput: Default::default(),
     };
     let mut after = Story::resumed(4, before.journal.clone(), disk);
     assert_eq!(after.notices(), ["recovering", "run_continued"]);
@@ -103,6 +104,7 @@ fn a_damaged_newest_checkpoint_gives_way_to_the_one_before() {
         damaged: vec![(CheckpointName::new(Step(2)), "cut".into())],
         metrics: Step(0),
         samples: Step(0),
+        goodput: Default::default(),
     };
     let after = Story::resumed(4, before.journal, disk);
     assert_eq!(after.effects(), ["persist dropped 2 Damaged", "set aside 2"]);
@@ -126,6 +128,7 @@ fn the_registry_follows_the_disk() {
         damaged: vec![],
         metrics: Step(0),
         samples: Step(0),
+        goodput: Default::default(),
     };
     let after = Story::resumed(4, before.journal, disk);
     assert_eq!(
@@ -153,6 +156,7 @@ fn a_lost_journal_is_replaced_by_the_checkpoints_and_their_data_set_binds() {
         damaged: vec![],
         metrics: Step(0),
         samples: Step(0),
+        goodput: Default::default(),
     };
     let mut story = Story::resumed(4, vec![], disk);
     story.hello(1, "a", 4);
@@ -278,6 +282,7 @@ fn a_run_whose_last_checkpoint_is_of_the_last_step_is_finished() {
         damaged: vec![],
         metrics: Step(0),
         samples: Step(0),
+        goodput: Default::default(),
     };
     let mut story = Story::resumed(4, vec![], disk);
     story.hello(1, "a", 4);

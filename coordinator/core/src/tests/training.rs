@@ -143,7 +143,7 @@ fn a_failed_trainer_costs_no_step_and_is_back_when_another_stands_by() {
         [
             "metrics 3",
             "persist committed 3",
-            "persist generation 2 from 3 of a:1: a:0=0,1 b:0=2 a:1=3",
+            "persist generation 2 from 3 of a:1: a:0=0,1 a:1=2 b:0=3",
             "truncate after 3",
             "to 1: train 2",
             "to 2: train 2"
@@ -310,7 +310,7 @@ fn replacements_are_waited_for_if_asked_to() {
         } else {
             assert!(story.core.next_deadline() <= Some(story.now_after(2_500)));
             story.wait(2_500, &[1, 2]);
-            "generation 2 from 1 of a:0: a:0=0,1 b:0=2 a:1=3"
+            "generation 2 from 1 of a:0: a:0=0,1 a:1=2 b:0=3"
         };
         assert_eq!(show_record(story.journal.last().unwrap()), expected);
     }

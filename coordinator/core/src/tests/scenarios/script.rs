@@ -192,6 +192,7 @@ impl Script {
             damaged: vec![],
             samples: Step(0),
             metrics: self.metrics,
+            goodput: Default::default(),
         };
         self.streams.clear();
         let settings = old.core.settings.clone();
