@@ -1,4 +1,4 @@
-//! `bench labels`: how far a few labels go, whether the stated accuracy holds, and whether wrong labels are named.
+//! `bench labels`: how far a few labels go, whether the stated accuracy and the confidence hold, and whether wrong labels are named.
 
 use std::path::{Path, PathBuf};
 
@@ -12,10 +12,11 @@ use crate::speed::cargo_bench;
 use crate::{json_lines, numbers, of_case};
 
 const BUDGETS: [u32; 4] = [2, 5, 10, 20];
-const CURVES: [(&str, &str); 3] = [
+const CURVES: [(&str, &str); 4] = [
     ("spread", "chosen, with --spread"),
     ("chosen", "chosen"),
-    ("random", "random images"),
+    ("random_spread", "random, with --spread"),
+    ("random", "random"),
 ];
 
 #[derive(clap::Args)]
@@ -80,7 +81,12 @@ fn report(data: &str, lines: &[Value]) -> Panel {
             let [usual, _] = [false, true].map(|is_rare| {
                 let mut own = of_case(lines, case);
                 own.retain(|line| line["per_class"] == per_class && line["rare"] == is_rare);
-                let (line, mean) = measure(data, case, &numbers(&own, "accuracy"));
+                let (mut line, mean) = measure(data, case, &numbers(&own, "accuracy"));
+                for figure in ["overconfidence", "disputed"] {
+                    if own.iter().all(|draw| draw[figure].is_number()) {
+                        line = line.with(figure, rounded(Mean::of(&numbers(&own, figure)).value));
+                    }
+                }
                 println!("{}", line.with("per_class", per_class).with("rare", is_rare));
                 mean
             });

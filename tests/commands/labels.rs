@@ -162,12 +162,14 @@ fn doubts_are_named_every_row_names_its_file_and_corrections_are_kept() {
             .replacen("\"light\"", "\"grey\"", 1);
     fixture.write("table.csv", &corrected);
     picture(&fixture, "few/light/slip.ppm", 20);
+    let said = fixture.run("m2t predict run few --labels few --to slip.csv", 0);
+    assert!(said.contains("few/light/slip.ppm (light, rather dark)"), "{said}");
+
     picture(&fixture, "few/rare/1.ppm", 22);
     picture(&fixture, "few/rare/2.ppm", 23);
     picture(&fixture, "few/typo/1.ppm", 25);
     let said = fixture.run("m2t predict run few --labels few --details --to table.csv", 0);
     for part in [
-        "few/light/slip.ppm (light, rather dark)",
         "never finds the class rare",
         "only one image is labelled with the class typo",
         "kept as table.kept.csv",

@@ -23,6 +23,8 @@ use tch::Tensor;
 /// Labels for each class on average, after each round of choosing.
 const ROUNDS: [usize; 6] = [2, 5, 7, 10, 15, 20];
 const BUDGETS: [usize; 4] = [2, 5, 10, 20];
+/// The budgets at which confidence and disputes are checked too.
+const CALIBRATED: [usize; 2] = [5, 20];
 /// The share of the images that the rare class keeps.
 const RARE: f64 = 0.02;
 /// Random images that check a classifier of chosen ones.
@@ -146,20 +148,37 @@ impl<'a> User<'a> {
             );
 
             if BUDGETS.contains(&per_class) {
-                let random = Learner::new(&part(&self.images, &(0..n).collect_vec()), None)?.fit()?;
-                let labelled = part(&self.images, &chosen);
-                let alone = Learner::new(&labelled, None)?.fit()?;
-                let spread = Learner::new(&labelled, Some(&self.unlabelled(&chosen)))?.fit()?;
-
-                for (case, classifier) in [("random", random), ("chosen", alone), ("spread", spread)] {
-                    self.print(
-                        case,
-                        json!({ "per_class": per_class, "accuracy": self.accuracy(&classifier) }),
-                    );
-                }
+                self.measure(["random", "random_spread"], &(0..n).collect_vec(), Draw::Random)?;
+                self.measure(["chosen", "spread"], &chosen, Draw::Chosen)?;
             }
         }
         Ok(chosen)
+    }
+
+    /// Labels the `images`. The `cases` name the classifiers without and with spreading.
+    fn measure(&self, cases: [&str; 2], images: &[usize], draw: Draw) -> Result<()> {
+        let labelled = part(&self.images, images);
+        let unlabelled = self.unlabelled(images);
+        let per_class = images.len() / labelled.n_classes as usize;
+
+        for (case, unlabelled) in cases.into_iter().zip([None, Some(&unlabelled)]) {
+            let learner = Learner::new(&labelled, unlabelled)?;
+            let accuracy;
+            let mut line = json!({ "per_class": per_class });
+            if self.is_rare || !CALIBRATED.contains(&per_class) {
+                accuracy = self.accuracy(&learner.fit()?);
+            } else {
+                let (classifier, unseen) = learner.calibrate(&even_folds(&labelled.classes))?;
+                let disputes = Expectation::new(&labelled, &vec![draw; images.len()], &unseen).disputes;
+                accuracy = self.accuracy(&classifier);
+                line["overconfidence"] = (self.confidence(&classifier) - accuracy).into();
+                line["disputed"] = (100.0 * disputes.len() as f64 / images.len() as f64).into();
+            }
+
+            line["accuracy"] = accuracy.into();
+            self.print(case, line);
+        }
+        Ok(())
     }
 
     /// Compares the stated accuracy with the true one: of five random labels per class, and of five chosen ones with a check.
@@ -258,6 +277,13 @@ impl<'a> User<'a> {
             }
         }
         100.0 * right / all
+    }
+
+    /// The mean, in %.
+    fn confidence(&self, classifier: &Classifier) -> f64 {
+        let guesses = classifier.classify(&self.held_out.features);
+        let sum: f64 = guesses.iter().map(|[guess, _]| f64::from(guess.confidence)).sum();
+        100.0 * sum / guesses.len() as f64
     }
 
     fn print(&self, case: &str, mut line: Value) {

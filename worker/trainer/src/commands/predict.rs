@@ -282,7 +282,7 @@ impl fmt::Display for Predicted {
         if self.summary.lacks_random_labels() {
             write!(
                 f,
-                "\nhint: to measure the accuracy and calibrate the confidence, label some random images too:\n  {}",
+                "\nhint: to measure the accuracy, label some random images too:\n  {}",
                 self.choose_command
             )?;
         }

@@ -16,9 +16,12 @@ use crate::model::{labels, to_vec};
 
 /// Each probe of the cross-validation then knows nearly as many images as the one that is kept.
 pub const N_FOLDS: usize = 10;
-/// The temperature is fitted as if so many further images had random classes, as in Platt's scaling. A few lucky labels
-/// then give no certainty.
-const N_GUESSES: f64 = 8.0;
+/// The weight of the prior on the temperature, in nats. It decides where the labels are few or all right.
+const PRIOR_WEIGHT: f64 = 2.0;
+/// The kept probe has more labels than those of the folds, and is right more often at the same margin. These factors
+/// on its sharpness were tuned, like the prior, on blood cells and clothing.
+const GAIN_OF_RIDGE: f64 = 1.05;
+const GAIN_OF_SPREADING: f64 = 1.15;
 
 #[derive(Debug)]
 pub struct Classifier {
@@ -125,8 +128,12 @@ impl<'a> Learner<'a> {
         }
 
         let sharpness = sharpness(&unseen, &self.examples.classes);
+        let gain = match self.method {
+            Method::Ridge(_) => GAIN_OF_RIDGE,
+            Method::Spreading(_) => GAIN_OF_SPREADING,
+        };
         Ok((
-            self.at_sharpness(sharpness)?,
+            self.at_sharpness(gain * sharpness)?,
             (unseen * sharpness).softmax(1, Kind::Double),
         ))
     }
@@ -169,17 +176,19 @@ pub fn even_folds(classes: &[u32]) -> Vec<usize> {
     folds
 }
 
-/// Returns the factor on `scores` [n, classes] with the least cross-entropy.
+/// Returns the most probable factor on `scores` [n, classes], which is the inverse temperature.
+///
+/// A regression to one-hot targets gives scores of one scale, so the best factor is similar on most data, and grows with
+/// the number of classes. The prior around it has heavy tails, so that labels which the features cannot predict overrule it.
 fn sharpness(scores: &Tensor, classes: &[u32]) -> f64 {
-    let n = classes.len() as f64;
     let n_classes = scores.size()[1];
-    let targets = (labels(classes).one_hot(n_classes).to_kind(Kind::Double) * n
-        + N_GUESSES / n_classes as f64)
-        / (n + N_GUESSES);
+    let targets = labels(classes).one_hot(n_classes).to_kind(Kind::Double);
+    let usual = 4.5 + 1.25 * (n_classes as f64).ln();
 
     let loss = |factor: f64| {
         let terms = (scores * factor).log_softmax(1, Kind::Double) * &targets;
-        -terms.sum(Kind::Double).double_value(&[])
+        let of_prior = PRIOR_WEIGHT * (2.0 * (factor / usual).ln().powi(2)).ln_1p();
+        of_prior - terms.sum(Kind::Double).double_value(&[])
     };
     let factors = (-50..=150).map(|step| 10f64.powf(f64::from(step) / 40.0));
     let tried = factors.map(|factor| (factor, loss(factor)));

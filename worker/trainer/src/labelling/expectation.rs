@@ -16,8 +16,11 @@ const LEAST_CHECKED: usize = 10;
 const DEPENDENCE: f64 = 1.2;
 /// Cross-validation learns from one label less in each class. That costs about this much accuracy, over the labels per class.
 const COST_OF_A_LABEL: f64 = 0.25;
-/// A label is disputed if another class is so many times as likely.
-const DISPUTING_ODDS: f64 = 3.0;
+/// A label is disputed if another class is so many times as likely, for each class that a slip could have given. People err
+/// less often than a classifier of few labels, so at lower odds most disputed labels would be right.
+const DISPUTING_ODDS: f64 = 10.0;
+/// The same for chosen images. They are chosen to differ from each other, so the other labels say less about them.
+const DISPUTING_ODDS_OF_CHOSEN: f64 = 50.0;
 /// With fewer labels, a class is missed for lack of examples, and not because one is wrong.
 const LEAST_TO_DISPUTE: usize = 3;
 
@@ -80,11 +83,20 @@ impl Expectation {
             figures.n_checked_and_found += usize::from(is_checked && *is_hit);
         }
 
+        let established = by_class
+            .iter()
+            .filter(|figures| figures.n_labelled >= LEAST_TO_DISPUTE);
+        let n_other_classes = (established.count().max(2) - 1) as f64;
         let mut disputes = Vec::new();
         for (image, of_image) in probabilities.chunks(by_class.len()).enumerate() {
             let given = examples.classes[image] as usize;
             let confidence = of_image[answers[image] as usize];
-            if confidence > DISPUTING_ODDS * of_image[given] && by_class[given].n_labelled >= LEAST_TO_DISPUTE
+            let odds = match draws[image] {
+                Draw::Chosen => DISPUTING_ODDS_OF_CHOSEN,
+                Draw::Given | Draw::Random => DISPUTING_ODDS,
+            };
+            if confidence > odds * n_other_classes * of_image[given]
+                && by_class[given].n_labelled >= LEAST_TO_DISPUTE
             {
                 disputes.push(Dispute {
                     image,

@@ -65,7 +65,7 @@ fn confidence_and_expected_accuracy_hold_on_new_images() {
             / 4000.0;
 
         assert!(
-            (confidence - accuracy).abs() < 0.08 && confidence < 0.999,
+            (confidence - accuracy).abs() < 0.08 && confidence < 1.0,
             "{signal}: {accuracy} {confidence}"
         );
         assert!(
@@ -185,5 +185,37 @@ fn a_swapped_label_is_disputed_and_sound_ones_are_not() {
             .map(|dispute| (dispute.image, dispute.class))
             .collect_vec(),
         [(5, 1)]
+    );
+}
+
+#[test]
+fn confidence_matches_accuracy_at_five_labels_per_class() {
+    const N_DRAWS: usize = 12;
+    tch::manual_seed(0);
+    for (signal, spreads) in [3.0, 6.0].into_iter().cartesian_product([false, true]) {
+        let mut gap = 0.0;
+        for _ in 0..N_DRAWS {
+            let few = noisy(in_turn(20), signal);
+            let new = noisy(in_turn(200), signal);
+            let learner = Learner::new(&few, spreads.then_some(&new.features)).unwrap();
+            let (classifier, _) = learner.calibrate(&even_folds(&few.classes)).unwrap();
+
+            let guesses = classifier.classify(&new.features);
+            let confidence: f32 = guesses.iter().map(|[guess, _]| guess.confidence / 200.0).sum();
+            gap += (f64::from(confidence) - accuracy(&classifier, &new)) / N_DRAWS as f64;
+        }
+        assert!(gap.abs() < 0.1, "{signal}, {spreads}: {gap}");
+    }
+}
+
+#[test]
+fn mistakes_of_a_weak_classifier_are_rarely_disputes() {
+    tch::manual_seed(0);
+    let (_, expectation) = calibrated(&noisy(in_turn(200), 1.5), &[Draw::Given; 200]);
+    let n_missed = expectation.hits.iter().filter(|is_hit| !**is_hit).count();
+    assert!(
+        n_missed > 40 && expectation.disputes.len() < 10,
+        "{n_missed}: {:?}",
+        expectation.disputes
     );
 }

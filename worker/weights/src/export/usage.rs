@@ -89,7 +89,7 @@ fn of_classifier(subject: Subject<'_>, head: &Head, file: &str) -> String {
     );
 
     format!(
-        "It ends with a linear classifier: {}. The softmax of its logits is a calibrated confidence. This script prints the class \
+        "It ends with a linear classifier: {}. The softmax of its logits is the confidence. This script prints the class \
          of each file that it is given:\n\n    {}\n",
         head.expectation,
         code.replace('\n', "\n    ").replace("\n    \n", "\n\n")

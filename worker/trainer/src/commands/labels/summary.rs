@@ -130,12 +130,8 @@ impl Summary {
                 )
             });
             let n_disputed = counted(self.disputed.len() as u64, "label");
-            let caveat = match self.n_checked < self.n_labelled {
-                true => "; chosen images differ from each other, so most of these may be right",
-                false => "",
-            };
             tracing::warn!(
-                "check {n_disputed} that the other labels dispute: {}{caveat}",
+                "check {n_disputed} that the other labels dispute: {}",
                 some_of(labels)
             );
         }
