@@ -81,8 +81,8 @@ pub struct Labels {
     pub class_order: Vec<String>,
     /// The name or path by which the table names each labelled image.
     pub written: BTreeMap<String, String>,
-    /// Images that were skipped because they have several classes, with these classes.
-    pub multilabel: BTreeMap<String, BTreeSet<String>>,
+    /// Images that were skipped because they have several classes, each with a sentence on where it got the second.
+    pub multilabel: BTreeMap<String, String>,
     /// The part of each image, as the name of a folder. Empty unless the table divides the images into several.
     pub parts: BTreeMap<String, String>,
     /// How each labelled image was picked.
@@ -290,8 +290,11 @@ impl Labels {
         for class in classes {
             let first = self.classes.entry(image.to_owned()).or_insert(class.clone());
             if *first != class {
-                let all = self.multilabel.entry(image.to_owned()).or_default();
-                all.extend([first.clone(), class.clone()]);
+                let problem = format!(
+                    "{} gives {image:?} several classes, {first:?} and {class:?}",
+                    row.place()
+                );
+                self.multilabel.entry(image.to_owned()).or_insert(problem);
             }
             self.class_order.push(class);
         }
@@ -303,25 +306,18 @@ impl Labels {
         if file.options.skips_multilabel {
             let lists = class_names.remove_lists();
             for (image, class) in self.classes.iter().filter(|(_, class)| lists.contains(class)) {
-                self.multilabel
-                    .entry(image.clone())
-                    .or_default()
-                    .insert(class.clone());
+                let problem = format!("{} gives {image:?} several classes, {class:?}", file.name);
+                self.multilabel.insert(image.clone(), problem);
             }
         }
-        let Some((image, classes)) = self.multilabel.first_key_value() else {
+        let Some(problem) = self.multilabel.values().next() else {
             return Ok(());
         };
 
-        let problem = format!(
-            "{} gives {image:?} several classes, {:?}",
-            file.name,
-            Vec::from_iter(classes)
-        );
         let n_images = counted(self.multilabel.len() as u64, "image");
         if self.multilabel.len() == self.classes.len() {
             return Err(format!(
-                "{problem}, and no image just one; give each image one class"
+                "{problem}; keep one class per image, since no image has just one"
             ));
         }
         if !file.options.skips_multilabel {

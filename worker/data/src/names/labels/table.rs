@@ -212,7 +212,7 @@ impl<'a> Row<'a> {
         format!("{} {problem}: \"{}\"; {advice}", self.place(), self.quoted())
     }
 
-    fn place(&self) -> String {
+    pub(super) fn place(&self) -> String {
         format!("{} {} of {}", self.unit, self.line, self.file)
     }
 

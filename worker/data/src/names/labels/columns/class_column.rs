@@ -30,12 +30,19 @@ impl Body<'_> {
                 break;
             }
         }
-        candidates.dedup_by(|one, other| self.cells(*one).eq(self.cells(*other)));
 
         let are_numbers = |column: &usize| self.cells(*column).all(is_number);
         let class = match candidates[..] {
+            [] if self.annotation_column().is_some() => {
+                return Err(self.example.refuse(
+                    "has no column with answers",
+                    "annotate some images, and export them again",
+                ));
+            }
             [] => return Ok(image + 1),
-            [column] => column,
+            [column, ref rest @ ..] if rest.iter().all(|other| self.cells(*other).eq(self.cells(column))) => {
+                column
+            }
             // Tiny-ImageNet's class and box.
             [column, ref corners @ ..]
                 if corners.len() == 4 && !are_numbers(&column) && corners.iter().all(are_numbers) =>
@@ -60,8 +67,9 @@ impl Body<'_> {
 
     /// Whether Label Studio added the column for its own use.
     pub(super) fn is_bookkeeping(&self, column: usize) -> bool {
-        let title = self.header_of(column);
-        (title == ANNOTATION_ID || BOOKKEEPING.contains(&title)) && self.annotation_column().is_some()
+        let title = key(self.header_of(column));
+        let mut known = BOOKKEEPING.into_iter().chain([ANNOTATION_ID]);
+        known.any(|known| key(known) == title) && self.annotation_column().is_some()
     }
 
     /// Whether the column has a value for a task of Label Studio that nobody has annotated.

@@ -132,6 +132,12 @@ fn label_studio_answers_never_lose_to_an_imported_column() {
 }
 
 #[test]
+fn bookkeeping_never_becomes_a_class() {
+    let refusal = refusal("Annotation Id,Image,Lead Time\n1,p1.jpg,2.5\n", &PETS);
+    assert!(refusal.contains("no column with answers"), "{refusal}");
+}
+
+#[test]
 fn json_without_classes_never_becomes_a_class() {
     for export in label_studio("rating", "stars", |_| vec![json!({ "rating": 3 })]) {
         let refusal = read(&export, &PETS, &skipping(Some("stars"))).unwrap_err();
