@@ -121,7 +121,7 @@ const FAULTS: [(u64, Make); 8] = [
 
 /// What operators do to a cluster. A new command belongs here.
 const OPERATIONS: [(u64, Make); 13] = [
-    (1, |_, _| Action::Elastic),
+    (2, |_, _| Action::Elastic),
     (2, |index, _| Action::ToggleSpeed(index)),
     (1, |index, _| Action::ShrinkMemory(index)),
     (8, |_, draw| Action::ResumeFrom(draw.below(8) * 3)),

@@ -139,7 +139,7 @@ impl Machine {
                     .get_or_insert_with(|| run_id(&welcome.output, &welcome.probe, &welcome.recipe));
                 daemon.admitted = true;
                 let info = DatasetInfo {
-                    n_samples: 24,
+                    n_samples: crate::shell::N_SAMPLES,
                     fingerprint: cluster.storage.run.into(),
                 };
                 let fetched = daemon.spool.iter().map(|spool| spool.fetched);

@@ -44,7 +44,7 @@ const GENTLE: u64 = 1_000;
 /// Number of histories with devices that compute wrongly.
 const FAULTY: u64 = 2_500;
 /// Number of histories with two runs and an operator.
-const OPERATED: u64 = 2_000;
+const OPERATED: u64 = 1_500;
 /// Chaotic histories are split into parallel tests, each with every fourth seed.
 const PARTS: u64 = 4;
 

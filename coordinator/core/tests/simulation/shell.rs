@@ -19,7 +19,8 @@ use crate::storage;
 use crate::trainer::Cluster;
 
 /// Images in the data set: three steps per epoch.
-pub(crate) const N_SAMPLES: u64 = 24;
+pub(crate) const N_SAMPLES: u64 = 48;
+pub(crate) const BATCH_PER_RANK: u32 = 4;
 
 /// How the disk of journal and metrics takes records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +68,7 @@ impl Shell {
     pub(crate) fn new(run: &str, setting: &Setting, mutation: Option<Mutation>) -> Self {
         let (total, restarts, every) = (setting.total, setting.restarts, setting.verify_every);
         let toml = format!(
-            "world = 4\nbatch = 8\nsteps = {total}\nwarmup_epochs = 1\n[run]\nkeep_checkpoints = 2\nrestarts = {restarts}\nverify_every = {every}"
+            "world = 4\nbatch = 16\nsteps = {total}\nwarmup_epochs = 1\n[run]\nkeep_checkpoints = 2\nrestarts = {restarts}\nverify_every = {every}"
         );
         let toml = toml.as_str();
         let settings = CoreSettings {

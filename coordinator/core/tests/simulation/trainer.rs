@@ -10,6 +10,7 @@ use m2t_common::{DeviceId, Generation, MachineName, Step};
 use crate::arithmetic::{Arithmetic, Outcome, Spoilers, digest, spoilers};
 use crate::history::Setting;
 use crate::machine::{Machine, members};
+use crate::shell::BATCH_PER_RANK;
 use crate::storage::Storage;
 
 /// The last step is checkpointed as well.
@@ -114,7 +115,7 @@ impl Cluster {
             } else {
                 100
             };
-            Duration::from_millis(per_image * placed.n_images(2))
+            Duration::from_millis(per_image * placed.n_images(BATCH_PER_RANK))
         }));
         let duration = *times.iter().max().unwrap();
         let own = times[group.placement.index_of(device).unwrap()];
@@ -354,7 +355,7 @@ impl Process {
 
         let own = &group.placement.devices[group.placement.index_of(&self.device).unwrap()];
         if let Some(&n_images) = own.slices.first()
-            && n_images > 2
+            && n_images > BATCH_PER_RANK
             && cluster.small.contains(&self.device)
         {
             return vec![
