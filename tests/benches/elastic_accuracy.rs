@@ -33,10 +33,10 @@ const METHODS: [(&str, &str); 2] = [
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Folder with train and val or test [default: cifar10 in M2T_SHARED/datasets, or ../shared/datasets]
+    /// Folder with train and val or test [default: a sample of cifar10 in M2T_SHARED/datasets, or ../shared/datasets]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    #[arg(long, value_name = "N", default_value_t = 240)]
+    #[arg(long, value_name = "N", default_value_t = 80)]
     steps: u64,
     #[arg(long, value_delimiter = ',', default_value = "1,2,3")]
     seeds: Vec<u32>,
@@ -48,7 +48,7 @@ pub(crate) struct Options {
 pub(crate) fn run(folder: &Path, options: &Options) -> Result<()> {
     let data = match &options.data {
         Some(data) => DataSet::of_user(data, 0)?,
-        None => DataSet::cifar10(folder)?,
+        None => sample_of_cifar10(folder)?,
     };
 
     for (method, keys) in METHODS {
@@ -78,6 +78,21 @@ pub(crate) fn run(folder: &Path, options: &Options) -> Result<()> {
         println!("{line}");
     }
     Ok(())
+}
+
+/// Takes 5,000 training and 2,000 test images, so that the search for neighbours costs less than the training.
+fn sample_of_cifar10(scratch: &Path) -> Result<DataSet> {
+    let whole = DataSet::cifar10(scratch)?.folder;
+    let sample = scratch.join("cifar10-sample");
+
+    for (part, every) in [("train", 10), ("test", 5)] {
+        for image in images(&whole.join(part))?.iter().step_by(every) {
+            let copy = sample.join(image.strip_prefix(&whole)?);
+            std::fs::create_dir_all(copy.with_file_name(""))?;
+            std::fs::copy(image, copy)?;
+        }
+    }
+    DataSet::of_user(&sample, 0)
 }
 
 /// Replaces the run in the folder `run`.

@@ -97,6 +97,7 @@ const IN_TURN: &[&[&str]] = &[
         "^(byol|ending)_.*::float(64|_sum)",
         "^(history|shares)_.*::float(64|_sum)",
         "^resnet18_lars_.*::float(64|_sum)",
+        "^elastic_.*::(float_sum|bfloat16)|^elastic_infonce.*::float64",
     ],
     // Real trainers that lose a machine. The core has two such tests.
     &[

@@ -57,7 +57,7 @@ CASES = {
     "elastic_sgd_2ranks_global": {"ranks": 2, "slices": [5, 7, 4], "optimizer": "sgd", "lr": 0.02, "steps": 3}
     | {"warm_start": {"encoder_statistics": "batch", "frozen_steps": 0, "encoder_lr_share": 1.0}},
     "elastic_infonce_2ranks_global": {"ranks": 2, "slices": [10, 6], "optimizer": "sgd", "lr": 0.02, "steps": 3}
-    | {"loss": "infonce_student", "temperature": 0.1}
+    | {"loss": "infonce_student", "temperature": 0.5}
     | {"warm_start": {"encoder_statistics": "batch", "frozen_steps": 0, "encoder_lr_share": 1.0}},
 }
 
