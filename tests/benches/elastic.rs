@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Error, Result};
 use m2t_common::protocol::status::PhaseName;
-use testbed::measurement::Measurement;
+use testbed::measurement::{Measurement, median};
 use testbed::{Cluster, ClusterSettings, Fleet, FleetSettings, Steps};
 
 /// As in the published run on 128 GPUs.
@@ -117,7 +117,7 @@ fn wait_for_step_after(cluster: &Cluster, generation: u64) {
         .wait_for("the next generation", |steps| steps.first_after(generation));
 }
 
-/// Times `n_steps` steps, from the next one that ends.
+/// Times `n_steps` steps, from the next one that ends. The median leaves out those with a checkpoint or a verification.
 fn steps_per_second(cluster: &Cluster, n_steps: u32) -> f64 {
     let mut steps = cluster.steps();
     let earlier = steps.wait_for("a step", Steps::last);
@@ -127,9 +127,14 @@ fn steps_per_second(cluster: &Cluster, n_steps: u32) -> f64 {
         })
     };
 
-    let first = reach(earlier.step + 1);
-    let last = reach(first.step + u64::from(n_steps));
-    (last.step - first.step) as f64 / (last.at - first.at).as_secs_f64()
+    let mut last = reach(earlier.step + 1);
+    let mut speeds = Vec::new();
+    for _ in 0..n_steps {
+        let next = reach(last.step + 1);
+        speeds.push((next.step - last.step) as f64 / (next.at - last.at).as_secs_f64());
+        last = next;
+    }
+    median(&speeds)
 }
 
 fn kept(case: &str, share: f64) -> Measurement {

@@ -89,8 +89,9 @@ fn a_stopped_run_becomes_elastic_with_the_option_and_its_report_shows_that() {
     cluster.expect_exit(0);
 
     let mut report = cluster.program("m2t");
+    report.current_dir(cluster.path("."));
     Process::start("m2t report", report.arg("report").arg(cluster.output())).expect_exit(0);
-    let page = std::fs::read_to_string(cluster.output().join("report.html")).unwrap();
+    let page = std::fs::read_to_string(cluster.path("report.html")).unwrap();
     for text in ["Goodput", "Elastic batches", "in 50 steps"] {
         assert!(page.contains(text), "{text}");
     }

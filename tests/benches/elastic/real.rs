@@ -68,6 +68,7 @@ fn eight_ranks(folder: &Path) -> ClusterSettings {
     let mut settings = ClusterSettings::endless(folder);
     let checkpoints = format!("keep_checkpoints = 1000\ncheckpoint_every = {CHECKPOINT_EVERY}");
     settings.experiment = settings.experiment.replace("keep_checkpoints = 3", &checkpoints);
+    settings.experiment = settings.experiment.replace("pixels = 32", "pixels = 16");
     settings.world = 8;
     settings
 }
@@ -84,6 +85,7 @@ impl LimitedCluster {
 
         // The epochs are so short that measuring the features after each would dominate.
         settings.experiment += "measured_images = 0\n";
+        settings.experiment = settings.experiment.replace("channels = 16", "channels = 8");
         settings.min_devices = None;
         let mut cluster = Cluster::new(settings);
         cluster.coordinator_options = vec![format!("--start-devices={}", shares.len())];
