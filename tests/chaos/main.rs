@@ -37,7 +37,7 @@ const FAKE_STEP: Duration = Duration::from_millis(200);
 
 #[test]
 fn chaos_with_real_trainers() {
-    for options in Variants::asked_for().one_of(["", "--elastic --seconds 30"]) {
+    for options in Variants::asked_for().one_of(["", "--elastic --machines 3 --seconds 30"]) {
         chaos("real", options);
     }
 }
