@@ -84,13 +84,13 @@ impl<'a> Learner<'a> {
     pub fn new(examples: &'a Examples, unlabelled: Option<&Tensor>) -> anyhow::Result<Self> {
         let features = examples.features.to_kind(Kind::Double);
         let lengths = features.norm_scalaropt_dim(2, [1], false);
-        let length = lengths.mean(None).double_value(&[]).max(f64::MIN_POSITIVE);
+        let length = lengths.mean(None).double_value(&[]).max(f32::MIN_POSITIVE.into());
         let rows = features / length;
 
         let method = match unlabelled {
             Some(unlabelled) => {
                 let all = Tensor::cat(&[&examples.features, unlabelled], 0);
-                Method::Spreading(Graph::new(all / length.max(f32::MIN_POSITIVE.into())))
+                Method::Spreading(Graph::new(all / length))
             }
             None => {
                 let path = RidgePath::of_rows(&rows, &examples.classes, examples.n_classes)?;
