@@ -4,6 +4,7 @@
 //! If such a group fails before its first step, the next one has equal numbers. If that fails too, the numbers were not the
 //! cause, and all GPUs take part again. They also get another chance whenever a GPU comes or goes.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use m2t_common::{DeviceId, MachineName};
@@ -66,6 +67,19 @@ fn largest_equal_group(devices: &[DeviceId], world: usize) -> Vec<DeviceId> {
     let mut machines = Vec::from_iter(by_machine(devices).into_values());
     machines.sort_by_key(|own| own.first().copied() != devices.first());
 
+    // Without links between the rails, only GPUs with the same index reach each other.
+    let n_with = |index| devices.iter().filter(|device| device.index == index).count();
+    let of_first = devices.first().map(|device| device.index);
+    for own in &mut machines {
+        own.sort_by_cached_key(|device| {
+            (
+                Some(device.index) != of_first,
+                Reverse(n_with(device.index)),
+                device.index,
+            )
+        });
+    }
+
     let mut largest = Vec::new();
     for n_each in 1..=machines.first().map_or(0, Vec::len) {
         let parts = machines.iter().filter_map(|own| own.get(..n_each));
@@ -92,6 +106,19 @@ mod tests {
     use m2t_common::DeviceIndex;
 
     use super::*;
+
+    #[test]
+    fn machines_keep_the_gpus_with_the_same_indices() {
+        let devices = [("a", 0), ("a", 1), ("a", 2), ("b", 0), ("b", 2)].map(|(machine, index)| DeviceId {
+            machine: machine.parse().unwrap(),
+            index: DeviceIndex(index),
+        });
+        let group = largest_equal_group(&devices, 6);
+        assert_eq!(
+            Vec::from_iter(group.iter().map(ToString::to_string)),
+            ["a:0", "a:2", "b:0", "b:2"]
+        );
+    }
 
     #[test]
     fn the_largest_equal_group_drops_a_machine_or_a_gpu_of_each() {
