@@ -122,6 +122,8 @@ pub struct RunConfig {
     pub folds: u32,
     /// Whether a sample of images has every class.
     pub stratified: bool,
+    /// Whether evaluations count duplicates like other images.
+    pub keep_duplicates: bool,
     /// Whether the student is evaluated beside the teacher.
     pub evaluate_student: bool,
     /// The most training images of a light evaluation.
@@ -216,6 +218,7 @@ pub(super) fn with_defaults<'de, D: Deserializer<'de>>(deserializer: D) -> Resul
     let mut keys = Map::<String, Value>::deserialize(deserializer)?;
     // Its samples must stay those of the run's first evaluation.
     keys.entry("stratified").or_insert(json!(false));
+    keys.entry("keep_duplicates").or_insert(json!(true));
     for (key, default) in presets::defaults()["run"].as_table().into_iter().flatten() {
         if !IN_EVERY_FILE.contains(&key.as_str()) {
             keys.entry(key).or_insert_with(|| json!(default));

@@ -61,7 +61,7 @@ pub struct Evaluator {
     /// Whether they lie apart from training images without labels, so that [`Self::look_for_copies`] must find that number.
     pub may_be_copied: bool,
     /// Whether duplicates count like other images, as in published figures.
-    pub keeps_duplicates: bool,
+    keeps_duplicates: bool,
     /// What the first evaluation has found, for the later ones.
     photographs: Arc<Mutex<Option<Photographs>>>,
     /// If not 0, both sets are merged, and each of so many parts is held out once.

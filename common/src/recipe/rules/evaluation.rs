@@ -42,6 +42,9 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     if begun.is_some_and(|begun| !begun.run.stratified) {
         draft.choose("run.stratified", false, "as the run began");
     }
+    if begun.is_some_and(|begun| begun.run.keep_duplicates) {
+        draft.choose("run.keep_duplicates", true, "as the run began");
+    }
 }
 
 impl Work {

@@ -210,6 +210,7 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
         classifiers: vec![by],
         limits: None,
         is_stratified: true,
+        keeps_duplicates: options.keep_duplicates,
         n_folds: options.folds,
     };
     let n_folds = options.folds;
@@ -218,11 +219,10 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
         u64::from(n_folds) <= n,
         "{n_folds} folds of {n} images are too many; give fewer"
     );
-    let mut evaluator = match &val {
+    let evaluator = match &val {
         Some(val) => Evaluator::new(settings, &train, val)?,
         None => Evaluator::within(settings, &train, &HashSet::new())?,
     };
-    evaluator.keeps_duplicates = options.keep_duplicates;
 
     let encoder = &mut own.opened.encoder;
     if side == Some(EncoderKind::Random) {

@@ -26,6 +26,8 @@ pub struct EvaluationSettings {
     pub limits: Option<[u64; 2]>,
     /// Whether samples have every class.
     pub is_stratified: bool,
+    /// Whether duplicates count like other images.
+    pub keeps_duplicates: bool,
     /// Of a cross-validation; 0 for none.
     pub n_folds: u32,
 }
@@ -40,6 +42,7 @@ impl EvaluationSettings {
             limits: (run.evaluate == EvaluationMode::Light)
                 .then_some([run.light_training_images, run.light_held_out_images]),
             is_stratified: run.stratified,
+            keeps_duplicates: run.keep_duplicates,
             n_folds: run.folds,
         }
     }
@@ -111,7 +114,7 @@ impl Evaluator {
             classifiers: settings.classifiers,
             n_trained: Arc::new(0.into()),
             may_be_copied: false,
-            keeps_duplicates: false,
+            keeps_duplicates: settings.keeps_duplicates,
             photographs: Arc::default(),
             n_folds: u64::from(n_folds).min(n) as usize,
             memory,
@@ -135,7 +138,10 @@ impl Evaluator {
         let n = train.n_samples();
         let folders = Folders::of(&[&train]);
         // No image is decoded yet, so only names show the versions of a photograph.
-        let versions = Duplicates::none(n as usize).with_versions(&[&train]);
+        let mut versions = Duplicates::none(n as usize);
+        if !settings.keeps_duplicates {
+            versions = versions.with_versions(&[&train]);
+        }
         let entries = train.entries().zip(versions.groups.firsts());
         let members = Vec::from_iter(entries.map(|(entry, first)| Member::new(entry, &folders, first)));
 
