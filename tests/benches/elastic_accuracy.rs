@@ -20,8 +20,6 @@ use crate::{numbers, programs};
 
 const WORLD: u32 = 4;
 const STEPS_PER_GENERATION: u64 = 10;
-/// The machines of each generation, in a cycle. Those beyond the world are spares.
-const DISTURBED: [u32; 6] = [4, 3, 5, 3, 6, 3];
 const TINY: &str = "channels=8 stem=imagenet hidden_dim=128 low_dim=32 batch=64 cpu_kernels=m2t";
 const METHODS: [(&str, &str); 2] = [
     ("momentum2_teacher", "loss=distance"),
@@ -40,6 +38,9 @@ pub(crate) struct Options {
     steps: u64,
     #[arg(long, value_delimiter = ',', default_value = "1,2,3")]
     seeds: Vec<u32>,
+    /// The machines of each generation, in a cycle. Those beyond the four ranks are spares
+    #[arg(long, value_delimiter = ',', default_value = "4,3,5,3,6,3", value_parser = clap::value_parser!(u32).range(1..))]
+    machines: Vec<u32>,
     /// Override a key of the recipe; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
@@ -64,7 +65,12 @@ pub(crate) fn run(folder: &Path, options: &Options) -> Result<()> {
             let recipe = resolve(source, &sets, Some(WORLD))?;
 
             undisturbed.push(train(&folder.join("undisturbed"), &data, &recipe, &[WORLD])?);
-            disturbed.push(train(&folder.join("disturbed"), &data, &recipe, &DISTURBED)?);
+            disturbed.push(train(
+                &folder.join("disturbed"),
+                &data,
+                &recipe,
+                &options.machines,
+            )?);
         }
 
         let random = programs::accuracy_on(1, "knn", &folder.join("undisturbed"), &data, &["--side=random"])?;

@@ -166,15 +166,7 @@ impl JournalState {
                 self.note_difference();
                 self.desynced.extend(devices.iter().cloned());
             }
-            JournalRecord::NoMajority { step } => {
-                self.note_difference();
-                let members = self.placement.devices.iter().map(|placed| placed.device.clone());
-                self.desynced.extend(members);
-                self.outdated.clone_from(&self.ever_placed);
-                self.paused = true;
-                self.paused_by = Some(PauseCause::NoMajority);
-                self.no_majority = Some(*step);
-            }
+            JournalRecord::NoMajority { step } => self.pause_without_majority(*step),
             JournalRecord::Verified { step, check } => self.checks.pass(*step, check),
             JournalRecord::Mismatched(ruling) => self.rule_finally(ruling),
             JournalRecord::Ruled(ruling) => self.rule(ruling),
@@ -287,6 +279,17 @@ impl JournalState {
         if self.finished_at() == Some(name.step()) {
             self.reopen();
         }
+    }
+
+    fn pause_without_majority(&mut self, step: Step) {
+        self.note_difference();
+        let members = self.placement.devices.iter().map(|placed| placed.device.clone());
+        self.desynced.extend(members);
+        self.outdated.clone_from(&self.ever_placed);
+
+        self.paused = true;
+        self.paused_by = Some(PauseCause::NoMajority);
+        self.no_majority = Some(step);
     }
 
     fn note_difference(&mut self) {

@@ -31,7 +31,7 @@ impl Core {
         match command.clone() {
             OperatorCommand::Pause if !self.journal.paused => self.reply_after(JournalRecord::Paused, reply),
             OperatorCommand::Elastic if !self.journal.is_elastic => {
-                self.reply_after(JournalRecord::Elastic, reply)
+                self.reply_after(JournalRecord::Elastic, reply);
             }
             OperatorCommand::Resume => self.reply_after(JournalRecord::Resumed, reply),
             OperatorCommand::ResumeFrom(step) => self.reply_after(JournalRecord::ResumedFrom { step }, reply),

@@ -117,38 +117,42 @@ const SCALING: m2t_common::protocol::report::LossScaling = m2t_common::protocol:
     n_repeats: 2,
 };
 
+fn full_step_report() -> StepReport {
+    StepReport {
+        step: Step(4),
+        loss: 0.1 + 0.2,
+        loss_by_rank: vec![f64::MIN_POSITIVE, 3.9],
+        gradient_norm: 1e-300,
+        scaling: Some(SCALING),
+        duration: Duration::from_nanos(1_234_567_891),
+        data_wait: Duration::ZERO,
+        peer_wait: Some(Duration::from_millis(3)),
+        bottleneck: Some(LoaderStage::Read),
+        replaced: vec![ReplacedFile {
+            sample: Sample(7),
+            by: Sample(8),
+            path: "n01/a.JPEG".into(),
+            reason: "the file is empty".into(),
+        }],
+        state_digest: Some("abc".into()),
+        check: Some(passed_check()),
+        samples: vec![RankSamples {
+            rank: Rank(3),
+            samples: vec![Sample(7), Sample(u64::MAX)],
+            first: 5,
+        }],
+        measures: Measures::from([("feature_spread".into(), 0.25)]),
+        initial_measures: Measures::from([("any_2".into(), -1e300)]),
+    }
+}
+
 fn all_news() -> Vec<DeviceEvent> {
     vec![
         DeviceEvent::Rendezvous {
             rendezvous: Rendezvous(vec![0, 255, 7]),
         },
         DeviceEvent::Ready { step: Step(3) },
-        DeviceEvent::Stepped(StepReport {
-            step: Step(4),
-            loss: 0.1 + 0.2,
-            loss_by_rank: vec![f64::MIN_POSITIVE, 3.9],
-            gradient_norm: 1e-300,
-            scaling: Some(SCALING),
-            duration: Duration::from_nanos(1_234_567_891),
-            data_wait: Duration::ZERO,
-            peer_wait: Some(Duration::from_millis(3)),
-            bottleneck: Some(LoaderStage::Read),
-            replaced: vec![ReplacedFile {
-                sample: Sample(7),
-                by: Sample(8),
-                path: "n01/a.JPEG".into(),
-                reason: "the file is empty".into(),
-            }],
-            state_digest: Some("abc".into()),
-            check: Some(passed_check()),
-            samples: vec![RankSamples {
-                rank: Rank(3),
-                samples: vec![Sample(7), Sample(u64::MAX)],
-                first: 5,
-            }],
-            measures: Measures::from([("feature_spread".into(), 0.25)]),
-            initial_measures: Measures::from([("any_2".into(), -1e300)]),
-        }),
+        DeviceEvent::Stepped(full_step_report()),
         DeviceEvent::Checkpointed(checkpoint()),
         DeviceEvent::OutOfMemory { n_images: 43 },
         DeviceEvent::NotConnected {
@@ -383,6 +387,34 @@ fn every_message_to_a_daemon_survives_the_wire() {
     }
 }
 
+fn machine_status() -> MachineStatus {
+    MachineStatus {
+        name: "a".parse().unwrap(),
+        address: "::1".into(),
+        state: "training".into(),
+        activity: MachineActivity::Training,
+        silent_for: Duration::from_millis(1),
+        network: None,
+        devices: vec![DeviceStatus {
+            index: DeviceIndex(0),
+            kind: "cpu".into(),
+            ranks: vec![Rank(0), Rank(1)],
+            shard: 0..32,
+            step: Step(7),
+            data_wait: 0.25,
+            bottleneck: Some(LoaderStage::Decode),
+            slow_files: vec!["n01/a.JPEG".into()],
+            is_quarantined: true,
+            times: Some(m2t_common::protocol::pace::StepTimes {
+                compute: Duration::from_millis(3),
+                data: Duration::from_millis(2),
+                peers: Duration::from_millis(1),
+            }),
+            slowdown: Some(1.5),
+        }],
+    }
+}
+
 fn status(phase: PhaseName) -> Status {
     Status {
         teacher_pass: Some(m2t_common::protocol::report::TeacherPass { done: 64, of: 200 }),
@@ -414,31 +446,7 @@ fn status(phase: PhaseName) -> Status {
         batch_per_rank: 16,
         min_devices: 3,
         waits: vec![("machine lost".into(), Duration::from_secs(3))],
-        machines: vec![MachineStatus {
-            name: "a".parse().unwrap(),
-            address: "::1".into(),
-            state: "training".into(),
-            activity: MachineActivity::Training,
-            silent_for: Duration::from_millis(1),
-            network: None,
-            devices: vec![DeviceStatus {
-                index: DeviceIndex(0),
-                kind: "cpu".into(),
-                ranks: vec![Rank(0), Rank(1)],
-                shard: 0..32,
-                step: Step(7),
-                data_wait: 0.25,
-                bottleneck: Some(LoaderStage::Decode),
-                slow_files: vec!["n01/a.JPEG".into()],
-                is_quarantined: true,
-                times: Some(m2t_common::protocol::pace::StepTimes {
-                    compute: Duration::from_millis(3),
-                    data: Duration::from_millis(2),
-                    peers: Duration::from_millis(1),
-                }),
-                slowdown: Some(1.5),
-            }],
-        }],
+        machines: vec![machine_status()],
         progress: Some(RunProgress {
             step: Step(7),
             total_steps: 100,

@@ -129,7 +129,7 @@ impl World {
                 }
             }
             Action::ToggleData(index) => {
-                toggle(&mut self.cluster.without_data, device_of(&self.machines, index))
+                toggle(&mut self.cluster.without_data, device_of(&self.machines, index));
             }
             Action::ToggleRoom(index) => self.cluster.storage.toggle_room(&self.machines[pick(index)].name),
             Action::DamageCheckpoints(n_checkpoints) => self.cluster.storage.damage(n_checkpoints),
@@ -153,7 +153,7 @@ impl World {
             Action::ShrinkMemory(index) => drop(self.cluster.small.insert(device_of(&self.machines, index))),
             Action::Begin => self.ask(OperatorCommand::Begin),
             Action::Dismiss(index) => {
-                self.ask(OperatorCommand::Dismiss(self.machines[pick(index)].name.clone()))
+                self.ask(OperatorCommand::Dismiss(self.machines[pick(index)].name.clone()));
             }
             Action::PowerOff(index) => self.power_off(pick(index)),
             Action::StopAndWait(way) => self.stop_and_wait(way),
@@ -330,7 +330,7 @@ impl World {
                 match &message {
                     _ if cluster.storage.run == run => {}
                     ToMachine::Welcome(_) | ToMachine::Refuse { .. } | ToMachine::Dismiss(_) => {
-                        own.forget_run(cluster)
+                        own.forget_run(cluster);
                     }
                     // On a real stream, nothing overtakes the welcome.
                     _ => return,

@@ -102,10 +102,8 @@ impl TrainingLoop<'_> {
         let position = self.trainer.group().index();
         let checked = pairs.iter().filter(|pair| pair.checker == position);
         let first = self.own_fingerprints(own, &check)?;
-        let second = self.load_and_compute(
-            checked.map(|pair| self.context.slices[pair.slice]).collect(),
-            &check,
-        )?;
+        let checked_slices: Vec<Slice> = checked.map(|pair| self.context.slices[pair.slice]).collect();
+        let second = self.load_and_compute(&checked_slices, &check)?;
 
         let n_slices = self.context.slices.len();
         let first = self.exchange(&first, n_slices, &check)?;
@@ -166,7 +164,7 @@ impl TrainingLoop<'_> {
 
     /// Lets every device compute the disputed slice, and its trial step unless the files explain the difference.
     fn testimonies(&mut self, dispute: &Compared<'_>, check: &Check) -> Result<Vec<Testimony>, GroupExit> {
-        let computed = self.load_and_compute(vec![self.context.slices[dispute.pair.slice]], check)?;
+        let computed = self.load_and_compute(&[self.context.slices[dispute.pair.slice]], check)?;
         // Read before the trial step, whose own lack of memory excuses no earlier result.
         let has_lacked_memory = self.past.arithmetic.has_lacked_memory(self.trial())?;
         let has_equal_files = dispute.of_owner.files == dispute.of_checker.files;
@@ -236,7 +234,7 @@ impl TrainingLoop<'_> {
     fn own_fingerprints(&mut self, own: &OwnStep<'_>, check: &Check) -> Result<ByRow, GroupExit> {
         let DeviceBatch { batch, uploaded } = own.loaded;
         if batch.slices.iter().any(|slice| slice.precomputed.is_some()) {
-            return self.load_and_compute(self.context.own_slices.clone(), check);
+            return self.load_and_compute(&self.context.own_slices, check);
         }
         if !self.device.always_repeats(&self.context.config.recipe.run) {
             return self.compute_repeatably(own.loaded, check);
@@ -254,7 +252,7 @@ impl TrainingLoop<'_> {
         Ok(fingerprints)
     }
 
-    fn load_and_compute(&mut self, slices: Vec<Slice>, check: &Check) -> Result<ByRow, GroupExit> {
+    fn load_and_compute(&mut self, slices: &[Slice], check: &Check) -> Result<ByRow, GroupExit> {
         if slices.is_empty() {
             return Ok(ByRow::new());
         }
@@ -270,11 +268,11 @@ impl TrainingLoop<'_> {
             context,
             loading,
             self.device.device,
-            slices.clone(),
+            slices.to_vec(),
             step..step + 1,
         )?;
 
-        let loaded = within_memory(context, &slices, || feed.batch(|event| context.send(event)))?;
+        let loaded = within_memory(context, slices, || feed.batch(|event| context.send(event)))?;
         self.compute_repeatably(&loaded, check)
     }
 
