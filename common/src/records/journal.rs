@@ -66,7 +66,8 @@ pub struct JournalState {
     pub desynced: BTreeSet<DeviceId>,
     /// Devices that may keep the state of a step that was undone, until they have received another.
     pub outdated: BTreeSet<DeviceId>,
-    ever_placed: BTreeSet<DeviceId>,
+    /// The newest generation of each device that was ever placed.
+    last_placed: BTreeMap<DeviceId, Generation>,
     pub checks: Checks,
     pub rollbacks: Rollbacks,
     /// Whether the run is to be paused. The phase follows once the state is saved.
@@ -175,6 +176,7 @@ impl JournalState {
             JournalRecord::Acquitted { device } => {
                 self.checks.faulty.retain(|faulty| faulty.device != *device);
             }
+            JournalRecord::Outdated { device } => drop(self.outdated.insert(device.clone())),
             JournalRecord::Renewed => {
                 self.renew_members();
                 if !matches!(self.start_from, Some(StateSource::Peer { .. })) {
@@ -229,7 +231,8 @@ impl JournalState {
         self.forget_steps_after(start);
         self.start_from = Some(start_from.clone());
         let members = placement.devices.iter().map(|placed| placed.device.clone());
-        self.ever_placed.extend(members);
+        self.last_placed
+            .extend(members.map(|device| (device, generation)));
         placement.update_preferred_ranks(&mut self.preferred_ranks);
     }
 
@@ -285,7 +288,7 @@ impl JournalState {
         self.note_difference();
         let members = self.placement.devices.iter().map(|placed| placed.device.clone());
         self.desynced.extend(members);
-        self.outdated.clone_from(&self.ever_placed);
+        self.outdated.extend(self.last_placed.keys().cloned());
 
         self.paused = true;
         self.paused_by = Some(PauseCause::NoMajority);
@@ -322,7 +325,7 @@ impl JournalState {
 
     /// Whether a device of this machine has ever hosted ranks.
     pub fn has_placed(&self, machine: &MachineName) -> bool {
-        self.ever_placed.iter().any(|device| device.machine == *machine)
+        self.last_placed.keys().any(|device| device.machine == *machine)
     }
 
     /// Whether the newest generation is over and its state is no longer in memory.

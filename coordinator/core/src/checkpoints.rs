@@ -80,7 +80,7 @@ impl CheckpointHandler<'_> {
         let name = found.report.name.clone();
         let is_known = self.journal.checkpoints.contains_key(&name);
         let generation = found.origin.as_ref().map(|origin| origin.generation);
-        if !is_known && self.journal.rollbacks.has_undone(generation, name.step()) {
+        if !is_known && self.journal.has_undone(generation, name.step()) {
             self.out.push(Effect::SetAsideCheckpoint(name.clone()));
             return self.out.notify(Notice::UndoneCheckpoint { name });
         }
@@ -319,12 +319,10 @@ impl Core {
                     name: name.clone(),
                     generation,
                 });
-                self.notify(
-                    match self.journal.rollbacks.has_undone(Some(generation), report.step) {
-                        true => Notice::UndoneCheckpoint { name },
-                        false => Notice::Suspect { name, agreed },
-                    },
-                );
+                self.notify(match self.journal.has_undone(Some(generation), report.step) {
+                    true => Notice::UndoneCheckpoint { name },
+                    false => Notice::Suspect { name, agreed },
+                });
             }
         } else if report.step <= self.progress.committed && self.phase.outcome().is_none() {
             self.checkpoint_handler().verify(report);

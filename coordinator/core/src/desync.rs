@@ -112,12 +112,29 @@ impl Core {
         }
     }
 
+    /// Distrusts the state of `step` that a device keeps, if the run has computed that step again without it. With other
+    /// slices, or on GPUs, equal steps do not mean equal states.
+    pub(crate) fn distrust_repeated(&mut self, device: &DeviceId, step: Step) {
+        let has_gpus = self
+            .members
+            .get(&device.machine)
+            .is_some_and(|machine| machine.hello.has_gpus());
+        if (self.journal.is_elastic || has_gpus)
+            && self.journal.is_repeated_without(device, step)
+            && !self.journal.outdated.contains(device)
+        {
+            self.persist(JournalRecord::Outdated {
+                device: device.clone(),
+            });
+            self.phase.drop_survivor(device);
+        }
+    }
+
     /// Whether a checkpoint that was finished after its generation had ended may contain a wrong state.
     pub(crate) fn is_suspect(&self, writer: &DeviceId, generation: Generation, step: Step) -> bool {
         let undecided = self.journal.no_majority.is_some() && matches!(self.phase, Phase::Paused);
         let may_differ = undecided || self.journal.desynced.contains(writer);
-        (may_differ && step > self.journal.last_agreed)
-            || self.journal.rollbacks.has_undone(Some(generation), step)
+        (may_differ && step > self.journal.last_agreed) || self.journal.has_undone(Some(generation), step)
     }
 }
 

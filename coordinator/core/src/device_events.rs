@@ -217,6 +217,7 @@ impl Core {
             return;
         }
 
+        self.distrust_repeated(device, step);
         self.members
             .set_idle(device, IdleTrainer::Standby { state: Some(step) });
         self.survivor_quiesced(device, step);

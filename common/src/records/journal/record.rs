@@ -111,6 +111,10 @@ pub enum JournalRecord {
     Acquitted {
         device: DeviceId,
     },
+    /// The device keeps a step that the run has computed again without it, perhaps with another result.
+    Outdated {
+        device: DeviceId,
+    },
     /// All members of the newest generation have its first state. Written only if one may have kept a wrong one.
     Renewed,
     /// A finished run trains on from this step, with the longer schedule of this recipe.

@@ -1,13 +1,14 @@
 //! Steps that were undone, after a mismatch or by an operator, and the way back to the last of them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use super::JournalState;
 use crate::protocol::report::{CheckpointReport, ReplacedFile};
 use crate::protocol::verification::MismatchReport;
 use crate::records::ledger::Ledger;
 use crate::records::undone::{Rollback, UndoneStates};
-use crate::{Generation, Step};
+use crate::{DeviceId, Generation, Step};
 
 #[derive(Debug, Default)]
 pub struct Rollbacks {
@@ -37,13 +38,6 @@ impl Rollbacks {
         !self.all.is_empty()
     }
 
-    /// Whether the state of `step` that `generation` computed was undone.
-    pub fn has_undone(&self, generation: Option<Generation>, step: Step) -> bool {
-        self.all
-            .iter()
-            .any(|rollback| rollback.has_undone(generation, step))
-    }
-
     /// Returns the earliest step to which the run went back during or after `generation`.
     pub(super) fn earliest_since(&self, generation: Generation) -> Option<Step> {
         let later = self
@@ -66,6 +60,30 @@ impl JournalState {
         self.checks
             .doubted_after
             .or(is_rolled_back.then(|| self.start_step()))
+    }
+
+    /// Whether the state of `step` that `generation` computed no longer counts. An elastic run gets another state when it
+    /// repeats a step.
+    pub fn has_undone(&self, generation: Option<Generation>, step: Step) -> bool {
+        let is_replaced = self.is_elastic && generation.is_some_and(|own| self.is_repeated(own, step));
+        is_replaced
+            || self
+                .rollbacks
+                .all
+                .iter()
+                .any(|rollback| rollback.has_undone(generation, step))
+    }
+
+    /// Whether the run has gone back before `step` since this device last took part.
+    pub fn is_repeated_without(&self, device: &DeviceId, step: Step) -> bool {
+        self.last_placed
+            .get(device)
+            .is_some_and(|last| self.is_repeated(*last, step))
+    }
+
+    fn is_repeated(&self, generation: Generation, step: Step) -> bool {
+        let mut later = self.starts.range((Bound::Excluded(generation), Bound::Unbounded));
+        later.any(|(_, start)| *start < step)
     }
 
     pub fn undone_states(&self) -> Option<UndoneStates> {
@@ -142,7 +160,7 @@ impl JournalState {
 
         // No state in memory counts any more.
         self.start_from = None;
-        self.outdated.clone_from(&self.ever_placed);
+        self.outdated.extend(self.last_placed.keys().cloned());
         self.last_differed = self.generation;
         self.last_agreed = self.last_agreed.min(to);
 

@@ -238,3 +238,24 @@ fn a_device_without_memory_for_a_larger_slice_gets_smaller_ones() {
     assert!(fleet.run(2) > 0.72);
     assert_eq!(fleet.story.core.journal.placement.devices[0].slices, [22, 21]);
 }
+
+#[test]
+fn a_device_that_returns_with_a_step_of_other_slices_receives_the_state() {
+    for (kept, must_receive) in [(1, false), (2, true)] {
+        let mut fleet = Fleet::new(4, &[1; 4], "elastic = true");
+        fleet.run(1);
+        fleet.lose(0);
+        fleet.run(1);
+
+        fleet.attach(0, 1);
+        fleet.story.hold(&[(0, 0)], kept);
+        fleet.run(1);
+        let Some(StateSource::Peer { device, desynced, .. }) = &fleet.story.core.journal.start_from else {
+            panic!("the group grows from memory");
+        };
+        assert_eq!(
+            (device.to_string(), !desynced.is_empty()),
+            ("m1:0".to_owned(), must_receive)
+        );
+    }
+}

@@ -79,6 +79,7 @@ pub(super) fn show_record(record: &JournalRecord) -> String {
         JournalRecord::Ruled(ruling) => {
             format!("mismatch {}, good {}", ruling.report.step, ruling.report.counts)
         }
+        JournalRecord::Outdated { device } => format!("outdated {device}"),
         JournalRecord::Elastic => "elastic".to_owned(),
         JournalRecord::Speeds { .. } => "speeds".to_owned(),
         JournalRecord::WentBack { to, .. } => format!("back to {to}"),

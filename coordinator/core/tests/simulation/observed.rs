@@ -95,6 +95,7 @@ pub(crate) struct Observed {
     pub(crate) metrics: Step,
     /// The newest generation when steps were last undone or restored.
     pub(crate) rolled_back: Generation,
+    pub(crate) is_elastic: bool,
     pub(crate) paused: bool,
     pub(crate) set_aside: BTreeSet<MachineName>,
     /// Open streams, and the machine at the other end.
@@ -136,6 +137,7 @@ impl Observed {
             counted: Step(0),
             metrics: Step(0),
             rolled_back: Generation(0),
+            is_elastic: false,
             paused: false,
             set_aside: BTreeSet::new(),
             streams: BTreeMap::new(),
@@ -433,9 +435,13 @@ impl Observed {
                 self.continue_from(self.on_disk());
             }
             JournalRecord::Acquitted { device } => drop(self.suspects.quarantined.remove(device)),
+            JournalRecord::Outdated { device } => {
+                self.suspects.outdated.insert(device.clone());
+                self.survivors.remove(device);
+            }
+            JournalRecord::Elastic => self.is_elastic = true,
             JournalRecord::Renewed => self.suspects.renew(self.placements.values().next_back()),
             JournalRecord::Run { .. }
-            | JournalRecord::Elastic
             | JournalRecord::Speeds { .. }
             | JournalRecord::Verified { .. }
             | JournalRecord::Mismatched(_)

@@ -8,6 +8,12 @@ pub(super) fn check(seen: &Observed, event: &Event<'_>) -> Result<(), String> {
     let Event::Discarded(step, writer) = *event else {
         return Ok(());
     };
+
+    // An elastic run that repeats a step gets another state.
+    let mut later = seen.stored.starts.range(writer.next()..);
+    if seen.is_elastic && later.any(|(_, start)| start.step() < step) {
+        return Ok(());
+    }
     holds(
         writer <= seen.rolled_back || !seen.suspects.ever_wrong.is_empty(),
         || format!("step {step} of generation {writer} is set aside, although nothing is wrong with it"),
