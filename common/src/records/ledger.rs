@@ -125,7 +125,7 @@ pub struct RunLedger {
     /// As of the last change to this file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub goodput: Option<Goodput>,
-    /// Present once steps were undone.
+    /// Present once steps were undone, or an elastic run has regrouped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undone: Option<UndoneStates>,
 }

@@ -85,6 +85,14 @@ fn write_folder(
         chain: None,
         origin: metadata.origin.clone(),
     };
-    draft.commit(&manifest)?;
+
+    // A group that has lost its coordinator may train on beside the generation that replaced it.
+    let stored = checkpoints.manifest(&CheckpointName::new(tensors.step)).ok();
+    let origins = stored
+        .and_then(|stored| stored.origin)
+        .zip(metadata.origin.as_ref());
+    if !origins.is_some_and(|(stored, own)| stored.run == own.run && stored.generation > own.generation) {
+        draft.commit(&manifest)?;
+    }
     Ok(written)
 }

@@ -1,7 +1,6 @@
 //! Steps that were undone, after a mismatch or by an operator, and the way back to the last of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 
 use super::JournalState;
 use crate::protocol::report::{CheckpointReport, ReplacedFile};
@@ -62,28 +61,30 @@ impl JournalState {
             .or(is_rolled_back.then(|| self.start_step()))
     }
 
-    /// Whether the state of `step` that `generation` computed no longer counts. An elastic run gets another state when it
-    /// repeats a step.
+    /// Whether the state of `step` that `generation` computed no longer counts.
     pub fn has_undone(&self, generation: Option<Generation>, step: Step) -> bool {
-        let is_replaced = self.is_elastic && generation.is_some_and(|own| self.is_repeated(own, step));
-        is_replaced
-            || self
-                .rollbacks
-                .all
-                .iter()
-                .any(|rollback| rollback.has_undone(generation, step))
+        self.all_rollbacks()
+            .any(|rollback| rollback.has_undone(generation, step))
+    }
+
+    /// An elastic run gets another state when it repeats a step, so each of its generations undoes the steps after its start.
+    fn all_rollbacks(&self) -> impl Iterator<Item = Rollback> {
+        let starts = self.starts.range(Generation(2)..).filter(|_| self.is_elastic);
+        let replacements = starts.map(|(next, start)| Rollback {
+            generation: Generation(next.0 - 1),
+            to: *start,
+            reached: None,
+        });
+        self.rollbacks.all.iter().copied().chain(replacements)
     }
 
     /// Whether the run has gone back before `step` since this device last took part.
     pub fn is_repeated_without(&self, device: &DeviceId, step: Step) -> bool {
-        self.last_placed
+        let earliest = self
+            .last_placed
             .get(device)
-            .is_some_and(|last| self.is_repeated(*last, step))
-    }
-
-    fn is_repeated(&self, generation: Generation, step: Step) -> bool {
-        let mut later = self.starts.range((Bound::Excluded(generation), Bound::Unbounded));
-        later.any(|(_, start)| *start < step)
+            .and_then(|last| self.starts.range(last.next()..).map(|(_, start)| *start).min());
+        earliest.is_some_and(|start| start < step)
     }
 
     pub fn undone_states(&self) -> Option<UndoneStates> {
@@ -91,8 +92,9 @@ impl JournalState {
             .checkpoints
             .values()
             .map(|report| report.state_digest.clone());
-        self.rollbacks.has_any().then(|| UndoneStates {
-            rollbacks: self.rollbacks.all.clone(),
+        let has_any = self.has_begun() && self.all_rollbacks().next().is_some();
+        has_any.then(|| UndoneStates {
+            rollbacks: self.all_rollbacks().collect(),
             except: counted.collect(),
         })
     }

@@ -455,3 +455,24 @@ fn nothing_is_written_to_the_folder_of_another_run_and_the_next_generation_ends_
     writer.flush(&Arc::new(Membership::new(Generation(2)))).unwrap();
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
 }
+
+#[test]
+fn an_earlier_generation_does_not_overwrite_the_checkpoint_of_a_later_one() {
+    let folder = tempfile::tempdir().unwrap();
+    for (generation, kept) in [(2, 2), (1, 2), (3, 3)] {
+        let origin = Some(m2t_common::protocol::manifest::Origin {
+            run: "run".into(),
+            generation: m2t_common::Generation(generation),
+            data: "data".into(),
+        });
+        write(
+            folder.path(),
+            &snapshot(7).tensor_refs(),
+            &CheckpointMetadata { origin, ..metadata() },
+        )
+        .unwrap();
+
+        let stored = manifest(&folder.path().join("step-000000007")).unwrap();
+        assert_eq!(stored.origin.unwrap().generation.0, kept);
+    }
+}
