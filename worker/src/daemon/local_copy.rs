@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use m2t_common::error_chain;
 use m2t_common::protocol::machine::DatasetInfo;
-use m2t_data::{Index, data_paths};
+use m2t_data::{Cache, Index, Opener, data_paths};
 use serde::{Deserialize, Serialize};
 
 use super::Tenure;
@@ -48,17 +48,23 @@ impl LocalCopy {
     pub(super) fn choose(
         &self,
         run: &RunFolders,
-        cache: Option<&Path>,
+        cache: &Cache,
         read: impl Fn(&Path) -> anyhow::Result<Index>,
     ) -> anyhow::Result<(PathBuf, Index)> {
         let first = self.first_run.get_or_init(|| run.clone());
         let own = read(&self.path)?;
-        if self.path == run.data || (self.tenure == Tenure::OneRun && first.probe == run.probe) {
+        if self.tenure == Tenure::OneRun && first.probe == run.probe {
             return Ok((self.path.clone(), own));
         }
 
         let info = own.facts();
-        let record = cache.map(|cache| cache.join(RECORDS).join(format!("{}.json", info.fingerprint)));
+        // A recipe may select only some of the images, and must not change the name of the record.
+        let all = Opener::new(cache)
+            .open(&self.path)
+            .map_or_else(|_| info.clone(), |all| all.facts());
+        let record = cache
+            .folder()
+            .map(|cache| cache.join(RECORDS).join(format!("{}.json", all.fingerprint)));
         let copied = match self.tenure {
             Tenure::OneRun => Some(Original {
                 path: first.data.clone(),
@@ -77,6 +83,7 @@ impl LocalCopy {
         };
 
         let is_of_run = match (&run.bound, &copied) {
+            _ if self.path == run.data => true,
             (Some(bound), _) => *bound == info,
             (None, Some(copied)) => named.found.as_ref() == Some(&info) || copied.is(&named),
             (None, None) => true,
@@ -149,7 +156,6 @@ impl Original {
 #[cfg(test)]
 mod tests {
     use m2t_common::recipe::resolve::{RecipeSource, resolve};
-    use m2t_data::{Cache, Opener};
 
     use super::*;
 
@@ -188,7 +194,7 @@ mod tests {
                     .anew()
                     .open_for_run(path, &run.recipe, None)?)
             };
-            match worker.choose(&run, Some(self.0.path()), read) {
+            match worker.choose(&run, &Cache::at(&self.0.path().join("cache")), read) {
                 Ok((path, _)) => path.file_name().unwrap().display().to_string(),
                 Err(error) => error.to_string(),
             }
@@ -213,6 +219,13 @@ mod tests {
             ["unmounted", "unmounted", "cats"].map(reads),
             ["copy", "copy", "cats"]
         );
+    }
+
+    #[test]
+    fn a_copy_that_the_first_run_names_itself_serves_no_other_data() {
+        let machine = Machine::new();
+        let reads = |data| machine.reads(&machine.worker(Tenure::RunAfterRun), data);
+        assert_eq!(["copy", "cells"].map(reads), ["copy", "cells"]);
     }
 
     #[test]

@@ -98,7 +98,7 @@ fn open(folders: &RunFolders, copy: Option<&LocalCopy>, cache: &Cache) -> anyhow
     };
     let read = |path: &Path| Ok(opener.open_for_run(path, &folders.recipe, folders.bound.as_ref())?);
     let (path, index) = match copy {
-        Some(copy) => copy.choose(folders, cache.folder(), read)?,
+        Some(copy) => copy.choose(folders, cache, read)?,
         None => (folders.data.clone(), read(&folders.data)?),
     };
 
