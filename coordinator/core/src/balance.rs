@@ -12,8 +12,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use m2t_common::protocol::placement::{CLEAR_GAIN, Planner, Slowdowns};
+use m2t_common::recipe::Reduction;
 use m2t_common::{Backoff, DeviceId, Generation, MachineName, Placement, Timestamp};
 
+use crate::pace::lower_median;
 use crate::speeds::MeasuredSpeeds;
 use crate::{Core, DrainReason, EndCause, JournalRecord, Notice};
 
@@ -59,7 +61,9 @@ impl Core {
             world: training.world,
             batch_per_rank: training.batch_per_rank,
             largest_slice: self.journal.is_elastic.then(|| self.largest_slice()),
-            min_devices: n_to_write.max(self.settings.min_devices as usize),
+            min_devices: n_to_write
+                .max(self.settings.min_devices as usize)
+                .max(self.regroup.unequal_gpus.n_chosen),
             source: None,
             slowdowns: &self.journal.slowdowns,
             homes: &self.journal.preferred_ranks,
@@ -94,7 +98,7 @@ impl Core {
         devices.extend(self.available_devices().filter(is_usable));
         self.place(
             &Planner {
-                source: Some(source),
+                source: self.keeps_state_in_memory().then_some(source),
                 ..planner
             },
             &devices,
@@ -170,22 +174,35 @@ impl Core {
         let length = WINDOWS.pause_after(self.balance.unrest);
         let rank = self.settings.recipe.training.batch_per_rank;
         let group = self.phase.reporting_group_mut();
-        let Some(speeds) = group.and_then(|group| group.speeds.take(length, &group.placement, rank)) else {
+        let Some(mut speeds) = group.and_then(|group| group.speeds.take(length, &group.placement, rank))
+        else {
             return;
         };
 
         self.retry_slow_devices();
+
+        // A window compares only the members. Their known speeds relate it to the other devices.
         let mut slowdowns = self.journal.slowdowns.clone();
-        slowdowns.0.extend(speeds.slowdowns.0.clone());
-        slowdowns.0.retain(|_, slowdown| *slowdown != 1.0);
+        let scale = median(&slowdowns, &self.journal.placement);
+        speeds.seconds_per_image /= scale;
+        slowdowns.0.extend(
+            speeds
+                .slowdowns
+                .0
+                .iter()
+                .map(|(device, slowdown)| (device.clone(), slowdown * scale)),
+        );
         self.balance.measured.clone_from(&slowdowns);
+        if self.is_placement_part_of_result() {
+            return;
+        }
 
         let planned = self.replan(Planner {
             slowdowns: &slowdowns,
             ..self.planner()
         });
         let worthwhile = planned.filter(|planned| self.is_worth_a_regroup(planned, &speeds));
-        let Some(planned) = worthwhile.filter(|_| slowdowns != self.journal.slowdowns) else {
+        let Some(planned) = worthwhile else {
             self.balance.unrest = self.balance.unrest.saturating_sub(1);
             return;
         };
@@ -198,7 +215,21 @@ impl Core {
         let percent = (100.0 * self.gain(&planned, &slowdowns)).round() as u64;
         self.notify(Notice::Rebalanced { percent, standing_by });
         self.balance.unrest += u32::from(WINDOWS.pause_after(self.balance.unrest + 1) > length);
+
+        // The next group sets the scale, so that a device which stands by counts as slow, and is tried again.
+        let scale = median(&slowdowns, &planned);
+        slowdowns.0.values_mut().for_each(|slowdown| *slowdown /= scale);
+        slowdowns.0.retain(|_, slowdown| *slowdown != 1.0);
+        self.balance.measured.clone_from(&slowdowns);
         self.set_speeds(slowdowns);
+    }
+
+    /// Whether moving ranks would change a result that is otherwise repeatable. Floating-point sums depend on their order.
+    fn is_placement_part_of_result(&self) -> bool {
+        let recipe = &self.settings.recipe;
+        let has_gpus = self.members.machines().any(|machine| machine.hello.has_gpus());
+        let is_repeatable = !self.journal.is_elastic && (recipe.run.deterministic || !has_gpus);
+        is_repeatable && recipe.training.reduction == Reduction::Float
     }
 
     /// The whole step counts, because a better balance does not shorten the time of the network.
@@ -261,4 +292,9 @@ impl Core {
             self.end_generation(cause);
         }
     }
+}
+
+fn median(slowdowns: &Slowdowns, placement: &Placement) -> f64 {
+    let devices = placement.devices.iter();
+    lower_median(devices.map(|placed| slowdowns.of(&placed.device)).collect()).unwrap_or(1.0)
 }

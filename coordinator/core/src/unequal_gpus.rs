@@ -17,6 +17,8 @@ pub(crate) struct UnequalGpus {
     has_failed: bool,
     /// The devices that were available to the last such generation.
     offered: BTreeSet<DeviceId>,
+    /// So many of them take part, however slow some are.
+    pub(crate) n_chosen: usize,
 }
 
 impl UnequalGpus {
@@ -39,7 +41,7 @@ impl Core {
 
         self.regroup.unequal_gpus = UnequalGpus {
             has_failed: sizes.len() > 1 && machines.keys().all(has_gpus),
-            offered: BTreeSet::new(),
+            ..UnequalGpus::default()
         };
     }
 
@@ -47,16 +49,18 @@ impl Core {
     pub(crate) fn usable_together(&mut self, devices: &[DeviceId]) -> Vec<DeviceId> {
         let known = std::mem::take(&mut self.regroup.unequal_gpus);
         let offered = BTreeSet::from_iter(devices.iter().cloned());
-        if !known.has_failed && known.offered != offered {
+        // The only machine that can write checkpoints may be one that was left out.
+        if (!known.has_failed && known.offered != offered) || self.journal.writers.is_to_be_replaced {
             return devices.to_vec();
         }
 
         let equal = largest_equal_group(devices, self.settings.n_wanted());
-        if equal.len() < self.settings.min_devices as usize || equal.len() == devices.len() {
+        if equal.len() < self.settings.min_devices as usize {
             return devices.to_vec();
         }
 
         self.regroup.unequal_gpus.offered = offered;
+        self.regroup.unequal_gpus.n_chosen = equal.len();
         self.notify(Notice::UnequalGpus);
         equal
     }

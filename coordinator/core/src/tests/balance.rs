@@ -179,13 +179,27 @@ fn whole_ranks_follow_the_speeds_which_outlive_the_coordinator() {
 
 #[test]
 fn a_device_that_holds_the_group_up_stands_by_and_is_tried_again() {
-    let mut fleet = Fleet::new(2, &[1, 1], "");
-    fleet.slowdowns[0] = 5.0;
-    fleet.run(600);
-    assert_eq!((fleet.generation(), fleet.shares()), (2, vec![(1, 0, 64)]));
+    for n_slow in [1, 2] {
+        let mut fleet = Fleet::new(n_slow as u32 + 1, &vec![1; n_slow + 1], "");
+        fleet.slowdowns[..n_slow].fill(5.0);
+        fleet.run(400);
+        assert_eq!(
+            (fleet.generation(), fleet.shares()),
+            (2, vec![(n_slow as u64, 0, 32 * (n_slow as u64 + 1))])
+        );
 
-    fleet.slowdowns[0] = 1.0;
-    assert_eq!(fleet.run(300), 1.0);
+        fleet.slowdowns.fill(1.0);
+        assert_eq!(fleet.run(500), 1.0);
+    }
+}
+
+#[test]
+fn floating_point_sums_on_cpus_keep_their_placement() {
+    let mut fleet = Fleet::new(8, &[1, 1], "");
+    fleet.story.core.settings.recipe.training.reduction = m2t_common::recipe::Reduction::Float;
+    fleet.slowdowns[0] = 3.0;
+    fleet.run(100);
+    assert_eq!(fleet.generation(), 1);
 }
 
 #[test]
