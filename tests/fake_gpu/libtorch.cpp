@@ -61,6 +61,9 @@ struct DeviceAllocator final : c10::DeviceAllocator {
   }
 } device_allocator;
 
+// As in libc10_cuda, the allocator is registered when the library loads.
+[[maybe_unused]] const bool is_registered = (c10::SetAllocator(c10::kCUDA, &device_allocator, 1), true);
+
 struct PinnedAllocator final : c10::Allocator {
   c10::DataPtr allocate(size_t n) override {
     void* memory = n ? fake::allocate_pinned(n) : nullptr;
@@ -320,7 +323,7 @@ void run_on_cpu(const c10::OperatorHandle& op, torch::jit::Stack* stack) {
 namespace at {
 
 struct CUDAHooks : CUDAHooksInterface {
-  explicit CUDAHooks(CUDAHooksArgs) { c10::SetAllocator(kCUDA, &device_allocator, 1); }
+  explicit CUDAHooks(CUDAHooksArgs) {}
   void init() const override {}
   bool hasCUDA() const override { return true; }
   bool isAvailable() const override { return true; }
