@@ -94,7 +94,8 @@ def measure(m2t: str, originals: list[Path], seed: int) -> dict[str, object]:
     seconds, peak = check(m2t, folder, "--duplicates", "--to", table)
 
     with table.open(newline="") as file:
-        groups = {Path(row[column]): row["group"] for row in csv.DictReader(file) for column in ("file", "duplicate_of")}
+        rows = list(csv.DictReader(file))
+    groups = {Path(row[column]): row["group"] for row in rows for column in ("file", "duplicate_of")}
     found = [file for file, original in planted.items() if file in groups and groups[file] == groups.get(original)]
     sources = {(group, planted.get(file, file)) for file, group in groups.items()}
     n_others = len(sources) - len(set(groups.values()))
