@@ -117,6 +117,7 @@ fn probe(devices: &Devices, position: MachinePosition) -> anyhow::Result<DeviceF
     };
 
     Ok(DeviceFacts {
+        n_machines: position.of,
         n_devices: position.n_devices(devices),
         n_cores: (n_cores() / u32::try_from(devices.count())?).max(1),
         processor,

@@ -48,6 +48,7 @@ pub enum HeldOut {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceFacts {
+    pub n_machines: u32,
     /// Over all machines.
     pub n_devices: u32,
     /// Processor cores for each device.

@@ -41,6 +41,7 @@ fn choose(situation: &Situation, sets: &[String]) -> Result<ResolvedRecipe, Reci
             held_out: situation.held_out,
         }),
         devices: Some(DeviceFacts {
+            n_machines: 1,
             n_devices: situation.n_devices,
             n_cores: situation.n_cores,
             processor: situation.processor,

@@ -79,6 +79,7 @@ fn request(command: &str) -> Request {
 fn facts(words: &str) -> Facts {
     let machine = |n_devices, n_cores, processor| {
         Some(DeviceFacts {
+            n_machines: 1,
             n_devices,
             n_cores,
             processor,
