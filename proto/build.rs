@@ -5,12 +5,13 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-const FILES: [&str; 5] = [
+const FILES: [&str; 6] = [
     "m2t/v1/checkpoints.proto",
     "m2t/v1/control.proto",
     "m2t/v1/machine.proto",
     "m2t/v1/report.proto",
     "m2t/v1/status.proto",
+    "m2t/v1/survey.proto",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -14,10 +14,11 @@ use std::process::ExitCode;
 use clap::Args;
 use m2t_common::recipe::load;
 use m2t_common::{Recipe, UsageError, counted};
+use m2t_decision::StoredRun;
 use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, CoordinatorEndpoint};
 
-use crate::train::{Decision, Invocation, MachinePosition, StoredRun, TrainOptions, tell_assumption};
+use crate::train::{Decision, Invocation, MachinePosition, TrainOptions, tell_assumption};
 use estimate::Estimate;
 use finding::{CheckStatus, Finding};
 
@@ -132,7 +133,10 @@ impl Subject {
 
         let choice = match Decision::make(&invocation, &stored) {
             Ok(decision) => {
-                recipe.clone_from(&decision.resolved.recipe);
+                recipe.clone_from(decision.recipe());
+                for caveat in decision.caveats() {
+                    m2t_program::log::write_stderr(&format!("warning: {caveat}"));
+                }
                 match decision.check(&invocation, &stored) {
                     Ok(plan) => Finding::ok("recipe", summary(&recipe, plan.schedule.total_steps)),
                     Err(error) => Finding::error("recipe", error),

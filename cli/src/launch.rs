@@ -62,6 +62,7 @@ m2t-worker:
   node-10:4             # with gpu:4
 
 Examples:
+  m2t launch hosts.txt -f automatic --elastic --data /data/photos -o /runs/photos
   m2t launch hosts.txt -f 32x_v100_100e --data /data/imagenet/train \\
       --output /shared/runs/resnet50
   m2t launch hosts.txt -f /shared/my.toml --data /data/train \\
@@ -88,7 +89,8 @@ continue; 4 the run was stopped by hand.";
 pub struct LaunchOptions {
     /// File with the hosts, one per line
     hosts: PathBuf,
-    /// Recipe: a published run by name (`m2t recipe` lists them), or a .toml file on the first host
+    /// Recipe: automatic, which suits your images and hosts; a published run by name (`m2t recipe` lists them); or a .toml
+    /// file on the first host
     #[arg(short = 'f', long, value_name = "PRESET|FILE.toml", help_heading = RECIPE)]
     experiment: String,
     /// Data folder on every host, unless its line in HOSTS names another. May be given several times

@@ -9,7 +9,6 @@ pub mod describe;
 pub mod doctor;
 pub mod help;
 pub mod launch;
-mod loader_speed;
 pub mod metrics;
 pub mod progress;
 pub mod recipe;
@@ -28,10 +27,8 @@ use std::process::{Command, ExitCode};
 
 use anyhow::Context;
 use clap::{Args, ValueEnum};
-use m2t_common::{Recipe, UsageError, refuse};
-use m2t_trainer_client::{Trainer, TrainerError};
+use m2t_common::{UsageError, refuse};
 use m2t_worker::child::sibling_program;
-use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, CoordinatorEndpoint};
 use tokio::time::Instant;
 
@@ -90,15 +87,6 @@ pub fn run_trainer(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
     // There is no code if a signal killed the trainer, which is a failure.
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
-}
-
-/// Returns the images per second of one rank on the first of `devices`.
-fn step_speed(recipe: &Recipe, devices: &Devices) -> Result<f64, TrainerError> {
-    let gpu = match devices {
-        Devices::Gpus(gpus) => gpus.first(),
-        Devices::Cpu(_) => None,
-    };
-    Trainer::installed()?.images_per_second(recipe, gpu)
 }
 
 /// Returns the beginning of the file that `option` would replace, which shows who wrote it. Refuses a folder.

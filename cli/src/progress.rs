@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use m2t_common::protocol::report::TeacherPass;
 use m2t_common::protocol::status::{PhaseName, Status};
+use m2t_common::span;
 
-use super::table::{LONG_WAIT, phase_name, span};
+use super::table::{LONG_WAIT, phase_name};
 
 /// Before the length of the run is known.
 const WAITING: &str = "{wide_msg}";

@@ -13,14 +13,14 @@ use m2t_common::recipe::{
 };
 use m2t_common::{UsageError, refuse, usage};
 use m2t_data::Index;
+use m2t_decision::StoredRun;
+use m2t_program::log::write_stderr;
 use m2t_run_files::RECIPE;
 use m2t_worker::devices::Devices;
 use serde_json::json;
 
 use super::table::widest;
-use super::train::{
-    Decision, Invocation, MachinePosition, Overview, StoredRun, TrainOptions, tell_assumption,
-};
+use super::train::{Decision, Invocation, MachinePosition, TrainOptions, tell_assumption};
 
 #[derive(Args)]
 #[command(args_conflicts_with_subcommands = true, after_long_help = EXAMPLES)]
@@ -139,19 +139,22 @@ fn print_automatic(data: &str, options: &RecipeOptions, out: &mut impl Write) ->
     training.shared.run.world = options.world;
 
     let invocation = Invocation::on_this_machine(&training, MachinePosition::of_environment()?)?;
-    let stored = StoredRun::default();
-    let decision = Decision::make(&invocation, &stored)?;
-    let plan = decision.check(&invocation, &stored)?;
-    let overview = Overview::of(&invocation, &decision, &plan).expect("a new automatic run has an overview");
+    let decision = Decision::preview(&invocation)?;
+    let plan = decision.check(&invocation, &StoredRun::default())?;
+    for caveat in decision.caveats() {
+        write_stderr(&format!("warning: {caveat}"));
+    }
+    let overview = decision.overview(&invocation, &plan);
+    let overview = overview.expect("a new automatic run has an overview");
 
     if options.json {
-        let mut json = as_json(&decision.resolved);
+        let mut json = as_json(&decision.decided.resolved);
         json["steps"] = json!(plan.schedule.total_steps);
         json["expected_seconds"] = json!(overview.duration.map(|duration| duration.as_secs()));
         return Ok(writeln!(out, "{json}")?);
     }
 
-    writeln!(out, "{}", as_toml(&decision.resolved))?;
+    writeln!(out, "{}", as_toml(&decision.decided.resolved))?;
     for line in overview.to_string().lines() {
         writeln!(out, "# {}", line.replace(char::is_control, " "))?;
     }

@@ -1,22 +1,12 @@
-//! Rows of a name and a text, as plan and ending of a run have them, and their layout for a terminal.
+//! The layout of rows for a terminal.
 
-use itertools::Itertools;
+use m2t_program::rows::INDENT;
 use m2t_run_files::quality::EXPORT;
 use textwrap::core::display_width;
 
-/// The column at which the texts begin.
-const INDENT: usize = 10;
 /// Longer lines are hard to read.
 const WIDEST: usize = 120;
 const NARROWEST: usize = 40;
-
-pub(crate) type Row = (&'static str, String);
-
-/// Returns one line per row, for a pipe or a file.
-pub(crate) fn lines(rows: &[Row]) -> String {
-    let line = |(name, text): &Row| format!("{name:<INDENT$}{text}");
-    rows.iter().map(line).join("\n")
-}
 
 /// Lays out a row for the terminal. The command that exports stays on one line.
 pub(crate) fn fitted(name: &str, text: &str) -> String {

@@ -13,7 +13,7 @@ use m2t_common::protocol::status::{
     VerificationStatus,
 };
 use m2t_common::quality::measures;
-use m2t_common::{DeviceId, Rank, counted, some_of};
+use m2t_common::{DeviceId, Rank, counted, some_of, span};
 
 const SHOWN_EVENTS: usize = 8;
 const SHOWN_SLOW_DEVICES: usize = 4;
@@ -88,7 +88,8 @@ pub(super) fn summary(status: &Status) -> Vec<String> {
         rows.push(("lost", text));
     }
     rows.extend(status.elastic_gain.map(|gain| ("hint", shares::hint(gain))));
-    rows.push(("world", ranks));
+    // An automatic recipe has no world until it is chosen.
+    rows.extend((world > 0).then_some(("world", ranks)));
     rows.extend(status.progress.iter().flat_map(progress));
     rows.extend(status.goodput.map(|images| ("goodput", shares::goodput(&images))));
 
@@ -349,19 +350,6 @@ fn device(device: &DeviceStatus, sign: char) -> String {
 pub(super) fn event(event: &RunEvent) -> String {
     let (hour, minute, second) = utc(event.at.0).as_hms();
     format!("{hour:02}:{minute:02}:{second:02} UTC  {}", event.text)
-}
-
-/// Formats a duration with at most two units.
-pub(super) fn span(duration: Duration) -> String {
-    let seconds = duration.as_secs();
-    let hours = seconds / 3600;
-    let minutes = seconds / 60 % 60;
-    match (hours, minutes) {
-        (0, 0) => format!("{:.1} s", duration.as_secs_f64()),
-        (0, _) => format!("{minutes} min {} s", seconds % 60),
-        (..48, _) => format!("{hours} h {minutes} min"),
-        _ => format!("{} d {} h", hours / 24, hours % 24),
-    }
 }
 
 /// Converts milliseconds since 1970.

@@ -1,21 +1,19 @@
 //! `m2t train`: starts this machine's daemon, and on machine 0 the coordinator, with the published options.
 //!
-//! `invocation` reads the command line, `decision` gathers the facts and has the recipe decided, `programs` derives the
+//! `invocation` reads the command line, `decision` surveys the machine and has the recipe decided, `programs` derives the
 //! options of coordinator and daemon, and `children` runs them. The number of devices does not change a named
 //! experiment: on `-d cpu:2`, each device hosts half of the recipe's ranks.
 
 mod children;
-mod data;
 mod decision;
 pub mod eval;
 mod extension;
 mod invocation;
 mod options;
-mod overview;
+mod plan;
 mod position;
 mod programs;
 mod screen;
-mod stored;
 
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
@@ -24,21 +22,20 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::Context;
-use m2t_common::recipe::{TrainingPlan, automatic};
-use m2t_common::{UsageError, refuse, usage};
+use m2t_common::{refuse, usage};
+use m2t_decision::StoredRun;
 use m2t_program::log::write_stderr;
+use m2t_program::rows::{self, Row};
 use m2t_run_files::quality::Ending;
 
-use super::rows::{self, Row, fitted};
+use super::rows::fitted;
 use super::sibling_program;
 pub(crate) use decision::Decision;
 pub(crate) use invocation::{Invocation, tell_assumption};
 pub use options::{SharedTrainOptions, TrainOptions};
-pub(crate) use overview::Overview;
 pub(super) use position::MachinePosition;
 use programs::{Follower, Leader};
 use screen::Detail;
-pub(crate) use stored::StoredRun;
 
 /// How the programs of machine 0 ended.
 pub(crate) struct Outcome {
@@ -62,7 +59,7 @@ pub fn train(options: &TrainOptions, out: &mut impl Write) -> anyhow::Result<Exi
     m2t_system::follow_parent()?;
     let outcome = run_programs(options)?;
 
-    if outcome.code == ExitCode::SUCCESS && outcome.decision.resolved.recipe.training.linear.is_none() {
+    if outcome.code == ExitCode::SUCCESS && outcome.decision.recipe().training.linear.is_none() {
         let shown = outcome.output.to_string_lossy();
         let ending = Ending::read(&outcome.output, &shlex::try_quote(&shown)?);
         let ending = ending.with_context(|| format!("cannot read the run in {shown}"))?;
@@ -104,15 +101,14 @@ pub(crate) fn run_programs(options: &TrainOptions) -> anyhow::Result<Outcome> {
     let stored = StoredRun::read(&invocation.output)?;
     let decision = Decision::make(&invocation, &stored)?;
     let plan = decision.check(&invocation, &stored)?;
-    record(&invocation, &decision)?;
+    decision.decided.record(&invocation.output)?;
 
     match Detail::of(options) {
-        Detail::Brief => write_stderr(&for_terminal(&overview::brief(&invocation, &decision, &plan))),
-        Detail::Full => announce(&invocation, &decision, &plan),
+        Detail::Brief => write_stderr(&for_terminal(&plan::brief(&invocation, &decision, &plan))),
+        Detail::Full => plan::announce(&invocation, &decision, &plan),
     }
 
-    let recipe = &decision.resolved.recipe;
-    let leader = Leader::new(&invocation, recipe, &decision.devices, &decision.facts);
+    let leader = Leader::new(&invocation, &decision.decided.setup(), &decision.hardware.devices);
     Ok(Outcome {
         code: children::lead(&leader, &options.live, &invocation.output)?,
         output: invocation.output,
@@ -167,50 +163,9 @@ fn restore(mirror: &str, output: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes the choices for a new automatic run to the file from which the coordinator and all later starts read them.
-fn record(invocation: &Invocation<'_>, decision: &Decision) -> Result<(), UsageError> {
-    // A named or a recorded recipe has no situation.
-    if decision.facts.situation().is_none() {
-        return Ok(());
-    }
-
-    let file = Path::new(&invocation.experiment);
-    let toml = automatic::record(&decision.resolved);
-    let written = std::fs::create_dir_all(&invocation.output)
-        .and_then(|()| m2t_system::replace_file(file, |draft| draft.write_all(toml.as_bytes())));
-    written.map_err(|error| {
-        usage!(
-            "could not write {}: {error}; choose another folder with --output",
-            file.display()
-        )
-    })
-}
-
 fn for_terminal(rows: &[Row]) -> String {
     let lines = Vec::from_iter(rows.iter().map(|(name, text)| fitted(name, text)));
     lines.join("\n")
-}
-
-/// Tells the user what m2t has decided for them.
-fn announce(invocation: &Invocation<'_>, decision: &Decision, plan: &TrainingPlan) {
-    if let Some(doubt) = decision.doubt_about_classes() {
-        write_stderr(&format!("warning: {doubt}"));
-    }
-
-    let file = &invocation.experiment;
-    if let Some(overview) = Overview::of(invocation, decision, plan) {
-        write_stderr(&format!(
-            "{overview}recipe    {file}; options and --set override a choice\n"
-        ));
-    } else if invocation.is_automatic() {
-        write_stderr(&format!(
-            "m2t: the run has begun, so it keeps the recipe in {file}"
-        ));
-    } else if decision.facts.begun.is_none() {
-        for choice in decision.resolved.followed() {
-            write_stderr(&format!("m2t: {choice}"));
-        }
-    }
 }
 
 #[cfg(test)]

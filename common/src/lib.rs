@@ -23,6 +23,8 @@ pub mod records;
 
 mod seconds;
 
+use std::time::Duration;
+
 use itertools::Itertools;
 use thiserror::Error;
 
@@ -64,6 +66,19 @@ macro_rules! refuse {
 /// Formats a number of things whose plural is regular: "1 step", "2 steps".
 pub fn counted(n: u64, thing: &str) -> String {
     format!("{n} {thing}{}", if n == 1 { "" } else { "s" })
+}
+
+/// Formats a duration in its two largest units: "3 min 20 s".
+pub fn span(duration: Duration) -> String {
+    let seconds = duration.as_secs();
+    let hours = seconds / 3600;
+    let minutes = seconds / 60 % 60;
+    match (hours, minutes) {
+        (0, 0) => format!("{:.1} s", duration.as_secs_f64()),
+        (0, _) => format!("{minutes} min {} s", seconds % 60),
+        (..48, _) => format!("{hours} h {minutes} min"),
+        _ => format!("{} d {} h", hours / 24, hours % 24),
+    }
 }
 
 /// Lists the first eight items and counts the others. Returns "none" for an empty list.

@@ -15,6 +15,7 @@ pub mod placement;
 pub mod report;
 pub mod sample_features;
 pub mod status;
+pub mod survey;
 pub mod torch_info;
 pub mod torch_message;
 pub mod trainer;

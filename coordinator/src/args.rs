@@ -1,13 +1,14 @@
 //! Command-line arguments as typed. `open` validates them.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use m2t_common::recipe::parse_duration;
+use m2t_common::recipe::{automatic, parse_duration};
 use m2t_program::log::LogOptions;
+use m2t_run_files::journal::STATE;
 
 use crate::mirror::RestoreCommand;
 use crate::security::{TlsArgs, TokenCommand};
@@ -22,9 +23,12 @@ Exit codes:
 
 const EXAMPLES: &str = "\
 Examples:
-  Four machines of 8 GPUs, with the published recipe for 32 ranks:
-    m2t-coordinator --world 32 --elastic
+  Your images on three machines, with a recipe that suits them:
+    m2t-coordinator -f automatic --data /data/photos --machines 3 --elastic
     m2t-worker --coordinator HOST:7117    # on each machine
+
+  ImageNet on 32 GPUs, with the published recipe:
+    m2t-coordinator --world 32 --elastic
 
   With fixed ranks, 8 devices are enough to start, and give the result of 32:
     m2t-coordinator --world 32 --start-devices 8 \\
@@ -64,8 +68,8 @@ pub struct Args {
     /// Number of ranks; each gets batch / world images of every step [default: the recipe's]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub world: Option<u32>,
-    /// Published run by name (see `m2t recipe`) or by the path of its experiment file, or your own .toml file
-    /// [default: the published run of 100 epochs whose number of ranks is nearest to --world, with its batch per rank]
+    /// Recipe: automatic, which m2t chooses for the workers' images and devices; a published run by name (see `m2t recipe`)
+    /// or by the path of its experiment file; or your own .toml file [default: the published run of 100 epochs whose number of ranks is nearest to --world, with its batch per rank]
     #[arg(
         short = 'f',
         long,
@@ -86,7 +90,8 @@ pub struct Args {
     /// folder, a run, or owner/name on the Hugging Face hub; or any model's features of the images, as a file
     #[arg(long, value_name = "MODEL")]
     pub distill: Option<String>,
-    /// Output folder. Machines that do not see it send their checkpoints over the network [default: outputs/EXPERIMENT]
+    /// Output folder. Machines that do not see it send their checkpoints over the network [default: outputs/EXPERIMENT;
+    /// for an automatic recipe, as in `m2t train`]
     #[arg(short, long, value_name = "DIR")]
     pub output: Option<PathBuf>,
     /// Keep a copy of the run in a bucket. If the output folder is empty or damaged, continue from that copy
@@ -120,6 +125,10 @@ pub struct Args {
     /// else ~/.config/m2t/tokens]
     #[arg(long, value_name = "DIR")]
     pub keyring: Option<PathBuf>,
+    /// With -f automatic: choose the recipe once so many machines have joined [default: once --start-devices or --world
+    /// devices have, else once no machine has joined for 20 s]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub machines: Option<u32>,
     /// Number of devices with which a new run begins; fewer than --world host several ranks each [default:
     /// --min-devices if that is given, else world]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -150,6 +159,17 @@ pub struct Args {
     pub set: Vec<String>,
     #[command(flatten)]
     pub log: LogOptions,
+}
+
+impl Args {
+    pub(crate) fn is_automatic(&self) -> bool {
+        self.experiment.as_deref() == Some(automatic::NAME)
+    }
+
+    /// Returns the folder of the journal.
+    pub(crate) fn state_of(&self, output: &Path) -> PathBuf {
+        self.state.clone().unwrap_or_else(|| output.join(STATE))
+    }
 }
 
 #[derive(Clone, Debug, Subcommand)]

@@ -7,13 +7,15 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use m2t_common::protocol::machine::{RunOutcome, ToMachine};
+use m2t_common::protocol::machine::{FromMachine, RunOutcome, ToMachine};
 use m2t_common::protocol::operator_command::{CommandReply, OperatorCommand};
 use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::protocol::status::{PhaseName, Status};
+use m2t_common::recipe::presets;
 use m2t_common::records::ledger::InitialWeights;
 use m2t_coordinator_core::{Core, CoreSettings, Effect, Input, JournalRecord, RequestId, Severity, StreamId};
 use m2t_program::log::set_context;
+use m2t_proto::WireError;
 use m2t_system::Clock;
 use tokio::runtime;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -48,6 +50,8 @@ pub(crate) struct Driver {
     publisher: Publisher,
     /// When to look at a wait for devices again, and what was logged of it.
     logged_wait: Option<(Instant, String)>,
+    /// Whether the user may have to be told that the recipe is ImageNet's.
+    assumes_imagenet: bool,
     /// For results of threads that the driver starts.
     handle: DriverHandle,
 }
@@ -87,6 +91,7 @@ impl Driver {
             next_ticket: 0,
             publisher: Publisher::new(status),
             logged_wait: None,
+            assumes_imagenet: opened.assumes_imagenet,
             handle,
         };
 
@@ -94,6 +99,9 @@ impl Driver {
             let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(async move {
                 driver.handle_input(Input::Started(opened.disk));
+                for command in opened.handed_over {
+                    driver.handle_command(command);
+                }
                 driver.run(queue).await
             })
         })
@@ -186,17 +194,17 @@ impl Driver {
         match command {
             DriverCommand::Attached { stream, outbox } => drop(self.outboxes.insert(stream, outbox)),
             DriverCommand::Broken { stream, error } => {
-                tracing::warn!("closing a daemon's stream: it sent an invalid message: {error}");
-                if let Some(outbox) = self.outboxes.remove(&stream) {
-                    // If the queue is full, dropping it ends the stream as well.
-                    let _ = outbox.try_send(Err(error));
-                }
+                close_broken(self.outboxes.remove(&stream), error);
                 self.handle_input(Input::StreamEnded { stream });
             }
             DriverCommand::Input(input) => {
                 match &input {
                     Input::StreamEnded { stream } => drop(self.outboxes.remove(stream)),
                     Input::Backlog(backlog) => self.history.set_backlog(backlog.as_ref()),
+                    Input::Message {
+                        message: FromMachine::Ready(data),
+                        ..
+                    } => self.warn_unless_imagenet(data.n_samples),
                     _ => {}
                 }
                 self.handle_input(input);
@@ -226,6 +234,17 @@ impl Driver {
         None
     }
 
+    fn warn_unless_imagenet(&mut self, n_samples: u64) {
+        if self.assumes_imagenet && presets::is_far_from_imagenet(n_samples) {
+            self.assumes_imagenet = false;
+            tracing::warn!(
+                "the data set has {n_samples} images, but the recipe is the published one for ImageNet's {}; \
+                 for one that suits your images, start a new run with -f automatic in place of --world",
+                presets::IMAGENET_IMAGES
+            );
+        }
+    }
+
     fn handle_input(&mut self, input: Input) {
         let mut effects = Vec::new();
         self.core.handle(self.clock.now(), input, &mut effects);
@@ -242,7 +261,7 @@ impl Driver {
         self.history.observe(&effect);
         log(&effect);
         match effect {
-            Effect::Send { stream, message } => self.send(stream, message),
+            Effect::Send { stream, message } => send(&mut self.outboxes, stream, message),
             Effect::Close { stream } => drop(self.outboxes.remove(&stream)),
             Effect::VerifyCheckpoint(report) => self.verify(report),
             Effect::ImportWeights(weights) => self.import(weights),
@@ -259,14 +278,6 @@ impl Driver {
     fn write(&self, task: DiskTask) {
         // After the last task, only the log tells that a failed disk has recovered.
         let _ = self.disk.send(task);
-    }
-
-    /// Disconnects a daemon whose queue is full. It then reconnects and receives its whole assignment.
-    fn send(&mut self, stream: StreamId, message: ToMachine) {
-        let outbox = self.outboxes.get(&stream);
-        if outbox.is_some_and(|outbox| outbox.try_send(Ok(message)).is_err()) {
-            self.outboxes.remove(&stream);
-        }
     }
 
     /// Verifies a checkpoint on another thread, because every byte of it is read.
@@ -307,8 +318,24 @@ impl Publisher {
     }
 }
 
+/// Disconnects a daemon whose queue is full. It then reconnects and receives its whole assignment.
+pub(crate) fn send(outboxes: &mut BTreeMap<StreamId, Outbox>, stream: StreamId, message: ToMachine) {
+    let outbox = outboxes.get(&stream);
+    if outbox.is_some_and(|outbox| outbox.try_send(Ok(message)).is_err()) {
+        outboxes.remove(&stream);
+    }
+}
+
+pub(crate) fn close_broken(outbox: Option<Outbox>, error: WireError) {
+    tracing::warn!("closing a daemon's stream: it sent an invalid message: {error}");
+    if let Some(outbox) = outbox {
+        // If the queue is full, dropping it ends the stream as well.
+        let _ = outbox.try_send(Err(error));
+    }
+}
+
 /// Logs notices, and updates the generation and the step that every log line carries.
-fn log(effect: &Effect) {
+pub(crate) fn log(effect: &Effect) {
     match effect {
         Effect::Persist(JournalRecord::Generation { generation, .. }) => {
             set_context("generation", generation.0);

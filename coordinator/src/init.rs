@@ -19,51 +19,8 @@ use m2t_run_files::imported::ImportRecord;
 use m2t_run_files::{IMPORTED, INIT, InitRecord, if_found, imported_weights};
 use m2t_trainer_client::{Trainer, TrainerError};
 
-use crate::Args;
 use crate::checkpoints::found;
 use crate::output::replace;
-
-pub(crate) enum InitSource {
-    /// The run in the output folder has a record of its weights.
-    Recorded(InitRecord),
-    /// The value of `--init` for a new run; a path is absolute.
-    New(String),
-}
-
-/// Returns the weights with which the run in `folder` began or is to begin. Refuses others than it began with.
-pub(crate) fn source(args: &Args, recipe: &Recipe, folder: &Path) -> anyhow::Result<Option<InitSource>> {
-    let has_begun = m2t_run_files::begun_recipe(folder).is_some();
-    let stored = match &args.state {
-        Some(state) => InitRecord::with_journal_in(state, folder)?,
-        None => InitRecord::of(folder)?,
-    };
-    let Some(typed) = args.init.as_deref() else {
-        return Ok(stored.map(InitSource::Recorded));
-    };
-
-    let shown = folder.display();
-    let source = m2t_trainer_client::weights_source(typed);
-    // The file may be gone by now.
-    let is_same = |stored: &str| {
-        stored == source || std::path::absolute(typed).is_ok_and(|path| path == Path::new(stored))
-    };
-
-    match stored {
-        Some(stored) if has_begun && is_same(&stored.source) => Ok(Some(InitSource::Recorded(stored))),
-        Some(InitRecord { source, .. }) if has_begun => {
-            refuse!(
-                "the run in {shown} began with --init {source}; give the same weights, or use another output folder"
-            )
-        }
-        None if has_begun => {
-            refuse!("the run in {shown} began without --init; leave it out, or use another output folder")
-        }
-        _ if recipe.training.linear.is_some() => {
-            refuse!("--init is for pretraining; evaluate weights with m2t import and m2t eval")
-        }
-        _ => Ok(Some(InitSource::New(source))),
-    }
-}
 
 /// Writes the checkpoint of step 0 unless the run has a checkpoint. The caller has locked `folder`.
 pub(crate) fn import(record: &InitRecord, recipe: &Recipe, folder: &Path) -> anyhow::Result<()> {

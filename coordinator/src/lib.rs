@@ -11,8 +11,9 @@
 //! The shell decides nothing: it passes every event to the core as an input and carries out the core's
 //! effects in order.
 //!
-//! It is a library so that tests can run it in their own process. [`open`] prepares a run from its arguments;
-//! [`serve`] runs it on given listeners until it ends or receives a stop request.
+//! It is a library so that tests can run it in their own process. [`prepare`] reads its arguments and files;
+//! [`serve`] runs it on given listeners until it ends or receives a stop request. For a new automatic recipe, `survey` takes
+//! the driver's place until the recipe is decided.
 
 mod acceptor;
 mod args;
@@ -36,6 +37,7 @@ mod security;
 mod served_run;
 mod server;
 mod service;
+mod survey;
 mod teacher;
 mod transfers;
 
@@ -44,7 +46,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub use args::{Args, Command, PageAddress};
 pub use listeners::Listeners;
 pub use mirror::RestoreCommand;
-pub use open::{OpenedRun, open};
+pub use open::{Ending, OpenedRun, PreparedRun, UndecidedRun, open, prepare};
 pub use security::{TlsArgs, TokenCommand};
 pub use server::serve;
 

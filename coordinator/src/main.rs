@@ -7,7 +7,7 @@ use anyhow::Context;
 use clap::{CommandFactory, Parser};
 use m2t_common::UsageError;
 use m2t_common::protocol::machine::RunOutcome;
-use m2t_coordinator::{Args, Command, Listeners, OpenedRun};
+use m2t_coordinator::{Args, Command, Listeners, PreparedRun};
 use m2t_program::log::Audience;
 use tokio::sync::mpsc;
 
@@ -51,35 +51,37 @@ fn run(args: &Args) -> anyhow::Result<RunOutcome> {
     m2t_system::follow_parent()?;
     raise_limit();
 
-    let opened = m2t_coordinator::open(args)?;
-    if let Some(message) = opened.finished_message() {
-        opened.close()?;
-        let _ = writeln!(m2t_program::log::Results, "{message}");
-        return Ok(RunOutcome::Finished);
-    }
+    let prepared = match m2t_coordinator::prepare(args)? {
+        PreparedRun::Opened(opened) if let Some(message) = opened.finished_message() => {
+            opened.close()?;
+            let _ = writeln!(m2t_program::log::Results, "{message}");
+            return Ok(RunOutcome::Finished);
+        }
+        prepared => prepared,
+    };
 
-    let ending = opened.ending();
+    let ending = prepared.ending();
     let runtime = tokio::runtime::Runtime::new().context("could not start the runtime")?;
-    let outcome = runtime.block_on(listen(opened, args))?;
+    let outcome = runtime.block_on(listen(prepared, args))?;
 
     if outcome == RunOutcome::Finished
-        && let Some(text) = ending.text()
+        && let Some(text) = ending.text(args)
     {
         writeln!(m2t_program::log::Messages, "{text}")?;
     }
     Ok(outcome)
 }
 
-async fn listen(opened: OpenedRun, args: &Args) -> anyhow::Result<RunOutcome> {
+async fn listen(prepared: PreparedRun, args: &Args) -> anyhow::Result<RunOutcome> {
     let stop = stop_on_signal(args)?;
     let listeners = Listeners::bind(args).await?;
-    let greeting = opened
+    let greeting = prepared
         .announce(args, &listeners)
         .context("could not read the listening address")?;
     // Scripts that pass port 0 read the port from the last line.
     writeln!(m2t_program::log::Messages, "{greeting}")?;
 
-    m2t_coordinator::serve(opened, listeners, stop).await
+    m2t_coordinator::serve(prepared, listeners, stop).await
 }
 
 /// Raises the limit of open files to its maximum, because each daemon and each watcher needs one.

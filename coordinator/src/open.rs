@@ -3,6 +3,7 @@
 mod messages;
 mod recipe;
 mod result;
+mod survey_note;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -15,20 +16,56 @@ use m2t_common::records::coordinator_file::CoordinatorFile;
 use m2t_common::records::journal::JournalState;
 use m2t_common::{Recipe, Step, UsageError, usage};
 use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord};
+use m2t_decision::{RunSetup, Undecided};
 use m2t_run_files::MetricsLine;
 use m2t_run_files::journal::{JOURNAL, OUTDATED, STATE};
 use m2t_system::{address_of_route, host_name};
 
 use crate::args::PageAddress;
 use crate::checkpoints::Checkpoints;
+use crate::driver_handle::DriverCommand;
 use crate::journal::{Journal, RedbJournal};
 use crate::lost_journal::{missing_records, set_damaged_aside};
 use crate::mirror::{self, Mirror, Store};
-use crate::output::{LockedFolder, OutputFolder};
+use crate::output::{self, LockedFolder, OutputFolder};
 use crate::run_history::RunHistory;
 use crate::security::{self, Security};
 use crate::{Args, init};
-use recipe::Decision;
+pub use messages::Ending;
+use messages::Greeting;
+use recipe::{Decision, RecipeOrigin};
+pub(crate) use survey_note::SurveyNote;
+
+/// A run as the coordinator finds it at its start.
+pub enum PreparedRun {
+    Opened(Box<OpenedRun>),
+    Undecided(Box<UndecidedRun>),
+}
+
+/// A new run whose automatic recipe needs the workers' reports.
+pub struct UndecidedRun {
+    pub(crate) args: Args,
+    pub(crate) undecided: Undecided,
+    pub(crate) site: Site,
+    pub(crate) security: Option<Arc<Security>>,
+}
+
+/// The locations of a run. Nobody else uses its output folder and its mirror.
+pub(crate) struct Site {
+    pub(crate) data: PathBuf,
+    pub(crate) folder: LockedFolder,
+    mirror: Option<Mirror>,
+    announcement: Announcement,
+}
+
+/// Whose address the output folder has when the run is opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Announcement {
+    /// That of an earlier coordinator, if any.
+    Stale,
+    /// This coordinator has listened during its survey.
+    Own,
+}
 
 pub struct OpenedRun {
     pub(crate) core: Core,
@@ -40,41 +77,103 @@ pub struct OpenedRun {
     pub(crate) security: Option<Arc<Security>>,
     pub(crate) mirror: Option<Mirror>,
     pub(crate) is_service: bool,
+    /// Whether the recipe is ImageNet's only because `--world` named no other.
+    pub(crate) assumes_imagenet: bool,
+    /// What the driver handles first: the streams and the machines of a survey.
+    pub(crate) handed_over: Vec<DriverCommand>,
 }
 
-/// Opens a new run, or one to be continued. Fails with [`UsageError`] if the input cannot be used.
-pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
+/// Prepares a new run, or one to be continued. Fails with [`UsageError`] if the input cannot be used.
+pub fn prepare(args: &Args) -> anyhow::Result<PreparedRun> {
     let store = args.mirror.as_deref().map(mirror::bucket).transpose()?;
-    open_with(args, store)
+    prepare_with(args, store)
+}
+
+/// Like [`prepare`], for a run whose recipe needs no survey.
+pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
+    prepare(args)?.opened()
 }
 
 /// `store` is that of the mirror.
-pub(crate) fn open_with(args: &Args, store: Option<Arc<dyn Store>>) -> anyhow::Result<OpenedRun> {
-    let request = recipe::request(args)?;
-    let provisional = recipe::provisional(&request)?;
-    let usual_output = Path::new("outputs").join(&provisional.name);
-    let output_folder = absolute("--output", args.output.as_ref().unwrap_or(&usual_output))?;
+pub(crate) fn prepare_with(args: &Args, store: Option<Arc<dyn Store>>) -> anyhow::Result<PreparedRun> {
+    let origin = RecipeOrigin::of(args)?;
+    let output_folder = absolute(
+        "--output",
+        args.output.as_ref().unwrap_or(&origin.usual_output(args)),
+    )?;
 
     // The rest reads the folder, which the mirror may have to fill first.
-    let (locked, mirror) = open_mirror(args, store, &output_folder, &provisional)?.unzip();
+    let (locked, mirror) = open_mirror(args, store, &output_folder, origin.provisional())?.unzip();
     mirror::require_whole(&output_folder)?;
 
-    let Decision {
-        recipe,
-        init,
-        teacher,
-    } = Decision::make(args, &request, &provisional, &output_folder)?;
-    init::warn_without_weights(&recipe, &output_folder, init.as_ref());
+    let decision = origin.decide(args, &output_folder)?;
+    match &decision {
+        Decision::Made(setup) => {
+            check(&setup.recipe)?;
+            device_limits(args, &setup.recipe, &output_folder)?;
+        }
+        Decision::AwaitsWorkers(undecided) => check(&undecided.provisional)?,
+    }
 
-    let world = recipe.training.world;
-    let min_devices = within_world("--min-devices", args.min_devices.unwrap_or(1), world)?;
-    let start_devices = args.start_devices.or(args.min_devices).unwrap_or(world);
-    let start_devices = within_world("--start-devices", start_devices, world)?;
+    let site = Site {
+        data: data_location(args)?,
+        folder: locked.map_or_else(|| LockedFolder::take(&output_folder), Ok)?,
+        mirror,
+        announcement: match decision {
+            Decision::Made(_) => Announcement::Stale,
+            Decision::AwaitsWorkers(_) => Announcement::Own,
+        },
+    };
+    Ok(match decision {
+        Decision::Made(setup) => PreparedRun::Opened(Box::new(site.open(args, *setup)?)),
+        Decision::AwaitsWorkers(undecided) => PreparedRun::Undecided(Box::new(UndecidedRun {
+            args: args.clone(),
+            undecided: *undecided,
+            security: open_security(args, &output_folder, &site.folder.probe)?,
+            site,
+        })),
+    })
+}
 
+impl Site {
+    /// Provides the teacher and the first checkpoint, and creates the core.
+    pub(crate) fn open(self, args: &Args, setup: RunSetup) -> anyhow::Result<OpenedRun> {
+        let RunSetup {
+            recipe,
+            init,
+            teacher,
+        } = setup;
+        let output = OutputFolder::open(self.folder)?;
+        let limits = device_limits(args, &recipe, &output.folder)?;
+
+        init::warn_without_weights(&recipe, &output.folder, init.as_ref());
+        crate::teacher::provide(&recipe, teacher.as_ref(), &output.folder)?;
+        if let Some(init) = &init {
+            init::import(init, &recipe, &output.folder)?;
+        }
+
+        let settings = CoreSettings {
+            start_devices: limits.to_start,
+            min_devices: limits.to_continue,
+            replace_wait: args.replace_wait,
+            data: self.data,
+            output: output.folder.clone(),
+            probe: output.probe.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            recipe,
+        };
+        resume_or_begin(args, settings, output, self.mirror, self.announcement)
+    }
+}
+
+/// Refuses the keys whose values only a coordinator can judge.
+fn check(recipe: &Recipe) -> anyhow::Result<()> {
     let timeouts = RunTimeouts::of(recipe.run.heartbeat_timeout);
     timeouts.check().map_err(UsageError::of)?;
-    m2t_bucket::data_paths::refuse_malformed(&recipe.run.evaluate_on)?;
+    Ok(m2t_bucket::data_paths::refuse_malformed(&recipe.run.evaluate_on)?)
+}
 
+fn data_location(args: &Args) -> anyhow::Result<PathBuf> {
     let data = m2t_bucket::data_paths::join_any(&args.data);
     let data = m2t_bucket::data_paths::absolute(data.as_deref().unwrap_or(Path::new(USUAL_DATA)))?;
     if data.to_str().is_none() {
@@ -83,24 +182,35 @@ pub(crate) fn open_with(args: &Args, store: Option<Arc<dyn Store>>) -> anyhow::R
             data.display()
         ));
     }
+    Ok(data)
+}
 
-    let output = OutputFolder::open(locked.map_or_else(|| LockedFolder::take(&output_folder), Ok)?)?;
-    crate::teacher::provide(&recipe, teacher.as_ref(), &output_folder)?;
-    if let Some(init) = &init {
-        init::import(init, &recipe, &output_folder)?;
-    }
+/// The fewest devices with which a run trains.
+struct DeviceLimits {
+    to_start: u32,
+    to_continue: u32,
+}
 
-    let settings = CoreSettings {
-        start_devices: start_devices.max(min_devices),
-        min_devices,
-        replace_wait: args.replace_wait,
-        data,
-        output: output_folder,
-        probe: output.probe.clone(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        recipe,
+fn device_limits(args: &Args, recipe: &Recipe, output: &Path) -> Result<DeviceLimits, UsageError> {
+    let world = recipe.training.world;
+    let to_continue = within_world("--min-devices", args.min_devices.unwrap_or(1), world)?;
+    let given = args.start_devices.or(args.min_devices);
+
+    let to_start = if args.is_automatic() {
+        // The user cannot know the world, which few images keep small.
+        let surveyed = SurveyNote::read(args, output).map(|note| note.n_devices);
+        args.start_devices
+            .or(surveyed)
+            .or(given)
+            .unwrap_or(world)
+            .min(world)
+    } else {
+        within_world("--start-devices", given.unwrap_or(world), world)?
     };
-    resume_or_begin(args, settings, output, mirror)
+    Ok(DeviceLimits {
+        to_start: to_start.max(to_continue),
+        to_continue,
+    })
 }
 
 /// Refuses more devices than the run has ranks.
@@ -124,7 +234,7 @@ fn open_mirror(
     };
 
     let mut locked = LockedFolder::take(output)?;
-    let state = args.state.clone().unwrap_or_else(|| output.join(STATE));
+    let state = args.state_of(output);
     let mirror = Mirror::open(store, &mut locked, &state, recipe.run.heartbeat_timeout)?;
     Ok(Some((locked, mirror)))
 }
@@ -153,12 +263,13 @@ fn resume_or_begin(
     settings: CoreSettings,
     mut output: OutputFolder,
     mirror: Option<Mirror>,
+    announcement: Announcement,
 ) -> anyhow::Result<OpenedRun> {
     let default = output.folder.join(STATE);
-    let state = args.state.clone().unwrap_or_else(|| default.clone());
+    let state = args.state_of(&output.folder);
     let is_elsewhere = |folder| std::fs::canonicalize(&default).ok() != std::fs::canonicalize(folder).ok();
     let credentials = args.credentials.as_ref().unwrap_or(&state);
-    let security = open_security(args, credentials, &settings)?;
+    let security = open_security(args, &output.folder, &settings.probe)?;
     if security.is_none() || is_elsewhere(credentials) {
         security::remove_tokens(&default);
     }
@@ -184,7 +295,7 @@ fn resume_or_begin(
     }
 
     let core = Core::new(settings.clone(), records).map_err(UsageError::of)?;
-    if core.finished().is_none() {
+    if core.finished().is_none() && announcement == Announcement::Stale {
         // Other machines must neither take an extended run for finished, nor look for a killed coordinator.
         output.announce(None);
     }
@@ -236,22 +347,21 @@ fn resume_or_begin(
         security,
         mirror,
         is_service: args.service,
+        assumes_imagenet: args.experiment.is_none(),
+        handed_over: Vec::new(),
     })
 }
 
 /// Returns `None` with `--insecure`.
-fn open_security(
-    args: &Args,
-    folder: &Path,
-    settings: &CoreSettings,
-) -> anyhow::Result<Option<Arc<Security>>> {
+fn open_security(args: &Args, output: &Path, probe: &str) -> anyhow::Result<Option<Arc<Security>>> {
     if args.insecure {
         return Ok(None);
     }
 
-    let mut security = Security::open(folder, &args.tls, args.keyring.clone(), names_of(args))?;
+    let folder = args.credentials.clone().unwrap_or_else(|| args.state_of(output));
+    let mut security = Security::open(&folder, &args.tls, args.keyring.clone(), names_of(args))?;
     if args.credentials.is_some() {
-        security.run = Some(settings.probe.clone());
+        security.run = Some(probe.to_owned());
     }
     Ok(Some(Arc::new(security)))
 }
@@ -320,13 +430,74 @@ impl OpenedRun {
         mirror.feed.settle(None);
         mirror.start(None, &self.history)?.finish()
     }
+}
+
+impl PreparedRun {
+    pub(crate) fn opened(self) -> anyhow::Result<OpenedRun> {
+        match self {
+            Self::Opened(opened) => Ok(*opened),
+            Self::Undecided(_) => bail!("the recipe is not decided yet"),
+        }
+    }
 
     /// Writes the coordinator's addresses to the output folder, and then returns the message that it listens. Whoever has
     /// read the message can therefore reach it through the folder.
     pub fn announce(&self, args: &Args, listeners: &crate::Listeners) -> std::io::Result<String> {
         let listening = CoordinatorFile::Listening(addresses(listeners.grpc.local_addr()?));
-        self.output.announce(Some(&listening));
-        self.startup_message(args, listeners)
+        output::announce(self.folder(), Some(&listening));
+
+        let (data, settings) = match self {
+            Self::Opened(opened) => (&opened.settings.data, Some(&opened.settings)),
+            Self::Undecided(run) => (&run.site.data, None),
+        };
+        let greeting = Greeting {
+            data,
+            output: self.folder(),
+            settings,
+            security: self.security().map(Arc::as_ref),
+        };
+        greeting.text(args, listeners)
+    }
+
+    pub fn ending(&self) -> Ending {
+        let is_linear =
+            matches!(self, Self::Opened(opened) if opened.settings.recipe.training.linear.is_some());
+        let is_wanted = !is_linear && !RunSetup::is_inherited();
+        Ending(is_wanted.then(|| self.folder().to_owned()))
+    }
+
+    pub(crate) fn folder(&self) -> &Path {
+        match self {
+            Self::Opened(opened) => &opened.settings.output,
+            Self::Undecided(run) => &run.site.folder.path,
+        }
+    }
+
+    pub(crate) fn probe(&self) -> &str {
+        match self {
+            Self::Opened(opened) => &opened.settings.probe,
+            Self::Undecided(run) => &run.site.folder.probe,
+        }
+    }
+
+    pub(crate) fn is_service(&self) -> bool {
+        match self {
+            Self::Opened(opened) => opened.is_service,
+            Self::Undecided(run) => run.args.service,
+        }
+    }
+
+    pub(crate) fn security(&self) -> Option<&Arc<Security>> {
+        match self {
+            Self::Opened(opened) => opened.security.as_ref(),
+            Self::Undecided(run) => run.security.as_ref(),
+        }
+    }
+}
+
+impl From<OpenedRun> for PreparedRun {
+    fn from(opened: OpenedRun) -> Self {
+        Self::Opened(Box::new(opened))
     }
 }
 

@@ -82,17 +82,8 @@ impl OutputFolder {
         }
     }
 
-    /// Tells machines that share the folder where the coordinator listens, or that the run is finished; `None` if
-    /// no coordinator listens. Only logs a failure, because the address can also be given by hand.
     pub(crate) fn announce(&self, content: Option<&CoordinatorFile>) {
-        let path = self.folder.join(COORDINATOR_FILE);
-        let written = match content {
-            Some(content) => replace(&path, &serde_json::to_vec(content).expect("it is plain data")),
-            None => remove(&path),
-        };
-        if let Err(error) = written {
-            tracing::warn!("{error}; on other machines, name the address with m2t-worker --coordinator");
-        }
+        announce(&self.folder, content);
     }
 
     pub(crate) fn add_step(&mut self, step: &CommittedStep) {
@@ -231,6 +222,19 @@ impl OutputFolder {
             &mut self.events,
         ];
         files.into_iter().chain(samples)
+    }
+}
+
+/// Tells machines that share the folder where the coordinator listens, or that the run is finished; `None` if
+/// no coordinator listens. Only logs a failure, because the address can also be given by hand.
+pub(crate) fn announce(folder: &Path, content: Option<&CoordinatorFile>) {
+    let path = folder.join(COORDINATOR_FILE);
+    let written = match content {
+        Some(content) => replace(&path, &serde_json::to_vec(content).expect("it is plain data")),
+        None => remove(&path),
+    };
+    if let Err(error) = written {
+        tracing::warn!("{error}; on other machines, name the address with m2t-worker --coordinator");
     }
 }
 

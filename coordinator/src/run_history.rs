@@ -103,14 +103,18 @@ pub(crate) struct HistorySnapshot {
 
 impl RunHistory {
     pub(crate) fn new(folder: &Path, disk: &DiskState) -> Self {
-        let mut state = HistoryState::default();
-        for found in &disk.found {
-            state.add_checkpoint(&found.report, completed(folder, &found.report.name));
-        }
-
-        Self {
+        let history = Self {
             folder: folder.to_owned(),
-            state: Arc::new(Mutex::new(state)),
+            state: Arc::default(),
+        };
+        history.add_checkpoints(disk);
+        history
+    }
+
+    pub(crate) fn add_checkpoints(&self, disk: &DiskState) {
+        for found in &disk.found {
+            let at = completed(&self.folder, &found.report.name);
+            lock(&self.state).add_checkpoint(&found.report, at);
         }
     }
 

@@ -1,12 +1,14 @@
 //! Serves a run over gRPC and on the page, and sends the last messages when it ends.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context;
+use m2t_common::Recipe;
 use m2t_common::protocol::access::Permission::{Control, Join, Watch};
 use m2t_common::protocol::machine::RunOutcome;
-use m2t_coordinator_core::Input;
+use m2t_common::protocol::status::Status;
+use m2t_coordinator_core::{DiskState, Input};
 use m2t_proto::wire::checkpoints_server::CheckpointsServer;
 use m2t_proto::wire::control_server::ControlServer;
 use m2t_proto::wire::coordinator_server::CoordinatorServer;
@@ -18,12 +20,14 @@ use tokio::sync::{mpsc, watch};
 use tonic::transport::Server;
 
 use crate::driver::Driver;
-use crate::driver_handle::DriverHandle;
+use crate::driver_handle::{DriverCommand, DriverHandle};
 use crate::mirror::RunningMirror;
 use crate::page::Page;
+use crate::run_history::RunHistory;
 use crate::served_run::ServedRun;
+use crate::survey::{self, SurveyEnd};
 use crate::transfers::Transfers;
-use crate::{Listeners, OpenedRun, acceptor};
+use crate::{Listeners, PreparedRun, acceptor};
 
 /// Capacity of the driver's queue. Senders wait while it is full.
 const QUEUE: usize = 1024;
@@ -39,24 +43,41 @@ const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(30), Duration::fro
 /// Time limit for sending the last messages.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// What connects the run to its clients.
+struct Links {
+    handle: DriverHandle,
+    commands: mpsc::Receiver<DriverCommand>,
+    status: watch::Sender<Status>,
+    history: RunHistory,
+    recipe: Arc<OnceLock<Recipe>>,
+}
+
 /// Serves a run until it ends and everything is written. A message on `stop` is a stop request.
 pub async fn serve(
-    mut opened: OpenedRun,
+    prepared: impl Into<PreparedRun>,
     listeners: Listeners,
     mut stop: mpsc::Receiver<()>,
 ) -> anyhow::Result<RunOutcome> {
+    let prepared = prepared.into();
     let address = listeners.grpc.local_addr();
     let address = address.context("could not read the listening address")?;
 
     // Handles are weak, so the driver ends with this function at the latest.
     let (queue, commands) = mpsc::channel(QUEUE);
     let handle = DriverHandle(queue.downgrade());
-    let (status, published) = watch::channel(opened.core.status());
+    let (first_status, history) = match &prepared {
+        PreparedRun::Opened(run) => (run.core.status(), run.history.clone()),
+        PreparedRun::Undecided(run) => {
+            let history = RunHistory::new(prepared.folder(), &DiskState::default());
+            (survey::of(run).status(), history)
+        }
+    };
+    let (status, published) = watch::channel(first_status);
     let run = Arc::new(ServedRun {
         driver: handle.clone(),
         published,
-        history: opened.history.clone(),
-        security: opened.security.clone(),
+        history,
+        security: prepared.security().cloned(),
         refusals: Mutex::default(),
         grpc_port: address.port(),
     });
@@ -68,20 +89,21 @@ pub async fn serve(
     run.history.start_backfill();
     let page = listeners.page.map(|page| Page::serve(page, &run)).transpose()?;
 
-    let transfers = Transfers::new(&opened.settings, handle.clone());
-    let mirror = opened.mirror.take();
-    let feed = mirror.as_ref().map(|mirror| Arc::clone(&mirror.feed));
-    let mirror = mirror
-        .map(|mirror| mirror.start(Some(handle.clone()), &run.history))
-        .transpose()?;
+    let transfers = Transfers::new(prepared.folder(), prepared.probe().to_owned(), handle.clone());
+    let links = Links {
+        handle: handle.clone(),
+        commands,
+        status,
+        history: run.history.clone(),
+        recipe: Arc::clone(&transfers.recipe),
+    };
 
-    let request = if opened.is_service {
+    let request = if prepared.is_service() {
         Input::Interrupt
     } else {
         Input::Stop
     };
-    let driver =
-        Driver::start(opened, feed, handle.clone(), commands, status).context("could not start a thread")?;
+    let conducted = tokio::spawn(conduct(prepared, links));
     tokio::spawn(async move {
         if stop.recv().await.is_some() {
             // The driver may have ended.
@@ -100,14 +122,7 @@ pub async fn serve(
     }
     drop(queue);
 
-    let joined = tokio::task::spawn_blocking(move || {
-        let outcome = driver.join();
-        let outcome =
-            outcome.unwrap_or_else(|_| anyhow::bail!("the driver panicked; its message is above"))?;
-        mirror.map(RunningMirror::finish).transpose()?;
-        Ok(outcome)
-    });
-    let joined = joined.await;
+    let joined = conducted.await;
 
     if let Some(page) = page {
         // After an interruption or a crash the run needs a coordinator, and an alert is right if none follows.
@@ -118,6 +133,39 @@ pub async fn serve(
     }
 
     joined.context("could not wait for the driver")?
+}
+
+/// Holds the survey if the run needs one, and then drives the run to its end.
+async fn conduct(prepared: PreparedRun, mut links: Links) -> anyhow::Result<RunOutcome> {
+    let mut opened = match prepared {
+        PreparedRun::Opened(opened) => *opened,
+        PreparedRun::Undecided(run) => match survey::hold(*run, &mut links.commands, &links.status).await? {
+            SurveyEnd::Opened(opened) => {
+                links.history.add_checkpoints(&opened.disk);
+                *opened
+            }
+            SurveyEnd::Stopped(outcome) => return Ok(outcome),
+        },
+    };
+    opened.history = links.history;
+    links.recipe.get_or_init(|| opened.settings.recipe.clone());
+
+    let mirror = opened.mirror.take();
+    let feed = mirror.as_ref().map(|mirror| Arc::clone(&mirror.feed));
+    let mirror = mirror
+        .map(|mirror| mirror.start(Some(links.handle.clone()), &opened.history))
+        .transpose()?;
+    let driver = Driver::start(opened, feed, links.handle, links.commands, links.status);
+    let driver = driver.context("could not start a thread")?;
+
+    let joined = tokio::task::spawn_blocking(move || {
+        let outcome = driver.join();
+        let outcome =
+            outcome.unwrap_or_else(|_| anyhow::bail!("the driver panicked; its message is above"))?;
+        mirror.map(RunningMirror::finish).transpose()?;
+        Ok(outcome)
+    });
+    joined.await.context("could not wait for the driver")?
 }
 
 async fn serve_grpc(

@@ -6,11 +6,10 @@
 mod incoming;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::{Generation, Recipe};
-use m2t_coordinator_core::CoreSettings;
 use m2t_proto::wire::fetch_request::Checkpoint;
 use m2t_proto::wire::{self, CheckpointPiece};
 use m2t_run_files::checkpoints::{self, CheckpointDamage, CheckpointFolder, Pieces, read_manifest};
@@ -33,7 +32,8 @@ pub(crate) struct Transfers {
     checkpoints: CheckpointFolder,
     output: PathBuf,
     probe: String,
-    recipe: Recipe,
+    /// Set as soon as it is decided.
+    pub(crate) recipe: Arc<OnceLock<Recipe>>,
     driver: DriverHandle,
     incoming: Incoming,
     fetches: Arc<Semaphore>,
@@ -47,16 +47,21 @@ enum Wanted {
 }
 
 impl Transfers {
-    pub(crate) fn new(settings: &CoreSettings, driver: DriverHandle) -> Self {
+    pub(crate) fn new(output: &Path, probe: String, driver: DriverHandle) -> Self {
         Self {
-            checkpoints: CheckpointFolder::of(&settings.output),
-            output: settings.output.clone(),
-            probe: settings.probe.clone(),
-            recipe: settings.recipe.clone(),
+            checkpoints: CheckpointFolder::of(output),
+            output: output.to_owned(),
+            probe,
+            recipe: Arc::default(),
             driver,
             incoming: Incoming::default(),
             fetches: Arc::new(Semaphore::new(MAX_FETCHES)),
         }
+    }
+
+    fn recipe(&self) -> Result<&Recipe, Status> {
+        let recipe = self.recipe.get();
+        recipe.ok_or_else(|| Status::unavailable("the run has no recipe yet"))
     }
 
     /// Runs `send` on a thread of its own, once few enough machines fetch.
@@ -88,8 +93,8 @@ impl Transfers {
             Some(Checkpoint::Name(name)) if let Some(name) = CheckpointName::parse(&name) => {
                 Ok(Wanted::Checkpoint(self.checkpoints.path(&name)))
             }
-            Some(Checkpoint::Encoder(_)) if self.recipe.training.linear.is_some() => {
-                Ok(Wanted::Encoder(self.recipe.run.encoder.clone()))
+            Some(Checkpoint::Encoder(_)) if self.recipe()?.training.linear.is_some() => {
+                Ok(Wanted::Encoder(self.recipe()?.run.encoder.clone()))
             }
             _ => Err(Status::invalid_argument(
                 "FetchRequest.checkpoint: name a checkpoint such as step-000000400, or the encoder of a linear evaluation",
@@ -123,7 +128,7 @@ impl wire::checkpoints_server::Checkpoints for Transfers {
         &self,
         _request: Request<wire::FetchTeacherRequest>,
     ) -> Result<Response<Self::FetchTeacherStream>, Status> {
-        let Some(distill) = &self.recipe.training.distill else {
+        let Some(distill) = &self.recipe()?.training.distill else {
             return Err(Status::invalid_argument("the run distils no teacher"));
         };
         let file = self.output.join(distill.file_name());

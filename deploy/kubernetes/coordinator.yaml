@@ -51,7 +51,7 @@ spec:
           command: [m2t-coordinator]
           args:
             - --service
-            - --experiment=32x_v100_100e
+            - --experiment=32x_v100_100e # for your own images: automatic, and --machines=N
             - --set=run.loader_threads=8 # for each GPU; worker.yaml asks for the cores
             - --data=/data/imagenet/train
             - --output=/runs/resnet50

@@ -2,7 +2,7 @@
 # Runs m2t as a Slurm job: the coordinator on the first node, a daemon on each. Settings are environment
 # variables; the numbers of nodes and devices are options of sbatch:
 #
-#   M2T_EXPERIMENT=32x_v100_100e M2T_DATA=/data/imagenet/train M2T_OUTPUT=/shared/runs/resnet50 M2T_DEVICES=gpu:8 \
+#   M2T_DATA=/data/photos M2T_OUTPUT=/shared/runs/photos \
 #       sbatch --nodes=4 --gpus-per-node=8 --time=24:00:00 deploy/slurm/m2t.sbatch
 #
 # README.md describes how the job ends and continues.
@@ -18,7 +18,7 @@
 
 set -euo pipefail
 
-: "${M2T_EXPERIMENT:?set it to the name of a published run or an experiment file}"
+: "${M2T_EXPERIMENT:=automatic}"        # or the name of a published run, or an experiment file
 : "${M2T_DATA:?set it to the data folder on every node}"
 : "${M2T_OUTPUT:?set it to the output folder, which all nodes must share}"
 bin=${M2T_BIN:-/opt/m2t/bin}            # folder of the programs, on every node
@@ -28,6 +28,9 @@ read -ra options <<<"${M2T_OPTIONS:-}"  # more options of the coordinator, separ
 read -ra security <<<"${M2T_SECURITY:-}"    # empty: TLS and tokens
 device_wait=${M2T_DEVICE_WAIT:-300}     # seconds for which the run may have too few devices
 [[ " ${options[*]}" == *" --http"* ]] || options+=(--http "${M2T_HTTP:-off}")
+if [[ $M2T_EXPERIMENT == automatic && ! " ${options[*]}" =~ " --"(machines|start-devices) ]]; then
+    options+=(--machines "$SLURM_JOB_NUM_NODES")
+fi
 
 first=$(hostname)
 address=$first:$port

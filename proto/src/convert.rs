@@ -6,6 +6,7 @@ mod field;
 mod machine_protocol;
 mod placement;
 mod report;
+mod survey;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -167,6 +167,9 @@ fn the_automatic_recipe_is_printed_and_checked_without_a_run() {
     );
     assert!(json["steps"] == 3 && json["expected_seconds"].is_u64(), "{json}");
 
+    let for_gpus = fixture.run("CUDA_VISIBLE_DEVICES= m2t recipe set -d gpu:8", 0);
+    assert!(for_gpus.contains("bfloat16 on 8 devices (GPUs)"), "{for_gpus}");
+
     let checked = fixture.run(&format!("m2t doctor set {small}"), 0);
     for text in [
         "automatic: resnet18 at 40 pixels, 3 steps of 16 images in 2 ranks",

@@ -4,6 +4,7 @@
 
 mod archives;
 mod automatic;
+mod automatic_cluster;
 mod buckets;
 mod disk;
 mod distill;

@@ -204,6 +204,10 @@ MACHINE_TOTAL=auto timeout 200 srun --nodes=2 --ntasks-per-node=1 "$bin/m2t" tra
     --set steps=2 --listen 127.0.0.1:0 --output "$scratch/together" >"$scratch/job-srun.log" 2>&1 || fail "srun m2t train failed"
 grep -F 'from the beginning on 2 devices' "$scratch/together/events.jsonl" >/dev/null || fail "the tasks of srun did not train together"
 
+# Without an experiment, the recipe is chosen for the devices of all nodes.
+job=$(M2T_EXPERIMENT='' M2T_OUTPUT=$scratch/chosen M2T_OPTIONS="--set steps=2 --set channels=8 --set pixels=32 --set run.evaluate=off" submit --time=60)
+ends_with 0 '^batch .* on 2 devices'
+
 # Preemption: first with a grace time, in which only the daemons are signalled, then without.
 rm -rf "$output"
 sed -i "s/^steps = .*/steps = $n_steps/" "$M2T_EXPERIMENT"

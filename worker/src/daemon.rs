@@ -19,6 +19,7 @@ mod output;
 pub mod preflight;
 mod probes;
 mod spool;
+mod surveyor;
 mod trainers;
 
 use std::collections::BTreeMap;
@@ -42,12 +43,14 @@ use kept_steps::KeptSteps;
 use leftovers::SocketFolder;
 use local_copy::LocalCopy;
 use spool::Spool;
+use surveyor::Surveyor;
 use trainers::Trainers;
 
 use crate::endpoint::CoordinatorEndpoint;
 use crate::supervisor::{
     Effect, ExitReason, Input, Level, MachineIdentity, Supervisor, TrainerEvent, forwarded,
 };
+use crate::survey::Hardware;
 
 #[derive(Clone, Debug)]
 pub struct DaemonSettings {
@@ -56,6 +59,7 @@ pub struct DaemonSettings {
     /// GPU of each device that is not a CPU share.
     pub gpus: BTreeMap<DeviceIndex, GpuName>,
     pub trainer: PathBuf,
+    pub hardware: Hardware,
     /// Value of `--data`.
     pub data: Option<PathBuf>,
     /// Value of `--spool`.
@@ -147,6 +151,9 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<DaemonEnding> {
     let stream = coordinator_stream::maintain(settings.coordinator, seed, events.clone(), settings.tenure);
     let stream = tokio::spawn(stream);
 
+    let copy = settings
+        .data
+        .map(|path| Arc::new(LocalCopy::new(path, settings.tenure)));
     let mut shell = DaemonShell {
         clock: Clock::start(),
         events,
@@ -156,9 +163,8 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<DaemonEnding> {
         trainers,
         transfers,
         spool,
-        copy: settings
-            .data
-            .map(|path| Arc::new(LocalCopy::new(path, settings.tenure))),
+        surveyor: Arc::new(Surveyor::new(settings.hardware, copy.clone())),
+        copy,
     };
 
     let mut supervisor = Supervisor::new(settings.identity);
@@ -207,6 +213,7 @@ struct DaemonShell {
     trainers: Trainers,
     transfers: Transfers,
     spool: Spool,
+    surveyor: Arc<Surveyor>,
     copy: Option<Arc<LocalCopy>>,
 }
 
@@ -263,6 +270,15 @@ impl DaemonShell {
                 tokio::spawn(async move {
                     let unreachable = probes::unreachable(peers).await;
                     events.send(Input::Probed { number, unreachable });
+                });
+            }
+            Effect::Survey(topic, folders) => {
+                let surveyor = Arc::clone(&self.surveyor);
+                // A later stream may lead to another coordinator, which has not asked.
+                let outbox = self.outbox.clone()?;
+                tokio::task::spawn_blocking(move || {
+                    let answer = FromMachine::Surveyed(surveyor.answer(topic, &folders));
+                    let _ = outbox.send(Box::new(std::iter::once(answer)));
                 });
             }
             Effect::Preflight(folders) => {

@@ -11,3 +11,4 @@ pub mod endpoint;
 pub mod gpus;
 pub mod nccl;
 pub mod supervisor;
+pub mod survey;

@@ -17,6 +17,7 @@ use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, CoordinatorEndpoint};
 use m2t_worker::gpus::{default_devices, probe_devices};
 use m2t_worker::nccl;
 use m2t_worker::supervisor::{ExitReason, MachineIdentity};
+use m2t_worker::survey::Hardware;
 use rustix::rand::{GetRandomFlags, getrandom};
 
 /// The coordinator uses the same codes.
@@ -113,6 +114,7 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
 
     let devices = options.devices.unwrap_or_else(|| default_devices(&trainer));
     let present = probe_devices(&devices, &trainer)?;
+    let hardware = Hardware::new(devices, &present, &trainer);
     let first_gpu = present.gpus.values().next();
     let network = first_gpu.and_then(|gpu| nccl::network(&trainer, gpu));
 
@@ -147,6 +149,7 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         identity,
         gpus: present.gpus,
         trainer,
+        hardware,
         data,
         spool: options.spool,
         is_service: options.service,

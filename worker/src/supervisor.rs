@@ -213,6 +213,7 @@ impl Supervisor {
     fn message(&mut self, message: ToMachine) {
         self.last_heard = self.out.now;
         match message {
+            ToMachine::Survey { topic, run } => self.out.push(Effect::Survey(topic, RunFolders::of(*run))),
             ToMachine::Welcome(welcome) => self.welcomed(*welcome),
             ToMachine::Assign(assignment) => self.assigned(assignment),
             ToMachine::Probe(probe) => self.out.push(Effect::Probe(probe)),
@@ -231,13 +232,7 @@ impl Supervisor {
 
     fn welcomed(&mut self, welcome: Welcome) {
         self.timeouts = RunTimeouts::of(welcome.heartbeat_timeout);
-        let folders = RunFolders {
-            recipe: Box::new(welcome.recipe),
-            data: welcome.data,
-            output: welcome.output,
-            probe: welcome.probe,
-            bound: welcome.bound,
-        };
+        let folders = RunFolders::of(welcome);
 
         match &self.admission {
             None => {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, absolute};
 
 use itertools::Itertools;
+use m2t_common::recipe::automatic;
 use m2t_common::refuse;
 use m2t_worker::endpoint::SECURITY;
 
@@ -54,6 +55,9 @@ impl LaunchPlan {
         let run = crc32c::crc32c(output.as_os_str().as_encoded_bytes());
         let mut plan = Self::default();
         plan.programs.push(coordinator(options, &output)?);
+        if options.experiment == automatic::NAME && options.run.start_devices.is_none() {
+            plan.programs[0].option("--machines", [hosts.len()]);
+        }
         plan.programs[0].key = format!("{run:08x}-coordinator");
         plan.address = needs_name
             .then(|| hosts[0].address().to_owned())
@@ -131,6 +135,8 @@ fn coordinator(options: &LaunchOptions, output: &Path) -> anyhow::Result<Program
     program.option("--listen", [options.listen]);
     program.option("--http", &options.http);
     options.run.pass_to(&mut program);
+    program.option("--set", options.run.sets());
+    program.option("--world", options.run.world);
     program.flag("--insecure", options.insecure);
     Ok(program)
 }

@@ -31,8 +31,8 @@ pub(crate) struct RunArgs {
     /// Number of ranks [default: the recipe's]. Fewer devices host several ranks each
     #[arg(long, value_name = "N", help_heading = MACHINES)]
     pub(crate) world: Option<u32>,
-    /// Number of devices with which a new run begins, over all machines [default: all of them; for m2t launch, as many
-    /// as ranks]
+    /// Number of devices with which a new run begins, over all machines [default: all of them; for m2t launch with a named
+    /// recipe, as many as ranks]
     #[arg(long, value_name = "N", help_heading = MACHINES)]
     pub(crate) start_devices: Option<u32>,
     /// Smallest number of devices with which a run that has begun continues [default: 1]
@@ -62,12 +62,11 @@ impl RunArgs {
         sets
     }
 
+    /// Passes on the options that are no part of the recipe.
     pub(crate) fn pass_to(&self, coordinator: &mut Program) {
         coordinator.option("--start-devices", self.start_devices);
         coordinator.option("--min-devices", self.min_devices);
         coordinator.option("--mirror", &self.mirror);
-        coordinator.option("--set", self.sets());
-        coordinator.option("--world", self.world);
         coordinator.flag("--extend", self.extend);
     }
 }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use itertools::Itertools;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
-use m2t_common::{counted, some_of};
+use m2t_common::{counted, some_of, span};
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::imported::{ImportRecord, model_name};
 
 use super::run::RunReport;
-use crate::table::{shares, short, span, utc};
+use crate::table::{shares, short, utc};
 
 /// Computes one fact of a run. `None` if unknown.
 type Fact = fn(&RunReport) -> Option<String>;

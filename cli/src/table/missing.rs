@@ -1,9 +1,9 @@
 //! The machines that a run lacks, for the first lines of its status.
 
 use m2t_common::protocol::status::{LostMachine, Status};
-use m2t_common::{Timestamp, counted};
+use m2t_common::{Timestamp, counted, span};
 
-use super::{BAD, PENDING, sign_of, span, utc};
+use super::{BAD, PENDING, sign_of, utc};
 
 /// Lost machines that each have a line.
 const MAX_LISTED: usize = 4;

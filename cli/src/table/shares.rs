@@ -40,6 +40,10 @@ pub(super) fn fleet(status: &Status) -> String {
     let devices = status.machines.iter().flat_map(|machine| &machine.devices);
     let n_training = devices.clone().filter(|device| !device.shard.is_empty()).count();
 
+    if status.world == 0 {
+        return format!("{machines}, {}", counted(devices.count() as u64, "device"));
+    }
+
     let work = if status.is_elastic {
         "share elastic batches".to_owned()
     } else {

@@ -1,69 +1,88 @@
-//! Gathers the facts about data, weights and devices, once each, and has the recipe decided. Writes nothing to the
-//! output folder, so `m2t recipe` and `m2t doctor` can ask what `m2t train` would do.
+//! Surveys this machine, and has the recipe decided for it. Writes nothing to the output folder, so `m2t recipe` and
+//! `m2t doctor` can ask what `m2t train` would do.
 
 use std::path::Path;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::time::Duration;
 
-use m2t_common::recipe::facts::{DeviceFacts, Processor, Weights};
-use m2t_common::recipe::{Base, Facts, ResolvedRecipe, TrainingPlan, decide};
-use m2t_common::{UsageError, usage};
+use m2t_common::recipe::facts::{DeviceFacts, Processor};
+use m2t_common::recipe::{Base, TrainingPlan};
+use m2t_common::{Recipe, UsageError, refuse, usage};
+use m2t_data::{Cache, Opener};
+use m2t_decision::{Decided, Observations, Overview, StoredRun, Undecided};
+use m2t_program::log::write_stderr;
+use m2t_program::rows::Row;
 use m2t_system::n_cores;
 use m2t_trainer_client::Trainer;
+use m2t_worker::daemon::preflight;
 use m2t_worker::devices::Devices;
 use m2t_worker::gpus;
+use m2t_worker::survey::{Hardware, Images};
 
-use super::data::Images;
 use super::invocation::Invocation;
-use super::position::MachinePosition;
-use super::stored::StoredRun;
-use crate::loader_speed::loader_speed;
-use crate::rows::Row;
+use crate::data::with_archive_bar;
 
 pub(crate) struct Decision {
-    pub(crate) resolved: ResolvedRecipe,
-    pub(super) facts: Facts,
-    pub(super) devices: Devices,
+    pub(crate) decided: Decided,
+    pub(super) hardware: Hardware,
     pub(super) images: Images,
 }
 
 impl Decision {
     pub(crate) fn make(invocation: &Invocation<'_>, stored: &StoredRun) -> anyhow::Result<Self> {
-        let request = invocation.request(stored)?;
-        let mut facts = stored.facts();
-        // It has the rules by which the images are listed, and refuses a wrong key before the slow work begins.
-        let provisional = decide(&request, &facts)
-            .map_err(|error| usage!("{error}"))?
-            .recipe;
+        Self::with_hardware(invocation, stored, probe)
+    }
 
-        let mut images = Images::open(
-            &invocation.options.data(),
-            &provisional,
+    /// Decides for a new run, which may be meant for other machines than this one.
+    pub(crate) fn preview(invocation: &Invocation<'_>) -> anyhow::Result<Self> {
+        Self::with_hardware(invocation, &StoredRun::default(), probe_or_assume)
+    }
+
+    fn with_hardware(
+        invocation: &Invocation<'_>,
+        stored: &StoredRun,
+        find_hardware: fn(Devices) -> anyhow::Result<Hardware>,
+    ) -> anyhow::Result<Self> {
+        let options = invocation.options;
+        let request = invocation.request(stored)?;
+        let is_open = request.base == Base::Automatic;
+        let mut undecided = Undecided::new(request, stored)?;
+
+        let mut images = open_images(
+            &options.data(),
+            &undecided.provisional,
             stored,
             &invocation.output,
         )?;
-        facts.data = Some(match request.base {
-            Base::Automatic => images.survey(&provisional)?,
-            _ => images.count(&provisional)?,
-        });
+        let data = if is_open {
+            images.survey(&undecided.provisional)?
+        } else {
+            images.count(&undecided.provisional)?
+        };
 
-        if let Some(init) = &invocation.options.init
-            && stored.begun.is_none()
-        {
-            facts.weights = Some(Weights::New(Trainer::installed()?.describe_weights(init)?));
+        if let Some(init) = &options.init {
+            undecided.read_weights(init)?;
         }
-        if let Some(typed) = &invocation.options.distill {
-            let begun = stored.begun.as_ref();
-            let data = invocation.options.data();
-            facts.teacher = m2t_trainer_client::given_teacher(typed, begun, &invocation.output, Some(&data))?;
+        if let Some(distill) = &options.distill {
+            undecided.read_teacher(distill, Some(&options.data()))?;
         }
 
-        let devices = invocation.devices(stored.begun.as_ref());
-        facts.devices = Some(probe(&devices, invocation.position)?);
+        let hardware = find_hardware(invocation.devices(stored.begun.as_ref()))?;
+        let devices = DeviceFacts {
+            n_machines: invocation.position.of,
+            n_devices: invocation.position.n_devices(&hardware.devices),
+            n_cores: (n_cores() / u32::try_from(hardware.devices.count())?).max(1),
+            processor: hardware.processor,
+        };
         Ok(Self {
-            resolved: decide(&request, &facts).map_err(|error| usage!("{error}"))?,
-            facts,
-            devices,
+            decided: undecided.decide(Some(data), Some(devices))?,
+            hardware,
             images,
         })
+    }
+
+    pub(crate) fn recipe(&self) -> &Recipe {
+        &self.decided.resolved.recipe
     }
 
     /// Refuses a recipe that cannot train on the images, or cannot be evaluated as it asks.
@@ -72,54 +91,101 @@ impl Decision {
         invocation: &Invocation<'_>,
         stored: &StoredRun,
     ) -> Result<TrainingPlan, UsageError> {
-        let recipe = &self.resolved.recipe;
-        let plan = self.images.plan(recipe)?;
-        self.images.check_held_out(recipe, stored, &invocation.output)?;
+        let plan = self.images.plan(self.recipe())?;
+        let begun = stored.data.is_some().then_some(invocation.output.as_path());
+        self.images.check_held_out(self.recipe(), begun)?;
         Ok(plan)
     }
 
-    /// Measures the images per second that this machine loads for each of its devices. Returns `None` for a bucket,
-    /// whose speed before its images are cached says little about a run.
-    pub(super) fn loader_speed(&self) -> Option<f64> {
-        let index = Some(self.images.index()).filter(|index| !index.is_in_bucket())?;
-        let mut recipe = self.resolved.recipe.clone();
-        if let Devices::Gpus(gpus) = &self.devices {
-            recipe.run.fit_to_gpus(gpus.len(), n_cores() as usize);
-        }
-        let n_devices = recipe.training.world.min(self.devices.count() as u32);
-        Some(loader_speed(index, &recipe, n_devices).ok()? / f64::from(n_devices))
+    /// Returns `None` unless m2t has just chosen the recipe. Times two steps on the first device, and the loader.
+    pub(crate) fn overview(&self, invocation: &Invocation<'_>, plan: &TrainingPlan) -> Option<Overview> {
+        self.decided.facts.situation()?;
+        let seen = Observations {
+            init: invocation.options.init.as_deref(),
+            labels: self.images.place_of_labels(),
+            images_per_second: self
+                .hardware
+                .images_per_second(self.recipe(), self.images.index()),
+        };
+        Overview::of(self.recipe(), &self.decided.facts, plan, &seen)
     }
 
-    pub(super) fn doubt_about_classes(&self) -> Option<String> {
-        self.images.doubt_about_classes(&self.resolved.recipe)
+    pub(crate) fn caveats(&self) -> Vec<String> {
+        self.images.caveats(self.recipe())
     }
 
     /// Returns the lines on the data with which the ending of the run in `output` begins.
     pub(super) fn rows_on_data(&self, output: &Path) -> Vec<Row> {
-        let mut recipe = self.resolved.recipe.clone();
+        let mut recipe = self.recipe().clone();
         if let Some(stored) = m2t_run_files::checkpoint_recipe(output) {
             recipe.measured = stored.measured;
         }
-        self.images.rows(&recipe)
+        self.images.notes(&recipe).rows()
     }
 }
 
 /// The daemon checks the devices too, but only after the coordinator has started.
-fn probe(devices: &Devices, position: MachinePosition) -> anyhow::Result<DeviceFacts> {
-    let present = gpus::probe_devices(devices, &crate::sibling_program("m2t-trainer")?);
-    let present = present.map_err(|error| usage!("{error}"))?;
-    let processor = match devices {
-        Devices::Gpus(_) if present.least_capability.has_bfloat16() => Processor::GpuWithBfloat16,
-        Devices::Gpus(_) if present.have_tensor_cores => Processor::GpuWithFloat16,
-        Devices::Gpus(_) => Processor::Gpu,
-        Devices::Cpu(_) if m2t_system::has_bfloat16() => Processor::CpuWithBfloat16,
-        Devices::Cpu(_) => Processor::Cpu,
-    };
+fn probe(devices: Devices) -> anyhow::Result<Hardware> {
+    let trainer = crate::sibling_program("m2t-trainer")?;
+    let present = gpus::probe_devices(&devices, &trainer).map_err(|error| usage!("{error}"))?;
+    Ok(Hardware::new(devices, &present, &trainer))
+}
 
-    Ok(DeviceFacts {
-        n_machines: position.of,
-        n_devices: position.n_devices(devices),
-        n_cores: (n_cores() / u32::try_from(devices.count())?).max(1),
-        processor,
+/// A cluster's head node has none of the GPUs that the recipe is for.
+fn probe_or_assume(devices: Devices) -> anyhow::Result<Hardware> {
+    let trainer = Trainer::installed()?;
+    let is_absent =
+        matches!(devices, Devices::Gpus(_)) && trainer.all_gpus().is_ok_and(|gpus| gpus.is_empty());
+    if !is_absent {
+        return probe(devices);
+    }
+
+    write_stderr("m2t: this machine has no GPU, so the recipe assumes GPUs with bfloat16");
+    Ok(Hardware {
+        devices,
+        processor: Processor::GpuWithBfloat16,
+        trainer,
     })
+}
+
+/// Lists the images as a run with `recipe` does. Refuses others than those of the run that `output` holds.
+fn open_images(
+    data: &Path,
+    recipe: &Recipe,
+    stored: &StoredRun,
+    output: &Path,
+) -> Result<Images, UsageError> {
+    let data = m2t_data::data_paths::absolute(data)?;
+    let cache = Cache::usual();
+    let listing = announce_if_slow(data.display().to_string());
+    let index = with_archive_bar(|progress| {
+        let opener = Opener::new(&cache).with_progress(progress);
+        opener.open_for_run(&data, recipe, stored.data.as_ref())
+    });
+    drop(listing);
+    let index = index.map_err(UsageError::of)?;
+
+    if let Some(bound) = stored.data.as_ref().filter(|bound| **bound != index.facts()) {
+        refuse!(
+            "{} differs from the data of the run in {}: {}; restore the data, or begin another run with a new --output, where \
+             --init {} keeps what this one has learnt",
+            data.display(),
+            output.display(),
+            preflight::difference(&index, output, bound),
+            output.display()
+        );
+    }
+
+    Ok(Images::new(index))
+}
+
+/// Reading a folder of many files takes minutes on a file server. Says so after a while, until the value is dropped.
+fn announce_if_slow(folder: String) -> Sender<()> {
+    let (until_dropped, dropped) = channel();
+    std::thread::spawn(move || {
+        if dropped.recv_timeout(Duration::from_secs(2)) == Err(RecvTimeoutError::Timeout) {
+            write_stderr(&format!("reading the list of images in {folder}"));
+        }
+    });
+    until_dropped
 }

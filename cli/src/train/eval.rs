@@ -11,18 +11,18 @@ use std::process::ExitCode;
 use clap::{Args, ValueEnum};
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
+use m2t_common::recipe::RulesVersion;
 use m2t_common::recipe::presets::USUAL_DATA;
-use m2t_common::recipe::{RulesVersion, decide};
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_data::held_out::HeldOutError;
 use m2t_data::{Cache, Index, IndexError, Opener, held_out};
+use m2t_decision::{StoredRun, Undecided};
 use m2t_program::log::write_stderr;
 use m2t_run_files::{DataLocation, Warnings, checkpoints, quality};
 use serde_json::json;
 
 use super::options::{SharedTrainOptions, TrainOptions, folder_in_outputs};
 use super::run_programs;
-use super::stored::StoredRun;
 use crate::data::with_archive_bar;
 use crate::launch::RECIPE;
 use crate::value_name;
@@ -141,8 +141,7 @@ fn recipe_of(options: &TrainOptions) -> Result<Recipe, UsageError> {
         Ok(output) => StoredRun::read(&output)?,
         Err(_) => StoredRun::default(),
     };
-    let resolved = decide(&request, &stored.facts());
-    Ok(resolved.map_err(|error| usage!("{error}"))?.recipe)
+    Ok(Undecided::new(request, &stored)?.provisional)
 }
 
 struct EncoderCheckpoint {

@@ -4,17 +4,17 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::recipe::automatic::NAME;
 use m2t_common::recipe::presets::{self, USUAL_DATA};
-use m2t_common::recipe::{Base, Facts, Request, decide};
-use m2t_common::{Recipe, UsageError, refuse, usage};
+use m2t_common::recipe::{Base, Request};
+use m2t_common::{Recipe, UsageError, refuse};
 use m2t_data::Index;
 use m2t_data::data_paths;
+use m2t_decision::{StoredRun, Undecided, automatic_file, usual_name};
 use m2t_system::n_cores;
 use m2t_worker::devices::Devices;
 use m2t_worker::gpus;
 
 use super::options::TrainOptions;
 use super::position::MachinePosition;
-use super::stored::StoredRun;
 
 /// More threads than these gain little within one device.
 const CORES_A_DEVICE: u32 = 8;
@@ -52,7 +52,7 @@ impl<'a> Invocation<'a> {
         let output = if experiment == NAME {
             let models = options.init.iter().chain(&options.distill).map(String::as_str);
             let output = options.output(&usual_name(&options.data_paths()[0], models))?;
-            let Ok(file) = output.join(format!("{NAME}.toml")).into_os_string().into_string() else {
+            let Ok(file) = automatic_file(&output).into_os_string().into_string() else {
                 refuse!("--output {} is not UTF-8; choose another path", output.display());
             };
             experiment = file;
@@ -108,25 +108,16 @@ impl<'a> Invocation<'a> {
         refuse!("the data folder {} does not exist; {remedy}", data.display())
     }
 
-    /// An automatic run that has begun asks for its recorded recipe, so it continues unchanged on other hardware and
-    /// with later releases.
     pub(super) fn request(&self, stored: &StoredRun) -> Result<Request, UsageError> {
-        match &stored.begun {
-            None if self.is_automatic() => Ok(self.options.request_on(Base::Automatic)),
-            Some(Recipe { name, .. }) if self.is_automatic() && !Path::new(&self.experiment).is_file() => {
-                refuse!(
-                    "{} holds a run of the recipe {name}; continue it with its own -f, or name another folder with --output",
-                    self.output.display()
-                )
-            }
-            _ => self.options.request(&self.experiment),
+        if self.is_automatic() {
+            return Ok(self.options.request_on(stored.automatic_base()?));
         }
+        self.options.request(&self.experiment)
     }
 
     /// Returns the recipe as far as it is known without data, devices and new weights.
     pub(crate) fn provisional_recipe(&self, stored: &StoredRun) -> Result<Recipe, UsageError> {
-        let resolved = decide(&self.request(stored)?, &stored.facts());
-        Ok(resolved.map_err(|error| usage!("{error}"))?.recipe)
+        Ok(Undecided::new(self.request(stored)?, stored)?.provisional)
     }
 
     /// Without `-d` and without GPUs, an automatic run gets as many shares of the processor as keep it busy.
@@ -179,32 +170,8 @@ fn name_of_recipe(options: &TrainOptions, experiment: &str) -> Result<String, Us
     if let Some(name) = Base::name_of_file(experiment) {
         return Ok(name.to_owned());
     }
-    let resolved = decide(&options.request(experiment)?, &Facts::default());
-    Ok(resolved.map_err(|error| usage!("{error}"))?.recipe.name)
-}
-
-/// Names a run after its data, its weights and its teacher: `photos-resnet50.a1_in1k`.
-fn usual_name<'a>(data: &Path, models: impl IntoIterator<Item = &'a str>) -> String {
-    let data: PathBuf = data.canonicalize().unwrap_or_else(|_| data.to_owned());
-    let mut parts = data.iter().rev().map(|part| part.to_string_lossy());
-    let mut name = parts
-        .find(|part| part != "train")
-        .unwrap_or_default()
-        .into_owned();
-    for model in models {
-        if let Some(file) = Path::new(model).file_name() {
-            name = format!("{name}-{}", file.to_string_lossy());
-        }
-    }
-
-    let name = name.replace(
-        |c: char| !c.is_alphanumeric() && !matches!(c, '.' | '_' | '-'),
-        "_",
-    );
-    match name.trim_start_matches(['.', '-']) {
-        "" => NAME.to_owned(),
-        name => name.to_owned(),
-    }
+    let undecided = Undecided::new(options.request(experiment)?, &StoredRun::default())?;
+    Ok(undecided.provisional.name)
 }
 
 #[cfg(test)]

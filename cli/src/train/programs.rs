@@ -4,10 +4,10 @@ use std::io::IsTerminal;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
+use m2t_common::UsageError;
 use m2t_common::recipe::presets::USUAL_DATA;
-use m2t_common::recipe::{Facts, facts};
-use m2t_common::{Recipe, UsageError};
 use m2t_data::{Index, SharedListings};
+use m2t_decision::{RunSetup, StoredRun};
 use m2t_program::log::{self, BRIEF, LogFormat, TERMINAL_ENV_VAR};
 use m2t_run_files::begun_recipe;
 use m2t_worker::daemon::SHARED_LOG;
@@ -17,7 +17,6 @@ use m2t_worker::endpoint::{AccessArgs, SECURITY};
 use super::extension::RunExtension;
 use super::invocation::Invocation;
 use super::screen::Detail;
-use super::stored::StoredRun;
 use crate::launch::{LaunchPlan, Program};
 
 /// Machine 0: coordinator and daemon.
@@ -38,12 +37,7 @@ pub(super) struct Follower {
 }
 
 impl Leader {
-    pub(super) fn new(
-        invocation: &Invocation<'_>,
-        recipe: &Recipe,
-        devices: &Devices,
-        facts: &Facts,
-    ) -> Self {
+    pub(super) fn new(invocation: &Invocation<'_>, setup: &RunSetup, devices: &Devices) -> Self {
         let options = invocation.options;
         let position = invocation.position;
         let listen = options.shared.listen;
@@ -51,7 +45,7 @@ impl Leader {
         let is_open = listen.map_or(has_others, |listen| listen.ip().is_unspecified());
         let mut run = options.shared.run.clone();
         run.start_devices
-            .get_or_insert(position.n_devices(devices).min(recipe.training.world));
+            .get_or_insert(position.n_devices(devices).min(setup.recipe.training.world));
 
         let insecure = options.shared.access.insecure;
         let access = |file| AccessArgs {
@@ -69,8 +63,6 @@ impl Leader {
         if let Some(folder) = &options.shared.credentials {
             coordinator.path("--credentials", folder);
         }
-        coordinator.option("--init", &options.init);
-        coordinator.option("--distill", &options.distill);
         coordinator.option("--listen", listen);
         // The coordinator chooses its port itself, because one that is free now may be taken when it starts. Other
         // machines read the address in the output folder.
@@ -78,8 +70,7 @@ impl Leader {
         coordinator.flag("--all-interfaces", listen.is_none() && is_open);
         run.pass_to(&mut coordinator);
         coordinator.flag("--insecure", insecure);
-        let facts = serde_json::to_string(facts).expect("facts are plain data");
-        coordinator.environment.push((facts::ENV_VAR.to_owned(), facts));
+        coordinator.environment.push(setup.variable());
 
         let mut daemon = daemon(invocation, devices);
         daemon.arguments.extend(access("worker.token").to_args());

@@ -2,7 +2,8 @@
 
 use clap::Parser;
 
-use m2t_common::recipe::Facts;
+use m2t_common::UsageError;
+use m2t_decision::RunSetup;
 use m2t_worker::devices::Devices;
 
 use super::extension::RunExtension;
@@ -48,7 +49,12 @@ impl TrainOptions {
         }
         invocation.check_for_machine_0()?;
         let recipe = invocation.provisional_recipe(&StoredRun::default())?;
-        let leader = Leader::new(&invocation, &recipe, &invocation.devices(None), &Facts::default());
+        let setup = RunSetup {
+            recipe,
+            init: None,
+            teacher: None,
+        };
+        let leader = Leader::new(&invocation, &setup, &invocation.devices(None));
         Ok(MachineRole::Lead(leader))
     }
 }
@@ -86,7 +92,7 @@ fn the_published_command_is_a_coordinator_and_a_daemon() {
         let (coordinator, daemon) = led(&arguments, ALONE);
         assert_eq!(
             coordinator,
-            "--experiment 8x_v100_100e --data / --output outputs/my_run --listen 127.0.0.1:0 --start-devices 2 --set batch=256"
+            "--experiment 8x_v100_100e --data / --output outputs/my_run --listen 127.0.0.1:0 --start-devices 2"
         );
         assert_eq!(
             daemon,
@@ -97,10 +103,7 @@ fn the_published_command_is_a_coordinator_and_a_daemon() {
         &["-f", "8x_v100_100e", "-expn=x", "--data", "/", "--world", "2"],
         ALONE,
     );
-    assert!(
-        coordinator.contains("--output outputs/x ") && coordinator.ends_with("--world 2"),
-        "{coordinator}"
-    );
+    assert!(coordinator.contains("--output outputs/x "), "{coordinator}");
 }
 
 #[test]
@@ -122,7 +125,7 @@ fn four_machines_are_one_that_leads_and_three_that_follow() {
     assert!(daemon.ends_with("--insecure"), "{daemon}");
     let (coordinator, daemon) = led(&more, MachinePosition { machine: 0, of: 4 });
     assert!(
-        coordinator.ends_with(" --start-devices 4 --set batch=4096")
+        coordinator.ends_with(" --start-devices 4")
             && coordinator.contains(" --all-interfaces ")
             && !coordinator.contains("--listen"),
         "{coordinator}"
@@ -193,12 +196,16 @@ fn options_for_common_recipe_keys_are_passed_on() {
         "1e-7",
         "--seed",
         "3",
+        "--world",
+        "2",
     ];
-    let (coordinator, _) = led(&arguments, ALONE);
-    assert!(
-        coordinator.ends_with("--set epochs=40 --set lr256=1e-7 --set seed=3"),
-        "{coordinator}"
-    );
+    let MachineRole::Lead(leader) = typed(&arguments).role(ALONE).unwrap() else {
+        panic!("it follows");
+    };
+    let (_, setup) = &leader.plan.programs[0].environment[0];
+    let training = serde_json::from_str::<RunSetup>(setup).unwrap().recipe.training;
+    assert_eq!(training.length, m2t_common::recipe::Length::Epochs(40));
+    assert_eq!((training.lr256, training.seed, training.world), (1e-7, 3, 2));
 }
 
 #[test]

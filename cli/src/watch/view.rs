@@ -152,7 +152,7 @@ impl View {
     pub(super) fn draw(&mut self, width: usize, height: usize, now: Instant) -> Vec<String> {
         let mut head: Vec<String> = Vec::new();
         if let Some((since, reason)) = &self.lost {
-            let silence = table::span(now - *since);
+            let silence = m2t_common::span(now - *since);
             let line = format!("{BAD} NO COORDINATOR for {silence}; training may continue. {reason}");
             head.extend(wrap(&line, width).iter().map(|row| coloured(row)));
         }

@@ -2,3 +2,4 @@
 
 pub mod describe;
 pub mod log;
+pub mod rows;

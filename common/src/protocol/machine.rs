@@ -16,6 +16,7 @@ use crate::protocol::gpu::GpuNetwork;
 use crate::protocol::manifest::CheckpointName;
 use crate::protocol::placement::Placement;
 use crate::protocol::report::{DeviceEvent, Rendezvous};
+use crate::protocol::survey::{SurveyAnswer, SurveyTopic};
 use crate::recipe::{Dtype, Recipe};
 
 #[derive(Clone, Debug, PartialEq)]
@@ -53,6 +54,8 @@ pub enum FromMachine {
     Listed { versions: Vec<ObjectVersions> },
     /// The machine reads this copy instead of [`Welcome::data`]. Sent before [`FromMachine::Ready`].
     LocalData { path: String },
+    /// The answer to [`ToMachine::Survey`], on the stream of the question.
+    Surveyed(SurveyAnswer),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -182,6 +185,11 @@ pub const REPLACED_REMEDY: &str = "restore the earlier versions, or begin anothe
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum ToMachine {
+    /// Precedes the welcome while the coordinator has yet to decide an automatic recipe.
+    Survey {
+        topic: SurveyTopic,
+        run: Box<Welcome>,
+    },
     Welcome(Box<Welcome>),
     Assign(Assignment),
     Probe(Probe),

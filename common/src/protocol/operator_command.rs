@@ -62,6 +62,8 @@ pub enum CommandAccepted {
     Dismissed { machine: MachineName },
     #[display("the run begins on {}, and grows when others join", crate::counted(*n_devices, "device"))]
     WillBegin { n_devices: u64 },
+    #[display("the recipe is chosen for {}, and the run begins", crate::counted(*n_devices, "device"))]
+    WillDecide { n_devices: u64 },
     #[display(
         "elastic batches are on: devices get shares of each batch by their speed, so the result is no longer bit-reproducible"
     )]
@@ -122,6 +124,8 @@ pub enum CommandRefused {
         "a run with teacher_statistics = \"local\" cannot be elastic, because each rank has its own statistics; add devices instead"
     )]
     CannotBeElastic,
+    #[display("the run has no recipe yet, and takes only m2t begin and m2t stop")]
+    NoRecipe,
     /// The run has ended, or is finishing its last step.
     #[display("the run is ending and accepts no more commands")]
     Over,

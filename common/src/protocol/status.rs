@@ -43,7 +43,7 @@ pub struct Status {
     pub teacher_pass: Option<crate::protocol::report::TeacherPass>,
     /// The current generation; 0 before the first.
     pub generation: Generation,
-    /// Number of ranks.
+    /// Number of ranks; 0 until an automatic recipe is chosen.
     pub world: u32,
     /// Images of a rank in a step.
     pub batch_per_rank: u32,

@@ -1,4 +1,4 @@
-//! The recipe of `m2t train DATA`, and the experiment file that records it. `rules/` makes its choices.
+//! The recipe of `m2t train DATA` and of `-f automatic`, and the experiment file that records it. `rules/` makes its choices.
 
 use std::fmt::Write;
 
@@ -10,7 +10,7 @@ pub const NAME: &str = "automatic";
 /// Returns the user's keys and m2t's choices as an experiment file, with the reason for each value.
 pub fn record(resolved: &ResolvedRecipe) -> String {
     let mut text =
-        "# What m2t train chose for this run. The same command reads it again, on any hardware.\n".to_owned();
+        "# What m2t chose for this run. The same command reads it again, on any hardware.\n".to_owned();
     for ResolvedEntry { key, value, origin } in &resolved.entries {
         let reason = match origin {
             ValueOrigin::Chosen(reason) => reason,

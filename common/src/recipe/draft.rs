@@ -103,10 +103,9 @@ impl<'a> Draft<'a> {
 
     /// Chooses a value for pretrained weights. `init.json` records it, too.
     pub(super) fn choose_for_weights(&mut self, key: &str, value: impl Serialize, reason: &str) {
-        let choice = Choice::new(key, value, reason);
-        self.for_weights
-            .push(self.users_set(key).unwrap_or(choice.as_set()));
-        self.offer(choice, ValueOrigin::Chosen);
+        self.choose(key, value, reason);
+        let in_use = self.layers.value(key).map(|value| format!("{key}={value}"));
+        self.for_weights.extend(in_use);
     }
 
     /// Lets a value of the defaults or of a preset give way. Every start of the run finds the new value again.

@@ -6,24 +6,18 @@ use serde::{Deserialize, Serialize};
 
 use super::{Recipe, TeacherFacts};
 
-/// Holds the facts as JSON, for the coordinator that `m2t train` starts. That coordinator decides the same recipe
-/// from them, and leaves it to `m2t train` to talk to the user.
-pub const ENV_VAR: &str = "M2T_FACTS";
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Facts {
     pub data: Option<DataFacts>,
     pub devices: Option<DeviceFacts>,
     pub weights: Option<Weights>,
     /// The model of `--distill`, unless the run has begun with that source.
-    #[serde(default)]
     pub teacher: Option<TeacherFacts>,
-    /// The recipe of the run in the output folder, if that has begun. Each program reads it there.
-    #[serde(skip)]
+    /// The recipe of the run in the output folder, if that has begun.
     pub begun: Option<Recipe>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DataFacts {
     pub n_samples: u64,
     /// Typical length of an image's shorter side, in pixels. Only an automatic recipe needs it.
@@ -32,7 +26,7 @@ pub struct DataFacts {
 }
 
 /// The images on which accuracy can be measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeldOut {
     /// The images have no labels, or the recipe evaluates nothing.
     None,
@@ -46,8 +40,9 @@ pub enum HeldOut {
     OnlyApart(u64),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeviceFacts {
+    /// Daemons with one address count as one machine, because no network lies between them.
     pub n_machines: u32,
     /// Over all machines.
     pub n_devices: u32,
@@ -56,7 +51,8 @@ pub struct DeviceFacts {
     pub processor: Processor,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A CPU or GPU has the fast number formats of the CPUs or GPUs above it, so the least of several suits them all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Processor {
     Cpu,
     /// One with instructions for bfloat16.
@@ -68,7 +64,7 @@ pub enum Processor {
 }
 
 /// The pretrained weights with which a run begins.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Weights {
     /// Those of `--init`, for a run that has not begun.
     New(Pretrained),
@@ -128,7 +124,7 @@ impl DataFacts {
 }
 
 impl Processor {
-    pub(super) fn is_gpu(self) -> bool {
+    pub fn is_gpu(self) -> bool {
         matches!(self, Self::Gpu | Self::GpuWithFloat16 | Self::GpuWithBfloat16)
     }
 

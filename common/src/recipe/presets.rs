@@ -73,6 +73,8 @@ pub const DEFAULT_FILE: &str = "momentum2_teacher_exp.py";
 
 /// Where the published program looks for its training images.
 pub const USUAL_DATA: &str = "data/imagenet_train";
+/// The training images for which the published runs were made.
+pub const IMAGENET_IMAGES: u64 = 1_281_167;
 
 /// Numbers of epochs, as file names contain them.
 const LENGTHS: [&str; 3] = ["100", "200", "300"];
@@ -156,6 +158,11 @@ pub fn for_world(world: u32) -> WorldChoice {
     let nearest = presets.min_by_key(|preset| n_ranks(preset).map(|n| n.abs_diff(world)));
     let preset = nearest.expect("the list is not empty");
     WorldChoice { preset, world }
+}
+
+/// Whether a data set is more than four times smaller or larger than ImageNet.
+pub fn is_far_from_imagenet(n_samples: u64) -> bool {
+    !(IMAGENET_IMAGES / 4..=IMAGENET_IMAGES * 4).contains(&n_samples)
 }
 
 impl WorldChoice {

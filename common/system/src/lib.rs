@@ -17,6 +17,6 @@ pub use listen_address::{
     address_of_route, host_name, listen_address, local_address_to, means_loopback_here,
 };
 pub use privacy::{Privacy, make_private_folder, privacy};
-pub use processor::{has_bfloat16, instruction_set, n_cores};
+pub use processor::{core_pool, has_bfloat16, instruction_set, n_cores};
 pub use replace_file::{draft_in, folder_of, replace_file, replace_own_file, sync_folder};
 pub use stop_signals::{PARENT_ENV_VAR, follow_parent, on_stop_request, stop_signals};

@@ -2,9 +2,32 @@
 
 mod arm;
 
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+
 /// Counts the cores that this process may use; 1 if the system does not say.
 pub fn n_cores() -> u32 {
     std::thread::available_parallelism().map_or(1, |n| u32::try_from(n.get()).unwrap_or(u32::MAX))
+}
+
+/// Returns a name that is equal in processes whose [`n_cores`] are the same cores: they have one kernel, one affinity
+/// and, if a quota limits them, one control group.
+pub fn core_pool() -> Option<String> {
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let allowed = status
+        .lines()
+        .find_map(|line| line.strip_prefix("Cpus_allowed_list:"))?;
+    let pool = format!("{} {}", boot.trim(), allowed.trim());
+    if rustix::thread::sched_getaffinity(None).ok()?.count() == n_cores() {
+        return Some(pool);
+    }
+
+    // Containers all call their own group "/", so only its inode tells them apart.
+    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+    let group = groups.lines().find_map(|line| line.strip_prefix("0::"))?;
+    let inode = fs::metadata(format!("/sys/fs/cgroup{group}")).ok()?.ino();
+    Some(format!("{pool} {inode}"))
 }
 
 /// Names the vendor and the widest set that libtorch and oneDNN use, such as `AMD AVX2`. The vendor counts because MKL
@@ -30,7 +53,7 @@ enum Vectors {
 }
 
 fn cpuinfo() -> String {
-    std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default()
+    fs::read_to_string("/proc/cpuinfo").unwrap_or_default()
 }
 
 fn widest(cpuinfo: &str) -> Vectors {

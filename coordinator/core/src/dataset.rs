@@ -15,6 +15,24 @@ use crate::machine::{DataOutage, Machine, MachineState};
 use crate::members::Members;
 use crate::{Core, JoinRefusal, JournalRecord, Notice, RunFailure};
 
+/// Heartbeat timeouts for which a run waits for better data, after it has refused the data of all machines so far.
+const BETTER_DATA_WAIT: u32 = 5;
+
+/// The machines that were refused because their data do not suit the recipe, while no machine had data that do.
+#[derive(Debug, Default)]
+pub(crate) struct UnsuitableData {
+    pub(crate) problem: String,
+    n_devices: BTreeMap<MachineName, usize>,
+    pub(crate) until: Timestamp,
+}
+
+impl UnsuitableData {
+    /// Whether no other machine is expected, because `n_to_judge` devices have come, or none for a while.
+    pub(crate) fn is_final(&self, n_to_judge: usize, now: Timestamp) -> bool {
+        self.n_devices.values().sum::<usize>() >= n_to_judge || now >= self.until
+    }
+}
+
 impl Core {
     /// Handles a machine that can train on the data set it found.
     pub(crate) fn ready(&mut self, name: &MachineName, info: DatasetInfo) {
@@ -31,10 +49,11 @@ impl Core {
                 if self.is_enough(name) {
                     return self.machine_cannot_train(name, problem);
                 }
-                return self.refuse(name, JoinRefusal::Unsuitable { problem });
+                return self.refuse_unsuitable(name, problem);
             }
             None => {}
         }
+        self.unsuitable = None;
 
         let machine = self.members.get(name);
         let has_begun = self.journal.start_step() > Step(0) || self.phase.group().is_some();
@@ -52,6 +71,18 @@ impl Core {
             self.notify(Notice::Ready { machine });
         }
         self.assign(name);
+    }
+
+    fn refuse_unsuitable(&mut self, name: &MachineName, problem: String) {
+        if self.members.with_data().next().is_none() {
+            let n_devices = self.members.get(name).map_or(0, Machine::n_devices);
+            let wait = self.settings.heartbeat_timeout() * BETTER_DATA_WAIT;
+            let unsuitable = self.unsuitable.get_or_insert_default();
+            unsuitable.problem.clone_from(&problem);
+            unsuitable.n_devices.insert(name.clone(), n_devices);
+            unsuitable.until = self.out.now.after(wait);
+        }
+        self.refuse(name, JoinRefusal::Unsuitable { problem });
     }
 
     /// Handles a machine whose data set differs from the one in its last `Welcome`.

@@ -54,8 +54,10 @@ impl Core {
         let probes = self.links.next_deadline().filter(|_| goes_on);
         let awaited = self.awaited().map(|(_, until)| until);
         let roll_call = self.roll_call.map(|call| call.until);
+        let better_data = self.unsuitable.as_ref().map(|data| data.until);
+        let better_data = better_data.filter(|until| goes_on && is_ahead(until));
 
-        let all = [loss, phase, pause, probes, awaited, roll_call];
+        let all = [loss, phase, pause, probes, awaited, roll_call, better_data];
         Some(self.out.wall_time(all.into_iter().flatten().min()?))
     }
 

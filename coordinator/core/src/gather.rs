@@ -137,6 +137,7 @@ impl Core {
         if let n_more @ 1.. = obstacles.count() {
             pending.push(format!("and {n_more} more"));
         }
+        pending.extend(self.unsuitable.as_ref().map(|data| data.problem.clone()));
         let verifying = self.checkpoints.verifying.iter();
         pending.extend(verifying.map(|name| format!("verifying checkpoint {name}")));
 

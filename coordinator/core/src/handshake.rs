@@ -3,8 +3,6 @@
 //! Each machine has one running daemon. Another daemon process of the same name is admitted only after the
 //! stream of the first has ended. The trainers of the first are gone by then, too.
 
-use std::collections::BTreeSet;
-
 use m2t_common::MachineName;
 use m2t_common::protocol::gpu::GpuNetwork;
 use m2t_common::protocol::machine::{DatasetInfo, FromMachine, Hello, ToMachine, Welcome};
@@ -26,7 +24,8 @@ impl Core {
 
         let name = machine.name().clone();
         match message {
-            FromMachine::Hello(_) => {}
+            // A survey may have ended without this answer.
+            FromMachine::Hello(_) | FromMachine::Surveyed(_) => {}
             FromMachine::Ready(info) => self.ready(&name, info),
             FromMachine::DatasetMismatch { info, difference } => {
                 self.dataset_mismatch(&name, info, difference);
@@ -107,20 +106,7 @@ impl Core {
     /// Checks whether a machine may take part, as far as its `Hello` shows.
     fn admit(&mut self, stream: StreamId, hello: &Hello) -> Result<(), JoinRefusal> {
         let name = &hello.machine;
-        if hello.version != self.settings.version {
-            return Err(JoinRefusal::VersionMismatch {
-                theirs: hello.version.clone(),
-                ours: self.settings.version.clone(),
-            });
-        }
-
-        if hello.devices.is_empty() {
-            return Err(JoinRefusal::NoDevices { name: name.clone() });
-        }
-        let indices: BTreeSet<_> = hello.devices.iter().map(|device| device.index).collect();
-        if indices.len() < hello.devices.len() {
-            return Err(JoinRefusal::DuplicateDevices { name: name.clone() });
-        }
+        JoinRefusal::check(hello, &self.settings.version)?;
 
         let owner = self.members.of_stream(stream);
         if let Some(owner) = owner.filter(|owner| *owner != name) {

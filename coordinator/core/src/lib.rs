@@ -2,6 +2,8 @@
 //! placement, generations, committed steps and checkpoints. Sockets, clocks, files and logging are in the
 //! shell, `m2t-coordinator`.
 //!
+//! A core needs its recipe. For an automatic one, a [`Survey`] of the machines comes first.
+//!
 //! # How to drive it
 //! 1. Call [`Core::new`] with the [`CoreSettings`] and every [`JournalRecord`] of the journal, oldest
 //!    first. It applies the records with the code that wrote them, so a restarted core knows everything
@@ -98,6 +100,7 @@ mod standby;
 mod status;
 mod steps;
 mod stop_requests;
+mod survey;
 mod survivors;
 mod tally;
 #[cfg(test)]
@@ -122,10 +125,12 @@ pub use reason::{DrainReason, EndCause, FailedLink, JoinRefusal, LossCause, RunF
 pub use regroup_timing::RegroupTiming;
 pub use resume::{ResumeError, check_extension, extend};
 pub use settings::CoreSettings;
+pub use survey::{Findings, Quorum, Survey, SurveySettings};
 
 use assignments::SentPlacements;
 use balance::Balance;
 use checkpoints::Checkpoints;
+use dataset::UnsuitableData;
 use evaluations::Evaluations;
 use goodput::GoodputCounter;
 use journal::Journal;
@@ -154,6 +159,7 @@ pub struct Core {
     members: Members,
     roll_call: Option<RollCall>,
     majority: Majority,
+    unsuitable: Option<UnsuitableData>,
     sent: SentPlacements,
     progress: Progress,
     checkpoints: Checkpoints,
@@ -190,6 +196,7 @@ impl Core {
             members: Members::default(),
             roll_call: None,
             majority: Majority::default(),
+            unsuitable: None,
             sent: SentPlacements::default(),
             progress: Progress::default(),
             checkpoints: Checkpoints::default(),

@@ -49,8 +49,16 @@ impl Core {
             first.get_or_insert(reason);
         }
 
+        let n_to_judge = self.settings.n_to_judge();
+        if let Some(unsuitable) = &self.unsuitable
+            && unsuitable.is_final(n_to_judge, self.out.now)
+        {
+            let reason = unsuitable.problem.clone();
+            return Some(RunFailure::Refused { reason });
+        }
+
         let reason = first?.clone();
-        (n_devices >= self.settings.n_to_judge()).then_some(RunFailure::Refused { reason })
+        (n_devices >= n_to_judge).then_some(RunFailure::Refused { reason })
     }
 
     pub(crate) fn leaving(&mut self, name: &MachineName) {

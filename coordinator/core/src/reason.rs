@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use m2t_common::protocol::machine::{Peer, RunOutcome, StateSource};
+use m2t_common::protocol::machine::{Hello, Peer, RunOutcome, StateSource};
 use m2t_common::{DeviceId, Generation, MachineName, Step, some_of};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -47,6 +47,32 @@ pub enum JoinRefusal {
     /// The data set does not suit the recipe.
     #[error("{problem}")]
     Unsuitable { problem: String },
+    #[error(
+        "it would train on its CPU, and other machines on GPUs; run m2t doctor there, or leave the machine out"
+    )]
+    NoGpus,
+}
+
+impl JoinRefusal {
+    /// Refuses a daemon that cannot take part in any run of a coordinator of this `version`.
+    pub(crate) fn check(hello: &Hello, version: &str) -> Result<(), Self> {
+        if hello.version != version {
+            return Err(Self::VersionMismatch {
+                theirs: hello.version.clone(),
+                ours: version.to_owned(),
+            });
+        }
+
+        let name = hello.machine.clone();
+        if hello.devices.is_empty() {
+            return Err(Self::NoDevices { name });
+        }
+        let indices: BTreeSet<_> = hello.devices.iter().map(|device| device.index).collect();
+        if indices.len() < hello.devices.len() {
+            return Err(Self::DuplicateDevices { name });
+        }
+        Ok(())
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

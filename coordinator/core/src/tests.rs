@@ -22,6 +22,7 @@ mod samples;
 mod scenarios;
 mod spools;
 mod stop_requests;
+mod survey;
 mod text;
 mod training;
 mod verification;

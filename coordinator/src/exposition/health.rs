@@ -77,7 +77,7 @@ fn shares(text: &mut MetricsText, status: &Status) {
     let help = "Estimated factor by which elastic batches would speed the run up, if that is a clear gain.";
     text.gauge("m2t_elastic_gain_ratio", help, status.elastic_gain);
 
-    let batch = f64::from(status.world) * f64::from(status.batch_per_rank);
+    let batch = (f64::from(status.world) * f64::from(status.batch_per_rank)).max(1.0);
     text.gauges(
         "m2t_machine_batch_ratio",
         "Share of each batch that a machine computes.",

@@ -2,27 +2,42 @@
 
 use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::access::Role;
 use m2t_common::recipe::{automatic, presets};
+use m2t_coordinator_core::CoreSettings;
+use m2t_decision::RunSetup;
 use m2t_program::log::{BRIEF, TERMINAL_ENV_VAR};
 
-use super::recipe::is_brief;
-use super::{OpenedRun, addresses, reachable};
+use super::{SurveyNote, addresses, reachable};
 use crate::Args;
 use crate::listeners::Listeners;
+use crate::security::Security;
+
+/// The text that is printed at the start: the run in a few lines, and how to join it.
+pub(super) struct Greeting<'a> {
+    pub(super) data: &'a Path,
+    pub(super) output: &'a Path,
+    /// `None` until an automatic recipe is decided.
+    pub(super) settings: Option<&'a CoreSettings>,
+    pub(super) security: Option<&'a Security>,
+}
 
 /// The lines about the encoder with which a pretraining run ends.
-pub struct Ending(Option<PathBuf>);
+pub struct Ending(pub(super) Option<PathBuf>);
 
 impl Ending {
     /// Reads them from the files of the finished run.
-    pub fn text(&self) -> Option<String> {
+    pub fn text(&self, args: &Args) -> Option<String> {
         let folder = self.0.as_ref()?;
         let ending = m2t_run_files::quality::Ending::read(folder, &quoted(&folder.display().to_string()));
         let ending = ending.inspect_err(|error| tracing::warn!("could not read the run's results: {error}"));
-        Some(ending.ok()?.to_string())
+
+        let on_data = SurveyNote::read(args, folder).map(|note| note.data.rows());
+        Some(m2t_program::rows::lines(
+            &[on_data.unwrap_or_default(), ending.ok()?.rows].concat(),
+        ))
     }
 }
 
@@ -37,40 +52,24 @@ fn quoted(word: &str) -> String {
         .into_owned()
 }
 
-impl OpenedRun {
-    pub fn ending(&self) -> Ending {
-        let is_wanted = self.settings.recipe.training.linear.is_none() && !is_brief();
-        Ending(is_wanted.then(|| self.settings.output.clone()))
-    }
-
-    /// Returns the text that is printed at the start: the run in a few lines, and how to join it.
-    pub(super) fn startup_message(&self, args: &Args, listeners: &Listeners) -> io::Result<String> {
+impl Greeting<'_> {
+    pub(super) fn text(&self, args: &Args, listeners: &Listeners) -> io::Result<String> {
         let address = listeners.grpc.local_addr()?;
-        if is_brief() && address.ip().is_loopback() {
+        if RunSetup::is_inherited() && address.ip().is_loopback() {
             return self.brief_message(address, listeners);
         }
 
-        let settings = &self.settings;
-        let start = settings.start_devices;
-        let min = settings.min_devices;
-        let data = settings.data.display();
-        let experiment = match &args.experiment {
-            Some(_) => settings.recipe.name.clone(),
-            None => presets::for_world(settings.recipe.training.world).to_string(),
-        };
         let grpc = reachable(address);
         let join = self.access_option(Role::Worker);
         let watch = self.access_option(Role::Operator);
 
-        let mut lines = vec![
-            format!("experiment {experiment}"),
-            self.describe_world(),
-            format!("devices {start} to begin, at least {min} to continue"),
-            format!("data {data}"),
-            format!("output {}", settings.output.display()),
+        let mut lines = self.describe_recipe(args);
+        lines.extend([
+            format!("data {}", self.data.display()),
+            format!("output {}", self.output.display()),
             format!("join with: m2t-worker --coordinator {grpc} {join}"),
             format!("watch with: m2t status --coordinator {grpc} {watch} --watch"),
-        ];
+        ]);
 
         lines.extend(self.line_to_paste(address));
         if let Some(security) = &self.security {
@@ -122,7 +121,7 @@ impl OpenedRun {
             return Ok(format!("{}listening on {address}", row.unwrap_or_default()));
         }
 
-        let output = quoted(&self.settings.output.display().to_string());
+        let output = quoted(&self.output.display().to_string());
         let access = if self.security.is_some() {
             ""
         } else {
@@ -130,8 +129,10 @@ impl OpenedRun {
         };
 
         // An automatic recipe has told its batch.
-        let mut lines =
-            Vec::from_iter((self.settings.recipe.name != automatic::NAME).then(|| self.describe_world()));
+        let named = self
+            .settings
+            .filter(|settings| settings.recipe.name != automatic::NAME);
+        let mut lines = Vec::from_iter(named.map(describe_world));
         lines.push(format!("watch with: m2t status {output}{access} --watch"));
         if let Some(page) = &listeners.page {
             lines.push(format!("page at {}", self.page_address(page.local_addr()?)));
@@ -140,14 +141,22 @@ impl OpenedRun {
         Ok(format!("{}\nlistening on {address}", lines.join("\n")))
     }
 
-    fn describe_world(&self) -> String {
-        let recipe = &self.settings.recipe;
-        let world = recipe.training.world;
-        let per_rank = recipe.training.batch_per_rank;
-        format!(
-            "world {world} ranks, batch {} images, batch_per_rank {per_rank}",
-            recipe.global_batch()
-        )
+    fn describe_recipe(&self, args: &Args) -> Vec<String> {
+        let Some(settings) = self.settings else {
+            return vec!["experiment automatic, chosen when the machines have joined".to_owned()];
+        };
+
+        let experiment = match &args.experiment {
+            Some(_) => settings.recipe.name.clone(),
+            None => presets::for_world(settings.recipe.training.world).to_string(),
+        };
+        let start = settings.start_devices;
+        let min = settings.min_devices;
+        vec![
+            format!("experiment {experiment}"),
+            describe_world(settings),
+            format!("devices {start} to begin, at least {min} to continue"),
+        ]
     }
 
     fn describe_page(&self, page: SocketAddr) -> String {
@@ -178,4 +187,14 @@ impl OpenedRun {
 
         format!("{scheme}://{host}/{token}")
     }
+}
+
+fn describe_world(settings: &CoreSettings) -> String {
+    let recipe = &settings.recipe;
+    let world = recipe.training.world;
+    let per_rank = recipe.training.batch_per_rank;
+    format!(
+        "world {world} ranks, batch {} images, batch_per_rank {per_rank}",
+        recipe.global_batch()
+    )
 }

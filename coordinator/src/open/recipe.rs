@@ -1,76 +1,111 @@
-//! Has the recipe decided from the arguments, the output folder, and the facts that `m2t train` has gathered.
-//!
-//! A coordinator that was started by hand or by `m2t launch` knows neither data nor devices.
+//! Turns the arguments into the request for a recipe, and has it decided unless that needs the workers' reports.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use m2t_common::recipe::facts::{ENV_VAR, Weights};
-use m2t_common::recipe::{Base, Facts, Request, ResolvedRecipe, TeacherFacts, decide, presets};
-use m2t_common::{Recipe, UsageError, usage};
-use m2t_run_files::InitRecord;
-use m2t_trainer_client::Trainer;
+use m2t_common::recipe::presets::{self, USUAL_DATA};
+use m2t_common::recipe::{Base, Request};
+use m2t_common::{Recipe, UsageError, refuse, usage};
+use m2t_decision::{RunSetup, StoredRun, Undecided, automatic_file, usual_name};
 
+use super::survey_note::SurveyNote;
 use crate::Args;
-use crate::init::{self, InitSource};
 
-pub(super) struct Decision {
-    pub(super) recipe: Recipe,
-    pub(super) init: Option<InitRecord>,
-    /// The model of `--distill`, if it was read.
-    pub(super) teacher: Option<TeacherFacts>,
+/// Where the recipe comes from, as far as that is known before the output folder is read.
+pub(super) enum RecipeOrigin {
+    /// `m2t train` has decided it.
+    Inherited(Box<RunSetup>),
+    Requested {
+        request: Request,
+        provisional: Box<Recipe>,
+    },
 }
 
-impl Decision {
-    /// Reads the pretrained weights and the teacher of a new run, unless `m2t train` has done so.
-    pub(super) fn make(
-        args: &Args,
-        request: &Request,
-        provisional: &Recipe,
-        folder: &Path,
-    ) -> anyhow::Result<Self> {
-        let mut facts = given_facts()?;
-        facts.begun = m2t_run_files::begun_recipe(folder);
-        if let (Some(typed), None) = (&args.distill, &facts.teacher) {
-            facts.teacher = m2t_trainer_client::given_teacher(typed, facts.begun.as_ref(), folder, None)?;
+pub(super) enum Decision {
+    Made(Box<RunSetup>),
+    /// A new automatic recipe.
+    AwaitsWorkers(Box<Undecided>),
+}
+
+impl RecipeOrigin {
+    /// Reads the experiment file, if the arguments name one.
+    pub(super) fn of(args: &Args) -> Result<Self, UsageError> {
+        if let Some(setup) = RunSetup::inherited()? {
+            return Ok(Self::Inherited(Box::new(setup)));
+        }
+        if args.machines.is_some() && !args.is_automatic() {
+            refuse!(
+                "m2t-coordinator --machines needs -f automatic; for another recipe, give --start-devices"
+            );
         }
 
-        let init = match init::source(args, provisional, folder)? {
-            None => None,
-            Some(InitSource::Recorded(record)) => {
-                facts.weights = Some(Weights::Recorded(record.sets.clone()));
-                Some(record)
-            }
-            Some(InitSource::New(source)) => {
-                let pretrained = match facts.weights {
-                    Some(Weights::New(pretrained)) => pretrained,
-                    _ => Trainer::installed()?.describe_weights(&source)?,
-                };
-                facts.weights = Some(Weights::New(pretrained.clone()));
-                Some(InitRecord {
-                    source,
-                    blake3: pretrained.blake3,
-                    sets: pretrained.sets,
-                })
-            }
+        let request = request(args)?;
+        let provisional = Box::new(Undecided::new(request.clone(), &StoredRun::default())?.provisional);
+        Ok(Self::Requested { request, provisional })
+    }
+
+    pub(super) fn provisional(&self) -> &Recipe {
+        match self {
+            Self::Inherited(setup) => &setup.recipe,
+            Self::Requested { provisional, .. } => provisional,
+        }
+    }
+
+    /// Returns the output folder of a run without `--output`.
+    pub(super) fn usual_output(&self, args: &Args) -> PathBuf {
+        let outputs = Path::new("outputs");
+        if !args.is_automatic() {
+            return outputs.join(&self.provisional().name);
+        }
+
+        let data = args.data.first().map_or(Path::new(USUAL_DATA), PathBuf::as_path);
+        let models = args.init.iter().chain(&args.distill).map(String::as_str);
+        outputs.join(usual_name(data, models))
+    }
+
+    /// Reads the run in `folder`, and the pretrained weights and the teacher of a new one.
+    pub(super) fn decide(self, args: &Args, folder: &Path) -> Result<Decision, UsageError> {
+        let mut request = match self {
+            Self::Inherited(setup) => return Ok(Decision::Made(setup)),
+            Self::Requested { request, .. } => request,
         };
 
-        let resolved = decide(request, &facts).map_err(|error| usage!("{error}"))?;
-        if facts.begun.is_none() {
-            log_choices(&resolved);
+        let stored = StoredRun::with_journal_in(&args.state_of(folder), folder)?;
+        if args.is_automatic() {
+            request.base = match SurveyNote::read(args, folder) {
+                // Before its first step, other options correct a run.
+                Some(note) if stored.begun.is_none() && note.has_options_of(args) => {
+                    stored.recorded_base()?
+                }
+                _ => stored.automatic_base()?,
+            };
         }
 
-        let sets = resolved.for_weights;
-        Ok(Self {
-            recipe: resolved.recipe,
-            teacher: facts.teacher,
-            init: init.map(|record| InitRecord { sets, ..record }),
-        })
+        let is_open = request.base == Base::Automatic;
+        let mut undecided = Undecided::new(request, &stored)?;
+        if let Some(init) = &args.init {
+            undecided.read_weights(init)?;
+        }
+        if let Some(distill) = &args.distill {
+            undecided.read_teacher(distill, None)?;
+        }
+        if is_open {
+            return Ok(Decision::AwaitsWorkers(Box::new(undecided)));
+        }
+
+        let decided = undecided.decide(None, None)?;
+        if args.is_automatic() {
+            tracing::info!("the run keeps the recipe in {}", automatic_file(folder).display());
+        }
+        for line in decided.adjustments() {
+            tracing::info!("{line}");
+        }
+        Ok(Decision::Made(Box::new(decided.setup())))
     }
 }
 
-/// Reads the experiment file, if the arguments name one.
-pub(super) fn request(args: &Args) -> Result<Request, UsageError> {
+fn request(args: &Args) -> Result<Request, UsageError> {
     let base = match &args.experiment {
+        Some(_) if args.is_automatic() => Base::Automatic,
         Some(named) => {
             if let Some(assumption) = presets::assumption(named, args.world) {
                 tracing::info!("{assumption}");
@@ -91,34 +126,4 @@ pub(super) fn request(args: &Args) -> Result<Request, UsageError> {
         sets,
         world: args.world,
     })
-}
-
-/// Returns the recipe as far as it is known before the output folder is read.
-pub(super) fn provisional(request: &Request) -> Result<Recipe, UsageError> {
-    let resolved = decide(request, &Facts::default());
-    Ok(resolved.map_err(|error| usage!("{error}"))?.recipe)
-}
-
-/// Whether `m2t train` started this coordinator, and speaks to the user itself.
-pub(super) fn is_brief() -> bool {
-    std::env::var_os(ENV_VAR).is_some()
-}
-
-fn given_facts() -> Result<Facts, UsageError> {
-    let Some(json) = std::env::var_os(ENV_VAR) else {
-        return Ok(Facts::default());
-    };
-    serde_json::from_slice(json.as_encoded_bytes())
-        .map_err(|error| usage!("{ENV_VAR} is not from this version of m2t train ({error}); unset it"))
-}
-
-fn log_choices(resolved: &ResolvedRecipe) {
-    let chosen: Vec<String> = resolved.chosen().map(|choice| choice.as_set()).collect();
-    if !chosen.is_empty() {
-        tracing::info!("for the pretrained weights: {}", chosen.join(", "));
-    }
-
-    if !is_brief() {
-        resolved.followed().for_each(|choice| tracing::info!("{choice}"));
-    }
 }

@@ -19,7 +19,7 @@ fn args(output: &Path, more: &[&str]) -> Args {
 }
 
 fn recipe_of(args: &Args) -> Recipe {
-    recipe::provisional(&recipe::request(args).unwrap()).unwrap()
+    RecipeOrigin::of(args).unwrap().provisional().clone()
 }
 
 /// Returns the output folder of a run whose first generation formed, followed by `more`.

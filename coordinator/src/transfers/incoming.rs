@@ -45,7 +45,7 @@ impl Transfers {
             .await?
             .into_head()
             .map_err(|error| invalid(&error))?;
-        let manifest = accepted(manifest, &self.recipe, &self.probe)?;
+        let manifest = accepted(manifest, self.recipe()?, &self.probe)?;
 
         let step = manifest.step;
         let is_wanted = || {

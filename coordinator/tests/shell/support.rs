@@ -16,7 +16,7 @@ use m2t_common::protocol::manifest::{
 use m2t_common::protocol::report::{CheckpointCost, CheckpointReport, DeviceEvent, Rendezvous, StepReport};
 use m2t_common::protocol::status::Status;
 use m2t_common::{DeviceIndex, Generation, Step};
-use m2t_coordinator::{Args, Listeners, open, serve};
+use m2t_coordinator::{Args, Listeners, prepare, serve};
 use m2t_proto::wire;
 use m2t_proto::wire::coordinator_client::CoordinatorClient;
 use m2t_proto::wire::status_client::StatusClient;
@@ -54,7 +54,7 @@ pub(crate) fn args(output: &Path, more: &[&str]) -> Args {
 
 pub(crate) async fn start(output: &Path) -> Running {
     let args = args(output, &["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
-    let opened = open(&args).unwrap();
+    let opened = prepare(&args).unwrap();
     let listeners = Listeners::bind(&args).await.unwrap();
     let address = listeners.grpc.local_addr().unwrap();
     let page = listeners.page.as_ref().unwrap().local_addr().unwrap();

@@ -24,6 +24,7 @@ one_of!(FromMachine = from_machine::Message {
     Spooling { fetched } = Spooling: Spooling,
     Listed { versions } = Listed: Listed,
     LocalData { path } = LocalData: LocalData,
+    Surveyed(answer) = Surveyed,
 });
 
 message!(
@@ -67,6 +68,7 @@ message!(
 wrapper!(ToMachine = ToMachine.message);
 
 one_of!(ToMachine = to_machine::Message {
+    Survey { topic, run } = Survey: Survey,
     Welcome(welcome) = Welcome,
     Assign(assignment) = Assign,
     Probe(probe) = Probe,

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 
 use m2t_common::protocol::gpu::GpuNetwork;
 use m2t_common::protocol::machine::{
-    DatasetInfo, DeviceInfo, FromMachine, ObjectVersions, Peer, Probe, RunOutcome, ToMachine, run_id,
+    DatasetInfo, DeviceInfo, FromMachine, ObjectVersions, Peer, Probe, RunOutcome, ToMachine, Welcome, run_id,
 };
 use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::survey::SurveyTopic;
 use m2t_common::protocol::trainer::{FromTrainer, ToTrainer};
 use m2t_common::recipe::Distillation;
 use m2t_common::{DeviceIndex, Generation, MachineName, Recipe};
@@ -47,6 +48,16 @@ pub struct RunFolders {
 }
 
 impl RunFolders {
+    pub(super) fn of(welcome: Welcome) -> Self {
+        Self {
+            recipe: Box::new(welcome.recipe),
+            data: welcome.data,
+            output: welcome.output,
+            probe: welcome.probe,
+            bound: welcome.bound,
+        }
+    }
+
     pub fn run_id(&self) -> String {
         run_id(&self.output, &self.probe, &self.recipe)
     }
@@ -188,6 +199,8 @@ pub enum Effect {
     CancelTransfer(Direction),
     /// Try to reach other machines, then pass the result back as [`Input::Probed`].
     Probe(Probe),
+    /// Find the answer to a question of the coordinator, and send it on the present stream.
+    Survey(SurveyTopic, RunFolders),
     /// Check the folders, then pass the result back as [`Input::PreflightDone`].
     Preflight(RunFolders),
     /// Start a trainer. Its first message is [`ToTrainer::Prepare`] or [`ToTrainer::Start`].

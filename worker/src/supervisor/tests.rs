@@ -302,6 +302,7 @@ fn acts(effects: &[Effect]) -> Vec<String> {
         | Effect::Transfer(..)
         | Effect::CancelTransfer(_)
         | Effect::Probe(_)
+        | Effect::Survey(..)
         | Effect::Preflight(_)
         | Effect::Log(..)
         | Effect::Exit(_) => None,

@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use anyhow::Result;
+use m2t_trainer_client::Trainer;
+use m2t_worker::survey::{loader_speed, step_speed};
 
 use crate::doctor::Requirements;
-use crate::loader_speed::loader_speed;
 
 /// Images per second of the whole machine.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -16,7 +17,7 @@ pub(crate) struct LoadingProbe {
 
 pub(crate) fn loading(folder: &Path, wanted: &Requirements) -> Result<LoadingProbe> {
     let n_gpus = wanted.devices.count() as u32;
-    let of_one_gpu = crate::step_speed(&wanted.recipe, &wanted.devices)?;
+    let of_one_gpu = step_speed(&Trainer::installed()?, &wanted.recipe, &wanted.devices)?;
     let index = super::folders::open(folder, &wanted.recipe)?;
     Ok(LoadingProbe {
         loaded: loader_speed(&index, &wanted.recipe, n_gpus)?,

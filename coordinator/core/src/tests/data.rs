@@ -126,6 +126,38 @@ fn a_data_set_too_small_for_one_batch_binds_nobody() {
     assert_eq!(story.core.status().phase, PhaseName::Forming);
 }
 
+#[test]
+fn a_data_set_too_small_for_one_batch_ends_the_run_once_enough_devices_have_it() {
+    let mut story = Story::new(4);
+    for (stream, name) in [(1, "a"), (2, "b")] {
+        assert_eq!(story.core.phase(), PhaseName::Gathering);
+        story.hello(stream, name, 2);
+        story.say(stream, FromMachine::Ready(other(7, "s")));
+    }
+    assert_eq!(story.effects().last().unwrap(), "exit Refused");
+}
+
+#[test]
+fn a_data_set_too_small_for_one_batch_ends_the_run_if_no_better_one_comes() {
+    for has_better_data in [false, true] {
+        let mut story = Story::new(4);
+        story.hello(1, "a", 1);
+        story.say(1, FromMachine::Ready(other(7, "s")));
+        let reason = story.core.reason();
+        assert!(
+            reason.contains("7 images") && !reason.contains("m2t begin"),
+            "{reason}"
+        );
+        assert_eq!(story.core.next_deadline(), Some(story.now_after(15_000)));
+
+        if has_better_data {
+            story.join(2, "b");
+        }
+        story.wait(15_000, &[2]);
+        assert_eq!(story.core.phase() == PhaseName::Failed, !has_better_data);
+    }
+}
+
 fn damaged(step: u64, sample: u64) -> DeviceEvent {
     let mut report = report(step);
     report.replaced = vec![ReplacedFile {

@@ -134,6 +134,7 @@ pub(super) fn show_message(message: &ToMachine) -> String {
                 format!("train {}{meet}{boundary}", assignment.generation)
             }
         },
+        ToMachine::Survey { topic, .. } => format!("survey {topic:?}"),
         ToMachine::Probe(probe) => {
             let peers: Vec<&str> = probe.peers.iter().map(|peer| peer.machine.as_str()).collect();
             format!("probe {}", peers.join(" "))

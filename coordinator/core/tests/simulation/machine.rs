@@ -155,7 +155,7 @@ impl Machine {
                 answer
             }
             ToMachine::Assign(assignment) => daemon.reconcile(assignment, cluster),
-            ToMachine::Recorded { .. } => Vec::new(),
+            ToMachine::Recorded { .. } | ToMachine::Survey { .. } => Vec::new(),
             ToMachine::Probe(Probe { number, peers }) => {
                 let is_cut = |peer: &Peer| cluster.cut.contains(&(self.name.clone(), peer.machine.clone()));
                 let unreachable = peers.into_iter().filter(is_cut).collect();

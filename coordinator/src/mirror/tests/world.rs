@@ -22,7 +22,7 @@ use crate::mirror::Store;
 use crate::mirror::copy::MirrorCopy;
 use crate::mirror::head::{Snapshot, StoredHead};
 use crate::mirror::restore::{FolderRun, prepare};
-use crate::open::open_with;
+use crate::open::prepare_with;
 
 const DATA: &str = "photographs";
 const N_STEPS: u64 = 8;
@@ -184,7 +184,8 @@ impl<'a> World<'a> {
         let connection = self.bucket.connect();
         connection.set(trouble.unwrap_or(Trouble::None));
         let store = trouble.map(|_| Arc::clone(&connection) as Arc<dyn Store>);
-        let opened = open_with(&Args::parse_from(line.split_whitespace()), store).and_then(|opened| {
+        let opened = prepare_with(&Args::parse_from(line.split_whitespace()), store).and_then(|prepared| {
+            let opened = prepared.opened()?;
             if let Some(digest) = opened.core.finished().map(|(_, digest)| digest.to_owned()) {
                 opened.close()?;
                 return Ok(Opened::Finished { digest });

@@ -141,7 +141,8 @@ export function showFleet(status) {
   fleet.classList.toggle("dense", devices.length > MAX_NUMBERED);
   const hosting = devices.filter((device) => imagesOf(device) > 0).length;
   const several = devices.some((device) => device.ranks.length > 1) ? "; some host several ranks" : "";
-  const work = status.is_elastic ? "share elastic batches" : `host the ${status.world} ranks${several}`;
+  const ranks = status.world ? `host the ${status.world} ranks${several}` : "train";
+  const work = status.is_elastic ? "share elastic batches" : ranks;
   say(byId("legend-training"), status.is_elastic ? "images per step" : "training these ranks");
 
   const slow = status.machines.flatMap((machine) => machine.devices

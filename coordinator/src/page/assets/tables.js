@@ -21,7 +21,7 @@ const sizeAndCost = ({ pixels, multiply_adds: cost }) => (cost > 0 ? `at ${pixel
 
 export function showNumbers(status) {
   const at = status.progress;
-  tile("Images per second", at && at.images_per_second > 0 ? short(at.images_per_second) : "–", `batch of ${whole(status.world * status.batch_per_rank)}`);
+  tile("Images per second", at && at.images_per_second > 0 ? short(at.images_per_second) : "–", status.world ? `batch of ${whole(status.world * status.batch_per_rank)}` : "no recipe yet");
   tile("Learning rate", short(at?.learning_rate), at ? `momentum ${at.parameter_momentum.toFixed(4)}` : "");
   tile("Waiting for data", at ? percent(at.data_wait) : "–", at?.bottleneck ? `slowest stage: ${at.bottleneck}` : "highest of all devices");
   tile("Generation", String(status.generation), status.generation === 0 ? "none yet" : "placements of ranks so far");

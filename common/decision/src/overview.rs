@@ -7,62 +7,87 @@ use std::time::Duration;
 use itertools::Itertools;
 use m2t_common::quality::verdict::{GAINFUL_STEPS, LABELS_NEEDED, is_too_small};
 use m2t_common::recipe::facts::{HeldOut, Situation};
-use m2t_common::recipe::presets::DEFAULT_FILE;
 use m2t_common::recipe::{
-    EncoderStatistics, EvaluationMode, LEAST_COMPARED, Loss, TrainingPlan, suited_pixels,
+    EncoderStatistics, EvaluationMode, Facts, LEAST_COMPARED, Loss, MixedArithmetic, TrainingPlan,
+    suited_pixels,
 };
-use m2t_common::{Recipe, counted};
-use m2t_worker::devices::Devices;
+use m2t_common::{Recipe, counted, span};
+use m2t_program::rows::{self, Row};
 use serde::Serialize;
 use serde_json::json;
-
-use super::decision::Decision;
-use super::invocation::Invocation;
-use crate::rows::{self, Row};
-use crate::table::span;
 
 const LESS_GREY: &str = "--set augment.grayscale_p=0.2";
 const LESS_HUE: &str = "--set augment.hue=0.1";
 const NO_SOLARISATION: &str = "--set 'augment.solarize_p=[0,0]'";
 
-pub(crate) struct Overview {
+pub struct Overview {
     rows: Vec<Row>,
-    /// `None` if the trainer could not time a step.
-    pub(crate) duration: Option<Duration>,
+    /// `None` if no step could be timed.
+    pub duration: Option<Duration>,
+}
+
+/// What an overview shows besides the recipe and the facts from which that was chosen.
+pub struct Observations<'a> {
+    /// The value of `--init`, as it was typed.
+    pub init: Option<&'a str>,
+    /// Location of the images on which the run is evaluated.
+    pub labels: &'a Path,
+    /// Of one device.
+    pub images_per_second: Option<f64>,
 }
 
 impl Overview {
-    /// Returns `None` unless m2t has just chosen the recipe. Times two steps on the first device, and the loader.
-    pub(crate) fn of(invocation: &Invocation<'_>, decision: &Decision, plan: &TrainingPlan) -> Option<Self> {
-        let situation = &decision.facts.situation()?;
-        let recipe = &decision.resolved.recipe;
-        let duration = duration(decision, situation, plan);
+    /// Returns `None` unless m2t has just chosen the recipe from these facts.
+    pub fn of(recipe: &Recipe, facts: &Facts, plan: &TrainingPlan, seen: &Observations<'_>) -> Option<Self> {
+        let situation = &facts.situation()?;
+        let duration = seen
+            .images_per_second
+            .and_then(|speed| duration(recipe, situation, plan, speed));
 
         let data = format!(
             "{} images of about {} pixels",
             situation.data.n_samples, situation.side
         );
-        let origin = invocation.options.init.as_deref().unwrap_or("random weights");
+        let origin = seen.init.unwrap_or("random weights");
         let encoder = format!(
             "{} from {origin}, at {} pixels",
             recipe.model.arch, recipe.training.pixels
         );
 
-        let labels = decision.images.place_of_labels();
         let mut rows = vec![("data", data), ("encoder", encoder)];
         rows.push(match teacher(recipe) {
             Some(text) => ("teacher", text),
             None => ("method", method(recipe)),
         });
         rows.extend([
-            ("batch", batch(&decision.devices, situation, recipe)),
+            ("batch", batch(situation, recipe)),
             ("length", length(plan, duration)),
             ("views", views(recipe)),
             ("rates", rates(recipe, plan)),
-            ("judged by", judges(situation, recipe, labels)),
+            ("judged by", judges(situation, recipe, seen.labels)),
         ]);
+        rows.extend(checks(situation, recipe).map(|text| ("checks", text)));
         rows.extend(outlook(situation, recipe, plan).map(|text| ("outlook", text)));
         Some(Self { rows, duration })
+    }
+
+    /// Returns the rows for a terminal, with fewer details.
+    pub fn essentials(self, recipe: &Recipe) -> Vec<Row> {
+        let mut rows = Vec::new();
+        for (name, text) in self.rows {
+            match name {
+                "rates" => rows.push(("optimizer", optimizer(recipe))),
+                "views" if colour_cure(recipe).is_empty() => {}
+                _ => rows.push((name, text)),
+            }
+        }
+        rows
+    }
+
+    /// Returns the lines for a log. The last one names the `file` that records the recipe.
+    pub fn in_full(&self, file: &Path) -> String {
+        let file = file.display();
+        format!("{self}recipe    {file}; options and --set override a choice\n")
     }
 }
 
@@ -72,49 +97,6 @@ impl fmt::Display for Overview {
     }
 }
 
-/// Returns the plan as a terminal shows it, for any recipe. Its first row says which recipe is taken.
-pub(super) fn brief(invocation: &Invocation<'_>, decision: &Decision, plan: &TrainingPlan) -> Vec<Row> {
-    let recipe = &decision.resolved.recipe;
-    let file = &invocation.experiment;
-    let mut rows = Vec::new();
-
-    if let Some(overview) = Overview::of(invocation, decision, plan) {
-        rows.push(("recipe", format!("automatic, saved in {file}")));
-        for (name, text) in overview.rows {
-            match name {
-                "rates" => rows.push(("optimizer", optimizer(recipe))),
-                "views" if colour_cure(recipe).is_empty() => {}
-                _ => rows.push((name, text)),
-            }
-        }
-    } else if invocation.is_automatic() {
-        rows.push(("recipe", format!("as the run began with it, from {file}")));
-    } else {
-        let options = invocation.options;
-        let origin = if options.experiment == DEFAULT_FILE && options.images.is_empty() {
-            ", the published default; for one that suits your images, run m2t train DATA"
-        } else {
-            ""
-        };
-        rows.push(("recipe", format!("{}{origin}", recipe.name)));
-        let followed = decision
-            .resolved
-            .followed()
-            .filter(|_| decision.facts.begun.is_none());
-        rows.extend(followed.map(|choice| ("note", choice.to_string())));
-
-        let pixels = recipe.training.pixels;
-        rows.push(("encoder", format!("{} at {pixels} pixels", recipe.model.arch)));
-        let steps = counted(plan.schedule.total_steps, "step");
-        rows.push(("length", format!("{steps} of {} images", recipe.global_batch())));
-        rows.push(("optimizer", optimizer(recipe)));
-        rows.push(("output", invocation.output.display().to_string()));
-    }
-
-    rows.extend(decision.doubt_about_classes().map(|doubt| ("warning", doubt)));
-    rows
-}
-
 fn method(recipe: &Recipe) -> String {
     match recipe.training.loss {
         Loss::Distance => recipe.method().to_string(),
@@ -122,7 +104,7 @@ fn method(recipe: &Recipe) -> String {
     }
 }
 
-fn optimizer(recipe: &Recipe) -> String {
+pub fn optimizer(recipe: &Recipe) -> String {
     let name = word(recipe.training.optimizer).to_uppercase();
     format!("{name}, peak learning rate {}", peak_rate(recipe))
 }
@@ -146,14 +128,15 @@ fn teacher(recipe: &Recipe) -> Option<String> {
     })
 }
 
-fn batch(devices: &Devices, situation: &Situation, recipe: &Recipe) -> String {
+fn batch(situation: &Situation, recipe: &Recipe) -> String {
     let training = &recipe.training;
-    let kind = match devices {
-        Devices::Cpu(_) => format!(
+    let kind = if situation.devices.processor.is_gpu() {
+        "GPUs".to_owned()
+    } else {
+        format!(
             "CPU, {} each",
             counted(training.threads_per_device.into(), "thread")
-        ),
-        Devices::Gpus(_) => "GPUs".to_owned(),
+        )
     };
     format!(
         "{} images in {}; {} on {} ({kind})",
@@ -281,6 +264,16 @@ fn judges(situation: &Situation, recipe: &Recipe, labels: &Path) -> String {
     format!("{images}; against the untouched weights at {sizes} pixels")
 }
 
+/// Returns a sentence if the machines may compute differently, so that they cannot verify each other's steps.
+fn checks(situation: &Situation, recipe: &Recipe) -> Option<String> {
+    let devices = situation.devices;
+    // Other GPUs are compared within a tolerance, whatever the key says.
+    let compares_bits = !devices.processor.is_gpu() || recipe.run.deterministic;
+    let may_mix = recipe.run.mixed_arithmetic == MixedArithmetic::Allow;
+    let text = "a device that rounds differently from all others trains unchecked; --set run.mixed_arithmetic=refuse excludes it";
+    (devices.n_machines > 1 && compares_bits && may_mix).then(|| text.to_owned())
+}
+
 /// Returns a sentence if a run from pretrained weights cannot be expected to beat them.
 fn outlook(situation: &Situation, recipe: &Recipe, plan: &TrainingPlan) -> Option<String> {
     let weights_pixels = Some(recipe.run.weights_pixels).filter(|pixels| *pixels > 0)?;
@@ -314,12 +307,9 @@ fn outlook(situation: &Situation, recipe: &Recipe, plan: &TrainingPlan) -> Optio
     }
 }
 
-/// Estimates the duration of the run from the slower of step and loader. The step is that of one rank on the first device.
-fn duration(decision: &Decision, situation: &Situation, plan: &TrainingPlan) -> Option<Duration> {
-    let recipe = &decision.resolved.recipe;
+/// Estimates the duration of the run from the images per second of one device.
+fn duration(recipe: &Recipe, situation: &Situation, plan: &TrainingPlan, speed: f64) -> Option<Duration> {
     let training = &recipe.training;
-    let of_step = crate::step_speed(recipe, &decision.devices).ok()?;
-    let speed = of_step.min(decision.loader_speed().unwrap_or(f64::INFINITY));
     let a_rank = f64::from(training.batch_per_rank) / speed;
     let a_step = a_rank * f64::from(training.world.div_ceil(situation.devices.n_devices));
 

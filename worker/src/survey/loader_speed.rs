@@ -15,7 +15,7 @@ const DURATION: Duration = Duration::from_secs(3);
 const MAX_BATCHES: u64 = 16;
 
 /// Runs the loader of training with the threads of so many devices, and returns its images per second.
-pub(crate) fn loader_speed(index: &Index, recipe: &Recipe, n_devices: u32) -> Result<f64> {
+pub fn loader_speed(index: &Index, recipe: &Recipe, n_devices: u32) -> Result<f64> {
     let n_threads = n_devices * recipe.run.loader_threads;
     let mut recipe = recipe.clone();
     recipe.measured = m2t_data::survey::measure_ranges(index, &recipe.images)?;

@@ -1,23 +1,16 @@
-//! Opens and checks the images of a run before anything starts, and says at its end what they were.
+//! What a recipe needs to know of a run's images, and what its user should know of them.
 
 use std::path::Path;
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
-use std::time::Duration;
 
+use m2t_common::protocol::survey::DataNotes;
 use m2t_common::recipe::facts::{DataFacts, HeldOut};
 use m2t_common::recipe::{EvaluationMode, TrainingPlan};
 use m2t_common::{Recipe, UsageError, error_chain, refuse, usage};
 use m2t_data::decode::DecodeRules;
 use m2t_data::held_out::{self, HeldOutError, Judges};
-use m2t_data::{Cache, Index, IndexError, Note, Opener, Versions, classes, few_labels, survey};
-use m2t_program::log::write_stderr;
-use m2t_worker::daemon::preflight;
+use m2t_data::{Cache, Index, IndexError, Note, Versions, classes, few_labels, survey};
 
-use super::stored::StoredRun;
-use crate::data::with_archive_bar;
-use crate::rows::Row;
-
-pub(super) struct Images {
+pub struct Images {
     index: Index,
     /// The images to evaluate on, once they have been found.
     held_out: Option<Index>,
@@ -26,47 +19,20 @@ pub(super) struct Images {
 }
 
 impl Images {
-    /// Lists the images as a run with `recipe` does. Refuses others than those of the run that `output` holds.
-    pub(super) fn open(
-        data: &Path,
-        recipe: &Recipe,
-        stored: &StoredRun,
-        output: &Path,
-    ) -> Result<Self, UsageError> {
-        let data = m2t_data::data_paths::absolute(data)?;
-        let cache = Cache::usual();
-        let listing = announce_if_slow(data.display().to_string());
-        let index = with_archive_bar(|progress| {
-            let opener = Opener::new(&cache).with_progress(progress);
-            opener.open_for_run(&data, recipe, stored.data.as_ref())
-        });
-        drop(listing);
-        let index = index.map_err(UsageError::of)?;
-
-        if let Some(bound) = stored.data.as_ref().filter(|bound| **bound != index.facts()) {
-            refuse!(
-                "{} differs from the data of the run in {}: {}; restore the data, or begin another run with a new --output, where \
-                 --init {} keeps what this one has learnt",
-                data.display(),
-                output.display(),
-                preflight::difference(&index, output, bound),
-                output.display()
-            );
-        }
-
-        Ok(Self {
+    pub fn new(index: Index) -> Self {
+        Self {
             index,
             held_out: None,
             unused: None,
-        })
+        }
     }
 
-    pub(super) fn index(&self) -> &Index {
+    pub fn index(&self) -> &Index {
         &self.index
     }
 
     /// Returns the facts that a named recipe needs.
-    pub(super) fn count(&mut self, recipe: &Recipe) -> Result<DataFacts, UsageError> {
+    pub fn count(&mut self, recipe: &Recipe) -> Result<DataFacts, UsageError> {
         let evaluates = recipe.run.evaluate != EvaluationMode::Off;
         let mut held_out = HeldOut::None;
         if evaluates && recipe.training.linear.is_none() && !few_labels::has_classes(&self.index) {
@@ -86,7 +52,7 @@ impl Images {
 
     /// Returns the facts that an automatic recipe needs. If the images beside the data do not fit, the training images
     /// serve for evaluations.
-    pub(super) fn survey(&mut self, recipe: &Recipe) -> Result<DataFacts, UsageError> {
+    pub fn survey(&mut self, recipe: &Recipe) -> Result<DataFacts, UsageError> {
         let side = self.typical_side(recipe)?;
 
         let mut held_out = match few_labels::has_classes(&self.index) {
@@ -114,13 +80,14 @@ impl Images {
             return Err(UsageError::of(error));
         }
 
-        let warning = format!("the held-out images are not used: {}", error_chain(&error));
-        write_stderr(&format!("warning: {warning}"));
-        self.unused = Some(warning);
+        self.unused = Some(format!(
+            "the held-out images are not used: {}",
+            error_chain(&error)
+        ));
         Ok(())
     }
 
-    pub(super) fn plan(&self, recipe: &Recipe) -> Result<TrainingPlan, UsageError> {
+    pub fn plan(&self, recipe: &Recipe) -> Result<TrainingPlan, UsageError> {
         recipe.plan(self.index.n_samples()).map_err(|error| {
             // What was left out may be the reason.
             let notes = self.index.notes().iter();
@@ -130,20 +97,16 @@ impl Images {
         })
     }
 
-    /// Refuses a recipe whose held-out images are missing, and objects in buckets that have changed since the run began.
-    pub(super) fn check_held_out(
-        &self,
-        recipe: &Recipe,
-        stored: &StoredRun,
-        output: &Path,
-    ) -> Result<(), UsageError> {
+    /// Refuses a recipe whose held-out images are missing. If the run in the folder `begun` has trained, also refuses objects in
+    /// buckets that have changed since.
+    pub fn check_held_out(&self, recipe: &Recipe, begun: Option<&Path>) -> Result<(), UsageError> {
         let instead = match self.held_out {
             Some(_) => None,
             None => held_out::of_run(recipe, &self.index, &Cache::usual()).map_err(UsageError::of)?,
         };
-        if stored.data.is_none() {
+        let Some(output) = begun else {
             return Ok(());
-        }
+        };
 
         let held_out = self.held_out.as_ref().or(instead.as_ref());
         Versions::of(&self.index, held_out, output)
@@ -151,26 +114,25 @@ impl Images {
             .map_err(UsageError::of)
     }
 
-    /// Classes matter only to a run that evaluates.
-    pub(super) fn doubt_about_classes(&self, recipe: &Recipe) -> Option<String> {
-        classes::doubt(self.judged(recipe)?)
+    /// Returns warnings that the evaluation may not be the one that the user expects.
+    pub fn caveats(&self, recipe: &Recipe) -> Vec<String> {
+        let doubt = self.judged(recipe).and_then(classes::doubt);
+        doubt.into_iter().chain(self.unused.clone()).collect()
     }
 
-    /// Returns the lines that name the classes and repeat the warnings, which the log of a long run has buried.
-    pub(super) fn rows(&self, recipe: &Recipe) -> Vec<Row> {
-        let mut warnings = Vec::from_iter(self.doubt_about_classes(recipe));
-        warnings.extend(self.unused.clone());
-        warnings.extend(warnings_about(&self.index, recipe));
+    pub fn notes(&self, recipe: &Recipe) -> DataNotes {
+        let mut warnings = Vec::from_iter(warnings_about(&self.index, recipe));
         let is_apart = |held_out: &&Index| held_out.root() != self.index.root();
         if let Some(held_out) = self.judged(recipe).and(self.held_out.as_ref()).filter(is_apart) {
             let root = held_out.root().display();
             warnings.extend(warnings_about(held_out, recipe).map(|warning| format!("{root}: {warning}")));
         }
 
-        let classes = self.judged(recipe).and_then(classes::describe);
-        let mut rows = Vec::from_iter(classes.map(|text| ("classes", text)));
-        rows.extend(warnings.into_iter().map(|text| ("warning", text)));
-        rows
+        DataNotes {
+            classes: self.judged(recipe).and_then(classes::describe),
+            caveats: self.caveats(recipe),
+            warnings,
+        }
     }
 
     fn judged(&self, recipe: &Recipe) -> Option<&Index> {
@@ -181,7 +143,7 @@ impl Images {
     }
 
     /// Returns where the labelled images are that judge the run.
-    pub(super) fn place_of_labels(&self) -> &Path {
+    pub fn place_of_labels(&self) -> &Path {
         self.held_out.as_ref().unwrap_or(&self.index).root()
     }
 
@@ -245,15 +207,4 @@ fn warnings_about(index: &Index, recipe: &Recipe) -> impl Iterator<Item = String
     notes
         .filter(|note| matches!(note, Note::Warning(_)))
         .map(|note| note.to_string())
-}
-
-/// Reading a folder of many files takes minutes on a file server. Says so after a while, until the value is dropped.
-fn announce_if_slow(folder: String) -> Sender<()> {
-    let (until_dropped, dropped) = channel();
-    std::thread::spawn(move || {
-        if dropped.recv_timeout(Duration::from_secs(2)) == Err(RecvTimeoutError::Timeout) {
-            write_stderr(&format!("reading the list of images in {folder}"));
-        }
-    });
-    until_dropped
 }

@@ -1,0 +1,71 @@
+//! What `m2t train` prints about its recipe before the run starts.
+
+use std::path::Path;
+
+use m2t_common::counted;
+use m2t_common::recipe::TrainingPlan;
+use m2t_common::recipe::presets::DEFAULT_FILE;
+use m2t_decision::optimizer;
+use m2t_program::log::write_stderr;
+use m2t_program::rows::Row;
+
+use super::decision::Decision;
+use super::invocation::Invocation;
+
+/// Tells the user what m2t has decided for them.
+pub(super) fn announce(invocation: &Invocation<'_>, decision: &Decision, plan: &TrainingPlan) {
+    for caveat in decision.caveats() {
+        write_stderr(&format!("warning: {caveat}"));
+    }
+
+    let file = &invocation.experiment;
+    if let Some(overview) = decision.overview(invocation, plan) {
+        write_stderr(&overview.in_full(Path::new(file)));
+    } else if invocation.is_automatic() {
+        write_stderr(&format!(
+            "m2t: the run has begun, so it keeps the recipe in {file}"
+        ));
+    } else {
+        for line in decision.decided.adjustments() {
+            write_stderr(&format!("m2t: {line}"));
+        }
+    }
+}
+
+/// Returns the plan as a terminal shows it, for any recipe. Its first row says which recipe is taken.
+pub(super) fn brief(invocation: &Invocation<'_>, decision: &Decision, plan: &TrainingPlan) -> Vec<Row> {
+    let recipe = decision.recipe();
+    let file = &invocation.experiment;
+    let mut rows = Vec::new();
+
+    if let Some(overview) = decision.overview(invocation, plan) {
+        rows.push(("recipe", format!("automatic, saved in {file}")));
+        rows.extend(overview.essentials(recipe));
+    } else if invocation.is_automatic() {
+        rows.push(("recipe", format!("as the run began with it, from {file}")));
+    } else {
+        let options = invocation.options;
+        let origin = if options.experiment == DEFAULT_FILE && options.images.is_empty() {
+            ", the published default; for one that suits your images, run m2t train DATA"
+        } else {
+            ""
+        };
+        rows.push(("recipe", format!("{}{origin}", recipe.name)));
+        let followed = decision
+            .decided
+            .resolved
+            .followed()
+            .filter(|_| decision.decided.facts.begun.is_none());
+        rows.extend(followed.map(|choice| ("note", choice.to_string())));
+
+        let pixels = recipe.training.pixels;
+        rows.push(("encoder", format!("{} at {pixels} pixels", recipe.model.arch)));
+        let steps = counted(plan.schedule.total_steps, "step");
+        rows.push(("length", format!("{steps} of {} images", recipe.global_batch())));
+        rows.push(("optimizer", optimizer(recipe)));
+        rows.push(("output", invocation.output.display().to_string()));
+    }
+
+    rows.extend(decision.caveats().into_iter().map(|text| ("warning", text)));
+    rows
+}

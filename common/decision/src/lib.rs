@@ -1,0 +1,204 @@
+//! The one place where the recipe of a run is decided, once per start.
+//!
+//! ```text
+//!  command line ─────────► Undecided ── decide ──► Decided ──► automatic.toml, Overview, RunSetup
+//!  output folder, --init ──┘               ▲
+//!  and --distill                    data and devices
+//! ```
+//! A coordinator learns of data and devices from its workers. `m2t train` surveys its own machine before it starts
+//! anything, so that it refuses bad input without writing a file, and hands its coordinator the [`RunSetup`].
+
+mod overview;
+mod stored;
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use m2t_common::recipe::facts::{DataFacts, DeviceFacts, Weights};
+use m2t_common::recipe::{Facts, Request, ResolvedRecipe, TeacherFacts, automatic, decide};
+use m2t_common::{Recipe, UsageError, refuse, usage};
+use m2t_run_files::InitRecord;
+use m2t_trainer_client::{Trainer, given_teacher, weights_source};
+use serde::{Deserialize, Serialize};
+
+pub use overview::{Observations, Overview, optimizer};
+pub use stored::{StoredRun, automatic_file, usual_name};
+
+/// A request whose keys are valid, with all that is known of its run apart from data and devices.
+pub struct Undecided {
+    /// The recipe without data, devices and new models. It has the rules by which images are listed, and the timeouts.
+    pub provisional: Recipe,
+    request: Request,
+    facts: Facts,
+    init: Option<InitRecord>,
+    folder: PathBuf,
+}
+
+pub struct Decided {
+    pub resolved: ResolvedRecipe,
+    pub facts: Facts,
+    init: Option<InitRecord>,
+}
+
+/// What a coordinator needs of a decision.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RunSetup {
+    pub recipe: Recipe,
+    pub init: Option<InitRecord>,
+    /// The model of `--distill`, if it was read.
+    pub teacher: Option<TeacherFacts>,
+}
+
+impl Undecided {
+    /// Refuses a wrong key before the slow work begins.
+    pub fn new(request: Request, stored: &StoredRun) -> Result<Self, UsageError> {
+        let init = stored.init.clone();
+        let facts = Facts {
+            begun: stored.begun.clone(),
+            weights: init.as_ref().map(|init| Weights::Recorded(init.sets.clone())),
+            ..Facts::default()
+        };
+
+        Ok(Self {
+            provisional: resolve(&request, &facts)?.recipe,
+            request,
+            facts,
+            init,
+            folder: stored.folder.clone(),
+        })
+    }
+
+    /// Reads the weights of `--init` for a new run. Refuses others than a run began with.
+    pub fn read_weights(&mut self, typed: &str) -> Result<(), UsageError> {
+        let source = weights_source(typed);
+        if self.facts.begun.is_some() {
+            return self.require_same_weights(typed, &source);
+        }
+        if self.provisional.training.linear.is_some() {
+            refuse!("--init is for pretraining; evaluate weights with m2t import and m2t eval");
+        }
+
+        let trainer = Trainer::installed().map_err(UsageError::of)?;
+        let pretrained = trainer.describe_weights(&source)?;
+        self.init = Some(InitRecord {
+            source,
+            blake3: pretrained.blake3.clone(),
+            sets: Vec::new(),
+        });
+        self.facts.weights = Some(Weights::New(pretrained));
+        Ok(())
+    }
+
+    fn require_same_weights(&self, typed: &str, source: &str) -> Result<(), UsageError> {
+        let shown = self.folder.display();
+        let Some(InitRecord { source: stored, .. }) = &self.init else {
+            refuse!("the run in {shown} began without --init; leave it out, or use another output folder");
+        };
+
+        // The file may be gone by now.
+        if stored != source && !std::path::absolute(typed).is_ok_and(|path| path == Path::new(stored)) {
+            refuse!(
+                "the run in {shown} began with --init {stored}; give the same weights, or use another output folder"
+            );
+        }
+        Ok(())
+    }
+
+    /// Reads the model of `--distill`, unless the run began with it. A file of features is compared with `data`.
+    pub fn read_teacher(&mut self, typed: &str, data: Option<&Path>) -> Result<(), UsageError> {
+        self.facts.teacher = given_teacher(typed, self.facts.begun.as_ref(), &self.folder, data)?;
+        Ok(())
+    }
+
+    /// The rules that need data or devices apply only if these are known.
+    pub fn decide(
+        &self,
+        data: Option<DataFacts>,
+        devices: Option<DeviceFacts>,
+    ) -> Result<Decided, UsageError> {
+        let facts = Facts {
+            data,
+            devices,
+            ..self.facts.clone()
+        };
+        let resolved = resolve(&self.request, &facts)?;
+
+        let sets = resolved.for_weights.clone();
+        Ok(Decided {
+            init: self.init.clone().map(|record| InitRecord { sets, ..record }),
+            resolved,
+            facts,
+        })
+    }
+}
+
+impl Decided {
+    pub fn setup(&self) -> RunSetup {
+        RunSetup {
+            recipe: self.resolved.recipe.clone(),
+            init: self.init.clone(),
+            teacher: self.facts.teacher.clone(),
+        }
+    }
+
+    /// Writes the choices for a new automatic run to the file from which all later starts read them.
+    pub fn record(&self, output: &Path) -> Result<(), UsageError> {
+        // A named or a recorded recipe has no situation.
+        if self.facts.situation().is_none() {
+            return Ok(());
+        }
+
+        let file = automatic_file(output);
+        let toml = automatic::record(&self.resolved);
+        let written = std::fs::create_dir_all(output)
+            .and_then(|()| m2t_system::replace_file(&file, |draft| draft.write_all(toml.as_bytes())));
+        written.map_err(|error| {
+            usage!(
+                "could not write {}: {error}; choose another folder with --output",
+                file.display()
+            )
+        })
+    }
+
+    /// Returns a line for each key of a new named recipe that gave way, and one for the keys that its weights set.
+    pub fn adjustments(&self) -> Vec<String> {
+        if self.facts.begun.is_some() {
+            return Vec::new();
+        }
+
+        let chosen = Vec::from_iter(self.resolved.chosen().map(|choice| choice.as_set()));
+        let mut lines = Vec::from_iter(self.resolved.followed().map(|choice| choice.to_string()));
+        if !chosen.is_empty() {
+            lines.push(format!("for the pretrained weights: {}", chosen.join(", ")));
+        }
+        lines
+    }
+}
+
+impl RunSetup {
+    const ENV_VAR: &str = "M2T_RUN_SETUP";
+
+    /// Returns name and value of the variable by which `m2t train` hands the setup to its coordinator.
+    pub fn variable(&self) -> (String, String) {
+        let json = serde_json::to_string(self).expect("a setup is plain data");
+        (Self::ENV_VAR.to_owned(), json)
+    }
+
+    /// Whether `m2t train` started this process, and speaks to the user itself.
+    pub fn is_inherited() -> bool {
+        std::env::var_os(Self::ENV_VAR).is_some()
+    }
+
+    pub fn inherited() -> Result<Option<Self>, UsageError> {
+        let name = Self::ENV_VAR;
+        let Some(json) = std::env::var_os(name) else {
+            return Ok(None);
+        };
+        serde_json::from_slice(json.as_encoded_bytes())
+            .map_err(|error| usage!("{name} is not from this version of m2t train ({error}); unset it"))
+    }
+}
+
+fn resolve(request: &Request, facts: &Facts) -> Result<ResolvedRecipe, UsageError> {
+    decide(request, facts).map_err(|error| usage!("{error}"))
+}

@@ -1,0 +1,97 @@
+//! The output folder of a run: its usual name, and what it holds of a run that may be continued.
+
+use std::path::{Path, PathBuf};
+
+use m2t_common::protocol::machine::DatasetInfo;
+use m2t_common::recipe::Base;
+use m2t_common::recipe::automatic::NAME;
+use m2t_common::{Recipe, Step, UsageError, refuse, usage};
+use m2t_run_files::journal::STATE;
+use m2t_run_files::{InitRecord, Warnings, account, begun_recipe};
+
+/// The default is an empty folder.
+#[derive(Default)]
+pub struct StoredRun {
+    pub begun: Option<Recipe>,
+    /// Known once the run has committed a step.
+    pub data: Option<DatasetInfo>,
+    pub(crate) init: Option<InitRecord>,
+    pub(crate) folder: PathBuf,
+}
+
+impl StoredRun {
+    pub fn read(output: &Path) -> Result<Self, UsageError> {
+        Self::with_journal_in(&output.join(STATE), output)
+    }
+
+    pub fn with_journal_in(state: &Path, output: &Path) -> Result<Self, UsageError> {
+        Ok(Self {
+            begun: begun_recipe(output),
+            data: data_of_run(output),
+            init: InitRecord::with_journal_in(state, output)?,
+            folder: output.to_owned(),
+        })
+    }
+
+    /// Returns what `-f automatic` stands for here. A run that has begun takes its recorded recipe, so it continues
+    /// unchanged on other hardware and with later releases.
+    pub fn automatic_base(&self) -> Result<Base, UsageError> {
+        let Some(Recipe { name, .. }) = &self.begun else {
+            return Ok(Base::Automatic);
+        };
+        if !automatic_file(&self.folder).is_file() {
+            refuse!(
+                "{} holds a run of the recipe {name}; continue it with its own -f, or name another folder with --output",
+                self.folder.display()
+            );
+        }
+        self.recorded_base()
+    }
+
+    /// Reads `automatic.toml`.
+    pub fn recorded_base(&self) -> Result<Base, UsageError> {
+        let file = automatic_file(&self.folder);
+        let base = Base::named(&file.to_string_lossy(), None, |path| {
+            std::fs::read_to_string(path)
+        });
+        base.map_err(|error| usage!("{error}"))
+    }
+}
+
+/// Returns the file that records the automatic recipe of the run in `output`.
+pub fn automatic_file(output: &Path) -> PathBuf {
+    output.join(format!("{NAME}.toml"))
+}
+
+/// Names a run after its data, its weights and its teacher: `photos-resnet50.a1_in1k`.
+pub fn usual_name<'a>(data: &Path, models: impl IntoIterator<Item = &'a str>) -> String {
+    let data: PathBuf = data.canonicalize().unwrap_or_else(|_| data.to_owned());
+    let mut parts = data.iter().rev().map(|part| part.to_string_lossy());
+    let mut name = parts
+        .find(|part| part != "train")
+        .unwrap_or_default()
+        .into_owned();
+    for model in models {
+        if let Some(file) = Path::new(model).file_name() {
+            name = format!("{name}-{}", file.to_string_lossy());
+        }
+    }
+
+    let name = name.replace(
+        |c: char| !c.is_alphanumeric() && !matches!(c, '.' | '_' | '-'),
+        "_",
+    );
+    match name.trim_start_matches(['.', '-']) {
+        "" => NAME.to_owned(),
+        name => name.to_owned(),
+    }
+}
+
+fn data_of_run(output: &Path) -> Option<DatasetInfo> {
+    let ledger = account(output, &mut Warnings::default())?;
+    let is_bound = ledger.ledger.end() > Step(0) && !ledger.fingerprint.is_empty();
+    is_bound.then_some(DatasetInfo {
+        n_samples: ledger.n_samples,
+        fingerprint: ledger.fingerprint,
+    })
+}

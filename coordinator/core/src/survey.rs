@@ -1,0 +1,405 @@
+//! Gathers what machines report of their data and devices, until an automatic recipe can be decided.
+//!
+//! ```text
+//!  Gathering ── quorum, or m2t begin ──► Found ── `try_out` ──► Trying ── all answered, or too late ──► Tried
+//!      │                                   │                      │
+//!      └── nobody can read the data ───────┴─ `refuse`, a stop ───┴──► Over
+//! ```
+//! It is driven like the [`Core`](crate::Core), with the same inputs and effects. Once there are [`Survey::findings`], the
+//! shell decides the recipe and passes it to [`Survey::try_out`]. Once there is a [`Survey::trial`], it creates the core,
+//! and repeats [`Survey::hellos`] to it. Nothing is journalled, because a restarted coordinator can ask again.
+
+mod findings;
+mod status;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use m2t_common::protocol::machine::{FromMachine, Hello, RunOutcome, ToMachine, Welcome};
+use m2t_common::protocol::operator_command::{
+    CommandAccepted, CommandRefused, CommandReply, OperatorCommand,
+};
+use m2t_common::protocol::survey::{MachineFacts, SurveyAnswer, SurveyTopic, Trial};
+use m2t_common::recipe::timeouts::RunTimeouts;
+use m2t_common::{MachineName, Recipe, Timestamp};
+
+pub use findings::Findings;
+
+use crate::output::Output;
+use crate::{Effect, Input, JoinRefusal, Notice, RequestId, StreamId};
+
+/// Time after which a machine that could not answer is asked again. A disk or a mount may only be late.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Debug)]
+pub struct SurveySettings {
+    /// The run, with a recipe that is complete only in the rules for images and in the timeouts.
+    pub run: Welcome,
+    pub quorum: Quorum,
+    /// Version of this program. Daemons of any other version are refused.
+    pub version: String,
+}
+
+/// The machines for which the recipe waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Quorum {
+    pub n_machines: u32,
+    pub n_devices: u32,
+    /// Time for which no further machine must have joined.
+    pub quiet: Duration,
+}
+
+#[derive(Debug)]
+pub struct Survey {
+    settings: SurveySettings,
+    stage: Stage,
+    machines: BTreeMap<MachineName, Respondent>,
+    last_joined: Timestamp,
+    out: Output,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Gathering,
+    Found(Findings),
+    Trying { until: Timestamp, is_elastic: bool },
+    Tried(Trial),
+    Over(RunOutcome),
+}
+
+/// A machine whose stream is open.
+#[derive(Debug)]
+struct Respondent {
+    stream: StreamId,
+    hello: Hello,
+    answer: Answer,
+}
+
+#[derive(Debug)]
+enum Answer {
+    Awaited,
+    Facts(MachineFacts),
+    /// `retry_at` is `None` while the machine is asked again.
+    Failed {
+        reason: String,
+        retry_at: Option<Timestamp>,
+    },
+    TrialAwaited,
+    Trial(Trial),
+}
+
+impl Survey {
+    pub fn new(settings: SurveySettings) -> Self {
+        Self {
+            settings,
+            stage: Stage::Gathering,
+            machines: BTreeMap::new(),
+            last_joined: Timestamp(0),
+            out: Output::default(),
+        }
+    }
+
+    /// Handles one input and appends the resulting effects. [`Effect::Exit`] ends the survey without a run.
+    pub fn handle(&mut self, now: Timestamp, input: Input, effects: &mut Vec<Effect>) {
+        self.out.advance_to(now);
+        match input {
+            Input::Message { stream, message } => self.message(stream, message),
+            Input::StreamEnded { stream } => self.machines.retain(|_, machine| machine.stream != stream),
+            Input::Command { request, command } => self.command(request, &command),
+            Input::Stop => self.end(RunOutcome::Stopped),
+            Input::Interrupt => self.end(RunOutcome::Interrupted),
+            _ => {}
+        }
+
+        match self.stage {
+            Stage::Gathering => self.settle_gathering(),
+            Stage::Trying { until, is_elastic } if self.out.now >= until || !self.awaits_trial() => {
+                self.stage = Stage::Tried(findings::combined_trial(&self.machines, is_elastic));
+            }
+            _ => {}
+        }
+        effects.append(&mut self.out.effects);
+    }
+
+    /// Returns when the shell must pass an [`Input::Tick`] at the latest.
+    pub fn next_deadline(&self) -> Option<Timestamp> {
+        match self.stage {
+            Stage::Gathering => {
+                let quiet = Some(self.quiet_at()).filter(|at| *at > self.out.now);
+                let retries = self.machines.values().filter_map(Respondent::retry_at);
+                retries.chain(quiet).min()
+            }
+            Stage::Trying { until, .. } => Some(until),
+            Stage::Found(_) | Stage::Tried(_) | Stage::Over(_) => None,
+        }
+    }
+
+    /// Returns what the recipe is to be decided from, while that is the next thing to do.
+    pub fn findings(&self) -> Option<&Findings> {
+        match &self.stage {
+            Stage::Found(findings) => Some(findings),
+            _ => None,
+        }
+    }
+
+    /// Has the machines time the decided recipe. The next input yields the effects.
+    pub fn try_out(&mut self, recipe: Recipe) {
+        let patience = RunTimeouts::of(recipe.run.heartbeat_timeout).startup_or_drain();
+        self.stage = Stage::Trying {
+            until: self.out.now.after(patience),
+            is_elastic: recipe.run.elastic,
+        };
+        self.settings.run.recipe = recipe;
+
+        for machine in self.machines.values_mut() {
+            if machine.facts().is_some() {
+                machine.answer = Answer::TrialAwaited;
+                self.out
+                    .push(self.settings.question(machine.stream, SurveyTopic::Trial));
+            }
+        }
+    }
+
+    /// Dismisses the machines, because no run can be made of the findings. The next input yields the effects.
+    pub fn refuse(&mut self) {
+        self.end(RunOutcome::Refused);
+    }
+
+    /// Returns the speed of an average device and the notes on the data, once the survey is complete.
+    pub fn trial(&self) -> Option<&Trial> {
+        match &self.stage {
+            Stage::Tried(trial) => Some(trial),
+            _ => None,
+        }
+    }
+
+    /// Returns the inputs that introduce the attached machines to a core.
+    pub fn hellos(&self) -> impl Iterator<Item = Input> {
+        self.machines.values().map(|machine| Input::Message {
+            stream: machine.stream,
+            message: FromMachine::Hello(machine.hello.clone()),
+        })
+    }
+
+    /// Returns why no machine can train, if that is so.
+    pub fn problem(&self) -> Option<String> {
+        let mut first = None;
+        for (name, machine) in &self.machines {
+            let Answer::Failed { reason, .. } = &machine.answer else {
+                return None;
+            };
+            first.get_or_insert_with(|| format!("machine {name} cannot train: {reason}"));
+        }
+        first
+    }
+
+    fn message(&mut self, stream: StreamId, message: FromMachine) {
+        match message {
+            FromMachine::Hello(hello) => self.hello(stream, hello),
+            FromMachine::Surveyed(answer) => self.answered(stream, answer),
+            // A daemon may still report on the run of an earlier coordinator.
+            _ => {}
+        }
+    }
+
+    fn hello(&mut self, stream: StreamId, hello: Hello) {
+        if let Stage::Over(outcome) = self.stage {
+            return self.out.send_final(stream, ToMachine::Dismiss(outcome));
+        }
+        let name = hello.machine.clone();
+        if let Err(refusal) = self.admit(stream, &hello) {
+            return self.turn_away(name, stream, refusal);
+        }
+
+        match self.machines.get(&name).map(|known| known.stream) {
+            Some(old) if old == stream => return,
+            Some(old) => self.out.push(Effect::Close { stream: old }),
+            None => self.last_joined = self.out.now,
+        }
+
+        let answer = Answer::Awaited;
+        self.machines.insert(
+            name,
+            Respondent {
+                stream,
+                hello,
+                answer,
+            },
+        );
+        if matches!(self.stage, Stage::Gathering) {
+            self.out.push(self.settings.question(stream, SurveyTopic::Facts));
+        }
+    }
+
+    fn admit(&self, stream: StreamId, hello: &Hello) -> Result<(), JoinRefusal> {
+        JoinRefusal::check(hello, &self.settings.version)?;
+
+        for (name, known) in &self.machines {
+            if known.stream == stream && *name != hello.machine {
+                return Err(JoinRefusal::StreamTaken { name: name.clone() });
+            }
+            if *name == hello.machine && known.hello.instance != hello.instance {
+                return Err(JoinRefusal::NameTaken { name: name.clone() });
+            }
+        }
+        Ok(())
+    }
+
+    fn turn_away(&mut self, machine: MachineName, stream: StreamId, refusal: JoinRefusal) {
+        self.machines.retain(|_, known| known.stream != stream);
+        let reason = refusal.to_string();
+        self.out.notify(Notice::Refused { machine, refusal });
+        self.out.send_final(stream, ToMachine::Refuse { reason });
+    }
+
+    fn answered(&mut self, stream: StreamId, answer: SurveyAnswer) {
+        let Some(machine) = self
+            .machines
+            .values_mut()
+            .find(|machine| machine.stream == stream)
+        else {
+            return;
+        };
+
+        let is_gathering = matches!(self.stage, Stage::Gathering);
+        machine.answer = match (&machine.answer, answer) {
+            (Answer::TrialAwaited, SurveyAnswer::Trial(trial)) => Answer::Trial(trial),
+            // The machine's check before training reports whatever is wrong.
+            (Answer::TrialAwaited, SurveyAnswer::Failed { .. }) => Answer::Trial(Trial::default()),
+            (_, SurveyAnswer::Facts(facts)) if is_gathering && facts.data.side.is_some() => {
+                Answer::Facts(facts)
+            }
+            (before, SurveyAnswer::Failed { reason }) if is_gathering => {
+                if !matches!(before, Answer::Failed { reason: known, .. } if *known == reason) {
+                    self.out.notify(Notice::Unable {
+                        machine: machine.hello.machine.clone(),
+                        reason: reason.clone(),
+                    });
+                }
+                let retry_at = Some(self.out.now.after(RETRY_INTERVAL));
+                Answer::Failed { reason, retry_at }
+            }
+            _ => return,
+        };
+    }
+
+    fn command(&mut self, request: RequestId, command: &OperatorCommand) {
+        let is_gathering = matches!(self.stage, Stage::Gathering);
+        let answer = match command {
+            _ if matches!(self.stage, Stage::Over(_)) => Err(CommandRefused::Over),
+            OperatorCommand::Stop => Ok(CommandAccepted::WillStop),
+            OperatorCommand::Begin if is_gathering => match self.conclude() {
+                Some(n_devices) => Ok(CommandAccepted::WillDecide { n_devices }),
+                None => Err(CommandRefused::NoDevices),
+            },
+            OperatorCommand::Begin => Err(CommandRefused::NotWaiting),
+            _ => Err(CommandRefused::NoRecipe),
+        };
+
+        let reply = answer.map_or_else(CommandReply::Refused, CommandReply::Accepted);
+        self.out.push(Effect::Reply { request, reply });
+        if *command == OperatorCommand::Stop {
+            self.end(RunOutcome::Stopped);
+        }
+    }
+
+    fn settle_gathering(&mut self) {
+        let is_listing = |machine: &Respondent| matches!(machine.answer, Answer::Awaited);
+        if self.out.now >= self.quiet_at() && !self.machines.values().any(is_listing) {
+            if self.settings.quorum.is_met_by(self.able()) {
+                self.conclude();
+                return;
+            }
+            if self.settings.quorum.is_met_by(self.machines.values()) && self.problem().is_some() {
+                return self.refuse();
+            }
+        }
+
+        for machine in self.machines.values_mut() {
+            if let Answer::Failed { retry_at, .. } = &mut machine.answer
+                && retry_at.is_some_and(|at| at <= self.out.now)
+            {
+                *retry_at = None;
+                self.out
+                    .push(self.settings.question(machine.stream, SurveyTopic::Facts));
+            }
+        }
+    }
+
+    /// Takes the machines that have answered as those of the run. Returns the number of their devices, unless there are none.
+    fn conclude(&mut self) -> Option<u64> {
+        if self.able().any(|machine| machine.hello.has_gpus()) {
+            let on_cpus = self.able().filter(|machine| !machine.hello.has_gpus());
+            let on_cpus =
+                Vec::from_iter(on_cpus.map(|machine| (machine.hello.machine.clone(), machine.stream)));
+            for (name, stream) in on_cpus {
+                self.turn_away(name, stream, JoinRefusal::NoGpus);
+            }
+        }
+
+        let findings = Findings::of(&self.machines)?;
+        let n_devices = findings.devices.n_devices;
+        self.stage = Stage::Found(findings);
+        Some(n_devices.into())
+    }
+
+    fn end(&mut self, outcome: RunOutcome) {
+        if matches!(self.stage, Stage::Over(_)) {
+            return;
+        }
+
+        self.stage = Stage::Over(outcome);
+        for machine in self.machines.values() {
+            self.out.send_final(machine.stream, ToMachine::Dismiss(outcome));
+        }
+        self.out.push(Effect::Exit(outcome));
+    }
+
+    fn able(&self) -> impl Iterator<Item = &Respondent> {
+        self.machines.values().filter(|machine| machine.facts().is_some())
+    }
+
+    fn awaits_trial(&self) -> bool {
+        let mut machines = self.machines.values();
+        machines.any(|machine| matches!(machine.answer, Answer::TrialAwaited))
+    }
+
+    fn quiet_at(&self) -> Timestamp {
+        self.last_joined.after(self.settings.quorum.quiet)
+    }
+}
+
+impl SurveySettings {
+    fn question(&self, stream: StreamId, topic: SurveyTopic) -> Effect {
+        let run = Box::new(self.run.clone());
+        let message = ToMachine::Survey { topic, run };
+        Effect::Send { stream, message }
+    }
+}
+
+impl Quorum {
+    fn is_met_by<'a>(self, machines: impl Iterator<Item = &'a Respondent>) -> bool {
+        let sizes = Vec::from_iter(machines.map(Respondent::n_devices));
+        sizes.len() >= self.n_machines.max(1) as usize && sizes.iter().sum::<u32>() >= self.n_devices
+    }
+}
+
+impl Respondent {
+    fn facts(&self) -> Option<&MachineFacts> {
+        match &self.answer {
+            Answer::Facts(facts) => Some(facts),
+            _ => None,
+        }
+    }
+
+    fn retry_at(&self) -> Option<Timestamp> {
+        match self.answer {
+            Answer::Failed { retry_at, .. } => retry_at,
+            _ => None,
+        }
+    }
+
+    fn n_devices(&self) -> u32 {
+        self.hello.devices.len() as u32
+    }
+}
