@@ -156,13 +156,15 @@ Exit codes: 0 no check is bad; 1 at least one is; 2 invalid options or input.";
 
 /// For `m2t report`.
 pub const REPORT: &str = "\
+With several runs, the page opens with their accuracies, times and differing
+settings, and says which run is measurably better if they were evaluated on the
+same images. Results of m2t eval are included if their folders lie beside a run,
+or in outputs/.
+
 The page contains its plots, tables and styles. It opens without a network, on a
 phone, in dark mode and in print. If parts of a run cannot be read, because they
 are being written or were cut off, the end of the page and standard error say so.
-
-In plots of many steps, a band reaches from the smallest to the largest value, so
-that no outlier is lost. Vertical lines mark regroups. Buttons below a plot save
-it as SVG or PNG. The page needs JavaScript.
+The page needs JavaScript.
 
 With --pictures or --data, the page shows some training images beside the two views
 that the network gets, and some with their nearest neighbours among at most 500, at
@@ -173,7 +175,7 @@ Examples:
   m2t report outputs/demo
   m2t report outputs/demo --pictures
   m2t report outputs/sgd outputs/lars --to compared.html
-  m2t report outputs/demo --plots plots
+  m2t report outputs/demo --plots plots --by epochs
 
 Exit codes: 0 success; 1 failure; 2 a folder holds no run, or the options are
 invalid.";

@@ -3,16 +3,19 @@
 //! The command only reads output folders, so it works during and after a run. The page holds its data as JSON, and
 //! `report/report.js` draws them with the charts of the coordinator's page.
 
+mod axes;
 mod charts;
 mod encoders;
 mod facts;
 mod feature_map;
 mod features;
 mod images;
+mod linear;
 mod page;
 mod pca;
 mod pictures;
 mod plots;
+mod ranking;
 mod run;
 mod views;
 
@@ -26,6 +29,7 @@ use itertools::Itertools;
 use m2t_common::refuse;
 
 use crate::head_of_replaced;
+use axes::Axis;
 use pictures::Pictures;
 use run::RunReport;
 
@@ -62,6 +66,9 @@ pub struct ReportOptions {
     /// Also write each plot to this folder as an SVG file, such as loss.svg; replaces files of these names
     #[arg(long, value_name = "DIR")]
     plots: Option<PathBuf>,
+    /// Horizontal axis of the plots; the page can switch it [default: steps, but epochs or images in a page of several runs]
+    #[arg(long, value_name = "AXIS")]
+    by: Option<Axis>,
 }
 
 pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
@@ -91,17 +98,23 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
     let mut runs: Vec<_> = named
         .map(|(run, name)| RunReport::read(run, name))
         .try_collect()?;
+    linear::attach(&mut runs);
+    let Some(scale) = options.by.unwrap_or(Axis::Steps).scale(&runs) else {
+        refuse!("a run lacks the records for the axis of --by; use --by steps");
+    };
+
     let mut pictures = Pictures::default();
     for run in &mut runs {
         pictures.add(run, options)?;
     }
 
     if let Some(folder) = &options.plots {
-        let n_plots = m2t_common::counted(plots::write(folder, &runs, &pictures.features)?, "plot");
+        let n_plots = plots::write(folder, &runs, &scale, &pictures.features)?;
+        let n_plots = m2t_common::counted(n_plots, "plot");
         writeln!(out, "wrote {n_plots} to {}, as SVG", folder.display())?;
     }
 
-    let page = page::page(&runs, &pictures);
+    let page = page::page(&runs, &pictures, options.by.unwrap_or_else(|| Axis::usual(&runs)));
     m2t_system::replace_file(&options.to, |file| file.write_all(page.as_bytes()))
         .with_context(|| format!("could not write {to}"))?;
     writeln!(out, "wrote {to}, {} kB", page.len().div_ceil(1000))?;
@@ -110,6 +123,12 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
             out,
             "it contains small copies of some images, and the names of their files"
         )?;
+    }
+
+    for ranking in ranking::of(&runs) {
+        for finding in &ranking.findings {
+            writeln!(out, "{}: {}", ranking.title, finding.text)?;
+        }
     }
 
     for run in &runs {

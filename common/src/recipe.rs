@@ -369,11 +369,12 @@ impl Recipe {
         }
     }
 
-    /// Names the encoder that the run yields. In a distillation, readers would take "teacher" for the frozen model.
+    /// Names the encoder that the run yields. Only a method with a momentum teacher calls it "teacher".
     pub fn result_name(&self) -> &'static str {
-        match self.training.distill {
-            Some(_) => "distilled encoder",
-            None => "teacher",
+        match self.method() {
+            Method::Distillation => "distilled encoder",
+            Method::StudentContrast => "encoder",
+            Method::Momentum2Teacher | Method::Byol | Method::TeacherContrast => "teacher",
         }
     }
 

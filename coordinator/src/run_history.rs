@@ -25,7 +25,7 @@ use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::protocol::status::{MirrorStatus, least_missed};
 use m2t_common::quality::evaluation::EvaluationLine;
-use m2t_common::{Step, Timestamp};
+use m2t_common::{Recipe, Step, Timestamp};
 use m2t_coordinator_core::{Backlog, DiskState, Effect, JournalRecord, Notice};
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::series::{Series, SeriesColumns};
@@ -99,6 +99,8 @@ pub(crate) struct HistorySnapshot {
     checkpoints: Vec<CheckpointEntry>,
     log: VecDeque<LoggedEvent>,
     evaluations: Vec<EvaluationLine>,
+    /// See [`Recipe::result_name`].
+    result_name: &'static str,
 }
 
 impl RunHistory {
@@ -230,6 +232,9 @@ impl RunHistory {
 
     pub(crate) fn snapshot(&self) -> HistorySnapshot {
         let evaluations = self.evaluations();
+        let record = m2t_run_files::recipe(&self.folder, &mut m2t_run_files::Warnings::default());
+        let recipe = record.and_then(|record| record.recipe);
+
         let state = lock(&self.state);
         HistorySnapshot {
             reading: state.queued.is_some(),
@@ -237,6 +242,7 @@ impl RunHistory {
             checkpoints: state.checkpoints.values().cloned().collect(),
             log: state.course.log.clone(),
             evaluations,
+            result_name: recipe.as_ref().map_or("teacher", Recipe::result_name),
         }
     }
 }

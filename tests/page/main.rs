@@ -238,7 +238,7 @@ fn a_report_draws_its_runs_and_saves_plots_as_svg_and_png() {
 
     let mut browser = Browser::start(&program, DESK);
     browser.open(&format!("file://{}", cluster.path("report.html").display()));
-    browser.wait_for("figcaption output", |text| text.contains("<other> "));
+    browser.wait_for(".charts", |text| text.contains("<other> "));
     let text = browser.text("body");
     for expected in [
         "2 runs",
@@ -253,6 +253,8 @@ fn a_report_draws_its_runs_and_saves_plots_as_svg_and_png() {
         browser.evaluate("document.querySelectorAll('polyline').length"),
         2 * 7
     );
+    browser.click("#axes [value=time]");
+    browser.wait_for(".charts", |text| text.contains("second\n") && !text.contains("\nstep"));
     for (button, content) in ["image/svg+xml", "image/png"].iter().enumerate() {
         let saved = browser.evaluate(&format!(
             "new Promise((done) => {{ HTMLAnchorElement.prototype.click = function () {{ done(this.href); }}; \

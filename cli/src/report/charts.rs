@@ -3,17 +3,21 @@
 use std::collections::BTreeSet;
 
 use itertools::Itertools;
-use m2t_common::Step;
+use m2t_common::quality::evaluation::Method;
+use m2t_common::recipe::Loss;
+use m2t_common::{Recipe, Step};
 use m2t_run_files::charts::LIST;
+use m2t_run_files::imported::model_name;
 use serde::{Deserialize, Serialize};
 
+use super::ranking;
 use super::run::RunReport;
 
 /// An entry of [`LIST`] or a measure, with its lines. The page also applies `floor`, `ceiling` and `is_logarithmic`.
-#[derive(Default, Deserialize, Serialize)]
+#[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Chart {
-    /// As in `metrics.jsonl`.
+    /// As in `metrics.jsonl`. Charts of one name share a file.
     pub(super) name: String,
     pub(super) title: String,
     /// Only shares have one. They are drawn in percent.
@@ -29,7 +33,7 @@ pub(super) struct Chart {
 }
 
 /// Values over steps. A value that is not finite is a gap.
-#[derive(Default, Deserialize, Serialize)]
+#[derive(Clone, Default, Deserialize, Serialize)]
 pub(super) struct Line {
     /// Tells the lines of one run apart. Empty in charts that have one line for each run.
     pub(super) kind: String,
@@ -40,14 +44,29 @@ pub(super) struct Line {
     pub(super) high: Vec<f64>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Medium {
+    Page,
+    /// Scripts rely on their names, so they also have the momenta of a run that only averages its weights.
+    Files,
+}
+
 /// Returns the charts in the order of the page, also those that have nothing to show.
-pub(super) fn of(runs: &[RunReport]) -> Vec<Chart> {
-    let mut charts: Vec<Chart> = serde_json::from_str(LIST).expect("the list of charts is valid");
-    for chart in &mut charts {
-        chart.lines = match chart.name.as_str() {
-            "accuracy" => runs.iter().map(accuracies).collect(),
-            name => runs.iter().map(|run| quantity(run, name)).collect(),
-        };
+pub(super) fn of(runs: &[RunReport], medium: Medium) -> Vec<Chart> {
+    let listed: Vec<Chart> = serde_json::from_str(LIST).expect("the list of charts is valid");
+    let mut charts = Vec::new();
+    for chart in listed {
+        match chart.name.as_str() {
+            "accuracy" if runs.len() > 1 => charts.extend(by_method(&chart, runs)),
+            "accuracy" => charts.push(chart.with(runs, accuracies)),
+            "loss" => charts.extend(by_loss(&chart, runs)),
+            name if name.ends_with("_momentum") => charts.push(chart.with(runs, |run| {
+                // Readers would take these for something of the frozen teacher.
+                let is_shown = run.has_momentum_teacher() || (medium == Medium::Files && !run.distils());
+                Vec::from_iter(is_shown.then(|| quantity(run, name)))
+            })),
+            name => charts.push(chart.with(runs, |run| vec![quantity(run, name)])),
+        }
     }
 
     // The measures follow the accuracy, because they too say whether a run learns.
@@ -61,8 +80,62 @@ pub(super) fn of(runs: &[RunReport]) -> Vec<Chart> {
         lines: runs.iter().map(|run| measure(run, name)).collect(),
         ..Chart::default()
     });
-    charts.splice(1..1, measures);
+    let n_accuracies = charts.iter().take_while(|chart| chart.name == "accuracy").count();
+    charts.splice(n_accuracies..n_accuracies, measures);
     charts
+}
+
+/// Returns a chart for each method, with the encoders that the runs yield.
+fn by_method(accuracy: &Chart, runs: &[RunReport]) -> [Chart; 3] {
+    [Method::Knn, Method::Probe, Method::Linear].map(|method| Chart {
+        title: ranking::title(method).to_owned(),
+        ..accuracy.with(runs, |run| {
+            let (x, y) = run.results(method).map(|line| (line.step.0, line.top1)).unzip();
+            let mut lines = vec![Line::new(String::new(), x, y)];
+            lines.extend(baseline(run).filter(|_| method == Method::Knn));
+            lines
+        })
+    })
+}
+
+/// Returns a chart for each loss, because the values of different ones say nothing about each other.
+fn by_loss(loss: &Chart, runs: &[RunReport]) -> Vec<Chart> {
+    let of_run = |run: &RunReport| run.full_recipe().map(loss_name);
+    let names = runs.iter().map(of_run).unique().collect_vec();
+
+    let mut charts = Vec::new();
+    for name in &names {
+        let mut chart = loss.with(runs, |run| {
+            Vec::from_iter((of_run(run) == *name).then(|| quantity(run, "loss")))
+        });
+        if let Some(name) = name.as_ref().filter(|_| names.len() > 1) {
+            chart.title += &format!(": {name}");
+        }
+        charts.push(chart);
+    }
+    charts
+}
+
+/// Names a loss with all that decides its scale.
+fn loss_name(recipe: &Recipe) -> String {
+    let training = &recipe.training;
+    if let Some(linear) = &training.linear {
+        return format!("cross-entropy of {} classes", linear.classes);
+    }
+    if let Some(teacher) = &training.distill {
+        let name = model_name(&recipe.run.distill_source);
+        return format!("distillation of {name} ({:.6})", teacher.digest);
+    }
+
+    let kind = match training.loss {
+        Loss::Distance => return "distance to the teacher".to_owned(),
+        Loss::Infonce => "InfoNCE with a teacher",
+        Loss::InfonceStudent => "InfoNCE",
+    };
+    format!(
+        "{kind}, {} images, temperature {}",
+        training.batch_per_rank, training.temperature
+    )
 }
 
 /// Returns a line for each method and encoder, in the order of their first evaluations, and one for the baseline.
@@ -78,30 +151,41 @@ fn accuracies(run: &RunReport) -> Vec<Line> {
         lines[at].y.push(evaluation.top1);
     }
 
-    if let Some((kind, top1)) = run.baseline() {
-        lines.push(Line::new(kind, vec![0, run.last_step], vec![top1; 2]));
+    if let Some(linear) = run.linear_result() {
+        let kind = ranking::title(Method::Linear).to_owned();
+        lines.push(Line::new(kind, vec![linear.step.0], vec![linear.result.top1]));
     }
+    lines.extend(baseline(run));
     lines
 }
 
-fn quantity(run: &RunReport, name: &str) -> Vec<Line> {
-    // Readers would take these for something of the frozen teacher.
-    if run.distils() && name.ends_with("_momentum") {
-        return Vec::new();
-    }
+fn baseline(run: &RunReport) -> Option<Line> {
+    let (kind, top1) = run.baseline()?;
+    Some(Line::new(kind, vec![0, run.last_step], vec![top1; 2]))
+}
 
+fn quantity(run: &RunReport, name: &str) -> Line {
     let series = run.series.columns(Step(0));
     let [y, low, high] = ["", "lowest_", "highest_"].map(|prefix| {
         let column = series.values.get(&format!("{prefix}{name}"));
         column.into_iter().flatten().copied().map(f64::from).collect_vec()
     });
     let line = Line::new(String::new(), series.last, y);
-    vec![Line { low, high, ..line }]
+    Line { low, high, ..line }
 }
 
 fn measure(run: &RunReport, name: &str) -> Vec<Line> {
     let curve = run.series.measures.0.get(name);
     Vec::from_iter(curve.map(|curve| Line::new(String::new(), curve.steps.clone(), curve.values.clone())))
+}
+
+impl Chart {
+    fn with(&self, runs: &[RunReport], lines: impl Fn(&RunReport) -> Vec<Line>) -> Self {
+        Self {
+            lines: runs.iter().map(lines).collect(),
+            ..self.clone()
+        }
+    }
 }
 
 impl Line {

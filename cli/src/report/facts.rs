@@ -1,25 +1,56 @@
-//! The table of facts, with a column per run.
+//! The tables of facts, with a column per run.
 
 use std::time::Duration;
 
 use itertools::Itertools;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
+use m2t_common::quality::verdict::Stage;
 use m2t_common::{counted, some_of, span};
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::imported::{ImportRecord, model_name};
 
-use super::run::RunReport;
+use super::run::{LinearEvaluation, RunReport};
 use crate::table::{shares, short, utc};
 
 /// Computes one fact of a run. `None` if unknown.
 type Fact = fn(&RunReport) -> Option<String>;
 
-const FACTS: [(&str, Fact); 29] = [
+type Row = (&'static str, Vec<Option<String>>);
+
+/// What a comparison shows below the accuracies.
+const COSTS: [(&str, Fact); 2] = [
+    ("Training time", |run| {
+        seconds(run.stepping_seconds).filter(|_| run.stepping_seconds > 0.0)
+    }),
+    ("Steps", steps),
+];
+/// What it shows above the recipe keys, if the runs differ in it.
+const SETTINGS: [(&str, Fact); 4] = [
+    ("Method", method),
+    ("Initial weights", |run| {
+        match ImportRecord::of(&run.folder) {
+            Some(record) => Some(record.name()),
+            None if run.full_recipe()?.is_from_weights() => Some("pretrained".to_owned()),
+            None => Some("random".to_owned()),
+        }
+    }),
+    ("Distilled from", distilled_from),
+    ("Data", |run| {
+        let n_images = run.account.as_ref()?.n_samples;
+        Some(format!("{n_images} images, fingerprint {:.8}", run.fingerprint()?))
+    }),
+];
+
+const FACTS: [(&str, Fact); 30] = [
     ("Result", |run| compared(run, "result")),
     ("Baseline", |run| compared(run, "baseline")),
     ("Frozen teacher", |run| compared(run, "teacher")),
     ("k-NN accuracy", |run| run.quality().accuracy(Method::Knn)),
     ("Probe accuracy", |run| run.quality().accuracy(Method::Probe)),
+    ("Linear evaluation", |run| {
+        let all = run.linear.iter().map(|evaluation| linear(run, evaluation));
+        (!run.linear.is_empty()).then(|| all.format(" · ").to_string())
+    }),
     ("Held out", |run| run.quality().context()),
     ("Features", |run| run.quality().features()),
     ("Folder", |run| Some(run.folder.display().to_string())),
@@ -55,9 +86,20 @@ const FACTS: [(&str, Fact); 29] = [
 ];
 
 /// Returns the facts that are known of any run.
-pub(super) fn rows(runs: &[RunReport]) -> Vec<(&'static str, Vec<Option<String>>)> {
+pub(super) fn rows(runs: &[RunReport]) -> Vec<Row> {
+    known(&FACTS, runs)
+}
+
+/// Returns the rows of the table that compares the runs, except for accuracies and recipe keys.
+pub(super) fn overview(runs: &[RunReport]) -> Vec<Row> {
+    let mut settings = known(&SETTINGS, runs);
+    settings.retain(|(_, values)| !values.iter().all_equal());
+    [known(&COSTS, runs), settings].concat()
+}
+
+fn known(facts: &[(&'static str, Fact)], runs: &[RunReport]) -> Vec<Row> {
     let row = |(name, of): &(_, Fact)| (*name, runs.iter().map(of).collect_vec());
-    let mut rows = FACTS.iter().map(row).collect_vec();
+    let mut rows = facts.iter().map(row).collect_vec();
     rows.retain(|(_, values)| values.iter().any(Option::is_some));
     rows
 }
@@ -80,7 +122,11 @@ pub(super) fn summary(run: &RunReport) -> String {
         .find(|mismatch| mismatch.is_open)
         .map(|open| open.ruling.clone());
 
-    [doubt, quality, steps(run), state(run), loss]
+    let linear = run
+        .linear_result()
+        .map(|linear| format!("linear evaluation {:.1} %", 100.0 * linear.result.top1));
+
+    [doubt, quality, linear, steps(run), state(run), loss]
         .iter()
         .flatten()
         .join(" · ")
@@ -91,6 +137,31 @@ fn compared(run: &RunReport, row: &str) -> Option<String> {
     let rows = run.quality().judgement(run.stage()).comparison?.rows();
     rows.into_iter()
         .find_map(|(name, text)| (name == row).then_some(text))
+}
+
+fn linear(run: &RunReport, evaluation: &LinearEvaluation) -> String {
+    let result = &evaluation.result;
+    let so_far = match evaluation.head.stage() {
+        Stage::Ended => "",
+        Stage::Ongoing => ", unfinished",
+    };
+    format!(
+        "{:.1} % on {} images for the {} at step {} ({}, epoch {}{so_far})",
+        100.0 * result.top1,
+        result.n_images,
+        run.side_name(evaluation.side),
+        evaluation.step,
+        evaluation.head.name,
+        result.epoch
+    )
+}
+
+fn method(run: &RunReport) -> Option<String> {
+    let recipe = run.full_recipe()?;
+    Some(match recipe.training.linear {
+        Some(_) => "linear evaluation".to_owned(),
+        None => recipe.method().to_string(),
+    })
 }
 
 fn mismatches(run: &RunReport) -> Option<String> {

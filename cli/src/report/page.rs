@@ -4,22 +4,28 @@ use m2t_run_files::RecipeRecord;
 use m2t_run_files::charts::{CHART, ELEMENTS, STYLE, WORDS};
 use serde_json::{Value, json};
 
+use super::axes::Axis;
+use super::charts::Medium;
 use super::pictures::Pictures;
 use super::run::RunReport;
-use super::{charts, facts};
+use super::{charts, facts, ranking};
 
 /// Marks a page as a report, which `m2t report` may replace.
 pub(super) const GENERATOR: &str = r#"<meta name="generator" content="m2t report">"#;
 const SCRIPTS: [&str; 4] = [ELEMENTS, WORDS, CHART, include_str!("report.js")];
 
-pub(super) fn page(runs: &[RunReport], pictures: &Pictures) -> String {
+pub(super) fn page(runs: &[RunReport], pictures: &Pictures, axis: Axis) -> String {
     let with_recipe = runs
         .iter()
         .filter_map(|run| Some((&run.name, run.recipe.as_ref()?)));
     let (names, recipes): (Vec<_>, Vec<_>) = with_recipe.unzip();
     let data = json!({
         "runs": runs.iter().map(run).collect::<Value>(),
-        "charts": charts::of(runs),
+        "charts": charts::of(runs, Medium::Page),
+        "axis": axis,
+        "scales": Axis::scales(runs),
+        "rankings": ranking::of(runs),
+        "overview": facts::overview(runs),
         "facts": facts::rows(runs),
         "recipes": { "names": names, "differences": RecipeRecord::differences(&recipes) },
         "features": pictures.features,

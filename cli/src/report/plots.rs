@@ -9,48 +9,55 @@ use anyhow::Context;
 use itertools::{Itertools, izip};
 
 use super::RunReport;
-use super::charts::{self, Chart, Line};
+use super::axes::Scale;
+use super::charts::{self, Chart, Line, Medium};
 use super::feature_map::FeatureView;
 use svg::{Curve, Plot};
 
 /// Writes the plots that have something to show, and returns their number.
-pub(super) fn write(folder: &Path, runs: &[RunReport], views: &[FeatureView]) -> anyhow::Result<u64> {
+pub(super) fn write(folder: &Path, runs: &[RunReport], scale: &Scale, views: &[FeatureView]) -> anyhow::Result<u64> {
     std::fs::create_dir_all(folder).with_context(|| format!("could not create {}", folder.display()))?;
 
-    let charts = charts::of(runs);
-    let mut plots = charts.iter().map(|chart| over_steps(chart, runs)).collect_vec();
+    let charts = charts::of(runs, Medium::Files);
+    let mut plots = charts.iter().map(|chart| of_chart(chart, runs, scale)).collect_vec();
     plots.extend(views.iter().map(map));
     plots.retain(|plot| plot.curves.iter().any(|curve| !curve.points.is_empty()));
 
-    for plot in &plots {
-        let path = folder.join(format!("{}.svg", plot.name.replace('/', "-")));
-        let drawing = svg::draw(plot).with_context(|| format!("could not draw {}", path.display()))?;
+    let files = plots.chunk_by(|one, next| one.name == next.name).collect_vec();
+    for panels in &files {
+        let path = folder.join(format!("{}.svg", panels[0].name.replace('/', "-")));
+        let drawing = svg::draw(panels).with_context(|| format!("could not draw {}", path.display()))?;
         m2t_system::replace_file(&path, |file| file.write_all(drawing.as_bytes()))
             .with_context(|| format!("could not write {}", path.display()))?;
     }
-    Ok(plots.len() as u64)
+    Ok(files.len() as u64)
 }
 
-fn over_steps(chart: &Chart, runs: &[RunReport]) -> Plot {
+fn of_chart(chart: &Chart, runs: &[RunReport], scale: &Scale) -> Plot {
     let mut curves = Vec::new();
-    for (run, lines) in izip!(runs, &chart.lines) {
-        curves.extend(lines.iter().map(|line| curve(chart, &run.name, line)));
+    let mut marks = Vec::new();
+    for (number, run, lines) in izip!(0.., runs, &chart.lines) {
+        let place = |step| scale.place(number, step);
+        let drawn = lines.iter().filter(|line| !line.x.is_empty());
+        curves.extend(drawn.map(|line| curve(chart, &run.name, line, place)));
+        if !lines.is_empty() {
+            marks.extend(run.regroups.iter().map(|regroup| place(regroup.step)));
+        }
     }
 
-    let regroups = runs.iter().flat_map(|run| &run.regroups);
     Plot {
         name: chart.name.clone(),
         title: [&chart.title].into_iter().chain(&chart.unit).join(", "),
-        x_title: "step".to_owned(),
+        x_title: scale.unit.to_owned(),
         curves,
-        marks: regroups.map(|regroup| regroup.step as f64).collect(),
+        marks,
     }
 }
 
-fn curve(chart: &Chart, run: &str, line: &Line) -> Curve {
+fn curve(chart: &Chart, run: &str, line: &Line, place: impl Fn(u64) -> f64) -> Curve {
     let factor: f64 = if chart.unit.is_some() { 100.0 } else { 1.0 };
     let points = |values: &[f64]| {
-        let points = izip!(&line.x, values).map(|(&step, &value)| (step as f64, factor * value));
+        let points = izip!(&line.x, values).map(|(&step, &value)| (place(step), factor * value));
         points.filter(|(_, value)| value.is_finite()).collect_vec()
     };
 

@@ -2,9 +2,9 @@
 
 import { Chart, kindOf, ticks } from "./chart.js";
 import { byId, element, fillTable, shape } from "./elements.js";
-import { capital, percent, short, span, whole } from "./words.js";
+import { capital, clauses, percent, short, span, whole } from "./words.js";
 
-const { runs, charts, facts, recipes, features, views, version } = JSON.parse(byId("data").textContent);
+const { runs, charts, axis, scales, rankings, overview, facts, recipes, features, views, version } = JSON.parse(byId("data").textContent);
 const several = runs.length > 1;
 
 const logarithm = (value) => (value > 0 ? Math.log10(value) : null);
@@ -21,6 +21,8 @@ function logarithmicTicks(low, high, n) {
 const LOGARITHMIC = { levels: logarithmicTicks, format: (power) => (power === null ? "–" : short(10 ** power)) };
 const MAX_REGROUPS = 40;
 const MAX_NAMED_CLASSES = 12;
+const MAX_COMPARED_KEYS = 8;
+const AXES = ["epochs", "images", "time", "steps"].filter((name) => name in scales);
 
 /** The running mean over an eightieth of the values on each side. Its window shrinks towards the ends. */
 function smoothed(values) {
@@ -39,11 +41,22 @@ function placed({ x, y: values, low, high }, place) {
   return { x, y, low: edge(Math.min, low), high: edge(Math.max, high) };
 }
 
+/** Returns where a step of run `i` lies on an axis, as `Scale::place` does. */
+function along({ knots }, i, step) {
+  const found = knots[i].findIndex(([known], k) => k > 0 && known >= step);
+  const next = found < 0 ? knots[i].length - 1 : found;
+  const [from, start] = knots[i][next - 1];
+  const [to, end] = knots[i][next];
+  return start + ((end - start) * (step - from)) / (to - from || 1);
+}
+
+/** Returns the figure, and a function that draws it over a scale. Returns nothing if there is no line. */
 function plot({ name: id, title: subject, unit, floor, ceiling, is_logarithmic: isLogarithmic, lines: ofRuns }) {
   const all = ofRuns.flatMap((own, i) =>
     own.map((line, k) => ({
+      run: i,
       name: [several && runs[i].name, line.kind].filter(Boolean).join(": "),
-      kind: kindOf(several ? i : k),
+      kind: several ? kindOf(i) + (k > 0 ? " dotted" : "") : kindOf(k),
       ...placed(line, isLogarithmic ? logarithm : (value) => value),
     })));
   const lines = all.filter(({ y }) => y.some((value) => value !== null));
@@ -51,9 +64,27 @@ function plot({ name: id, title: subject, unit, floor, ceiling, is_logarithmic: 
 
   const title = capital(subject) + (isLogarithmic ? " (logarithmic)" : "");
   const chart = new Chart({ title, unit, floor, ceiling, ...(isLogarithmic && LOGARITHMIC) });
-  chart.show(lines, runs.flatMap(({ name, regroups }) => regroups.map(({ step, generation }) => ({ step, name: `${name}: generation ${generation}` }))));
   chart.figure.append(saveButtons(chart.plot, title, id));
-  return [chart.figure];
+
+  const drawn = [...new Set(lines.map(({ run }) => run))];
+  const draw = (scale) => {
+    const marks = drawn.flatMap((i) => runs[i].regroups.map(({ step, generation }) => ({ x: along(scale, i, step), name: `${runs[i].name}: generation ${generation}` })));
+    chart.show(lines.map((line) => ({ ...line, x: line.x.map((step) => along(scale, line.run, step)) })), marks, scale.unit);
+  };
+  return [{ figure: chart.figure, draw }];
+}
+
+/** Returns the buttons that choose the axis of all `plots`, and draws these over the first choice. */
+function axisButtons(plots) {
+  const buttons = AXES.map((name) => element("button", { value: name }, capital(name)));
+  const choose = (name) => {
+    for (const button of buttons) button.setAttribute("aria-pressed", button.value === name);
+    for (const { draw } of plots) draw(scales[name]);
+  };
+
+  for (const button of buttons) button.onclick = () => choose(button.value);
+  choose(axis);
+  return element("div", { class: "orders", id: "axes", role: "group", "aria-label": "Horizontal axis" }, ...buttons);
 }
 
 /** Returns a drawing as the address of an SVG or PNG file that needs no style sheet. */
@@ -168,28 +199,68 @@ function recipeSection({ names, differences }) {
   return section("Recipe differences", note(text), table(["Key", "Default", ...names], rows, "none"));
 }
 
+/** Returns a row for each key that changes the result and differs between the runs. */
+function differingKeys() {
+  const differ = ({ key, values }) => !key.startsWith("run.") && !key.endsWith("digest") && new Set(values).size > 1;
+  const cell = (values, name) => (recipes.names.includes(name) ? values[recipes.names.indexOf(name)] ?? "default" : "–");
+  return recipes.differences.filter(differ).map(({ key, values }) => [element("code", {}, key), ...names.map((name) => cell(values, name))]);
+}
+
+function comparisonSection() {
+  const accuracies = rankings.map(({ title, cells, winners }) =>
+    [capital(title), ...cells.map((cell, i) => (winners.includes(i) ? element("b", { class: "right" }, `${cell} ✓`) : cell ?? "–"))]);
+  const keys = differingKeys();
+  const rows = [...accuracies, ...overview.map(factRow), ...keys.slice(0, MAX_COMPARED_KEYS)];
+
+  const notes = [
+    rankings.some(({ cells }) => cells.some((cell) => cell?.includes("("))) && "In brackets: points behind the best run ± their standard error on these images. Other seeds may differ by more.",
+    keys.length > MAX_COMPARED_KEYS && `${keys.length - MAX_COMPARED_KEYS} more keys differ; see Recipe differences.`,
+  ];
+  return element("section", { id: "overview" }, table(["", ...names], rows, "none"), note(notes.filter(Boolean).join(" ")));
+}
+
+/** Says which run is better. It is green only if every method finds a better one. */
+function rankingBanner() {
+  const findings = rankings.flatMap(({ title, findings: own }) => own.map((finding) => ({ ...finding, title })));
+  const lines = findings.map(({ title, text }) => element("p", {}, `${capital(title)}: ${text}.`));
+  if (lines.length === 0) lines.push(element("p", {}, "No two runs have an accuracy to compare. m2t knn RUN --against OTHER measures one."));
+
+  const isDecided = findings.length > 0 && findings.every((finding) => finding.is_decided);
+  return element("div", { id: "ranking", class: `banner ${isDecided ? "better" : "unknown"}` }, ...lines);
+}
+
+/** Shows the first clause of a verdict, and the others below it. */
+function banner(run, text, kind) {
+  const [first, ...others] = clauses(text);
+  const headline = element("p", {}, several ? `${run.name}: ${first}` : capital(first));
+  return element("div", { class: `banner ${kind}` }, headline, ...others.map((clause) => element("p", { class: "clause" }, capital(clause))));
+}
+
+const problems = ({ verdicts, copies }) => [...verdicts.map(({ text }) => text), copies].filter(Boolean);
+const problemBanners = (run) => problems(run).map((text) => banner(run, text, "worse"));
+const verdictBanners = (run) => (run.worth && !problems(run).includes(run.worth) ? [banner(run, run.worth, run.comparison?.change ?? "unknown")] : []);
+const summary = (run, i) => element("p", {}, several ? element("b", { class: kindOf(i) }, `${run.name} `) : null, run.summary);
+const factRow = ([name, values]) => [name, ...values.map((value) => value ?? "–")];
+
 const names = runs.map(({ name }) => name);
 const plots = charts.flatMap(plot);
 const warnings = runs.flatMap((run) => run.warnings.map((sentence) => note(`${run.name}: ${sentence}`)));
-const summary = (run, i) => element("p", {}, several ? element("b", { class: kindOf(i) }, `${run.name} `) : null, run.summary);
-const verdicts = runs.flatMap(({ name, verdicts: found, comparison, worth, copies }) => {
-  const bad = [...found.map(({ text }) => text), copies].filter(Boolean);
-  const sentence = (text, kind) => element("p", { class: `banner ${kind}` }, several ? `${name}: ${text}.` : `${capital(text)}.`);
-  const first = worth && !bad.includes(worth) ? [sentence(worth, comparison?.change ?? "unknown")] : [];
-  return [...first, ...bad.map((text) => sentence(text, "worse"))];
-});
+const head = several ? [rankingBanner()] : [summary(runs[0], 0), ...verdictBanners(runs[0]), ...problemBanners(runs[0])];
 
 document.title = `${names.join(", ")} · m2t report`;
 document.body.append(
-  element("header", {}, element("h1", {}, several ? `${runs.length} runs` : names[0]), ...runs.map(summary), ...verdicts),
+  element("header", {}, element("h1", {}, several ? `${runs.length} runs` : names[0]), ...head),
   element(
     "main",
     {},
-    element("section", { class: "charts" }, ...plots),
-    note(plots.length > 0 ? "Lines are running means over steps; bands reach to the extremes. Vertical lines mark regroups." : "There is no step to draw yet."),
+    ...(several ? [comparisonSection(), ...runs.flatMap(problemBanners)] : []),
+    plots.length > 0 ? axisButtons(plots) : null,
+    element("section", { class: "charts" }, ...plots.map(({ figure }) => figure)),
+    note(plots.length > 0 ? "Lines are running means; bands reach to the extremes. Vertical lines mark regroups. Time counts only the training steps." : "There is no step to draw yet."),
+    several ? section("Each run against its start", ...runs.flatMap((run, i) => [summary(run, i), ...verdictBanners(run)])) : null,
     ...views.map(viewSection),
     ...features.flatMap(featureSections),
-    section("Facts", table(["", ...names], facts.map(([name, values]) => [name, ...values.map((value) => value ?? "–")]), "none")),
+    section("Facts", table(["", ...names], facts.map(factRow), "none")),
     ...runs.filter(({ regroups }) => regroups.length > 0).map(regroupSection),
     recipes.names.length > 0 ? recipeSection(recipes) : null,
     warnings.length > 0 ? section("Missing and unreadable data", ...warnings) : null,

@@ -3,13 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use m2t_common::quality::evaluation::EvaluationLine;
+use m2t_common::Step;
+use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::quality::verdict::Stage;
+use m2t_common::recipe::EncoderKind;
 use m2t_common::records::ledger::RunLedger;
 use m2t_run_files::quality::Quality;
 use m2t_run_files::series::Series;
 use m2t_run_files::{
-    EVALUATIONS, EVENTS, EventSummary, METRICS, MetricsLine, RecipeRecord, Warnings, evaluations,
+    EVALUATIONS, EVENTS, EventSummary, MAX_BUCKETS, METRICS, MetricsLine, RecipeRecord, Warnings, evaluations,
 };
 
 /// The start of a new generation after another one.
@@ -23,6 +25,17 @@ pub(super) struct Regroup {
     pub(super) seconds: Option<f64>,
 }
 
+/// The result of `m2t eval` for a state of a run.
+pub(super) struct LinearEvaluation {
+    /// Of the evaluated state.
+    pub(super) step: Step,
+    pub(super) side: EncoderKind,
+    /// The head's last accuracy.
+    pub(super) result: EvaluationLine,
+    /// The run that trained the head.
+    pub(super) head: RunReport,
+}
+
 #[derive(Default)]
 pub(super) struct RunReport {
     pub(super) name: String,
@@ -31,6 +44,8 @@ pub(super) struct RunReport {
     pub(super) account: Option<RunLedger>,
     pub(super) events: EventSummary,
     pub(super) evaluations: Vec<EvaluationLine>,
+    /// Those of `m2t eval`, by their steps.
+    pub(super) linear: Vec<LinearEvaluation>,
     pub(super) series: Series,
     pub(super) regroups: Vec<Regroup>,
     pub(super) first_loss: Option<f64>,
@@ -42,6 +57,10 @@ pub(super) struct RunReport {
     /// The part of that time spent waiting for data.
     pub(super) waiting_seconds: f64,
     pub(super) warnings: Warnings,
+    /// Some steps, each with the `stepping_seconds` up to it.
+    times: Vec<(u64, f64)>,
+    /// How often `times` was thinned out.
+    n_halvings: u32,
     generation: Option<u64>,
     n_not_finite: u64,
 }
@@ -79,7 +98,7 @@ impl RunReport {
             evaluations: &self.evaluations,
             measures: &self.series.measures,
             recipe: self.recipe.as_ref().and_then(|record| record.recipe.as_ref()),
-            last_step: m2t_common::Step(self.last_step),
+            last_step: Step(self.last_step),
         }
     }
 
@@ -92,9 +111,47 @@ impl RunReport {
 
     /// Returns the evaluations of the run's own encoders, without those of its pretrained weights at other sizes.
     pub(super) fn own_evaluations(&self) -> impl Iterator<Item = &EvaluationLine> {
-        self.evaluations
-            .iter()
-            .filter(|line| !line.encoder.is_reference())
+        let has_student = self.has_momentum_teacher();
+        self.evaluations.iter().filter(move |line| match line.encoder {
+            EncoderKind::Student => has_student || line.method == Method::Linear,
+            other => !other.is_reference(),
+        })
+    }
+
+    /// Returns the evaluations of the encoder that the run yields, or of its linear head.
+    pub(super) fn results(&self, method: Method) -> impl DoubleEndedIterator<Item = &EvaluationLine> {
+        self.evaluations.iter().filter(move |line| {
+            line.method == method && (method == Method::Linear || line.encoder == EncoderKind::Teacher)
+        })
+    }
+
+    pub(super) fn last(&self, method: Method) -> Option<&EvaluationLine> {
+        self.results(method).next_back()
+    }
+
+    /// Returns the newest finished linear evaluation of the encoder that the run yields.
+    pub(super) fn linear_result(&self) -> Option<&LinearEvaluation> {
+        let mut all = self.linear.iter();
+        all.rfind(|linear| linear.side == EncoderKind::Teacher && linear.head.stage() == Stage::Ended)
+    }
+
+    /// Without one, the state's "teacher" is only an average of the trained encoder.
+    pub(super) fn has_momentum_teacher(&self) -> bool {
+        self.full_recipe()
+            .is_none_or(|recipe| recipe.method().has_momentum_teacher())
+    }
+
+    /// Returns the fingerprint of the data set.
+    pub(super) fn fingerprint(&self) -> Option<&str> {
+        Some(self.account.as_ref()?.fingerprint.as_str()).filter(|text| !text.is_empty())
+    }
+
+    /// Returns some steps and the last one, each with the seconds of training up to it.
+    pub(super) fn times(&self) -> Option<Vec<(u64, f64)>> {
+        let mut times = self.times.clone();
+        times.retain(|(step, _)| *step < self.last_step);
+        times.push((self.last_step, self.stepping_seconds));
+        (self.stepping_seconds > 0.0).then_some(times)
     }
 
     pub(super) fn distils(&self) -> bool {
@@ -115,11 +172,20 @@ impl RunReport {
         )
     }
 
+    /// Names the encoder of one of the run's linear evaluations.
+    pub(super) fn side_name(&self, side: EncoderKind) -> String {
+        match self.full_recipe() {
+            Some(recipe) if side == EncoderKind::Teacher => recipe.result_name().to_owned(),
+            _ if side == EncoderKind::Random => "random initialisation".to_owned(),
+            _ => side.to_string(),
+        }
+    }
+
     /// Returns the best k-NN accuracy of the pretrained weights, with its name, unless the run's curve begins with it.
     pub(super) fn baseline(&self) -> Option<(String, f64)> {
         let comparison = self.quality().judgement(self.stage()).comparison?;
         let best = comparison.baselines.first()?;
-        let name = format!("kNN, weights at {}", best.pixels);
+        let name = format!("pretrained at {}", best.pixels);
         (best.pixels != comparison.result.pixels).then_some((name, best.top1))
     }
 
@@ -163,5 +229,13 @@ impl RunReport {
         self.waiting_seconds += seconds * line.data_wait.unwrap_or(0.0);
         self.n_steps += 1;
         self.last_step = line.step;
+
+        if line.step.is_multiple_of(1 << self.n_halvings) {
+            self.times.push((line.step, self.stepping_seconds));
+        }
+        while self.times.len() > MAX_BUCKETS {
+            self.n_halvings += 1;
+            self.times.retain(|(step, _)| step.is_multiple_of(1 << self.n_halvings));
+        }
     }
 }

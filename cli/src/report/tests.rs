@@ -10,6 +10,8 @@ use m2t_common::UsageError;
 
 use super::*;
 
+mod comparison;
+
 #[derive(Parser)]
 struct Tool {
     #[command(flatten)]
@@ -39,7 +41,8 @@ fn lines<'a>(data: &'a serde_json::Value, name: &str) -> &'a serde_json::Value {
 /// Creates the output folder of a run that lost a machine halfway.
 fn made_run(folder: &Path, n_steps: u64, set: &str) {
     fs::create_dir_all(folder.join("checkpoints/step-000000040")).unwrap();
-    let recipe = m2t_common::recipe::load("8x_v100_100e", &[set.to_owned()], None, |_| unreachable!());
+    let sets = set.split(' ').map(str::to_owned).collect_vec();
+    let recipe = m2t_common::recipe::load("8x_v100_100e", &sets, None, |_| unreachable!());
     let recipe = recipe.unwrap().recipe;
     fs::write(folder.join("recipe.json"), serde_json::to_vec(&recipe).unwrap()).unwrap();
     fs::write(
@@ -133,7 +136,7 @@ fn several_runs_are_told_apart_and_their_recipes_compared() {
     call(&[&folders[0], &folders[1], "--to", to.to_str().unwrap()]).unwrap();
     let data = data(to);
     assert_eq!(data["runs"][1]["name"], "other");
-    assert_eq!(lines(&data, "accuracy")[1][0]["kind"], "kNN, teacher");
+    assert_eq!(lines(&data, "accuracy")[1][0]["y"][1], 0.53);
     assert_eq!(data["recipes"]["names"].to_string(), r#"["one","other"]"#);
     assert!(data["recipes"].to_string().contains(r#""values":["0.3","0.1"]"#));
 }

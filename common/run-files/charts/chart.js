@@ -1,4 +1,4 @@
-// A line chart over steps, as SVG, with a band between extremes and the values at the pointer.
+// A line chart over steps or another unit, as SVG, with a band between extremes and the values at the pointer.
 
 import { element, say, shape } from "./elements.js";
 import { percent, short, whole } from "./words.js";
@@ -7,6 +7,7 @@ const heightOf = (width) => (width < 420 ? 130 : width < 520 ? 170 : 220);
 const EDGE = { left: 52, right: 12, top: 10, bottom: 22 };
 /** Mean width of a letter in the name of a line, in pixels. */
 const LETTER = 8;
+const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 
 export function ticks(low, high, n) {
   const rough = (high - low) / n || 1;
@@ -45,9 +46,11 @@ export class Chart {
     new ResizeObserver(() => this.draw()).observe(this.figure);
   }
 
-  /** lines: [{name, x, y, low, high, kind}], x ascending. marks: [{step, name}], drawn as vertical lines. */
-  show(lines, marks = []) {
+  /** lines: [{name, x, y, low, high, kind}], x ascending. marks: [{x, name}], drawn as vertical lines. `unit` is that of x. */
+  show(lines, marks = [], unit = "step") {
     this.marks = marks;
+    this.unit = unit;
+    this.formatX = { step: whole, image: compact.format }[unit] ?? short;
     this.lines = lines.filter((line) => line.x.length > 0);
     this.draw();
   }
@@ -91,15 +94,15 @@ export class Chart {
       shape("line", { class: "grid", x1: EDGE.left, x2: this.right, y1: this.toY(value), y2: this.toY(value) }),
       shape("text", { x: EDGE.left - 6, y: this.toY(value) + 4, "text-anchor": "end" }, this.options.format(value)),
     ]);
-    const steps = ticks(left, right, Math.max(2, Math.floor(this.right / 60))).filter(Number.isInteger);
-    const along = steps.map((step) => shape("text", { x: this.toX(step), y: this.height - 5, "text-anchor": "middle" }, whole(step)));
-    return [...across, ...along, shape("text", { x: 0, y: this.height - 5 }, "step")];
+    const places = ticks(left, right, Math.max(2, Math.floor(this.right / 60))).filter((x) => this.unit !== "step" || Number.isInteger(x));
+    const along = places.map((x) => shape("text", { x: this.toX(x), y: this.height - 5, "text-anchor": "middle" }, this.formatX(x)));
+    return [...across, ...along, shape("text", { x: 0, y: this.height - 5 }, this.unit)];
   }
 
   verticals() {
-    const within = this.marks.filter(({ step }) => step >= this.range.left && step <= this.range.right);
-    return within.map(({ step, name }) =>
-      shape("line", { class: "cross", x1: this.toX(step), x2: this.toX(step), y1: EDGE.top, y2: this.height - EDGE.bottom }, shape("title", {}, name)));
+    const within = this.marks.filter(({ x }) => x >= this.range.left && x <= this.range.right);
+    return within.map(({ x, name }) =>
+      shape("line", { class: "cross", x1: this.toX(x), x2: this.toX(x), y1: EDGE.top, y2: this.height - EDGE.bottom }, shape("title", {}, name)));
   }
 
   curve({ x, y, low, high, kind = "" }) {
@@ -119,7 +122,7 @@ export class Chart {
   /** Labels each line at its newest value, because not everyone can tell the colours apart. */
   names() {
     if (this.lines.length < 2) return [];
-    const ends = this.lines.map(({ name, kind = "", x, y }) => ({ name, kind, x: this.toX(x.at(-1)) + 8, y: this.toY(y.at(-1)) + 4 }));
+    const ends = this.lines.map(({ name, kind = "", x, y }) => ({ name, kind, x: this.right + 8, y: this.toY(y.at(-1)) + 4 }));
     ends.sort((a, b) => a.y - b.y);
     ends.forEach((end, i) => {
       if (i > 0) end.y = Math.max(end.y, ends[i - 1].y + 12);
@@ -133,7 +136,7 @@ export class Chart {
     const newest = this.lines.map((line) => this.told(line, line.x.length - 1)).join(" · ");
     say(this.reading, newest);
     const { left, right } = this.range;
-    this.plot.setAttribute("aria-label", `${this.options.title} from step ${whole(left)} to ${whole(right)}; latest: ${newest}`);
+    this.plot.setAttribute("aria-label", `${this.options.title} from ${this.unit} ${this.formatX(left)} to ${this.formatX(right)}; latest: ${newest}`);
   }
 
   point(event) {
@@ -149,7 +152,7 @@ export class Chart {
     this.cross.setAttribute("visibility", "visible");
     const reaching = this.lines.filter((line) => line.x.at(-1) >= x[i]);
     const values = reaching.map((line) => this.told(line, line.x.findIndex((candidate) => candidate >= x[i])));
-    say(this.reading, `step ${whole(x[i])}: ${values.join(" · ")}`);
+    say(this.reading, `${this.unit} ${this.formatX(x[i])}: ${values.join(" · ")}`);
   }
 
   told(line, i) {

@@ -42,6 +42,15 @@ export function bytes(n) {
   return `${n} B`;
 }
 
+/** Formats the multiply-accumulate operations of an encoder. */
+export function macs(n) {
+  if (n >= 1e9) return `${(n / 1e9).toFixed(1)} G MACs`;
+  return `${(n / 1e6).toFixed(n < 1e7 ? 1 : 0)} M MACs`;
+}
+
+/** Splits a verdict into its statement, its details and its hint. */
+export const clauses = (text) => text.split("; ");
+
 const clock = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
 const dayAndClock = new Intl.DateTimeFormat("en-GB", { weekday: "short", day: "numeric", month: "short", hour: "2-digit", minute: "2-digit" });
 
@@ -75,7 +84,7 @@ const HEALTH = {
 /** Returns the CSS class of a machine. */
 export const health = (machine) => Object.keys(HEALTH).find((name) => HEALTH[name].includes(machine.activity)) ?? "idle";
 
-export const capital = (text) => (text.startsWith("m2t ") ? text : text.charAt(0).toUpperCase() + text.slice(1));
+export const capital = (text) => (/^(m2t |k-NN)/.test(text) ? text : text.charAt(0).toUpperCase() + text.slice(1));
 
 /** Returns the title of a measure: "Feature spread" for feature_spread. */
 export const titleOf = (name) => capital(name.replaceAll("_", " "));

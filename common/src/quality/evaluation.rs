@@ -96,6 +96,11 @@ impl AccuracyContext {
         warnings
     }
 
+    /// Whether pretraining has seen most of the `n_images` held-out images.
+    pub fn is_mostly_trained_on(&self, n_images: u64) -> bool {
+        self.n_also_trained > n_images / 2
+    }
+
     /// Returns a sentence if so many of the `n_images` held-out images are copies that their accuracy means little.
     pub fn warning(&self, n_images: u64) -> Option<String> {
         let n_counted = self.n_copies.saturating_sub(self.n_left_out);

@@ -50,27 +50,35 @@ pub(super) struct Curve {
     pub(super) band: Vec<Point>,
 }
 
-pub(super) fn draw(plot: &Plot) -> anyhow::Result<String> {
-    let named = if plot.curves.len() <= MAX_NAMED {
-        &plot.curves[..]
-    } else {
-        &[]
-    };
-    let n_letters = named.iter().map(|curve| curve.name.chars().count()).max();
+/// Draws the plots below each other.
+pub(super) fn draw(plots: &[Plot]) -> anyhow::Result<String> {
+    let curves = plots.iter().flat_map(named);
+    let n_letters = curves.map(|curve| curve.name.chars().count()).max();
     let legend_width = LETTER * (n_letters.unwrap_or(0) as u32 + 4);
 
     let mut text = String::new();
     // The drawing borrows the text until the end of this block.
     {
-        let size = (SIZE.0 + legend_width, SIZE.1);
+        let size = (SIZE.0 + legend_width, SIZE.1 * plots.len() as u32);
         let page = SVGBackend::with_string(&mut text, size).into_drawing_area();
         page.fill(&WHITE)?;
-        let (chart, legend) = page.split_horizontally(SIZE.0);
-        draw_chart(&chart, plot)?;
-        draw_legend(&legend, named)?;
+        for (plot, panel) in plots.iter().zip(page.split_evenly((plots.len(), 1))) {
+            let (chart, legend) = panel.split_horizontally(SIZE.0);
+            draw_chart(&chart, plot)?;
+            draw_legend(&legend, named(plot))?;
+        }
         page.present()?;
     }
     Ok(text)
+}
+
+/// Returns the curves of the legend.
+fn named(plot: &Plot) -> &[Curve] {
+    if plot.curves.len() <= MAX_NAMED {
+        &plot.curves
+    } else {
+        &[]
+    }
 }
 
 fn draw_chart(area: &DrawingArea<SVGBackend<'_>, Shift>, plot: &Plot) -> anyhow::Result<()> {

@@ -69,7 +69,7 @@ impl<'a> Weighing<'a> {
         let mut doubts = Vec::from_iter(circumstances.is_collapsed.then_some(Doubt::Collapsed));
         if let Some(context) = knn.end.context {
             let n_images = knn.end.n_images;
-            let is_learnt = recipe.training.distill.is_some() && 2 * context.n_also_trained > n_images;
+            let is_learnt = recipe.training.distill.is_some() && context.is_mostly_trained_on(n_images);
             let share = context.largest_class_share;
             doubts.extend(context.warning(n_images).map(|_| Doubt::Copies));
             doubts.extend((is_learnt && knn.change == Change::Better).then_some(Doubt::TrainedOn));

@@ -100,19 +100,20 @@ export function forget() {
   history = { stride: 0, ...nothing() };
 }
 
-export function showEvaluations(evaluations) {
+/** `result` is what the run calls the encoder that it yields. Only a teacher has a student. */
+export function showEvaluations(evaluations, result) {
   if (!evaluations.some(({ step }) => step > 0)) return;
   const lines = new Map();
-  const own = evaluations.filter(({ encoder }) => encoder !== "untouched" && encoder !== "frozen");
-  const distils = evaluations.some(({ encoder }) => encoder === "frozen");
+  const hidden = ["untouched", "frozen", ...(result === "teacher" ? [] : ["student"])];
+  const own = evaluations.filter(({ encoder }) => !hidden.includes(encoder));
   for (const { step, encoder, method, top1 } of own) {
-    const name = [distils && encoder === "teacher" ? "distilled" : encoder, method].filter(Boolean).join(" ");
+    const name = [encoder === "teacher" ? result : encoder, method].filter(Boolean).join(" ");
     if (!lines.has(name)) lines.set(name, { name, x: [], y: [], kind: kindOf(lines.size) });
     lines.get(name).x.push(step);
     lines.get(name).y.push(top1);
   }
   const [best] = evaluations.filter(({ encoder, method }) => encoder === "untouched" && method === "knn").sort((a, b) => b.top1 - a.top1);
-  if (best) lines.set("weights", { name: `weights at ${best.pixels}`, x: [0, own.at(-1).step], y: [best.top1, best.top1], kind: kindOf(lines.size) });
+  if (best) lines.set("weights", { name: `pretrained at ${best.pixels}`, x: [0, own.at(-1).step], y: [best.top1, best.top1], kind: kindOf(lines.size) });
   if (!evaluation.figure.isConnected) loss.figure.after(evaluation.figure);
   evaluation.show([...lines.values()]);
 }

@@ -62,7 +62,7 @@ async function askChronicle() {
     showGenerations(events.generations);
     showCheckpoints(events.checkpoints);
     showLog(events.log);
-    showEvaluations(events.evaluations);
+    showEvaluations(events.evaluations, events.result_name);
     if (events.reading) {
       forget();
       again = true;

@@ -1,7 +1,7 @@
 // The tiles of figures, the checkpoints and the log.
 
 import { byId, element, fillTable, say } from "./elements.js";
-import { bytes, moment, percent, short, span, titleOf, whole } from "./words.js";
+import { bytes, macs, moment, percent, short, span, titleOf, whole } from "./words.js";
 
 const tiles = new Map();
 
@@ -17,7 +17,7 @@ function tile(name, value, below, place = "append") {
   say(word, below);
 }
 
-const sizeAndCost = ({ pixels, multiply_adds: cost }) => (cost > 0 ? `at ${pixels} pixels, ${Number((cost / 1e9).toPrecision(2))} G multiply-adds` : "by its file of features");
+const sizeAndCost = ({ pixels, multiply_adds: cost }) => (cost > 0 ? `at ${pixels} pixels, ${macs(cost)} per image` : "by its file of features");
 
 export function showNumbers(status) {
   const at = status.progress;
@@ -33,14 +33,14 @@ export function showNumbers(status) {
   if (status.verification) showVerification(status.verification);
   for (const [name, value] of Object.entries(status.measures)) tile(titleOf(name), short(value), "of the encoder", "prepend");
   const teacher = status.comparison?.teacher;
-  if (teacher) tile("Frozen teacher, knn", percent(teacher.top1), sizeAndCost(teacher), "prepend");
+  if (teacher) tile("Frozen teacher, k-NN", percent(teacher.top1), sizeAndCost(teacher), "prepend");
   const [baseline] = status.comparison?.baselines ?? [];
-  if (baseline) tile("Baseline, knn", percent(baseline.top1), sizeAndCost(baseline), "prepend");
+  if (baseline) tile("Baseline, k-NN", percent(baseline.top1), sizeAndCost(baseline), "prepend");
   const accuracy = status.evaluations[0];
   if (accuracy) {
     const { standard_error: error, largest_class_share: guess } = accuracy.context ?? {};
     const context = accuracy.context ? `± ${percent(error)}; largest class ${percent(guess)}` : `after epoch ${accuracy.epoch}`;
-    tile(`Accuracy, ${accuracy.method}`, percent(accuracy.top1), status.comparison ? `${sizeAndCost(status.comparison.result)}; ${context}` : context, "prepend");
+    tile(`Accuracy, ${accuracy.method === "knn" ? "k-NN" : accuracy.method}`, percent(accuracy.top1), status.comparison ? `${sizeAndCost(status.comparison.result)}; ${context}` : context, "prepend");
   }
   if (at?.replaced > 0) tile("Replaced files", whole(at.replaced), "could not be decoded");
 }

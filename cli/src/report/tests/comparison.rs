@@ -1,0 +1,154 @@
+//! Reports that compare runs.
+
+use std::ops::Range;
+
+use m2t_common::quality::evaluation::Outcomes;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::*;
+
+/// Replaces the evaluations of a run by one at step 40, in which the images of `right` are correct, among 400.
+fn evaluate(run: &Path, method: &str, images: &str, right: Range<u64>) {
+    let results = Vec::from_iter((0..400).map(|image| (None::<()>, right.contains(&image))));
+    let n_correct = right.end - right.start;
+    let line = json!({
+        "step": 40, "epoch": 4, "generation": 1, "encoder": "teacher", "method": method,
+        "top1": n_correct as f64 / 400.0, "top5": 1.0, "n_correct": n_correct, "n_correct5": 400,
+        "n_images": 400, "n_memory": 100, "seconds": 1.0, "outcomes": Outcomes::new(images.to_owned(), &results),
+    });
+    fs::write(run.join("evaluations.jsonl"), format!("{line}\n")).unwrap();
+}
+
+/// Creates runs of 40 steps, each with its name and keys.
+fn made_runs(runs: &[(&str, &str)]) -> TempDir {
+    let root = tempfile::tempdir().unwrap();
+    for (name, keys) in runs {
+        made_run(&root.path().join(name), 40, keys);
+    }
+    root
+}
+
+/// Returns what the command printed, and the data of its page. All words but options are names within `root`.
+fn report(root: &TempDir, words: &str) -> (String, Value) {
+    let path = |name: &str| root.path().join(name).display().to_string();
+    let words = words.split(' ').chain(["--to", "page.html"]);
+    let words = words.map(|word| if word.starts_with("--") { word.to_owned() } else { path(word) });
+
+    let said = call(&words.collect_vec().iter().map(String::as_str).collect_vec()).unwrap();
+    (said, data(path("page.html")))
+}
+
+fn titles(data: &Value, name: &str) -> Vec<String> {
+    let charts = data["charts"].as_array().unwrap().iter();
+    let named = charts.filter(|chart| chart["name"] == name);
+    named.map(|chart| chart["title"].as_str().unwrap().to_owned()).collect()
+}
+
+#[test]
+fn names_the_better_run_only_if_chance_does_not_explain_its_lead_on_the_same_images() {
+    let root = made_runs(&["low", "high", "close", "elsewhere"].map(|name| (name, "lr256=0.3")));
+    evaluate(&root.path().join("low"), "knn", "these", 0..200);
+    evaluate(&root.path().join("high"), "knn", "these", 0..300);
+    evaluate(&root.path().join("close"), "knn", "these", 50..345);
+    evaluate(&root.path().join("elsewhere"), "knn", "those", 0..400);
+
+    for (runs, sentence, winners) in [
+        ("low high", "high is measurably better than low\n", json!([1])),
+        ("high close", "high is not measurably better than close", json!([])),
+        ("low high close", "better than low, but not than close", json!([])),
+        ("low elsewhere", "not comparable", json!([])),
+    ] {
+        let (said, data) = report(&root, runs);
+        assert!(said.contains(sentence), "{said}");
+        assert_eq!(data["rankings"][0]["winners"], winners, "{runs}");
+    }
+
+    let (_, data) = report(&root, "low high elsewhere");
+    assert_eq!(
+        data["rankings"][0]["cells"],
+        json!(["50.0 % (-25.0 ± 2.2)", "75.0 %", "100.0 %"])
+    );
+}
+
+#[test]
+fn equal_numbers_of_images_do_not_make_runs_comparable() {
+    let root = made_runs(&[("one", "lr256=0.3"), ("other", "lr256=0.3")]);
+    for (fingerprint, expected) in [("a", "not measurably better"), ("b", "not comparable")] {
+        for (run, fingerprint) in [("one", "a"), ("other", fingerprint)] {
+            let ledger = json!({ "n_samples": 10240, "fingerprint": fingerprint, "ledger": [], "replaced": [] });
+            fs::write(root.path().join(run).join("ledger.json"), ledger.to_string()).unwrap();
+        }
+
+        let (said, _) = report(&root, "one other");
+        assert!(said.contains(expected), "{said}");
+    }
+}
+
+#[test]
+fn different_losses_get_their_own_charts_in_one_file() {
+    let root = made_runs(&[("a", "lr256=0.3"), ("b", "lr256=0.1"), ("c", "loss=infonce_student")]);
+    assert_eq!(titles(&report(&root, "a b").1, "loss"), ["Loss"]);
+
+    let (_, data) = report(&root, "a b c --plots plots");
+    let titles = titles(&data, "loss");
+    assert!(titles.len() == 2 && titles[1].contains("InfoNCE"), "{titles:?}");
+    assert_eq!(lines(&data, "loss")[2], json!([]));
+
+    let file = fs::read_to_string(root.path().join("plots/loss.svg")).unwrap();
+    assert!(titles.iter().all(|title| file.contains(title)), "{file}");
+}
+
+#[test]
+fn steps_become_epochs_images_and_seconds() {
+    let root = made_runs(&[("small", "batch=256"), ("large", "batch=1024")]);
+    let runs = ["small", "large"].map(|name| RunReport::read(&root.path().join(name), name.to_owned()).unwrap());
+
+    assert_eq!(Axis::usual(&runs), Axis::Epochs);
+    for (axis, expected) in [
+        (Axis::Epochs, [0.5, 2.0]),
+        (Axis::Images, [5120.0, 20480.0]),
+        (Axis::Time, [5120.0 / 900.0, 20480.0 / 900.0]),
+    ] {
+        let scale = axis.scale(&runs).unwrap();
+        for (run, expected) in expected.into_iter().enumerate() {
+            assert!((scale.place(run, 20) - expected).abs() < 1e-6, "{axis:?}");
+        }
+    }
+}
+
+#[test]
+fn a_run_without_a_teacher_has_neither_teacher_nor_student_in_its_charts() {
+    let root = made_runs(&[("run", "loss=infonce_student")]);
+    let file = root.path().join("run/evaluations.jsonl");
+    let of_teacher = fs::read_to_string(&file).unwrap();
+    fs::write(&file, of_teacher.replace("teacher", "student") + &of_teacher).unwrap();
+
+    let (_, data) = report(&root, "run");
+    let kinds = lines(&data, "accuracy")[0].as_array().unwrap().iter();
+    assert_eq!(kinds.map(|line| &line["kind"]).collect_vec(), ["kNN, encoder"]);
+    assert_eq!(lines(&data, "parameter_momentum")[0], json!([]));
+}
+
+#[test]
+fn a_linear_evaluation_appears_in_the_report_of_the_state_that_it_evaluated() {
+    let keys = |side, digest| format!("linear.side={side} linear.digest='{digest}' linear.classes=10");
+    let root = made_runs(&[
+        ("run", "lr256=0.3"),
+        ("own", &keys("teacher", "04ab")),
+        ("untrained", &keys("random", "04ab")),
+        ("foreign", &keys("teacher", "ffff")),
+    ]);
+    for (name, n_correct) in [("own", 300), ("untrained", 100), ("foreign", 400)] {
+        evaluate(&root.path().join(name), "linear", "these", 0..n_correct);
+    }
+
+    let (_, data) = report(&root, "run");
+    let summary = data["runs"][0]["summary"].as_str().unwrap();
+    assert!(summary.contains("linear evaluation 75.0 %"), "{summary}");
+    let facts = data["facts"].to_string();
+    assert!(
+        facts.contains("25.0 % on 400 images for the random initialisation") && !facts.contains("foreign"),
+        "{facts}"
+    );
+}
