@@ -12,7 +12,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         ],
     ),
     (
-        "To judge a run",
+        "To evaluate a run",
         &["report", "metrics", "knn", "probe", "eval", "audit"],
     ),
     ("For weights", &["export", "features", "import", "checkpoint"]),
@@ -53,8 +53,16 @@ other exit codes list them in their own --help.";
 pub const M2T: &str = "\
 Examples:
   m2t train photos/                   train on your images
+  m2t train photos/ --init timm/mobilenetv3_large_100.ra_in1k \\
+      --distill facebook/dinov2-small
+                                      distil a large model into a small one
   m2t status --watch                  in another terminal
   m2t export outputs/photos --to encoder.onnx
+
+  m2t choose outputs/photos photos/ --to labels.csv --page labels.html
+                                      pick the images to label
+  m2t predict outputs/photos photos/ --labels labels.csv --to classes.csv
+                                      classify the others
 
   m2t demo                            train on sample images, in a few minutes
   m2t doctor                          check this machine

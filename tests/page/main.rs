@@ -254,7 +254,9 @@ fn a_report_draws_its_runs_and_saves_plots_as_svg_and_png() {
         2 * 7
     );
     browser.click("#axes [value=time]");
-    browser.wait_for(".charts", |text| text.contains("second\n") && !text.contains("\nstep"));
+    browser.wait_for(".charts", |text| {
+        text.contains("second\n") && !text.contains("\nstep")
+    });
     for (button, content) in ["image/svg+xml", "image/png"].iter().enumerate() {
         let saved = browser.evaluate(&format!(
             "new Promise((done) => {{ HTMLAnchorElement.prototype.click = function () {{ done(this.href); }}; \

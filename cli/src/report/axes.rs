@@ -78,7 +78,9 @@ impl Scale {
     /// `report.js` does the same.
     pub(super) fn place(&self, run: usize, step: u64) -> f64 {
         let knots = &self.knots[run];
-        let next = knots.partition_point(|knot| knot.0 < step).clamp(1, knots.len() - 1);
+        let next = knots
+            .partition_point(|knot| knot.0 < step)
+            .clamp(1, knots.len() - 1);
         let (from, start) = knots[next - 1];
         let (to, end) = knots[next];
         start + (end - start) * (step - from) as f64 / (to - from).max(1) as f64

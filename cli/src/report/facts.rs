@@ -27,17 +27,18 @@ const COSTS: [(&str, Fact); 2] = [
 /// What it shows above the recipe keys, if the runs differ in it.
 const SETTINGS: [(&str, Fact); 4] = [
     ("Method", method),
-    ("Initial weights", |run| {
-        match ImportRecord::of(&run.folder) {
-            Some(record) => Some(record.name()),
-            None if run.full_recipe()?.is_from_weights() => Some("pretrained".to_owned()),
-            None => Some("random".to_owned()),
-        }
+    ("Initial weights", |run| match ImportRecord::of(&run.folder) {
+        Some(record) => Some(record.name()),
+        None if run.full_recipe()?.is_from_weights() => Some("pretrained".to_owned()),
+        None => Some("random".to_owned()),
     }),
     ("Distilled from", distilled_from),
     ("Data", |run| {
         let n_images = run.account.as_ref()?.n_samples;
-        Some(format!("{n_images} images, fingerprint {:.8}", run.fingerprint()?))
+        Some(format!(
+            "{n_images} images, fingerprint {:.8}",
+            run.fingerprint()?
+        ))
     }),
 ];
 

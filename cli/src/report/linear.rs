@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
+use m2t_common::Step;
 use m2t_common::quality::evaluation::Method;
 use m2t_common::quality::verdict::Stage;
 use m2t_common::recipe::{EncoderKind, LinearHead};
-use m2t_common::Step;
 use m2t_run_files::Warnings;
 use m2t_run_files::checkpoints::CheckpointFolder;
 

@@ -15,11 +15,19 @@ use super::feature_map::FeatureView;
 use svg::{Curve, Plot};
 
 /// Writes the plots that have something to show, and returns their number.
-pub(super) fn write(folder: &Path, runs: &[RunReport], scale: &Scale, views: &[FeatureView]) -> anyhow::Result<u64> {
+pub(super) fn write(
+    folder: &Path,
+    runs: &[RunReport],
+    scale: &Scale,
+    views: &[FeatureView],
+) -> anyhow::Result<u64> {
     std::fs::create_dir_all(folder).with_context(|| format!("could not create {}", folder.display()))?;
 
     let charts = charts::of(runs, Medium::Files);
-    let mut plots = charts.iter().map(|chart| of_chart(chart, runs, scale)).collect_vec();
+    let mut plots = charts
+        .iter()
+        .map(|chart| of_chart(chart, runs, scale))
+        .collect_vec();
     plots.extend(views.iter().map(map));
     plots.retain(|plot| plot.curves.iter().any(|curve| !curve.points.is_empty()));
 

@@ -2,13 +2,20 @@
 
 use itertools::Itertools;
 use m2t_common::Step;
-use m2t_common::quality::evaluation::{Difference, EvaluationLine, Method, shown_error};
+use m2t_common::quality::evaluation::{Difference, EvaluationLine, Method};
 use serde::Serialize;
 
 use super::run::RunReport;
 
 /// The keys of a linear head that two evaluations must share.
-const HEAD_KEYS: [&str; 6] = ["epochs", "steps", "batch", "lr256", "weight_decay", "linear.draws"];
+const HEAD_KEYS: [&str; 6] = [
+    "epochs",
+    "steps",
+    "batch",
+    "lr256",
+    "weight_decay",
+    "linear.draws",
+];
 
 /// All runs by one method.
 #[derive(Serialize)]
@@ -74,7 +81,9 @@ impl Ranking {
         if groups.len() > 1 {
             let names = groups.iter().map(|group| names(group)).join(" / ");
             ranking.findings.push(Finding {
-                text: format!("not comparable, because the images or the evaluation's settings differ: {names}"),
+                text: format!(
+                    "not comparable, because the images or the evaluation's settings differ: {names}"
+                ),
                 is_decided: false,
             });
         }
@@ -204,9 +213,7 @@ impl<'a> Entry<'a> {
     fn cell(&self, difference: Option<Difference>) -> String {
         let mut text = format!("{:.1} %", 100.0 * self.line.top1);
         if let Some(difference) = difference {
-            let error = shown_error(difference.standard_error);
-            let error = error.map(|error| format!(" ± {error}")).unwrap_or_default();
-            text += &format!(" ({:+.1}{error})", 100.0 * difference.gain);
+            text += &format!(" ({difference})");
         }
         if self.step.0 < self.run.last_step {
             text += &format!(" at step {}", self.step);

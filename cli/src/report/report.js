@@ -213,7 +213,7 @@ function comparisonSection() {
   const rows = [...accuracies, ...overview.map(factRow), ...keys.slice(0, MAX_COMPARED_KEYS)];
 
   const notes = [
-    rankings.some(({ cells }) => cells.some((cell) => cell?.includes("("))) && "In brackets: points behind the best run ± their standard error on these images. Other seeds may differ by more.",
+    rankings.some(({ cells }) => cells.some((cell) => cell?.includes("("))) && "In brackets: the difference from the best run ± its standard error on these images. Other seeds may differ by more.",
     keys.length > MAX_COMPARED_KEYS && `${keys.length - MAX_COMPARED_KEYS} more keys differ; see Recipe differences.`,
   ];
   return element("section", { id: "overview" }, table(["", ...names], rows, "none"), note(notes.filter(Boolean).join(" ")));

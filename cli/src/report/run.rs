@@ -235,7 +235,8 @@ impl RunReport {
         }
         while self.times.len() > MAX_BUCKETS {
             self.n_halvings += 1;
-            self.times.retain(|(step, _)| step.is_multiple_of(1 << self.n_halvings));
+            self.times
+                .retain(|(step, _)| step.is_multiple_of(1 << self.n_halvings));
         }
     }
 }

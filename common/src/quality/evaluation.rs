@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Generation, Step};
 use crate::recipe::{EncoderKind, KnnSettings};
-pub use chance::Difference;
+pub use chance::{Difference, shown_error};
 pub use outcomes::Outcomes;
 
 /// From this share of copies among the held-out images on, an accuracy gets a warning. Public data sets have a few.
@@ -137,12 +137,6 @@ impl std::fmt::Display for AccuracyContext {
         }
         Ok(())
     }
-}
-
-/// Returns a standard error in points; `None` for one that would read 0.0. All images then agree, which does not make the
-/// figure exact.
-pub fn shown_error(error: f64) -> Option<String> {
-    Some(format!("{:.1}", 100.0 * error)).filter(|shown| shown != "0.0")
 }
 
 /// Returns the context as the end of a sentence about an accuracy; nothing if it is unknown.

@@ -65,7 +65,10 @@ impl Trainer {
 
         let said = String::from_utf8_lossy(&output.stderr);
         Err(TrainerError::Failed(match said.trim().lines().last() {
-            Some(line) => line.trim().trim_start_matches("m2t-trainer: ").to_owned(),
+            Some(line) => {
+                let reason = line.trim().trim_start_matches("m2t-trainer: ");
+                reason.trim_start_matches("m2t: ").to_owned()
+            }
             None => format!("it exited without a message ({PROGRAM}, {})", output.status),
         }))
     }

@@ -17,11 +17,11 @@ use m2t_common::protocol::trainer::{
 };
 use m2t_common::recipe::KnnSettings;
 use m2t_common::records::ledger::RunLedger;
-use m2t_program::log::{Audience, LogOptions, Messages, Results};
+use m2t_program::log::{Audience, LogFormat, LogOptions, Messages, Results};
 use m2t_torch::cuda::{CudaError, catch_failure};
 use m2t_trainer::commands::check_gpu::{check_gpu, connect};
 use m2t_trainer::commands::choose;
-use m2t_trainer::commands::classify::{ClassifyOptions, KnnResult, classify};
+use m2t_trainer::commands::classify::{ClassifyOptions, KNN_HELP, KnnResult, PROBE_HELP, classify};
 use m2t_trainer::commands::features;
 use m2t_trainer::commands::measure_step::{GroupOptions, StepBenchOptions, measure};
 use m2t_trainer::commands::predict;
@@ -127,6 +127,7 @@ enum Command {
         path: PathBuf,
     },
     /// Classify held-out images by their nearest neighbours in feature space; prints a line of JSON
+    #[command(after_help = KNN_HELP)]
     Knn {
         #[command(flatten)]
         of: ClassifyOptions,
@@ -138,6 +139,7 @@ enum Command {
         temperature: f64,
     },
     /// Classify held-out images by ridge regression from features to classes; prints a line of JSON
+    #[command(after_help = PROBE_HELP)]
     Probe {
         #[command(flatten)]
         of: ClassifyOptions,
@@ -189,6 +191,8 @@ enum Command {
 }
 
 const PROGRAM: &str = "m2t-trainer";
+/// The program that users type for the commands that it passes on.
+const FRONT: &str = "m2t";
 
 fn main() -> ExitCode {
     if let Some(code) = m2t_program::describe::answer(Cli::command) {
@@ -210,11 +214,16 @@ fn main() -> ExitCode {
             | Command::Choose(_)
             | Command::Predict(_)
     );
+    let is_passed_on = is_typed || matches!(arguments.command, Command::Digest { .. });
+    let name = match m2t_program::log::format() {
+        LogFormat::Human if is_passed_on => FRONT,
+        _ => PROGRAM,
+    };
 
     match catch_failure(|| run(arguments.command)).unwrap_or_else(|error| Err(error.into())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            m2t_program::log::log_exit_reason(PROGRAM, &format!("{error:#}"));
+            m2t_program::log::log_exit_reason(name, &format!("{error:#}"));
             if error.is::<VersionMismatch>() || is_typed && InputError::mark(error).is::<InputError>() {
                 return ExitCode::from(2);
             }
@@ -297,7 +306,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Export(order) => {
             let exported = order.write()?;
             if let Some(misfit) = exported.misfit {
-                m2t_program::log::write_stderr(&format!("{PROGRAM}: {misfit}"));
+                m2t_program::log::write_stderr(&format!("{FRONT}: {misfit}"));
             }
             Ok(writeln!(Messages, "{}", exported.summary)?)
         }

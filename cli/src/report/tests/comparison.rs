@@ -33,7 +33,13 @@ fn made_runs(runs: &[(&str, &str)]) -> TempDir {
 fn report(root: &TempDir, words: &str) -> (String, Value) {
     let path = |name: &str| root.path().join(name).display().to_string();
     let words = words.split(' ').chain(["--to", "page.html"]);
-    let words = words.map(|word| if word.starts_with("--") { word.to_owned() } else { path(word) });
+    let words = words.map(|word| {
+        if word.starts_with("--") {
+            word.to_owned()
+        } else {
+            path(word)
+        }
+    });
 
     let said = call(&words.collect_vec().iter().map(String::as_str).collect_vec()).unwrap();
     (said, data(path("page.html")))
@@ -42,7 +48,9 @@ fn report(root: &TempDir, words: &str) -> (String, Value) {
 fn titles(data: &Value, name: &str) -> Vec<String> {
     let charts = data["charts"].as_array().unwrap().iter();
     let named = charts.filter(|chart| chart["name"] == name);
-    named.map(|chart| chart["title"].as_str().unwrap().to_owned()).collect()
+    named
+        .map(|chart| chart["title"].as_str().unwrap().to_owned())
+        .collect()
 }
 
 #[test]
@@ -55,7 +63,11 @@ fn names_the_better_run_only_if_chance_does_not_explain_its_lead_on_the_same_ima
 
     for (runs, sentence, winners) in [
         ("low high", "high is measurably better than low\n", json!([1])),
-        ("high close", "high is not measurably better than close", json!([])),
+        (
+            "high close",
+            "high is not measurably better than close",
+            json!([]),
+        ),
         ("low high close", "better than low, but not than close", json!([])),
         ("low elsewhere", "not comparable", json!([])),
     ] {
@@ -67,7 +79,7 @@ fn names_the_better_run_only_if_chance_does_not_explain_its_lead_on_the_same_ima
     let (_, data) = report(&root, "low high elsewhere");
     assert_eq!(
         data["rankings"][0]["cells"],
-        json!(["50.0 % (-25.0 ± 2.2)", "75.0 %", "100.0 %"])
+        json!(["50.0 % (-25.0 ± 2.2 points)", "75.0 %", "100.0 %"])
     );
 }
 
@@ -76,7 +88,8 @@ fn equal_numbers_of_images_do_not_make_runs_comparable() {
     let root = made_runs(&[("one", "lr256=0.3"), ("other", "lr256=0.3")]);
     for (fingerprint, expected) in [("a", "not measurably better"), ("b", "not comparable")] {
         for (run, fingerprint) in [("one", "a"), ("other", fingerprint)] {
-            let ledger = json!({ "n_samples": 10240, "fingerprint": fingerprint, "ledger": [], "replaced": [] });
+            let ledger =
+                json!({ "n_samples": 10240, "fingerprint": fingerprint, "ledger": [], "replaced": [] });
             fs::write(root.path().join(run).join("ledger.json"), ledger.to_string()).unwrap();
         }
 
@@ -87,7 +100,11 @@ fn equal_numbers_of_images_do_not_make_runs_comparable() {
 
 #[test]
 fn different_losses_get_their_own_charts_in_one_file() {
-    let root = made_runs(&[("a", "lr256=0.3"), ("b", "lr256=0.1"), ("c", "loss=infonce_student")]);
+    let root = made_runs(&[
+        ("a", "lr256=0.3"),
+        ("b", "lr256=0.1"),
+        ("c", "loss=infonce_student"),
+    ]);
     assert_eq!(titles(&report(&root, "a b").1, "loss"), ["Loss"]);
 
     let (_, data) = report(&root, "a b c --plots plots");
@@ -102,7 +119,8 @@ fn different_losses_get_their_own_charts_in_one_file() {
 #[test]
 fn steps_become_epochs_images_and_seconds() {
     let root = made_runs(&[("small", "batch=256"), ("large", "batch=1024")]);
-    let runs = ["small", "large"].map(|name| RunReport::read(&root.path().join(name), name.to_owned()).unwrap());
+    let runs =
+        ["small", "large"].map(|name| RunReport::read(&root.path().join(name), name.to_owned()).unwrap());
 
     assert_eq!(Axis::usual(&runs), Axis::Epochs);
     for (axis, expected) in [

@@ -36,6 +36,23 @@ impl Difference {
     }
 }
 
+/// Such as `+4.1 ± 1.5 points`, with the standard error.
+impl std::fmt::Display for Difference {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:+.1}", 100.0 * self.gain)?;
+        if let Some(error) = shown_error(self.standard_error) {
+            write!(f, " ± {error}")?;
+        }
+        write!(f, " points")
+    }
+}
+
+/// Returns a standard error in points; `None` for one that would read 0.0. All images then agree, which does not make the
+/// figure exact.
+pub fn shown_error(error: f64) -> Option<String> {
+    Some(format!("{:.1}", 100.0 * error)).filter(|shown| shown != "0.0")
+}
+
 /// Returns the probability that independent `differences` add up to at least as much in their direction, if each is as
 /// likely to have the other sign.
 pub(super) fn one_sided(differences: &[i64]) -> f64 {

@@ -21,6 +21,17 @@ use super::encoder_options::EncoderOptions;
 use crate::embedding::{Encoder, Pass};
 use crate::evaluation::{EvaluationSettings, Evaluator, FeatureClassifier, Score};
 
+pub const KNN_HELP: &str = "\
+Examples:
+  m2t knn outputs/photos --data photos           photos/ holds train and val
+  m2t knn outputs/photos --data labelled --folds 5
+  m2t knn outputs/photos --data photos --against timm/resnet50.a1_in1k";
+
+pub const PROBE_HELP: &str = "\
+Examples:
+  m2t probe outputs/photos --data photos/train --val photos/test
+  m2t probe outputs/photos --data photos --against outputs/other";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum FeatureSource {
@@ -157,19 +168,22 @@ impl Against {
             // The arms overlap: the first that fits counts.
             true if difference.gain < 0.0 => (Change::Worse, "is worse than"),
             true if own.context.warning(n_images).is_some() => {
-                (Change::Unknown, "scores higher, perhaps by copies, than")
+                (Change::Unknown, "scores higher, perhaps through duplicates, than")
             }
             true => (Change::Better, "is better than"),
             false => (Change::NotMeasurable, "does not differ measurably from"),
         };
 
         let top1 = other.counts.top1();
-        let text = format!(
-            "the encoder {relation} {name} ({:.1} % against {:.1} %; {n_images} images reveal a difference of {:.0} points)",
+        let mut text = format!(
+            "the encoder {relation} {name}: {:.1} % against {:.1} % ({difference})",
             100.0 * own.counts.top1(),
-            100.0 * top1,
-            100.0 * difference.resolution().clamp(0.01, 1.0)
+            100.0 * top1
         );
+        if change == Change::NotMeasurable {
+            let points = 100.0 * difference.resolution().clamp(0.01, 1.0);
+            text += &format!("; {n_images} images cannot reveal a difference below {points:.0} points");
+        }
         Ok(Self {
             top1,
             standard_error: difference.standard_error,
