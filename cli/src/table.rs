@@ -12,12 +12,28 @@ use m2t_common::protocol::status::{
     DeviceStatus, MachineActivity, MachineStatus, MirrorStatus, PhaseName, RunEvent, RunProgress, Status,
     VerificationStatus,
 };
-use m2t_common::quality::measures;
+use m2t_common::quality::evaluation::Method;
+use m2t_common::quality::{measures, verdict};
 use m2t_common::{DeviceId, Rank, counted, some_of, span};
 
 const SHOWN_EVENTS: usize = 8;
 const SHOWN_SLOW_DEVICES: usize = 4;
 const BAR: usize = 30;
+/// The rows that a small screen shows below the machines.
+const DETAILS: [&str; 12] = [
+    "world",
+    "step",
+    "learning rate",
+    "goodput",
+    "checkpoint",
+    "verified",
+    "features",
+    "result",
+    "baseline",
+    "teacher",
+    "closeness",
+    "timeouts",
+];
 /// Share of a step above which waiting for data is marked in the table, and shown in the progress bar.
 pub(crate) const LONG_WAIT: f64 = 0.2;
 
@@ -63,6 +79,29 @@ pub(super) fn machines(status: &Status) -> Vec<(&MachineStatus, Vec<String>)> {
 
 /// Returns the lines above the machines.
 pub(super) fn summary(status: &Status) -> Vec<String> {
+    let lines = facts(status).into_iter().map(line);
+    lines.chain([String::new(), shares::fleet(status)]).collect()
+}
+
+/// Divides the [`summary`] into what must be on the first screen, and the details.
+pub(super) fn split_summary(status: &Status) -> [Vec<String>; 2] {
+    let mut parts = [Vec::new(), Vec::new()];
+    let mut is_detail = false;
+    for (name, text) in facts(status) {
+        // A row without a name continues the one before it.
+        is_detail = DETAILS.contains(&name) || (is_detail && name.is_empty());
+        parts[usize::from(is_detail)].push(line((name, text)));
+    }
+
+    parts[0].extend([String::new(), shares::fleet(status)]);
+    parts
+}
+
+fn line((name, text): (&str, String)) -> String {
+    format!("{name:<14}{text}")
+}
+
+fn facts(status: &Status) -> Vec<(&'static str, String)> {
     let sign = match status.phase {
         PhaseName::Training | PhaseName::Finished => GOOD,
         PhaseName::Failed => BAD,
@@ -104,9 +143,7 @@ pub(super) fn summary(status: &Status) -> Vec<String> {
     }
     rows.extend(mismatches(status).into_iter().map(|text| ("mismatch", text)));
 
-    for result in &status.evaluations {
-        rows.push(("evaluation", format!("{result}, after epoch {}", result.epoch)));
-    }
+    rows.extend(evaluation(status).map(|text| ("evaluation", text)));
     let mut features = status
         .measures
         .iter()
@@ -115,15 +152,41 @@ pub(super) fn summary(status: &Status) -> Vec<String> {
     rows.extend(comparison(status));
 
     for verdict in &status.verdicts {
-        rows.push(("warning", format!("{BAD} {verdict}")));
+        rows.extend(clauses("warning", &format!("{BAD} {verdict}")));
     }
     rows.extend(slow_warnings(status));
     let timeout = |(name, wait): &(String, Duration)| format!("{name} {}", span(*wait));
     rows.push(("timeouts", status.changed_timeouts().map(timeout).join(", ")));
     rows.retain(|(_, text)| !text.is_empty());
+    rows
+}
 
-    let lines = rows.iter().map(|(name, text)| format!("{name:<14}{text}"));
-    lines.chain([String::new(), shares::fleet(status)]).collect()
+/// Returns the newest accuracies of the encoder that the run yields, which come first.
+fn evaluation(status: &Status) -> Option<String> {
+    let first = status.evaluations.first()?;
+    let own = status.evaluations.iter();
+    let own = own.filter(|line| (line.encoder, line.step) == (first.encoder, first.step));
+    let mut figures = own.map(|line| {
+        let method = match line.method {
+            Method::Knn => "k-NN",
+            Method::Probe => "probe",
+            Method::Linear => "top-1",
+        };
+        format!("{method} {:.1} %", 100.0 * line.top1)
+    });
+
+    Some(format!(
+        "{} on {} images, after epoch {}",
+        figures.join(", "),
+        first.n_images,
+        first.epoch
+    ))
+}
+
+/// Returns a row for each clause of a verdict. Only the first has the name.
+fn clauses(name: &'static str, text: &str) -> Vec<(&'static str, String)> {
+    let names = std::iter::once(name).chain(std::iter::repeat(""));
+    names.zip(verdict::clauses(text).map(str::to_owned)).collect()
 }
 
 fn comparison(status: &Status) -> Vec<(&'static str, String)> {
@@ -135,7 +198,7 @@ fn comparison(status: &Status) -> Vec<(&'static str, String)> {
             .iter()
             .all(|verdict| verdict.text != comparison.text)
         {
-            rows.push(("verdict", comparison.text.clone()));
+            rows.extend(clauses("verdict", &comparison.text));
         }
     }
 
@@ -145,7 +208,7 @@ fn comparison(status: &Status) -> Vec<(&'static str, String)> {
         "verdict"
     };
     if let Some(closeness) = &status.closeness {
-        rows.push((name, closeness.text.clone()));
+        rows.extend(clauses(name, &closeness.text));
     }
 
     if let Some(newest) = status.evaluations.first()

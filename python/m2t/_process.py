@@ -106,8 +106,8 @@ class TrainProcess:
                 self._tqdm().write(line.text, file=sys.stderr)
         while self._unwarned:
             sentence = self._unwarned.popleft()
-            # The ending repeats the warnings of the start, without the folder before them.
-            if not any(earlier.endswith(sentence) for earlier in self._warned):
+            # The ending repeats the warnings of the log, without the folder before them or the hint after them.
+            if not any(sentence in earlier for earlier in self._warned):
                 self._warned.append(sentence)
                 # An exception here would stop the run.
                 _programs.warn(sentence, may_raise=False)

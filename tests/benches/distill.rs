@@ -105,7 +105,7 @@ pub(crate) fn run(scratch: &Path, runs: u32, options: &Options) -> Result<()> {
         }
         panels.push(Panel {
             title: data.name(),
-            x_label: "G multiply-adds an image",
+            x_label: "G MACs per image",
             y_label: plot::ACCURACY,
             curves,
             levels: Vec::new(),
@@ -163,7 +163,7 @@ impl Study<'_> {
         }
         let mut curves = vec![
             (format!("{arch}, distilled"), vec![point]),
-            (format!("{arch}, untouched"), untouched),
+            (format!("{arch}, pretrained"), untouched),
         ];
         let teacher = &self.options.distill;
         if with_teacher {

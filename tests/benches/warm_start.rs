@@ -77,7 +77,7 @@ pub(crate) fn run(folder: &Path, options: &Options) -> Result<()> {
         x_label: "steps",
         y_label: plot::ACCURACY,
         curves: outcomes.into_iter().map(|run| run.curve).collect(),
-        levels: vec![("untouched weights at their best size", 100.0 * baseline.top1)],
+        levels: vec![("pretrained weights at their best size", 100.0 * baseline.top1)],
     };
     plot::write(options.plot.as_deref(), &[panel])
 }

@@ -224,8 +224,9 @@ fn a_partial_collapse_is_told_by_the_rank_of_the_start_also_after_a_restart() {
         .replacen(&rank.to_string(), "500.0", 1);
     std::fs::write(&metrics, raised).unwrap();
     let said = fixture.run(&format!("{train} --set steps=6 --extend"), 0);
-    for place in ["WARN ", "warning   "] {
-        let told = format!("{place}the encoder has collapsed: its features vary in far fewer directions");
+    for (place, separator) in [("WARN ", "; "), ("warning   ", "\n          ")] {
+        let told =
+            format!("{place}the encoder has collapsed{separator}its features vary in far fewer directions");
         assert!(said.contains(&told), "{said}");
     }
 }

@@ -1,4 +1,4 @@
-//! A run tells whether it was worth it: against the untouched weights at their best size, on images that say something.
+//! A run tells whether it was worth it: against the pretrained weights at their best size, on images that say something.
 
 use std::path::{Path, PathBuf};
 
@@ -57,12 +57,12 @@ fn a_run_at_a_crippling_size_is_worse_than_its_weights_in_plan_ending_report_and
     let line =
         "m2t train set --init start.safetensors --set pixels=8 --epochs 1 --output run --listen 127.0.0.1:0";
     let said = fixture.run(line, 0);
-    let worse = "the encoder is worse: the untouched weights at 32 pixels are better";
+    let worse = "the encoder is worse than the pretrained weights at 32 pixels";
     for text in [
         "outlook   expect a worse encoder than the weights, which are made for 32 pixels; --set pixels=32",
         &format!("warning   {worse}"),
         &format!("WARN {worse}"),
-        " % at 32 pixels, 8.9 M multiply-adds an image; ",
+        " % at 32 pixels, 8.9 M MACs per image; ",
     ] {
         assert!(said.contains(text), "{text:?} is not in {said}");
     }
@@ -100,7 +100,7 @@ fn a_run_at_a_crippling_size_is_worse_than_its_weights_in_plan_ending_report_and
     let line =
         format!("m2t train {small} --set run.evaluate=full --output imported -d cpu:1 --listen 127.0.0.1:0");
     let said = fixture.run(&line, 0);
-    assert!(said.contains("the untouched weights at 32 pixels"), "{said}");
+    assert!(said.contains("pretrained weights at 32 pixels"), "{said}");
     assert_eq!(
         comparison_in_report(&fixture, "imported")["baselines"],
         comparison["baselines"]

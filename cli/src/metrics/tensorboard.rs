@@ -10,6 +10,7 @@ use std::path::Path;
 use anyhow::Context;
 use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::quality::measures::Measures;
+use m2t_common::recipe::EncoderKind;
 use m2t_run_files::MetricsLine;
 use prost::Message;
 
@@ -92,7 +93,11 @@ impl EventFile {
 
     /// Adds an evaluation under tags such as `knn/teacher_top1`.
     pub(super) fn evaluation(&mut self, line: &EvaluationLine, wall_time: f64) -> io::Result<()> {
-        let encoder = line.encoder_name("teacher").replace(' ', "_");
+        let encoder = match (line.encoder, line.pixels) {
+            (EncoderKind::Untouched, Some(pixels)) => format!("untouched_weights_at_{pixels}_pixels"),
+            (EncoderKind::Frozen, _) => "frozen_teacher".to_owned(),
+            (other, _) => other.to_string(),
+        };
         let tag = |k| format!("{}/{encoder}_top{k}", line.method);
         let scalars = [(&*tag(1), Some(line.top1)), (&*tag(5), Some(line.top5))];
         self.scalars(line.step.0, wall_time, &scalars)

@@ -141,7 +141,7 @@ loss          3.2146
 learning rate 0.037500; momenta: parameters 0.991200, statistics 0.973000
 speed         212.3 images/s, 3.1 % of a step waiting for data
 checkpoint    step-000000124  digest 0123456789abcdef
-evaluation    teacher knn 56.25 % (225 of 400 images), after epoch 2
+evaluation    k-NN 56.2 % on 400 images, after epoch 2
 
 2 machines, 2 of 3 devices host the 4 ranks
 ● a  10.0.0.1  training (last seen 0.4 s ago)

@@ -116,7 +116,7 @@ impl Screen {
         // The ending has those on the last state.
         for verdict in status.verdicts.iter().filter(|_| progress.step.0 < total) {
             if !self.verdicts.contains(&verdict.kind) {
-                self.show("warning", &verdict.text);
+                self.show("warning", &m2t_run_files::quality::in_lines(&verdict.text));
             }
         }
         self.verdicts = status.verdicts.iter().map(|verdict| verdict.kind).collect();

@@ -5,8 +5,11 @@ use std::time::{Duration, Instant};
 use crossterm::event::KeyCode::{self, Char, Down, End, Esc, Home, PageUp, Tab};
 use crossterm::event::{KeyEvent, KeyModifiers};
 use itertools::Itertools;
+use m2t_common::Step;
 use m2t_common::protocol::operator_command::OperatorCommand;
 use m2t_common::protocol::status::{MachineActivity, PhaseName, RunEvent, Status};
+use m2t_common::quality::evaluation::Method;
+use m2t_common::quality::verdict::{Change, Comparison, Figure};
 
 use super::losses::LossChart;
 use super::view::{KeyAction, View};
@@ -44,6 +47,45 @@ fn a_training_run_fits_a_terminal_of_80_by_24() {
     {
         assert!(seen.contains(line), "{line}\n{seen}");
     }
+}
+
+#[test]
+fn health_verdict_and_machines_of_an_evaluated_run_fit_80_by_24() {
+    let figure = |top1| Figure {
+        step: Step(124),
+        top1,
+        pixels: 160,
+        multiply_adds: 1.11e8,
+    };
+    let mut status = status();
+    status.evaluations = vec![status.evaluations[0].clone(); 2];
+    status.evaluations[1].method = Method::Probe;
+    status.measures.insert("effective_rank".to_owned(), 79.0);
+    status.comparison = Some(Comparison {
+        change: Change::Better,
+        text: "so far, the encoder is better than the pretrained weights; \
+               k-NN accuracy 56.2 % against 40.0 % (+16.2 ± 1.5 points) at step 124"
+            .to_owned(),
+        result: figure(0.5625),
+        baselines: vec![figure(0.4)],
+        standard_error: Some(0.015),
+        teacher: Some(figure(0.8)),
+    });
+    let mut view = View::new(status);
+    (1..128).for_each(|step| view.losses.add(step, Some(if step < 64 { 3.5 } else { 3.0 })));
+
+    let seen = shown(&mut view);
+    for line in [
+        "phase         ● training: 4 of 4 devices\n",
+        "evaluation    k-NN 56.2 %, probe 56.2 % on 400 images, after epoch 2\n",
+        "verdict       so far, the encoder is better than the pretrained weights\n",
+        "● a  10.0.0.1",
+        "○ spare-machine",
+    ] {
+        assert!(seen.contains(line), "{line}\n{seen}");
+    }
+    type_keys(&mut view, &[End]);
+    assert!(shown(&mut view).contains("baseline      40.0 % at 160 pixels, 111 M MACs per image"));
 }
 
 #[test]

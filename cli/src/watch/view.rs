@@ -15,6 +15,8 @@ const KEYS: &str = "q quit  ↑↓ select  Tab log  g regroups  p pause  r resum
 const INDENT: &str = "              ";
 const MAX_EVENTS: usize = 1000;
 const PAGE: usize = 10;
+/// The rows of machines that the first screen is to show.
+const MACHINE_ROWS: usize = 8;
 /// Beginnings of the kinds of events that belong to regroups.
 const OF_REGROUPS: [&str; 6] = [
     "generation_",
@@ -202,27 +204,7 @@ impl View {
     fn lines(&self, width: usize, height: usize) -> Vec<(String, Option<MachineName>)> {
         let mut lines = Vec::new();
         if self.page == Page::Status {
-            let mut summary = table::summary(&self.status);
-            if self.lost.is_some() {
-                summary[1] = format!(
-                    "{:<1$}unknown; last seen {phase}",
-                    "phase",
-                    INDENT.len(),
-                    phase = table::phase_name(self.status.phase)
-                );
-            }
-
-            let chart = self.losses.draw(width.saturating_sub(INDENT.len()), height / 8);
-            let end_of_facts = summary.iter().take_while(|line| !line.is_empty()).count();
-            summary.splice(end_of_facts..end_of_facts, chart);
-            lines.extend(summary.into_iter().map(|line| (line, None)));
-
-            for (machine, described) in table::machines(&self.status) {
-                for line in described {
-                    lines.push((line, Some(machine.name.clone())));
-                }
-            }
-            lines.push((String::new(), None));
+            lines = self.status_lines(width, height);
         }
 
         let (title, kinds) = match self.page {
@@ -234,6 +216,50 @@ impl View {
         let events = self.status.events.iter().rev().filter(is_shown);
         lines.extend(events.map(|event| (table::event(event), None)));
         lines
+    }
+
+    /// If the first machines would not fit on the screen, the details move below the machines, and then the chart.
+    fn status_lines(&self, width: usize, height: usize) -> Vec<(String, Option<MachineName>)> {
+        let mut machines = Vec::new();
+        for (machine, described) in table::machines(&self.status) {
+            machines.extend(
+                described
+                    .into_iter()
+                    .map(|line| (line, Some(machine.name.clone()))),
+            );
+        }
+
+        let mut chart = self.losses.draw(width.saturating_sub(INDENT.len()), height / 8);
+        let n_reserved = chart.len() + machines.len().min(MACHINE_ROWS) + wrap(KEYS, width).len();
+        let fits =
+            |above: &[String]| above.iter().flat_map(|line| wrap(line, width)).count() + n_reserved <= height;
+
+        let mut above = table::summary(&self.status);
+        let mut below = Vec::new();
+        if !fits(&above) {
+            [above, below] = table::split_summary(&self.status);
+        }
+        if !fits(&above) {
+            below.append(&mut chart);
+        }
+
+        if self.lost.is_some() {
+            above[1] = format!(
+                "{:<1$}unknown; last seen {phase}",
+                "phase",
+                INDENT.len(),
+                phase = table::phase_name(self.status.phase)
+            );
+        }
+        let end_of_facts = above.iter().take_while(|line| !line.is_empty()).count();
+        above.splice(end_of_facts..end_of_facts, chart);
+        if !below.is_empty() {
+            below.insert(0, String::new());
+        }
+        below.push(String::new());
+
+        let [above, below] = [above, below].map(|lines| lines.into_iter().map(|line| (line, None)));
+        above.chain(machines).chain(below).collect()
     }
 }
 

@@ -261,7 +261,7 @@ fn judges(situation: &Situation, recipe: &Recipe, labels: &Path) -> String {
         .into_iter()
         .chain([recipe.training.pixels]);
     let sizes = sizes.sorted().join(", ");
-    format!("{images}; against the untouched weights at {sizes} pixels")
+    format!("{images}; against the pretrained weights at {sizes} pixels")
 }
 
 /// Returns a sentence if the machines may compute differently, so that they cannot verify each other's steps.

@@ -5,8 +5,12 @@ pub const INDENT: usize = 10;
 
 pub type Row = (&'static str, String);
 
-/// Returns one line per row, for a pipe or a file.
+/// Lays out the rows for a pipe or a file. It breaks no line, but indents the further lines of a text.
 pub fn lines(rows: &[Row]) -> String {
-    let lines = Vec::from_iter(rows.iter().map(|(name, text)| format!("{name:<INDENT$}{text}")));
+    let mut lines = Vec::new();
+    for (name, text) in rows {
+        let text = text.replace('\n', &format!("\n{:INDENT$}", ""));
+        lines.push(format!("{name:<INDENT$}{text}"));
+    }
     lines.join("\n")
 }

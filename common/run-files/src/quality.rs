@@ -22,7 +22,7 @@ pub const EXPORT: &str = "export";
 /// What a finished run says about its encoder.
 #[derive(Clone, Debug)]
 pub struct Ending {
-    /// Names and texts.
+    /// Names and texts. A text may have several lines.
     pub rows: Vec<(&'static str, String)>,
     /// Names of the rows that add little to the comparison.
     details: Vec<&'static str>,
@@ -98,7 +98,7 @@ impl Quality<'_> {
         )
     }
 
-    /// Returns one sentence on whether the run was worth it; `None` if that is not known yet, or is no question.
+    /// Returns the verdict on whether the run was worth it; `None` if that is not known yet, or is no question.
     pub fn worth(&self, stage: Stage) -> Option<String> {
         let judgement = self.judgement(stage);
         if let Some(comparison) = judgement.comparison {
@@ -134,7 +134,7 @@ impl Quality<'_> {
             return None;
         }
         Some(format!(
-            "the features were last measured at step {measured} of {last_step}, so a later collapse is not told"
+            "the features were last measured at step {measured} of {last_step}, so a later collapse would be missed"
         ))
     }
 }
@@ -165,7 +165,15 @@ pub fn best_checkpoint(folder: &Path) -> io::Result<Option<(CheckpointName, Eval
 
 impl std::fmt::Display for Ending {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let lines = Vec::from_iter(self.rows.iter().map(|(name, text)| format!("{name:<10}{text}")));
+        let mut lines = Vec::new();
+        for (name, text) in &self.rows {
+            let names = std::iter::once(*name).chain(std::iter::repeat(""));
+            lines.extend(
+                names
+                    .zip(text.lines())
+                    .map(|(name, line)| format!("{name:<10}{line}")),
+            );
+        }
         f.write_str(&lines.join("\n"))
     }
 }
@@ -218,16 +226,17 @@ impl Ending {
         }
 
         if let (Some(comparison), Some(closeness)) = (&comparison, &closeness) {
-            rows.push(("closeness", Some(closeness.text.clone())));
+            rows.push(("closeness", Some(in_lines(&closeness.text))));
             if comparison.change != Change::Unknown {
                 details.push("closeness");
             }
         }
 
         let is_no_warning = |text: &String| verdicts.iter().all(|verdict| verdict.text != *text);
-        rows.push(("verdict", quality.worth(Stage::Ended).filter(is_no_warning)));
+        let worth = quality.worth(Stage::Ended).filter(is_no_warning);
+        rows.push(("verdict", worth.as_deref().map(in_lines)));
         for verdict in &verdicts {
-            rows.push(("warning", Some(verdict.text.clone())));
+            rows.push(("warning", Some(in_lines(&verdict.text))));
         }
         rows.push(("warning", quality.copies()));
         rows.push(("warning", quality.unmeasured()));
@@ -258,6 +267,11 @@ impl Ending {
         rows.retain(|(name, _)| !self.details.contains(name));
         rows
     }
+}
+
+/// Gives each clause of a verdict its own line.
+pub fn in_lines(text: &str) -> String {
+    Vec::from_iter(verdict::clauses(text)).join("\n")
 }
 
 /// Returns the command that exports the encoder or, if no state of the run is worth it, what to use instead.

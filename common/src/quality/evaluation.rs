@@ -145,7 +145,7 @@ pub fn context_clause(context: Option<AccuracyContext>) -> String {
 }
 
 impl Evaluation {
-    /// Returns the encoder for people, such as `untouched weights at 224 pixels`. `result` is the run's
+    /// Returns the encoder for people, such as `pretrained weights at 224 pixels`. `result` is the run's
     /// [`crate::Recipe::result_name`].
     pub fn encoder_name(&self, result: &str) -> String {
         encoder_name(self.encoder, self.pixels, result)
@@ -163,7 +163,7 @@ impl Evaluation {
 fn encoder_name(encoder: EncoderKind, pixels: Option<u32>, result: &str) -> String {
     match (encoder, pixels) {
         (EncoderKind::Teacher, _) => result.to_owned(),
-        (EncoderKind::Untouched, Some(pixels)) => format!("untouched weights at {pixels} pixels"),
+        (EncoderKind::Untouched, Some(pixels)) => format!("pretrained weights at {pixels} pixels"),
         (EncoderKind::Frozen, _) => "frozen teacher".to_owned(),
         _ => encoder.to_string(),
     }
@@ -216,7 +216,7 @@ pub struct EvaluationLine {
     /// Side of the images; absent before release 0.4, which evaluated at the recipe's size only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pixels: Option<u32>,
-    /// Which images were classified correctly. Only in `evaluations.jsonl`, for the teacher and the untouched weights.
+    /// Which images were classified correctly. Only in `evaluations.jsonl`, for the teacher and the pretrained weights.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcomes: Option<Outcomes>,
 }

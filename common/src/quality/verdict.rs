@@ -16,7 +16,7 @@ use crate::recipe::{EncoderKind, EncoderStatistics};
 use crate::{Recipe, Step};
 pub use closeness::{Approach, Closeness};
 pub use comparison::{Change, Comparison, Figure};
-pub use sentence::{GAINFUL_STEPS, LABELS_NEEDED, is_too_small, without_evaluations};
+pub use sentence::{GAINFUL_STEPS, LABELS_NEEDED, clauses, is_too_small, without_evaluations};
 pub use weighing::Outset;
 use weighing::Weighing;
 
@@ -37,7 +37,7 @@ const LEAST_ENTROPY_SHARE_OF_WEIGHTS: f64 = 0.72;
 pub enum VerdictKind {
     /// The encoder gives all images nearly the same features.
     Collapsed,
-    /// The encoder is measurably less accurate than at step 0, or in the end than the untouched weights at their best size.
+    /// The encoder is measurably less accurate than at step 0, or in the end than the pretrained weights at their best size.
     BelowStart,
 }
 
@@ -155,16 +155,13 @@ fn collapse(measures: &Measures, initial: &Measures, recipe: &Recipe) -> Option<
     let text = match same_features(initial).filter(|_| recipe.is_from_weights()) {
         // Training is not the cause, and what it has repaired since would count as a gain.
         Some(finding) => format!(
-            "the encoder was collapsed before the first step: {finding}; the weights probably expect another \
-             normalisation, so begin again with --init WEIGHTS#input=caffe, #input=0..1, or their augment.mean and \
-             augment.std; m2t report shows whether the images are misread instead"
+            "the encoder was collapsed before the first step; {finding}; the weights probably expect another \
+             normalisation; hint: start again with --init WEIGHTS#input=caffe, #input=0..1, or their augment.mean and \
+             augment.std; hint: m2t report --pictures shows whether the images are misread instead"
         ),
         None => {
             let finding = same_features(measures).or_else(|| fewer_directions(measures, initial, recipe))?;
-            format!(
-                "the encoder has collapsed: {finding}, whatever the loss says; {}",
-                cure(recipe)
-            )
+            format!("the encoder has collapsed; {finding}; {}", cure(recipe))
         }
     };
 
@@ -203,7 +200,7 @@ fn passed_collapse(step: Step, recipe: &Recipe) -> Verdict {
     Verdict {
         kind: VerdictKind::Collapsed,
         text: format!(
-            "the encoder had collapsed at step {step}, and lost what it had learnt until then; {}",
+            "the encoder had collapsed at step {step}, and lost what it had learnt; {}",
             cure(recipe)
         ),
     }
@@ -224,7 +221,7 @@ fn cure(recipe: &Recipe) -> String {
         cures.push("a parameter_momentum closer to 1");
     }
 
-    format!("begin again with {}", cures.join(", or "))
+    format!("hint: start again with {}", cures.join(", or "))
 }
 
 /// Compares the teacher's newest accuracies with the best that the user has without the run. Returns `None` if there is

@@ -34,7 +34,7 @@ pub enum Notice {
     #[error("the trainer of device {device} failed before it joined a group: {reason}")]
     StandByFailed { device: DeviceId, reason: String },
     #[error(
-        "the run is bound to a data set of {n_samples} images, {} an epoch, {} in all",
+        "the run is bound to a data set of {n_samples} images, {} per epoch, {} in all",
         counted(*.steps_per_epoch, "step"), counted(*.total_steps, "step")
     )]
     DataBound {

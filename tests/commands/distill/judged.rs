@@ -72,7 +72,7 @@ fn without_labels_unseen_images_tell_whether_the_encoder_came_closer_to_its_teac
     assert!(harmed["baseline"].as_f64().unwrap() > 0.99, "{harmed}");
     let text = harmed["text"].as_str().unwrap();
     assert!(
-        said.contains(text) && said.contains("as it is, at 16 pixels"),
+        text.split("; ").all(|clause| said.contains(clause)) && said.contains("as it is, at 16 pixels"),
         "{said}"
     );
     fixture.run("m2t export harmed --to harmed.safetensors", 0);

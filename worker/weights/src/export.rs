@@ -192,7 +192,7 @@ impl ExportEncoder {
         match self {
             Self::Student => "student's",
             Self::Teacher if manifest.recipe.training.distill.is_none() => "teacher's",
-            Self::Teacher if manifest.step.0 == 0 => "untouched",
+            Self::Teacher if manifest.step.0 == 0 => "initial",
             Self::Teacher => "distilled",
         }
     }

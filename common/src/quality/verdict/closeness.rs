@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::sentence::prospect;
+use super::sentence::{prospect, so_far_of, start_name, with_hint};
 use super::{Circumstances, Stage};
 use crate::Recipe;
 use crate::quality::evaluation::{Difference, shown_error};
@@ -19,7 +19,7 @@ const LABELS_DECIDE: &str = "only labels can show whether it is more accurate";
 pub struct Closeness {
     /// How the result compares with the baseline, for programs.
     pub change: Approach,
-    /// The same in one sentence, and at the end of the run what to do.
+    /// The same in words, and at the end of the run what to do.
     pub text: String,
     /// The share that the newest measured state finds, 0 to 1.
     pub result: f64,
@@ -86,37 +86,39 @@ impl Closeness {
 
         let statement = closeness.statement(recipe);
         closeness.text = match circumstances.stage {
-            Stage::Ongoing => format!("so far, {statement}"),
-            Stage::Ended => format!("{statement}; {}", closeness.advice(recipe, circumstances)),
+            Stage::Ongoing => so_far_of(&statement),
+            Stage::Ended => with_hint(&statement, &closeness.advice(recipe, circumstances)),
         };
         Some(closeness)
     }
 
-    fn statement(&self, recipe: &Recipe) -> String {
+    fn statement(&self, recipe: &Recipe) -> [String; 2] {
         let relation = match self.change {
             Approach::Closer => "closer to",
             Approach::NotMeasurable => "not measurably closer to",
             Approach::Further => "further from",
         };
-        let start = match recipe.is_from_weights() {
-            true => format!("the untouched weights at {} pixels", self.baseline_pixels),
-            false => "its random start".to_owned(),
-        };
-        let error = shown_error(self.standard_error).map(|error| format!(", at a standard error of {error}"));
+        let error = shown_error(self.standard_error).map(|error| format!(" (± {error} points)"));
 
-        format!(
-            "the encoder is {relation} the teacher than {start} (on unseen images it finds {:.1} % of the teacher's \
-             nearest neighbours against {:.1} %{})",
-            100.0 * self.result,
-            100.0 * self.baseline,
-            error.unwrap_or_default()
-        )
+        [
+            format!(
+                "the encoder is {relation} the teacher than {}",
+                start_name(recipe)
+            ),
+            format!(
+                "on unseen images it finds {:.1} % of the teacher's nearest neighbours, against {:.1} % at {} pixels{}",
+                100.0 * self.result,
+                100.0 * self.baseline,
+                self.baseline_pixels,
+                error.unwrap_or_default()
+            ),
+        ]
     }
 
     fn advice(&self, recipe: &Recipe, circumstances: Circumstances) -> String {
         let keep = match recipe.is_from_weights() {
-            true => "keep those weights, or begin a run with",
-            false => "begin a run with --init, or with",
+            true => "keep the pretrained weights, or start again with",
+            false => "start again with --init, or with",
         };
 
         // The order of the arms matters: a collapse overrides whichever way the encoder has moved.
@@ -129,7 +131,7 @@ impl Closeness {
             Approach::Further => format!("{keep} a third of lr256"),
             // An encoder can gain accuracy without getting closer to a teacher that is not ahead of it.
             Approach::NotMeasurable => match prospect(recipe, circumstances.last_step) {
-                Some(prospect) => format!("{prospect}; {keep} more epochs"),
+                Some(prospect) => format!("{prospect}, so {keep} more epochs"),
                 None => LABELS_DECIDE.to_owned(),
             },
         }

@@ -15,7 +15,7 @@ use crate::{Recipe, Step};
 pub struct Comparison {
     /// How the result compares with the best baseline, for programs.
     pub change: Change,
-    /// The same in one sentence, and at the end of the run what to do.
+    /// The same in words, and at the end of the run what to do.
     pub text: String,
     /// The newest evaluated state.
     pub result: Figure,
@@ -38,7 +38,7 @@ pub enum Change {
     NotMeasurable,
     /// Less accurate than chance explains, by k-NN or by the probe.
     Worse,
-    /// The evaluations cannot tell; the sentence says why.
+    /// The evaluations cannot tell; the text says why.
     Unknown,
 }
 
@@ -76,7 +76,7 @@ impl Figure {
             return "by its file of features".to_owned();
         }
         format!(
-            "at {} pixels, {} multiply-adds an image",
+            "at {} pixels, {} MACs per image",
             self.pixels,
             with_prefix(self.multiply_adds)
         )

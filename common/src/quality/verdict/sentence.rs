@@ -1,15 +1,15 @@
-//! Puts a comparison into one sentence, with advice that fits the run's recipe.
+//! Puts a comparison into words: a short statement, its figures and caveats, and a hint that fits the run's recipe.
+//!
+//! These clauses are joined by semicolons, because logs and JSON need one line. [`clauses`] separates them for people.
 
 use std::fmt;
-
-use itertools::Itertools;
 
 use super::Stage;
 use super::comparison::{Change, Figure};
 use super::finding::Finding;
 use super::weighing::{Doubt, Outset, Weighing};
-use crate::quality::evaluation::{Method, shown_error};
-use crate::recipe::{EncoderStatistics, automatic};
+use crate::quality::evaluation::Method;
+use crate::recipe::{EncoderStatistics, EvaluationMode, automatic};
 use crate::{Recipe, Step, counted};
 
 /// What a run without labels would need. They are cross-validated, and two encoders differ on about 15 %.
@@ -23,15 +23,48 @@ const COARSE: f64 = 0.05;
 const CHEAPER: f64 = 0.75;
 const CANNOT_TELL: &str = "m2t cannot tell whether the encoder got better";
 
-/// Returns the sentence for a run that has no accuracy.
+const SEPARATOR: &str = "; ";
+
+/// Splits the text of a verdict into the lines that show it.
+pub fn clauses(text: &str) -> impl Iterator<Item = &str> {
+    text.split(SEPARATOR)
+}
+
+/// Returns the verdict on a run that has no accuracy.
 pub fn without_evaluations(recipe: &Recipe, last_step: Step) -> String {
-    let prospect = prospect(recipe, last_step).map_or_else(String::new, |text| format!("; {text}"));
-    if recipe.name == automatic::NAME {
-        format!("{CANNOT_TELL}, because it evaluated no labelled images{prospect}; {LABELS_NEEDED}")
-    } else {
-        format!(
-            "{CANNOT_TELL} while it trains without run.evaluate{prospect}; with labelled images, m2t eval measures it afterwards"
+    let (cause, hint) = if recipe.run.evaluate != EvaluationMode::Off {
+        (
+            "no evaluation succeeded",
+            "events.jsonl has the cause, and m2t knn evaluates a checkpoint",
         )
+    } else if recipe.name == automatic::NAME {
+        ("it evaluated no labelled images", LABELS_NEEDED)
+    } else {
+        (
+            "run.evaluate is off",
+            "with labelled images, m2t eval measures the encoder afterwards",
+        )
+    };
+
+    let mut clauses = vec![CANNOT_TELL.to_owned(), cause.to_owned()];
+    clauses.extend(prospect(recipe, last_step));
+    with_hint(&clauses, hint)
+}
+
+pub(super) fn with_hint(clauses: &[String], hint: &str) -> String {
+    format!("{}{SEPARATOR}hint: {hint}", clauses.join(SEPARATOR))
+}
+
+pub(super) fn so_far_of(clauses: &[String]) -> String {
+    format!("so far, {}", clauses.join(SEPARATOR))
+}
+
+/// Names what a run began with.
+pub(super) fn start_name(recipe: &Recipe) -> &'static str {
+    if recipe.is_from_weights() {
+        "the pretrained weights"
+    } else {
+        "its random initialisation"
     }
 }
 
@@ -54,11 +87,11 @@ pub(super) fn prospect(recipe: &Recipe, last_step: Step) -> Option<String> {
 
     if is_small {
         Some(format!(
-            "it may be worse at {pixels} pixels than the untouched weights, which are made for {weights_pixels}"
+            "it may be worse at {pixels} pixels than the pretrained weights, which are made for {weights_pixels}"
         ))
     } else if is_short {
         Some(format!(
-            "expect no gain over the untouched weights in {}",
+            "expect no gain over the pretrained weights in {}",
             counted(last_step.0, "step")
         ))
     } else {
@@ -66,33 +99,26 @@ pub(super) fn prospect(recipe: &Recipe, last_step: Step) -> Option<String> {
     }
 }
 
-/// Returns the sentence for a run that goes on.
+/// Returns the verdict on a run that continues.
 pub(super) fn so_far(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
-    format!(
-        "at step {}, {}",
-        weighing.knn.result.step,
-        statement(weighing, recipe)
-    )
+    so_far_of(&statement(weighing, recipe))
 }
 
 pub(super) fn with_advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
     let step = weighing.knn.result.step;
     let last_step = weighing.circumstances.last_step;
-    let when = if step < last_step {
-        format!("the state of step {last_step} was not evaluated; at step {step}, ")
-    } else {
-        String::new()
-    };
+    let mut clauses = statement(weighing, recipe);
+    if step < last_step {
+        clauses.push(format!(
+            "this is at step {step}, because step {last_step} was not evaluated"
+        ));
+    }
 
-    format!(
-        "{when}{}; {}",
-        statement(weighing, recipe),
-        advice(weighing, recipe)
-    )
+    with_hint(&clauses, &advice(weighing, recipe))
 }
 
-fn statement(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
-    let mut clauses = vec![main_clause(weighing, recipe)];
+fn statement(weighing: &Weighing<'_>, recipe: &Recipe) -> Vec<String> {
+    let mut clauses = outcome(weighing, recipe);
 
     if let Some(probe) = &weighing.probe
         && let Some(difference) = probe.difference
@@ -127,67 +153,63 @@ fn statement(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
     }
 
     clauses.extend(weighing.doubts.iter().map(Doubt::to_string));
-    clauses.iter().join("; ")
+    clauses
 }
 
-fn main_clause(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
+/// Returns the main statement, and its figures or its cause.
+fn outcome(weighing: &Weighing<'_>, recipe: &Recipe) -> Vec<String> {
+    let unknown = |cause: &str| vec![CANNOT_TELL.to_owned(), cause.to_owned()];
     let finding = weighing.leading();
     let Some(baseline) = finding.baselines.first() else {
-        return format!("{CANNOT_TELL}, because its start was not evaluated");
+        return unknown("its start was not evaluated");
     };
     if finding.difference.is_none() {
-        return format!(
-            "{CANNOT_TELL}, because its start was evaluated on other images or with other settings"
-        );
+        return unknown("its start was evaluated on other images or with other settings");
     }
 
-    let weights = format!("the untouched weights at {} pixels", baseline.pixels);
-    let start = if recipe.is_from_weights() {
-        &weights
-    } else {
-        "its random start"
-    };
-
+    let stage = weighing.circumstances.stage;
     if let Some(probe) = weighing.contradiction() {
-        let [knn, probe] = [&weighing.knn, probe].map(figures);
-        return format!("k-NN and probe disagree on whether the encoder got better ({knn}; {probe})");
+        return vec![
+            "k-NN and probe disagree on whether the encoder got better".to_owned(),
+            figures(&weighing.knn, stage),
+            figures(probe, stage),
+        ];
     }
 
-    let figures = figures(finding);
+    let start = start_name(recipe);
     // The order of the arms matters: each guarded arm is a special case of the one after it.
-    match finding.change {
-        Change::Better if weighing.doubts.is_empty() => {
-            format!("the encoder is better than {start} ({figures})")
-        }
-        Change::Better => format!("{CANNOT_TELL}, although it scores higher than {start} ({figures})"),
-        Change::NotMeasurable => format!("there is no measurable change from {start} ({figures})"),
+    let main = match finding.change {
+        Change::Better if weighing.doubts.is_empty() => format!("the encoder is better than {start}"),
+        Change::Better => CANNOT_TELL.to_owned(),
+        Change::NotMeasurable => format!("there is no measurable change from {start}"),
         Change::Worse if baseline.pixels == finding.result.pixels => {
-            format!("the encoder is worse than at the start ({figures})")
+            "the encoder is worse than at the start".to_owned()
         }
-        Change::Worse => format!("the encoder is worse: {weights} are better ({figures})"),
-        Change::Unknown => format!(
-            "{CANNOT_TELL}, because the untouched weights were not evaluated at the size that they were made for"
-        ),
-    }
+        Change::Worse => format!("the encoder is worse than {start} at {} pixels", baseline.pixels),
+        Change::Unknown => {
+            return unknown("the pretrained weights were not evaluated at their native resolution");
+        }
+    };
+    vec![main, figures(finding, stage)]
 }
 
-fn figures(finding: &Finding<'_>) -> String {
+fn figures(finding: &Finding<'_>, stage: Stage) -> String {
     let method = match finding.end.method {
         Method::Knn => "k-NN".to_owned(),
         other => other.to_string(),
     };
     let baseline = finding.baselines.first().map_or(0.0, |baseline| baseline.top1);
-    let error = finding
-        .difference
-        .and_then(|difference| shown_error(difference.standard_error));
-
-    format!(
-        "{method} accuracy {:.1} % against {:.1} %, {:+.1} points{}",
+    let mut text = format!(
+        "{method} accuracy {:.1} % against {:.1} %",
         100.0 * finding.result.top1,
-        100.0 * baseline,
-        100.0 * (finding.result.top1 - baseline),
-        error.map_or_else(String::new, |error| format!(" at a standard error of {error}"))
-    )
+        100.0 * baseline
+    );
+
+    text.extend(finding.difference.map(|difference| format!(" ({difference})")));
+    if stage == Stage::Ongoing {
+        text += &format!(" at step {}", finding.result.step);
+    }
+    text
 }
 
 impl fmt::Display for Doubt {
@@ -196,11 +218,11 @@ impl fmt::Display for Doubt {
             Self::Collapsed => write!(f, "its features have collapsed"),
             Self::Copies => write!(
                 f,
-                "copies among the held-out images make this comparison unreliable"
+                "duplicates among the held-out images make this comparison unreliable"
             ),
             Self::TrainedOn => write!(
                 f,
-                "it trained on the images that judge it, which may explain the gain"
+                "it trained on the evaluation's images, which may explain the gain"
             ),
             Self::Guess(share) => write!(
                 f,
@@ -220,12 +242,12 @@ impl fmt::Display for Outset {
         if self.is_teacher_ahead() {
             write!(
                 f,
-                "the frozen teacher is ahead of the untouched weights ({figures})"
+                "the frozen teacher is ahead of the pretrained weights ({figures})"
             )
         } else {
             write!(
                 f,
-                "the frozen teacher is not more accurate than the untouched weights ({figures}), so try another teacher"
+                "the frozen teacher is not more accurate than the pretrained weights ({figures}), so try another teacher"
             )
         }
     }
@@ -249,9 +271,7 @@ fn advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
         }
         (Change::Unknown, ..) | (_, None, _) => match finding.missing_size(recipe) {
             Some(pixels) => {
-                format!(
-                    "give them to m2t import, and compare both with m2t knn, the weights with --pixels {pixels}"
-                )
+                format!("evaluate this run with m2t knn, and the weights with m2t knn --pixels {pixels}")
             }
             None if recipe.is_from_weights() => {
                 "run m2t knn on this run and on the weights that it began with, and compare".to_owned()
@@ -271,7 +291,8 @@ fn advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
         }
         (Change::NotMeasurable, ..) if finding.resolution() > COARSE => {
             let teacher = weak_teacher.filter(|outset| outset.teacher.top1 < outset.baseline.top1);
-            too_few(finding) + &teacher.map_or_else(String::new, |outset| format!("; {outset}"))
+            too_few(finding)
+                + &teacher.map_or_else(String::new, |outset| format!("{SEPARATOR}hint: {outset}"))
         }
         (Change::NotMeasurable | Change::Worse, _, Some(outset)) => outset.to_string(),
         (Change::NotMeasurable, ..) if has(Doubt::Collapsed) => "do not use it".to_owned(),
@@ -279,7 +300,7 @@ fn advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
         (Change::Worse, ..)
             if !recipe.is_from_weights() && weighing.circumstances.stage == Stage::Ongoing =>
         {
-            "from random weights the accuracy often falls first, so let the run go on".to_owned()
+            "from random weights the accuracy often falls first, so let the run continue".to_owned()
         }
         (Change::Worse, Some(baseline), None) => for_worse(result, baseline, recipe),
     }
@@ -308,15 +329,15 @@ fn for_no_change(result: &Figure, baseline: &Figure, recipe: &Recipe) -> String 
             100.0 * cost
         )
     } else if recipe.is_from_weights() {
-        "keep those weights, or begin a run with more epochs".to_owned()
+        "keep the pretrained weights, or train for more epochs".to_owned()
     } else {
-        "begin a run with --init, or with more epochs".to_owned()
+        "start from pretrained weights with --init, or train for more epochs".to_owned()
     }
 }
 
 fn for_worse(result: &Figure, baseline: &Figure, recipe: &Recipe) -> String {
     if !recipe.is_from_weights() {
-        return "from random weights the accuracy often falls first, so begin a run with more epochs, or with --init"
+        return "from random weights the accuracy often falls first, so start a run with more epochs, or with --init"
             .to_owned();
     }
 
@@ -331,5 +352,5 @@ fn for_worse(result: &Figure, baseline: &Figure, recipe: &Recipe) -> String {
         "encoder_statistics=fixed".to_owned()
     };
 
-    format!("keep the weights that you gave, or begin another run with --set {setting}")
+    format!("keep the pretrained weights, or start again with --set {setting}")
 }

@@ -117,7 +117,10 @@ fn the_cure_for_a_collapse_names_only_keys_that_the_run_uses() {
         (&fixed.replace("fixed", "matched"), "a third of lr256"),
     ] {
         let text = passed_collapse(Step(3), &recipe(64, keys)).text;
-        assert!(text.ends_with(&format!("begin again with {expected}")), "{text}");
+        assert!(
+            text.ends_with(&format!("hint: start again with {expected}")),
+            "{text}"
+        );
     }
 }
 
@@ -189,13 +192,16 @@ fn a_gain_over_a_crippled_start_is_worse_than_the_weights_at_their_best_size() {
     let comparison = compare(&lines, &recipe, Stage::Ended).unwrap();
     assert_eq!(comparison.change, Change::Worse);
     assert_eq!(
-        comparison.text,
-        "the encoder is worse: the untouched weights at 128 pixels are better (k-NN accuracy 70.0 % against 80.0 %, \
-         -10.0 points at a standard error of 1.5); keep the weights that you gave, or begin another run with --set pixels=128"
+        Vec::from_iter(clauses(&comparison.text)),
+        [
+            "the encoder is worse than the pretrained weights at 128 pixels",
+            "k-NN accuracy 70.0 % against 80.0 % (-10.0 ± 1.5 points)",
+            "hint: keep the pretrained weights, or start again with --set pixels=128",
+        ]
     );
     assert_eq!(
         comparison.rows()[1].1,
-        "80.0 % at 128 pixels, 592 M multiply-adds an image; 77.5 % at 224; 62.5 % at 64"
+        "80.0 % at 128 pixels, 592 M MACs per image; 77.5 % at 224; 62.5 % at 64"
     );
     assert_eq!(
         below_start(&lines, &recipe, Stage::Ended).unwrap().text,
@@ -238,6 +244,17 @@ fn the_ending_warns_of_a_distillation_only_at_a_size_that_the_plan_warns_of() {
         );
         let text = without_evaluations(&recipe, Step(n_steps));
         assert_eq!(text.contains("it may be worse"), expected, "{text}");
+    }
+}
+
+#[test]
+fn a_run_whose_evaluations_failed_is_not_said_to_have_them_off() {
+    for (keys, cause) in [
+        ("", "run.evaluate is off"),
+        ("run.evaluate = 'light'", "no evaluation succeeded"),
+    ] {
+        let text = without_evaluations(&recipe(64, keys), Step(9));
+        assert_eq!(clauses(&text).nth(1), Some(cause));
     }
 }
 

@@ -9,7 +9,7 @@ import { enter } from "./session.js";
 import { fetchJson, watch } from "./source.js";
 import { showCheckpoints, showLog, showNumbers } from "./tables.js";
 import { passTime, showGenerations } from "./timeline.js";
-import { capital, isOver, moment, mood } from "./words.js";
+import { capital, clauses, isOver, moment, mood } from "./words.js";
 
 /** Least time between two requests for the events, in ms. */
 const CHRONICLE_EVERY = 500;
@@ -34,10 +34,10 @@ function showMismatches(mismatches) {
 
 function showHead(status) {
   say(byId("experiment"), status.name);
-  const warnings = status.verdicts.map(({ text }) => text);
+  const warnings = status.verdicts.flatMap(({ text }) => clauses(text));
   if (status.mirror?.problem) warnings.push(`the mirror ${status.mirror.url} falls behind: ${status.mirror.problem}`);
   byId("verdicts").hidden = warnings.length === 0;
-  say(byId("verdicts"), warnings.map((text) => `${capital(text)}.`).join(" "));
+  say(byId("verdicts"), warnings.map(capital).join("\n"));
   showMismatches(status.mismatches ?? []);
   const place = byId("phase");
   place.className = `phase ${mood(status.phase)}`;

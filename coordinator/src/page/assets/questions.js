@@ -2,7 +2,7 @@
 
 import { firstLoss } from "./charts.js";
 import { byId, element, say } from "./elements.js";
-import { ago, capital, counted, day, health, isOver, moment, percent, short, span, whole } from "./words.js";
+import { ago, capital, clauses, counted, day, health, isOver, moment, percent, short, span, whole } from "./words.js";
 
 /** Lost machines that are named here. The others have their cards. */
 const MAX_NAMED = 3;
@@ -83,11 +83,15 @@ function showLearning(status) {
   const details = [text && trend, rank !== undefined && `Effective rank ${short(rank)}`, !text && trend && "No accuracy is measured yet"];
   say(byId("trend"), details.filter(Boolean).join(" · "));
 
-  // A run that is worse has the sentence among its warnings, unless it may still catch up.
+  // A run that is worse has the verdict among its warnings, unless it may still catch up.
   const comparison = status.comparison ?? status.closeness;
   const place = byId("comparison");
   place.hidden = !comparison || status.verdicts.some((verdict) => verdict.text === comparison.text);
-  if (!place.hidden) say(place, `${capital(comparison.text)}.`);
+  if (place.hidden) return;
+
+  const [first, ...others] = clauses(comparison.text).map(capital);
+  say(place.firstElementChild, first);
+  say(place.lastElementChild, others.join("\n"));
 }
 
 function timeLeft(status) {

@@ -298,5 +298,9 @@ fn worth(comparison: Option<&Comparison>, manifest: &Manifest) -> String {
     let row = |(name, text): (&str, String)| format!("- k-NN {name}: {text}\n");
     let figures: String = comparison.rows().into_iter().map(row).collect();
     let judged = manifest.recipe.result_name();
-    format!("{figures}- verdict on the {judged}: {}\n\n", comparison.text)
+    let clauses = Vec::from_iter(verdict::clauses(&comparison.text));
+    format!(
+        "{figures}- verdict on the {judged}: {}\n\n",
+        clauses.join("\n  - ")
+    )
 }

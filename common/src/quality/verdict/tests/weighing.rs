@@ -29,7 +29,7 @@ fn distillation() -> Recipe {
 #[test]
 fn neighbours_and_probe_give_one_verdict() {
     for (by_knn, by_probe, change, words) in [
-        (300, 300, Change::Better, "); use it at 224 pixels"),
+        (300, 300, Change::Better, "); hint: use it at 224 pixels"),
         (
             300,
             202,
@@ -42,7 +42,7 @@ fn neighbours_and_probe_give_one_verdict() {
             200,
             100,
             Change::Worse,
-            "worse than at the start (probe accuracy 25.0 %",
+            "worse than at the start; probe accuracy 25.0 %",
         ),
         (
             200,
@@ -82,7 +82,7 @@ fn a_gain_that_has_another_explanation_is_not_called_better() {
     assert_eq!(without_duplicates.change, Change::Better);
 
     for (context, is_collapsed, words) in [
-        (sound, true, "collapsed; do not use it"),
+        (sound, true, "collapsed; hint: do not use it"),
         (
             AccuracyContext {
                 n_copies: 40,
@@ -137,7 +137,7 @@ fn a_verdict_on_an_earlier_state_names_its_step() {
         .unwrap()
         .text;
     assert!(
-        text.starts_with("the state of step 12 was not evaluated; at step 9, "),
+        text.contains("; this is at step 9, because step 12 was not evaluated; "),
         "{text}"
     );
 }
