@@ -10,32 +10,54 @@ import random
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import numpy as np
+from numpy.typing import NDArray
 from PIL import Image, ImageFilter
 
 KINDS = ("saved", "resized", "shifted", "cropped", "mirrored")
 N_PLANTED = 500
+# Textures on which the search is hard, and the number of each.
+HARD_FAMILIES = ("tiny", "faint", "stripes", "weaves")
+N_HARD = 2000
+
+Levels = NDArray[np.float32]
 
 
-def textures(n: int, seed: int) -> Iterator[Image.Image]:
-    """Yields different grains of 128 pixels under strong, uneven light."""
-    rng = np.random.default_rng(seed)
-    y, x = np.mgrid[-1:1:128j, -1:1:128j].astype(np.float32)
-    for number in range(n):
-        noise = Image.fromarray(rng.integers(0, 256, (128, 128), np.uint8))
-        grain = np.asarray(noise.filter(ImageFilter.GaussianBlur((0.5, 1.2, 2.5)[number % 3])), np.float32) - 128
-        angle = np.float32(rng.uniform(0, 2 * np.pi))
-        light = 128 + 60 * (x * np.cos(angle) + y * np.sin(angle))
-        yield Image.fromarray((light + 14 * grain / grain.std()).clip(0, 255).astype(np.uint8)).convert("RGB")
+def grain(rng: np.random.Generator, side: int, blur: float) -> Levels:
+    """Returns noise with a standard deviation of 1."""
+    noise = Image.fromarray(rng.integers(0, 256, (side, side), np.uint8))
+    levels = np.asarray(noise.filter(ImageFilter.GaussianBlur(blur)), np.float32) - 128
+    return np.asarray(levels / levels.std(), np.float32)
 
 
-def write_textures(folder: Path, n: int, seed: int) -> list[Path]:
+def ramp(side: int, angle: float) -> Levels:
+    """Rises from -1 to 1 across the image."""
+    line = np.linspace(-1, 1, side, dtype=np.float32)
+    return np.asarray(line * np.cos(angle) + line[:, None] * np.sin(angle), np.float32)
+
+
+def texture(family: str, number: int, rng: np.random.Generator) -> Image.Image:
+    """Returns a grain under strong, uneven light. Many patterns differ only in their grain and their phase, as cloth does."""
+    side = 16 if family == "tiny" else 128
+    contrast = {"grain": 14, "tiny": 30, "faint": 3, "stripes": 6, "weaves": 6}[family]
+    levels = 128 + contrast * grain(rng, side, (0.5, 1.2, 2.5)[number % 3])
+    levels += 60 * ramp(side, rng.uniform(0, 2 * np.pi))
+
+    if family in ("stripes", "weaves"):
+        angle = rng.choice([0, 0.3, np.pi / 4, np.pi / 2])
+        cycles = rng.choice([5, 8, 13, 21])
+        waves = [np.sin(np.pi * cycles * ramp(side, angle + turn) + rng.uniform(0, 7)) for turn in (0, np.pi / 2)]
+        levels += 35 * (waves[0] if family == "stripes" else waves[0] * waves[1])
+    return Image.fromarray(levels.clip(0, 255).astype(np.uint8)).convert("RGB")
+
+
+def write_textures(folder: Path, family: str, n: int, seed: int) -> list[Path]:
     folder.mkdir(parents=True)
-    for number, texture in enumerate(textures(n, seed)):
-        texture.save(folder / f"{number}.jpg", quality=92)
+    rng = np.random.default_rng(seed)
+    for number in range(n):
+        texture(family, number, rng).save(folder / f"{number}.jpg", quality=92)
     return sorted(folder.iterdir())
 
 
@@ -123,8 +145,10 @@ def main() -> None:
         print(json.dumps(measure(m2t, originals, seed)), flush=True)
         shutil.rmtree(scratch)
 
-    originals = write_textures(scratch / "textures/originals", n_textures, seed)
-    print(json.dumps(measure(m2t, originals, seed)))
+    for family, n in [*((family, N_HARD) for family in HARD_FAMILIES), ("grain", n_textures)]:
+        originals = write_textures(scratch / family / "originals", family, n, seed)
+        print(json.dumps(measure(m2t, originals, seed)), flush=True)
+        shutil.rmtree(scratch)
 
 
 if __name__ == "__main__":

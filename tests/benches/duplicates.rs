@@ -13,7 +13,7 @@ pub(crate) struct Options {
     /// Folders of JPEG or PNG files [default: clothing, bloodcells, aerial and CIFAR-10]
     #[arg(long, value_name = "DIR")]
     data: Vec<PathBuf>,
-    /// Number of generated textures
+    /// Number of generated grains; four harder kinds of texture have 2,000 images each
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..))]
     textures: u32,
     /// Seed of the textures and of the planted duplicates

@@ -6,6 +6,7 @@
 mod comparison;
 mod plane;
 mod signature;
+mod spectrum;
 
 use super::decode::Image;
 use plane::Plane;

@@ -1,7 +1,7 @@
 //! Confirms that two sketches show the same picture.
 //!
 //! ```text
-//!  colour ─► best whole shift ─► fit shift and scale ─► compare block by block ─► fit and compare at twice the resolution
+//!  colour ─► best shift ─► fit shift and scale ─► fit at twice the resolution ─► compare block by block
 //! ```
 //! Each block is judged by its own contrast. A strong outline therefore cannot hide different textures, and a common backdrop
 //! cannot hide different objects. Finally each frequency is judged by its own amplitude, so that a regular pattern, such as a
@@ -10,20 +10,21 @@
 use std::f32::consts::PI;
 use std::sync::LazyLock;
 
-use super::plane::{Filter, MARGIN, Plane, dot};
+use itertools::izip;
+
+use super::plane::{Filter, MARGIN, Plane};
 use super::signature::{MAX_DISTANCE, oriented};
+use super::spectrum::Spectrum;
 use super::{COARSE, FINE, Sketch};
 
 /// The largest difference in mean brightness, in grey levels.
 const MAX_BRIGHTNESS: i32 = 48;
 /// The same for the mean difference between two channels.
 const MAX_TINT: i32 = 16;
-/// The largest whole shift, in coarse pixels.
-const MAX_SHIFT: usize = 3;
-/// Pairs that correlate less after the best whole shift are not aligned further.
-const MIN_CORRELATION: f32 = 0.5;
 /// The contrast, in grey levels, of the detail that compression adds or removes.
 const NOISE: f32 = 0.5;
+/// The error, in grey levels, that saving and resizing leave in the detail.
+const USUAL_ERROR: f32 = 0.25;
 /// The least agreement of the mean block.
 const MIN_SIMILARITY: f32 = 0.85;
 /// The largest disagreement of any block.
@@ -64,18 +65,22 @@ pub(super) fn similarity(one: &Sketch, other: &Sketch) -> Option<f32> {
 
     let distances = one.signature.distances(&other.signature);
     let coarse = [one, other].map(|sketch| Plane::of_levels(&sketch.levels, COARSE).detail());
+    let spectrum = Spectrum::of(&coarse[0]);
     let mut orientations = (0..8).filter(|orientation| distances[orientation % 4] <= MAX_DISTANCE);
     orientations.find_map(|orientation| {
         let moving = turned(&coarse[1], orientation);
-        let mut warps = best_shift(&coarse[0], &moving)?;
+        let mut warps = spectrum.shift_to(&Spectrum::of(&moving))?.map(|pixels| Warp {
+            shift: pixels / COARSE as f32,
+            stretch: 0.0,
+        });
         let mut overlay = align(&coarse[0], &moving, &mut warps)?;
-        let mut similarity = overlay.similarity()?;
 
+        // A fine pattern leaves a moiré in a coarse sketch, which does not move with the image. So the finest sketch decides.
         if one.side().min(other.side()) == FINE {
             let fine = [one, other].map(|sketch| Plane::of_levels(&sketch.levels, FINE).detail());
             overlay = align(&fine[0], &turned(&fine[1], orientation), &mut warps)?;
-            similarity = overlay.similarity()?;
         }
+        let similarity = overlay.similarity()?;
         (overlay.coherence() >= MIN_COHERENCE).then_some(similarity)
     })
 }
@@ -89,38 +94,6 @@ fn turned(plane: &Plane, orientation: usize) -> Plane {
     Plane::from_fn(plane.side, |x, y| {
         plane.values[oriented(orientation, plane.side, x, y)]
     })
-}
-
-/// Returns the horizontal and vertical shift at which `moving` correlates best with the middle of `fixed`.
-fn best_shift(fixed: &Plane, moving: &Plane) -> Option<[Warp; 2]> {
-    let inner = MARGIN + MAX_SHIFT..COARSE - MARGIN - MAX_SHIFT;
-    let mask = Plane::from_fn(COARSE, |x, y| f32::from(inner.contains(&x) && inner.contains(&y)));
-    let middle = fixed.zip_with(&mask, |value, mask| value * mask);
-    let squares = moving.zip_with(moving, |value, _| value * value);
-    let rows = inner.start * COARSE..inner.end * COARSE;
-
-    let mut best = None;
-    let mut highest = MIN_CORRELATION * middle.dot(&middle).sqrt();
-    for y in 0..=2 * MAX_SHIFT {
-        for x in 0..=2 * MAX_SHIFT {
-            let start = (MARGIN + y) * COARSE + x - MAX_SHIFT;
-            let product = dot(&middle.values[rows.clone()], &moving.values[start..]);
-            if product <= 0.0 {
-                continue;
-            }
-
-            let score = product / dot(&mask.values[rows.clone()], &squares.values[start..]).sqrt();
-            if score > highest {
-                highest = score;
-                best = Some([x, y]);
-            }
-        }
-    }
-
-    Some(best?.map(|place| Warp {
-        shift: (place as f32 - MAX_SHIFT as f32) / COARSE as f32,
-        stretch: 0.0,
-    }))
 }
 
 /// Refines the `warps` by the method of Lucas and Kanade, one parameter at a time.
@@ -217,24 +190,29 @@ impl Overlay {
         agreements.values.iter().sum::<f32>() / agreements.values.len() as f32
     }
 
-    /// Returns the mean agreement of the blocks that have detail, unless it is low or one block clearly differs.
+    /// Returns the mean agreement of the blocks that have detail, unless it is low or one block clearly differs. Errors that
+    /// compression explains lower the result, but refute nothing, or no faint image would have a duplicate.
     fn similarity(&self) -> Option<f32> {
         let errors = block_sums(&self.fixed.zip_with(&self.moved, |a, b| (a - b) * (a - b)));
         let energies = block_sums(&self.fixed.zip_with(&self.moved, |a, b| a * a + b * b));
         let noise = 2.0 * (NOISE * BLOCK as f32).powi(2);
 
         let mut mismatches = 0.0;
+        let mut unexplained = 0.0;
         let mut weights = 0.0;
-        for (error, energy) in errors.iter().zip(&energies) {
-            let mismatch = error / (energy + noise);
-            if mismatch > MAX_MISMATCH {
+        for (error, energy, n_pixels) in izip!(errors, energies, block_sums(&self.mask)) {
+            let excess = (error - n_pixels * USUAL_ERROR.powi(2)).max(0.0) / (energy + noise);
+            if excess > MAX_MISMATCH {
                 return None;
             }
-            mismatches += mismatch;
+            mismatches += error / (energy + noise);
+            unexplained += excess;
             weights += energy / (energy + noise);
         }
 
-        Some(1.0 - mismatches / weights).filter(|similarity| *similarity >= MIN_SIMILARITY)
+        let is_similar =
+            1.0 - unexplained / weights >= MIN_SIMILARITY && mismatches / weights <= MAX_MISMATCH;
+        is_similar.then(|| 1.0 - mismatches / weights)
     }
 }
 

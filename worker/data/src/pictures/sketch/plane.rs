@@ -104,8 +104,9 @@ impl Plane {
         }
     }
 
+    /// The number of pixels is a multiple of [`LANES`].
     pub(super) fn dot(&self, other: &Self) -> f32 {
-        dot(&self.values, &other.values)
+        sum_products(*LEVEL, &self.values, &other.values)
     }
 
     /// Both filters have equally many outputs.
@@ -139,11 +140,6 @@ impl Plane {
         }
         result
     }
-}
-
-/// The length of the shorter slice is a multiple of [`LANES`].
-pub(super) fn dot(one: &[f32], other: &[f32]) -> f32 {
-    sum_products(*LEVEL, one, other)
 }
 
 fn transpose(values: &[f32], width: usize) -> Vec<f32> {

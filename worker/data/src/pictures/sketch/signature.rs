@@ -3,22 +3,18 @@
 //! Each bit says whether one frequency of the image's detail is stronger than those around it. A shift changes only the phases
 //! of the spectrum, and the comparison with the neighbours cancels what all images of one kind of texture share.
 
-use std::f32::consts::{PI, TAU};
 use std::sync::LazyLock;
 
 use super::COARSE;
-use super::plane::{Filter, MARGIN, Plane};
+use super::plane::Plane;
+use super::spectrum::{HALF, N_FREQUENCIES, Spectrum};
 
 /// Codes that differ in more bits are no candidates. Those of unrelated images differ in about half of their 240.
 pub(crate) const MAX_DISTANCE: u32 = 70;
 const N_BYTES: usize = 30;
-/// The frequencies of a code along each axis: ½, 1½, … cycles per image.
-const N_FREQUENCIES: usize = 11;
-const HALF: usize = COARSE / 2;
 /// Detail saturates from this contrast on, in grey levels, so that a few strong edges do not decide all bits.
 const SATURATION: f32 = 2.0;
 
-static FOURIER: LazyLock<Filter> = LazyLock::new(fourier);
 static PLACES: LazyLock<[Vec<usize>; 4]> = LazyLock::new(|| std::array::from_fn(places));
 
 /// The codes of an image in its first four orientations. A half turn does not change a code.
@@ -34,7 +30,7 @@ impl Signature {
 
     pub(super) fn of(detail: &Plane) -> Self {
         let saturated = detail.zip_with(detail, |value, _| value / (value.abs() + SATURATION));
-        let spectrum = amplitudes(&saturated.filtered(&FOURIER, &FOURIER));
+        let spectrum = Spectrum::of(&saturated).amplitudes();
         let excess = spectrum.zip_with(&spectrum.blurred().blurred(), |own, around| own - around);
 
         Self(PLACES.each_ref().map(|places| {
@@ -97,39 +93,6 @@ pub(super) fn oriented(orientation: usize, side: usize, mut x: usize, mut y: usi
     } else {
         side * side - 1 - place
     }
-}
-
-/// Returns the windowed cosines of `HALF` frequencies, and then their sines.
-fn fourier() -> Filter {
-    let length = COARSE - 2 * MARGIN;
-    let mut filter = Filter::default();
-    for wave in [f32::cos, f32::sin] {
-        for frequency in 0..HALF {
-            let positions = (0..length).map(|x| (x as f32 + 0.5) / length as f32);
-            let cycles = (frequency as f32 + 0.5) * length as f32 / COARSE as f32;
-            filter.push(MARGIN, positions.map(|x| (PI * x).sin() * wave(TAU * cycles * x)));
-        }
-    }
-    filter
-}
-
-/// Turns the products with [`fourier`] into the amplitude spectrum, with the lowest frequencies in the middle.
-fn amplitudes(products: &Plane) -> Plane {
-    let mut spectrum = products.clone();
-    for v in 0..HALF {
-        for u in 0..HALF {
-            for (sign, x) in [(1.0, HALF + u), (-1.0, HALF - 1 - u)] {
-                let real = products.at(u, v) - sign * products.at(HALF + u, HALF + v);
-                let imaginary = products.at(u, HALF + v) + sign * products.at(HALF + u, v);
-                let amplitude = (real * real + imaginary * imaginary).sqrt();
-
-                let place = (HALF + v) * COARSE + x;
-                spectrum.values[place] = amplitude;
-                spectrum.values[COARSE * COARSE - 1 - place] = amplitude;
-            }
-        }
-    }
-    spectrum
 }
 
 /// Returns the place of each bit in the spectrum. Neighbouring frequencies are correlated, so their bits lie far apart.

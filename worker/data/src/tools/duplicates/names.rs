@@ -7,9 +7,10 @@ use crate::index::{EntryRef, Index};
 
 /// A name that more images of a class share, such as `image`, is not that of one photograph.
 const MAX_VERSIONS: usize = 64;
-/// The words with which scripts begin the suffix of a version, as in `IMG_7_aug3.jpg`.
-const SUFFIXES: &str = "aug augment augmented blur bright brightness contrast crop cropped flip flipped hflip mirror \
+/// The words with which scripts mark a version, as in `IMG_7_aug3.jpg` or `flipped_IMG_7.jpg`.
+const MARKS: &str = "aug augment augmented blur bright brightness contrast crop cropped flip flipped hflip mirror \
     mirrored noise rot rotate rotated rotation shear shift vflip zoom";
+const SEPARATORS: [char; 3] = ['_', '-', ' '];
 
 /// A photograph, as far as names identify it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,8 +24,8 @@ struct Source<'a> {
 struct Version {
     image: usize,
     split: usize,
-    /// A suffix alone proves nothing, as in `black_rot_1.jpg`. It counts only beside the original.
-    has_suffix: bool,
+    /// A mark alone proves nothing, as in `black_rot_1.jpg`. It counts only beside the original.
+    has_mark: bool,
 }
 
 /// Returns pairs that connect the versions of each photograph.
@@ -72,17 +73,17 @@ fn photographs(splits: &[&Index]) -> Vec<Vec<Version>> {
 
     for (image, (split, entry)) in entries().enumerate() {
         if let Some(versions) = found.get_mut(&Source::of(entry)) {
-            let has_suffix = before_hash(stem(entry)).is_none() && before_suffix(stem(entry)).is_some();
+            let has_mark = before_hash(stem(entry)).is_none() && without_mark(stem(entry)).is_some();
             versions.push(Version {
                 image,
                 split,
-                has_suffix,
+                has_mark,
             });
         }
     }
 
     found.retain(|_, versions| {
-        versions.len() <= MAX_VERSIONS && versions.iter().any(|version| !version.has_suffix)
+        versions.len() <= MAX_VERSIONS && versions.iter().any(|version| !version.has_mark)
     });
     found.into_values().collect()
 }
@@ -93,7 +94,7 @@ impl<'a> Source<'a> {
         Self {
             class: entry.class_name,
             folder: entry.below.parent(),
-            name: before_hash(stem).or_else(|| before_suffix(stem)).unwrap_or(stem),
+            name: before_hash(stem).or_else(|| without_mark(stem)).unwrap_or(stem),
         }
     }
 }
@@ -113,17 +114,21 @@ fn before_hash(stem: &str) -> Option<&str> {
     (hash.len() >= 8).then_some(source)
 }
 
-fn before_suffix(stem: &str) -> Option<&str> {
-    let mut separators = stem.match_indices(['_', '-', ' ']).map(|(place, _)| place);
-    let end = separators.find(|place| {
-        let word = stem[place + 1..]
-            .split(|c: char| !c.is_alphabetic())
-            .next()
-            .unwrap_or_default();
-        !word.is_empty()
-            && SUFFIXES
-                .split(' ')
-                .any(|suffix| suffix.eq_ignore_ascii_case(word))
-    })?;
-    Some(&stem[..end])
+fn without_mark(stem: &str) -> Option<&str> {
+    let mut separators = stem.match_indices(SEPARATORS).map(|(place, _)| place);
+    if let Some(end) = separators.find(|place| begins_with_mark(&stem[place + 1..])) {
+        return Some(&stem[..end]);
+    }
+
+    // In `crop_1.jpg` beside `1.jpg`, the number may only count the files.
+    let (_, rest) = stem.split_once(SEPARATORS)?;
+    (begins_with_mark(stem) && rest.contains(char::is_alphabetic)).then_some(rest)
+}
+
+fn begins_with_mark(text: &str) -> bool {
+    let word = text
+        .split(|c: char| !c.is_alphabetic())
+        .next()
+        .unwrap_or_default();
+    MARKS.split(' ').any(|mark| mark.eq_ignore_ascii_case(word))
 }

@@ -58,6 +58,28 @@ fn finds_resized_shifted_cropped_and_turned_duplicates() {
 }
 
 #[test]
+fn finds_duplicates_that_are_shifted_along_their_stripes() {
+    fn striped(x: f32, y: f32) -> f32 {
+        128.0 + 60.0 * (45.0 * (x + y)).sin() + 6.0 * grain(1, x, y)
+    }
+
+    for [right, down] in [[0.04, -0.03], [-0.035, 0.01], [0.02, 0.04]] {
+        let shifted = image(96, |x, y| striped(x + right, y + down));
+        assert_eq!(firsts(&[image(96, striped), shifted]), [0, 0], "{right} {down}");
+    }
+}
+
+#[test]
+fn noise_of_compression_does_not_hide_a_faint_duplicate() {
+    let faint = |seed, noise| {
+        image(96, |x, y| {
+            60.0 + 120.0 * x + 5.0 * grain(seed, x, y) + 2.2 * grain(noise, x, y)
+        })
+    };
+    assert_eq!(firsts(&[faint(1, 8), faint(1, 9), faint(2, 7)]), [0, 0, 2]);
+}
+
+#[test]
 fn shared_lighting_outline_backdrop_or_pattern_makes_no_duplicate() {
     fn outline(seed: u32, x: f32, y: f32) -> f32 {
         let level = if (x - 0.5).hypot(y - 0.5) < 0.3 {
@@ -165,6 +187,7 @@ fn names_connect_versions_but_not_namesakes() {
         ("a/1#0 a/1#1 a/2#0 b/1#2", "a/1#3 b/5#0", &[[0, 1]][..]),
         ("a/1#0 b/2#0", "a/1#1 a/1#2 b/3#0", &[[0, 2], [0, 3]]),
         ("a/7 a/7_aug1 a/7_rot90 b/7_flip", "a/7 b/8", &[[0, 1], [0, 2]]),
+        ("a/1 a/crop_1 a/flipped_x1 a/x1", "a/5 b/5", &[[2, 3]]),
         ("a/black_rot_1 a/black_rot_2 b/x b/x_august", "a/1 b/1", &[]),
     ] {
         let folder = tempfile::tempdir().unwrap();
