@@ -70,9 +70,10 @@ impl Code {
 
     /// Returns 32 of the bits, other ones for each `order`.
     pub(crate) fn key(self, order: usize) -> u32 {
-        let stride = 1 + 6 * (2 * order / N_BYTES);
+        // The first bytes decide an order, so no two orders begin with the same one.
+        let lap = 2 * order / N_BYTES;
         u32::from_be_bytes(std::array::from_fn(|i| {
-            let byte = (2 * order + i * stride) % N_BYTES;
+            let byte = (2 * order + lap + i * (1 + 6 * lap)) % N_BYTES;
             self.0[byte / 8].to_le_bytes()[byte % 8]
         }))
     }

@@ -15,7 +15,7 @@ pub(super) const N_FREQUENCIES: usize = 11;
 /// Shifts are tried in half pixels, up to three pixels each way.
 const N_SHIFTS: usize = 13;
 /// Pairs whose phases agree less at the best shift are not aligned further.
-const MIN_AGREEMENT: f32 = 0.3;
+const MIN_AGREEMENT: f32 = 0.4;
 
 static FOURIER: LazyLock<Filter> = LazyLock::new(fourier);
 static SHIFTS: LazyLock<Filter> = LazyLock::new(shifts);
