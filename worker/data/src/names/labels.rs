@@ -291,8 +291,9 @@ impl Labels {
             let first = self.classes.entry(image.to_owned()).or_insert(class.clone());
             if *first != class {
                 let problem = format!(
-                    "{} gives {image:?} several classes, {first:?} and {class:?}",
-                    row.place()
+                    "{} gives {:?} several classes, {first:?} and {class:?}",
+                    row.place(),
+                    images::tidy(image)
                 );
                 self.multilabel.entry(image.to_owned()).or_insert(problem);
             }

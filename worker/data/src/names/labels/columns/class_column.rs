@@ -12,6 +12,10 @@ use super::{Body, OF_CLASSES, is_class_title, is_number, key};
 
 /// Parts of a header that suggest labels, where the values are only numbers or flags.
 const LABEL_WORDS: [&str; 6] = ["label", "class", "choice", "corrected", "answer", "truth"];
+/// Beside one of those, these announce corrections, whatever the values are.
+const CORRECTION_WORDS: [&str; 10] = [
+    "correct", "final", "fixed", "new", "relabel", "review", "revised", "true", "updated", "verified",
+];
 
 impl Body<'_> {
     pub(super) fn class_column(&self, image: usize) -> Result<usize, String> {
@@ -99,7 +103,13 @@ impl Body<'_> {
             return true;
         }
 
+        let has_any = |words: &[&str]| words.iter().any(|word| title.contains(word));
         let classes: HashSet<String> = self.cells(class).map(str::to_lowercase).collect();
+        let is_renaming = pairs.len() == self.rows.len() && pairs.iter().unique().count() == classes.len();
+        if !is_renaming && has_any(&LABEL_WORDS) && has_any(&CORRECTION_WORDS) {
+            return true;
+        }
+
         let n_shared = pairs
             .iter()
             .filter(|(_, cell)| classes.contains(&cell.to_lowercase()))
@@ -115,7 +125,15 @@ impl Body<'_> {
         }
 
         // Folds and counts share numbers with the classes by chance, and ids may number the same classes differently.
-        let is_renumbering = pairs.len() == self.rows.len() && pairs.iter().unique().count() == classes.len();
-        !is_renumbering && (is_class_title(&title) || LABEL_WORDS.iter().any(|word| title.contains(word)))
+        !is_renaming && (is_class_title(&title) || has_any(&LABEL_WORDS) || mostly_agree(&pairs))
     }
+}
+
+/// Whether most images of every class have that class in the other column too. A rare flag agrees with only one class.
+fn mostly_agree(pairs: &[(&str, &str)]) -> bool {
+    let by_class = pairs.iter().copied().into_group_map();
+    let mut classes = by_class.iter();
+    by_class.len() > 1
+        && classes
+            .all(|(class, cells)| 4 * cells.iter().filter(|cell| *cell == class).count() >= 3 * cells.len())
 }

@@ -156,6 +156,8 @@ fn refuses_a_column_of_corrections_but_not_one_of_other_facts() {
     for text in [
         table("reviewed", ["cat,", "dog,", "cat,dog"]),
         table("new_label", ["0,0", "1,1", "0,1"]),
+        table("corrected_label", ["cat,", "dog,", "cat,emu"]),
+        table("final", ["0,0", "1,1", "0,1"]) + "p4.jpg,0,0\np5.jpg,0,0\n",
     ] {
         assert!(refusal(&text, &PETS).contains("two columns"), "{text}");
     }
