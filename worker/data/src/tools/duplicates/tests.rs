@@ -60,7 +60,7 @@ fn finds_resized_shifted_cropped_and_turned_duplicates() {
 #[test]
 fn finds_duplicates_that_are_shifted_along_their_stripes() {
     fn striped(x: f32, y: f32) -> f32 {
-        128.0 + 60.0 * (45.0 * (x + y)).sin() + 6.0 * grain(1, x, y)
+        128.0 + 40.0 * (30.0 * (x + y)).sin() + 12.0 * grain(1, x, y)
     }
 
     for [right, down] in [[0.04, -0.03], [-0.035, 0.01], [0.02, 0.04]] {
