@@ -253,10 +253,8 @@ fn a_report_draws_its_runs_and_saves_plots_as_svg_and_png() {
         browser.evaluate("document.querySelectorAll('polyline').length"),
         2 * 7
     );
-    browser.click("#axes [value=time]");
-    browser.wait_for(".charts", |text| {
-        text.contains("second\n") && !text.contains("\nstep")
-    });
+    // The other run has no recipe, and so neither epochs nor times.
+    assert_eq!(browser.text("#axes"), "Steps");
     for (button, content) in ["image/svg+xml", "image/png"].iter().enumerate() {
         let saved = browser.evaluate(&format!(
             "new Promise((done) => {{ HTMLAnchorElement.prototype.click = function () {{ done(this.href); }}; \
@@ -265,6 +263,16 @@ fn a_report_draws_its_runs_and_saves_plots_as_svg_and_png() {
         let saved = saved.to_string();
         assert!(saved.contains(content) && saved.len() > 5000, "{saved}");
     }
+
+    let mut m2t = cluster.program("m2t");
+    m2t.current_dir(cluster.path(""))
+        .args(["report", "output", "--to", "alone.html"]);
+    testbed::Process::start("m2t report", &mut m2t).expect_exit(0);
+    browser.open(&format!("file://{}", cluster.path("alone.html").display()));
+    browser.wait_for("#axes", |text| text.contains("Epochs"));
+    browser.click("#axes [value=epochs]");
+    let label = browser.evaluate("document.querySelector('.charts svg').getAttribute('aria-label')");
+    assert!(label.to_string().contains("Loss from epoch"), "{label}");
     assert_eq!(browser.complaints(), [""; 0]);
 }
 
