@@ -89,8 +89,8 @@ function showLearning(status) {
   place.hidden = !comparison || status.verdicts.some((verdict) => verdict.text === comparison.text);
   if (place.hidden) return;
 
-  const [first, ...others] = clauses(comparison.text).map(capital);
-  say(place.firstElementChild, first);
+  const [headline, ...others] = clauses(comparison.text).map(capital);
+  say(place.firstElementChild, headline);
   say(place.lastElementChild, others.join("\n"));
 }
 
