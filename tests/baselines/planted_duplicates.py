@@ -39,7 +39,7 @@ def ramp(side: int, angle: float) -> Levels:
 
 
 def texture(family: str, number: int, rng: np.random.Generator) -> Image.Image:
-    """Returns a grain under strong, uneven light. Many patterns differ only in their grain and their phase, as cloth does."""
+    """Returns a grain under strong, uneven light. Many patterns differ only in grain and phase, like cloth."""
     side = 16 if family == "tiny" else 128
     contrast = {"grain": 14, "tiny": 30, "faint": 3, "stripes": 6, "weaves": 6}[family]
     levels = 128 + contrast * grain(rng, side, (0.5, 1.2, 2.5)[number % 3])

@@ -122,7 +122,7 @@ export class Chart {
   /** Labels each line at its newest value, because not everyone can tell the colours apart. */
   names() {
     if (this.lines.length < 2) return [];
-    const ends = this.lines.map(({ name, kind = "", x, y }) => ({ name, kind, x: this.right + 8, y: this.toY(y.at(-1)) + 4 }));
+    const ends = this.lines.map(({ name, kind = "", y }) => ({ name, kind, x: this.right + 8, y: this.toY(y.at(-1)) + 4 }));
     ends.sort((a, b) => a.y - b.y);
     ends.forEach((end, i) => {
       if (i > 0) end.y = Math.max(end.y, ends[i - 1].y + 12);

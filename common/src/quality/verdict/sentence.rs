@@ -181,7 +181,7 @@ fn outcome(weighing: &Weighing<'_>, recipe: &Recipe) -> Vec<String> {
     let main = match finding.change {
         Change::Better if weighing.doubts.is_empty() => format!("the encoder is better than {start}"),
         Change::Better => CANNOT_TELL.to_owned(),
-        Change::NotMeasurable => format!("there is no measurable change from {start}"),
+        Change::NotMeasurable => format!("no measurable change from {start}"),
         Change::Worse if baseline.pixels == finding.result.pixels => {
             "the encoder is worse than at the start".to_owned()
         }
