@@ -112,6 +112,10 @@ def measure(m2t: str, originals: list[Path], seed: int) -> dict[str, object]:
     folder = originals[0].parents[1]
     planted = plant(originals, folder / "planted", seed)
     table = folder.with_suffix(".csv")
+
+    # Otherwise the first command alone might pay for reading from the disk.
+    for original in originals:
+        original.read_bytes()
     decoding, _ = check(m2t, folder)
     seconds, peak = check(m2t, folder, "--duplicates", "--to", table)
 
