@@ -17,6 +17,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use itertools::Itertools;
+use m2t_common::recipe::schedule::Stretch;
 use m2t_common::records::ledger::{LEDGER_FILE, RunLedger, SampleAuditReport, audit};
 use m2t_common::{Placement, Recipe, counted, refuse, usage};
 use m2t_run_files::RECIPE;
@@ -58,6 +59,7 @@ pub fn run(options: &AuditOptions, out: &mut impl Write) -> Result<ExitCode> {
     let account: RunLedger = read(run, LEDGER_FILE)?;
     let plan = recipe.plan(account.n_samples);
     let plan = plan.map_err(|error| usage!("{shown}: {RECIPE} and {LEDGER_FILE} give no plan: {error}"))?;
+    let plan = plan.stretched(&account.stretches);
     let audited = RunAudit {
         run,
         recipe,
@@ -107,6 +109,9 @@ fn prove(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<String> {
         let upto = span.upto;
         let slices = describe_slices(&span.placement);
         text += &format!("generation {generation}: steps {from} to {upto} on {devices}{slices}\n");
+    }
+    for Stretch { from, last } in &account.stretches {
+        text += &format!("schedule: from step {from} on, fitted to end at step {last}\n");
     }
     for mismatch in &account.mismatches {
         text += &format!("mismatch: {mismatch}\n");

@@ -9,6 +9,7 @@ use m2t_common::protocol::access::Role;
 use m2t_common::protocol::operator_command::OperatorCommand;
 use m2t_common::{MachineName, Step, refuse};
 use m2t_proto::wire;
+use m2t_system::TimeBudget;
 use m2t_worker::endpoint::CoordinatorEndpoint;
 use tonic::Code;
 use wire::control_client::ControlClient;
@@ -42,6 +43,21 @@ pub enum ControlCommand {
     /// groups change, so the result depends on which devices took part. For a stopped run, add --elastic to its start command.
     #[command(after_help = EXIT_CODES)]
     Elastic(CoordinatorArgs),
+    /// Give the run a new deadline; the rest of its schedule is stretched or compressed to end by then
+    #[command(after_help = EXIT_CODES)]
+    Deadline(DeadlineOptions),
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct DeadlineOptions {
+    #[command(flatten)]
+    whom: CoordinatorArgs,
+    /// Finish within this time from now, such as 2h
+    #[arg(long, value_name = "DURATION", value_parser = TimeBudget::parse_time, required_unless_present = "until")]
+    time: Option<TimeBudget>,
+    /// Finish by this local time, such as 08:00 or "2030-03-15 08:00"
+    #[arg(long, value_name = "TIME", value_parser = TimeBudget::parse_until, conflicts_with = "time")]
+    until: Option<TimeBudget>,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -83,6 +99,16 @@ pub fn run(command: ControlCommand, out: &mut impl Write) -> Result<ExitCode> {
         ControlCommand::Dismiss(to) => (to.whom, OperatorCommand::Dismiss(to.machine)),
         ControlCommand::Begin(whom) => (whom, OperatorCommand::Begin),
         ControlCommand::Elastic(whom) => (whom, OperatorCommand::Elastic),
+        ControlCommand::Deadline(DeadlineOptions { whom, time, until }) => {
+            let deadline = time.or(until).expect("clap requires one of them").deadline;
+            if deadline.at <= deadline.set_at {
+                refuse!("the time of --until has passed; give a later one");
+            }
+            (
+                whom,
+                OperatorCommand::Deadline(deadline.at.since(deadline.set_at)),
+            )
+        }
     };
 
     let answer = crate::event_loop()?.block_on(send(&whom.endpoint()?, command))?;
@@ -115,6 +141,10 @@ pub(crate) async fn send(coordinator: &CoordinatorEndpoint, command: OperatorCom
         }
         OperatorCommand::Begin => client.begin(wire::BeginRequest {}).await,
         OperatorCommand::Elastic => client.elastic(wire::ElasticRequest {}).await,
+        OperatorCommand::Deadline(within) => {
+            let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
+            client.set_deadline(wire::SetDeadlineRequest { within_ms }).await
+        }
     };
 
     match answer {

@@ -8,7 +8,8 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "While a run trains",
         &[
-            "status", "pause", "resume", "stop", "begin", "elastic", "drain", "readmit", "dismiss",
+            "status", "pause", "resume", "stop", "begin", "deadline", "elastic", "drain", "readmit",
+            "dismiss",
         ],
     ),
     (

@@ -130,6 +130,7 @@ fn facts(status: &Status) -> Vec<(&'static str, String)> {
     // An automatic recipe has no world until it is chosen.
     rows.extend((world > 0).then_some(("world", ranks)));
     rows.extend(status.progress.iter().flat_map(progress));
+    rows.extend(ending(status).map(|text| ("ends", text)));
     rows.extend(status.goodput.map(|images| ("goodput", shares::goodput(&images))));
 
     let checkpoint = status.checkpoint.as_ref().map(|checkpoint| {
@@ -294,6 +295,16 @@ fn slow_devices(machine: &MachineStatus) -> impl Iterator<Item = (&'static str, 
 
 pub(super) fn phase_name(phase: PhaseName) -> String {
     format!("{phase:?}").to_lowercase()
+}
+
+/// Returns when the run will end and when it must, in local time.
+fn ending(status: &Status) -> Option<String> {
+    let local = |at| m2t_system::time_of_day(at, status.at);
+    match (status.ends_at.map(local), status.deadline.map(local)) {
+        (Some(end), Some(deadline)) => Some(format!("at {end}; the deadline is {deadline}")),
+        (Some(end), None) => Some(format!("at {end}")),
+        (None, deadline) => deadline.map(|deadline| format!("the deadline is {deadline}")),
+    }
 }
 
 fn progress(at: &RunProgress) -> Vec<(&'static str, String)> {

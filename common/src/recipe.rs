@@ -54,7 +54,7 @@ use serde_json::json;
 use crate::ids::Step;
 use crate::network::Model;
 use crate::recipe::sampler::{DistributedSampler, ViewCycle};
-use crate::recipe::schedule::{LearningRateSchedule, Schedule, is_one, one};
+use crate::recipe::schedule::{LearningRateSchedule, Schedule, Stretch, is_one, one};
 pub use augment::{Augment, AugmentOn};
 pub use baseline::{USUAL_PIXELS, suited_pixels, weights_pixels};
 pub use decide::decide;
@@ -324,6 +324,17 @@ pub struct TrainingPlan {
     pub schedule: Schedule,
 }
 
+impl TrainingPlan {
+    /// See [`Schedule::stretched`].
+    #[must_use]
+    pub fn stretched(&self, stretches: &[Stretch]) -> Self {
+        Self {
+            sampler: self.sampler,
+            schedule: self.schedule.stretched(stretches),
+        }
+    }
+}
+
 impl Recipe {
     /// Returns whether the whole states of all devices are compared at `step`. With local teacher statistics
     /// they never are, because these differ by design.
@@ -440,6 +451,7 @@ impl Recipe {
             parameter_momentum: training.parameter_momentum,
             final_parameter_momentum: training.final_parameter_momentum,
             statistics_momentum: training.statistics_momentum,
+            stretching: None,
         };
         Ok(TrainingPlan { sampler, schedule })
     }

@@ -108,6 +108,7 @@ fn to_trainer() -> Vec<ToTrainer> {
             start_digest: None,
             is_start_evaluated: false,
             n_mismatches: 0,
+            stretches: Vec::new(),
             generation,
             device: device(0),
             bound: None,

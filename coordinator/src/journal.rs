@@ -188,6 +188,7 @@ mod tests {
             generation: m2t_common::Generation(2),
             placement: m2t_common::Placement::default(),
             start_from: StateSource::Checkpoint(CheckpointName::new(Step(5))),
+            last_step: None,
         };
         let sealed = JournalRecord::Sealed { digest: "s".into() };
         journal

@@ -6,6 +6,7 @@ use std::path::Path;
 use m2t_common::protocol::machine::{DatasetInfo, StateSource};
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::verification::MismatchReport;
+use m2t_common::recipe::schedule::Stretch;
 use m2t_common::records::coordinator_file::{COORDINATOR_FILE, CoordinatorFile};
 use m2t_common::records::journal::{JournalState, Ruling, RulingKind};
 use m2t_common::records::ledger::{LEDGER_FILE, LedgerSpan, RunLedger};
@@ -78,7 +79,10 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
             missing.extend(extension(step, recipe.as_deref()));
         }
         if Some(&span.generation) > generation {
-            missing.extend([generation_of(span), JournalRecord::Committed { upto }]);
+            missing.extend([
+                generation_of(span, &ledger.stretches),
+                JournalRecord::Committed { upto },
+            ]);
         } else if Some(&span.generation) == generation && upto > committed {
             missing.push(JournalRecord::Committed { upto });
         }
@@ -94,6 +98,9 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     if !missing.is_empty() {
         missing.extend(ledger.initial_weights.map(JournalRecord::InitialWeights));
         missing.extend(ledger.versions.into_iter().map(JournalRecord::Versions));
+        if let deadline @ Some(_) = ledger.deadline {
+            missing.push(JournalRecord::Deadline { deadline });
+        }
     }
 
     let mismatches = ledger.mismatches.into_iter().skip(known.checks.rulings.len());
@@ -131,7 +138,8 @@ fn ruling_of(report: MismatchReport) -> JournalRecord {
     }))
 }
 
-fn generation_of(span: LedgerSpan) -> JournalRecord {
+fn generation_of(span: LedgerSpan, stretches: &[Stretch]) -> JournalRecord {
+    let stretch = stretches.iter().find(|stretch| stretch.from == span.from);
     let first = span.placement.devices.first().filter(|_| span.from.0 > 0);
     let start_from = first.map_or(StateSource::Initial, |first| StateSource::Peer {
         device: first.device.clone(),
@@ -143,6 +151,7 @@ fn generation_of(span: LedgerSpan) -> JournalRecord {
         generation: span.generation,
         placement: span.placement,
         start_from,
+        last_step: stretch.map(|stretch| stretch.last),
     }
 }
 

@@ -156,6 +156,7 @@ impl Site {
             start_devices: limits.to_start,
             min_devices: limits.to_continue,
             replace_wait: args.replace_wait,
+            deadline: args.time_budget().map(|budget| budget.deadline.clone()),
             data: self.data,
             output: output.folder.clone(),
             probe: output.probe.clone(),

@@ -114,6 +114,11 @@ impl wire::control_server::Control for ServedRun {
     async fn elastic(&self, _: Request<wire::ElasticRequest>) -> Answer<wire::Accepted> {
         self.send_command(OperatorCommand::Elastic).await
     }
+
+    async fn set_deadline(&self, request: Request<wire::SetDeadlineRequest>) -> Answer<wire::Accepted> {
+        let within = std::time::Duration::from_millis(request.get_ref().within_ms);
+        self.send_command(OperatorCommand::Deadline(within)).await
+    }
 }
 
 impl ServedRun {

@@ -51,6 +51,7 @@ fn read(bytes: &[u8]) -> bool {
         wire::DrainRequest::decode(bytes),
         wire::ReadmitRequest::decode(bytes),
         wire::DismissRequest::decode(bytes),
+        wire::SetDeadlineRequest::decode(bytes),
     );
     is_something
 }

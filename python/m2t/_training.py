@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime
 import os
 import shutil
 import tempfile
@@ -28,6 +29,8 @@ def train(
     output: AnyPath | None = None,
     experiment: AnyPath | None = None,
     epochs: int | None = None,
+    time: str | datetime.timedelta | None = None,
+    until: str | datetime.datetime | datetime.time | None = None,
     batch_size: int | None = None,
     lr: float | None = None,
     seed: int | None = None,
@@ -63,6 +66,8 @@ def train(
         output=output,
         experiment=experiment,
         epochs=epochs,
+        time=f"{time.total_seconds():.0f}s" if isinstance(time, datetime.timedelta) else time,
+        until=until.isoformat(timespec="seconds") if isinstance(until, datetime.datetime | datetime.time) else until,
         batch_size=batch_size,
         lr=lr,
         seed=seed,

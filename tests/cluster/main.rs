@@ -6,6 +6,7 @@ mod access;
 mod audit;
 mod clients;
 mod damaged_checkpoints;
+mod deadline;
 mod disks;
 mod elastic;
 mod faults;

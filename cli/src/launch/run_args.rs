@@ -1,6 +1,7 @@
 //! The options that `m2t launch`, `m2t train` and `m2t eval` pass to the coordinator.
 
 use clap::Args;
+use m2t_system::TimeBudget;
 
 use super::protocol::Program;
 
@@ -16,6 +17,13 @@ pub(crate) struct RunArgs {
     /// Length of the run in epochs [default: the recipe's]
     #[arg(long, value_name = "N", help_heading = RECIPE)]
     pub(crate) epochs: Option<u64>,
+    /// Finish within this time, such as 8h. The measured speed decides the number of steps, and the schedule follows when
+    /// machines come or go. Repeating the command does not reset the clock
+    #[arg(long, value_name = "DURATION", value_parser = TimeBudget::parse_time, help_heading = RECIPE)]
+    pub(crate) time: Option<TimeBudget>,
+    /// As --time, but finish by this local time, such as 08:00 or "2030-03-15 08:00"
+    #[arg(long, value_name = "TIME", value_parser = TimeBudget::parse_until, conflicts_with = "time", help_heading = RECIPE)]
+    pub(crate) until: Option<TimeBudget>,
     /// Learning rate for a batch of 256, the key lr256. The peak rate is this times batch / 256 [default: the recipe's]
     #[arg(long, alias = "learning-rate", value_name = "RATE", help_heading = RECIPE)]
     pub(crate) lr: Option<f64>,
@@ -62,11 +70,17 @@ impl RunArgs {
         sets
     }
 
+    pub(crate) fn time_budget(&self) -> Option<&TimeBudget> {
+        self.time.as_ref().or(self.until.as_ref())
+    }
+
     /// Passes on the options that are no part of the recipe.
     pub(crate) fn pass_to(&self, coordinator: &mut Program) {
         coordinator.option("--start-devices", self.start_devices);
         coordinator.option("--min-devices", self.min_devices);
         coordinator.option("--mirror", &self.mirror);
+        coordinator.option("--time", &self.time);
+        coordinator.option("--until", &self.until);
         coordinator.flag("--extend", self.extend);
     }
 }

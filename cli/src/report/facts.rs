@@ -219,8 +219,10 @@ fn steps(run: &RunReport) -> Option<String> {
         return (done > 0).then(|| format!("{done} steps"));
     };
 
-    let total = run
-        .number("steps")
+    let stretch = run.account.as_ref().and_then(|account| account.stretches.last());
+    let total = stretch
+        .map(|stretch| stretch.last.0)
+        .or_else(|| run.number("steps"))
         .or_else(|| run.number("epochs")?.checked_mul(per_epoch))?;
     let epochs = done as f64 / per_epoch as f64;
     Some(format!("{done} of {total} steps, {epochs:.1} epochs"))

@@ -53,6 +53,8 @@ pub(crate) fn status() -> Status {
         speed_share: None,
         is_elastic: false,
         elastic_gain: None,
+        deadline: None,
+        ends_at: None,
         goodput: None,
         is_evaluating: false,
         generation: Generation(2),

@@ -69,6 +69,9 @@ impl Leader {
         coordinator.flag("--loopback", listen.is_none() && !is_open);
         coordinator.flag("--all-interfaces", listen.is_none() && is_open);
         run.pass_to(&mut coordinator);
+        coordinator
+            .environment
+            .extend(run.time_budget().map(m2t_system::TimeBudget::variable));
         coordinator.flag("--insecure", insecure);
         coordinator.environment.push(setup.variable());
 

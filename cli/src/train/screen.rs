@@ -95,7 +95,9 @@ impl Screen {
             (_, "recovered") => ("note", "training continues"),
             (_, log::UNFORMATTED) => ("trainer", line.message.as_str()),
             (_, "run_stopped" | "paused" | "ordered" | "could_be_faster" | "waiting" | "data_readable")
-            | (_, "disk_recovered" | "machine_left") => ("note", line.message.as_str()),
+            | (_, "disk_recovered" | "machine_left" | "deadline" | "retimed") => {
+                ("note", line.message.as_str())
+            }
             _ => return,
         };
         self.show(name, text);

@@ -17,6 +17,7 @@ use crate::protocol::manifest::CheckpointName;
 use crate::protocol::placement::Placement;
 use crate::protocol::report::{DeviceEvent, Rendezvous};
 use crate::protocol::survey::{SurveyAnswer, SurveyTopic};
+use crate::recipe::schedule::Stretch;
 use crate::recipe::{Dtype, Recipe};
 
 #[derive(Clone, Debug, PartialEq)]
@@ -253,6 +254,8 @@ pub struct GroupSpec {
     pub is_start_evaluated: bool,
     /// Steps of the run that failed their check. Features that were cached before the last one may be wrong.
     pub n_mismatches: u64,
+    /// How the schedule was fitted to deadlines, oldest first.
+    pub stretches: Vec<Stretch>,
     /// `None` until the first device has created it.
     pub rendezvous: Option<Rendezvous>,
     pub stop_request: StopRequest,

@@ -42,6 +42,9 @@ pub struct Origin {
     pub generation: Generation,
     /// Fingerprint of the data set.
     pub data: String,
+    /// The last step of the generation's schedule, if a deadline has changed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_step: Option<Step>,
 }
 
 impl Manifest {

@@ -1,9 +1,12 @@
 //! Commands of an operator, and the coordinator's replies.
 
+use std::time::Duration;
+
 use derive_more::Display;
 use itertools::Itertools;
 
 use crate::ids::{MachineName, Step};
+use crate::span;
 
 #[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize)]
 #[serde(tag = "order", content = "machine", rename_all = "snake_case")]
@@ -26,6 +29,9 @@ pub enum OperatorCommand {
     Begin,
     /// Turn elastic batches on, for the rest of the run.
     Elastic,
+    /// Fit the rest of the schedule into this time from now.
+    #[serde(skip)]
+    Deadline(Duration),
 }
 
 /// The immediate reply. The status shows when the command has taken effect.
@@ -68,6 +74,8 @@ pub enum CommandAccepted {
         "elastic batches are on: devices get shares of each batch by their speed, so the result is no longer bit-reproducible"
     )]
     Elastic,
+    #[display("the run will end within {}; m2t status shows its new length once the speed is measured", span(*within))]
+    Deadline { within: Duration },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Display)]
@@ -126,6 +134,12 @@ pub enum CommandRefused {
     CannotBeElastic,
     #[display("the run has no recipe yet, and takes only m2t begin and m2t stop")]
     NoRecipe,
+    #[display(
+        "the deadline is too near: the run needs at least {} to lower its learning rate, evaluate and save\n\
+         hint: give it more time, or end it with m2t stop",
+        span(*needed)
+    )]
+    TooLittleTime { needed: Duration },
     /// The run has ended, or is finishing its last step.
     #[display("the run is ending and accepts no more commands")]
     Over,

@@ -71,6 +71,12 @@ pub struct Status {
     /// The images trained, against what the full cluster would have done; absent before the first step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub goodput: Option<crate::protocol::pace::Goodput>,
+    /// The time by which the run is to be finished; absent without `--time`, `--until` or `m2t deadline`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<Timestamp>,
+    /// The estimated time at which the run will end; absent while unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ends_at: Option<Timestamp>,
     /// How far the run is, once its data set is known.
     pub progress: Option<RunProgress>,
     /// The newest complete checkpoint.

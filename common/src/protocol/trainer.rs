@@ -20,7 +20,8 @@ use crate::protocol::machine::{DatasetInfo, ObjectVersions, StateSource, StopReq
 use crate::protocol::manifest::Origin;
 use crate::protocol::placement::Placement;
 use crate::protocol::report::{DeviceEvent, Rendezvous};
-use crate::recipe::Recipe;
+use crate::recipe::schedule::Stretch;
+use crate::recipe::{PlanError, Recipe, TrainingPlan};
 
 /// Longest line in bytes. A recipe with a placement of 1,024 devices is much shorter.
 pub const MAX_LINE: usize = 4 << 20;
@@ -135,8 +136,17 @@ pub struct GenerationConfig {
     /// Steps of the run that failed their check. Features that were cached before the last one may be wrong.
     #[serde(default)]
     pub n_mismatches: u64,
+    /// How the schedule was fitted to deadlines, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stretches: Vec<Stretch>,
     /// Address at which the other machines reach this one.
     pub address: IpAddr,
+}
+
+impl GenerationConfig {
+    pub fn plan(&self) -> Result<TrainingPlan, PlanError> {
+        Ok(self.recipe.plan(self.n_samples)?.stretched(&self.stretches))
+    }
 }
 
 /// How the checkpoints in a trainer's output folder reach the coordinator.

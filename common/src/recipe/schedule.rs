@@ -3,6 +3,9 @@
 //! T is the total number of steps, W the number of warm-up steps, i the step about to be taken (from 0), and
 //! L the peak learning rate. The formulas are those of the published implementation of "Momentum² Teacher"
 //! (arXiv 2101.07525).
+//!
+//! A run with a deadline keeps the schedule of its recipe, and moves through it at another pace: after each [`Stretch`], a
+//! step advances i by more or less than 1. So no rate jumps, and the last step ends at T.
 
 use std::f64::consts::PI;
 
@@ -24,7 +27,7 @@ pub enum LearningRateSchedule {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Schedule {
-    /// T.
+    /// The last step: T, unless the schedule is stretched.
     pub total_steps: u64,
     /// W; used only by [`LearningRateSchedule::WarmupCosine`].
     pub warmup_steps: u64,
@@ -42,6 +45,23 @@ pub struct Schedule {
     /// α₀, the initial weight of the batch in the teacher's statistics.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub statistics_momentum: f64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stretching: Option<Stretching>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stretching {
+    /// T.
+    planned_steps: u64,
+    /// Oldest first.
+    stretches: Vec<Stretch>,
+}
+
+/// Spreads what is left of a schedule at step `from` over the steps up to `last`, which may be more or fewer than before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stretch {
+    pub from: Step,
+    pub last: Step,
 }
 
 /// The published m(T) and α₀. Stored recipes and plans leave them out, so that those of earlier releases keep their digests.
@@ -68,6 +88,32 @@ pub struct Rates {
 const WARMUP_FLOOR: f64 = 1e-6;
 
 impl Schedule {
+    /// Returns the recipe's schedule with these stretches, oldest first, in place of any others.
+    #[must_use]
+    pub fn stretched(&self, stretches: &[Stretch]) -> Self {
+        let planned_steps = self.planned_steps();
+        let stretching = Stretching {
+            planned_steps,
+            stretches: stretches.to_vec(),
+        };
+        Self {
+            total_steps: stretches.last().map_or(planned_steps, |stretch| stretch.last.0),
+            stretching: (!stretches.is_empty()).then_some(stretching),
+            ..self.clone()
+        }
+    }
+
+    /// Returns T, the length that the recipe names.
+    pub fn planned_steps(&self) -> u64 {
+        let stretching = self.stretching.as_ref();
+        stretching.map_or(self.total_steps, |stretching| stretching.planned_steps)
+    }
+
+    /// Returns the share of the schedule that lies after `step`, 0 to 1.
+    pub fn share_after(&self, step: Step) -> f64 {
+        (1.0 - self.position(step.0) / self.planned_steps().max(1) as f64).max(0.0)
+    }
+
     pub fn at(&self, step: Step) -> Rates {
         Rates {
             learning_rate: self.learning_rate(step.0),
@@ -81,33 +127,53 @@ impl Schedule {
         self.momentum_of_parameters(step.0 + 1)
     }
 
-    fn momentum_of_parameters(&self, i: u64) -> f64 {
+    /// Returns i for a step of the run.
+    fn position(&self, step: u64) -> f64 {
+        let stretches = self.stretching.iter().flat_map(|all| &all.stretches);
+        let mut from = 0;
+        let mut position = 0.0;
+        let mut pace = 1.0;
+
+        for stretch in stretches.take_while(|stretch| stretch.from.0 < step) {
+            position += pace * stretch.from.0.saturating_sub(from) as f64;
+            from = stretch.from.0;
+            let n_steps = stretch.last.0.saturating_sub(from).max(1);
+            pace = (self.planned_steps() as f64 - position) / n_steps as f64;
+        }
+        position + pace * (step - from) as f64
+    }
+
+    fn momentum_of_parameters(&self, step: u64) -> f64 {
         let last = self.final_parameter_momentum;
-        last - (last - self.parameter_momentum) * (half_turn(i, self.total_steps).cos() + 1.0) / 2.0
+        let angle = half_turn(self.position(step), self.planned_steps());
+        last - (last - self.parameter_momentum) * (angle.cos() + 1.0) / 2.0
     }
 
     /// The history begins without any image, so the first steps average their batches until that gives a batch less
     /// weight than α₀.
-    fn weight_of_batch(&self, i: u64) -> f64 {
-        let average = 1.0 / (i as f64 + 1.0);
-        self.statistics_momentum.max(average) * (half_turn(i, self.total_steps).cos() + 1.0) / 2.0
+    fn weight_of_batch(&self, step: u64) -> f64 {
+        let average = 1.0 / (step as f64 + 1.0);
+        let angle = half_turn(self.position(step), self.planned_steps());
+        self.statistics_momentum.max(average) * (angle.cos() + 1.0) / 2.0
     }
 
-    fn learning_rate(&self, i: u64) -> f64 {
+    fn learning_rate(&self, step: u64) -> f64 {
         let peak = self.peak_learning_rate;
-        let warmup = self.warmup_steps;
+        let total = self.planned_steps();
+        let warmup = self.warmup_steps as f64;
+        let i = self.position(step);
 
         match self.shape {
-            LearningRateSchedule::WarmupCosine if warmup > 0 && i <= warmup => {
-                (peak - WARMUP_FLOOR) * i as f64 / warmup as f64 + WARMUP_FLOOR
+            LearningRateSchedule::WarmupCosine if warmup > 0.0 && i <= warmup => {
+                (peak - WARMUP_FLOOR) * i / warmup + WARMUP_FLOOR
             }
             LearningRateSchedule::WarmupCosine => {
-                let angle = half_turn(i - warmup, self.total_steps.saturating_sub(warmup));
+                let angle = half_turn(i - warmup, total.saturating_sub(self.warmup_steps));
                 peak * (1.0 + angle.cos()) / 2.0
             }
-            LearningRateSchedule::Cosine => peak * (1.0 + half_turn(i, self.total_steps).cos()) / 2.0,
+            LearningRateSchedule::Cosine => peak * (1.0 + half_turn(i, total).cos()) / 2.0,
             LearningRateSchedule::Multistep => {
-                let passed = self.milestones.iter().filter(|&&at| at <= i).count();
+                let passed = self.milestones.iter().filter(|&&at| at as f64 <= i).count();
                 peak * 0.1f64.powi(i32::try_from(passed).unwrap_or(i32::MAX))
             }
         }
@@ -115,8 +181,8 @@ impl Schedule {
 }
 
 /// Returns π · i / n, the angle of a half cosine after `i` of `n` steps.
-fn half_turn(i: u64, n: u64) -> f64 {
-    PI * i as f64 / n.max(1) as f64
+fn half_turn(i: f64, n: u64) -> f64 {
+    PI * i / n.max(1) as f64
 }
 
 #[cfg(test)]
@@ -133,6 +199,28 @@ mod tests {
             parameter_momentum: 0.99,
             final_parameter_momentum: 1.0,
             statistics_momentum: 1.0,
+            stretching: None,
+        }
+    }
+
+    #[test]
+    fn a_stretched_schedule_passes_the_same_rates_at_other_steps() {
+        use LearningRateSchedule::{Cosine, Multistep, WarmupCosine};
+        // Half the pace from step 4, and four times the pace from step 56, which stands for step 30.
+        let stretches = [(4, 196), (56, 91)].map(|(from, last)| Stretch {
+            from: Step(from),
+            last: Step(last),
+        });
+
+        for course in [WarmupCosine, Cosine, Multistep] {
+            let planned = schedule(course);
+            let stretched = planned.stretched(&stretches);
+            for (step, planned_step) in [(3, 3), (4, 4), (6, 5), (56, 30), (57, 32), (71, 60), (91, 100)] {
+                assert_eq!(stretched.at(Step(step)), planned.at(Step(planned_step)), "{step}");
+            }
+
+            assert_eq!(stretched.total_steps, 91);
+            assert_eq!(stretched.stretched(&[]), planned);
         }
     }
 

@@ -17,7 +17,8 @@ use crate::protocol::placement::{PreferredRanks, Slowdowns};
 use crate::protocol::report::{CheckpointReport, ReplacedFile};
 use crate::protocol::status::{LostMachine, PauseCause};
 use crate::recipe::sampler::Sample;
-use crate::records::ledger::{InitialWeights, Ledger, LedgerSpan};
+use crate::recipe::schedule::Stretch;
+use crate::records::ledger::{Deadline, InitialWeights, Ledger, LedgerSpan};
 use crate::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
 pub use checks::{Checks, FaultyDevice, FinalRuling, Ruling, RulingKind};
 use copies::PastStates;
@@ -53,6 +54,11 @@ pub struct JournalState {
     pub preferred_ranks: PreferredRanks,
     pub slowdowns: Slowdowns,
     pub is_elastic: bool,
+    pub deadline: Option<Deadline>,
+    /// Those of the steps that count and of the newest generation, oldest first.
+    pub stretches: Vec<Stretch>,
+    /// Whether any generation had a stretch, even one that was undone.
+    was_stretched: bool,
     /// Checkpoints from which a generation can start.
     pub checkpoints: BTreeMap<CheckpointName, CheckpointReport>,
     pub writers: FailedWriters,
@@ -118,6 +124,7 @@ impl JournalState {
             JournalRecord::Run { recipe } => {
                 self.recipe = Some((**recipe).clone());
                 self.is_elastic = false;
+                self.forget_deadline();
             }
             JournalRecord::InitialWeights(weights) => self.initial_weights = Some(weights.clone()),
             JournalRecord::Data(info) => {
@@ -136,7 +143,8 @@ impl JournalState {
                 generation,
                 placement,
                 start_from,
-            } => self.begin_generation(*generation, placement, start_from),
+                last_step,
+            } => self.begin_generation(*generation, placement, start_from, *last_step),
             JournalRecord::Checkpoint(report) => self.add_checkpoint(report),
             JournalRecord::CheckpointDropped { name, why } => self.drop_checkpoint(name, *why),
             JournalRecord::WriterFailed { machine } => self.writers.add(machine),
@@ -183,15 +191,8 @@ impl JournalState {
                     self.trust_members();
                 }
             }
-            JournalRecord::Extended { from, recipe } => {
-                self.recipe = Some((**recipe).clone());
-                self.extended.push(*from);
-                // It was the run's result, and the run cannot go back before it.
-                self.last_agreed = self.last_agreed.max(*from);
-                self.rollbacks.undone = None;
-                self.reopen();
-                self.start_from = None;
-            }
+            JournalRecord::Extended { from, recipe } => self.extend(*from, recipe),
+            JournalRecord::Deadline { deadline } => self.deadline.clone_from(deadline),
             JournalRecord::Elastic => self.is_elastic = true,
             JournalRecord::Speeds { slowdowns } => self.slowdowns.clone_from(slowdowns),
             JournalRecord::Paused => self.paused = true,
@@ -216,7 +217,13 @@ impl JournalState {
         }
     }
 
-    fn begin_generation(&mut self, generation: Generation, placement: &Placement, start_from: &StateSource) {
+    fn begin_generation(
+        &mut self,
+        generation: Generation,
+        placement: &Placement,
+        start_from: &StateSource,
+        last_step: Option<Step>,
+    ) {
         let start = start_from.step();
         self.accept_unchecked_steps(start_from);
 
@@ -229,6 +236,12 @@ impl JournalState {
 
         // The new generation repeats the steps after its start.
         self.forget_steps_after(start);
+        if let Some(last) = last_step {
+            self.stretches.retain(|stretch| stretch.from < start);
+            self.stretches.push(Stretch { from: start, last });
+            self.was_stretched = true;
+        }
+
         self.start_from = Some(start_from.clone());
         let members = placement.devices.iter().map(|placed| placed.device.clone());
         self.last_placed
@@ -240,6 +253,7 @@ impl JournalState {
         self.ledger.truncate_after(after);
         self.skipped.retain(|step| *step <= after);
         self.heads.retain(|step, _| *step <= after);
+        self.stretches.retain(|stretch| stretch.from <= after);
 
         if self
             .rollbacks
@@ -249,6 +263,24 @@ impl JournalState {
         {
             self.rollbacks.undone = None;
         }
+    }
+
+    fn extend(&mut self, from: Step, recipe: &Recipe) {
+        self.recipe = Some(recipe.clone());
+        self.extended.push(from);
+        self.forget_deadline();
+
+        // It was the run's result, and the run cannot go back before it.
+        self.last_agreed = self.last_agreed.max(from);
+        self.rollbacks.undone = None;
+        self.reopen();
+        self.start_from = None;
+    }
+
+    /// A new recipe has a schedule of its own.
+    fn forget_deadline(&mut self) {
+        self.deadline = None;
+        self.stretches.clear();
     }
 
     fn resume(&mut self, from: Option<Step>) {
@@ -316,6 +348,11 @@ impl JournalState {
         for placed in &self.placement.devices {
             self.outdated.remove(&placed.device);
         }
+    }
+
+    /// Whether a step that is repeated may get other slices or other rates, and so another result.
+    pub fn may_repeat_differently(&self) -> bool {
+        self.is_elastic || self.was_stretched
     }
 
     /// Whether no generation may start from the state of this device.

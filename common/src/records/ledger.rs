@@ -17,13 +17,14 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::counted;
-use crate::ids::{Generation, Rank, Step};
+use crate::ids::{Generation, Rank, Step, Timestamp};
 use crate::protocol::machine::ObjectVersions;
 use crate::protocol::pace::Goodput;
 use crate::protocol::placement::Placement;
 use crate::protocol::report::ReplacedFile;
 use crate::protocol::verification::MismatchReport;
 use crate::recipe::sampler::DistributedSampler;
+use crate::recipe::schedule::Stretch;
 use crate::records::undone::UndoneStates;
 pub use samples::{SAMPLES_FILE, SampleAuditReport, SampleCheck, SampleLine};
 
@@ -97,6 +98,12 @@ pub struct RunLedger {
     /// Steps from which the finished run trained on with a longer schedule.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub extended: Vec<Step>,
+    /// The time by which the run is to end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<Deadline>,
+    /// How the schedule was fitted to deadlines, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stretches: Vec<Stretch>,
     /// Vector instructions with which the steps were computed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instruction_set: Option<String>,
@@ -128,6 +135,15 @@ pub struct RunLedger {
     /// Present once steps were undone, or an elastic run has regrouped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undone: Option<UndoneStates>,
+}
+
+/// The time by which a run is to be finished.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Deadline {
+    pub at: Timestamp,
+    pub set_at: Timestamp,
+    /// The last option that set a deadline, such as `--time 8h`. Repeating it changes nothing.
+    pub option: Option<String>,
 }
 
 /// Weights that a run was given, by `--init` or by `m2t import`.

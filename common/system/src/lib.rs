@@ -1,5 +1,5 @@
 //! What all programs need from Linux: the processor's cores and instructions, stop signals, the death of their parent,
-//! file locks, synced folders, private files, and addresses to listen on.
+//! file locks, synced folders, private files, addresses to listen on, and local time.
 
 mod clock;
 mod disk;
@@ -9,6 +9,7 @@ mod privacy;
 mod processor;
 mod replace_file;
 mod stop_signals;
+mod time_budget;
 
 pub use clock::Clock;
 pub use disk::{WriteBack, disk_advice, free_bytes, is_disk_full, is_same_disk, parse_size, paths_in};
@@ -20,3 +21,4 @@ pub use privacy::{Privacy, make_private_folder, privacy};
 pub use processor::{core_pool, has_bfloat16, instruction_set, n_cores};
 pub use replace_file::{draft_in, folder_of, replace_file, replace_own_file, sync_folder};
 pub use stop_signals::{PARENT_ENV_VAR, follow_parent, on_stop_request, stop_signals};
+pub use time_budget::{TimeBudget, time_of_day};

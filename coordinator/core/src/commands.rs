@@ -1,4 +1,4 @@
-//! Operator commands: begin, pause, resume and stop the run; drain, readmit and dismiss a machine.
+//! Operator commands: begin, pause, resume and stop the run, and set its deadline; drain, readmit and dismiss a machine.
 //!
 //! A pause is journalled, and not only a phase, because it must outlast whatever happens next. A paused run
 //! stays paused when its coordinator restarts. A run that is regrouping pauses as soon as its state is saved.
@@ -33,6 +33,10 @@ impl Core {
             OperatorCommand::Elastic if !self.journal.is_elastic => {
                 self.reply_after(JournalRecord::Elastic, reply);
             }
+            OperatorCommand::Deadline(within) => {
+                let deadline = Some(self.deadline_in(within));
+                self.reply_after(JournalRecord::Deadline { deadline }, reply);
+            }
             OperatorCommand::Resume => self.reply_after(JournalRecord::Resumed, reply),
             OperatorCommand::ResumeFrom(step) => self.reply_after(JournalRecord::ResumedFrom { step }, reply),
             OperatorCommand::Readmit(machine) => {
@@ -62,6 +66,7 @@ impl Core {
             OperatorCommand::Readmit(machine) => self.readmit(&machine),
             OperatorCommand::Dismiss(machine) => self.stop_awaiting(&machine),
             OperatorCommand::Begin => self.stop_waiting(),
+            OperatorCommand::Deadline(_) => self.deadline_changed(),
             OperatorCommand::Elastic => {}
         }
     }
@@ -111,6 +116,7 @@ impl Core {
                 Err(CommandRefused::NotLost { machine, lost })
             }
             OperatorCommand::Begin => self.validate_begin(),
+            OperatorCommand::Deadline(within) => self.validate_deadline(within),
             OperatorCommand::Elastic if self.keeps_state_in_memory() => Ok(CommandAccepted::Elastic),
             OperatorCommand::Elastic => Err(CommandRefused::CannotBeElastic),
         }

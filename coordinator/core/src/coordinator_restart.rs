@@ -28,6 +28,7 @@ impl Core {
         // Cannot fail: the same recipe accepted the data set before it was journalled.
         let plan = data.and_then(|data| self.settings.recipe.plan(data.n_samples).ok());
         self.progress.plan = plan;
+        self.follow_stretches();
     }
 
     /// Handles the first input: compares the journal with the output folder.
@@ -65,6 +66,7 @@ impl Core {
         if self.settings.recipe.run.elastic && !self.journal.is_elastic {
             self.persist(JournalRecord::Elastic);
         }
+        self.begin_time_budget();
 
         // Pretrained weights are a checkpoint of step 0.
         if fresh && self.progress.committed.0 == 0 {

@@ -233,6 +233,7 @@ impl Core {
             };
             self.persist(JournalRecord::Data(info.clone()));
             self.progress.plan = Some(plan);
+            self.follow_stretches();
             self.notify(notice);
         }
 

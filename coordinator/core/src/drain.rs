@@ -79,8 +79,8 @@ impl Core {
         has_source && staying.len() >= self.n_needed()
     }
 
-    /// Starts a drain if the run is to stop or pause, or if a machine of the group leaves. Otherwise
-    /// lets the group grow.
+    /// Starts a drain if the run is to stop or pause, if a machine of the group leaves, or if the run needs another length.
+    /// Otherwise lets the group grow.
     pub(crate) fn settle_training(&mut self) {
         let leaving = self.members.leaving();
         let going = leaving.iter().chain(self.journal.set_aside.keys());
@@ -104,6 +104,8 @@ impl Core {
             } else {
                 DrainReason::SetAside
             }
+        } else if self.budget.is_off_schedule {
+            DrainReason::Retime
         } else {
             return self.settle_growth();
         };
@@ -181,6 +183,10 @@ impl Core {
         if !self.journal.is_ended() {
             self.persist(JournalRecord::Ended);
         }
+        if let Some(refusal) = self.budget.refusal.take() {
+            return self.fail(refusal);
+        }
+
         let resume_from = self.journal.start_step();
         self.phase.stop(resume_from);
         self.end(Notice::Stopped { resume_from });

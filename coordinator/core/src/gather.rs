@@ -224,10 +224,12 @@ impl Core {
         self.record_arithmetic(&placement);
         self.refuse_other_arithmetic();
 
+        let last_step = self.retime(&placement, start);
         self.persist(JournalRecord::Generation {
             generation,
             placement,
             start_from: start_from.clone(),
+            last_step,
         });
 
         self.rewind(start);
@@ -269,7 +271,7 @@ impl Core {
     fn is_all_on_disk(&self) -> bool {
         let n_samples = self.data().map(|info| info.n_samples);
         let plan = n_samples.and_then(|n_samples| self.settings.recipe.plan(n_samples).ok());
-        let last = plan.map(|plan| Step(plan.schedule.total_steps));
+        let last = plan.map(|plan| Step(plan.stretched(&self.journal.stretches).schedule.total_steps));
         self.last_on_disk(last).is_some()
     }
 

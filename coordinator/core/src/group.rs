@@ -6,6 +6,7 @@ use std::ops::Range;
 use m2t_common::protocol::machine::{GroupSpec, StateSource, StopRequest};
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::report::{LoaderStage, Rendezvous, StepReport};
+use m2t_common::recipe::schedule::Stretch;
 use m2t_common::records::journal::JournalState;
 use m2t_common::{DeviceId, Generation, MachineName, Placement, Step};
 
@@ -23,6 +24,7 @@ pub(crate) struct LiveGroup {
     start_digest: Option<String>,
     is_start_evaluated: bool,
     n_mismatches: u64,
+    stretches: Vec<Stretch>,
     /// `None` until the first device reports it.
     pub(crate) rendezvous: Option<Rendezvous>,
     /// Digest of the run's final state; `None` until a device has done the last step.
@@ -132,6 +134,7 @@ impl LiveGroup {
             start_digest,
             is_start_evaluated,
             n_mismatches: journal.checks.n_faults(),
+            stretches: journal.stretches.clone(),
             rendezvous: None,
             final_digest: None,
             speeds: SpeedWindow::default(),
@@ -194,6 +197,7 @@ impl LiveGroup {
             start_digest: self.start_digest.clone(),
             is_start_evaluated: self.is_start_evaluated,
             n_mismatches: self.n_mismatches,
+            stretches: self.stretches.clone(),
             rendezvous: self.rendezvous.clone(),
             stop_request,
         }

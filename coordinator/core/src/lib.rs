@@ -31,8 +31,8 @@
 //! ```
 //! - **Draining:** all devices stop after the same step. They write a checkpoint if the run stops or
 //!   pauses, if too many files are damaged, or if too few devices remain. Otherwise they keep the state in
-//!   memory, because a machine leaves or is set aside, or because the batch is split again. The run's last step ends
-//!   with a drain, too.
+//!   memory, because a machine leaves or is set aside, because the batch is split again, or because a deadline
+//!   calls for another length. The run's last step ends with a drain, too.
 //! - **Paused** replaces Gathering for as long as the run is to be paused.
 //! - **Failed:** every machine is set aside, because its trainers keep failing by themselves; or more files are
 //!   damaged than the recipe allows; or every state is lost from which the run reaches its result (see `first_state`).
@@ -68,6 +68,7 @@ mod durability;
 mod effect;
 mod evaluations;
 mod first_state;
+mod forecast;
 mod gather;
 mod goodput;
 mod group;
@@ -105,6 +106,7 @@ mod survivors;
 mod tally;
 #[cfg(test)]
 mod tests;
+mod time_budget;
 mod unequal_gpus;
 mod verification;
 mod versions;
@@ -145,6 +147,7 @@ use rollback::RollbackStage;
 use roster::RollCall;
 use samples::PendingSamples;
 use stop_requests::RequestedStop;
+use time_budget::TimeBudget;
 
 /// The state machine. The crate's documentation describes how to drive it.
 ///
@@ -166,6 +169,7 @@ pub struct Core {
     regroup: Regroup,
     rollback: RollbackStage,
     balance: Balance,
+    budget: TimeBudget,
     goodput: GoodputCounter,
     links: Links,
     evaluations: Evaluations,
@@ -188,6 +192,7 @@ impl Core {
     ) -> Result<Self, ResumeError> {
         let journal = Journal::replay(records);
         resume::check(&journal, &settings.recipe)?;
+        resume::check_deadline(&journal, settings.deadline.as_ref())?;
 
         let mut core = Self {
             run_id: run_id(&settings.output, &settings.probe, &settings.recipe),
@@ -203,6 +208,7 @@ impl Core {
             regroup: Regroup::default(),
             rollback: RollbackStage::Idle,
             balance: Balance::default(),
+            budget: TimeBudget::default(),
             goodput: GoodputCounter::default(),
             links: Links::default(),
             evaluations: Evaluations::default(),
@@ -231,6 +237,8 @@ impl Core {
             ledger: self.journal.ledger.clone(),
             replaced: self.journal.damaged.values().cloned().collect(),
             extended: self.journal.extended.clone(),
+            deadline: self.journal.deadline.clone(),
+            stretches: self.journal.stretches.clone(),
             instruction_set: self.journal.instruction_set.clone(),
             libtorch: self.journal.libtorch.clone(),
             skipped: self.journal.skipped.iter().copied().collect(),
@@ -321,6 +329,7 @@ impl Core {
         if self.phase.name() == PhaseName::Training {
             self.settle_data();
             self.settle_speeds();
+            self.settle_time_budget();
             self.settle_training();
         }
 

@@ -10,7 +10,7 @@ use m2t_common::protocol::report::{CheckpointCost, ReplacedFile};
 use m2t_common::quality::evaluation::{Evaluation, context_clause};
 use m2t_common::quality::verdict::{Outset, Verdict};
 use m2t_common::records::journal::{Ruling, RulingKind};
-use m2t_common::{DeviceId, Generation, MachineName, Step, counted, some_of};
+use m2t_common::{DeviceId, Generation, MachineName, Step, counted, some_of, span};
 
 use crate::reason::{DrainReason, EndCause, FailedLink, JoinRefusal, LossCause, RunFailure, list, start_of};
 use crate::regroup_timing::RegroupTiming;
@@ -155,6 +155,19 @@ pub enum Notice {
     Rebalanced {
         percent: u64,
         standing_by: Vec<DeviceId>,
+    },
+    #[error("the run has {} left until its deadline, so its measured speed decides its length", span(*left))]
+    Timed { left: Duration },
+    #[error(
+        "the deadline has passed, so the run lowers its learning rate in a few steps and ends; \
+         another --time or --until sets a new deadline"
+    )]
+    PastDeadline,
+    #[error("at {step_time:.2?} per step, the schedule now ends at step {last}, {}", punctuality(*late_by))]
+    Retimed {
+        last: Step,
+        step_time: Duration,
+        late_by: Duration,
     },
     #[error("checkpoint {name} was not used, because its steps were undone")]
     UndoneCheckpoint { name: CheckpointName },
@@ -310,8 +323,16 @@ fn describe_command(command: &OperatorCommand) -> String {
         OperatorCommand::Readmit(machine) => format!("readmitted machine {machine}"),
         OperatorCommand::Dismiss(machine) => format!("dismissed the lost machine {machine}"),
         OperatorCommand::Elastic => "turned elastic batches on".to_owned(),
+        OperatorCommand::Deadline(within) => format!("gave the run {} to end", span(*within)),
         OperatorCommand::Begin => "let the run begin with the devices that it has".to_owned(),
     }
+}
+
+fn punctuality(late_by: Duration) -> String {
+    if late_by.is_zero() {
+        return "before the deadline".to_owned();
+    }
+    format!("about {} after the deadline", span(late_by))
 }
 
 fn too_slow(devices: &[DeviceId]) -> String {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use m2t_common::protocol::machine::{Hello, Peer, RunOutcome, StateSource};
-use m2t_common::{DeviceId, Generation, MachineName, Step, some_of};
+use m2t_common::{DeviceId, Generation, MachineName, Step, some_of, span};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JoinRefusal {
@@ -181,6 +181,8 @@ pub enum DrainReason {
     Grow,
     #[error("another split of the batch suits the devices better")]
     Rebalance,
+    #[error("the deadline calls for another length of the run")]
+    Retime,
     #[error("the last step is done")]
     LastStep,
     #[error("too many files are damaged")]
@@ -216,6 +218,12 @@ pub enum RunFailure {
          put such a checkpoint back into checkpoints/, or use another output folder"
     )]
     ExtensionLost { from: Step },
+    #[error(
+        "the deadline is too near: the run needs at least {} at its measured speed, and was given {}; \
+         repeat the command with more time or more devices",
+        span(*needed), span(*given)
+    )]
+    TooLittleTime { given: Duration, needed: Duration },
 }
 
 impl RunFailure {
@@ -224,6 +232,7 @@ impl RunFailure {
             Self::Refused { .. }
             | Self::WeightsLost { .. }
             | Self::ImportLost
+            | Self::TooLittleTime { .. }
             | Self::ExtensionLost { .. } => RunOutcome::Refused,
             Self::AllSetAside { .. } | Self::TooDamaged { .. } => RunOutcome::Failed,
         }

@@ -165,8 +165,8 @@ impl Core {
         });
 
         // A group that is only placed again has lost nothing that could be replaced.
-        let is_planned =
-            self.phase.drains_for(DrainReason::Grow) || self.phase.drains_for(DrainReason::Rebalance);
+        let planned = [DrainReason::Grow, DrainReason::Rebalance, DrainReason::Retime];
+        let is_planned = planned.into_iter().any(|why| self.phase.drains_for(why));
         let replace_wait = if is_planned && matches!(cause, EndCause::Drained { .. }) {
             Duration::ZERO
         } else {

@@ -1,9 +1,11 @@
 //! Which recipes continue a run.
 
 use m2t_common::records::journal::JournalState;
+use m2t_common::records::ledger::Deadline;
 use m2t_common::{Recipe, Step};
 
 use crate::JournalRecord;
+use crate::time_budget::new_deadline;
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ResumeError {
@@ -20,6 +22,8 @@ pub enum ResumeError {
         "the run is at step {done}, and the new schedule ends at step {total}; --extend needs more epochs or steps"
     )]
     NotLonger { done: Step, total: u64 },
+    #[error("the time of --until has passed; give a later one")]
+    PastDeadline,
 }
 
 fn describe(differences: &[(String, String, String)]) -> String {
@@ -122,6 +126,14 @@ pub(crate) fn check(journal: &JournalState, recipe: &Recipe) -> Result<(), Resum
     let has_state = is_on_disk || !journal.is_ended() || journal.ledger.end() > Step(0);
     match &journal.recipe {
         Some(then) if has_state => ResumeError::check(recipe, then),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses a new deadline that had passed when it was given.
+pub(crate) fn check_deadline(journal: &JournalState, given: Option<&Deadline>) -> Result<(), ResumeError> {
+    match new_deadline(journal, given) {
+        Some(new) if new.at <= new.set_at && journal.finished.is_none() => Err(ResumeError::PastDeadline),
         _ => Ok(()),
     }
 }

@@ -119,6 +119,7 @@ impl Core {
         self.out.push(Effect::TruncateAfter { after: to });
         self.evaluations.truncate_after(to);
         self.progress.rewind(to);
+        self.follow_stretches();
     }
 
     /// Returns whether the shell was asked to restore the undone steps up to `step`.
@@ -155,6 +156,7 @@ impl Core {
         }
 
         self.persist(JournalRecord::Restored { checkpoints });
+        self.follow_stretches();
 
         let upto = self.journal.start_step();
         self.progress.restore(upto, self.out.now);

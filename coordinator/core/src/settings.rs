@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use m2t_common::Recipe;
 use m2t_common::recipe::timeouts::RunTimeouts;
+use m2t_common::records::ledger::Deadline;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct CoreSettings {
@@ -15,6 +16,8 @@ pub struct CoreSettings {
     pub min_devices: u32,
     /// How long a regroup waits for replacements before it continues with fewer devices.
     pub replace_wait: Duration,
+    /// Of `--time` or `--until`.
+    pub deadline: Option<Deadline>,
     /// The data folder, at the same path on every machine.
     pub data: PathBuf,
     pub output: PathBuf,

@@ -26,11 +26,14 @@ impl Core {
         let folder = self.settings.output.file_name().unwrap_or_default();
         let evaluation = self.phase.group().and(self.evaluations.running);
         let judgement = self.judgement();
+        let at = self.out.wall_time(self.out.now);
+        let progress = self.progress.plan.as_ref().map(|plan| self.run_progress(plan));
+        let remaining = progress.as_ref().and_then(|progress| progress.remaining);
 
         Status {
             experiment: self.settings.recipe.name.clone(),
             name: folder.to_string_lossy().into_owned(),
-            at: self.out.wall_time(self.out.now),
+            at,
             phase: self.phase.name(),
             reason: self.reason(),
             paused_by: self.journal.paused_by,
@@ -48,7 +51,9 @@ impl Core {
             is_elastic: self.journal.is_elastic,
             elastic_gain: self.elastic_gain(),
             goodput: self.goodput(),
-            progress: self.progress.plan.as_ref().map(|plan| self.run_progress(plan)),
+            deadline: self.journal.deadline.as_ref().map(|deadline| deadline.at),
+            ends_at: remaining.map(|remaining| at.after(remaining)),
+            progress,
             checkpoint: self.journal.newest_checkpoint().cloned(),
             mirror: None,
             verification: self.verification_status(),
@@ -217,7 +222,7 @@ impl Core {
             images_per_second: moving.map_or(0.0, |latest| latest.images_per_second),
             data_wait: moving.map_or(0.0, |latest| latest.data_wait),
             bottleneck: moving.and_then(|latest| latest.bottleneck),
-            remaining,
+            remaining: self.timed_remaining().or(remaining),
             replaced: self.journal.damaged.len() as u64,
         }
     }

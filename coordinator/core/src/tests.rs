@@ -24,6 +24,7 @@ mod spools;
 mod stop_requests;
 mod survey;
 mod text;
+mod time_budget;
 mod training;
 mod verification;
 mod versions;
@@ -57,6 +58,7 @@ fn settings(min_devices: u32) -> CoreSettings {
         start_devices: min_devices,
         min_devices,
         replace_wait: Duration::ZERO,
+        deadline: None,
         data: "/data".into(),
         output: "/output".into(),
         probe: "probe".into(),

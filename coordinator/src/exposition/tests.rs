@@ -85,6 +85,8 @@ fn status() -> Status {
         speed_share: None,
         is_elastic: false,
         elastic_gain: Some(1.5),
+        deadline: Some(Timestamp(1_790_000_900_000)),
+        ends_at: Some(Timestamp(1_790_000_880_000)),
         goodput: Some(m2t_common::protocol::pace::Goodput {
             trained: 900,
             missing: 60,

@@ -38,6 +38,7 @@ fn begun(more: &[JournalRecord]) -> TempDir {
             generation: Generation(1),
             placement: Placement::default(),
             start_from: StateSource::Initial,
+            last_step: None,
         },
     ];
     journal.append(&records).unwrap();

@@ -27,7 +27,7 @@ const LISTENS: Duration = Duration::from_millis(200);
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
 /// Methods to call. `Stop` is missing, because the coordinator would obey.
-const PATHS: [&str; 12] = [
+const PATHS: [&str; 13] = [
     "/m2t.v1.Coordinator/Attach",
     "/m2t.v1.Coordinator/Attach",
     "/m2t.v1.Coordinator/Attach",
@@ -38,6 +38,7 @@ const PATHS: [&str; 12] = [
     "/m2t.v1.Control/Readmit",
     "/m2t.v1.Control/Dismiss",
     "/m2t.v1.Control/Elastic",
+    "/m2t.v1.Control/SetDeadline",
     "/grpc.health.v1.Health/Check",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];

@@ -50,6 +50,7 @@ impl Run {
             start_devices: 1,
             min_devices: 1,
             replace_wait: Duration::ZERO,
+            deadline: None,
             data: "/data".into(),
             output: "/output".into(),
             probe: "42".to_owned(),
@@ -185,8 +186,9 @@ fn live(wholes: &[Whole], number: u64) -> u64 {
                     OperatorCommand::Dismiss("b".parse().unwrap()),
                     OperatorCommand::Begin,
                     OperatorCommand::Elastic,
+                    OperatorCommand::Deadline(Duration::from_millis(u64::MAX >> (i % 64))),
                 ];
-                let command = command[draw.below(7) as usize].clone();
+                let command = command[draw.below(8) as usize].clone();
                 run.feed(Input::Command {
                     request: RequestId(i),
                     command,

@@ -4,6 +4,7 @@ use m2t_common::protocol::machine::{
     Assignment, DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, ObjectVersions, Peer, Probe,
     RunOutcome, StopRequest, ToMachine, Welcome, Work,
 };
+use m2t_common::recipe::schedule::Stretch;
 use m2t_common::{DeviceIndex, Generation};
 
 use super::{Field, enumeration, message, name, one_of, value, wrapper};
@@ -110,7 +111,9 @@ message!(
         start_digest,
         is_start_evaluated,
         n_mismatches,
+        stretches,
         start_from
     }
 );
+message!(Stretch = Stretch { from, last });
 enumeration!(StopRequest = Boundary { Stop; Continue = GoOn, Quiesce = Hold });

@@ -278,7 +278,7 @@ message!(Status = RunStatus {
     experiment, phase, reason, generation, world, batch_per_rank, min_devices, waits, machines, progress, checkpoint,
     events, evaluations, name, measures, verdicts, paused_by, is_evaluating, mirror, comparison, teacher_pass,
     closeness, evaluated_share, verification, mismatches, lost_machines, speed_share, is_elastic, elastic_gain, goodput;
-    at = at_unix_ms
+    at = at_unix_ms, deadline = deadline_unix_ms, ends_at = ends_at_unix_ms
 });
 
 message!(

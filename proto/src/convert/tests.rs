@@ -309,6 +309,10 @@ fn group() -> GroupSpec {
         start_digest: Some("digest".to_owned()),
         is_start_evaluated: true,
         n_mismatches: 2,
+        stretches: vec![m2t_common::recipe::schedule::Stretch {
+            from: Step(2),
+            last: Step(90),
+        }],
         placement: Placement {
             devices: vec![placed("a", &[0, 1]), placed("b", &[2])],
         },
@@ -429,6 +433,8 @@ fn status(phase: PhaseName) -> Status {
         speed_share: Some(0.5),
         is_elastic: true,
         elastic_gain: Some(1.5),
+        deadline: Some(Timestamp(1_790_000_900_000)),
+        ends_at: Some(Timestamp(1_790_000_880_000)),
         goodput: Some(m2t_common::protocol::pace::Goodput {
             trained: 900,
             missing: 60,

@@ -247,6 +247,10 @@ fn to_machine() -> Vec<ToMachine> {
             start_digest: Some("digest".to_owned()),
             is_start_evaluated: true,
             n_mismatches: 2,
+            stretches: vec![m2t_common::recipe::schedule::Stretch {
+                from: Step(2),
+                last: Step(90),
+            }],
             placement: Placement {
                 devices: vec![placed(0, &[0, 1]), placed(1, &[2])],
             },

@@ -126,7 +126,7 @@ impl FakeGroup<'_> {
     }
 
     fn step_on(&mut self) -> Result<GenerationEnd, GroupExit> {
-        let plan = self.config.recipe.plan(self.config.n_samples);
+        let plan = self.config.plan();
         let plan = plan.map_err(anyhow::Error::from)?;
         let (mut step, mut state) = self.process.state.context("there is no state to start from")?;
         self.process.send(DeviceEvent::Ready { step })?;
@@ -260,7 +260,7 @@ impl FakeGroup<'_> {
         if self.config.recipe.run.ledger == LedgerDetail::Brief {
             return Ok(vec![]);
         }
-        let plan = self.config.recipe.plan(self.config.n_samples)?;
+        let plan = self.config.plan()?;
         let per_rank = u64::from(self.config.recipe.training.batch_per_rank);
 
         let mut parts = Vec::new();

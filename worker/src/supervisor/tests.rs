@@ -196,6 +196,7 @@ fn group(devices: &[DeviceId]) -> GroupSpec {
         start_digest: None,
         is_start_evaluated: false,
         n_mismatches: 0,
+        stretches: Vec::new(),
         placement: Placement::place(4, devices, &BTreeMap::new()).unwrap(),
         n_samples: 100,
         start_from: StateSource::Checkpoint(CheckpointName::new(Step(5))),

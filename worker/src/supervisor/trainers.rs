@@ -85,11 +85,13 @@ impl Supervisor {
                         run: folders.probe.clone(),
                         generation: self.generation,
                         data: checked.info.fingerprint.clone(),
+                        last_step: group.stretches.last().map(|stretch| stretch.last),
                     }),
                     start_from: group.start_from.clone(),
                     start_digest: group.start_digest.clone(),
                     is_start_evaluated: group.is_start_evaluated,
                     n_mismatches: group.n_mismatches,
+                    stretches: group.stretches.clone(),
                     address: self.address.ip(),
                 };
                 slot.start(start, group, &mut self.out);

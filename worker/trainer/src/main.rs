@@ -370,7 +370,7 @@ fn by_hand(
 ) -> anyhow::Result<()> {
     let hardware = Hardware::named(gpu, GpuSharing::Exclusive)?;
     let text = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
-    let config: GenerationConfig = serde_json::from_slice(&text)
+    let mut config: GenerationConfig = serde_json::from_slice(&text)
         .with_context(|| format!("{} is not a valid configuration", file.display()))?;
     anyhow::ensure!(
         config.placement.devices.len() == 1,
@@ -382,6 +382,7 @@ fn by_hand(
         let text = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
         let account: RunLedger = serde_json::from_slice(&text)
             .with_context(|| format!("{} is not the ledger.json of a run", file.display()))?;
+        config.stretches = account.stretches;
         for generation in replay::tasks(&config, &account.ledger)? {
             task.send(generation)?;
         }

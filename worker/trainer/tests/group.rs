@@ -72,6 +72,7 @@ impl Devices {
             start_digest: None,
             is_start_evaluated: false,
             n_mismatches: 0,
+            stretches: Vec::new(),
             generation: Generation(7),
             device: id(0),
             placement: Placement::place(4, &devices, &PreferredRanks::new()).unwrap(),

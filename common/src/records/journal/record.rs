@@ -11,7 +11,7 @@ use crate::protocol::placement::Slowdowns;
 use crate::protocol::report::{CheckpointReport, ReplacedFile};
 use crate::protocol::status::{LostMachine, PauseCause};
 use crate::protocol::verification::PassedCheck;
-use crate::records::ledger::InitialWeights;
+use crate::records::ledger::{Deadline, InitialWeights};
 use crate::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
 
 /// One line of the journal.
@@ -39,6 +39,9 @@ pub enum JournalRecord {
         generation: Generation,
         placement: Placement,
         start_from: StateSource,
+        /// If present, the rest of the schedule is stretched or compressed, so that it ends with this step.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        last_step: Option<Step>,
     },
     /// The newest generation is over and no device keeps its state. The next one starts from a checkpoint.
     Ended,
@@ -121,6 +124,10 @@ pub enum JournalRecord {
     Extended {
         from: Step,
         recipe: Box<Recipe>,
+    },
+    /// Replaces the deadline.
+    Deadline {
+        deadline: Option<Deadline>,
     },
     /// From now on, generations may cut the batch into other slices than its ranks.
     Elastic,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::JournalState;
 use crate::protocol::report::{CheckpointReport, ReplacedFile};
 use crate::protocol::verification::MismatchReport;
+use crate::recipe::schedule::Stretch;
 use crate::records::ledger::Ledger;
 use crate::records::undone::{Rollback, UndoneStates};
 use crate::{DeviceId, Generation, Step};
@@ -25,6 +26,7 @@ pub struct Undone {
     /// Oldest first.
     pub checkpoints: Vec<CheckpointReport>,
     ledger: Ledger,
+    stretches: Vec<Stretch>,
     heads: BTreeMap<Step, String>,
     skipped: BTreeSet<Step>,
     damaged: Vec<ReplacedFile>,
@@ -67,9 +69,12 @@ impl JournalState {
             .any(|rollback| rollback.has_undone(generation, step))
     }
 
-    /// An elastic run gets another state when it repeats a step, so each of its generations undoes the steps after its start.
+    /// If a run gets another state when it repeats a step, each of its generations undoes the steps after its start.
     fn all_rollbacks(&self) -> impl Iterator<Item = Rollback> {
-        let starts = self.starts.range(Generation(2)..).filter(|_| self.is_elastic);
+        let starts = self
+            .starts
+            .range(Generation(2)..)
+            .filter(|_| self.may_repeat_differently());
         let replacements = starts.map(|(next, start)| Rollback {
             generation: Generation(next.0 - 1),
             to: *start,
@@ -124,6 +129,7 @@ impl JournalState {
         self.cut_after(undone.after, None);
 
         self.ledger.clone_from(&undone.ledger);
+        self.stretches.clone_from(&undone.stretches);
         self.heads.extend(undone.heads.clone());
         self.skipped.clone_from(&undone.skipped);
         self.forget_steps_after(last.step);
@@ -150,6 +156,7 @@ impl JournalState {
             after: to,
             checkpoints: checkpoints.map(|(_, report)| report).collect(),
             ledger: self.ledger.clone(),
+            stretches: self.stretches.clone(),
             heads: self.heads.clone(),
             skipped: self.skipped.clone(),
             damaged: damaged

@@ -12,7 +12,7 @@ use m2t_common::recipe::EncoderKind;
 use super::{Story, found, report};
 use crate::DiskState;
 
-fn evaluation(step: u64, method: Method, n_correct: u64) -> Evaluation {
+pub(super) fn evaluation(step: u64, method: Method, n_correct: u64) -> Evaluation {
     Evaluation {
         step: Step(step),
         encoder: EncoderKind::Teacher,

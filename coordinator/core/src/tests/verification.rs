@@ -107,6 +107,7 @@ fn written_by(generation: u64, step: u64) -> FoundCheckpoint {
         run: "probe".into(),
         generation: Generation(generation),
         data: "f".into(),
+        last_step: None,
     });
     FoundCheckpoint {
         origin,

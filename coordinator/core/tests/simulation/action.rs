@@ -63,6 +63,8 @@ pub(crate) enum Action {
     Order(u8),
     Begin,
     Elastic,
+    /// Gives the run this many seconds to end.
+    Deadline(u64),
     /// Makes a device five times as slow, or fast again.
     ToggleSpeed(u8),
     /// Leaves a device memory for one rank only.
@@ -120,8 +122,9 @@ const FAULTS: [(u64, Make); 8] = [
 ];
 
 /// What operators do to a cluster. A new command belongs here.
-const OPERATIONS: [(u64, Make); 13] = [
+const OPERATIONS: [(u64, Make); 14] = [
     (2, |_, _| Action::Elastic),
+    (1, |_, draw| Action::Deadline(1 + draw.below(12))),
     (2, |index, _| Action::ToggleSpeed(index)),
     (1, |index, _| Action::ShrinkMemory(index)),
     (8, |_, draw| Action::ResumeFrom(draw.below(8) * 3)),

@@ -29,6 +29,7 @@
 //! | `reload` | a core rebuilt from the journal knows what the running one knows |
 //! | `result_kept` | a whole checkpoint is set aside only after a rollback of its generation, or a fault |
 //! | `run_needed` | no run fails while enough healthy devices are connected |
+//! | `schedule` | a generation has one schedule, and the ledger names the rates of every step |
 //! | `set_aside` | a machine that was set aside joins no generation, except to save the only state |
 //! | `sound_unblamed` | only a device that has computed wrongly is blamed for that |
 //! | `spoilt_undone` | once a device is named, no state that it has spoilt in that cycle is a checkpoint or the result |
@@ -37,7 +38,7 @@
 //! | `whole_kept` | a checkpoint is deleted only when a newer one is found whole |
 //!
 //! `world` also checks `progress` (a repaired run finishes, even if one machine cannot write), `silence` (replies come to an
-//! end) and `stop_ends` (a stop ends within a bound, in every phase).
+//! end), `one_schedule` (no state in memory passes for one with other rates) and `stop_ends` (a stop ends within a bound, in every phase).
 
 mod assignments;
 mod checkpoint_kept;
@@ -65,6 +66,7 @@ mod ranks;
 mod reload;
 mod result_kept;
 mod run_needed;
+mod schedule;
 mod set_aside;
 mod sound_unblamed;
 mod spoilt_undone;
@@ -78,7 +80,7 @@ use crate::observed::{Event, Observed};
 /// Checks an event before it is added to what was observed.
 type Check = fn(&Observed, &Event<'_>) -> Result<(), String>;
 
-pub(crate) const ALL: [(&str, Check); 33] = [
+pub(crate) const ALL: [(&str, Check); 34] = [
     ("assignments", assignments::check),
     ("checkpoint_kept", checkpoint_kept::check),
     ("checkpoint_verified", checkpoint_verified::check),
@@ -106,6 +108,7 @@ pub(crate) const ALL: [(&str, Check); 33] = [
     ("reload", reload::check),
     ("result_kept", result_kept::check),
     ("run_needed", run_needed::check),
+    ("schedule", schedule::check),
     ("set_aside", set_aside::check),
     ("sound_unblamed", sound_unblamed::check),
     ("spoilt_undone", spoilt_undone::check),

@@ -73,7 +73,8 @@ pub(crate) enum Mutation {
 }
 
 /// Every mutation, and the invariant that must catch it.
-const CAUGHT_BY: [(Mutation, &str); 41] = [
+const CAUGHT_BY: [(Mutation, &str); 42] = [
+    (Mutation::Operation(OperationBug::ReportsPlannedRates), "schedule"),
     (
         Mutation::Operation(OperationBug::MisdatesCheckpoints),
         "result_kept",
@@ -182,7 +183,8 @@ impl Mutation {
             Self::LeavesUnanswered => effects.retain(|effect| !matches!(effect, Effect::Reply { .. })),
             Self::Storage(bug) => bug.tamper(seen, effects),
             Self::Verification(bug) => bug.tamper(seen, effects),
-            Self::ShowsTooFew | Self::HidesAnOutage | Self::TellsDeadlinesLate | Self::Operation(_) => {}
+            Self::Operation(bug) => bug.tamper(seen, effects),
+            Self::ShowsTooFew | Self::HidesAnOutage | Self::TellsDeadlinesLate => {}
         }
     }
 
@@ -323,6 +325,7 @@ impl Mutation {
                 generation,
                 placement,
                 start_from,
+                ..
             }) => {
                 if self == Self::SkipsAGeneration {
                     *generation = generation.next();

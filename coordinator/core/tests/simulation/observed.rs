@@ -1,5 +1,6 @@
 //! Observations from inputs and effects, independent of the core, so that the invariants need not trust it.
 
+mod schedule;
 mod stored;
 mod suspects;
 
@@ -10,6 +11,7 @@ use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::operator_command::OperatorCommand;
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::protocol::status::Status;
+use m2t_common::recipe::TrainingPlan;
 use m2t_common::recipe::sampler::DistributedSampler;
 use m2t_common::records::journal::RulingKind;
 use m2t_common::records::ledger::RunLedger;
@@ -17,6 +19,7 @@ use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName, Placement, Step
 use m2t_coordinator_core::{Effect, Input, JournalRecord, Notice, RequestId, StreamId};
 
 use crate::machine::DEVICES;
+use schedule::Schedules;
 use stored::Stored;
 use suspects::Suspects;
 
@@ -78,8 +81,7 @@ pub(crate) struct Over<'a> {
 pub(crate) struct Observed {
     /// Maps steps to positions in the data set.
     pub(crate) shards: DistributedSampler,
-    /// Last step of the run.
-    pub(crate) last: Step,
+    pub(crate) schedules: Schedules,
     /// Fewest devices that continue the run.
     pub(crate) min_devices: usize,
     pub(crate) placements: BTreeMap<Generation, Placement>,
@@ -95,7 +97,8 @@ pub(crate) struct Observed {
     pub(crate) metrics: Step,
     /// The newest generation when steps were last undone or restored.
     pub(crate) rolled_back: Generation,
-    pub(crate) is_elastic: bool,
+    /// Whether the run is elastic, or its schedule was stretched.
+    pub(crate) may_repeat_differently: bool,
     pub(crate) paused: bool,
     pub(crate) set_aside: BTreeSet<MachineName>,
     /// Open streams, and the machine at the other end.
@@ -124,10 +127,10 @@ pub(crate) struct Observed {
 }
 
 impl Observed {
-    pub(crate) fn new(shards: DistributedSampler, total: u64, min_devices: usize) -> Self {
+    pub(crate) fn new(plan: TrainingPlan, min_devices: usize) -> Self {
         Self {
-            shards,
-            last: Step(total),
+            shards: plan.sampler,
+            schedules: Schedules::new(plan.schedule),
             min_devices,
             placements: BTreeMap::new(),
             durable: Generation(0),
@@ -137,7 +140,7 @@ impl Observed {
             counted: Step(0),
             metrics: Step(0),
             rolled_back: Generation(0),
-            is_elastic: false,
+            may_repeat_differently: false,
             paused: false,
             set_aside: BTreeSet::new(),
             streams: BTreeMap::new(),
@@ -188,7 +191,12 @@ impl Observed {
         self.stored.fold(event, &self.streams);
         match event {
             Event::Started { journal, metrics } => {
-                let mut known = Self::new(self.shards, self.last.0, self.min_devices);
+                let plan = TrainingPlan {
+                    sampler: self.shards,
+                    schedule: self.schedules.planned.clone(),
+                };
+                let mut known = Self::new(plan, self.min_devices);
+                known.schedules.sent = std::mem::take(&mut self.schedules.sent);
                 known.suspects.verify_every = self.suspects.verify_every;
                 known.suspects.ever_wrong = std::mem::take(&mut self.suspects.ever_wrong);
                 *self = Self {
@@ -342,6 +350,7 @@ impl Observed {
 
     /// A trainer gives up its state when it joins another generation, or ends.
     fn fold_assignment(&mut self, stream: StreamId, assignment: &Assignment) {
+        self.schedules.fold(assignment);
         let Some(machine) = self.streams.get(&stream) else {
             return;
         };
@@ -373,7 +382,9 @@ impl Observed {
                 generation,
                 placement,
                 start_from,
+                last_step,
             } => {
+                self.may_repeat_differently |= last_step.is_some();
                 self.placements.insert(*generation, placement.clone());
                 self.counted = self.counted.min(start_from.step());
                 self.suspects.begin(placement, start_from);
@@ -439,10 +450,11 @@ impl Observed {
                 self.suspects.outdated.insert(device.clone());
                 self.survivors.remove(device);
             }
-            JournalRecord::Elastic => self.is_elastic = true,
+            JournalRecord::Elastic => self.may_repeat_differently = true,
             JournalRecord::Renewed => self.suspects.renew(self.placements.values().next_back()),
             JournalRecord::Run { .. }
             | JournalRecord::Speeds { .. }
+            | JournalRecord::Deadline { .. }
             | JournalRecord::Verified { .. }
             | JournalRecord::Mismatched(_)
             | JournalRecord::InitialWeights(_)
@@ -469,6 +481,7 @@ pub(crate) fn is_order(record: &JournalRecord) -> bool {
         record,
         JournalRecord::Paused
             | JournalRecord::Elastic
+            | JournalRecord::Deadline { .. }
             | JournalRecord::Resumed
             | JournalRecord::ResumedFrom { .. }
             | JournalRecord::Readmitted { .. }

@@ -35,6 +35,8 @@ pub(crate) struct Seen {
     /// Generations with elastic slices, and measurements that changed a placement.
     pub(crate) sliced: u64,
     pub(crate) rebalanced: u64,
+    /// Generations whose last step a deadline changed.
+    pub(crate) retimed: u64,
 }
 
 impl Seen {
@@ -61,5 +63,6 @@ impl Seen {
         self.restored += more.restored;
         self.sliced += more.sliced;
         self.rebalanced += more.rebalanced;
+        self.retimed += more.retimed;
     }
 }

@@ -76,14 +76,15 @@ impl Shell {
             start_devices: setting.min_devices,
             min_devices: setting.min_devices,
             replace_wait: setting.replace_wait,
+            deadline: None,
             data: "/data".into(),
             output: "/output".into(),
             probe: run.into(),
             version: "1".into(),
         };
         let core = Core::new(settings.clone(), Vec::new()).unwrap();
-        let shards = settings.recipe.plan(N_SAMPLES).unwrap().sampler;
-        let mut observed = Observed::new(shards, total, setting.min_devices as usize);
+        let plan = settings.recipe.plan(N_SAMPLES).unwrap();
+        let mut observed = Observed::new(plan, setting.min_devices as usize);
         observed.suspects.verify_every = every;
         Self {
             reloaded: (0, core.status()),
@@ -345,6 +346,7 @@ impl Shell {
                 self.seen.undecided += u64::from(notice.kind() == "results_without_majority");
             }
             Notice::Rebalanced { .. } => self.seen.rebalanced += 1,
+            Notice::Retimed { .. } => self.seen.retimed += 1,
             Notice::WentBack { .. } => self.seen.went_back += 1,
             Notice::CutOff { .. } => self.seen.cut_off += 1,
             Notice::Damaged { .. } => self.seen.damaged += 1,

@@ -77,6 +77,7 @@ impl Storage {
             run: self.run.to_owned(),
             generation,
             data: self.run.to_owned(),
+            last_step: None,
         });
         self.put(report, origin);
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use m2t_common::protocol::machine::{GroupSpec, StateSource, StopRequest};
 use m2t_common::protocol::report::{DeviceEvent, Rendezvous, StepReport};
+use m2t_common::recipe::schedule::Stretch;
 use m2t_common::{DeviceId, Generation, MachineName, Step};
 
 use crate::arithmetic::{Arithmetic, Outcome, Spoilers, digest, spoilers};
@@ -38,7 +39,10 @@ pub(crate) struct Shared {
 #[derive(Debug, Default)]
 pub(crate) struct Cluster {
     pub(crate) groups: BTreeMap<Generation, Shared>,
-    pub(crate) total: u64,
+    /// The length in the recipe.
+    total: u64,
+    /// Describes a state in memory that a generation took for its own, although it had other rates.
+    pub(crate) other_schedule: Option<String>,
     /// Devices that cannot read their data.
     pub(crate) without_data: BTreeSet<DeviceId>,
     pub(crate) slow: BTreeSet<DeviceId>,
@@ -63,6 +67,8 @@ pub(crate) struct Process {
     pub(crate) generation: Generation,
     /// Step of its state; `None` without a complete one.
     pub(crate) state: Option<u64>,
+    /// With which that state was computed.
+    stretches: Vec<Stretch>,
     spoilers: Spoilers,
     /// Whether it has reported in its generation that it cannot read its data.
     lacks_data: bool,
@@ -126,6 +132,13 @@ impl Cluster {
         }
     }
 
+    fn last_step(&self, group: &GroupSpec) -> u64 {
+        group
+            .stretches
+            .last()
+            .map_or(self.total, |stretch| stretch.last.0)
+    }
+
     fn is_cut(&self, group: &GroupSpec) -> bool {
         let has = |machine: &MachineName| group.placement.of_machine(machine).next().is_some();
         self.cut.iter().any(|(from, to)| has(from) && has(to))
@@ -138,6 +151,7 @@ impl Process {
             device: device.clone(),
             generation: Generation(0),
             state: None,
+            stretches: Vec::new(),
             spoilers: Spoilers::new(),
             lacks_data: false,
             retry_at: 0,
@@ -288,6 +302,18 @@ impl Process {
             return vec![DeviceEvent::Failed { reason }];
         }
         let step = group.start_from.step();
+        let is_past = |stretch: &&Stretch| stretch.from < step;
+        let is_alike = self
+            .stretches
+            .iter()
+            .filter(is_past)
+            .eq(group.stretches.iter().filter(is_past));
+        if self.state.is_some() && !is_alike {
+            let device = &self.device;
+            cluster.other_schedule = Some(format!("{device} brings {:?} to {group:?}", self.stretches));
+        }
+        self.stretches.clone_from(&group.stretches);
+
         let shared = cluster.groups.entry(self.generation).or_default();
         match &group.start_from {
             StateSource::Peer { .. } if self.state.is_some() => {}
@@ -305,11 +331,12 @@ impl Process {
 
     fn step(&mut self, group: GroupSpec, cluster: &mut Cluster) -> Vec<DeviceEvent> {
         let at = self.state.unwrap();
+        let last = cluster.last_step(&group);
         let shared = cluster.groups.entry(self.generation).or_default();
         if group.stop_request > StopRequest::Continue && shared.agreed.is_none() {
             shared.agreed = shared.at.values().max().map(|at| (*at, group.stop_request));
         }
-        let ends = at == cluster.total || shared.agreed.is_some_and(|(step, _)| step == at);
+        let ends = at == last || shared.agreed.is_some_and(|(step, _)| step == at);
         if ends {
             return self.end(group, at, cluster);
         }
@@ -368,14 +395,12 @@ impl Process {
 
     /// Commits the step after `at`, unless its check fails.
     fn commit(&mut self, group: GroupSpec, at: u64, cluster: &mut Cluster) -> Vec<DeviceEvent> {
+        let last = cluster.last_step(&group);
         let shared = cluster.groups.entry(self.generation).or_default();
         let compute = || {
-            cluster.arithmetic.step(
-                &group.placement,
-                at + 1,
-                at + 1 == cluster.total,
-                &shared.spoilers,
-            )
+            cluster
+                .arithmetic
+                .step(&group.placement, at + 1, at + 1 == last, &shared.spoilers)
         };
         let outcome = shared.outcomes.entry(at).or_insert_with(compute).clone();
         if let Some(mismatch) = outcome.mismatch {
@@ -424,8 +449,8 @@ impl Process {
         let shared = cluster.groups.entry(self.generation).or_default();
         let (broken, agreed) = (shared.broken, shared.agreed);
         let step = Step(at);
-        if at < cluster.total && agreed.is_some_and(|(_, stop_request)| stop_request == StopRequest::Quiesce)
-        {
+        let last = cluster.last_step(&group);
+        if at < last && agreed.is_some_and(|(_, stop_request)| stop_request == StopRequest::Quiesce) {
             return vec![DeviceEvent::Quiesced { step, broken: None }];
         }
         let mut event = Vec::new();
@@ -444,7 +469,7 @@ impl Process {
         }
         self.stage = Stage::Done;
         let state_digest = digest(at, &self.spoilers);
-        event.push(if at == cluster.total {
+        event.push(if at == last {
             DeviceEvent::Finished { step, state_digest }
         } else {
             DeviceEvent::Stopped { step }

@@ -33,6 +33,8 @@ pub(crate) struct World {
     setting: Setting,
     mutation: Option<Mutation>,
     powered_off: BTreeSet<usize>,
+    /// Whether steps take time, without which a run with a deadline would never end.
+    is_timed: bool,
     next_stream: u64,
     next_ticket: u64,
 }
@@ -50,6 +52,7 @@ impl World {
             setting: setting.clone(),
             mutation,
             powered_off: BTreeSet::new(),
+            is_timed: false,
             next_stream: 0,
             next_ticket: 0,
         };
@@ -79,6 +82,7 @@ impl World {
         }
 
         self.carry_out(action);
+        self.check_states();
         if self
             .shell
             .ended
@@ -149,6 +153,7 @@ impl World {
             }
             Action::ResumeFrom(step) => self.resume_from(Step(step)),
             Action::Elastic => self.ask(OperatorCommand::Elastic),
+            Action::Deadline(seconds) => self.set_deadline(seconds),
             Action::ToggleSpeed(index) => toggle(&mut self.cluster.slow, device_of(&self.machines, index)),
             Action::ShrinkMemory(index) => drop(self.cluster.small.insert(device_of(&self.machines, index))),
             Action::Begin => self.ask(OperatorCommand::Begin),
@@ -190,7 +195,10 @@ impl World {
                 return;
             }
             match self.shell.ended {
-                Some(RunOutcome::Finished) => return self.shell.over(&self.cluster),
+                Some(RunOutcome::Finished) => {
+                    self.check_states();
+                    return self.shell.over(&self.cluster);
+                }
                 Some(_) => self.restart(),
                 None => self.resume(),
             }
@@ -273,8 +281,8 @@ impl World {
         self.sync();
         idle &= self.network.is_empty();
         self.deliver_all();
-        if idle {
-            self.cluster.now += 500;
+        if idle || self.is_timed {
+            self.cluster.now += if idle { 500 } else { 100 };
             for machine in 0..self.machines.len() {
                 self.say(machine, vec![FromMachine::Heartbeat]);
             }

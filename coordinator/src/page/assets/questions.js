@@ -98,7 +98,7 @@ function timeLeft(status) {
   const left = status.progress?.remaining;
   if (isOver(status.phase) || status.phase === "paused") return capital(status.phase);
   if (status.phase !== "training" || !left) return "Not known yet";
-  return `${span(left)}${left > 3600 ? `, until ${day(status.at + left * 1000)}` : ""}`;
+  return `${span(left)}${left > 3600 || status.deadline ? `, until ${day(status.at + left * 1000)}` : ""}`;
 }
 
 function showFinish(status) {
@@ -119,7 +119,8 @@ function showFinish(status) {
 
   const epochs = Math.ceil(at.total_steps / at.steps_per_epoch);
   const steps = `${whole(at.step)} of ${whole(at.total_steps)} steps, ${(ratio * 100).toFixed(ratio < 0.1 ? 2 : 1)} %`;
-  say(byId("advance"), `${steps} · epoch ${Math.min(at.epoch + 1, epochs)} of ${epochs}`);
+  const deadline = status.deadline ? ` · deadline ${day(status.deadline)}` : "";
+  say(byId("advance"), `${steps} · epoch ${Math.min(at.epoch + 1, epochs)} of ${epochs}${deadline}`);
 }
 
 export function showAnswers(status) {

@@ -208,7 +208,9 @@ impl Trial<'_> {
         recipe.training.initial_blocks = InitialBlocks::Random;
         recipe.training.warm_start.frozen_steps = 0;
         let mut state = State::initial(&recipe, &[Rank(0)], self.device.device);
-        state.step = Step(self.schedule.total_steps / 2);
+        // Trials are compared with those of other generations, which may have other stretches.
+        let schedule = &self.schedule.stretched(&[]);
+        state.step = Step(schedule.total_steps / 2);
 
         let inputs = self.objective.generated_inputs(&recipe, self.device.device);
         if recipe.training.warm_start.encoder_statistics == EncoderStatistics::Fixed
@@ -219,10 +221,10 @@ impl Trial<'_> {
 
         let group = Arc::new(SingleDevice::default());
         let mut trainer = Trainer::new(&recipe, &[Rank(0)], &mut state, self.objective, group);
-        let attempt = trainer.attempt(&[inputs], self.schedule, StopRequest::Continue)?;
+        let attempt = trainer.attempt(&[inputs], schedule, StopRequest::Continue)?;
 
         if let Ok(reduced) = attempt.reduced {
-            trainer.commit(reduced, self.schedule);
+            trainer.commit(reduced, schedule);
         }
         Ok(read(&attempt.contributions[0], trainer.state()))
     }

@@ -34,7 +34,7 @@ impl<'a> GenerationContext<'a> {
         membership: &'a Arc<Membership>,
         events: &'a dyn EventSink,
     ) -> anyhow::Result<Self> {
-        let plan = config.recipe.plan(config.n_samples)?;
+        let plan = config.plan()?;
         let training = &config.recipe.training;
         let slice = |positions| Slice::new(positions, training.batch_per_rank);
         let by_device = config.placement.slices(training.batch_per_rank);

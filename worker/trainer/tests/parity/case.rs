@@ -169,6 +169,7 @@ impl Case {
             parameter_momentum: self.case.parameter_momentum,
             final_parameter_momentum: self.case.final_parameter_momentum.unwrap_or(1.0),
             statistics_momentum: self.case.statistics_momentum.unwrap_or(1.0),
+            stretching: None,
         }
     }
 

@@ -74,6 +74,7 @@ impl Run {
             start_digest: None,
             is_start_evaluated: false,
             n_mismatches: 0,
+            stretches: Vec::new(),
             generation: Generation(generation),
             device: id(device),
             placement: placement.clone(),

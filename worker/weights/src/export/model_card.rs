@@ -170,7 +170,8 @@ fn training_rows(manifest: &Manifest) -> String {
     let mut row = |name: &str, value: &str| rows += &format!("| {name} | {value} |\n");
 
     row("recipe", &recipe.name);
-    match recipe.training.length {
+    let timed = manifest.origin.as_ref().and_then(|origin| origin.last_step);
+    match timed.map_or(recipe.training.length, |last| Length::Steps(last.0)) {
         Length::Epochs(epochs) => row(
             "step",
             &format!("{step}, in a run of {}", counted(epochs, "epoch")),

@@ -9,9 +9,9 @@ pub(super) fn check(seen: &Observed, event: &Event<'_>) -> Result<(), String> {
         return Ok(());
     };
 
-    // An elastic run that repeats a step gets another state.
+    // Such a run that repeats a step gets another state.
     let mut later = seen.stored.starts.range(writer.next()..);
-    if seen.is_elastic && later.any(|(_, start)| start.step() < step) {
+    if seen.may_repeat_differently && later.any(|(_, start)| start.step() < step) {
         return Ok(());
     }
     holds(

@@ -11,6 +11,7 @@ pub(super) fn check(seen: &Observed, event: &Event<'_>) -> Result<(), String> {
         generation,
         placement,
         start_from,
+        ..
     })) = event
     else {
         return Ok(());

@@ -1,8 +1,10 @@
-//! Deliberate bugs that show only after a rollback, with a second run, or during a wait.
+//! Deliberate bugs that show only after a rollback, with a second run or a deadline, or during a wait.
 
-use m2t_common::Generation;
 use m2t_common::protocol::machine::FromMachine;
-use m2t_coordinator_core::Input;
+use m2t_common::{Generation, Step};
+use m2t_coordinator_core::{Effect, Input};
+
+use crate::observed::Observed;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OperationBug {
@@ -11,9 +13,19 @@ pub(crate) enum OperationBug {
     AdoptsAnyCheckpoint,
     TakesAnyTrainer,
     IgnoresInterruptions,
+    /// Writes the recipe's rates to the metrics of a stretched run.
+    ReportsPlannedRates,
 }
 
 impl OperationBug {
+    pub(super) fn tamper(self, seen: &Observed, effects: &mut [Effect]) {
+        for effect in effects {
+            if let (Self::ReportsPlannedRates, Effect::WriteMetrics(line)) = (self, effect) {
+                line.rates = seen.schedules.planned.at(Step(line.report.step.0 - 1));
+            }
+        }
+    }
+
     pub(super) fn distort(self, input: &mut Input) {
         match (self, input) {
             (Self::MisdatesCheckpoints, Input::Started(disk)) => {

@@ -43,6 +43,7 @@ impl Stored {
                 generation,
                 placement,
                 start_from,
+                ..
             })) => {
                 self.starts.insert(*generation, start_from.clone());
                 let listed = placement

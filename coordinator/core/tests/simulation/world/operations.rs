@@ -1,5 +1,7 @@
 //! What operators do beyond single commands: they wait for a stop, leave a run alone, and begin another on its workers.
 
+use std::time::Duration;
+
 use m2t_common::Step;
 use m2t_common::protocol::operator_command::OperatorCommand;
 use m2t_coordinator_core::Input;
@@ -63,6 +65,17 @@ impl World {
             && self.shell.has_durable_generation()
         {
             self.cluster.storage.copy_newest_of(&other.storage);
+        }
+    }
+
+    pub(super) fn set_deadline(&mut self, seconds: u64) {
+        self.is_timed = true;
+        self.ask(OperatorCommand::Deadline(Duration::from_secs(seconds)));
+    }
+
+    pub(super) fn check_states(&mut self) {
+        if let Some(what) = self.cluster.other_schedule.take() {
+            self.shell.fail("one_schedule", what);
         }
     }
 

@@ -174,6 +174,7 @@ fn start() -> GenerationConfig {
         start_digest: None,
         is_start_evaluated: false,
         n_mismatches: 0,
+        stretches: Vec::new(),
         generation: Generation(2),
         device: device(0),
         placement: Placement::place(1, &[device(0)], &PreferredRanks::new()).unwrap(),

@@ -464,6 +464,7 @@ fn an_earlier_generation_does_not_overwrite_the_checkpoint_of_a_later_one() {
             run: "run".into(),
             generation: m2t_common::Generation(generation),
             data: "data".into(),
+            last_step: None,
         });
         write(
             folder.path(),

@@ -1,0 +1,192 @@
+//! `--time` and `--until` as deadlines, and times of day in the local time zone.
+
+use std::time::Duration;
+
+use chrono::{DateTime, FixedOffset, Local, NaiveDateTime, NaiveTime, Offset, TimeZone};
+use m2t_common::Timestamp;
+use m2t_common::records::ledger::Deadline;
+
+use crate::Clock;
+
+/// Tells a coordinator when the command that started it was given, in milliseconds since 1970.
+const BEGAN_ENV_VAR: &str = "M2T_BEGAN";
+
+/// The value of `--time` or `--until`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TimeBudget {
+    pub deadline: Deadline,
+    /// The value for a program on another machine, whose time zone may differ.
+    portable: String,
+}
+
+impl TimeBudget {
+    /// Parses a duration such as `8h` or `1h30m`. The error is a sentence for people.
+    pub fn parse_time(typed: &str) -> Result<Self, String> {
+        let duration = humantime::parse_duration(typed).ok();
+        let duration = duration.filter(|duration| *duration >= Duration::from_secs(1));
+        let duration = duration.ok_or("write a duration with its unit, such as 45m, 8h, 1h30m or 2d")?;
+
+        let set_at = began();
+        let portable = humantime::format_duration(duration).to_string().replace(' ', "");
+        Ok(Self {
+            deadline: Deadline {
+                at: set_at.after(duration),
+                set_at,
+                option: Some(format!("--time {portable}")),
+            },
+            portable,
+        })
+    }
+
+    /// Parses a time of day such as `08:00`, which means the next one, or a date and time. Both may end with an offset from
+    /// UTC. The error is a sentence for people.
+    pub fn parse_until(typed: &str) -> Result<Self, String> {
+        let budget = match split_offset(typed.trim()) {
+            (local, Some(offset)) => Self::until(local, &offset, began()),
+            (local, None) => Self::until(local, &Local, began()),
+        };
+        budget.ok_or_else(|| {
+            "write a time that exists in your time zone, such as 08:00, \"2030-03-15 08:00\" or 08:00+01:00".to_owned()
+        })
+    }
+
+    /// Returns the variable with which a coordinator on this machine counts from the same moment.
+    pub fn variable(&self) -> (String, String) {
+        (BEGAN_ENV_VAR.to_owned(), self.deadline.set_at.0.to_string())
+    }
+
+    fn until(text: &str, zone: &impl TimeZone, set_at: Timestamp) -> Option<Self> {
+        let now = zone
+            .timestamp_millis_opt(i64::try_from(set_at.0).ok()?)
+            .single()?;
+        let text = text.replace('T', " ");
+        let as_time = |format: &&str| NaiveTime::parse_from_str(&text, format).ok();
+        let as_date = |format: &&str| NaiveDateTime::parse_from_str(&text, format).ok();
+
+        let (local, name) = if let Some(time) = ["%H:%M", "%H:%M:%S"].iter().find_map(as_time) {
+            let today = now.date_naive();
+            let day = if time > now.time() {
+                today
+            } else {
+                today.succ_opt()?
+            };
+            (day.and_time(time), time.to_string())
+        } else {
+            let local = ["%F %H:%M", "%F %H:%M:%S"].iter().find_map(as_date)?;
+            (local, local.format("%FT%T").to_string())
+        };
+
+        let at = zone.from_local_datetime(&local).earliest()?;
+        Some(Self {
+            deadline: Deadline {
+                at: Timestamp(u64::try_from(at.timestamp_millis()).ok()?),
+                set_at,
+                // Without the offset, which changes with summer time.
+                option: Some(format!("--until {name}")),
+            },
+            portable: format!("{name}{}", at.offset().fix()),
+        })
+    }
+}
+
+impl std::fmt::Display for TimeBudget {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.portable)
+    }
+}
+
+/// Formats `at` in the local time zone, with its date unless that is the date of `now`.
+pub fn time_of_day(at: Timestamp, now: Timestamp) -> String {
+    let local = |time: Timestamp| {
+        let utc = DateTime::from_timestamp_millis(i64::try_from(time.0).ok()?)?;
+        Some(utc.with_timezone(&Local))
+    };
+
+    match local(at).zip(local(now)) {
+        Some((at, now)) if at.date_naive() == now.date_naive() => at.format("%H:%M").to_string(),
+        Some((at, _)) => at.format("%H:%M on %a %F").to_string(),
+        None => "an unknown time".to_owned(),
+    }
+}
+
+fn began() -> Timestamp {
+    let given = std::env::var(BEGAN_ENV_VAR).ok();
+    let given = given.and_then(|text| text.parse().ok());
+    given.map_or_else(|| Clock::start().now(), Timestamp)
+}
+
+fn split_offset(text: &str) -> (&str, Option<FixedOffset>) {
+    if let Some(local) = text.strip_suffix('Z') {
+        return (local, FixedOffset::east_opt(0));
+    }
+
+    // The hyphens of a date come before the first colon.
+    match text.rfind(['+', '-']) {
+        Some(sign) if text[..sign].contains(':') => match text[sign..].parse() {
+            Ok(offset) => (text[..sign].trim_end(), Some(offset)),
+            Err(_) => (text, None),
+        },
+        _ => (text, None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// 2030-03-14 22:00 UTC.
+    const EVENING: Timestamp = Timestamp(1_899_756_000_000);
+
+    fn until(typed: &str) -> Option<TimeBudget> {
+        let (local, offset) = split_offset(typed);
+        TimeBudget::until(local, &offset.or(FixedOffset::east_opt(3_600))?, EVENING)
+    }
+
+    #[test]
+    fn a_time_of_day_is_the_next_one_and_means_the_same_on_other_machines() {
+        for (typed, minutes) in [
+            ("08:00", 9 * 60),
+            ("8:00", 9 * 60),
+            ("23:30:00", 30),
+            ("23:00", 24 * 60),
+            ("08:00Z", 10 * 60),
+            ("18:00-05:00", 60),
+            ("2030-03-16 08:00", 33 * 60),
+            ("2030-03-15T08:00:00+05:30", 4 * 60 + 30),
+        ] {
+            let budget = until(typed).unwrap();
+            assert_eq!(
+                budget.deadline.at.since(EVENING).as_secs(),
+                minutes * 60,
+                "{typed}"
+            );
+            assert_eq!(until(&budget.to_string()), Some(budget));
+        }
+
+        for typed in [
+            "",
+            "8",
+            "25:00",
+            "8h",
+            "08:00+",
+            "tomorrow",
+            "2030-02-30 08:00",
+            "2030-03-16",
+        ] {
+            assert_eq!(until(typed), None, "{typed}");
+        }
+    }
+
+    #[test]
+    fn equal_durations_are_one_option() {
+        for typed in ["90m", "1h30m", "5400s"] {
+            let Deadline { at, set_at, option } = TimeBudget::parse_time(typed).unwrap().deadline;
+            assert_eq!(at.since(set_at).as_secs(), 5_400);
+            assert_eq!(option.unwrap(), "--time 1h30m");
+        }
+
+        for typed in ["", "8", "0s", "-1h", "08:00", "soon"] {
+            assert!(TimeBudget::parse_time(typed).is_err(), "{typed}");
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Deadlines, from option and command to the audit. The core's tests check the timing, on a simulated clock.
+
+use std::time::Duration;
+
+use m2t_common::protocol::status::Status;
+use testbed::{Cluster, ClusterSettings};
+
+use crate::N_STEPS;
+
+fn start(options: &[&str]) -> Cluster {
+    let mut cluster = Cluster::new(ClusterSettings {
+        min_devices: Some(2),
+        ..ClusterSettings::fake()
+    });
+    cluster.coordinator_options = options.iter().map(ToString::to_string).collect();
+    cluster.control.pace(Duration::from_millis(10));
+    cluster.start_coordinator();
+    cluster.start_daemon("a", "cpu:4");
+    cluster
+}
+
+fn total_steps(status: &Status) -> u64 {
+    status
+        .progress
+        .as_ref()
+        .map_or(0, |progress| progress.total_steps)
+}
+
+#[test]
+fn a_timed_run_keeps_its_deadline_without_its_journal_and_takes_another() {
+    let mut cluster = start(&["--time", "2h"]);
+    cluster.wait_for_step(N_STEPS + 1);
+    let first = cluster.status().unwrap();
+    assert!(
+        first.deadline.is_some() && first.ends_at <= first.deadline,
+        "{first:?}"
+    );
+
+    cluster.coordinator().kill();
+    std::fs::remove_file(
+        cluster
+            .output()
+            .join("state")
+            .join(m2t_run_files::journal::JOURNAL),
+    )
+    .unwrap();
+    cluster.start_coordinator();
+    let again = cluster.wait_for("steps", |status| status.ends_at.is_some());
+    assert_eq!(again.deadline, first.deadline);
+    assert!(total_steps(&again) > N_STEPS, "{again:?}");
+
+    // The time that the run needs depends on the load of this machine.
+    let mut seconds = 2;
+    while let Err(refusal) = cluster.order(&["deadline", "--time", &format!("{seconds}s")]) {
+        assert!(
+            refusal.contains("the deadline is too near") && seconds < 60,
+            "{refusal}"
+        );
+        seconds += 2;
+    }
+    cluster.expect_exit(0);
+
+    let last = cluster.metrics().pop().unwrap();
+    assert!(last["statistics_momentum"].as_f64().unwrap() < 0.01, "{last}");
+    let audit = cluster.audit();
+    assert!(
+        audit.contains(&format!("fitted to end at step {}\n", last["step"])),
+        "{audit}"
+    );
+}
+
+#[test]
+fn a_deadline_that_is_too_near_is_refused_with_the_time_needed() {
+    let mut cluster = start(&["--time", "1s"]);
+    cluster.control.pace(Duration::from_millis(50));
+    cluster.expect_exit(2);
+
+    let failures = cluster.events("run_failed");
+    assert!(failures[0].contains("the run needs at least"), "{failures:?}");
+}
