@@ -40,6 +40,7 @@ const PRINTERS: &[(&str, &[&str])] = &[
     ("worker/data/src/tools/masks", &["m2t data pack"]),
     ("worker/data/src/tools/pack", &["m2t data pack"]),
     ("cli/src/client.rs", &["m2t status", "m2t stop", "m2t doctor"]),
+    ("cli/src/commands.rs", &["m2t deadline"]),
     ("cli/src/data.rs", &["m2t data arrange"]),
     ("cli/src/data/decode.rs", &["m2t data decode"]),
     ("cli/src/data/duplicates", &["m2t data check"]),

@@ -307,6 +307,24 @@ fn a_device_with_a_slice_trains_even_without_a_rank() {
 }
 
 #[test]
+fn a_timed_run_shows_when_it_ends() {
+    let now = status().at;
+    let [end, deadline] = [60, 100_000].map(|seconds| now.after(Duration::from_secs(seconds)));
+    let text = render(&Status {
+        ends_at: Some(end),
+        deadline: Some(deadline),
+        ..status()
+    });
+
+    let [end, deadline] = [end, deadline].map(|at| m2t_system::time_of_day(at, now));
+    assert!(
+        text.contains(&format!("ends          at {end}; the deadline is {deadline}\n")),
+        "{text}"
+    );
+    assert!(deadline.contains(" on "), "another day has its date: {deadline}");
+}
+
+#[test]
 fn a_slowed_run_shows_its_goodput_and_the_gain_of_elastic_batches() {
     let text = render(&Status {
         elastic_gain: Some(1.49),

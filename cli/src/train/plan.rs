@@ -60,7 +60,10 @@ pub(super) fn brief(invocation: &Invocation<'_>, decision: &Decision, plan: &Tra
 
         let pixels = recipe.training.pixels;
         rows.push(("encoder", format!("{} at {pixels} pixels", recipe.model.arch)));
-        let steps = counted(plan.schedule.total_steps, "step");
+        let steps = match decision.decided.facts.time {
+            Some(_) => "until the deadline, in steps".to_owned(),
+            None => counted(plan.schedule.total_steps, "step"),
+        };
         rows.push(("length", format!("{steps} of {} images", recipe.global_batch())));
         rows.push(("optimizer", optimizer(recipe)));
         rows.push(("output", invocation.output.display().to_string()));

@@ -18,6 +18,7 @@ use m2t_common::recipe::facts::{DataFacts, DeviceFacts, Weights};
 use m2t_common::recipe::{Facts, Request, ResolvedRecipe, TeacherFacts, automatic, decide};
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_run_files::InitRecord;
+use m2t_system::TimeBudget;
 use m2t_trainer_client::{Trainer, given_teacher, weights_source};
 use serde::{Deserialize, Serialize};
 
@@ -66,6 +67,11 @@ impl Undecided {
             init,
             folder: stored.folder.clone(),
         })
+    }
+
+    /// Lets an automatic recipe expect the length that `--time` or `--until` leads to.
+    pub fn expect_time(&mut self, budget: Option<&TimeBudget>) {
+        self.facts.time = budget.map(|budget| budget.deadline.at.since(budget.deadline.set_at));
     }
 
     /// Reads the weights of `--init` for a new run. Refuses others than a run began with.

@@ -61,7 +61,10 @@ impl Overview {
         });
         rows.extend([
             ("batch", batch(situation, recipe)),
-            ("length", length(plan, duration)),
+            (
+                "length",
+                facts.time.map_or_else(|| length(plan, duration), timed_length),
+            ),
             ("views", views(recipe)),
             ("rates", rates(recipe, plan)),
             ("judged by", judges(situation, recipe, seen.labels)),
@@ -154,6 +157,10 @@ fn length(plan: &TrainingPlan, duration: Option<Duration>) -> String {
         format!("about {}", span(time))
     });
     format!("{epochs}, {}: {time}", counted(n_steps, "step"))
+}
+
+fn timed_length(time: Duration) -> String {
+    format!("as many steps as fit into {}, by the measured speed", span(time))
 }
 
 fn views(recipe: &Recipe) -> String {

@@ -2,6 +2,8 @@
 //!
 //! No fact is a measurement, so one command on one kind of machine always gives one recipe.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Recipe, TeacherFacts};
@@ -13,6 +15,8 @@ pub struct Facts {
     pub weights: Option<Weights>,
     /// The model of `--distill`, unless the run has begun with that source.
     pub teacher: Option<TeacherFacts>,
+    /// What `--time` or `--until` gives the run.
+    pub time: Option<Duration>,
     /// The recipe of the run in the output folder, if that has begun.
     pub begun: Option<Recipe>,
 }

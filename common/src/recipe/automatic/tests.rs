@@ -35,6 +35,7 @@ fn choose(situation: &Situation, sets: &[String]) -> Result<ResolvedRecipe, Reci
     };
     let facts = Facts {
         teacher: None,
+        time: None,
         data: Some(DataFacts {
             n_samples: situation.n_samples,
             side: Some(situation.side),

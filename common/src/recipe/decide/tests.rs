@@ -88,6 +88,8 @@ fn facts(words: &str) -> Facts {
     let mut facts = Facts::default();
     for word in words.split_whitespace() {
         match word {
+            "8h" => facts.time = Some(std::time::Duration::from_hours(8)),
+            "5s" => facts.time = Some(std::time::Duration::from_secs(5)),
             "apart" => facts.data.as_mut().unwrap().held_out = HeldOut::Apart(16),
             "within" => facts.data.as_mut().unwrap().held_out = HeldOut::WithinData,
             "laptop" => facts.devices = machine(1, 2, Processor::Cpu),
@@ -125,6 +127,22 @@ fn facts(words: &str) -> Facts {
         }
     }
     facts
+}
+
+#[test]
+fn a_time_budget_decides_the_length_for_which_the_rates_are_chosen() {
+    let recipe = |words| {
+        let request = Request {
+            base: Base::Automatic,
+            sets: Vec::new(),
+            world: None,
+        };
+        decide(&request, &facts(words)).unwrap().recipe
+    };
+    let n_steps = |words| recipe(words).plan(2_000).unwrap().schedule.total_steps;
+
+    assert!(n_steps("2000 laptop 8h") > 3 * n_steps("2000 laptop"));
+    assert_eq!(recipe("2000 laptop 5s"), recipe("2000 laptop"));
 }
 
 #[test]

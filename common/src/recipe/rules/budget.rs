@@ -7,6 +7,18 @@ use crate::recipe::facts::Processor;
 /// Returns the number of images on which the run can afford to train at this size, over all epochs.
 pub(super) fn affordable_images(draft: &Draft<'_>, pixels: u32) -> Option<u64> {
     let situation = draft.automatic()?;
+    let hours = match (situation.devices.processor.is_gpu(), situation.is_pretrained) {
+        (true, false) => 24.0,
+        (true, true) => 6.0,
+        (false, false) => 2.0,
+        (false, true) => 0.75,
+    };
+    images_within(draft, pixels, hours * 3600.0)
+}
+
+/// Estimates the number of images of this size on which the devices train in so many seconds.
+pub(super) fn images_within(draft: &Draft<'_>, pixels: u32, seconds: f64) -> Option<u64> {
+    let situation = draft.automatic()?;
     let devices = situation.devices;
 
     // Multiply-adds of a device in a second. Those of GPUs are estimates.
@@ -18,13 +30,7 @@ pub(super) fn affordable_images(draft: &Draft<'_>, pixels: u32) -> Option<u64> {
         Processor::Cpu => 15e9 * f64::from(devices.n_cores),
         Processor::CpuWithBfloat16 => 30e9 * f64::from(devices.n_cores),
     };
-    let hours = match (devices.processor.is_gpu(), situation.is_pretrained) {
-        (true, false) => 24.0,
-        (true, true) => 6.0,
-        (false, false) => 2.0,
-        (false, true) => 0.75,
-    };
-    let budget = speed * f64::from(devices.n_devices) * hours * 3600.0;
+    let budget = speed * f64::from(devices.n_devices) * seconds;
 
     let an_image = draft.method()?.passes_an_image() * model(draft)?.work(pixels);
     // A frozen teacher sees each image once, and a run that is shorter than an epoch does not show it all.

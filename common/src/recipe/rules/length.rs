@@ -2,7 +2,7 @@
 
 use itertools::Itertools;
 
-use super::budget::affordable_images;
+use super::budget::{affordable_images, images_within};
 use crate::recipe::draft::Draft;
 use crate::recipe::{ValueOrigin, presets};
 
@@ -12,6 +12,9 @@ const ASSUMED_STEPS: u64 = 2000;
 const LEAST_STEPS: u64 = 30;
 /// A distillation on CPUs has at least about so many steps.
 const DISTILLED_STEPS: u64 = 500;
+/// A deadline that leaves fewer steps may be refused. The run then continues with more time, so its recipe must not be made for so few.
+const LEAST_TIMED_STEPS: u64 = 300;
+const MOST_TIMED_EPOCHS: u64 = 100_000;
 
 pub(super) fn apply(draft: &mut Draft<'_>) {
     choose_length(draft);
@@ -34,6 +37,13 @@ pub(super) fn usual_steps(draft: &Draft<'_>) -> Option<u64> {
     let situation = draft.automatic()?;
     let batch = draft.count("batch")?;
     let per_epoch = situation.data.steps_per_epoch(batch);
+    if let Some(time) = draft.facts.time {
+        let expected = images_within(draft, draft.get("pixels")?, time.as_secs_f64())? / batch;
+        if expected >= LEAST_TIMED_STEPS {
+            return Some((expected / per_epoch).clamp(1, MOST_TIMED_EPOCHS) * per_epoch);
+        }
+    }
+
     let affordable = affordable_images(draft, draft.get("pixels")?)? / batch;
 
     if !situation.is_pretrained {

@@ -41,6 +41,8 @@ impl Survey {
             speed_share: None,
             is_elastic: run.recipe.run.elastic,
             elastic_gain: None,
+            deadline: None,
+            ends_at: None,
             goodput: None,
             progress: None,
             checkpoint: None,
