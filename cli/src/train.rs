@@ -88,6 +88,7 @@ pub(crate) fn run_programs(options: &TrainOptions) -> anyhow::Result<Outcome> {
 
     require_programs(position)?;
     let invocation = Invocation::on_this_machine(options, position)?;
+    options.shared.network.check(&invocation.devices(None))?;
     if position.machine > 0 {
         return follow(&invocation);
     }

@@ -14,6 +14,7 @@ pub mod pace;
 pub mod placement;
 pub mod report;
 pub mod sample_features;
+pub mod sockets;
 pub mod status;
 pub mod survey;
 pub mod torch_info;

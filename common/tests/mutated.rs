@@ -135,6 +135,7 @@ fn to_trainer() -> Vec<ToTrainer> {
             versions: Vec::new(),
             start_from,
             address: "10.0.0.1".parse().unwrap(),
+            ports: None,
             origin: None,
         }))
     };

@@ -7,7 +7,7 @@
 //! A gRPC connection without a credential lasts only seconds. An authenticated one is never evicted.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -43,6 +43,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 pub(crate) struct Peer {
     pub(crate) connection: Arc<Connection>,
     pub(crate) address: SocketAddr,
+    /// The address of this machine at which it arrived.
+    pub(crate) arrived_at: IpAddr,
     /// Secret that only the two ends of a TLS connection know; credentials are bound to it.
     pub(crate) binding: Option<ChannelBinding>,
     /// Client certificate, which the handshake has verified.
@@ -83,9 +85,15 @@ pub(crate) async fn accept_loop<Attended: Future<Output = ()> + Send>(
             continue;
         };
 
+        let Ok(local) = stream.local_addr() else {
+            continue;
+        };
+
+        // A socket for both families shows IPv4 addresses inside IPv6 ones.
         let mut peer = Peer {
             connection,
-            address,
+            address: SocketAddr::new(address.ip().to_canonical(), address.port()),
+            arrived_at: local.ip().to_canonical(),
             binding: None,
             certificate: None,
         };

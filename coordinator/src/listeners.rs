@@ -4,16 +4,23 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::Context;
 use m2t_common::{UsageError, usage};
+use m2t_system::{
+    InterfaceAddress, address_of_route, host_name, interface_addresses, listen_on_both_families,
+};
 use tokio::net::TcpListener;
 
 use crate::args::{Args, PageAddress};
 
 /// Port of the coordinator, which `m2t` uses by default.
 const USUAL_PORT: u16 = 7117;
+/// Addresses that are published besides that of the default route. Each that drops packets delays a worker by a second.
+const MAX_OTHER_ADDRESSES: usize = 8;
 
 #[derive(Debug)]
 pub struct Listeners {
     pub grpc: TcpListener,
+    /// The address of `grpc` as it is printed. Unlike that of the socket, it is 0.0.0.0 for both families.
+    pub address: SocketAddr,
     /// `None` if the page is switched off, or no port is free for it.
     pub page: Option<TcpListener>,
 }
@@ -21,25 +28,83 @@ pub struct Listeners {
 impl Listeners {
     /// Binds the requested sockets. Fails with [`UsageError`] if an address is not available.
     pub async fn bind(args: &Args) -> anyhow::Result<Self> {
-        let grpc = match args.listen {
-            Some(address) => bind("--listen", address).await?,
-            None if args.all_interfaces => on_some_port(Ipv4Addr::UNSPECIFIED, USUAL_PORT).await?,
-            // Without access control, only somebody who asks for it opens the run to the network.
-            None if args.insecure || args.loopback => on_some_port(Ipv4Addr::LOCALHOST, USUAL_PORT).await?,
-            None => on_some_port(Ipv4Addr::UNSPECIFIED, USUAL_PORT).await?,
+        // Without access control, only somebody who asks for it opens the run to the network.
+        let is_private = (args.insecure || args.loopback) && !args.all_interfaces;
+        let usual = if is_private {
+            Ipv4Addr::LOCALHOST
+        } else {
+            Ipv4Addr::UNSPECIFIED
         };
+        let mut address = args.listen.unwrap_or((usual, USUAL_PORT).into());
 
-        let address = grpc
+        let grpc = match (on_both_families(args, address), args.listen) {
+            (Some(listener), _) => listener,
+            (None, Some(address)) => bind("--listen", address).await?,
+            (None, None) => on_some_port(usual, USUAL_PORT).await?,
+        };
+        let bound = grpc
             .local_addr()
             .context("could not read the listening address")?;
+        address.set_port(bound.port());
+
         let page = match args.http {
             Some(PageAddress::Off) => None,
             Some(PageAddress::At(address)) => Some(bind("--http", address).await?),
             None => page_listener(address).await,
         };
 
-        Ok(Self { grpc, page })
+        Ok(Self { grpc, address, page })
     }
+
+    /// Returns the coordinator's addresses as `host:port`, in the order in which others should try them.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        if !self.address.ip().is_unspecified() {
+            return vec![self.address.to_string()];
+        }
+
+        let has_ipv6 = self.grpc.local_addr().is_ok_and(|bound| bound.is_ipv6());
+        let route = address_of_route();
+        let mut others = interface_addresses();
+        others.retain(|own| own.is_running && !own.address.is_loopback() && Some(own.address) != route);
+        others.retain(|own| own.address.is_ipv4() || has_ipv6);
+
+        // Names of cloned machines may resolve to the machine that asks, so the route's address comes first.
+        let with_port = |ip| SocketAddr::new(ip, self.address.port()).to_string();
+        let mut addresses = Vec::from_iter(route.map(with_port));
+        addresses.push(reachable(self.address));
+        addresses.extend(
+            others
+                .iter()
+                .take(MAX_OTHER_ADDRESSES)
+                .map(|own| with_port(own.address)),
+        );
+        addresses
+    }
+}
+
+/// Returns the address as other machines can use it: this host's name replaces an unspecified address.
+pub(crate) fn reachable(address: SocketAddr) -> String {
+    if !address.ip().is_unspecified() {
+        return address.to_string();
+    }
+    format!("{}:{}", host_name(), address.port())
+}
+
+/// Listens on IPv6 as well, if all interfaces are meant: by default, or by 0.0.0.0 on a machine without IPv4. Never does
+/// without access control, because a firewall may only guard IPv4.
+fn on_both_families(args: &Args, address: SocketAddr) -> Option<TcpListener> {
+    let is_ipv4 =
+        |own: &InterfaceAddress| own.address.is_ipv4() && !own.address.is_loopback() && own.is_running;
+    let is_meant = args.listen.is_none() || !interface_addresses().iter().any(is_ipv4);
+    if args.insecure || address.ip() != Ipv4Addr::UNSPECIFIED || !is_meant {
+        return None;
+    }
+
+    let listener = match listen_on_both_families(address.port()) {
+        Err(_) if args.listen.is_none() => listen_on_both_families(0),
+        listener => listener,
+    };
+    listener.and_then(TcpListener::from_std).ok()
 }
 
 /// Takes a free port if another program has the preferred one.

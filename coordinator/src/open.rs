@@ -19,7 +19,7 @@ use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord};
 use m2t_decision::{RunSetup, Undecided};
 use m2t_run_files::MetricsLine;
 use m2t_run_files::journal::{JOURNAL, OUTDATED, STATE};
-use m2t_system::{address_of_route, host_name};
+use m2t_system::host_name;
 
 use crate::args::PageAddress;
 use crate::checkpoints::Checkpoints;
@@ -444,7 +444,7 @@ impl PreparedRun {
     /// Writes the coordinator's addresses to the output folder, and then returns the message that it listens. Whoever has
     /// read the message can therefore reach it through the folder.
     pub fn announce(&self, args: &Args, listeners: &crate::Listeners) -> std::io::Result<String> {
-        let listening = CoordinatorFile::Listening(addresses(listeners.grpc.local_addr()?));
+        let listening = CoordinatorFile::Listening(listeners.addresses());
         output::announce(self.folder(), Some(&listening));
 
         let (data, settings) = match self {
@@ -500,22 +500,6 @@ impl From<OpenedRun> for PreparedRun {
     fn from(opened: OpenedRun) -> Self {
         Self::Opened(Box::new(opened))
     }
-}
-
-/// Returns the addresses of a coordinator that listens on `address`, in the order in which others should try them.
-fn addresses(address: SocketAddr) -> Vec<String> {
-    // Names of cloned machines may resolve to the machine that asks, so the route's address comes first.
-    let by_route = address.ip().is_unspecified().then(address_of_route).flatten();
-    let by_route = by_route.map(|ip| SocketAddr::new(ip, address.port()).to_string());
-    by_route.into_iter().chain([reachable(address)]).collect()
-}
-
-/// Returns the address as other machines can use it: this host's name replaces an unspecified address.
-fn reachable(address: SocketAddr) -> String {
-    if !address.ip().is_unspecified() {
-        return address.to_string();
-    }
-    format!("{}:{}", host_name(), address.port())
 }
 
 #[cfg(test)]

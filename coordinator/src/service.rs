@@ -1,12 +1,13 @@
 //! The gRPC services. They translate between wire messages and the driver's commands.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use m2t_common::protocol::machine::FromMachine;
 use m2t_common::protocol::operator_command::{CommandReply, OperatorCommand};
 use m2t_common::{MachineName, Step};
-use m2t_coordinator_core::{Input, StreamId};
+use m2t_coordinator_core::{Input, StreamEnds, StreamId};
 use m2t_proto::{placements, wire};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::StreamExt;
@@ -14,6 +15,7 @@ use tokio_stream::wrappers::{ReceiverStream, WatchStream};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::acceptor::Peer;
 use crate::driver_handle::{DriverCommand, DriverHandle, ShuttingDown};
 use crate::served_run::ServedRun;
 
@@ -37,6 +39,13 @@ impl wire::coordinator_server::Coordinator for ServedRun {
 
         let driver = self.driver.clone();
         driver.send(DriverCommand::Attached { stream, outbox }).await?;
+        if let Some(peer) = request.extensions().get::<Arc<Peer>>() {
+            let ends = StreamEnds {
+                machine: peer.address.ip(),
+                coordinator: peer.arrived_at,
+            };
+            driver.send(Input::StreamOpened { stream, ends }).await?;
+        }
         if placements::are_kept(&request) {
             driver.send(Input::KeepsPlacement { stream }).await?;
         }

@@ -141,6 +141,7 @@ fn start(
             versions: Vec::new(),
             start_from: start_from.clone(),
             address: IpAddr::V4(Ipv4Addr::LOCALHOST),
+            ports: None,
             origin: None,
         })));
     }
@@ -268,6 +269,7 @@ fn one_that_waits_for_its_group_leaves_it_and_has_no_state_to_keep() {
         versions: Vec::new(),
         start_from: peer(0, 3),
         address: IpAddr::V4(Ipv4Addr::LOCALHOST),
+        ports: None,
         origin: None,
     })));
     trainers[1].tell(&ToTrainer::Quiesce { generation });
@@ -296,6 +298,7 @@ fn start_alone_without_state(trainer: &mut Trainer, folder: &Path) {
         versions: Vec::new(),
         start_from: peer(0, 3),
         address: IpAddr::V4(Ipv4Addr::LOCALHOST),
+        ports: None,
         origin: None,
     })));
     let DeviceEvent::Failed { reason } = trainer.hear().event else {

@@ -23,7 +23,7 @@ mod surveyor;
 mod trainers;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +47,7 @@ use surveyor::Surveyor;
 use trainers::Trainers;
 
 use crate::endpoint::CoordinatorEndpoint;
+use crate::network::is_own;
 use crate::supervisor::{
     Effect, ExitReason, Input, Level, MachineIdentity, Supervisor, TrainerEvent, forwarded,
 };
@@ -92,7 +93,7 @@ pub enum DaemonEnding {
 pub enum DaemonEvent {
     /// A stream to the coordinator is open. `outbox` takes the messages for this stream only.
     Up {
-        address: std::net::IpAddr,
+        address: IpAddr,
         outbox: mpsc::UnboundedSender<Outgoing>,
     },
     Input(Input),
@@ -135,10 +136,14 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<DaemonEnding> {
     };
     m2t_system::on_stop_request(request_stop).context("cannot listen for signals")?;
 
-    let no_port = "cannot open a port for the probes of other machines";
-    let probed = probes::listen().await.context(no_port)?;
-    let probe_port = probed.local_addr().context(no_port)?.port();
-    tokio::spawn(probes::answer(probed));
+    let ports = settings.identity.ports;
+    let no_port = || match ports {
+        Some(range) => format!("cannot listen on any port of --ports {range}"),
+        None => "cannot open a port for the probes of other machines".to_owned(),
+    };
+    let probed = probes::listen(ports).with_context(no_port)?;
+    let probe_port = probed.local_addr().with_context(no_port)?.port();
+    tokio::spawn(probes::answer(probed, settings.identity.machine.clone()));
 
     let trainers = Trainers::new(settings.trainer, settings.gpus, events.clone())?;
     let transfers =
@@ -160,6 +165,8 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<DaemonEnding> {
         outbox: None,
         kept: KeptSteps::new(trainers.sockets.path().to_owned()),
         probe_port,
+        chosen_address: settings.identity.chosen_address,
+        reached_at: None,
         trainers,
         transfers,
         spool,
@@ -210,6 +217,9 @@ struct DaemonShell {
     outbox: Option<mpsc::UnboundedSender<Outgoing>>,
     kept: KeptSteps,
     probe_port: u16,
+    chosen_address: Option<IpAddr>,
+    /// The address at which the other machines reach a coordinator on this machine.
+    reached_at: Option<IpAddr>,
     trainers: Trainers,
     transfers: Transfers,
     spool: Spool,
@@ -222,9 +232,18 @@ impl DaemonShell {
         let input = match event {
             DaemonEvent::Up { address, outbox } => {
                 self.outbox = Some(outbox);
+                let reached_at = self.reached_at.filter(|address| is_own(*address));
+                let address = self.chosen_address.or(reached_at).unwrap_or(address);
                 self.trainers.address = Some(address);
                 let address = SocketAddr::new(address, self.probe_port);
                 Input::Connected { address }
+            }
+            // Behind a tunnel, a daemon on another machine also seems to be on the coordinator's.
+            DaemonEvent::Input(Input::Message(ToMachine::ReachedAt { address })) if is_own(address) => {
+                self.reached_at = Some(address);
+                self.trainers.address = Some(address);
+                let outdated = self.trainers.outdated();
+                Input::Moved { address, outdated }
             }
             DaemonEvent::Input(input) => input,
         };

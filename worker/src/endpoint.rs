@@ -9,16 +9,18 @@
 
 mod address;
 mod connection_security;
+mod resolver;
 mod tls;
 mod tokens;
 
-use std::io::ErrorKind::TimedOut;
+use std::io::ErrorKind::{ConnectionRefused, TimedOut};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use m2t_common::counted;
 use m2t_common::protocol::access::{PORT_HEADER, RUN_HEADER, Role};
+use m2t_common::protocol::sockets::ConnectionFailure;
 use m2t_proto::{TRANSFER_FRAME_BYTES, TRANSFER_WINDOW_BYTES};
 use m2t_system::{address_of_route, local_address_to, means_loopback_here};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -35,10 +37,15 @@ pub use address::{BadCoordinator, CoordinatorAddress, HostPort, SECURITY};
 pub use connection_security::AccessArgs;
 pub use tokens::TokenError;
 
+use resolver::Resolver;
 use tls::TlsSettings;
 
+/// Environment variable in which `m2t launch` lists all addresses of the coordinator, separated by commas. The name
+/// under which ssh knows its host may mean nothing on the other hosts.
+pub const ALTERNATIVES_ENV_VAR: &str = "M2T_COORDINATOR_ADDRESSES";
+
 /// The first is short, so that an address that drops packets hardly delays the next one. The second allows for a slow
-/// or lossy link, and is used if all addresses were silent.
+/// or lossy link, and is used if no address has answered.
 const CONNECT_TIMEOUTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3)];
 /// Long enough for busy machines, because both sides compute during a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -59,6 +66,9 @@ pub struct CoordinatorEndpoint {
     /// `None` with `--insecure`.
     tls: Option<TlsSettings>,
     traffic: Traffic,
+    /// Further addresses, which are tried after those of `address`.
+    alternatives: Vec<HostPort>,
+    resolver: Resolver,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -72,7 +82,7 @@ enum Traffic {
 #[derive(Debug)]
 pub struct CoordinatorConnection {
     pub channel: Channel,
-    /// Address at which other machines reach this one.
+    /// The best guess at the address at which other machines reach this one.
     pub local: IpAddr,
 }
 
@@ -86,14 +96,15 @@ pub enum ConnectError {
     Finished,
     #[error("its run is stopped; the command that started it continues it")]
     Stopped,
-    #[error("its name cannot be resolved")]
-    Resolve(#[source] std::io::Error),
+    #[error("the DNS and /etc/hosts do not resolve {host} ({why}); give its IP address instead")]
+    Resolve { host: String, why: std::io::Error },
     #[error("its name has no address")]
     NoAddress,
-    #[error("no route to it")]
-    Route(#[source] std::io::Error),
-    #[error("cannot connect")]
-    Tcp(#[source] std::io::Error),
+    #[error("cannot connect to {address}: {}", explain(why))]
+    Tcp {
+        address: SocketAddr,
+        why: std::io::Error,
+    },
     #[error("it accepts connections but does not answer within {} s", .0.as_secs())]
     Silent(Duration),
     #[error("it does not speak TLS; if it was started with --insecure, add --insecure here too")]
@@ -132,7 +143,37 @@ pub enum ConnectError {
     Stranger(#[source] Box<Self>),
 }
 
+fn explain(error: &std::io::Error) -> String {
+    match ConnectionFailure::of(error.kind()) {
+        ConnectionFailure::Unknown => error.to_string(),
+        // Scripts look for the system's words.
+        ConnectionFailure::Refused => {
+            "Connection refused, so nothing listens there yet, or a firewall rejects the port".to_owned()
+        }
+        failure => failure.to_string(),
+    }
+}
+
 impl ConnectError {
+    /// Whether a machine has answered, if only to refuse the connection.
+    fn is_answer(&self) -> bool {
+        match self {
+            Self::NoAddress | Self::Resolve { .. } => false,
+            Self::Tcp { why, .. } => why.kind() == ConnectionRefused,
+            _ => true,
+        }
+    }
+
+    /// Ranks the failures of several addresses by how much they say about the coordinator.
+    fn weight(&self) -> u8 {
+        match self {
+            Self::NoAddress => 0,
+            Self::Resolve { .. } => 1,
+            Self::Tcp { .. } => 2,
+            _ => 3,
+        }
+    }
+
     /// Whether something else than the expected coordinator answers.
     fn is_of_stranger(&self) -> bool {
         matches!(
@@ -165,7 +206,17 @@ impl CoordinatorEndpoint {
             address,
             tls,
             traffic,
+            alternatives: Vec::new(),
+            resolver: Resolver::default(),
         })
+    }
+
+    /// Adds the addresses in [`ALTERNATIVES_ENV_VAR`].
+    #[must_use]
+    pub fn with_alternatives(mut self) -> Self {
+        let listed = std::env::var(ALTERNATIVES_ENV_VAR).unwrap_or_default();
+        self.alternatives = listed.split(',').flat_map(str::parse).collect();
+        self
     }
 
     /// Suggests a cause for a call that fails without a specific reason.
@@ -177,39 +228,27 @@ impl CoordinatorEndpoint {
     }
 
     /// Connects to the first of the coordinator's addresses that answers. The token is that of the first role
-    /// in `roles` that has one. If no address answers, returns the last error.
+    /// in `roles` that has one. If no address answers, returns the most telling error.
     pub async fn connect(&self, roles: &[Role]) -> Result<CoordinatorConnection, ConnectError> {
-        let mut failure = ConnectError::NoAddress;
+        let mut failures = Vec::new();
         for patience in CONNECT_TIMEOUTS {
-            let mut are_silent = true;
-            for name in self.address.candidates()? {
-                let addresses = match tokio::net::lookup_host(name.as_str()).await {
-                    Ok(addresses) => addresses,
-                    Err(error) => {
-                        failure = ConnectError::Resolve(error);
-                        are_silent = false;
-                        continue;
-                    }
-                };
-
-                for address in addresses {
-                    failure = match self.connect_to(&name, address, roles, patience).await {
-                        Ok(contacted) => return Ok(contacted),
-                        Err(error) => error,
-                    };
-                    are_silent &= matches!(&failure, ConnectError::Tcp(error) if error.kind() == TimedOut);
-                    if matches!(failure, ConnectError::NotTls | ConnectError::Http(_))
-                        && let Some(port) = ask_page_for_port(address).await
-                    {
-                        failure = ConnectError::Page { port };
-                    }
+            failures.clear();
+            for name in self.address.candidates()?.iter().chain(&self.alternatives) {
+                match self.connect_by_name(name, roles, patience).await {
+                    Ok(connection) => return Ok(connection),
+                    Err(of_name) => failures.extend(of_name),
                 }
             }
-            if !are_silent {
+
+            let is_silent =
+                |error: &_| matches!(error, ConnectError::Tcp { why, .. } if why.kind() == TimedOut);
+            if !failures.iter().any(is_silent) || failures.iter().any(ConnectError::is_answer) {
                 break;
             }
         }
 
+        let telling = failures.into_iter().rev().max_by_key(ConnectError::weight);
+        let failure = telling.unwrap_or(ConnectError::NoAddress);
         Err(match self.address {
             // The coordinator was killed, and another program has its port now.
             CoordinatorAddress::OfRun(_) if failure.is_of_stranger() && self.address.has_token() => {
@@ -226,6 +265,34 @@ impl CoordinatorEndpoint {
         endpoint.connect(&[Role::Worker]).await
     }
 
+    /// Tries each address of a name, and returns all failures if none serves.
+    async fn connect_by_name(
+        &self,
+        name: &HostPort,
+        roles: &[Role],
+        patience: Duration,
+    ) -> Result<CoordinatorConnection, Vec<ConnectError>> {
+        let addresses = self.resolver.resolve(name.as_str()).await.map_err(|why| {
+            let host = name.host().to_owned();
+            vec![ConnectError::Resolve { host, why }]
+        })?;
+
+        let mut failures = Vec::new();
+        for address in addresses {
+            let mut failure = match self.connect_to(name, address, roles, patience).await {
+                Ok(connection) => return Ok(connection),
+                Err(failure) => failure,
+            };
+            if matches!(failure, ConnectError::NotTls | ConnectError::Http(_))
+                && let Some(port) = ask_page_for_port(address).await
+            {
+                failure = ConnectError::Page { port };
+            }
+            failures.push(failure);
+        }
+        Err(failures)
+    }
+
     async fn connect_to(
         &self,
         name: &HostPort,
@@ -233,14 +300,15 @@ impl CoordinatorEndpoint {
         roles: &[Role],
         patience: Duration,
     ) -> Result<CoordinatorConnection, ConnectError> {
-        let mut local = local_address_to(address).map_err(ConnectError::Route)?;
+        let unreached = |why| ConnectError::Tcp { address, why };
+        let mut local = local_address_to(address).map_err(unreached)?.to_canonical();
         if means_loopback_here(name.host(), address.ip()) {
             local = address_of_route().unwrap_or(local);
         }
 
         let tcp = match timeout(patience, TcpStream::connect(address)).await {
-            Ok(connected) => connected.map_err(ConnectError::Tcp)?,
-            Err(_) => return Err(ConnectError::Tcp(TimedOut.into())),
+            Ok(connected) => connected.map_err(unreached)?,
+            Err(_) => return Err(unreached(TimedOut.into())),
         };
         // Otherwise a small message waits until the previous one is acknowledged.
         let _ = tcp.set_nodelay(true);

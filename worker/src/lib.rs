@@ -10,5 +10,6 @@ pub mod devices;
 pub mod endpoint;
 pub mod gpus;
 pub mod nccl;
+pub mod network;
 pub mod supervisor;
 pub mod survey;

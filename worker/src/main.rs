@@ -16,6 +16,7 @@ use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, CoordinatorEndpoint};
 use m2t_worker::gpus::{default_devices, probe_devices};
 use m2t_worker::nccl;
+use m2t_worker::network::NetworkArgs;
 use m2t_worker::supervisor::{ExitReason, MachineIdentity};
 use m2t_worker::survey::Hardware;
 use rustix::rand::{GetRandomFlags, getrandom};
@@ -79,6 +80,8 @@ struct Cli {
     #[arg(long)]
     stay: bool,
     #[command(flatten)]
+    network: NetworkArgs,
+    #[command(flatten)]
     access: AccessArgs,
     #[command(flatten)]
     log: LogOptions,
@@ -106,13 +109,14 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         options.coordinator
     );
 
-    let coordinator = CoordinatorEndpoint::new(options.coordinator, &options.access)?;
+    let coordinator = CoordinatorEndpoint::new(options.coordinator, &options.access)?.with_alternatives();
     let trainer = match options.trainer {
         Some(trainer) => trainer,
         None => m2t_worker::child::sibling_program("m2t-trainer")?,
     };
 
     let devices = options.devices.unwrap_or_else(|| default_devices(&trainer));
+    options.network.check(&devices)?;
     let present = probe_devices(&devices, &trainer)?;
     let hardware = Hardware::new(devices, &present, &trainer);
     let first_gpu = present.gpus.values().next();
@@ -133,6 +137,8 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
             .unwrap_or_default(),
         devices: present.facts,
         network,
+        chosen_address: options.network.chosen_address(&devices)?,
+        ports: options.network.ports,
     };
 
     let machine = &identity.machine;

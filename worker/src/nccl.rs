@@ -34,13 +34,11 @@ pub(crate) fn interface(address: IpAddr) -> Option<String> {
         return None;
     }
 
-    let interfaces = if_addrs::get_if_addrs().ok()?;
+    let interfaces = m2t_system::interface_addresses();
     let running = interfaces
         .iter()
-        .filter(|interface| interface.is_oper_up() || interface.ip() == address.to_canonical());
-    let named: Vec<_> = running
-        .map(|interface| (interface.name.as_str(), interface.ip()))
-        .collect();
+        .filter(|own| own.is_running || own.address == address.to_canonical());
+    let named: Vec<_> = running.map(|own| (own.interface.as_str(), own.address)).collect();
     choose_interface(address, &configuration(), &named)
 }
 

@@ -60,7 +60,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct Supervisor {
     identity: MachineIdentity,
-    /// Local address of the last connection to the coordinator.
+    /// The address at which other machines reach this one, and the port for probes.
     address: SocketAddr,
     link: CoordinatorLink,
     /// `None` before the first welcome.
@@ -156,6 +156,7 @@ impl Supervisor {
         match input {
             Input::Connected { address } => self.connected(address),
             Input::Disconnected => self.disconnected(),
+            Input::Moved { address, outdated } => self.moved(address, &outdated),
             Input::Message(message) => self.message(message),
             Input::Probed { number, unreachable } => {
                 self.out.send(FromMachine::Probed { number, unreachable });
@@ -196,6 +197,7 @@ impl Supervisor {
             devices: self.identity.devices.clone(),
             network: self.identity.network.clone(),
             address: address.ip(),
+            is_address_chosen: self.identity.chosen_address.is_some(),
             probe_port: address.port(),
             trainers: self.slots.iter().filter_map(lived_in).collect(),
             run: self.admission.as_ref().map(|known| known.folders.run_id()),
@@ -217,6 +219,8 @@ impl Supervisor {
             ToMachine::Welcome(welcome) => self.welcomed(*welcome),
             ToMachine::Assign(assignment) => self.assigned(assignment),
             ToMachine::Probe(probe) => self.out.push(Effect::Probe(probe)),
+            // The daemon turns it into `Input::Moved` if the address is this machine's.
+            ToMachine::ReachedAt { .. } => {}
             ToMachine::Recorded { upto } => {
                 for (&device, slot) in &mut self.slots {
                     if slot.log.recorded(upto) {

@@ -11,6 +11,7 @@ use m2t_common::{MachineName, UsageError, refuse, usage};
 use m2t_data::data_paths;
 use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress};
+use m2t_worker::network::NetworkArgs;
 
 use crate::launch::{MACHINES, RECIPE, RunArgs};
 
@@ -120,6 +121,8 @@ pub struct SharedTrainOptions {
     /// Show the whole log in a terminal too, as a pipe or a file gets it
     #[arg(short, long)]
     pub(super) verbose: bool,
+    #[command(flatten)]
+    pub(super) network: NetworkArgs,
     #[command(flatten)]
     pub(super) access: AccessArgs,
 }

@@ -166,6 +166,9 @@ fn daemon(invocation: &Invocation<'_>, devices: &Devices) -> Program {
     let mut daemon = Program::new("m2t-worker");
     daemon.option("--devices", [devices]);
     daemon.option("--name", name);
+    daemon
+        .arguments
+        .extend(invocation.options.shared.network.to_args());
     if name.is_none() && invocation.position.of > 1 {
         // Cloned machines share a host name, so the machine's number is appended.
         let host = m2t_system::host_name();

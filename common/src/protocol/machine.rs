@@ -16,6 +16,7 @@ use crate::protocol::gpu::GpuNetwork;
 use crate::protocol::manifest::CheckpointName;
 use crate::protocol::placement::Placement;
 use crate::protocol::report::{DeviceEvent, Rendezvous};
+use crate::protocol::sockets::ConnectionFailure;
 use crate::protocol::survey::{SurveyAnswer, SurveyTopic};
 use crate::recipe::schedule::Stretch;
 use crate::recipe::{Dtype, Recipe};
@@ -45,7 +46,10 @@ pub enum FromMachine {
     /// The daemon received SIGTERM: the machine asks to leave at the next step boundary.
     Leaving,
     /// The answer to a [`Probe`].
-    Probed { number: u64, unreachable: Vec<Peer> },
+    Probed {
+        number: u64,
+        unreachable: Vec<UnreachablePeer>,
+    },
     /// The machine does not share the output folder. Sent before [`FromMachine::Ready`], and after each fetch.
     Spooling {
         /// The newest generation whose first checkpoint it has fetched; 0 before any.
@@ -57,6 +61,8 @@ pub enum FromMachine {
     LocalData { path: String },
     /// The answer to [`ToMachine::Survey`], on the stream of the question.
     Surveyed(SurveyAnswer),
+    /// The machine has taken the address of [`ToMachine::ReachedAt`].
+    Moved { address: IpAddr },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,6 +81,8 @@ pub struct Hello {
     pub network: Option<GpuNetwork>,
     /// Address at which the other machines reach this one.
     pub address: IpAddr,
+    /// Whether the user has chosen that address.
+    pub is_address_chosen: bool,
     /// Port at which the daemon answers the probes of others.
     pub probe_port: u16,
     /// Newest generation of each trainer that has belonged to one and still runs or has finished its work. It
@@ -122,6 +130,14 @@ impl Hello {
 pub struct Peer {
     pub machine: MachineName,
     pub address: SocketAddr,
+}
+
+/// A [`Peer`] that did not answer a probe.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnreachablePeer {
+    pub machine: MachineName,
+    pub address: SocketAddr,
+    pub failure: ConnectionFailure,
 }
 
 /// A request to connect to some other machines.
@@ -194,6 +210,10 @@ pub enum ToMachine {
     Welcome(Box<Welcome>),
     Assign(Assignment),
     Probe(Probe),
+    /// For a daemon on the coordinator's machine: the other machines reach that machine at this address.
+    ReachedAt {
+        address: IpAddr,
+    },
     /// The metrics of all steps up to this one are written. The daemon need not keep their reports.
     Recorded {
         upto: Step,

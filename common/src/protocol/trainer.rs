@@ -20,6 +20,7 @@ use crate::protocol::machine::{DatasetInfo, ObjectVersions, StateSource, StopReq
 use crate::protocol::manifest::Origin;
 use crate::protocol::placement::Placement;
 use crate::protocol::report::{DeviceEvent, Rendezvous};
+use crate::protocol::sockets::PortRange;
 use crate::recipe::schedule::Stretch;
 use crate::recipe::{PlanError, Recipe, TrainingPlan};
 
@@ -141,6 +142,9 @@ pub struct GenerationConfig {
     pub stretches: Vec<Stretch>,
     /// Address at which the other machines reach this one.
     pub address: IpAddr,
+    /// Ports on which a CPU device may listen for the others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ports: Option<PortRange>,
 }
 
 impl GenerationConfig {

@@ -15,7 +15,8 @@ pub use clock::Clock;
 pub use disk::{WriteBack, disk_advice, free_bytes, is_disk_full, is_same_disk, parse_size, paths_in};
 pub use file_lock::{LockOutcome, lock};
 pub use listen_address::{
-    address_of_route, host_name, listen_address, local_address_to, means_loopback_here,
+    InterfaceAddress, address_of_route, host_name, interface_addresses, listen_address,
+    listen_on_both_families, local_address_to, means_loopback_here,
 };
 pub use privacy::{Privacy, make_private_folder, privacy};
 pub use processor::{core_pool, has_bfloat16, instruction_set, n_cores};

@@ -1,7 +1,20 @@
 //! Addresses of this machine: to listen on, as users type them, and for other machines.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+
+use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
+
+/// Connections that may wait to be accepted. The kernel lowers it to its own limit.
+const BACKLOG: i32 = 4096;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InterfaceAddress {
+    pub interface: String,
+    pub address: IpAddr,
+    /// Whether the interface has a carrier. A bridge without containers has none.
+    pub is_running: bool,
+}
 
 /// Parses HOST:PORT, where HOST is an address or a name of this machine. IPv4 addresses of a name come first,
 /// because clients use them by default. If other machines [cannot reach](means_loopback_here) what the name means
@@ -29,6 +42,41 @@ pub fn means_loopback_here(host: &str, found: IpAddr) -> bool {
 fn is_name_of(host: &str, own: &str) -> bool {
     let first = |name: &str| name.split('.').next().unwrap_or_default().to_ascii_lowercase();
     first(host) == first(own) && first(host) != "localhost"
+}
+
+/// Returns the addresses of this machine, IPv4 first. Leaves out the link-local ones of IPv6, which mean nothing without
+/// their interface.
+pub fn interface_addresses() -> Vec<InterfaceAddress> {
+    let mut all = Vec::new();
+    for interface in if_addrs::get_if_addrs().unwrap_or_default() {
+        let address = interface.ip();
+        if !matches!(address, IpAddr::V6(address) if address.is_unicast_link_local()) {
+            all.push(InterfaceAddress {
+                is_running: interface.is_oper_up(),
+                interface: interface.name,
+                address,
+            });
+        }
+    }
+
+    all.sort_by_key(|own| own.address.is_ipv6());
+    all
+}
+
+/// Returns a non-blocking listener on all addresses of IPv4, and of IPv6 if the kernel has that.
+pub fn listen_on_both_families(port: u16) -> io::Result<TcpListener> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let Ok(socket) = rustix::net::socket_with(AddressFamily::INET6, SocketType::STREAM, flags, None) else {
+        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?;
+        listener.set_nonblocking(true)?;
+        return Ok(listener);
+    };
+
+    sockopt::set_ipv6_v6only(&socket, false)?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    rustix::net::bind(&socket, &SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)))?;
+    rustix::net::listen(&socket, BACKLOG)?;
+    Ok(socket.into())
 }
 
 /// Returns this machine's address on its default route.

@@ -190,7 +190,7 @@ impl Core {
             ),
             _ if self.journal.set_aside.contains_key(name) => format!("{name} is set aside"),
             _ if let Some(link) = self.links.failed_link(name) => {
-                format!("{name} is cut off: {link}; open all TCP ports between the machines")
+                format!("{name} is cut off: {link}: {}", link.cause)
             }
             _ if starting.is_empty() && machine.quarantined.is_empty() => return None,
             _ if starting.is_empty() => format!("{name} has a device in quarantine"),

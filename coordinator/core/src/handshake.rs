@@ -50,6 +50,7 @@ impl Core {
                 path,
                 of_run: self.settings.data.display().to_string(),
             }),
+            FromMachine::Moved { address } => self.machine_moved(&name, address),
             FromMachine::Probed { number, unreachable } => self.links_probed(&name, number, unreachable),
         }
     }
@@ -77,6 +78,7 @@ impl Core {
             let before = known.connection;
             self.members.set_connection(&name, Connection::Up(stream));
             self.members.hear(stream, self.out.now);
+            self.machine_moved(&name, hello.address);
             match before {
                 Connection::Up(old) if old == stream => {}
                 Connection::Up(old) => self.out.push(Effect::Close { stream: old }),
@@ -96,6 +98,7 @@ impl Core {
             }
         }
 
+        self.share_address();
         self.return_to_generation(&name, &trainers);
         let bound = self.bound().cloned();
         self.welcome(&name, bound);

@@ -1,5 +1,7 @@
 //! Events that the shell passes to the core.
 
+use std::net::IpAddr;
+
 use m2t_common::Step;
 use m2t_common::protocol::machine::FromMachine;
 use m2t_common::protocol::manifest::{CheckpointName, Origin};
@@ -13,6 +15,13 @@ use m2t_common::records::ledger::InitialWeights;
 /// A stream from a daemon. The shell never reuses a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId(pub u64);
+
+/// The addresses of a stream's connection, as the coordinator sees them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StreamEnds {
+    pub machine: IpAddr,
+    pub coordinator: IpAddr,
+}
 
 /// A request from an operator. The shell never reuses a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +39,11 @@ pub enum Input {
     /// keep their order, because it gets each placement once: later assignments of the generation have an empty one.
     KeepsPlacement {
         stream: StreamId,
+    },
+    /// Precedes the stream's messages.
+    StreamOpened {
+        stream: StreamId,
+        ends: StreamEnds,
     },
     StreamEnded {
         stream: StreamId,

@@ -52,6 +52,7 @@
 //! A report, a heartbeat, a tick and [`Core::next_deadline`] take no pass over all machines or devices while a
 //! group trains. `members` and `group` keep indexes for that. Passes happen once per step, or per phase.
 
+mod addresses;
 mod arithmetic;
 mod assignments;
 mod balance;
@@ -120,15 +121,16 @@ use m2t_common::records::ledger::RunLedger;
 use m2t_common::{Step, Timestamp};
 
 pub use effect::{CommittedStep, Effect};
-pub use input::{Backlog, DiskState, FoundCheckpoint, Input, RequestId, StreamId};
+pub use input::{Backlog, DiskState, FoundCheckpoint, Input, RequestId, StreamEnds, StreamId};
 pub use m2t_common::records::journal::{DropReason, JournalRecord};
 pub use notice::{Notice, Severity};
-pub use reason::{DrainReason, EndCause, FailedLink, JoinRefusal, LossCause, RunFailure};
+pub use reason::{DrainReason, EndCause, FailedLink, JoinRefusal, LinkCause, LossCause, RunFailure};
 pub use regroup_timing::RegroupTiming;
 pub use resume::{ResumeError, check_extension, extend};
 pub use settings::CoreSettings;
 pub use survey::{Findings, Quorum, Survey, SurveySettings};
 
+use addresses::Addresses;
 use assignments::SentPlacements;
 use balance::Balance;
 use checkpoints::Checkpoints;
@@ -172,6 +174,7 @@ pub struct Core {
     budget: TimeBudget,
     goodput: GoodputCounter,
     links: Links,
+    addresses: Addresses,
     evaluations: Evaluations,
     samples: PendingSamples,
     /// What the disk did not take, and since when.
@@ -211,6 +214,7 @@ impl Core {
             budget: TimeBudget::default(),
             goodput: GoodputCounter::default(),
             links: Links::default(),
+            addresses: Addresses::default(),
             evaluations: Evaluations::default(),
             samples: PendingSamples::new(&settings.recipe),
             backlog: None,
@@ -263,7 +267,11 @@ impl Core {
             Input::Started(disk) => self.reconcile_with_disk(disk),
             Input::Message { stream, message } => self.message(stream, message),
             Input::KeepsPlacement { stream } => self.sent.follow(stream),
-            Input::StreamEnded { stream } => self.stream_ended(stream),
+            Input::StreamOpened { stream, ends } => self.addresses.add(stream, ends),
+            Input::StreamEnded { stream } => {
+                self.addresses.remove(stream);
+                self.stream_ended(stream);
+            }
             Input::CheckpointVerified(_)
             | Input::CheckpointBroken { .. }
             | Input::FolderUnreadable { .. }

@@ -15,11 +15,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use m2t_common::protocol::machine::{Peer, Probe, ToMachine};
+use m2t_common::protocol::machine::{Peer, Probe, ToMachine, UnreachablePeer};
 use m2t_common::{Backoff, MachineName, Timestamp};
 
 use crate::machine::Machine;
-use crate::reason::FailedLink;
+use crate::reason::{FailedLink, LinkCause};
 use crate::{Core, Effect, Notice};
 
 /// Machines that each machine probes. Probing all would take too long in a large run.
@@ -63,6 +63,14 @@ struct CutOff {
     retry: Timestamp,
 }
 
+/// What the failed links say about one machine.
+#[derive(Default)]
+struct Suspicion {
+    n_failed: usize,
+    has_bad_address: bool,
+    is_unreached: bool,
+}
+
 impl FailedLink {
     fn is_of(&self, machine: &MachineName) -> bool {
         self.from == *machine || self.to.machine == *machine
@@ -88,27 +96,39 @@ impl Links {
 }
 
 /// Returns as few machines as possible, so that no failed connection is left among the others. Prefers to keep
-/// machines with more devices.
+/// machines with a usable address, then those with more devices, then those that the others reach.
 fn find_cut_off(
     mut failed: Vec<FailedLink>,
     n_devices: impl Fn(&MachineName) -> usize,
 ) -> BTreeMap<MachineName, FailedLink> {
     let mut found = BTreeMap::new();
     loop {
-        let mut n_failed: BTreeMap<&MachineName, usize> = BTreeMap::new();
-        for end in failed.iter().flat_map(|link| [&link.from, &link.to.machine]) {
-            *n_failed.entry(end).or_default() += 1;
+        let mut suspects: BTreeMap<&MachineName, Suspicion> = BTreeMap::new();
+        for link in &failed {
+            suspects.entry(&link.from).or_default().n_failed += 1;
+            let target = suspects.entry(&link.to.machine).or_default();
+            target.n_failed += 1;
+            target.is_unreached = true;
+            target.has_bad_address |= !matches!(link.cause, LinkCause::Connection(_));
         }
 
-        let worst = n_failed
-            .into_iter()
-            .max_by_key(|(end, n)| (*n, Reverse(n_devices(end)), *end));
+        let worst = suspects.into_iter().max_by_key(|(end, it)| {
+            (
+                it.n_failed,
+                it.has_bad_address,
+                Reverse(n_devices(end)),
+                it.is_unreached,
+                *end,
+            )
+        });
         let Some(worst) = worst.map(|(end, _)| end.clone()) else {
             return found;
         };
 
         let own: Vec<_> = failed.extract_if(.., |link| link.is_of(&worst)).collect();
-        found.extend(own.into_iter().next().map(|link| (worst, link)));
+        // A link to the machine names its own address.
+        let telling = own.into_iter().min_by_key(|link| link.to.machine != worst);
+        found.extend(telling.map(|link| (worst, link)));
     }
 }
 
@@ -142,16 +162,35 @@ impl Core {
     }
 
     /// Records which of its peers a machine cannot reach.
-    pub(crate) fn links_probed(&mut self, from: &MachineName, number: u64, unreachable: Vec<Peer>) {
+    pub(crate) fn links_probed(
+        &mut self,
+        from: &MachineName,
+        number: u64,
+        unreachable: Vec<UnreachablePeer>,
+    ) {
+        let failed = Vec::from_iter(unreachable.into_iter().map(|peer| FailedLink {
+            from: from.clone(),
+            cause: self.likely_cause(&peer),
+            to: Peer {
+                machine: peer.machine,
+                address: peer.address,
+            },
+        }));
+
         let number_now = self.links.n_rounds;
         if let Some(round) = self.links.round.as_mut().filter(|_| number == number_now)
             && round.awaited.remove(from)
         {
-            let failed = unreachable.into_iter().map(|to| FailedLink {
-                from: from.clone(),
-                to,
-            });
             round.failed.extend(failed);
+        }
+    }
+
+    fn likely_cause(&self, peer: &UnreachablePeer) -> LinkCause {
+        let machine = self.members.get(&peer.machine);
+        match machine.and_then(|machine| self.addresses.translated(machine)) {
+            Some(seen) => LinkCause::Translated { seen },
+            None if peer.address.ip().is_loopback() => LinkCause::Loopback,
+            None => LinkCause::Connection(peer.failure),
         }
     }
 

@@ -69,7 +69,7 @@ pub enum Notice {
     },
     #[error("device {device} keeps up with the others again")]
     KeepsUp { device: DeviceId },
-    #[error("machine {machine} is left out, because {link}; open all TCP ports between the machines")]
+    #[error("machine {machine} is left out, because {link}: {}", .link.cause)]
     CutOff { machine: MachineName, link: FailedLink },
     #[error("machine {machine} reaches the others again")]
     BackInReach { machine: MachineName },

@@ -1,9 +1,11 @@
 //! Reasons for refusals, endings and waits: enums for the code, sentences for people.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use m2t_common::protocol::machine::{Hello, Peer, RunOutcome, StateSource};
+use m2t_common::protocol::sockets::ConnectionFailure;
 use m2t_common::{DeviceId, Generation, MachineName, Step, some_of, span};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -147,6 +149,30 @@ impl EndCause {
 pub struct FailedLink {
     pub from: MachineName,
     pub to: Peer,
+    pub cause: LinkCause,
+}
+
+/// The likely cause of a [`FailedLink`], with what to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LinkCause {
+    #[error(
+        "that machine reaches the coordinator from {seen}, so it is behind NAT; run its container in the host's network (docker run --network host)"
+    )]
+    Translated { seen: IpAddr },
+    #[error("that is a loopback address; give that machine another with m2t-worker --address")]
+    Loopback,
+    #[error("{0}{advice}", advice = advice_on(*.0))]
+    Connection(ConnectionFailure),
+}
+
+fn advice_on(failure: ConnectionFailure) -> &'static str {
+    match failure {
+        ConnectionFailure::Stalled => "",
+        ConnectionFailure::OtherMachine => "; choose another with m2t-worker --address",
+        _ => {
+            "; open the range of the workers' --ports (without it, all TCP ports), or choose another network with m2t-worker --address"
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -296,6 +296,7 @@ fn hello(machine: &str, instance: u64, n_devices: u32) -> Hello {
         instance,
         devices: (0..n_devices).map(device).collect(),
         address: "10.0.0.1".parse().unwrap(),
+        is_address_chosen: false,
         probe_port: 7,
         trainers: BTreeMap::new(),
         run: None,

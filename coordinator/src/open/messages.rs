@@ -10,9 +10,9 @@ use m2t_coordinator_core::CoreSettings;
 use m2t_decision::RunSetup;
 use m2t_program::log::{BRIEF, TERMINAL_ENV_VAR};
 
-use super::{SurveyNote, addresses, reachable};
+use super::SurveyNote;
 use crate::Args;
-use crate::listeners::Listeners;
+use crate::listeners::{Listeners, reachable};
 use crate::security::Security;
 
 /// The text that is printed at the start: the run in a few lines, and how to join it.
@@ -46,6 +46,11 @@ pub(super) fn is_among_rows() -> bool {
     std::env::var_os(TERMINAL_ENV_VAR).is_some_and(|value| value == BRIEF)
 }
 
+/// Whether these lines reach a terminal, directly or through `m2t train`.
+fn is_in_terminal() -> bool {
+    io::stdout().is_terminal() || std::env::var_os(TERMINAL_ENV_VAR).is_some()
+}
+
 fn quoted(word: &str) -> String {
     shlex::try_quote(word)
         .expect("a path holds no zero byte")
@@ -54,7 +59,7 @@ fn quoted(word: &str) -> String {
 
 impl Greeting<'_> {
     pub(super) fn text(&self, args: &Args, listeners: &Listeners) -> io::Result<String> {
-        let address = listeners.grpc.local_addr()?;
+        let address = listeners.address;
         if RunSetup::is_inherited() && address.ip().is_loopback() {
             return self.brief_message(address, listeners);
         }
@@ -71,7 +76,7 @@ impl Greeting<'_> {
             format!("watch with: m2t status --coordinator {grpc} {watch} --watch"),
         ]);
 
-        lines.extend(self.line_to_paste(address));
+        lines.extend(self.line_to_paste(listeners));
         if let Some(security) = &self.security {
             lines.push(format!("certificate {}", security.fingerprint().short()));
         }
@@ -95,13 +100,15 @@ impl Greeting<'_> {
 
     /// Returns the command for a machine that shares no file with this one. Only a terminal gets it, because logs
     /// must not hold credentials.
-    fn line_to_paste(&self, address: SocketAddr) -> Option<String> {
-        if address.ip().is_loopback() || !io::stdout().is_terminal() {
+    fn line_to_paste(&self, listeners: &Listeners) -> Option<String> {
+        if listeners.address.ip().is_loopback() || !is_in_terminal() {
             return None;
         }
 
         let token = std::fs::read_to_string(self.security.as_ref()?.token_file(Role::Worker)).ok()?;
-        let address = addresses(address).into_iter().next()?;
+        // A number needs no DNS.
+        let addresses = listeners.addresses().into_iter();
+        let address = addresses.min_by_key(|address| address.parse::<SocketAddr>().is_err())?;
         Some(format!(
             "or paste this on each machine; it holds the workers' token:\n  M2T_TOKEN={} m2t-worker --coordinator {}",
             token.trim(),
@@ -178,10 +185,9 @@ impl Greeting<'_> {
 
         let scheme = if page.ip().is_loopback() { "http" } else { "https" };
         let viewer = security.token_file(Role::Viewer);
-        let is_shown = io::stdout().is_terminal() || std::env::var_os(TERMINAL_ENV_VAR).is_some();
         let token = match std::fs::read_to_string(&viewer) {
             // Logs must not hold credentials.
-            Ok(token) if is_shown => format!("#token={}", token.trim()),
+            Ok(token) if is_in_terminal() => format!("#token={}", token.trim()),
             _ => String::new(),
         };
 

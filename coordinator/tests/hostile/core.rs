@@ -117,6 +117,7 @@ impl Run {
                         uuid: None,
                     }],
                     address: "127.0.0.1".parse().unwrap(),
+                    is_address_chosen: false,
                     probe_port: 7,
                     trainers: [].into(),
                     run: None,

@@ -121,6 +121,7 @@ impl Daemon {
                 uuid: None,
             }],
             address: "127.0.0.1".parse().unwrap(),
+            is_address_chosen: false,
             probe_port: 7,
             trainers: BTreeMap::new(),
             run: None,

@@ -2,8 +2,9 @@
 
 use m2t_common::protocol::machine::{
     Assignment, DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, ObjectVersions, Peer, Probe,
-    RunOutcome, StopRequest, ToMachine, Welcome, Work,
+    RunOutcome, StopRequest, ToMachine, UnreachablePeer, Welcome, Work,
 };
+use m2t_common::protocol::sockets::ConnectionFailure;
 use m2t_common::recipe::schedule::Stretch;
 use m2t_common::{DeviceIndex, Generation};
 
@@ -26,6 +27,7 @@ one_of!(FromMachine = from_machine::Message {
     Listed { versions } = Listed: Listed,
     LocalData { path } = LocalData: LocalData,
     Surveyed(answer) = Surveyed,
+    Moved[address] = Moved,
 });
 
 message!(
@@ -38,6 +40,7 @@ message!(
         devices,
         network,
         address,
+        is_address_chosen,
         probe_port,
         trainers,
         run
@@ -49,7 +52,22 @@ value!((DeviceIndex, Generation) => wire::LivingTrainer;
     |wire, _| Ok((DeviceIndex(wire.device), Generation(wire.generation)))
 );
 
-message!(Peer = Peer { machine, address });
+value!(Peer => wire::Peer;
+    |Peer { machine, address }| UnreachablePeer { machine, address, failure: ConnectionFailure::Unknown }.into(),
+    |wire, _| {
+        let UnreachablePeer { machine, address, .. } = wire.try_into()?;
+        Ok(Peer { machine, address })
+    }
+);
+message!(
+    UnreachablePeer = Peer {
+        machine,
+        address,
+        failure
+    }
+);
+enumeration!(ConnectionFailure = ConnectionFailure { Refused, Silent, NoRoute, Stalled, OtherMachine } else Unknown);
+
 message!(DeviceInfo = DeviceFacts { index, kind, uuid });
 message!(
     DatasetInfo = DataFacts {
@@ -73,6 +91,7 @@ one_of!(ToMachine = to_machine::Message {
     Welcome(welcome) = Welcome,
     Assign(assignment) = Assign,
     Probe(probe) = Probe,
+    ReachedAt[address] = ReachedAt,
     Recorded[upto] = Recorded,
     Refuse { reason } = Refuse: Refuse,
     Dismiss(outcome) = Dismiss,

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use m2t_common::protocol::machine::{
     Assignment, DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, Peer, Probe, RunOutcome, StateSource,
-    StopRequest, ToMachine, Welcome, Work,
+    StopRequest, ToMachine, UnreachablePeer, Welcome, Work,
 };
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::report::{
     CheckpointCost, CheckpointReport, DeviceEvent, LoaderStage, RankSamples, Rendezvous, ReplacedFile,
     StepReport,
 };
+use m2t_common::protocol::sockets::ConnectionFailure;
 use m2t_common::protocol::status::{
     DeviceStatus, MachineActivity, MachineStatus, PhaseName, RunEvent, RunProgress, Status,
 };
@@ -248,6 +249,7 @@ fn every_message_of_a_daemon_survives_the_wire() {
                 },
             ],
             address: "fe80::1".parse().unwrap(),
+            is_address_chosen: false,
             probe_port: 7117,
             trainers: [(DeviceIndex(7), Generation(3))].into(),
             run: None,
@@ -283,7 +285,14 @@ fn every_message_of_a_daemon_survives_the_wire() {
         },
         FromMachine::Probed {
             number: 3,
-            unreachable: vec![peer()],
+            unreachable: vec![UnreachablePeer {
+                machine: peer().machine,
+                address: peer().address,
+                failure: ConnectionFailure::Stalled,
+            }],
+        },
+        FromMachine::Moved {
+            address: peer().address.ip(),
         },
     ];
     messages.extend(all_news().into_iter().map(|event| FromMachine::DeviceEvent {
@@ -373,6 +382,9 @@ fn every_message_to_a_daemon_survives_the_wire() {
             within: Duration::from_millis(1_500),
         }),
         ToMachine::Recorded { upto: Step(7) },
+        ToMachine::ReachedAt {
+            address: peer().address.ip(),
+        },
         ToMachine::Probe(Probe {
             number: 3,
             peers: vec![peer()],

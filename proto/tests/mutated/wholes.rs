@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use m2t_common::protocol::machine::{
     Assignment, DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, Peer, Probe, RunOutcome, StateSource,
-    StopRequest, ToMachine, Welcome, Work,
+    StopRequest, ToMachine, UnreachablePeer, Welcome, Work,
 };
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::report::{
     CheckpointCost, CheckpointReport, DeviceEvent, LoaderStage, RankSamples, Rendezvous, ReplacedFile,
     StepReport,
 };
+use m2t_common::protocol::sockets::ConnectionFailure;
 use m2t_common::protocol::status::Status;
 use m2t_common::protocol::verification::{
     ArithmeticDifference, InputCause, InputDifference, Mismatch, Party, PassedCheck,
@@ -53,6 +54,7 @@ pub(crate) fn from_machine(machine: &str) -> Vec<FromMachine> {
                 },
             ],
             address: "127.0.0.1".parse().unwrap(),
+            is_address_chosen: false,
             probe_port: 7117,
             trainers: [(DeviceIndex(7), Generation(1))].into(),
             run: None,
@@ -69,7 +71,14 @@ pub(crate) fn from_machine(machine: &str) -> Vec<FromMachine> {
         FromMachine::Leaving,
         FromMachine::Probed {
             number: 3,
-            unreachable: vec![peer()],
+            unreachable: vec![UnreachablePeer {
+                machine: peer().machine,
+                address: peer().address,
+                failure: ConnectionFailure::Stalled,
+            }],
+        },
+        FromMachine::Moved {
+            address: peer().address.ip(),
         },
     ];
     messages.extend(news().into_iter().map(|event| FromMachine::DeviceEvent {
@@ -290,6 +299,9 @@ fn to_machine() -> Vec<ToMachine> {
             within: Duration::from_millis(1_500),
         }),
         ToMachine::Recorded { upto: Step(7) },
+        ToMachine::ReachedAt {
+            address: peer().address.ip(),
+        },
         ToMachine::Probe(Probe {
             number: 3,
             peers: vec![peer()],

@@ -50,6 +50,8 @@ impl SimulatedMachine {
             libtorch: "simulated".to_owned(),
             devices: (0..n_devices).map(device).collect(),
             network: None,
+            chosen_address: None,
+            ports: None,
         });
         let (events, inbox) = unbounded_channel();
         (

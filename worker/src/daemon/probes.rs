@@ -1,43 +1,49 @@
-//! Probes between daemons: whether their machines reach each other as trainers must, on any port.
+//! Probes between daemons: whether their machines reach each other as trainers must.
 //!
 //! A probe sends some packets of full size and expects them back. A network may let a connection begin and drop
-//! everything larger.
+//! everything larger. The packets name the machine that they are for, because containers often have the same address.
 
-use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use m2t_common::protocol::machine::Peer;
+use m2t_common::MachineName;
+use m2t_common::protocol::machine::{Peer, UnreachablePeer};
+use m2t_common::protocol::sockets::{ConnectionFailure, PortRange};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// Fits into the packets that TCP sends before the first is acknowledged, and exceeds any packet.
-const PAYLOAD: [u8; 12_000] = [0x6d; 12_000];
+const PAYLOAD_BYTES: usize = 12_000;
 /// Time for a probe. Long enough for a network that delays each packet by a second.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Probes that are answered at a time. Anybody in the network can connect.
 const MAX_ANSWERED: usize = 64;
 
-/// Opens a port of the system's choice on all addresses.
-pub(super) async fn listen() -> io::Result<TcpListener> {
-    match TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)).await {
-        Ok(listener) => Ok(listener),
-        Err(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).await,
+/// Opens a port on all addresses: the last free one of the range, whose first may be meant for a coordinator.
+pub(super) fn listen(range: Option<PortRange>) -> io::Result<TcpListener> {
+    let mut listener = Err(ErrorKind::AddrInUse.into());
+    for port in range.map_or(vec![0], |range| range.ports().rev().collect()) {
+        listener = m2t_system::listen_on_both_families(port);
+        if listener.is_ok() {
+            break;
+        }
     }
+    TcpListener::from_std(listener?)
 }
 
 /// Answers probes for ever.
-pub(super) async fn answer(listener: TcpListener) {
+pub(super) async fn answer(listener: TcpListener, own: MachineName) {
     let places = Arc::new(Semaphore::new(MAX_ANSWERED));
     while let Ok(place) = Arc::clone(&places).acquire_owned().await {
         if let Ok((stream, _)) = listener.accept().await {
+            let expected = payload(&own);
             tokio::spawn(async move {
                 // The other end reports a failure.
-                let _ = timeout(PROBE_TIMEOUT, echo(stream)).await;
+                let _ = timeout(PROBE_TIMEOUT, echo(stream, &expected)).await;
                 drop(place);
             });
         } else {
@@ -46,52 +52,92 @@ pub(super) async fn answer(listener: TcpListener) {
     }
 }
 
-async fn echo(mut stream: TcpStream) -> io::Result<()> {
-    let mut payload = PAYLOAD;
+/// Answers with zeros if the probe is for another machine.
+async fn echo(mut stream: TcpStream, expected: &[u8]) -> io::Result<()> {
+    let mut payload = vec![0; PAYLOAD_BYTES];
     stream.read_exact(&mut payload).await?;
+    if payload != expected {
+        payload.fill(0);
+    }
+
     stream.write_all(&payload).await?;
     // Waits until the other end has everything.
     stream.read(&mut [0]).await.map(drop)
 }
 
 /// Returns the peers that do not answer.
-pub(super) async fn unreachable(peers: Vec<Peer>) -> Vec<Peer> {
+pub(super) async fn unreachable(peers: Vec<Peer>) -> Vec<UnreachablePeer> {
     let mut probes = JoinSet::new();
     for peer in peers {
         probes.spawn(async move {
-            let answered = timeout(PROBE_TIMEOUT, probe(&peer)).await;
-            (!matches!(answered, Ok(Ok(())))).then_some(peer)
+            let failure = probe(&peer).await.err()?;
+            Some(UnreachablePeer {
+                machine: peer.machine,
+                address: peer.address,
+                failure,
+            })
         });
     }
     probes.join_all().await.into_iter().flatten().collect()
 }
 
-async fn probe(peer: &Peer) -> io::Result<()> {
-    let mut stream = TcpStream::connect(peer.address).await?;
-    stream.write_all(&PAYLOAD).await?;
-    stream.read_exact(&mut [0; PAYLOAD.len()]).await.map(drop)
+async fn probe(peer: &Peer) -> Result<(), ConnectionFailure> {
+    let deadline = Instant::now() + PROBE_TIMEOUT;
+    let classify = |error: io::Error| ConnectionFailure::of(error.kind());
+    let connected = timeout_at(deadline, TcpStream::connect(peer.address)).await;
+    let mut stream = connected
+        .map_err(|_| ConnectionFailure::Silent)?
+        .map_err(classify)?;
+
+    let sent = payload(&peer.machine);
+    let mut echoed = vec![0; PAYLOAD_BYTES];
+    let exchange = async {
+        stream.write_all(&sent).await?;
+        stream.read_exact(&mut echoed).await
+    };
+    let exchanged = timeout_at(deadline, exchange).await;
+    exchanged
+        .map_err(|_| ConnectionFailure::Stalled)?
+        .map_err(classify)?;
+
+    if echoed != sent {
+        return Err(ConnectionFailure::OtherMachine);
+    }
+    Ok(())
+}
+
+fn payload(machine: &MachineName) -> Vec<u8> {
+    let mut payload = machine.as_str().as_bytes().to_vec();
+    payload.resize(PAYLOAD_BYTES, b' ');
+    payload
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::SocketAddr;
+    use std::net::{Ipv4Addr, SocketAddr};
 
     use super::*;
 
     #[tokio::test]
-    async fn a_peer_that_answers_is_told_from_one_that_does_not() {
-        let listener = listen().await.unwrap();
+    async fn a_probe_tells_its_peer_from_a_closed_port_and_from_another_machine() {
+        let listener = listen(None).unwrap();
         let port = listener.local_addr().unwrap().port();
-        tokio::spawn(answer(listener));
+        tokio::spawn(answer(listener, "a".parse().unwrap()));
         let closed = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let closed_port = closed.local_addr().unwrap().port();
         drop(closed);
-        let peer = |name: &str, port| Peer {
-            machine: name.parse().unwrap(),
-            address: SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port),
-        };
-        let there = peer("a", port);
-        let away = peer("b", closed_port);
-        assert_eq!(unreachable(vec![there, away.clone()]).await, [away]);
+
+        for (name, port, expected) in [
+            ("a", port, None),
+            ("b", port, Some(ConnectionFailure::OtherMachine)),
+            ("a", closed_port, Some(ConnectionFailure::Refused)),
+        ] {
+            let peer = Peer {
+                machine: name.parse().unwrap(),
+                address: SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port),
+            };
+            let failed = unreachable(vec![peer]).await;
+            assert_eq!(failed.first().map(|peer| peer.failure), expected);
+        }
     }
 }

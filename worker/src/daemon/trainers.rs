@@ -33,6 +33,7 @@ use super::Events;
 use super::leftovers::{SocketFolder, remove_segments};
 use super::lines::{LineError, read_message, write_line};
 use super::output::forward_output;
+use crate::nccl;
 use crate::supervisor::{ExitKind, Input, TrainerEvent, TrainerKey};
 use command::{arithmetic_variables, command};
 
@@ -49,7 +50,7 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct Trainers {
     program: PathBuf,
     gpus: BTreeMap<DeviceIndex, GpuName>,
-    /// Address with which the machine joined the run.
+    /// The address at which other machines reach this one.
     pub(super) address: Option<IpAddr>,
     pub(super) sockets: SocketFolder,
     events: Events,
@@ -60,6 +61,8 @@ struct TrainerHandle {
     /// Dropping the sender closes the connection.
     lines: Option<mpsc::UnboundedSender<ToTrainer>>,
     signals: mpsc::UnboundedSender<Signal>,
+    /// The machine's address when the trainer started.
+    address: Option<IpAddr>,
 }
 
 impl Trainers {
@@ -129,8 +132,27 @@ impl Trainers {
         tokio::spawn(trainer.run(child, listener));
 
         let lines = Some(lines);
-        self.running.insert(key, TrainerHandle { lines, signals });
+        let address = self.address;
+        self.running.insert(
+            key,
+            TrainerHandle {
+                lines,
+                signals,
+                address,
+            },
+        );
         Ok(())
+    }
+
+    /// Returns the trainers of GPUs that would get another interface for NCCL if they started now.
+    pub(super) fn outdated(&self) -> Vec<TrainerKey> {
+        let interface = |address: Option<IpAddr>| address.and_then(nccl::interface);
+        let of_gpus = self
+            .running
+            .iter()
+            .filter(|(key, _)| self.gpus.contains_key(&key.device));
+        let outdated = of_gpus.filter(|(_, handle)| interface(handle.address) != interface(self.address));
+        outdated.map(|(key, _)| *key).collect()
     }
 
     pub(super) fn send(&mut self, key: TrainerKey, line: ToTrainer) {

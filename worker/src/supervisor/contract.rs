@@ -1,14 +1,15 @@
 //! The supervisor's interface to the daemon: inputs and effects.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use m2t_common::protocol::gpu::GpuNetwork;
 use m2t_common::protocol::machine::{
-    DatasetInfo, DeviceInfo, FromMachine, ObjectVersions, Peer, Probe, RunOutcome, ToMachine, Welcome, run_id,
+    DatasetInfo, DeviceInfo, FromMachine, ObjectVersions, Probe, RunOutcome, ToMachine, UnreachablePeer, Welcome, run_id,
 };
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::survey::SurveyTopic;
+use m2t_common::protocol::sockets::PortRange;
 use m2t_common::protocol::trainer::{FromTrainer, ToTrainer};
 use m2t_common::recipe::Distillation;
 use m2t_common::{DeviceIndex, Generation, MachineName, Recipe};
@@ -26,6 +27,9 @@ pub struct MachineIdentity {
     pub libtorch: String,
     pub devices: Vec<DeviceInfo>,
     pub network: Option<GpuNetwork>,
+    /// The address for other machines, if the user has chosen one.
+    pub chosen_address: Option<IpAddr>,
+    pub ports: Option<PortRange>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,10 +131,16 @@ pub enum TransferEvent {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Input {
     Connected {
-        /// Local address of the connection, at which other machines reach this one, and the port for probes.
+        /// The address at which other machines reach this one, and the port for probes.
         address: SocketAddr,
     },
     Disconnected,
+    /// [`ToMachine::ReachedAt`] has named an address of this machine.
+    Moved {
+        address: IpAddr,
+        /// Trainers that were started with another interface for NCCL, which keeps it for the life of the process.
+        outdated: Vec<TrainerKey>,
+    },
     Message(ToMachine),
     /// Result of an [`Effect::Preflight`], or why the machine cannot train.
     PreflightDone(RunFolders, Result<PreflightResult, String>),
@@ -139,7 +149,7 @@ pub enum Input {
     /// Result of an [`Effect::Probe`].
     Probed {
         number: u64,
-        unreachable: Vec<Peer>,
+        unreachable: Vec<UnreachablePeer>,
     },
     /// News of the [`Transfer`] with this number.
     Transfer(u64, TransferEvent),

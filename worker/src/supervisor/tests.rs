@@ -9,10 +9,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use m2t_common::protocol::machine::{
-    DatasetInfo, DeviceInfo, GroupSpec, Peer, Probe, RunOutcome, StateSource, StopRequest, Work,
+    DatasetInfo, DeviceInfo, GroupSpec, Peer, Probe, RunOutcome, StateSource, StopRequest, UnreachablePeer,
+    Work,
 };
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::report::{DeviceEvent, Rendezvous, StepReport};
+use m2t_common::protocol::sockets::ConnectionFailure;
 use m2t_common::protocol::trainer::{FromTrainer, ToTrainer};
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
@@ -42,6 +44,8 @@ impl Bench {
             n_cores: 16,
             libtorch: String::new(),
             network: None,
+            chosen_address: None,
+            ports: None,
             machine: "a".parse().unwrap(),
             version: "1".to_owned(),
             instance: 7,
@@ -567,7 +571,12 @@ fn probes_are_passed_on_and_answered() {
         peers: vec![peer.clone()],
     };
     assert_eq!(bench.say(ToMachine::Probe(probe.clone())), [Effect::Probe(probe)]);
-    let (number, unreachable) = (3, vec![peer]);
+    let number = 3;
+    let unreachable = vec![UnreachablePeer {
+        machine: peer.machine,
+        address: peer.address,
+        failure: ConnectionFailure::Silent,
+    }];
     let answer = FromMachine::Probed {
         number,
         unreachable: unreachable.clone(),

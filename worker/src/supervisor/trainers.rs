@@ -1,5 +1,7 @@
 //! How the supervisor handles trainers: it reconciles their device slots and forwards their events.
 
+use std::net::IpAddr;
+
 use m2t_common::protocol::machine::{DeviceInfo, FromMachine, Work};
 use m2t_common::protocol::manifest::Origin;
 use m2t_common::protocol::report::DeviceEvent;
@@ -93,6 +95,7 @@ impl Supervisor {
                     n_mismatches: group.n_mismatches,
                     stretches: group.stretches.clone(),
                     address: self.address.ip(),
+                    ports: self.identity.ports,
                 };
                 slot.start(start, group, &mut self.out);
                 return None;
@@ -157,6 +160,31 @@ impl Supervisor {
             self.report(device, message);
         }
         self.reconcile();
+    }
+
+    /// Takes another address for the next generations. Replaces the `outdated` trainers, unless that would lose a state.
+    pub(super) fn moved(&mut self, address: IpAddr, outdated: &[TrainerKey]) {
+        self.address.set_ip(address);
+        self.out.send(FromMachine::Moved { address });
+        let text = format!("the other machines reach this one at {address}");
+        self.out.log(Level::Info, text);
+
+        let mut is_any_kept = false;
+        for slot in self.slots.values_mut() {
+            match &mut slot.process {
+                Some(process) if outdated.contains(&process.key) => match process.stage {
+                    Stage::Preparing | Stage::Standby => process.end(&mut self.out),
+                    _ => is_any_kept |= slot.keeps_state(),
+                },
+                _ => {}
+            }
+        }
+        if is_any_kept {
+            let text = format!(
+                "NCCL already uses another interface than that of {address}; if the other machines cannot join, restart this worker with --address {address}"
+            );
+            self.out.log(Level::Warning, text);
+        }
     }
 
     /// Records a protocol error as the trainer's failure, and ends the trainer.

@@ -1,11 +1,8 @@
-// Gloo through libtorch's c10d: the rendezvous store, the process group, and point-to-point messages.
+// Gloo through libtorch's c10d: point-to-point messages in a process group.
 #include "shim.h"
 
-#include <torch/csrc/distributed/c10d/PrefixStore.hpp>
 #include <torch/csrc/distributed/c10d/ProcessGroupGloo.hpp>
-#include <torch/csrc/distributed/c10d/TCPStore.hpp>
 
-using Store = c10::intrusive_ptr<c10d::Store>;
 using Group = c10::intrusive_ptr<c10d::ProcessGroupGloo>;
 using Work = c10::intrusive_ptr<c10d::Work>;
 
@@ -21,42 +18,6 @@ void check_message(const Group& group, const at::Tensor& tensor, int peer) {
 }  // namespace
 
 extern "C" {
-
-char* m2t_store_serve(const char* host, uint64_t timeout_ms, uint16_t* port, Store** out) {
-  return m2t::guarded([&] {
-    c10d::TCPStoreOptions options;
-    options.port = 0;
-    options.isServer = true;
-    options.waitWorkers = false;
-    options.timeout = std::chrono::milliseconds(timeout_ms);
-    auto store = c10::make_intrusive<c10d::TCPStore>(host, options);
-    *port = store->getPort();
-    *out = new Store(std::move(store));
-  });
-}
-
-char* m2t_store_join(const char* host, uint16_t port, uint64_t timeout_ms, Store** out) {
-  return m2t::guarded([&] {
-    c10d::TCPStoreOptions options;
-    options.port = port;
-    options.isServer = false;
-    options.waitWorkers = false;
-    options.timeout = std::chrono::milliseconds(timeout_ms);
-    *out = new Store(c10::make_intrusive<c10d::TCPStore>(host, options));
-  });
-}
-
-void m2t_store_free(Store* store) { delete store; }
-
-char* m2t_gloo_new(Store* store, const char* address, int index, int size, uint64_t timeout_ms, Group** out) {
-  return m2t::guarded([&] {
-    auto options = c10d::ProcessGroupGloo::Options::create(std::chrono::milliseconds(timeout_ms));
-    options->devices.push_back(c10d::ProcessGroupGloo::createDeviceForHostname(address));
-    // These threads serve c10d's collectives, which are not used. Messages need none.
-    options->threads = 1;
-    *out = new Group(c10::make_intrusive<c10d::ProcessGroupGloo>(*store, index, size, options));
-  });
-}
 
 void m2t_gloo_free(Group* group) { delete group; }
 

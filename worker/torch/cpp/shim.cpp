@@ -8,6 +8,7 @@
 #include "facts.cpp"
 #include "flat.cpp"
 #include "gloo.cpp"
+#include "gloo_mesh.cpp"
 #include "gpu_norm.cpp"
 #include "libraries.cpp"
 #include "memory.cpp"

@@ -21,7 +21,7 @@ use std::time::Duration;
 use tch::kind::Element;
 use tch::{Device, Tensor};
 
-pub use gloo::{Gloo, GlooTimeouts, RendezvousStore};
+pub use gloo::{Gloo, GlooEndpoint, GlooTimeouts, RendezvousError, RendezvousStore};
 pub use nccl::Nccl;
 pub use proof::Proof;
 

@@ -43,6 +43,9 @@ pub enum TorchError {
     /// An error from NCCL. In a collective operation it may mean that a peer is lost.
     #[error(transparent)]
     Nccl(#[from] NcclError),
+    /// CPU devices could not form their group.
+    #[error(transparent)]
+    Rendezvous(#[from] collective::RendezvousError),
 }
 
 impl TorchError {

@@ -1,7 +1,6 @@
 //! The C functions of the shim, and their error messages as [`TorchError`]s.
 
-use std::ffi::{CStr, CString, c_char, c_int, c_void};
-use std::net::IpAddr;
+use std::ffi::{CStr, c_char, c_int, c_void};
 
 use torch_sys::C_tensor;
 
@@ -50,28 +49,15 @@ unsafe extern "C" {
         found: *const *mut C_tensor,
     ) -> *mut c_char;
 
-    pub(crate) fn m2t_store_serve(
-        host: *const c_char,
-        timeout_ms: u64,
-        port: *mut u16,
-        out: *mut *mut RawStore,
-    ) -> *mut c_char;
-    pub(crate) fn m2t_store_join(
-        host: *const c_char,
-        port: u16,
-        timeout_ms: u64,
-        out: *mut *mut RawStore,
-    ) -> *mut c_char;
-    pub(crate) fn m2t_store_free(store: *mut RawStore);
-
-    pub(crate) fn m2t_gloo_new(
+    pub(crate) fn m2t_store_put(
         store: *mut RawStore,
-        address: *const c_char,
-        index: c_int,
-        size: c_int,
-        timeout_ms: u64,
-        out: *mut *mut RawGroup,
+        key: *const u8,
+        key_bytes: usize,
+        value: *const u8,
+        value_bytes: usize,
     ) -> *mut c_char;
+    pub(crate) fn m2t_gloo_new(setup: *const c_void, out: *mut *mut RawGroup) -> *mut c_char;
+
     pub(crate) fn m2t_gloo_free(group: *mut RawGroup);
     pub(crate) fn m2t_gloo_send(
         group: *mut RawGroup,
@@ -235,9 +221,4 @@ pub(crate) unsafe fn taken(text: *mut c_char) -> String {
         free(text.cast());
         copy
     }
-}
-
-/// Returns an address as the shim expects it.
-pub(crate) fn c_string(address: IpAddr) -> CString {
-    CString::new(address.to_string()).expect("an address contains no NUL")
 }

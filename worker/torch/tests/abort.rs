@@ -204,7 +204,7 @@ fn forty_regroups() {
     );
 }
 
-/// Numbers of threads and descriptors. A process's first group leaves some open, as libuv's signal pipe.
+/// Numbers of threads and descriptors. A process's first group may leave some open.
 fn counts_after_a_first_group(devices: &mut [Device]) -> Vec<String> {
     meet(devices);
     for device in &mut *devices {

@@ -86,6 +86,7 @@ impl Devices {
             versions: Vec::new(),
             start_from: StateSource::Initial,
             address: IpAddr::V4(Ipv4Addr::LOCALHOST),
+            ports: None,
             origin: None,
         };
         let start_of = |device: &DeviceId| GenerationConfig {

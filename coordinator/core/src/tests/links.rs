@@ -1,16 +1,19 @@
 //! Machines that keep their connection to the coordinator and lose the one to the others.
 
-use m2t_common::protocol::machine::Peer;
+use m2t_common::protocol::machine::UnreachablePeer;
+use m2t_common::protocol::sockets::ConnectionFailure;
 use m2t_common::protocol::status::PhaseName;
 
 use super::*;
+use crate::StreamEnds;
 
 /// Answers the newest probes of machine a (stream 1) and b (stream 2).
 fn answer(story: &mut Story, number: u64, unreachable: [&[&str]; 2]) {
     for (stream, names) in (1..).zip(unreachable) {
-        let peer = |name: &&str| Peer {
+        let peer = |name: &&str| UnreachablePeer {
             machine: name.parse().unwrap(),
             address: "10.0.0.1:7".parse().unwrap(),
+            failure: ConnectionFailure::Silent,
         };
         let unreachable = names.iter().map(peer).collect();
         story.say(stream, FromMachine::Probed { number, unreachable });
@@ -83,7 +86,8 @@ fn of_two_machines_the_smaller_is_left_out_and_a_run_for_which_one_is_too_few_sa
     assert_eq!(
         story.phase_and_reason(),
         "Regrouping: generation 1 is over; 3 of 4 devices; waiting for 1 (a is cut off: machine a cannot reach machine b \
-         at 10.0.0.1:7; open all TCP ports between the machines)"
+         at 10.0.0.1:7: there is no answer, so a firewall drops the port, or the network is down; open the range of the \
+         workers' --ports (without it, all TCP ports), or choose another network with m2t-worker --address)"
     );
 }
 
@@ -124,4 +128,69 @@ fn a_machine_that_is_cut_off_with_the_newest_state_writes_it_to_disk() {
     );
     let reason = story.phase_and_reason();
     assert!(reason.contains("cannot continue, and saves it"), "{reason}");
+}
+
+/// Attaches a machine that announces `address`, and whose connection leads from `seen` to the coordinator's `arrived_at`.
+fn attach(story: &mut Story, stream: u64, name: &str, [address, seen, arrived_at]: [&str; 3]) {
+    let ends = StreamEnds {
+        machine: seen.parse().unwrap(),
+        coordinator: arrived_at.parse().unwrap(),
+    };
+    story.input(Input::StreamOpened {
+        stream: StreamId(stream),
+        ends,
+    });
+
+    let address = address.parse().unwrap();
+    story.say(
+        stream,
+        FromMachine::Hello(Hello {
+            address,
+            ..hello(name, stream, 2)
+        }),
+    );
+}
+
+#[test]
+fn a_daemon_beside_the_coordinator_learns_where_the_others_arrive() {
+    let beside = ("a", ["192.168.5.10", "127.0.0.1", "127.0.1.1"]);
+    let apart = ("b", ["10.1.0.2", "10.1.0.2", "10.1.0.1"]);
+    for (order, stream) in [([beside, apart], 1), ([apart, beside], 2)] {
+        let mut story = Story::new(4);
+        for (stream, (name, addresses)) in (1..).zip(order) {
+            attach(&mut story, stream, name, addresses);
+        }
+
+        let mut sent = story.effects();
+        sent.retain(|effect| effect.contains("reached at"));
+        assert_eq!(sent, [format!("to {stream}: reached at 10.1.0.1")]);
+
+        let address = "10.1.0.1".parse().unwrap();
+        story.say(stream, FromMachine::Moved { address });
+        assert_eq!(story.core.status().machines[0].address, "10.1.0.1");
+    }
+}
+
+#[test]
+fn the_machine_behind_nat_is_left_out_and_the_cause_is_named() {
+    let mut story = Story::new(4);
+    attach(&mut story, 1, "a", ["172.17.0.2", "10.1.0.3", "10.1.0.1"]);
+    attach(&mut story, 2, "b", ["10.1.0.2", "10.1.0.2", "10.1.0.1"]);
+    for stream in [1, 2] {
+        story.say(stream, FromMachine::Ready(facts()));
+        story.warm(stream, 2);
+    }
+
+    let broken = Some("cannot connect".to_owned());
+    let step = Step(0);
+    story.news(2, 0, DeviceEvent::Quiesced { step, broken });
+    story.hold(&[(1, 0), (1, 1), (2, 1)], 0);
+    answer(&mut story, 1, [&["b"], &["a"]]);
+
+    let reason = story.phase_and_reason();
+    assert!(
+        reason.contains("a is cut off: machine b cannot reach machine a"),
+        "{reason}"
+    );
+    assert!(reason.contains("from 10.1.0.3, so it is behind NAT"), "{reason}");
 }

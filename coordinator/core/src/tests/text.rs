@@ -141,6 +141,7 @@ pub(super) fn show_message(message: &ToMachine) -> String {
             let peers: Vec<&str> = probe.peers.iter().map(|peer| peer.machine.as_str()).collect();
             format!("probe {}", peers.join(" "))
         }
+        ToMachine::ReachedAt { address } => format!("reached at {address}"),
         ToMachine::Recorded { upto } => format!("recorded {upto}"),
         ToMachine::Refuse { reason } => format!("refuse: {reason}"),
         ToMachine::Dismiss(outcome) => format!("dismiss {outcome:?}"),

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use m2t_common::protocol::machine::{
     Assignment, DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, ObjectVersions, Peer, Probe,
-    ToMachine, Work, run_id,
+    ToMachine, UnreachablePeer, Work, run_id,
 };
 use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::protocol::sockets::ConnectionFailure;
 use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName};
 use m2t_coordinator_core::StreamId;
 
@@ -102,6 +103,7 @@ impl Machine {
             instance: daemon.instance,
             devices: vec![device(0), device(1)],
             address: "10.0.0.1".parse().unwrap(),
+            is_address_chosen: false,
             probe_port: 7,
             trainers: daemon.slots.iter().filter_map(living).collect(),
             run: daemon.run_id.clone(),
@@ -155,10 +157,15 @@ impl Machine {
                 answer
             }
             ToMachine::Assign(assignment) => daemon.reconcile(assignment, cluster),
-            ToMachine::Recorded { .. } | ToMachine::Survey { .. } => Vec::new(),
+            ToMachine::Recorded { .. } | ToMachine::Survey { .. } | ToMachine::ReachedAt { .. } => Vec::new(),
             ToMachine::Probe(Probe { number, peers }) => {
                 let is_cut = |peer: &Peer| cluster.cut.contains(&(self.name.clone(), peer.machine.clone()));
-                let unreachable = peers.into_iter().filter(is_cut).collect();
+                let silent = |Peer { machine, address }| UnreachablePeer {
+                    machine,
+                    address,
+                    failure: ConnectionFailure::Silent,
+                };
+                let unreachable = peers.into_iter().filter(is_cut).map(silent).collect();
                 vec![FromMachine::Probed { number, unreachable }]
             }
             ToMachine::Refuse { .. } | ToMachine::Dismiss(_) => {

@@ -96,6 +96,7 @@ impl Machine {
             }],
             network: None,
             address: [127, 0, 0, 1].into(),
+            is_address_chosen: false,
             probe_port: 7,
             trainers: Default::default(),
             run: None,

@@ -539,3 +539,26 @@ fn a_finished_daemon_ends_when_its_coordinator_stays_away() {
     bench.give(Input::Disconnected);
     assert_eq!(bench.supervisor.next_deadline(), None);
 }
+
+#[test]
+fn a_new_address_replaces_outdated_trainers_unless_they_have_a_state() {
+    let address = [10, 1, 0, 1].into();
+    let moved = || Input::Moved {
+        address,
+        outdated: vec![key(1, 0)],
+    };
+    let report = || Effect::Send(FromMachine::Moved { address });
+    assert_eq!(Bench::training().give(moved()), [report()]);
+
+    let mut bench = warm();
+    assert_eq!(bench.give(moved()), [report(), Effect::End(key(1, 0))]);
+    let mut effects = bench.say(train(1));
+    effects.extend(bench.exit(1, 0));
+    let addresses = effects.into_iter().filter_map(|effect| match effect {
+        Effect::Spawn(_, ToTrainer::Start(start)) | Effect::SendToTrainer(_, ToTrainer::Start(start)) => {
+            Some(start.address)
+        }
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(addresses), [address; 2]);
+}

@@ -13,12 +13,12 @@
 //! A broken or aborted device closes its connections. Its neighbours notice ([`peers::PeerWatch`]) and do so
 //! too, until the whole group knows. `drop` waits for started operations; abort first if they may never end.
 
+mod mesh;
 mod peers;
-mod rendezvous_store;
+mod rendezvous;
 mod ring;
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use tch::{Device, Kind, Tensor};
 
-pub use rendezvous_store::RendezvousStore;
+pub use rendezvous::{GlooEndpoint, RendezvousError, RendezvousStore};
 
 use self::peers::{PeerWatch, Peers};
 use super::{Collective, Handle, Operation, Proof, ReduceOp, spawn};
@@ -37,8 +37,6 @@ pub struct Gloo {
     // `None` only during the drop.
     queue: Option<Sender<RunnerCommand>>,
     runner: Option<JoinHandle<()>>,
-    // Dropped after the group, because the first device's store serves the others while they connect.
-    _meeting: RendezvousStore,
 }
 
 enum RunnerCommand {
@@ -57,14 +55,14 @@ pub struct GlooTimeouts {
 }
 
 impl Gloo {
-    /// Connects device `place.0` of `place.1` with the others, which reach this machine at `address`.
+    /// Connects device `place.0` of `place.1` with the others, which reach it at `endpoint`.
     pub fn connect(
         store: RendezvousStore,
-        address: IpAddr,
+        endpoint: impl Into<GlooEndpoint>,
         place: (usize, usize),
         timeouts: GlooTimeouts,
     ) -> Result<Self, TorchError> {
-        let peers = Arc::new(Peers::connect(&store, address, place, timeouts)?);
+        let peers = Arc::new(Peers::connect(store, endpoint.into(), place, timeouts)?);
 
         let mut neighbours = BTreeSet::from([ring::next(&peers), ring::previous(&peers)]);
         neighbours.remove(&peers.index);
@@ -81,7 +79,6 @@ impl Gloo {
             peers,
             queue: Some(queue),
             runner: Some(runner),
-            _meeting: store,
         })
     }
 

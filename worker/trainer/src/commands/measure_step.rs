@@ -1,6 +1,6 @@
 //! Measures the real training step on generated images, without loader, daemon or coordinator.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -88,7 +88,7 @@ impl GroupOptions {
         Ok(Meeting {
             index: self.index as usize,
             size: self.devices as usize,
-            address: Ipv4Addr::LOCALHOST.into(),
+            endpoint: IpAddr::V4(Ipv4Addr::LOCALHOST).into(),
             timeouts: NcclTimeouts {
                 connecting: TIMEOUT,
                 operation: TIMEOUT,

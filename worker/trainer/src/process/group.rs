@@ -8,7 +8,6 @@
 //! that thread ends by its timeout. Connecting by NCCL can be aborted.
 
 use std::error::Error;
-use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -20,7 +19,8 @@ use m2t_common::recipe::timeouts::RunTimeouts;
 use m2t_torch::TorchError;
 use m2t_torch::collective::nccl::{CallFault, NcclBackend, NcclError, NcclTimeouts};
 use m2t_torch::collective::{
-    Collective, DeviceRelease, Gloo, GlooTimeouts, Nccl, ReduceOp, RendezvousStore, SingleDevice,
+    Collective, DeviceRelease, Gloo, GlooEndpoint, GlooTimeouts, Nccl, ReduceOp, RendezvousError,
+    RendezvousStore, SingleDevice,
 };
 use m2t_torch::cuda::catch_failure;
 use m2t_torch::memory;
@@ -36,8 +36,8 @@ use crate::training::reduction::buckets;
 pub struct Meeting {
     pub index: usize,
     pub size: usize,
-    /// Where the others reach this machine.
-    pub address: IpAddr,
+    /// Where the others reach a CPU device.
+    pub endpoint: GlooEndpoint,
     /// Gloo uses them too, but needs none for parting.
     pub timeouts: NcclTimeouts,
     /// Receives the first device's rendezvous.
@@ -58,7 +58,11 @@ pub fn join_group(
     let meeting = Meeting {
         index: config.placement.index_of(device).with_context(unplaced)?,
         size: config.placement.devices.len(),
-        address: config.address,
+        endpoint: GlooEndpoint {
+            address: config.address,
+            ports: config.ports,
+            generation: *generation,
+        },
         timeouts: NcclTimeouts {
             connecting: match hardware {
                 Hardware::Cpu => timeouts.group_connect(),
@@ -181,7 +185,7 @@ impl Meeting {
     }
 
     fn by_gloo(&self, announce: impl FnOnce(String)) -> Result<Gloo, GroupExit> {
-        let address = self.address;
+        let endpoint = self.endpoint;
         let membership = &self.membership;
         let timeouts = GlooTimeouts {
             connecting: self.timeouts.connecting,
@@ -190,21 +194,19 @@ impl Meeting {
 
         let store = if self.index == 0 {
             let opened =
-                membership.run_detached(move || RendezvousStore::open(address, timeouts.connecting))?;
-            let store = opened.with_context(|| format!("cannot open the group's rendezvous at {address}"))?;
+                membership.run_detached(move || RendezvousStore::open(endpoint, timeouts.connecting))?;
+            let store = opened.map_err(|error| self.unconnected(&error.into()))?;
             announce(store.address().to_string());
             store
         } else {
             let point = self.rendezvous("a rendezvous address (HOST:PORT)")?;
             let joined =
                 membership.run_detached(move || RendezvousStore::join(point, timeouts.connecting))?;
-            joined.map_err(|error| {
-                GroupExit::Broken(format!("cannot reach the group's rendezvous {point}: {error}"))
-            })?
+            joined.map_err(|error| self.unconnected(&error.into()))?
         };
 
         let place = (self.index, self.size);
-        let connected = membership.run_detached(move || Gloo::connect(store, address, place, timeouts))?;
+        let connected = membership.run_detached(move || Gloo::connect(store, endpoint, place, timeouts))?;
         connected.map_err(|error| self.unconnected(&error))
     }
 
@@ -236,6 +238,7 @@ impl Meeting {
                 CallFault::Cuda | CallFault::Other => GroupExit::NotConnected(reason),
                 CallFault::Remote => GroupExit::Broken(reason),
             },
+            TorchError::Rendezvous(RendezvousError::Listen { .. }) => GroupExit::NotConnected(reason),
             _ => GroupExit::Broken(reason),
         }
     }

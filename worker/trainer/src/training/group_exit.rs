@@ -16,7 +16,7 @@ pub enum GroupExit {
     /// A peer failed; the reason as a sentence.
     #[error("{0}")]
     Broken(String),
-    /// NCCL failed on this device while the group connected, and blames no peer.
+    /// This device failed while the group connected, and blames no peer.
     #[error("{0}")]
     NotConnected(String),
     /// This device cannot continue, in this generation or any other.

@@ -88,6 +88,7 @@ impl Run {
             versions: Vec::new(),
             start_from: from.clone(),
             address: HERE,
+            ports: None,
             origin: None,
         }
     }

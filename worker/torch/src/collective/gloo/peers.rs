@@ -6,7 +6,6 @@
 //! leave once it has all it needs.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::ptr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -15,10 +14,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tch::{Device, Kind, Tensor};
 
-use super::{GlooTimeouts, RendezvousStore, milliseconds};
+use super::{GlooEndpoint, GlooTimeouts, RendezvousStore, mesh, milliseconds};
 use crate::TorchError;
 use crate::collective::{int, spawn};
-use crate::shim::{self, RawGroup, RawWork, c_string, checked};
+use crate::shim::{self, RawGroup, RawWork, checked};
 
 const TAG: i32 = 0;
 const TAG_OF_WATCHES: i32 = 1;
@@ -46,25 +45,12 @@ struct PendingMessages {
 
 impl Peers {
     pub(super) fn connect(
-        store: &RendezvousStore,
-        address: IpAddr,
+        store: RendezvousStore,
+        endpoint: GlooEndpoint,
         (index, size): (usize, usize),
         timeouts: GlooTimeouts,
     ) -> Result<Self, TorchError> {
-        let mut group = ptr::null_mut();
-        let host = c_string(address);
-        let timeout = milliseconds(timeouts.connecting);
-        // SAFETY: `store` and `host` live during the call, and `group` is a live local.
-        checked(unsafe {
-            shim::m2t_gloo_new(
-                store.store,
-                host.as_ptr(),
-                int(index),
-                int(size),
-                timeout,
-                &raw mut group,
-            )
-        })?;
+        let group = mesh::connect(store, endpoint, (index, size), timeouts.connecting)?;
 
         Ok(Self {
             group: Mutex::new(Some(ProcessGroup(group))),

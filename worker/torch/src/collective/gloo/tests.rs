@@ -1,6 +1,6 @@
 //! Results of a group whose devices are threads. `tests/abort.rs` covers lost and silent peers.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::thread;
 
 use tch::{Device, Kind};

@@ -188,6 +188,7 @@ fn start() -> GenerationConfig {
         versions: Vec::new(),
         start_from: StateSource::Initial,
         address: "127.0.0.1".parse().unwrap(),
+        ports: None,
         origin: None,
     }
 }
