@@ -30,6 +30,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Args;
+use m2t_common::protocol::sockets::PortRange;
 use m2t_common::usage;
 use rustix::process::Signal;
 use tokio::sync::mpsc;
@@ -59,7 +60,9 @@ m2t-worker:
   node-2       gpu:8 --data /fast/packed
   me@10.0.0.3  0-3   --name third
   node-[4-6,9] gpu:8    # four hosts
-  node-10:4             # with gpu:4
+  node-10:4,node-11:4   # with gpu:4
+  node-12 slots=4       # the same
+  node-13 --address eth1
 
 Examples:
   m2t launch hosts.txt -f automatic --elastic --data /data/photos -o /runs/photos
@@ -114,9 +117,13 @@ pub struct LaunchOptions {
     /// Address of the coordinator's web page, or off [default: loopback, on the port after that of --listen]
     #[arg(long, value_name = "HOST:PORT|off")]
     http: Option<String>,
-    /// Host name of the coordinator for the workers [default: its name in HOSTS, or the address of --listen]
+    /// Host name of the coordinator for the workers [default: the address of --listen, or else its name in HOSTS and all
+    /// addresses of that host]
     #[arg(long, value_name = "HOST")]
     address: Option<String>,
+    /// Let the workers listen only on these TCP ports, such as 7117-7199. Does not apply to NCCL [default: any]
+    #[arg(long, value_name = "FIRST-LAST")]
+    ports: Option<PortRange>,
     /// Run the coordinator on this machine instead of the first host
     #[arg(long)]
     here: bool,
@@ -149,11 +156,16 @@ pub fn launch(options: &LaunchOptions) -> anyhow::Result<ExitCode> {
         plan.describe(options.listen, &mut m2t_program::log::Results)?;
         return Ok(ExitCode::SUCCESS);
     }
-    event_loop()?.block_on(run(&plan, m2t_program::log::write_stderr))
+    event_loop()?.block_on(run(&plan, m2t_program::log::write_stderr, std::future::pending()))
 }
 
-/// Runs the programs to their end. Returns the coordinator's exit code, unless a daemon ended the run.
-pub(crate) async fn run(plan: &LaunchPlan, print: impl Fn(&str)) -> anyhow::Result<ExitCode> {
+/// Runs the programs to their end. Returns the coordinator's exit code, unless a daemon ended the run, or `refusal`
+/// yielded a reason to.
+pub(crate) async fn run(
+    plan: &LaunchPlan,
+    print: impl Fn(&str),
+    refusal: impl Future<Output = String>,
+) -> anyhow::Result<ExitCode> {
     // Sending fails only if the receiver has ended, and has said so.
     let (signal, mut signals) = mpsc::unbounded_channel();
     let pass_on = move |received| signal.send(received).unwrap_or_default();
@@ -180,9 +192,11 @@ pub(crate) async fn run(plan: &LaunchPlan, print: impl Fn(&str)) -> anyhow::Resu
     }
 
     let mut launcher = Launcher::new(plan.clone());
+    let mut refusal = std::pin::pin!(refusal);
     loop {
         let input = tokio::select! {
             Some(input) = inbox.recv() => input,
+            reason = &mut refusal, if !launcher.is_ending() => LaunchInput::Refuse(reason),
             () = until(launcher.deadline) => LaunchInput::Timeout,
             Some(signal) = signals.recv() => match signal {
                 // The terminal is closed, but the run on the hosts goes on.

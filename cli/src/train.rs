@@ -9,11 +9,13 @@ mod decision;
 pub mod eval;
 mod extension;
 mod invocation;
+mod launchers;
 mod options;
 mod plan;
 mod position;
 mod programs;
 mod screen;
+mod tasks;
 
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
@@ -27,6 +29,7 @@ use m2t_decision::StoredRun;
 use m2t_program::log::write_stderr;
 use m2t_program::rows::{self, Row};
 use m2t_run_files::quality::Ending;
+use m2t_worker::task::Task;
 
 use super::rows::fitted;
 use super::sibling_program;
@@ -88,11 +91,19 @@ pub(crate) fn run_programs(options: &TrainOptions) -> anyhow::Result<Outcome> {
 
     require_programs(position)?;
     let invocation = Invocation::on_this_machine(options, position)?;
-    options.shared.network.check(&invocation.devices(None))?;
-    if position.machine > 0 {
-        return follow(&invocation);
-    }
+    let run = |task: Option<&Task>| {
+        options.shared.network.check(&invocation.devices(None))?;
+        match position.machine {
+            0 => lead(&invocation, task),
+            _ => follow(&invocation, task),
+        }
+    };
+    tasks::as_task(&invocation, run, |outcome| outcome.code)
+}
 
+/// Runs the coordinator and the daemon of machine 0.
+fn lead(invocation: &Invocation<'_>, task: Option<&Task>) -> anyhow::Result<Outcome> {
+    let options = invocation.options;
     invocation.check_for_machine_0()?;
     if let Some(mirror) = &options.shared.run.mirror {
         restore(mirror, &invocation.output)?;
@@ -100,19 +111,19 @@ pub(crate) fn run_programs(options: &TrainOptions) -> anyhow::Result<Outcome> {
 
     let _listings = m2t_data::SharedListings::begin();
     let stored = StoredRun::read(&invocation.output)?;
-    let decision = Decision::make(&invocation, &stored)?;
-    let plan = decision.check(&invocation, &stored)?;
+    let decision = Decision::make(invocation, &stored)?;
+    let plan = decision.check(invocation, &stored)?;
     decision.decided.record(&invocation.output)?;
 
     match Detail::of(options) {
-        Detail::Brief => write_stderr(&for_terminal(&plan::brief(&invocation, &decision, &plan))),
-        Detail::Full => plan::announce(&invocation, &decision, &plan),
+        Detail::Brief => write_stderr(&for_terminal(&plan::brief(invocation, &decision, &plan))),
+        Detail::Full => plan::announce(invocation, &decision, &plan),
     }
 
-    let leader = Leader::new(&invocation, &decision.decided.setup(), &decision.hardware.devices);
+    let leader = Leader::new(invocation, &decision.decided.setup(), &decision.hardware.devices);
     Ok(Outcome {
-        code: children::lead(&leader, &options.live, &invocation.output)?,
-        output: invocation.output,
+        code: children::lead(&leader, &options.live, &invocation.output, task)?,
+        output: invocation.output.clone(),
         decision,
     })
 }
@@ -130,17 +141,20 @@ fn require_programs(position: MachinePosition) -> anyhow::Result<()> {
 }
 
 /// Becomes the daemon of a machine other than 0. Returns only if that fails.
-fn follow(invocation: &Invocation<'_>) -> anyhow::Result<Outcome> {
+fn follow(invocation: &Invocation<'_>, task: Option<&Task>) -> anyhow::Result<Outcome> {
     let follower = Follower::new(invocation)?;
     let program = sibling_program("m2t-worker")?;
     if let Some(extension) = follower.extension {
-        extension.await_start();
+        extension.await_start(task)?;
     }
     if invocation.options.live.json && (invocation.is_automatic() || invocation.options.output.is_some()) {
         children::print_output_folder(&invocation.output);
     }
 
-    let error = Command::new(&program).args(follower.daemon.arguments).exec();
+    let error = Command::new(&program)
+        .args(follower.daemon.arguments)
+        .envs(task.and_then(Task::variable))
+        .exec();
     Err(error).with_context(|| format!("cannot run {}", program.display()))
 }
 

@@ -96,7 +96,7 @@ const PRINTERS: &[(&str, &[&str])] = &[
 const OTHERS: [&str; 4] = ["cargo ", "dcmj2pnm ", "docker ", "ssh "];
 
 /// Parts of the paths of tests and tools, of help texts, and of files whose options are arguments for other programs.
-const WITHOUT_MESSAGES: [&str; 7] = [
+const WITHOUT_MESSAGES: [&str; 8] = [
     "test",
     "bench",
     "/build.rs",
@@ -104,6 +104,7 @@ const WITHOUT_MESSAGES: [&str; 7] = [
     "help.rs",
     "demo.rs",
     "logout.rs",
+    "launchers.rs",
 ];
 
 /// The long options of each command.

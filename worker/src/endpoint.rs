@@ -219,6 +219,10 @@ impl CoordinatorEndpoint {
         self
     }
 
+    pub(crate) fn is_named_by_folder(&self) -> bool {
+        matches!(self.address, CoordinatorAddress::OfRun(_))
+    }
+
     /// Suggests a cause for a call that fails without a specific reason.
     pub fn hint(&self) -> &'static str {
         match self.tls {

@@ -13,3 +13,4 @@ pub mod nccl;
 pub mod network;
 pub mod supervisor;
 pub mod survey;
+pub mod task;

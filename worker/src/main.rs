@@ -19,6 +19,7 @@ use m2t_worker::nccl;
 use m2t_worker::network::NetworkArgs;
 use m2t_worker::supervisor::{ExitReason, MachineIdentity};
 use m2t_worker::survey::Hardware;
+use m2t_worker::task::Task;
 use rustix::rand::{GetRandomFlags, getrandom};
 
 /// The coordinator uses the same codes.
@@ -96,6 +97,9 @@ fn main() -> ExitCode {
     m2t_program::log::start("m2t-worker", options.log, Audience::Person);
     let outcome = run(options).unwrap_or_else(|error| {
         tracing::error!("refused: {error:#}");
+        if let Some(task) = Task::of_environment() {
+            task.leave_note(&format!("{error:#}"));
+        }
         RunOutcome::Refused
     });
     ExitCode::from(outcome.exit_code())

@@ -1,5 +1,5 @@
-//! Short forms in a list of hosts: ranges as Slurm writes them (`node[01-04,7]`), and a number of GPUs as Horovod does
-//! (`node-1:8`).
+//! Short forms in a list of hosts: lists and ranges as Slurm writes them (`node[01-04,7],big`), and a number of GPUs as
+//! Horovod and DeepSpeed do (`node-1:8`, `node-1 slots=8`).
 
 use m2t_common::{UsageError, refuse, usage};
 use m2t_worker::devices::Devices;
@@ -7,6 +7,29 @@ use m2t_worker::devices::Devices;
 const MAX_HOSTS: usize = 4096;
 /// A higher number after a colon is more likely a port, such as 22.
 const MAX_GPUS: u64 = 16;
+
+/// Translates a word of MPI's host files: slots are GPUs, and their upper limit is dropped. Leaves other words as they are.
+pub(super) fn from_mpi(word: &str) -> Option<Result<String, UsageError>> {
+    match word.split_once('=') {
+        Some(("max_slots" | "max-slots", _)) => None,
+        Some(("slots", digits)) => Some(match digits.parse() {
+            Ok(n_gpus @ 1..=MAX_GPUS) => Ok(format!("gpu:{n_gpus}")),
+            _ => Err(usage!(
+                "{word} must count 1 to {MAX_GPUS} GPUs; otherwise write gpu:N or cpu:N"
+            )),
+        }),
+        _ => Some(Ok(word.to_owned())),
+    }
+}
+
+/// Splits at the commas outside brackets.
+pub(super) fn split_list(list: &str) -> impl Iterator<Item = &str> {
+    let mut is_in_brackets = false;
+    list.split(move |letter| {
+        is_in_brackets = letter == '[' || (is_in_brackets && letter != ']');
+        letter == ',' && !is_in_brackets
+    })
+}
 
 /// Splits `HOST:N` into the host and its GPUs. Leaves other targets whole, also addresses of IPv6.
 pub(super) fn split_gpus(target: &str) -> anyhow::Result<(&str, Option<Devices>)> {

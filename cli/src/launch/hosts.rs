@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Parser;
+use itertools::Itertools;
 use m2t_common::{MachineName, UsageError, refuse, usage};
 use m2t_worker::devices::Devices;
 
@@ -18,6 +19,8 @@ pub(super) struct Host {
     pub(super) devices: Option<Devices>,
     /// Data, if they differ from the coordinator's.
     pub(super) data: Vec<PathBuf>,
+    /// Address or interface for the other machines, if the line names one.
+    pub(super) own_address: Option<String>,
 }
 
 #[derive(Parser)]
@@ -29,6 +32,8 @@ struct HostLine {
     data: Vec<PathBuf>,
     #[arg(long)]
     name: Option<MachineName>,
+    #[arg(long)]
+    address: Option<String>,
 }
 
 impl Host {
@@ -38,7 +43,7 @@ impl Host {
     }
 }
 
-/// Parses one host or range of hosts per line, with optional devices, `--data DIR` and `--name NAME`. `#` begins a comment.
+/// Parses a host or a list of hosts per line, with optional devices and options of their workers. `#` begins a comment.
 pub(super) fn read(text: &str) -> Result<Vec<Host>, UsageError> {
     let mut hosts: Vec<Host> = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
@@ -63,14 +68,25 @@ pub(super) fn read(text: &str) -> Result<Vec<Host>, UsageError> {
 }
 
 fn hosts_of(line: &str) -> anyhow::Result<Vec<Host>> {
-    let line = HostLine::try_parse_from(line.split_whitespace()).map_err(|error| first_line(&error))?;
-    let (pattern, gpus) = host_names::split_gpus(&line.target)?;
+    let words: Vec<String> = line
+        .split_whitespace()
+        .filter_map(host_names::from_mpi)
+        .try_collect()?;
+    let line = HostLine::try_parse_from(words).map_err(|error| first_line(&error))?;
+
+    let mut hosts = Vec::new();
+    for item in host_names::split_list(&line.target) {
+        hosts.extend(hosts_of_item(item, &line)?);
+    }
+    Ok(hosts)
+}
+
+/// Returns the hosts of one item in a line's list.
+fn hosts_of_item(item: &str, line: &HostLine) -> anyhow::Result<Vec<Host>> {
+    let (pattern, gpus) = host_names::split_gpus(item)?;
 
     if gpus.is_some() && line.devices.is_some() {
-        refuse!(
-            "{:?} names its GPUs, and devices follow; keep one of the two",
-            line.target
-        );
+        refuse!("{item:?} names its GPUs, and devices follow; keep one of the two");
     }
     if pattern.starts_with('-') || address_of(pattern).is_empty() {
         refuse!("{:?} is not a host name", line.target);
@@ -79,7 +95,7 @@ fn hosts_of(line: &str) -> anyhow::Result<Vec<Host>> {
         m2t_data::data_paths::refuse_malformed(data)?;
     }
 
-    let devices = gpus.or(line.devices);
+    let devices = gpus.or_else(|| line.devices.clone());
     let mut hosts = Vec::new();
     for target in host_names::expand(pattern)? {
         let name = match &line.name {
@@ -91,6 +107,7 @@ fn hosts_of(line: &str) -> anyhow::Result<Vec<Host>> {
             name,
             devices: devices.clone(),
             data: line.data.clone(),
+            own_address: line.address.clone(),
         });
     }
     Ok(hosts)
@@ -163,6 +180,22 @@ mod tests {
     }
 
     #[test]
+    fn lists_of_mpi_and_slurm_are_understood() {
+        let hosts = read("a slots=2 max_slots=8\ngpu[01-02,7],big1\nh1:1,h2:2").unwrap();
+        let show = |host: &Host| {
+            format!(
+                "{}={}",
+                host.target,
+                host.devices.as_ref().map_or(0, Devices::count)
+            )
+        };
+        assert_eq!(
+            hosts.iter().map(show).join(" "),
+            "a=2 gpu01=0 gpu02=0 gpu7=0 big1=0 h1=1 h2=2"
+        );
+    }
+
+    #[test]
     fn what_is_wrong_is_said_with_its_line() {
         for (text, expected) in [
             ("# none\n", "there is no host in it"),
@@ -177,6 +210,8 @@ mod tests {
             ("n[0-99]-[0-99]", "more than 4096 hosts"),
             ("n[1-2] --name x", "the machine name x is already in use"),
             ("n:22", "for a port, add --ssh \"ssh -p 22\""),
+            ("n slots=64", "write gpu:N or cpu:N"),
+            ("a,,b", "is not a host name"),
             ("n:0", "1 to 16 GPUs"),
             ("n:8 gpu:4", "keep one of the two"),
             (":8", "is not a host name"),

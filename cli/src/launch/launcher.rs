@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use m2t_worker::endpoint::ALTERNATIVES_ENV_VAR;
 use tokio::time::Instant;
 
 use super::plan::LaunchPlan;
@@ -29,6 +30,8 @@ pub(super) enum LaunchInput {
     Host(usize, HostEvent),
     /// The first stops the run with a checkpoint, the second kills all programs.
     Interrupt,
+    /// Stops the run, which cannot go on for this reason.
+    Refuse(String),
     /// Due at [`Launcher::deadline`].
     Timeout,
 }
@@ -95,15 +98,24 @@ impl Launcher {
                 }
                 self.end(now, Phase::StoppingCoordinator);
             }
+            LaunchInput::Refuse(reason) => {
+                self.say(COORDINATOR, &reason);
+                self.code = Some(REFUSED);
+                self.end(now, Phase::StoppingCoordinator);
+            }
             LaunchInput::Timeout if self.deadline.is_some_and(|due| due <= now) => self.time_out(now),
             LaunchInput::Timeout => {}
         }
 
-        if self.phase > Phase::Running && self.running.is_empty() {
+        if self.is_ending() && self.running.is_empty() {
             self.actions
                 .push(LaunchAction::Finish(self.code.unwrap_or(STOPPED)));
         }
         std::mem::take(&mut self.actions)
+    }
+
+    pub(super) fn is_ending(&self) -> bool {
+        self.phase > Phase::Running
     }
 
     fn handle_event(&mut self, now: Instant, number: usize, event: HostEvent) {
@@ -118,11 +130,8 @@ impl Launcher {
                     self.start(COORDINATOR);
                 }
             }
-            HostEvent::Token(token) => {
-                for daemon in &mut self.plan.programs[1..] {
-                    daemon.environment.push(("M2T_TOKEN".to_owned(), token.clone()));
-                }
-            }
+            HostEvent::Token(token) => self.set_for_daemons("M2T_TOKEN", &token),
+            HostEvent::Addresses(all) => self.set_for_daemons(ALTERNATIVES_ENV_VAR, &all.join(",")),
             // A daemon would only report that the coordinator is gone.
             HostEvent::Output(..) if number != COORDINATOR && self.phase == Phase::Killing => {}
             HostEvent::Output(line, _) => {
@@ -146,6 +155,13 @@ impl Launcher {
                 self.program_exited(now, number, REFUSED);
             }
             HostEvent::Ended(code) => self.program_exited(now, number, code),
+        }
+    }
+
+    /// Unlike the arguments, the environment may differ when a later launcher takes the run over.
+    fn set_for_daemons(&mut self, name: &str, value: &str) {
+        for daemon in &mut self.plan.programs[1..] {
+            daemon.environment.push((name.to_owned(), value.to_owned()));
         }
     }
 

@@ -6,6 +6,7 @@ use std::path::{Path, absolute};
 
 use itertools::Itertools;
 use m2t_common::recipe::automatic;
+use m2t_common::records::coordinator_file::COORDINATOR_FILE;
 use m2t_common::refuse;
 use m2t_worker::endpoint::SECURITY;
 
@@ -59,6 +60,7 @@ impl LaunchPlan {
             plan.programs[0].option("--machines", [hosts.len()]);
         }
         plan.programs[0].key = format!("{run:08x}-coordinator");
+        plan.programs[0].address_file = needs_name.then(|| output.join(COORDINATOR_FILE));
         plan.address = needs_name
             .then(|| hosts[0].address().to_owned())
             .or(options.address.clone());
@@ -72,6 +74,8 @@ impl LaunchPlan {
             for data in &host.data {
                 daemon.path("--data", data);
             }
+            daemon.option("--address", &host.own_address);
+            daemon.option("--ports", options.ports);
             daemon.flag("--insecure", options.insecure);
             plan.programs.push(daemon);
             plan.hosts.push((host.name.to_string(), route(host)));

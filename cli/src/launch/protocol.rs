@@ -31,6 +31,8 @@ pub(crate) struct Program {
     pub(super) key: String,
     /// File with the token for daemons, which the coordinator writes before it listens.
     pub(super) token_file: Option<PathBuf>,
+    /// File with the coordinator's addresses, if the daemons are to try them all.
+    pub(super) address_file: Option<PathBuf>,
 }
 
 impl Program {
@@ -87,6 +89,8 @@ pub(super) enum HostEvent {
     Output(String, u64),
     /// The coordinator's token for daemons.
     Token(String),
+    /// The coordinator's addresses, as `host:port`.
+    Addresses(Vec<String>),
     /// A sentence about the connection.
     Notice(String),
     Ended(u8),

@@ -12,6 +12,7 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use m2t_common::records::coordinator_file::CoordinatorFile;
 use m2t_program::log::Results;
 use rustix::process::{Signal, kill_process};
 
@@ -61,11 +62,8 @@ fn serve(program: &Program, heard: Option<u64>) -> anyhow::Result<()> {
         let ended = folder.read(ENDED);
         while log.read_until(b'\n', &mut line)? > 0 && line.pop_if(|last| *last == b'\n').is_some() {
             let text = String::from_utf8_lossy(&std::mem::take(&mut line)).into_owned();
-            if let Some(file) = &program.token_file
-                && text.starts_with(LISTENING)
-            {
-                let token = std::fs::read_to_string(file).context("cannot read the token for workers")?;
-                send(&HostEvent::Token(token.trim().to_owned()))?;
+            if text.starts_with(LISTENING) {
+                send_access(program)?;
             }
             send(&HostEvent::Output(text, log.stream_position()?))?;
         }
@@ -86,6 +84,22 @@ fn serve(program: &Program, heard: Option<u64>) -> anyhow::Result<()> {
             Err(RecvTimeoutError::Disconnected) => break,
             _ => Ok(()),
         };
+    }
+    Ok(())
+}
+
+/// Sends what the daemons need in order to join a coordinator that listens.
+fn send_access(program: &Program) -> anyhow::Result<()> {
+    if let Some(file) = &program.token_file {
+        let token = std::fs::read_to_string(file).context("cannot read the token for workers")?;
+        send(&HostEvent::Token(token.trim().to_owned()))?;
+    }
+
+    if let Some(file) = &program.address_file
+        && let Ok(json) = std::fs::read(file)
+        && let Ok(CoordinatorFile::Listening(addresses)) = serde_json::from_slice(&json)
+    {
+        send(&HostEvent::Addresses(addresses))?;
     }
     Ok(())
 }

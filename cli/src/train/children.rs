@@ -8,11 +8,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use m2t_common::protocol::status::Status;
 use m2t_program::log::Results;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorEndpoint};
+use m2t_worker::task::Task;
 use serde_json::json;
 
 use super::options::LiveOptions;
 use super::programs::Leader;
 use super::screen::{Detail, Screen};
+use super::tasks;
 use crate::launch::{self, LISTENING};
 use crate::metrics::LiveExport;
 use crate::progress::RunProgressBar;
@@ -38,7 +40,12 @@ impl View {
     }
 }
 
-pub(super) fn lead(leader: &Leader, live: &LiveOptions, output: &Path) -> anyhow::Result<ExitCode> {
+pub(super) fn lead(
+    leader: &Leader,
+    live: &LiveOptions,
+    output: &Path,
+    task: Option<&Task>,
+) -> anyhow::Result<ExitCode> {
     let Leader { plan, access, detail } = leader;
     let logs = live.tensorboard.as_ref();
     let export = logs
@@ -66,7 +73,8 @@ pub(super) fn lead(leader: &Leader, live: &LiveOptions, output: &Path) -> anyhow
         }
     };
 
-    let code = event_loop()?.block_on(launch::run(plan, print));
+    let stranded = tasks::until_stranded(task, access);
+    let code = event_loop()?.block_on(launch::run(plan, print, stranded));
     view.on_screen(Screen::show_evaluations);
     view.bar.clear();
 

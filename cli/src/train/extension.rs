@@ -1,12 +1,13 @@
 //! The start of a machine that takes part in a run while machine 0 extends it.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use m2t_common::Recipe;
 use m2t_common::protocol::machine::RunOutcome;
+use m2t_common::{Recipe, UsageError};
 use m2t_run_files::Warnings;
 use m2t_worker::endpoint::CoordinatorAddress;
+use m2t_worker::task::{NoteWatch, Task};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -19,15 +20,24 @@ pub(super) struct RunExtension {
 
 impl RunExtension {
     /// Waits for machine 0. Until then the output folder says that the run is finished.
-    pub(super) fn await_start(&self) {
+    pub(super) fn await_start(&self, task: Option<&Task>) -> Result<(), UsageError> {
         if self.is_awaited() {
             let output = self.output.display();
             let notice = format!("m2t: waiting for machine 0 to extend the run in {output}");
             m2t_program::log::write_stderr(&notice);
         }
+
+        let mut notes = task.cloned().map(NoteWatch::new);
         while self.is_awaited() {
+            if let Some(ending) = notes
+                .as_mut()
+                .and_then(|notes| notes.ending_of(0, Instant::now()))
+            {
+                return Err(UsageError::new(ending));
+            }
             std::thread::sleep(POLL_INTERVAL);
         }
+        Ok(())
     }
 
     /// The coordinator withdraws its word that the run is finished before it writes the new recipe. So a run that

@@ -1,9 +1,11 @@
-//! The published variables `MACHINE` and `MACHINE_TOTAL`, and those by which srun, torchrun and MPI number their tasks.
+//! The published variables `MACHINE` and `MACHINE_TOTAL`, which a launcher's numbers can replace.
 
 use std::ffi::OsString;
 
 use m2t_common::{UsageError, refuse, usage};
 use m2t_worker::devices::Devices;
+
+use super::launchers::{LaunchedTask, Variables};
 
 /// Number of this machine, from 0, and number of all machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,47 +14,8 @@ pub(crate) struct MachinePosition {
     pub(super) of: u32,
 }
 
-/// A program that starts several tasks, with its variables for the number of a task and for that of all.
-struct Launcher {
-    name: &'static str,
-    task: &'static str,
-    total: &'static str,
-}
-
-/// Slurm comes first, because jobs often set the variables of torchrun as well. A batch script has `SLURM_NTASKS` although it runs
-/// only once, so only the variables of a step count.
-const LAUNCHERS: [Launcher; 5] = [
-    Launcher {
-        name: "srun",
-        task: "SLURM_PROCID",
-        total: "SLURM_STEP_NUM_TASKS",
-    },
-    Launcher {
-        name: "srun",
-        task: "SLURM_NODEID",
-        total: "SLURM_STEP_NUM_NODES",
-    },
-    Launcher {
-        name: "torchrun",
-        task: "RANK",
-        total: "WORLD_SIZE",
-    },
-    Launcher {
-        name: "mpirun",
-        task: "OMPI_COMM_WORLD_RANK",
-        total: "OMPI_COMM_WORLD_SIZE",
-    },
-    Launcher {
-        name: "mpiexec",
-        task: "PMI_RANK",
-        total: "PMI_SIZE",
-    },
-];
-
 /// Value of `MACHINE_TOTAL` that takes each task of a launcher for a machine.
 const AUTO: &str = "auto";
-
-type Variables<'a> = &'a dyn Fn(&str) -> Option<OsString>;
 
 /// Returns a warning if this is one of several tasks that each train alone. That is no error, because a sweep does it on purpose.
 pub(super) fn lone_task(variable: Variables<'_>) -> Option<String> {
@@ -60,19 +23,16 @@ pub(super) fn lone_task(variable: Variables<'_>) -> Option<String> {
         return None;
     }
 
-    let (launcher, MachinePosition { machine, of }) = task_of_launcher(variable)?;
+    let LaunchedTask {
+        launcher,
+        number,
+        n_tasks,
+        ..
+    } = LaunchedTask::find(variable)?;
     Some(format!(
-        "warning: this is task {machine} of the {of} that {launcher} has started, and each trains alone; to train together, start one \
+        "warning: this is task {number} of the {n_tasks} that {launcher} has started, and each trains alone; to train together, start one \
          task on each machine with MACHINE_TOTAL={AUTO} and a shared output folder; MACHINE_TOTAL=1 silences this"
     ))
-}
-
-fn task_of_launcher(variable: Variables<'_>) -> Option<(&'static str, MachinePosition)> {
-    LAUNCHERS.iter().find_map(|launcher| {
-        let position =
-            MachinePosition::read(Some(variable(launcher.task)?), variable(launcher.total)).ok()?;
-        (position.of > 1).then_some((launcher.name, position))
-    })
 }
 
 impl MachinePosition {
@@ -84,7 +44,11 @@ impl MachinePosition {
         let total = variable("MACHINE_TOTAL");
         if total.as_ref().is_some_and(|total| total == AUTO) {
             let alone = Self { machine: 0, of: 1 };
-            return Ok(task_of_launcher(variable).map_or(alone, |(_, position)| position));
+            let of_task = |task: LaunchedTask| Self {
+                machine: task.number,
+                of: task.n_tasks,
+            };
+            return Ok(LaunchedTask::find(variable).map_or(alone, of_task));
         }
 
         Self::read(variable("MACHINE"), total)
@@ -144,13 +108,7 @@ mod tests {
             ("SLURM_PROCID=0 SLURM_NTASKS=8", [0, 1], false),
             ("RANK=0 WORLD_SIZE=1 MACHINE_TOTAL=auto", [0, 1], false),
         ] {
-            let variable = |name: &str| {
-                let mut pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
-                pairs
-                    .find(|(key, _)| *key == name)
-                    .map(|(_, value)| OsString::from(value))
-            };
-
+            let variable = crate::train::launchers::tests::variables(variables);
             let found = MachinePosition::of_variables(&variable).unwrap();
             assert_eq!([found.machine, found.of], position, "{variables}");
             assert_eq!(lone_task(&variable).is_some(), is_warned, "{variables}");

@@ -22,6 +22,7 @@ use wire::status_client::StatusClient;
 use super::{DaemonEvent, Events, Outgoing, Tenure};
 use crate::endpoint::{Channel, ConnectError, CoordinatorAddress, CoordinatorEndpoint};
 use crate::supervisor::Input;
+use crate::task::{NoteWatch, Task};
 
 /// Shortest and longest delay before a reconnection. Each delay is drawn at random between half of its value
 /// and the whole value, so that the machines of a cluster do not all reconnect at once. The longest is well
@@ -32,6 +33,9 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_
 const REPEAT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The same for a daemon that stays, and may wait for days between two runs.
 const IDLE_LOG_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Time for task 0 of a launcher to list the images and download weights.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Time to learn from the output folder how the run ended.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -88,6 +92,7 @@ pub async fn maintain(
     let mut said: Option<(String, Instant)> = None;
     let mut was_let_in = false;
     let mut run = WelcomedRun::default();
+    let mut leader = Task::of_environment().map(|task| LeaderWatch::new(task, &coordinator));
 
     loop {
         let mut heard = StreamProgress::Nothing;
@@ -126,6 +131,11 @@ pub async fn maintain(
         if is_refusal && !was_let_in && tenure == Tenure::OneRun {
             let reason = format!("the coordinator at {coordinator}: {reason}");
             events.send(Input::Message(ToMachine::Refuse { reason }));
+            return None;
+        }
+
+        if let Some(ending) = leader.as_mut().and_then(|leader| leader.ending(was_let_in)) {
+            events.send(Input::Message(ToMachine::Refuse { reason: ending }));
             return None;
         }
 
@@ -183,6 +193,30 @@ fn in_order(mut outbox: mpsc::UnboundedReceiver<Outgoing>) -> ReceiverStream<Fro
         }
     });
     ReceiverStream::new(messages)
+}
+
+/// Ends the wait of a launcher's task for task 0, which runs the coordinator and is not started again.
+struct LeaderWatch {
+    notes: NoteWatch,
+    /// `None` if the tasks share the output folder, where task 0 leaves its note.
+    deadline: Option<Instant>,
+}
+
+impl LeaderWatch {
+    fn new(task: Task, coordinator: &CoordinatorEndpoint) -> Self {
+        Self {
+            notes: NoteWatch::new(task),
+            deadline: (!coordinator.is_named_by_folder()).then(|| Instant::now() + LEADER_TIMEOUT),
+        }
+    }
+
+    fn ending(&mut self, was_let_in: bool) -> Option<String> {
+        let now = Instant::now();
+        if !was_let_in && self.deadline.is_some_and(|deadline| deadline <= now) {
+            return Some("task 0 has not started the coordinator within an hour; see its log".to_owned());
+        }
+        self.notes.ending_of(0, now)
+    }
 }
 
 /// The run in which the coordinator welcomed this machine. Its output folder says how the run ended.
