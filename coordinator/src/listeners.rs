@@ -4,9 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::Context;
 use m2t_common::{UsageError, usage};
-use m2t_system::{
-    InterfaceAddress, address_of_route, host_name, interface_addresses, listen_on_both_families,
-};
+use m2t_system::{address_of_route, host_name, interface_addresses, listen_on_both_families};
 use tokio::net::TcpListener;
 
 use crate::args::{Args, PageAddress};
@@ -93,9 +91,10 @@ pub(crate) fn reachable(address: SocketAddr) -> String {
 /// Listens on IPv6 as well, if all interfaces are meant: by default, or by 0.0.0.0 on a machine without IPv4. Never does
 /// without access control, because a firewall may only guard IPv4.
 fn on_both_families(args: &Args, address: SocketAddr) -> Option<TcpListener> {
-    let is_ipv4 =
-        |own: &InterfaceAddress| own.address.is_ipv4() && !own.address.is_loopback() && own.is_running;
-    let is_meant = args.listen.is_none() || !interface_addresses().iter().any(is_ipv4);
+    let mut own = interface_addresses();
+    own.retain(|own| own.is_running && !own.address.is_loopback());
+    let has_only_ipv6 = !own.is_empty() && own.iter().all(|own| own.address.is_ipv6());
+    let is_meant = args.listen.is_none() || has_only_ipv6;
     if args.insecure || address.ip() != Ipv4Addr::UNSPECIFIED || !is_meant {
         return None;
     }

@@ -25,6 +25,7 @@ bin=${M2T_BIN:-/opt/m2t/bin}            # folder of the programs, on every node
 devices=${M2T_DEVICES:-gpu:${SLURM_GPUS_ON_NODE:-1}}
 port=${M2T_PORT:-$((20000 + SLURM_JOB_ID % 12000))}    # below the ports that Linux gives to outgoing connections
 read -ra options <<<"${M2T_OPTIONS:-}"  # more options of the coordinator, separated by spaces
+read -ra worker_options <<<"${M2T_WORKER_OPTIONS:-}"
 read -ra security <<<"${M2T_SECURITY:-}"    # empty: TLS and tokens
 device_wait=${M2T_DEVICE_WAIT:-300}     # seconds for which the run may have too few devices
 [[ " ${options[*]}" == *" --http"* ]] || options+=(--http "${M2T_HTTP:-off}")
@@ -92,7 +93,7 @@ if goes_on; then
     # shellcheck disable=SC2016
     srun --no-kill --kill-on-bad-exit=0 --wait=0 --export=ALL bash -c \
         'exec "$0" --name "$SLURMD_NODENAME" "$@"' "$bin/m2t-worker" \
-        --coordinator "$address" --service --devices "$devices" "${access[@]}" &
+        --coordinator "$address" --service --devices "$devices" "${worker_options[@]}" "${access[@]}" &
     daemons=$!
 fi
 

@@ -6,6 +6,7 @@
 
 mod cuts;
 mod deaths;
+mod firewall;
 mod launch;
 mod private_disks;
 mod published;

@@ -12,17 +12,17 @@ use testbed::{Binaries, Network, PATIENCE, Process, photographs, pretend_data, r
 use crate::n_training;
 
 const OUTPUT: &str = "outputs/32x_v100_100e";
-const SMALL: &str = "--set arch=resnet18 --set channels=8 --set hidden_dim=32 --set low_dim=16 --set pixels=16 \
+pub(crate) const SMALL: &str = "--set arch=resnet18 --set channels=8 --set hidden_dim=32 --set low_dim=16 --set pixels=16 \
                      --set batch=96 --set steps=10 --set warmup_epochs=0";
 
-struct Site {
-    network: Network,
+pub(crate) struct Site {
+    pub(crate) network: Network,
     folder: TempDir,
 }
 
 impl Site {
     /// Installs the programs, with `trainer` as `m2t-trainer`.
-    fn new(trainer: &str) -> Option<Self> {
+    pub(crate) fn new(trainer: &str) -> Option<Self> {
         let network = Network::new(4)?;
         let folder = tempfile::tempdir().unwrap();
         let path = |name| folder.path().join(name);
@@ -41,11 +41,11 @@ impl Site {
         Some(Self { network, folder })
     }
 
-    fn path(&self, name: &str) -> std::path::PathBuf {
+    pub(crate) fn path(&self, name: &str) -> std::path::PathBuf {
         self.folder.path().join(name)
     }
 
-    fn command(&self, machine: usize, line: &str) -> Command {
+    pub(crate) fn command(&self, machine: usize, line: &str) -> Command {
         let mut words = line.split_whitespace();
         let mut command = Command::new(self.path("bin").join(words.next().unwrap()));
         command.args(words).current_dir(self.path("work"));
@@ -57,11 +57,11 @@ impl Site {
         self.network.machine(machine).wrap(&command)
     }
 
-    fn start(&self, machine: usize, line: &str) -> Process {
+    pub(crate) fn start(&self, machine: usize, line: &str) -> Process {
         Process::start(line, &mut self.command(machine, line))
     }
 
-    fn coordinator(&self) -> String {
+    pub(crate) fn coordinator(&self) -> String {
         format!("--coordinator {}:7117", self.network.machine(0).address())
     }
 

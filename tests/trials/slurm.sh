@@ -208,6 +208,12 @@ grep -F 'from the beginning on 2 devices' "$scratch/together/events.jsonl" >/dev
 job=$(M2T_EXPERIMENT='' M2T_OUTPUT=$scratch/chosen M2T_OPTIONS="--set steps=2 --set channels=8 --set pixels=32 --set run.evaluate=off" submit --time=60)
 ends_with 0 '^batch .* on 2 devices'
 
+# A task ends soon after another has been refused, although srun would wait for it.
+code=0
+MACHINE_TOTAL=auto timeout 100 srun --nodes=2 --ntasks-per-node=1 --no-kill "$bin/m2t" train -f "$M2T_EXPERIMENT" -d cpu:1 \
+    --data "$data" --set epoch=2 --output "$scratch/refused" >"$scratch/job-srun.log" 2>&1 || code=$?
+[ "$code" = 2 ] || fail "srun ended with $code after a mistyped key"
+
 # Preemption: first with a grace time, in which only the daemons are signalled, then without.
 rm -rf "$output"
 sed -i "s/^steps = .*/steps = $n_steps/" "$M2T_EXPERIMENT"

@@ -38,7 +38,7 @@ const TORCHRUN: Launcher = Launcher {
     total: "WORLD_SIZE",
     local: Some("LOCAL_WORLD_SIZE"),
     proof: None,
-    launch: &["TORCHELASTIC_RUN_ID", "TORCHELASTIC_RESTART_COUNT"],
+    launch: &["TORCHELASTIC_RUN_ID"],
     options: "--nproc-per-node=1",
 };
 
