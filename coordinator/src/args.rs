@@ -126,8 +126,8 @@ pub struct Args {
     /// else ~/.config/m2t/tokens]
     #[arg(long, value_name = "DIR")]
     pub keyring: Option<PathBuf>,
-    /// With -f automatic: choose the recipe once so many machines have joined [default: once --start-devices or --world
-    /// devices have, else once no machine has joined for 20 s]
+    /// Begin a new run once so many machines have joined, with the devices that they have [default: once --start-devices or
+    /// --world devices have; without those, -f automatic waits until no machine has joined for 20 s]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub machines: Option<u32>,
     /// Number of devices with which a new run begins; fewer than --world host several ranks each [default:

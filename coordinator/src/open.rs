@@ -5,7 +5,6 @@ mod recipe;
 mod result;
 mod survey_note;
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -154,6 +153,7 @@ impl Site {
 
         let settings = CoreSettings {
             start_devices: limits.to_start,
+            n_machines: args.machines,
             min_devices: limits.to_continue,
             replace_wait: args.replace_wait,
             deadline: args.time_budget().map(|budget| budget.deadline.clone()),

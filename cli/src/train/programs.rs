@@ -68,6 +68,9 @@ impl Leader {
         // machines read the address in the output folder.
         coordinator.flag("--loopback", listen.is_none() && !is_open);
         coordinator.flag("--all-interfaces", listen.is_none() && is_open);
+        // The other machines may have fewer devices than this one.
+        let waits_for_all = position.of > 1 && options.shared.run.start_devices.is_none();
+        coordinator.option("--machines", waits_for_all.then_some(position.of));
         run.pass_to(&mut coordinator);
         coordinator
             .environment

@@ -125,7 +125,7 @@ fn four_machines_are_one_that_leads_and_three_that_follow() {
     assert!(daemon.ends_with("--insecure"), "{daemon}");
     let (coordinator, daemon) = led(&more, MachinePosition { machine: 0, of: 4 });
     assert!(
-        coordinator.ends_with(" --start-devices 4")
+        coordinator.ends_with(" --machines 4 --start-devices 4")
             && coordinator.contains(" --all-interfaces ")
             && !coordinator.contains("--listen"),
         "{coordinator}"

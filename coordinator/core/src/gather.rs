@@ -76,6 +76,19 @@ impl Core {
         }
     }
 
+    /// Lowers the number of devices with which the run begins, if all expected machines have joined with fewer.
+    pub(crate) fn expect_no_more_devices(&mut self) {
+        let settings = &mut self.settings;
+        if settings
+            .n_machines
+            .is_some_and(|n| self.members.machines().count() >= n as usize)
+        {
+            let n_devices: usize = self.members.machines().map(Machine::n_devices).sum();
+            let n_devices = u32::try_from(n_devices).unwrap_or(u32::MAX);
+            settings.start_devices = settings.start_devices.min(n_devices).max(settings.min_devices);
+        }
+    }
+
     /// Returns the newest state that an available device keeps of an earlier generation, if it is newer than every
     /// checkpoint. All members of later generations are lost then.
     pub(crate) fn newest_kept_state(&self) -> Option<(DeviceId, Step)> {

@@ -91,6 +91,7 @@ impl Core {
                 .attach(stream, hello, self.journal.generation, self.out.now);
             self.enrol(&name, n_devices);
             self.quarantine_faulty(&name);
+            self.expect_no_more_devices();
             self.notify(Notice::Attached { machine, n_devices });
             if let Some(warning) = warning {
                 let machine = name.clone();

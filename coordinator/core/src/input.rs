@@ -93,7 +93,7 @@ impl Input {
     /// opened before the core existed.
     pub fn described_stream(&self) -> Option<StreamId> {
         match self {
-            Self::KeepsPlacement { stream } => Some(*stream),
+            Self::KeepsPlacement { stream } | Self::StreamOpened { stream, .. } => Some(*stream),
             Self::Started(_)
             | Self::Message { .. }
             | Self::StreamEnded { .. }

@@ -12,6 +12,8 @@ pub struct CoreSettings {
     pub recipe: Recipe,
     /// Fewest devices with which the run begins, `min_devices` to `world`.
     pub start_devices: u32,
+    /// Machines that are expected. Once they have joined, their devices are enough to begin.
+    pub n_machines: Option<u32>,
     /// Fewest devices with which a run that has begun goes on, 1 to `world`.
     pub min_devices: u32,
     /// How long a regroup waits for replacements before it continues with fewer devices.

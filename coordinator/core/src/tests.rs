@@ -56,6 +56,7 @@ fn settings(min_devices: u32) -> CoreSettings {
     CoreSettings {
         recipe: recipe(),
         start_devices: min_devices,
+        n_machines: None,
         min_devices,
         replace_wait: Duration::ZERO,
         deadline: None,

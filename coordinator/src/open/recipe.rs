@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::recipe::presets::{self, USUAL_DATA};
 use m2t_common::recipe::{Base, Request};
-use m2t_common::{Recipe, UsageError, refuse, usage};
+use m2t_common::{Recipe, UsageError, usage};
 use m2t_decision::{RunSetup, StoredRun, Undecided, automatic_file, usual_name};
 
 use super::survey_note::SurveyNote;
@@ -31,11 +31,6 @@ impl RecipeOrigin {
     pub(super) fn of(args: &Args) -> Result<Self, UsageError> {
         if let Some(setup) = RunSetup::inherited()? {
             return Ok(Self::Inherited(Box::new(setup)));
-        }
-        if args.machines.is_some() && !args.is_automatic() {
-            refuse!(
-                "m2t-coordinator --machines needs -f automatic; for another recipe, give --start-devices"
-            );
         }
 
         let request = request(args)?;

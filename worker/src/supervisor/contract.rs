@@ -5,11 +5,12 @@ use std::path::PathBuf;
 
 use m2t_common::protocol::gpu::GpuNetwork;
 use m2t_common::protocol::machine::{
-    DatasetInfo, DeviceInfo, FromMachine, ObjectVersions, Probe, RunOutcome, ToMachine, UnreachablePeer, Welcome, run_id,
+    DatasetInfo, DeviceInfo, FromMachine, ObjectVersions, Probe, RunOutcome, ToMachine, UnreachablePeer,
+    Welcome, run_id,
 };
 use m2t_common::protocol::manifest::CheckpointName;
-use m2t_common::protocol::survey::SurveyTopic;
 use m2t_common::protocol::sockets::PortRange;
+use m2t_common::protocol::survey::SurveyTopic;
 use m2t_common::protocol::trainer::{FromTrainer, ToTrainer};
 use m2t_common::recipe::Distillation;
 use m2t_common::{DeviceIndex, Generation, MachineName, Recipe};

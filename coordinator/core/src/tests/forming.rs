@@ -160,3 +160,24 @@ fn a_device_that_comes_back_gets_its_ranks_back() {
         "persist generation 2 from 0 of b:0: a:0=0 a:1=1 b:0=2 b:1=3"
     );
 }
+
+#[test]
+fn a_run_begins_once_its_machines_have_joined_with_fewer_devices() {
+    for (n_machines, phase) in [(2, PhaseName::Forming), (3, PhaseName::Gathering)] {
+        let settings = CoreSettings {
+            start_devices: 4,
+            n_machines: Some(n_machines),
+            ..settings(1)
+        };
+        let mut story = Story::resumed_at(1_000, settings, Vec::new(), DiskState::default());
+        story.join(1, "a");
+        story.wait(4_000, &[1]);
+        assert_eq!(story.core.status().phase, PhaseName::Gathering);
+
+        story.hello(2, "b", 1);
+        story.say(2, FromMachine::Ready(facts()));
+        story.warm(2, 1);
+        story.wait(4_000, &[1, 2]);
+        assert_eq!(story.core.status().phase, phase, "{n_machines} machines");
+    }
+}

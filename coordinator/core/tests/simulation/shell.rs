@@ -74,6 +74,7 @@ impl Shell {
         let settings = CoreSettings {
             recipe: resolve(RecipeSource::Experiment { name: "test", toml }, &[], None).unwrap(),
             start_devices: setting.min_devices,
+            n_machines: None,
             min_devices: setting.min_devices,
             replace_wait: setting.replace_wait,
             deadline: None,
