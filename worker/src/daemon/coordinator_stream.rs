@@ -134,7 +134,8 @@ pub async fn maintain(
             return None;
         }
 
-        if let Some(ending) = leader.as_mut().and_then(|leader| leader.ending(was_let_in)) {
+        // A machine that has joined may be training, and is dismissed by the coordinator.
+        if !was_let_in && let Some(ending) = leader.as_mut().and_then(LeaderWatch::ending) {
             events.send(Input::Message(ToMachine::Refuse { reason: ending }));
             return None;
         }
@@ -210,9 +211,9 @@ impl LeaderWatch {
         }
     }
 
-    fn ending(&mut self, was_let_in: bool) -> Option<String> {
+    fn ending(&mut self) -> Option<String> {
         let now = Instant::now();
-        if !was_let_in && self.deadline.is_some_and(|deadline| deadline <= now) {
+        if self.deadline.is_some_and(|deadline| deadline <= now) {
             return Some("task 0 has not started the coordinator within an hour; see its log".to_owned());
         }
         self.notes.ending_of(0, now)
