@@ -121,6 +121,7 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
 
     let devices = options.devices.unwrap_or_else(|| default_devices(&trainer));
     options.network.check(&devices)?;
+    let chosen_address = options.network.chosen_address(&devices)?;
     let present = probe_devices(&devices, &trainer)?;
     let hardware = Hardware::new(devices, &present, &trainer);
     let first_gpu = present.gpus.values().next();
@@ -141,7 +142,7 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
             .unwrap_or_default(),
         devices: present.facts,
         network,
-        chosen_address: options.network.chosen_address(&devices)?,
+        chosen_address,
         ports: options.network.ports,
     };
 
