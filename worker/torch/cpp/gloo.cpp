@@ -21,11 +21,11 @@ extern "C" {
 
 void m2t_gloo_free(Group* group) { delete group; }
 
-char* m2t_gloo_send(Group* group, at::Tensor* tensor, int to, Work** out) {
+char* m2t_gloo_send(Group* group, at::Tensor* tensor, int to, int tag, Work** out) {
   return m2t::guarded([&] {
     check_message(*group, *tensor, to);
     std::vector<at::Tensor> tensors{*tensor};
-    *out = new Work((*group)->send(tensors, to, 0));
+    *out = new Work((*group)->send(tensors, to, tag));
   });
 }
 

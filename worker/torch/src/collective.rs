@@ -1,7 +1,8 @@
 //! Collective operations of a group of devices.
 //!
 //! [`SingleDevice`] is a group of one, [`Gloo`] connects CPU devices over TCP, and [`Nccl`] connects GPUs.
-//! Every device starts the same operations in the same order. c10d's backend class is not used, because the
+//! Every device starts the same operations in the same order. They may end in another order, so two that are under
+//! way must not share memory. c10d's backend class is not used, because the
 //! trainer needs only a few operations, which own their tensor and return errors as values.
 //!
 //! An operation that ends without an error may still have delivered wrong bytes. Its result counts only after a
@@ -76,6 +77,16 @@ pub trait Collective: Send + Sync {
     /// only after [`Self::prove`].
     fn broadcast(&self, tensor: &Tensor, root: usize) -> Result<Handle, TorchError> {
         self.start(Operation::Broadcast { root }, tensor)
+    }
+
+    /// Like [`Self::broadcast`], but overwrites only the tensors of devices that `lacks` marks. The others have the values
+    /// of `root` already, and keep them even if the operation fails.
+    fn deliver(&self, tensor: &Tensor, root: usize, lacks: &[bool]) -> Result<Handle, TorchError> {
+        if lacks[self.index()] {
+            self.broadcast(tensor, root)
+        } else {
+            self.broadcast(&tensor.copy(), root)
+        }
     }
 
     /// Returns the proof of all operations so far, which the caller has waited for. Every device must call it.

@@ -77,6 +77,7 @@ unsafe extern "C" {
     pub(crate) fn m2t_work_free(work: *mut RawWork);
 
     pub(crate) fn m2t_moments(
+        tag: c_int,
         x: *const C_tensor,
         mean: *mut C_tensor,
         variance: *mut C_tensor,

@@ -88,6 +88,7 @@ impl GroupOptions {
         Ok(Meeting {
             index: self.index as usize,
             size: self.devices as usize,
+            machines: vec!["localhost".parse()?; self.devices as usize],
             endpoint: IpAddr::V4(Ipv4Addr::LOCALHOST).into(),
             timeouts: NcclTimeouts {
                 connecting: TIMEOUT,

@@ -12,6 +12,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
+use m2t_common::MachineName;
 use m2t_common::protocol::machine::StateSource;
 use m2t_common::protocol::report::{DeviceEvent, Rendezvous};
 use m2t_common::protocol::trainer::{GenerationConfig, OutputKind};
@@ -36,6 +37,8 @@ use crate::training::reduction::buckets;
 pub struct Meeting {
     pub index: usize,
     pub size: usize,
+    /// The machine of each device.
+    pub machines: Vec<MachineName>,
     /// Where the others reach a CPU device.
     pub endpoint: GlooEndpoint,
     /// Gloo uses them too, but needs none for parting.
@@ -55,9 +58,11 @@ pub fn join_group(
     } = config;
     let timeouts = timeouts(config);
     let unplaced = || format!("device {device} is not in the placement of generation {generation}");
+    let devices = config.placement.devices.iter();
     let meeting = Meeting {
         index: config.placement.index_of(device).with_context(unplaced)?,
         size: config.placement.devices.len(),
+        machines: devices.map(|placed| placed.device.machine.clone()).collect(),
         endpoint: GlooEndpoint {
             address: config.address,
             ports: config.ports,
@@ -207,7 +212,8 @@ impl Meeting {
 
         let place = (self.index, self.size);
         let connected = membership.run_detached(move || Gloo::connect(store, endpoint, place, timeouts))?;
-        connected.map_err(|error| self.unconnected(&error))
+        let arranged = connected.and_then(|group| group.on_machines(&self.machines));
+        arranged.map_err(|error| self.unconnected(&error))
     }
 
     /// Waits for the first device's rendezvous, which must be `what`.

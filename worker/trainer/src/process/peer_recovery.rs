@@ -1,8 +1,8 @@
 //! Peer recovery: a device that has the whole state in memory sends it to devices with an older one or none.
 //!
-//! A small all-reduce finds out whether any device needs the state. If so, a broadcast reaches
-//! every device. Those that have the state already, the source too, take part with a copy, so that an
-//! interruption cannot damage theirs.
+//! A small all-reduce finds out which devices need the state. Over Gloo only those receive it, and each machine at most once.
+//! NCCL's broadcast passes through every device, so those that have the state take part with a copy, which an interruption may
+//! damage.
 
 use itertools::Itertools;
 use m2t_common::protocol::machine::StateSource;
@@ -10,7 +10,7 @@ use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::TeacherStatistics;
 use m2t_common::{DeviceId, Step};
 use m2t_torch::TorchError;
-use m2t_torch::collective::{Collective, Handle, ReduceOp};
+use m2t_torch::collective::{Collective, Handle};
 use tch::Tensor;
 
 use crate::state::State;
@@ -71,18 +71,16 @@ impl StateTransfer {
     ) -> Result<(), TorchError> {
         let has_it = |state: &State| state.step == self.step;
         let needs = !kept.as_ref().is_some_and(has_it);
-        if group.combine(&[f64::from(needs)], ReduceOp::Max)? == [0.0] {
+        let lacks = Vec::from_iter(group.gather(&[needs.into()])?.iter().map(|row| row[0] != 0));
+        if !lacks.contains(&true) {
             return Ok(());
         }
 
         match kept {
-            Some(state) if has_it(state) => {
-                let aside: Vec<Tensor> = vectors(state).iter().map(Tensor::copy).collect();
-                broadcast(&aside, self.root, group)
-            }
+            Some(state) if has_it(state) => deliver(state, self.root, &lacks, group),
             _ => {
                 let mut state = kept.take().unwrap_or_else(blank);
-                broadcast(&vectors(&state), self.root, group)?;
+                deliver(&state, self.root, &lacks, group)?;
                 state.step = self.step;
                 *kept = Some(state);
                 Ok(())
@@ -100,8 +98,12 @@ pub fn drop_desynced(config: &GenerationConfig, kept: &mut Option<State>) {
     }
 }
 
-fn broadcast(vectors: &[Tensor], root: usize, group: &dyn Collective) -> Result<(), TorchError> {
-    let started: Vec<_> = vectors.iter().map(|x| group.broadcast(x, root)).try_collect()?;
+fn deliver(state: &State, root: usize, lacks: &[bool], group: &dyn Collective) -> Result<(), TorchError> {
+    let vectors = vectors(state);
+    let started: Vec<_> = vectors
+        .iter()
+        .map(|x| group.deliver(x, root, lacks))
+        .try_collect()?;
     started.into_iter().try_for_each(Handle::wait)?;
     group.prove()?.check()
 }

@@ -19,11 +19,13 @@ use crate::TorchError;
 use crate::collective::{int, spawn};
 use crate::shim::{self, RawGroup, RawWork, checked};
 
-const TAG: i32 = 0;
-const TAG_OF_WATCHES: i32 = 1;
 const AT_ONCE: Duration = Duration::from_millis(1);
 /// Ten years. `Duration::MAX` would overflow the 63-bit nanoseconds of C++.
 const FOR_EVER: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+
+/// Messages between two devices are matched in order, among those with the same tag.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Tag(i32);
 
 pub(super) struct Peers {
     // `None` after `close`.
@@ -41,6 +43,14 @@ pub(super) struct Peers {
 struct PendingMessages {
     under_way: Vec<Arc<Message>>,
     lost: BTreeSet<usize>,
+}
+
+impl Tag {
+    const OF_WATCHES: Self = Self(0);
+
+    pub(super) fn of_lane(lane: usize) -> Self {
+        Self(1 + int(lane))
+    }
 }
 
 impl Peers {
@@ -63,23 +73,19 @@ impl Peers {
     }
 
     /// Starts to send a contiguous tensor, which must not change until it is sent.
-    pub(super) fn send(&self, tensor: &Tensor, to: usize) -> Result<Arc<Message>, TorchError> {
+    pub(super) fn send(&self, tensor: &Tensor, to: usize, tag: Tag) -> Result<Arc<Message>, TorchError> {
         let mut kept = tensor.shallow_clone();
         let mut work = ptr::null_mut();
         let group = self.group.lock();
         let group = group.as_ref().ok_or_else(|| lost(to))?;
 
         // SAFETY: group and tensor are live, and the work holds its own reference to the tensor.
-        checked(unsafe { shim::m2t_gloo_send(group.0, kept.as_mut_ptr(), int(to), &raw mut work) })?;
+        checked(unsafe { shim::m2t_gloo_send(group.0, kept.as_mut_ptr(), int(to), tag.0, &raw mut work) })?;
         Ok(Arc::new(Message { work, peer: to }))
     }
 
     /// Starts to receive into a contiguous tensor of the sender's shape and kind.
-    pub(super) fn receive(&self, into: &Tensor, from: usize) -> Result<Arc<Message>, TorchError> {
-        self.receive_tagged(into, from, TAG)
-    }
-
-    fn receive_tagged(&self, into: &Tensor, from: usize, tag: i32) -> Result<Arc<Message>, TorchError> {
+    pub(super) fn receive(&self, into: &Tensor, from: usize, tag: Tag) -> Result<Arc<Message>, TorchError> {
         let mut kept = into.shallow_clone();
         let mut work = ptr::null_mut();
         let group = self.group.lock();
@@ -87,7 +93,7 @@ impl Peers {
 
         // SAFETY: group and tensor are live, and the work holds its own reference to the tensor.
         checked(unsafe {
-            shim::m2t_gloo_receive(group.0, kept.as_mut_ptr(), int(from), tag, &raw mut work)
+            shim::m2t_gloo_receive(group.0, kept.as_mut_ptr(), int(from), tag.0, &raw mut work)
         })?;
         Ok(Arc::new(Message { work, peer: from }))
     }
@@ -128,6 +134,10 @@ impl Peers {
     /// Ends all current and future waits.
     pub(super) fn abort(&self) {
         *self.failure.lock() = Some(TorchError::Aborted);
+        self.end_waits();
+    }
+
+    fn end_waits(&self) {
         for message in &self.pending.lock().under_way {
             message.abort();
         }
@@ -150,7 +160,9 @@ impl Peers {
     /// Marks the group as broken, because the devices no longer agree on what is pending. Returns the error
     /// to report: in an aborted group [`TorchError::Aborted`], since libtorch's message would blame a peer.
     pub(super) fn broken_by(&self, error: TorchError) -> TorchError {
-        self.failure.lock().get_or_insert(error).clone()
+        let first = self.failure.lock().get_or_insert(error).clone();
+        self.end_waits();
+        first
     }
 
     /// Closes the connections, which the peers notice. Messages and watches keep them open: drop those first.
@@ -217,7 +229,7 @@ pub(super) struct PeerWatch {
 impl PeerWatch {
     pub(super) fn over(peers: &Arc<Peers>, peer: usize) -> Result<Self, TorchError> {
         let byte = Tensor::zeros([1], (Kind::Uint8, Device::Cpu));
-        let never_sent = peers.receive_tagged(&byte, peer, TAG_OF_WATCHES)?;
+        let never_sent = peers.receive(&byte, peer, Tag::OF_WATCHES)?;
 
         let peers = Arc::clone(peers);
         let message = Arc::clone(&never_sent);

@@ -11,20 +11,26 @@ const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Connects all devices before any runs `body`. A device that left earlier would make the others fail to connect.
-fn group_of_three<T: Send>(body: impl Fn(Gloo) -> T + Sync) -> Vec<T> {
+fn group_on<T: Send>(machines: &[u8], body: impl Fn(Gloo) -> T + Sync) -> Vec<T> {
+    let size = machines.len();
     let first = RendezvousStore::open(HERE, PATIENCE).unwrap();
     let address = first.address();
     let mut meetings = vec![first];
-    meetings.extend((1..3).map(|_| RendezvousStore::join(address, PATIENCE).unwrap()));
+    meetings.extend((1..size).map(|_| RendezvousStore::join(address, PATIENCE).unwrap()));
 
     let timeouts = GlooTimeouts {
         connecting: PATIENCE,
         operation: PATIENCE,
     };
     let groups = in_threads(meetings.into_iter().enumerate(), |(i, store)| {
-        Gloo::connect(store, HERE, (i, 3), timeouts).unwrap()
+        let group = Gloo::connect(store, HERE, (i, size), timeouts).unwrap();
+        group.on_machines(machines).unwrap()
     });
     in_threads(groups, body)
+}
+
+fn group_of_three<T: Send>(body: impl Fn(Gloo) -> T + Sync) -> Vec<T> {
+    group_on(b"aba", body)
 }
 
 fn in_threads<I: Send, T: Send>(inputs: impl IntoIterator<Item = I>, work: impl Fn(I) -> T + Sync) -> Vec<T> {
@@ -57,7 +63,7 @@ fn three_devices_sum_find_the_largest_and_hand_round() {
 
 #[test]
 fn tensors_of_any_length_are_summed_to_equal_bits() {
-    const MESSAGE: i64 = 1 << 18;
+    const MESSAGE: i64 = transfer::BYTES_PER_MESSAGE as i64 / 8;
     for n in [0, 1, 2, 3, 7, MESSAGE + 1, 3 * MESSAGE, 20 * MESSAGE + 5] {
         let results = group_of_three(|group| {
             let i = group.index() as i64;
@@ -78,6 +84,37 @@ fn tensors_of_any_length_are_summed_to_equal_bits() {
             assert!(floats.equal(&results[0].1), "{n} elements");
         }
     }
+}
+
+#[test]
+fn more_sums_than_lanes_may_be_under_way_on_any_machines() {
+    for machines in [&b"ab"[..], b"aaaa", b"abab", b"abbcab"] {
+        group_on(machines, |group| {
+            let lengths = [1_500_000, 1, 70_000, 3, 900_001, 0, 5];
+            let numbers = lengths.map(|n| Tensor::arange(n, (Kind::Int64, Device::Cpu)));
+            let sums = numbers.each_ref().map(|x| x * (1i64 << group.index()));
+
+            for started in sums.each_ref().map(|sum| group.all_reduce(sum, ReduceOp::Sum)) {
+                started.unwrap().wait().unwrap();
+            }
+            for (sum, x) in sums.iter().zip(numbers) {
+                assert!(sum.equal(&(x * ((1i64 << machines.len()) - 1))));
+            }
+            group.barrier().unwrap().wait().unwrap();
+        });
+    }
+}
+
+#[test]
+fn a_delivery_changes_only_the_devices_that_lack_the_tensor() {
+    let results = group_on(b"abcbc", |group| {
+        let tensor = Tensor::full([2_000_000], group.index() as i64, (Kind::Int, Device::Cpu));
+        let lacks = [false, true, false, true, true];
+        group.deliver(&tensor, 0, &lacks).unwrap().wait().unwrap();
+        group.barrier().unwrap().wait().unwrap();
+        [tensor.min(), tensor.max()].map(|x| x.int64_value(&[]))
+    });
+    assert_eq!(results, [[0, 0], [0, 0], [2, 2], [0, 0], [2, 2]]);
 }
 
 #[test]
@@ -157,12 +194,16 @@ fn a_message_that_gloo_cannot_carry_is_an_error_and_not_a_crash() {
     group_of_three(|group| {
         let tensor = Tensor::zeros([2, 3], (Kind::Float, Device::Cpu));
         let next = (group.index() + 1) % 3;
+        let tag = Tag::of_lane(0);
         for (tensor, peer, words) in [
             (&tensor, group.index(), "has no peer"),
             (&tensor, 3, "has no peer 3"),
             (&tensor.tr(), next, "contiguous and on the CPU"),
         ] {
-            for started in [group.peers.send(tensor, peer), group.peers.receive(tensor, peer)] {
+            for started in [
+                group.peers.send(tensor, peer, tag),
+                group.peers.receive(tensor, peer, tag),
+            ] {
                 let error = started.err().expect(words).to_string();
                 assert!(error.contains(words), "{error}");
             }

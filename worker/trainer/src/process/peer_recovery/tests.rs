@@ -6,7 +6,7 @@ use m2t_common::protocol::placement::{Placement, PreferredRanks};
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{Recipe, resolve};
 use m2t_common::{DeviceIndex, Generation, Rank};
-use m2t_torch::collective::{Operation, Proof, SingleDevice};
+use m2t_torch::collective::{Operation, Proof, ReduceOp, SingleDevice};
 use tch::{Device, Kind};
 
 use super::*;
@@ -77,7 +77,7 @@ impl Collective for Played {
 
     fn all_reduce(&self, tensor: &Tensor, op: ReduceOp) -> Result<Handle, TorchError> {
         if self.others_need {
-            let _ = tensor.shallow_clone().fill_(1.0);
+            let _ = tensor.get(1).fill_(1.0);
         }
         SingleDevice::default().all_reduce(tensor, op)
     }
