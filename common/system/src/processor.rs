@@ -39,6 +39,14 @@ pub fn instruction_set() -> String {
     arm::name(&cpuinfo).unwrap_or_else(|| of(&cpuinfo))
 }
 
+/// Names the processor's model, such as `AMD EPYC 7543 32-Core Processor`.
+pub fn processor_model() -> String {
+    let cpuinfo = cpuinfo();
+    let named = cpuinfo.lines().find(|line| line.starts_with("model name"));
+    let name = named.and_then(|line| line.split_once(':'));
+    name.map_or_else(instruction_set, |(_, name)| name.trim().to_owned())
+}
+
 /// Whether m2t computes in bfloat16 with instructions for that. On ARM it does not.
 pub fn has_bfloat16() -> bool {
     matches!(widest(&cpuinfo()), Vectors::Amx | Vectors::Avx512Bfloat16)

@@ -20,7 +20,7 @@ use m2t_torch::stream::download;
 use m2t_torch::{TorchError, bytes_of};
 use m2t_weights::import::States;
 use m2t_weights::layout::{ParameterLayout, StateSpec};
-use m2t_weights::snapshot::{NamedBytes, Snapshot, SnapshotError, StateDigest, TensorType};
+use m2t_weights::snapshot::{NamedBytes, Snapshot, SnapshotError, TensorType};
 use m2t_weights::tensor_table::{self, StatisticsVectors, TensorEntry, TensorRow, entries};
 use tch::{Device, Kind, Tensor};
 
@@ -171,18 +171,12 @@ impl State {
         tensor_table::rows(&self.spec, parameters, buffers, statistics, loss_scale)
     }
 
-    /// Returns the digest of a snapshot, with one tensor's bytes in memory at a time; `None` with local statistics.
-    pub fn digest(&self) -> Option<String> {
-        if let RunningStatistics::PerRank(_) = self.statistics {
-            return None;
-        }
-
-        let mut digest = StateDigest::of(self.step);
-        for (name, tensor) in self.bytes(self.statistics.local_vectors()) {
-            digest.begin(&name, tensor.dtype, &tensor.shape);
-            digest.add(&tensor.bytes);
-        }
-        Some(digest.text())
+    /// Returns the digest of a snapshot; `None` with local statistics.
+    #[cfg(test)]
+    pub(crate) fn digest(&self) -> Option<String> {
+        let tensors = self.bytes(self.statistics.local_vectors()).collect();
+        let step = self.step;
+        matches!(self.statistics, RunningStatistics::Shared(_)).then(|| Snapshot { step, tensors }.digest())
     }
 
     /// Returns every tensor with its name, in the order of the names.

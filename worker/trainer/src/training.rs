@@ -21,6 +21,7 @@ pub mod trial;
 mod verification;
 pub mod writer;
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use itertools::Itertools;
@@ -80,7 +81,11 @@ pub struct TrainingLoop<'a> {
     /// `None` unless the run distils.
     pub teacher: Option<&'a Teacher>,
     pub device: &'a RepeatableDevice,
+    /// The model of its GPU or processor.
+    pub model: String,
     pub past: &'a mut ProcessPast,
+    /// The newest hash of the state, with its step.
+    pub hashed: Cell<Option<(Step, i64)>>,
     /// A number for each device, equal on those that compute alike. Empty until the devices have compared themselves.
     pub classes: Vec<i64>,
     /// Number of steps in a row that were not finite.
@@ -197,7 +202,7 @@ impl TrainingLoop<'_> {
             // The states of sound devices drift apart if their optimizers round differently.
             let is_comparable = !self.is_mixed() || self.hashes_of_states()?.iter().all_equal();
             if is_comparable {
-                report.state_digest = self.trainer.state().digest();
+                report.state_digest = Some(format!("{:016x}", self.state_hash()));
             }
         }
 

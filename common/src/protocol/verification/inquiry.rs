@@ -30,6 +30,9 @@ pub struct Testimony {
     pub device: DeviceId,
     /// Equal on devices that agreed in their trial steps.
     pub arithmetic: i64,
+    /// Differs between models of hardware if the slice has another size than the trial step. Libraries choose their
+    /// algorithms by the shape, so two models that agree at one size may round differently at another.
+    pub model: i64,
     /// Whether its trial step now gives another result than it did.
     pub has_changed: bool,
     /// Hash of its state.
@@ -108,7 +111,7 @@ impl Inquiry<'_> {
             }
             culprits.extend(erratic);
 
-            for comparable in grouped(steady, |of| of.now.inputs()) {
+            for comparable in grouped(steady, |of| (of.model, of.now.inputs())) {
                 let camps = grouped(comparable.clone(), |of| &of.now.tensors);
                 match outvoted(camps) {
                     Some(wrong) => culprits.extend(wrong),
@@ -288,6 +291,7 @@ mod tests {
                     index: DeviceIndex(index),
                 },
                 arithmetic: 0,
+                model: 0,
                 has_changed: false,
                 state: 0,
                 earlier: None,
@@ -343,6 +347,17 @@ mod tests {
             of.now.tensors[0] = 0;
         });
         assert_eq!(passing, "b:1");
+    }
+
+    #[test]
+    fn another_model_may_round_differently_at_an_untried_size_but_not_contradict_itself() {
+        assert_eq!(conclusion("abC", |of| of.model = 1), "nothing");
+
+        let changed = conclusion("abC", |of| {
+            of.model = 1;
+            of.has_changed = true;
+        });
+        assert_eq!(changed, "c:2");
     }
 
     #[test]

@@ -68,6 +68,7 @@ impl Arithmetic {
         let testimonies = placement.devices.iter().map(|placed| Testimony {
             device: placed.device.clone(),
             arithmetic: 0,
+            model: 0,
             // A trial step shows only some faults.
             has_changed: self.wrong.contains(&placed.device) && step.0.is_multiple_of(4),
             state: 0,

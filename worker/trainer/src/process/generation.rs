@@ -3,6 +3,7 @@
 //! Unless the trainer itself fails, it keeps the last committed state in [`RunCache::state`]. An interrupted
 //! transfer from a peer leaves `None` there.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -85,7 +86,9 @@ pub fn run(
             evaluator: evaluator.as_ref(),
             teacher: kept.teacher.as_ref(),
             device: repeatable,
+            model: hardware.model(),
             past: &mut kept.past,
+            hashed: Cell::default(),
             classes: Vec::new(),
             n_skipped: 0,
         };

@@ -100,6 +100,14 @@ impl Hardware {
         }
     }
 
+    /// Names the model of the GPU or the processor.
+    pub fn model(&self) -> String {
+        match self {
+            Self::Cpu => m2t_system::processor_model(),
+            Self::Gpu(backend) => backend.context.gpu.name.clone(),
+        }
+    }
+
     /// Sets up the arithmetic that the recipe asks for.
     pub fn configure(&self, recipe: &Recipe, norms: &mut FusedNorms) -> Result<(), TorchError> {
         m2t_torch::set_threads(recipe.training.threads_per_device);

@@ -118,11 +118,15 @@ impl<'a> TrainingLoop<'a> {
     }
 
     pub(super) fn hashes_of_states(&self) -> Result<Vec<i64>, GroupExit> {
-        Ok(self
-            .trainer
-            .group()
-            .gather(&[hash_of_state(self.trainer.state())])?
-            .concat())
+        Ok(self.trainer.group().gather(&[self.state_hash()])?.concat())
+    }
+
+    /// Hashes the state once per step, however many checks need it.
+    pub(super) fn state_hash(&self) -> i64 {
+        let known = self.hashed.get().filter(|(step, _)| *step == self.step());
+        let hash = known.map_or_else(|| hash_of_state(self.trainer.state()), |(_, hash)| hash);
+        self.hashed.set(Some((self.step(), hash)));
+        hash
     }
 
     /// Whether the state of the first device, which writes the checkpoints, equals that of all devices like it.

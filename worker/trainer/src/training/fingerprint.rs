@@ -1,16 +1,24 @@
 //! Hashes of what a device reads and computes for a slice, by which devices compare their results.
+//!
+//! A GPU condenses a long tensor before the host hashes it, so that a check neither copies nor hashes hundreds of megabytes.
 
 use std::collections::BTreeMap;
 
 use m2t_common::protocol::verification::Fingerprint;
+use m2t_common::recipe::random::RandomStream;
 use m2t_torch::collective::{Collective, ReduceOp};
-use m2t_torch::stream::download;
+use m2t_torch::stream::{download, upload};
 use m2t_torch::{TorchError, bytes_of};
 use m2t_weights::layout::ParameterLayout;
-use tch::Tensor;
+use tch::{Kind, Tensor};
 
 use crate::state::{RunningStatistics, State, StatisticsSet};
 use crate::training::step::Contribution;
+
+/// Words of a tensor that a GPU condenses into one number.
+const ROW: i64 = 4096;
+/// Words that are read at a time, which bounds the memory for copies and products.
+const PIECE: i64 = 512 * ROW;
 
 /// Takes the fingerprints of one network.
 #[derive(Debug)]
@@ -76,7 +84,7 @@ impl Fingerprints {
         let teacher = Vec::from_iter(contribution.teacher_statistics.iter().map(download));
         let student = Vec::from_iter(contribution.student_statistics.iter().map(download));
         let loss = [download(&contribution.loss.view([1]))];
-        let gradient = [download(&contribution.gradient)];
+        let gradient = [contribution.gradient.shallow_clone()];
 
         let mut tensors = Vec::new();
         for part in &self.parts {
@@ -138,12 +146,56 @@ pub fn hash_of_state(state: &State) -> i64 {
     hash(vectors)
 }
 
+/// Only hashes from the same kind of device can be compared.
 pub fn hash<'a>(tensors: impl IntoIterator<Item = &'a Tensor>) -> i64 {
     let mut hasher = blake3::Hasher::new();
     for tensor in tensors {
-        hasher.update(&bytes_of(tensor));
+        let mut vector = tensor.reshape([-1]);
+        if vector.device().is_cuda() && vector.size()[0] >= ROW {
+            vector = condensed(&vector);
+        }
+
+        for piece in vector.split(PIECE, 0) {
+            hasher.update(&bytes_of(&piece));
+        }
     }
-    i64::from_le_bytes(hasher.finalize().as_bytes().as_chunks().0[0])
+    first_bytes(hasher.finalize())
+}
+
+pub fn hash_of_text(text: &str) -> i64 {
+    first_bytes(blake3::hash(text.as_bytes()))
+}
+
+fn first_bytes(hash: blake3::Hash) -> i64 {
+    i64::from_le_bytes(hash.as_bytes().as_chunks().0[0])
+}
+
+/// Reads a vector's bits as integers of up to 32 bits, and replaces each row of them by its sum with random odd factors, modulo
+/// 2⁶⁴. A single wrong word always changes that sum. Several cancel with a probability of at most 2⁻³².
+fn condensed(vector: &Tensor) -> Tensor {
+    let words = vector
+        .contiguous()
+        .view_dtype(match vector.kind().elt_size_in_bytes() {
+            1 => Kind::Uint8,
+            2 => Kind::Int16,
+            _ => Kind::Int,
+        });
+    let mut random = RandomStream::new("fingerprint", &[]);
+    let factors = Vec::from_iter((0..ROW).map(|_| (random.below(1 << 63) * 2 + 1).cast_signed()));
+    let factors = upload(&factors, vector.device());
+
+    let n_words = words.size()[0];
+    let n_in_rows = n_words - n_words % ROW;
+    let mut numbers = Vec::new();
+    for piece in words.narrow(0, 0, n_in_rows).split(PIECE, 0) {
+        numbers.push((piece.view([-1, ROW]) * &factors).sum_dim_intlist(1, false, Kind::Int64));
+    }
+    numbers.push(
+        words
+            .narrow(0, n_in_rows, n_words - n_in_rows)
+            .to_kind(Kind::Int64),
+    );
+    Tensor::cat(&numbers, 0)
 }
 
 #[cfg(test)]
@@ -151,6 +203,25 @@ mod tests {
     use m2t_weights::layout::ParameterRole;
 
     use super::*;
+
+    #[test]
+    fn a_condensed_vector_shows_changed_signs_and_swapped_values() {
+        let values = Vec::from_iter((1..=3 * ROW + 5).map(|i| i as f32));
+        let changes: [fn(&mut [f32]); 4] = [
+            |values| values[7] = values[7].next_up(),
+            |values| values[3 * ROW as usize + 4] = 0.0,
+            |values| values[..4].iter_mut().for_each(|value| *value = -*value),
+            |values| values.swap(1, 2),
+        ];
+
+        let before = condensed(&Tensor::from_slice(&values));
+        assert_eq!(before.size(), [3 + 5]);
+        for change in changes {
+            let mut changed = values.clone();
+            change(&mut changed);
+            assert!(!condensed(&Tensor::from_slice(&changed)).equal(&before));
+        }
+    }
 
     #[test]
     fn a_hash_shows_the_last_bit() {

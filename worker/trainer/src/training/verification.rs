@@ -19,7 +19,7 @@ use crate::embedding::teacher::Teacher;
 use crate::state::RunningStatistics;
 use crate::state::running_statistics::add_as_integers;
 use crate::training::feed::{DeviceBatch, Feed};
-use crate::training::fingerprint::{Fingerprints, hash, hash_of_state};
+use crate::training::fingerprint::{Fingerprints, hash, hash_of_state, hash_of_text};
 use crate::training::group_exit::GroupExit;
 use crate::training::memory::within_memory;
 use crate::training::objective::Loading;
@@ -164,7 +164,8 @@ impl TrainingLoop<'_> {
 
     /// Lets every device compute the disputed slice, and its trial step unless the files explain the difference.
     fn testimonies(&mut self, dispute: &Compared<'_>, check: &Check) -> Result<Vec<Testimony>, GroupExit> {
-        let computed = self.load_and_compute(&[self.context.slices[dispute.pair.slice]], check)?;
+        let slice = self.context.slices[dispute.pair.slice];
+        let computed = self.load_and_compute(&[slice], check)?;
         // Read before the trial step, whose own lack of memory excuses no earlier result.
         let has_lacked_memory = self.past.arithmetic.has_lacked_memory(self.trial())?;
         let has_equal_files = dispute.of_owner.files == dispute.of_checker.files;
@@ -176,7 +177,13 @@ impl TrainingLoop<'_> {
             .map(|fingerprint| (group.index(), fingerprint));
         let fingerprints = self.exchange(&own.collect(), group.size(), check)?;
         let state = hash_of_state(self.trainer.state());
-        let facts = group.gather(&[has_changed.into(), state, has_lacked_memory.into()])?;
+        let has_size_of_trial = slice.n_images() == self.context.config.recipe.training.batch_per_rank;
+        let model = if has_size_of_trial {
+            0
+        } else {
+            hash_of_text(&self.model)
+        };
+        let facts = group.gather(&[has_changed.into(), state, has_lacked_memory.into(), model])?;
 
         // A device whose plans may have changed is in a class of its own from now on.
         for (position, class, facts) in izip!(0.., &mut self.classes, &facts) {
@@ -200,6 +207,7 @@ impl TrainingLoop<'_> {
             testimonies.push(Testimony {
                 device: placed.device.clone(),
                 arithmetic,
+                model: facts[3],
                 has_changed: facts[0] != 0,
                 state: facts[1],
                 earlier: None,
