@@ -5,6 +5,7 @@
 
 mod json;
 mod recipe;
+mod shared_options;
 mod types;
 
 use std::collections::BTreeSet;
@@ -67,7 +68,7 @@ fn the_pages_of_the_programs_are_those_of_the_code() {
     let page = |program: &str| said(program, &["__describe", "page"]);
     let of_m2t = page("m2t");
 
-    assert_current("m2t", &of_m2t);
+    assert_current("m2t", &shared_options::described_once(&of_m2t));
     for program in ["m2t-coordinator", "m2t-worker"] {
         assert_current(program, &page(program));
     }

@@ -215,6 +215,11 @@ fn documented_options() -> Options {
             if line.starts_with('#') && line.ends_with('`') {
                 line.trim_matches(['#', ' ', '`']).clone_into(&mut command);
                 options.insert(command.clone(), BTreeSet::from(["--help".to_owned()]));
+            } else if line == "## Shared options" {
+                break;
+            } else if let Some(names) = line.strip_prefix("- [Shared options](#shared-options): ") {
+                let own = options.entry(command.clone()).or_default();
+                own.extend(names.split(", ").map(|name| name.trim_matches('`').to_owned()));
             } else if let Some((names, _)) = line.strip_prefix("- `").and_then(|rest| rest.split_once('`')) {
                 let own = options.entry(command.clone()).or_default();
                 own.extend(options_in(names).into_iter().map(|(_, option)| option.to_owned()));
