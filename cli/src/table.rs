@@ -132,6 +132,7 @@ fn facts(status: &Status) -> Vec<(&'static str, String)> {
     rows.extend(status.progress.iter().flat_map(progress));
     rows.extend(ending(status).map(|text| ("ends", text)));
     rows.extend(status.goodput.map(|images| ("goodput", shares::goodput(&images))));
+    rows.extend(status.traffic.iter().flat_map(shares::traffic));
 
     let checkpoint = status.checkpoint.as_ref().map(|checkpoint| {
         let name = format!("{}  digest {}", checkpoint.name, short(&checkpoint.state_digest));

@@ -156,10 +156,24 @@ pub enum TeacherStatistics {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Reduction {
-    /// In integers with a common power-of-two scale: bit-identical in every placement and order.
+    /// In 64-bit integers with a common scale: bit-identical in every placement and order.
     Exact,
-    /// In floating point: half the bytes, but bit-identical only within one placement.
+    /// The same with gradients in 32 bits, which is as accurate as float32.
+    Exact32,
+    /// The same with gradients in 16 bits, which is as accurate as bfloat16.
+    Exact16,
+    /// In floating point, which is bit-identical only within one placement.
     Float,
+}
+
+impl Reduction {
+    /// The most ranks of [`Self::Exact16`]. Each doubling of them costs a bit of precision.
+    pub const MOST_RANKS_IN_16_BITS: u32 = 128;
+
+    /// Whether gradients are summed as integers of fewer than 64 bits.
+    pub fn is_narrow(self) -> bool {
+        matches!(self, Self::Exact32 | Self::Exact16)
+    }
 }
 
 /// Both compute the same function, and round differently.

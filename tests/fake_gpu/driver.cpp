@@ -114,6 +114,7 @@ ENTRY int cuModuleLoadData(std::string** module, const char* image) {
 
 ENTRY int cuModuleGetFunction(const Kernel** function, const std::string* module, const char* name) {
   *function = find_kernel(*module, name);
+  if (!*function) *function = find_sum_kernel(name);
   return *function ? 0 : kNotFound;
 }
 
@@ -122,5 +123,6 @@ ENTRY int cuLaunchKernel(const Kernel* kernel, unsigned grid_x, unsigned grid_y,
   const bool has_grid = grid_x > 0 && grid_x <= INT32_MAX && grid_y > 0 && grid_y <= UINT16_MAX && grid_z == 1;
   if (!has_grid || block_x != m2t::gpu::kThreads || block_y != 1 || block_z != 1 || shared_bytes != 0 || extra) return kInvalidValue;
   if (has_fault(*kernel, "refused")) return kOutOfResources;
+  if (kernel->launch_sum) return checked([&] { kernel->launch_sum(*kernel, grid_x, parameters[0], or_default(stream)); });
   return checked([&] { launch_kernel(*kernel, grid_x, grid_y, *static_cast<const m2t::gpu::Arguments*>(parameters[0]), or_default(stream)); });
 }

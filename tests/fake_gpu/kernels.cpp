@@ -8,14 +8,6 @@
 namespace fake {
 namespace {
 
-std::vector<int> shuffled(int n) {
-  thread_local std::mt19937 random;
-  std::vector<int> order(n);
-  std::iota(order.begin(), order.end(), 0);
-  std::shuffle(order.begin(), order.end(), random);
-  return order;
-}
-
 // Replaces the device addresses by the host's, and returns the memory that the kernel uses.
 std::vector<Access> map_memory(const Kernel& kernel, m2t::gpu::Arguments& a) {
   const auto is = [&](const char* name) { return kernel.name.rfind(name, 0) == 0; };
@@ -45,6 +37,14 @@ std::vector<Access> map_memory(const Kernel& kernel, m2t::gpu::Arguments& a) {
 }
 
 }  // namespace
+
+std::vector<int> shuffled(int n) {
+  thread_local std::mt19937 random;
+  std::vector<int> order(n);
+  std::iota(order.begin(), order.end(), 0);
+  std::shuffle(order.begin(), order.end(), random);
+  return order;
+}
 
 bool has_fault(const Kernel& kernel, const std::string& kind) {
   const std::string fault = injected(selected());

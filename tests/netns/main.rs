@@ -10,6 +10,7 @@ mod firewall;
 mod launch;
 mod private_disks;
 mod published;
+mod traffic;
 mod weather;
 
 use m2t_common::protocol::manifest::Manifest;

@@ -37,7 +37,7 @@ pub use fake_gpus::{Collective, Cut, FakeGpus, StepCounts};
 pub use faulty_processor::FaultyProcessor;
 pub use fleet::{Fleet, FleetSettings};
 pub use hostile_images::hostile_images;
-pub use netns::{Machine, Network};
+pub use netns::{Machine, Network, Wire};
 pub use photographs::{N_PHOTOGRAPHS, photographs, real_photographs};
 pub use process::{Process, parent_of, signal, wait_until_gone};
 pub use python::python;

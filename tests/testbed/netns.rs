@@ -5,6 +5,7 @@
 //! connection, so parallel tests can use the same addresses.
 
 mod switch;
+mod wire;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsFd;
@@ -19,6 +20,7 @@ use tun_rs::DeviceBuilder;
 
 use super::PATIENCE;
 use switch::{Cut, Switch};
+pub use wire::Wire;
 
 /// First bytes of all addresses. The last byte is 1 for the coordinator, and 2 or more for the machines.
 const SUBNET: [u8; 3] = [10, 77, 0];
@@ -39,6 +41,7 @@ pub struct Network {
 pub struct Machine {
     name: String,
     namespace: String,
+    interface: String,
     address: IpAddr,
 }
 
@@ -66,20 +69,20 @@ impl Network {
             let numbers = format!("{}-{network}", std::process::id());
             let machine = Machine {
                 namespace: format!("{PREFIX}{numbers}-{name}"),
+                interface: format!("t{}n{network}p{port}", std::process::id()),
                 address: address_of(port),
                 name,
             };
             ip(&["netns", "add", &machine.namespace])?;
             // Created here and then moved, so that the test keeps its other end.
-            let device = format!("t{}n{network}p{port}", std::process::id());
             devices.push(
                 DeviceBuilder::new()
-                    .name(&device)
+                    .name(&machine.interface)
                     .inherit_enable_state()
                     .build_sync()
                     .context("cannot create a TUN device")?,
             );
-            machine.plug_in(&device)?;
+            machine.plug_in()?;
             machines.push(machine);
         }
         let coordinator = machines.remove(COORDINATOR);
@@ -100,6 +103,11 @@ impl Network {
 
     pub fn machine_called(&self, name: &str) -> Option<&Machine> {
         self.machines.iter().find(|machine| machine.name == name)
+    }
+
+    /// Connects two machines directly. No cut, delay or loss applies between them from now on.
+    pub fn wire(&self, machines: [usize; 2]) -> anyhow::Result<Wire> {
+        Wire::between(machines.map(|i| self.machine(i)))
     }
 
     /// Drops all packets from and to machine `i`, without closing any connection.
@@ -149,6 +157,11 @@ impl Machine {
         &self.name
     }
 
+    /// Names the interface that has its address.
+    pub fn interface(&self) -> &str {
+        &self.interface
+    }
+
     pub fn address(&self) -> IpAddr {
         self.address
     }
@@ -186,7 +199,8 @@ impl Machine {
         std::thread::scope(|scope| scope.spawn(enter).join().expect("the work does not panic"))
     }
 
-    fn plug_in(&self, device: &str) -> anyhow::Result<()> {
+    fn plug_in(&self) -> anyhow::Result<()> {
+        let device = self.interface();
         let address = format!("{}/24", self.address);
         let inside = ["-n", &self.namespace];
         ip(&["link", "set", "dev", device, "netns", &self.namespace])?;

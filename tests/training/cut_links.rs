@@ -95,14 +95,14 @@ fn a_cut_in_any_collective_of_a_step_or_an_evaluation_changes_no_bit() {
     let experiment = Experiment::new("full");
     let cycle = experiment.cycle();
     assert!(cycle.len() > n_of_step + 10, "{cycle:?}");
-    // Each generation commits a step first, because the coordinator pauses after those that commit none. One operation
-    // of that step comes before the sum of gradients.
+    // Each generation commits a step first, because the coordinator pauses after those that commit none. Two operations
+    // of that step come before the sum of gradients.
     let anchor = cycle[0].n_bytes;
     let size_at = |offset: usize| cycle[offset % cycle.len()].n_bytes;
-    let mut offsets = Vec::from_iter(n_of_step - 1..n_of_step - 1 + cycle.len());
+    let mut offsets = Vec::from_iter(n_of_step - 2..n_of_step - 2 + cycle.len());
     offsets.retain(|&offset| {
-        let is_of_step = offset + 1 >= cycle.len();
-        let has_new_size = (n_of_step - 1..offset).all(|earlier| size_at(earlier) != size_at(offset));
+        let is_of_step = offset + 2 >= cycle.len();
+        let has_new_size = (n_of_step - 2..offset).all(|earlier| size_at(earlier) != size_at(offset));
         is_of_step || has_new_size || Variants::asked_for().takes(offset, 4)
     });
     let cuts = Vec::from_iter(offsets.iter().map(|&offset| Cut::Send { anchor, offset }));
@@ -119,7 +119,7 @@ fn a_cut_in_any_collective_of_a_peer_recovery_changes_no_bit() {
     // The last device misses the end of a second step, so the next generation must send it the state.
     let leave_behind = Cut::Receive {
         anchor: cycle[0].n_bytes,
-        offset: 2 * cycle.len() - 2,
+        offset: 2 * cycle.len() - 3,
     };
     let pairs = (0..N_CUT).flat_map(|offset| [leave_behind, Cut::Send { anchor: 0, offset }]);
     let hit = experiment.survives(2 * N_CUT + 2, &pairs.collect::<Vec<_>>());

@@ -80,6 +80,18 @@ fn a_run_whose_kernels_fail_has_the_bits_of_libtorch_and_says_why() {
     }
 }
 
+#[test]
+fn a_wrong_kernel_for_sums_is_caught_and_changes_no_bit() {
+    let machine = Machine::new();
+    let sets = "--set reduction=exact16";
+    let (said, fused) = train(&machine, "fused", "", sets);
+    assert!(!said.contains("fused gradient sums"), "{said}");
+
+    let (said, plain) = train(&machine, "wrong", "wrong:sum_quantise", sets);
+    assert!(said.contains("fused gradient sums are not used"), "{said}");
+    assert_eq!(fused, plain);
+}
+
 fn measure(gpus: &FakeGpus, sets: &str) -> Value {
     let mut command = gpus.command(&Binaries::get().path("m2t-trainer"));
     let arguments = format!("measure --gpu 0 --batch 4 --steps 1 --set pixels=32 {SMALL} {sets}");

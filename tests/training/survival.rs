@@ -1,5 +1,5 @@
-//! InfoNCE, AdamW and float16 keep their bits whatever machines come and go, and their whole state can be exported and
-//! imported.
+//! InfoNCE, AdamW, float16 and sums of every width keep their bits whatever machines come and go, and their whole state can be
+//! exported and imported.
 
 use testbed::Cluster;
 
@@ -13,17 +13,26 @@ const OVERFLOWING: &str = "dtype = \"float16\"\ninitial_loss_scale = 16777216\n"
 
 #[test]
 fn against_the_teacher_a_killed_machine_changes_no_bit() {
-    survivor("cpu", &format!("loss = \"infonce\"\n{ADAMW}"));
+    survivor(
+        "cpu",
+        &format!("loss = \"infonce\"\nreduction = \"exact32\"\n{ADAMW}"),
+    );
 }
 
 #[test]
 fn between_the_students_views_a_killed_machine_changes_no_bit() {
-    survivor("cpu", &format!("loss = \"infonce_student\"\n{ADAMW}"));
+    survivor(
+        "cpu",
+        &format!("loss = \"infonce_student\"\nreduction = \"exact16\"\n{ADAMW}"),
+    );
 }
 
 #[test]
 fn on_gpus_against_the_teacher_a_killed_machine_changes_no_bit() {
-    survivor("gpu", &format!("loss = \"infonce\"\n{ADAMW}"));
+    survivor(
+        "gpu",
+        &format!("loss = \"infonce\"\nreduction = \"exact16\"\n{ADAMW}"),
+    );
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! How the devices share the batch, and how much of the cluster's speed the run gets.
 
 use m2t_common::counted;
-use m2t_common::protocol::pace::Goodput;
+use m2t_common::protocol::pace::{Goodput, Traffic};
 use m2t_common::protocol::status::Status;
 
 /// Smaller losses would be printed as 0.0 %.
@@ -28,6 +28,30 @@ pub(crate) fn goodput(images: &Goodput) -> String {
         return trained;
     }
     format!("{trained}; lost {}", losses.join(", "))
+}
+
+/// Returns the row of the network, and hints if it limits the run.
+pub(super) fn traffic(traffic: &Traffic) -> Vec<(&'static str, String)> {
+    let megabytes = traffic.bytes_per_step as f64 / 1e6;
+    let megabits = traffic.bytes_per_second as f64 * 8.0 / 1e6;
+    let percent = 100.0 * traffic.wait_share;
+    let figures =
+        format!("{megabytes:.1} MB per step at {megabits:.0} Mbit/s; {percent:.0} % of a step waits for it");
+
+    let mut rows = vec![("network", figures)];
+    if let Some(setting) = &traffic.setting {
+        rows.push((
+            "hint",
+            format!("the network is the limit; start with --set {setting}"),
+        ));
+    }
+    if let Some(gain) = traffic.one_machine_gain {
+        rows.push((
+            "hint",
+            format!("one machine alone would be about {gain:.1} times as fast"),
+        ));
+    }
+    rows
 }
 
 pub(super) fn hint(gain: f64) -> String {

@@ -56,6 +56,7 @@ pub(crate) fn status() -> Status {
         deadline: None,
         ends_at: None,
         goodput: None,
+        traffic: None,
         is_evaluating: false,
         generation: Generation(2),
         world: 4,
@@ -322,6 +323,27 @@ fn a_timed_run_shows_when_it_ends() {
         "{text}"
     );
     assert!(deadline.contains(" on "), "another day has its date: {deadline}");
+}
+
+#[test]
+fn a_run_that_the_network_limits_shows_what_would_help() {
+    let text = render(&Status {
+        traffic: Some(m2t_common::protocol::pace::Traffic {
+            bytes_per_step: 48_000_000,
+            bytes_per_second: 118_000_000,
+            wait_share: 0.6,
+            setting: Some("reduction=exact16".to_owned()),
+            one_machine_gain: Some(1.3),
+        }),
+        ..status()
+    });
+
+    let expected = "\
+network       48.0 MB per step at 944 Mbit/s; 60 % of a step waits for it
+hint          the network is the limit; start with --set reduction=exact16
+hint          one machine alone would be about 1.3 times as fast
+";
+    assert!(text.contains(expected), "{text}");
 }
 
 #[test]

@@ -26,6 +26,23 @@ impl fmt::Display for StepTimes {
     }
 }
 
+/// The sums of the last 30 steps on the network between the machines. Times are medians.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Traffic {
+    /// What each machine sends in a step, without headers.
+    pub bytes_per_step: u64,
+    /// The rate at which it sends them, from the start of the backward pass to the last sum.
+    pub bytes_per_second: u64,
+    /// The share of a step in which all devices wait for the network, 0 to 1.
+    pub wait_share: f64,
+    /// A value of `--set` with which a new run would send less per image; absent unless the network limits the run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub setting: Option<String>,
+    /// The estimated factor by which the fastest machine alone would be faster; absent unless that is a clear gain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub one_machine_gain: Option<f64>,
+}
+
 /// Images that all attached and lost devices could have trained on since the run's first step, and what became of them. Pauses,
 /// and time without a coordinator, are left out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -62,12 +62,15 @@ pub struct StepReport {
         with = "crate::seconds::optional"
     )]
     pub peer_wait: Option<Duration>,
+    /// Absent for a device without peers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exchange: Option<Exchange>,
     /// The slowest stage of the loader, if `data_wait` is more than [`DATA_WAIT_THRESHOLD`] of the step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bottleneck: Option<LoaderStage>,
     /// Damaged files of this device's ranks, in batch order.
     pub replaced: Vec<ReplacedFile>,
-    /// Digest of the whole state, in steps with a [comparison](crate::Recipe::is_desync_check) of all
+    /// Hash of the whole state, in steps with a [comparison](crate::Recipe::is_desync_check) of all
     /// devices.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_digest: Option<String>,
@@ -83,6 +86,16 @@ pub struct StepReport {
     /// In the report of the run's first step: measures of the state before it.
     #[serde(default, skip_serializing_if = "Measures::is_empty")]
     pub initial_measures: Measures,
+}
+
+/// The sums of a step over all devices.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exchange {
+    /// Size of the gradients and statistics, as they travel.
+    pub n_bytes: u64,
+    /// From the start of the last backward pass to the last sum.
+    #[serde(with = "crate::seconds")]
+    pub duration: Duration,
 }
 
 /// Data wait, as a share of the step, above which the loader's slowest stage is reported.

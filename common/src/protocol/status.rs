@@ -77,6 +77,9 @@ pub struct Status {
     /// The estimated time at which the run will end; absent while unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ends_at: Option<Timestamp>,
+    /// What the run sends between machines; absent unless several train together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<crate::protocol::pace::Traffic>,
     /// How far the run is, once its data set is known.
     pub progress: Option<RunProgress>,
     /// The newest complete checkpoint.

@@ -1,8 +1,17 @@
-//! What makes a recipe slower on GPUs than it need be. Published presets keep their values, so their runs say it.
+//! How GPUs sum gradients, and what makes a recipe slower on them than it need be. Published presets keep their values, so their runs say it.
 
 use super::{Dtype, Recipe, Reduction, automatic};
 
 impl Recipe {
+    /// GPUs that are not deterministic promise no identical bits, so 32 bits serve them as well as 64.
+    pub fn reduction_on_gpus(&self) -> Reduction {
+        let keeps_bits = self.run.deterministic || self.training.dtype == Dtype::Float64;
+        match self.training.reduction {
+            Reduction::Exact if self.run.narrow_gpu_sums && !keeps_bits => Reduction::Exact32,
+            other => other,
+        }
+    }
+
     /// Returns the options with which a new run of this recipe would be faster on GPUs.
     pub fn faster_on_gpus(&self) -> Option<String> {
         let training = &self.training;
@@ -14,8 +23,8 @@ impl Recipe {
         if training.dtype == Dtype::Float32 {
             options.push("--set dtype=bfloat16 (float16 on a V100, RTX 2080 Ti or T4)");
         }
-        if training.reduction == Reduction::Exact && !self.run.deterministic {
-            options.push("--set reduction=float");
+        if self.reduction_on_gpus() == Reduction::Exact && training.dtype != Dtype::Float64 {
+            options.push("--set reduction=exact32");
         }
         (!options.is_empty()).then(|| options.join(" and "))
     }
@@ -23,6 +32,7 @@ impl Recipe {
 
 #[cfg(test)]
 mod tests {
+    use crate::recipe::Reduction;
     use crate::recipe::resolve::{RecipeSource, resolve};
 
     fn published(sets: &str) -> crate::Recipe {
@@ -34,12 +44,19 @@ mod tests {
     fn only_options_that_are_missing_are_named() {
         let names = |sets| {
             let options = published(sets).faster_on_gpus().unwrap_or_default();
-            ["dtype=bfloat16", "reduction=float"].map(|option| options.contains(option))
+            ["dtype=bfloat16", "reduction=exact32"].map(|option| options.contains(option))
         };
-        assert_eq!(names(""), [true, true]);
-        assert_eq!(names("dtype=bfloat16"), [false, true]);
-        assert_eq!(names("run.deterministic=true"), [true, false]);
-        assert_eq!(published("dtype=bfloat16 reduction=float").faster_on_gpus(), None);
+        assert_eq!(names(""), [true, false]);
+        assert_eq!(names("dtype=bfloat16 run.deterministic=true"), [false, true]);
+        assert_eq!(published("dtype=bfloat16").faster_on_gpus(), None);
+    }
+
+    #[test]
+    fn presets_sum_in_32_bits_on_gpus_unless_64_are_asked_for() {
+        assert_eq!(published("").reduction_on_gpus(), Reduction::Exact32);
+        for sets in ["reduction=exact", "dtype=float64", "run.deterministic=true"] {
+            assert_eq!(published(sets).reduction_on_gpus(), Reduction::Exact, "{sets}");
+        }
     }
 
     #[test]

@@ -91,8 +91,10 @@ pub struct RunConfig {
     pub deterministic: bool,
     /// Whether convolutions on GPUs may round float32 to TF32. See [`Self::uses_tf32`].
     pub tf32: bool,
-    /// Whether GPUs may use m2t's own kernels for normalisations.
+    /// Whether GPUs may use m2t's own kernels for normalisations and gradient sums.
     pub fused_norms: bool,
+    /// See [`crate::Recipe::reduction_on_gpus`].
+    pub narrow_gpu_sums: bool,
     /// What follows a step that is not finite. Only `skip` can change the result.
     pub on_not_finite: OnNotFinite,
     /// Share of the data set's files that may be damaged and replaced, 0 to 1. Above it, the run stops.
@@ -162,12 +164,13 @@ pub struct RunConfig {
 impl RunConfig {
     /// The keys that can change the result although a resumed run may change them: by its rounding, its BatchNorm groups, or
     /// skipped steps.
-    pub const AFFECTING_RESULT: [&str; 6] = [
+    pub const AFFECTING_RESULT: [&str; 7] = [
         "run.mixed_arithmetic",
         "run.elastic",
         "run.deterministic",
         "run.tf32",
         "run.fused_norms",
+        "run.narrow_gpu_sums",
         "run.on_not_finite",
     ];
 
@@ -219,6 +222,7 @@ pub(super) fn with_defaults<'de, D: Deserializer<'de>>(deserializer: D) -> Resul
     // Its samples must stay those of the run's first evaluation.
     keys.entry("stratified").or_insert(json!(false));
     keys.entry("keep_duplicates").or_insert(json!(true));
+    keys.entry("narrow_gpu_sums").or_insert(json!(false));
     for (key, default) in presets::defaults()["run"].as_table().into_iter().flatten() {
         if !IN_EVERY_FILE.contains(&key.as_str()) {
             keys.entry(key).or_insert_with(|| json!(default));

@@ -180,6 +180,7 @@ impl RawRecipe {
         check.within_bounds(entries)?;
         self.check_network(check)?;
         self.check_method(check)?;
+        self.check_reduction(check)?;
         self.check_batch(check)?;
         self.check_schedule(check)?;
         self.check_images(check)?;
@@ -249,6 +250,19 @@ impl RawRecipe {
             check.refuse("run.data_wait", &[], "must be at least \"1s\"")
         } else if !(shortest..=Duration::from_secs(3600)).contains(&self.run.heartbeat_timeout) {
             check.refuse(HEARTBEAT, &[], "must lie between \"100ms\" and \"1h\"")
+        } else {
+            Ok(())
+        }
+    }
+
+    fn check_reduction(&self, check: &Validator<'_>) -> Checked {
+        let most = Reduction::MOST_RANKS_IN_16_BITS;
+        if self.reduction.is_narrow() && self.dtype == Dtype::Float64 {
+            let problem = "would round the gradients of float64; write \"exact\"";
+            check.refuse("reduction", &["dtype"], problem)
+        } else if self.reduction == Reduction::Exact16 && self.world > most {
+            let problem = format!("is too coarse for more than {most} ranks; write \"exact32\"");
+            check.refuse("reduction", &["world"], problem)
         } else {
             Ok(())
         }

@@ -95,6 +95,7 @@ impl Trainer {
             "threads_per_device": training.threads_per_device,
             "run.deterministic": recipe.run.deterministic,
             "run.tf32": recipe.run.tf32,
+            "run.narrow_gpu_sums": recipe.run.narrow_gpu_sums,
             "run.fused_norms": recipe.run.fused_norms,
         });
         for keys in [json!(recipe.model), others] {

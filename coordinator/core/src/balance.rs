@@ -75,7 +75,7 @@ impl Core {
         if self.balance.lacks_memory {
             rank
         } else {
-            rank + rank.div_ceil(3)
+            Planner::largest_slice_for(rank)
         }
     }
 

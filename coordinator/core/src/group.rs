@@ -14,6 +14,7 @@ use crate::machine::devices_of;
 use crate::pace::Pace;
 use crate::speeds::SpeedWindow;
 use crate::tally::Tally;
+use crate::traffic::TrafficWindow;
 
 #[derive(Debug)]
 pub(crate) struct LiveGroup {
@@ -32,6 +33,7 @@ pub(crate) struct LiveGroup {
     pub(crate) digests: DigestComparison,
     pub(crate) members: BTreeMap<DeviceId, Member>,
     pub(crate) speeds: SpeedWindow,
+    pub(crate) traffic: TrafficWindow,
     stages: Tally<MemberStage>,
     steps: Tally<Step>,
 }
@@ -138,6 +140,7 @@ impl LiveGroup {
             rendezvous: None,
             final_digest: None,
             speeds: SpeedWindow::default(),
+            traffic: TrafficWindow::default(),
             digests: DigestComparison::default(),
         })
     }

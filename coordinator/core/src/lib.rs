@@ -108,6 +108,7 @@ mod tally;
 #[cfg(test)]
 mod tests;
 mod time_budget;
+mod traffic;
 mod unequal_gpus;
 mod verification;
 mod versions;

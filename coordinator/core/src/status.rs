@@ -54,6 +54,7 @@ impl Core {
             deadline: self.journal.deadline.as_ref().map(|deadline| deadline.at),
             ends_at: remaining.map(|remaining| at.after(remaining)),
             progress,
+            traffic: self.traffic(),
             checkpoint: self.journal.newest_checkpoint().cloned(),
             mirror: None,
             verification: self.verification_status(),

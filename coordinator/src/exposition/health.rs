@@ -52,6 +52,7 @@ pub(super) fn write(text: &mut MetricsText, status: &Status, history: &RunHistor
     lost_machines(text, status);
     shares(text, status);
     goodput(text, status);
+    traffic(text, status);
     verification(text, status);
     paces(text, &devices);
 }
@@ -87,6 +88,21 @@ fn shares(text: &mut MetricsText, status: &Status) {
         let n_images: u64 = shards.map(|shard| shard.end - shard.start).sum();
         text.sample(&[("machine", machine.name.as_str())], n_images as f64 / batch);
     }
+}
+
+fn traffic(text: &mut MetricsText, status: &Status) {
+    let Some(traffic) = &status.traffic else { return };
+
+    let help = "Bytes that each machine sends to the others in a step.";
+    text.gauge("m2t_network_bytes_per_step", help, traffic.bytes_per_step as f64);
+    let help = "Rate at which a machine sends them, from the start of the backward pass to the last sum.";
+    text.gauge(
+        "m2t_network_bytes_per_second",
+        help,
+        traffic.bytes_per_second as f64,
+    );
+    let help = "Share of a step in which all devices wait for the network.";
+    text.gauge("m2t_network_wait_ratio", help, traffic.wait_share);
 }
 
 fn goodput(text: &mut MetricsText, status: &Status) {

@@ -87,6 +87,13 @@ fn status() -> Status {
         elastic_gain: Some(1.5),
         deadline: Some(Timestamp(1_790_000_900_000)),
         ends_at: Some(Timestamp(1_790_000_880_000)),
+        traffic: Some(m2t_common::protocol::pace::Traffic {
+            bytes_per_step: 48_000_000,
+            bytes_per_second: 118_000_000,
+            wait_share: 0.6,
+            setting: Some("reduction=exact16".to_owned()),
+            one_machine_gain: Some(1.25),
+        }),
         goodput: Some(m2t_common::protocol::pace::Goodput {
             trained: 900,
             missing: 60,
@@ -159,6 +166,8 @@ fn a_run_in_training_is_told_in_base_units() {
         "m2t_machine_batch_ratio{machine=\"a\"} 1",
         "m2t_machine_batch_ratio{machine=\"b\"} 0",
         "m2t_goodput_ratio 0.9",
+        "m2t_network_bytes_per_step 48000000",
+        "m2t_network_wait_ratio 0.6",
         "m2t_goodput_images{outcome=\"imbalance\"} 25",
         "m2t_machine_silent_seconds{machine=\"a\"} 0.25",
         "m2t_device_data_wait_ratio{machine=\"a\",device=\"1\"} 0.125",

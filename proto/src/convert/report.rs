@@ -6,10 +6,10 @@ use std::time::Duration;
 use m2t_common::Step;
 use m2t_common::protocol::gpu::GpuNetwork;
 use m2t_common::protocol::manifest::CheckpointName;
-use m2t_common::protocol::pace::{Goodput, StepTimes};
+use m2t_common::protocol::pace::{Goodput, StepTimes, Traffic};
 use m2t_common::protocol::report::{
-    CheckpointCost, CheckpointReport, DeviceEvent, LoaderStage, LossScaling, RankSamples, Rendezvous,
-    ReplacedFile, StepReport, TeacherPass,
+    CheckpointCost, CheckpointReport, DeviceEvent, Exchange, LoaderStage, LossScaling, RankSamples,
+    Rendezvous, ReplacedFile, StepReport, TeacherPass,
 };
 use m2t_common::protocol::status::{
     DeviceStatus, LostMachine, MachineActivity, MachineStatus, MirrorStatus, PauseCause, PhaseName, RunEvent,
@@ -65,6 +65,7 @@ message!(
         duration,
         data_wait,
         peer_wait,
+        exchange,
         replaced,
         state_digest,
         samples,
@@ -76,6 +77,7 @@ message!(
     }
 );
 
+message!(Exchange = Exchange { n_bytes, duration });
 message!(LossScaling = LossScaling { scale, n_repeats });
 message!(PassedCheck = PassedCheck { unchecked, is_last });
 message!(
@@ -277,7 +279,8 @@ value!(Option<KnnSettings> => (Option<u32>, Option<f64>);
 message!(Status = RunStatus {
     experiment, phase, reason, generation, world, batch_per_rank, min_devices, waits, machines, progress, checkpoint,
     events, evaluations, name, measures, verdicts, paused_by, is_evaluating, mirror, comparison, teacher_pass,
-    closeness, evaluated_share, verification, mismatches, lost_machines, speed_share, is_elastic, elastic_gain, goodput;
+    closeness, evaluated_share, verification, mismatches, lost_machines, speed_share, is_elastic, elastic_gain, goodput,
+    traffic;
     at = at_unix_ms, deadline = deadline_unix_ms, ends_at = ends_at_unix_ms
 });
 
@@ -288,6 +291,16 @@ message!(
         imbalance,
         recovery,
         repeated
+    }
+);
+
+message!(
+    Traffic = Traffic {
+        bytes_per_step,
+        bytes_per_second,
+        wait_share,
+        setting,
+        one_machine_gain
     }
 );
 

@@ -127,6 +127,10 @@ fn full_step_report() -> StepReport {
         scaling: Some(SCALING),
         duration: Duration::from_nanos(1_234_567_891),
         data_wait: Duration::ZERO,
+        exchange: Some(m2t_common::protocol::report::Exchange {
+            n_bytes: 4_000,
+            duration: Duration::from_millis(5),
+        }),
         peer_wait: Some(Duration::from_millis(3)),
         bottleneck: Some(LoaderStage::Read),
         replaced: vec![ReplacedFile {
@@ -447,6 +451,13 @@ fn status(phase: PhaseName) -> Status {
         elastic_gain: Some(1.5),
         deadline: Some(Timestamp(1_790_000_900_000)),
         ends_at: Some(Timestamp(1_790_000_880_000)),
+        traffic: Some(m2t_common::protocol::pace::Traffic {
+            bytes_per_step: 48_000_000,
+            bytes_per_second: 118_000_000,
+            wait_share: 0.6,
+            setting: Some("reduction=exact16".to_owned()),
+            one_machine_gain: Some(1.25),
+        }),
         goodput: Some(m2t_common::protocol::pace::Goodput {
             trained: 900,
             missing: 60,

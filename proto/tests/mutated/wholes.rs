@@ -147,6 +147,10 @@ fn news() -> Vec<DeviceEvent> {
         },
         DeviceEvent::Ready { step: Step(0) },
         DeviceEvent::Stepped(StepReport {
+            exchange: Some(m2t_common::protocol::report::Exchange {
+                n_bytes: 4_000,
+                duration: Duration::from_millis(5),
+            }),
             peer_wait: Some(Duration::from_millis(1)),
             step,
             loss: 3.25,

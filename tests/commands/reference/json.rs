@@ -66,6 +66,7 @@ const PARTS: [Part; 4] = [
             ("common/src/protocol/report.rs", "LoaderStage"),
             ("common/src/protocol/pace.rs", "StepTimes"),
             ("common/src/protocol/pace.rs", "Goodput"),
+            ("common/src/protocol/pace.rs", "Traffic"),
             ("common/src/protocol/status.rs", "RunProgress"),
             ("common/src/protocol/report.rs", "CheckpointReport"),
             ("common/src/protocol/report.rs", "CheckpointCost"),

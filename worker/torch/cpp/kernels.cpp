@@ -252,6 +252,32 @@ void dequantise(const int64_t* total, int64_t n, double scale, A* x) {
   for (int64_t i = 0; i < n; ++i) x[i] = static_cast<A>(static_cast<double>(total[i]) * scale);
 }
 
+inline int32_t rounded(float x, double scale) { return static_cast<int32_t>(__builtin_rint(x * scale)); }
+
+void quantise_block(const float* x, int64_t n, double scale, bool is_paired, int32_t* total) {
+  if (is_paired) {
+    M2T_INDEPENDENT
+    for (int64_t i = 0; i < n / 2; ++i) total[i] += rounded(x[2 * i], scale) + 65536 * rounded(x[2 * i + 1], scale);
+  } else {
+    M2T_INDEPENDENT
+    for (int64_t i = 0; i < n; ++i) total[i] += rounded(x[i], scale);
+  }
+}
+
+void dequantise_block(const int32_t* total, int64_t n, double unit, bool is_paired, float* x) {
+  if (is_paired) {
+    M2T_INDEPENDENT
+    for (int64_t i = 0; i < n / 2; ++i) {
+      const int32_t low = static_cast<int16_t>(total[i]);
+      x[2 * i] = static_cast<float>(low * unit);
+      x[2 * i + 1] = static_cast<float>(((total[i] - low) >> 16) * unit);
+    }
+  } else {
+    M2T_INDEPENDENT
+    for (int64_t i = 0; i < n; ++i) x[i] = static_cast<float>(total[i] * unit);
+  }
+}
+
 template <typename A>
 double square(const A* x, int64_t n) {
   constexpr int64_t kLanes = 32;
@@ -328,7 +354,7 @@ constexpr Flat<A> flat() {
 
 const Kernels& M2T_KERNELS() {
   static constexpr Kernels table{channels_last<float, float>(), channels_last<double, double>(), channels_last<BFloat16, float>(),
-                                 flat<float>(), flat<double>()};
+                                 flat<float>(), flat<double>(), {quantise_block, dequantise_block}};
   return table;
 }
 

@@ -59,12 +59,20 @@ struct Flat {
   void (*follow)(A* teacher, const A* student, int64_t n, A momentum, A rest);
 };
 
+// One block of an exact sum in 32 or 16 bits; src/blocks.rs has the format. If `is_paired`, a word holds two values.
+struct Block {
+  // total += round(x·scale).
+  void (*quantise)(const float* x, int64_t n, double scale, bool is_paired, int32_t* total);
+  void (*dequantise)(const int32_t* total, int64_t n, double unit, bool is_paired, float* x);
+};
+
 struct Kernels {
   ChannelsLast<float, float> f32;
   ChannelsLast<double, double> f64;
   ChannelsLast<BFloat16, float> bf16;
   Flat<float> flat32;
   Flat<double> flat64;
+  Block block;
 };
 
 const Kernels& kernels_plain();

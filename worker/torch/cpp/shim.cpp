@@ -1,6 +1,7 @@
 // The shim as one translation unit, because reading libtorch's headers takes longer than compiling its code.
 #include "arithmetic.cpp"
 #include "autograd.cpp"
+#include "blocks.cpp"
 #include "chunks.cpp"
 #include "cpu_convolution.cpp"
 #include "cpu_norm.cpp"

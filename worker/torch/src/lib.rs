@@ -1,13 +1,14 @@
 //! Safe wrapper for libtorch and its collectives, with all C++ code; independent of models, steps and ranks.
 //!
 //! It adds what tch lacks: gradients as views of one buffer, with a hook for their completion ([`autograd`]),
-//! groups of devices ([`collective`]), optional CUDA ([`cuda`], [`stream`]), fused norms ([`norm`]), faster
-//! arithmetic and allocation on the CPU ([`convolution`], [`flat`], [`memory`]), timing ([`profile`]) and version facts ([`facts`]).
+//! groups of devices ([`collective`]), optional CUDA ([`cuda`], [`stream`]), fused norms ([`norm`]), narrow
+//! integers for exact sums ([`blocks`]), faster arithmetic and allocation on the CPU ([`convolution`], [`flat`], [`memory`]), timing ([`profile`]) and version facts ([`facts`]).
 //!
 //! A program that uses this crate exits without libtorch's static destructors (`cpp/exit.cpp`), and can list its
 //! libraries before they initialise (`cpp/libraries.cpp`).
 
 pub mod autograd;
+pub mod blocks;
 pub mod collective;
 pub mod convolution;
 pub mod cuda;

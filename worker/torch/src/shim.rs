@@ -31,6 +31,20 @@ pub(crate) struct RawLaunch {
     pub(crate) stream: *mut RawStream,
 }
 
+/// `BlockSum` of `cpp/blocks.cpp`.
+#[repr(C)]
+pub(crate) struct RawBlockSum {
+    pub(crate) bounds: *const C_tensor,
+    pub(crate) parts: *const *const C_tensor,
+    pub(crate) n_parts: usize,
+    pub(crate) largest: *const C_tensor,
+    pub(crate) total: *const C_tensor,
+    pub(crate) mean: *const C_tensor,
+    pub(crate) limit: f64,
+    pub(crate) factor: f64,
+    pub(crate) is_paired: bool,
+}
+
 unsafe extern "C" {
     pub(crate) fn m2t_accumulate(
         weights: *const *mut C_tensor,
@@ -63,6 +77,7 @@ unsafe extern "C" {
         group: *mut RawGroup,
         tensor: *mut C_tensor,
         to: c_int,
+        tag: c_int,
         out: *mut *mut RawWork,
     ) -> *mut c_char;
     pub(crate) fn m2t_gloo_receive(
@@ -77,7 +92,6 @@ unsafe extern "C" {
     pub(crate) fn m2t_work_free(work: *mut RawWork);
 
     pub(crate) fn m2t_moments(
-        tag: c_int,
         x: *const C_tensor,
         mean: *mut C_tensor,
         variance: *mut C_tensor,
@@ -151,6 +165,7 @@ unsafe extern "C" {
     pub(crate) fn m2t_square(x: *const C_tensor, out: *mut f64) -> *mut c_char;
     pub(crate) fn m2t_quantise(x: *const C_tensor, scale: f64, add: u8, total: *mut C_tensor) -> *mut c_char;
     pub(crate) fn m2t_dequantise(total: *const C_tensor, scale: f64, x: *mut C_tensor) -> *mut c_char;
+    pub(crate) fn m2t_sum_blocks(sum: *const RawBlockSum, passes: u8) -> *mut c_char;
     pub(crate) fn m2t_descend(
         p: *mut C_tensor,
         buffer: *mut C_tensor,

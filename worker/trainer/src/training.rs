@@ -373,6 +373,7 @@ impl TrainingLoop<'_> {
             duration,
             data_wait: batch.waited,
             peer_wait: committed.timing.peer_wait,
+            exchange: committed.timing.exchange,
             bottleneck: is_worth_a_word.then(|| batch.times.bottleneck()),
             replaced: replaced.collect(),
             state_digest: None,

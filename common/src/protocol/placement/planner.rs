@@ -81,6 +81,11 @@ impl From<Slowdowns> for Vec<(DeviceId, f64)> {
 }
 
 impl Planner<'_> {
+    /// Returns the images in the largest slice of an elastic run whose devices have the memory: 4/3 of a rank.
+    pub fn largest_slice_for(batch_per_rank: u32) -> u32 {
+        batch_per_rank + batch_per_rank.div_ceil(3)
+    }
+
     /// Returns `None` without devices. The ranks stay whole unless slices are clearly faster.
     pub fn plan(&self, devices: &[DeviceId]) -> Option<Placement> {
         if devices.is_empty() || self.world == 0 {

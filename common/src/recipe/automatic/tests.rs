@@ -15,6 +15,7 @@ struct Situation {
     n_samples: u64,
     side: u32,
     held_out: HeldOut,
+    n_machines: u32,
     n_devices: u32,
     n_cores: u32,
     processor: Processor,
@@ -42,7 +43,7 @@ fn choose(situation: &Situation, sets: &[String]) -> Result<ResolvedRecipe, Reci
             held_out: situation.held_out,
         }),
         devices: Some(DeviceFacts {
-            n_machines: 1,
+            n_machines: situation.n_machines,
             n_devices: situation.n_devices,
             n_cores: situation.n_cores,
             processor: situation.processor,
@@ -58,6 +59,7 @@ fn laptop(n_samples: u64) -> Situation {
         n_samples,
         side: 400,
         held_out: HeldOut::None,
+        n_machines: 1,
         n_devices: 1,
         n_cores: 2,
         processor: Processor::Cpu,
@@ -287,7 +289,7 @@ fn gpus_get_bfloat16_if_they_have_it_and_float_sums_unless_the_run_is_determinis
             Processor::Gpu,
             "run.deterministic=true",
             Dtype::Float32,
-            Reduction::Exact,
+            Reduction::Exact32,
         ),
         (
             Processor::GpuWithBfloat16,
@@ -311,7 +313,23 @@ fn gpus_get_bfloat16_if_they_have_it_and_float_sums_unless_the_run_is_determinis
             (true, None)
         );
     }
-    assert_eq!(chosen(&laptop(3409), "").training.reduction, Reduction::Exact);
+}
+
+#[test]
+fn gradients_cross_a_network_in_16_bits_unless_ranks_or_dtype_forbid_it() {
+    for (n_machines, sets, reduction) in [
+        (1, "", Reduction::Exact32),
+        (2, "", Reduction::Exact16),
+        (2, "world=256 batch=512", Reduction::Exact32),
+        (2, "dtype=float64", Reduction::Exact),
+    ] {
+        let situation = Situation {
+            n_machines,
+            n_devices: 2,
+            ..laptop(3409)
+        };
+        assert_eq!(chosen(&situation, sets).training.reduction, reduction, "{sets}");
+    }
 }
 
 fn with_weights(arch: &str, n_samples: u64, side: u32) -> Situation {

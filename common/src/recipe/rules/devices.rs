@@ -1,10 +1,13 @@
-//! `dtype`, `cpu_kernels`, `reduction`, `run.mixed_arithmetic`, `run.elastic`, and the threads of trainers and loaders.
+//! `dtype`, `cpu_kernels`, `reduction`, `run.narrow_gpu_sums`, `run.mixed_arithmetic`, `run.elastic`, and the
+//! threads of trainers and loaders.
 
-use crate::recipe::TeacherStatistics;
 use crate::recipe::draft::Draft;
+use crate::recipe::{Dtype, Reduction, TeacherStatistics};
 
 pub(super) fn apply(draft: &mut Draft<'_>) {
     choose_arithmetic(draft);
+    choose_reduction(draft);
+    keep_wide_sums(draft);
     choose_elastic(draft);
     choose_threads(draft);
     follow_loader_threads(draft);
@@ -21,9 +24,6 @@ fn choose_arithmetic(draft: &mut Draft<'_>) -> Option<()> {
     if !processor.is_gpu() {
         draft.choose("cpu_kernels", "m2t", "they are faster");
     }
-    if processor.is_gpu() && draft.get("run.deterministic") != Some(true) {
-        draft.choose("reduction", "float", "exact sums gain GPUs no equal bits");
-    }
 
     draft.choose(
         "run.mixed_arithmetic",
@@ -31,6 +31,45 @@ fn choose_arithmetic(draft: &mut Draft<'_>) -> Option<()> {
         "so that the run continues on other hardware",
     );
     Some(())
+}
+
+fn choose_reduction(draft: &mut Draft<'_>) -> Option<()> {
+    let devices = draft.automatic()?.devices;
+    if let Some(begun) = &draft.facts.begun {
+        draft.choose("reduction", begun.training.reduction, "as the run began");
+        return Some(());
+    }
+
+    let is_float64 = draft.get::<Dtype>("dtype")? == Dtype::Float64;
+    let fits_16_bits = draft.count("world")? <= Reduction::MOST_RANKS_IN_16_BITS.into();
+    let is_deterministic: bool = draft.get("run.deterministic")?;
+
+    if devices.n_machines > 1 && fits_16_bits && !is_float64 {
+        draft.choose("reduction", "exact16", "to halve the traffic between machines");
+    } else if devices.processor.is_gpu() && !is_deterministic {
+        draft.choose(
+            "reduction",
+            "float",
+            "GPUs are not deterministic, so exact sums would not help",
+        );
+    } else if !is_float64 {
+        draft.choose(
+            "reduction",
+            "exact32",
+            "as accurate as float32, and independent of the placement",
+        );
+    }
+    Some(())
+}
+
+/// A stored run keeps its sums, and the user's `reduction` holds on GPUs too.
+fn keep_wide_sums(draft: &mut Draft<'_>) {
+    let begun = draft.facts.begun.as_ref();
+    if begun.is_some_and(|begun| !begun.run.narrow_gpu_sums) {
+        draft.follow("run.narrow_gpu_sums", false, "as the run began");
+    } else if draft.is_users("reduction") && draft.get("reduction") == Some(Reduction::Exact) {
+        draft.follow("run.narrow_gpu_sums", false, "follows reduction = \"exact\"");
+    }
 }
 
 /// GPUs are not bit-reproducible unless the run is deterministic, so fixed ranks would only cost speed.

@@ -70,6 +70,8 @@ fn wrong_types_and_names_are_refused_with_what_belongs_there() {
          | arch=50 | --set arch=50: | arch = 50 & the choices are "resnet18"
         optimizer = "adam" |  | test.toml, line 1: | "adam" & "sgd", "lars", "adamw"
         optimizer = "adamw" | momentum=1 | --set momentum=1: | below 1 for AdamW
+        reduction = "exact16" | dtype=float64 | --set dtype=float64: | float64 & write "exact"
+        reduction = "exact16" ⏎ batch = 512 | world=256 | --set world=256: | 128 ranks & "exact32"
          | image_size=96 | --set image_size=96: | did you mean `pixels`
         btach = 8 | augment.heu=0.1 |  | did you mean `batch` & did you mean `augment.hue`
         momentum = 7.0 | augment.hue=9.0 |  | momentum = 7.0 & augment.hue = 9.0

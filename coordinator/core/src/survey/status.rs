@@ -44,6 +44,7 @@ impl Survey {
             deadline: None,
             ends_at: None,
             goodput: None,
+            traffic: None,
             progress: None,
             checkpoint: None,
             mirror: None,

@@ -16,6 +16,8 @@ struct Fleet {
     slowdowns: Vec<f64>,
     /// Standard deviation of a device's time, as a share of it.
     jitter: f64,
+    /// What the sums add to each step.
+    network: Duration,
     noise: RandomStream,
 }
 
@@ -35,6 +37,7 @@ impl Fleet {
             story: Story::resumed_at(1_000, settings, Vec::new(), DiskState::default()),
             slowdowns: vec![1.0; devices.len()],
             jitter: 0.0,
+            network: Duration::ZERO,
             noise: RandomStream::new("jitter", &[0]),
         };
         for (stream, n_devices) in (0..).zip(devices) {
@@ -112,12 +115,16 @@ impl Fleet {
             ));
         }
 
-        let duration = *own.iter().max().unwrap();
+        let duration = *own.iter().max().unwrap() + self.network;
         self.story.now += duration.as_millis() as u64;
         for ((stream, index, _), own) in self.shares().into_iter().zip(own) {
             let report = StepReport {
                 duration,
                 peer_wait: duration.checked_sub(own),
+                exchange: Some(m2t_common::protocol::report::Exchange {
+                    n_bytes: 8_000_000,
+                    duration: self.network + own / 2,
+                }),
                 ..report(step.0)
             };
             self.story
@@ -241,6 +248,29 @@ fn a_slowed_run_reports_its_losses_and_what_elastic_batches_gain() {
 
     order(&mut fleet.story, OperatorCommand::Elastic);
     assert!((fleet.run(2) - 0.5 * status.elastic_gain.unwrap()).abs() < 1e-6);
+}
+
+#[test]
+fn the_status_reports_the_traffic_and_what_helps_if_the_network_is_the_limit() {
+    let traffic = |n_devices: &[u32], network_share: f64| {
+        let mut fleet = Fleet::new(4, n_devices, "");
+        fleet.network = Duration::from_secs_f64(network_share * RANK_SECONDS);
+        fleet.run(10);
+        fleet.story.core.status().traffic
+    };
+    assert_eq!(traffic(&[4], 3.0), None);
+
+    let fast = traffic(&[1; 4], 0.1).unwrap();
+    assert_eq!((fast.bytes_per_step, fast.setting), (12_000_000, None));
+
+    let slow = traffic(&[2, 2], 0.5).unwrap();
+    assert_eq!(slow.bytes_per_second, (8e6 / RANK_SECONDS) as u64);
+    assert_eq!(slow.setting.as_deref(), Some("reduction=exact16"));
+    assert_eq!(slow.one_machine_gain, None);
+
+    let slower = traffic(&[2, 2], 3.0).unwrap();
+    assert!((slower.wait_share - 0.75).abs() < 1e-6);
+    assert!((slower.one_machine_gain.unwrap() - 2.0).abs() < 1e-6);
 }
 
 #[test]

@@ -29,6 +29,7 @@ export function showNumbers(status) {
   const behind = checkpoint && at ? at.step - checkpoint.step : 0;
   tile("Checkpoint", checkpoint ? `step ${whole(checkpoint.step)}` : "none yet", checkpoint ? (behind === 0 ? "up to date" : behind === 1 ? "1 step ago" : `${whole(behind)} steps ago`) : "");
   if (status.goodput) showGoodput(status.goodput);
+  if (status.traffic) showTraffic(status.traffic);
   if (status.mirror) showMirror(status.mirror);
   if (status.verification) showVerification(status.verification);
   for (const [name, value] of Object.entries(status.measures)) tile(titleOf(name), short(value), "of the encoder", "prepend");
@@ -54,6 +55,15 @@ function showGoodput(goodput) {
   const causes = Object.keys(LOSSES).filter((cause) => goodput[cause] / all >= LEAST_LOSS);
   const losses = causes.map((cause) => `${LOSSES[cause]} ${percent(goodput[cause] / all)}`);
   tile("Goodput", percent(goodput.trained / all), losses.join(", ") || "of the full cluster");
+}
+
+function showTraffic({ bytes_per_step: bytes, bytes_per_second: rate, wait_share: wait, setting, one_machine_gain: gain }) {
+  const notes = [
+    `${short(bytes / 1e6)} MB per step; ${percent(wait)} of a step waits`,
+    setting && `faster with --set ${setting}`,
+    gain && `one machine alone would be ${gain.toFixed(1)} times as fast`,
+  ];
+  tile("Network", `${whole(Math.round((8 * rate) / 1e6))} Mbit/s`, notes.filter(Boolean).join("; "));
 }
 
 function showMirror({ step, lag, lag_steps: steps, problem }) {

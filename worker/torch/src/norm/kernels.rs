@@ -12,15 +12,16 @@ use crate::shim::{RawLaunch, m2t_use_norm_kernels};
 /// In the order of `Kernel` in `cpp/gpu/norm_launch.h`.
 const KERNELS: [&str; 4] = ["moments", "normalise", "gradient_sums", "input_gradient"];
 const VARIANTS: [&str; 2] = ["narrow", "wide"];
+pub(crate) const ELEMENTS: Header<'static> = Header {
+    name: "norm_elements.h",
+    text: include_str!("../../cpp/gpu/norm_elements.h"),
+};
 const HEADERS: [Header<'static>; 6] = [
     Header {
         name: "norm_backward.h",
         text: include_str!("../../cpp/gpu/norm_backward.h"),
     },
-    Header {
-        name: "norm_elements.h",
-        text: include_str!("../../cpp/gpu/norm_elements.h"),
-    },
+    ELEMENTS,
     Header {
         name: "norm_forward.h",
         text: include_str!("../../cpp/gpu/norm_forward.h"),

@@ -1,4 +1,4 @@
-//! Turns on m2t's own kernels for the norms of a GPU, as far as they prove right and faster on it.
+//! Turns on m2t's own kernels for the norms and gradient sums of a GPU, as far as they prove right and faster on it.
 //!
 //! Nothing here ends a run: libtorch computes whatever the kernels do not, and the log says why. A kernel can still take
 //! its process down, so a trainer leaves a mark while it checks them, and its successors keep to libtorch.
@@ -11,6 +11,7 @@ use itertools::Itertools;
 use m2t_common::Recipe;
 use m2t_common::network::Stem;
 use m2t_torch::TorchError;
+use m2t_torch::blocks::fused::{self, SumKernels};
 use m2t_torch::cuda::{self, Context, CudaError};
 use m2t_torch::norm::comparison::Ending;
 use m2t_torch::norm::kernels::{Element, NormKernels, Operation};
@@ -38,6 +39,7 @@ pub struct FusedNorms {
 struct Wish {
     element: Element,
     criterion: Criterion,
+    has_narrow_sums: bool,
 }
 
 impl FusedNorms {
@@ -73,6 +75,9 @@ impl FusedNorms {
             let _ = fs::write(mark, "");
         }
         self.check(context, wish, recipe)?;
+        if wish.has_narrow_sums {
+            check_sums(context)?;
+        }
         if let Some(mark) = mark {
             let _ = fs::remove_file(mark);
         }
@@ -142,6 +147,7 @@ impl FusedNorms {
         if let Some(kernels) = self.kernels.take() {
             kernels.use_for(&[]);
         }
+        fused::set_in_use(None);
         self.used.clear();
         self.right.clear();
     }
@@ -154,8 +160,30 @@ impl Wish {
             true => Criterion::Right,
             false => Criterion::RightAndFaster,
         };
-        Some(Self { element, criterion })
+        Some(Self {
+            element,
+            criterion,
+            has_narrow_sums: recipe.reduction_on_gpus().is_narrow(),
+        })
     }
+}
+
+/// One pass always beats libtorch's several, so these kernels are not timed.
+fn check_sums(context: &Context) -> Result<(), CudaError> {
+    let checked = || {
+        let kernels = SumKernels::load(context)?;
+        anyhow::ensure!(kernels.are_right()?, "their result differs from libtorch's");
+        Ok(kernels)
+    };
+
+    match cuda::catch_failure(checked).unwrap_or_else(|error| Err(error.into())) {
+        Ok(kernels) => fused::set_in_use(Some(kernels)),
+        Err(error) => {
+            require_working(context)?;
+            tracing::warn!("fused gradient sums are not used, and libtorch computes instead: {error}");
+        }
+    }
+    Ok(())
 }
 
 /// Returns layers of the first stage, of the last stage and of the heads, for the images of one rank.

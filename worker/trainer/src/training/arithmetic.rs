@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use m2t_common::protocol::machine::StopRequest;
 use m2t_common::recipe::schedule::Schedule;
-use m2t_common::recipe::{Dtype, EncoderStatistics, InitialBlocks, RunConfig, WarmStart};
+use m2t_common::recipe::{Dtype, EncoderStatistics, InitialBlocks, Reduction, RunConfig, WarmStart};
 use m2t_common::{Rank, Recipe, Step};
 use m2t_torch::TorchError;
 use m2t_torch::collective::SingleDevice;
@@ -164,6 +164,7 @@ impl Trial<'_> {
     fn variances(self, dtype: Dtype) -> anyhow::Result<Option<Tensor>> {
         let mut recipe = self.recipe.clone();
         recipe.training.dtype = dtype;
+        recipe.training.reduction = Reduction::Float;
         recipe.training.batch_per_rank = N_EXACT_IMAGES;
         recipe.training.warm_start = WarmStart::default();
         recipe.training.linear = None;

@@ -1,14 +1,21 @@
 //! Sums over slices: first over the slices of a device, then over devices.
 //!
-//! [`Reduction::Exact`] adds integers at one power-of-two scale per segment, so that every placement and
-//! order gives equal bits. [`Reduction::Float`] adds in floating point. Neither reads a number back from
-//! the device: a value that is not finite makes the sum so, and the step checks its sums once, before the commit.
+//! Exact sums add integers at a common scale, so that every placement and order gives identical bits: in 64 bits
+//! ([`exact`]), or for gradients in 32 or 16 ([`narrow`]). [`Reduction::Float`] adds in floating point. None reads a number
+//! back from the device: a value that is not finite makes the sum so, and the step checks its sums once, before the commit.
 //! The same read has the group's proof, without which no sum of this module counts.
 //! Gradients are summed in [`buckets`] while the last slice's backward pass runs. Everything else that a step needs
 //! from all slices is in one vector of float64 ([`statistics`]).
+//!
+//! ```text
+//! begin ─► BegunSum ── send ──► SentSum ── finish ──► the result
+//!          the maxima travel    the values travel
+//! ```
+//! Several sums may be under way, if all devices begin and send them in one order.
 
 pub mod buckets;
-pub mod exact;
+mod exact;
+mod narrow;
 pub mod statistics;
 
 use std::sync::Arc;
@@ -16,9 +23,13 @@ use std::sync::Arc;
 use itertools::Itertools;
 use m2t_common::recipe::Reduction;
 use m2t_common::{Rank, Slice};
-use m2t_torch::collective::{Collective, ReduceOp};
+use m2t_torch::blocks::{Blocks, Format, Width};
+use m2t_torch::collective::{Collective, Handle, ReduceOp};
 use m2t_torch::{TorchError, flat};
-use tch::Tensor;
+use tch::{Device, Tensor};
+
+use exact::{SegmentedSum, WideMean};
+use narrow::NarrowMean;
 
 /// Why a step was dropped. The state has not changed.
 #[derive(Debug, thiserror::Error)]
@@ -58,31 +69,105 @@ pub struct Summation {
     pub group: Arc<dyn Collective>,
 }
 
+/// Long flat vectors of this device, and the place for their mean over all devices. Each part already includes the weight of
+/// its slices.
+#[derive(Debug)]
+pub struct Terms {
+    pub parts: Vec<Tensor>,
+    pub result: Tensor,
+}
+
+/// A sum whose scales the devices are agreeing on.
+#[must_use = "the other devices wait for this sum"]
+pub struct BegunSum {
+    encoding: Box<dyn Encoding>,
+    agreed: Option<Handle>,
+    group: Arc<dyn Collective>,
+}
+
+/// A sum whose values the devices are exchanging.
+#[must_use = "only `finish` yields the result"]
+pub struct SentSum {
+    encoding: Box<dyn Encoding>,
+    total: Tensor,
+    summed: Handle,
+}
+
+/// How a sum's values travel.
+trait Encoding {
+    /// Returns the largest |values| from which the scales follow. The group combines them in place before [`Self::encode`].
+    fn maxima(&self) -> Option<&Tensor>;
+
+    /// Returns this device's term of the all-reduce.
+    fn encode(&mut self) -> Result<Tensor, TorchError>;
+
+    /// Turns the total of all devices into the result.
+    fn decode(self: Box<Self>, total: &Tensor) -> Result<Tensor, TorchError>;
+}
+
+struct FloatSum {
+    terms: Terms,
+    divisor: Option<f64>,
+}
+
+/// A result that needed no other device.
+struct Finished(Tensor);
+
 impl Summation {
-    /// Averages long flat vectors over all slices, with a single scale and few passes. Every device calls it
-    /// with vectors of the same length, in the same order. Each already includes the weight of its slice.
-    pub fn mean(&self, parts: SliceVectors<'_>, into: &mut Tensor) -> Result<(), TorchError> {
-        match self.reduction {
-            Reduction::Exact => exact::mean(parts, self, into),
-            Reduction::Float => {
-                self.float_sum(parts, into)?;
-                *into /= f64::from(self.world);
-                Ok(())
+    /// Returns the blocks of a gradient whose parameters have these padded lengths; `None` if the sums have no blocks.
+    pub fn blocks(&self, lengths: &[i64], device: Device) -> Option<Blocks> {
+        let width = match self.reduction {
+            Reduction::Exact16 => Width::Bits16,
+            Reduction::Exact32 => Width::Bits32,
+            Reduction::Exact | Reduction::Float => return None,
+        };
+
+        // Fewer slices than ranks leave the precision as it is.
+        let format = Format {
+            width,
+            n_terms: self.n_slices.max(self.world),
+            divisor: self.world,
+        };
+        Some(Blocks::new(lengths, format, device))
+    }
+
+    /// Begins to average gradients over all slices. `blocks` are those of [`Self::blocks`].
+    pub fn begin_mean(&self, mut terms: Terms, blocks: Option<&Blocks>) -> Result<BegunSum, TorchError> {
+        // Such a device needs fewer passes over its memory.
+        let is_alone = self.group.size() == 1 && !terms.result.device().is_cuda();
+        let finished = Finished(terms.result.shallow_clone());
+
+        match blocks {
+            Some(blocks) if is_alone => {
+                blocks.mean(&terms.parts, &mut terms.result)?;
+                self.begin(finished)
             }
+            Some(blocks) => self.begin(NarrowMean::of(blocks, terms)?),
+            None if self.reduction == Reduction::Float => {
+                let divisor = Some(self.world.into());
+                self.begin(FloatSum { terms, divisor })
+            }
+            None if is_alone => {
+                WideMean::of(terms, self)?.alone()?;
+                self.begin(finished)
+            }
+            None => self.begin(WideMean::of(terms, self)?),
         }
     }
 
-    /// Sums vectors over all slices. `segments` are the lengths of their parts, each with a scale of its own. Every
-    /// device calls it with the same segments, in the same order.
-    pub fn sum(&self, parts: SliceVectors<'_>, segments: &[i64]) -> Result<Tensor, TorchError> {
-        match self.reduction {
-            Reduction::Exact => exact::sum(parts, segments, self),
-            Reduction::Float => {
-                let mut sum = parts[0].1.empty_like();
-                self.float_sum(parts, &mut sum)?;
-                Ok(sum)
-            }
+    /// Begins to sum short vectors over all slices, in 64 bits. `segments` are the lengths of their parts, each with a scale of
+    /// its own, and are the same on every device.
+    pub fn begin_sum(&self, parts: SliceVectors<'_>, segments: &[i64]) -> Result<BegunSum, TorchError> {
+        let parts = Vec::from_iter(parts.iter().map(|(_, part)| part.shallow_clone()));
+        if self.reduction != Reduction::Float {
+            return self.begin(SegmentedSum::of(parts, segments, self));
         }
+
+        let result = parts[0].empty_like();
+        self.begin(FloatSum {
+            terms: Terms { parts, result },
+            divisor: None,
+        })
     }
 
     /// Fails with the ranks whose parts are not finite, unless their `sum` is finite. Every device must call it. It
@@ -117,17 +202,79 @@ impl Summation {
         })
     }
 
-    fn float_sum(&self, parts: SliceVectors<'_>, sum: &mut Tensor) -> Result<(), TorchError> {
-        sum.copy_(&parts[0].1);
-        for (_, part) in &parts[1..] {
-            *sum += part;
-        }
-        self.all_reduce(sum, ReduceOp::Sum)
+    /// Leaves the proof to the step, which has one for all its sums.
+    fn begin(&self, encoding: impl Encoding + 'static) -> Result<BegunSum, TorchError> {
+        let maxima = encoding.maxima();
+        let agreed = maxima.map(|maxima| self.group.all_reduce(maxima, ReduceOp::Max));
+
+        Ok(BegunSum {
+            agreed: agreed.transpose()?,
+            encoding: Box::new(encoding),
+            group: Arc::clone(&self.group),
+        })
+    }
+}
+
+impl BegunSum {
+    /// Waits for the scales, and starts the all-reduce of the values.
+    pub fn send(mut self) -> Result<SentSum, TorchError> {
+        self.agreed.map(Handle::wait).transpose()?;
+
+        let total = self.encoding.encode()?;
+        Ok(SentSum {
+            summed: self.group.all_reduce(&total, ReduceOp::Sum)?,
+            encoding: self.encoding,
+            total,
+        })
+    }
+}
+
+impl SentSum {
+    /// Returns the size of the values that travel.
+    pub fn n_bytes(&self) -> u64 {
+        (self.total.numel() * self.total.kind().elt_size_in_bytes()) as u64
     }
 
-    /// Leaves the proof to the step, which has one for all its sums.
-    fn all_reduce(&self, tensor: &Tensor, op: ReduceOp) -> Result<(), TorchError> {
-        self.group.all_reduce(tensor, op)?.wait()
+    /// Waits for the all-reduce, and returns the result.
+    pub fn finish(self) -> Result<Tensor, TorchError> {
+        self.summed.wait()?;
+        self.encoding.decode(&self.total)
+    }
+}
+
+impl Encoding for FloatSum {
+    fn maxima(&self) -> Option<&Tensor> {
+        None
+    }
+
+    fn encode(&mut self) -> Result<Tensor, TorchError> {
+        let Terms { parts, result } = &mut self.terms;
+        result.copy_(&parts[0]);
+        for part in &parts[1..] {
+            *result += part;
+        }
+        Ok(result.shallow_clone())
+    }
+
+    fn decode(mut self: Box<Self>, _: &Tensor) -> Result<Tensor, TorchError> {
+        if let Some(divisor) = self.divisor {
+            self.terms.result /= divisor;
+        }
+        Ok(self.terms.result)
+    }
+}
+
+impl Encoding for Finished {
+    fn maxima(&self) -> Option<&Tensor> {
+        None
+    }
+
+    fn encode(&mut self) -> Result<Tensor, TorchError> {
+        Ok(self.0.shallow_clone())
+    }
+
+    fn decode(self: Box<Self>, _: &Tensor) -> Result<Tensor, TorchError> {
+        Ok(self.0)
     }
 }
 

@@ -9,20 +9,21 @@
 //! loss and statistics count by its [`Slice::weight`], which is 1 for a whole rank.
 
 mod contribution;
+mod gradients;
 mod loss_scale;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use m2t_common::protocol::machine::StopRequest;
-use m2t_common::protocol::report::LossScaling;
+use m2t_common::protocol::report::{Exchange, LossScaling};
 use m2t_common::protocol::verification::PassedCheck;
 use m2t_common::recipe::schedule::Schedule;
 use m2t_common::recipe::{Recipe, WarmStart};
 use m2t_common::{Rank, Slice};
-use m2t_torch::autograd;
 use m2t_torch::collective::Collective;
 use m2t_torch::stream::Moment;
+use m2t_torch::{TorchError, autograd};
 use tch::{Kind, Tensor};
 
 use crate::progress;
@@ -30,10 +31,11 @@ use crate::state::{Parameters, State, StatisticsSet, activations};
 use crate::training::objective::batch_statistics::{self, StatisticsChanges};
 use crate::training::objective::{Backward, Objective, SliceOutput, StepModel};
 use crate::training::optimizer::{self, Optimizer, Update};
-use crate::training::reduction::buckets::{BucketReadiness, GradientReducer, ReducedGradient, build_buckets};
-use crate::training::reduction::statistics::{ReducedValues, SliceValues, SummedValues};
+use crate::training::reduction::buckets::{BucketReadiness, GradientReducer, PreparedBucket, build_buckets};
+use crate::training::reduction::statistics::{ReducedValues, SliceValues, StepValues};
 use crate::training::reduction::{StepError, Summation};
 pub use contribution::Contribution;
+use gradients::GradientBuffers;
 use loss_scale::LossScale;
 
 /// Trains the slices of one device, in a group. It borrows the state, which is always that of the last commit.
@@ -50,8 +52,8 @@ pub struct Trainer<'a> {
     projector_lr_share: f64,
     summation: Summation,
     readiness: Arc<BucketReadiness>,
-    /// Of each hosted slice.
-    gradients: Vec<Parameters>,
+    buckets: Vec<PreparedBucket>,
+    gradients: GradientBuffers,
 }
 
 /// A device's part of every batch.
@@ -70,7 +72,8 @@ pub struct PendingStep {
     student: Vec<Tensor>,
     teacher: Vec<Tensor>,
     outputs: Vec<(Slice, SliceOutput)>,
-    reducer: Option<GradientReducer>,
+    /// The reduction, and when it started.
+    reducer: Option<(GradientReducer, Result<Moment, TorchError>)>,
     readiness: Arc<BucketReadiness>,
 }
 
@@ -110,6 +113,8 @@ pub struct ReductionTiming {
     pub exposed: Duration,
     /// From the end of the last backward pass to the last sum of the step, on the device's own clock.
     pub peer_wait: Option<Duration>,
+    /// `None` without peers.
+    pub exchange: Option<Exchange>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -159,23 +164,32 @@ impl<'a> Trainer<'a> {
     ) -> Self {
         let layout = &state.spec.layout;
         let training = &recipe.training;
-        let gradient = |_| Parameters::new(layout, layout.prefix(), state.student.flat.zeros_like());
+        let summation = Summation {
+            reduction: if state.device().is_cuda() {
+                recipe.reduction_on_gpus()
+            } else {
+                training.reduction
+            },
+            world: training.world,
+            n_slices: share.n_slices,
+            group,
+        };
+        let buckets = build_buckets(layout, summation.reduction);
+        let prepared = buckets
+            .iter()
+            .map(|bucket| bucket.prepare(layout, &summation, state.device()));
 
         Self {
-            gradients: share.own.iter().map(gradient).collect(),
+            buckets: prepared.collect(),
+            gradients: GradientBuffers::new(state, share.own.len(), &recipe.run, &summation),
             optimizer: optimizer::of(training),
             warm_start: training.warm_start,
             projector_lr_share: training.projector_lr_share,
-            summation: Summation {
-                reduction: training.reduction,
-                world: training.world,
-                n_slices: share.n_slices,
-                group,
-            },
+            summation,
             slices: share.own,
             activations: activations(recipe),
             loss_scale: LossScale::of(state),
-            readiness: Arc::new(BucketReadiness::new(build_buckets(layout))),
+            readiness: Arc::new(BucketReadiness::new(buckets)),
             state,
             prepared: None,
             objective,
@@ -265,13 +279,14 @@ impl<'a> Trainer<'a> {
     ) -> Result<(), StepError> {
         let local_index = pending.outputs.len();
         let slice = self.slices[local_index];
+        self.gradients.make_room_for(local_index)?;
 
         let pass = SlicePass {
             slice,
             student: &pending.student,
             teacher: &pending.teacher,
             statistics: self.start().statistics.for_rank(slice.first_rank()),
-            gradient: &self.gradients[local_index],
+            gradient: self.gradients.of_slice(local_index),
             inputs,
         };
 
@@ -279,12 +294,9 @@ impl<'a> Trainer<'a> {
         let is_last = local_index + 1 == self.slices.len();
         let output = self.run_pass(&pass, at, || {
             if is_last {
-                let parts = self.gradients_by_slice();
-                pending.reducer = Some(GradientReducer::start(
-                    &self.readiness,
-                    parts,
-                    self.summation.clone(),
-                ));
+                let parts = self.gradients.parts();
+                let reducer = GradientReducer::start(&self.readiness, &self.buckets, parts, &self.summation);
+                pending.reducer = Some((reducer, Moment::record(self.state.device())));
                 // The gradients of frozen parameters are complete: they stay zero.
                 (0..self.n_frozen()).for_each(|i| self.readiness.mark_ready(i, self.state.device()));
             }
@@ -362,14 +374,6 @@ impl<'a> Trainer<'a> {
         }
     }
 
-    fn gradients_by_slice(&self) -> Vec<(Slice, Tensor)> {
-        let gradients = self
-            .gradients
-            .iter()
-            .map(|gradient| gradient.flat.shallow_clone());
-        self.slices.iter().copied().zip(gradients).collect()
-    }
-
     /// Reduces over all slices, and proves the sums. Every device of the group must call it.
     pub fn reduce(
         &self,
@@ -377,27 +381,48 @@ impl<'a> Trainer<'a> {
         stop_request: StopRequest,
     ) -> Result<ReducedStep, StepError> {
         self.readiness.disarm();
-        let reducer = pending.reducer.take().ok_or(StepError::ReducerGone)?;
+        let (mut reducer, started) = pending.reducer.take().ok_or(StepError::ReducerGone)?;
         let began = Instant::now();
         let computed = Moment::record(self.state.device())?;
         let outputs = std::mem::take(&mut pending.outputs);
-        let ReducedGradient { mut gradient, busy } = reducer.wait()?;
-        let exposed = began.elapsed();
-
-        if let Some(scale) = self.loss_scale {
-            gradient *= scale.attempt.scale.recip();
-        }
 
         let values = outputs.iter().map(|(slice, output)| SliceValues {
             slice: *slice,
             losses: output.loss.by_rank(*slice),
             vectors: output.statistics.numbers(&self.start().statistics, *slice),
         });
-        let sums = SummedValues::of(&values.collect::<Vec<_>>(), stop_request, &self.summation)?;
+        let own = StepValues::of(&values.collect::<Vec<_>>(), stop_request, self.summation.world);
+
+        // Both sums share their round trips.
+        let last_bucket = reducer.begin_last(&self.summation)?;
+        let tail_began = Instant::now();
+        let statistics = own.begin_sum(&self.summation)?;
+        let last_bucket = last_bucket.send()?;
+        let statistics = statistics.send()?;
+
+        let (mut gradient, effort) = reducer.finish(last_bucket)?;
+        let n_bytes = effort.n_bytes + statistics.n_bytes();
+        let sum = statistics.finish()?;
+        let mut timing = ReductionTiming {
+            busy: effort.busy + tail_began.elapsed(),
+            exposed: began.elapsed(),
+            ..ReductionTiming::default()
+        };
+
+        if let Some(scale) = self.loss_scale {
+            gradient *= scale.attempt.scale.recip();
+        }
+
         let proof = self.group().prove()?;
         let summed = Moment::record(self.state.device())?;
-        let values = sums.read(&gradient, proof)?;
-        let peer_wait = summed.since(&computed); // the read has waited for both
+        let values = own.read(&sum, &gradient, proof)?;
+        // The read has waited for all three moments.
+        timing.peer_wait = summed.since(&computed);
+        if self.group().size() > 1 {
+            timing.exchange = summed
+                .since(&started?)
+                .map(|duration| Exchange { n_bytes, duration });
+        }
 
         if values.is_overflow() && self.loss_scale.is_some_and(LossScale::can_fall) {
             return Err(StepError::Overflow);
@@ -405,11 +430,12 @@ impl<'a> Trainer<'a> {
         if !values.is_finite() {
             // Blame only the slices whose loss is not finite, because the gradients of sound slices may overflow too.
             let mut checked = if self.loss_scale.is_some() && !values.is_overflow() {
-                sums.require_finite(&self.summation)
+                own.require_finite(&sum, &self.summation)
             } else {
+                let by_slice = Vec::from_iter(self.slices.iter().copied().zip(self.gradients.witnesses()));
                 self.summation
-                    .require_finite("the gradient", &gradient, &self.gradients_by_slice())
-                    .and_then(|()| sums.require_finite(&self.summation))
+                    .require_finite("the gradient", &gradient, &by_slice)
+                    .and_then(|()| own.require_finite(&sum, &self.summation))
             };
             if let Err(StepError::NotFinite { losses, .. }) = &mut checked {
                 let loss = |output: &SliceOutput| output.loss.value().double_value(&[]);
@@ -420,11 +446,7 @@ impl<'a> Trainer<'a> {
 
         Ok(ReducedStep {
             gradient,
-            timing: ReductionTiming {
-                busy,
-                exposed,
-                peer_wait,
-            },
+            timing,
             values,
             changes: Vec::from_iter(outputs.into_iter().map(|(slice, of)| (slice, of.statistics))),
         })
@@ -498,13 +520,9 @@ impl<'a> Trainer<'a> {
 }
 
 impl Drop for PendingStep {
-    /// Waits for a running reduction, because it uses the gradient buffers that the next attempt fills.
+    /// Ends the wait of a running reduction, whose own drop waits for it.
     fn drop(&mut self) {
         self.readiness.disarm();
-        if let Some(reducer) = self.reducer.take() {
-            // The step is dropped, so the result does not matter.
-            let _ = reducer.wait();
-        }
     }
 }
 

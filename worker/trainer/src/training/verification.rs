@@ -244,7 +244,7 @@ impl TrainingLoop<'_> {
         if batch.slices.iter().any(|slice| slice.precomputed.is_some()) {
             return self.load_and_compute(&self.context.own_slices, check);
         }
-        if !self.device.always_repeats(&self.context.config.recipe.run) {
+        if own.contributions.is_empty() || !self.device.always_repeats(&self.context.config.recipe.run) {
             return self.compute_repeatably(own.loaded, check);
         }
 

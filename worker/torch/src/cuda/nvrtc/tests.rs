@@ -1,6 +1,7 @@
 //! The real NVRTC, which needs no GPU to compile.
 
 use super::*;
+use crate::blocks::fused;
 use crate::norm::kernels::{Element, kernel_names};
 
 /// Turing to Blackwell.
@@ -67,6 +68,16 @@ fn the_kernels_for_float16_fit_the_registers_of_the_cards_that_need_them_without
 #[test]
 fn the_kernels_for_float32_fit_the_registers_of_every_architecture_without_spills() {
     fits_the_registers(Element::Float32, &ARCHITECTURES);
+}
+
+#[test]
+fn the_kernels_for_sums_compile_for_the_oldest_and_the_newest_architecture() {
+    let Some(nvrtc) = real() else { return };
+    for architecture in [75, 120] {
+        let Compiled { log, .. } = nvrtc.compile(fused::SOURCE, Capability(architecture)).unwrap();
+        assert_eq!(log.matches(" 0 bytes spill stores").count(), 3, "{log}");
+        assert!(!log.contains("warning"), "{log}");
+    }
 }
 
 #[test]

@@ -1,28 +1,37 @@
 //! Buckets of gradients, which are summed while the last slice's backward pass still runs.
 //!
 //! The flat gradient is cut into contiguous buckets from its end, where the backward pass begins. The cut
-//! depends only on the layout. Every device sums the buckets in this order, whatever the order in which they
-//! fill. A separate thread does the sums, and the hooks of the backward pass report complete buckets to it. On a
-//! GPU that thread has its own stream, which waits for each bucket by an event.
+//! depends only on the layout and the kind of sum. Every device sums the buckets in this order, whatever the order in which
+//! they fill. A separate thread does the sums, two at a time, and the hooks of the backward pass report complete buckets to it.
+//! On a GPU that thread has its own stream, which waits for each bucket by an event.
+//!
+//! The last bucket is full only when the pass is over. The step's own thread sums it, beside the statistics.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use m2t_common::Slice;
+use itertools::Itertools;
+use m2t_common::recipe::Reduction;
 use m2t_torch::TorchError;
+use m2t_torch::blocks::Blocks;
 use m2t_torch::cuda::catch_failure;
 use m2t_torch::stream::{Event, SideStream, record_stream};
 use m2t_weights::layout::ParameterLayout;
 use parking_lot::Mutex;
 use tch::{Device, Tensor};
 
-use super::{StepError, Summation};
+use super::{BegunSum, SentSum, StepError, Summation, Terms};
 use crate::progress;
 
 /// Elements per bucket, unless a single parameter has more: 25 MiB of float32, as in PyTorch.
 pub const CAPACITY: i64 = 25 * (1 << 20) / 4;
+/// The elements before which further buckets end, so that little is left to send after the backward pass.
+const SMALL_ENDS: [i64; 2] = [1 << 18, 1 << 21];
+/// While one sum ends, the next keeps the network busy.
+const N_UNDER_WAY: usize = 2;
 
 /// A range of the flat gradient, and the range of its parameters in the layout.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,17 +40,30 @@ pub struct GradientBucket {
     pub parameters: Range<usize>,
 }
 
-/// Cuts the flat gradient, last parameters first.
-pub fn build_buckets(layout: &ParameterLayout) -> Vec<GradientBucket> {
-    cut_at(layout, CAPACITY)
+/// A bucket with what its sum needs on the device.
+#[derive(Clone, Debug)]
+pub struct PreparedBucket {
+    elements: Range<i64>,
+    blocks: Option<Blocks>,
 }
 
-fn cut_at(layout: &ParameterLayout, capacity: i64) -> Vec<GradientBucket> {
+/// Cuts the flat gradient, last parameters first. The cut decides the bits of sums without blocks, so theirs must not change.
+pub fn build_buckets(layout: &ParameterLayout, reduction: Reduction) -> Vec<GradientBucket> {
+    match reduction {
+        Reduction::Exact | Reduction::Float => cut_at(layout, CAPACITY, &[]),
+        Reduction::Exact32 | Reduction::Exact16 => cut_at(layout, CAPACITY, &SMALL_ENDS),
+    }
+}
+
+fn cut_at(layout: &ParameterLayout, capacity: i64, small_ends: &[i64]) -> Vec<GradientBucket> {
     let mut buckets = Vec::new();
     let mut end = layout.prefix().n_elements;
     let mut last = layout.parameters.len();
     for (i, parameter) in layout.parameters.iter().enumerate().rev() {
-        let begins_here = i == 0 || end - layout.parameters[i - 1].offset > capacity;
+        let passes_an_end = small_ends
+            .iter()
+            .any(|small| (parameter.offset..end).contains(small));
+        let begins_here = i == 0 || passes_an_end || end - layout.parameters[i - 1].offset > capacity;
         if begins_here {
             buckets.push(GradientBucket {
                 elements: parameter.offset..end,
@@ -52,6 +74,37 @@ fn cut_at(layout: &ParameterLayout, capacity: i64) -> Vec<GradientBucket> {
         }
     }
     buckets
+}
+
+impl GradientBucket {
+    pub fn prepare(&self, layout: &ParameterLayout, summation: &Summation, device: Device) -> PreparedBucket {
+        let parameters = layout.parameters[self.parameters.clone()].iter();
+        let bounds = parameters
+            .map(|parameter| parameter.offset)
+            .chain([self.elements.end]);
+        let lengths = bounds
+            .tuple_windows()
+            .map(|(start, end)| end - start)
+            .collect_vec();
+
+        PreparedBucket {
+            elements: self.elements.clone(),
+            blocks: summation.blocks(&lengths, device),
+        }
+    }
+}
+
+impl PreparedBucket {
+    fn begin(&self, whole: &Terms, summation: &Summation) -> Result<BegunSum, TorchError> {
+        let Range { start, end } = self.elements;
+        let cut = |flat: &Tensor| flat.narrow(0, start, end - start);
+
+        let terms = Terms {
+            parts: whole.parts.iter().map(cut).collect(),
+            result: cut(&whole.result),
+        };
+        summation.begin_mean(terms, self.blocks.as_ref())
+    }
 }
 
 #[derive(Debug)]
@@ -110,80 +163,149 @@ impl BucketReadiness {
     }
 }
 
+/// The sums of one step's gradient.
 #[derive(Debug)]
-pub struct GradientReducer(JoinHandle<Result<Submitted, TorchError>>);
+pub struct GradientReducer {
+    terms: Terms,
+    last: PreparedBucket,
+    /// Gets a message once the thread has sent all its buckets.
+    sent: Receiver<()>,
+    /// `None` once it has been joined.
+    thread: Option<JoinHandle<Result<Submitted, TorchError>>>,
+}
+
+/// What the reducer's thread works with.
+struct EarlyBuckets {
+    buckets: Vec<PreparedBucket>,
+    filled: Receiver<FilledBucket>,
+    terms: Terms,
+    summation: Summation,
+    sent: Sender<()>,
+}
 
 /// What the reducer's thread leaves. Its stream may still be working, even after an error.
 #[derive(Debug)]
 struct Submitted {
-    result: Result<ReducedGradient, StepError>,
+    result: Result<Effort, StepError>,
     over: Event,
 }
 
-#[derive(Debug)]
-pub struct ReducedGradient {
-    /// Flat mean over all slices.
-    pub gradient: Tensor,
-    /// Duration of the sums, without the waits for buckets.
+/// What sums have cost.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Effort {
+    pub n_bytes: u64,
+    /// Without the waits for buckets.
     pub busy: Duration,
 }
 
 impl GradientReducer {
-    /// Starts the reduction. `parts` are the gradients of this device's slices;
-    /// the last is still being filled.
-    pub fn start(readiness: &BucketReadiness, parts: Vec<(Slice, Tensor)>, summation: Summation) -> Self {
-        let buckets = readiness.buckets.clone();
-        let filled = readiness.arm();
+    /// Starts the reduction. `parts` are the gradients of this device's slices; the last is still being filled.
+    pub fn start(
+        readiness: &BucketReadiness,
+        buckets: &[PreparedBucket],
+        parts: Vec<Tensor>,
+        summation: &Summation,
+    ) -> Self {
+        let (last, earlier) = buckets.split_last().expect("a network has parameters");
+        let result = parts[0].empty_like();
+        let (sender, sent) = channel();
 
-        let body = move || {
-            let device = parts[0].1.device();
-            let _stream = SideStream::Reduction.enter(device)?;
-            parts.iter().try_for_each(|(_, part)| record_stream(part))?;
-
-            let result = catch_failure(|| reduce(&buckets, &filled, &parts, &summation));
-            Ok(Submitted {
-                result: result.unwrap_or_else(|error| Err(TorchError::from(error).into())),
-                over: Event::record(device)?,
-            })
+        let early = EarlyBuckets {
+            buckets: earlier.to_vec(),
+            filled: readiness.arm(),
+            terms: Terms {
+                parts: parts.iter().map(Tensor::shallow_clone).collect(),
+                result: result.shallow_clone(),
+            },
+            summation: summation.clone(),
+            sent: sender,
         };
-        Self(std::thread::spawn(body))
+        Self {
+            terms: Terms { parts, result },
+            last: last.clone(),
+            sent,
+            thread: Some(std::thread::spawn(move || early.submit())),
+        }
     }
 
-    pub fn wait(self) -> Result<ReducedGradient, StepError> {
-        let Submitted { result, over } = self.0.join().map_err(|_| StepError::ReducerGone)??;
-        over.wait()?;
+    /// Begins the sum of the last bucket, after the backward pass. The thread starts no operation after this.
+    pub fn begin_last(&mut self, summation: &Summation) -> Result<BegunSum, StepError> {
+        if self.sent.recv().is_err() {
+            return Err(self.join().err().unwrap_or(StepError::ReducerGone));
+        }
+        Ok(self.last.begin(&self.terms, summation)?)
+    }
 
-        let reduced = result?;
-        record_stream(&reduced.gradient)?;
-        Ok(reduced)
+    /// Waits for all buckets, and returns the flat mean over all slices. The effort's time is that of the thread.
+    pub fn finish(mut self, last: SentSum) -> Result<(Tensor, Effort), StepError> {
+        let mut effort = self.join()?;
+        effort.n_bytes += last.n_bytes();
+
+        drop(last.finish()?);
+        Ok((self.terms.result.shallow_clone(), effort))
+    }
+
+    fn join(&mut self) -> Result<Effort, StepError> {
+        let thread = self.thread.take().ok_or(StepError::ReducerGone)?;
+        let Submitted { result, over } = thread.join().map_err(|_| StepError::ReducerGone)??;
+        over.wait()?;
+        result
     }
 }
 
-fn reduce(
-    buckets: &[GradientBucket],
-    filled: &Receiver<FilledBucket>,
-    parts: &[(Slice, Tensor)],
-    summation: &Summation,
-) -> Result<ReducedGradient, StepError> {
-    let gradient = parts[0].1.empty_like();
-    let mut busy = Duration::ZERO;
-    let mut ready = vec![false; buckets.len()];
+impl Drop for GradientReducer {
+    /// Waits for the thread, because it reads the gradient buffers that the next attempt fills.
+    fn drop(&mut self) {
+        // The step is dropped, so the result does not matter.
+        let _ = self.join();
+    }
+}
 
-    for (i, bucket) in buckets.iter().enumerate() {
-        while !ready[i] {
-            let FilledBucket { index, written } = filled.recv().map_err(|_| StepError::ReducerGone)?;
-            written?.wait()?;
-            ready[index] = true;
+impl EarlyBuckets {
+    fn submit(self) -> Result<Submitted, TorchError> {
+        let Terms { parts, result } = &self.terms;
+        let _stream = SideStream::Reduction.enter(result.device())?;
+        parts.iter().chain([result]).try_for_each(record_stream)?;
+
+        let summed = catch_failure(|| self.sum());
+        Ok(Submitted {
+            result: summed.unwrap_or_else(|error| Err(TorchError::from(error).into())),
+            over: Event::record(result.device())?,
+        })
+    }
+
+    fn sum(&self) -> Result<Effort, StepError> {
+        let began = Instant::now();
+        let mut idle = Duration::ZERO;
+        let mut n_bytes = 0;
+        let mut ready = vec![false; self.buckets.len() + 1];
+        let mut under_way: VecDeque<SentSum> = VecDeque::new();
+
+        for (i, bucket) in self.buckets.iter().enumerate() {
+            let waits_since = Instant::now();
+            while !ready[i] {
+                let FilledBucket { index, written } =
+                    self.filled.recv().map_err(|_| StepError::ReducerGone)?;
+                written?.wait()?;
+                ready[index] = true;
+            }
+            idle += waits_since.elapsed();
+
+            let begun = bucket.begin(&self.terms, &self.summation)?;
+            if under_way.len() == N_UNDER_WAY {
+                under_way.pop_front().map(SentSum::finish).transpose()?;
+            }
+            let sent = begun.send()?;
+            n_bytes += sent.n_bytes();
+            under_way.push_back(sent);
         }
 
-        let began = Instant::now();
-        let Range { start, end } = bucket.elements;
-        let cut = |flat: &Tensor| flat.narrow(0, start, end - start);
-        let views: Vec<_> = parts.iter().map(|(slice, part)| (*slice, cut(part))).collect();
-        summation.mean(&views, &mut cut(&gradient))?;
-        busy += began.elapsed();
+        // Fails only if the step was dropped.
+        let _ = self.sent.send(());
+        under_way.into_iter().try_for_each(|sum| sum.finish().map(drop))?;
+        let busy = began.elapsed().saturating_sub(idle);
+        Ok(Effort { n_bytes, busy })
     }
-    Ok(ReducedGradient { gradient, busy })
 }
 
 #[cfg(test)]
@@ -202,20 +324,33 @@ mod tests {
     #[test]
     fn buckets_cover_the_gradient_from_its_end() {
         let layout = layout(&[16, 160, 16, 30, 16]);
-        let buckets = cut_at(&layout, 64);
+        let buckets = cut_at(&layout, 64, &[]);
         let elements: Vec<_> = buckets.iter().map(|b| b.elements.clone()).collect();
         assert_eq!(
             elements,
             [176..240, 16..176, 0..16].map(|r: Range<i64>| r).to_vec()
         );
-        assert_eq!(build_buckets(&layout).len(), 1);
+        assert_eq!(build_buckets(&layout, Reduction::Exact).len(), 1);
         let parameters: usize = buckets.iter().map(|b| b.parameters.len()).sum();
         assert_eq!(parameters, 5);
     }
 
     #[test]
+    fn narrow_sums_end_with_small_buckets() {
+        let layout = layout(&[100_000; 100]);
+        let starts = |reduction| {
+            build_buckets(&layout, reduction)
+                .into_iter()
+                .map(|b| b.elements.start)
+        };
+
+        assert!(starts(Reduction::Exact).eq([3_500_000, 0]));
+        assert!(starts(Reduction::Exact16).eq([3_500_000, 2_000_000, 200_000, 0]));
+    }
+
+    #[test]
     fn a_bucket_is_told_of_once_and_only_when_full() {
-        let buckets = cut_at(&layout(&[16, 16, 16]), 32);
+        let buckets = cut_at(&layout(&[16, 16, 16]), 32, &[]);
         let readiness = BucketReadiness::new(buckets);
         readiness.mark_ready(2, Device::Cpu);
         let filled = readiness.arm();

@@ -12,7 +12,7 @@ use m2t_torch::flat;
 use m2t_torch::stream::upload;
 use tch::Tensor;
 
-use super::{StepError, Summation};
+use super::{BegunSum, StepError, Summation};
 
 /// Requests that are counted, each in a slot of its own.
 const STOP_REQUESTS: [StopRequest; 2] = [StopRequest::Quiesce, StopRequest::Stop];
@@ -33,11 +33,11 @@ pub struct Segmented {
     pub lengths: Vec<i64>,
 }
 
-/// The sum of all slices' vectors, on the device.
+/// The vectors of this device's slices.
 #[derive(Debug)]
-pub struct SummedValues {
+pub struct StepValues {
     parts: Vec<(Slice, Tensor)>,
-    sum: Tensor,
+    segments: Vec<i64>,
     /// Lengths of losses with stop requests, and of the objective's vectors.
     lengths: Vec<i64>,
 }
@@ -65,17 +65,12 @@ impl ReducedValues {
     }
 }
 
-impl SummedValues {
-    /// Sums the vectors of all slices. `slices` are those of this device.
-    pub fn of(
-        slices: &[SliceValues],
-        stop_request: StopRequest,
-        summation: &Summation,
-    ) -> Result<Self, StepError> {
+impl StepValues {
+    pub fn of(slices: &[SliceValues], stop_request: StopRequest, world: u32) -> Self {
         let mut parts = Vec::new();
         for (i, of_slice) in slices.iter().enumerate() {
             // Only the first slice of a device carries its request.
-            let mut slots = vec![0.0; summation.world as usize];
+            let mut slots = vec![0.0; world as usize];
             slots.extend(STOP_REQUESTS.map(|request| f64::from(i == 0 && request == stop_request)));
             let slots = upload(&slots, of_slice.losses.device());
             let first = of_slice.slice.first_rank().0.into();
@@ -88,22 +83,29 @@ impl SummedValues {
             parts.push((of_slice.slice, Tensor::cat(&vectors, 0)));
         }
 
-        let mut segments = vec![i64::from(summation.world), STOP_REQUESTS.len() as i64];
+        let mut segments = vec![i64::from(world), STOP_REQUESTS.len() as i64];
         let mut lengths = vec![segments.iter().sum()];
         for vector in &slices[0].vectors {
             segments.extend(&vector.lengths);
             lengths.push(vector.values.size()[0]);
         }
 
-        let sum = summation.sum(&parts, &segments)?;
-        Ok(Self { parts, sum, lengths })
+        Self {
+            parts,
+            segments,
+            lengths,
+        }
+    }
+
+    pub fn begin_sum(&self, summation: &Summation) -> Result<BegunSum, StepError> {
+        Ok(summation.begin_sum(&self.parts, &self.segments)?)
     }
 
     /// Reads all numbers that the host needs of a step, in one copy. Fails unless `proof` holds.
-    pub fn read(&self, gradient: &Tensor, proof: Proof) -> Result<ReducedValues, StepError> {
-        let mut vectors = self.sum.split_with_sizes(&self.lengths, 0);
+    pub fn read(&self, sum: &Tensor, gradient: &Tensor, proof: Proof) -> Result<ReducedValues, StepError> {
+        let mut vectors = sum.split_with_sizes(&self.lengths, 0);
         let norm = flat::norm(gradient)?;
-        let largest = flat::largest(&self.sum)?;
+        let largest = flat::largest(sum)?;
         let numbers = proof.read(vec![norm, largest, vectors.remove(0)])?;
 
         let (loss_by_rank, n_requests) = numbers[2..].split_at(numbers.len() - 2 - STOP_REQUESTS.len());
@@ -120,7 +122,7 @@ impl SummedValues {
     }
 
     /// See [`Summation::require_finite`].
-    pub fn require_finite(&self, summation: &Summation) -> Result<(), StepError> {
-        summation.require_finite("loss or statistics", &self.sum, &self.parts)
+    pub fn require_finite(&self, sum: &Tensor, summation: &Summation) -> Result<(), StepError> {
+        summation.require_finite("loss or statistics", sum, &self.parts)
     }
 }

@@ -20,6 +20,21 @@ fn summation(reduction: Reduction, world: u32) -> Summation {
     }
 }
 
+impl Summation {
+    fn sum(&self, parts: SliceVectors<'_>, segments: &[i64]) -> Result<Tensor, TorchError> {
+        self.begin_sum(parts, segments)?.send()?.finish()
+    }
+
+    fn mean(&self, parts: SliceVectors<'_>) -> Result<Tensor, TorchError> {
+        let result = parts[0].1.empty_like();
+        let blocks = self.blocks(&result.size(), Device::Cpu);
+        let parts = parts.iter().map(|(_, part)| part.shallow_clone()).collect();
+        self.begin_mean(Terms { parts, result }, blocks.as_ref())?
+            .send()?
+            .finish()
+    }
+}
+
 /// Values of very different size, so that a float sum depends on its order.
 fn contributions(world: usize, n: usize) -> Vec<Vec<f32>> {
     let mut stream = m2t_common::recipe::random::RandomStream::new("sum test", &[world as u64]);
@@ -83,16 +98,17 @@ fn the_widest_world_and_the_largest_values_fit() {
 #[test]
 fn what_is_not_finite_is_named_by_rank() {
     for bad in [f32::NAN, f32::INFINITY, f32::NEG_INFINITY] {
-        let mut values = contributions(5, 10);
+        let mut values = contributions(5, 16);
         values[3][4] = bad;
         for (summation, segments) in [
-            (summation(Reduction::Exact, 5), &[10i64][..]),
-            (summation(Reduction::Exact, 5), &[5, 5]),
-            (summation(Reduction::Float, 5), &[10]),
+            (summation(Reduction::Exact, 5), &[16i64][..]),
+            (summation(Reduction::Exact, 5), &[5, 11]),
+            (summation(Reduction::Exact32, 5), &[16]),
+            (summation(Reduction::Exact16, 5), &[16]),
+            (summation(Reduction::Float, 5), &[16]),
         ] {
             let parts = parts(&values);
-            let mut mean = parts[0].1.empty_like();
-            summation.mean(&parts, &mut mean).unwrap();
+            let mean = summation.mean(&parts).unwrap();
             assert!(summation.require_finite("the mean", &mean, &parts).is_err());
             let sum = summation.sum(&parts, segments).unwrap();
             let error = summation
@@ -109,12 +125,15 @@ fn what_is_not_finite_is_named_by_rank() {
 
 #[test]
 fn more_slices_than_ranks_do_not_overflow() {
-    let summation = Summation {
-        n_slices: 8,
-        ..summation(Reduction::Exact, 2)
-    };
-    let sum = summation.sum(&parts(&vec![vec![3.75]; 8]), &[1]).unwrap();
-    assert_eq!(sum.double_value(&[0]), 30.0);
+    let parts = parts(&vec![vec![3.75; 16]; 8]);
+    for reduction in [Reduction::Exact, Reduction::Exact32, Reduction::Exact16] {
+        let summation = Summation {
+            n_slices: 8,
+            ..summation(reduction, 2)
+        };
+        assert_eq!(summation.sum(&parts, &[16]).unwrap().double_value(&[0]), 30.0);
+        assert_eq!(summation.mean(&parts).unwrap().double_value(&[0]), 15.0);
+    }
 }
 
 #[test]

@@ -36,10 +36,14 @@ impl Contribution {
 }
 
 impl Trainer<'_> {
-    /// Returns those of this device's slices. The reduction leaves them as they are.
+    /// Returns those of this device's slices. The reduction leaves them as they are. Returns none if their gradients share buffers.
     pub(super) fn contributions(&self, pending: &PendingStep) -> Vec<Contribution> {
-        let all = pending.outputs.iter().zip(&self.gradients);
-        all.map(|((_, output), gradient)| Contribution::of(output, &gradient.flat))
+        if self.gradients.are_shared() {
+            return Vec::new();
+        }
+
+        let all = pending.outputs.iter().zip(self.gradients.parts());
+        all.map(|((_, output), gradient)| Contribution::of(output, &gradient))
             .collect()
     }
 
@@ -66,10 +70,10 @@ impl Trainer<'_> {
             teacher: &weights.teacher,
             statistics: statistics.for_rank(slice.first_rank()),
             inputs,
-            gradient: &self.gradients[0],
+            gradient: self.gradients.of_slice(0),
         };
 
         let output = self.run_pass(&pass, at, || {})?;
-        Ok(Contribution::of(&output, &self.gradients[0].flat))
+        Ok(Contribution::of(&output, &pass.gradient.flat))
     }
 }

@@ -75,8 +75,9 @@ impl Breaking {
 }
 
 impl Collective for Breaking {
+    /// A device without peers would start fewer operations.
     fn size(&self) -> usize {
-        1
+        2
     }
 
     fn index(&self) -> usize {
@@ -206,6 +207,7 @@ fn with_an_aborted_step(recipe: &Recipe, attempt: impl Fn(&mut Bench)) -> String
 fn every_way() -> Vec<Recipe> {
     let ways = [
         (TeacherStatistics::Global, Reduction::Exact),
+        (TeacherStatistics::Global, Reduction::Exact16),
         (TeacherStatistics::Global, Reduction::Float),
         (TeacherStatistics::Local, Reduction::Exact),
     ];
@@ -266,10 +268,10 @@ fn a_step_whose_group_breaks_at_any_operation_never_was() {
             n_operations += 1;
         }
         // Gradients and statistics need maxima and integers each, or one float sum each.
-        let expected = if recipe.training.reduction == Reduction::Exact {
-            4
-        } else {
+        let expected = if recipe.training.reduction == Reduction::Float {
             2
+        } else {
+            4
         };
         assert_eq!(n_operations, expected);
     }
@@ -290,6 +292,37 @@ fn a_step_of_bad_images_is_refused_by_rank_and_never_was() {
         };
         assert_eq!(with_an_aborted_step(&recipe, not_finite), calm);
     }
+}
+
+#[test]
+fn float_sums_that_share_their_buffers_have_the_same_bits_and_blame() {
+    let outcome = |verify_every| {
+        let mut recipe = recipe(TeacherStatistics::Global, Reduction::Float);
+        recipe.training.world = 4;
+        recipe.run.verify_every = verify_every;
+        recipe.run.deterministic = true;
+        let mut bench = Bench::new(&recipe);
+        let ranks = Vec::from_iter((0..4).map(Rank));
+        let group = Arc::clone(&bench.group);
+        let mut trainer = Trainer::new(&recipe, &ranks, &mut bench.state, &*bench.objective, group);
+
+        let mut images = Vec::from_iter((0..4).map(|i| batch(Step(i)).remove(0)));
+        trainer
+            .step(&images, &bench.schedule, StopRequest::Continue)
+            .unwrap();
+
+        for (rank, views) in ranks.iter().zip(0..) {
+            let healthy = std::mem::replace(&mut images[views], batch(Step(0)).remove(0));
+            let _ = images[views][0].fill_(f64::NAN);
+            let error = trainer.step(&images, &bench.schedule, StopRequest::Continue);
+            assert!(matches!(error, Err(StepError::NotFinite { ranks, .. }) if ranks == [*rank]));
+            images[views] = healthy;
+        }
+        (trainer.gradients.parts().len(), trainer.state().digest())
+    };
+
+    let (n_separate, digest) = outcome(1);
+    assert_eq!((n_separate, outcome(0)), (4, (2, digest)));
 }
 
 #[test]
