@@ -49,12 +49,12 @@ class Block(nn.Module):
 
 
 class Byol(nn.Module):
-    def __init__(self) -> None:
+    def __init__(self, channels: int) -> None:
         super().__init__()
-        widths = [CHANNELS * factor for factor in (1, 1, 1, 2, 2, 4, 4, 8, 8)]
+        widths = [channels * factor for factor in (1, 1, 1, 2, 2, 4, 4, 8, 8)]
         blocks = map(Block, widths, widths[1:])
         pooling = [nn.AdaptiveAvgPool2d(1), nn.Flatten()]
-        self.student = nn.Sequential(convolution(3, CHANNELS, 3, 1), nn.ReLU(), *blocks, *pooling, head(widths[-1]))
+        self.student = nn.Sequential(convolution(3, channels, 3, 1), nn.ReLU(), *blocks, *pooling, head(widths[-1]))
         self.predictor = head(LOW_DIM)
         self.teacher = copy.deepcopy(self.student).requires_grad_(False)
 
@@ -79,9 +79,9 @@ class Sleeper(nn.Module):
 
 
 class Training:
-    def __init__(self) -> None:
+    def __init__(self, channels: int = CHANNELS) -> None:
         seconds = os.environ.get("STEP_SECONDS")
-        self.model = Sleeper(float(seconds)) if seconds else Byol().to(memory_format=torch.channels_last)
+        self.model = Sleeper(float(seconds)) if seconds else Byol(channels).to(memory_format=torch.channels_last)
         self.trained = [parameter for parameter in self.model.parameters() if parameter.requires_grad]
         self.optimizer = torch.optim.SGD(self.trained, lr=0.01, momentum=0.9, weight_decay=1e-4, fused=True)
         self.step = 0

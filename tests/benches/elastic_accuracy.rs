@@ -34,7 +34,7 @@ pub(crate) struct Options {
     /// Folder with train and val or test [default: a sample of cifar10 in M2T_SHARED/datasets, or ../shared/datasets]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    #[arg(long, value_name = "N", default_value_t = 80)]
+    #[arg(long, value_name = "N", default_value_t = 400)]
     steps: u64,
     #[arg(long, value_delimiter = ',', default_value = "1,2,3")]
     seeds: Vec<u32>,
@@ -47,30 +47,19 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(folder: &Path, options: &Options) -> Result<()> {
-    let data = match &options.data {
-        Some(data) => DataSet::of_user(data, 0)?,
-        None => sample_of_cifar10(folder)?,
-    };
+    let data = images_or_sample(options.data.as_deref(), folder)?;
 
     for (method, keys) in METHODS {
         let mut undisturbed = Vec::new();
         let mut disturbed = Vec::new();
         for seed in &options.seeds {
-            let keys = format!("{TINY} {keys} seed={seed} steps={}", options.steps);
-            let sets = Vec::from_iter(keys.split(' ').map(str::to_owned).chain(options.set.clone()));
-            let source = RecipeSource::Experiment {
-                name: method,
-                toml: include_str!("claim.toml"),
-            };
-            let recipe = resolve(source, &sets, Some(WORLD))?;
+            let keys = format!("{keys} seed={seed} steps={}", options.steps);
+            let recipe = tiny_recipe(method, &keys, &options.set, WORLD)?;
 
-            undisturbed.push(train(&folder.join("undisturbed"), &data, &recipe, &[WORLD])?);
-            disturbed.push(train(
-                &folder.join("disturbed"),
-                &data,
-                &recipe,
-                &options.machines,
-            )?);
+            let calm = ledger(&recipe, options.steps, &[WORLD])?;
+            undisturbed.push(train(&folder.join("undisturbed"), &data, &recipe, calm)?);
+            let changing = ledger(&recipe, options.steps, &options.machines)?;
+            disturbed.push(train(&folder.join("disturbed"), &data, &recipe, changing)?);
         }
 
         let random = programs::accuracy_on(1, "knn", &folder.join("undisturbed"), &data, &["--side=random"])?;
@@ -86,8 +75,27 @@ pub(crate) fn run(folder: &Path, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Takes 5,000 training and 2,000 test images, so that the search for neighbours costs less than the training.
-fn sample_of_cifar10(scratch: &Path) -> Result<DataSet> {
+/// Returns the recipe of a narrow ResNet-18 with `keys`, and then the user's `sets`.
+pub(crate) fn tiny_recipe(name: &str, keys: &str, sets: &[String], world: u32) -> Result<Recipe> {
+    let keys = TINY.split(' ').chain(keys.split(' ')).map(str::to_owned);
+    let source = RecipeSource::Experiment {
+        name,
+        toml: include_str!("claim.toml"),
+    };
+    Ok(resolve(
+        source,
+        &Vec::from_iter(keys.chain(sets.to_vec())),
+        Some(world),
+    )?)
+}
+
+/// Without the user's images, takes 5,000 training and 2,000 test images of CIFAR-10, so that the search for neighbours costs
+/// less than the training.
+pub(crate) fn images_or_sample(named: Option<&Path>, scratch: &Path) -> Result<DataSet> {
+    if let Some(folder) = named {
+        return DataSet::of_user(folder, 0);
+    }
+
     let whole = DataSet::cifar10(scratch)?.folder;
     let sample = scratch.join("cifar10-sample");
 
@@ -102,7 +110,7 @@ fn sample_of_cifar10(scratch: &Path) -> Result<DataSet> {
 }
 
 /// Replaces the run in the folder `run`.
-fn train(run: &Path, data: &DataSet, recipe: &Recipe, machines: &[u32]) -> Result<Value> {
+pub(crate) fn train(run: &Path, data: &DataSet, recipe: &Recipe, ledger: Ledger) -> Result<Value> {
     if run.exists() {
         std::fs::remove_dir_all(run)?;
     }
@@ -112,15 +120,15 @@ fn train(run: &Path, data: &DataSet, recipe: &Recipe, machines: &[u32]) -> Resul
     let n_samples = images(&train)?.len() as u64;
     let account = RunLedger {
         n_samples,
-        ledger: ledger(recipe, recipe.plan(n_samples)?.schedule.total_steps, machines)?,
+        ledger,
         ..RunLedger::default()
     };
 
     let replayed = Replayed::of(recipe, &train, &account, run)?;
     let knn = programs::accuracy_on(1, "knn", run, data, &[])?.top1;
     eprintln!(
-        "{}, seed {}, machines {machines:?}: {knn} %",
-        recipe.name, recipe.training.seed
+        "{}, seed {}, {} elastic steps: {knn} %",
+        recipe.name, recipe.training.seed, replayed.n_elastic_steps
     );
     Ok(json!({"knn": knn, "elastic_steps": replayed.n_elastic_steps}))
 }
@@ -130,7 +138,7 @@ fn ledger(recipe: &Recipe, n_steps: u64, machines: &[u32]) -> Result<Ledger> {
     let planner = Planner {
         world: WORLD,
         batch_per_rank,
-        largest_slice: Some((4 * batch_per_rank).div_ceil(3)),
+        largest_slice: Some(Planner::largest_slice_for(batch_per_rank)),
         min_devices: 1,
         source: None,
         slowdowns: &Slowdowns::default(),

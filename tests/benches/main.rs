@@ -17,6 +17,7 @@ mod elastic_accuracy;
 mod gpu_counts;
 mod index;
 mod labels;
+mod network;
 mod noise;
 mod pictures;
 mod plot;
@@ -27,6 +28,7 @@ mod scale;
 mod series;
 mod speed;
 mod step;
+mod sum_accuracy;
 mod transfer;
 mod verification;
 mod warm_start;
@@ -69,6 +71,8 @@ enum Benchmark {
     },
     /// Speed with lost and slow devices, with fixed ranks and with elastic batches
     Elastic(elastic::Options),
+    /// Step on two machines behind a slow or a distant link, beside DDP
+    Network(network::Options),
     /// Cost of the coordinator for 128 to 1,024 simulated devices
     Scale(scale::Options),
     /// Decoding an image and making its two views
@@ -104,6 +108,8 @@ enum Benchmark {
     Accuracy(accuracy::Options),
     /// k-NN accuracy of elastic runs that keep losing and regaining machines
     ElasticAccuracy(elastic_accuracy::Options),
+    /// k-NN accuracy with gradients summed in 16 bits, against 64
+    SumAccuracy(sum_accuracy::Options),
     /// Accuracy over the number of labels, with random and with chosen images
     Labels(labels::Options),
     /// Momentum statistics against synchronised and per-rank BatchNorm
@@ -145,6 +151,7 @@ fn run(options: Options) -> Result<()> {
             Ok(())
         }
         Benchmark::Elastic(options) => elastic::run(folder, runs, &options),
+        Benchmark::Network(options) => network::run(folder, runs, &options),
         Benchmark::Scale(options) => scale::run(runs, &options),
         Benchmark::Loader(options) => speed::loader(folder, runs, &options),
         Benchmark::Index => index::run(folder, runs),
@@ -159,6 +166,7 @@ fn run(options: Options) -> Result<()> {
         Benchmark::Distill(options) => distill::run(folder, runs, &options),
         Benchmark::Accuracy(options) => accuracy::run(folder, &options),
         Benchmark::ElasticAccuracy(options) => elastic_accuracy::run(folder, &options),
+        Benchmark::SumAccuracy(options) => sum_accuracy::run(folder, &options),
         Benchmark::Labels(options) => labels::run(folder, runs, &options),
         Benchmark::Claim(options) => claim::run(&options),
         Benchmark::Pictures(options) => pictures::run(folder, &options),

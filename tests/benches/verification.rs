@@ -2,23 +2,25 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Instant;
 
 use anyhow::{Context, Result};
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_run_files::{METRICS, MetricsLine};
-use testbed::Binaries;
+use m2t_run_files::METRICS;
 use testbed::measurement::{Measurement, median, rounded};
+use testbed::{Binaries, Process, Steps};
 
 use crate::data_sets::DataSet;
+use crate::network::wait_for_steps;
 use crate::programs::{self, m2t, succeed};
 
-const EVERY: usize = 4;
+const EVERY: usize = 8;
 
 pub(super) fn run(folder: &Path, runs: u32) -> Result<()> {
     let images = folder.join("photographs");
     succeed(m2t("data").arg("synth").arg(&images).args([
-        "--train-per-class=70",
+        "--train-per-class=200",
         "--val-per-class=1",
         "--pixels=64",
     ]))?;
@@ -30,12 +32,16 @@ pub(super) fn run(folder: &Path, runs: u32) -> Result<()> {
     ] {
         let n_steps = EVERY * (runs as usize + 1);
         let sets = format!(
-            "{network} loss=distance world=2 batch=32 steps={n_steps} dtype=float32 run.evaluate=off run.measured_images=0 run.verify_every={EVERY}"
+            "{network} loss=distance world=2 batch=32 steps={n_steps} dtype=float32 run.evaluate=off run.measured_images=0 run.verify_every={EVERY} run.replica_check={EVERY}"
         );
         let output = folder.join(case);
         let sets: Vec<String> = sets.split(' ').map(str::to_owned).collect();
-        succeed(programs::train(&data, &output, &sets).arg("--devices=cpu:2"))?;
-        let extra = extra_steps(&std::fs::read_to_string(output.join(METRICS))?)?;
+        let mut train = programs::train(&data, &output, &sets);
+        let mut train = Process::start("m2t train", train.arg("--devices=cpu:2"));
+        let steps = wait_for_steps(Steps::follow(output.join(METRICS)), n_steps);
+        train.expect_exit(0);
+
+        let extra = extra_steps(&steps.stamps_of(1));
         let line = Measurement::new("verification", case, "steps", &extra).with("verify_every", usual);
         println!(
             "{}",
@@ -71,13 +77,14 @@ fn trial_steps(network: &str) -> Result<f64> {
         / median(&steps))
 }
 
-/// Returns for each cycle but the first how much longer its verified step takes than the others, in steps.
-fn extra_steps(metrics: &str) -> Result<Vec<f64>> {
-    let mut durations = Vec::new();
-    for line in metrics.lines() {
-        let speed = serde_json::from_str::<MetricsLine>(line)?.images_per_second;
-        durations.push(speed.context("a step has no speed")?.recip());
-    }
-    let extra = |cycle: &[f64]| cycle[EVERY - 1] / median(&cycle[..EVERY - 1]) - 1.0;
-    Ok(durations.chunks(EVERY).skip(1).map(extra).collect())
+/// Returns for each cycle but the first how much longer it takes than without its check, in steps. The hashes of the state and
+/// the checkpoint fall between the durations of the metrics, so the times are those at which the lines appear.
+fn extra_steps(stamps: &[Instant]) -> Vec<f64> {
+    let pairs = stamps[EVERY - 1..].windows(2);
+    let durations = Vec::from_iter(pairs.map(|pair| (pair[1] - pair[0]).as_secs_f64()));
+
+    // The checkpoint's writer shares the cores with the first steps of a cycle.
+    let extra =
+        |cycle: &[f64]| cycle.iter().sum::<f64>() / median(&cycle[EVERY / 2..EVERY - 1]) - EVERY as f64;
+    durations.chunks(EVERY).map(extra).collect()
 }

@@ -152,7 +152,7 @@ fn run(task: Task) -> Result<ExitCode> {
             if passed_on
                 .options
                 .iter()
-                .any(|option| option.starts_with("--against") || option == "distill")
+                .any(|option| option.starts_with("--against") || option == "distill" || option == "network")
             {
                 set_up::python(&workspace, Python::Benchmarks)?;
             }
