@@ -23,12 +23,36 @@ struct LimitedCluster {
     _limits: Vec<CpuLimit>,
 }
 
+/// The smaller a rank, the more of a step goes to the sums and the optimizer, which every device computes in full.
+#[derive(Clone, Copy)]
+struct RankSize {
+    n_images: u32,
+    pixels: u32,
+}
+
 /// A cgroup of version 1 or 2.
 struct CpuLimit(PathBuf);
 
 pub(super) fn run(folder: &Path, n_steps: u32) -> Result<()> {
     lost_machine(folder, n_steps)?;
-    slow_machine(folder, n_steps)
+    slow_machine(
+        folder,
+        n_steps,
+        "real_slow_machine",
+        RankSize {
+            n_images: 8,
+            pixels: 32,
+        },
+    )?;
+    slow_machine(
+        folder,
+        n_steps,
+        "real_slow_machine_tiny",
+        RankSize {
+            n_images: 4,
+            pixels: 16,
+        },
+    )
 }
 
 fn lost_machine(folder: &Path, n_steps: u32) -> Result<()> {
@@ -41,8 +65,8 @@ fn lost_machine(folder: &Path, n_steps: u32) -> Result<()> {
     compare_after_loss(&run.cluster, "real_3_of_4", full, n_steps)
 }
 
-fn slow_machine(folder: &Path, n_steps: u32) -> Result<()> {
-    let both = LimitedCluster::start(eight_ranks(folder), &[3.0 * CORE_SHARE, CORE_SHARE])?;
+fn slow_machine(folder: &Path, n_steps: u32, case: &str, size: RankSize) -> Result<()> {
+    let both = LimitedCluster::start(eight_ranks(folder, size), &[3.0 * CORE_SHARE, CORE_SHARE])?;
     let even = steps_per_second(&both.cluster, n_steps);
     wait_for_step_after(&both.cluster, 1);
     let rebalanced = both.cluster.steps().wait_for("a step", Steps::last);
@@ -52,23 +76,24 @@ fn slow_machine(folder: &Path, n_steps: u32) -> Result<()> {
     let digest = both.digest_at(compared)?;
     drop(both);
 
-    let fast = LimitedCluster::start(eight_ranks(folder), &[3.0 * CORE_SHARE])?;
+    let fast = LimitedCluster::start(eight_ranks(folder, size), &[3.0 * CORE_SHARE])?;
     let alone = steps_per_second(&fast.cluster, n_steps);
     ensure!(
         fast.digest_at(compared)? == digest,
         "the slow machine changed the state of step {compared}"
     );
 
-    let line = kept("real_slow_machine", balanced / alone).with("equal_digest_at_step", compared.0);
+    let line = kept(case, balanced / alone).with("equal_digest_at_step", compared.0);
     println!("{}", line.against("even_split", &[100.0 * even / alone]));
     Ok(())
 }
 
-fn eight_ranks(folder: &Path) -> ClusterSettings {
+fn eight_ranks(folder: &Path, size: RankSize) -> ClusterSettings {
     let mut settings = ClusterSettings::endless(folder);
     let checkpoints = format!("keep_checkpoints = 1000\ncheckpoint_every = {CHECKPOINT_EVERY}");
     settings.experiment = settings.experiment.replace("keep_checkpoints = 3", &checkpoints);
-    settings.experiment = settings.experiment.replace("pixels = 32", "pixels = 16");
+    let images = format!("batch = {}\npixels = {}", 8 * size.n_images, size.pixels);
+    settings.experiment = settings.experiment.replace("batch = 32\npixels = 32", &images);
     settings.world = 8;
     settings
 }
