@@ -7,10 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use testbed::measurement::{Measurement, median, rounded};
-use testbed::{Cluster, ClusterSettings, Network, Steps};
+use testbed::{Binaries, Cluster, ClusterSettings, Network, Steps};
 
 use crate::data_sets::DataSet;
-use crate::programs::m2t;
 use crate::{numbers, script};
 
 const IMAGES_PER_RANK: u32 = 4;
@@ -122,7 +121,7 @@ impl Race {
         let (network, _) = self.link.connect()?;
         let mut cluster = Cluster::new(settings).within(network);
         cluster.coordinator_options = keys.split(' ').map(|key| format!("--set={key}")).collect();
-        Ok(step_seconds(&mut cluster, &MACHINES, self.n_each, self.n_steps))
+        Ok(step_seconds(&mut cluster, self.n_each, self.n_steps))
     }
 
     /// Returns what rank 0 prints.
@@ -211,11 +210,10 @@ fn images_per_second(
 ) -> Result<Vec<f64>> {
     let address = format!("{}:7117", network.machine(0).address());
     let mut machines = Vec::new();
-    for number in 0..n_machines {
+    for (number, name) in MACHINES.into_iter().enumerate().take(n_machines) {
         let mut train = Command::new("taskset");
-        train
-            .args(["-c", &number.to_string()])
-            .arg(m2t("train").get_program());
+        train.args(["-c", &number.to_string()]);
+        train.arg(Binaries::get().path("m2t"));
         train.arg("train").arg(&data.folder).arg("--output").arg(output);
         train.args([
             "--devices=cpu:1",
@@ -223,7 +221,7 @@ fn images_per_second(
             "--set=run.evaluate=off",
             "--set=run.measured_images=0",
         ]);
-        train.args(["--name", MACHINES[number]]);
+        train.args(["--name", name]);
         train
             .env("MACHINE_TOTAL", n_machines.to_string())
             .env("MACHINE", number.to_string());
@@ -245,9 +243,9 @@ fn images_per_second(
     Ok(numbers(&lines[N_UNTIMED..], "images_per_second"))
 }
 
-fn step_seconds(cluster: &mut Cluster, machines: &[&str], n_each: u32, n_steps: usize) -> Vec<f64> {
+fn step_seconds(cluster: &mut Cluster, n_each: u32, n_steps: usize) -> Vec<f64> {
     cluster.start_coordinator();
-    for name in machines {
+    for name in MACHINES {
         cluster.start_daemon(name, &format!("cpu:{n_each}"));
     }
 

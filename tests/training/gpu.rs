@@ -165,12 +165,12 @@ fn each_missing_synchronisation_is_reported_as_a_race() {
         ("NCCL's end", "races with NCCL on stream driver"),
         (
             "default waits for pool2",
-            "on stream default races with aten::mul on stream pool2",
+            "on stream default races with sum_dequantise on stream pool2",
         ),
-        ("record_stream", "a free on stream pool2 races with"),
     ] {
         let gpus = machine.gpus(omitted);
-        let options = format!("-d gpu:2 --world 2 -b 4 --set pixels=16 {SMALL}");
+        // A narrower network has one bucket, and leaves the reducer's stream idle.
+        let options = format!("-d gpu:2 --world 2 -b 4 --set pixels=16 {SMALL} --set channels=16");
         let _run = Process::start(
             "m2t train",
             gpus.train("run", &machine.data, &options)

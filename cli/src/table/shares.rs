@@ -42,7 +42,7 @@ pub(super) fn traffic(traffic: &Traffic) -> Vec<(&'static str, String)> {
     if let Some(setting) = &traffic.setting {
         rows.push((
             "hint",
-            format!("the network is the limit; start with --set {setting}"),
+            format!("the network is the limit; set {setting} in a new run"),
         ));
     }
     if let Some(gain) = traffic.one_machine_gain {

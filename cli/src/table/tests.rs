@@ -340,7 +340,7 @@ fn a_run_that_the_network_limits_shows_what_would_help() {
 
     let expected = "\
 network       48.0 MB per step at 944 Mbit/s; 60 % of a step waits for it
-hint          the network is the limit; start with --set reduction=exact16
+hint          the network is the limit; set reduction=exact16 in a new run
 hint          one machine alone would be about 1.3 times as fast
 ";
     assert!(text.contains(expected), "{text}");

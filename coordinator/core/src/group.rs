@@ -10,11 +10,11 @@ use m2t_common::recipe::schedule::Stretch;
 use m2t_common::records::journal::JournalState;
 use m2t_common::{DeviceId, Generation, MachineName, Placement, Step};
 
+use crate::exchanges::ExchangeWindow;
 use crate::machine::devices_of;
 use crate::pace::Pace;
 use crate::speeds::SpeedWindow;
 use crate::tally::Tally;
-use crate::traffic::TrafficWindow;
 
 #[derive(Debug)]
 pub(crate) struct LiveGroup {
@@ -33,7 +33,7 @@ pub(crate) struct LiveGroup {
     pub(crate) digests: DigestComparison,
     pub(crate) members: BTreeMap<DeviceId, Member>,
     pub(crate) speeds: SpeedWindow,
-    pub(crate) traffic: TrafficWindow,
+    pub(crate) exchanges: ExchangeWindow,
     stages: Tally<MemberStage>,
     steps: Tally<Step>,
 }
@@ -140,7 +140,7 @@ impl LiveGroup {
             rendezvous: None,
             final_digest: None,
             speeds: SpeedWindow::default(),
-            traffic: TrafficWindow::default(),
+            exchanges: ExchangeWindow::default(),
             digests: DigestComparison::default(),
         })
     }

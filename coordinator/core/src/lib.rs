@@ -68,6 +68,7 @@ mod drain;
 mod durability;
 mod effect;
 mod evaluations;
+mod exchanges;
 mod first_state;
 mod forecast;
 mod gather;

@@ -102,7 +102,7 @@ impl StepHandler<'_> {
 
         self.group.compare_paces(upto, self.out);
         for (step, reports) in self.group.take_reports(upto) {
-            self.group.traffic.add(&reports);
+            self.group.exchanges.add(&reports);
             if step > self.progress.published {
                 self.publish(reports);
             }

@@ -150,6 +150,7 @@ async fn the_page_its_files_and_its_numbers_are_served() {
     let mut expected = running.status().await;
     // Times differ between the two requests.
     shown.at = expected.at;
+    shown.ends_at = expected.ends_at;
     for status in [&mut shown, &mut expected] {
         for machine in &mut status.machines {
             machine.silent_for = Duration::ZERO;

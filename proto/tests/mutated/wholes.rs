@@ -138,6 +138,42 @@ fn mismatch() -> Mismatch {
     }
 }
 
+fn step_report(step: Step) -> StepReport {
+    StepReport {
+        exchange: Some(m2t_common::protocol::report::Exchange {
+            n_bytes: 4_000,
+            duration: Duration::from_millis(5),
+        }),
+        peer_wait: Some(Duration::from_millis(1)),
+        step,
+        loss: 3.25,
+        loss_by_rank: vec![3.0, 3.5],
+        gradient_norm: 0.1,
+        scaling: Some(m2t_common::protocol::report::LossScaling {
+            scale: 1024.0,
+            n_repeats: 2,
+        }),
+        duration: Duration::from_millis(120),
+        data_wait: Duration::from_millis(2),
+        bottleneck: Some(LoaderStage::Read),
+        replaced: vec![ReplacedFile {
+            sample: Sample(7),
+            by: Sample(8),
+            path: "n01/a.JPEG".into(),
+            reason: "the file is empty".into(),
+        }],
+        state_digest: Some("abc".into()),
+        check: Some(passed_check()),
+        samples: vec![RankSamples {
+            rank: Rank(1),
+            samples: vec![Sample(7), Sample(u64::MAX)],
+            first: 0,
+        }],
+        measures: Measures::new(),
+        initial_measures: Measures::new(),
+    }
+}
+
 fn news() -> Vec<DeviceEvent> {
     let step = Step(2);
     vec![
@@ -146,39 +182,7 @@ fn news() -> Vec<DeviceEvent> {
             rendezvous: Rendezvous(vec![0, 255, 7]),
         },
         DeviceEvent::Ready { step: Step(0) },
-        DeviceEvent::Stepped(StepReport {
-            exchange: Some(m2t_common::protocol::report::Exchange {
-                n_bytes: 4_000,
-                duration: Duration::from_millis(5),
-            }),
-            peer_wait: Some(Duration::from_millis(1)),
-            step,
-            loss: 3.25,
-            loss_by_rank: vec![3.0, 3.5],
-            gradient_norm: 0.1,
-            scaling: Some(m2t_common::protocol::report::LossScaling {
-                scale: 1024.0,
-                n_repeats: 2,
-            }),
-            duration: Duration::from_millis(120),
-            data_wait: Duration::from_millis(2),
-            bottleneck: Some(LoaderStage::Read),
-            replaced: vec![ReplacedFile {
-                sample: Sample(7),
-                by: Sample(8),
-                path: "n01/a.JPEG".into(),
-                reason: "the file is empty".into(),
-            }],
-            state_digest: Some("abc".into()),
-            check: Some(passed_check()),
-            samples: vec![RankSamples {
-                rank: Rank(1),
-                samples: vec![Sample(7), Sample(u64::MAX)],
-                first: 0,
-            }],
-            measures: Measures::new(),
-            initial_measures: Measures::new(),
-        }),
+        DeviceEvent::Stepped(step_report(step)),
         DeviceEvent::Checkpointed(CheckpointReport {
             name: CheckpointName::new(step),
             step,

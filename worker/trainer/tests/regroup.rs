@@ -20,9 +20,8 @@ use daemon::{Device, HERE, Run, begin, from_peer, gather, hear_rendezvous, meet,
 use m2t_common::protocol::machine::{StateSource, StopRequest};
 use m2t_common::protocol::report::{DeviceEvent, Rendezvous};
 use m2t_common::{Generation, Rank, Step};
-use m2t_torch::collective::{Collective, Gloo, GlooTimeouts, ReduceOp, RendezvousStore};
+use m2t_torch::collective::{Collective, Gloo, GlooEndpoint, GlooTimeouts, RendezvousStore};
 use m2t_trainer::state::State;
-use tch::Tensor;
 
 /// Time for an answer on a busy machine; far below any timeout.
 const AT_ONCE: Duration = Duration::from_secs(1);
@@ -193,26 +192,21 @@ fn a_hold_while_meeting_is_answered_at_once() {
 }
 
 /// Joins a group with the trainer, as a device in this process.
-fn peer(store: RendezvousStore, index: usize) -> Gloo {
-    {
-        let minute = Duration::from_secs(60);
-        Gloo::connect(
-            store,
-            HERE,
-            (index, 2),
-            GlooTimeouts {
-                connecting: minute,
-                operation: minute,
-            },
-        )
-    }
-    .unwrap()
+fn peer(store: RendezvousStore, generation: u64, index: usize) -> Gloo {
+    let endpoint = GlooEndpoint {
+        generation: Generation(generation),
+        ..HERE.into()
+    };
+    let timeouts = GlooTimeouts {
+        connecting: Duration::from_secs(60),
+        operation: Duration::from_secs(60),
+    };
+    Gloo::connect(store, endpoint, (index, 2), timeouts).unwrap()
 }
 
-fn somebody_needs_it(group: &Gloo, own: f64) -> f64 {
-    let flag = Tensor::from_slice(&[own]);
-    group.all_reduce(&flag, ReduceOp::Max).unwrap().wait().unwrap();
-    flag.double_value(&[0])
+/// Returns for each device whether it needs the state.
+fn needs(group: &dyn Collective, own: i64) -> Vec<i64> {
+    group.gather(&[own]).unwrap().concat()
 }
 
 #[test]
@@ -222,8 +216,8 @@ fn a_hold_in_the_broadcast_leaves_its_receiver_warm() {
     let store = RendezvousStore::open(HERE, Duration::from_secs(60)).unwrap();
     device.start(run.start(1, &place(&[0, 1]), 1, &from_peer(0, Step(5))));
     device.join(1, &Rendezvous(store.address().to_string().into_bytes()));
-    let group = peer(store, 0);
-    assert_eq!(somebody_needs_it(&group, 0.0), 1.0);
+    let group = peer(store, 1, 0);
+    assert_eq!(needs(&group, 0), [0, 1]);
     // Sends only the first of several vectors.
     let state = State::initial(&run.recipe, &[Rank(0)], tch::Device::Cpu);
     group.broadcast(&state.student.flat, 0).unwrap().wait().unwrap();
@@ -250,8 +244,12 @@ fn a_hold_in_the_broadcast_leaves_its_donor_held() {
     device.start(run.start(2, &place(&[0, 1]), 0, &from_peer(0, step)));
     let Rendezvous(point) = hear_rendezvous(&mut device);
     let point = String::from_utf8(point).unwrap().parse().unwrap();
-    let group = peer(RendezvousStore::join(point, Duration::from_secs(60)).unwrap(), 1);
-    assert_eq!(somebody_needs_it(&group, 1.0), 1.0);
+    let group = peer(
+        RendezvousStore::join(point, Duration::from_secs(60)).unwrap(),
+        2,
+        1,
+    );
+    assert_eq!(needs(&group, 1), [0, 1]);
     device.hold(2);
     loop {
         match device.hear() {
