@@ -1,7 +1,7 @@
-"""One process of PyTorch's DDP over Gloo, for `cargo xtask bench network`. Rank 0 prints the times of its steps as JSON.
+"""One process of PyTorch's DDP over Gloo, for `cargo xtask bench network`. Rank 0 prints its step times as JSON.
 
-It trains the BYOL of `recovery_worker.py` on images that are already in memory, and broadcasts no buffers. The environment
-names the group, as under torchrun.
+It trains the BYOL of `recovery_worker.py` on images that are already in memory, and broadcasts no buffers. The
+environment names the group, as under torchrun.
 """
 
 import argparse

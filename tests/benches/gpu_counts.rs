@@ -29,7 +29,10 @@ pub(super) fn run(folder: &Path) -> anyhow::Result<()> {
         "cannot generate photographs"
     );
     let count = |batch_per_rank: i64, sets: &str| {
-        let options = format!("-d gpu:2 --world 2 -b {} {sets}", 2 * batch_per_rank);
+        let options = format!(
+            "-d gpu:2 --world 2 -b {} --set reduction=exact {sets}",
+            2 * batch_per_rank
+        );
         gpus.count_step(&data.join("train"), &options)
     };
     for (case, sets) in CASES {
