@@ -83,12 +83,11 @@ fn assert_first_screen(n_machines: usize, n_devices: u32, health: &str) {
     }
     browser.wait_for("#numbers", |text| text.contains("Goodput"));
 
-    // News of the regroup may move the card between the look and the click.
-    testbed::wait_for("the open card", || {
-        browser.click(".machine.bad summary");
-        (browser.evaluate("document.querySelector('.machine.bad').open") == true).then_some(())
-    });
-    browser.click(".machine.bad .orders button:first-child");
+    // By keyboard, because news of the regroup may move the card under a pointer.
+    for control in [".machine.bad summary", ".machine.bad .orders button:first-child"] {
+        browser.evaluate(&format!("document.querySelector('{control}').focus()"));
+        browser.press("Enter");
+    }
     browser.wait_for("#health .reply", |text| text.ends_with(" up"));
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }
