@@ -106,6 +106,7 @@ fn to_trainer() -> Vec<ToTrainer> {
     let start = |start_from| {
         ToTrainer::Start(Box::new(GenerationConfig {
             start_digest: None,
+            stop_request: StopRequest::Continue,
             is_start_evaluated: false,
             n_mismatches: 0,
             stretches: Vec::new(),

@@ -125,6 +125,7 @@ fn start(
     for index in members {
         trainers[*index as usize].tell(&ToTrainer::Start(Box::new(GenerationConfig {
             start_digest: None,
+            stop_request: StopRequest::Continue,
             is_start_evaluated: false,
             n_mismatches: 0,
             stretches: Vec::new(),
@@ -253,6 +254,7 @@ fn one_that_waits_for_its_group_leaves_it_and_has_no_state_to_keep() {
     let generation = Generation(5);
     trainers[1].tell(&ToTrainer::Start(Box::new(GenerationConfig {
         start_digest: None,
+        stop_request: StopRequest::Continue,
         is_start_evaluated: false,
         n_mismatches: 0,
         stretches: Vec::new(),
@@ -282,6 +284,7 @@ fn start_alone_without_state(trainer: &mut Trainer, folder: &Path) {
     let placement = Placement::place(4, &[device(0)], &std::collections::BTreeMap::new()).unwrap();
     trainer.tell(&ToTrainer::Start(Box::new(GenerationConfig {
         start_digest: None,
+        stop_request: StopRequest::Continue,
         is_start_evaluated: false,
         n_mismatches: 0,
         stretches: Vec::new(),

@@ -140,6 +140,9 @@ pub struct GenerationConfig {
     /// How the schedule was fitted to deadlines, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stretches: Vec<Stretch>,
+    /// What is asked of the group already. A device that is alone might begin a step before a separate message arrives.
+    #[serde(default)]
+    pub stop_request: StopRequest,
     /// Address at which the other machines reach this one.
     pub address: IpAddr,
     /// Ports on which a CPU device may listen for the others.

@@ -94,6 +94,7 @@ impl Supervisor {
                     is_start_evaluated: group.is_start_evaluated,
                     n_mismatches: group.n_mismatches,
                     stretches: group.stretches.clone(),
+                    stop_request: group.stop_request,
                     address: self.address.ip(),
                     ports: self.identity.ports,
                 };

@@ -163,6 +163,7 @@ impl MessageListener {
         }
 
         let membership = Arc::new(Membership::new(generation));
+        membership.request_stop(config.stop_request);
         self.current = Some(Arc::clone(&membership));
         self.submit(TrainerTask::Start(config, membership));
     }

@@ -14,7 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use fake::Fake;
-use m2t_common::protocol::machine::StateSource;
+use m2t_common::protocol::machine::{StateSource, StopRequest};
 use m2t_common::protocol::placement::{Placement, PreferredRanks};
 use m2t_common::protocol::report::{DeviceEvent, Rendezvous};
 use m2t_common::protocol::trainer::GenerationConfig;
@@ -70,6 +70,7 @@ impl Devices {
         };
         let config = GenerationConfig {
             start_digest: None,
+            stop_request: StopRequest::Continue,
             is_start_evaluated: false,
             n_mismatches: 0,
             stretches: Vec::new(),

@@ -32,6 +32,15 @@ fn finished() -> DeviceEvent {
 }
 
 #[test]
+fn a_group_that_only_saves_its_state_learns_that_with_its_start() {
+    let effects = Bench::admitted().say(rendezvous_known(3, StopRequest::Stop));
+    let Effect::Spawn(_, ToTrainer::Start(start)) = &effects[0] else {
+        panic!("{effects:?}");
+    };
+    assert_eq!(start.stop_request, StopRequest::Stop);
+}
+
+#[test]
 fn an_assignment_starts_trainers_and_a_repeated_one_nothing() {
     let mut bench = Bench::admitted();
     let effects = bench.say(train(3));

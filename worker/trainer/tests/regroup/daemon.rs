@@ -72,6 +72,7 @@ impl Run {
     ) -> GenerationConfig {
         GenerationConfig {
             start_digest: None,
+            stop_request: StopRequest::Continue,
             is_start_evaluated: false,
             n_mismatches: 0,
             stretches: Vec::new(),

@@ -2,6 +2,7 @@
 
 use std::sync::Mutex;
 
+use m2t_common::protocol::machine::StopRequest;
 use m2t_common::protocol::placement::{Placement, PreferredRanks};
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{Recipe, resolve};
@@ -172,6 +173,7 @@ fn device(index: u32) -> DeviceId {
 fn start() -> GenerationConfig {
     GenerationConfig {
         start_digest: None,
+        stop_request: StopRequest::Continue,
         is_start_evaluated: false,
         n_mismatches: 0,
         stretches: Vec::new(),
