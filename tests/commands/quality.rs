@@ -90,7 +90,7 @@ fn a_collapse_is_told_in_log_ending_and_report_and_a_healthy_run_is_not() {
 fn the_best_checkpoint_of_a_run_that_ruins_its_encoder_is_kept_and_exported() {
     let fixture = CommandFixture::new();
     fixture.run(
-        "m2t data synth set --classes 4 --train-per-class 24 --val-per-class 24 --pixels 40",
+        "m2t data synth set --classes 4 --train-per-class 24 --val-per-class 64 --pixels 40",
         0,
     );
     // Smaller images teach the first run too little to lose.
