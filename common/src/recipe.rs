@@ -29,6 +29,7 @@ mod error;
 mod evaluated;
 mod gpu_speed;
 mod images;
+mod initialisation;
 mod judging_cost;
 mod layers;
 mod linear_head;
@@ -64,6 +65,7 @@ pub use error::RecipeError;
 pub use evaluated::{EncoderKind, KnnSettings};
 pub use facts::Facts;
 pub use images::{Auto, Bands, ImageRules, RangeSetting, RulesVersion, ValueRange, ValueRanges};
+pub use initialisation::{InitialBlocks, InitialFilters};
 pub use linear_head::LinearHead;
 pub use method::{Loss, Method, TeacherNormKind};
 pub use request::{Base, Request};
@@ -194,25 +196,6 @@ impl CpuKernels {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum InitialBlocks {
-    /// Each adds a random function to its shortcut. As published.
-    #[default]
-    Random,
-    /// Those that keep the size of their input pass it on unchanged: their last BatchNorm has the weight 0. The encoder
-    /// begins as a shallow one, which learns sooner. The other blocks stay random, because their shortcuts alone would
-    /// drop three positions of four.
-    Identity,
-}
-
-impl InitialBlocks {
-    /// Stored recipes leave this value out, so that the digests of earlier recipes stay the same.
-    fn is_random(&self) -> bool {
-        *self == Self::Random
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Training {
     /// Number of ranks.
@@ -293,6 +276,9 @@ pub struct Training {
     /// How the residual blocks of a random encoder begin.
     #[serde(default, skip_serializing_if = "InitialBlocks::is_random")]
     pub initial_blocks: InitialBlocks,
+    /// How its first convolution begins.
+    #[serde(default, skip_serializing_if = "InitialFilters::is_random")]
+    pub initial_filters: InitialFilters,
     /// How an encoder that was trained before is treated.
     #[serde(flatten)]
     pub warm_start: WarmStart,

@@ -16,6 +16,7 @@ mod elastic;
 mod elastic_accuracy;
 mod gpu_counts;
 mod index;
+mod initialisation;
 mod labels;
 mod network;
 mod noise;
@@ -106,6 +107,8 @@ enum Benchmark {
     Distill(distill::Options),
     /// k-NN accuracy over the time of training from random weights
     Accuracy(accuracy::Options),
+    /// Accuracy of short runs from cosine filters and Dirac blocks, against random filters
+    Initialisation(initialisation::Options),
     /// k-NN accuracy of elastic runs that keep losing and regaining machines
     ElasticAccuracy(elastic_accuracy::Options),
     /// k-NN accuracy with gradients summed in 16 bits, against 64
@@ -114,7 +117,7 @@ enum Benchmark {
     Labels(labels::Options),
     /// Momentum statistics against synchronised and per-rank BatchNorm
     Claim(claim::Options),
-    /// Screenshots for the README and the manual
+    /// Screenshots for the manual
     Pictures(pictures::Options),
     /// Noise of the teacher's targets, by images per rank and by the weight of the batch
     Noise(noise::Options),
@@ -165,6 +168,7 @@ fn run(options: Options) -> Result<()> {
         Benchmark::WarmStart(options) => warm_start::run(folder, &options),
         Benchmark::Distill(options) => distill::run(folder, runs, &options),
         Benchmark::Accuracy(options) => accuracy::run(folder, &options),
+        Benchmark::Initialisation(options) => initialisation::run(&options),
         Benchmark::ElasticAccuracy(options) => elastic_accuracy::run(folder, &options),
         Benchmark::SumAccuracy(options) => sum_accuracy::run(folder, &options),
         Benchmark::Labels(options) => labels::run(folder, runs, &options),

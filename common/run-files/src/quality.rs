@@ -157,7 +157,12 @@ pub fn best_checkpoint(folder: &Path) -> io::Result<Option<(CheckpointName, Eval
     let not_counting = crate::checkpoints::not_counting(&checkpoints);
     let is_there = |step| {
         let name = CheckpointName::new(step);
-        !not_counting.contains(&name) && checkpoints.manifest(&name).is_ok()
+        let Ok(manifest) = checkpoints.manifest(&name) else {
+            return false;
+        };
+        // The checkpoint lacks the statistics with which such a baseline was evaluated.
+        let is_calibrated = step.0 == 0 && manifest.recipe.calibrates_baseline();
+        !not_counting.contains(&name) && !is_calibrated
     };
     let best = verdict::best(&evaluations, is_there);
     Ok(best.map(|line| (CheckpointName::new(line.step), line.clone())))

@@ -1,6 +1,6 @@
 //! The image sizes at which pretrained weights are good. A run trains at such a size, and is compared with them there.
 
-use super::{EncoderStatistics, Recipe};
+use super::{EncoderStatistics, InitialBlocks, InitialFilters, Recipe};
 use crate::network::Stem;
 
 /// The size for which nearly all published ResNets were made.
@@ -18,6 +18,15 @@ impl Recipe {
     /// Whether the run began with pretrained weights. Runs of earlier releases show that only by their statistics.
     pub fn is_from_weights(&self) -> bool {
         self.run.weights_pixels > 0 || self.training.warm_start.encoder_statistics == EncoderStatistics::Fixed
+    }
+
+    /// Whether step 0 is evaluated with BatchNorm statistics of the data. Cosine filters and Dirac blocks only work with those, and
+    /// the first steps would bring them without learning anything, which must not count as a gain.
+    pub fn calibrates_baseline(&self) -> bool {
+        let training = &self.training;
+        let is_structured = training.initial_filters == InitialFilters::Cosine
+            || training.initial_blocks == InitialBlocks::Dirac;
+        is_structured && training.linear.is_none() && !self.is_from_weights()
     }
 
     /// Returns the sizes at which the pretrained weights are evaluated beside the run's own.

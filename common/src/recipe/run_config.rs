@@ -99,7 +99,7 @@ pub struct RunConfig {
     pub on_not_finite: OnNotFinite,
     /// Share of the data set's files that may be damaged and replaced, 0 to 1. Above it, the run stops.
     pub replaced_limit: f64,
-    /// Trainer failures of a device within `restart_window`. After more, its machine is set aside.
+    /// Trainer failures of a device within `restart_window`. After more, its machine is excluded.
     pub restarts: u32,
     /// Period in which trainer failures are counted.
     #[serde(with = "duration")]

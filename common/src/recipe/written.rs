@@ -11,8 +11,8 @@ use super::resolved::{ResolvedEntry, ResolvedRecipe};
 use super::validate::{Checked, Validator};
 use super::{
     Augment, AugmentOn, CpuKernels, Distillation, Dtype, EncoderStatistics, ImageRules, InitialBlocks,
-    Length, LinearHead, Loss, Model, OptimizerKind, Recipe, Reduction, RulesVersion, RunConfig,
-    TeacherNormKind, TeacherStatistics, Training, ValueRanges, WarmStart, diagnostics, presets,
+    InitialFilters, Length, LinearHead, Loss, Model, OptimizerKind, Recipe, Reduction, RulesVersion,
+    RunConfig, TeacherNormKind, TeacherStatistics, Training, ValueRanges, WarmStart, diagnostics, presets,
 };
 use crate::network::{Arch, Stem};
 use crate::recipe::schedule::LearningRateSchedule;
@@ -68,6 +68,7 @@ struct RawRecipe {
     seed: u64,
     kept_out: u64,
     initial_blocks: InitialBlocks,
+    initial_filters: InitialFilters,
     encoder_statistics: EncoderStatistics,
     frozen_steps: u64,
     encoder_lr_share: f64,
@@ -148,6 +149,7 @@ impl RawRecipe {
                 seed: self.seed,
                 kept_out: self.kept_out,
                 initial_blocks: self.initial_blocks,
+                initial_filters: self.initial_filters,
                 warm_start: WarmStart {
                     encoder_statistics: self.encoder_statistics,
                     frozen_steps: self.frozen_steps,

@@ -13,7 +13,7 @@ pub mod running_statistics;
 
 use std::sync::Arc;
 
-use m2t_common::recipe::{Dtype, InitialBlocks, Recipe};
+use m2t_common::recipe::{Dtype, Recipe};
 use m2t_common::{Rank, Step};
 use m2t_torch::collective::{Collective, SingleDevice};
 use m2t_torch::stream::download;
@@ -59,8 +59,8 @@ impl State {
         let spec = Arc::new(spec(recipe));
         let options = (kind(recipe), Device::Cpu);
         let flat = initial::parameters(&spec.layout, recipe.training.seed, options);
-        if recipe.training.initial_blocks == InitialBlocks::Identity && recipe.training.linear.is_none() {
-            initial::zero_branches(&Network::new(recipe), &flat);
+        if recipe.training.linear.is_none() {
+            initial::structure_encoder(recipe, &flat);
         }
         Self::from_parameters(recipe, &spec, ranks, &flat.to_device(device))
     }

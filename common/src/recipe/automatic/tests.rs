@@ -236,7 +236,7 @@ fn warm_starts_tiny_ranks_and_long_runs_on_gpus_keep_the_published_method() {
     }
 
     let blocks = |situation, sets| chosen(situation, sets).training.initial_blocks;
-    assert_eq!(blocks(&gpu, "steps=29999"), InitialBlocks::Identity);
+    assert_eq!(blocks(&gpu, "steps=29999"), InitialBlocks::Dirac);
     assert_eq!(blocks(&gpu, "steps=30000"), InitialBlocks::Random);
 }
 

@@ -33,7 +33,7 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
         draft.choose(
             "kept_out",
             kept_out,
-            "there are no held-out images to judge the run",
+            "there are no held-out images to evaluate the run",
         );
     }
     Some(())

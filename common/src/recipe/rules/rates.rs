@@ -3,13 +3,16 @@
 
 use super::length::n_steps;
 use super::method::{LONG, contrasts};
+use crate::network::{Arch, BlockKind};
 use crate::recipe::draft::Draft;
-use crate::recipe::{Method, OptimizerKind, TeacherNormKind};
+use crate::recipe::{InitialBlocks, Method, OptimizerKind, TeacherNormKind};
 
 /// The batch at which the rates were tuned.
 const TUNED_BATCH: f64 = 64.0;
 /// The peak rate of AdamW at that batch.
 const ADAMW_RATE: f64 = 7.5e-4;
+/// The same from Dirac blocks, whose structure a higher rate destroys.
+const DIRAC_RATE: f64 = 3.75e-4;
 /// The length for which the settings of pretrained weights are tuned.
 const TUNED_STEPS: f64 = 200.0;
 /// The same for a run whose targets come from no momentum teacher.
@@ -25,6 +28,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     if draft.distils() {
         for_distillation(draft);
     }
+    choose_initialisation(draft);
     for_contrast(draft);
     for_adamw(draft, batch);
 
@@ -63,6 +67,25 @@ fn for_distillation(draft: &mut Draft<'_>) {
     }
 }
 
+/// Cosine filters alone lose accuracy on blood cells, so only networks that can have Dirac blocks get them.
+fn choose_initialisation(draft: &mut Draft<'_>) -> Option<()> {
+    let has_basic_blocks = draft.get::<Arch>("arch")?.resnet()?.block == BlockKind::Basic;
+    if draft.automatic()?.is_pretrained || draft.method()? != Method::StudentContrast || !has_basic_blocks {
+        return None;
+    }
+
+    draft.choose("initial_blocks", "dirac", "a short run learns faster");
+    if starts_from_dirac(draft) {
+        draft.choose("initial_filters", "cosine", "for Dirac blocks");
+        draft.choose("temperature", 0.1, "for Dirac blocks");
+    }
+    Some(())
+}
+
+pub(super) fn starts_from_dirac(draft: &Draft<'_>) -> bool {
+    draft.get("initial_blocks") == Some(InitialBlocks::Dirac)
+}
+
 /// InfoNCE keeps the features apart by itself, so all parts can learn at one rate.
 fn for_contrast(draft: &mut Draft<'_>) -> Option<()> {
     if draft.automatic()?.is_pretrained || !contrasts(draft) {
@@ -89,9 +112,14 @@ fn for_adamw(draft: &mut Draft<'_>, batch: u64) -> Option<()> {
         return None;
     }
 
+    let peak = if starts_from_dirac(draft) {
+        DIRAC_RATE
+    } else {
+        ADAMW_RATE
+    };
     draft.choose(
         "lr256",
-        lr256(ADAMW_RATE, batch),
+        lr256(peak, batch),
         "for AdamW; grows with the root of the batch",
     );
     draft.choose("encoder_lr_share", 1.0, "for AdamW");
@@ -173,7 +201,7 @@ fn for_small_ranks(draft: &mut Draft<'_>, batch: u64) -> Option<()> {
         draft.choose(
             "statistics_momentum",
             0.25,
-            "few images a rank have noisy statistics",
+            "few images per rank have noisy statistics",
         );
     }
     Some(())

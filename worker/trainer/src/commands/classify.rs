@@ -240,7 +240,7 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
 
     let encoder = &mut own.opened.encoder;
     if side == Some(EncoderKind::Random) {
-        encoder.calibrate(&train)?;
+        encoder.calibrate(&train, Pass::alone())?;
     }
     let judge =
         |encoder: &Encoder| anyhow::Ok(evaluator.evaluate(&[encoder], Pass::alone())?.concat().remove(0));

@@ -56,7 +56,8 @@ fn open(which: &SampleEncoder, recipe: &Recipe, index: &Index) -> anyhow::Result
         SampleEncoder::Checkpoint(folder) => Ok(Encoder::open_run(folder, Choice::default())?.encoder),
         SampleEncoder::Random => {
             let mut encoder = Encoder::random(recipe);
-            encoder.calibrate(index).map(|()| encoder)
+            encoder.calibrate(index, Pass::alone())?;
+            Ok(encoder)
         }
     }
 }

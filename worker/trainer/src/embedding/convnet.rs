@@ -1,9 +1,13 @@
 //! A convolutional network with fixed weights and statistics.
 
 use m2t_common::recipe::{EncoderKind, Recipe};
+use m2t_data::loader::CenterCrop;
+use m2t_torch::collective::ReduceOp;
 use m2t_weights::layout::{LayoutPrefix, ParameterRole};
 use tch::{Device, Kind, Tensor};
 
+use super::images::ImageSet;
+use super::pass::{Pass, PassError};
 use crate::model::norm::{FrozenNorm, Statistics, TeacherNorm};
 use crate::model::{Network, Normalise};
 use crate::state::{State, StatisticsSet, kind};
@@ -118,21 +122,39 @@ impl FrozenConvnet {
             .with_values(mean.to_kind(kind), variance.to_kind(kind))
     }
 
-    /// Sets the statistics to the mean over batches, each normalised by its own statistics.
+    /// Sets the statistics to the mean over the chunks of `images`, each normalised by its own statistics. The result does not
+    /// depend on the number of devices.
     pub(super) fn calibrate(
         &mut self,
-        batches: impl Iterator<Item = anyhow::Result<Tensor>>,
-    ) -> anyhow::Result<()> {
-        let mut total = self.statistics.map(Tensor::zeros_like);
-        let mut n_batches = 0;
-        for images in batches {
-            let batch = self.of_batch(&images?, 1.0);
-            total.mean += batch.mean;
-            total.var += batch.var;
-            n_batches += 1;
+        images: &ImageSet,
+        view: CenterCrop,
+        pass: Pass<'_>,
+    ) -> Result<(), PassError> {
+        let size = [images.n_chunks() as i64, 2, self.statistics.mean.size()[0]];
+        let mut by_chunk = Tensor::zeros(size, (self.statistics.mean.kind(), Device::Cpu));
+        let mut n_own = 0i64;
+        pass.for_each_chunk(&[images], view, |_, chunk, loaded| {
+            let (decoded, labels) = loaded.labels.known(&loaded.images);
+            if labels.len() > 1 {
+                let batch = self.of_batch(&decoded, 1.0);
+                by_chunk
+                    .get(chunk.number as i64)
+                    .copy_(&Tensor::stack(&[batch.mean, batch.var], 0));
+                n_own += 1;
+            }
+            Ok(())
+        })?;
+
+        let n_batches = pass.group.combine(&[n_own], ReduceOp::Sum)?[0];
+        if n_batches == 0 {
+            return Ok(());
         }
 
-        self.statistics = total.map(|sum| sum / f64::from(n_batches));
+        // The other devices add zeros to a chunk's row, which is exact.
+        pass.group.all_reduce_blocking(&mut by_chunk, ReduceOp::Sum)?;
+        let total: Tensor = by_chunk.unbind(0).into_iter().sum();
+        let average = (total / n_batches as f64).to_device(self.device); // [2, ΣC]
+        self.statistics = self.statistics.with_values(average.get(0), average.get(1));
         Ok(())
     }
 

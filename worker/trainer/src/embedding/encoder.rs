@@ -1,6 +1,7 @@
 //! An encoder: a network with fixed weights, and how it sees images.
 
 use m2t_common::Recipe;
+use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::{CpuKernels, EncoderKind};
 use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
@@ -9,6 +10,7 @@ use tch::{Device, Kind, Tensor};
 
 use super::convnet::FrozenConvnet;
 use super::images::{CHUNK, Chunk, ChunkImages, ImageSet};
+use super::pass::{Pass, PassError};
 use crate::model::vit;
 use crate::state::{State, StatisticsSet};
 
@@ -103,8 +105,8 @@ impl Encoder {
         self
     }
 
-    /// Gives a randomly initialised network the statistics of the images of `train`.
-    pub fn calibrate(&mut self, train: &Index) -> anyhow::Result<()> {
+    /// Gives a randomly initialised network the statistics of the images of `train`. Every device must call this.
+    pub fn calibrate(&mut self, train: &Index, pass: Pass<'_>) -> Result<(), PassError> {
         let FixedNetwork::Convnet(convnet) = &mut self.network else {
             return Ok(());
         };
@@ -112,10 +114,9 @@ impl Encoder {
         // Neighbouring files have the same class, so the images are sampled from the whole set.
         let some = ImageSet::sampled(train, CALIBRATION);
         // A partial chunk may be too small to have a variance.
-        convnet.calibrate((0..(some.n_images() / CHUNK).max(1)).map(|number| {
-            let ChunkImages { images, labels, .. } = some.chunk(number, self.view).load()?;
-            Ok(labels.known(&images).0)
-        }))
+        let n_used = (some.n_images() / CHUNK * CHUNK).max(some.n_images().min(CHUNK));
+        let used = some.pick((0..n_used).map(Sample)).quiet();
+        convnet.calibrate(&used, self.view, pass)
     }
 }
 

@@ -222,7 +222,7 @@ impl Teacher {
         );
         if n_damaged > 0 {
             tracing::warn!(
-                "the mean of the teacher's features lacks {n_damaged} of its images on this machine, so its targets differ slightly from those of a sound copy; m2t data check {root} names them"
+                "the mean of the teacher's features lacks {n_damaged} of its images on this machine, so its targets differ slightly from those of an intact copy; m2t data check {root} names them"
             );
         }
 

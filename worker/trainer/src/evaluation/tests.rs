@@ -174,6 +174,7 @@ fn of_state(
         objective: &*objective,
         teacher: None,
         state: &state,
+        train: evaluator.memory.index(),
     };
     evaluation.run(Pass { group, observer })
 }

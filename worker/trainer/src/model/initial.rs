@@ -1,14 +1,44 @@
 //! Initial parameters, drawn from the seed alone and not by libtorch, so that they are equal on all devices.
 //!
 //! Convolutions: Kaiming normal, fan_out; bias 0. Linear layers: uniform ±1/√fan_in, PyTorch's
-//! default. Normalisation: weight 1, bias 0, also in the last layer of a block, unless the recipe has
-//! `initial_blocks = "identity"`. Linear head: normal with σ 0.01, bias 0.
+//! default. Normalisation: weight 1, bias 0, also in the last layer of a block. Linear head: normal with σ 0.01, bias 0.
+//! The keys `initial_filters` and `initial_blocks` then change parts of the encoder.
 
+mod cosine;
+mod dirac;
+
+use m2t_common::network::{Convolution, LayerName};
 use m2t_common::recipe::random::RandomStream;
+use m2t_common::recipe::{InitialBlocks, InitialFilters, Recipe};
 use m2t_weights::layout::{Parameter, ParameterLayout, ParameterRole};
 use tch::{Device, Kind, Tensor};
 
 use super::{Network, view};
+
+/// Views of the parameters in a flat vector, by the names of their layers.
+struct NamedParameters<'a> {
+    layout: &'a ParameterLayout,
+    flat: &'a Tensor,
+}
+
+impl NamedParameters<'_> {
+    fn weight(&self, convolution: &Convolution) -> Tensor {
+        self.get(&convolution.name, "weight")
+    }
+
+    fn get(&self, layer: &LayerName, tensor: &str) -> Tensor {
+        let name = format!("{}.{tensor}", layer.own);
+        let parameter = self
+            .layout
+            .parameters
+            .iter()
+            .find(|parameter| parameter.name == name);
+        view::parameter(
+            self.flat,
+            parameter.expect("the layout has every layer of the encoder"),
+        )
+    }
+}
 
 pub fn parameters(layout: &ParameterLayout, seed: u64, options: (Kind, Device)) -> Tensor {
     let flat = Tensor::zeros([layout.prefix().n_elements], options);
@@ -23,8 +53,28 @@ pub fn parameters(layout: &ParameterLayout, seed: u64, options: (Kind, Device)) 
     flat
 }
 
+/// Applies `initial_filters` and `initial_blocks` to the random parameters of a network.
+pub fn structure_encoder(recipe: &Recipe, flat: &Tensor) {
+    let network = Network::new(recipe);
+    let parameters = NamedParameters {
+        layout: &network.layout,
+        flat,
+    };
+
+    if recipe.training.initial_filters == InitialFilters::Cosine {
+        cosine::fill(&parameters.weight(&recipe.model.convolutions()[0]));
+    }
+
+    if recipe.training.initial_blocks != InitialBlocks::Random {
+        zero_branches(&network, flat);
+    }
+    if recipe.training.initial_blocks == InitialBlocks::Dirac {
+        dirac::fill(&recipe.model.layers(), &parameters);
+    }
+}
+
 /// Makes the identity of each block of the encoder that can be one.
-pub fn zero_branches(network: &Network, flat: &Tensor) {
+pub(super) fn zero_branches(network: &Network, flat: &Tensor) {
     for scale in network.encoder.branch_scales() {
         let _ = view::parameter(flat, &network.layout.parameters[scale.0]).zero_();
     }
@@ -48,3 +98,6 @@ fn uniform(stream: &mut RandomStream, fan_in: i64) -> f64 {
     let bound = 1.0 / (fan_in as f64).sqrt();
     stream.uniform(-bound, bound)
 }
+
+#[cfg(test)]
+mod tests;

@@ -11,7 +11,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use m2t_common::protocol::machine::StopRequest;
 use m2t_common::recipe::schedule::Schedule;
-use m2t_common::recipe::{Dtype, EncoderStatistics, InitialBlocks, Reduction, RunConfig, WarmStart};
+use m2t_common::recipe::{
+    Dtype, EncoderStatistics, InitialBlocks, InitialFilters, Reduction, RunConfig, WarmStart,
+};
 use m2t_common::{Rank, Recipe, Step};
 use m2t_torch::TorchError;
 use m2t_torch::collective::SingleDevice;
@@ -207,6 +209,7 @@ impl Trial<'_> {
         // Zeros, frozen weights or a learning rate of 0 would hide some kernels.
         let mut recipe = self.recipe.clone();
         recipe.training.initial_blocks = InitialBlocks::Random;
+        recipe.training.initial_filters = InitialFilters::Random;
         recipe.training.warm_start.frozen_steps = 0;
         let mut state = State::initial(&recipe, &[Rank(0)], self.device.device);
         // Trials are compared with those of other generations, which may have other stretches.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use m2t_common::Step;
 use m2t_common::quality::evaluation::Evaluation;
 use m2t_common::recipe::{EncoderKind, Recipe};
+use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
 
 use super::objective::{Candidates, Objective};
@@ -33,6 +34,8 @@ pub struct StateEvaluation<'a> {
     pub objective: &'a dyn Objective,
     pub teacher: Option<&'a Teacher>,
     pub state: &'a State,
+    /// The training images.
+    pub train: &'a Index,
 }
 
 impl StateEvaluation<'_> {
@@ -89,6 +92,12 @@ impl StateEvaluation<'_> {
         // Before the first step, student and teacher are usually one network.
         if self.state.step == Step(0) && encoders.windows(2).all(|pair| pair[0].is_same(&pair[1])) {
             encoders.truncate(1);
+        }
+
+        if self.state.step == Step(0) && self.recipe.calibrates_baseline() {
+            for encoder in &mut encoders {
+                encoder.calibrate(self.train, pass)?;
+            }
         }
 
         let encoders: Vec<&dyn Embedder> = encoders.iter().map(|encoder| encoder as _).collect();

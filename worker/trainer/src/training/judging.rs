@@ -38,7 +38,9 @@ impl TrainingLoop<'_> {
         };
 
         let group = self.trainer.group();
-        let n_references = recipe.baseline_sizes().len() + usize::from(self.teacher.is_some());
+        let n_references = recipe.baseline_sizes().len()
+            + usize::from(self.teacher.is_some())
+            + usize::from(recipe.calibrates_baseline());
         let n_passes = 1 + if step == Step(0) { n_references as u64 } else { 0 };
         let observer = &ProgressReporter::new(self, n_passes);
         let evaluation = StateEvaluation {
@@ -47,6 +49,7 @@ impl TrainingLoop<'_> {
             objective: self.trainer.objective,
             teacher: self.teacher,
             state: self.trainer.state(),
+            train: &self.context.index,
         };
 
         let events = match evaluation.run(Pass { group, observer }) {

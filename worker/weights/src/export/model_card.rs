@@ -259,6 +259,10 @@ fn results(run: &Path, manifest: &Manifest, is_picked: bool) -> Option<String> {
         ..Stage::Ended.into()
     };
     lines.retain(|line| line.step <= upto);
+    if upto == Step(0) && recipe.calibrates_baseline() {
+        // These weights were evaluated with other BatchNorm statistics.
+        lines.clear();
+    }
 
     // The evaluations of other states say nothing about this one.
     let mut compared = lines.clone();
