@@ -23,7 +23,7 @@ pub(crate) struct StepExchange {
 }
 
 impl ExchangeWindow {
-    /// Adds a step by the reports of all devices, unless they have not measured it.
+    /// Records a step from the reports of all devices. Skips it if any report lacks the timings.
     pub(crate) fn add(&mut self, reports: &[StepReport]) {
         let all: Option<Vec<_>> = reports.iter().map(StepExchange::of).collect();
         let Some(step) = all.into_iter().flatten().reduce(StepExchange::shortest) else {

@@ -16,7 +16,7 @@ pub(super) fn check(seen: &Observed, event: &Event<'_>) -> Result<(), String> {
     else {
         return Ok(());
     };
-    // A device alone can only go on from its own memory. If its daemon was restarted, it fails before any step.
+    // A device alone can only go on from its own memory. If its worker was restarted, it fails before any step.
     if matches!(start_from, StateSource::Peer { .. }) && placement.devices.len() == 1 {
         return Ok(());
     }
