@@ -30,7 +30,7 @@ pub enum ControlCommand {
     Stop(CoordinatorArgs),
     /// Remove a machine from the run at the next step boundary, without losing work; the others continue
     Drain(MachineTarget),
-    /// Accept a machine again that was set aside because its trainers kept failing, or its devices in quarantine
+    /// Accept a machine again that was excluded because its trainers kept failing, or its devices in quarantine
     Readmit(MachineTarget),
     /// Stop showing a lost machine that will not return
     Dismiss(MachineTarget),

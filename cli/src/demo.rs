@@ -15,9 +15,9 @@ use m2t_trainer_client::{KnnAccuracy, Trainer};
 use super::train::{TrainOptions, run_programs};
 
 pub const HELP: &str = "\
-Takes about two minutes on two cores. Works in the present folder: the
+Takes about two minutes on two cores. Works in the current folder: the
 photographs are in photographs/, the run is in outputs/demo/. If there are
-photographs already, the demo trains on them. To begin anew, delete both.
+photographs already, the demo trains on them. To start again, delete both.
 
 Exit codes: 0 success; 1 failure; 2 invalid options or input; 3 the run failed
 and cannot continue; 4 the run was stopped by hand.";

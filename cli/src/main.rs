@@ -39,14 +39,14 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Make photographs, train a small encoder on them, and measure what it learnt
+    /// Generate sample images, train a small encoder on them, and evaluate it
     #[command(after_help = demo::HELP)]
     Demo,
     /// Train an encoder on this machine, alone or with others
     Train(train::TrainOptions),
     /// Evaluate an encoder as published: train a linear head on it, on this machine, alone or with others
     Eval(train::eval::EvalOptions),
-    /// Train on many hosts over ssh: start the coordinator on the first host and a daemon on each
+    /// Train on many hosts over ssh: start the coordinator on the first host and a worker on each
     Launch(launch::LaunchOptions),
     /// Agent that `m2t launch` runs on each host
     #[command(name = launch::AGENT_COMMAND, hide = true)]

@@ -81,7 +81,7 @@ Examples:
 The comment at the end of each line names the origin of the value. Later origins
 override earlier ones: default, preset, experiment file, --set, --world. The keys
 of [run] decide how a run is carried out. They leave its result as it is,
-except for steps that on_not_finite skips, and for the rounding on GPUs.
+except for elastic batches, steps that on_not_finite skips, and rounding.
 
 With DATA, it prints what `m2t train DATA` would choose for a new run, with the
 reason for each choice and the expected duration. It starts no run. Write ./demo

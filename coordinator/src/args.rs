@@ -113,7 +113,7 @@ pub struct Args {
     /// 127.0.0.1, and the port after that of --listen]
     #[arg(long, value_name = "HOST:PORT|off")]
     pub http: Option<PageAddress>,
-    /// Disable encryption and access control; for private networks only. Daemons and m2t need this flag, too
+    /// Disable encryption and access control; for private networks only. Workers and m2t need this flag, too
     #[arg(long, conflicts_with_all = ["cert", "client_ca"])]
     pub insecure: bool,
     #[command(flatten)]

@@ -46,7 +46,7 @@ TIMED = {"published", "pytorch", "ours", "defaults", "pytorch_default", "compile
 TOLERANCE = 3e-2
 # Of the tuned cases of pytorch_step.py, by the card's precision.
 SUFFIXES = {"bfloat16": "", "float16": "_float16", "float32": "_float32"}
-# The models of the README's first command.
+# The models of the README's distillation.
 WEIGHTS = "timm/mobilenetv3_large_100.ra_in1k"
 TEACHER = "facebook/dinov2-small"
 

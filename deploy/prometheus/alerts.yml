@@ -93,7 +93,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} devices do not train: {{ $labels.state }}"
-          description: "The status gives the reason. `m2t readmit` takes back a machine that was set aside."
+          description: "The status gives the reason. `m2t readmit` takes back a machine that was excluded."
       - alert: M2tWaitsForData
         expr: avg_over_time(m2t_data_wait_ratio[15m]) > 0.2
         for: 15m

@@ -1,4 +1,4 @@
-//! `bench pictures`: the screenshots of the README and the manual, from real pages in Chromium.
+//! `bench pictures`: the screenshots of the manual, from real pages in Chromium.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,7 @@ const N_LABELLED: usize = 16;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// The run that the README quotes
+    /// The run whose report the manual shows
     run: PathBuf,
 }
 
@@ -61,6 +61,7 @@ pub(crate) fn run(folder: &Path, options: &Options) -> Result<()> {
 }
 
 fn save(browser: &mut Browser, name: &str, format: &str) -> Result<()> {
+    browser.evaluate("document.documentElement.style.overflow = 'hidden'");
     let file = format!("{ROOT}/docs/pictures/{name}.{format}");
     std::fs::write(&file, browser.capture(format)).with_context(|| format!("cannot write {file}"))
 }

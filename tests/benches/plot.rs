@@ -85,7 +85,8 @@ impl Panel {
             .draw()?;
         for &(name, y) in &self.levels {
             chart.draw_series(DashedLineSeries::new([(0.0, y), (end, y)], 5, 4, GREY.into()))?;
-            let label = Text::new(name, (6, -14), (FONT, 15).into_font().color(&GREY));
+            // Curves rise from these levels, so the space below them is free.
+            let label = Text::new(name, (6, 5), (FONT, 15).into_font().color(&GREY));
             chart.draw_series([EmptyElement::at((0.0, y)) + label])?;
         }
         for (curve, colour) in self.curves.iter().zip(COLOURS.into_iter().cycle()) {

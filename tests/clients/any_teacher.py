@@ -1,6 +1,6 @@
 """Distils models that m2t does not know, from NumPy's files and from Python, and searches the teacher's space.
 
-Works in the present folder, which has photographs in set/; see tests/commands/python.rs.
+Works in the current folder, which has photographs in set/; see tests/commands/python.rs.
 """
 
 import json

@@ -1,6 +1,6 @@
 """Gives m2t data that could be misread without a word: masks, folders that are no classes, bands and tables.
 
-Works in the present folder, which has photographs in set/ and tiny.toml; see tests/commands/python.rs. The arguments
+Works in the current folder, which has photographs in set/ and tiny.toml; see tests/commands/python.rs. The arguments
 name the checks.
 """
 

@@ -1,7 +1,7 @@
 """Distils a tiny DINOv2 for one step in float64, and repeats the step with transformers, torchvision and timm.
 Does the same for a MobileNet's step of Momentum² Teacher.
 
-Works in the present folder; see tests/commands/python.rs.
+Works in the current folder; see tests/commands/python.rs.
 """
 
 import json

@@ -1,6 +1,6 @@
 """Opens the exports of m2t with onnxruntime, timm and transformers, and compares their features with the trainer's.
 
-Works in the present folder; see tests/commands/python.rs.
+Works in the current folder; see tests/commands/python.rs.
 """
 
 import json

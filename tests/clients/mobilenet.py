@@ -1,6 +1,6 @@
 """MobileNetV3 from timm and from torchvision has their features in m2t, and each export has those of its run.
 
-Works in the present folder; see tests/commands/python.rs.
+Works in the current folder; see tests/commands/python.rs.
 """
 
 import json

@@ -1,6 +1,6 @@
 """Judges and uses pretrained models without a run, and compares their features with those of their libraries.
 
-Works in the present folder, which has photographs in set/; see tests/commands/python.rs.
+Works in the current folder, which has photographs in set/; see tests/commands/python.rs.
 """
 
 import json

@@ -1,6 +1,6 @@
 """Uses the Python module as its users do, on one tiny run.
 
-Works in the present folder, which has photographs in set/ and tiny.toml; see tests/commands/python.rs.
+Works in the current folder, which has photographs in set/ and tiny.toml; see tests/commands/python.rs.
 """
 
 import contextlib

@@ -1,6 +1,6 @@
 """Trains on a terminal that keeps everything that is drawn, as that of a notebook does.
 
-Works in the present folder, which has photographs in set/ and tiny.toml; see tests/commands/python.rs.
+Works in the current folder, which has photographs in set/ and tiny.toml; see tests/commands/python.rs.
 """
 
 import os

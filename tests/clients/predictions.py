@@ -1,6 +1,6 @@
 """Labels images with a few labels, and opens the same classifier with the libraries of each format.
 
-Works in the present folder; see tests/commands/python.rs.
+Works in the current folder; see tests/commands/python.rs.
 """
 
 import csv

@@ -1,6 +1,6 @@
 """Compares the features of vision transformers in each layout with those of their own library, from the image on.
 
-Works in the present folder; see tests/commands/python.rs. Arguments name models to compare in place of the tiny ones,
+Works in the current folder; see tests/commands/python.rs. Arguments name models to compare in place of the tiny ones,
 such as facebook/dinov2-small or timm/vit_small_patch14_dinov2.lvd142m.
 """
 

@@ -1,6 +1,6 @@
 //! `m2t train DATA` without a recipe, and keys that follow from those that the user set.
 
-use crate::fixture::CommandFixture;
+use crate::fixture::{CommandFixture, succeed};
 
 const SMALL: &str = "--listen 127.0.0.1:0 --set channels=8 --set hidden_dim=16 --set low_dim=8";
 
@@ -15,9 +15,9 @@ fn the_recipe_is_chosen_told_recorded_and_kept_on_other_hardware() {
         "batch     16 images in 2 ranks",
         "length    2 epochs, 6 steps: about ",
         "method    InfoNCE between two views, as in SimCLR; --set loss=distance gives Momentum² Teacher",
-        "views     20 to 100 % of an image\n",
-        "rates     adamw at 0.00038",
-        "judged by accuracy on the held-out images",
+        "views     crops of 20 to 100 % of an image\n",
+        "optimizer AdamW, peak learning rate 0.00019",
+        "metric    accuracy on the 16 held-out images",
         "% at the start, ",
         "held out  16 images; standard error ",
         "export    m2t export outputs/set --best --to encoder.safetensors",
@@ -81,7 +81,7 @@ fn views_that_lose_their_colour_are_told_until_every_cause_is_reset() {
             &format!("m2t train set --output run{i} {short} {SMALL} {sets}"),
             0,
         );
-        let line = format!("views     60 to 100 % of an image{warning}\n");
+        let line = format!("views     crops of 60 to 100 % of an image{warning}\n");
         assert!(said.contains(&line), "{line:?} is not in {said}");
     }
 }
@@ -210,4 +210,57 @@ fn what_keeps_m2t_from_choosing_is_refused_by_recipe_and_found_by_doctor() {
         let said = fixture.run(line, code);
         assert!(said.contains(expected), "{line}: {said}");
     }
+}
+
+#[test]
+fn the_baseline_includes_the_initial_filters_on_any_number_of_devices() {
+    let fixture = CommandFixture::new();
+    // The statistics come from three chunks of images.
+    fixture.run(
+        "m2t data synth set --classes 8 --train-per-class 25 --val-per-class 25 --pixels 32",
+        0,
+    );
+
+    let keys = "--world 2 --set steps=1 --set threads_per_device=1 --set dtype=float32";
+    let [alone, shared] = [1, 2].map(|n| {
+        fixture.run(&format!("m2t train set -d cpu:{n} -o run{n} {keys} {SMALL}"), 0);
+        fixture.json(&format!("run{n}/evaluations.jsonl"))
+    });
+
+    for method in ["knn", "probe"] {
+        let is_baseline = |line: &&serde_json::Value| {
+            line["step"] == 0 && line["encoder"] == "teacher" && line["method"] == method
+        };
+        let baseline = alone.iter().find(is_baseline).unwrap();
+        assert_eq!(
+            baseline["outcomes"],
+            shared.iter().find(is_baseline).unwrap()["outcomes"]
+        );
+
+        let command = format!("m2t {method} run1 --data set --side random --threads 1");
+        let [printed, _] = succeed(&mut fixture.command(&command));
+        let untrained: serde_json::Value = printed.parse().unwrap();
+        assert_eq!(baseline["top1"], untrained["top1"], "{method}");
+    }
+}
+
+#[test]
+fn an_export_never_claims_the_accuracy_of_a_calibrated_baseline() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    fixture.run(&format!("m2t train set -o run --set steps=1 {SMALL}"), 0);
+
+    // This is the folder of such a run that was stopped before its first step.
+    fixture.run("m2t import run --to stopped --recipe run/recipe.json", 0);
+    std::fs::copy(
+        fixture.path("run/evaluations.jsonl"),
+        fixture.path("stopped/evaluations.jsonl"),
+    )
+    .unwrap();
+
+    let refused = fixture.run("m2t export stopped --best --to best.pth", 2);
+    assert!(refused.contains("has no evaluated checkpoint"), "{refused}");
+    fixture.run("m2t export stopped --to first.pth", 0);
+    let card = std::fs::read_to_string(fixture.path("first.md")).unwrap();
+    assert!(!card.contains("top-1"), "{card}");
 }

@@ -26,6 +26,7 @@ mod python;
 mod quality;
 mod reference;
 mod report;
+mod snapshots;
 mod spools;
 mod stops;
 mod terminal;

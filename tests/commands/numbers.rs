@@ -35,7 +35,7 @@ fn a_step_that_is_not_finite_pauses_the_run_and_can_be_skipped() {
         why.contains("is not finite for ") && why.contains(".jpg"),
         "{why}"
     );
-    for blame in ["set aside", "failed", "generation 2 formed"] {
+    for blame in ["set aside", "is excluded", "failed", "generation 2 formed"] {
         assert!(!said.contains(blame), "{blame}: {said}");
     }
 

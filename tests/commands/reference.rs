@@ -8,7 +8,7 @@ mod recipe;
 mod shared_options;
 mod types;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
@@ -63,16 +63,55 @@ fn with_links(of_trainer: &str, of_m2t: &str) -> String {
     sections.join("\n\n## ")
 }
 
+/// Leaves out the examples of each command. The page begins with the common ones, and points to `--help` for the others.
+fn without_examples(page: &str) -> String {
+    let (head, commands) = page.split_once("\n## ").unwrap();
+
+    let mut kept = String::new();
+    let mut is_example = false;
+    for line in commands.split_inclusive('\n') {
+        is_example =
+            matches!(line, "Examples:\n" | "Example:\n") || (is_example && line.starts_with([' ', '\n']));
+        if !is_example {
+            kept.push_str(line);
+        }
+    }
+
+    format!("{head}\n## {}", kept.replace("```text\n```\n\n", ""))
+}
+
+/// Replaces the closing notes of a command by a reference, if an earlier command has the same ones.
+fn with_notes_once(page: &str) -> String {
+    let mut first_with = BTreeMap::new();
+    let mut sections = Vec::new();
+    for section in page.split("\n## ") {
+        let name = section.lines().next().unwrap();
+        let (before, notes) = section.rsplit_once("```text\n").unwrap();
+
+        let first = *first_with.entry(notes).or_insert(name);
+        if first == name {
+            sections.push(section.to_owned());
+        } else {
+            sections.push(format!("{before}The notes on {first} apply.\n"));
+        }
+    }
+    sections.join("\n## ")
+}
+
 #[test]
 fn the_pages_of_the_programs_are_those_of_the_code() {
     let page = |program: &str| said(program, &["__describe", "page"]);
     let of_m2t = page("m2t");
 
-    assert_current("m2t", &shared_options::described_once(&of_m2t));
-    for program in ["m2t-coordinator", "m2t-worker"] {
-        assert_current(program, &page(program));
+    let pages = [
+        ("m2t-coordinator", page("m2t-coordinator")),
+        ("m2t-worker", page("m2t-worker")),
+        ("m2t-trainer", with_links(&page("m2t-trainer"), &of_m2t)),
+        ("m2t", with_notes_once(&without_examples(&of_m2t))),
+    ];
+    for (program, page) in pages {
+        assert_current(program, &shared_options::described_once(&page));
     }
-    assert_current("m2t-trainer", &with_links(&page("m2t-trainer"), &of_m2t));
 }
 
 #[test]

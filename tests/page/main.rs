@@ -91,13 +91,13 @@ fn a_machine_that_is_set_aside_is_red_and_can_be_readmitted() {
 
     let lost = cluster.control.pid("b:1").unwrap();
     kill_process(Pid::from_raw(lost).unwrap(), Signal::KILL).unwrap();
-    browser.wait_for(".machine.bad .state", |text| text.starts_with("set aside"));
+    browser.wait_for(".machine.bad .state", |text| text.starts_with("excluded"));
     let shown = "document.querySelectorAll('.machine .orders button:last-child:not([hidden])').length";
     assert_eq!(browser.evaluate(shown), 1, "only that machine can be readmitted");
     browser.click(".machine.bad summary");
     browser.wait_for(READMIT, |text| text == "Readmit this machine");
     browser.click(READMIT);
-    browser.wait_for("#fleet", |text| !text.contains("set aside"));
+    browser.wait_for("#fleet", |text| !text.contains("excluded"));
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }
 

@@ -19,7 +19,7 @@ fn a_trainer_refuses_a_daemon_of_another_release() {
     let folder = Folder::empty();
     for (option, version) in [("", "0.1.0"), ("--daemon-version 9.9.9", "9.9.9")] {
         let said = folder.exits(2, &format!("m2t-trainer run --link socket {option}"));
-        let expected = format!("m2t-trainer is version {VERSION} and its daemon is version {version};");
+        let expected = format!("m2t-trainer is version {VERSION} and its worker is version {version};");
         assert!(said.contains(&expected) && said.lines().count() == 1, "{said}");
     }
 }
@@ -37,7 +37,7 @@ fn a_daemon_refuses_a_trainer_of_another_release() {
         2,
         "m2t-worker --coordinator outputs/run --devices cpu:1 --trainer ./old",
     );
-    let expected = format!("m2t-trainer is version 0.1.0 and its daemon is version {VERSION};");
+    let expected = format!("m2t-trainer is version 0.1.0 and its worker is version {VERSION};");
     assert!(said.contains(&expected), "{said}");
     coordinator.wait_for_text(&expected);
 }

@@ -130,7 +130,7 @@ pub enum ConnectError {
     #[error("it does not speak HTTP/2; if it was started without --insecure, omit --insecure here too")]
     Http(#[source] tonic::transport::Error),
     #[error(
-        "its certificate {met} is not the one that the token names ({wanted}): it is another coordinator or an intermediary, and nothing was sent to it; if the coordinator was set up anew, get a new token"
+        "its certificate {met} is not the one that the token names ({wanted}): it is another coordinator or an intermediary, and nothing was sent to it; if the coordinator was set up again, get a new token"
     )]
     OtherCertificate { met: String, wanted: String },
     #[error(

@@ -36,7 +36,7 @@ Examples:
   m2t-worker --coordinator 10.0.0.1:7117 --devices cpu:8
   m2t-worker --coordinator 127.0.0.1:7117 --name second --data /scratch/train
 
-The daemon waits for the coordinator, reconnects after a broken connection and
+The worker waits for the coordinator, reconnects after a broken connection and
 exits with the run. SIGTERM, Ctrl-C or a closed terminal releases this machine
 at the next step boundary; the other machines continue. RUST_LOG=debug logs more
 details.";

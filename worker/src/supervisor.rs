@@ -366,7 +366,7 @@ impl Supervisor {
         let seen = self.generation;
         if generation < seen {
             let text = format!(
-                "refused generation {generation}: generation {seen} is newer; if the run was started anew, restart this daemon"
+                "refused generation {generation}: generation {seen} is newer; if the run was started again, restart this worker"
             );
             return self.out.log(Level::Error, text);
         }

@@ -36,8 +36,8 @@ Examples:
   m2t eval outputs/try -d cpu:2 --data photographs/train --cache-features 4
   m2t eval -b 256 -d 0-7 --experiment-name my_run -f linear_eval_exp_byol.py
 
-The last line, as published, evaluates the run outputs/my_run. The result of an
-evaluation is in a folder of its own, outputs/my_run-linear_byol-teacher.
+As published, --experiment-name my_run without RUN evaluates outputs/my_run. The
+result is in a folder of its own, outputs/my_run-linear_byol-teacher.
 
 Without --data, and without a folder data/imagenet_train, the images are those of
 the run. By default, the held-out images are those of a folder such as val or test
@@ -81,7 +81,7 @@ pub struct EvalOptions {
     val: Option<PathBuf>,
     /// Keep the features of the first EPOCHS epochs [without a value: 1] in the output folder, and train all
     /// later epochs on them. Much faster, but not as published, where every epoch draws new views. Takes 4
-    /// bytes per feature, image and epoch: 10.5 GB an epoch for ImageNet and ResNet-50
+    /// bytes per feature, image and epoch: 10.5 GB per epoch for ImageNet and ResNet-50
     #[arg(long, value_name = "EPOCHS", num_args = 0..=1, default_missing_value = "1", value_parser = clap::value_parser!(u32).range(1..))]
     cache_features: Option<u32>,
     #[command(flatten)]

@@ -123,7 +123,7 @@ impl View {
             (Char('d'), _) => match self.selected.clone() {
                 Some((name, _)) => self.ask(
                     OperatorCommand::Drain(name.clone()),
-                    &format!("Drain {name}? Its daemon exits, and the others continue."),
+                    &format!("Drain {name}? Its worker exits, and the others continue."),
                 ),
                 None => "select a machine first".clone_into(&mut self.prompt),
             },

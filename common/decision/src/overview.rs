@@ -8,8 +8,8 @@ use itertools::Itertools;
 use m2t_common::quality::verdict::{GAINFUL_STEPS, LABELS_NEEDED, is_too_small};
 use m2t_common::recipe::facts::{HeldOut, Situation};
 use m2t_common::recipe::{
-    EncoderStatistics, EvaluationMode, Facts, LEAST_COMPARED, Loss, MixedArithmetic, TrainingPlan,
-    suited_pixels,
+    EncoderStatistics, EvaluationMode, Facts, LEAST_COMPARED, Loss, MixedArithmetic, OptimizerKind,
+    TrainingPlan, suited_pixels,
 };
 use m2t_common::{Recipe, counted, span};
 use m2t_program::rows::{self, Row};
@@ -66,8 +66,8 @@ impl Overview {
                 facts.time.map_or_else(|| length(plan, duration), timed_length),
             ),
             ("views", views(recipe)),
-            ("rates", rates(recipe, plan)),
-            ("judged by", judges(situation, recipe, seen.labels)),
+            ("optimizer", rates(recipe, plan)),
+            ("metric", judges(situation, recipe, seen.labels)),
         ]);
         rows.extend(checks(situation, recipe).map(|text| ("checks", text)));
         rows.extend(outlook(situation, recipe, plan).map(|text| ("outlook", text)));
@@ -79,7 +79,7 @@ impl Overview {
         let mut rows = Vec::new();
         for (name, text) in self.rows {
             match name {
-                "rates" => rows.push(("optimizer", optimizer(recipe))),
+                "optimizer" => rows.push((name, optimizer(recipe))),
                 "views" if colour_cure(recipe).is_empty() => {}
                 _ => rows.push((name, text)),
             }
@@ -108,7 +108,11 @@ fn method(recipe: &Recipe) -> String {
 }
 
 pub fn optimizer(recipe: &Recipe) -> String {
-    let name = word(recipe.training.optimizer).to_uppercase();
+    let name = match recipe.training.optimizer {
+        OptimizerKind::Sgd => "SGD",
+        OptimizerKind::Lars => "LARS",
+        OptimizerKind::AdamW => "AdamW",
+    };
     format!("{name}, peak learning rate {}", peak_rate(recipe))
 }
 
@@ -165,7 +169,7 @@ fn timed_length(time: Duration) -> String {
 
 fn views(recipe: &Recipe) -> String {
     let [least, most] = recipe.augment.crop_area.map(|share| 100.0 * share);
-    let crops = format!("{least:.0} to {most:.0} % of an image");
+    let crops = format!("crops of {least:.0} to {most:.0} % of an image");
     let cure = colour_cure(recipe);
     if cure.is_empty() {
         return crops;
@@ -199,8 +203,7 @@ fn colour_cure(recipe: &Recipe) -> String {
 
 fn rates(recipe: &Recipe, plan: &TrainingPlan) -> String {
     let warm_start = recipe.training.warm_start;
-    let optimizer = word(recipe.training.optimizer);
-    let mut text = format!("{optimizer} at {}", peak_rate(recipe));
+    let mut text = optimizer(recipe);
     match plan.schedule.warmup_steps {
         0 => text += ", no warm-up",
         n_steps => text += &format!(" after a warm-up of {}", counted(n_steps, "step")),
@@ -209,14 +212,14 @@ fn rates(recipe: &Recipe, plan: &TrainingPlan) -> String {
     if warm_start.encoder_statistics != EncoderStatistics::Batch {
         let frozen = counted(warm_start.frozen_steps, "step");
         text += &format!(
-            "; encoder: statistics {}, frozen for {frozen}, then {} of the rate",
+            "; encoder: {} BatchNorm statistics, frozen for {frozen}, then {} × that rate",
             warm_start.encoder_statistics, warm_start.encoder_lr_share
         );
     } else if warm_start.encoder_lr_share < 1.0 {
-        text += &format!("; encoder: {} of the rate", warm_start.encoder_lr_share);
+        text += &format!("; encoder: {} × that rate", warm_start.encoder_lr_share);
     }
     if recipe.training.projector_lr_share < 1.0 {
-        text += &format!("; projector: {} of the rate", recipe.training.projector_lr_share);
+        text += &format!("; projector: {} × that rate", recipe.training.projector_lr_share);
     }
     text
 }
@@ -240,7 +243,7 @@ fn judges(situation: &Situation, recipe: &Recipe, labels: &Path) -> String {
             );
         }
         _ if run.evaluate == EvaluationMode::Off => return "spread and rank of the features".to_owned(),
-        HeldOut::Apart(n) => format!("accuracy on the held-out images, {n} in {labels}"),
+        HeldOut::Apart(n) => format!("accuracy on the {n} held-out images in {labels}"),
         HeldOut::PartOfData(n) | HeldOut::OnlyApart(n) => {
             let also = if is_compared {
                 format!(", and {closeness}")

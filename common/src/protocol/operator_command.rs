@@ -21,7 +21,7 @@ pub enum OperatorCommand {
     Stop,
     /// Release a machine at the next step boundary. The others continue without it.
     Drain(MachineName),
-    /// Take back a machine that was set aside because its trainers kept failing.
+    /// Take back a machine that was excluded because its trainers kept failing.
     Readmit(MachineName),
     /// Stop counting a lost machine as missing.
     Dismiss(MachineName),
@@ -61,7 +61,7 @@ pub enum CommandAccepted {
     #[display("machine {machine} takes part in the run again")]
     Readmitted { machine: MachineName },
     #[display(
-        "machine {machine} leaves at the next step boundary without losing work; its daemon exits, and the other machines continue"
+        "machine {machine} leaves at the next step boundary without losing work; its worker exits, and the other machines continue"
     )]
     WillDrain { machine: MachineName },
     #[display("machine {machine} no longer counts as missing; it may still join again")]
@@ -107,8 +107,8 @@ pub enum CommandRefused {
         attached: Vec<MachineName>,
     },
     #[display(
-        "machine {machine} is not set aside; {}",
-        listed("machines set aside", set_aside, "no machine is")
+        "machine {machine} is not excluded; {}",
+        listed("excluded machines", set_aside, "no machine is")
     )]
     NotSetAside {
         machine: MachineName,

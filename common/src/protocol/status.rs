@@ -258,9 +258,9 @@ pub enum MachineActivity {
     Ready,
     /// It can train, and the group does not need it.
     Spare,
-    /// Its daemon checks the data and output folders.
+    /// Its worker checks the data and output folders.
     CheckingData,
-    /// It was drained, and its daemon is about to exit.
+    /// It was drained, and its worker is about to exit.
     Leaving,
     /// Its connection to the coordinator ended. It may still reconnect.
     ConnectionLost,
@@ -268,9 +268,9 @@ pub enum MachineActivity {
     CutOff,
     /// Its trainers failed repeatedly. `m2t readmit` takes it back.
     SetAside,
-    /// Its daemon found a problem, such as missing data.
+    /// Its worker found a problem, such as missing data.
     CannotTrain,
-    /// It would compute other bits than the run.
+    /// It would round differently from the run.
     CannotTakePart,
     /// The coordinator is of another version, and names no activity that this one knows.
     #[default]

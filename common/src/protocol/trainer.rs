@@ -34,7 +34,7 @@ pub const UNVERSIONED: &str = "0.1.0";
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "m2t-trainer is version {trainer} and its daemon is version {daemon}; install both from one release, and start m2t-worker again"
+    "m2t-trainer is version {trainer} and its worker is version {daemon}; install both from one release, and start m2t-worker again"
 )]
 pub struct VersionMismatch {
     daemon: String,

@@ -28,7 +28,7 @@ const LEAST_RANK: f64 = 3.0;
 /// raises the rank of a random encoder.
 const LEAST_ENTROPY_SHARE: f64 = 0.85;
 /// A pretrained encoder rightly drops the directions that a narrow domain does not need. Sound runs have kept as little as
-/// 0.85 of the entropy, and collapsed ones 0.6 at most.
+/// 0.85 of the entropy, and collapsed ones 0.6 at most: on blood cells, a rank of 79 from 174, and of 16 from 138.
 const LEAST_ENTROPY_SHARE_OF_WEIGHTS: f64 = 0.72;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]

@@ -136,7 +136,7 @@ impl Core {
                 let machine = device.machine;
                 EndCause::MachineRestarted { machine }
             } else {
-                let reason = "its daemon reconnected without it".to_owned();
+                let reason = "its worker reconnected without it".to_owned();
                 EndCause::TrainerFailed { device, reason }
             });
         }

@@ -201,7 +201,7 @@ impl Core {
                 "the data set of {name} ({} images) differs from that of most devices",
                 info.n_samples
             ),
-            _ if self.journal.set_aside.contains_key(name) => format!("{name} is set aside"),
+            _ if self.journal.set_aside.contains_key(name) => format!("{name} is excluded"),
             _ if let Some(link) = self.links.failed_link(name) => {
                 format!("{name} is cut off: {link}: {}", link.cause)
             }

@@ -60,7 +60,7 @@ pub enum Notice {
     },
     #[error(
         "device {device} holds the group back: it needs {slowdown:.1} times as long as the others ({times}); \
-         check its load, cooling and storage, or go on without its machine: m2t drain {}", .device.machine
+         check its load, cooling and storage, or continue without its machine: m2t drain {}", .device.machine
     )]
     SlowDevice {
         device: DeviceId,
@@ -175,7 +175,7 @@ pub enum Notice {
     Reconnected { machine: MachineName },
     #[error("machine {machine} is ready to train")]
     Ready { machine: MachineName },
-    #[error("machine {machine} is set aside: {reason}; to use it again, run m2t readmit {machine}")]
+    #[error("machine {machine} is excluded: {reason}; to use it again, run m2t readmit {machine}")]
     SetAside { machine: MachineName, reason: String },
     #[error("the run mixes {kinds}, so its last bits depend on the placement")]
     MixedArithmetic { kinds: String },
@@ -272,7 +272,7 @@ pub enum Notice {
         /// The last step at which all devices had the same state.
         agreed: Step,
     },
-    #[error("the disk does not take all records; the run goes on and keeps them in memory: {reason}")]
+    #[error("the disk does not take all records; the run continues and keeps them in memory: {reason}")]
     DiskFailed {
         /// What could not be written, why, and what to do.
         reason: String,

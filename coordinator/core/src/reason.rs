@@ -11,7 +11,7 @@ use m2t_common::{DeviceId, Generation, MachineName, Step, some_of, span};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JoinRefusal {
     #[error(
-        "this daemon is version {theirs} and the coordinator is version {ours}; install the same version on every machine"
+        "this worker is version {theirs} and the coordinator is version {ours}; install the same version on every machine"
     )]
     VersionMismatch { theirs: String, ours: String },
     #[error(
@@ -28,7 +28,7 @@ pub enum JoinRefusal {
     NameTaken { name: MachineName },
     #[error("this stream belongs to machine {name}; open one stream for each machine")]
     StreamTaken { name: MachineName },
-    #[error("machine {name} offers no device; start its daemon with --devices")]
+    #[error("machine {name} offers no device; start its worker with --devices")]
     NoDevices { name: MachineName },
     #[error("machine {name} offers the same device twice; name each device once in --devices")]
     DuplicateDevices { name: MachineName },
@@ -182,7 +182,7 @@ pub enum LossCause {
     #[error("its connection ended and it did not reconnect within {} ms", .0.as_millis())]
     Disconnection(Duration),
     /// Another daemon process of the same name attached.
-    #[error("its daemon was restarted")]
+    #[error("its worker was restarted")]
     Restart,
     #[error("it did not reconnect after a restart of the coordinator")]
     NotReconnected,
@@ -200,7 +200,7 @@ pub enum DrainReason {
     Rollback,
     #[error("the run was paused")]
     Pause,
-    #[error("a machine is set aside")]
+    #[error("a machine is excluded")]
     SetAside,
     /// Devices are on standby while others host several ranks.
     #[error("more devices are available")]

@@ -272,7 +272,7 @@ impl Core {
             }
             (MachineState::Leaving, _) => (MachineActivity::Leaving, "leaving".to_owned()),
             _ if let Some(reason) = self.journal.set_aside.get(name) => {
-                (MachineActivity::SetAside, format!("set aside: {reason}"))
+                (MachineActivity::SetAside, format!("excluded: {reason}"))
             }
             _ if !is_member && let Some(link) = self.links.failed_link(name) => {
                 (MachineActivity::CutOff, format!("cut off: {link}"))

@@ -62,7 +62,7 @@ impl Flaws {
         }
 
         let flaw = format!(
-            "has no sound copy of {name}, which is damaged after step {sound}; check the output folder's disk"
+            "has no intact copy of {name}, which is damaged after step {sound}; check the output folder's disk"
         );
         self.note(&flaw, view);
         Ok(size)

@@ -2,7 +2,7 @@
 //! ends with a whole copy. A slow link therefore leaves checkpoints out, and always works on the newest.
 //!
 //! A pass also replaces what the bucket has lost or damaged. It never commits a snapshot whose newest checkpoint is
-//! older than the mirror's: if the run went back, the mirror waits for it.
+//! older than the mirror's: if the run has lost checkpoints, the mirror waits for it. Undone ones leave the mirror.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;

@@ -171,7 +171,7 @@ impl AppendFile {
             let written = self.file.write_all_at(&self.recent, begin);
             written.map_err(failed("write", &self.path))?;
             tracing::warn!(
-                "{} was damaged, and is mended from memory; check the disk",
+                "{} was damaged, and was repaired from memory; check the disk",
                 self.path.display()
             );
         }

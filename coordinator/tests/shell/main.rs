@@ -190,7 +190,7 @@ async fn a_daemon_of_another_version_is_refused_and_told_what_to_do() {
     let mut other = Daemon::attach_as(&running, "a", "9.9.9").await;
     let ours = env!("CARGO_PKG_VERSION");
     let reason = format!(
-        "this daemon is version 9.9.9 and the coordinator is version {ours}; install the same version on every machine"
+        "this worker is version 9.9.9 and the coordinator is version {ours}; install the same version on every machine"
     );
     assert_eq!(other.next().await, Some(ToMachine::Refuse { reason }));
     assert_eq!(other.next().await, None);
@@ -209,7 +209,7 @@ async fn the_hello_of_the_first_daemons_is_answered_with_both_versions() {
         panic!("no refusal");
     };
     let ours = env!("CARGO_PKG_VERSION");
-    let expected = format!("this daemon is version 0.1.0 and the coordinator is version {ours};");
+    let expected = format!("this worker is version 0.1.0 and the coordinator is version {ours};");
     assert!(reason.starts_with(&expected), "{reason}");
 }
 

@@ -130,7 +130,7 @@ fn a_few_labels_are_cross_validated_wherever_they_are() {
         labels = to;
         let run = format!("run-{}", data.replace('/', "-"));
         let said = fixture.run(&format!("{AUTOMATIC} {data} --set steps=1 {keys} -o {run}"), 0);
-        let plan = said.lines().find(|line| line.starts_with("judged by")).unwrap();
+        let plan = said.lines().find(|line| line.starts_with("metric ")).unwrap();
         assert!(
             plan.contains("the 40 labelled images") && plan.contains(to),
             "{said}"

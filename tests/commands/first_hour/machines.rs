@@ -103,7 +103,10 @@ fn a_lost_machine_is_named_and_not_the_neighbour_whose_connection_broke() {
     assert!(line.contains("machine two"), "{line}");
     run.coordinator.wait_for_text("generation 3 trains");
     let log = run.coordinator.tail();
-    for text in NEVER_SHOWN.iter().chain(&["machine one failed", "set aside"]) {
+    for text in NEVER_SHOWN
+        .iter()
+        .chain(&["machine one failed", "set aside", "is excluded"])
+    {
         assert!(!log.contains(text), "{text:?} in\n{log}");
     }
 }

@@ -9,6 +9,7 @@ use crate::fixture::CommandFixture;
 const BLAME: &[&str] = &[
     "restarting",
     "set aside",
+    "is excluded",
     "generations in a row",
     "ended with exit status",
 ];

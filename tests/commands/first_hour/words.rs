@@ -12,7 +12,7 @@ const fn case(command: &'static str, exit_code: i32, says: &'static [&'static st
         command,
         exit_code,
         says,
-        omits: &["internal error", "set aside"],
+        omits: &["internal error", "set aside", "is excluded"],
     }
 }
 

@@ -26,7 +26,7 @@ that has stopped or finished, `m2t status RUN --json` has `phase`, `reason`, `ve
 `mismatches` and the `step` of its newest checkpoint. The web page serves the status at `/api/status`. In gRPC it is the message `m2t.v1.RunStatus`.";
 const LOG_TEXT: &str = "\
 With `--log json` or `M2T_LOG=json`, `m2t-coordinator`, `m2t-worker` and `m2t-trainer` write each log line as an
-object. The daemon's log includes the lines of its trainers.
+object. A worker's log includes the lines of its trainers.
 
 | field | type | meaning |
 | --- | --- | --- |
@@ -37,7 +37,7 @@ object. The daemon's log includes the lines of its trainers.
 | `run` | text; may be absent | Name of the experiment, once it is known. |
 | `generation` | whole number; may be absent | Current generation of the process, or the generation that an event is about. |
 | `step` | whole number; may be absent | Current step. |
-| `machine` | text; may be absent | Name of the machine, in lines of daemons and trainers. |
+| `machine` | text; may be absent | Name of the machine, in lines of workers and trainers. |
 | `device` | whole number; may be absent | Index of the device, in lines of trainers. |
 | `ranks` | array of whole number; may be absent | Ranks that the device hosts, in lines of trainers. |
 | `kind` | text; may be absent | Kind of the event, as in `events.jsonl`, in lines of the coordinator; also `stopping` and `waiting`. `unformatted` marks what a trainer printed outside its log. |
@@ -123,7 +123,7 @@ pub(super) fn page(root: &Path) -> Result<String> {
             append(&mut text, &describe(root, path, name)?);
         }
         if title == "The status" {
-            let _ = write!(text, "\nA full example:\n\n```json\n{}\n```\n", STATUS.trim());
+            text.push_str("\n[status.json](status.json) is an example with every field.\n");
         }
     }
     let _ = write!(text, "\n## Lines of the log\n\n{LOG_TEXT}");

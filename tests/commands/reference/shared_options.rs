@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-/// An option that fewer commands have stays with them, where it is easier to find.
-const LEAST_COMMANDS: usize = 3;
-
 /// Returns the page with the names of shared options in place of their descriptions.
 pub(super) fn described_once(page: &str) -> String {
     let shared = shared_lines(page);
+    if shared.is_empty() {
+        return page.to_owned();
+    }
+
     let mut lines = Vec::new();
     let mut names = Vec::new();
 
@@ -41,7 +42,7 @@ fn shared_lines(page: &str) -> BTreeMap<&str, &str> {
         }
     }
 
-    let mut frequent = Vec::from_iter(counts.into_iter().filter(|(_, n)| *n >= LEAST_COMMANDS));
+    let mut frequent = Vec::from_iter(counts.into_iter().filter(|(_, n)| *n > 1));
     frequent.sort_by_key(|(_, n)| *n);
     frequent.into_iter().map(|(named, _)| named).collect()
 }

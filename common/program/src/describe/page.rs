@@ -107,7 +107,11 @@ fn takes_values(arg: &Arg) -> bool {
 
 /// Returns a help text on one line, with a full stop at its end.
 fn sentence(help: &StyledStr) -> String {
-    let text = help.to_string().split_whitespace().join(" ");
+    help.to_string().split("\n\n").map(with_full_stop).join(" ")
+}
+
+fn with_full_stop(paragraph: &str) -> String {
+    let text = paragraph.split_whitespace().join(" ");
     if text.ends_with(['.', ']', ')', '!', '?']) || text.is_empty() {
         text
     } else {

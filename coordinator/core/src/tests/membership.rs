@@ -40,7 +40,7 @@ fn who_may_not_take_part_is_told_why() {
         (
             2,
             other_version,
-            "this daemon is version 2 and the coordinator is version 1",
+            "this worker is version 2 and the coordinator is version 1",
         ),
         (2, hello("b", 7, 0), "offers no device"),
         (2, twins, "offers the same device twice"),

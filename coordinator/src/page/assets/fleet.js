@@ -47,7 +47,7 @@ function makeCard(machine) {
   const state = element("span", { class: "state" });
   const cells = element("span", { class: "cells" });
   const table = element("table");
-  const drain = orderButton("Drain this machine", { order: "drain", machine: machine.name }, `Drain ${machine.name}? It leaves after the current step and its daemon exits. The other machines continue, and no step is lost.`);
+  const drain = orderButton("Drain this machine", { order: "drain", machine: machine.name }, `Drain ${machine.name}? It leaves after the current step and its worker exits. The other machines continue, and no step is lost.`);
   const readmit = orderButton("Readmit this machine", { order: "readmit", machine: machine.name });
   const dismiss = orderButton("Dismiss this machine", { order: "dismiss", machine: machine.name });
   const root = element(

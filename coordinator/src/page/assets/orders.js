@@ -94,7 +94,7 @@ const begin = orderButton("Begin with these devices", { order: "begin" });
 const elastic = orderButton("Go elastic", { order: "elastic" }, "Turn elastic batches on for the rest of the run? The devices then share each batch by their speed. Batch size and samples stay the same, but the result is no longer bit-reproducible.");
 const pause = orderButton("Pause", { order: "pause" });
 const resume = orderButton("Resume", { order: "resume" });
-const stop = orderButton("Stop", { order: "stop" }, "Stop the run? All devices stop after the current step, with a checkpoint. Then the coordinator and the daemons exit. The same commands continue the run.");
+const stop = orderButton("Stop", { order: "stop" }, "Stop the run? All devices stop after the current step, with a checkpoint. Then the coordinator and the workers exit. The same commands continue the run.");
 byId("orders").append(begin, elastic, pause, resume, stop);
 
 export function offer({ phase, machines, elastic_gain: gain }) {

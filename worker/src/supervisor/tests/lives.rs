@@ -365,7 +365,7 @@ fn an_older_generation_is_refused() {
     let mut bench = Bench::admitted();
     bench.say(train(5));
     let refusal =
-        "refused generation 4: generation 5 is newer; if the run was started anew, restart this daemon";
+        "refused generation 4: generation 5 is newer; if the run was started again, restart this worker";
     for work in [train(4), hold(4), stand_by(4), idle(4)] {
         let effects = bench.give_all(Input::Message(work));
         assert_eq!(effects, [Effect::Log(Level::Error, refusal.to_owned())]);

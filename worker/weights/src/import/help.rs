@@ -12,7 +12,7 @@ pub const IMPORT: &str = r#"Examples:
   m2t import outputs/old --to outputs/new                       the teacher's encoder of a run
   m2t import state.safetensors --to outputs/moved               m2t export --what all
 
-Then use it like any other run:
+Use the result like any other run:
 
   m2t knn outputs/published --data DIR
   m2t export outputs/published --to encoder.safetensors
