@@ -16,7 +16,7 @@ use tch::{Device, Kind, Tensor};
 use super::batch_statistics::{StatisticsChange, StatisticsChanges};
 use super::{Backward, Candidates, ImageLosses, Loading, Objective, SliceOutput, StepModel};
 use crate::embedding::cache::{CacheSettings, FeatureCache};
-use crate::embedding::{Choice, Encoder, Opened, Origin, Pass};
+use crate::embedding::{Choice, Encoder, Opened, Origin, Pass, PassError};
 use crate::model::head::Classifier;
 use crate::model::labels;
 use crate::model::norm::{BatchNorm, FrozenNorm, Statistics};
@@ -185,7 +185,11 @@ fn open_encoder(
 
     encoder.view = CenterCrop::of(recipe);
     if linear.side == EncoderKind::Random {
-        encoder.calibrate(train, Pass::alone())?;
+        match encoder.calibrate(train, Pass::alone()) {
+            // Callers recognise unreadable data by the type of this error, which the wrapper would hide.
+            Err(PassError::Failed(error)) => return Err(error),
+            result => result?,
+        }
     }
     // With activations of 16 bits, normalisation stays in float32.
     Ok(encoder.cast(activations(recipe), kind(recipe), device))
