@@ -8,7 +8,7 @@ use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::protocol::status::PhaseName;
 use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::quality::verdict;
-use m2t_common::{DeviceId, Generation, Step};
+use m2t_common::{DeviceId, Generation, Recipe, Step};
 
 use crate::DropReason;
 use crate::input::FoundCheckpoint;
@@ -229,13 +229,20 @@ impl CheckpointHandler<'_> {
             .values()
             .filter(|report| !report.is_fallback)
             .map(|report| report.step);
-        let is_registered = |step| all.contains_key(&CheckpointName::new(step));
+        // `m2t export --best` never takes a calibrated baseline, so the best later checkpoint must remain.
+        let skips_start = self
+            .journal
+            .recipe
+            .as_ref()
+            .is_some_and(Recipe::calibrates_baseline);
+        let is_candidate =
+            |step| all.contains_key(&CheckpointName::new(step)) && !(skips_start && step == Step(0));
 
         let mut spared = BTreeSet::from([self.journal.start_step()]);
         spared.extend(regular.clone().rev().take(self.n_kept));
         spared.extend(regular.rev().find(|step| *step <= self.journal.last_agreed));
         spared.extend(self.before_unchecked_steps(whole).map(CheckpointName::step));
-        spared.extend(verdict::best(self.evaluations, is_registered).map(|line| line.step));
+        spared.extend(verdict::best(self.evaluations, is_candidate).map(|line| line.step));
 
         let surplus = all.keys().filter(|name| !spared.contains(&name.step()));
         for name in surplus.cloned().collect::<Vec<_>>() {
