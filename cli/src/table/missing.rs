@@ -1,6 +1,6 @@
 //! The machines that a run lacks, for the first lines of its status.
 
-use m2t_common::protocol::status::{LostMachine, Status};
+use m2t_common::protocol::status::{LostMachine, PhaseName, Status};
 use m2t_common::{Timestamp, counted, span};
 
 use super::{BAD, PENDING, sign_of, utc};
@@ -25,7 +25,10 @@ pub(super) fn shortfall(status: &Status) -> Option<String> {
     } else {
         BAD
     };
-    let cost = match status.speed_share {
+
+    // During a regroup, the share is still that of the group which has ended.
+    let is_current = status.phase != PhaseName::Regrouping;
+    let cost = match status.speed_share.filter(|_| is_current) {
         None => String::new(),
         Some(1.0..) => ", at full speed".to_owned(),
         Some(share) => format!(", at about {:.0} % of full speed", 100.0 * share),

@@ -291,6 +291,13 @@ lost          ✗ node2, 1 h 1 min ago (1970-01-01 00:01 UTC): silent for 3000 m
 lost          start the worker again, or give the machine up with m2t dismiss node2
 ";
     assert!(render(&status).starts_with(expected), "{}", render(&status));
+
+    let regrouping = render(&Status {
+        phase: PhaseName::Regrouping,
+        speed_share: Some(1.0),
+        ..status
+    });
+    assert!(regrouping.contains("✗ 2 of 3 machines\n"), "{regrouping}");
 }
 
 #[test]

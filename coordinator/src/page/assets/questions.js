@@ -19,7 +19,8 @@ function shortfall(status) {
   const all = status.machines.length + lost.length;
   if (able === all) return undefined;
 
-  const share = status.speed_share;
+  // During a regroup, the share is still that of the group which has ended.
+  const share = status.phase === "regrouping" ? undefined : status.speed_share;
   const cost = share === undefined ? "" : share === 1 ? ", at full speed" : `, at about ${Math.round(100 * share)} % speed`;
   const hasFailed = able < status.machines.length || lost.some((machine) => !machine.has_left);
   return [hasFailed ? "bad" : "warn", `${able} of ${counted(all, "machine")}${cost}`];
