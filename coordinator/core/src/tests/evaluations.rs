@@ -7,7 +7,7 @@ use m2t_common::protocol::report::{DeviceEvent, StepReport};
 use m2t_common::protocol::status::PhaseName;
 use m2t_common::quality::evaluation::{Evaluation, EvaluationLine, Method};
 use m2t_common::quality::measures::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
-use m2t_common::recipe::EncoderKind;
+use m2t_common::recipe::{EncoderKind, InitialFilters};
 
 use super::{Story, found, report};
 use crate::DiskState;
@@ -105,6 +105,33 @@ fn an_evaluation_is_progress_and_its_silence_is_none() {
     // A round that hangs is noticed like a step that hangs.
     story.wait(130_000, &[1, 2]);
     assert_ne!(story.core.status().phase, PhaseName::Training);
+}
+
+#[test]
+fn the_best_checkpoint_that_can_be_exported_is_kept() {
+    for (filters, expected) in [
+        (InitialFilters::Random, vec!["delete 1", "delete 2"]),
+        (InitialFilters::Cosine, vec!["delete 2"]),
+    ] {
+        let mut settings = super::settings(4);
+        settings.recipe.training.initial_filters = filters;
+        let knn = settings.recipe.run.knn_settings();
+
+        // The accuracy falls from the start.
+        let line = |step| {
+            let figure = evaluation(step, Method::Knn, 9 - step);
+            EvaluationLine::new(&figure, (step, Default::default()), knn)
+        };
+        let disk = DiskState {
+            found: (0..5).map(found).collect(),
+            evaluations: (0..5).map(line).collect(),
+            ..DiskState::default()
+        };
+
+        let mut deleted = Story::resumed_at(1_000, settings, Vec::new(), disk).effects();
+        deleted.retain(|effect| effect.starts_with("delete"));
+        assert_eq!(deleted, expected, "{filters:?}");
+    }
 }
 
 #[test]
