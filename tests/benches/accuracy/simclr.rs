@@ -63,7 +63,7 @@ pub(super) fn race(folder: &Path, options: &Options) -> Result<()> {
         x_label: "minutes of one core",
         y_label: plot::ACCURACY,
         curves,
-        levels: vec![("random encoder", random)],
+        levels: vec![("before training", random)],
     };
     plot::write(options.plot.as_deref(), &[panel])
 }
