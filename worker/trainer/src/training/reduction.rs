@@ -1,7 +1,7 @@
 //! Sums over slices: first over the slices of a device, then over devices.
 //!
 //! Exact sums add integers at a common scale, so that every placement and order gives identical bits: in 64 bits
-//! ([`exact`]), or for gradients in 32 or 16 ([`narrow`]). [`Reduction::Float`] adds in floating point. None reads a number
+//! (`exact`), or for gradients in 32 or 16 (`narrow`). [`Reduction::Float`] adds in floating point. None reads a number
 //! back from the device: a value that is not finite makes the sum so, and the step checks its sums once, before the commit.
 //! The same read has the group's proof, without which no sum of this module counts.
 //! Gradients are summed in [`buckets`] while the last slice's backward pass runs. Everything else that a step needs
