@@ -17,9 +17,10 @@ use m2t_common::records::ledger::{LEDGER_FILE, RunLedger, SampleLine};
 use m2t_common::{Recipe, Step, Timestamp, UsageError};
 use m2t_coordinator_core::{CommittedStep, EndCause, Notice};
 use m2t_run_files::probe::PROBE;
-use m2t_run_files::seal::{SEAL, Seal};
+use m2t_run_files::seal::Seal;
 use m2t_run_files::{
-    DataLocation, EVALUATIONS, EVENTS, LogLine, LoggedEvent, METRICS, RECIPE, Severity, TRAIN_LOG, if_found,
+    DataLocation, EVALUATIONS, EVENTS, LogLine, LoggedEvent, METRICS, RECIPE, SEAL, Severity, TRAIN_LOG,
+    if_found,
 };
 use m2t_system::disk_advice;
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from PIL import Image
 
-from . import _metadata, _programs
+from . import _manifests, _metadata, _programs
 from ._errors import InputError
 
 _EXTENSIONS = "jpg jpeg jpe jfif jif jfi pjpeg pjp mpo png apng webp bmp tif tiff btf tf8 gif pbm pgm ppm pnm pam"
@@ -64,10 +64,10 @@ def image_options(source: str | os.PathLike[str]) -> dict[str, list[float]]:
         if not about and file.suffix != ".safetensors":
             raise InputError(f"{source} is no export of m2t, so it does not say how its images were read")
         return {key: json.loads(about[key]) for key in IMAGE_KEYS if key in about}
-    manifests = sorted(path.glob("checkpoints/step-*[0-9]/manifest.json")) or list(path.glob("manifest.json"))
-    if not manifests:
+    manifest = _manifests.for_image_options(path)
+    if manifest is None:
         raise InputError(f"{source} is neither a run with a checkpoint, nor an export")
-    recipe = json.loads(manifests[-1].read_text())["recipe"]
+    recipe = manifest["recipe"]
     measured = {f"{kind}_range": values for kind, values in recipe.get("measured", {}).items()}
     return measured | {key: value for key, value in recipe.get("images", {}).items() if isinstance(value, list)}
 

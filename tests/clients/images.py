@@ -3,6 +3,8 @@
     images.py write|compare
 """
 
+import json
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -55,6 +57,16 @@ def compare():
         theirs, ours = np.asarray(Image.open(seen)), np.asarray(m2t.load_image(path, **options))
         assert theirs.shape == ours.shape, path
         assert np.abs(theirs.astype(int) - ours).max() <= 4, path
+
+    shutil.copytree("outputs/scans", "mixed", ignore=shutil.ignore_patterns("*.safetensors"))
+    manifest = json.loads(max(Path("mixed").glob("checkpoints/*/manifest.json")).read_text())
+    manifest["origin"]["data"] = "of another data set"
+    manifest["recipe"]["measured"]["integer"] = [0, 1023]
+    stray = Path("mixed/checkpoints/step-000009999")
+    stray.mkdir()
+    (stray / "manifest.json").write_text(json.dumps(manifest))
+    assert m2t.image_options("mixed") == options
+    assert m2t.image_options(stray)["integer_range"] == [0, 1023]
 
 
 {"write": write, "compare": compare}[sys.argv[1]]()

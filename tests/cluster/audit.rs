@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::recipe::random::RandomStream;
-use m2t_run_files::seal::{SEAL, Seal};
-use m2t_run_files::{METRICS, chain};
+use m2t_run_files::seal::Seal;
+use m2t_run_files::{METRICS, SEAL, chain};
 use testbed::Cluster;
 
 use crate::{assert_finished, samples};

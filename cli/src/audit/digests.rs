@@ -7,8 +7,8 @@ use std::path::Path;
 use anyhow::{Context, Result, bail, ensure};
 use m2t_common::{Step, counted};
 use m2t_run_files::journal::{JOURNAL, JournalError, STATE, replay};
-use m2t_run_files::seal::{SEAL, Seal};
-use m2t_run_files::{METRICS, chain};
+use m2t_run_files::seal::Seal;
+use m2t_run_files::{METRICS, SEAL, chain};
 use serde::Serialize;
 
 /// What the digests prove so far, and what remains to be compared.

@@ -313,7 +313,8 @@ fn machines(run: &RunReport) -> Option<String> {
 }
 
 fn checkpoints(run: &RunReport) -> Option<String> {
-    let kept = some_of(CheckpointFolder::of(&run.folder).names().ok()?.iter().rev());
+    let names = CheckpointFolder::of(&run.folder).own_names().ok()?;
+    let kept = some_of(names.iter().rev());
     Some(format!("{} written; kept: {kept}", run.events.n_checkpoints))
 }
 

@@ -4,6 +4,7 @@
 //! last, and renamed once it is on the disk. The format of the tensors belongs to m2t-weights.
 
 mod draft;
+mod foreign;
 mod newest;
 mod pieces;
 mod verify;
@@ -125,9 +126,9 @@ impl CheckpointFolder {
         }
     }
 
-    /// Deletes a checkpoint if a newer one is whole.
+    /// Deletes a checkpoint if a newer one of the same run is whole.
     pub fn delete_if_superseded(&self, name: &CheckpointName) -> io::Result<()> {
-        let names = self.names()?;
+        let names = self.own_names()?;
         let mut newer = names.iter().rev().take_while(|other| *other > name);
         if newer.any(|other| self.whole(other, VerifyDepth::Bytes).is_ok()) {
             self.delete(name)?;

@@ -27,6 +27,7 @@ pub mod seal;
 pub mod series;
 pub mod teacher;
 mod train_log;
+mod trained_recipe;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -44,8 +45,12 @@ pub use init::{INIT, InitRecord, imported_weights};
 pub use jsonl::{JsonlReader, LineStats, MAX_LINE_BYTES};
 pub use measure_series::{MAX_BUCKETS, MeasureCurve, MeasureSeries};
 pub use metrics::{METRICS, MetricsLine, RegroupPhases, StepOrder};
-pub use recipe::{KeyDifference, RECIPE, RecipeRecord, begun_recipe, checkpoint_recipe, experiment};
+pub use recipe::{KeyDifference, RECIPE, RecipeRecord, experiment};
 pub use train_log::{LogLine, TRAIN_LOG};
+pub use trained_recipe::{begun_recipe, checkpoint_recipe};
+
+/// File of the [`seal`], which only a finished run has.
+pub const SEAL: &str = "seal.b3";
 
 /// Folder with the checkpoints and metrics of the steps that the last rollback undid.
 pub const UNDONE: &str = "undone";
@@ -97,7 +102,7 @@ pub fn is_record(name: &str) -> bool {
         || is_recipe
         || is_teacher
         || seal::RECORDS.contains(&name)
-        || [seal::SEAL, INIT, IMPORTED].contains(&name)
+        || [SEAL, INIT, IMPORTED].contains(&name)
 }
 
 /// Returns the names of the files in `folder` that describe the run.

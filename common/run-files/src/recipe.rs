@@ -7,11 +7,8 @@ use std::path::Path;
 
 use m2t_common::recipe::ImageRules;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
-use m2t_common::{Recipe, Step, UsageError, usage};
+use m2t_common::{Recipe, UsageError, usage};
 use serde_json::{Value, json};
-
-use crate::checkpoints::{CheckpointFolder, read_manifest};
-use crate::{METRICS, Warnings};
 
 pub const RECIPE: &str = "recipe.json";
 
@@ -81,35 +78,6 @@ fn defaults() -> BTreeMap<String, String> {
         unreachable!("a recipe is an object")
     };
     written(&object)
-}
-
-/// Returns the recipe with which the run in `folder` has begun. Returns `None` if there is no run, or one with neither a
-/// checkpoint nor a step, which begins anew.
-pub fn begun_recipe(folder: &Path) -> Option<Recipe> {
-    if let Some(recipe) = checkpoint_recipe(folder) {
-        return Some(recipe);
-    }
-
-    let mut warnings = Warnings::default();
-    let recipe = crate::recipe(folder, &mut warnings)?.recipe?;
-    let has_metrics = folder.join(METRICS).metadata().is_ok_and(|file| file.len() > 0);
-    // Steps that were undone count too, because they can be restored.
-    let has_steps = crate::account(folder, &mut warnings)
-        .is_some_and(|run| run.ledger.end() > Step(0) || run.undone.is_some() || run.counts_upto.is_some());
-    (has_metrics || has_steps).then_some(recipe)
-}
-
-/// Returns the recipe of a checkpoint, or of the newest in a run's folder. Unlike `recipe.json`, it has the ranges that
-/// were measured.
-pub fn checkpoint_recipe(folder: &Path) -> Option<Recipe> {
-    let checkpoints = CheckpointFolder::of(folder);
-    let names = checkpoints.names().unwrap_or_default();
-    let newest = names
-        .iter()
-        .rev()
-        .find_map(|name| checkpoints.manifest(name).ok());
-    let own = || read_manifest(folder).ok();
-    newest.or_else(own).map(|manifest| manifest.recipe)
 }
 
 /// Reads a run's recipe as an experiment file.

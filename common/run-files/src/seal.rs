@@ -10,9 +10,7 @@ use m2t_common::protocol::manifest::MANIFEST_FILE;
 use m2t_common::records::ledger::{LEDGER_FILE, SAMPLES_FILE};
 
 use crate::checkpoints::{CHECKPOINTS, CheckpointFolder, checksum};
-use crate::{EVALUATIONS, EVENTS, METRICS, RECIPE, TRAIN_LOG, if_found};
-
-pub const SEAL: &str = "seal.b3";
+use crate::{EVALUATIONS, EVENTS, METRICS, RECIPE, SEAL, TRAIN_LOG, if_found};
 
 pub(crate) const RECORDS: [&str; 7] = [
     RECIPE,

@@ -21,8 +21,10 @@ use m2t_common::records::journal::JournalState;
 use m2t_common::records::ledger::{LEDGER_FILE, RunLedger, SAMPLES_FILE};
 use m2t_common::{Generation, Recipe, Step};
 use m2t_coordinator_core::check_extension;
-use m2t_run_files::seal::{SEAL, Seal};
-use m2t_run_files::{EVALUATIONS, EVENTS, IMPORTED, INIT, LogLine, METRICS, RECIPE, TRAIN_LOG, if_found};
+use m2t_run_files::seal::Seal;
+use m2t_run_files::{
+    EVALUATIONS, EVENTS, IMPORTED, INIT, LogLine, METRICS, RECIPE, SEAL, TRAIN_LOG, if_found,
+};
 
 use super::checkpoint::ManifestFile;
 use super::copy::MirrorCopy;

@@ -16,8 +16,7 @@ use m2t_common::Generation;
 use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, STATE_FILE};
 use m2t_common::records::journal::JournalState;
 use m2t_run_files::checkpoints::CheckpointFolder;
-use m2t_run_files::seal::SEAL;
-use m2t_run_files::{if_found, is_record, record_names};
+use m2t_run_files::{SEAL, if_found, is_record, record_names};
 
 use super::checkpoint::{ManifestFile, OpenCheckpoint};
 use super::compare::Comparison;

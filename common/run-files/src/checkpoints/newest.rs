@@ -6,7 +6,7 @@ use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE};
 
 use super::{CHECKPOINTS, CheckpointFolder, VerifyDepth};
 
-/// Returns `path` if it is a checkpoint. For a run, or its folder of checkpoints, returns the newest checkpoint that
+/// Returns `path` if it is a checkpoint. For a run, or its folder of checkpoints, returns its newest checkpoint that
 /// verifies, and warns of each newer one. If none does, returns the newest or `path`, and reading that says why.
 pub fn find(path: &Path) -> PathBuf {
     if is_checkpoint(path) {
@@ -47,12 +47,10 @@ pub(crate) fn not_counting(checkpoints: &CheckpointFolder) -> Vec<CheckpointName
 fn newest(checkpoints: &CheckpointFolder) -> Option<PathBuf> {
     let mut names = checkpoints.names().ok()?;
     for name in not_counting(checkpoints) {
-        tracing::warn!(
-            "{} is passed over, because its steps are in doubt or were undone; give its path to use it anyway",
-            checkpoints.path(&name).display()
-        );
+        warn_passed_over(&checkpoints.path(&name), "its steps are in doubt or were undone");
         names.retain(|other| *other != name);
     }
+    remove_foreign(checkpoints, &mut names);
 
     let mut skipped = Vec::new();
     // A lone checkpoint is the answer in any case, and whoever reads it verifies it.
@@ -71,4 +69,29 @@ fn newest(checkpoints: &CheckpointFolder) -> Option<PathBuf> {
         return Some(checkpoints.path(name));
     }
     names.last().map(|name| checkpoints.path(name))
+}
+
+/// If the run's records contradict all `names`, they stay, because the records may be what was changed.
+fn remove_foreign(checkpoints: &CheckpointFolder, names: &mut Vec<CheckpointName>) {
+    let mut foreign = checkpoints.foreign();
+    foreign.retain(|name, _| names.contains(name));
+
+    if foreign.len() < names.len() {
+        names.retain(|name| !foreign.contains_key(name));
+        for (name, reason) in foreign {
+            warn_passed_over(&checkpoints.path(&name), reason);
+        }
+    } else if let Some((name, reason)) = foreign.last_key_value() {
+        tracing::warn!(
+            "{} may be from another run, because {reason}; it is used, as no checkpoint matches this run",
+            checkpoints.path(name).display()
+        );
+    }
+}
+
+fn warn_passed_over(checkpoint: &Path, reason: &str) {
+    tracing::warn!(
+        "{} is passed over, because {reason}; give its path to use it anyway",
+        checkpoint.display()
+    );
 }

@@ -14,7 +14,7 @@ fn state(step: u64) -> Vec<u8> {
         .collect()
 }
 
-fn write(checkpoints: &CheckpointFolder, step: u64) -> Manifest {
+pub(super) fn write(checkpoints: &CheckpointFolder, step: u64) -> Manifest {
     let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &[], None).unwrap();
     let draft = checkpoints.draft("test").unwrap();
     fs::write(draft.path().join(STATE_FILE), state(step)).unwrap();

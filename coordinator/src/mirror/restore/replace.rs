@@ -9,8 +9,7 @@ use m2t_common::{UsageError, refuse, usage};
 use m2t_coordinator_core::JournalRecord;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::probe::PROBE;
-use m2t_run_files::seal::SEAL;
-use m2t_run_files::{is_record, record_names};
+use m2t_run_files::{SEAL, is_record, record_names};
 
 use super::changes::{Changes, Provided, checkpoint_path};
 use super::folder::{FolderRun, RESTORED, RESTORING};
