@@ -178,6 +178,11 @@ fn a_machine_can_be_readmitted_to_write_the_last_checkpoint() {
 }
 
 #[test]
+fn a_run_finishes_beside_a_later_checkpoint_of_another() {
+    History::new(Kind::Operated, 1443).check();
+}
+
+#[test]
 fn one_history() {
     let asked = std::env::var("M2T_SEED").unwrap_or_else(|_| "chaos:0".to_owned());
     let history: History = asked.parse().unwrap();

@@ -74,6 +74,7 @@ pub(crate) struct Settled<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Over<'a> {
     pub(crate) account: &'a RunLedger,
+    /// Steps of the checkpoints on disk that this run wrote. A user may copy others there at any time.
     pub(crate) disk: &'a BTreeSet<u64>,
 }
 

@@ -240,7 +240,7 @@ impl Shell {
         let account = self.core.run_ledger();
         self.look(&Event::Over(Over {
             account: &account,
-            disk: &cluster.storage.disk,
+            disk: &cluster.storage.own_steps(),
         }));
     }
 

@@ -95,6 +95,12 @@ impl Storage {
         }
     }
 
+    pub(crate) fn own_steps(&self) -> BTreeSet<u64> {
+        let mut steps = self.disk.clone();
+        steps.retain(|step| self.stored[step].state_digest != STRAY);
+        steps
+    }
+
     pub(crate) fn undo_after(&mut self, after: Step) {
         let later = self.disk.split_off(&(after.0 + 1));
         if !later.is_empty() {
