@@ -8,7 +8,7 @@ use crate::checkpoints::{CheckpointFolder, read_manifest};
 use crate::{METRICS, Warnings};
 
 /// Returns the recipe with which the run in `folder` has begun. Returns `None` if there is no run, or one with neither a
-/// checkpoint nor a step, which begins anew.
+/// checkpoint nor a step, which starts again.
 pub fn begun_recipe(folder: &Path) -> Option<Recipe> {
     if let Some(recipe) = checkpoint_recipe(folder) {
         return Some(recipe);

@@ -1,6 +1,7 @@
-//! Recognises checkpoints that lie in a run's folder, but are no state of that run, such as one that a user copied there.
+//! Recognises checkpoints in a run's folder that do not belong to the run, such as one that a user copied there.
 //!
-//! Only a contradiction with the run's records counts. Another probe proves nothing, because a restored run gets a new one.
+//! A checkpoint is foreign only if the run's records contradict it. A different `origin.run` is not enough, because a
+//! restore from the mirror changes the run's ID.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -42,7 +43,7 @@ impl CheckpointFolder {
     }
 }
 
-/// A record that cannot be read contradicts nothing.
+/// The records that checkpoints are compared with. The comparison skips unreadable ones.
 struct RunRecords {
     run: PathBuf,
     recipe: Option<Recipe>,
@@ -89,7 +90,7 @@ impl RunRecords {
 
         match &manifest.origin {
             Some(origin) if !own.fingerprint.is_empty() => origin.data != own.fingerprint,
-            // Imported weights that name no data set have 0.
+            // `n_samples` is 0 for imported weights without a data set.
             _ => ![0, own.n_samples].contains(&manifest.n_samples),
         }
     }

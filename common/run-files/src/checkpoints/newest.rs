@@ -71,7 +71,7 @@ fn newest(checkpoints: &CheckpointFolder) -> Option<PathBuf> {
     names.last().map(|name| checkpoints.path(name))
 }
 
-/// If the run's records contradict all `names`, they stay, because the records may be what was changed.
+/// Removes nothing if all checkpoints look foreign, because a user may have edited the run's records.
 fn remove_foreign(checkpoints: &CheckpointFolder, names: &mut Vec<CheckpointName>) {
     let mut foreign = checkpoints.foreign();
     foreign.retain(|name, _| names.contains(name));
