@@ -20,7 +20,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: evaluation
-          image: registry.example/m2t:0.13.0
+          image: registry.example/m2t:0.14.0
           command: [sh, -ec]
           args:
             - |

@@ -25,18 +25,26 @@ n_steps() {
     if [ -f "outputs/$1/metrics.jsonl" ]; then wc -l <"outputs/$1/metrics.jsonl"; else echo 0; fi
 }
 
-# Usage: finish_and_stop FINISHED STOPPED COMMAND…. Runs the command to its end under the name FINISHED. Then runs it
-# with the options in only_stopped, which must write to outputs/STOPPED, and stops it after a few steps.
-finish_and_stop() {
-    local finished=$1 stopped=$2 code=0 job
+# Usage: stop_early NAME PATTERN COMMAND…. Runs a command that writes to outputs/NAME, and stops it once four lines of its
+# metrics match the pattern.
+stop_early() {
+    local stopped=$1 pattern=$2 code=0 job
     shift 2
-    m2t "$@" --experiment-name "$finished"
-    m2t "$@" "${only_stopped[@]}" &
+    m2t "$@" &
     job=$!
-    while [ "$(n_steps "$stopped")" -lt 4 ] && kill -0 "$job"; do sleep 0.01; done
+    while [[ $(grep -sc "$pattern" "outputs/$stopped/metrics.jsonl") -lt 4 ]] && kill -0 "$job"; do sleep 0.01; done
     m2t stop --coordinator "outputs/$stopped"
     wait "$job" || code=$?
     [ "$code" = 4 ] || fail "outputs/$stopped ended with $code before it was stopped; try again"
+}
+
+# Usage: finish_and_stop FINISHED STOPPED COMMAND…. Runs the command to its end under the name FINISHED. Then runs it
+# with the options in only_stopped, which must write to outputs/STOPPED, and stops it after a few steps.
+finish_and_stop() {
+    local finished=$1 stopped=$2
+    shift 2
+    m2t "$@" --experiment-name "$finished"
+    stop_early "$stopped" . "$@" "${only_stopped[@]}"
     [ $(($(n_steps "$stopped") + 12)) -le "$(n_steps "$finished")" ] || fail "$stopped was stopped too late; try again"
 }
 
@@ -97,6 +105,14 @@ rm outputs/finished-distilled/checkpoints/*/state.safetensors
 } >mobilenet.toml
 finish_and_stop finished-mobilenet mobilenet train -f mobilenet.toml --distill encoder.safetensors "${here_only[@]}"
 rm outputs/finished-mobilenet/checkpoints/*/state.safetensors
+
+# Three devices cut two ranks into slices.
+only_stopped=(--experiment-name elastic)
+finish_and_stop finished-elastic elastic train -f tiny.toml --elastic --data data/train --devices cpu:3 "${here_only[@]:4}"
+rm outputs/finished-elastic/checkpoints/*/state.safetensors
+
+# The second generation has the length that fits the deadline.
+stop_early timed '"generation":2' train -f tiny.toml --time 2m --experiment-name timed "${here_only[@]}"
 
 coproc store { "$python" -u "$here/../clients/s3_server.py" runs; }
 read -r port <&"${store[0]}"

@@ -71,6 +71,44 @@ fn a_stopped_mobilenet_continues_and_keeps_the_same_images_out() {
     assert_distillations_continue("mobilenet");
 }
 
+/// Its slices, and so its losses, depend on when the third device joins.
+#[test]
+fn a_stopped_elastic_run_continues_to_its_end() {
+    for release in Release::in_turn_with("outputs/elastic") {
+        let folder = Folder::of(&release);
+        assert!(folder.read("outputs/elastic/ledger.json").contains("slices"));
+        let line =
+            "m2t train -f tiny.toml --data data/train --elastic --experiment-name elastic --devices cpu:3";
+        let before = folder.lines("outputs/elastic/metrics.jsonl");
+        folder.run(&format!(
+            "{line} --name machine --listen 127.0.0.1:0 --set run.mixed_arithmetic=allow"
+        ));
+
+        let after = folder.lines("outputs/elastic/metrics.jsonl");
+        assert_eq!(after[..before.len()], before);
+        assert_eq!(
+            after.len(),
+            folder.lines("outputs/finished-elastic/metrics.jsonl").len()
+        );
+        folder.run("m2t audit outputs/elastic");
+    }
+}
+
+#[test]
+fn a_stopped_run_completes_its_schedule_after_its_deadline() {
+    for release in Release::in_turn_with("outputs/timed") {
+        let folder = Folder::of(&release);
+        let before = folder.lines("outputs/timed/metrics.jsonl");
+        let line = "m2t train -f tiny.toml --data data/train --time 2m --experiment-name timed";
+        folder.run(&format!("{line} {HERE_ONLY} --set run.mixed_arithmetic=allow"));
+
+        let after = folder.lines("outputs/timed/metrics.jsonl");
+        assert_eq!(after[..before.len()], before);
+        assert!((1..100).contains(&(after.len() - before.len())));
+        folder.run("m2t audit outputs/timed");
+    }
+}
+
 fn assert_distillations_continue(name: &str) {
     for release in Release::in_turn_with(&format!("{name}.toml")) {
         let folder = Folder::of(&release);
