@@ -106,6 +106,8 @@ fn stop_on_signal(args: &Args) -> anyhow::Result<mpsc::Receiver<()>> {
     let mut is_stopping = false;
     let handle = move |_| {
         if is_stopping {
+            let reason = "a second signal abandoned the checkpoint; the same command repeats the steps since the last one";
+            m2t_program::log::log_exit_reason(PROGRAM, reason);
             std::process::exit(i32::from(outcome.exit_code()));
         }
         is_stopping = true;

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use m2t_common::Backoff;
-use m2t_system::PARENT_ENV_VAR;
+use m2t_system::{ABORT, PARENT_ENV_VAR};
 use m2t_worker::child::send_signal;
 use rustix::process::{Signal, setsid};
 use tokio::process::{Child, Command};
@@ -57,7 +57,8 @@ pub(super) async fn run_here(mut commands: Commands, report: impl Fn(HostEvent))
     Ok(code)
 }
 
-/// Runs the program that standard input describes, in a new session. SIGINT kills the program; other signals stop it.
+/// Runs the program that standard input describes, in a new session. SIGINT and [`ABORT`] kill the program; other
+/// signals stop it.
 pub fn supervise() -> anyhow::Result<()> {
     let program: Program = serde_json::from_reader(std::io::stdin())?;
     // Fails only if this process already leads a group, as it does when started from a shell.
@@ -65,7 +66,7 @@ pub fn supervise() -> anyhow::Result<()> {
 
     let (sender, commands) = mpsc::unbounded_channel();
     m2t_system::on_stop_request(move |signal| match signal {
-        Signal::INT => drop(sender.send(HostCommand::Kill)),
+        Signal::INT | ABORT => drop(sender.send(HostCommand::Kill)),
         _ => drop(sender.send(HostCommand::Stop)),
     })?;
 
@@ -97,8 +98,7 @@ async fn run(program: &Program, mut commands: Commands, mut log: File) -> anyhow
                 // Not SIGTERM: the program may have received one already, and a second one ends it at once.
                 send_signal(&child, Signal::USR1);
                 if command == HostCommand::Kill {
-                    send_signal(&child, Signal::INT);
-                    send_signal(&child, Signal::TERM);
+                    send_signal(&child, ABORT);
                     deadline = Some(Instant::now() + GRACE);
                 }
                 continue;
@@ -106,7 +106,7 @@ async fn run(program: &Program, mut commands: Commands, mut log: File) -> anyhow
         };
 
         // A program that has only just started does not handle these yet.
-        let requests = [Signal::USR1, Signal::INT, Signal::TERM].map(Signal::as_raw);
+        let requests = [Signal::USR1, Signal::INT, Signal::TERM, ABORT].map(Signal::as_raw);
         let Some(signal) = ended
             .signal()
             .filter(|signal| !(is_stopped && requests.contains(signal)))

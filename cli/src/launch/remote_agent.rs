@@ -80,7 +80,7 @@ fn serve(program: &Program, heard: Option<u64>) -> anyhow::Result<()> {
         let Some(keeper) = keeper else { break };
         let _ = match commands.recv_timeout(POLL_INTERVAL) {
             Ok(HostCommand::Stop) => kill_process(keeper, Signal::TERM),
-            Ok(HostCommand::Kill) => kill_process(keeper, Signal::INT),
+            Ok(HostCommand::Kill) => kill_process(keeper, m2t_system::ABORT),
             Err(RecvTimeoutError::Disconnected) => break,
             _ => Ok(()),
         };

@@ -6,17 +6,28 @@
 //! | SIGHUP | a terminal that closes |
 //! | SIGUSR1, SIGUSR2 | batch systems before the time limit (Slurm's `--signal`) |
 //! | SIGUSR1 | the kernel, when the parent dies (see [`follow_parent`]) |
+//! | SIGALRM | `m2t`, to end one of its programs at once (see [`ABORT`]) |
 //!
 //! SIGHUP, SIGUSR1 and SIGUSR2 stay ignored if they were when the program started, for example by `nohup`.
 //! SIGINT counts even then, because shells ignore it for every background command of a script.
 
 use std::io;
+use std::time::{Duration, Instant};
 
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
-use signal_hook::iterator::Signals;
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
 /// Environment variable with the process id of the parent that [`follow_parent`] watches.
 pub const PARENT_ENV_VAR: &str = "M2T_FOLLOW_PARENT";
+
+/// Counts as a first and a second request, however soon it follows another signal.
+pub const ABORT: Signal = Signal::ALARM;
+
+/// Signals within this time of the first are one request. `timeout` and `uv run` deliver a signal twice.
+const REPETITION_WINDOW: Duration = Duration::from_secs(1);
+/// The `si_code` of a signal that no process sent, as in `asm-generic/siginfo.h`. For SIGINT that is a press of Ctrl-C.
+const SI_KERNEL: i32 = 0x80;
 
 const REQUESTS: [Signal; 2] = [Signal::INT, Signal::TERM];
 const WARNINGS: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
@@ -36,17 +47,26 @@ fn is_ignored(status: &str, signal: Signal) -> bool {
     mask.is_some_and(|mask| mask >> (signal.as_raw() - 1) & 1 == 1)
 }
 
-/// Calls `stop` on a new thread: for the first signal that asks to stop, and for each further SIGINT or
+/// Calls `stop` on a new thread: for the first signal that asks to stop, and for each later SIGINT or
 /// SIGTERM, which ask to stop at once.
 pub fn on_stop_request(mut stop: impl FnMut(Signal) + Send + 'static) -> io::Result<()> {
-    let mut signals = Signals::new(stop_signals().iter().map(|signal| signal.as_raw()))?;
+    let handled = stop_signals().into_iter().chain([ABORT]);
+    let mut signals = SignalsInfo::<WithRawSiginfo>::new(handled.map(Signal::as_raw))?;
     let mut requests = StopRequests::default();
 
     std::thread::Builder::new()
         .name("signals".to_owned())
         .spawn(move || {
-            for signal in signals.forever().filter_map(Signal::from_named_raw) {
-                if requests.is_new(signal) {
+            for info in signals.forever() {
+                let Some(signal) = Signal::from_named_raw(info.si_signo) else {
+                    continue;
+                };
+                let arrival = Arrival {
+                    signal,
+                    at: Instant::now(),
+                    is_typed: signal == Signal::INT && info.si_code == SI_KERNEL,
+                };
+                for _ in 0..requests.count_new(arrival) {
                     stop(signal);
                 }
             }
@@ -81,16 +101,31 @@ pub fn follow_parent() -> io::Result<()> {
 #[derive(Debug, Default)]
 struct StopRequests {
     has_begun: bool,
-    was_requested: bool,
+    /// When the first SIGINT or SIGTERM came.
+    requested_at: Option<Instant>,
+    was_typed: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Arrival {
+    signal: Signal,
+    at: Instant,
+    /// Whether somebody pressed Ctrl-C in this process's terminal.
+    is_typed: bool,
 }
 
 impl StopRequests {
-    fn is_new(&mut self, signal: Signal) -> bool {
-        let is_request = REQUESTS.contains(&signal);
-        let is_new = !self.has_begun || (is_request && self.was_requested);
-        self.has_begun = true;
-        self.was_requested |= is_request;
-        is_new
+    /// Returns how many requests a signal adds.
+    fn count_new(&mut self, arrival: Arrival) -> usize {
+        let is_first = !std::mem::replace(&mut self.has_begun, true);
+        let mut is_further = arrival.signal == ABORT || (arrival.is_typed && self.was_typed);
+        self.was_typed |= arrival.is_typed;
+
+        if REQUESTS.contains(&arrival.signal) {
+            let requested_at = *self.requested_at.get_or_insert(arrival.at);
+            is_further |= arrival.at - requested_at >= REPETITION_WINDOW;
+        }
+        usize::from(is_first) + usize::from(is_further)
     }
 }
 
@@ -98,23 +133,47 @@ impl StopRequests {
 mod tests {
     use super::*;
 
+    /// Returns the new requests of each signal, if they come at this interval. `^C` is typed.
+    fn counts(names: &str, milliseconds: u64) -> Vec<usize> {
+        let mut requests = StopRequests::default();
+        let mut at = Instant::now();
+        let mut counts = Vec::new();
+        for name in names.split(' ') {
+            let signal = match name {
+                "HUP" => Signal::HUP,
+                "USR1" => Signal::USR1,
+                "TERM" => Signal::TERM,
+                "ABORT" => ABORT,
+                _ => Signal::INT,
+            };
+            let is_typed = name == "^C";
+            counts.push(requests.count_new(Arrival { signal, at, is_typed }));
+            at += Duration::from_millis(milliseconds);
+        }
+        counts
+    }
+
     #[test]
     fn only_a_second_sigint_or_sigterm_is_a_second_request() {
-        const HUP: Signal = Signal::HUP;
-        const USR1: Signal = Signal::USR1;
-        const TERM: Signal = Signal::TERM;
-        const INT: Signal = Signal::INT;
-        for (signals, expected) in [
-            (&[INT, INT][..], &[true, true][..]),
-            (&[TERM, INT, TERM], &[true, true, true]),
-            (&[HUP, HUP, HUP], &[true, false, false]),
-            (&[USR1, TERM, TERM], &[true, false, true]),
-            (&[TERM, HUP, INT], &[true, false, true]),
-        ] {
-            let mut requests = StopRequests::default();
-            let found: Vec<bool> = signals.iter().map(|signal| requests.is_new(*signal)).collect();
-            assert_eq!(found, expected, "{signals:?}");
-        }
+        assert_eq!(counts("INT INT", 1000), [1, 1]);
+        assert_eq!(counts("TERM INT TERM", 1000), [1, 1, 1]);
+        assert_eq!(counts("HUP HUP HUP", 1000), [1, 0, 0]);
+        assert_eq!(counts("USR1 TERM TERM", 1000), [1, 0, 1]);
+        assert_eq!(counts("TERM HUP INT", 1000), [1, 0, 1]);
+    }
+
+    #[test]
+    fn signals_within_a_second_are_one_request() {
+        assert_eq!(counts("TERM TERM", 10), [1, 0]);
+        assert_eq!(counts("^C INT", 200), [1, 0]);
+        assert_eq!(counts("INT INT INT", 600), [1, 0, 1]);
+    }
+
+    #[test]
+    fn a_second_key_press_and_an_abort_count_at_once() {
+        assert_eq!(counts("^C INT ^C", 100), [1, 0, 1]);
+        assert_eq!(counts("TERM ABORT", 0), [1, 1]);
+        assert_eq!(counts("ABORT USR1", 0), [2, 0]);
     }
 
     #[test]

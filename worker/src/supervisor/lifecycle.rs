@@ -50,6 +50,10 @@ impl Supervisor {
                 self.request_leave();
             }
             Lifecycle::Leaving { .. } | Lifecycle::Ending(_) => {
+                if is_training {
+                    let text = "a second signal kills the trainers without waiting for a checkpoint";
+                    self.out.log(Level::Warning, text);
+                }
                 let keys = self.slots.values().filter_map(DeviceSlot::key);
                 self.out.effects.extend(keys.map(Effect::Kill));
                 self.out.push(Effect::Exit(ExitReason::Run(RunOutcome::Stopped)));
