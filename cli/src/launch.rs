@@ -150,6 +150,9 @@ pub fn launch(options: &LaunchOptions) -> anyhow::Result<ExitCode> {
     let text = std::fs::read_to_string(&options.hosts)
         .map_err(|error| usage!("cannot read the hosts in {path}: {error}"))?;
     let hosts = hosts::read(&text).map_err(|problem| usage!("{path}: {problem}"))?;
+    if let Some(hint) = hosts.iter().find_map(|host| host.devices.as_ref()?.count_hint()) {
+        m2t_program::log::warn_user(&format!("{path}: {hint}"));
+    }
 
     let plan = LaunchPlan::new(options, &hosts)?;
     if options.dry_run {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use m2t_common::GpuName;
+use m2t_common::{GpuName, counted};
 
 pub const MAX_DEVICES: u32 = 64;
 
@@ -102,6 +102,17 @@ impl fmt::Display for Devices {
 }
 
 impl Devices {
+    /// Explains a single number that may have been meant as a count.
+    pub fn count_hint(&self) -> Option<String> {
+        match self {
+            Self::Gpus(gpus) if let [GpuName::Number(n @ 1..)] = gpus[..] => Some(format!(
+                "{n} selects only the GPU with index {n}; for {}, write gpu:{n}",
+                counted(n.into(), "GPU")
+            )),
+            _ => None,
+        }
+    }
+
     pub fn count(&self) -> usize {
         match self {
             Self::Cpu(n_shares) => *n_shares as usize,
@@ -167,6 +178,13 @@ mod tests {
         ] {
             assert!(bad.parse::<Devices>().is_err(), "{bad:?}");
         }
+    }
+
+    #[test]
+    fn a_bare_number_gets_a_hint_on_counts() {
+        let hint = |text: &str| text.parse::<Devices>().unwrap().count_hint();
+        assert!(hint("4").unwrap().ends_with("for 4 GPUs, write gpu:4"));
+        assert_eq!(["0", "gpu:4", "0,4", "cpu:4"].map(hint), [const { None }; 4]);
     }
 
     #[test]

@@ -82,7 +82,10 @@ fn query_trainer(devices: &Devices, names: &[GpuName], trainer: &Path) -> anyhow
         Err(TrainerError::Start { cause, .. }) => {
             bail!("cannot ask {program} for this machine's GPUs: {cause}")
         }
-        Err(TrainerError::Failed(reason)) => bail!("--devices {devices}: {reason}"),
+        Err(TrainerError::Failed(reason)) => match devices.count_hint() {
+            Some(hint) => bail!("--devices {devices}: {reason} ({hint})"),
+            None => bail!("--devices {devices}: {reason}"),
+        },
         Err(TrainerError::Answer { said, .. }) => {
             bail!(
                 "{program} did not list this machine's GPUs (it printed {said:?}); rebuild it or correct --trainer"

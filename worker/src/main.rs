@@ -119,10 +119,15 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         None => m2t_worker::child::sibling_program("m2t-trainer")?,
     };
 
+    let count_hint = options.devices.as_ref().and_then(Devices::count_hint);
     let devices = options.devices.unwrap_or_else(|| default_devices(&trainer));
     options.network.check(&devices)?;
     let chosen_address = options.network.chosen_address(&devices)?;
     let present = probe_devices(&devices, &trainer)?;
+    if let Some(hint) = count_hint {
+        tracing::warn!("--devices {hint}");
+    }
+
     let hardware = Hardware::new(devices, &present, &trainer);
     let first_gpu = present.gpus.values().next();
     let network = first_gpu.and_then(|gpu| nccl::network(&trainer, gpu));

@@ -52,6 +52,10 @@ pub(super) fn read(text: &str) -> Result<Vec<Host>, UsageError> {
             continue;
         }
         for host in hosts_of(line).map_err(|problem| usage!("line {number}: {problem}"))? {
+            // The node file of PBS repeats a host for each of its slots.
+            if hosts.contains(&host) {
+                continue;
+            }
             if let Some(Host { name, .. }) = hosts.iter().find(|other| other.name == host.name) {
                 refuse!(
                     "line {number}: the machine name {name} is already in use; give one of the machines another with --name"
@@ -193,6 +197,12 @@ mod tests {
             hosts.iter().map(show).join(" "),
             "a=2 gpu01=0 gpu02=0 gpu7=0 big1=0 h1=1 h2=2"
         );
+    }
+
+    #[test]
+    fn equal_lines_of_a_node_file_are_one_host() {
+        assert_eq!(read("a\na\nb\nb\na").unwrap(), read("a\nb").unwrap());
+        assert!(read("a cpu:1\na cpu:2").is_err());
     }
 
     #[test]
