@@ -35,10 +35,11 @@ impl Listeners {
         };
         let mut address = args.listen.unwrap_or((usual, USUAL_PORT).into());
 
-        let grpc = match (on_both_families(args, address), args.listen) {
-            (Some(listener), _) => listener,
-            (None, Some(address)) => bind("--listen", address).await?,
-            (None, None) => on_some_port(usual, USUAL_PORT).await?,
+        let grpc = match args.listen {
+            Some(address) => bind_given("--listen", address, args).await?,
+            None if let Some(listener) = on_both_families(args, address) => listener,
+            None if let Some(listener) = on_both_families(args, (usual, 0).into()) => listener,
+            None => on_some_port(usual, USUAL_PORT).await?,
         };
         let bound = grpc
             .local_addr()
@@ -47,7 +48,7 @@ impl Listeners {
 
         let page = match args.http {
             Some(PageAddress::Off) => None,
-            Some(PageAddress::At(address)) => Some(bind("--http", address).await?),
+            Some(PageAddress::At(address)) => Some(bind_given("--http", address, args).await?),
             None => page_listener(address).await,
         };
 
@@ -88,21 +89,25 @@ pub(crate) fn reachable(address: SocketAddr) -> String {
     format!("{}:{}", host_name(), address.port())
 }
 
-/// Listens on IPv6 as well, if all interfaces are meant: by default, or by 0.0.0.0 on a machine without IPv4. Never does
-/// without access control, because a firewall may only guard IPv4.
-fn on_both_families(args: &Args, address: SocketAddr) -> Option<TcpListener> {
+/// Listens where an option asks. On a machine without IPv4, 0.0.0.0 stands for all addresses of IPv6 too.
+async fn bind_given(flag: &str, address: SocketAddr, args: &Args) -> Result<TcpListener, UsageError> {
     let mut own = interface_addresses();
     own.retain(|own| own.is_running && !own.address.is_loopback());
     let has_only_ipv6 = !own.is_empty() && own.iter().all(|own| own.address.is_ipv6());
-    let is_meant = args.listen.is_none() || has_only_ipv6;
-    if args.insecure || address.ip() != Ipv4Addr::UNSPECIFIED || !is_meant {
+
+    if has_only_ipv6 && let Some(listener) = on_both_families(args, address) {
+        return Ok(listener);
+    }
+    bind(flag, address).await
+}
+
+/// Listens on IPv6 as well, if `address` is 0.0.0.0. Never does without access control, because a firewall may only guard IPv4.
+fn on_both_families(args: &Args, address: SocketAddr) -> Option<TcpListener> {
+    if args.insecure || address.ip() != Ipv4Addr::UNSPECIFIED {
         return None;
     }
 
-    let listener = match listen_on_both_families(address.port()) {
-        Err(_) if args.listen.is_none() => listen_on_both_families(0),
-        listener => listener,
-    };
+    let listener = listen_on_both_families(address.port());
     listener.and_then(TcpListener::from_std).ok()
 }
 

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::sync::Once;
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 
@@ -47,8 +48,18 @@ fn is_name_of(host: &str, own: &str) -> bool {
 /// Returns the addresses of this machine, IPv4 first. Leaves out the link-local ones of IPv6, which mean nothing without
 /// their interface.
 pub fn interface_addresses() -> Vec<InterfaceAddress> {
+    static WARNING: Once = Once::new();
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_else(|error| {
+        WARNING.call_once(|| {
+            tracing::warn!(
+                "cannot list the network interfaces: {error}; a service needs AF_NETLINK for that"
+            );
+        });
+        Vec::new()
+    });
+
     let mut all = Vec::new();
-    for interface in if_addrs::get_if_addrs().unwrap_or_default() {
+    for interface in interfaces {
         let address = interface.ip();
         if !matches!(address, IpAddr::V6(address) if address.is_unicast_link_local()) {
             all.push(InterfaceAddress {
