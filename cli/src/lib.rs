@@ -20,7 +20,7 @@ pub mod train;
 pub mod watch;
 
 use std::ffi::OsString;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -28,6 +28,7 @@ use std::process::{Command, ExitCode};
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use m2t_common::{UsageError, refuse};
+use m2t_run_files::checkpoints;
 use m2t_worker::child::sibling_program;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, CoordinatorEndpoint};
 use tokio::time::Instant;
@@ -61,6 +62,20 @@ impl CoordinatorArgs {
         };
         CoordinatorEndpoint::new(address, &self.access).map_err(UsageError::of)
     }
+}
+
+/// `m2t checkpoint path`.
+pub fn print_checkpoint(run: &Path, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let found = checkpoints::find(run);
+    if !checkpoints::is_checkpoint(&found) {
+        refuse!(
+            "{} has no checkpoint; give the output folder of a run",
+            run.display()
+        );
+    }
+
+    writeln!(out, "{}", found.display())?;
+    Ok(ExitCode::SUCCESS)
 }
 
 pub fn event_loop() -> anyhow::Result<tokio::runtime::Runtime> {

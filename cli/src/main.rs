@@ -158,6 +158,12 @@ enum CheckpointCommand {
         /// Checkpoint folder, or a run's output folder for its newest checkpoint
         path: OsString,
     },
+    /// Print the folder of the checkpoint that commands take from a run
+    #[command(after_long_help = help::CHECKPOINT_PATH)]
+    Path {
+        /// The run's output folder
+        run: PathBuf,
+    },
 }
 
 fn main() -> ExitCode {
@@ -199,6 +205,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Data(DataCommand::Unpack(options)) => data::unpack(options, &mut Messages),
         Command::Data(DataCommand::Pictures(options)) => data::pictures(&options, &mut Results),
         Command::Checkpoint(CheckpointCommand::Digest { path }) => m2t::run_trainer(&["digest".into(), path]),
+        Command::Checkpoint(CheckpointCommand::Path { run }) => m2t::print_checkpoint(&run, &mut Results),
         Command::Knn(arguments) => arguments.run("knn"),
         Command::Probe(arguments) => arguments.run("probe"),
         Command::Export(arguments) => arguments.run("export"),

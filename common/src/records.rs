@@ -3,4 +3,5 @@
 pub mod coordinator_file;
 pub mod journal;
 pub mod ledger;
+pub mod ownership;
 pub mod undone;

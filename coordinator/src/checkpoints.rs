@@ -4,9 +4,10 @@ use std::path::Path;
 
 use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
 use m2t_common::protocol::report::{CheckpointCost, CheckpointReport};
+use m2t_common::records::ownership::{Ownership, RunRecords};
 use m2t_common::{Generation, Recipe, Step};
 use m2t_coordinator_core::{CoreSettings, DiskState, FoundCheckpoint, Input, ResumeError, check_extension};
-use m2t_run_files::checkpoints::{CheckpointDamage, CheckpointFolder, VerifyDepth};
+use m2t_run_files::checkpoints::{CheckpointDamage, CheckpointFolder, Listed, Listing, VerifyDepth};
 use m2t_run_files::probe;
 
 use crate::output::{DiskError, failed};
@@ -22,15 +23,28 @@ impl Checkpoints {
         Self { folder }
     }
 
-    /// Verifies all checkpoints, the newest complete one by checksum. The inner error refuses another recipe.
-    pub(crate) fn scan(&self, recipe: &Recipe) -> anyhow::Result<Result<DiskState, ResumeError>> {
+    pub(crate) fn list(&self, records: &RunRecords<'_>) -> Result<Listing, DiskError> {
+        let listing = self.folder.list_by(records);
+        listing.map_err(failed("read", self.folder.folder()))
+    }
+
+    /// Verifies the run's checkpoints, the newest complete one by checksum. Refuses another recipe than theirs.
+    pub(crate) fn scan(&self, listing: Listing, recipe: &Recipe) -> Result<DiskState, ResumeError> {
         let mut facts = DiskState::default();
-        for name in self.folder.names()?.into_iter().rev() {
-            // The recipe comes first: a folder of another run is refused, not reported as damaged.
-            if let Ok(manifest) = self.folder.manifest(&name)
-                && let Err(refusal) = ResumeError::check(recipe, &manifest.recipe)
-            {
-                return Ok(Err(refusal));
+        for Listed {
+            name,
+            manifest,
+            ownership,
+        } in listing.0.into_iter().rev()
+        {
+            match (ownership, manifest) {
+                (Ownership::Foreign(reason), _) => {
+                    facts.damaged.push((name, reason.to_string()));
+                    continue;
+                }
+                // The recipe comes first: a folder of another run is refused, not reported as damaged.
+                (Ownership::Own, Some(manifest)) => ResumeError::check(recipe, &manifest.recipe)?,
+                _ => {}
             }
 
             let depth = if facts.found.is_empty() {
@@ -45,7 +59,7 @@ impl Checkpoints {
         }
 
         facts.found.reverse();
-        Ok(Ok(facts))
+        Ok(facts)
     }
 
     /// Verifies a reported checkpoint byte by byte, and that its state digest is the reported one.
@@ -79,22 +93,24 @@ impl Checkpoints {
     }
 
     pub(crate) fn set_aside_after(&self, after: Step) {
-        let names = self.folder.names().unwrap_or_else(|error| {
+        let listing = self.folder.list_by_ledger().unwrap_or_else(|error| {
             tracing::warn!(
                 "could not list the checkpoints: {error}; remove those after step {after} by hand"
             );
-            Vec::new()
+            Listing::default()
         });
 
-        for name in names.iter().filter(|name| name.step() > after) {
+        for name in listing.own_and_undone().iter().filter(|name| name.step() > after) {
             self.set_aside(name);
         }
     }
 
-    /// Writes the recipe of an extended run into the manifests of its checkpoints.
-    pub(crate) fn adopt(&self, recipe: &Recipe) -> anyhow::Result<()> {
-        for name in self.folder.names()? {
-            if let Ok(mut manifest) = self.folder.manifest(&name)
+    /// Writes the recipe of an extended run into the manifests of its own checkpoints.
+    pub(crate) fn adopt(&self, listing: &mut Listing, recipe: &Recipe) -> Result<(), DiskError> {
+        for listed in &mut listing.0 {
+            if listed.ownership == Ownership::Own
+                && let Some(manifest) = &mut listed.manifest
+                && manifest.step == listed.name.step()
                 && check_extension(recipe, &manifest.recipe).is_ok()
             {
                 manifest.recipe = Recipe {
@@ -102,7 +118,7 @@ impl Checkpoints {
                     ..recipe.clone()
                 };
                 manifest.recipe_digest = recipe.digest();
-                self.replace_manifest(&manifest)?;
+                self.replace_manifest(manifest)?;
             }
         }
         Ok(())
@@ -111,10 +127,11 @@ impl Checkpoints {
     /// Returns the manifests that lack the head of the hash chain, oldest first.
     pub(crate) fn unchained(&self) -> Vec<Manifest> {
         let mut manifests = Vec::new();
-        for name in self.folder.names().unwrap_or_default() {
-            if let Ok(manifest) = self.folder.manifest(&name)
+        for listed in self.folder.list_by_ledger().unwrap_or_default().0 {
+            if !listed.ownership.is_foreign()
+                && let Some(manifest) = listed.manifest
                 && manifest.chain.is_none()
-                && manifest.step == name.step()
+                && manifest.step == listed.name.step()
             {
                 manifests.push(manifest);
             }

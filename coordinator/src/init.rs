@@ -25,9 +25,8 @@ use crate::output::replace;
 /// Writes the checkpoint of step 0 unless the run has a checkpoint. The caller has locked `folder`.
 pub(crate) fn import(record: &InitRecord, recipe: &Recipe, folder: &Path) -> anyhow::Result<()> {
     let checkpoints = CheckpointFolder::of(folder);
-    // A checkpoint of another recipe counts, too: the caller refuses that recipe.
     let is_whole = |name: &CheckpointName| checkpoints.whole(name, VerifyDepth::Bytes).is_ok();
-    if checkpoints.names()?.iter().rev().any(is_whole) {
+    if checkpoints.list()?.own_and_undone().iter().rev().any(is_whole) {
         warn_if_changed(record, folder);
         return write_record(record, folder);
     }
@@ -72,8 +71,8 @@ pub(crate) fn weights_of(folder: &Path) -> Option<InitialWeights> {
 /// Warns of a new run whose statistics would stay those of a random encoder.
 pub(crate) fn warn_without_weights(recipe: &Recipe, folder: &Path, record: Option<&InitRecord>) {
     let has_state = CheckpointFolder::of(folder)
-        .names()
-        .is_ok_and(|names| !names.is_empty());
+        .list_by_ledger()
+        .is_ok_and(|listing| !listing.own_and_undone().is_empty());
     let statistics = recipe.training.warm_start.encoder_statistics;
     if statistics != EncoderStatistics::Batch && record.is_none() && !has_state {
         tracing::warn!(

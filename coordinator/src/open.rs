@@ -8,11 +8,12 @@ mod survey_note;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use m2t_common::recipe::presets::USUAL_DATA;
 use m2t_common::recipe::timeouts::RunTimeouts;
 use m2t_common::records::coordinator_file::CoordinatorFile;
 use m2t_common::records::journal::JournalState;
+use m2t_common::records::ownership::RunRecords;
 use m2t_common::{Recipe, Step, UsageError, usage};
 use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord};
 use m2t_decision::{RunSetup, Undecided};
@@ -277,13 +278,13 @@ fn resume_or_begin(
 
     let (mut journal, mut records) = open_journal(&state, &output.folder, mirror.as_ref())?;
     let checkpoints = Checkpoints::of(&output.folder);
-    let reopening = result::reopening(&records, &checkpoints, &settings.recipe, args)?;
-    if !reopening.is_empty() {
-        // A crash must not leave the announcement of the end, from which a lost journal is completed.
-        output.announce(None);
-        journal.append(&reopening)?;
-        records.extend(reopening);
-    }
+    // The run is still as it ended, so an extension cannot make a later checkpoint look like its own.
+    let mut listing = checkpoints.list(&RunRecords::of_journal(
+        &JournalState::of(&records),
+        &settings.probe,
+    ))?;
+    let reopening = result::reopening(&records, &checkpoints, &listing, &settings.recipe, args)?;
+    records.extend_from_slice(&reopening);
 
     let journalled = JournalState::of(&records);
     let last_step = output.last_step()?;
@@ -300,14 +301,17 @@ fn resume_or_begin(
         // Other machines must neither take an extended run for finished, nor look for a killed coordinator.
         output.announce(None);
     }
+    // Only now, because a lost journal is completed from an announcement of the end.
+    if !reopening.is_empty() {
+        journal.append(&reopening)?;
+    }
     // A checkpoint from the mirror may be older than the extension.
     if core.finished().is_none() && !core.run_ledger().extended.is_empty() {
-        checkpoints.adopt(&settings.recipe)?;
+        checkpoints.adopt(&mut listing, &settings.recipe)?;
     }
 
     let mut disk = checkpoints
-        .scan(&settings.recipe)
-        .with_context(|| format!("could not look for checkpoints in {}", output.folder.display()))?
+        .scan(listing, &settings.recipe)
         .map_err(UsageError::of)?;
     if is_begun_anew {
         journal.append(&[JournalRecord::Ended])?;

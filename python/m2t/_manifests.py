@@ -1,27 +1,28 @@
-"""Finds the checkpoint manifest that says how a run read its images."""
+"""Reads from checkpoint manifests how a run read its images."""
 
 import json
 from pathlib import Path
 from typing import Any
 
+from . import _programs
+
 
 def for_image_options(folder: Path) -> dict[str, Any] | None:
-    """Returns the manifest of a checkpoint, or a run's newest. One that was copied from another run comes last."""
-    files = sorted(folder.glob("checkpoints/step-*[0-9]/manifest.json"), reverse=True) or [folder / "manifest.json"]
+    """Returns the manifest of a checkpoint, or one of a run's."""
+    files = list(folder.glob("checkpoints/step-*[0-9]/manifest.json")) or [folder / "manifest.json"]
     manifests = [manifest for manifest in map(_read, files) if "recipe" in manifest]
+    if not manifests:
+        return None
 
-    recipe = _read(folder / "recipe.json")
-    ledger = _read(folder / "ledger.json")
-    own = [manifest for manifest in manifests if _has_same_images(manifest, recipe, ledger)]
-    return next(iter(own or manifests), None)
+    # Only the program knows which checkpoints are the run's own. It is not needed if all records give the same answer.
+    first = manifests[0]["recipe"]
+    keys = ("images", "measured")
+    agree = all(other["recipe"].get(key) == first.get(key) for other in manifests for key in keys)
+    if agree and (_read(folder / "recipe.json") or first).get("images") == first.get("images"):
+        return manifests[0]
 
-
-def _has_same_images(manifest: dict[str, Any], recipe: dict[str, Any], ledger: dict[str, Any]) -> bool:
-    if manifest["recipe"].get("images") != recipe.get("images"):
-        return False
-    if "origin" in manifest:
-        return bool(manifest["origin"]["data"] == ledger.get("fingerprint"))
-    return manifest.get("n_samples") == ledger.get("n_samples")
+    newest = _programs.call(["checkpoint", "path", "--", str(folder)]).removesuffix("\n")
+    return _read(Path(newest) / "manifest.json")
 
 
 def _read(file: Path) -> dict[str, Any]:

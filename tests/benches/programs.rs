@@ -87,7 +87,11 @@ pub(crate) fn checkpoints(run: &Path) -> Result<Vec<Checkpoint>> {
             written_at: all.written_at(&name)?,
         })
     };
-    all.names()?.into_iter().map(checkpoint).collect()
+    all.list_by_ledger()?
+        .of_any_owner()
+        .into_iter()
+        .map(checkpoint)
+        .collect()
 }
 
 pub(crate) fn m2t(subcommand: &str) -> Command {

@@ -26,7 +26,11 @@ impl Replayed {
     pub fn of_cluster(cluster: &Cluster) -> Result<Self> {
         let run = cluster.output();
         let checkpoints = CheckpointFolder::of(&run);
-        let newest = checkpoints.names()?.pop().context("the run has no checkpoint")?;
+        let newest = checkpoints
+            .list_by_ledger()?
+            .of_any_owner()
+            .pop()
+            .context("the run has no checkpoint")?;
         let recipe = checkpoints.manifest(&newest)?.recipe;
         let account = serde_json::from_slice(&fs::read(run.join(LEDGER_FILE))?)?;
 
@@ -72,7 +76,8 @@ impl Replayed {
 
         let checkpoints = CheckpointFolder::of(output);
         let newest = checkpoints
-            .names()?
+            .list_by_ledger()?
+            .of_any_owner()
             .pop()
             .context("the replay has no checkpoint")?;
         let elastic = spans.iter().filter(|span| span.placement.is_elastic());

@@ -9,8 +9,9 @@ use itertools::Itertools;
 use m2t_common::protocol::manifest::MANIFEST_FILE;
 use m2t_common::recipe::TrainingPlan;
 use m2t_common::records::ledger::{LedgerSpan, RunLedger, SAMPLES_FILE, SampleAuditReport, SampleCheck};
+use m2t_common::records::ownership::Ownership;
 use m2t_common::{Recipe, Step};
-use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
+use m2t_run_files::checkpoints::{CheckpointFolder, Listed, VerifyDepth};
 use m2t_run_files::{LogLine, MAX_LINE_BYTES, METRICS, MetricsLine, TRAIN_LOG};
 
 use super::digests::Digests;
@@ -56,7 +57,7 @@ impl RunAudit<'_> {
 
     fn check_checkpoints(&self, digests: &mut Digests) -> Result<()> {
         let folder = CheckpointFolder::of(self.run);
-        for name in folder.names().context("checkpoints")? {
+        for Listed { name, ownership, .. } in folder.list().context("checkpoints")?.0 {
             let manifest = match folder.inspect(&name, &self.recipe, VerifyDepth::Bytes) {
                 Ok(manifest) => manifest,
                 // A running coordinator deletes old checkpoints, each with its manifest first.
@@ -69,6 +70,9 @@ impl RunAudit<'_> {
             // Imported weights that name no data set have 0.
             if theirs != ours && theirs != 0 {
                 bail!("checkpoint {name} was made with {theirs} images, but the ledger names {ours}");
+            }
+            if let Ownership::Foreign(reason) = ownership {
+                bail!("checkpoint {name} is not this run's: {reason}");
             }
 
             // A checkpoint that this run began with may have the head of another run.

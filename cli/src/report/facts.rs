@@ -313,7 +313,7 @@ fn machines(run: &RunReport) -> Option<String> {
 }
 
 fn checkpoints(run: &RunReport) -> Option<String> {
-    let names = CheckpointFolder::of(&run.folder).own_names().ok()?;
+    let names = CheckpointFolder::of(&run.folder).list().ok()?.own();
     let kept = some_of(names.iter().rev());
     Some(format!("{} written; kept: {kept}", run.events.n_checkpoints))
 }

@@ -82,7 +82,7 @@ fn steps_by_digest(run: &RunReport) -> HashMap<String, Step> {
     }
 
     let checkpoints = CheckpointFolder::of(&run.folder);
-    for name in checkpoints.own_names().unwrap_or_default() {
+    for name in checkpoints.list().unwrap_or_default().own() {
         if let Ok(manifest) = checkpoints.manifest(&name) {
             steps.insert(manifest.state_digest, manifest.step);
         }

@@ -4,7 +4,7 @@
 //! last, and renamed once it is on the disk. The format of the tensors belongs to m2t-weights.
 
 mod draft;
-mod foreign;
+mod listing;
 mod newest;
 mod pieces;
 mod verify;
@@ -19,7 +19,7 @@ use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, Manifest, ST
 
 use crate::if_found;
 pub use draft::Draft;
-pub(crate) use newest::not_counting;
+pub use listing::{Listed, Listing};
 pub use newest::{find, is_checkpoint, run_of};
 pub use pieces::{PIECE_BYTES, Pieces};
 pub(crate) use verify::checksum;
@@ -46,16 +46,6 @@ impl CheckpointFolder {
 
     pub fn folder(&self) -> &Path {
         &self.folder
-    }
-
-    /// Returns the names of all checkpoints, oldest first.
-    pub fn names(&self) -> io::Result<Vec<CheckpointName>> {
-        let mut names = Vec::new();
-        for entry in if_found(fs::read_dir(&self.folder))?.into_iter().flatten() {
-            names.extend(entry?.file_name().to_str().and_then(CheckpointName::parse));
-        }
-        names.sort();
-        Ok(names)
     }
 
     pub fn path(&self, name: &CheckpointName) -> PathBuf {
@@ -128,7 +118,7 @@ impl CheckpointFolder {
 
     /// Deletes a checkpoint if a newer one of the same run is whole.
     pub fn delete_if_superseded(&self, name: &CheckpointName) -> io::Result<()> {
-        let names = self.own_names()?;
+        let names = self.list()?.own_and_undone();
         let mut newer = names.iter().rev().take_while(|other| *other > name);
         if newer.any(|other| self.whole(other, VerifyDepth::Bytes).is_ok()) {
             self.delete(name)?;

@@ -154,8 +154,7 @@ pub fn best_folder(run: &Path) -> Result<PathBuf, NoBest> {
 pub fn best_checkpoint(folder: &Path) -> io::Result<Option<(CheckpointName, EvaluationLine)>> {
     let evaluations = crate::evaluations(folder, &mut Warnings::default())?;
     let checkpoints = CheckpointFolder::of(folder);
-    let not_counting = crate::checkpoints::not_counting(&checkpoints);
-    let own = checkpoints.own_names().unwrap_or_default();
+    let own = checkpoints.list().unwrap_or_default().own();
     let is_there = |step| {
         let name = CheckpointName::new(step);
         let Ok(manifest) = checkpoints.manifest(&name) else {
@@ -163,7 +162,7 @@ pub fn best_checkpoint(folder: &Path) -> io::Result<Option<(CheckpointName, Eval
         };
         // The checkpoint lacks the statistics with which such a baseline was evaluated.
         let is_calibrated = step.0 == 0 && manifest.recipe.calibrates_baseline();
-        own.contains(&name) && !not_counting.contains(&name) && !is_calibrated
+        own.contains(&name) && !is_calibrated
     };
     let best = verdict::best(&evaluations, is_there);
     Ok(best.map(|line| (CheckpointName::new(line.step), line.clone())))

@@ -29,7 +29,7 @@ pub struct Seal(pub String);
 impl Seal {
     /// Computes the seal of the files that are in `run` now.
     pub fn compute(run: &Path) -> io::Result<Self> {
-        let checkpoints = CheckpointFolder::of(run).names()?;
+        let checkpoints = CheckpointFolder::of(run).list_by_ledger()?.of_any_owner();
         let manifests = checkpoints
             .iter()
             .map(|name| format!("{CHECKPOINTS}/{name}/{MANIFEST_FILE}"));

@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
+use m2t_common::records::ownership::{Contradiction, Ownership};
 use m2t_common::{Recipe, Step};
 
-use crate::checkpoints::{CheckpointFolder, read_manifest};
+use crate::checkpoints::{CheckpointFolder, Listing, read_manifest};
 use crate::{METRICS, Warnings};
 
 /// Returns the recipe with which the run in `folder` has begun. Returns `None` if there is no run, or one with neither a
@@ -23,17 +24,18 @@ pub fn begun_recipe(folder: &Path) -> Option<Recipe> {
     (has_metrics || has_steps).then_some(recipe)
 }
 
-/// Returns the recipe of a checkpoint, or of the newest in a run's folder. Unlike `recipe.json`, it has the ranges that
+/// Returns the recipe of a checkpoint, or of the newest that a run has written. Unlike `recipe.json`, it has the ranges that
 /// were measured.
 pub fn checkpoint_recipe(folder: &Path) -> Option<Recipe> {
-    let checkpoints = CheckpointFolder::of(folder);
-    let preferred = checkpoints.own_names().unwrap_or_default();
-    let all = checkpoints.names().unwrap_or_default();
-    let newest = preferred
-        .iter()
-        .rev()
-        .chain(all.iter().rev())
-        .find_map(|name| checkpoints.manifest(name).ok());
-    let own = || read_manifest(folder).ok();
-    newest.or_else(own).map(|manifest| manifest.recipe)
+    // The journal would only tell apart checkpoints of one recipe and data set.
+    let Listing(mut all) = CheckpointFolder::of(folder).list_by_ledger().unwrap_or_default();
+
+    // If all of them have another recipe, `recipe.json` may have been edited.
+    let may_be_edited = Ownership::Foreign(Contradiction::Recipe);
+    all.retain(|listed| !listed.ownership.is_foreign() || listed.ownership == may_be_edited);
+    all.sort_by_key(|listed| listed.ownership != may_be_edited);
+
+    let newest = all.into_iter().rev().find_map(|listed| listed.manifest);
+    let named = || read_manifest(folder).ok();
+    newest.or_else(named).map(|manifest| manifest.recipe)
 }

@@ -18,7 +18,7 @@ use crate::protocol::report::{CheckpointReport, ReplacedFile};
 use crate::protocol::status::{LostMachine, PauseCause};
 use crate::recipe::sampler::Sample;
 use crate::recipe::schedule::Stretch;
-use crate::records::ledger::{Deadline, InitialWeights, Ledger, LedgerSpan};
+use crate::records::ledger::{Deadline, InitialWeights, Ledger, LedgerSpan, RunLedger};
 use crate::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
 pub use checks::{Checks, FaultyDevice, FinalRuling, Ruling, RulingKind};
 use copies::PastStates;
@@ -102,6 +102,31 @@ impl JournalState {
         let mut state = Self::default();
         records.iter().for_each(|record| state.apply(record));
         state
+    }
+
+    /// Returns the content of `ledger.json`, without mismatches and goodput.
+    pub fn run_ledger(&self) -> RunLedger {
+        let data = self.data.as_ref();
+        RunLedger {
+            n_samples: data.map_or(0, |data| data.n_samples),
+            fingerprint: data.map_or_else(String::new, |data| data.fingerprint.clone()),
+            ledger: self.ledger.clone(),
+            replaced: self.damaged.values().cloned().collect(),
+            extended: self.extended.clone(),
+            deadline: self.deadline.clone(),
+            stretches: self.stretches.clone(),
+            instruction_set: self.instruction_set.clone(),
+            libtorch: self.libtorch.clone(),
+            skipped: self.skipped.iter().copied().collect(),
+            begun: self.generation_without_steps(),
+            initial_weights: self.initial_weights.clone(),
+            versions: self.versions.values().cloned().collect(),
+            mismatches: Vec::new(),
+            counts_upto: self.counts_upto(),
+            undone: Some(self.undone_states())
+                .filter(|undone| self.has_begun() && !undone.rollbacks.is_empty()),
+            goodput: None,
+        }
     }
 
     /// Returns the newest generation as an empty span, unless the ledger has steps of it.

@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::manifest::Manifest;
 use crate::{Generation, Step};
 
 /// Undid the steps after `to` of all generations up to `generation`.
@@ -31,10 +30,9 @@ impl Rollback {
 }
 
 impl UndoneStates {
-    pub fn contains(&self, manifest: &Manifest) -> bool {
-        let generation = manifest.origin.as_ref().map(|origin| origin.generation);
+    pub(super) fn contains(&self, generation: Option<Generation>, step: Step, state_digest: &str) -> bool {
         let mut rollbacks = self.rollbacks.iter();
-        rollbacks.any(|rollback| rollback.has_undone(generation, manifest.step))
-            && !self.except.contains(&manifest.state_digest)
+        rollbacks.any(|rollback| rollback.has_undone(generation, step))
+            && self.except.iter().all(|counted| counted != state_digest)
     }
 }

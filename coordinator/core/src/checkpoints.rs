@@ -8,6 +8,7 @@ use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::protocol::status::PhaseName;
 use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::quality::verdict;
+use m2t_common::records::ownership::{Ownership, RunRecords};
 use m2t_common::{DeviceId, Generation, Recipe, Step};
 
 use crate::DropReason;
@@ -50,6 +51,9 @@ impl CheckpointHandler<'_> {
     /// Updates the registry from the disk, where trainers may have written checkpoints while
     /// no coordinator ran.
     pub(crate) fn reconcile(&mut self, found: Vec<FoundCheckpoint>, damaged: Vec<(CheckpointName, String)>) {
+        let provenances = Vec::from_iter(found.iter().map(FoundCheckpoint::provenance));
+        let owners = RunRecords::of_journal(self.journal, self.probe).classify(&provenances);
+
         for (name, problem) in damaged {
             self.set_aside(name, problem);
         }
@@ -62,8 +66,17 @@ impl CheckpointHandler<'_> {
         }
 
         let verified = found.last().map_or(Step(0), |found| found.report.step);
-        for found in found {
-            self.adopt(found);
+        for (found, ownership) in found.into_iter().zip(owners) {
+            let name = found.report.name.clone();
+            match ownership {
+                Ownership::Own => self.adopt(found),
+                Ownership::Undone => {
+                    self.unregister(&name, DropReason::Damaged);
+                    self.out.push(Effect::SetAsideCheckpoint(name.clone()));
+                    self.out.notify(Notice::UndoneCheckpoint { name });
+                }
+                Ownership::Foreign(reason) => self.set_aside(name, reason.to_string()),
+            }
         }
 
         // The previous coordinator may have been killed after it journalled a checkpoint and
@@ -75,50 +88,14 @@ impl CheckpointHandler<'_> {
         }
     }
 
-    /// Registers a checkpoint that was found on disk, unless it is no state of this run.
+    /// Registers a checkpoint of this run that was found on disk.
     fn adopt(&mut self, found: FoundCheckpoint) {
-        let name = found.report.name.clone();
-        let is_known = self.journal.checkpoints.contains_key(&name);
-        let generation = found.origin.as_ref().map(|origin| origin.generation);
-        if !is_known && self.journal.has_undone(generation, name.step()) {
-            self.out.push(Effect::SetAsideCheckpoint(name.clone()));
-            return self.out.notify(Notice::UndoneCheckpoint { name });
-        }
-        if let Some(problem) = self.foreign(&found) {
-            return self.set_aside(name, problem);
-        }
-
         // Imported weights that name no data set have 0.
         self.checkpoints.n_samples_on_disk = Some(found.n_samples).filter(|&n| n > 0);
-        if !is_known {
+        if !self.journal.checkpoints.contains_key(&found.report.name) {
             self.journal
                 .persist(JournalRecord::Checkpoint(found.report), self.out);
         }
-    }
-
-    /// Returns why a checkpoint is not this run's. Its digest decides only where its origin does not.
-    fn foreign(&self, found: &FoundCheckpoint) -> Option<String> {
-        let CheckpointReport {
-            name, state_digest, ..
-        } = &found.report;
-        if let Some(origin) = &found.origin
-            && !self.journal.checkpoints.contains_key(name)
-        {
-            if self
-                .journal
-                .data
-                .as_ref()
-                .is_some_and(|data| data.fingerprint != origin.data)
-            {
-                return Some("it was trained on another data set".to_owned());
-            }
-            if origin.run == self.probe && origin.generation > self.journal.last_differed {
-                return None;
-            }
-        }
-
-        let is_rejected = self.journal.rejects_state(&(name.clone(), state_digest.clone()));
-        is_rejected.then(|| format!("its state {state_digest} is not the one that the journal accepts"))
     }
 
     /// Requests verification of a reported checkpoint that is newer than all verified ones. The report of an

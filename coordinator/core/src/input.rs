@@ -11,6 +11,7 @@ use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::quality::verdict::MeasureHistory;
 use m2t_common::records::ledger::InitialWeights;
+use m2t_common::records::ownership::Provenance;
 
 /// A stream from a daemon. The shell never reuses a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -130,7 +131,7 @@ pub struct Backlog {
 pub struct DiskState {
     /// Complete checkpoints, oldest first. Only the newest must have been verified byte by byte.
     pub found: Vec<FoundCheckpoint>,
-    /// Damaged checkpoints, each with what is wrong.
+    /// Damaged and foreign checkpoints, each with what is wrong.
     pub damaged: Vec<(CheckpointName, String)>,
     /// Last step of the metrics file.
     pub metrics: Step,
@@ -152,4 +153,16 @@ pub struct FoundCheckpoint {
     /// Size of the data set it was made with.
     pub n_samples: u64,
     pub origin: Option<Origin>,
+}
+
+impl FoundCheckpoint {
+    pub(crate) fn provenance(&self) -> Provenance<'_> {
+        Provenance {
+            step: self.report.step,
+            state_digest: &self.report.state_digest,
+            n_samples: self.n_samples,
+            recipe: None,
+            origin: self.origin.as_ref(),
+        }
+    }
 }

@@ -236,25 +236,10 @@ impl Core {
 
     /// Returns what an audit needs: which generation did which steps, and which files were replaced.
     pub fn run_ledger(&self) -> RunLedger {
-        let data = self.journal.data.as_ref();
         RunLedger {
-            n_samples: data.map_or(0, |data| data.n_samples),
-            fingerprint: data.map_or_else(String::new, |data| data.fingerprint.clone()),
-            ledger: self.journal.ledger.clone(),
-            replaced: self.journal.damaged.values().cloned().collect(),
-            extended: self.journal.extended.clone(),
-            deadline: self.journal.deadline.clone(),
-            stretches: self.journal.stretches.clone(),
-            instruction_set: self.journal.instruction_set.clone(),
-            libtorch: self.journal.libtorch.clone(),
-            skipped: self.journal.skipped.iter().copied().collect(),
-            begun: self.journal.generation_without_steps(),
-            initial_weights: self.journal.initial_weights.clone(),
-            versions: self.journal.versions.values().cloned().collect(),
             mismatches: self.mismatches(usize::MAX),
-            counts_upto: self.journal.counts_upto(),
-            undone: self.journal.undone_states(),
             goodput: self.goodput(),
+            ..self.journal.run_ledger()
         }
     }
 

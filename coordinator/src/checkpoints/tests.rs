@@ -28,6 +28,11 @@ impl Fixture {
         Checkpoints::of(self.output.path())
     }
 
+    fn scan(&self, recipe: &Recipe) -> Result<DiskState, ResumeError> {
+        let listing = self.checkpoints().list(&RunRecords::default()).unwrap();
+        self.checkpoints().scan(listing, recipe)
+    }
+
     fn folder(&self, step: u64) -> PathBuf {
         self.checkpoints().folder.path(&CheckpointName::new(Step(step)))
     }
@@ -132,7 +137,7 @@ fn the_newest_complete_checkpoint_is_found_behind_a_damaged_one() {
     }
     fs::write(fixture.folder(6).join(STATE_FILE), "STATE AT 6").unwrap();
     fs::create_dir_all(fixture.folder(6).with_file_name("step-000000008.tmp")).unwrap();
-    let facts = fixture.checkpoints().scan(&fixture.recipe).unwrap().unwrap();
+    let facts = fixture.scan(&fixture.recipe).unwrap();
     let steps: Vec<u64> = facts.found.iter().map(|found| found.report.step.0).collect();
     assert_eq!(steps, [2, 4]);
     assert_eq!(facts.damaged.len(), 1);
@@ -143,7 +148,7 @@ fn the_newest_complete_checkpoint_is_found_behind_a_damaged_one() {
         .set_aside(&CheckpointName::new(Step(6)))
         .unwrap();
     assert!(!fixture.folder(6).exists() && fixture.folder(6).with_extension("damaged").exists());
-    let again = fixture.checkpoints().scan(&fixture.recipe).unwrap().unwrap();
+    let again = fixture.scan(&fixture.recipe).unwrap();
     assert!(again.damaged.is_empty());
 }
 
@@ -151,22 +156,14 @@ fn the_newest_complete_checkpoint_is_found_behind_a_damaged_one() {
 fn checkpoints_of_another_recipe_are_refused_by_the_differing_keys() {
     let fixture = Fixture::new();
     fixture.write(2, |_| {});
-    let refusal = fixture
-        .checkpoints()
-        .scan(&recipe(0.5))
-        .unwrap()
-        .unwrap_err()
-        .to_string();
+    let refusal = fixture.scan(&recipe(0.5)).unwrap_err().to_string();
     assert!(refusal.contains("lr256 (now 0.5, was 0.05)"), "{refusal}");
 }
 
 #[test]
 fn no_folder_means_no_checkpoint_and_a_deletion_may_be_repeated() {
     let fixture = Fixture::new();
-    assert_eq!(
-        fixture.checkpoints().scan(&fixture.recipe).unwrap().unwrap(),
-        DiskState::default()
-    );
+    assert_eq!(fixture.scan(&fixture.recipe).unwrap(), DiskState::default());
     fixture.write(2, |_| {});
     let name = CheckpointName::new(Step(2));
     fixture.checkpoints().folder.delete(&name).unwrap();

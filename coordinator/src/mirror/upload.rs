@@ -191,7 +191,10 @@ impl Uploader {
         let mut names: BTreeSet<_> = view.settled(journalled).cloned().collect();
         if view.is_last {
             // The report of the last checkpoint may have been lost, and the seal covers every checkpoint.
-            let on_disk = folder.names().context("cannot list the checkpoints")?;
+            let on_disk = folder
+                .list_by_ledger()
+                .context("cannot list the checkpoints")?
+                .of_any_owner();
             names.extend(on_disk.into_iter().filter(|name| folder.manifest(name).is_ok()));
         }
 

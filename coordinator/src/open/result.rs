@@ -2,9 +2,10 @@
 
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::records::journal::JournalState;
+use m2t_common::records::ownership::Ownership;
 use m2t_common::{Recipe, UsageError, refuse};
 use m2t_coordinator_core::{JournalRecord, ResumeError, extend};
-use m2t_run_files::checkpoints::VerifyDepth;
+use m2t_run_files::checkpoints::{Listing, VerifyDepth};
 
 use crate::Args;
 use crate::checkpoints::Checkpoints;
@@ -14,6 +15,7 @@ use crate::checkpoints::Checkpoints;
 pub(super) fn reopening(
     records: &[JournalRecord],
     checkpoints: &Checkpoints,
+    listing: &Listing,
     recipe: &Recipe,
     args: &Args,
 ) -> anyhow::Result<Vec<JournalRecord>> {
@@ -23,10 +25,13 @@ pub(super) fn reopening(
     };
 
     let folder = &checkpoints.folder;
-    let is_whole = |name: &CheckpointName| {
-        let manifest = folder.whole(name, VerifyDepth::Bytes);
-        manifest.is_ok_and(|manifest| !journalled.rejects(&manifest))
-    };
+    let own = listing
+        .0
+        .iter()
+        .filter(|listed| listed.ownership == Ownership::Own);
+    let own = Vec::from_iter(own.map(|listed| listed.name.clone()));
+    let is_whole =
+        |name: &CheckpointName| own.contains(name) && folder.whole(name, VerifyDepth::Bytes).is_ok();
     let last = CheckpointName::new(step);
     let lost = format!(
         "the run's last checkpoint {} is missing or damaged",
@@ -48,7 +53,7 @@ pub(super) fn reopening(
         ResumeError::check(recipe, then).map_err(UsageError::of)?;
     }
 
-    match folder.names()?.into_iter().rev().find(is_whole) {
+    match own.iter().rfind(|name| is_whole(name)) {
         Some(older) => tracing::warn!("{lost}, so the steps after {older} are repeated"),
         None if args.mirror.is_some() => {
             tracing::warn!("{lost}, and so are all others, so all steps are repeated");

@@ -272,7 +272,14 @@ fn a_second_rollback_keeps_the_furthest_state_of_the_first() {
         }
         output.keep_undone(Step(10)).unwrap();
 
-        let found = Vec::from_iter(undone.names().unwrap().iter().map(|name| name.step().0));
+        let found = Vec::from_iter(
+            undone
+                .list_by_ledger()
+                .unwrap()
+                .of_any_owner()
+                .iter()
+                .map(|name| name.step().0),
+        );
         assert_eq!(found, kept);
     }
 }

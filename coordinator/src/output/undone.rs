@@ -19,7 +19,7 @@ impl OutputFolder {
     /// earlier rollback left, except for a checkpoint that is further than all of them.
     pub(crate) fn keep_undone(&mut self, after: Step) -> anyhow::Result<()> {
         let own = CheckpointFolder::of(&self.folder);
-        let mut names = own.names()?;
+        let mut names = own.list_by_ledger()?.own_and_undone();
         names.retain(|name| name.step() > after);
         if names.is_empty() {
             return Ok(());
@@ -27,7 +27,7 @@ impl OutputFolder {
 
         let folder = self.folder.join(UNDONE);
         let undone = CheckpointFolder::of(&folder);
-        let mut earlier = undone.names()?;
+        let mut earlier = undone.list_by_ledger()?.own_and_undone();
         earlier.pop_if(|furthest| names.last() < Some(furthest));
         for name in earlier {
             undone.delete(&name)?;
@@ -51,7 +51,7 @@ impl OutputFolder {
 
         let undone = CheckpointFolder::of(&folder);
         let mut steps = Vec::new();
-        for name in undone.names().unwrap_or_default() {
+        for name in undone.list_by_ledger().unwrap_or_default().own_and_undone() {
             let depth = if name.step() == wanted {
                 VerifyDepth::Bytes
             } else {
@@ -100,7 +100,7 @@ impl OutputFolder {
         for report in checkpoints {
             own.take_from(&copies, &report.name)?;
         }
-        for name in own.names()? {
+        for name in own.list_by_ledger()?.own_and_undone() {
             if name.step() > after && checkpoints.iter().all(|report| report.name != name) {
                 own.delete(&name)?;
             }

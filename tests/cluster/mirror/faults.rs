@@ -194,7 +194,10 @@ fn a_finished_run_that_has_lost_its_result_says_so_and_repeats_its_last_steps() 
     let mut cluster = finished(&s3);
     let mirror = s3.url("run");
     // A spool leaves out a checkpoint that a newer one overtakes, so this need not be that of step 56.
-    let names = CheckpointFolder::of(&cluster.output()).names().unwrap();
+    let names = CheckpointFolder::of(&cluster.output())
+        .list_by_ledger()
+        .unwrap()
+        .of_any_owner();
     let before_last = names[names.len() - 2].step();
     s3.delete(&format!("run/{LAST_STATE}"));
     damage(&cluster.output().join(LAST_STATE));

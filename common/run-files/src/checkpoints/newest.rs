@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE};
+use m2t_common::records::ownership::Ownership;
 
-use super::{CHECKPOINTS, CheckpointFolder, VerifyDepth};
+use super::{CHECKPOINTS, CheckpointFolder, Listing, VerifyDepth};
 
 /// Returns `path` if it is a checkpoint. For a run, or its folder of checkpoints, returns its newest checkpoint that
 /// verifies, and warns of each newer one. If none does, returns the newest or `path`, and reading that says why.
@@ -26,31 +27,8 @@ pub fn run_of(checkpoint: &Path) -> Option<&Path> {
     siblings.parent().filter(|_| siblings.ends_with(CHECKPOINTS))
 }
 
-/// Returns the checkpoints whose steps are in doubt or were undone.
-pub(crate) fn not_counting(checkpoints: &CheckpointFolder) -> Vec<CheckpointName> {
-    let run = checkpoints.folder().parent();
-    let Some(ledger) = run.and_then(|run| crate::account(run, &mut crate::Warnings::default())) else {
-        return Vec::new();
-    };
-
-    let mut names = checkpoints.names().unwrap_or_default();
-    names.retain(|name| match &ledger.undone {
-        _ if ledger.counts_upto.is_some_and(|last| name.step() > last) => true,
-        Some(undone) => checkpoints
-            .manifest(name)
-            .is_ok_and(|manifest| undone.contains(&manifest)),
-        None => false,
-    });
-    names
-}
-
 fn newest(checkpoints: &CheckpointFolder) -> Option<PathBuf> {
-    let mut names = checkpoints.names().ok()?;
-    for name in not_counting(checkpoints) {
-        warn_passed_over(&checkpoints.path(&name), "its steps are in doubt or were undone");
-        names.retain(|other| *other != name);
-    }
-    remove_foreign(checkpoints, &mut names);
+    let names = usable(checkpoints, checkpoints.list().ok()?);
 
     let mut skipped = Vec::new();
     // A lone checkpoint is the answer in any case, and whoever reads it verifies it.
@@ -71,22 +49,32 @@ fn newest(checkpoints: &CheckpointFolder) -> Option<PathBuf> {
     names.last().map(|name| checkpoints.path(name))
 }
 
-/// Removes nothing if all checkpoints look foreign, because a user may have edited the run's records.
-fn remove_foreign(checkpoints: &CheckpointFolder, names: &mut Vec<CheckpointName>) {
-    let mut foreign = checkpoints.foreign();
-    foreign.retain(|name, _| names.contains(name));
-
-    if foreign.len() < names.len() {
-        names.retain(|name| !foreign.contains_key(name));
-        for (name, reason) in foreign {
-            warn_passed_over(&checkpoints.path(&name), reason);
+/// Returns the run's own checkpoints, and warns of the others. Without any, returns those that look foreign, because a user
+/// may have edited the run's records.
+fn usable(checkpoints: &CheckpointFolder, Listing(all): Listing) -> Vec<CheckpointName> {
+    let has_own = all.iter().any(|listed| listed.ownership == Ownership::Own);
+    let mut names = Vec::new();
+    let mut caveat = None;
+    for listed in all {
+        let path = checkpoints.path(&listed.name);
+        match listed.ownership {
+            Ownership::Own => names.push(listed.name),
+            Ownership::Undone => warn_passed_over(&path, "its steps are in doubt or were undone"),
+            Ownership::Foreign(reason) if has_own => warn_passed_over(&path, &reason.to_string()),
+            Ownership::Foreign(reason) => {
+                names.push(listed.name);
+                caveat = Some((path, reason));
+            }
         }
-    } else if let Some((name, reason)) = foreign.last_key_value() {
+    }
+
+    if let Some((path, reason)) = caveat {
         tracing::warn!(
             "{} may be from another run, because {reason}; it is used, as no checkpoint matches this run",
-            checkpoints.path(name).display()
+            path.display()
         );
     }
+    names
 }
 
 fn warn_passed_over(checkpoint: &Path, reason: &str) {

@@ -41,7 +41,11 @@ impl JournalState {
 
     /// Whether the state of this manifest ever counted.
     pub fn knows(&self, manifest: &Manifest) -> bool {
-        self.past.known.contains(&state_of(manifest))
+        self.knows_state(&state_of(manifest))
+    }
+
+    pub(crate) fn knows_state(&self, state: &State) -> bool {
+        self.past.known.contains(state)
     }
 
     /// Whether the state of this manifest is suspect, or the run computed another one for its step.
@@ -49,7 +53,7 @@ impl JournalState {
         self.rejects_state(&state_of(manifest))
     }
 
-    pub fn rejects_state(&self, state: &State) -> bool {
+    pub(crate) fn rejects_state(&self, state: &State) -> bool {
         let (name, digest) = state;
         let known = &self.past.known;
         let is_another = match self.checkpoints.get(name) {

@@ -92,16 +92,15 @@ impl JournalState {
         earliest.is_some_and(|start| start < step)
     }
 
-    pub fn undone_states(&self) -> Option<UndoneStates> {
+    pub(crate) fn undone_states(&self) -> UndoneStates {
         let counted = self
             .checkpoints
             .values()
             .map(|report| report.state_digest.clone());
-        let has_any = self.has_begun() && self.all_rollbacks().next().is_some();
-        has_any.then(|| UndoneStates {
+        UndoneStates {
             rollbacks: self.all_rollbacks().collect(),
             except: counted.collect(),
-        })
+        }
     }
 
     /// Undoes the steps after `to`, and accepts all others.

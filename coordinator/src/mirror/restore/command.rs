@@ -51,7 +51,12 @@ impl RestoreCommand {
                 "{url} has lost the checkpoint of the run's last step {step}, so {} has only an earlier one; the command that trained the run repeats the missing steps",
                 self.output.display()
             ),
-            Restored::Run if CheckpointFolder::of(&self.output).names()?.is_empty() => {
+            Restored::Run
+                if CheckpointFolder::of(&self.output)
+                    .list()?
+                    .own_and_undone()
+                    .is_empty() =>
+            {
                 tracing::warn!("{url} has no checkpoint, so the restored run begins again at step 0");
                 Ok(())
             }

@@ -95,7 +95,8 @@ impl Repair<'_> {
         let mut names = self.run.copy.snapshot.checkpoints.clone();
         names.retain(|name| !is_dropped(name) && self.has_steps_of(name));
         let mirrored = names.clone();
-        names.extend(checkpoints.names()?);
+        // The folder's records may be damaged, so each checkpoint is compared with the journal below.
+        names.extend(checkpoints.list_by_ledger()?.of_any_owner());
 
         let mut newest = None;
         for name in names {

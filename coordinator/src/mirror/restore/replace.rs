@@ -24,8 +24,9 @@ pub(super) fn replace(run: &MirroredRun<'_>, folder: &FolderRun<'_>) -> anyhow::
 
     let own_records = record_names(output).map_err(failed("read", output))?;
     let own_checkpoints = CheckpointFolder::of(output)
-        .names()
-        .map_err(failed("read", output))?;
+        .list_by_ledger()
+        .map_err(failed("read", output))?
+        .of_any_owner();
     if own_records.is_empty() && own_checkpoints.is_empty() {
         // If the download fails, no new run may begin here by mistake.
         output::replace(&output.join(RESTORING), &[])?;

@@ -129,7 +129,7 @@ impl World<'_> {
 
     fn strike_folder(&mut self, fault: Fault) {
         let checkpoints = CheckpointFolder::of(&self.output);
-        let names = checkpoints.names().unwrap();
+        let names = checkpoints.list_by_ledger().unwrap().of_any_owner();
         let file = self.one_of(&[STATE_FILE, STATE_FILE, MANIFEST_FILE]);
         let of_checkpoints: Vec<_> = names
             .iter()

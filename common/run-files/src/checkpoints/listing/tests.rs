@@ -6,8 +6,8 @@ use m2t_common::protocol::manifest::Origin;
 use m2t_common::protocol::placement::Placement;
 use m2t_common::protocol::report::{CheckpointCost, CheckpointReport};
 use m2t_common::records::journal::JournalRecord;
-use m2t_common::records::ledger::LEDGER_FILE;
-use m2t_common::{Generation, Step};
+use m2t_common::records::ledger::{LEDGER_FILE, RunLedger};
+use m2t_common::{Generation, Recipe, Step};
 
 use super::*;
 use crate::checkpoints::tests::write;
@@ -44,7 +44,7 @@ impl Run {
             ledger,
             recipe: last.recipe,
         };
-        run.put(probe::PROBE, "own");
+        run.put(PROBE, "own");
         run.save();
         run
     }
@@ -120,11 +120,30 @@ fn a_checkpoint_of_other_data_or_another_recipe_is_used_only_by_its_path() {
 #[test]
 fn a_checkpoint_may_be_ahead_of_the_ledger_until_the_run_has_finished() {
     let run = Run::new();
-    run.add(3, |manifest| set_origin(manifest, "before a restore", "cats"));
+    for step in [2, 3] {
+        run.add(step, |manifest| set_origin(manifest, "before a restore", "cats"));
+    }
     assert_eq!(run.newest(), 3);
 
     run.put(SEAL, "");
     assert_eq!(run.newest(), 2);
+}
+
+#[test]
+fn a_later_checkpoint_of_a_twin_run_is_foreign_before_the_run_has_finished() {
+    let run = Run::new();
+    run.add(3, |manifest| set_origin(manifest, "own", "cats"));
+    run.add(4, |manifest| set_origin(manifest, "other", "cats"));
+    assert_eq!(run.newest(), 3);
+}
+
+#[test]
+fn a_run_without_checkpoints_takes_no_recipe_from_a_foreign_one() {
+    let run = Run::new();
+    for step in [1, 2] {
+        run.add(step, |manifest| set_origin(manifest, "other", "dogs"));
+    }
+    assert_eq!(checkpoint_recipe(run.folder.path()), None);
 }
 
 #[test]
@@ -145,7 +164,7 @@ fn the_journal_tells_two_runs_of_one_recipe_apart() {
     assert_eq!(run.newest(), 2);
 
     run.add(2, |manifest| set_origin(manifest, "own", "cats"));
-    assert_eq!(run.newest(), 2, "the run has repeated the step");
+    assert_eq!(run.newest(), 1, "a copy of the folder has the same ID");
 }
 
 #[test]
@@ -156,7 +175,7 @@ fn checkpoints_from_before_an_extension_and_initial_weights_are_the_runs_own() {
     run.ledger.extended.push(Step(2));
     run.save();
 
-    assert_eq!(run.checkpoints.own_names().unwrap().len(), 3);
+    assert_eq!(run.checkpoints.list().unwrap().own().len(), 3);
 }
 
 #[test]
@@ -171,5 +190,5 @@ fn an_edited_or_damaged_record_leaves_the_run_usable() {
     for name in [RECIPE, LEDGER_FILE, SEAL] {
         run.put(name, "{");
     }
-    assert_eq!(run.checkpoints.own_names().unwrap().len(), 2);
+    assert_eq!(run.checkpoints.list().unwrap().own().len(), 2);
 }
