@@ -18,6 +18,7 @@ use m2t_common::records::ledger::RunLedger;
 use m2t_common::{Backoff, Step};
 use m2t_coordinator_core::{Backlog, Effect, Input, JournalRecord, RequestId};
 
+use crate::Savepoint;
 use crate::checkpoints::Checkpoints;
 use crate::driver_handle::{DriverCommand, DriverHandle};
 use crate::journal::Journal;
@@ -36,6 +37,7 @@ pub(crate) enum DiskTask {
     Ledger(Box<RunLedger>),
     /// Pass this command on to the core, with what `undone/` holds after all earlier tasks.
     ResumeFrom(RequestId, Step),
+    ReleaseSavepoint,
 }
 
 pub(crate) struct DiskWriter {
@@ -43,6 +45,8 @@ pub(crate) struct DiskWriter {
     output: OutputFolder,
     checkpoints: Checkpoints,
     mirror: Option<Arc<Feed>>,
+    /// While it is open, the mirror gets nothing.
+    pub(crate) savepoint: Savepoint,
     driver: DriverHandle,
     /// Records that are not durable yet.
     records: Vec<JournalRecord>,
@@ -85,6 +89,7 @@ impl DiskWriter {
             checkpoints: Checkpoints::of(&output.folder),
             output,
             mirror,
+            savepoint: Savepoint::default(),
             driver,
             records: Vec::new(),
             n_durable: 0,
@@ -131,6 +136,7 @@ impl DiskWriter {
         for task in tasks {
             match task {
                 DiskTask::Effect(effect) => self.accept(effect),
+                DiskTask::ReleaseSavepoint => self.savepoint.release(),
                 DiskTask::Ledger(ledger) => self.output.ledger = Some(*ledger),
                 DiskTask::ResumeFrom(request, step) => {
                     let command = OperatorCommand::ResumeFrom(step);
@@ -226,6 +232,8 @@ impl DiskWriter {
         let journal = self.write_records();
         let output = self.output.write().map_err(anyhow::Error::from);
         if let Err(error) = journal.and(output).and_then(|()| self.write_digests()) {
+            // The disk may need their room.
+            self.savepoint.release();
             if let Some(mirror) = &self.mirror {
                 mirror.release_checkpoint();
             }
@@ -252,6 +260,7 @@ impl DiskWriter {
 
         if let Some(mirror) = &self.mirror
             && !self.is_restoring
+            && !self.savepoint.is_open()
         {
             mirror.settle(self.awaited());
         }

@@ -27,6 +27,7 @@ use crate::driver_handle::{DriverCommand, DriverHandle, Outbox};
 use crate::init;
 use crate::mirror::Feed;
 use crate::open::OpenedRun;
+use crate::probation::Probation;
 use crate::run_history::RunHistory;
 
 /// Commands handled before the clock is read again, so that a flood of messages cannot delay timeouts.
@@ -44,6 +45,8 @@ pub(crate) struct Driver {
     clock: Clock,
     disk: std::sync::mpsc::Sender<DiskTask>,
     history: RunHistory,
+    /// `None` once the start is accepted.
+    probation: Option<Probation>,
     outboxes: BTreeMap<StreamId, Outbox>,
     answers: BTreeMap<RequestId, oneshot::Sender<CommandReply>>,
     next_ticket: u64,
@@ -80,11 +83,19 @@ impl Driver {
         set_context("generation", now.generation.0);
         set_context("step", now.progress.map_or(0, |progress| progress.step.0));
 
+        // A mirror waits until the start is accepted. Unless the run gets another length, repairing the mirror matters more.
+        if mirror.is_some() && !opened.is_extension && !opened.core.may_refuse_deadline() {
+            opened.savepoint.release();
+        }
+        let mut disk = DiskWriter::new(opened.journal, opened.output, mirror, handle.clone());
+        disk.savepoint = opened.savepoint;
+
         let mut driver = Self {
             core: opened.core,
             settings: opened.settings,
             clock: Clock::start(),
-            disk: DiskWriter::new(opened.journal, opened.output, mirror, handle.clone()).start()?,
+            probation: disk.savepoint.is_open().then(Probation::default),
+            disk: disk.start()?,
             history: opened.history,
             outboxes: BTreeMap::new(),
             answers: BTreeMap::new(),
@@ -258,6 +269,13 @@ impl Driver {
     }
 
     fn execute(&mut self, effect: Effect) {
+        if let Some(probation) = &mut self.probation
+            && probation.ends_with(&effect, &self.core)
+        {
+            self.probation = None;
+            self.write(DiskTask::ReleaseSavepoint);
+        }
+
         self.history.observe(&effect);
         log(&effect);
         match effect {

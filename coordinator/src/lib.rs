@@ -32,7 +32,9 @@ mod mirror;
 mod open;
 mod output;
 mod page;
+mod probation;
 mod run_history;
+mod savepoint;
 mod security;
 mod served_run;
 mod server;
@@ -47,6 +49,7 @@ pub use args::{Args, Command, PageAddress};
 pub use listeners::Listeners;
 pub use mirror::RestoreCommand;
 pub use open::{Ending, OpenedRun, PreparedRun, UndecidedRun, open, prepare};
+pub use savepoint::Savepoint;
 pub use security::{TlsArgs, TokenCommand};
 pub use server::serve;
 

@@ -7,7 +7,7 @@ use anyhow::Context;
 use clap::{CommandFactory, Parser};
 use m2t_common::UsageError;
 use m2t_common::protocol::machine::RunOutcome;
-use m2t_coordinator::{Args, Command, Listeners, PreparedRun};
+use m2t_coordinator::{Args, Command, Listeners, PreparedRun, Savepoint};
 use m2t_program::log::Audience;
 use tokio::sync::mpsc;
 
@@ -28,7 +28,8 @@ fn main() -> ExitCode {
     let Cli { args } = m2t_program::describe::parse(std::env::args_os(), m2t_common::recipe::key_of_option);
     m2t_program::log::start(PROGRAM, args.log, Audience::Person);
 
-    let outcome = run(&args).unwrap_or_else(|error| {
+    let savepoint = Savepoint::default();
+    let outcome = run(&args, &savepoint).unwrap_or_else(|error| {
         m2t_program::log::log_exit_reason(PROGRAM, &format!("{error:#}"));
         if error.is::<UsageError>() {
             RunOutcome::Refused
@@ -36,10 +37,14 @@ fn main() -> ExitCode {
             RunOutcome::Failed
         }
     });
+
+    if matches!(outcome, RunOutcome::Refused | RunOutcome::Stopped) {
+        savepoint.restore();
+    }
     ExitCode::from(outcome.exit_code())
 }
 
-fn run(args: &Args) -> anyhow::Result<RunOutcome> {
+fn run(args: &Args, savepoint: &Savepoint) -> anyhow::Result<RunOutcome> {
     if let Some(command) = &args.command {
         match command {
             Command::Token(token) => token.run(&mut m2t_program::log::Results)?,
@@ -51,7 +56,7 @@ fn run(args: &Args) -> anyhow::Result<RunOutcome> {
     m2t_system::follow_parent()?;
     raise_limit();
 
-    let prepared = match m2t_coordinator::prepare(args)? {
+    let prepared = match m2t_coordinator::prepare(args, Some(savepoint))? {
         PreparedRun::Opened(opened) if let Some(message) = opened.finished_message() => {
             opened.close()?;
             let _ = writeln!(m2t_program::log::Results, "{message}");

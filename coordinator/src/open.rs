@@ -30,7 +30,7 @@ use crate::mirror::{self, Mirror, Store};
 use crate::output::{self, LockedFolder, OutputFolder};
 use crate::run_history::RunHistory;
 use crate::security::{self, Security};
-use crate::{Args, init};
+use crate::{Args, Savepoint, init};
 pub use messages::Ending;
 use messages::Greeting;
 use recipe::{Decision, RecipeOrigin};
@@ -76,6 +76,9 @@ pub struct OpenedRun {
     pub(crate) history: RunHistory,
     pub(crate) security: Option<Arc<Security>>,
     pub(crate) mirror: Option<Mirror>,
+    pub(crate) savepoint: Savepoint,
+    /// Whether this start has extended a finished run.
+    pub(crate) is_extension: bool,
     pub(crate) is_service: bool,
     /// Whether the recipe is ImageNet's only because `--world` named no other.
     pub(crate) assumes_imagenet: bool,
@@ -83,24 +86,31 @@ pub struct OpenedRun {
     pub(crate) handed_over: Vec<DriverCommand>,
 }
 
-/// Prepares a new run, or one to be continued. Fails with [`UsageError`] if the input cannot be used.
-pub fn prepare(args: &Args) -> anyhow::Result<PreparedRun> {
+/// Prepares a new run, or one to be continued, which it first stores in `savepoint`. Fails with [`UsageError`] if the input
+/// cannot be used.
+pub fn prepare(args: &Args, savepoint: Option<&Savepoint>) -> anyhow::Result<PreparedRun> {
     let store = args.mirror.as_deref().map(mirror::bucket).transpose()?;
-    prepare_with(args, store)
+    prepare_with(args, store, savepoint)
 }
 
 /// Like [`prepare`], for a run whose recipe needs no survey.
 pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
-    prepare(args)?.opened()
+    prepare(args, None)?.opened()
 }
 
 /// `store` is that of the mirror.
-pub(crate) fn prepare_with(args: &Args, store: Option<Arc<dyn Store>>) -> anyhow::Result<PreparedRun> {
+pub(crate) fn prepare_with(
+    args: &Args,
+    store: Option<Arc<dyn Store>>,
+    savepoint: Option<&Savepoint>,
+) -> anyhow::Result<PreparedRun> {
     let origin = RecipeOrigin::of(args)?;
     let output_folder = absolute(
         "--output",
         args.output.as_ref().unwrap_or(&origin.usual_output(args)),
     )?;
+    let state = args.state_of(&output_folder);
+    security::refuse_state_of_another_user(&state)?;
 
     // The rest reads the folder, which the mirror may have to fill first.
     let (locked, mirror) = open_mirror(args, store, &output_folder, origin.provisional())?.unzip();
@@ -125,7 +135,15 @@ pub(crate) fn prepare_with(args: &Args, store: Option<Arc<dyn Store>>) -> anyhow
         },
     };
     Ok(match decision {
-        Decision::Made(setup) => PreparedRun::Opened(Box::new(site.open(args, *setup)?)),
+        Decision::Made(setup) => {
+            if let Some(savepoint) = savepoint {
+                savepoint.take(&site.folder, &state)?;
+            }
+            PreparedRun::from(OpenedRun {
+                savepoint: savepoint.cloned().unwrap_or_default(),
+                ..site.open(args, *setup)?
+            })
+        }
         Decision::AwaitsWorkers(undecided) => PreparedRun::Undecided(Box::new(UndecidedRun {
             args: args.clone(),
             undecided: *undecided,
@@ -272,9 +290,6 @@ fn resume_or_begin(
     let is_elsewhere = |folder| std::fs::canonicalize(&default).ok() != std::fs::canonicalize(folder).ok();
     let credentials = args.credentials.as_ref().unwrap_or(&state);
     let security = open_security(args, &output.folder, &settings.probe)?;
-    if security.is_none() || is_elsewhere(credentials) {
-        security::remove_tokens(&default);
-    }
 
     let (mut journal, mut records) = open_journal(&state, &output.folder, mirror.as_ref())?;
     let checkpoints = Checkpoints::of(&output.folder);
@@ -325,6 +340,10 @@ fn resume_or_begin(
     disk.evaluations = output.evaluations.all(|line| serde_json::from_str(line).ok())?;
     disk.measures = MetricsLine::measure_history(&output.folder, &settings.recipe)?;
 
+    if security.is_none() || is_elsewhere(credentials) {
+        security::remove_tokens(&default);
+    }
+
     // The files of a finished run stay as they were sealed.
     if core.finished().is_none() {
         output.remove_seal()?;
@@ -351,6 +370,8 @@ fn resume_or_begin(
         output,
         security,
         mirror,
+        savepoint: Savepoint::default(),
+        is_extension: args.extend && !reopening.is_empty(),
         is_service: args.service,
         assumes_imagenet: args.experiment.is_none(),
         handed_over: Vec::new(),

@@ -10,6 +10,7 @@ mod undone;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use m2t_common::recipe::LedgerDetail;
 use m2t_common::records::coordinator_file::{COORDINATOR_FILE, CoordinatorFile};
@@ -43,7 +44,7 @@ pub(crate) struct OutputFolder {
     /// The newest ledger, unless it is written.
     pub(crate) ledger: Option<RunLedger>,
     /// Holds the lock on the folder. The kernel releases it when the process ends, however it ends.
-    _lock: File,
+    _lock: Arc<File>,
 }
 
 impl OutputFolder {

@@ -37,7 +37,7 @@ use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
 use tokio_rustls::TlsAcceptor;
 
 pub use cli::{TlsArgs, TokenCommand};
-pub(crate) use folder::remove_tokens;
+pub(crate) use folder::{refuse_state_of_another_user, remove_tokens};
 
 use folder::SecurityFolder;
 use identity::ServerIdentity;

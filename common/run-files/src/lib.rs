@@ -38,7 +38,7 @@ use m2t_common::UsageError;
 use m2t_common::records::ledger::{LEDGER_FILE, RunLedger};
 
 pub use clock::StepClock;
-pub use data_location::DataLocation;
+pub use data_location::{DATA_LOCATION, DataLocation};
 pub use evaluations::{EVALUATIONS, evaluations, kind, kind_in_run};
 pub use events::{EVENTS, EventSummary, LoggedEvent, Severity};
 pub use init::{INIT, InitRecord, imported_weights};

@@ -130,6 +130,13 @@ impl Core {
         }
     }
 
+    /// Whether the deadline of the coordinator's options is new, and has not passed its check.
+    pub fn may_refuse_deadline(&self) -> bool {
+        let is_unchecked = matches!(self.budget.news, Some(NewDeadline::Option { .. }));
+        // It is new to the journal before the first input, and again once it is refused.
+        is_unchecked || new_deadline(&self.journal, self.settings.deadline.as_ref()).is_some()
+    }
+
     pub(crate) fn validate_deadline(&self, within: Duration) -> Result<CommandAccepted, CommandRefused> {
         let step_seconds = self.budget.step_seconds;
         let step_seconds = step_seconds.or(self.progress.speed.seconds_per_step());

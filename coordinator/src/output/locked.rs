@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use m2t_common::{UsageError, refuse, usage};
@@ -17,7 +18,7 @@ pub(crate) struct LockedFolder {
     pub(crate) probe: String,
     /// Equal in two processes only if the first has ended. A copy of the folder has another one.
     pub(crate) lock_id: String,
-    pub(super) lock: File,
+    pub(crate) lock: Arc<File>,
 }
 
 impl LockedFolder {
@@ -50,7 +51,7 @@ impl LockedFolder {
             path: folder.to_owned(),
             probe: provide_probe(folder).map_err(UsageError::of)?,
             lock_id: lock_id.unwrap_or_else(|| unique_text(folder)),
-            lock,
+            lock: Arc::new(lock),
         })
     }
 

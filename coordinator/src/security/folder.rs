@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
@@ -46,6 +46,22 @@ impl SecurityFolder {
     pub(super) fn token(&self, role: Role) -> Result<Option<Token>, UsageError> {
         Ok(read(&self.token_file(role))?.and_then(|text| text.parse().ok()))
     }
+}
+
+/// Refuses a folder of journal and tokens that is closed to this user, and says how to continue its run.
+pub(crate) fn refuse_state_of_another_user(state: &Path) -> Result<(), UsageError> {
+    let is_closed = fs::read_dir(state).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
+    let own = rustix::process::geteuid().as_raw();
+    let is_of_another = state.metadata().is_ok_and(|found| found.uid() != own);
+    if !is_closed || !is_of_another {
+        return Ok(());
+    }
+
+    let shown = state.to_string_lossy();
+    let typed = shlex::try_quote(shown.trim_end_matches('/')).map_err(UsageError::of)?;
+    Err(usage!(
+        "{shown} belongs to another user, whose tokens are private; once the run is stopped, run mv {typed} {typed}-before-{own} and repeat the command"
+    ))
 }
 
 /// Removes tokens that an earlier start left in `state`. Programs that know the run by its output folder would use them.

@@ -54,7 +54,7 @@ pub(crate) fn args(output: &Path, more: &[&str]) -> Args {
 
 pub(crate) async fn start(output: &Path) -> Running {
     let args = args(output, &["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
-    let opened = prepare(&args).unwrap();
+    let opened = prepare(&args, None).unwrap();
     let listeners = Listeners::bind(&args).await.unwrap();
     let address = listeners.grpc.local_addr().unwrap();
     let page = listeners.page.as_ref().unwrap().local_addr().unwrap();

@@ -184,17 +184,18 @@ impl<'a> World<'a> {
         let connection = self.bucket.connect();
         connection.set(trouble.unwrap_or(Trouble::None));
         let store = trouble.map(|_| Arc::clone(&connection) as Arc<dyn Store>);
-        let opened = prepare_with(&Args::parse_from(line.split_whitespace()), store).and_then(|prepared| {
-            let opened = prepared.opened()?;
-            if let Some(digest) = opened.core.finished().map(|(_, digest)| digest.to_owned()) {
-                opened.close()?;
-                return Ok(Opened::Finished { digest });
-            }
-            let machine = Machine::new(data, self.story.len() as u64);
-            Ok(Opened::Running(Box::new(Coordinator::new(
-                opened, connection, machine,
-            ))))
-        });
+        let opened =
+            prepare_with(&Args::parse_from(line.split_whitespace()), store, None).and_then(|prepared| {
+                let opened = prepared.opened()?;
+                if let Some(digest) = opened.core.finished().map(|(_, digest)| digest.to_owned()) {
+                    opened.close()?;
+                    return Ok(Opened::Finished { digest });
+                }
+                let machine = Machine::new(data, self.story.len() as u64);
+                Ok(Opened::Running(Box::new(Coordinator::new(
+                    opened, connection, machine,
+                ))))
+            });
         let opened = opened.unwrap_or_else(Opened::Failed);
         self.story.push(match &opened {
             Opened::Running(coordinator) => format!("start from {:?}", coordinator.newest_checkpoint()),
