@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use itertools::Itertools;
 use m2t_common::protocol::report::LoaderStage;
+use m2t_common::protocol::risk::WorkAtRisk;
 use m2t_common::protocol::status::{
     DeviceStatus, MachineActivity, MachineStatus, MirrorStatus, PhaseName, RunEvent, RunProgress, Status,
     VerificationStatus,
@@ -139,6 +140,7 @@ fn facts(status: &Status) -> Vec<(&'static str, String)> {
         [name].into_iter().chain(checkpoint.cost.describe()).join("  ")
     });
     rows.push(("checkpoint", checkpoint.unwrap_or("none yet".to_owned())));
+    rows.extend(status.at_risk.iter().flat_map(at_risk));
     rows.extend(status.mirror.iter().map(|state| ("mirror", mirror(state))));
     if let Some(checks) = &status.verification {
         rows.push(("verified", verification(checks)));
@@ -221,6 +223,22 @@ fn comparison(status: &Status) -> Vec<(&'static str, String)> {
         }
     }
     rows
+}
+
+/// Returns no row while a second machine has the state.
+fn at_risk(work: &WorkAtRisk) -> Vec<(&'static str, String)> {
+    let reason = match work.only_machine {
+        _ if work.is_replicated => return Vec::new(),
+        Some(_) => "no second machine has the state or verifies steps",
+        None => "no second machine has the local teacher statistics",
+    };
+
+    let amount = format!(
+        "{} since the last checkpoint, about {}",
+        counted(work.steps, "step"),
+        span(work.duration)
+    );
+    vec![("at risk", amount), ("", reason.to_owned())]
 }
 
 fn mirror(mirror: &MirrorStatus) -> String {

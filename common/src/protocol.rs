@@ -13,6 +13,7 @@ pub mod operator_command;
 pub mod pace;
 pub mod placement;
 pub mod report;
+pub mod risk;
 pub mod sample_features;
 pub mod sockets;
 pub mod status;

@@ -109,6 +109,7 @@ fn to_trainer() -> Vec<ToTrainer> {
             stop_request: StopRequest::Continue,
             is_start_evaluated: false,
             n_mismatches: 0,
+            is_left_alone: false,
             stretches: Vec::new(),
             generation,
             device: device(0),

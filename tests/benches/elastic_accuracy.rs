@@ -140,6 +140,7 @@ fn ledger(recipe: &Recipe, n_steps: u64, machines: &[u32]) -> Result<Ledger> {
         batch_per_rank,
         largest_slice: Some(Planner::largest_slice_for(batch_per_rank)),
         min_devices: 1,
+        needs_second_machine: false,
         source: None,
         slowdowns: &Slowdowns::default(),
         homes: &PreferredRanks::new(),

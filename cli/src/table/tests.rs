@@ -53,6 +53,7 @@ pub(crate) fn status() -> Status {
         speed_share: None,
         is_elastic: false,
         elastic_gain: None,
+        at_risk: None,
         deadline: None,
         ends_at: None,
         goodput: None,

@@ -5,7 +5,7 @@ use std::path::Path;
 use m2t_common::counted;
 use m2t_common::recipe::TrainingPlan;
 use m2t_common::recipe::presets::DEFAULT_FILE;
-use m2t_decision::optimizer;
+use m2t_decision::{checkpoints, optimizer};
 use m2t_program::log::write_stderr;
 use m2t_program::rows::Row;
 
@@ -66,6 +66,7 @@ pub(super) fn brief(invocation: &Invocation<'_>, decision: &Decision, plan: &Tra
         };
         rows.push(("length", format!("{steps} of {} images", recipe.global_batch())));
         rows.push(("optimizer", optimizer(recipe)));
+        rows.push(("saves", checkpoints(recipe)));
         rows.push(("output", invocation.output.display().to_string()));
     }
 

@@ -22,7 +22,7 @@ use m2t_system::TimeBudget;
 use m2t_trainer_client::{Trainer, given_teacher, weights_source};
 use serde::{Deserialize, Serialize};
 
-pub use overview::{Observations, Overview, optimizer};
+pub use overview::{Observations, Overview, checkpoints, optimizer};
 pub use stored::{StoredRun, automatic_file, usual_name};
 
 /// A request whose keys are valid, with all that is known of its run apart from data and devices.

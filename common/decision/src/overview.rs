@@ -68,6 +68,7 @@ impl Overview {
             ("views", views(recipe)),
             ("optimizer", rates(recipe, plan)),
             ("metric", judges(situation, recipe, seen.labels)),
+            ("saves", checkpoints(recipe)),
         ]);
         rows.extend(checks(situation, recipe).map(|text| ("checks", text)));
         rows.extend(outlook(situation, recipe, plan).map(|text| ("outlook", text)));
@@ -114,6 +115,19 @@ pub fn optimizer(recipe: &Recipe) -> String {
         OptimizerKind::AdamW => "AdamW",
     };
     format!("{name}, peak learning rate {}", peak_rate(recipe))
+}
+
+/// Says when checkpoints are due.
+pub fn checkpoints(recipe: &Recipe) -> String {
+    let run = &recipe.run;
+    let mut text = "a checkpoint after each epoch".to_owned();
+    if run.checkpoint_every > 0 {
+        text += &format!(", every {}", counted(run.checkpoint_every, "step"));
+    }
+    if !run.checkpoint_interval.is_zero() {
+        text += &format!(", and at least every {}", span(run.checkpoint_interval));
+    }
+    text
 }
 
 /// AdamW's rates need more decimals than SGD's.

@@ -274,6 +274,8 @@ pub struct GroupSpec {
     pub is_start_evaluated: bool,
     /// Steps of the run that failed their check. Features that were cached before the last one may be wrong.
     pub n_mismatches: u64,
+    /// Whether placement by speed has left the group on one machine, so that it writes more checkpoints.
+    pub is_left_alone: bool,
     /// How the schedule was fitted to deadlines, oldest first.
     pub stretches: Vec<Stretch>,
     /// `None` until the first device has created it.

@@ -51,6 +51,18 @@ impl DevicePlacement {
 }
 
 impl Placement {
+    /// Returns the machine that has all devices, if there is one.
+    pub fn only_machine(&self) -> Option<&MachineName> {
+        let first = &self.first()?.machine;
+        // From the end, because the devices of a machine are neighbours.
+        let is_only = self
+            .devices
+            .iter()
+            .rev()
+            .all(|placed| placed.device.machine == *first);
+        is_only.then_some(first)
+    }
+
     /// Places `world` whole ranks on equally fast devices.
     pub fn place(world: u32, devices: &[DeviceId], homes: &PreferredRanks) -> Option<Self> {
         let planner = Planner {
@@ -58,6 +70,7 @@ impl Placement {
             batch_per_rank: 1,
             largest_slice: None,
             min_devices: 1,
+            needs_second_machine: false,
             source: None,
             slowdowns: &Slowdowns::default(),
             homes,

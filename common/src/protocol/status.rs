@@ -84,6 +84,9 @@ pub struct Status {
     pub progress: Option<RunProgress>,
     /// The newest complete checkpoint.
     pub checkpoint: Option<CheckpointReport>,
+    /// The work since that checkpoint; absent without a group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at_risk: Option<crate::protocol::risk::WorkAtRisk>,
     /// How far the copy in a bucket is; absent without `--mirror`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror: Option<MirrorStatus>,

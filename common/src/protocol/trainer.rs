@@ -137,6 +137,9 @@ pub struct GenerationConfig {
     /// Steps of the run that failed their check. Features that were cached before the last one may be wrong.
     #[serde(default)]
     pub n_mismatches: u64,
+    /// Whether placement by speed has left the group on one machine, so that it writes more checkpoints.
+    #[serde(default)]
+    pub is_left_alone: bool,
     /// How the schedule was fitted to deadlines, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stretches: Vec<Stretch>,

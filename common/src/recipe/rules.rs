@@ -5,6 +5,7 @@
 
 mod batch;
 mod budget;
+mod checkpoints;
 mod devices;
 mod evaluation;
 mod images;
@@ -33,4 +34,5 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     rates::apply(draft);
     views::apply(draft);
     evaluation::apply(draft);
+    checkpoints::apply(draft);
 }

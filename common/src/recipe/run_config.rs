@@ -69,6 +69,9 @@ pub const MAX_SKIPPED_STEPS: u32 = 10;
 pub struct RunConfig {
     /// Steps between checkpoints within an epoch; 0: only at the end of each epoch.
     pub checkpoint_every: u64,
+    /// Longest time between checkpoints; 0 for no limit.
+    #[serde(with = "duration")]
+    pub checkpoint_interval: Duration,
     /// Number of checkpoints to keep; at least 1.
     pub keep_checkpoints: u32,
     /// Decoding threads of each trainer.

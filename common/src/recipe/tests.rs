@@ -133,6 +133,7 @@ fn a_manifest_from_before_some_keys_of_the_run_means_the_defaults() {
         "read_timeout",
         "evaluate",
         "knn_k",
+        "checkpoint_interval",
         "data_wait",
         "deterministic",
         "on_not_finite",

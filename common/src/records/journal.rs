@@ -53,6 +53,8 @@ pub struct JournalState {
     pub skipped: BTreeSet<Step>,
     pub preferred_ranks: PreferredRanks,
     pub slowdowns: Slowdowns,
+    /// Whether the newest generation was placed by speed on one machine, although the run has had others.
+    pub is_left_alone: bool,
     pub is_elastic: bool,
     pub deadline: Option<Deadline>,
     /// Those of the steps that count and of the newest generation, oldest first.
@@ -258,6 +260,10 @@ impl JournalState {
         // A journal that was rebuilt from the ledger has no other sign of it.
         self.is_elastic |= placement.is_elastic();
         self.writers.is_to_be_replaced = false;
+
+        let has_had_other = |only| self.last_placed.keys().any(|device| &device.machine != only);
+        self.is_left_alone =
+            !self.slowdowns.0.is_empty() && placement.only_machine().is_some_and(has_had_other);
 
         // The new generation repeats the steps after its start.
         self.forget_steps_after(start);

@@ -49,6 +49,7 @@ struct Situation {
     n_changes: u64,
     n_available: usize,
     is_elastic: bool,
+    needs_second_machine: bool,
 }
 
 impl Core {
@@ -64,6 +65,8 @@ impl Core {
             min_devices: n_to_write
                 .max(self.settings.min_devices as usize)
                 .max(self.regroup.unequal_gpus.n_chosen),
+            needs_second_machine: self.keeps_state_in_memory()
+                && self.risk.needs_second_machine(self.out.now),
             source: None,
             slowdowns: &self.journal.slowdowns,
             homes: &self.journal.preferred_ranks,
@@ -125,6 +128,7 @@ impl Core {
             n_changes: self.members.n_changes(),
             n_available: self.n_available(),
             is_elastic: self.journal.is_elastic,
+            needs_second_machine: self.planner().needs_second_machine,
         };
         if let Some((known, reason)) = self.balance.known
             && known == situation
@@ -133,7 +137,11 @@ impl Core {
         }
 
         let planned = self.replan(self.planner())?;
-        let reason = if planned.devices.len() > group.members.len() {
+        let is_safer =
+            situation.needs_second_machine && self.journal.is_left_alone && planned.only_machine().is_none();
+        let reason = if is_safer {
+            Some(DrainReason::Replicate)
+        } else if planned.devices.len() > group.members.len() {
             Some(DrainReason::Grow)
         } else {
             let is_faster = self.gain(&planned, &self.journal.slowdowns) >= CLEAR_GAIN;

@@ -25,6 +25,7 @@ pub(crate) struct LiveGroup {
     start_digest: Option<String>,
     is_start_evaluated: bool,
     n_mismatches: u64,
+    is_left_alone: bool,
     stretches: Vec<Stretch>,
     /// `None` until the first device reports it.
     pub(crate) rendezvous: Option<Rendezvous>,
@@ -136,6 +137,7 @@ impl LiveGroup {
             start_digest,
             is_start_evaluated,
             n_mismatches: journal.checks.n_faults(),
+            is_left_alone: journal.is_left_alone,
             stretches: journal.stretches.clone(),
             rendezvous: None,
             final_digest: None,
@@ -200,6 +202,7 @@ impl LiveGroup {
             start_digest: self.start_digest.clone(),
             is_start_evaluated: self.is_start_evaluated,
             n_mismatches: self.n_mismatches,
+            is_left_alone: self.is_left_alone,
             stretches: self.stretches.clone(),
             rendezvous: self.rendezvous.clone(),
             stop_request,

@@ -93,6 +93,7 @@ mod reason;
 mod regroup;
 mod regroup_timing;
 mod resume;
+mod risk;
 mod rollback;
 mod roster;
 mod samples;
@@ -147,6 +148,7 @@ use output::Output;
 use phase::Phase;
 use progress::Progress;
 use regroup::Regroup;
+use risk::Risk;
 use rollback::RollbackStage;
 use roster::RollCall;
 use samples::PendingSamples;
@@ -173,6 +175,7 @@ pub struct Core {
     regroup: Regroup,
     rollback: RollbackStage,
     balance: Balance,
+    risk: Risk,
     budget: TimeBudget,
     goodput: GoodputCounter,
     links: Links,
@@ -213,6 +216,7 @@ impl Core {
             regroup: Regroup::default(),
             rollback: RollbackStage::Idle,
             balance: Balance::default(),
+            risk: Risk::new(settings.recipe.most_state_bytes()),
             budget: TimeBudget::default(),
             goodput: GoodputCounter::default(),
             links: Links::default(),
@@ -323,6 +327,7 @@ impl Core {
 
         if self.phase.name() == PhaseName::Training {
             self.settle_data();
+            self.settle_risk();
             self.settle_speeds();
             self.settle_time_budget();
             self.settle_training();

@@ -175,6 +175,15 @@ impl StepDurations {
         (n_steps > 0).then(|| total / n_steps as f64)
     }
 
+    /// Returns the median duration, which no stall or evaluation changes; 0 before the first step.
+    pub(crate) fn typical(&self) -> Duration {
+        let mut all = Vec::from_iter(self.recent.iter().map(|step| step.whole));
+        all.sort_unstable();
+        all.get(all.len().saturating_sub(1) / 2)
+            .copied()
+            .unwrap_or_default()
+    }
+
     /// Returns the longest duration without the wait for data; `None` until enough steps are measured.
     pub(crate) fn longest_of_enough(&self) -> Option<Duration> {
         const ENOUGH: usize = 5;

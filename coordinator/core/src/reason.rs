@@ -207,6 +207,8 @@ pub enum DrainReason {
     Grow,
     #[error("another split of the batch suits the devices better")]
     Rebalance,
+    #[error("checkpoints are too slow to leave the state on one machine")]
+    Replicate,
     #[error("the deadline calls for another length of the run")]
     Retime,
     #[error("the last step is done")]

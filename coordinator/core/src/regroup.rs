@@ -165,7 +165,12 @@ impl Core {
         });
 
         // A group that is only placed again has lost nothing that could be replaced.
-        let planned = [DrainReason::Grow, DrainReason::Rebalance, DrainReason::Retime];
+        let planned = [
+            DrainReason::Grow,
+            DrainReason::Rebalance,
+            DrainReason::Replicate,
+            DrainReason::Retime,
+        ];
         let is_planned = planned.into_iter().any(|why| self.phase.drains_for(why));
         let replace_wait = if is_planned && matches!(cause, EndCause::Drained { .. }) {
             Duration::ZERO

@@ -56,6 +56,7 @@ impl Core {
             progress,
             traffic: self.traffic(),
             checkpoint: self.journal.newest_checkpoint().cloned(),
+            at_risk: self.work_at_risk(),
             mirror: None,
             verification: self.verification_status(),
             mismatches: self.mismatches(N_SHOWN_MISMATCHES),

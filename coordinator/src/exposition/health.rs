@@ -70,6 +70,20 @@ fn lost_machines(text: &mut MetricsText, status: &Status) {
 
     let help = "Estimated speed as a share of that with all attached and lost devices.";
     text.gauge("m2t_speed_ratio", help, status.speed_share);
+
+    let at_risk = status.at_risk.as_ref();
+    let help = "Estimated time to repeat the steps since the newest checkpoint.";
+    text.gauge(
+        "m2t_unsaved_work_seconds",
+        help,
+        at_risk.map(|work| work.duration.as_secs_f64()),
+    );
+    let help = "1 if those steps survive the loss of any one machine, else 0.";
+    text.gauge(
+        "m2t_state_replicated",
+        help,
+        at_risk.map(|work| f64::from(work.is_replicated)),
+    );
 }
 
 fn shares(text: &mut MetricsText, status: &Status) {

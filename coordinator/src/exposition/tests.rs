@@ -85,6 +85,12 @@ fn status() -> Status {
         speed_share: None,
         is_elastic: false,
         elastic_gain: Some(1.5),
+        at_risk: Some(m2t_common::protocol::risk::WorkAtRisk {
+            steps: 7,
+            duration: Duration::from_secs(3),
+            is_replicated: true,
+            only_machine: None,
+        }),
         deadline: Some(Timestamp(1_790_000_900_000)),
         ends_at: Some(Timestamp(1_790_000_880_000)),
         traffic: Some(m2t_common::protocol::pace::Traffic {
@@ -163,6 +169,8 @@ fn a_run_in_training_is_told_in_base_units() {
         "m2t_devices_with_ranks 2",
         "m2t_elastic 0",
         "m2t_elastic_gain_ratio 1.5",
+        "m2t_unsaved_work_seconds 3",
+        "m2t_state_replicated 1",
         "m2t_machine_batch_ratio{machine=\"a\"} 1",
         "m2t_machine_batch_ratio{machine=\"b\"} 0",
         "m2t_goodput_ratio 0.9",

@@ -130,6 +130,7 @@ message!(
         start_digest,
         is_start_evaluated,
         n_mismatches,
+        is_left_alone,
         stretches,
         start_from
     }

@@ -11,6 +11,7 @@ use m2t_common::protocol::report::{
     CheckpointCost, CheckpointReport, DeviceEvent, Exchange, LoaderStage, LossScaling, RankSamples,
     Rendezvous, ReplacedFile, StepReport, TeacherPass,
 };
+use m2t_common::protocol::risk::WorkAtRisk;
 use m2t_common::protocol::status::{
     DeviceStatus, LostMachine, MachineActivity, MachineStatus, MirrorStatus, PauseCause, PhaseName, RunEvent,
     RunProgress, Status, VerificationStatus,
@@ -280,7 +281,7 @@ message!(Status = RunStatus {
     experiment, phase, reason, generation, world, batch_per_rank, min_devices, waits, machines, progress, checkpoint,
     events, evaluations, name, measures, verdicts, paused_by, is_evaluating, mirror, comparison, teacher_pass,
     closeness, evaluated_share, verification, mismatches, lost_machines, speed_share, is_elastic, elastic_gain, goodput,
-    traffic;
+    traffic, at_risk;
     at = at_unix_ms, deadline = deadline_unix_ms, ends_at = ends_at_unix_ms
 });
 
@@ -301,6 +302,15 @@ message!(
         wait_share,
         setting,
         one_machine_gain
+    }
+);
+
+message!(
+    WorkAtRisk = WorkAtRisk {
+        steps,
+        duration,
+        is_replicated,
+        only_machine
     }
 );
 

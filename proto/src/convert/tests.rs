@@ -322,6 +322,7 @@ fn group() -> GroupSpec {
         start_digest: Some("digest".to_owned()),
         is_start_evaluated: true,
         n_mismatches: 2,
+        is_left_alone: true,
         stretches: vec![m2t_common::recipe::schedule::Stretch {
             from: Step(2),
             last: Step(90),
@@ -449,6 +450,12 @@ fn status(phase: PhaseName) -> Status {
         speed_share: Some(0.5),
         is_elastic: true,
         elastic_gain: Some(1.5),
+        at_risk: Some(m2t_common::protocol::risk::WorkAtRisk {
+            steps: 43,
+            duration: Duration::from_secs(12),
+            is_replicated: false,
+            only_machine: "a".parse().ok(),
+        }),
         deadline: Some(Timestamp(1_790_000_900_000)),
         ends_at: Some(Timestamp(1_790_000_880_000)),
         traffic: Some(m2t_common::protocol::pace::Traffic {

@@ -264,6 +264,7 @@ fn to_machine() -> Vec<ToMachine> {
             start_digest: Some("digest".to_owned()),
             is_start_evaluated: true,
             n_mismatches: 2,
+            is_left_alone: true,
             stretches: vec![m2t_common::recipe::schedule::Stretch {
                 from: Step(2),
                 last: Step(90),

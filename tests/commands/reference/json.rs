@@ -70,6 +70,7 @@ const PARTS: [Part; 4] = [
             ("common/src/protocol/status.rs", "RunProgress"),
             ("common/src/protocol/report.rs", "CheckpointReport"),
             ("common/src/protocol/report.rs", "CheckpointCost"),
+            ("common/src/protocol/risk.rs", "WorkAtRisk"),
             ("common/src/protocol/status.rs", "MirrorStatus"),
             ("common/src/protocol/status.rs", "VerificationStatus"),
             ("common/src/protocol/verification.rs", "MismatchReport"),

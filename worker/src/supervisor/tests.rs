@@ -200,6 +200,7 @@ fn group(devices: &[DeviceId]) -> GroupSpec {
         start_digest: None,
         is_start_evaluated: false,
         n_mismatches: 0,
+        is_left_alone: false,
         stretches: Vec::new(),
         placement: Placement::place(4, devices, &BTreeMap::new()).unwrap(),
         n_samples: 100,

@@ -93,6 +93,7 @@ impl Supervisor {
                     start_digest: group.start_digest.clone(),
                     is_start_evaluated: group.is_start_evaluated,
                     n_mismatches: group.n_mismatches,
+                    is_left_alone: group.is_left_alone,
                     stretches: group.stretches.clone(),
                     stop_request: group.stop_request,
                     address: self.address.ip(),

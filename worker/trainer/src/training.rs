@@ -3,6 +3,7 @@
 mod agreement;
 pub mod arithmetic;
 pub mod augment;
+mod checkpoint_clock;
 pub mod context;
 pub mod evaluating;
 pub mod feed;
@@ -30,7 +31,7 @@ use m2t_common::protocol::machine::{StateSource, StopRequest};
 use m2t_common::protocol::report::{DATA_WAIT_THRESHOLD, DeviceEvent, RankSamples, ReplacedFile, StepReport};
 use m2t_common::protocol::trainer::OutputKind;
 use m2t_common::quality::measures::Measures;
-use m2t_common::recipe::{Dtype, LedgerDetail, MAX_SKIPPED_STEPS, OnNotFinite, Recipe, TrainingPlan};
+use m2t_common::recipe::{Dtype, LedgerDetail, MAX_SKIPPED_STEPS, OnNotFinite};
 use m2t_data::{Batch, Index, LoadError};
 use m2t_torch::TorchError;
 use m2t_torch::collective::ReduceOp;
@@ -48,6 +49,7 @@ use crate::training::reduction::StepError;
 use crate::training::slice_images::SliceImages;
 use crate::training::step::{Attempt, Committed, Trainer};
 use arithmetic::{Arithmetic, RepeatableDevice};
+use checkpoint_clock::CheckpointClock;
 use memory::within_memory;
 use verification::OwnStep;
 use writer::{CheckpointJob, CheckpointWriter, WritePolicy};
@@ -70,6 +72,7 @@ pub struct ProcessPast {
     has_trained: bool,
     /// Whether no mismatch may undo its last step, and no checkpoint has that yet.
     owes_fallback: bool,
+    clock: CheckpointClock,
 }
 
 pub struct TrainingLoop<'a> {
@@ -126,7 +129,7 @@ impl TrainingLoop<'_> {
         }
 
         let is_beginning = self.step() == Step(0) && stop_request == StopRequest::Continue;
-        let mut initial_measures = if is_beginning {
+        let initial_measures = if is_beginning {
             self.measure()?
         } else {
             Measures::new()
@@ -135,17 +138,37 @@ impl TrainingLoop<'_> {
             self.match_statistics()?;
         }
 
+        if !matches!(self.context.config.start_from, StateSource::Peer { .. }) {
+            self.past.clock.restart();
+        }
+        self.take_steps(feed, stop_request, initial_measures)
+    }
+
+    fn take_steps(
+        &mut self,
+        feed: &mut Feed,
+        mut stop_request: StopRequest,
+        mut initial_measures: Measures,
+    ) -> Result<GenerationEnd, GroupExit> {
         let mut began = Instant::now();
+        let mut step_time = Duration::ZERO;
         while !self.is_last() && stop_request == StopRequest::Continue {
             let loaded = within_memory(self.context, &[], || feed.batch(|event| self.context.send(event)))?;
+            let by_time = self.past.clock.due(self.context.config, step_time);
+            self.trainer.wants_checkpoint = by_time.is_some() && self.trainer.group().index() == 0;
             let Some(committed) = self.train_on(&loaded)? else {
                 return self.end();
             };
             stop_request = committed.stop_request;
             let is_verified = committed.check.is_some();
+            // Only the policy of the first device has an effect.
+            let by_time = committed
+                .is_checkpoint_wanted
+                .then(|| by_time.unwrap_or(WritePolicy::Fallback));
             self.note_commit();
 
-            let mut report = self.report(committed, &loaded.batch, began.elapsed());
+            step_time = began.elapsed();
+            let mut report = self.report(committed, &loaded.batch, step_time);
             report.initial_measures = std::mem::take(&mut initial_measures);
             // The step is committed, so it is reported even if the group breaks now.
             let measured = self.complete(&mut report);
@@ -153,9 +176,12 @@ impl TrainingLoop<'_> {
             self.context.send(DeviceEvent::Stepped(report));
             began = Instant::now();
 
-            // `end` writes the last checkpoint, and a quiesced device keeps its state in memory.
+            // `end` writes the last checkpoint. After a regroup, the next generation writes a fallback that is owed.
             let goes_on = !self.is_last() && stop_request == StopRequest::Continue;
-            if goes_on && let Some(policy) = self.due_checkpoint() {
+            let ends = self.is_last() || stop_request == StopRequest::Stop;
+            let owed =
+                (goes_on && self.verifies() && self.past.owes_fallback).then_some(WritePolicy::Fallback);
+            if !ends && let Some(policy) = self.due_by_step().or(by_time).or(owed) {
                 // The run may go back to it, and the check has not covered the commit.
                 if !is_verified || self.is_writer_confirmed()? {
                     self.checkpoint(policy)?;
@@ -189,11 +215,12 @@ impl TrainingLoop<'_> {
         self.past.owes_fallback = is_final && every > 1;
     }
 
-    fn due_checkpoint(&self) -> Option<WritePolicy> {
-        if is_due(self.step(), &self.context.plan, &self.context.config.recipe) {
-            return Some(WritePolicy::BestEffort);
-        }
-        (self.verifies() && self.past.owes_fallback).then_some(WritePolicy::Fallback)
+    /// Checkpoints are due after each epoch and every `checkpoint_every` steps.
+    fn due_by_step(&self) -> Option<WritePolicy> {
+        let every = self.context.config.recipe.run.checkpoint_every;
+        let ends_epoch = self.context.plan.sampler.step_in_epoch(self.step()) == 0;
+        let is_due = ends_epoch || (every > 0 && self.step().0.is_multiple_of(every));
+        is_due.then_some(WritePolicy::BestEffort)
     }
 
     /// Adds to a report what needs the group.
@@ -317,18 +344,20 @@ impl TrainingLoop<'_> {
         let group = self.trainer.group();
         let state = self.trainer.state();
         let world = self.world();
+        self.past.clock.restart();
         if group.index() > 0 {
             return Ok(state.statistics.gather(world, group).map(drop)?);
         }
 
         let began = Instant::now();
         let frozen = state.freeze(world, group, &self.writer.buffers)?;
+        self.past.clock.stall = began.elapsed();
         let job = CheckpointJob {
             generation: config.generation,
             output: config.output.clone(),
             probe: config.probe.clone(),
             frozen,
-            stall: began.elapsed(),
+            stall: self.past.clock.stall,
             metadata: CheckpointMetadata {
                 recipe: config.recipe.clone(),
                 n_samples: config.n_samples,
@@ -472,10 +501,4 @@ fn describe(error: &StepError, batch: &Batch, index: &Index) -> Option<String> {
         ));
     }
     Some(described.join("; ")).filter(|text| !text.is_empty())
-}
-
-/// Checkpoints are due after each epoch and every `checkpoint_every` steps.
-fn is_due(step: Step, plan: &TrainingPlan, recipe: &Recipe) -> bool {
-    let every = recipe.run.checkpoint_every;
-    plan.sampler.step_in_epoch(step) == 0 || (every > 0 && step.0.is_multiple_of(every))
 }

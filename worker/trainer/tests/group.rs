@@ -73,6 +73,7 @@ impl Devices {
             stop_request: StopRequest::Continue,
             is_start_evaluated: false,
             n_mismatches: 0,
+            is_left_alone: false,
             stretches: Vec::new(),
             generation: Generation(7),
             device: id(0),

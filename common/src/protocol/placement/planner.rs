@@ -31,6 +31,8 @@ pub struct Planner<'a> {
     pub largest_slice: Option<u32>,
     /// So many devices take part, however slow they are.
     pub min_devices: usize,
+    /// Whether a device of a second machine takes part, if only its speed would keep it out.
+    pub needs_second_machine: bool,
     /// The device whose state the generation starts from. It takes part, and the first `world` devices are preferred to the
     /// others, because they may have that state too.
     pub source: Option<&'a DeviceId>,
@@ -156,9 +158,20 @@ impl Planner<'_> {
         // The bits of positive numbers have the order of the numbers.
         let mut required = Vec::from_iter(0..devices.len());
         required.sort_by_key(|&i| (Some(devices[i]) != self.source, slowdowns[i].to_bits()));
+        let mut n_required = self.min_devices;
+        if self.needs_second_machine
+            && !slowdowns.iter().all_equal()
+            && let Some(other) = required
+                .iter()
+                .position(|&i| devices[i].machine != devices[required[0]].machine)
+        {
+            required[1..=other].rotate_right(1);
+            n_required = n_required.max(2);
+        }
+
         for i in required
             .into_iter()
-            .take(self.min_devices.clamp(1, self.world as usize))
+            .take(n_required.clamp(1, self.world as usize))
         {
             n_images[i] = pieces.first;
             n_left -= pieces.first;
@@ -259,6 +272,7 @@ mod tests {
             batch_per_rank,
             largest_slice,
             min_devices: 1,
+            needs_second_machine: false,
             source: None,
             slowdowns,
             homes,

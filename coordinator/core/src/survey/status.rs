@@ -41,6 +41,7 @@ impl Survey {
             speed_share: None,
             is_elastic: run.recipe.run.elastic,
             elastic_gain: None,
+            at_risk: None,
             deadline: None,
             ends_at: None,
             goodput: None,

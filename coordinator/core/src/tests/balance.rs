@@ -303,3 +303,28 @@ fn a_device_that_returns_with_a_step_of_other_slices_receives_the_state() {
         );
     }
 }
+
+#[test]
+fn a_slow_machine_returns_if_the_checkpoints_of_the_other_are_overdue() {
+    let mut fleet = Fleet::new(2, &[1, 1], "");
+    fleet.slowdowns[1] = 3.0;
+    fleet.run(40);
+    let work = fleet.story.core.status().at_risk.unwrap();
+    assert_eq!((work.steps, work.duration), (40, Duration::from_secs(32)));
+    assert_eq!(
+        (work.is_replicated, work.only_machine),
+        (false, "m0".parse().ok())
+    );
+
+    fleet.run(240);
+    assert!(fleet.story.core.status().at_risk.unwrap().is_replicated);
+}
+
+#[test]
+fn a_slow_machine_keeps_a_share_if_checkpoints_are_costly() {
+    let mut fleet = Fleet::new(2, &[1, 1], "");
+    fleet.story.core.risk = crate::risk::Risk::new(10 << 30);
+    fleet.slowdowns[1] = 3.0;
+    fleet.run(100);
+    assert_eq!((fleet.generation(), fleet.shares().len()), (1, 2));
+}

@@ -26,6 +26,8 @@ pub(crate) struct Setting {
     pub(crate) verify_every: u64,
     /// Steps of the run.
     pub(crate) total: u64,
+    /// Whether steps take seconds, and no epoch ends with a checkpoint.
+    pub(crate) is_large: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +42,8 @@ pub(crate) enum Kind {
     Disputed,
     /// Two runs that share their workers, with every command of an operator between rounds of work and some chaos.
     Operated,
+    /// A large run on machines whose speeds change, with a few faults.
+    Uneven,
 }
 
 #[derive(Clone, Debug)]
@@ -65,6 +69,7 @@ impl History {
                     restarts: [0, 1, 3][draw.below(3) as usize],
                     verify_every: [5, 1, 4, 100][seed as usize % 4],
                     total: 12,
+                    is_large: false,
                 };
                 let n_actions = draw.below(400);
                 let mut actions: Vec<Action> = (0..n_actions).map(|_| action::chaos(draw)).collect();
@@ -80,6 +85,7 @@ impl History {
                 (setting, actions)
             }
             Kind::Operated => operated(seed, spooling, draw),
+            Kind::Uneven => uneven(spooling, draw),
             Kind::Gentle => {
                 let setting = Setting {
                     n_machines: 3,
@@ -90,6 +96,7 @@ impl History {
                     restarts: 3,
                     verify_every: 10,
                     total: 70,
+                    is_large: false,
                 };
                 let mut actions = Vec::new();
                 for _ in 0..1 + draw.below(3) {
@@ -185,6 +192,7 @@ fn operated(seed: u64, spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<A
         verify_every: [6, 100][seed as usize % 2],
         // A measurement of the speeds takes 30 steps.
         total: if seed.is_multiple_of(5) { 90 } else { 24 },
+        is_large: false,
     };
 
     let mut actions = Vec::new();
@@ -196,6 +204,31 @@ fn operated(seed: u64, spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<A
     if draw.below(4) == 0 {
         let at = draw.below(actions.len() as u64 + 1) as usize;
         actions.insert(at, Action::GoWrong(draw.below(256) as u8));
+    }
+    (setting, actions)
+}
+
+fn uneven(spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<Action>) {
+    let n_machines = 2 + draw.below(2) as usize;
+    let setting = Setting {
+        n_machines,
+        spooling,
+        has_weights: false,
+        min_devices: 1,
+        replace_wait: Duration::ZERO,
+        restarts: 3,
+        verify_every: 500,
+        total: 150,
+        is_large: true,
+    };
+
+    let mut actions = Vec::new();
+    for _ in 0..1 + draw.below(3) {
+        let machine = draw.below(n_machines as u64) as usize;
+        let devices = (0..crate::machine::DEVICES).map(|device| machine + device * n_machines);
+        actions.extend(devices.map(|index| Action::ToggleSpeed(index as u8)));
+        actions.extend((0..draw.below(90)).map(|_| Action::Round));
+        actions.push(action::fault(draw));
     }
     (setting, actions)
 }
@@ -222,6 +255,7 @@ impl fmt::Display for History {
             Kind::Faulty => "faulty",
             Kind::Disputed => "disputed",
             Kind::Operated => "operated",
+            Kind::Uneven => "uneven",
         };
         write!(f, "{kind}:{}", self.seed)
     }
@@ -239,12 +273,15 @@ impl std::str::FromStr for History {
                 "faulty" => Kind::Faulty,
                 "disputed" => Kind::Disputed,
                 "operated" => Kind::Operated,
+                "uneven" => Kind::Uneven,
                 _ => return None,
             };
             Some(Self::new(kind, seed.parse().ok()?))
         };
         parse().ok_or_else(|| {
-            format!("M2T_SEED is chaos, gentle, faulty, disputed or operated with :NUMBER, not {text}")
+            format!(
+                "M2T_SEED is chaos, gentle, faulty, disputed, operated or uneven with :NUMBER, not {text}"
+            )
         })
     }
 }

@@ -36,6 +36,7 @@
 //! | `streams` | messages are sent only on open streams |
 //! | `versions` | all steps are computed from the same versions of the objects |
 //! | `whole_kept` | a checkpoint is deleted only when a newer one is found whole |
+//! | `work_at_risk` | the status reports a state on one machine, and placement by speed leaves only minutes of work there |
 //!
 //! `world` also checks `progress` (a repaired run finishes, even if one machine cannot write), `silence` (replies come to an
 //! end), `one_schedule` (no state in memory passes for one with other rates) and `stop_ends` (a stop ends within a bound, in every phase).
@@ -74,13 +75,14 @@ mod state_source;
 mod streams;
 mod versions;
 mod whole_kept;
+mod work_at_risk;
 
 use crate::observed::{Event, Observed};
 
 /// Checks an event before it is added to what was observed.
 type Check = fn(&Observed, &Event<'_>) -> Result<(), String>;
 
-pub(crate) const ALL: [(&str, Check); 34] = [
+pub(crate) const ALL: [(&str, Check); 35] = [
     ("assignments", assignments::check),
     ("checkpoint_kept", checkpoint_kept::check),
     ("checkpoint_verified", checkpoint_verified::check),
@@ -115,6 +117,7 @@ pub(crate) const ALL: [(&str, Check); 34] = [
     ("streams", streams::check),
     ("versions", versions::check),
     ("whole_kept", whole_kept::check),
+    ("work_at_risk", work_at_risk::check),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -45,6 +45,8 @@ const GENTLE: u64 = 1_000;
 const FAULTY: u64 = 2_500;
 /// Number of histories with two runs and an operator.
 const OPERATED: u64 = 1_500;
+/// Number of histories with slow machines and long epochs.
+const UNEVEN: u64 = 200;
 /// Chaotic histories are split into parallel tests, each with every fourth seed.
 const PARTS: u64 = 4;
 
@@ -150,6 +152,14 @@ fn two_runs_share_their_workers_and_survive_every_command() {
     assert!(seen.went_back > n / 4, "{seen:?}");
     assert!(seen.restored > n / 50, "{seen:?}");
     assert!(seen.went_on > n / 10, "{seen:?}");
+}
+
+#[test]
+fn slow_machines_leave_little_work_at_risk() {
+    let seeds = seeds(UNEVEN);
+    let n = seeds.len() as u64;
+    let seen = live_through(Kind::Uneven, seeds);
+    assert!(seen.rebalanced > n / 3, "{seen:?}");
 }
 
 #[test]

@@ -33,6 +33,7 @@ pub(crate) enum Mutation {
     PlacesTheUnreachable,
     /// Does not say that a group waits for data.
     HidesAnOutage,
+    HidesTheRisk,
     /// Reports deadlines ten seconds late.
     TellsDeadlinesLate,
     /// Starts from the state of a survivor that is behind another.
@@ -73,7 +74,9 @@ pub(crate) enum Mutation {
 }
 
 /// Every mutation, and the invariant that must catch it.
-const CAUGHT_BY: [(Mutation, &str); 42] = [
+const CAUGHT_BY: [(Mutation, &str); 44] = [
+    (Mutation::Operation(OperationBug::LeavesOneCopy), "work_at_risk"),
+    (Mutation::HidesTheRisk, "work_at_risk"),
     (Mutation::Operation(OperationBug::ReportsPlannedRates), "schedule"),
     (
         Mutation::Operation(OperationBug::MisdatesCheckpoints),
@@ -184,7 +187,7 @@ impl Mutation {
             Self::Storage(bug) => bug.tamper(seen, effects),
             Self::Verification(bug) => bug.tamper(seen, effects),
             Self::Operation(bug) => bug.tamper(seen, effects),
-            Self::ShowsTooFew | Self::HidesAnOutage | Self::TellsDeadlinesLate => {}
+            Self::ShowsTooFew | Self::HidesAnOutage | Self::HidesTheRisk | Self::TellsDeadlinesLate => {}
         }
     }
 
@@ -215,6 +218,7 @@ impl Mutation {
         match (self, &mut status.progress) {
             (Self::ShowsTooFew, Some(progress)) => progress.step = Step(progress.step.0.saturating_sub(1)),
             (Self::HidesAnOutage, _) => status.reason.clear(),
+            (Self::HidesTheRisk, _) => status.at_risk = None,
             _ => {}
         }
     }
@@ -423,6 +427,7 @@ fn each_bug_is_caught_by_its_invariant_and_by_no_other() {
         let kind = match mutation {
             Mutation::Verification(VerificationBug::LetsOneMachineOutvoteAnother) => Kind::Disputed,
             Mutation::Verification(_) => Kind::Faulty,
+            Mutation::Operation(OperationBug::LeavesOneCopy) => Kind::Uneven,
             Mutation::Operation(_) => Kind::Operated,
             _ => Kind::Chaos,
         };

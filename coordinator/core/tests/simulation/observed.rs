@@ -5,6 +5,7 @@ mod stored;
 mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use m2t_common::protocol::machine::{Assignment, FromMachine, ToMachine, Work};
 use m2t_common::protocol::manifest::CheckpointName;
@@ -101,6 +102,10 @@ pub(crate) struct Observed {
     /// Whether the run is elastic, or its schedule was stretched.
     pub(crate) may_repeat_differently: bool,
     pub(crate) paused: bool,
+    /// Time of this generation's steps since the newest checkpoint, or since the last attempt at one.
+    pub(crate) unsaved: Duration,
+    /// Machines with a device that was left out for its speed.
+    pub(crate) standing_by: BTreeSet<MachineName>,
     pub(crate) set_aside: BTreeSet<MachineName>,
     /// Open streams, and the machine at the other end.
     pub(crate) streams: BTreeMap<StreamId, MachineName>,
@@ -143,6 +148,8 @@ impl Observed {
             rolled_back: Generation(0),
             may_repeat_differently: false,
             paused: false,
+            unsaved: Duration::ZERO,
+            standing_by: BTreeSet::new(),
             set_aside: BTreeSet::new(),
             streams: BTreeMap::new(),
             survivors: BTreeMap::new(),
@@ -188,8 +195,31 @@ impl Observed {
         devices.filter(|device| !self.failed.contains(device)).collect()
     }
 
+    fn fold_risk(&mut self, event: &Event<'_>) {
+        let Event::Effect(effect) = event else {
+            return;
+        };
+        match effect {
+            Effect::WriteMetrics(step) => self.unsaved += step.report.duration,
+            Effect::Persist(JournalRecord::Checkpoint(_) | JournalRecord::Generation { .. })
+            | Effect::Notify {
+                notice: Notice::CheckpointFailed { .. },
+                ..
+            } => self.unsaved = Duration::ZERO,
+            Effect::Notify {
+                notice: Notice::Rebalanced { standing_by, .. },
+                ..
+            } => {
+                self.standing_by
+                    .extend(standing_by.iter().map(|device| device.machine.clone()));
+            }
+            _ => {}
+        }
+    }
+
     pub(crate) fn fold(&mut self, event: &Event<'_>) {
         self.stored.fold(event, &self.streams);
+        self.fold_risk(event);
         match event {
             Event::Started { journal, metrics } => {
                 let plan = TrainingPlan {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use m2t_common::protocol::machine::{GroupSpec, StateSource, StopRequest};
 use m2t_common::protocol::report::{DeviceEvent, Rendezvous, StepReport};
+use m2t_common::protocol::risk::ALONE_INTERVAL;
 use m2t_common::recipe::schedule::Stretch;
 use m2t_common::{DeviceId, Generation, MachineName, Step};
 
@@ -41,6 +42,7 @@ pub(crate) struct Cluster {
     pub(crate) groups: BTreeMap<Generation, Shared>,
     /// The length in the recipe.
     total: u64,
+    is_large: bool,
     /// Describes a state in memory that a generation took for its own, although it had other rates.
     pub(crate) other_schedule: Option<String>,
     /// Devices that cannot read their data.
@@ -73,6 +75,8 @@ pub(crate) struct Process {
     /// Whether it has reported in its generation that it cannot read its data.
     lacks_data: bool,
     retry_at: u64,
+    /// Time of its steps since the last checkpoint.
+    unsaved: Duration,
     stage: Stage,
 }
 
@@ -95,6 +99,7 @@ impl Cluster {
     pub(crate) fn new(run: &'static str, setting: &Setting) -> Self {
         let mut cluster = Self {
             total: setting.total,
+            is_large: setting.is_large,
             now: 1_000,
             ..Self::default()
         };
@@ -109,19 +114,21 @@ impl Cluster {
         cluster
     }
 
-    /// Times are reported only while a device is slow. An image then takes 100 ms, or five times that.
+    /// Times are reported only while a device is slow, or in a large run. An image takes 100 ms, five times that on a slow
+    /// device, and ten times that in a large run.
     fn timed_report(&self, group: &GroupSpec, device: &DeviceId, step: u64) -> StepReport {
-        if self.slow.is_empty() {
+        if self.slow.is_empty() && !self.is_large {
             return report(step);
         }
 
+        let scale = if self.is_large { 10 } else { 1 };
         let times = Vec::from_iter(group.placement.devices.iter().map(|placed| {
             let per_image = if self.slow.contains(&placed.device) {
                 500
             } else {
                 100
             };
-            Duration::from_millis(per_image * placed.n_images(BATCH_PER_RANK))
+            Duration::from_millis(scale * per_image * placed.n_images(BATCH_PER_RANK))
         }));
         let duration = *times.iter().max().unwrap();
         let own = times[group.placement.index_of(device).unwrap()];
@@ -155,6 +162,7 @@ impl Process {
             spoilers: Spoilers::new(),
             lacks_data: false,
             retry_at: 0,
+            unsaved: Duration::ZERO,
             stage: Stage::Preparing,
         }
     }
@@ -416,11 +424,17 @@ impl Process {
         cluster.n_done += u64::from(is_last);
         self.state = Some(at + 1);
         let needs_fallback = outcome.check.is_some() && cluster.arithmetic.verify_every > 1;
-        let mut event = vec![DeviceEvent::Stepped(StepReport {
+        let report = StepReport {
             check: outcome.check,
             ..cluster.timed_report(&group, &self.device, at + 1)
-        })];
-        if (at + 1).is_multiple_of(CHECKPOINT_EVERY) || needs_fallback {
+        };
+        self.unsaved += report.duration;
+
+        let ends_epoch = (at + 1).is_multiple_of(CHECKPOINT_EVERY) && !cluster.is_large;
+        let is_due_by_time = group.is_left_alone && self.unsaved + report.duration >= ALONE_INTERVAL;
+        let mut event = vec![DeviceEvent::Stepped(report)];
+        if ends_epoch || needs_fallback || is_due_by_time {
+            self.unsaved = Duration::ZERO;
             event.extend(self.checkpoint(&group, at + 1, cluster));
         }
         self.stage = Stage::Stepping { group };

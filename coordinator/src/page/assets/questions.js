@@ -47,10 +47,16 @@ function diagnosis(status) {
   return ["good", status.machines.length === 1 ? "The machine is up" : `All ${status.machines.length} machines are up`];
 }
 
+function risk(work) {
+  if (!work || work.is_replicated) return "";
+  const lack = work.only_machine ? "has the state or verifies steps" : "has the local teacher statistics";
+  return `. No second machine ${lack}: ${counted(work.steps, "step")} (${span(work.duration)}) at risk`;
+}
+
 function showHealth(status) {
   reply("health", ...diagnosis(status));
   const gain = status.elastic_gain ? `. Elastic batches would be about ${status.elastic_gain.toFixed(1)} times as fast.` : "";
-  say(byId("reason"), `${capital(status.reason)}${gain}`);
+  say(byId("reason"), `${capital(status.reason)}${risk(status.at_risk)}${gain}`);
 
   const lost = (status.lost_machines ?? []).toSorted((a, b) => b.at - a.at);
   const lines = lost.slice(0, MAX_NAMED).map(({ name, at, cause }) => `${name} was lost ${ago(status.at - at)}, at ${moment(at)}: ${cause}`);

@@ -32,7 +32,7 @@ use crate::training::objective::batch_statistics::{self, StatisticsChanges};
 use crate::training::objective::{Backward, Objective, SliceOutput, StepModel};
 use crate::training::optimizer::{self, Optimizer, Update};
 use crate::training::reduction::buckets::{BucketReadiness, GradientReducer, PreparedBucket, build_buckets};
-use crate::training::reduction::statistics::{ReducedValues, SliceValues, StepValues};
+use crate::training::reduction::statistics::{ReducedValues, Requests, SliceValues, StepValues};
 use crate::training::reduction::{StepError, Summation};
 pub use contribution::Contribution;
 use gradients::GradientBuffers;
@@ -44,6 +44,8 @@ pub struct Trainer<'a> {
     /// Takes the place of `state` in the next step, and replaces it at that step's commit.
     prepared: Option<State>,
     pub objective: &'a dyn Objective,
+    /// Whether this device, the first of its group, asks for a checkpoint after the next step.
+    pub wants_checkpoint: bool,
     slices: Vec<Slice>,
     activations: Kind,
     loss_scale: Option<LossScale>,
@@ -128,6 +130,7 @@ pub struct Committed {
     pub timing: ReductionTiming,
     /// The strongest request of any device. All devices follow it now.
     pub stop_request: StopRequest,
+    pub is_checkpoint_wanted: bool,
     /// Set by the training loop if it has verified the step.
     pub check: Option<PassedCheck>,
 }
@@ -192,6 +195,7 @@ impl<'a> Trainer<'a> {
             readiness: Arc::new(BucketReadiness::new(buckets)),
             state,
             prepared: None,
+            wants_checkpoint: false,
             objective,
         }
     }
@@ -391,7 +395,11 @@ impl<'a> Trainer<'a> {
             losses: output.loss.by_rank(*slice),
             vectors: output.statistics.numbers(&self.start().statistics, *slice),
         });
-        let own = StepValues::of(&values.collect::<Vec<_>>(), stop_request, self.summation.world);
+        let requests = Requests {
+            stop: stop_request,
+            wants_checkpoint: self.wants_checkpoint,
+        };
+        let own = StepValues::of(&values.collect::<Vec<_>>(), requests, self.summation.world);
 
         // Both sums share their round trips.
         let last_bucket = reducer.begin_last(&self.summation)?;
@@ -489,6 +497,7 @@ impl<'a> Trainer<'a> {
             gradient_norm: values.gradient_norm,
             timing: reduced.timing,
             stop_request: values.stop_request,
+            is_checkpoint_wanted: values.is_checkpoint_wanted,
             check: None,
         }
     }
@@ -505,6 +514,7 @@ impl<'a> Trainer<'a> {
             scaling: None,
             timing: ReductionTiming::default(),
             stop_request,
+            is_checkpoint_wanted: false,
             check: None,
         }
     }

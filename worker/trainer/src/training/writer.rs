@@ -32,7 +32,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 pub enum WritePolicy {
     /// Report the failure, and rely on the next checkpoint.
     BestEffort,
-    /// The same for a checkpoint that is not due, and only serves to go back to after a mismatch.
+    /// The same for a checkpoint that the recipe does not ask for, and that only serves to go back to after a fault.
     Fallback,
     /// Retry until it is written; for the last checkpoint of a group.
     Required,

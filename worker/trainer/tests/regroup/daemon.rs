@@ -75,6 +75,7 @@ impl Run {
             stop_request: StopRequest::Continue,
             is_start_evaluated: false,
             n_mismatches: 0,
+            is_left_alone: false,
             stretches: Vec::new(),
             generation: Generation(generation),
             device: id(device),

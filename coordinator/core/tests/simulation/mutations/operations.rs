@@ -1,6 +1,6 @@
 //! Deliberate bugs that show only after a rollback, with a second run or a deadline, or during a wait.
 
-use m2t_common::protocol::machine::FromMachine;
+use m2t_common::protocol::machine::{FromMachine, ToMachine, Work};
 use m2t_common::{Generation, Step};
 use m2t_coordinator_core::{Effect, Input};
 
@@ -15,13 +15,29 @@ pub(crate) enum OperationBug {
     IgnoresInterruptions,
     /// Writes the recipe's rates to the metrics of a stretched run.
     ReportsPlannedRates,
+    /// Lets a slow machine stand by, and asks the other for no more checkpoints than before.
+    LeavesOneCopy,
 }
 
 impl OperationBug {
     pub(super) fn tamper(self, seen: &Observed, effects: &mut [Effect]) {
         for effect in effects {
-            if let (Self::ReportsPlannedRates, Effect::WriteMetrics(line)) = (self, effect) {
-                line.rates = seen.schedules.planned.at(Step(line.report.step.0 - 1));
+            match (self, effect) {
+                (Self::ReportsPlannedRates, Effect::WriteMetrics(line)) => {
+                    line.rates = seen.schedules.planned.at(Step(line.report.step.0 - 1));
+                }
+                (
+                    Self::LeavesOneCopy,
+                    Effect::Send {
+                        message: ToMachine::Assign(assignment),
+                        ..
+                    },
+                ) => {
+                    if let Work::Train(group) = &mut assignment.work {
+                        group.is_left_alone = false;
+                    }
+                }
+                _ => {}
             }
         }
     }

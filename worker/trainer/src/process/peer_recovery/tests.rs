@@ -176,6 +176,7 @@ fn start() -> GenerationConfig {
         stop_request: StopRequest::Continue,
         is_start_evaluated: false,
         n_mismatches: 0,
+        is_left_alone: false,
         stretches: Vec::new(),
         generation: Generation(2),
         device: device(0),

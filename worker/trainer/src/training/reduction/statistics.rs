@@ -16,6 +16,16 @@ use super::{BegunSum, StepError, Summation};
 
 /// Requests that are counted, each in a slot of its own.
 const STOP_REQUESTS: [StopRequest; 2] = [StopRequest::Quiesce, StopRequest::Stop];
+/// The first device adds this to the first of those counts if it wants a checkpoint. Another slot would move the cuts.
+const CHECKPOINT_REQUEST: f64 = 0.5;
+
+/// What a device asks its group to do after a step.
+#[derive(Clone, Copy, Debug)]
+pub struct Requests {
+    pub stop: StopRequest,
+    /// Only the first device may set it.
+    pub wants_checkpoint: bool,
+}
 
 /// What a slice adds to the vector, in float64.
 #[derive(Debug)]
@@ -47,6 +57,7 @@ pub struct ReducedValues {
     pub loss_by_rank: Vec<f64>,
     /// The strongest request of any device.
     pub stop_request: StopRequest,
+    pub is_checkpoint_wanted: bool,
     pub gradient_norm: f64,
     /// Whether the losses and all other sums are finite, whatever the gradient is.
     has_finite_sums: bool,
@@ -66,12 +77,15 @@ impl ReducedValues {
 }
 
 impl StepValues {
-    pub fn of(slices: &[SliceValues], stop_request: StopRequest, world: u32) -> Self {
+    pub fn of(slices: &[SliceValues], requests: Requests, world: u32) -> Self {
         let mut parts = Vec::new();
         for (i, of_slice) in slices.iter().enumerate() {
             // Only the first slice of a device carries its request.
             let mut slots = vec![0.0; world as usize];
-            slots.extend(STOP_REQUESTS.map(|request| f64::from(i == 0 && request == stop_request)));
+            slots.extend(STOP_REQUESTS.map(|request| f64::from(i == 0 && request == requests.stop)));
+            if i == 0 && requests.wants_checkpoint {
+                slots[world as usize] += CHECKPOINT_REQUEST;
+            }
             let slots = upload(&slots, of_slice.losses.device());
             let first = of_slice.slice.first_rank().0.into();
             slots
@@ -110,11 +124,12 @@ impl StepValues {
 
         let (loss_by_rank, n_requests) = numbers[2..].split_at(numbers.len() - 2 - STOP_REQUESTS.len());
         let requests = STOP_REQUESTS.into_iter().zip(n_requests);
-        let requests = requests.filter_map(|(request, n)| (*n > 0.0).then_some(request));
+        let requests = requests.filter_map(|(request, n)| (*n >= 1.0).then_some(request));
 
         Ok(ReducedValues {
             loss_by_rank: loss_by_rank.to_vec(),
             stop_request: requests.max().unwrap_or_default(),
+            is_checkpoint_wanted: n_requests[0].fract() > 0.0,
             gradient_norm: numbers[0],
             has_finite_sums: numbers[1..].iter().all(|number| number.is_finite()),
             vectors,
