@@ -17,8 +17,8 @@ use m2t_common::records::ownership::RunRecords;
 use m2t_common::{Recipe, Step, UsageError, usage};
 use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord};
 use m2t_decision::{RunSetup, Undecided};
-use m2t_run_files::MetricsLine;
 use m2t_run_files::journal::{JOURNAL, OUTDATED, STATE};
+use m2t_run_files::{MetricsLine, data_lists};
 use m2t_system::host_name;
 
 use crate::args::PageAddress;
@@ -331,6 +331,13 @@ fn resume_or_begin(
     if is_begun_anew {
         journal.append(&[JournalRecord::Ended])?;
         output.forget_evaluations()?;
+    }
+    // Workers that are still attached would not offer their inventories again.
+    if last_step.max(journalled.ledger.end()) == Step(0)
+        && journalled.roster.attached.is_empty()
+        && !journalled.rollbacks.has_any()
+    {
+        data_lists::forget_inventories(&output.folder)?;
     }
 
     let ledger = m2t_run_files::account(&output.folder, &mut m2t_run_files::Warnings::default());

@@ -4,6 +4,7 @@
 //! and never holds up the driver.
 
 mod incoming;
+mod lists;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -107,6 +108,7 @@ impl Transfers {
 impl wire::checkpoints_server::Checkpoints for Transfers {
     type FetchStream = PieceStream;
     type FetchTeacherStream = PieceStream;
+    type ShareListStream = PieceStream;
 
     async fn deliver(
         &self,
@@ -122,6 +124,13 @@ impl wire::checkpoints_server::Checkpoints for Transfers {
     ) -> Result<Response<Self::FetchStream>, Status> {
         let wanted = self.wanted(request.into_inner())?;
         self.stream(move |outgoing| send(wanted, outgoing)).await
+    }
+
+    async fn share_list(
+        &self,
+        request: Request<Streaming<wire::ListPiece>>,
+    ) -> Result<Response<Self::ShareListStream>, Status> {
+        self.share(request.into_inner()).await
     }
 
     async fn fetch_teacher(

@@ -13,6 +13,7 @@ mod courier;
 mod kept_steps;
 mod leftovers;
 mod lines;
+mod lists;
 mod local_copy;
 mod next_run;
 mod output;
@@ -41,6 +42,7 @@ use tokio::sync::mpsc;
 use courier::Transfers;
 use kept_steps::KeptSteps;
 use leftovers::SocketFolder;
+use lists::{Lists, Originals};
 use local_copy::LocalCopy;
 use spool::Spool;
 use surveyor::Surveyor;
@@ -49,7 +51,7 @@ use trainers::Trainers;
 use crate::endpoint::CoordinatorEndpoint;
 use crate::network::is_own;
 use crate::supervisor::{
-    Effect, ExitReason, Input, Level, MachineIdentity, Supervisor, TrainerEvent, forwarded,
+    Effect, ExitReason, Input, Level, MachineIdentity, RunFolders, Supervisor, TrainerEvent, forwarded,
 };
 use crate::survey::Hardware;
 
@@ -264,6 +266,27 @@ impl DaemonShell {
         }
     }
 
+    fn start_preflight(&self, folders: RunFolders) {
+        let events = self.events.clone();
+        let spool = self.spool.clone();
+        let copy = self.copy.clone();
+        let courier = self.transfers.courier.clone();
+        // Trainers look for the lists beside their sockets.
+        let folder = self.trainers.sockets.path().to_owned();
+
+        tokio::task::spawn_blocking(move || {
+            let result = spool.for_run(&folders).and_then(|spool| {
+                let originals = match spool {
+                    Some(_) => Originals::Remote(courier),
+                    None => Originals::Shared(folders.output.clone()),
+                };
+                preflight::run_preflight(&folders, spool, copy.as_deref(), &Lists { folder, originals })
+            });
+            let result = result.map_err(|error| error_chain(&*error));
+            events.send(Input::PreflightDone(folders, result));
+        });
+    }
+
     fn execute(&mut self, effect: Effect) -> Option<ExitReason> {
         match effect {
             Effect::Send(message) => self.send(std::iter::once(message)),
@@ -300,18 +323,7 @@ impl DaemonShell {
                     let _ = outbox.send(Box::new(std::iter::once(answer)));
                 });
             }
-            Effect::Preflight(folders) => {
-                let events = self.events.clone();
-                let spool = self.spool.clone();
-                let copy = self.copy.clone();
-                tokio::task::spawn_blocking(move || {
-                    let result = spool
-                        .for_run(&folders)
-                        .and_then(|spool| preflight::run_preflight(&folders, spool, copy.as_deref()));
-                    let result = result.map_err(|error| error_chain(&*error));
-                    events.send(Input::PreflightDone(folders, result));
-                });
-            }
+            Effect::Preflight(folders) => self.start_preflight(folders),
             Effect::Transfer(direction, transfer) => self.transfers.start(direction, transfer),
             Effect::CancelTransfer(direction) => self.transfers.cancel(direction),
             Effect::Spawn(key, first) => self.trainers.spawn(key, first),

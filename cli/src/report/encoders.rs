@@ -64,6 +64,7 @@ pub(super) fn compare(run: &mut RunReport, images: &RunImages, wanted: Wanted) -
         recipe: images.recipe.clone(),
         data: images.data.clone(),
         facts: images.index.facts(),
+        run: run.folder.clone(),
         samples: images.some(n_images).iter().map(|sample| sample.0).collect(),
         encoders,
     })?;

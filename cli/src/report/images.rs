@@ -7,6 +7,7 @@ use m2t_common::recipe::ImageRules;
 use m2t_common::recipe::sampler::Sample;
 use m2t_common::{Recipe, UsageError, usage};
 use m2t_data::decode::DecodeRules;
+use m2t_data::run_lists::BoundData;
 use m2t_data::{Cache, Decoder, Image, Index, Opener, survey};
 
 use super::run::RunReport;
@@ -27,8 +28,12 @@ impl RunImages {
             n_samples: account.n_samples,
             fingerprint: account.fingerprint.clone(),
         });
+        let of_run = bound.as_ref().map(|info| BoundData {
+            info,
+            lists: &run.folder,
+        });
         let cache = Cache::usual();
-        let open = |recipe: &Recipe| Opener::new(&cache).open_for_run(data, recipe, bound.as_ref());
+        let open = |recipe: &Recipe| Opener::new(&cache).open_for_run(data, recipe, of_run);
 
         let mut opened = open(&recipe);
         let are_own = opened.as_ref().is_ok_and(|index| Some(index.facts()) == bound);

@@ -6,9 +6,10 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use m2t_common::recipe::facts::{DeviceFacts, Processor};
-use m2t_common::recipe::{Base, TrainingPlan};
+use m2t_common::recipe::{Base, EvaluationMode, TrainingPlan};
 use m2t_common::{Recipe, UsageError, refuse, usage};
-use m2t_data::{Cache, Opener};
+use m2t_data::run_lists::BoundData;
+use m2t_data::{Cache, Opener, held_out};
 use m2t_decision::{Decided, Observations, Overview, StoredRun, Undecided};
 use m2t_program::log::write_stderr;
 use m2t_program::rows::Row;
@@ -58,7 +59,7 @@ impl Decision {
         let data = if is_open {
             images.survey(&undecided.provisional)?
         } else {
-            images.count(&undecided.provisional)?
+            images.count(&as_evaluated_so_far(&undecided.provisional, stored))?
         };
 
         if let Some(init) = &options.init {
@@ -125,6 +126,20 @@ impl Decision {
     }
 }
 
+/// A run that evaluates within its training images does not look for held-out ones, which may have arrived since.
+fn as_evaluated_so_far(recipe: &Recipe, stored: &StoredRun) -> Recipe {
+    let mut recipe = recipe.clone();
+    if let Some(Recipe { run, .. }) = &stored.begun
+        && stored.data.is_some()
+        && run.evaluate != EvaluationMode::Off
+        && run.evaluates_within_data()
+        && held_out::is_default(&recipe)
+    {
+        recipe.run.evaluate_on.clone_from(&run.evaluate_on);
+    }
+    recipe
+}
+
 /// The daemon checks the devices too, but only after the coordinator has started.
 fn probe(devices: Devices) -> anyhow::Result<Hardware> {
     let trainer = crate::sibling_program("m2t-trainer")?;
@@ -158,10 +173,11 @@ fn open_images(
 ) -> Result<Images, UsageError> {
     let data = m2t_data::data_paths::absolute(data)?;
     let cache = Cache::usual();
+    let bound = stored.data.as_ref().map(|info| BoundData { info, lists: output });
     let listing = announce_if_slow(data.display().to_string());
     let index = with_archive_bar(|progress| {
         let opener = Opener::new(&cache).with_progress(progress);
-        opener.open_for_run(&data, recipe, stored.data.as_ref())
+        opener.open_for_run(&data, recipe, bound)
     });
     drop(listing);
     let index = index.map_err(UsageError::of)?;

@@ -15,6 +15,7 @@ use m2t_common::recipe::RulesVersion;
 use m2t_common::recipe::presets::USUAL_DATA;
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_data::held_out::HeldOutError;
+use m2t_data::run_lists::BoundData;
 use m2t_data::{Cache, Index, IndexError, Opener, held_out};
 use m2t_decision::{StoredRun, Undecided};
 use m2t_program::log::write_stderr;
@@ -240,9 +241,21 @@ impl EvalOptions {
         }
 
         let cache = Cache::usual();
+        let name = self.usual_name(encoder, options.request(&options.experiment)?.base.name());
+        let output = if self.is_named_after_encoder() {
+            folder_in_outputs(&name)?
+        } else {
+            options.output(&name)?
+        };
+        let stored = StoredRun::read(&output)?;
         let index = with_archive_bar(|progress| {
             let opener = Opener::new(&cache).with_listing(listing).with_progress(progress);
-            opener.open(&options.data())
+            match stored.begun.as_ref().zip(stored.data.as_ref()) {
+                Some((begun, info)) => {
+                    opener.open_for_run(&options.data(), begun, Some(BoundData { info, lists: &output }))
+                }
+                None => opener.open(&options.data()),
+            }
         });
         let index = index.map_err(|error| match error {
             IndexError::Missing(_) => usage!("{error}; name the training images with --data"),
@@ -268,15 +281,23 @@ impl EvalOptions {
             Err(error) => return Err(UsageError::of(error)),
         }
 
-        if self.output.is_none() && (self.run.is_none() || self.shared.experiment_name.is_none()) {
-            // A checkpoint that was copied out of its run is named after its recipe.
-            let run = run_name(&encoder.folder).unwrap_or(&encoder.manifest.recipe.name);
-            let best = if self.best { "-best" } else { "" };
-            let name = format!("{run}{best}-{}-{}", recipe.name, value_name(&self.side));
+        if self.is_named_after_encoder() {
+            let name = self.usual_name(encoder, &recipe.name);
             let former = self.former_name(encoder);
             options.shared.experiment_name = Some(folder::choose_name(name, former, &recipe));
         }
         Ok(options)
+    }
+
+    fn is_named_after_encoder(&self) -> bool {
+        self.output.is_none() && (self.run.is_none() || self.shared.experiment_name.is_none())
+    }
+
+    fn usual_name(&self, encoder: &EncoderCheckpoint, recipe: &str) -> String {
+        // A checkpoint that was copied out of its run is named after its recipe.
+        let run = run_name(&encoder.folder).unwrap_or(&encoder.manifest.recipe.name);
+        let best = if self.best { "-best" } else { "" };
+        format!("{run}{best}-{recipe}-{}", value_name(&self.side))
     }
 
     /// Returns the name that the first release gave the evaluation: after the encoder's recipe and `--head`.

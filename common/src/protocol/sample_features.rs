@@ -14,6 +14,9 @@ pub struct SampleRequest {
     pub data: PathBuf,
     /// The data set in which `samples` count.
     pub facts: DatasetInfo,
+    /// The run's output folder, which has its lists of images.
+    #[serde(default)]
+    pub run: PathBuf,
     pub samples: Vec<u64>,
     pub encoders: Vec<SampleEncoder>,
 }

@@ -97,7 +97,7 @@ pub struct Prepare {
     pub recipe: Recipe,
     /// Data folder on this machine.
     pub data: PathBuf,
-    /// The data set to which the run is bound, if it is. It decides by which of the earliest rules the data are listed.
+    /// The data set that the daemon has found. Its lists lie beside the trainer's socket.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bound: Option<DatasetInfo>,
 }

@@ -21,6 +21,21 @@ pub fn replace_own_file(path: &Path, fill: impl FnOnce(&mut File) -> io::Result<
     complete(draft, path, fill)
 }
 
+/// Like [`replace_file`], but keeps a file that is there. Of several writers, the first wins.
+pub fn create_file(path: &Path, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
+    let mut draft = draft_in(folder_of(path), ".m2t-")?;
+    fill(draft.as_file_mut())?;
+    draft.as_file().sync_all()?;
+
+    // Some file systems can only rename with replacement.
+    if let Err(refused) = draft.into_temp_path().persist_noclobber(path)
+        && !path.exists()
+    {
+        refused.path.persist(path)?;
+    }
+    sync_folder(folder_of(path))
+}
+
 /// Creates a file that is deleted unless it is renamed. All users may access it, as far as the umask allows.
 pub fn draft_in(folder: &Path, prefix: &str) -> io::Result<NamedTempFile> {
     // The permissions are set on creation, because some file systems refuse to change them.

@@ -14,10 +14,12 @@ mod contents;
 pub mod few_labels;
 pub mod given;
 pub mod held_out;
+mod inventory;
 pub mod labelled;
 pub mod listing;
 mod merge;
 mod open;
+pub mod run_lists;
 mod scan;
 pub(crate) mod shards;
 mod source;
@@ -36,6 +38,7 @@ use crate::base::note::Note;
 use crate::names::bundled_labels::LABELS_NOTE;
 use crate::names::layout::{LayoutRules, Purpose};
 use crate::names::location::Location;
+use crate::names::path_set::PathSet;
 use crate::storage::bucket::RemoteFile;
 pub use columns::EntryRef;
 pub(crate) use columns::{DraftFile, IndexColumns, IndexDraft};
@@ -63,6 +66,10 @@ pub(crate) struct About {
     root: PathBuf,
     origin: IndexOrigin,
     pub(crate) locations: Vec<Location>,
+    /// The files and folders that were taken at each location.
+    paths: Vec<PathSet>,
+    /// The folder with the [lists](run_lists) of the run that these images were opened for.
+    lists: Option<PathBuf>,
     pub(crate) cache: Cache,
     pub(crate) rules: LayoutRules,
     purpose: Purpose,
@@ -196,6 +203,13 @@ impl Index {
     /// What was guessed about the data, and what this index leaves out of them. Every command tells people.
     pub fn notes(&self) -> &[Note] {
         &self.about.notes
+    }
+
+    /// Returns the notes that count the files which arrived after the run began.
+    pub fn notes_on_late_files(&self) -> impl Iterator<Item = &Note> {
+        self.notes()
+            .iter()
+            .filter(|note| note.text().starts_with(scan::LATE_NOTE))
     }
 
     /// Returns the held-out part that the data hold beside these images.

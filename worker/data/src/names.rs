@@ -7,4 +7,5 @@ pub(crate) mod layout;
 pub(crate) mod left_out;
 pub(crate) mod location;
 pub(crate) mod part_name;
+pub(crate) mod path_set;
 pub(crate) mod tree;

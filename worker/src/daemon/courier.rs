@@ -106,6 +106,28 @@ impl Courier {
         fetched.map_err(|error| anyhow::anyhow!("cannot fetch the encoder to evaluate: {error}"))
     }
 
+    /// Has the coordinator call [`m2t_run_files::data_lists::share`]. Blocks, and outlasts a restart of the coordinator.
+    pub(super) fn share_list(&self, name: &str, offer: Option<&[u8]>) -> anyhow::Result<Option<Vec<u8>>> {
+        let name = name.to_owned();
+        let offer = offer.unwrap_or_default().to_vec();
+        let calls = Arc::clone(&self.calls);
+        let task = self.runtime.spawn(async move {
+            let began = Instant::now();
+            loop {
+                let moved = Moved::default();
+                match watched(calls.share_list(&name, &offer, &moved), &moved, || {}).await {
+                    Err(TransferError::MayPass(_)) if began.elapsed() < STALL_TIMEOUT => {
+                        tokio::time::sleep(PROGRESS_INTERVAL).await;
+                    }
+                    result => return result,
+                }
+            }
+        });
+
+        let list = self.runtime.block_on(task)??;
+        Ok(Some(list).filter(|list| !list.is_empty()))
+    }
+
     /// Fetches the frozen teacher of a distillation into `folder`. Blocks.
     pub(super) fn fetch_teacher(&self, distill: &Distillation, folder: &Path) -> anyhow::Result<()> {
         let distill = distill.clone();

@@ -2,20 +2,22 @@
 //!
 //! Each machine that shares the output folder writes a listing of its data there, so that another such machine with
 //! other data can report *where* the two differ. The listing is named after the data's fingerprint, so equal data are
-//! listed only once.
+//! listed only once. Every machine offers the run its inventories (see `lists`).
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use m2t_common::error_chain;
 use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::recipe::{EvaluationMode, ImageRules, RulesVersion};
+use m2t_common::{Recipe, error_chain};
 use m2t_data::decode::DecodeRules;
 use m2t_data::index::IndexOrigin;
+use m2t_data::run_lists::{self, BoundData};
 use m2t_data::{Cache, Index, Note, Opener, SharedListings, Versions, held_out, listing, survey};
 
+use super::lists::Lists;
 use super::local_copy::LocalCopy;
 use crate::supervisor::{PreflightResult, RunFolders, SpoolFolders};
 
@@ -36,10 +38,11 @@ pub(super) fn run_preflight(
     folders: &RunFolders,
     spool: Option<SpoolFolders>,
     copy: Option<&LocalCopy>,
+    lists: &Lists,
 ) -> anyhow::Result<PreflightResult> {
     *LISTINGS.lock().unwrap_or_else(PoisonError::into_inner) = Some(SharedListings::begin());
     let cache = Cache::usual();
-    let opened = open(folders, copy, &cache);
+    let opened = open(folders, copy, lists, &cache);
     // Those of `m2t train` serve one check. Any later one, also after a restart, must see what the store has then.
     cache.discard_inherited_listings();
     let OpenedData {
@@ -48,17 +51,19 @@ pub(super) fn run_preflight(
         held_out,
     } = opened?;
 
-    report_index(&index, &path);
+    report_index(&index, &path, lists);
     if let Some(held_out) = &held_out {
-        report_index(held_out, held_out.root());
+        report_index(held_out, held_out.root(), lists);
     }
     if held_out.is_none() && folders.recipe.run.evaluate != EvaluationMode::Off {
         tracing::warn!("the images have no classes, so the run does not evaluate its encoders");
     }
 
     let info = index.facts();
-    let listing = listing_of(&folders.output, &info);
+    let bound = folders.bound.as_ref().filter(|&bound| *bound != info);
+    let listing = folders.output.join(run_lists::listing_name(&info));
     if spool.is_none()
+        && bound.is_none()
         && !listing.exists()
         && let Err(error) = listing::write(&index, &listing)
     {
@@ -68,8 +73,7 @@ pub(super) fn run_preflight(
         );
     }
 
-    let bound = folders.bound.as_ref().filter(|&bound| *bound != info);
-    let difference = bound.map(|bound| difference(&index, &folders.output, bound));
+    let difference = bound.map(|bound| difference(&index, &lists.folder, bound));
     let versions = Versions::of(&index, held_out.as_ref(), &folders.output);
     if difference.is_none() {
         match (&spool, &folders.bound) {
@@ -90,19 +94,42 @@ pub(super) fn run_preflight(
 }
 
 /// Returns the training images and the held-out ones.
-fn open(folders: &RunFolders, copy: Option<&LocalCopy>, cache: &Cache) -> anyhow::Result<OpenedData> {
+fn open(
+    folders: &RunFolders,
+    copy: Option<&LocalCopy>,
+    lists: &Lists,
+    cache: &Cache,
+) -> anyhow::Result<OpenedData> {
     // A new run uses what is in the folder now. The cached index may not notice files that were overwritten.
     let opener = match folders.bound {
         None => Opener::new(cache).anew(),
         Some(_) => Opener::new(cache),
     };
-    let read = |path: &Path| Ok(opener.open_for_run(path, &folders.recipe, folders.bound.as_ref())?);
+    if let Some(info) = &folders.bound {
+        lists.fetch(&run_lists::inventory_name(info));
+        lists.fetch(&run_lists::listing_name(info));
+    }
+
+    let bound = folders.bound.as_ref().map(|info| BoundData {
+        info,
+        lists: &lists.folder,
+    });
+    let read = |path: &Path| Ok(opener.open_for_run(path, &folders.recipe, bound)?);
     let (path, index) = match copy {
         Some(copy) => copy.choose(folders, cache, read)?,
         None => (folders.data.clone(), read(&folders.data)?),
     };
 
-    let held_out = held_out::of_run(&folders.recipe, &index, cache)?;
+    let index = index.with_lists(&lists.folder);
+    let held_out = if bound.is_none_or(|bound| *bound.info == index.facts()) {
+        lists.offer(
+            &run_lists::inventory_name(&index.facts()),
+            &run_lists::inventory(&index, &index),
+        );
+        open_held_out(&folders.recipe, &index, lists, cache)?
+    } else {
+        held_out::of_run(&folders.recipe, &index, cache)?
+    };
     Ok(OpenedData {
         path,
         index,
@@ -110,10 +137,38 @@ fn open(folders: &RunFolders, copy: Option<&LocalCopy>, cache: &Cache) -> anyhow
     })
 }
 
+fn open_held_out(
+    recipe: &Recipe,
+    train: &Index,
+    lists: &Lists,
+    cache: &Cache,
+) -> anyhow::Result<Option<Index>> {
+    if recipe.run.evaluate == EvaluationMode::Off {
+        return Ok(None);
+    }
+
+    let name = run_lists::held_out_inventory_name(&train.facts(), recipe);
+    lists.fetch(&name);
+    let Some(found) = held_out::of_run(recipe, train, cache)? else {
+        return Ok(None);
+    };
+    let Some(of_run) = lists.offer(&name, &run_lists::inventory(&found, train)) else {
+        return Ok(Some(found));
+    };
+
+    // Another machine may have been first, and have seen other files.
+    lists.keep(&name, &of_run);
+    let agreed = held_out::of_run(recipe, train, cache)?.unwrap_or(found);
+    lists.keep(&name, &run_lists::inventory(&agreed, train));
+    Ok(Some(agreed))
+}
+
 /// Logs what people should know about the data folder.
-fn report_index(index: &Index, data: &Path) {
+fn report_index(index: &Index, data: &Path, lists: &Lists) {
     let data = data.display();
-    for note in index.notes() {
+    let late = Vec::from_iter(index.notes_on_late_files());
+    let others = index.notes().iter().filter(|note| !late.contains(note));
+    for note in others.chain(run_lists::claim_notes(index, &lists.folder)) {
         match note {
             Note::Info(_) => tracing::info!("data folder {data}: {note}"),
             Note::Warning(_) => tracing::warn!("data folder {data}: {note}"),
@@ -162,14 +217,9 @@ fn log_survey(index: &Index, images: &ImageRules) {
     }
 }
 
-fn listing_of(output: &Path, info: &DatasetInfo) -> PathBuf {
-    let fingerprint = info.fingerprint.get(..16).unwrap_or_default();
-    output.join(format!("data-{fingerprint}.listing.gz"))
-}
-
-/// Describes how `index` differs from the data of the run in `output`.
-pub fn difference(index: &Index, output: &Path, of_run: &DatasetInfo) -> String {
-    let listing = listing_of(output, of_run);
+/// Describes how `index` differs from the data of the run whose lists are in this folder.
+pub fn difference(index: &Index, lists: &Path, of_run: &DatasetInfo) -> String {
+    let listing = lists.join(run_lists::listing_name(of_run));
     if !listing.exists() {
         let here = index.n_samples();
         let there = of_run.n_samples;
@@ -192,7 +242,12 @@ mod tests {
     use super::*;
 
     fn check(folders: &RunFolders) -> anyhow::Result<PreflightResult> {
-        run_preflight(folders, None, None)
+        let own = tempfile::tempdir().unwrap();
+        let lists = Lists {
+            folder: own.path().to_owned(),
+            originals: crate::daemon::lists::Originals::Shared(folders.output.clone()),
+        };
+        run_preflight(folders, None, None, &lists)
     }
 
     fn place(folder: &Path) -> RunFolders {

@@ -66,7 +66,7 @@ impl Supervisor {
                 .fit_to_gpus(self.identity.devices.len(), self.identity.n_cores);
         }
 
-        let bound = folders.bound.clone();
+        let bound = Some(checked.info.clone());
         let machine = self.identity.machine.clone();
         let device = DeviceId { machine, index };
         let within = match &self.work {

@@ -347,10 +347,9 @@ fn under_a_daemon(socket: &std::path::Path, gpu: Option<&GpuName>) -> anyhow::Re
 
     let mut generation = Generation(0);
     let ended = Hardware::named(gpu, GpuSharing::Exclusive).and_then(|hardware| {
-        let norms = socket
-            .parent()
-            .map_or_else(FusedNorms::default, FusedNorms::with_marks_in);
-        let mut life = TrainerProcess::new(Arc::clone(&events), hardware, norms);
+        let folder = m2t_system::folder_of(socket);
+        let norms = FusedNorms::with_marks_in(folder);
+        let mut life = TrainerProcess::new(Arc::clone(&events), hardware, norms, folder.to_owned());
         let ended = life.run(&tasks);
         generation = life.generation;
         ended
@@ -377,6 +376,7 @@ fn by_hand(
         "a trainer started by hand trains alone; place all ranks on one device"
     );
 
+    let lists = config.output.clone();
     let (task, tasks) = channel();
     if let Some(file) = ledger {
         let text = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
@@ -391,7 +391,7 @@ fn by_hand(
         task.send(TrainerTask::Start(Box::new(config), membership))?;
     }
     drop(task);
-    TrainerProcess::new(Arc::new(StdoutSink), hardware, FusedNorms::default()).run(&tasks)
+    TrainerProcess::new(Arc::new(StdoutSink), hardware, FusedNorms::default(), lists).run(&tasks)
 }
 
 /// Has the kernel kill this process if the daemon dies, so that it releases the device. The signal is in fact

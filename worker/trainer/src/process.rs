@@ -14,6 +14,7 @@ pub mod peer_recovery;
 pub mod replay;
 pub mod run_cache;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
@@ -32,7 +33,7 @@ use crate::link::progress_reports::ProgressReports;
 use crate::link::{EventSink, TrainerTask};
 use crate::process::fused_norms::FusedNorms;
 use crate::process::hardware::Hardware;
-use crate::process::run_cache::RunCache;
+use crate::process::run_cache::{DataSource, RunCache};
 use crate::training::GenerationEnd;
 use crate::training::arithmetic::Trial;
 use crate::training::context::GenerationContext;
@@ -48,6 +49,8 @@ pub struct TrainerProcess {
     pub events: Arc<dyn EventSink>,
     pub hardware: Hardware,
     norms: FusedNorms,
+    /// The folder with the run's lists of images.
+    lists: PathBuf,
     /// The current or the last generation; 0 before the first.
     pub generation: Generation,
     /// Whether NCCL has formed a group of this GPU alone.
@@ -58,12 +61,13 @@ pub struct TrainerProcess {
 }
 
 impl TrainerProcess {
-    pub fn new(events: Arc<dyn EventSink>, hardware: Hardware, norms: FusedNorms) -> Self {
+    pub fn new(events: Arc<dyn EventSink>, hardware: Hardware, norms: FusedNorms, lists: PathBuf) -> Self {
         Self {
             writer: CheckpointWriter::start(Arc::clone(&events)),
             events,
             hardware,
             norms,
+            lists,
             generation: Generation(0),
             has_connected_alone: false,
             run: None,
@@ -119,12 +123,12 @@ impl TrainerProcess {
     }
 
     fn prepare(&mut self, prepare: &Prepare) -> anyhow::Result<()> {
-        let run = RunCache::of(
-            &mut self.run,
-            &prepare.recipe,
-            &prepare.data,
-            prepare.bound.as_ref(),
-        );
+        let source = DataSource {
+            folder: prepare.data.clone(),
+            bound: prepare.bound.clone(),
+            lists: self.lists.clone(),
+        };
+        let run = RunCache::of(&mut self.run, &prepare.recipe, &source);
 
         let recipe = run.data.with_ranges(&prepare.recipe)?;
         run.data.evaluator(&recipe)?;
@@ -257,7 +261,12 @@ impl TrainerProcess {
         membership: &Arc<Membership>,
     ) -> Result<GenerationEnd, GroupExit> {
         update_log_context(config);
-        let run = RunCache::of(&mut self.run, &config.recipe, &config.data, config.bound.as_ref());
+        let source = DataSource {
+            folder: config.data.clone(),
+            bound: config.bound.clone(),
+            lists: self.lists.clone(),
+        };
+        let run = RunCache::of(&mut self.run, &config.recipe, &source);
         let index = generation::open_index(config, Arc::clone(&run.data), membership)?;
 
         let mut config = generation::with_ranges(config, Arc::clone(&run.data), membership)?;

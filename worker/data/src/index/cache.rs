@@ -24,6 +24,7 @@ use crate::base::metadata::times_of;
 use crate::base::parallel;
 use crate::base::spread::spread;
 use crate::names::location::Location;
+use crate::names::path_set::PathSet;
 use crate::storage::place::Framing;
 use crate::storage::volume::Volume;
 
@@ -60,6 +61,15 @@ impl Key {
                 location.is_part()
             ),
         })
+    }
+
+    /// Returns the key of an index that leaves out all but the `known` paths.
+    pub(super) fn within(&self, known: &PathSet) -> Self {
+        Self {
+            volume: self.volume.clone(),
+            folder: self.folder.clone(),
+            variant: format!("{} {}", self.variant, blake3::hash(&known.0)),
+        }
     }
 }
 

@@ -11,9 +11,10 @@
 //! unless it is a pack's, also:
 //!   names                             the selected folder, the held-out one, and two paths for each holder
 //!   places                            where each sample lies, if it is not the file CLASS/PATH
+//!   known                             the hash of every path that the walk has taken
 //! ```
 //! Numbers are little-endian with 64 bits. A text table consists of the end of each text, followed by the
-//! texts. An image of ImageNet takes 38 bytes. Starts are stored instead of sizes, because a pack lays its
+//! texts. An image of ImageNet takes 46 bytes. Starts are stored instead of sizes, because a pack lays its
 //! files end to end: there they are also the files' positions.
 //!
 //! [`IndexColumns::parse`] validates all columns, so that the accessors work for every sample.
@@ -32,16 +33,17 @@ use m2t_common::protocol::machine::DatasetInfo;
 
 use crate::base::metadata::Times;
 use crate::base::note::Note;
+use crate::names::path_set::PathSet;
 use crate::storage::place::{Framing, Place};
 pub(crate) use draft::{DraftFile, IndexDraft};
 use section::{Numbers, Texts, take};
 
-/// Each ends with the version of the layout. Packs have version 1, which must stay readable. Version 2 is only cached.
+/// Each ends with the version of the layout. Packs have version 1, which must stay readable. Version 3 is only cached.
 const MAGIC_OF_PACKS: [u8; 16] = *b"m2tindex\x01\0\0\0\0\0\0\0";
-const MAGIC: [u8; 16] = *b"m2tindex\x02\0\0\0\0\0\0\0";
+const MAGIC: [u8; 16] = *b"m2tindex\x03\0\0\0\0\0\0\0";
 const CHECKSUM: Range<usize> = 16..48;
 const SECTIONS_OF_PACKS: usize = 8;
-const SECTIONS: usize = 10;
+const SECTIONS: usize = 11;
 /// The header up to the lengths of the sections.
 const HEADER: usize = CHECKSUM.end + 32 + 8;
 /// The texts in `names` before those of the holders.
@@ -64,6 +66,7 @@ pub(crate) struct IndexColumns {
     shards: Numbers,
     names: Texts,
     places: Bytes,
+    pub(super) known: PathSet,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +79,11 @@ pub struct EntryRef<'a> {
 }
 
 impl EntryRef<'_> {
+    /// The key by which an index is sorted.
+    pub(super) fn order(&self) -> (&str, &OsStr) {
+        (self.class_name, self.below.as_os_str())
+    }
+
     /// Path relative to the data folder.
     pub fn path(&self) -> std::path::PathBuf {
         Path::new(self.class_name).join(self.below)
@@ -122,6 +130,7 @@ impl IndexColumns {
             shards,
             names,
             places,
+            known,
         ] = sections;
         let (fingerprint, mut walked_at) = bytes[CHECKSUM.end..].split_first_chunk()?;
 
@@ -142,6 +151,7 @@ impl IndexColumns {
                 Texts::parse(names)?
             },
             places,
+            known: PathSet(known),
             bytes,
         })
     }

@@ -23,13 +23,17 @@ pub fn has_classes(index: &Index) -> bool {
 
 /// Returns the labelled images among those of `train`. A single folder beside `unlabelled` holds the classes.
 pub fn within(train: &Index, cache: &Cache) -> Result<Index, IndexError> {
+    open_within(train, Opener::new(cache))
+}
+
+pub(super) fn open_within(train: &Index, opener: Opener<'_>) -> Result<Index, IndexError> {
     let Some(unlabelled) = named_unlabelled(train) else {
         return Ok(train.labelled());
     };
 
     let is_class = |name: &&str| !name.is_empty() && !means_unlabelled(name);
     if let [only] = Vec::from_iter(train.classes().filter(is_class))[..] {
-        return Ok(Opener::new(cache).open(&train.root().join(only))?.labelled());
+        return Ok(opener.open(&train.root().join(only))?.labelled());
     }
 
     let all = (0..train.n_samples()).map(Sample);

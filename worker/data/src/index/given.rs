@@ -182,6 +182,8 @@ pub(super) fn of_files(files: &[PathBuf]) -> Result<Index, IndexError> {
         columns: Arc::clone(&columns),
     };
     let about = About {
+        paths: Vec::new(),
+        lists: None,
         root: ".".into(),
         origin: IndexOrigin::Walked { not_kept: None },
         locations: Vec::new(),

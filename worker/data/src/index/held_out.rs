@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use m2t_bucket::BucketUrl;
 use m2t_common::recipe::{EvaluationMode, Recipe};
 
-use super::{Index, Opener, few_labels};
+use super::inventory::Inventory;
+use super::{Index, Opener, few_labels, run_lists};
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
 use crate::base::metadata::FileKind;
@@ -76,16 +77,46 @@ impl Judges {
         }
     }
 
-    /// Returns `None` if the training images lack the labels that are needed, which pretraining can do without.
+    /// Returns `None` if the training images lack the labels that are needed, which pretraining can do without. Leaves out
+    /// the files that arrived after the run began, unless a listed image is missing or has changed.
     pub fn open(self, recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<Index>, HeldOutError> {
+        let name = run_lists::held_out_inventory_name(&train.facts(), recipe);
+        let lists = train.about.lists.as_ref();
+        if let Some(inventory) = lists.and_then(|folder| Inventory::read(&folder.join(name))) {
+            let opener = Opener::new(cache).within(&inventory.paths);
+            // A folder that the search prefers may have arrived.
+            let found = is_default(recipe).then(|| relative_to(train.root(), &inventory.place));
+            for place in found.map(Some).into_iter().chain([None]) {
+                match self.open_with(recipe, train, opener, place) {
+                    Ok(Some(index)) if index.facts().fingerprint == inventory.fingerprint => {
+                        return Ok(Some(index));
+                    }
+                    Err(error @ HeldOutError::Index(IndexError::Store(_))) => return Err(error),
+                    _ => {}
+                }
+            }
+        }
+
+        self.open_with(recipe, train, Opener::new(cache), None)
+    }
+
+    /// Searches for the images unless their `place` is given.
+    fn open_with(
+        self,
+        recipe: &Recipe,
+        train: &Index,
+        opener: Opener<'_>,
+        place: Option<PathBuf>,
+    ) -> Result<Option<Index>, HeldOutError> {
         let evaluate_on = &recipe.run.evaluate_on;
         let is_pretraining = recipe.training.linear.is_none();
 
         // The order of the arms matters: only the first two need no classes in `train`.
         match self {
-            Self::FewWithin => Ok(Some(few_labels::within(train, cache)?).filter(Index::has_labels)),
+            Self::FewWithin => Ok(Some(few_labels::open_within(train, opener)?).filter(Index::has_labels)),
             Self::FewApart => {
-                let labelled = open(&labelled_folder(train, evaluate_on)?, cache)?;
+                let place = place.map_or_else(|| labelled_folder(train, evaluate_on), Ok)?;
+                let labelled = opener.held_out().open(&place)?.labelled();
                 require_labels(&labelled)?;
                 Ok(Some(labelled))
             }
@@ -94,8 +125,12 @@ impl Judges {
             Self::Within if is_pretraining => Ok(Some(train.labelled())),
             Self::Within => Err(HeldOutError::TrainedOn(train.root().to_owned())),
             Self::Apart => {
-                let opener = Opener::new(cache).held_out().with_rules(train.about.rules);
-                let held_out = opener.open(&folder(train, evaluate_on)?)?.labelled();
+                let place = place.map_or_else(|| folder(train, evaluate_on), Ok)?;
+                let held_out = opener
+                    .held_out()
+                    .with_rules(train.about.rules)
+                    .open(&place)?
+                    .labelled();
                 require_known_classes(train, &held_out)?;
                 Ok(Some(held_out))
             }

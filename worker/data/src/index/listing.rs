@@ -80,9 +80,7 @@ fn difference(here: &IndexColumns, there: &IndexColumns) -> Option<String> {
 
     let mut counts = [(0u64, "missing here"), (0, "only here"), (0, "with another size")];
     let [(n_missing, _), (n_extra, _), (n_other_size, _)] = &mut counts;
-    let pairs = merge_join_by(here.entries(), there.entries(), |a, b| {
-        (a.class_name, a.below.as_os_str()).cmp(&(b.class_name, b.below.as_os_str()))
-    });
+    let pairs = merge_join_by(here.entries(), there.entries(), |a, b| a.order().cmp(&b.order()));
     for pair in pairs {
         let (n, what) = match pair.as_ref().map_any(|here| here.size, |there| there.size) {
             Both(here, there) if here == there => continue,

@@ -120,6 +120,7 @@ fn joined(parts: &[Index]) -> About {
     let mut about = About::clone(&parts[0].about);
     for part in &parts[1..] {
         about.locations.extend_from_slice(&part.about.locations);
+        about.paths.extend_from_slice(&part.about.paths);
         about.notes.extend_from_slice(&part.about.notes);
         about.held_out = about.held_out.or(part.about.held_out.clone());
         if about.origin == IndexOrigin::Packed {

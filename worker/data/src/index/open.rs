@@ -21,6 +21,7 @@ use crate::names::archive_name::ArchiveName;
 use crate::names::layout::{LayoutRules, Purpose, Selection};
 use crate::names::left_out::LeftOut;
 use crate::names::location::{Location, below};
+use crate::names::path_set::PathSet;
 use crate::names::tree::{Progress, Spool};
 use crate::storage::bucket::{Block, RemoteFile};
 
@@ -32,6 +33,8 @@ pub struct Opener<'a> {
     cache: &'a Cache,
     /// Whether folders are walked even if the cache has their index.
     is_anew: bool,
+    /// For each location, the only paths that count. Empty if all do.
+    known: &'a [PathSet],
     request: Request<'a>,
 }
 
@@ -47,6 +50,7 @@ impl<'a> Opener<'a> {
         Self {
             cache,
             is_anew: false,
+            known: &[],
             request,
         }
     }
@@ -85,6 +89,10 @@ impl<'a> Opener<'a> {
         self
     }
 
+    pub(super) fn within(self, known: &'a [PathSet]) -> Self {
+        Self { known, ..self }
+    }
+
     /// Converts the archives that cannot be read in place.
     pub(crate) fn with_spool(mut self, spool: Spool<'a>) -> Self {
         self.request.spool = Some(spool);
@@ -94,7 +102,11 @@ impl<'a> Opener<'a> {
     /// Returns the cached index of `data` if nothing has changed. Otherwise lists the data and caches the result. A
     /// pack contains its own index.
     pub fn open(self, data: &Path) -> Result<Index, IndexError> {
-        let locations = Location::resolve(data, self.cache)?;
+        let mut locations = Location::resolve(data, self.cache)?;
+        for (location, known) in locations.iter_mut().zip(self.known) {
+            location.known = Some(known.clone());
+        }
+
         let parts: Vec<Index> = locations
             .into_iter()
             .map(|location| self.open_one(location))
@@ -119,10 +131,10 @@ impl<'a> Opener<'a> {
         Ok(index)
     }
 
-    /// Opens the images that a run trains on, by the rules that it began with. `bound` is its data set, if known.
+    /// Opens training images by the rules that a run began with. `bound` is its data set, if known.
     ///
     /// The recipes of the two earliest releases look alike, so the run's fingerprint tells their rules apart.
-    pub fn open_for_run(
+    pub(super) fn open_by_recipe(
         self,
         data: &Path,
         recipe: &Recipe,
@@ -158,15 +170,21 @@ impl<'a> Opener<'a> {
             self.request.rules = LayoutRules::Current;
         }
 
-        let key = Key::of(&location, self.request).map_err(|_| IndexError::Missing(location.path()))?;
-        let kept = self.cache.find(&key);
+        let mut key = Key::of(&location, self.request).map_err(|_| IndexError::Missing(location.path()))?;
+        let mut kept = self.cache.find(&key);
+        if let Some(known) = &location.known
+            && kept.as_ref().is_none_or(|columns| columns.known != *known)
+        {
+            key = key.within(known);
+            kept = self.cache.find(&key);
+        }
         if let Some(columns) = kept.filter(|columns| !self.is_anew || columns.has_only_archives()) {
             return Ok(self.of_columns(location, columns, IndexOrigin::Kept));
         }
 
         let listed = scan::scan(&location, self.request);
         let mut draft = match listed.map_err(|error| offer_pack(error, &location))? {
-            Scanned::Pack(selection) => return self.of_pack(location, selection),
+            Scanned::Pack(selection, paths) => return self.of_pack(location, selection, paths),
             Scanned::Files(draft, _) => draft,
         };
         draft.root.clone_from(&key.folder);
@@ -179,6 +197,7 @@ impl<'a> Opener<'a> {
         let columns = Arc::new(columns);
         let mut about = self.about(location, columns.part(), columns.held_out(), origin);
         about.notes.extend(columns.notes());
+        about.paths.push(columns.known.clone());
 
         let Location { volume, folder, .. } = &about.locations[0];
         let source: Arc<dyn Source> = match columns.has_places() {
@@ -199,7 +218,7 @@ impl<'a> Opener<'a> {
         Index::new(columns, source, about)
     }
 
-    fn of_pack(self, location: Location, selection: Selection) -> Result<Index, IndexError> {
+    fn of_pack(self, location: Location, selection: Selection, paths: PathSet) -> Result<Index, IndexError> {
         let mut about = self.about(
             location,
             &selection.folder,
@@ -207,6 +226,7 @@ impl<'a> Opener<'a> {
             IndexOrigin::Packed,
         );
         about.notes.extend(selection.notes);
+        about.paths.push(paths);
 
         let (columns, shards) = shards::open(&about.locations[0].volume, &about.root)?;
         let columns = Arc::new(columns);
@@ -242,6 +262,8 @@ impl<'a> Opener<'a> {
             origin,
             held_out: held_out.map(|held_out| location.top.join(held_out)),
             locations: vec![location],
+            paths: Vec::new(),
+            lists: None,
             cache: self.cache.clone(),
             rules: self.request.rules,
             purpose: self.request.purpose,

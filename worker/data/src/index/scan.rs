@@ -12,7 +12,7 @@ mod rows;
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use itertools::Itertools;
@@ -26,8 +26,10 @@ use crate::names::bundled_labels;
 use crate::names::layout::{LayoutRules, Purpose, Selection, some_of, training_part_of_second_rules};
 use crate::names::left_out::LeftOut;
 use crate::names::location::{Location, below};
+use crate::names::path_set::PathSet;
 use crate::names::tree::{Entry, Kind, Progress, Spool, Tree};
 use crate::storage::place::Framing;
+pub(super) use notes::{LATE_NOTE, describe_late};
 use notes::{describe_classes, doubt_classes};
 pub(crate) use rows::{Row, Rows};
 
@@ -47,7 +49,7 @@ pub(crate) struct Request<'a> {
 pub(crate) enum Scanned {
     Files(Box<IndexDraft>, LeftOut),
     /// The selected folder is a pack, which has an index of its own.
-    Pack(Selection),
+    Pack(Selection, PathSet),
 }
 
 pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned, IndexError> {
@@ -61,9 +63,21 @@ pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned,
         LayoutRules::Second => select_by_second_rules(&tree, &mut selection),
         LayoutRules::Current => archives::select_and_read(&mut tree, &mut selection, request)?,
     }
+
+    let paths = PathSet::of(std::mem::take(&mut tree.paths));
+    // Held-out images are counted when they are opened.
+    let is_held_out = |path: &Path| {
+        selection
+            .held_out
+            .as_ref()
+            .is_some_and(|part| path.starts_with(part))
+    };
+    tree.late.retain(|path| !is_held_out(path));
+    tree.notes.extend(describe_late(&tree.late));
+
     let is_selected_pack = |entry: &Entry| entry.kind == Kind::Pack && entry.path == selection.folder;
     if tree.entries.iter().any(is_selected_pack) {
-        return Ok(Scanned::Pack(selection));
+        return Ok(Scanned::Pack(selection, paths));
     }
 
     refuse_unreadable(&mut tree, &selection)?;
@@ -98,6 +112,7 @@ pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned,
         draft.notes.extend(doubt_classes(&draft));
     }
 
+    draft.known = paths;
     draft.folders = tree.stamps;
     draft.part = selection.folder;
     draft.held_out = selection.held_out.unwrap_or_default();

@@ -21,6 +21,7 @@ use m2t_bucket::BucketUrl;
 
 use super::archive_name::ArchiveName;
 use super::part_name::PartName;
+use super::path_set::PathSet;
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
 use crate::base::file_names::ARROW;
@@ -38,6 +39,8 @@ pub(crate) struct Location {
     pub(crate) top: PathBuf,
     /// The folder below the top that is meant.
     pub(crate) inner: PathBuf,
+    /// If present, any other file or folder arrived after the run began, and is left out.
+    pub(crate) known: Option<PathSet>,
 }
 
 impl Location {
@@ -126,6 +129,7 @@ impl Location {
             archives,
             top,
             inner: PathBuf::new(),
+            known: None,
         }])
     }
 
@@ -138,6 +142,7 @@ impl Location {
                 archives: Vec::new(),
                 top: path.to_owned(),
                 inner: PathBuf::new(),
+                known: None,
             });
         }
 
@@ -170,6 +175,7 @@ impl Location {
             archives,
             top: top.to_owned(),
             inner: path.strip_prefix(top).map_err(|_| missing())?.to_owned(),
+            known: None,
         })
     }
 }

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use super::archive_name::ArchiveName;
 use super::layout::{LayoutRules, Outline};
 use super::location::Location;
+use super::path_set::{PathHash, PathSet};
 use crate::base::error::IndexError;
 use crate::base::metadata::Times;
 use crate::base::note::Note;
@@ -56,6 +57,12 @@ pub(crate) struct Tree {
     /// The folders and files that the listing depends on, each with its times before it was read.
     pub(crate) stamps: Vec<(PathBuf, Times)>,
     pub(crate) notes: Vec<Note>,
+    /// See [`Location::known`].
+    known: Option<PathSet>,
+    /// The files and folders on the volume that the tree is made of.
+    pub(crate) paths: Vec<PathHash>,
+    /// The images and archives that are not known.
+    pub(crate) late: Vec<PathBuf>,
 }
 
 #[derive(Clone, Debug)]
@@ -90,6 +97,9 @@ impl Tree {
             errors: Vec::new(),
             stamps: Vec::new(),
             notes: Vec::new(),
+            known: location.known.clone(),
+            paths: Vec::new(),
+            late: Vec::new(),
         };
 
         if location.archives.is_empty() {
@@ -101,6 +111,10 @@ impl Tree {
                 name.folder.clear();
             }
             let path = PathBuf::from(file);
+            if !tree.admit(&path) {
+                tree.late.push(path);
+                continue;
+            }
             tree.add_archive(
                 Entry::on_disk(path.clone(), Kind::Other),
                 Archive { path, name, level: 1 },
@@ -169,6 +183,19 @@ impl Tree {
         self.classes.push(class.to_owned());
         self.class_numbers.insert(class.to_owned(), number);
         Kind::Labelled(number)
+    }
+
+    fn is_known(&self, path: &Path) -> bool {
+        self.known.as_ref().is_none_or(|known| known.contains(path))
+    }
+
+    /// Records a path that was found on the volume, if it is known. Returns whether it is.
+    fn admit(&mut self, path: &Path) -> bool {
+        let is_known = self.is_known(path);
+        if is_known {
+            self.paths.push(PathSet::hash(path));
+        }
+        is_known
     }
 
     /// Reads one byte more of a file that exceeds `limit`, and nothing of a member that does.

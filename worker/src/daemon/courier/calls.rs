@@ -12,8 +12,10 @@ use m2t_common::{Generation, error_chain};
 use m2t_proto::WireError;
 use m2t_proto::wire::checkpoints_client::CheckpointsClient;
 use m2t_proto::wire::fetch_request::Checkpoint;
-use m2t_proto::wire::{CheckpointPiece, FetchRequest, FetchTeacherRequest, FrozenEncoder};
-use m2t_run_files::checkpoints::{CheckpointDamage, CheckpointFolder, Pieces, VerifyDepth, read_manifest};
+use m2t_proto::wire::{CheckpointPiece, FetchRequest, FetchTeacherRequest, FrozenEncoder, ListPiece};
+use m2t_run_files::checkpoints::{
+    CheckpointDamage, CheckpointFolder, PIECE_BYTES, Pieces, VerifyDepth, read_manifest,
+};
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
@@ -155,6 +157,41 @@ impl Calls {
         }
         let problem = "the coordinator's copy is damaged; start the coordinator again, which restores it";
         Err(TransferError::Final(problem.to_owned()))
+    }
+
+    /// Returns the run's list of this name, which is the `offer` if it had none. Both are empty for no list.
+    pub(super) async fn share_list(
+        &self,
+        name: &str,
+        offer: &[u8],
+        moved: &Moved,
+    ) -> Result<Vec<u8>, TransferError> {
+        let mut request = vec![ListPiece {
+            name: name.to_owned(),
+            content: Vec::new(),
+        }];
+        for content in offer.chunks(PIECE_BYTES) {
+            request.push(ListPiece {
+                name: String::new(),
+                content: content.to_vec(),
+            });
+        }
+        request.push(ListPiece::default());
+
+        let sent = moved.clone();
+        let request = request
+            .into_iter()
+            .inspect(move |piece| sent.add(piece.content.len()));
+        let mut client = self.connect().await?;
+        let mut pieces = client.share_list(tokio_stream::iter(request)).await?.into_inner();
+
+        let mut list = Vec::new();
+        while let Some(piece) = pieces.message().await? {
+            let content = piece.into_content()?;
+            moved.add(content.len());
+            list.extend_from_slice(&content);
+        }
+        Ok(list)
     }
 
     async fn connect(&self) -> Result<CheckpointsClient<Channel>, TransferError> {

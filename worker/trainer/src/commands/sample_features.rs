@@ -5,6 +5,7 @@ use m2t_common::Recipe;
 use m2t_common::protocol::sample_features::{SampleEncoder, SampleFeatures, SampleRequest};
 use m2t_common::recipe::sampler::Sample;
 use m2t_data::loader::CenterCrop;
+use m2t_data::run_lists::BoundData;
 use m2t_data::{Cache, Index, Opener};
 use tch::Kind;
 
@@ -21,7 +22,11 @@ pub fn compute(request: &SampleRequest) -> anyhow::Result<SampleFeatures> {
         ..CenterCrop::of(recipe)
     };
 
-    let all = Opener::new(&Cache::usual()).open_for_run(&request.data, recipe, Some(&request.facts))?;
+    let bound = BoundData {
+        info: &request.facts,
+        lists: &request.run,
+    };
+    let all = Opener::new(&Cache::usual()).open_for_run(&request.data, recipe, Some(bound))?;
     ensure!(
         all.facts() == request.facts && request.samples.iter().all(|&sample| sample < all.n_samples()),
         "{} has just changed",

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use m2t_common::protocol::machine::{DatasetInfo, ObjectVersions};
 use m2t_common::recipe::{EvaluationMode, Recipe, RecipeDigest, RunConfig, ValueRanges};
+use m2t_data::run_lists::{self, BoundData};
 use m2t_data::{Cache, Index, Opener, Versions, held_out, survey};
 use parking_lot::Mutex;
 
@@ -15,6 +16,15 @@ use crate::link::input_error::{self, BACKOFF};
 use crate::state::State;
 use crate::training::ProcessPast;
 use crate::training::objective::Objective;
+
+/// Where a trainer finds the images of its run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DataSource {
+    pub folder: PathBuf,
+    pub bound: Option<DatasetInfo>,
+    /// The folder with the run's lists of images.
+    pub lists: PathBuf,
+}
 
 pub struct RunCache {
     recipe: RecipeDigest,
@@ -29,13 +39,8 @@ pub struct RunCache {
 }
 
 impl RunCache {
-    /// Returns the cache in `slot`, without what belongs to another recipe or data folder.
-    pub fn of<'a>(
-        slot: &'a mut Option<Self>,
-        recipe: &Recipe,
-        folder: &Path,
-        bound: Option<&DatasetInfo>,
-    ) -> &'a mut Self {
+    /// Returns the cache in `slot`, without what belongs to another recipe or data set.
+    pub fn of<'a>(slot: &'a mut Option<Self>, recipe: &Recipe, source: &DataSource) -> &'a mut Self {
         let digest = recipe.digest();
         if slot.as_ref().is_some_and(|run| run.recipe != digest) {
             *slot = None;
@@ -43,7 +48,7 @@ impl RunCache {
 
         let run = slot.get_or_insert_with(|| Self {
             recipe: digest,
-            data: RunData::of(recipe, folder, bound),
+            data: RunData::of(recipe, source),
             objective: None,
             teacher: None,
             n_mismatches: 0,
@@ -51,8 +56,12 @@ impl RunCache {
             past: ProcessPast::default(),
         });
 
-        if run.data.folder != folder {
-            run.data = RunData::of(recipe, folder, bound);
+        if run.data.source.bound != source.bound {
+            run.objective = None;
+            run.teacher = None;
+        }
+        if run.data.source != *source {
+            run.data = RunData::of(recipe, source);
         }
         run
     }
@@ -69,8 +78,7 @@ impl RunCache {
 /// Data that a process reads once, and only if the recipe needs it.
 pub struct RunData {
     recipe: Recipe,
-    folder: PathBuf,
-    bound: Option<DatasetInfo>,
+    source: DataSource,
     index: Mutex<Option<Arc<Index>>>,
     measured: Mutex<Option<ValueRanges>>,
     /// `Some(None)` if the images have no labels.
@@ -81,11 +89,10 @@ pub struct RunData {
 }
 
 impl RunData {
-    fn of(recipe: &Recipe, folder: &Path, bound: Option<&DatasetInfo>) -> Arc<Self> {
+    fn of(recipe: &Recipe, source: &DataSource) -> Arc<Self> {
         Arc::new(Self {
             recipe: recipe.clone(),
-            folder: folder.to_owned(),
-            bound: bound.cloned(),
+            source: source.clone(),
             index: Mutex::default(),
             measured: Mutex::default(),
             held_out: Mutex::default(),
@@ -96,9 +103,15 @@ impl RunData {
 
     pub fn index(&self) -> anyhow::Result<Arc<Index>> {
         once(&self.index, || {
-            let index =
-                Opener::new(&Cache::usual()).open_for_run(&self.folder, &self.recipe, self.bound.as_ref());
-            Ok(Arc::new(index.context("cannot read the data folder's index")?))
+            let DataSource { folder, bound, lists } = &self.source;
+            let bound = bound.as_ref().map(|info| BoundData { info, lists });
+            let index = Opener::new(&Cache::usual()).open_for_run(folder, &self.recipe, bound);
+            let index = index.context("cannot read the data folder's index")?;
+
+            for note in run_lists::claim_notes(&index, lists) {
+                tracing::warn!("data folder {}: {note}", folder.display());
+            }
+            Ok(Arc::new(index))
         })
     }
 

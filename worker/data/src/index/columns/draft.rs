@@ -10,6 +10,7 @@ use super::section::{Numbers, Texts, starts};
 use super::{CHECKSUM, IndexColumns, MAGIC, MAGIC_OF_PACKS, SECTIONS, SECTIONS_OF_PACKS};
 use crate::base::metadata::Times;
 use crate::base::note::Note;
+use crate::names::path_set::PathSet;
 use crate::storage::place::{Holder, Place};
 
 const HASHED_AT_ONCE: usize = 1 << 16;
@@ -33,6 +34,7 @@ pub(crate) struct IndexDraft {
     pub(crate) holders: Vec<Holder>,
     /// One for each file, or none if each is `CLASS/PATH` in the selected folder.
     pub(crate) places: Vec<Place>,
+    pub(crate) known: PathSet,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -115,6 +117,7 @@ impl IndexDraft {
             Numbers::encode(self.shards),
             Texts::encode(names.map(|name| name.as_os_str().as_bytes())),
             places,
+            self.known.0.into(),
         ]
     }
 }

@@ -1,5 +1,7 @@
 //! What people are told about the classes of a data set.
 
+use std::path::PathBuf;
+
 use itertools::Itertools;
 use m2t_common::counted;
 
@@ -80,5 +82,17 @@ fn files_like_parts(draft: &IndexDraft) -> Option<Note> {
     Some(Note::Warning(format!(
         "images such as {} may be held out by their names, but are used; {advice}",
         first.display()
+    )))
+}
+
+/// The beginning of the note on late files. Cached indices know of them only by this note.
+pub(crate) const LATE_NOTE: &str = "the run keeps its list of images, and ignores ";
+
+/// Counts the files that arrived after a run began.
+pub(crate) fn describe_late(paths: &[PathBuf]) -> Option<Note> {
+    let first = paths.iter().min()?.display();
+    let files = counted(paths.len() as u64, "new file");
+    Some(Note::Warning(format!(
+        "{LATE_NOTE}{files}, such as {first}; to use new images, start another run"
     )))
 }

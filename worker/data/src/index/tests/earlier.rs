@@ -29,7 +29,7 @@ fn open_for_run(data: &Path, fingerprint: &str) -> Index {
         fingerprint: fingerprint.to_owned(),
     };
     Opener::new(&Cache::none())
-        .open_for_run(data, &recipe, Some(&bound))
+        .open_by_recipe(data, &recipe, Some(&bound))
         .unwrap()
 }
 

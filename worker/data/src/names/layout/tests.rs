@@ -12,6 +12,7 @@ fn select(paths: &[String], purpose: Purpose) -> Result<Selection, IndexError> {
         outline.add_images(Path::new(path).parent().unwrap(), 1);
     }
     let location = Location {
+        known: None,
         volume: crate::storage::volume::Volume::default(),
         folder: "set".into(),
         archives: Vec::new(),

@@ -34,6 +34,8 @@ struct Content {
     /// The folder itself, and its files sorted by name.
     entries: Vec<Entry>,
     folders: Vec<Pending>,
+    /// The file that makes the folder a pack or a run.
+    mark: Option<PathBuf>,
 }
 
 impl Tree {
@@ -53,17 +55,21 @@ impl Tree {
                 match content {
                     Ok(content) => {
                         self.stamps.push((folder.path, content.times));
+                        if let Some(mark) = &content.mark {
+                            self.admit(mark);
+                        }
                         for entry in content.entries {
                             self.add_found(entry);
                         }
                         pending.extend(content.folders);
                     }
                     Err(error) if folder.path == *"" => return Err(error),
+                    Err(_) if !self.is_known(&folder.path) => {}
                     Err(error) => {
                         self.stamp(&folder.path);
                         let kind = Kind::Unreadable(self.errors.len() as u32);
                         self.errors.push(error);
-                        self.entries.push(Entry::on_disk(folder.path, kind));
+                        self.add_found(Entry::on_disk(folder.path, kind));
                     }
                 }
             }
@@ -72,7 +78,11 @@ impl Tree {
     }
 
     fn add_found(&mut self, entry: Entry) {
-        if entry.kind == Kind::Other
+        if !self.admit(&entry.path) {
+            if entry.kind.is_image() || ArchiveName::parse(entry.name()).is_some() {
+                self.late.push(entry.path);
+            }
+        } else if entry.kind == Kind::Other
             && self.rules == LayoutRules::Current
             && let Some(name) = ArchiveName::parse(entry.name())
         {
@@ -95,17 +105,21 @@ impl Tree {
         let mut listed = listed.map_err(IndexError::unreadable(&at))?;
         listed.sort_by_cached_key(DirEntry::file_name);
 
-        let own_kind = listed.iter().find_map(|entry| self.marked_by(&entry.file_name()));
-        let mut content = Content::of(&folder.path, times(&found), own_kind);
-        if own_kind.is_some() {
+        let mark = listed
+            .iter()
+            .find_map(|entry| self.marked_by(&folder.path, &entry.file_name()));
+        let mut content = Content::of(&folder.path, times(&found), mark);
+        if content.mark.is_some() {
             return Ok(content);
         }
 
         for entry in listed {
             let path = folder.path.join(entry.file_name());
-            let kind = self.kind_of(&entry, &path, &ancestors);
-            let kind = kind.map_err(|source| IndexError::unreadable(&entry.path())(source))?;
-            content.add(path, kind, &ancestors);
+            match self.kind_of(&entry, &path, &ancestors) {
+                Ok(kind) => content.add(path, kind, &ancestors),
+                Err(_) if !self.is_known(&path) => {}
+                Err(source) => return Err(IndexError::unreadable(&entry.path())(source)),
+            }
         }
         Ok(content)
     }
@@ -113,13 +127,15 @@ impl Tree {
     fn read_folder_of_bucket(&self, remote: &Remote, folder: &Path) -> Result<Content, IndexError> {
         let at = self.folder.join(folder);
         let listed = remote.names(&at)?;
-        let own_kind = listed.iter().find_map(|(name, _)| self.marked_by(name));
-        let mut content = Content::of(folder, remote.stamp(&at)?, own_kind);
-        if own_kind.is_some() {
+        let mark = listed.iter().find_map(|(name, _)| self.marked_by(folder, name));
+        let mut content = Content::of(folder, remote.stamp(&at)?, mark);
+        if content.mark.is_some() {
             return Ok(content);
         }
 
-        if let Some(address) = remote.misnamed(&at).iter().find(|address| self.is_data(address)) {
+        if self.known.is_none()
+            && let Some(address) = remote.misnamed(&at).iter().find(|address| self.is_data(address))
+        {
             return Err(IndexError::Bucket(format!(
                 "{address:?} cannot be read, because no file can have a name with an empty part or a part . or ..; \
                  rename or delete this object"
@@ -144,12 +160,19 @@ impl Tree {
         }
     }
 
-    /// Returns the kind that a file gives to its folder.
-    fn marked_by(&self, name: &OsStr) -> Option<Kind> {
-        if name == MARK_OF_RUNS && self.rules != LayoutRules::First {
-            return Some(Kind::SkippedFolder);
-        }
-        is_pack_index(name).then_some(Kind::Pack)
+    /// Returns the kind that a file gives to its folder, and the file's path.
+    fn marked_by(&self, folder: &Path, name: &OsStr) -> Option<(Kind, PathBuf)> {
+        let kind = if name == MARK_OF_RUNS && self.rules != LayoutRules::First {
+            Kind::SkippedFolder
+        } else if is_pack_index(name) {
+            Kind::Pack
+        } else {
+            return None;
+        };
+
+        // A mark that arrives later does not hide a folder of the run's images.
+        let mark = folder.join(name);
+        (self.is_known(&mark) || !self.is_known(folder)).then_some((kind, mark))
     }
 
     /// Returns `None` for a hidden file.
@@ -189,8 +212,10 @@ impl Tree {
 }
 
 impl Content {
-    fn of(folder: &Path, times: Times, own_kind: Option<Kind>) -> Self {
+    fn of(folder: &Path, times: Times, mark: Option<(Kind, PathBuf)>) -> Self {
+        let (own_kind, mark) = mark.unzip();
         Self {
+            mark,
             times,
             entries: vec![Entry::on_disk(
                 folder.to_owned(),

@@ -1,0 +1,183 @@
+//! What arrives after a run began changes neither its training images nor its held-out ones.
+
+use std::fs;
+
+use m2t_common::recipe::resolve::{RecipeSource, resolve};
+
+use super::*;
+use crate::fixtures::archives::{named, put, put_all, tar};
+use crate::{Cache, held_out};
+
+const IMAGES: [&str; 3] = ["a/1.jpg", "a/2.jpg", "b/1.jpg"];
+
+struct Run {
+    folder: tempfile::TempDir,
+    data: PathBuf,
+    recipe: Recipe,
+    info: DatasetInfo,
+    /// Where its training images and then its held-out images lie.
+    files: Vec<PathBuf>,
+}
+
+impl Run {
+    /// Begins on `data`, after `make` has filled the folder `set`.
+    fn begin(data: &str, make: impl Fn(&Path)) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        make(&folder.path().join("set"));
+        let data = folder.path().join(data);
+        let sets = ["run.evaluate=full".to_owned()];
+        let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &sets, None).unwrap();
+
+        let cache = Cache::at(&folder.path().join("cache"));
+        let train = Index::open(&data, &cache).unwrap();
+        let held_out = held_out::of_run(&recipe, &train, &cache).unwrap().unwrap();
+        let info = train.facts();
+        put(folder.path(), &inventory_name(&info), &inventory(&train, &train));
+        put(
+            folder.path(),
+            &held_out_inventory_name(&info, &recipe),
+            &inventory(&held_out, &train),
+        );
+        listing::write(&train, &folder.path().join(listing_name(&info))).unwrap();
+
+        let files = [files_of(&train), files_of(&held_out)].concat();
+        Self {
+            folder,
+            data,
+            recipe,
+            info,
+            files,
+        }
+    }
+
+    fn on_folders(data: &str) -> Self {
+        Self::begin(data, |set| {
+            put_all(&set.join("train"), &named(&IMAGES));
+            put_all(&set.join("test"), &named(&IMAGES));
+        })
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn add(&self, name: &str, content: &[u8]) {
+        put(&self.path("set"), name, content);
+    }
+
+    fn open(&self) -> [Index; 2] {
+        let cache = Cache::at(&self.path("cache"));
+        let bound = BoundData {
+            info: &self.info,
+            lists: self.folder.path(),
+        };
+        let train = Opener::new(&cache)
+            .open_for_run(&self.data, &self.recipe, Some(bound))
+            .unwrap();
+        let held_out = held_out::of_run(&self.recipe, &train, &cache).unwrap().unwrap();
+        [train, held_out]
+    }
+
+    fn assert_unchanged(&self, after: &str) {
+        let both = self.open();
+        assert_eq!(both[0].facts(), self.info, "{after}");
+        assert_eq!(both.map(|index| files_of(&index)).concat(), self.files, "{after}");
+    }
+}
+
+fn files_of(index: &Index) -> Vec<PathBuf> {
+    (0..index.n_samples())
+        .map(|number| index.locate(Sample(number)))
+        .collect()
+}
+
+#[test]
+fn new_images_classes_labels_and_parts_change_nothing() {
+    for data in ["set", "set/train"] {
+        let run = Run::on_folders(data);
+        fs::create_dir(run.path("set/train/empty")).unwrap();
+        let arrivals = "train/a/0.jpg train/new/1.jpg train/loose.jpg train/a/1.cls train/a/2.cls train/half.zip train/b/index.m2t \
+                        test/a/0.jpg test/new/1.jpg val/a/1.jpg training/a/1.jpg unlabelled/1.jpg";
+        for name in arrivals.split(' ') {
+            run.add(name, b"7");
+            run.assert_unchanged(name);
+        }
+    }
+}
+
+#[test]
+fn new_shards_change_nothing_even_with_equal_names_or_half_written() {
+    let shard = tar(&named(&IMAGES));
+    for data in ["set", "set/train"] {
+        let run = Run::begin(data, |set| {
+            for name in ["train-0001.tar", "train-0002.tar", "val-0001.tar"] {
+                put(set, name, &shard);
+            }
+        });
+        for (name, length) in [
+            ("train-0000.tar", shard.len()),
+            ("train-0003.tar", 700),
+            ("val-0000.tar", 700),
+        ] {
+            run.add(name, &shard[..length]);
+            run.assert_unchanged(name);
+        }
+    }
+}
+
+#[test]
+fn one_note_counts_the_new_files_and_a_new_run_takes_them() {
+    let run = Run::on_folders("set");
+    assert!(claim_notes(&run.open()[0], run.folder.path()).is_empty());
+
+    for name in ["train/a/0.jpg", "train/c/1.jpg", "train/README.txt"] {
+        run.add(name, b"7");
+    }
+    let [train, _] = run.open();
+    assert!(
+        claim_notes(&train, run.folder.path())[0]
+            .text()
+            .contains("2 new files, such as train/a/0.jpg")
+    );
+    assert!(claim_notes(&train, run.folder.path()).is_empty());
+    assert_eq!(
+        Index::open(&run.data, &Cache::at(&run.path("cache")))
+            .unwrap()
+            .n_samples(),
+        5
+    );
+}
+
+#[test]
+fn the_listing_serves_a_run_without_a_usable_inventory() {
+    let run = Run::on_folders("set");
+    fs::write(run.path(&inventory_name(&run.info)), "damaged").unwrap();
+    run.add("train/a/0.jpg", b"7");
+    run.add("train/new/1.jpg", b"7");
+    run.assert_unchanged("two images");
+}
+
+#[test]
+fn a_new_image_replaces_no_missing_training_image() {
+    let run = Run::on_folders("set");
+    fs::rename(run.path("set/train/a/2.jpg"), run.path("set/train/a/3.jpg")).unwrap();
+    assert_eq!(run.open()[0].n_samples(), 2);
+}
+
+#[test]
+fn held_out_images_with_a_corrected_label_are_taken_as_they_are() {
+    let run = Run::on_folders("set");
+    fs::rename(run.path("set/test/a/2.jpg"), run.path("set/test/b/2.jpg")).unwrap();
+    assert!(files_of(&run.open()[1]).contains(&run.path("set/test/b/2.jpg")));
+}
+
+#[test]
+fn a_stored_inventory_of_version_1_still_selects_its_files() {
+    let run = Run::on_folders("set");
+    let name = inventory_name(&run.info);
+    let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/inventory-1");
+    fs::copy(stored.join(&name), run.path(&name)).unwrap();
+    fs::remove_file(run.path(&listing_name(&run.info))).unwrap();
+    run.add("train/a/0.jpg", b"7");
+    run.assert_unchanged("an image");
+}
