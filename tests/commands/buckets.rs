@@ -259,3 +259,27 @@ fn commands_read_buckets_and_refuse_wrong_settings_in_one_sentence() {
         );
     }
 }
+
+#[test]
+fn objects_that_arrive_later_are_no_part_of_the_run() {
+    let Some(bench) = Bench::start() else { return };
+    let url = bench.s3.upload(&bench.fixture.path("set"), "growing");
+    let train = format!(
+        "m2t train -d cpu:1 -f tiny.toml --data {url} -o out --set run.evaluate=full --set run.knn_k=3"
+    );
+    bench.run(&format!("{train} --set steps=1"), 0);
+
+    for name in [
+        "train/bricks/new.jpg",
+        "train/new/1.jpg",
+        "train-0001.tar",
+        "val/new/1.jpg",
+    ] {
+        bench.s3.put(&format!("growing/{name}"), b"half");
+    }
+    let said = bench.run(&format!("{train} --set steps=2 --extend"), 0);
+    assert!(said.contains("ignores 3 new files"), "{said}");
+
+    let last = bench.fixture.json("out/evaluations.jsonl").pop().unwrap();
+    assert_eq!([&last["step"], &last["n_memory"], &last["n_images"]], [2, 48, 16]);
+}
