@@ -56,7 +56,7 @@ tests:
           - exp_labels: { severity: warning, instance: a }
             exp_annotations:
               summary: "The newest checkpoint is 17h 0m 0s old"
-              description: "A power failure would lose all steps since then. run.checkpoint_every sets the interval."
+              description: "A power failure would lose all steps since then. run.checkpoint_interval sets the interval."
   - interval: 1m
     input_series:
       - { series: 'm2t_devices_with_ranks{instance="a"}', values: "8x10 4x60" }

@@ -123,7 +123,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The newest checkpoint is {{ $value | humanizeDuration }} old"
-          description: "A power failure would lose all steps since then. run.checkpoint_every sets the interval."
+          description: "A power failure would lose all steps since then. run.checkpoint_interval sets the interval."
       - alert: M2tMirrorFailing
         expr: m2t_mirror_failing == 1
         for: 5m
