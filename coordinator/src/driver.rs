@@ -1,19 +1,20 @@
-//! The driver owns the core: it passes inputs from a queue to the core and carries out its effects in order.
+//! The driver owns the state machine: it passes inputs from a queue to the survey or the core, and carries out the effects in order.
 //!
 //! It never waits for a disk: `disk_writer` writes journal and output folder on another thread.
 
+mod deciding;
+mod running;
+mod stage;
+
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use m2t_common::protocol::machine::{FromMachine, RunOutcome, ToMachine};
 use m2t_common::protocol::operator_command::{CommandReply, OperatorCommand};
-use m2t_common::protocol::report::CheckpointReport;
-use m2t_common::protocol::status::{PhaseName, Status};
-use m2t_common::recipe::presets;
-use m2t_common::records::ledger::InitialWeights;
-use m2t_coordinator_core::{Core, CoreSettings, Effect, Input, JournalRecord, RequestId, Severity, StreamId};
+use m2t_common::protocol::status::Status;
+use m2t_common::{Recipe, UsageError};
+use m2t_coordinator_core::{Effect, Input, JournalRecord, RequestId, Severity, StreamId};
 use m2t_program::log::set_context;
 use m2t_proto::WireError;
 use m2t_system::Clock;
@@ -21,42 +22,44 @@ use tokio::runtime;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::checkpoints;
-use crate::disk_writer::{DiskTask, DiskWriter};
+use crate::disk_writer::DiskTask;
 use crate::driver_handle::{DriverCommand, DriverHandle, Outbox};
-use crate::init;
-use crate::mirror::Feed;
-use crate::open::OpenedRun;
-use crate::probation::Probation;
+use crate::mirror::RunningMirror;
 use crate::run_history::RunHistory;
+use crate::{OpenedRun, PreparedRun, output};
+pub(crate) use deciding::survey_of;
+use running::Running;
+#[cfg(test)]
+pub(crate) use running::changes_ledger;
+use stage::{Stage, Surveying};
 
 /// Commands handled before the clock is read again, so that a flood of messages cannot delay timeouts.
 const BATCH: usize = 256;
-/// Time after which a wait for devices is logged, and between two such lines.
-const LOGGED_WAIT: Duration = Duration::from_secs(10);
 /// Time between two looks at a wait whose reason has not changed.
 const WAIT_POLL: Duration = Duration::from_millis(500);
 /// Least time between two published statuses.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(crate) struct Driver {
-    core: Core,
-    settings: CoreSettings,
+/// What connects the run to its clients.
+pub(crate) struct Links {
+    /// Leads to the driver's queue.
+    pub(crate) handle: DriverHandle,
+    pub(crate) status: watch::Sender<Status>,
+    pub(crate) history: RunHistory,
+    pub(crate) recipe: Arc<OnceLock<Recipe>>,
+}
+
+struct Driver {
+    stage: Stage,
+    links: Links,
+    heartbeat_timeout: Duration,
     clock: Clock,
-    disk: std::sync::mpsc::Sender<DiskTask>,
-    history: RunHistory,
-    /// `None` once the start is accepted.
-    probation: Option<Probation>,
     outboxes: BTreeMap<StreamId, Outbox>,
     answers: BTreeMap<RequestId, oneshot::Sender<CommandReply>>,
     next_ticket: u64,
     publisher: Publisher,
     /// When to look at a wait for devices again, and what was logged of it.
     logged_wait: Option<(Instant, String)>,
-    /// Whether the user may have to be told that the recipe is ImageNet's.
-    assumes_imagenet: bool,
-    /// For results of threads that the driver starts.
-    handle: DriverHandle,
 }
 
 /// Publishes the status to those who watch the run.
@@ -69,66 +72,105 @@ struct Publisher {
     not_before: Instant,
 }
 
-impl Driver {
-    /// Starts the threads of driver and disk writer. `handle` leads to `queue`, which closes when the driver ends.
-    pub(crate) fn start(
-        opened: OpenedRun,
-        mirror: Option<Arc<Feed>>,
-        handle: DriverHandle,
-        queue: mpsc::Receiver<DriverCommand>,
-        status: watch::Sender<Status>,
-    ) -> std::io::Result<JoinHandle<anyhow::Result<RunOutcome>>> {
-        let now = opened.core.status();
-        set_context("run", now.experiment);
-        set_context("generation", now.generation.0);
-        set_context("step", now.progress.map_or(0, |progress| progress.step.0));
+/// Drives a run to its end on this thread. `queue` closes then, before the mirror is completed.
+pub(crate) fn drive(
+    prepared: PreparedRun,
+    links: Links,
+    mut queue: mpsc::Receiver<DriverCommand>,
+) -> anyhow::Result<RunOutcome> {
+    let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
+    let (outcome, mirror) = runtime.block_on(async move {
+        let mut driver = Driver::start(prepared, links)?;
+        let outcome = driver.run(&mut queue).await;
+        driver.end(outcome)
+    })?;
+    drop(runtime);
 
-        // A mirror waits until the start is accepted. Unless the run gets another length, repairing the mirror matters more.
-        if mirror.is_some() && !opened.is_extension && !opened.core.may_refuse_deadline() {
-            opened.savepoint.release();
-        }
-        let mut disk = DiskWriter::new(opened.journal, opened.output, mirror, handle.clone());
-        disk.savepoint = opened.savepoint;
+    mirror.map(RunningMirror::finish).transpose()?;
+    Ok(outcome)
+}
+
+impl Driver {
+    fn start(prepared: PreparedRun, links: Links) -> anyhow::Result<Self> {
+        let heartbeat_timeout = match &prepared {
+            PreparedRun::Opened(opened) => opened.settings.heartbeat_timeout(),
+            PreparedRun::Undecided(run) => run.undecided.provisional.run.heartbeat_timeout,
+        };
+        let (stage, first_input) = match prepared {
+            PreparedRun::Opened(opened) => {
+                let (running, started) = Running::start(*opened, &links)?;
+                (Stage::Run(Box::new(running)), started)
+            }
+            PreparedRun::Undecided(run) => (Stage::Survey(Box::new(Surveying::of(*run))), Input::Tick),
+        };
 
         let mut driver = Self {
-            core: opened.core,
-            settings: opened.settings,
+            stage,
+            publisher: Publisher::new(links.status.clone()),
+            links,
+            heartbeat_timeout,
             clock: Clock::start(),
-            probation: disk.savepoint.is_open().then(Probation::default),
-            disk: disk.start()?,
-            history: opened.history,
             outboxes: BTreeMap::new(),
             answers: BTreeMap::new(),
             next_ticket: 0,
-            publisher: Publisher::new(status),
             logged_wait: None,
-            assumes_imagenet: opened.assumes_imagenet,
-            handle,
         };
-
-        thread::Builder::new().name("driver".to_owned()).spawn(move || {
-            let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(async move {
-                driver.handle_input(Input::Started(opened.disk));
-                for command in opened.handed_over {
-                    driver.handle_command(command);
-                }
-                driver.run(queue).await
-            })
-        })
+        driver.handle_input(first_input);
+        Ok(driver)
     }
 
-    async fn run(mut self, mut queue: mpsc::Receiver<DriverCommand>) -> anyhow::Result<RunOutcome> {
+    /// Replaces the survey by the run that it has led to. The streams of the daemons stay open.
+    fn begin_run(&mut self, opened: OpenedRun) -> anyhow::Result<()> {
+        self.links.history.add_checkpoints(&opened.disk);
+        let (running, started) = Running::start(opened, &self.links)?;
+        let before = std::mem::replace(&mut self.stage, Stage::Run(Box::new(running)));
+        self.logged_wait = None;
+        self.handle_input(started);
+
+        if let (Stage::Survey(surveying), Stage::Run(run)) = (before, &mut self.stage) {
+            let hellos = run
+                .core
+                .take_over(surveying.survey)
+                .into_iter()
+                .map(DriverCommand::from);
+            for command in hellos.chain(surveying.deferred) {
+                self.handle_command(command)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn end(
+        mut self,
+        outcome: anyhow::Result<RunOutcome>,
+    ) -> anyhow::Result<(RunOutcome, Option<RunningMirror>)> {
+        if let (Stage::Survey(surveying), Err(error)) = (&mut self.stage, &outcome) {
+            output::announce(&surveying.folder, None);
+            // After another error, the daemons wait for the next coordinator.
+            if error.is::<UsageError>() {
+                surveying.survey.refuse();
+                self.handle_input(Input::Tick);
+            }
+        }
+
+        self.publisher.publish(self.status());
+        match self.stage {
+            Stage::Survey(_) => Ok((outcome?, None)),
+            Stage::Run(run) => Ok((outcome?, run.mirror)),
+        }
+    }
+
+    async fn run(&mut self, queue: &mut mpsc::Receiver<DriverCommand>) -> anyhow::Result<RunOutcome> {
         let mut batch = Vec::with_capacity(BATCH);
         loop {
-            self.history.log_mirror_lag();
+            self.links.history.log_mirror_lag();
             self.log_wait();
             let unpublished = self.publish_if_due();
 
-            let deadline = self.core.next_deadline().map(|due| self.clock.until(due));
+            let deadline = self.stage.next_deadline().map(|due| self.clock.until(due));
             let wait = deadline.into_iter().chain(unpublished).min();
             // Wakes up regularly, to notice when this process stood still.
-            let wait = (self.settings.heartbeat_timeout() / 4).min(wait.unwrap_or(Duration::MAX));
+            let wait = (self.heartbeat_timeout / 4).min(wait.unwrap_or(Duration::MAX));
 
             let awake = Instant::now();
             tokio::select! {
@@ -139,18 +181,24 @@ impl Driver {
             self.forgive_standstill(awake.elapsed());
 
             for command in batch.drain(..).chain([Input::Tick.into()]) {
-                if let Some(outcome) = self.handle_command(command) {
-                    self.publisher.publish(self.status());
+                if let Some(outcome) = self.handle_command(command)? {
                     return Ok(outcome);
                 }
+            }
+
+            if let Stage::Survey(surveying) = &mut self.stage {
+                if let Some(outcome) = surveying.advance(&self.links.handle)? {
+                    return Ok(outcome);
+                }
+                self.handle_input(Input::Tick);
             }
         }
     }
 
     fn status(&self) -> Status {
         Status {
-            mirror: self.history.mirror(),
-            ..self.core.status()
+            mirror: self.links.history.mirror(),
+            ..self.stage.status()
         }
     }
 
@@ -166,43 +214,48 @@ impl Driver {
 
     /// Logs what the run waits for before it begins or continues, unless the wait is short.
     fn log_wait(&mut self) {
-        if self.core.phase() != PhaseName::Gathering {
+        let Some(interval) = self.stage.logged_wait() else {
             self.logged_wait = None;
             return;
-        }
+        };
 
         let now = Instant::now();
-        let (due, logged) = self.logged_wait.get_or_insert((now + LOGGED_WAIT, String::new()));
+        let (due, logged) = self.logged_wait.get_or_insert((now + interval, String::new()));
         if now < *due {
             return;
         }
 
-        let reason = self.core.reason();
+        let reason = self.stage.reason();
         if *logged == reason {
             *due = now + WAIT_POLL;
             return;
         }
 
         tracing::info!("the run waits: {reason}");
-        *due = now + LOGGED_WAIT;
+        *due = now + interval;
         *logged = reason;
     }
 
     /// Stops the core's clock for the time in which this process was suspended or starved of CPU time. Messages
     /// that were sent meanwhile are still arriving, so no machine may count as silent for it.
     fn forgive_standstill(&mut self, asleep: Duration) {
-        if asleep > self.settings.heartbeat_timeout() / 2 {
+        if asleep > self.heartbeat_timeout / 2 {
             tracing::warn!(
                 "the coordinator stood still for {asleep:?}, which does not count against any machine"
             );
-            self.core
-                .stand_still(asleep + self.settings.heartbeat_timeout() / 3);
+            self.stage.stand_still(asleep + self.heartbeat_timeout / 3);
         }
     }
 
     /// Handles a command. Returns the run's outcome once nothing is left to do.
-    fn handle_command(&mut self, command: DriverCommand) -> Option<RunOutcome> {
+    fn handle_command(&mut self, command: DriverCommand) -> anyhow::Result<Option<RunOutcome>> {
         match command {
+            DriverCommand::Control(..) | DriverCommand::Input(Input::Stop | Input::Interrupt)
+                if let Stage::Survey(surveying) = &mut self.stage
+                    && surveying.is_opening() =>
+            {
+                surveying.deferred.push(command);
+            }
             DriverCommand::Attached { stream, outbox } => drop(self.outboxes.insert(stream, outbox)),
             DriverCommand::Broken { stream, error } => {
                 close_broken(self.outboxes.remove(&stream), error);
@@ -211,11 +264,11 @@ impl Driver {
             DriverCommand::Input(input) => {
                 match &input {
                     Input::StreamEnded { stream } => drop(self.outboxes.remove(stream)),
-                    Input::Backlog(backlog) => self.history.set_backlog(backlog.as_ref()),
+                    Input::Backlog(backlog) => self.links.history.set_backlog(backlog.as_ref()),
                     Input::Message {
                         message: FromMachine::Ready(data),
                         ..
-                    } => self.warn_unless_imagenet(data.n_samples),
+                    } if let Stage::Run(run) = &mut self.stage => run.warn_unless_imagenet(data.n_samples),
                     _ => {}
                 }
                 self.handle_input(input);
@@ -225,7 +278,9 @@ impl Driver {
                 self.next_ticket += 1;
                 self.answers.insert(request, answer);
                 match command {
-                    OperatorCommand::ResumeFrom(step) => self.write(DiskTask::ResumeFrom(request, step)),
+                    OperatorCommand::ResumeFrom(step) if let Stage::Run(run) = &self.stage => {
+                        run.write(DiskTask::ResumeFrom(request, step));
+                    }
                     command => self.handle_input(Input::Command { request, command }),
                 }
             }
@@ -239,82 +294,44 @@ impl Driver {
                 // The requester may be gone.
                 let _ = answer.send(status);
             }
-            DriverCommand::Ask(look) => look(&self.core),
-            DriverCommand::Written(outcome) => return Some(outcome),
+            DriverCommand::Ask(look) => {
+                // Only a run has checkpoints.
+                if let Stage::Run(run) = &self.stage {
+                    look(&run.core);
+                }
+            }
+            DriverCommand::Opened(opened) => self.begin_run(*opened?)?,
+            DriverCommand::Written(outcome) => return Ok(Some(outcome)),
         }
-        None
-    }
-
-    fn warn_unless_imagenet(&mut self, n_samples: u64) {
-        if self.assumes_imagenet && presets::is_far_from_imagenet(n_samples) {
-            self.assumes_imagenet = false;
-            tracing::warn!(
-                "the data set has {n_samples} images, but the recipe is the published one for ImageNet's {}; \
-                 for one that suits your images, start a new run with -f automatic in place of --world",
-                presets::IMAGENET_IMAGES
-            );
-        }
+        Ok(None)
     }
 
     fn handle_input(&mut self, input: Input) {
-        let mut effects = Vec::new();
-        self.core.handle(self.clock.now(), input, &mut effects);
-
-        if effects.iter().any(changes_ledger) {
-            self.write(DiskTask::Ledger(Box::new(self.core.run_ledger())));
-        }
-        for effect in effects {
+        for effect in self.stage.handle(self.clock.now(), input) {
             self.execute(effect);
         }
     }
 
     fn execute(&mut self, effect: Effect) {
-        if let Some(probation) = &mut self.probation
-            && probation.ends_with(&effect, &self.core)
-        {
-            self.probation = None;
-            self.write(DiskTask::ReleaseSavepoint);
+        if let Stage::Run(run) = &mut self.stage {
+            run.watch_probation(&effect);
+            self.links.history.observe(&effect);
         }
 
-        self.history.observe(&effect);
         log(&effect);
-        match effect {
-            Effect::Send { stream, message } => send(&mut self.outboxes, stream, message),
-            Effect::Close { stream } => drop(self.outboxes.remove(&stream)),
-            Effect::VerifyCheckpoint(report) => self.verify(report),
-            Effect::ImportWeights(weights) => self.import(weights),
-            Effect::Reply { request, reply } => {
+        match (effect, &mut self.stage) {
+            (Effect::Send { stream, message }, _) => send(&mut self.outboxes, stream, message),
+            (Effect::Close { stream }, _) => drop(self.outboxes.remove(&stream)),
+            (Effect::Reply { request, reply }, _) => {
                 if let Some(waiting) = self.answers.remove(&request) {
                     // The operator may be gone.
                     let _ = waiting.send(reply);
                 }
             }
-            for_disk => self.write(DiskTask::Effect(for_disk)),
+            (effect, Stage::Run(run)) => run.execute(effect),
+            (Effect::Exit(outcome), Stage::Survey(surveying)) => surveying.outcome = Some(outcome),
+            (_, Stage::Survey(_)) => {}
         }
-    }
-
-    fn write(&self, task: DiskTask) {
-        // After the last task, only the log tells that a failed disk has recovered.
-        let _ = self.disk.send(task);
-    }
-
-    /// Verifies a checkpoint on another thread, because every byte of it is read.
-    fn verify(&self, report: CheckpointReport) {
-        let settings = self.settings.clone();
-        let driver = self.handle.clone();
-        tokio::task::spawn_blocking(move || driver.report(checkpoints::verdict(report, &settings)));
-    }
-
-    /// Imports a run's initial weights on another thread, because they may have to be downloaded.
-    fn import(&self, weights: InitialWeights) {
-        let settings = self.settings.clone();
-        let driver = self.handle.clone();
-        tokio::task::spawn_blocking(move || {
-            let imported = init::import_again(weights, &settings.recipe, &settings.output);
-            driver.report(Input::WeightsImported(
-                imported.map_err(|error| format!("{error:#}")),
-            ));
-        });
     }
 }
 
@@ -337,14 +354,14 @@ impl Publisher {
 }
 
 /// Disconnects a daemon whose queue is full. It then reconnects and receives its whole assignment.
-pub(crate) fn send(outboxes: &mut BTreeMap<StreamId, Outbox>, stream: StreamId, message: ToMachine) {
+fn send(outboxes: &mut BTreeMap<StreamId, Outbox>, stream: StreamId, message: ToMachine) {
     let outbox = outboxes.get(&stream);
     if outbox.is_some_and(|outbox| outbox.try_send(Ok(message)).is_err()) {
         outboxes.remove(&stream);
     }
 }
 
-pub(crate) fn close_broken(outbox: Option<Outbox>, error: WireError) {
+fn close_broken(outbox: Option<Outbox>, error: WireError) {
     tracing::warn!("closing a daemon's stream: it sent an invalid message: {error}");
     if let Some(outbox) = outbox {
         // If the queue is full, dropping it ends the stream as well.
@@ -353,7 +370,7 @@ pub(crate) fn close_broken(outbox: Option<Outbox>, error: WireError) {
 }
 
 /// Logs notices, and updates the generation and the step that every log line carries.
-pub(crate) fn log(effect: &Effect) {
+fn log(effect: &Effect) {
     match effect {
         Effect::Persist(JournalRecord::Generation { generation, .. }) => {
             set_context("generation", generation.0);
@@ -370,23 +387,5 @@ pub(crate) fn log(effect: &Effect) {
             }
         }
         _ => {}
-    }
-}
-
-/// Whether the ledger file must be written again after this effect.
-pub(crate) fn changes_ledger(effect: &Effect) -> bool {
-    let Effect::Persist(record) = effect else {
-        return false;
-    };
-    match record {
-        // A run that only has its initial weights has no ledger yet.
-        JournalRecord::Checkpoint(report) => report.step.0 > 0,
-        JournalRecord::Committed { .. }
-        | JournalRecord::Generation { .. }
-        | JournalRecord::Replaced(_)
-        | JournalRecord::Ruled(_)
-        | JournalRecord::WentBack { .. }
-        | JournalRecord::Restored { .. } => true,
-        _ => false,
     }
 }

@@ -12,8 +12,8 @@
 //! effects in order.
 //!
 //! It is a library so that tests can run it in their own process. [`prepare`] reads its arguments and files;
-//! [`serve`] runs it on given listeners until it ends or receives a stop request. For a new automatic recipe, `survey` takes
-//! the driver's place until the recipe is decided.
+//! [`serve`] runs it on given listeners until it ends or receives a stop request. For a new automatic recipe, the driver first
+//! holds a survey of the machines.
 
 mod acceptor;
 mod args;
@@ -39,7 +39,6 @@ mod security;
 mod served_run;
 mod server;
 mod service;
-mod survey;
 mod teacher;
 mod transfers;
 

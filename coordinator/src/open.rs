@@ -23,7 +23,6 @@ use m2t_system::host_name;
 
 use crate::args::PageAddress;
 use crate::checkpoints::Checkpoints;
-use crate::driver_handle::DriverCommand;
 use crate::journal::{Journal, RedbJournal};
 use crate::lost_journal::{missing_records, set_damaged_aside};
 use crate::mirror::{self, Mirror, Store};
@@ -82,8 +81,6 @@ pub struct OpenedRun {
     pub(crate) is_service: bool,
     /// Whether the recipe is ImageNet's only because `--world` named no other.
     pub(crate) assumes_imagenet: bool,
-    /// What the driver handles first: the streams and the machines of a survey.
-    pub(crate) handed_over: Vec<DriverCommand>,
 }
 
 /// Prepares a new run, or one to be continued, which it first stores in `savepoint`. Fails with [`UsageError`] if the input
@@ -381,7 +378,6 @@ fn resume_or_begin(
         is_extension: args.extend && !reopening.is_empty(),
         is_service: args.service,
         assumes_imagenet: args.experiment.is_none(),
-        handed_over: Vec::new(),
     })
 }
 

@@ -1,13 +1,11 @@
 //! Serves a run over gRPC and on the page, and sends the last messages when it ends.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
-use m2t_common::Recipe;
 use m2t_common::protocol::access::Permission::{Control, Join, Watch};
 use m2t_common::protocol::machine::RunOutcome;
-use m2t_common::protocol::status::Status;
 use m2t_coordinator_core::{DiskState, Input};
 use m2t_proto::wire::checkpoints_server::CheckpointsServer;
 use m2t_proto::wire::control_server::ControlServer;
@@ -19,13 +17,11 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tonic::transport::Server;
 
-use crate::driver::Driver;
-use crate::driver_handle::{DriverCommand, DriverHandle};
-use crate::mirror::RunningMirror;
+use crate::driver::{Links, drive, survey_of};
+use crate::driver_handle::DriverHandle;
 use crate::page::Page;
 use crate::run_history::RunHistory;
 use crate::served_run::ServedRun;
-use crate::survey::{self, SurveyEnd};
 use crate::transfers::Transfers;
 use crate::{Listeners, PreparedRun, acceptor};
 
@@ -42,15 +38,6 @@ const MAX_STREAMS: u32 = 16;
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(20));
 /// Time limit for sending the last messages.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// What connects the run to its clients.
-struct Links {
-    handle: DriverHandle,
-    commands: mpsc::Receiver<DriverCommand>,
-    status: watch::Sender<Status>,
-    history: RunHistory,
-    recipe: Arc<OnceLock<Recipe>>,
-}
 
 /// Serves a run until it ends and everything is written. A message on `stop` is a stop request.
 pub async fn serve(
@@ -69,7 +56,7 @@ pub async fn serve(
         PreparedRun::Opened(run) => (run.core.status(), run.history.clone()),
         PreparedRun::Undecided(run) => {
             let history = RunHistory::new(prepared.folder(), &DiskState::default());
-            (survey::of(run).status(), history)
+            (survey_of(run).status(), history)
         }
     };
     let (status, published) = watch::channel(first_status);
@@ -92,7 +79,6 @@ pub async fn serve(
     let transfers = Transfers::new(prepared.folder(), prepared.probe().to_owned(), handle.clone());
     let links = Links {
         handle: handle.clone(),
-        commands,
         status,
         history: run.history.clone(),
         recipe: Arc::clone(&transfers.recipe),
@@ -103,7 +89,15 @@ pub async fn serve(
     } else {
         Input::Stop
     };
-    let conducted = tokio::spawn(conduct(prepared, links));
+    let driver = std::thread::Builder::new().name("driver".to_owned());
+    let driver = driver
+        .spawn(move || drive(prepared, links, commands))
+        .context("could not start a thread")?;
+    let driven = tokio::task::spawn_blocking(move || {
+        let outcome = driver.join();
+        outcome.unwrap_or_else(|_| anyhow::bail!("the driver panicked; its message is above"))
+    });
+
     tokio::spawn(async move {
         if stop.recv().await.is_some() {
             // The driver may have ended.
@@ -122,7 +116,7 @@ pub async fn serve(
     }
     drop(queue);
 
-    let joined = conducted.await;
+    let joined = driven.await;
 
     if let Some(page) = page {
         // After an interruption or a crash the run needs a coordinator, and an alert is right if none follows.
@@ -133,39 +127,6 @@ pub async fn serve(
     }
 
     joined.context("could not wait for the driver")?
-}
-
-/// Holds the survey if the run needs one, and then drives the run to its end.
-async fn conduct(prepared: PreparedRun, mut links: Links) -> anyhow::Result<RunOutcome> {
-    let mut opened = match prepared {
-        PreparedRun::Opened(opened) => *opened,
-        PreparedRun::Undecided(run) => match survey::hold(*run, &mut links.commands, &links.status).await? {
-            SurveyEnd::Opened(opened) => {
-                links.history.add_checkpoints(&opened.disk);
-                *opened
-            }
-            SurveyEnd::Stopped(outcome) => return Ok(outcome),
-        },
-    };
-    opened.history = links.history;
-    links.recipe.get_or_init(|| opened.settings.recipe.clone());
-
-    let mirror = opened.mirror.take();
-    let feed = mirror.as_ref().map(|mirror| Arc::clone(&mirror.feed));
-    let mirror = mirror
-        .map(|mirror| mirror.start(Some(links.handle.clone()), &opened.history))
-        .transpose()?;
-    let driver = Driver::start(opened, feed, links.handle, links.commands, links.status);
-    let driver = driver.context("could not start a thread")?;
-
-    let joined = tokio::task::spawn_blocking(move || {
-        let outcome = driver.join();
-        let outcome =
-            outcome.unwrap_or_else(|_| anyhow::bail!("the driver panicked; its message is above"))?;
-        mirror.map(RunningMirror::finish).transpose()?;
-        Ok(outcome)
-    });
-    joined.await.context("could not wait for the driver")?
 }
 
 async fn serve_grpc(

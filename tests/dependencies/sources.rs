@@ -46,7 +46,7 @@ const PROGRAMS: [&str; 5] = ["cli", "common", "coordinator", "proto", "worker"];
 
 /// The folder of the coordinator's state machine, and the file in it that has the transitions between phases.
 const CORE: &str = "coordinator/core/src";
-const PHASE: &str = "coordinator/core/src/phase.rs";
+const PHASE: &str = "coordinator/core/src/run/phase.rs";
 
 const CATCH_ALLS: [&str; 8] = [
     "util",

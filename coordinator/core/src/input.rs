@@ -89,31 +89,6 @@ pub enum Input {
     Tick,
 }
 
-impl Input {
-    /// Returns the stream whose properties this input states. A core needs these for every open stream, also for one that
-    /// opened before the core existed.
-    pub fn described_stream(&self) -> Option<StreamId> {
-        match self {
-            Self::KeepsPlacement { stream } | Self::StreamOpened { stream, .. } => Some(*stream),
-            Self::Started(_)
-            | Self::Message { .. }
-            | Self::StreamEnded { .. }
-            | Self::CheckpointVerified(_)
-            | Self::CheckpointBroken { .. }
-            | Self::FolderUnreadable { .. }
-            | Self::WeightsImported(_)
-            | Self::Restored(_)
-            | Self::UndoneFound(_)
-            | Self::Stop
-            | Self::Interrupt
-            | Self::Command { .. }
-            | Self::Persisted { .. }
-            | Self::Backlog(_)
-            | Self::Tick => None,
-        }
-    }
-}
-
 /// Records and lines that wait in memory for the disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backlog {

@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use m2t_common::Timestamp;
 use m2t_common::protocol::machine::ToMachine;
 use m2t_common::protocol::status::{RunEvent, least_missed};
+use m2t_common::{MachineName, Timestamp};
 
-use crate::{Effect, Notice, StreamId};
+use crate::{Effect, JoinRefusal, Notice, StreamId};
 
 /// Number of recent events in the status.
 const EVENTS_SHOWN: usize = 50;
@@ -56,6 +56,15 @@ impl Output {
             text: notice.to_string(),
         });
         self.push(Effect::Notify { at, notice });
+    }
+
+    /// Tells people and the machine why it cannot take part.
+    pub(crate) fn turn_away(&mut self, machine: MachineName, stream: Option<StreamId>, refusal: JoinRefusal) {
+        let reason = refusal.to_string();
+        self.notify(Notice::Refused { machine, refusal });
+        if let Some(stream) = stream {
+            self.send_final(stream, ToMachine::Refuse { reason });
+        }
     }
 
     /// Sends a last message and closes the stream.

@@ -7,7 +7,7 @@
 //! ```
 //! It is driven like the [`Core`](crate::Core), with the same inputs and effects. Once there are [`Survey::findings`], the
 //! shell decides the recipe and passes it to [`Survey::try_out`]. Once there is a [`Survey::trial`], it creates the core,
-//! and repeats [`Survey::hellos`] to it. Nothing is journalled, because a restarted coordinator can ask again.
+//! which [takes over](crate::Core::take_over). Nothing is journalled, because a restarted coordinator can ask again.
 
 mod findings;
 mod status;
@@ -25,6 +25,7 @@ use m2t_common::{MachineName, Recipe, Timestamp};
 
 pub use findings::Findings;
 
+use crate::connections::Connections;
 use crate::output::Output;
 use crate::{Effect, Input, JoinRefusal, Notice, RequestId, StreamId};
 
@@ -53,6 +54,7 @@ pub struct Quorum {
 pub struct Survey {
     settings: SurveySettings,
     stage: Stage,
+    connections: Connections,
     machines: BTreeMap<MachineName, Respondent>,
     last_joined: Timestamp,
     out: Output,
@@ -91,6 +93,7 @@ enum Answer {
 impl Survey {
     pub fn new(settings: SurveySettings) -> Self {
         Self {
+            connections: Connections::new(settings.version.clone(), settings.run.heartbeat_timeout),
             settings,
             stage: Stage::Gathering,
             machines: BTreeMap::new(),
@@ -104,7 +107,9 @@ impl Survey {
         self.out.advance_to(now);
         match input {
             Input::Message { stream, message } => self.message(stream, message),
-            Input::StreamEnded { stream } => self.machines.retain(|_, machine| machine.stream != stream),
+            Input::StreamEnded { stream } => self.forget(stream),
+            Input::KeepsPlacement { stream } => self.connections.streams.keep_placements(stream),
+            Input::StreamOpened { stream, ends } => self.connections.streams.open(stream, ends),
             Input::Command { request, command } => self.command(request, &command),
             Input::Stop => self.end(RunOutcome::Stopped),
             Input::Interrupt => self.end(RunOutcome::Interrupted),
@@ -173,12 +178,19 @@ impl Survey {
         }
     }
 
-    /// Returns the inputs that introduce the attached machines to a core.
-    pub fn hellos(&self) -> impl Iterator<Item = Input> {
-        self.machines.values().map(|machine| Input::Message {
-            stream: machine.stream,
-            message: FromMachine::Hello(machine.hello.clone()),
-        })
+    /// Returns the open streams, and the inputs that introduce their machines to a core.
+    pub(crate) fn hand_over(mut self) -> (Connections, Vec<Input>) {
+        let mut hellos = Vec::new();
+        for (name, Respondent { stream, hello, .. }) in self.machines {
+            self.connections.remove(&name);
+            let message = FromMachine::Hello(hello);
+            hellos.push(Input::Message { stream, message });
+        }
+        (self.connections, hellos)
+    }
+
+    pub fn has_machines(&self) -> bool {
+        !self.machines.is_empty()
     }
 
     /// Returns why no machine can train, if that is so.
@@ -207,10 +219,11 @@ impl Survey {
             return self.out.send_final(stream, ToMachine::Dismiss(outcome));
         }
         let name = hello.machine.clone();
-        if let Err(refusal) = self.admit(stream, &hello) {
+        if let Err(refusal) = self.connections.check(stream, &hello) {
             return self.turn_away(name, stream, refusal);
         }
 
+        self.connections.admit(stream, &hello, self.out.now);
         match self.machines.get(&name).map(|known| known.stream) {
             Some(old) if old == stream => return,
             Some(old) => self.out.push(Effect::Close { stream: old }),
@@ -231,25 +244,17 @@ impl Survey {
         }
     }
 
-    fn admit(&self, stream: StreamId, hello: &Hello) -> Result<(), JoinRefusal> {
-        JoinRefusal::check(hello, &self.settings.version)?;
-
-        for (name, known) in &self.machines {
-            if known.stream == stream && *name != hello.machine {
-                return Err(JoinRefusal::StreamTaken { name: name.clone() });
-            }
-            if *name == hello.machine && known.hello.instance != hello.instance {
-                return Err(JoinRefusal::NameTaken { name: name.clone() });
-            }
+    /// A machine has no trainers yet, so nothing is kept for its return.
+    fn forget(&mut self, stream: StreamId) {
+        if let Some(name) = self.connections.end(stream, self.out.now) {
+            self.connections.remove(&name);
+            self.machines.remove(&name);
         }
-        Ok(())
     }
 
     fn turn_away(&mut self, machine: MachineName, stream: StreamId, refusal: JoinRefusal) {
-        self.machines.retain(|_, known| known.stream != stream);
-        let reason = refusal.to_string();
-        self.out.notify(Notice::Refused { machine, refusal });
-        self.out.send_final(stream, ToMachine::Refuse { reason });
+        self.forget(stream);
+        self.out.turn_away(machine, Some(stream), refusal);
     }
 
     fn answered(&mut self, stream: StreamId, answer: SurveyAnswer) {

@@ -282,7 +282,7 @@ impl Story {
     }
 }
 
-fn hello(machine: &str, instance: u64, n_devices: u32) -> Hello {
+pub(crate) fn hello(machine: &str, instance: u64, n_devices: u32) -> Hello {
     let device = |index| DeviceInfo {
         index: DeviceIndex(index),
         kind: "cpu".into(),

@@ -323,7 +323,7 @@ fn a_slow_machine_returns_if_the_checkpoints_of_the_other_are_overdue() {
 #[test]
 fn a_slow_machine_keeps_a_share_if_checkpoints_are_costly() {
     let mut fleet = Fleet::new(2, &[1, 1], "");
-    fleet.story.core.risk = crate::risk::Risk::new(10 << 30);
+    fleet.story.core.risk = crate::run::storage::risk::Risk::new(10 << 30);
     fleet.slowdowns[1] = 3.0;
     fleet.run(100);
     assert_eq!((fleet.generation(), fleet.shares().len()), (1, 2));

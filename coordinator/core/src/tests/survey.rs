@@ -243,14 +243,12 @@ fn every_random_history_ends_and_hands_over_admissible_machines() {
         assert!(bench.survey.trial().is_some(), "seed {seed}");
 
         let mut story = Story::new(4);
-        for input in bench.survey.hellos() {
+        let n_machines = bench.survey.status().machines.len();
+        for input in story.core.take_over(bench.survey) {
             story.input(input);
             assert_eq!(story.notices().len(), 1, "seed {seed}");
         }
-        assert_eq!(
-            story.core.status().machines.len(),
-            bench.survey.status().machines.len()
-        );
+        assert_eq!(story.core.status().machines.len(), n_machines);
         n_opened += 1;
     }
     assert!(n_opened > 100, "{n_opened}");

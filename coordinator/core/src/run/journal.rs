@@ -1,0 +1,48 @@
+//! The core's journal: it writes a record and applies it in one.
+
+use std::ops::Deref;
+
+use m2t_common::Step;
+use m2t_common::records::journal::{JournalRecord, JournalState};
+
+use crate::Effect;
+use crate::output::Output;
+use crate::run::durability::Durability;
+
+/// What the run has journalled. It can be read as a [`JournalState`], and only records change it.
+#[derive(Debug, Default)]
+pub(crate) struct Journal {
+    state: JournalState,
+    pub(crate) durability: Durability,
+}
+
+impl Journal {
+    pub(crate) fn replay(records: impl IntoIterator<Item = JournalRecord>) -> Self {
+        let mut state = JournalState::default();
+        records.into_iter().for_each(|record| state.apply(&record));
+        let durability = Durability::default();
+        Self { state, durability }
+    }
+
+    /// Writes a record and applies it with the code that also replays the journal after a restart.
+    pub(crate) fn persist(&mut self, record: JournalRecord, out: &mut Output) {
+        self.state.apply(&record);
+        self.durability.add(&record);
+        out.push(Effect::Persist(record));
+    }
+
+    /// Records that the steps up to `upto` count. They will not be repeated.
+    pub(crate) fn count_steps_up_to(&mut self, upto: Step, out: &mut Output) {
+        if upto > self.ledger.end() {
+            self.persist(JournalRecord::Committed { upto }, out);
+        }
+    }
+}
+
+impl Deref for Journal {
+    type Target = JournalState;
+
+    fn deref(&self) -> &JournalState {
+        &self.state
+    }
+}

@@ -1,0 +1,139 @@
+//! Which recipes continue a run.
+
+use m2t_common::records::journal::JournalState;
+use m2t_common::records::ledger::Deadline;
+use m2t_common::{Recipe, Step};
+
+use crate::JournalRecord;
+use crate::run::deadline::new_deadline;
+
+#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+pub enum ResumeError {
+    #[error(
+        "the run in the output folder was started with another recipe, which differs in {}; {}",
+        describe(differences),
+        remedy(differences)
+    )]
+    OtherRecipe {
+        /// Key, value now, and value when the run began.
+        differences: Vec<(String, String, String)>,
+    },
+    #[error(
+        "the run is at step {done}, and the new schedule ends at step {total}; --extend needs more epochs or steps"
+    )]
+    NotLonger { done: Step, total: u64 },
+    #[error("the time of --until has passed; give a later one")]
+    PastDeadline,
+}
+
+fn describe(differences: &[(String, String, String)]) -> String {
+    let described: Vec<String> = differences.iter().map(describe_one).collect();
+    described.join(", ")
+}
+
+fn describe_one((path, now, then): &(String, String, String)) -> String {
+    // Experiment files have these keys at the top.
+    let mut key = path.as_str();
+    for table in ["training.", "model.", "length."] {
+        key = key.strip_prefix(table).unwrap_or(key);
+    }
+    format!("{key} (now {now}, was {then})")
+}
+
+/// The world is often mistaken for the number of devices, which may change at any time.
+fn remedy(differences: &[(String, String, String)]) -> String {
+    let world = differences.iter().find(|(key, ..)| key == "training.world");
+    match world {
+        Some((_, _, then)) => format!(
+            "a run keeps its number of ranks: continue with --world {then} on any number of devices, or use another output folder"
+        ),
+        None if differences.iter().all(is_of_schedule) => {
+            "use the same schedule, train a finished run longer with --extend, or use another output folder"
+                .to_owned()
+        }
+        None => "use the same recipe or another output folder".to_owned(),
+    }
+}
+
+impl ResumeError {
+    /// Refuses the recipe `now` if its mathematics differ from the recipe with which the run began.
+    pub fn check(now: &Recipe, then: &Recipe) -> Result<(), Self> {
+        Self::unless_empty(now.differences(then))
+    }
+
+    fn unless_empty(differences: Vec<(String, String, String)>) -> Result<(), Self> {
+        if differences.is_empty() {
+            Ok(())
+        } else {
+            Err(Self::OtherRecipe { differences })
+        }
+    }
+}
+
+/// Recipe keys that may change when a finished run trains on.
+const SCHEDULE: [&str; 5] = [
+    "training.length",
+    "training.warmup_epochs",
+    "training.milestone_epochs",
+    "training.course",
+    "training.lr256",
+];
+
+fn is_of_schedule((key, ..): &(String, String, String)) -> bool {
+    SCHEDULE.iter().any(|part| key.starts_with(part))
+}
+
+/// Refuses the recipe `now` for a longer run if it differs from `then` in more than the schedule.
+pub fn check_extension(now: &Recipe, then: &Recipe) -> Result<(), ResumeError> {
+    let mut differences = now.differences(then);
+    differences.retain(|difference| !is_of_schedule(difference));
+    ResumeError::unless_empty(differences)
+}
+
+/// Returns the record with which a finished run trains on with `recipe`, given the records of its journal. Returns
+/// `None` if the run is not finished, because it then only continues.
+pub fn extend(records: &[JournalRecord], recipe: &Recipe) -> Result<Option<JournalRecord>, ResumeError> {
+    let history = JournalState::of(records);
+    let Some(then) = &history.recipe else {
+        return Ok(None);
+    };
+    let Some((done, _)) = &history.finished else {
+        return Ok(None);
+    };
+    let Some(data) = &history.data else {
+        return Ok(None);
+    };
+
+    check_extension(recipe, then)?;
+    let total = recipe
+        .plan(data.n_samples)
+        .map_or(0, |plan| plan.schedule.total_steps);
+    if total <= done.0 {
+        return Err(ResumeError::NotLonger { done: *done, total });
+    }
+
+    Ok(Some(JournalRecord::Extended {
+        from: *done,
+        recipe: Box::new(recipe.clone()),
+    }))
+}
+
+/// Refuses another recipe, unless nothing of the run would be lost.
+pub(crate) fn check(journal: &JournalState, recipe: &Recipe) -> Result<(), ResumeError> {
+    // The run has a state beyond its first one, on disk, among undone steps, or perhaps in the memory of a device.
+    let is_on_disk =
+        !journal.checkpoints.is_empty() || journal.finished.is_some() || journal.rollbacks.has_any();
+    let has_state = is_on_disk || !journal.is_ended() || journal.ledger.end() > Step(0);
+    match &journal.recipe {
+        Some(then) if has_state => ResumeError::check(recipe, then),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses a new deadline that had passed when it was given.
+pub(crate) fn check_deadline(journal: &JournalState, given: Option<&Deadline>) -> Result<(), ResumeError> {
+    match new_deadline(journal, given) {
+        Some(new) if new.at <= new.set_at && journal.finished.is_none() => Err(ResumeError::PastDeadline),
+        _ => Ok(()),
+    }
+}
