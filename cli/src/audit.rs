@@ -57,9 +57,8 @@ pub fn run(options: &AuditOptions, out: &mut impl Write) -> Result<ExitCode> {
     let shown = run.display();
     let recipe: Recipe = read(run, RECIPE)?;
     let account: RunLedger = read(run, LEDGER_FILE)?;
-    let plan = recipe.plan(account.n_samples);
+    let plan = account.plan(&recipe);
     let plan = plan.map_err(|error| usage!("{shown}: {RECIPE} and {LEDGER_FILE} give no plan: {error}"))?;
-    let plan = plan.stretched(&account.stretches);
     let audited = RunAudit {
         run,
         recipe,
@@ -110,7 +109,7 @@ fn prove(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<String> {
         let slices = describe_slices(&span.placement);
         text += &format!("generation {generation}: steps {from} to {upto} on {devices}{slices}\n");
     }
-    for Stretch { from, last } in &account.stretches {
+    for Stretch { from, last, .. } in &account.stretches {
         text += &format!("schedule: from step {from} on, fitted to end at step {last}\n");
     }
     for mismatch in &account.mismatches {

@@ -8,8 +8,8 @@ use clap::{Args, Subcommand};
 use m2t_common::protocol::access::Role;
 use m2t_common::protocol::operator_command::OperatorCommand;
 use m2t_common::{MachineName, Step, refuse};
+use m2t_decision::DeadlineArgs;
 use m2t_proto::wire;
-use m2t_system::TimeBudget;
 use m2t_worker::endpoint::CoordinatorEndpoint;
 use tonic::Code;
 use wire::control_client::ControlClient;
@@ -49,15 +49,17 @@ pub enum ControlCommand {
 }
 
 #[derive(Args, Clone, Debug)]
+#[command(mut_arg("time", |arg| {
+    arg.help("Finish within this time from now, such as 2h").required_unless_present_any(["until", "remove"])
+}))]
 pub struct DeadlineOptions {
     #[command(flatten)]
     whom: CoordinatorArgs,
-    /// Finish within this time from now, such as 2h
-    #[arg(long, value_name = "DURATION", value_parser = TimeBudget::parse_time, required_unless_present = "until")]
-    time: Option<TimeBudget>,
-    /// Finish by this local time, such as 08:00 or "2030-03-15 08:00"
-    #[arg(long, value_name = "TIME", value_parser = TimeBudget::parse_until, conflicts_with = "time")]
-    until: Option<TimeBudget>,
+    #[command(flatten)]
+    deadline: DeadlineArgs,
+    /// Remove the deadline. The run keeps its length, or returns to that of its recipe if that is longer
+    #[arg(long, conflicts_with_all = ["time", "until"])]
+    remove: bool,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -99,16 +101,14 @@ pub fn run(command: ControlCommand, out: &mut impl Write) -> Result<ExitCode> {
         ControlCommand::Dismiss(to) => (to.whom, OperatorCommand::Dismiss(to.machine)),
         ControlCommand::Begin(whom) => (whom, OperatorCommand::Begin),
         ControlCommand::Elastic(whom) => (whom, OperatorCommand::Elastic),
-        ControlCommand::Deadline(DeadlineOptions { whom, time, until }) => {
-            let deadline = time.or(until).expect("clap requires one of them").deadline;
-            if deadline.at <= deadline.set_at {
-                refuse!("the time of --until has passed; give a later one");
-            }
-            (
-                whom,
-                OperatorCommand::Deadline(deadline.at.since(deadline.set_at)),
-            )
-        }
+        ControlCommand::Deadline(DeadlineOptions { whom, deadline, .. }) => match deadline
+            .budget()
+            .map(|budget| budget.deadline.given())
+        {
+            None => (whom, OperatorCommand::RemoveDeadline),
+            Some(within) if within.is_zero() => refuse!("the time of --until has passed; give a later one"),
+            Some(within) => (whom, OperatorCommand::Deadline(within)),
+        },
     };
 
     let answer = crate::event_loop()?.block_on(send(&whom.endpoint()?, command))?;
@@ -141,6 +141,7 @@ pub(crate) async fn send(coordinator: &CoordinatorEndpoint, command: OperatorCom
         }
         OperatorCommand::Begin => client.begin(wire::BeginRequest {}).await,
         OperatorCommand::Elastic => client.elastic(wire::ElasticRequest {}).await,
+        OperatorCommand::RemoveDeadline => client.remove_deadline(wire::RemoveDeadlineRequest {}).await,
         OperatorCommand::Deadline(within) => {
             let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
             client.set_deadline(wire::SetDeadlineRequest { within_ms }).await

@@ -108,12 +108,38 @@ pub fn run(options: &RecipeOptions, out: &mut impl Write) -> anyhow::Result<Exit
         (None, Some(name)) if is_missing_folder(name) => {
             refuse!("{name} does not exist; name a folder of images, the output folder of a run, or a preset")
         }
-        (None, Some(name)) if options.json => writeln!(out, "{}", as_json(&choose(name, options)?))?,
-        (None, Some(name)) => write!(out, "{}", as_toml(&choose(name, options)?))?,
+        (None, Some(name)) => print_named(name, options, out)?,
         (None, None) if options.json => writeln!(out, "{}", json!(presets::names()))?,
         (None, None) => write!(out, "{}", list())?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Adds the length of a run whose deadline has decided it.
+fn print_named(name: &str, options: &RecipeOptions, out: &mut impl Write) -> anyhow::Result<()> {
+    let resolved = choose(name, options)?;
+    let ledger = m2t_run_files::account(Path::new(name), &mut m2t_run_files::Warnings::default());
+    let timed = ledger.filter(|ledger| !ledger.stretches.is_empty());
+    let plan = timed.and_then(|ledger| ledger.plan(&resolved.recipe).ok());
+
+    if options.json {
+        let mut json = as_json(&resolved);
+        if let Some(plan) = plan {
+            json["steps"] = json!(plan.schedule.total_steps);
+        }
+        return Ok(writeln!(out, "{json}")?);
+    }
+
+    write!(out, "{}", as_toml(&resolved))?;
+    if let Some(plan) = plan {
+        let n_steps = plan.schedule.total_steps;
+        let n_epochs = n_steps as f64 / plan.sampler.steps_per_epoch() as f64;
+        writeln!(
+            out,
+            "# length              {n_steps} steps or {n_epochs:.1} epochs, fitted to a deadline; the length above only shapes the schedule"
+        )?;
+    }
+    Ok(())
 }
 
 /// Presets, experiment files and runs come first.

@@ -65,7 +65,10 @@ pub fn train(options: &TrainOptions, out: &mut impl Write) -> anyhow::Result<Exi
     if outcome.code == ExitCode::SUCCESS && outcome.decision.recipe().training.linear.is_none() {
         let shown = outcome.output.to_string_lossy();
         let ending = Ending::read(&outcome.output, &shlex::try_quote(&shown)?);
-        let ending = ending.with_context(|| format!("cannot read the run in {shown}"))?;
+        let mut ending = ending.with_context(|| format!("cannot read the run in {shown}"))?;
+        let command = extension::command_after_cut(&outcome.output, &options.shared.run);
+        ending.rows.extend(command.map(|command| ("continue", command)));
+
         let on_data = outcome.decision.rows_on_data(&outcome.output);
         let ending = if Detail::of(options) == Detail::Brief && std::io::stdout().is_terminal() {
             for_terminal(&[on_data, ending.essentials()].concat())

@@ -9,6 +9,7 @@
 //! train at another rate.
 
 pub mod automatic;
+pub mod cadence;
 pub mod facts;
 pub mod presets;
 pub mod random;
@@ -347,22 +348,15 @@ impl Recipe {
     /// Returns whether the encoders are evaluated at `step`, which includes the first and the last state. A linear
     /// head has nothing to show before its first step.
     pub fn is_evaluation(&self, step: Step, plan: &TrainingPlan) -> bool {
-        let per_epoch = plan.sampler.steps_per_epoch();
-        let every = self.run.evaluate_every.saturating_mul(per_epoch);
-        let is_due = match step.0 {
-            0 => self.training.linear.is_none(),
-            step => every > 0 && step.is_multiple_of(every),
-        };
-        self.run.evaluate != EvaluationMode::Off && (is_due || step.0 == plan.schedule.total_steps)
+        let has_result = step.0 > 0 || self.training.linear.is_none();
+        self.run.evaluate != EvaluationMode::Off
+            && has_result
+            && cadence::Cadence::of_evaluations(self, plan).is_due(step)
     }
 
     /// Returns whether the teacher's features are measured at `step`: first, last and every `run.measure_every` epochs.
     pub fn is_measurement(&self, step: Step, plan: &TrainingPlan) -> bool {
-        let every = self
-            .run
-            .measure_every
-            .saturating_mul(plan.sampler.steps_per_epoch());
-        let is_due = step.0.is_multiple_of(every) || step.0 == plan.schedule.total_steps;
+        let is_due = cadence::Cadence::of_measures(self, plan).is_due(step);
         // The rank of fewer images would look like a collapse.
         let has_enough = plan.sampler.n_samples.min(self.run.measured_images.into()) >= 8;
         is_due && has_enough && self.training.linear.is_none()

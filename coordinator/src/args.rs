@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use m2t_common::recipe::{automatic, parse_duration};
+use m2t_decision::DeadlineArgs;
 use m2t_program::log::LogOptions;
 use m2t_run_files::journal::STATE;
-use m2t_system::TimeBudget;
 
 use crate::mirror::RestoreCommand;
 use crate::security::{TlsArgs, TokenCommand};
@@ -145,14 +145,9 @@ pub struct Args {
     /// depends on which devices took part. A run keeps this once it is on
     #[arg(long)]
     pub elastic: bool,
-    /// Finish within this time, such as 8h. The measured speed decides the number of steps, and the schedule follows when
-    /// machines come or go. Repeating the command does not reset the clock
-    #[arg(long, value_name = "DURATION", value_parser = TimeBudget::parse_time)]
-    pub time: Option<TimeBudget>,
-    /// As --time, but finish by this local time, such as 08:00 or "2030-03-15 08:00"
-    #[arg(long, value_name = "TIME", value_parser = TimeBudget::parse_until, conflicts_with = "time")]
-    pub until: Option<TimeBudget>,
-    /// Train a finished run longer, from its last state on with the new, longer schedule
+    #[command(flatten)]
+    pub deadline: DeadlineArgs,
+    /// Train a finished run longer, from its last state on, with a longer schedule or with --time or --until
     #[arg(long)]
     pub extend: bool,
     /// Run under systemd or Kubernetes: a signal stops the run at a checkpoint, but the workers wait for the next
@@ -170,10 +165,6 @@ pub struct Args {
 }
 
 impl Args {
-    pub(crate) fn time_budget(&self) -> Option<&TimeBudget> {
-        self.time.as_ref().or(self.until.as_ref())
-    }
-
     pub(crate) fn is_automatic(&self) -> bool {
         self.experiment.as_deref() == Some(automatic::NAME)
     }

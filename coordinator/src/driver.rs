@@ -14,7 +14,7 @@ use m2t_common::protocol::machine::{FromMachine, RunOutcome, ToMachine};
 use m2t_common::protocol::operator_command::{CommandReply, OperatorCommand};
 use m2t_common::protocol::status::Status;
 use m2t_common::{Recipe, UsageError};
-use m2t_coordinator_core::{Effect, Input, JournalRecord, RequestId, Severity, StreamId};
+use m2t_coordinator_core::{Effect, Input, JournalRecord, Notice, RequestId, Severity, StreamId};
 use m2t_program::log::set_context;
 use m2t_proto::WireError;
 use m2t_system::Clock;
@@ -37,6 +37,8 @@ use stage::{Stage, Surveying};
 const BATCH: usize = 256;
 /// Time between two looks at a wait whose reason has not changed.
 const WAIT_POLL: Duration = Duration::from_millis(500);
+/// A smaller change of the time of day, in milliseconds, does not matter to a deadline.
+const CLOCK_TOLERANCE: u64 = 1_000;
 /// Least time between two published statuses.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -54,6 +56,8 @@ struct Driver {
     links: Links,
     heartbeat_timeout: Duration,
     clock: Clock,
+    /// What the core knows of [`Clock::lag`].
+    clock_lag: i64,
     outboxes: BTreeMap<StreamId, Outbox>,
     answers: BTreeMap<RequestId, oneshot::Sender<CommandReply>>,
     next_ticket: u64,
@@ -110,6 +114,7 @@ impl Driver {
             links,
             heartbeat_timeout,
             clock: Clock::start(),
+            clock_lag: 0,
             outboxes: BTreeMap::new(),
             answers: BTreeMap::new(),
             next_ticket: 0,
@@ -125,6 +130,7 @@ impl Driver {
         let (running, started) = Running::start(opened, &self.links)?;
         let before = std::mem::replace(&mut self.stage, Stage::Run(Box::new(running)));
         self.logged_wait = None;
+        self.clock = Clock::start();
         self.handle_input(started);
 
         if let (Stage::Survey(surveying), Stage::Run(run)) = (before, &mut self.stage) {
@@ -179,6 +185,7 @@ impl Driver {
                 () = tokio::time::sleep(wait) => {}
             }
             self.forgive_standstill(awake.elapsed());
+            self.follow_time_of_day();
 
             for command in batch.drain(..).chain([Input::Tick.into()]) {
                 if let Some(outcome) = self.handle_command(command)? {
@@ -244,6 +251,14 @@ impl Driver {
                 "the coordinator stood still for {asleep:?}, which does not count against any machine"
             );
             self.stage.stand_still(asleep + self.heartbeat_timeout / 3);
+        }
+    }
+
+    fn follow_time_of_day(&mut self) {
+        let lag_ms = self.clock.lag();
+        if lag_ms.abs_diff(self.clock_lag) > CLOCK_TOLERANCE && matches!(self.stage, Stage::Run(_)) {
+            self.clock_lag = lag_ms;
+            self.handle_input(Input::ClockMoved { lag_ms });
         }
     }
 
@@ -377,6 +392,13 @@ fn log(effect: &Effect) {
         }
         Effect::WriteMetrics(step) => set_context("step", step.report.step.0),
         Effect::TruncateAfter { after } => set_context("step", after.0),
+        Effect::Notify {
+            at,
+            notice: notice @ Notice::Timed { left },
+        } => {
+            let deadline = m2t_system::date_and_time(at.after(*left));
+            tracing::info!(kind = notice.kind(), "{notice}; it ends by {deadline}");
+        }
         Effect::Notify { notice, .. } => {
             let kind = notice.kind();
             let generation = notice.generation().map(|generation| generation.0);

@@ -189,6 +189,7 @@ mod tests {
             placement: m2t_common::Placement::default(),
             start_from: StateSource::Checkpoint(CheckpointName::new(Step(5))),
             last_step: None,
+            reopens: false,
         };
         let sealed = JournalRecord::Sealed { digest: "s".into() };
         journal

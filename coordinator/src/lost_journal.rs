@@ -76,7 +76,7 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     for span in ledger.ledger.spans.into_iter().chain(ledger.begun) {
         let LedgerSpan { from, upto, .. } = span;
         while let Some(step) = extended.next_if(|step| *step <= from) {
-            missing.extend(extension(step, recipe.as_deref()));
+            missing.extend(extension(step, recipe.as_deref(), &ledger.stretches));
         }
         if Some(&span.generation) > generation {
             missing.extend([
@@ -87,7 +87,7 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
             missing.push(JournalRecord::Committed { upto });
         }
     }
-    missing.extend(extended.filter_map(|step| extension(step, recipe.as_deref())));
+    missing.extend(extended.filter_map(|step| extension(step, recipe.as_deref(), &ledger.stretches)));
 
     ledger
         .skipped
@@ -112,9 +112,14 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     missing
 }
 
-fn extension(from: Step, recipe: Option<&Recipe>) -> Option<JournalRecord> {
+fn extension(from: Step, recipe: Option<&Recipe>, stretches: &[Stretch]) -> Option<JournalRecord> {
     let recipe = Box::new(recipe?.clone());
-    Some(JournalRecord::Extended { from, recipe })
+    let is_timed = stretches.first() == Some(&Stretch::new(Step(0), from));
+    Some(JournalRecord::Extended {
+        from,
+        recipe,
+        is_timed,
+    })
 }
 
 /// Returns the record of the run's end if its last coordinator announced it.
@@ -152,6 +157,7 @@ fn generation_of(span: LedgerSpan, stretches: &[Stretch]) -> JournalRecord {
         placement: span.placement,
         start_from,
         last_step: stretch.map(|stretch| stretch.last),
+        reopens: stretch.is_some_and(|stretch| stretch.reopens),
     }
 }
 

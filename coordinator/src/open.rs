@@ -15,7 +15,7 @@ use m2t_common::records::coordinator_file::CoordinatorFile;
 use m2t_common::records::journal::JournalState;
 use m2t_common::records::ownership::RunRecords;
 use m2t_common::{Recipe, Step, UsageError, usage};
-use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord};
+use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord, check_position};
 use m2t_decision::{RunSetup, Undecided};
 use m2t_run_files::journal::{JOURNAL, OUTDATED, STATE};
 use m2t_run_files::{MetricsLine, data_lists};
@@ -172,7 +172,8 @@ impl Site {
             n_machines: args.machines,
             min_devices: limits.to_continue,
             replace_wait: args.replace_wait,
-            deadline: args.time_budget().map(|budget| budget.deadline.clone()),
+            deadline: args.deadline.budget().map(|budget| budget.deadline.clone()),
+            job_stop: m2t_system::job_stop(),
             data: self.data,
             output: output.folder.clone(),
             probe: output.probe.clone(),
@@ -325,6 +326,7 @@ fn resume_or_begin(
     let mut disk = checkpoints
         .scan(listing, &settings.recipe)
         .map_err(UsageError::of)?;
+    check_position(&journalled, &disk, &settings.recipe).map_err(UsageError::of)?;
     if is_begun_anew {
         journal.append(&[JournalRecord::Ended])?;
         output.forget_evaluations()?;

@@ -124,6 +124,10 @@ impl wire::control_server::Control for ServedRun {
         self.send_command(OperatorCommand::Elastic).await
     }
 
+    async fn remove_deadline(&self, _: Request<wire::RemoveDeadlineRequest>) -> Answer<wire::Accepted> {
+        self.send_command(OperatorCommand::RemoveDeadline).await
+    }
+
     async fn set_deadline(&self, request: Request<wire::SetDeadlineRequest>) -> Answer<wire::Accepted> {
         let within = std::time::Duration::from_millis(request.get_ref().within_ms);
         self.send_command(OperatorCommand::Deadline(within)).await

@@ -52,6 +52,7 @@ fn read(bytes: &[u8]) -> bool {
         wire::ReadmitRequest::decode(bytes),
         wire::DismissRequest::decode(bytes),
         wire::SetDeadlineRequest::decode(bytes),
+        wire::RemoveDeadlineRequest::decode(bytes),
     );
     is_something
 }

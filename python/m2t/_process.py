@@ -133,6 +133,8 @@ class TrainProcess:
         elif self.status.get("is_evaluating"):
             note = "evaluating"
         self._bar.set_postfix_str(note, refresh=False)
+        # A deadline changes the length.
+        self._bar.total = progress["total_steps"]
         self._bar.update(progress["step"] - self._bar.n)
 
     @staticmethod

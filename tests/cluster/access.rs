@@ -63,6 +63,7 @@ fn without_a_token_nobody_joins_watches_or_steers() {
         &["dismiss", "a"],
         &["begin"],
         &["elastic"],
+        &["deadline", "--remove"],
         &["deadline", "--time", "1h"],
     ] {
         let said = ended(without_token(&cluster, "m2t", arguments), 1);

@@ -78,3 +78,29 @@ fn a_deadline_that_is_too_near_is_refused_with_the_time_needed() {
     let failures = cluster.events("run_failed");
     assert!(failures[0].contains("the run needs at least"), "{failures:?}");
 }
+
+#[test]
+fn a_finished_run_is_extended_by_time_alone_and_the_deadline_can_be_removed() {
+    let mut cluster = start(&[]);
+    cluster.expect_exit(0);
+
+    cluster.coordinator_options = ["--extend", "--time", "2h"].map(String::from).into();
+    cluster.start_coordinator();
+    cluster.start_daemon("a", "cpu:4");
+    cluster.wait_for_step(N_STEPS + 1);
+    cluster.order(&["deadline", "--remove"]).unwrap();
+    cluster.expect_exit(0);
+
+    let rates = Vec::from_iter(
+        cluster
+            .metrics()
+            .iter()
+            .map(|line| line["learning_rate"].as_f64().unwrap()),
+    );
+    let (first, extension) = rates.split_at(N_STEPS as usize);
+    assert!(
+        extension.iter().any(|rate| Some(rate) > first.last()),
+        "{rates:?}"
+    );
+    assert!(cluster.audit().starts_with("clean"));
+}

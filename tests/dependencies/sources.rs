@@ -317,3 +317,22 @@ fn the_root_holds_what_is_documented_and_nothing_else() {
         .collect();
     assert_eq!(visible, VISIBLE.map(str::to_owned).into());
 }
+
+#[test]
+fn connections_and_pacing_stay_apart_from_the_run() {
+    let mut faults = Vec::new();
+    for (part, unknown) in [("connections", "Recipe"), ("pacing", "JournalRecord")] {
+        let prefix = format!("{CORE}/{part}");
+        for path in sources()
+            .iter()
+            .filter(|path| relative(path).starts_with(&prefix))
+        {
+            let text = std::fs::read_to_string(path).unwrap();
+            let named = ["Core", "crate::run", unknown]
+                .into_iter()
+                .filter(|name| text.contains(name));
+            faults.extend(named.map(|name| format!("{} names {name}", relative(path))));
+        }
+    }
+    assert_none(&faults);
+}

@@ -65,6 +65,8 @@ pub struct Supervisor {
     link: CoordinatorLink,
     /// `None` before the first welcome.
     admission: Option<Admission>,
+    /// Whether a coordinator has asked about this machine before it had a recipe.
+    is_surveyed: bool,
     /// What the last successful check of this run's folders found. No trainer starts without it.
     checked: Option<PreflightResult>,
     /// The last verified step of this machine's trainers.
@@ -131,6 +133,7 @@ impl Supervisor {
             address: (Ipv4Addr::LOCALHOST, 0).into(),
             link: CoordinatorLink::Down,
             admission: None,
+            is_surveyed: false,
             checked: None,
             verified: Step(0),
             timeouts: RunTimeouts::default(),
@@ -215,7 +218,11 @@ impl Supervisor {
     fn message(&mut self, message: ToMachine) {
         self.last_heard = self.out.now;
         match message {
-            ToMachine::Survey { topic, run } => self.out.push(Effect::Survey(topic, RunFolders::of(*run))),
+            ToMachine::Survey { topic, run } => {
+                self.timeouts = RunTimeouts::of(run.heartbeat_timeout);
+                self.is_surveyed = true;
+                self.out.push(Effect::Survey(topic, RunFolders::of(*run)));
+            }
             ToMachine::Welcome(welcome) => self.welcomed(*welcome),
             ToMachine::Assign(assignment) => self.assigned(assignment),
             ToMachine::Probe(probe) => self.out.push(Effect::Probe(probe)),

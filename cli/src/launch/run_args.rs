@@ -1,7 +1,7 @@
 //! The options that `m2t launch`, `m2t train` and `m2t eval` pass to the coordinator.
 
 use clap::Args;
-use m2t_system::TimeBudget;
+use m2t_decision::DeadlineArgs;
 
 use super::protocol::Program;
 
@@ -10,6 +10,7 @@ pub(crate) const RECIPE: &str = "Recipe options";
 pub(crate) const MACHINES: &str = "Cluster options";
 
 #[derive(Args, Clone, Debug, Default)]
+#[command(mut_arg("time", |arg| arg.help_heading(RECIPE)), mut_arg("until", |arg| arg.help_heading(RECIPE)))]
 pub(crate) struct RunArgs {
     /// Images per step over all machines [default: the recipe's]
     #[arg(short, long = "batch-size", alias = "batch_size", value_name = "N", help_heading = RECIPE)]
@@ -17,13 +18,8 @@ pub(crate) struct RunArgs {
     /// Length of the run in epochs [default: the recipe's]
     #[arg(long, value_name = "N", help_heading = RECIPE)]
     pub(crate) epochs: Option<u64>,
-    /// Finish within this time, such as 8h. The measured speed decides the number of steps, and the schedule follows when
-    /// machines come or go. Repeating the command does not reset the clock
-    #[arg(long, value_name = "DURATION", value_parser = TimeBudget::parse_time, help_heading = RECIPE)]
-    pub(crate) time: Option<TimeBudget>,
-    /// As --time, but finish by this local time, such as 08:00 or "2030-03-15 08:00"
-    #[arg(long, value_name = "TIME", value_parser = TimeBudget::parse_until, conflicts_with = "time", help_heading = RECIPE)]
-    pub(crate) until: Option<TimeBudget>,
+    #[command(flatten)]
+    pub(crate) deadline: DeadlineArgs,
     /// Learning rate for a batch of 256, the key lr256. The peak rate is this times batch / 256 [default: the recipe's]
     #[arg(long, alias = "learning-rate", value_name = "RATE", help_heading = RECIPE)]
     pub(crate) lr: Option<f64>,
@@ -33,7 +29,7 @@ pub(crate) struct RunArgs {
     /// Override a recipe key, for example lr256=0.3 or augment.hue=0.05; can be repeated
     #[arg(long, value_name = "KEY=VALUE", help_heading = RECIPE)]
     pub(crate) set: Vec<String>,
-    /// Train a finished run longer, from its last state on, with more --epochs
+    /// Train a finished run longer, from its last state on, with more --epochs or with --time
     #[arg(long, help_heading = RECIPE)]
     pub(crate) extend: bool,
     /// Number of ranks [default: the recipe's]. Fewer devices host several ranks each
@@ -70,17 +66,13 @@ impl RunArgs {
         sets
     }
 
-    pub(crate) fn time_budget(&self) -> Option<&TimeBudget> {
-        self.time.as_ref().or(self.until.as_ref())
-    }
-
     /// Passes on the options that are no part of the recipe.
     pub(crate) fn pass_to(&self, coordinator: &mut Program) {
         coordinator.option("--start-devices", self.start_devices);
         coordinator.option("--min-devices", self.min_devices);
         coordinator.option("--mirror", &self.mirror);
-        coordinator.option("--time", &self.time);
-        coordinator.option("--until", &self.until);
+        coordinator.option("--time", &self.deadline.time);
+        coordinator.option("--until", &self.deadline.until);
         coordinator.flag("--extend", self.extend);
     }
 }

@@ -14,6 +14,8 @@ pub(crate) fn goodput(images: &Goodput) -> String {
         ("imbalance", images.imbalance),
         ("recovery", images.recovery),
         ("repeated steps", images.repeated),
+        ("stalls of the data", images.data_stalls),
+        ("other stalls", images.other_stalls),
     ];
     let mut losses = Vec::new();
     for (cause, n_images) in causes {

@@ -364,6 +364,8 @@ fn a_slowed_run_shows_its_goodput_and_the_gain_of_elastic_batches() {
             imbalance: 1499,
             recovery: 1,
             repeated: 0,
+            data_stalls: 0,
+            other_stalls: 0,
         }),
         ..status()
     });

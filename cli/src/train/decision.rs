@@ -48,7 +48,7 @@ impl Decision {
         let request = invocation.request(stored)?;
         let is_open = request.base == Base::Automatic;
         let mut undecided = Undecided::new(request, stored)?;
-        undecided.expect_time(options.shared.run.time_budget());
+        undecided.expect_time(options.shared.run.deadline.budget());
 
         let mut images = open_images(
             &options.data(),

@@ -1,6 +1,6 @@
-//! The start of a machine that takes part in a run while machine 0 extends it.
+//! `--extend`: the command that continues a run, and the start of a machine while machine 0 extends it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use m2t_common::protocol::machine::RunOutcome;
@@ -9,13 +9,17 @@ use m2t_run_files::Warnings;
 use m2t_worker::endpoint::CoordinatorAddress;
 use m2t_worker::task::{NoteWatch, Task};
 
+use crate::launch::RunArgs;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A finished run that machine 0 trains longer, with another recipe.
+/// A finished run that machine 0 trains longer, with another recipe or for more time.
 #[derive(Debug, PartialEq)]
 pub(super) struct RunExtension {
     pub(super) output: PathBuf,
     pub(super) recipe: Box<Recipe>,
+    /// For an extension by time, whose recipe may be the same: how often the run had been extended before.
+    pub(super) n_earlier: Option<usize>,
 }
 
 impl RunExtension {
@@ -43,9 +47,47 @@ impl RunExtension {
     /// The coordinator withdraws its word that the run is finished before it writes the new recipe. So a run that
     /// was finished, then had the new recipe, has begun or is finished again.
     pub(super) fn is_awaited(&self) -> bool {
-        CoordinatorAddress::OfRun(self.output.clone()).outcome() == Some(RunOutcome::Finished)
-            && !m2t_run_files::recipe(&self.output, &mut Warnings::default())
+        if CoordinatorAddress::OfRun(self.output.clone()).outcome() != Some(RunOutcome::Finished) {
+            return false;
+        }
+
+        match self.n_earlier {
+            Some(n_earlier) => n_extensions(&self.output) == n_earlier,
+            None => !m2t_run_files::recipe(&self.output, &mut Warnings::default())
                 .and_then(|found| found.recipe)
-                .is_some_and(|recipe| recipe.differences(&self.recipe).is_empty())
+                .is_some_and(|recipe| recipe.differences(&self.recipe).is_empty()),
+        }
     }
+}
+
+pub(super) fn n_extensions(output: &Path) -> usize {
+    m2t_run_files::account(output, &mut Warnings::default()).map_or(0, |ledger| ledger.extended.len())
+}
+
+/// Returns the command that continues the run in `output`, if its deadline has cut it short.
+pub(super) fn command_after_cut(output: &Path, run: &RunArgs) -> Option<String> {
+    let deadline = m2t_run_files::account(output, &mut Warnings::default())?.deadline?;
+    deadline.cut_short_at?;
+
+    let typed = std::env::args_os()
+        .skip(1)
+        .map(|word| word.to_string_lossy().into_owned());
+    let mut words = Vec::from_iter(typed);
+    if let Some(at) = words.iter().position(|word| word.starts_with("--until")) {
+        let n_words = if words[at].contains('=') { 1 } else { 2 };
+        words.drain(at..words.len().min(at + n_words));
+    }
+    if run.deadline.time.is_none() {
+        words.extend([
+            "--time".to_owned(),
+            format!("{}m", deadline.given().as_secs().div_ceil(60)),
+        ]);
+    }
+    if !run.extend {
+        words.push("--extend".to_owned());
+    }
+    Some(format!(
+        "m2t {}",
+        shlex::try_join(words.iter().map(String::as_str)).ok()?
+    ))
 }

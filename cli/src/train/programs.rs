@@ -74,7 +74,7 @@ impl Leader {
         run.pass_to(&mut coordinator);
         coordinator
             .environment
-            .extend(run.time_budget().map(m2t_system::TimeBudget::variable));
+            .extend(run.deadline.budget().map(m2t_system::TimeBudget::variable));
         coordinator.flag("--insecure", insecure);
         coordinator.environment.push(setup.variable());
 
@@ -128,6 +128,12 @@ impl Follower {
                 extension = Some(RunExtension {
                     recipe: Box::new(invocation.provisional_recipe(&StoredRun::read(output)?)?),
                     output: output.clone(),
+                    n_earlier: options
+                        .shared
+                        .run
+                        .deadline
+                        .budget()
+                        .map(|_| super::extension::n_extensions(output)),
                 });
             } else if !is_named {
                 // A mistyped recipe would name a folder in which no run ever appears.

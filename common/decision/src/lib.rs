@@ -8,6 +8,7 @@
 //! A coordinator learns of data and devices from its workers. `m2t train` surveys its own machine before it starts
 //! anything, so that it refuses bad input without writing a file, and hands its coordinator the [`RunSetup`].
 
+mod deadline_args;
 mod overview;
 mod stored;
 
@@ -22,6 +23,7 @@ use m2t_system::TimeBudget;
 use m2t_trainer_client::{Trainer, given_teacher, weights_source};
 use serde::{Deserialize, Serialize};
 
+pub use deadline_args::DeadlineArgs;
 pub use overview::{Observations, Overview, checkpoints, optimizer};
 pub use stored::{StoredRun, automatic_file, usual_name};
 
@@ -71,7 +73,7 @@ impl Undecided {
 
     /// Lets an automatic recipe expect the length that `--time` or `--until` leads to.
     pub fn expect_time(&mut self, budget: Option<&TimeBudget>) {
-        self.facts.time = budget.map(|budget| budget.deadline.at.since(budget.deadline.set_at));
+        self.facts.time = budget.map(|budget| budget.deadline.given());
     }
 
     /// Reads the weights of `--init` for a new run. Refuses others than a run began with.

@@ -168,6 +168,20 @@ pub fn best_checkpoint(folder: &Path) -> io::Result<Option<(CheckpointName, Eval
     Ok(best.map(|line| (CheckpointName::new(line.step), line.clone())))
 }
 
+/// Returns a warning if the deadline of the finished run in `folder` left far too little time for its schedule.
+fn cut_short(folder: &Path, recipe: Option<&Recipe>) -> Option<String> {
+    let ledger = crate::account(folder, &mut Warnings::default())?;
+    let at = ledger.deadline.as_ref()?.cut_short_at?;
+    let schedule = ledger.plan(recipe?).ok()?.schedule;
+
+    let percent = 100.0 * schedule.share_after(at);
+    let rest = m2t_common::counted(schedule.total_steps.saturating_sub(at.0), "step");
+    Some(format!(
+        "the deadline cut the run short at step {at}, so {percent:.0} % of its schedule took only {rest}; \
+         to train on, repeat the command with --extend and --time"
+    ))
+}
+
 impl std::fmt::Display for Ending {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut lines = Vec::new();
@@ -243,6 +257,10 @@ impl Ending {
         for verdict in &verdicts {
             rows.push(("warning", Some(in_lines(&verdict.text))));
         }
+        rows.push((
+            "warning",
+            cut_short(folder, recipe.as_ref()).as_deref().map(in_lines),
+        ));
         rows.push(("warning", quality.copies()));
         rows.push(("warning", quality.unmeasured()));
         let mut rows = Vec::from_iter(rows.into_iter().filter_map(|(name, text)| Some((name, text?))));

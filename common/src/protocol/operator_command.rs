@@ -32,6 +32,9 @@ pub enum OperatorCommand {
     /// Fit the rest of the schedule into this time from now.
     #[serde(skip)]
     Deadline(Duration),
+    /// Let the run take as long as its schedule needs.
+    #[serde(skip)]
+    RemoveDeadline,
 }
 
 /// The immediate reply. The status shows when the command has taken effect.
@@ -76,6 +79,10 @@ pub enum CommandAccepted {
     Elastic,
     #[display("the run will end within {}; m2t status shows its new length once the speed is measured", span(*within))]
     Deadline { within: Duration },
+    #[display(
+        "the run has no deadline now; it keeps its length, or returns to that of its recipe if that is longer"
+    )]
+    DeadlineRemoved,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Display)]

@@ -57,16 +57,24 @@ pub struct Goodput {
     pub recovery: u64,
     /// Images of steps that were undone or had to be repeated.
     pub repeated: u64,
+    /// Lost while no step was made, because the images could not be read.
+    #[serde(default)]
+    pub data_stalls: u64,
+    /// Lost while no step was made for another reason, such as a slow checkpoint or a frozen machine.
+    #[serde(default)]
+    pub other_stalls: u64,
 }
 
 impl Goodput {
     /// Returns the images that were lost, by cause.
-    pub fn losses(&self) -> [(&'static str, u64); 4] {
+    pub fn losses(&self) -> [(&'static str, u64); 6] {
         [
             ("missing", self.missing),
             ("imbalance", self.imbalance),
             ("recovery", self.recovery),
             ("repeated", self.repeated),
+            ("data_stalls", self.data_stalls),
+            ("other_stalls", self.other_stalls),
         ]
     }
 

@@ -113,6 +113,15 @@ impl<'a> Draft<'a> {
         self.offer(Choice::new(key, value, reason), ValueOrigin::Followed);
     }
 
+    /// Like [`Self::follow`], for a value of the experiment file.
+    pub(super) fn overrule_file(&mut self, key: &str, value: impl Serialize, reason: &str) {
+        if matches!(self.origin(key), ValueOrigin::File { .. }) {
+            let choice = Choice::new(key, value, reason);
+            self.layers
+                .put(key, choice.value, &ValueOrigin::Followed(choice.reason));
+        }
+    }
+
     /// Takes the keys that come with pretrained weights, as values of `--set`.
     pub(super) fn adopt(&mut self, sets: &[String], reason: &str) -> Result<(), RecipeError> {
         for set in sets {

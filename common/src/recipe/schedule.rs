@@ -25,6 +25,7 @@ pub enum LearningRateSchedule {
     Multistep,
 }
 
+/// The length of a run, its position at each step, and the rates there.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Schedule {
     /// The last step: T, unless the schedule is stretched.
@@ -62,6 +63,31 @@ pub struct Stretching {
 pub struct Stretch {
     pub from: Step,
     pub last: Step,
+    /// Whether the schedule first returns to where a run of `last` steps is at `from`. An extension by time begins so.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reopens: bool,
+}
+
+impl Stretch {
+    /// Until its speed is known, a run has so many steps left, so that measuring uses up little of its schedule.
+    pub const PROVISIONAL_STEPS: u64 = 1_000_000;
+
+    pub fn new(from: Step, last: Step) -> Self {
+        Self {
+            from,
+            last,
+            reopens: false,
+        }
+    }
+
+    pub fn provisional(from: Step) -> Self {
+        Self::new(from, Step(from.0.saturating_add(Self::PROVISIONAL_STEPS)))
+    }
+
+    pub fn is_provisional(self) -> bool {
+        // Release 0.13 began with 10,000 steps.
+        self == Self::provisional(self.from) || self == Self::new(Step(0), Step(10_000))
+    }
 }
 
 /// The published m(T) and α₀. Stored recipes and plans leave them out, so that those of earlier releases keep their digests.
@@ -114,6 +140,24 @@ impl Schedule {
         (1.0 - self.position(step.0) / self.planned_steps().max(1) as f64).max(0.0)
     }
 
+    /// Whether nothing of the schedule is left at `step`, apart from rounding.
+    pub fn is_spent_at(&self, step: Step) -> bool {
+        self.share_after(step) < 1e-13
+    }
+
+    /// Returns the stretches that had begun when the run was at `step`, newest first.
+    pub fn stretches_at(&self, step: Step) -> impl Iterator<Item = Stretch> {
+        let all = self.stretching.iter().flat_map(|all| &all.stretches);
+        all.rev().copied().filter(move |stretch| stretch.from <= step)
+    }
+
+    /// Returns the last step that applied when the run was at `step`.
+    pub fn last_step_at(&self, step: Step) -> Step {
+        self.stretches_at(step)
+            .next()
+            .map_or(Step(self.planned_steps()), |stretch| stretch.last)
+    }
+
     pub fn at(&self, step: Step) -> Rates {
         Rates {
             learning_rate: self.learning_rate(step.0),
@@ -137,6 +181,10 @@ impl Schedule {
         for stretch in stretches.take_while(|stretch| stretch.from.0 < step) {
             position += pace * stretch.from.0.saturating_sub(from) as f64;
             from = stretch.from.0;
+            if stretch.reopens {
+                position = self.planned_steps() as f64 * from as f64 / stretch.last.0.max(1) as f64;
+            }
+
             let n_steps = stretch.last.0.saturating_sub(from).max(1);
             pace = (self.planned_steps() as f64 - position) / n_steps as f64;
         }
@@ -207,10 +255,7 @@ mod tests {
     fn a_stretched_schedule_passes_the_same_rates_at_other_steps() {
         use LearningRateSchedule::{Cosine, Multistep, WarmupCosine};
         // Half the pace from step 4, and four times the pace from step 56, which stands for step 30.
-        let stretches = [(4, 196), (56, 91)].map(|(from, last)| Stretch {
-            from: Step(from),
-            last: Step(last),
-        });
+        let stretches = [(4, 196), (56, 91)].map(|(from, last)| Stretch::new(Step(from), Step(last)));
 
         for course in [WarmupCosine, Cosine, Multistep] {
             let planned = schedule(course);

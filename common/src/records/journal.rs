@@ -57,6 +57,8 @@ pub struct JournalState {
     pub is_left_alone: bool,
     pub is_elastic: bool,
     pub deadline: Option<Deadline>,
+    /// The option whose deadline was removed. Repeating it changes nothing.
+    pub removed_option: Option<String>,
     /// Those of the steps that count and of the newest generation, oldest first.
     pub stretches: Vec<Stretch>,
     /// Whether any generation had a stretch, even one that was undone.
@@ -171,7 +173,11 @@ impl JournalState {
                 placement,
                 start_from,
                 last_step,
-            } => self.begin_generation(*generation, placement, start_from, *last_step),
+                reopens,
+            } => {
+                self.begin_generation(*generation, placement, start_from);
+                self.stretch(start_from.step(), *last_step, *reopens);
+            }
             JournalRecord::Checkpoint(report) => self.add_checkpoint(report),
             JournalRecord::CheckpointDropped { name, why } => self.drop_checkpoint(name, *why),
             JournalRecord::WriterFailed { machine } => self.writers.add(machine),
@@ -218,7 +224,12 @@ impl JournalState {
                     self.trust_members();
                 }
             }
-            JournalRecord::Extended { from, recipe } => self.extend(*from, recipe),
+            JournalRecord::Extended {
+                from,
+                recipe,
+                is_timed,
+            } => self.extend(*from, recipe, *is_timed),
+            JournalRecord::DeadlineRemoved => self.remove_deadline(),
             JournalRecord::Deadline { deadline } => self.deadline.clone_from(deadline),
             JournalRecord::Elastic => self.is_elastic = true,
             JournalRecord::Speeds { slowdowns } => self.slowdowns.clone_from(slowdowns),
@@ -230,13 +241,7 @@ impl JournalState {
             }
             JournalRecord::Resumed => self.resume(None),
             JournalRecord::ResumedFrom { step } => self.resume(Some(*step)),
-            JournalRecord::Finished { step, state_digest } => {
-                self.finished = Some((*step, state_digest.clone()));
-                self.roster.apply(&RosterChange::Released);
-                // The report of the last checkpoint may have been lost.
-                self.past
-                    .accept((CheckpointName::new(*step), state_digest.clone()));
-            }
+            JournalRecord::Finished { step, state_digest } => self.finish(*step, state_digest),
             JournalRecord::Chained { step, head } => {
                 self.heads.entry(*step).or_insert_with(|| head.clone());
             }
@@ -244,13 +249,7 @@ impl JournalState {
         }
     }
 
-    fn begin_generation(
-        &mut self,
-        generation: Generation,
-        placement: &Placement,
-        start_from: &StateSource,
-        last_step: Option<Step>,
-    ) {
+    fn begin_generation(&mut self, generation: Generation, placement: &Placement, start_from: &StateSource) {
         let start = start_from.step();
         self.accept_unchecked_steps(start_from);
 
@@ -267,17 +266,20 @@ impl JournalState {
 
         // The new generation repeats the steps after its start.
         self.forget_steps_after(start);
-        if let Some(last) = last_step {
-            self.stretches.retain(|stretch| stretch.from < start);
-            self.stretches.push(Stretch { from: start, last });
-            self.was_stretched = true;
-        }
 
         self.start_from = Some(start_from.clone());
         let members = placement.devices.iter().map(|placed| placed.device.clone());
         self.last_placed
             .extend(members.map(|device| (device, generation)));
         placement.update_preferred_ranks(&mut self.preferred_ranks);
+    }
+
+    fn stretch(&mut self, from: Step, last: Option<Step>, reopens: bool) {
+        if let Some(last) = last {
+            self.stretches.retain(|stretch| stretch.from < from);
+            self.stretches.push(Stretch { from, last, reopens });
+            self.was_stretched = true;
+        }
     }
 
     fn forget_steps_after(&mut self, after: Step) {
@@ -296,10 +298,22 @@ impl JournalState {
         }
     }
 
-    fn extend(&mut self, from: Step, recipe: &Recipe) {
+    fn finish(&mut self, step: Step, state_digest: &str) {
+        self.finished = Some((step, state_digest.to_owned()));
+        self.roster.apply(&RosterChange::Released);
+        // The report of the last checkpoint may have been lost.
+        self.past
+            .accept((CheckpointName::new(step), state_digest.to_owned()));
+    }
+
+    fn extend(&mut self, from: Step, recipe: &Recipe, is_timed: bool) {
         self.recipe = Some(recipe.clone());
         self.extended.push(from);
         self.forget_deadline();
+        if is_timed {
+            self.stretches = vec![Stretch::new(Step(0), from), Stretch::provisional(from)];
+            self.was_stretched = true;
+        }
 
         // It was the run's result, and the run cannot go back before it.
         self.last_agreed = self.last_agreed.max(from);
@@ -308,9 +322,16 @@ impl JournalState {
         self.start_from = None;
     }
 
+    fn remove_deadline(&mut self) {
+        if let Some(deadline) = self.deadline.take() {
+            self.removed_option = deadline.option;
+        }
+    }
+
     /// A new recipe has a schedule of its own.
     fn forget_deadline(&mut self) {
         self.deadline = None;
+        self.removed_option = None;
         self.stretches.clear();
     }
 

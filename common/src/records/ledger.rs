@@ -13,6 +13,7 @@
 mod samples;
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +26,7 @@ use crate::protocol::report::ReplacedFile;
 use crate::protocol::verification::MismatchReport;
 use crate::recipe::sampler::DistributedSampler;
 use crate::recipe::schedule::Stretch;
+use crate::recipe::{PlanError, Recipe, TrainingPlan};
 use crate::records::undone::UndoneStates;
 pub use samples::{SAMPLES_FILE, SampleAuditReport, SampleCheck, SampleLine};
 
@@ -144,6 +146,51 @@ pub struct Deadline {
     pub set_at: Timestamp,
     /// The last option that set a deadline, such as `--time 8h`. Repeating it changes nothing.
     pub option: Option<String>,
+    /// Present until a measurement has shown that the run can meet it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unchecked: Option<Box<Unchecked>>,
+    /// The step from which the run had far less time than was meant for the rest of its schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cut_short_at: Option<Step>,
+}
+
+/// A deadline that may still be refused.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unchecked {
+    /// Whether it came from `m2t deadline`, and not from an option.
+    pub is_command: bool,
+    /// Applies again after a refusal.
+    pub before: Option<Deadline>,
+}
+
+impl Deadline {
+    pub fn new(set_at: Timestamp, at: Timestamp, option: Option<String>) -> Self {
+        Self {
+            at,
+            set_at,
+            option,
+            unchecked: None,
+            cut_short_at: None,
+        }
+    }
+
+    /// Returns the whole time that it gave the run.
+    pub fn given(&self) -> Duration {
+        self.at.since(self.set_at)
+    }
+
+    pub fn is_unchecked_option(&self) -> bool {
+        self.unchecked
+            .as_ref()
+            .is_some_and(|unchecked| !unchecked.is_command)
+    }
+}
+
+impl RunLedger {
+    /// Returns the plan of the run, with the length that its deadlines have given it.
+    pub fn plan(&self, recipe: &Recipe) -> Result<TrainingPlan, PlanError> {
+        Ok(recipe.plan(self.n_samples)?.stretched(&self.stretches))
+    }
 }
 
 /// Weights that a run was given, by `--init` or by `m2t import`.

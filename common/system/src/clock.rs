@@ -23,6 +23,15 @@ impl Clock {
         Timestamp(0).after(self.unix_at_start + self.start.elapsed())
     }
 
+    /// Returns the milliseconds by which the time of day is ahead. They change with a suspend, and when the system clock is set.
+    pub fn lag(&self) -> i64 {
+        Self::start()
+            .now()
+            .0
+            .cast_signed()
+            .saturating_sub(self.now().0.cast_signed())
+    }
+
     /// Returns the time left until `moment`; zero if it has passed.
     pub fn until(&self, moment: Timestamp) -> Duration {
         moment.since(self.now())

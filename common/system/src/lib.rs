@@ -22,4 +22,4 @@ pub use privacy::{Privacy, make_private_folder, privacy};
 pub use processor::{core_pool, has_bfloat16, instruction_set, n_cores, processor_model};
 pub use replace_file::{create_file, draft_in, folder_of, replace_file, replace_own_file, sync_folder};
 pub use stop_signals::{ABORT, PARENT_ENV_VAR, follow_parent, on_stop_request, stop_signals};
-pub use time_budget::{TimeBudget, time_of_day};
+pub use time_budget::{TimeBudget, date_and_time, job_stop, time_of_day};

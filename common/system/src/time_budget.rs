@@ -1,8 +1,9 @@
 //! `--time` and `--until` as deadlines, and times of day in the local time zone.
 
+use std::path::Path;
 use std::time::Duration;
 
-use chrono::{DateTime, FixedOffset, Local, NaiveDateTime, NaiveTime, Offset, TimeZone};
+use chrono::{DateTime, FixedOffset, Local, NaiveDate, NaiveDateTime, NaiveTime, Offset, TimeZone};
 use m2t_common::Timestamp;
 use m2t_common::records::ledger::Deadline;
 
@@ -10,6 +11,16 @@ use crate::Clock;
 
 /// Tells a coordinator when the command that started it was given, in milliseconds since 1970.
 const BEGAN_ENV_VAR: &str = "M2T_BEGAN";
+
+/// Where chrono looks for the zone that `TZ` names.
+const ZONE_FOLDERS: [&str; 4] = [
+    "/usr/share/zoneinfo",
+    "/share/zoneinfo",
+    "/etc/zoneinfo",
+    "/usr/share/lib/zoneinfo",
+];
+/// `m2t.sbatch` asks for its signal 120 s before the job ends, and Slurm may send it 60 s early.
+const SIGNAL_LEAD: Duration = Duration::from_secs(180);
 
 /// The value of `--time` or `--until`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,14 +37,16 @@ impl TimeBudget {
         let duration = duration.filter(|duration| *duration >= Duration::from_secs(1));
         let duration = duration.ok_or("write a duration with its unit, such as 45m, 8h, 1h30m or 2d")?;
 
+        if typed.contains('M') {
+            return Err(
+                "M means months; write minutes as 30m, and a long time in days, such as 60d".to_owned(),
+            );
+        }
+
         let set_at = began();
         let portable = humantime::format_duration(duration).to_string().replace(' ', "");
         Ok(Self {
-            deadline: Deadline {
-                at: set_at.after(duration),
-                set_at,
-                option: Some(format!("--time {portable}")),
-            },
+            deadline: Deadline::new(set_at, set_at.after(duration), Some(format!("--time {portable}"))),
             portable,
         })
     }
@@ -43,6 +56,14 @@ impl TimeBudget {
     pub fn parse_until(typed: &str) -> Result<Self, String> {
         let budget = match split_offset(typed.trim()) {
             (local, Some(offset)) => Self::until(local, &offset, began()),
+            (_, None)
+                if let Ok(zone) = std::env::var("TZ")
+                    && !is_known_zone(&zone) =>
+            {
+                return Err(format!(
+                    "this machine does not know the time zone TZ={zone}; install tzdata, or add the offset, as in 08:00+01:00"
+                ));
+            }
             (local, None) => Self::until(local, &Local, began()),
         };
         budget.ok_or_else(|| {
@@ -59,32 +80,40 @@ impl TimeBudget {
         let now = zone
             .timestamp_millis_opt(i64::try_from(set_at.0).ok()?)
             .single()?;
+        // An offset alone does not tell which day is meant, so the portable form of a time of day names that day.
+        let (text, named_day) = match text.split_once('/') {
+            Some((time, day)) => (time, Some(day.parse::<NaiveDate>().ok()?)),
+            None => (text, None),
+        };
+
         let text = text.replace('T', " ");
         let as_time = |format: &&str| NaiveTime::parse_from_str(&text, format).ok();
         let as_date = |format: &&str| NaiveDateTime::parse_from_str(&text, format).ok();
 
-        let (local, name) = if let Some(time) = ["%H:%M", "%H:%M:%S"].iter().find_map(as_time) {
+        let (local, name, day) = if let Some(time) = ["%H:%M", "%H:%M:%S"].iter().find_map(as_time) {
             let today = now.date_naive();
             let day = if time > now.time() {
                 today
             } else {
                 today.succ_opt()?
             };
-            (day.and_time(time), time.to_string())
+            let day = named_day.unwrap_or(day);
+            (day.and_time(time), time.to_string(), format!("/{day}"))
         } else {
             let local = ["%F %H:%M", "%F %H:%M:%S"].iter().find_map(as_date)?;
-            (local, local.format("%FT%T").to_string())
+            (local, local.format("%FT%T").to_string(), String::new())
         };
 
         let at = zone.from_local_datetime(&local).earliest()?;
+        // Without the offset, which changes with summer time.
+        let option = Some(format!("--until {name}"));
         Some(Self {
-            deadline: Deadline {
-                at: Timestamp(u64::try_from(at.timestamp_millis()).ok()?),
+            deadline: Deadline::new(
                 set_at,
-                // Without the offset, which changes with summer time.
-                option: Some(format!("--until {name}")),
-            },
-            portable: format!("{name}{}", at.offset().fix()),
+                Timestamp(u64::try_from(at.timestamp_millis()).ok()?),
+                option,
+            ),
+            portable: format!("{name}{day}{}", at.offset().fix()),
         })
     }
 }
@@ -97,16 +126,42 @@ impl std::fmt::Display for TimeBudget {
 
 /// Formats `at` in the local time zone, with its date unless that is the date of `now`.
 pub fn time_of_day(at: Timestamp, now: Timestamp) -> String {
-    let local = |time: Timestamp| {
-        let utc = DateTime::from_timestamp_millis(i64::try_from(time.0).ok()?)?;
-        Some(utc.with_timezone(&Local))
-    };
-
     match local(at).zip(local(now)) {
         Some((at, now)) if at.date_naive() == now.date_naive() => at.format("%H:%M").to_string(),
         Some((at, _)) => at.format("%H:%M on %a %F").to_string(),
         None => "an unknown time".to_owned(),
     }
+}
+
+/// Formats `at` in the local time zone, with its date and its offset.
+pub fn date_and_time(at: Timestamp) -> String {
+    local(at).map_or("an unknown time".to_owned(), |at| {
+        at.format("%H:%M on %a %F %:z").to_string()
+    })
+}
+
+/// Returns when the Slurm job of this process may be told to stop.
+pub fn job_stop() -> Option<Timestamp> {
+    let end = Duration::from_secs(std::env::var("SLURM_JOB_END_TIME").ok()?.parse().ok()?);
+    Some(Timestamp(0).after(end.checked_sub(SIGNAL_LEAD)?))
+}
+
+fn local(time: Timestamp) -> Option<DateTime<Local>> {
+    let utc = DateTime::from_timestamp_millis(i64::try_from(time.0).ok()?)?;
+    Some(utc.with_timezone(&Local))
+}
+
+/// chrono silently takes another zone for one that it cannot find. A rule such as `CET-1CEST,M3.5.0,M10.5.0/3` needs no file.
+fn is_known_zone(zone: &str) -> bool {
+    let name = zone.trim_start_matches(':');
+    let is_rule = name
+        .split('/')
+        .next()
+        .is_some_and(|first| first.contains(|c: char| c.is_ascii_digit()));
+    let has_file = ZONE_FOLDERS
+        .iter()
+        .any(|folder| Path::new(folder).join(name).is_file());
+    is_rule || has_file || ["", "UTC", "Etc/UTC", "GMT", "localtime"].contains(&name)
 }
 
 fn began() -> Timestamp {
@@ -178,14 +233,37 @@ mod tests {
     }
 
     #[test]
+    fn the_portable_form_keeps_its_day() {
+        let budget = until("23:30:00/2030-03-15+01:00").unwrap();
+        assert_eq!(budget.deadline.given(), Duration::from_mins(24 * 60 + 30));
+        assert_eq!(budget.deadline.option.unwrap(), "--until 23:30:00");
+    }
+
+    #[test]
+    fn a_zone_needs_its_file_or_a_rule() {
+        assert!(
+            ["", "UTC", "JST-9", "CET-1CEST,M3.5.0,M10.5.0/3"]
+                .into_iter()
+                .all(is_known_zone)
+        );
+        assert!(
+            !["Europe/Nowhere", ":Nowhere", "Etc/GMT+99"]
+                .into_iter()
+                .any(is_known_zone)
+        );
+    }
+
+    #[test]
     fn equal_durations_are_one_option() {
         for typed in ["90m", "1h30m", "5400s"] {
-            let Deadline { at, set_at, option } = TimeBudget::parse_time(typed).unwrap().deadline;
+            let Deadline {
+                at, set_at, option, ..
+            } = TimeBudget::parse_time(typed).unwrap().deadline;
             assert_eq!(at.since(set_at).as_secs(), 5_400);
             assert_eq!(option.unwrap(), "--time 1h30m");
         }
 
-        for typed in ["", "8", "0s", "-1h", "08:00", "soon"] {
+        for typed in ["", "8", "0s", "-1h", "08:00", "soon", "30M"] {
             assert!(TimeBudget::parse_time(typed).is_err(), "{typed}");
         }
     }

@@ -85,6 +85,10 @@ pub enum Input {
     },
     /// The disk did not take everything yet. `None` once it has.
     Backlog(Option<Backlog>),
+    /// The time of day is now ahead of the inputs' times by so much, after a suspend or because the clock was set.
+    ClockMoved {
+        lag_ms: i64,
+    },
     /// Time has passed; see [`Core::next_deadline`](crate::Core::next_deadline).
     Tick,
 }

@@ -19,7 +19,8 @@
 //!
 //! Time is an input and never runs backwards: if `now` is older than the newest time seen, the
 //! newest one counts. Call [`Core::stand_still`] after the process was suspended, so that the time of its own
-//! standstill does not count against the machines.
+//! standstill does not count against the machines. Only the deadline of a run follows the time of day: see
+//! [`Input::ClockMoved`].
 //!
 //! # Phases
 //! ```text
@@ -59,6 +60,7 @@ mod input;
 mod notice;
 mod output;
 mod pacing;
+mod rare;
 mod reason;
 mod run;
 mod settings;
@@ -71,9 +73,10 @@ pub use effect::{CommittedStep, Effect};
 pub use input::{Backlog, DiskState, FoundCheckpoint, Input, RequestId, StreamEnds, StreamId};
 pub use m2t_common::records::journal::{DropReason, JournalRecord};
 pub use notice::{Notice, Severity};
+pub use rare::{Marks, Rare};
 pub use reason::{DrainReason, EndCause, FailedLink, JoinRefusal, LinkCause, LossCause, RunFailure};
 pub use run::Core;
 pub use run::generations::regroup_timing::RegroupTiming;
-pub use run::resume::{ResumeError, check_extension, extend};
+pub use run::resume::{ResumeError, check_extension, check_position, extend};
 pub use settings::CoreSettings;
 pub use survey::{Findings, Quorum, Survey, SurveySettings};

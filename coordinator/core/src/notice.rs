@@ -163,6 +163,11 @@ pub enum Notice {
          another --time or --until sets a new deadline"
     )]
     PastDeadline,
+    #[error(
+        "the new deadline is too near, so the run goes on as before; it needs at least {} at its measured speed",
+        span(*needed)
+    )]
+    DeadlineRefused { needed: Duration },
     #[error("at {step_time:.2?} per step, the schedule now ends at step {last}, {}", punctuality(*late_by))]
     Retimed {
         last: Step,
@@ -323,6 +328,7 @@ fn describe_command(command: &OperatorCommand) -> String {
         OperatorCommand::Readmit(machine) => format!("readmitted machine {machine}"),
         OperatorCommand::Dismiss(machine) => format!("dismissed the lost machine {machine}"),
         OperatorCommand::Elastic => "turned elastic batches on".to_owned(),
+        OperatorCommand::RemoveDeadline => "removed the deadline".to_owned(),
         OperatorCommand::Deadline(within) => format!("gave the run {} to end", span(*within)),
         OperatorCommand::Begin => "let the run begin with the devices that it has".to_owned(),
     }

@@ -7,16 +7,19 @@ use m2t_common::protocol::machine::ToMachine;
 use m2t_common::protocol::status::{RunEvent, least_missed};
 use m2t_common::{MachineName, Timestamp};
 
-use crate::{Effect, JoinRefusal, Notice, StreamId};
+use crate::{Effect, JoinRefusal, Marks, Notice, StreamId};
 
 /// Number of recent events in the status.
 const EVENTS_SHOWN: usize = 50;
 
 #[derive(Debug, Default)]
 pub(crate) struct Output {
-    /// The time for deadlines: it stops while this coordinator stands still.
+    /// The time for timeouts: it stops while this coordinator stands still.
     pub(crate) now: Timestamp,
     stood_still: Duration,
+    /// Milliseconds by which the time of day is ahead of the shell's clock.
+    pub(crate) clock_lag: i64,
+    pub(crate) marks: Marks,
     /// The recent events, oldest first.
     pub(crate) events: VecDeque<RunEvent>,
     /// In the order in which they must be carried out.
@@ -39,6 +42,10 @@ impl Output {
         at.after(self.stood_still)
     }
 
+    pub(crate) fn time_of_day(&self, at: Timestamp) -> Timestamp {
+        Timestamp(self.wall_time(at).0.saturating_add_signed(self.clock_lag))
+    }
+
     pub(crate) fn push(&mut self, effect: Effect) {
         self.effects.push(effect);
     }
@@ -49,7 +56,7 @@ impl Output {
             self.events.remove(least_missed(kinds));
         }
 
-        let at = self.wall_time(self.now);
+        let at = self.time_of_day(self.now);
         self.events.push_back(RunEvent {
             at,
             kind: notice.kind().to_owned(),

@@ -10,12 +10,16 @@
 
 mod balance;
 mod deadline;
+mod estimate;
 mod exchanges;
 mod forecast;
 mod goodput;
 mod history;
 mod lag;
 mod speeds;
+mod stalls;
+#[cfg(test)]
+mod tests;
 mod traffic;
 mod view;
 
@@ -68,6 +72,12 @@ pub(crate) enum Change<'a> {
     /// The next step belongs to a new generation.
     Rewound,
     DeadlineSet,
+    ClockMoved,
+    /// The group has waited for its images while it was at this step.
+    DataBack {
+        step: Step,
+        after: Duration,
+    },
     /// It may have been repaired.
     MachineReturned(&'a MachineName),
 }
@@ -105,6 +115,8 @@ impl Pacing {
                 self.history.restart();
                 self.deadline.begin_window(&self.history);
             }
+            Change::ClockMoved => self.deadline.fit_exactly(),
+            Change::DataBack { step, after } => self.history.stalls.note_outage(step, after),
             Change::DeadlineSet => self.deadline.measure_again(&self.history),
             Change::MachineReturned(machine) => self
                 .balance
@@ -134,7 +146,7 @@ impl Pacing {
         start: Step,
         run: &RunView<'_>,
     ) -> Option<NewLength> {
-        self.deadline.length_for(placement, start, run)
+        self.deadline.length_for(placement, start, &self.history, run)
     }
 
     /// Returns the time that the run should be given from now on, if it is known that it cannot meet `deadline`.
@@ -144,9 +156,9 @@ impl Pacing {
 
     pub(crate) fn report(&self, run: &RunView<'_>) -> PaceReport<'_> {
         PaceReport {
-            goodput: self.goodput.total(run),
+            goodput: self.goodput.total(&self.history, run),
             traffic: traffic::of(&self.history, run),
-            timed_remaining: self.deadline.remaining(run),
+            timed_remaining: self.deadline.remaining(&self.history, run),
             slowdowns: &self.balance.measured,
         }
     }

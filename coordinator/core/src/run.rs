@@ -25,11 +25,10 @@ use m2t_common::{Step, Timestamp};
 
 use crate::connections::Connections;
 use crate::output::Output;
-use crate::pacing::Pacing;
+use crate::pacing::{Change, Pacing};
 use crate::run::commits::evaluations::Evaluations;
 use crate::run::commits::progress::Progress;
 use crate::run::commits::samples::PendingSamples;
-use crate::run::deadline::Unchecked;
 use crate::run::generations::placing::Placing;
 use crate::run::generations::regroup::Regroup;
 use crate::run::journal::Journal;
@@ -43,7 +42,7 @@ use crate::run::stop_requests::RequestedStop;
 use crate::run::storage::checkpoints::Checkpoints;
 use crate::run::storage::risk::Risk;
 use crate::run::storage::rollback::RollbackStage;
-use crate::{Backlog, CoreSettings, Effect, Input, JournalRecord, Notice, ResumeError, Survey};
+use crate::{Backlog, CoreSettings, Effect, Input, JournalRecord, Marks, Notice, ResumeError, Survey};
 
 /// The state machine. The crate's documentation describes how to drive it.
 ///
@@ -66,7 +65,6 @@ pub struct Core {
     pub(crate) regroup: Regroup,
     pub(crate) rollback: RollbackStage,
     pub(crate) placing: Placing,
-    pub(crate) unchecked: Option<Unchecked>,
     pub(crate) risk: Risk,
     pub(crate) links: Links,
     pub(crate) evaluations: Evaluations,
@@ -106,7 +104,6 @@ impl Core {
             regroup: Regroup::default(),
             rollback: RollbackStage::Idle,
             placing: Placing::default(),
-            unchecked: None,
             risk: Risk::new(settings.recipe.most_state_bytes()),
             links: Links::default(),
             evaluations: Evaluations::default(),
@@ -179,6 +176,10 @@ impl Core {
             Input::Command { request, command } => self.handle_command(request, command),
             Input::Persisted { n_records } => self.records_durable(n_records),
             Input::Backlog(backlog) => self.backlog_changed(backlog),
+            Input::ClockMoved { lag_ms } => {
+                self.out.clock_lag = lag_ms;
+                self.pacing.note(Change::ClockMoved);
+            }
             Input::Tick => self.tick(),
         }
 
@@ -189,6 +190,10 @@ impl Core {
     /// Stops the clock for `duration`: this process was suspended that long, while messages of machines waited.
     pub fn stand_still(&mut self, duration: Duration) {
         self.out.stand_still(duration);
+    }
+
+    pub fn marks(&self) -> &Marks {
+        &self.out.marks
     }
 
     /// Makes every transition that the current state allows, whatever led to that state. For example, it

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use m2t_common::Recipe;
 use m2t_common::recipe::timeouts::RunTimeouts;
 use m2t_common::records::ledger::Deadline;
+use m2t_common::{Recipe, Timestamp};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct CoreSettings {
@@ -20,6 +20,8 @@ pub struct CoreSettings {
     pub replace_wait: Duration,
     /// Of `--time` or `--until`.
     pub deadline: Option<Deadline>,
+    /// When a scheduler may stop this coordinator.
+    pub job_stop: Option<Timestamp>,
     /// The data folder, at the same path on every machine.
     pub data: PathBuf,
     pub output: PathBuf,

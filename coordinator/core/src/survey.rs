@@ -27,7 +27,7 @@ pub use findings::Findings;
 
 use crate::connections::Connections;
 use crate::output::Output;
-use crate::{Effect, Input, JoinRefusal, Notice, RequestId, StreamId};
+use crate::{Effect, Input, JoinRefusal, Marks, Notice, Rare, RequestId, StreamId};
 
 /// Time after which a machine that could not answer is asked again. A disk or a mount may only be late.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -111,6 +111,7 @@ impl Survey {
             Input::KeepsPlacement { stream } => self.connections.streams.keep_placements(stream),
             Input::StreamOpened { stream, ends } => self.connections.streams.open(stream, ends),
             Input::Command { request, command } => self.command(request, &command),
+            Input::Tick => self.lose_silent_machines(),
             Input::Stop => self.end(RunOutcome::Stopped),
             Input::Interrupt => self.end(RunOutcome::Interrupted),
             _ => {}
@@ -128,15 +129,27 @@ impl Survey {
 
     /// Returns when the shell must pass an [`Input::Tick`] at the latest.
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        match self.stage {
+        let of_stage = match self.stage {
             Stage::Gathering => {
                 let quiet = Some(self.quiet_at()).filter(|at| *at > self.out.now);
                 let retries = self.machines.values().filter_map(Respondent::retry_at);
                 retries.chain(quiet).min()
             }
             Stage::Trying { until, .. } => Some(until),
-            Stage::Found(_) | Stage::Tried(_) | Stage::Over(_) => None,
-        }
+            Stage::Found(_) | Stage::Tried(_) => None,
+            Stage::Over(_) => return None,
+        };
+        let next = of_stage.into_iter().chain(self.connections.next_loss()).min()?;
+        Some(self.out.wall_time(next))
+    }
+
+    /// As [`Core::stand_still`](crate::Core::stand_still).
+    pub fn stand_still(&mut self, duration: Duration) {
+        self.out.stand_still(duration);
+    }
+
+    pub fn marks(&self) -> &Marks {
+        &self.out.marks
     }
 
     /// Returns what the recipe is to be decided from, while that is the next thing to do.
@@ -206,6 +219,7 @@ impl Survey {
     }
 
     fn message(&mut self, stream: StreamId, message: FromMachine) {
+        self.connections.hear(stream, self.out.now);
         match message {
             FromMachine::Hello(hello) => self.hello(stream, hello),
             FromMachine::Surveyed(answer) => self.answered(stream, answer),
@@ -239,8 +253,22 @@ impl Survey {
                 answer,
             },
         );
-        if matches!(self.stage, Stage::Gathering) {
-            self.out.push(self.settings.question(stream, SurveyTopic::Facts));
+        // It is asked even if the answer comes too late, because the question tells it how often to send heartbeats.
+        self.out.push(self.settings.question(stream, SurveyTopic::Facts));
+    }
+
+    fn lose_silent_machines(&mut self) {
+        if matches!(self.stage, Stage::Over(_)) {
+            return;
+        }
+
+        for (machine, by) in self.connections.overdue(self.out.now) {
+            if let Some(&Respondent { stream, .. }) = self.machines.get(&machine) {
+                self.forget(stream);
+                self.out.push(Effect::Close { stream });
+                self.out.notify(Notice::Lost { machine, by });
+                self.out.marks.set(Rare::LostInSurvey);
+            }
         }
     }
 

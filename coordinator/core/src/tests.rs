@@ -60,6 +60,7 @@ fn settings(min_devices: u32) -> CoreSettings {
         min_devices,
         replace_wait: Duration::ZERO,
         deadline: None,
+        job_stop: None,
         data: "/data".into(),
         output: "/output".into(),
         probe: "probe".into(),

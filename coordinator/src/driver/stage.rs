@@ -68,7 +68,7 @@ impl Stage {
 
     pub(super) fn stand_still(&mut self, duration: Duration) {
         match self {
-            Self::Survey(_) => {}
+            Self::Survey(surveying) => surveying.survey.stand_still(duration),
             Self::Run(run) => run.core.stand_still(duration),
         }
     }

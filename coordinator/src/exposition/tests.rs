@@ -106,6 +106,8 @@ fn status() -> Status {
             imbalance: 25,
             recovery: 10,
             repeated: 5,
+            data_stalls: 0,
+            other_stalls: 0,
         }),
         verdicts: Vec::new(),
         comparison: None,

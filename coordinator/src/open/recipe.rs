@@ -77,7 +77,7 @@ impl RecipeOrigin {
 
         let is_open = request.base == Base::Automatic;
         let mut undecided = Undecided::new(request, &stored)?;
-        undecided.expect_time(args.time_budget());
+        undecided.expect_time(args.deadline.budget());
         if let Some(init) = &args.init {
             undecided.read_weights(init)?;
         }

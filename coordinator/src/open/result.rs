@@ -39,7 +39,7 @@ pub(super) fn reopening(
     );
 
     if args.extend {
-        let extension = extend(records, recipe).map_err(UsageError::of)?;
+        let extension = extend(records, recipe, args.deadline.budget().is_some()).map_err(UsageError::of)?;
         if !is_whole(&last) {
             refuse!("{lost}; restore it, or first repeat the command that trained the run, without --extend");
         }

@@ -58,7 +58,7 @@ fn deciding_options(args: &Args) -> Value {
         "distill": args.distill,
         "set": args.set,
         "elastic": args.elastic,
-        "deadline": args.time_budget().map(|budget| &budget.deadline.option),
+        "deadline": args.deadline.budget().map(|budget| &budget.deadline.option),
         "world": args.world,
         "machines": args.machines,
         "start_devices": args.start_devices,

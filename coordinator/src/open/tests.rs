@@ -39,6 +39,7 @@ fn begun(more: &[JournalRecord]) -> TempDir {
             placement: Placement::default(),
             start_from: StateSource::Initial,
             last_step: None,
+            reopens: false,
         },
     ];
     journal.append(&records).unwrap();

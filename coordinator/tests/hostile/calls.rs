@@ -27,7 +27,7 @@ const LISTENS: Duration = Duration::from_millis(200);
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
 /// Methods to call. `Stop` is missing, because the coordinator would obey.
-const PATHS: [&str; 13] = [
+const PATHS: [&str; 15] = [
     "/m2t.v1.Coordinator/Attach",
     "/m2t.v1.Coordinator/Attach",
     "/m2t.v1.Coordinator/Attach",
@@ -39,6 +39,8 @@ const PATHS: [&str; 13] = [
     "/m2t.v1.Control/Dismiss",
     "/m2t.v1.Control/Elastic",
     "/m2t.v1.Control/SetDeadline",
+    "/m2t.v1.Control/RemoveDeadline",
+    "/m2t.v1.Checkpoints/ShareList",
     "/grpc.health.v1.Health/Check",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];

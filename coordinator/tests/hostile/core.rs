@@ -52,6 +52,7 @@ impl Run {
             min_devices: 1,
             replace_wait: Duration::ZERO,
             deadline: None,
+            job_stop: None,
             data: "/data".into(),
             output: "/output".into(),
             probe: "42".to_owned(),

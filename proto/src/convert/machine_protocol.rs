@@ -135,5 +135,5 @@ message!(
         start_from
     }
 );
-message!(Stretch = Stretch { from, last });
+message!(Stretch = Stretch { from, last, reopens });
 enumeration!(StopRequest = Boundary { Stop; Continue = GoOn, Quiesce = Hold });

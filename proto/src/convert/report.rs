@@ -291,7 +291,9 @@ message!(
         missing,
         imbalance,
         recovery,
-        repeated
+        repeated,
+        data_stalls,
+        other_stalls
     }
 );
 

@@ -326,6 +326,7 @@ fn group() -> GroupSpec {
         stretches: vec![m2t_common::recipe::schedule::Stretch {
             from: Step(2),
             last: Step(90),
+            reopens: true,
         }],
         placement: Placement {
             devices: vec![placed("a", &[0, 1]), placed("b", &[2])],
@@ -436,6 +437,18 @@ fn machine_status() -> MachineStatus {
     }
 }
 
+fn goodput() -> m2t_common::protocol::pace::Goodput {
+    m2t_common::protocol::pace::Goodput {
+        trained: 900,
+        missing: 60,
+        imbalance: 25,
+        recovery: 10,
+        repeated: 5,
+        data_stalls: 3,
+        other_stalls: 4,
+    }
+}
+
 fn status(phase: PhaseName) -> Status {
     Status {
         teacher_pass: Some(m2t_common::protocol::report::TeacherPass { done: 64, of: 200 }),
@@ -465,13 +478,7 @@ fn status(phase: PhaseName) -> Status {
             setting: Some("reduction=exact16".to_owned()),
             one_machine_gain: Some(1.25),
         }),
-        goodput: Some(m2t_common::protocol::pace::Goodput {
-            trained: 900,
-            missing: 60,
-            imbalance: 25,
-            recovery: 10,
-            repeated: 5,
-        }),
+        goodput: Some(goodput()),
         verification: Some(m2t_common::protocol::status::VerificationStatus {
             cycle: 500,
             passed: Step(1000),

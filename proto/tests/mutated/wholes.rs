@@ -268,6 +268,7 @@ fn to_machine() -> Vec<ToMachine> {
             stretches: vec![m2t_common::recipe::schedule::Stretch {
                 from: Step(2),
                 last: Step(90),
+                reopens: true,
             }],
             placement: Placement {
                 devices: vec![placed(0, &[0, 1]), placed(1, &[2])],

@@ -169,9 +169,10 @@ impl Supervisor {
         (is_finished && !is_training && is_unheard).then(|| self.last_heard.after(patience))
     }
 
-    /// Returns when the next heartbeat is due; `None` while disconnected or before the first welcome.
+    /// Returns when the next heartbeat is due; `None` while disconnected or before the first welcome or survey.
     pub(super) fn heartbeat_due(&self) -> Option<Timestamp> {
-        let is_expected = self.admission.is_some() && self.link != CoordinatorLink::Down;
+        let is_expected =
+            (self.admission.is_some() || self.is_surveyed) && self.link != CoordinatorLink::Down;
         is_expected.then(|| self.out.last_sent.after(self.timeouts.heartbeat()))
     }
 }

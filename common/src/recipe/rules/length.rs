@@ -21,8 +21,20 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     follow_milestones(draft);
 }
 
-/// Returns the length of the run in steps.
+/// Returns the number of steps that the run is expected to take. Its time decides that before its recipe does.
 pub(super) fn n_steps(draft: &Draft<'_>) -> Option<u64> {
+    timed_steps(draft).or_else(|| planned_steps(draft))
+}
+
+fn timed_steps(draft: &Draft<'_>) -> Option<u64> {
+    let batch = draft.count("batch")?;
+    let per_epoch = draft.automatic()?.data.steps_per_epoch(batch);
+    let expected = images_within(draft, draft.get("pixels")?, draft.facts.time?.as_secs_f64())? / batch;
+    (expected >= LEAST_TIMED_STEPS).then(|| (expected / per_epoch).clamp(1, MOST_TIMED_EPOCHS) * per_epoch)
+}
+
+/// Returns the length that the recipe names, which sets the proportions of the schedule.
+pub(super) fn planned_steps(draft: &Draft<'_>) -> Option<u64> {
     let Some(epochs) = draft.count("epochs") else {
         return draft.count("steps");
     };
@@ -37,11 +49,8 @@ pub(super) fn usual_steps(draft: &Draft<'_>) -> Option<u64> {
     let situation = draft.automatic()?;
     let batch = draft.count("batch")?;
     let per_epoch = situation.data.steps_per_epoch(batch);
-    if let Some(time) = draft.facts.time {
-        let expected = images_within(draft, draft.get("pixels")?, time.as_secs_f64())? / batch;
-        if expected >= LEAST_TIMED_STEPS {
-            return Some((expected / per_epoch).clamp(1, MOST_TIMED_EPOCHS) * per_epoch);
-        }
+    if let Some(timed) = timed_steps(draft) {
+        return Some(timed);
     }
 
     let affordable = affordable_images(draft, draft.get("pixels")?)? / batch;

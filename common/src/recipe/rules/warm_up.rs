@@ -1,9 +1,9 @@
 //! `warmup_epochs`.
 
-use super::length::n_steps;
-use crate::recipe::Length;
+use super::length::planned_steps;
 use crate::recipe::draft::Draft;
 use crate::recipe::schedule::LearningRateSchedule;
+use crate::recipe::{Length, automatic};
 
 const KEY: &str = "warmup_epochs";
 
@@ -11,6 +11,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     choose(draft);
     follow_epochs(draft);
     follow_steps(draft);
+    follow_extension(draft);
 }
 
 fn choose(draft: &mut Draft<'_>) -> Option<()> {
@@ -18,7 +19,7 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
     if situation.is_pretrained {
         draft.choose(KEY, 0, "the frozen steps take its place");
     } else {
-        let epochs = n_steps(draft)? / situation.data.steps_per_epoch(draft.count("batch")?);
+        let epochs = planned_steps(draft)? / situation.data.steps_per_epoch(draft.count("batch")?);
         draft.choose(KEY, a_tenth(epochs), "a tenth of the run");
     }
     Some(())
@@ -42,6 +43,21 @@ fn follow_steps(draft: &mut Draft<'_>) -> Option<()> {
     if warms_up && draft.count(KEY)?.saturating_mul(per_epoch) > steps {
         let shorter = of_begun_run(draft, Length::Steps(steps)).unwrap_or(steps / 10 / per_epoch);
         draft.follow(KEY, shorter, &format!("follows steps = {steps}"));
+    }
+    Some(())
+}
+
+/// The recorded warm-up of a timed run is a tenth of a guess, which may exceed the length of its extension.
+fn follow_extension(draft: &mut Draft<'_>) -> Option<()> {
+    draft
+        .facts
+        .begun
+        .as_ref()
+        .filter(|begun| begun.name == automatic::NAME)?;
+    let epochs = draft.users("epochs")?;
+    let warms_up = draft.get("lr_schedule") == Some(LearningRateSchedule::WarmupCosine);
+    if warms_up && draft.count(KEY)? > epochs {
+        draft.overrule_file(KEY, a_tenth(epochs), &format!("follows epochs = {epochs}"));
     }
     Some(())
 }

@@ -42,6 +42,9 @@ pub enum JournalRecord {
         /// If present, the rest of the schedule is stretched or compressed, so that it ends with this step.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         last_step: Option<Step>,
+        /// As in [`Stretch`](crate::recipe::schedule::Stretch).
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        reopens: bool,
     },
     /// The newest generation is over and no device keeps its state. The next one starts from a checkpoint.
     Ended,
@@ -124,11 +127,16 @@ pub enum JournalRecord {
     Extended {
         from: Step,
         recipe: Box<Recipe>,
+        /// Whether a deadline decides the length. The schedule then rests at its end until the speed is measured.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_timed: bool,
     },
     /// Replaces the deadline.
     Deadline {
         deadline: Option<Deadline>,
     },
+    /// An operator has removed the deadline.
+    DeadlineRemoved,
     /// From now on, generations may cut the batch into other slices than its ranks.
     Elastic,
     /// The speeds by which generations are placed.

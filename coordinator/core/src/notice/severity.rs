@@ -73,7 +73,7 @@ impl Notice {
             Self::LocalData { .. } => ("local_data", Info),
             Self::Rebalanced { .. } => ("rebalanced", Info),
             Self::Timed { .. } => ("deadline", Info),
-            Self::PastDeadline => ("deadline", Warning),
+            Self::PastDeadline | Self::DeadlineRefused { .. } => ("deadline", Warning),
             Self::Retimed { late_by, .. } if late_by.is_zero() => ("retimed", Info),
             Self::Retimed { .. } => ("retimed", Warning),
             Self::UnequalGpus => ("gpus_unequal", Warning),

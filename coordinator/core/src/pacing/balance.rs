@@ -23,7 +23,7 @@ use crate::Notice;
 const WINDOWS: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(600));
 /// Times for which a slow device stands by.
 const RETRIES: Backoff = Backoff::new(Duration::from_secs(600), Duration::from_secs(8 * 3_600));
-/// A regroup must save this many seconds in each step, and in the rest of the run.
+/// A regroup must save this many seconds in each step, and in the rest of the run beyond the cost of its first step.
 const SAVED_PER_STEP: f64 = 0.002;
 const SAVED_IN_ALL: f64 = 10.0;
 /// A gain must exceed this many standard errors of the speeds.
@@ -49,7 +49,7 @@ impl Balance {
                 .take(length, &run.journal.placement, run.recipe.training.batch_per_rank)?;
 
         let known = self.without_retried(run);
-        self.rebalance(speeds, known.clone(), run).or_else(|| {
+        self.rebalance(speeds, known.clone(), history, run).or_else(|| {
             (known != run.journal.slowdowns).then_some(Proposal::Rebalance {
                 slowdowns: known,
                 notice: None,
@@ -61,6 +61,7 @@ impl Balance {
         &mut self,
         mut speeds: MeasuredSpeeds,
         mut slowdowns: Slowdowns,
+        history: &StepHistory,
         run: &RunView<'_>,
     ) -> Option<Proposal> {
         // A window compares only the members. Their known speeds relate it to the other devices.
@@ -79,7 +80,7 @@ impl Balance {
         }
 
         let planned = run.cluster.placement_for(&slowdowns);
-        let worthwhile = planned.filter(|planned| self.is_worth_a_regroup(planned, &speeds, run));
+        let worthwhile = planned.filter(|planned| self.is_worth_a_regroup(planned, &speeds, history, run));
         let Some(planned) = worthwhile else {
             self.unrest = self.unrest.saturating_sub(1);
             return None;
@@ -114,7 +115,13 @@ impl Balance {
     }
 
     /// The whole step counts, because a better balance does not shorten the time of the network.
-    fn is_worth_a_regroup(&self, planned: &Placement, speeds: &MeasuredSpeeds, run: &RunView<'_>) -> bool {
+    fn is_worth_a_regroup(
+        &self,
+        planned: &Placement,
+        speeds: &MeasuredSpeeds,
+        history: &StepHistory,
+        run: &RunView<'_>,
+    ) -> bool {
         let rank = run.recipe.training.batch_per_rank;
         let [now, then] =
             [&run.journal.placement, planned].map(|placement| self.measured.step_time(placement, rank));
@@ -123,7 +130,7 @@ impl Balance {
 
         let least_gain = CLEAR_GAIN.max(1.0 + N_ERRORS * speeds.error);
         let is_clear = speeds.step_seconds >= least_gain * (speeds.step_seconds - saved);
-        (is_clear && saved >= SAVED_PER_STEP && saved * n_left as f64 >= SAVED_IN_ALL)
+        (is_clear && saved >= SAVED_PER_STEP && saved * n_left as f64 >= SAVED_IN_ALL + history.start_seconds)
             || run.returns_to_ranks(planned)
     }
 

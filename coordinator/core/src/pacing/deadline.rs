@@ -12,96 +12,81 @@
 
 use std::time::Duration;
 
+use m2t_common::recipe::schedule::Stretch;
 use m2t_common::records::ledger::Deadline;
 use m2t_common::{Placement, Step};
 
-use super::forecast::{WindowLength, duration_of};
-use super::history::Totals;
+use super::estimate::SpeedEstimate;
+use super::forecast::{Fit, Forecast, duration_of, earliest_end};
 use super::{Proposal, RunView, StepHistory};
-use crate::Notice;
+use crate::{Notice, Rare};
 
-/// Until its speed is known, a run has at least so many steps left, so that measuring uses up little of its schedule.
-const UNMEASURED_STEPS: u64 = 10_000;
 /// An error is worth a drain from this share of the time left on.
 const TOLERANCE: f64 = 0.2;
-/// Speeds that differ by less than this share may be noise, and are averaged.
-const NOISE: f64 = 0.4;
+/// A run is cut short if at least this share of its schedule gets less than this share of the time that was meant for it.
+const CUT_SCHEDULE: f64 = 0.1;
+const CUT_TIME: f64 = 0.2;
 
 #[derive(Debug, Default)]
 pub(super) struct DeadlineControl {
-    /// Seconds per step of the newest placement; `None` until this coordinator has measured any.
-    step_seconds: Option<f64>,
-    /// Whether a window has ended since the placement or the deadline changed.
-    is_measured: bool,
-    window_start: Totals,
-    /// Whether the deadline has changed since the last fit.
-    is_new: bool,
-    is_fit_due: bool,
+    speed: SpeedEstimate,
+    /// The tolerance of the fit that is due.
+    due: Option<f64>,
+    /// The stalls that have been made up for.
+    n_stalls: u64,
 }
 
 #[derive(Debug)]
 pub(crate) struct NewLength {
-    pub(crate) last: Step,
+    pub(crate) stretch: Stretch,
     pub(crate) notice: Option<Notice>,
+    pub(crate) is_cut_short: bool,
 }
 
 impl DeadlineControl {
     pub(super) fn begin_window(&mut self, history: &StepHistory) {
-        self.window_start = history.totals;
+        self.speed.begin_window(history);
     }
 
     pub(super) fn measure_again(&mut self, history: &StepHistory) {
-        self.begin_window(history);
-        self.is_measured = false;
-        self.is_new = true;
+        self.speed.expect(1.0);
+        self.speed.begin_window(history);
+        self.fit_exactly();
     }
 
-    /// At the end of a window, decides whether the run needs another length, or cannot meet a new deadline at all.
+    /// The time left has changed, which is no noise that could cancel out.
+    pub(super) fn fit_exactly(&mut self) {
+        self.due = Some(0.0);
+    }
+
+    /// Decides whether the run needs another length, or cannot meet a new deadline at all.
     pub(super) fn propose(&mut self, history: &StepHistory, run: &RunView<'_>) -> Option<Proposal> {
-        let deadline = run.journal.deadline.as_ref()?;
-        self.measure(history, deadline.at.since(run.time_of_day), run);
-        if !self.is_fit_due {
-            return None;
+        let Some(deadline) = &run.journal.deadline else {
+            self.speed.step_seconds = None;
+            return untimed_last(run.committed, run).map(|_| Proposal::Retime);
+        };
+
+        let is_first = self.speed.step_seconds.is_none();
+        if self.speed.update(history, run.time_until(deadline), run) {
+            self.due.get_or_insert(if is_first { 0.0 } else { TOLERANCE });
+        }
+        if std::mem::replace(&mut self.n_stalls, history.stalls.n_single) != history.stalls.n_single {
+            self.fit_exactly();
+            run.marks.set(Rare::FitAfterStall);
         }
 
-        let fit = run.fit_now(deadline, self.step_seconds?)?;
-        if run.cluster.has_unchecked_deadline() {
+        let tolerance = self.due.filter(|_| self.speed.is_measured())?;
+        let fit = fit_now(deadline, self.speed.step_seconds?, history, run)?;
+        if deadline.unchecked.is_some() {
             return Some(
                 fit.time_needed()
                     .map_or(Proposal::Accept, |needed| Proposal::Refuse { needed }),
             );
         }
 
-        self.is_fit_due = false;
-        let tolerance = if std::mem::take(&mut self.is_new) {
-            0.0
-        } else {
-            TOLERANCE
-        };
-        fit.better_last(tolerance).map(|_| Proposal::Retime)
-    }
-
-    fn measure(&mut self, history: &StepHistory, left: Duration, run: &RunView<'_>) {
-        let window = history.totals.since(self.window_start);
-        let length = if self.is_measured {
-            WindowLength::USUAL
-        } else {
-            WindowLength::FIRST
-        };
-        if !window.has_reached(length, left, run.n_steps_left()) {
-            return;
-        }
-
-        let measured = window.seconds() / window.n_steps as f64;
-        self.step_seconds = Some(match self.step_seconds {
-            Some(known) if self.is_measured && (measured - known).abs() < NOISE * known => {
-                known.midpoint(measured)
-            }
-            _ => measured,
-        });
-        self.is_measured = true;
-        self.is_fit_due = true;
-        self.begin_window(history);
+        self.due = None;
+        let must_reopen = must_reopen(run.committed, run);
+        (must_reopen || fit.better_last(tolerance).is_some()).then_some(Proposal::Retime)
     }
 
     pub(super) fn time_needed(
@@ -110,66 +95,126 @@ impl DeadlineControl {
         history: &StepHistory,
         run: &RunView<'_>,
     ) -> Option<Duration> {
-        let step_seconds = self.step_seconds.or(history.seconds_per_step())?;
-        run.fit_now(deadline, step_seconds)?.time_needed()
+        let step_seconds = self.speed.step_seconds.or(history.seconds_per_step())?;
+        fit_now(deadline, step_seconds, history, run)?.time_needed()
     }
 
     pub(super) fn length_for(
         &mut self,
         placement: &Placement,
         start: Step,
+        history: &StepHistory,
         run: &RunView<'_>,
     ) -> Option<NewLength> {
         if *placement != run.journal.placement {
-            let gain = run.gain(placement, &run.journal.slowdowns);
-            self.step_seconds = self.step_seconds.map(|seconds| seconds / gain);
-            self.is_measured = false;
+            self.speed.expect(run.gain(placement, &run.journal.slowdowns));
         }
 
-        let last = run.last_step_from(start)?;
-        let planned = Step(run.plan?.schedule.planned_steps());
-        if start >= last || run.cluster.is_halting() {
+        let schedule = &run.plan?.schedule;
+        if start >= schedule.last_step_at(start) || run.cluster.is_halting() {
             return None;
         }
         let Some(deadline) = &run.journal.deadline else {
-            // The only deadline was refused.
-            return (last != planned && start < planned).then_some(NewLength {
-                last: planned,
-                notice: None,
-            });
+            return Some(stretch_to(untimed_last(start, run)?, start, run).into());
         };
-        let Some(step_seconds) = self.step_seconds else {
-            let unmeasured = Step(start.0.saturating_add(UNMEASURED_STEPS));
-            return (last == planned && last < unmeasured).then_some(NewLength {
-                last: unmeasured,
-                notice: None,
-            });
+        let Some(step_seconds) = self.speed.step_seconds.filter(|_| deadline.unchecked.is_none()) else {
+            // A command that is refused must leave the run as it was.
+            let has_no_length = deadline.unchecked.is_none() && schedule.stretches_at(start).next().is_none();
+            let is_short = schedule.last_step_at(start).0 - start.0 < Stretch::PROVISIONAL_STEPS / 2;
+            return (is_short && (deadline.is_unchecked_option() || has_no_length))
+                .then(|| Stretch::provisional(start).into());
         };
 
-        let fit = run.fit(deadline, run.forecast(placement, start, step_seconds)?)?;
-        let better = fit.better_last(0.0)?;
-        let seconds = fit.forecast.seconds_to(better);
-        let notice = Some(Notice::Retimed {
-            last: better,
-            step_time: duration_of(step_seconds),
-            late_by: duration_of(seconds - fit.left),
-        });
-        Some(NewLength { last: better, notice })
+        let fit = Fit::of(
+            Forecast::of(placement, start, step_seconds, history, run)?,
+            deadline,
+            run,
+        )?;
+        let last = fit
+            .better_last(0.0)
+            .or(must_reopen(start, run).then_some(fit.last))?;
+        let share = schedule.share_after(start);
+        Some(NewLength {
+            stretch: stretch_to(last, start, run),
+            notice: Some(Notice::Retimed {
+                last,
+                step_time: duration_of(step_seconds),
+                late_by: duration_of(fit.forecast.seconds_to(last) - fit.left),
+            }),
+            is_cut_short: last < fit.last
+                && share >= CUT_SCHEDULE
+                && fit.left < CUT_TIME * share * deadline.given().as_secs_f64(),
+        })
     }
 
     /// Returns how long a group with a deadline still trains, with the changes that are to come.
-    pub(crate) fn remaining(&self, run: &RunView<'_>) -> Option<Duration> {
+    pub(super) fn remaining(&self, history: &StepHistory, run: &RunView<'_>) -> Option<Duration> {
         let deadline = run
             .journal
             .deadline
             .as_ref()
             .filter(|_| run.cluster.has_group())?;
-        let Some(step_seconds) = self.step_seconds else {
-            return Some(deadline.at.since(run.time_of_day));
+        let Some(step_seconds) = self.speed.step_seconds else {
+            return Some(run.time_until(deadline));
         };
 
-        let fit = run.fit_now(deadline, step_seconds)?;
+        let fit = fit_now(deadline, step_seconds, history, run)?;
         let last = fit.better_last(0.0).unwrap_or(fit.last);
         Some(duration_of(fit.forecast.seconds_to(last)))
     }
+}
+
+impl From<Stretch> for NewLength {
+    fn from(stretch: Stretch) -> Self {
+        Self {
+            stretch,
+            notice: None,
+            is_cut_short: false,
+        }
+    }
+}
+
+fn fit_now<'a>(
+    deadline: &Deadline,
+    step_seconds: f64,
+    history: &StepHistory,
+    run: &RunView<'a>,
+) -> Option<Fit<'a>> {
+    let forecast = Forecast::of(&run.journal.placement, run.committed, step_seconds, history, run)?;
+    Fit::of(forecast, deadline, run)
+}
+
+/// Whether the run was extended by time, and its schedule still rests at its end.
+fn must_reopen(from: Step, run: &RunView<'_>) -> bool {
+    let schedule = run.plan.map(|plan| &plan.schedule);
+    schedule.is_some_and(|schedule| {
+        schedule.is_spent_at(from)
+            && schedule
+                .stretches_at(from)
+                .next()
+                .is_some_and(|newest| !newest.reopens && from < newest.last)
+    })
+}
+
+fn stretch_to(last: Step, from: Step, run: &RunView<'_>) -> Stretch {
+    let reopens = run.plan.is_some_and(|plan| plan.schedule.is_spent_at(from));
+    if reopens {
+        run.marks.set(Rare::Reopened);
+    }
+    Stretch { from, last, reopens }
+}
+
+/// Returns another last step for a run whose deadline was refused or removed. That never shortens a fitted schedule.
+fn untimed_last(from: Step, run: &RunView<'_>) -> Option<Step> {
+    let schedule = &run.plan?.schedule;
+    let newest = schedule.stretches_at(from).next()?;
+    let fitted = schedule
+        .stretches_at(from)
+        .find(|stretch| !stretch.is_provisional());
+
+    let last = fitted
+        .map_or(Step(0), |fitted| fitted.last)
+        .max(Step(schedule.planned_steps()))
+        .max(earliest_end(schedule, from, run));
+    (last != newest.last && from < newest.last).then_some(last)
 }

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use m2t_common::recipe::cadence::Cadence;
+use m2t_common::recipe::schedule::Schedule;
 use m2t_common::records::ledger::Deadline;
 use m2t_common::{Placement, Step};
 
-use super::RunView;
-use super::history::Totals;
+use super::{RunView, StepHistory, lower_median};
 
 /// No step takes more of the schedule than one of so many, even if the run then ends late.
 const FEWEST_STEPS: f64 = 30.0;
@@ -15,31 +16,59 @@ const MARGIN_SHARE: f64 = 0.02;
 const LONGEST_MARGIN: f64 = 600.0;
 /// No run has more steps.
 const MOST_STEPS: u64 = 1 << 40;
+/// A cost is the median of so many measurements, because any one may contain a stall.
+const N_COSTS: usize = 3;
+/// The only measurement of a checkpoint counts up to so many seconds.
+const LONGEST_SINGLE_SAVING: f64 = 300.0;
 
 /// The costs of a run from one step on, in seconds.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Forecast {
-    pub(super) from: Step,
+pub(super) struct Forecast<'a> {
+    from: Step,
     /// Without evaluations.
-    pub(super) step: f64,
-    pub(super) evaluation: f64,
-    /// Steps between two evaluations.
-    pub(super) evaluate_every: u64,
+    step: f64,
+    /// What the first step of a generation takes more.
+    start: f64,
+    evaluation: f64,
+    is_evaluation_confirmed: bool,
+    evaluations: Cadence<'a>,
     /// Writing and verifying the last checkpoint.
-    pub(super) saving: f64,
+    saving: f64,
 }
 
-impl Forecast {
+impl<'a> Forecast<'a> {
+    pub(super) fn of(
+        placement: &Placement,
+        from: Step,
+        step: f64,
+        history: &StepHistory,
+        run: &RunView<'a>,
+    ) -> Option<Self> {
+        let evaluations = evaluation_seconds(placement, history, run);
+        Some(Self {
+            from,
+            step,
+            start: history.start_seconds,
+            is_evaluation_confirmed: evaluations.len() > 1,
+            evaluation: lower_median(evaluations).unwrap_or_default(),
+            evaluations: Cadence::of_evaluations(run.recipe, run.plan?),
+            // It is read again to verify it.
+            saving: 2.0 * checkpoint_seconds(run),
+        })
+    }
+
     /// Returns the seconds until a run with this last step is evaluated and saved.
     pub(super) fn seconds_to(&self, last: Step) -> f64 {
-        let n_before = |step: Step| step.0.saturating_sub(1) / self.evaluate_every.max(1);
-        let n_evaluations = n_before(last).saturating_sub(n_before(self.from)) + 1;
-        let n_steps = last.0.saturating_sub(self.from.0);
-        n_steps as f64 * self.step + n_evaluations as f64 * self.evaluation + self.saving
+        let stepping = last.0.saturating_sub(self.from.0) as f64 * self.step;
+        let mut on_the_way = self.evaluations.count(self.from, last) as f64 * self.evaluation;
+        if !self.is_evaluation_confirmed {
+            on_the_way = on_the_way.min(stepping);
+        }
+        stepping + on_the_way + self.evaluation + self.saving
     }
 
     /// Returns the latest last step that takes at most `seconds`; `from` if there is none.
-    pub(super) fn last_within(&self, seconds: f64) -> Step {
+    fn last_within(&self, seconds: f64) -> Step {
         let mut fits = self.from.0;
         let mut too_late = MOST_STEPS;
 
@@ -60,45 +89,10 @@ pub(super) fn duration_of(seconds: f64) -> Duration {
     Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or(Duration::MAX)
 }
 
-/// When a window is long enough.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct WindowLength {
-    /// Of the time or of the steps that are left.
-    share: f64,
-    most_seconds: f64,
-    fewest_steps: u64,
-}
-
-impl WindowLength {
-    /// While the speed of a placement is not measured.
-    pub(super) const FIRST: Self = Self {
-        share: 0.02,
-        most_seconds: 30.0,
-        fewest_steps: 3,
-    };
-    pub(super) const USUAL: Self = Self {
-        share: 0.1,
-        most_seconds: f64::INFINITY,
-        fewest_steps: 10,
-    };
-}
-
-impl Totals {
-    /// `left` is the time until the deadline, and `n_left` the number of steps until the last one.
-    pub(super) fn has_reached(&self, length: WindowLength, left: Duration, n_left: u64) -> bool {
-        let share = (self.seconds() / left.as_secs_f64()).max(self.n_steps as f64 / n_left as f64);
-        let is_long = share >= length.share || self.seconds() >= length.most_seconds;
-
-        // Near the end, more steps would leave no time to act on them.
-        let is_urgent = share >= 0.5 && self.n_steps >= WindowLength::FIRST.fewest_steps;
-        (is_long && self.n_steps >= length.fewest_steps) || is_urgent
-    }
-}
-
 /// How a run fits its deadline. Times are in seconds.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Fit {
-    pub(super) forecast: Forecast,
+pub(super) struct Fit<'a> {
+    pub(super) forecast: Forecast<'a>,
     pub(super) left: f64,
     margin: f64,
     /// The last step as it is, and the earliest that it may become.
@@ -106,7 +100,26 @@ pub(super) struct Fit {
     earliest: Step,
 }
 
-impl Fit {
+impl<'a> Fit<'a> {
+    pub(super) fn of(forecast: Forecast<'a>, deadline: &Deadline, run: &RunView<'_>) -> Option<Self> {
+        let schedule = &run.plan?.schedule;
+
+        // The margin covers a late loss of a machine, and an ending that takes longer than expected.
+        let margin = (MARGIN_SHARE * deadline.given().as_secs_f64()).min(LONGEST_MARGIN)
+            + run.recipe.run.heartbeat_timeout.as_secs_f64()
+            + forecast.start
+            + forecast.step
+            + f64::midpoint(forecast.evaluation, forecast.saving);
+
+        Some(Self {
+            forecast,
+            left: run.time_until(deadline).as_secs_f64(),
+            margin,
+            last: schedule.last_step_at(forecast.from),
+            earliest: earliest_end(schedule, forecast.from, run),
+        })
+    }
+
     /// Returns the last step that meets the deadline best, if that moves the end by more than half the margin and by more than
     /// this share of the time left.
     pub(super) fn better_last(&self, tolerance: f64) -> Option<Step> {
@@ -127,67 +140,41 @@ impl Fit {
     }
 }
 
-impl RunView<'_> {
-    /// Returns the last step that applied when the run was at `step`.
-    pub(super) fn last_step_from(&self, step: Step) -> Option<Step> {
-        let planned = self.plan?.schedule.planned_steps();
-        let mut stretches = self.journal.stretches.iter();
-        let stretch = stretches.rfind(|stretch| stretch.from <= step);
-        Some(stretch.map_or(Step(planned), |stretch| stretch.last))
-    }
+/// Returns the earliest last step that the run may be given at `from`.
+pub(super) fn earliest_end(schedule: &Schedule, from: Step, run: &RunView<'_>) -> Step {
+    let share = if schedule.is_spent_at(from) {
+        1.0
+    } else {
+        schedule.share_after(from)
+    };
+    let n_fewest = (FEWEST_STEPS * share).ceil().max(1.0) as u64;
+    let frozen_steps = run.recipe.training.warm_start.frozen_steps;
+    Step(from.0.max(frozen_steps).saturating_add(n_fewest)).min(schedule.last_step_at(from))
+}
 
-    pub(super) fn fit_now(&self, deadline: &Deadline, step_seconds: f64) -> Option<Fit> {
-        let forecast = self.forecast(&self.journal.placement, self.committed, step_seconds)?;
-        self.fit(deadline, forecast)
-    }
+/// Returns what the newest evaluations would take with `placement`: as long as they did, or longer on fewer devices.
+fn evaluation_seconds(placement: &Placement, history: &StepHistory, run: &RunView<'_>) -> Vec<f64> {
+    let by_step = run.evaluations.chunk_by(|one, next| one.step == next.step);
+    let newest = by_step.rev().take(N_COSTS).filter_map(<[_]>::last);
 
-    pub(super) fn fit(&self, deadline: &Deadline, forecast: Forecast) -> Option<Fit> {
-        let last = self.last_step_from(forecast.from)?;
-        let share = self.plan?.schedule.share_after(forecast.from);
-        let frozen_steps = self.recipe.training.warm_start.frozen_steps;
-        let n_fewest = (FEWEST_STEPS * share).ceil().max(1.0) as u64;
-        let earliest = forecast.from.0.max(frozen_steps).saturating_add(n_fewest);
-
-        // The margin covers a late loss of a machine, and an ending that takes longer than expected.
-        let whole = deadline.at.since(deadline.set_at).as_secs_f64();
-        let margin = (MARGIN_SHARE * whole).min(LONGEST_MARGIN)
-            + self.recipe.run.heartbeat_timeout.as_secs_f64()
-            + forecast.step
-            + f64::midpoint(forecast.evaluation, forecast.saving);
-
-        Some(Fit {
-            forecast,
-            left: deadline.at.since(self.time_of_day).as_secs_f64(),
-            margin,
-            last,
-            earliest: Step(earliest).min(last),
-        })
-    }
-
-    pub(super) fn forecast(&self, placement: &Placement, from: Step, step_seconds: f64) -> Option<Forecast> {
-        let steps_per_epoch = self.plan?.sampler.steps_per_epoch();
-        let saving = self.journal.newest_checkpoint().map(|report| report.cost);
-        let saving = saving.map_or(Duration::ZERO, |cost| cost.stall.saturating_add(cost.writing));
-
-        Some(Forecast {
-            from,
-            step: step_seconds,
-            evaluation: self.evaluation_seconds(placement),
-            evaluate_every: self.recipe.run.evaluate_every.saturating_mul(steps_per_epoch),
-            // It is read again to verify it.
-            saving: 2.0 * saving.as_secs_f64(),
-        })
-    }
-
-    /// Expects an evaluation to take as long as the last one, or longer on fewer devices.
-    fn evaluation_seconds(&self, placement: &Placement) -> f64 {
-        let Some(line) = self.evaluations.last() else {
-            return 0.0;
-        };
-
-        let mut spans = self.journal.ledger.spans.iter();
+    Vec::from_iter(newest.map(|line| {
+        let mut spans = run.journal.ledger.spans.iter();
         let span = spans.rfind(|span| span.generation == line.generation);
-        let then = span.map_or(&self.journal.placement, |span| &span.placement);
-        line.seconds * (then.devices.len() as f64 / placement.devices.len().max(1) as f64).max(1.0)
+        let then = span.map_or(&run.journal.placement, |span| &span.placement);
+        history.seconds_of(line)
+            * (then.devices.len() as f64 / placement.devices.len().max(1) as f64).max(1.0)
+    }))
+}
+
+fn checkpoint_seconds(run: &RunView<'_>) -> f64 {
+    let newest = run.journal.checkpoints.values().rev().map(|report| report.cost);
+    let timed = newest
+        .map(|cost| cost.stall.as_secs_f64() + cost.writing.as_secs_f64())
+        .filter(|seconds| *seconds > 0.0);
+
+    let costs = Vec::from_iter(timed.take(N_COSTS));
+    match costs[..] {
+        [only] => only.min(LONGEST_SINGLE_SAVING),
+        _ => lower_median(costs).unwrap_or_default(),
     }
 }

@@ -4,8 +4,10 @@
 
 use m2t_common::protocol::pace::Goodput;
 use m2t_common::protocol::placement::Slowdowns;
+use m2t_common::protocol::status::PauseCause;
 use m2t_common::{Generation, Step, Timestamp};
 
+use super::stalls::{StallSeconds, stalled};
 use super::{RunView, StepHistory};
 
 #[derive(Debug, Default)]
@@ -13,6 +15,8 @@ pub(super) struct GoodputCounter {
     /// Without the trained images, which follow from the step.
     lost: Goodput,
     counted: Step,
+    /// The part of the history's stalls that `lost` has.
+    stalls: StallSeconds,
     /// `None` at the start and after a pause.
     last: Option<CountedStep>,
 }
@@ -31,22 +35,41 @@ impl GoodputCounter {
         Self {
             lost,
             counted,
-            last: None,
+            ..Self::default()
         }
     }
 
-    pub(super) fn total(&self, run: &RunView<'_>) -> Option<Goodput> {
+    pub(super) fn total(&self, history: &StepHistory, run: &RunView<'_>) -> Option<Goodput> {
         let n_steps = run.committed.0.saturating_sub(run.journal.ledger.imported().0);
-        let goodput = Goodput {
+        let mut goodput = Goodput {
             trained: run.images_of(n_steps),
             ..self.lost
         };
+
+        // A stall shows while it lasts.
+        if let Some(last) = self.last.filter(|last| last.generation == run.journal.generation) {
+            let evaluation = run.evaluations.last().filter(|line| line.step == run.committed);
+            let waited = run.now.since(last.at).as_secs_f64()
+                - evaluation.map_or(0.0, |line| history.seconds_of(line));
+            let n_images = stalled(waited, history.usual_seconds()) * last.full_rate;
+            if run.cluster.lacks_data() {
+                add(&mut goodput.data_stalls, n_images);
+            } else if run.cluster.is_stepping() {
+                add(&mut goodput.other_stalls, n_images);
+            }
+        }
         (goodput != Goodput::default()).then_some(goodput)
     }
 
     pub(super) fn count(&mut self, history: &StepHistory, slowdowns: &Slowdowns, run: &RunView<'_>) {
-        if run.cluster.is_paused() {
-            self.last = None;
+        if run.cluster.is_paused()
+            && let Some(last) = self.last.take()
+            && run.journal.paused_by == Some(PauseCause::DataUnreadable)
+        {
+            add(
+                &mut self.lost.data_stalls,
+                run.now.since(last.at).as_secs_f64() * last.full_rate,
+            );
         }
 
         let committed = run.committed;
@@ -89,6 +112,16 @@ impl GoodputCounter {
             at: run.now,
             full_rate: of_all / seconds,
         };
+        let booked = std::mem::replace(&mut self.stalls, history.stalls.seconds);
+        add(
+            &mut self.lost.data_stalls,
+            (self.stalls.data - booked.data) * step.full_rate,
+        );
+        add(
+            &mut self.lost.other_stalls,
+            (self.stalls.other - booked.other) * step.full_rate,
+        );
+
         if let Some(last) = self.last.replace(step)
             && last.generation != step.generation
         {

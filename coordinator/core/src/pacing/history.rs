@@ -12,6 +12,7 @@ use super::exchanges::StepExchange;
 use super::lag::{self, PacedStep};
 use super::lower_median;
 use super::speeds::SpeedWindow;
+use super::stalls::{Stalls, stalled};
 use crate::Notice;
 
 /// Steps that are kept in full, and those of them from which the speed is taken.
@@ -19,6 +20,10 @@ const N_RECENT: usize = 30;
 const N_FOR_SPEED: usize = 20;
 /// From so many steps on, their times say something about the next.
 const N_ENOUGH: usize = 5;
+/// So many long steps in a row are no stalls, but a lower speed.
+const N_IN_A_ROW: usize = 3;
+/// A first step that took more seconds has stalled.
+const LONGEST_START: f64 = 60.0;
 
 #[derive(Debug, Default)]
 pub(crate) struct StepHistory {
@@ -26,6 +31,9 @@ pub(crate) struct StepHistory {
     pub(super) sample: SpeedWindow,
     /// Without the first step of each generation, which is slow.
     pub(super) totals: Totals,
+    pub(super) stalls: Stalls,
+    /// The most seconds by which the first step of a generation was slower than the next ones. On GPUs, it searches for kernels.
+    pub(super) start_seconds: f64,
     /// For each device of the placement.
     is_slow: Vec<bool>,
 }
@@ -47,12 +55,14 @@ struct TimedStep {
     whole: Duration,
     /// Without the wait for data, which says nothing about a device that hangs.
     busy: Duration,
+    /// The seconds of a stall that does not recur.
+    stalled: f64,
     exchange: Option<StepExchange>,
     /// In the order of the placement. Empty unless all have measured their times.
     devices: Vec<PacedStep>,
 }
 
-/// Sums over steps, without evaluations.
+/// Sums over steps, without evaluations and single stalls.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Totals {
     pub(super) n_steps: u64,
@@ -85,16 +95,17 @@ impl StepHistory {
 
         let longest = |part: fn(&StepReport) -> Duration| reports.iter().map(part).max().unwrap_or_default();
         let whole = longest(|report| report.duration);
-        let timed = TimedStep {
+        let mut timed = TimedStep {
             step: first.step,
             at: context.now,
             whole,
             busy: whole.saturating_sub(longest(|report| report.data_wait)),
+            stalled: 0.0,
             exchange: StepExchange::of_all(reports),
             devices: lag::compare(reports, context).unwrap_or_default(),
         };
 
-        self.add_to_totals(&timed, first, context);
+        self.add_to_totals(&mut timed, first, context);
         if !timed.devices.is_empty() {
             let own = timed.devices.iter().map(|paced| lag::own_seconds(paced.times));
             self.sample.add(first.duration, own.collect());
@@ -104,10 +115,15 @@ impl StepHistory {
             self.recent.pop_front();
         }
         self.recent.push_back(timed);
+        if self.recent.len() == N_ENOUGH {
+            let start = self.recent[0].busy.saturating_sub(self.typical()).as_secs_f64();
+            self.start_seconds = self.start_seconds.max(start.min(LONGEST_START));
+        }
+
         self.name_slow_devices(context.placement)
     }
 
-    fn add_to_totals(&mut self, timed: &TimedStep, first: &StepReport, context: &StepContext<'_>) {
+    fn add_to_totals(&mut self, timed: &mut TimedStep, first: &StepReport, context: &StepContext<'_>) {
         let Some(before) = self.recent.back() else {
             return;
         };
@@ -115,14 +131,53 @@ impl StepHistory {
         let evaluation = context
             .evaluation
             .filter(|line| (before.step..timed.step).contains(&line.step));
-        let evaluating = evaluation.map_or(0.0, |line| line.seconds);
+        let evaluating = evaluation.map_or(0.0, |line| self.seconds_of(line));
         let n_steps = timed.step.0.saturating_sub(before.step.0);
         let reported = (first.duration.as_secs_f64() - evaluating).max(0.0);
         let observed = (timed.at.since(before.at).as_secs_f64() - evaluating).max(0.0);
 
+        let stall = stalled(reported, self.usual_seconds());
+        let waited = timed
+            .whole
+            .saturating_sub(timed.busy)
+            .as_secs_f64()
+            .max(self.stalls.outage_at(before.step));
+        if stall > 0.0 && !self.stalls.add(stall, waited > stall / 2.0) {
+            timed.stalled = stall;
+        }
+
+        // Between two steps the devices only measure their features. Any other gap is the coordinator's own.
+        let gap = if first.measures.is_empty() {
+            stalled(observed - stall, n_steps as f64 * self.usual_seconds())
+        } else {
+            0.0
+        };
+
         self.totals.n_steps = self.totals.n_steps.saturating_add(n_steps);
-        self.totals.reported_seconds += n_steps as f64 * reported;
-        self.totals.observed_seconds += observed;
+        self.totals.reported_seconds += n_steps as f64 * (reported - timed.stalled);
+        self.totals.observed_seconds += (observed - timed.stalled - gap).max(0.0);
+    }
+
+    /// Returns what the next step takes unless it stalls.
+    pub(super) fn usual_seconds(&self) -> f64 {
+        let newest = self
+            .recent
+            .iter()
+            .rev()
+            .take(N_IN_A_ROW)
+            .map(|step| step.whole)
+            .min();
+        self.typical().max(newest.unwrap_or_default()).as_secs_f64()
+    }
+
+    /// Returns what an evaluation took, without the wait for images that were away.
+    pub(super) fn seconds_of(&self, line: &EvaluationLine) -> f64 {
+        let outage = self.stalls.outage_at(line.step);
+        if outage <= line.seconds {
+            line.seconds - outage
+        } else {
+            line.seconds
+        }
     }
 
     fn name_slow_devices(&mut self, placement: &Placement) -> Vec<Notice> {
@@ -155,10 +210,13 @@ impl StepHistory {
         self.is_slow.clear();
     }
 
-    /// Returns the mean duration in seconds; `None` before the first step.
+    /// Returns the mean duration in seconds, without single stalls; `None` before the first step.
     pub(crate) fn seconds_per_step(&self) -> Option<f64> {
         let n_steps = self.newest().count();
-        let total: f64 = self.newest().map(|step| step.whole.as_secs_f64()).sum();
+        let total: f64 = self
+            .newest()
+            .map(|step| step.whole.as_secs_f64() - step.stalled)
+            .sum();
         (n_steps > 0).then(|| total / n_steps as f64)
     }
 

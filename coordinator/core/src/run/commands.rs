@@ -12,6 +12,7 @@ use m2t_common::records::journal::RosterChange;
 use m2t_common::{MachineName, Timestamp};
 
 use crate::input::RequestId;
+use crate::pacing::Change;
 use crate::run::phase::{GroupPhase, Phase};
 use crate::{Core, DrainReason, Effect, EndCause, JournalRecord, Notice};
 
@@ -37,6 +38,7 @@ impl Core {
                 let deadline = Some(self.deadline_in(within));
                 self.reply_after(JournalRecord::Deadline { deadline }, reply);
             }
+            OperatorCommand::RemoveDeadline => self.reply_after(JournalRecord::DeadlineRemoved, reply),
             OperatorCommand::Resume => self.reply_after(JournalRecord::Resumed, reply),
             OperatorCommand::ResumeFrom(step) => self.reply_after(JournalRecord::ResumedFrom { step }, reply),
             OperatorCommand::Readmit(machine) => {
@@ -66,7 +68,9 @@ impl Core {
             OperatorCommand::Readmit(machine) => self.readmit(&machine),
             OperatorCommand::Dismiss(machine) => self.stop_awaiting(&machine),
             OperatorCommand::Begin => self.stop_waiting(),
-            OperatorCommand::Deadline(_) => self.deadline_changed(),
+            OperatorCommand::Deadline(_) | OperatorCommand::RemoveDeadline => {
+                self.pacing.note(Change::DeadlineSet);
+            }
             OperatorCommand::Elastic => {}
         }
     }
@@ -117,6 +121,7 @@ impl Core {
             }
             OperatorCommand::Begin => self.validate_begin(),
             OperatorCommand::Deadline(within) => self.validate_deadline(within),
+            OperatorCommand::RemoveDeadline => Ok(CommandAccepted::DeadlineRemoved),
             OperatorCommand::Elastic if self.keeps_state_in_memory() => Ok(CommandAccepted::Elastic),
             OperatorCommand::Elastic => Err(CommandRefused::CannotBeElastic),
         }

@@ -1,60 +1,103 @@
 //! Which deadline a run has. `pacing` fits the length of the run to it.
+//!
+//! ```text
+//!  --time, --until or m2t deadline ──► unchecked ── a measurement shows that it can be met ──► checked
+//!                                          └─────── or that it is too near ──► the deadline before it, if any
+//! ```
+//! Each of these states is journalled, and only a checked deadline shortens a run.
 
 use std::time::Duration;
 
 use m2t_common::protocol::operator_command::{CommandAccepted, CommandRefused};
+use m2t_common::protocol::status::PhaseName;
+use m2t_common::recipe::schedule::Stretch;
 use m2t_common::records::journal::JournalState;
-use m2t_common::records::ledger::Deadline;
-use m2t_common::{Generation, Placement, Step, Timestamp};
+use m2t_common::records::ledger::{Deadline, Unchecked};
+use m2t_common::{Placement, Step, Timestamp};
 
 use crate::pacing::Change;
-use crate::{Core, JournalRecord, Notice, RunFailure};
-
-/// The deadline of an option may still be refused, and `before` then applies again.
-#[derive(Debug)]
-pub(crate) struct Unchecked {
-    before: Option<Deadline>,
-}
+use crate::{Core, JournalRecord, Notice, Rare, RunFailure};
 
 /// Returns the deadline of the coordinator's options, unless the run has had it already.
 pub(crate) fn new_deadline<'a>(journal: &JournalState, given: Option<&'a Deadline>) -> Option<&'a Deadline> {
     let given = given?;
     let Some(known) = &journal.deadline else {
-        return Some(given);
+        return (journal.removed_option != given.option).then_some(given);
     };
 
-    let has_expired_unused = known.at <= given.set_at && journal.generation == Generation(0);
-    (known.option != given.option || has_expired_unused).then_some(given)
+    let first_step = journal
+        .extended
+        .last()
+        .copied()
+        .unwrap_or(journal.ledger.imported());
+    let is_unused = known.is_unchecked_option() || journal.ledger.end() <= first_step;
+    (known.option != given.option || (is_unused && known.at <= given.set_at)).then_some(given)
 }
 
 impl Core {
     /// Journals the deadline of the coordinator's options, and announces the one that applies.
     pub(crate) fn begin_time_budget(&mut self) {
         if let Some(given) = new_deadline(&self.journal, self.settings.deadline.as_ref()).cloned() {
-            let before = self.journal.deadline.clone();
-            self.unchecked = Some(Unchecked { before });
-            self.pacing.note(Change::DeadlineSet);
-            self.persist(JournalRecord::Deadline {
-                deadline: Some(given),
-            });
+            self.take_option(given);
         }
 
         let Some(deadline) = &self.journal.deadline else {
             return;
         };
-        let left = deadline.at.since(self.wall_now());
+        let left = self.view().time_until(deadline);
         if !left.is_zero() {
             self.notify(Notice::Timed { left });
-        } else if self.unchecked.is_none() {
+        } else if deadline.unchecked.is_none() {
             self.notify(Notice::PastDeadline);
         }
     }
 
-    /// Whether the deadline of the coordinator's options is new, and has not passed its check.
+    fn take_option(&mut self, given: Deadline) {
+        if self
+            .journal
+            .deadline
+            .as_ref()
+            .is_some_and(|known| known.option == given.option)
+        {
+            self.out.marks.set(Rare::TimeGivenAgain);
+        }
+        self.set_deadline(Some(self.as_unchecked(given, false)));
+    }
+
+    /// A new deadline supersedes those that are still unchecked, except that a refused command returns to an option.
+    fn as_unchecked(&self, deadline: Deadline, is_command: bool) -> Deadline {
+        let mut before = self.journal.deadline.as_ref();
+        while let Some(unchecked) = before.and_then(|before| before.unchecked.as_ref())
+            && (unchecked.is_command || !is_command)
+        {
+            before = unchecked.before.as_ref();
+        }
+
+        let before = before.cloned();
+        Deadline {
+            unchecked: Some(Box::new(Unchecked { is_command, before })),
+            ..deadline
+        }
+    }
+
+    /// Whether the deadline of the coordinator's options has not passed its check.
     pub fn may_refuse_deadline(&self) -> bool {
-        let is_unchecked = self.unchecked.is_some();
         // It is new to the journal before the first input, and again once it is refused.
-        is_unchecked || new_deadline(&self.journal, self.settings.deadline.as_ref()).is_some()
+        self.unchecked_option().is_some()
+            || new_deadline(&self.journal, self.settings.deadline.as_ref()).is_some()
+    }
+
+    /// Returns the deadline of this coordinator's options, if the journal has the same option unchecked.
+    fn unchecked_option(&self) -> Option<&Deadline> {
+        let known = self
+            .journal
+            .deadline
+            .as_ref()
+            .filter(|known| known.is_unchecked_option())?;
+        self.settings
+            .deadline
+            .as_ref()
+            .filter(|given| given.option == known.option)
     }
 
     pub(crate) fn validate_deadline(&self, within: Duration) -> Result<CommandAccepted, CommandRefused> {
@@ -64,46 +107,73 @@ impl Core {
         }
     }
 
+    /// Returns the deadline of a command. If a group trains at a measured speed, its validation is its check.
     pub(crate) fn deadline_in(&self, within: Duration) -> Deadline {
         let known = self.journal.deadline.as_ref();
-        Deadline {
-            at: self.wall_now().after(within),
-            set_at: self.wall_now(),
-            option: known.and_then(|known| known.option.clone()),
-        }
-    }
+        let option = known.map_or(&self.journal.removed_option, |known| &known.option);
+        let now = self.time_of_day();
+        let deadline = Deadline::new(now, now.after(within), option.clone());
 
-    pub(crate) fn deadline_changed(&mut self) {
-        self.unchecked = None;
-        self.pacing.note(Change::DeadlineSet);
+        if self.phase.name() == PhaseName::Training && self.pacing.history().longest_of_enough().is_some() {
+            return deadline;
+        }
+        self.as_unchecked(deadline, true)
     }
 
     pub(crate) fn accept_deadline(&mut self) {
-        self.unchecked = None;
+        let known = self.journal.deadline.clone();
+        self.set_deadline(known.map(|known| Deadline {
+            unchecked: None,
+            ..known
+        }));
     }
 
+    /// Ends the run if the deadline came from this coordinator's options. Otherwise nobody waits for an answer, and the run goes on.
     pub(crate) fn refuse_deadline(&mut self, needed: Duration) {
-        let Some((Unchecked { before }, deadline)) = self.unchecked.take().zip(self.journal.deadline.clone())
-        else {
+        let Some(refused) = self.journal.deadline.clone() else {
             return;
         };
 
-        let spent = self.wall_now().since(deadline.set_at);
-        self.regroup.refusal = Some(RunFailure::TooLittleTime {
-            given: deadline.at.since(deadline.set_at),
-            needed: needed.saturating_add(spent),
-        });
-        self.regroup.stopping = true;
-        self.persist(JournalRecord::Deadline { deadline: before });
+        match self.unchecked_option().cloned() {
+            // An earlier start has let the time pass without training.
+            Some(given) if given.at > refused.at => return self.take_option(given),
+            Some(_) => {
+                let spent = self.time_of_day().since(refused.set_at);
+                self.regroup.refusal = Some(RunFailure::TooLittleTime {
+                    given: refused.given(),
+                    needed: needed.saturating_add(spent),
+                });
+                self.regroup.stopping = true;
+                self.out.marks.set(Rare::OptionRefused);
+            }
+            None => {
+                self.notify(Notice::DeadlineRefused { needed });
+                self.out.marks.set(Rare::CommandRefusedLate);
+            }
+        }
+
+        self.set_deadline(refused.unchecked.and_then(|unchecked| unchecked.before));
+        self.pacing.note(Change::DeadlineSet);
     }
 
-    /// Returns the last step for a generation that is about to form, if it differs from that of the steps before `start`.
-    pub(crate) fn retime(&mut self, placement: &Placement, start: Step) -> Option<Step> {
+    /// Returns the stretch for a generation that is about to form, if it needs another length than the steps before `start`.
+    pub(crate) fn retime(&mut self, placement: &Placement, start: Step) -> Option<Stretch> {
         let length = self.pace(|pacing, run| pacing.length_for(placement, start, run))?;
         if let Some(notice) = length.notice {
             self.notify(notice);
         }
-        Some(length.last)
+
+        if length.is_cut_short
+            && let Some(known) = self.journal.deadline.clone()
+            && known.cut_short_at.is_none_or(|at| at > start)
+        {
+            self.set_deadline(Some(Deadline {
+                cut_short_at: Some(start),
+                ..known
+            }));
+            self.out.marks.set(Rare::CutShort);
+        }
+        Some(length.stretch)
     }
 
     /// Makes the plan follow the journal's stretches.
@@ -113,7 +183,11 @@ impl Core {
         }
     }
 
-    fn wall_now(&self) -> Timestamp {
-        self.out.wall_time(self.out.now)
+    fn set_deadline(&mut self, deadline: Option<Deadline>) {
+        self.persist(JournalRecord::Deadline { deadline });
+    }
+
+    fn time_of_day(&self) -> Timestamp {
+        self.out.time_of_day(self.out.now)
     }
 }

@@ -11,12 +11,14 @@ impl Core {
     pub(crate) fn view(&self) -> RunView<'_> {
         RunView {
             now: self.out.now,
-            time_of_day: self.out.wall_time(self.out.now),
+            time_of_day: self.out.time_of_day(self.out.now),
             recipe: &self.settings.recipe,
             journal: &self.journal,
             plan: self.progress.plan.as_ref(),
             committed: self.progress.committed,
             evaluations: &self.evaluations.lines,
+            job_stop: self.settings.job_stop,
+            marks: &self.out.marks,
             cluster: self,
         }
     }
@@ -92,7 +94,11 @@ impl Cluster for Core {
         self.regroup.stopping || self.journal.halts_training()
     }
 
-    fn has_unchecked_deadline(&self) -> bool {
-        self.unchecked.is_some()
+    fn is_stepping(&self) -> bool {
+        self.phase.name() == PhaseName::Training && self.evaluations.running.is_none()
+    }
+
+    fn lacks_data(&self) -> bool {
+        self.outage_of_group().is_some()
     }
 }

@@ -2,10 +2,10 @@
 
 use m2t_common::records::journal::JournalState;
 use m2t_common::records::ledger::Deadline;
-use m2t_common::{Recipe, Step};
+use m2t_common::{Generation, Recipe, Step};
 
-use crate::JournalRecord;
 use crate::run::deadline::new_deadline;
+use crate::{DiskState, JournalRecord};
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ResumeError {
@@ -19,11 +19,16 @@ pub enum ResumeError {
         differences: Vec<(String, String, String)>,
     },
     #[error(
-        "the run is at step {done}, and the new schedule ends at step {total}; --extend needs more epochs or steps"
+        "the run is at step {done}, and the new schedule ends at step {total}; --extend needs more epochs or steps, or --time"
     )]
     NotLonger { done: Step, total: u64 },
     #[error("the time of --until has passed; give a later one")]
     PastDeadline,
+    #[error(
+        "the checkpoint of step {step} is from a run with a deadline, and does not tell how far its schedule is; copy that \
+         run's ledger.json and recipe.json into the output folder, or begin a new run with --init and the checkpoint"
+    )]
+    UnknownPosition { step: Step },
 }
 
 fn describe(differences: &[(String, String, String)]) -> String {
@@ -92,7 +97,11 @@ pub fn check_extension(now: &Recipe, then: &Recipe) -> Result<(), ResumeError> {
 
 /// Returns the record with which a finished run trains on with `recipe`, given the records of its journal. Returns
 /// `None` if the run is not finished, because it then only continues.
-pub fn extend(records: &[JournalRecord], recipe: &Recipe) -> Result<Option<JournalRecord>, ResumeError> {
+pub fn extend(
+    records: &[JournalRecord],
+    recipe: &Recipe,
+    is_timed: bool,
+) -> Result<Option<JournalRecord>, ResumeError> {
     let history = JournalState::of(records);
     let Some(then) = &history.recipe else {
         return Ok(None);
@@ -108,12 +117,13 @@ pub fn extend(records: &[JournalRecord], recipe: &Recipe) -> Result<Option<Journ
     let total = recipe
         .plan(data.n_samples)
         .map_or(0, |plan| plan.schedule.total_steps);
-    if total <= done.0 {
+    if total <= done.0 && !(is_timed && total > 0) {
         return Err(ResumeError::NotLonger { done: *done, total });
     }
 
     Ok(Some(JournalRecord::Extended {
         from: *done,
+        is_timed,
         recipe: Box::new(recipe.clone()),
     }))
 }
@@ -136,4 +146,27 @@ pub(crate) fn check_deadline(journal: &JournalState, given: Option<&Deadline>) -
         Some(new) if new.at <= new.set_at && journal.finished.is_none() => Err(ResumeError::PastDeadline),
         _ => Ok(()),
     }
+}
+
+/// Refuses the checkpoint of a timed run without that run's records, unless it is the result.
+pub fn check_position(journal: &JournalState, disk: &DiskState, recipe: &Recipe) -> Result<(), ResumeError> {
+    let Some(newest) = disk
+        .found
+        .last()
+        .filter(|_| journal.generation == Generation(0) && journal.extended.is_empty())
+    else {
+        return Ok(());
+    };
+    let Some(last) = newest.origin.as_ref().and_then(|origin| origin.last_step) else {
+        return Ok(());
+    };
+
+    let step = newest.report.step;
+    let planned = recipe
+        .plan(newest.n_samples)
+        .map_or(0, |plan| plan.schedule.total_steps);
+    if step == Step(0) || step >= last.max(Step(planned)) {
+        return Ok(());
+    }
+    Err(ResumeError::UnknownPosition { step })
 }

@@ -26,7 +26,7 @@ impl Core {
         let folder = self.settings.output.file_name().unwrap_or_default();
         let evaluation = self.phase.group().and(self.evaluations.running);
         let judgement = self.judgement();
-        let at = self.out.wall_time(self.out.now);
+        let at = self.out.time_of_day(self.out.now);
         let pace = self.pacing.report(&self.view());
         let progress = self
             .progress

@@ -17,30 +17,32 @@ pub struct Findings {
     pub data: DataFacts,
     /// Location of the images on which the run is evaluated.
     pub labels: PathBuf,
-    /// The number format and the threads suit the weakest machine.
+    /// Of the machines with that data set. The number format and the threads suit the weakest machine.
     pub devices: DeviceFacts,
 }
 
 impl Findings {
     /// Returns `None` if no machine has reported facts.
     pub(super) fn of(machines: &BTreeMap<MachineName, Respondent>) -> Option<Self> {
-        let able = Vec::from_iter(
+        let mut able = Vec::from_iter(
             machines
                 .values()
                 .filter_map(|machine| Some((machine, machine.facts()?))),
         );
 
         let mut with_data: BTreeMap<&str, u32> = BTreeMap::new();
-        let mut in_pool: BTreeMap<&str, u32> = BTreeMap::new();
         for (machine, facts) in &able {
             *with_data.entry(&facts.fingerprint).or_default() += machine.n_devices();
+        }
+        let (_, usual) = *able
+            .iter()
+            .min_by_key(|(_, facts)| Reverse(with_data[facts.fingerprint.as_str()]))?;
+        able.retain(|(_, facts)| facts.fingerprint == usual.fingerprint);
+
+        let mut in_pool: BTreeMap<&str, u32> = BTreeMap::new();
+        for (machine, facts) in &able {
             *in_pool.entry(pool(machine, facts)).or_default() += machine.n_devices();
         }
-
-        let reported = able.iter().map(|(_, facts)| *facts);
-        let usual = reported
-            .clone()
-            .min_by_key(|facts| Reverse(with_data[facts.fingerprint.as_str()]))?;
         let cores = able
             .iter()
             .map(|(machine, facts)| facts.n_cores / in_pool[pool(machine, facts)]);
@@ -51,9 +53,9 @@ impl Findings {
             labels: usual.labels.clone(),
             devices: DeviceFacts {
                 n_machines: addresses.len() as u32,
-                n_devices: with_data.values().sum(),
+                n_devices: in_pool.values().sum(),
                 n_cores: cores.min()?.max(1),
-                processor: reported.map(|facts| facts.processor).min()?,
+                processor: able.iter().map(|(_, facts)| facts.processor).min()?,
             },
         })
     }

@@ -20,7 +20,7 @@ impl Survey {
         Status {
             experiment: run.recipe.name.clone(),
             name: folder.to_string_lossy().into_owned(),
-            at: self.out.now,
+            at: self.out.time_of_day(self.out.now),
             phase: match self.stage {
                 Stage::Over(RunOutcome::Refused) => PhaseName::Failed,
                 Stage::Over(_) => PhaseName::Stopped,
@@ -36,7 +36,11 @@ impl Survey {
             batch_per_rank: 0,
             min_devices: self.n_needed(),
             waits: timeouts.map(|(name, wait)| (name.to_owned(), wait)).into(),
-            machines: self.machines.values().map(Respondent::status).collect(),
+            machines: self
+                .machines
+                .values()
+                .map(|machine| machine.status(self))
+                .collect(),
             lost_machines: Vec::new(),
             speed_share: None,
             is_elastic: run.recipe.run.elastic,
@@ -129,7 +133,8 @@ impl Survey {
 }
 
 impl Respondent {
-    fn status(&self) -> MachineStatus {
+    fn status(&self, survey: &Survey) -> MachineStatus {
+        let contact = survey.connections.contact(&self.hello.machine);
         let (activity, state) = match &self.answer {
             Answer::Awaited => (MachineActivity::CheckingData, "checking data".to_owned()),
             Answer::Failed { reason, .. } => {
@@ -150,7 +155,7 @@ impl Respondent {
             address: self.hello.address.to_string(),
             state,
             activity,
-            silent_for: Duration::ZERO,
+            silent_for: contact.map_or(Duration::ZERO, |contact| survey.out.now.since(contact.last_heard)),
             network: self.hello.network.clone(),
             devices: self.hello.devices.iter().map(device).collect(),
         }

@@ -19,6 +19,8 @@ struct Fleet {
     /// What the sums add to each step.
     network: Duration,
     noise: RandomStream,
+    /// Whether a group that is left alone writes its checkpoints.
+    saves: bool,
 }
 
 impl Fleet {
@@ -37,6 +39,7 @@ impl Fleet {
             story: Story::resumed_at(1_000, settings, Vec::new(), DiskState::default()),
             slowdowns: vec![1.0; devices.len()],
             jitter: 0.0,
+            saves: true,
             network: Duration::ZERO,
             noise: RandomStream::new("jitter", &[0]),
         };
@@ -131,6 +134,13 @@ impl Fleet {
                 .news_of(self.generation(), stream, index, DeviceEvent::Stepped(report));
         }
         assert_eq!(self.story.core.progress.committed, step);
+
+        if self.saves && self.story.core.journal.is_left_alone && step.0.is_multiple_of(50) {
+            let (stream, index, _) = self.shares()[0];
+            self.story
+                .news(stream, index, DeviceEvent::Checkpointed(checkpoint(step.0)));
+            self.story.input(Input::CheckpointVerified(checkpoint(step.0)));
+        }
         duration
     }
 }
@@ -242,7 +252,9 @@ fn a_slowed_run_reports_its_losses_and_what_elastic_batches_gain() {
             ("missing", 640),
             ("imbalance", 640),
             ("recovery", 960),
-            ("repeated", 0)
+            ("repeated", 0),
+            ("data_stalls", 0),
+            ("other_stalls", 0)
         ]
     );
 
@@ -316,6 +328,7 @@ fn a_slow_machine_returns_if_the_checkpoints_of_the_other_are_overdue() {
         (false, "m0".parse().ok())
     );
 
+    fleet.saves = false;
     fleet.run(240);
     assert!(fleet.story.core.status().at_risk.unwrap().is_replicated);
 }

@@ -104,7 +104,11 @@ fn an_extended_run_never_repeats_steps_of_its_first_schedule() {
         before.checkpoint();
     }
     let (from, recipe) = (Step(2), Box::new(recipe()));
-    before.journal.push(JournalRecord::Extended { from, recipe });
+    before.journal.push(JournalRecord::Extended {
+        is_timed: false,
+        from,
+        recipe,
+    });
     for left in [&[][..], &[1]] {
         let story = restarted(before.journal.clone(), left);
         assert_eq!(story.effects().last().unwrap(), "exit Refused");

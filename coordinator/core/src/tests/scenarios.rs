@@ -155,6 +155,7 @@ scenarios![
     pause_while_regrouping,
     recovery_source_dies,
     machine_is_set_aside,
+    later_checkpoint_of_another_run,
 ];
 
 #[test]

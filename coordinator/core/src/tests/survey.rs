@@ -60,7 +60,9 @@ impl Bench {
 
     fn wait(&mut self, milliseconds: u64) -> Vec<String> {
         self.now += milliseconds;
-        self.input(Input::Tick)
+        let mut said = Vec::from_iter((0..12).flat_map(|stream| self.say(stream, FromMachine::Heartbeat)));
+        said.extend(self.input(Input::Tick));
+        said
     }
 
     fn command(&mut self, command: OperatorCommand) -> Vec<String> {
@@ -107,8 +109,13 @@ fn with_gpus(name: &str, n_devices: u32, address: &str) -> Hello {
 }
 
 #[test]
-fn unequal_machines_yield_all_devices_the_weakest_processor_and_the_common_data() {
-    let mut bench = Bench::new(3, 0);
+fn unequal_machines_yield_the_devices_with_the_common_data_and_their_weakest_processor() {
+    let mut bench = Bench::new(4, 0);
+    bench.join(
+        4,
+        with_gpus("d", 1, "10.0.0.4"),
+        found(24, Processor::GpuWithBfloat16, 16),
+    );
     bench.join(
         1,
         with_gpus("a", 1, "10.0.0.1"),
@@ -156,6 +163,7 @@ fn without_a_count_the_survey_waits_for_a_quiet_period_and_for_slow_listings() {
     bench.join(1, hello("a", 7, 2), usual());
     bench.wait(19_000);
     bench.say(2, FromMachine::Hello(hello("b", 7, 1)));
+    bench.wait(19_000);
     assert_eq!(bench.survey.next_deadline(), Some(Timestamp(40_000)));
 
     bench.wait(600_000);
@@ -205,6 +213,19 @@ fn begin_decides_for_those_present_and_the_slowest_device_sets_the_pace() {
     assert_eq!(bench.survey.trial(), None);
     bench.wait(120_000);
     assert_eq!(bench.survey.trial().unwrap().images_per_second, Some(10.0));
+}
+
+#[test]
+fn a_silent_machine_is_lost_and_may_return_with_another_daemon() {
+    let mut bench = Bench::new(2, 0);
+    bench.join(1, hello("a", 7, 1), usual());
+    bench.now = bench.survey.next_deadline().unwrap().0;
+
+    assert_eq!(bench.input(Input::Tick), ["close 1"]);
+    assert_eq!(
+        bench.say(2, FromMachine::Hello(hello("a", 8, 1))),
+        ["to 2: survey Facts"]
+    );
 }
 
 /// Whatever machines and operators have done, the survey ends once two healthy machines answer it, and a core admits

@@ -81,7 +81,7 @@ pub(super) fn show_record(record: &JournalRecord) -> String {
             format!("mismatch {}, good {}", ruling.report.step, ruling.report.counts)
         }
         JournalRecord::Outdated { device } => format!("outdated {device}"),
-        JournalRecord::Deadline { .. } => "deadline".to_owned(),
+        JournalRecord::Deadline { .. } | JournalRecord::DeadlineRemoved => "deadline".to_owned(),
         JournalRecord::Elastic => "elastic".to_owned(),
         JournalRecord::Speeds { .. } => "speeds".to_owned(),
         JournalRecord::WentBack { to, .. } => format!("back to {to}"),

@@ -1,5 +1,7 @@
 //! Runs with a deadline, on a simulated clock.
 
+mod accidents;
+
 use m2t_common::protocol::machine::RunOutcome;
 use m2t_common::protocol::operator_command::OperatorCommand;
 use m2t_common::protocol::status::PhaseName;
@@ -28,6 +30,9 @@ struct TimedRun {
     /// Standard deviation of a step's time, as a share of it.
     jitter: f64,
     noise: RandomStream,
+    /// Milliseconds that the next step waits for its images, and that the next evaluation hangs.
+    stall: u64,
+    evaluation_stall: u64,
     /// Of each step with metrics.
     rates: Vec<Rates>,
 }
@@ -38,10 +43,12 @@ fn timed_settings(steps: u64, now: u64, budget: Option<u64>) -> CoreSettings {
     CoreSettings {
         recipe: resolve(RecipeSource::Experiment { name: "test", toml }, &[], None).unwrap(),
         start_devices: 2,
-        deadline: budget.map(|budget| Deadline {
-            at: Timestamp(now + budget),
-            set_at: Timestamp(now),
-            option: Some(format!("--time {budget}ms")),
+        deadline: budget.map(|budget| {
+            Deadline::new(
+                Timestamp(now),
+                Timestamp(now + budget),
+                Some(format!("--time {budget}ms")),
+            )
         }),
         ..settings(1)
     }
@@ -56,6 +63,8 @@ impl TimedRun {
             rank_time,
             evaluation_time: 10 * rank_time,
             jitter: 0.0,
+            stall: 0,
+            evaluation_stall: 0,
             noise: RandomStream::new("jitter", &[0]),
             rates: Vec::new(),
         };
@@ -129,16 +138,23 @@ impl TimedRun {
             "{}",
             self.story.phase_and_reason()
         );
-        let began = self.story.now;
+        let mut began = self.story.now;
         if from.0.is_multiple_of(STEPS_PER_EPOCH) {
             self.save(from);
             self.evaluate(from);
         }
 
+        if self.story.core.phase.group().unwrap().start() == from {
+            began = self.story.now;
+        }
+        let stall = std::mem::take(&mut self.stall);
+        self.story.now += stall;
+
         let noise = (1.0 + self.jitter * self.noise.normal()).max(0.1);
         self.story.now += (noise * (self.rank_time * self.n_ranks_each()) as f64) as u64;
         self.tell(&DeviceEvent::Stepped(StepReport {
             duration: Duration::from_millis(self.story.now - began),
+            data_wait: Duration::from_millis(stall),
             ..report(from.0 + 1)
         }));
 
@@ -148,7 +164,7 @@ impl TimedRun {
     }
 
     fn evaluate(&mut self, step: Step) {
-        let time = self.evaluation_time * self.n_ranks_each();
+        let time = self.evaluation_time * self.n_ranks_each() + std::mem::take(&mut self.evaluation_stall);
         let mut result = evaluation(step.0, Method::Knn, 5);
         result.duration = Duration::from_millis(time);
 

@@ -65,6 +65,19 @@ pub(crate) enum Action {
     Elastic,
     /// Gives the run this many seconds to end.
     Deadline(u64),
+    RemoveDeadline,
+    /// Takes the data of all devices away for this many seconds.
+    Stall(u64),
+    /// Moves the time of day by this many seconds, as a suspend or a step of the clock does.
+    MoveClock(i64),
+    /// Makes all steps take twice as long, or as long as before.
+    TogglePace,
+    /// Kills all programs, and starts them again after this many seconds.
+    Requeue(u64),
+    /// Lets the run finish, and extends it by time.
+    Extend,
+    /// Takes a machine away for some seconds, and no packet says so.
+    CutPower(u8),
     /// Makes a device five times as slow, or fast again.
     ToggleSpeed(u8),
     /// Leaves a device memory for one rank only.
@@ -122,7 +135,8 @@ const FAULTS: [(u64, Make); 8] = [
 ];
 
 /// What operators do to a cluster. A new command belongs here.
-const OPERATIONS: [(u64, Make); 14] = [
+const OPERATIONS: [(u64, Make); 15] = [
+    (1, |_, _| Action::RemoveDeadline),
     (2, |_, _| Action::Elastic),
     (1, |_, draw| Action::Deadline(1 + draw.below(12))),
     (2, |index, _| Action::ToggleSpeed(index)),
@@ -138,6 +152,28 @@ const OPERATIONS: [(u64, Make); 14] = [
     (1, |_, _| Action::StrayCheckpoint),
     (1, |_, _| Action::DeleteUndone),
 ];
+
+/// What happens to a run with a deadline.
+const TIMED: [(u64, Make); 14] = [
+    (4, |_, draw| Action::Stall(5 + draw.below(40))),
+    (2, |_, draw| Action::MoveClock(draw.below(200).cast_signed() - 40)),
+    (2, |_, _| Action::TogglePace),
+    (2, |_, draw| Action::Requeue(draw.below(200))),
+    (1, |_, _| Action::Extend),
+    (3, |index, _| Action::CutPower(index)),
+    (2, |_, draw| Action::Deadline(1 + draw.below(4))),
+    (2, |_, draw| Action::Deadline(20 + draw.below(100))),
+    (1, |_, _| Action::RemoveDeadline),
+    (2, |_, draw| Action::CrashCoordinator(draw.below(20) as usize)),
+    (1, |index, _| Action::StopAndWait(index)),
+    (1, |index, _| Action::KillTrainer(index)),
+    (1, |index, _| Action::BreakStream(index)),
+    (1, |_, _| Action::Begin),
+];
+
+pub(crate) fn timed(draw: &mut RandomStream) -> Action {
+    pick(&TIMED, draw)
+}
 
 pub(crate) fn operation(draw: &mut RandomStream) -> Action {
     pick(&OPERATIONS, draw)

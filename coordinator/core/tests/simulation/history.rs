@@ -28,6 +28,8 @@ pub(crate) struct Setting {
     pub(crate) total: u64,
     /// Whether steps take seconds, and no epoch ends with a checkpoint.
     pub(crate) is_large: bool,
+    /// The seconds of `--time`. Such a run begins with a survey.
+    pub(crate) time: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +46,8 @@ pub(crate) enum Kind {
     Operated,
     /// A large run on machines whose speeds change, with a few faults.
     Uneven,
+    /// A run with a deadline, from before its recipe on.
+    Timed,
 }
 
 #[derive(Clone, Debug)]
@@ -70,6 +74,7 @@ impl History {
                     verify_every: [5, 1, 4, 100][seed as usize % 4],
                     total: 12,
                     is_large: false,
+                    time: None,
                 };
                 let n_actions = draw.below(400);
                 let mut actions: Vec<Action> = (0..n_actions).map(|_| action::chaos(draw)).collect();
@@ -85,6 +90,7 @@ impl History {
                 (setting, actions)
             }
             Kind::Operated => operated(seed, spooling, draw),
+            Kind::Timed => timed(draw),
             Kind::Uneven => uneven(spooling, draw),
             Kind::Gentle => {
                 let setting = Setting {
@@ -97,6 +103,7 @@ impl History {
                     verify_every: 10,
                     total: 70,
                     is_large: false,
+                    time: None,
                 };
                 let mut actions = Vec::new();
                 for _ in 0..1 + draw.below(3) {
@@ -193,6 +200,7 @@ fn operated(seed: u64, spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<A
         // A measurement of the speeds takes 30 steps.
         total: if seed.is_multiple_of(5) { 90 } else { 24 },
         is_large: false,
+        time: None,
     };
 
     let mut actions = Vec::new();
@@ -220,6 +228,7 @@ fn uneven(spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<Action>) {
         verify_every: 500,
         total: 150,
         is_large: true,
+        time: None,
     };
 
     let mut actions = Vec::new();
@@ -229,6 +238,30 @@ fn uneven(spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<Action>) {
         actions.extend(devices.map(|index| Action::ToggleSpeed(index as u8)));
         actions.extend((0..draw.below(90)).map(|_| Action::Round));
         actions.push(action::fault(draw));
+    }
+    (setting, actions)
+}
+
+fn timed(draw: &mut RandomStream) -> (Setting, Vec<Action>) {
+    let setting = Setting {
+        n_machines: 2,
+        spooling: 0,
+        has_weights: false,
+        min_devices: 1,
+        replace_wait: Duration::ZERO,
+        restarts: 3,
+        verify_every: 500,
+        total: [40, 400][draw.below(2) as usize],
+        is_large: false,
+        time: Some(10 + draw.below(150)),
+    };
+
+    let mut actions = Vec::new();
+    for _ in 0..draw.below(9) {
+        let most_rounds = [4, 15, 60][draw.below(3) as usize];
+        actions.extend((0..draw.below(most_rounds)).map(|_| Action::Round));
+        actions.push(action::timed(draw));
+        actions.extend((draw.below(4) == 0).then_some(Action::CoordinatorAway(0)));
     }
     (setting, actions)
 }
@@ -256,6 +289,7 @@ impl fmt::Display for History {
             Kind::Disputed => "disputed",
             Kind::Operated => "operated",
             Kind::Uneven => "uneven",
+            Kind::Timed => "timed",
         };
         write!(f, "{kind}:{}", self.seed)
     }
@@ -274,13 +308,14 @@ impl std::str::FromStr for History {
                 "disputed" => Kind::Disputed,
                 "operated" => Kind::Operated,
                 "uneven" => Kind::Uneven,
+                "timed" => Kind::Timed,
                 _ => return None,
             };
             Some(Self::new(kind, seed.parse().ok()?))
         };
         parse().ok_or_else(|| {
             format!(
-                "M2T_SEED is chaos, gentle, faulty, disputed, operated or uneven with :NUMBER, not {text}"
+                "M2T_SEED is chaos, gentle, faulty, disputed, operated, uneven or timed with :NUMBER, not {text}"
             )
         })
     }

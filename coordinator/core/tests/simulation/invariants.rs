@@ -40,6 +40,7 @@
 //!
 //! `world` also checks `progress` (a repaired run finishes, even if one machine cannot write), `silence` (replies come to an
 //! end), `one_schedule` (no state in memory passes for one with other rates) and `stop_ends` (a stop ends within a bound, in every phase).
+//! `timing` has the checks that need a clock.
 
 mod assignments;
 mod checkpoint_kept;

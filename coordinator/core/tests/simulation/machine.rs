@@ -157,7 +157,8 @@ impl Machine {
                 answer
             }
             ToMachine::Assign(assignment) => daemon.reconcile(assignment, cluster),
-            ToMachine::Recorded { .. } | ToMachine::Survey { .. } | ToMachine::ReachedAt { .. } => Vec::new(),
+            ToMachine::Survey { topic, .. } => vec![FromMachine::Surveyed(crate::shell::answer_on(topic))],
+            ToMachine::Recorded { .. } | ToMachine::ReachedAt { .. } => Vec::new(),
             ToMachine::Probe(Probe { number, peers }) => {
                 let is_cut = |peer: &Peer| cluster.cut.contains(&(self.name.clone(), peer.machine.clone()));
                 let silent = |Peer { machine, address }| UnreachablePeer {

@@ -27,6 +27,7 @@ mod seen;
 mod shell;
 mod spool;
 mod storage;
+mod timing;
 mod trainer;
 #[expect(dead_code, unreachable_pub, reason = "the module is shared with other tests")]
 #[path = "../../../../tests/testbed/variants.rs"]
@@ -34,6 +35,7 @@ mod variants;
 mod world;
 
 use history::{History, Kind};
+use m2t_coordinator_core::Rare;
 use seen::Seen;
 use variants::Variants;
 
@@ -47,6 +49,8 @@ const FAULTY: u64 = 2_500;
 const OPERATED: u64 = 1_500;
 /// Number of histories with slow machines and long epochs.
 const UNEVEN: u64 = 200;
+/// Number of histories with deadlines.
+const TIMED: u64 = 750;
 /// Chaotic histories are split into parallel tests, each with every fourth seed.
 const PARTS: u64 = 4;
 
@@ -188,8 +192,11 @@ fn a_machine_can_be_readmitted_to_write_the_last_checkpoint() {
 }
 
 #[test]
-fn a_run_finishes_beside_a_later_checkpoint_of_another() {
-    History::new(Kind::Operated, 1443).check();
+fn deadlines_hold_through_stalls_suspends_and_extensions() {
+    let seen = live_through(Kind::Timed, seeds(TIMED));
+    for branch in Rare::ALL {
+        assert!(seen.rare[branch as usize] > 0, "no history reaches {branch:?}");
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 
 mod operations;
 mod storage;
+mod timing;
 mod verification;
 
 use m2t_common::protocol::machine::{Assignment, StateSource, ToMachine, Work};
@@ -17,6 +18,7 @@ use crate::observed::{Observed, is_order};
 use crate::variants::Variants;
 use operations::OperationBug;
 use storage::StorageBug;
+use timing::TimingBug;
 use verification::VerificationBug;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +72,7 @@ pub(crate) enum Mutation {
     KeepsTheMeetingPoint,
     Operation(OperationBug),
     Storage(StorageBug),
+    Timing(TimingBug),
     Verification(VerificationBug),
 }
 
@@ -184,6 +187,7 @@ impl Mutation {
                 effects.iter_mut().for_each(|effect| self.forget(effect));
             }
             Self::LeavesUnanswered => effects.retain(|effect| !matches!(effect, Effect::Reply { .. })),
+            Self::Timing(bug) => bug.tamper(seen, effects),
             Self::Storage(bug) => bug.tamper(seen, effects),
             Self::Verification(bug) => bug.tamper(seen, effects),
             Self::Operation(bug) => bug.tamper(seen, effects),
@@ -201,10 +205,18 @@ impl Mutation {
         let mut heard = input.clone();
         match self {
             Self::Verification(bug) => bug.distort(&mut heard),
+            Self::Timing(bug) => bug.distort(&mut heard),
             Self::Operation(bug) => bug.distort(&mut heard),
             _ => {}
         }
         heard
+    }
+
+    pub(crate) fn distort_for_survey(self, input: &Input) -> Input {
+        match (self, input) {
+            (Self::Timing(TimingBug::SurveysWithoutTimeout), Input::Tick) => Input::Backlog(None),
+            _ => input.clone(),
+        }
     }
 
     pub(crate) fn delay(self, deadline: Option<Timestamp>) -> Option<Timestamp> {

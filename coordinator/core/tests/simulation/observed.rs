@@ -128,6 +128,8 @@ pub(crate) struct Observed {
     n_records: u64,
     /// Whether the input is a dismissal. Other causes write its record too, and no reply waits for that.
     is_dismissing: bool,
+    /// Whether the last input was a command. A measurement journals deadlines, too.
+    is_commanded: bool,
     /// Whether no device keeps the state of the newest generation, according to the journal.
     ended: bool,
 }
@@ -163,6 +165,7 @@ impl Observed {
             is_disk_failing: false,
             n_records: 0,
             is_dismissing: false,
+            is_commanded: false,
             ended: true,
         }
     }
@@ -259,6 +262,7 @@ impl Observed {
 
     fn fold_input(&mut self, input: &Input) {
         self.is_dismissing = false;
+        self.is_commanded = matches!(input, Input::Command { .. });
         match input {
             Input::StreamEnded { stream } => self.gone(*stream),
             Input::Command { request, command } => {
@@ -338,7 +342,9 @@ impl Observed {
         match effect {
             Effect::Persist(record) => {
                 self.n_records += 1;
-                if std::mem::take(&mut self.is_dismissing) || is_order(record) {
+                if std::mem::take(&mut self.is_dismissing)
+                    || (is_order(record) && std::mem::take(&mut self.is_commanded))
+                {
                     // A start readmits machines without a command.
                     if let Some(mut command) = self.asked.last_entry() {
                         command.insert(self.n_records);
@@ -414,6 +420,7 @@ impl Observed {
                 placement,
                 start_from,
                 last_step,
+                ..
             } => {
                 self.may_repeat_differently |= last_step.is_some();
                 self.placements.insert(*generation, placement.clone());
@@ -424,7 +431,7 @@ impl Observed {
             JournalRecord::Checkpoint(report) => {
                 self.checkpoints.insert(report.name.clone());
             }
-            JournalRecord::Ended => {
+            JournalRecord::Ended | JournalRecord::Extended { .. } => {
                 self.ended = true;
                 self.survivors.clear();
             }
@@ -486,6 +493,7 @@ impl Observed {
             JournalRecord::Run { .. }
             | JournalRecord::Speeds { .. }
             | JournalRecord::Deadline { .. }
+            | JournalRecord::DeadlineRemoved
             | JournalRecord::Verified { .. }
             | JournalRecord::Mismatched(_)
             | JournalRecord::InitialWeights(_)
@@ -499,7 +507,6 @@ impl Observed {
             | JournalRecord::Sealed { .. }
             | JournalRecord::InstructionSet { .. }
             | JournalRecord::Libtorch { .. }
-            | JournalRecord::Extended { .. }
             | JournalRecord::Finished { .. } => {}
             JournalRecord::StatesAgreed { .. } | JournalRecord::StatesDiffered { .. } => {}
         }
@@ -513,6 +520,7 @@ pub(crate) fn is_order(record: &JournalRecord) -> bool {
         JournalRecord::Paused
             | JournalRecord::Elastic
             | JournalRecord::Deadline { .. }
+            | JournalRecord::DeadlineRemoved
             | JournalRecord::Resumed
             | JournalRecord::ResumedFrom { .. }
             | JournalRecord::Readmitted { .. }

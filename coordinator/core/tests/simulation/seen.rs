@@ -1,5 +1,7 @@
 //! Counts that show how far the histories get.
 
+use m2t_coordinator_core::{Marks, Rare};
+
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Seen {
     pub(crate) steps: u64,
@@ -37,6 +39,8 @@ pub(crate) struct Seen {
     pub(crate) rebalanced: u64,
     /// Generations whose last step a deadline changed.
     pub(crate) retimed: u64,
+    /// Histories that took each rare branch.
+    pub(crate) rare: [u64; Rare::ALL.len()],
 }
 
 impl Seen {
@@ -64,5 +68,14 @@ impl Seen {
         self.sliced += more.sliced;
         self.rebalanced += more.rebalanced;
         self.retimed += more.retimed;
+        for (all, more) in self.rare.iter_mut().zip(more.rare) {
+            *all += more;
+        }
+    }
+
+    pub(crate) fn mark(&mut self, marks: &Marks) {
+        for branch in Rare::ALL {
+            self.rare[branch as usize] |= u64::from(marks.has(branch));
+        }
     }
 }

@@ -1,13 +1,17 @@
 //! Model of the coordinator's process: core, journal and shell. The invariants check each of its events.
 
+mod survey;
+
 use m2t_common::protocol::machine::{RunOutcome, StateSource};
 use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::protocol::status::Status;
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::records::ledger::RunLedger;
+use m2t_common::records::ledger::{Deadline, RunLedger};
 use m2t_common::{DeviceId, Generation, Step, Timestamp};
-use m2t_coordinator_core::{Core, CoreSettings, DiskState, Effect, EndCause, Input, JournalRecord, Notice};
+use m2t_coordinator_core::{
+    Core, CoreSettings, DiskState, Effect, EndCause, Input, JournalRecord, Notice, Survey, extend,
+};
 
 use crate::history::Setting;
 use crate::invariants::{Violation, violated};
@@ -16,7 +20,9 @@ use crate::network::{Network, Packet};
 use crate::observed::{Event, Handled, Observed, Over, Settled};
 use crate::seen::Seen;
 use crate::storage;
+use crate::timing::Timing;
 use crate::trainer::Cluster;
+pub(crate) use survey::answer_on;
 
 /// Images in the data set: three steps per epoch.
 pub(crate) const N_SAMPLES: u64 = 48;
@@ -36,6 +42,11 @@ pub(crate) enum Disk {
 pub(crate) struct Shell {
     settings: CoreSettings,
     pub(crate) core: Core,
+    /// Gets the inputs until the recipe is decided.
+    survey: Option<Survey>,
+    /// The seconds of `--time`.
+    time: Option<u64>,
+    timing: Timing,
     /// Durable records.
     journal: Vec<JournalRecord>,
     /// Records that the disk has not taken yet. A crash loses them.
@@ -78,6 +89,7 @@ impl Shell {
             min_devices: setting.min_devices,
             replace_wait: setting.replace_wait,
             deadline: None,
+            job_stop: None,
             data: "/data".into(),
             output: "/output".into(),
             probe: run.into(),
@@ -87,7 +99,13 @@ impl Shell {
         let plan = settings.recipe.plan(N_SAMPLES).unwrap();
         let mut observed = Observed::new(plan, setting.min_devices as usize);
         observed.suspects.verify_every = every;
+
+        let mut timing = Timing::default();
+        timing.is_timed = setting.time.is_some();
         Self {
+            survey: None,
+            time: setting.time,
+            timing,
             reloaded: (0, core.status()),
             observed,
             settings,
@@ -114,6 +132,19 @@ impl Shell {
     /// Starts the process, for the first time or after a crash or an exit, and reads the disk. A process cannot
     /// start before the disk works.
     pub(crate) fn start(&mut self, now: Timestamp, network: &mut Network, cluster: &mut Cluster) {
+        // Whoever is refused gives more time.
+        if self.ended == Some(RunOutcome::Refused) {
+            self.time = self.time.map(|seconds| seconds + 40);
+        }
+        let today = Timestamp(now.0.saturating_add_signed(cluster.clock_lag));
+        self.settings.deadline = self.time.map(|seconds| {
+            Deadline::new(
+                today,
+                Timestamp(today.0 + 1_000 * seconds),
+                Some(seconds.to_string()),
+            )
+        });
+
         self.verifying.clear();
         self.is_importing = false;
         self.restoring = None;
@@ -122,6 +153,22 @@ impl Shell {
         (self.n_durable, self.disk) = (0, Disk::AtOnce);
         self.reloaded.0 = usize::MAX;
         self.core = Core::new(self.settings.clone(), self.journal.clone()).unwrap();
+        self.timing.restart(self.core.run_ledger().deadline);
+
+        self.survey = (self.time.is_some() && self.journal.is_empty()).then(|| self.new_survey());
+        if self.survey.is_none() {
+            self.open(now, network, cluster);
+        }
+    }
+
+    /// Lets the finished run train on at its next start.
+    pub(crate) fn extend(&mut self) {
+        self.journal.append(&mut self.unwritten);
+        let extension = extend(&self.journal, &self.settings.recipe, true);
+        self.journal.extend(extension.unwrap());
+    }
+
+    fn open(&mut self, now: Timestamp, network: &mut Network, cluster: &mut Cluster) {
         let (journal, metrics) = (std::mem::take(&mut self.journal), self.metrics);
         self.look(&Event::Started {
             journal: &journal,
@@ -134,6 +181,10 @@ impl Shell {
             ..cluster.storage.open(self.has_weights.then(storage::weights))
         };
         self.input(now, &Input::Started(disk), network, cluster);
+        let lag_ms = cluster.clock_lag;
+        if lag_ms != 0 {
+            self.input(now, &Input::ClockMoved { lag_ms }, network, cluster);
+        }
     }
 
     /// Passes an input to the core and carries out its effects, unless the process crashes in between.
@@ -177,6 +228,10 @@ impl Shell {
         if self.is_down() {
             return;
         }
+        if self.survey.is_some() {
+            return self.hold_survey(now, input, network, cluster);
+        }
+
         self.look(&Event::Input(input));
         let before = self.core.next_deadline();
         let mut effects = Vec::new();
@@ -196,6 +251,9 @@ impl Shell {
             before: self.mutation.map_or(before, |mutation| mutation.delay(before)),
             after: self.core.next_deadline(),
         }));
+        self.check_timing(input, &effects, cluster);
+        self.seen.mark(self.core.marks());
+
         for effect in effects {
             if self.fuse == Some(0) {
                 self.fuse = None;
@@ -208,6 +266,17 @@ impl Shell {
             self.carry_out(effect, network, cluster);
         }
         self.settled(cluster);
+    }
+
+    fn check_timing(&mut self, input: &Input, effects: &[Effect], cluster: &Cluster) {
+        let today = Timestamp(cluster.now.saturating_add_signed(cluster.clock_lag));
+        let of_streams = self.timing.check_streams(Timestamp(cluster.now), input, effects);
+        let of_deadline = effects
+            .iter()
+            .try_for_each(|effect| self.timing.check_deadline(today, effect));
+        if let Err(violation) = of_streams.and(of_deadline) {
+            self.fail(violation.invariant, violation.what);
+        }
     }
 
     pub(crate) fn break_device(&mut self, device: &DeviceId, cluster: &mut Cluster) {
@@ -252,7 +321,9 @@ impl Shell {
     }
 
     pub(crate) fn status(&self) -> Status {
-        self.core.status()
+        self.survey
+            .as_ref()
+            .map_or_else(|| self.core.status(), Survey::status)
     }
 
     fn look(&mut self, event: &Event<'_>) {

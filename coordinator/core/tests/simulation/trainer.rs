@@ -14,6 +14,7 @@ use crate::history::Setting;
 use crate::machine::{Machine, members};
 use crate::shell::BATCH_PER_RANK;
 use crate::storage::Storage;
+use crate::timing::STEP_TIME;
 
 /// The last step is checkpointed as well.
 const CHECKPOINT_EVERY: u64 = 3;
@@ -43,6 +44,8 @@ pub(crate) struct Cluster {
     /// The length in the recipe.
     total: u64,
     is_large: bool,
+    /// Whether steps report the time that has passed.
+    is_timed: bool,
     /// Describes a state in memory that a generation took for its own, although it had other rates.
     pub(crate) other_schedule: Option<String>,
     /// Devices that cannot read their data.
@@ -56,6 +59,8 @@ pub(crate) struct Cluster {
     pub(crate) arithmetic: Arithmetic,
     /// The time in milliseconds.
     pub(crate) now: u64,
+    /// What the time of day is ahead of it.
+    pub(crate) clock_lag: i64,
     /// Steps that all devices of a generation have done. A step that was undone and done again counts twice.
     pub(crate) n_done: u64,
     /// Trainers that have begun a generation since the invariants last looked.
@@ -75,6 +80,7 @@ pub(crate) struct Process {
     /// Whether it has reported in its generation that it cannot read its data.
     lacks_data: bool,
     retry_at: u64,
+    stepped_at: u64,
     /// Time of its steps since the last checkpoint.
     unsaved: Duration,
     stage: Stage,
@@ -100,6 +106,7 @@ impl Cluster {
         let mut cluster = Self {
             total: setting.total,
             is_large: setting.is_large,
+            is_timed: setting.time.is_some(),
             now: 1_000,
             ..Self::default()
         };
@@ -162,6 +169,7 @@ impl Process {
             spoilers: Spoilers::new(),
             lacks_data: false,
             retry_at: 0,
+            stepped_at: 0,
             unsaved: Duration::ZERO,
             stage: Stage::Preparing,
         }
@@ -332,6 +340,7 @@ impl Process {
         }
         shared.spoilers.extend(self.spoilers.iter().cloned());
         self.state = Some(step.0);
+        self.stepped_at = cluster.now;
         shared.at.insert(self.device.clone(), step.0);
         self.stage = Stage::Stepping { group };
         vec![DeviceEvent::Ready { step }]
@@ -424,13 +433,19 @@ impl Process {
         cluster.n_done += u64::from(is_last);
         self.state = Some(at + 1);
         let needs_fallback = outcome.check.is_some() && cluster.arithmetic.verify_every > 1;
-        let report = StepReport {
+        let mut report = StepReport {
             check: outcome.check,
             ..cluster.timed_report(&group, &self.device, at + 1)
         };
+        if cluster.is_timed {
+            let elapsed = cluster.now - std::mem::replace(&mut self.stepped_at, cluster.now);
+            report.duration = Duration::from_millis(elapsed);
+            report.data_wait = Duration::from_millis(elapsed.saturating_sub(2 * STEP_TIME));
+        }
         self.unsaved += report.duration;
 
-        let ends_epoch = (at + 1).is_multiple_of(CHECKPOINT_EVERY) && !cluster.is_large;
+        let n_epochs = if cluster.is_timed { 10 } else { 1 };
+        let ends_epoch = (at + 1).is_multiple_of(n_epochs * CHECKPOINT_EVERY) && !cluster.is_large;
         let is_due_by_time = group.is_left_alone && self.unsaved + report.duration >= ALONE_INTERVAL;
         let mut event = vec![DeviceEvent::Stepped(report)];
         if ends_epoch || needs_fallback || is_due_by_time {

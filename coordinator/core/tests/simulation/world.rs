@@ -1,6 +1,7 @@
 //! The simulated world: coordinator, machines, network, disk and clock.
 
 mod operations;
+mod time;
 
 use std::collections::BTreeSet;
 
@@ -20,6 +21,7 @@ use crate::network::{Network, Packet};
 use crate::seen::Seen;
 use crate::shell::{Disk, Shell};
 use crate::storage::{checkpoint, failure};
+use crate::timing::STEP_TIME;
 use crate::trainer::Cluster;
 
 #[derive(Debug)]
@@ -35,6 +37,8 @@ pub(crate) struct World {
     powered_off: BTreeSet<usize>,
     /// Whether steps take time, without which a run with a deadline would never end.
     is_timed: bool,
+    /// Milliseconds of a round in which something happens, if steps take time.
+    round_time: u64,
     next_stream: u64,
     next_ticket: u64,
 }
@@ -52,7 +56,8 @@ impl World {
             setting: setting.clone(),
             mutation,
             powered_off: BTreeSet::new(),
-            is_timed: false,
+            is_timed: setting.time.is_some(),
+            round_time: if setting.time.is_some() { STEP_TIME } else { 100 },
             next_stream: 0,
             next_ticket: 0,
         };
@@ -154,6 +159,13 @@ impl World {
             Action::ResumeFrom(step) => self.resume_from(Step(step)),
             Action::Elastic => self.ask(OperatorCommand::Elastic),
             Action::Deadline(seconds) => self.set_deadline(seconds),
+            Action::RemoveDeadline => self.ask(OperatorCommand::RemoveDeadline),
+            Action::Stall(seconds) => self.stall(seconds),
+            Action::MoveClock(seconds) => self.move_clock(seconds),
+            Action::TogglePace => self.round_time = 3 * STEP_TIME - self.round_time,
+            Action::Requeue(seconds) => self.requeue(seconds),
+            Action::Extend => self.extend(),
+            Action::CutPower(index) => self.cut_power(pick(index)),
             Action::ToggleSpeed(index) => toggle(&mut self.cluster.slow, device_of(&self.machines, index)),
             Action::ShrinkMemory(index) => drop(self.cluster.small.insert(device_of(&self.machines, index))),
             Action::Begin => self.ask(OperatorCommand::Begin),
@@ -282,7 +294,7 @@ impl World {
         idle &= self.network.is_empty();
         self.deliver_all();
         if idle || self.is_timed {
-            self.cluster.now += if idle { 500 } else { 100 };
+            self.cluster.now += if idle { 500 } else { self.round_time };
             for machine in 0..self.machines.len() {
                 self.say(machine, vec![FromMachine::Heartbeat]);
             }

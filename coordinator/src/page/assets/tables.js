@@ -46,7 +46,14 @@ export function showNumbers(status) {
   if (at?.replaced > 0) tile("Replaced files", whole(at.replaced), "could not be decoded");
 }
 
-const LOSSES = { missing: "missing devices", imbalance: "imbalance", recovery: "recovery", repeated: "repeated steps" };
+const LOSSES = {
+  missing: "missing devices",
+  imbalance: "imbalance",
+  recovery: "recovery",
+  repeated: "repeated steps",
+  data_stalls: "stalls of the data",
+  other_stalls: "other stalls",
+};
 /** Smallest loss of goodput that is listed. */
 const LEAST_LOSS = 0.0005;
 

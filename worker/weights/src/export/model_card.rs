@@ -179,6 +179,13 @@ fn training_rows(manifest: &Manifest) -> String {
         Length::Steps(steps) => row("step", &format!("{step} of {steps} steps")),
     }
 
+    if timed.is_some() {
+        row(
+            "length",
+            "fitted to a deadline; the length in the recipe below only shapes the schedule",
+        );
+    }
+
     let batch = recipe.global_batch();
     let n_trained = manifest.n_samples.saturating_sub(recipe.training.kept_out);
     if let Some(per_epoch @ 1..) = n_trained.checked_div(batch) {

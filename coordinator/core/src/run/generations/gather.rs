@@ -237,12 +237,13 @@ impl Core {
         self.record_arithmetic(&placement);
         self.refuse_other_arithmetic();
 
-        let last_step = self.retime(&placement, start);
+        let stretch = self.retime(&placement, start);
         self.persist(JournalRecord::Generation {
             generation,
             placement,
             start_from: start_from.clone(),
-            last_step,
+            last_step: stretch.map(|stretch| stretch.last),
+            reopens: stretch.is_some_and(|stretch| stretch.reopens),
         });
 
         self.rewind(start);

@@ -11,6 +11,7 @@ use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::protocol::status::{PauseCause, PhaseName};
 use m2t_common::{DeviceId, MachineName, Step, Timestamp};
 
+use crate::pacing::Change;
 use crate::run::machines::machine::{DataOutage, Machine, MachineState};
 use crate::run::machines::members::Members;
 use crate::{Core, JoinRefusal, JournalRecord, Notice, RunFailure};
@@ -268,10 +269,14 @@ impl Core {
 
         match (before, outage(&self.members)) {
             (None, Some(DataOutage { reason, .. })) => self.notify(Notice::DataAway { machine, reason }),
-            (Some(before), None) => self.notify(Notice::DataBack {
-                machine,
-                after: now.since(before.since),
-            }),
+            (Some(before), None) => {
+                let after = now.since(before.since);
+                self.pacing.note(Change::DataBack {
+                    step: self.progress.committed,
+                    after,
+                });
+                self.notify(Notice::DataBack { machine, after });
+            }
             _ => {}
         }
     }

@@ -52,7 +52,7 @@ impl Core {
         };
         self.change_roster(RosterChange::Lost(LostMachine {
             name: name.clone(),
-            at: self.out.wall_time(since),
+            at: self.out.time_of_day(since),
             cause,
             n_devices,
             has_left,

@@ -19,6 +19,7 @@
 //! | `finish` | all devices do the last step, with its checkpoint |
 //! | `wait SECONDS M ..` | time passes second by second; these machines send heartbeats |
 //! | `crash` | the coordinator is killed and restarts |
+//! | `stray STEP` | the same, and it finds another run's checkpoint of STEP |
 //! | `leave M` | the daemon of M is asked to stop |
 //! | `pause`, `resume`, `drain M`, `readmit M` | an operator sends a command |
 
@@ -26,6 +27,7 @@ use std::collections::BTreeMap;
 
 use super::super::*;
 use crate::RequestId;
+use m2t_common::protocol::manifest::Origin;
 use m2t_common::protocol::operator_command::{CommandReply, OperatorCommand};
 use m2t_common::{DeviceId, MachineName};
 
@@ -59,7 +61,8 @@ impl Script {
             }
             ["leave", machine] => self.say(machine, FromMachine::Leaving),
             ["wait", seconds, ref machines @ ..] => self.wait(seconds.parse().unwrap(), machines),
-            ["crash"] => self.crash(),
+            ["crash"] => self.crash(None),
+            ["stray", step] => self.crash(step.parse().ok()),
             ["pause"] => self.order(OperatorCommand::Pause),
             ["resume"] => self.order(OperatorCommand::Resume),
             ["drain", machine] => self.order(OperatorCommand::Drain(machine.parse().unwrap())),
@@ -180,10 +183,22 @@ impl Script {
         }
     }
 
-    fn crash(&mut self) {
+    fn crash(&mut self, stray: Option<u64>) {
         let old = self.story.take().unwrap();
         let checkpoints = old.core.journal.checkpoints.values();
-        let found = checkpoints.map(|report| found(report.step.0)).collect();
+        let stray = stray.map(|step| FoundCheckpoint {
+            origin: Some(Origin {
+                run: "another".into(),
+                generation: Generation(1),
+                data: "other".into(),
+                last_step: None,
+            }),
+            ..found(step)
+        });
+        let found = checkpoints
+            .map(|report| found(report.step.0))
+            .chain(stray)
+            .collect();
         let disk = DiskState {
             evaluations: vec![],
             measures: Default::default(),

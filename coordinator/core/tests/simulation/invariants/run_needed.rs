@@ -13,6 +13,10 @@ pub(super) fn check(seen: &Observed, event: &Event<'_>) -> Result<(), String> {
     else {
         return Ok(());
     };
+    if matches!(failure, m2t_coordinator_core::RunFailure::TooLittleTime { .. }) {
+        return Ok(());
+    }
+
     let healthy = seen.healthy_devices();
     holds(healthy.len() < seen.min_devices, || {
         format!("{failure}, but {healthy:?} could train")

@@ -39,7 +39,13 @@ pub(super) fn check(seen: &Observed, event: &Event<'_>) -> Result<(), String> {
 
 fn explains_all_steps(seen: &Observed, account: &RunLedger) -> Result<(), String> {
     let audited = seen.schedules.planned.stretched(&account.stretches);
-    for span in &account.ledger.spans {
+    // An extension has a schedule of its own.
+    for span in account
+        .ledger
+        .spans
+        .iter()
+        .filter(|span| Some(&span.from) >= account.extended.last())
+    {
         let trained = seen.schedules.of(span.generation);
         let mut steps = (span.from.0..=span.upto.0).map(Step);
         if let Some(step) = steps.find(|step| trained.at(*step) != audited.at(*step)) {
