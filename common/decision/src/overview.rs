@@ -77,10 +77,15 @@ impl Overview {
 
     /// Returns the rows for a terminal, with fewer details.
     pub fn essentials(self, recipe: &Recipe) -> Vec<Row> {
+        let interval = checkpoint_interval(recipe);
         let mut rows = Vec::new();
         for (name, text) in self.rows {
             match name {
                 "optimizer" => rows.push((name, optimizer(recipe))),
+                "length" if let Some(interval) = &interval => {
+                    rows.push((name, format!("{text}; saved {interval}")))
+                }
+                "saves" if interval.is_some() => {}
                 "views" if colour_cure(recipe).is_empty() => {}
                 _ => rows.push((name, text)),
             }
@@ -124,10 +129,18 @@ pub fn checkpoints(recipe: &Recipe) -> String {
     if run.checkpoint_every > 0 {
         text += &format!(", every {}", counted(run.checkpoint_every, "step"));
     }
-    if !run.checkpoint_interval.is_zero() {
-        text += &format!(", and at least every {}", span(run.checkpoint_interval));
+    if let Some(interval) = checkpoint_interval(recipe) {
+        text += &format!(", and {interval}");
     }
     text
+}
+
+fn checkpoint_interval(recipe: &Recipe) -> Option<String> {
+    let interval = Some(recipe.run.checkpoint_interval).filter(|interval| !interval.is_zero())?;
+    Some(format!(
+        "at least every {}",
+        span(interval).trim_end_matches(" 0 s")
+    ))
 }
 
 /// AdamW's rates need more decimals than SGD's.
