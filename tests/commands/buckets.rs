@@ -176,7 +176,10 @@ fn a_machine_with_a_spool_is_refused_for_replaced_objects_even_after_the_journal
     let mut bytes = bench.s3.get(shard);
     bytes[700] ^= 1;
     bench.s3.put(shard, &bytes);
-    for _ in ["with the journal", "without it"] {
+    for has_journal in [true, false] {
+        if !has_journal {
+            std::fs::remove_file(bench.fixture.path("out/state/journal.redb")).unwrap();
+        }
         let (mut coordinator, mut worker) = start();
         coordinator.expect_exit(2);
         worker.expect_exit(2);
@@ -185,7 +188,6 @@ fn a_machine_with_a_spool_is_refused_for_replaced_objects_even_after_the_journal
             said.contains("objects in s3://tests/set/train were replaced"),
             "{said}"
         );
-        std::fs::remove_file(bench.fixture.path("out/state/journal.redb")).unwrap();
     }
 }
 

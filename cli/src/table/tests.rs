@@ -325,7 +325,8 @@ fn a_timed_run_shows_when_it_ends() {
         ..status()
     });
 
-    let [end, deadline] = [end, deadline].map(|at| m2t_system::time_of_day(at, now));
+    let end = m2t_system::time_of_day(end, now);
+    let deadline = m2t_system::date_and_time(deadline);
     assert!(
         text.contains(&format!("ends          at {end}; the deadline is {deadline}\n")),
         "{text}"

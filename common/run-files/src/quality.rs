@@ -178,7 +178,7 @@ fn cut_short(folder: &Path, recipe: Option<&Recipe>) -> Option<String> {
     let rest = m2t_common::counted(schedule.total_steps.saturating_sub(at.0), "step");
     Some(format!(
         "the deadline cut the run short at step {at}, so {percent:.0} % of its schedule took only {rest}; \
-         to train on, repeat the command with --extend and --time"
+         m2t train or m2t-coordinator with --extend and --time trains it on"
     ))
 }
 

@@ -62,10 +62,13 @@ fn a_corrected_recipe_is_refused_only_after_a_step() {
 
 #[test]
 fn an_extended_run_is_no_longer_announced_as_finished() {
-    let output = begun(&[JournalRecord::Finished {
-        step: Step(125_100),
-        state_digest: "d".to_owned(),
-    }]);
+    let output = begun(&[
+        JournalRecord::Committed { upto: Step(125_100) },
+        JournalRecord::Finished {
+            step: Step(125_100),
+            state_digest: "d".to_owned(),
+        },
+    ]);
     write_checkpoint(output.path(), Step(125_100));
     let announced = output.path().join("coordinator.json");
     let finished = open(&args(output.path(), &[])).unwrap();

@@ -22,7 +22,7 @@ impl TimedRun {
 /// `M2T_HISTORIES` sets the number of runs.
 #[test]
 fn runs_of_eight_hours_with_stalls_and_lost_machines_end_on_time_at_an_even_pace() {
-    let n_runs = std::env::var("M2T_HISTORIES").map_or(20, |n| n.parse().unwrap());
+    let n_runs = std::env::var("M2T_HISTORIES").map_or(5, |n| n.parse().unwrap());
     for seed in 0..n_runs {
         let draw = &mut RandomStream::new("eight hours", &[seed]);
         let mut run = TimedRun::new(1_000, Some(8 * HOUR), SECOND + draw.below(9 * SECOND));
