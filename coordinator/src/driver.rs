@@ -140,7 +140,7 @@ impl Driver {
                 .into_iter()
                 .map(DriverCommand::from);
             for command in hellos.chain(surveying.deferred) {
-                self.handle_command(command)?;
+                self.handle_command(command);
             }
         }
         Ok(())
@@ -181,6 +181,7 @@ impl Driver {
             let awake = Instant::now();
             tokio::select! {
                 biased;
+                opened = self.stage.opened() => self.begin_run(opened?)?,
                 n = queue.recv_many(&mut batch, BATCH) => anyhow::ensure!(n > 0, "the gRPC service ended"),
                 () = tokio::time::sleep(wait) => {}
             }
@@ -188,13 +189,13 @@ impl Driver {
             self.follow_time_of_day();
 
             for command in batch.drain(..).chain([Input::Tick.into()]) {
-                if let Some(outcome) = self.handle_command(command)? {
+                if let Some(outcome) = self.handle_command(command) {
                     return Ok(outcome);
                 }
             }
 
             if let Stage::Survey(surveying) = &mut self.stage {
-                if let Some(outcome) = surveying.advance(&self.links.handle)? {
+                if let Some(outcome) = surveying.advance()? {
                     return Ok(outcome);
                 }
                 self.handle_input(Input::Tick);
@@ -263,7 +264,7 @@ impl Driver {
     }
 
     /// Handles a command. Returns the run's outcome once nothing is left to do.
-    fn handle_command(&mut self, command: DriverCommand) -> anyhow::Result<Option<RunOutcome>> {
+    fn handle_command(&mut self, command: DriverCommand) -> Option<RunOutcome> {
         match command {
             DriverCommand::Control(..) | DriverCommand::Input(Input::Stop | Input::Interrupt)
                 if let Stage::Survey(surveying) = &mut self.stage
@@ -315,10 +316,9 @@ impl Driver {
                     look(&run.core);
                 }
             }
-            DriverCommand::Opened(opened) => self.begin_run(*opened?)?,
-            DriverCommand::Written(outcome) => return Ok(Some(outcome)),
+            DriverCommand::Written(outcome) => return Some(outcome),
         }
-        Ok(None)
+        None
     }
 
     fn handle_input(&mut self, input: Input) {

@@ -21,8 +21,6 @@ pub(crate) enum DriverCommand {
     Status(oneshot::Sender<Status>),
     /// Somebody wants to know something of the core.
     Ask(Box<dyn FnOnce(&Core) + Send>),
-    /// The run of a survey is open, or cannot be.
-    Opened(anyhow::Result<Box<crate::OpenedRun>>),
     /// The run is over, and everything is written.
     Written(RunOutcome),
 }

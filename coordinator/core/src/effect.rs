@@ -12,7 +12,7 @@ use m2t_common::{Generation, Step, Timestamp};
 use crate::JournalRecord;
 use crate::input::{RequestId, StreamId};
 use crate::notice::Notice;
-use crate::run::generations::regroup_timing::RegroupTiming;
+use crate::regroup_timing::RegroupTiming;
 
 /// An action for the shell. Effects must be carried out in the order given.
 #[derive(Clone, Debug, PartialEq)]

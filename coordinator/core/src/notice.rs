@@ -13,7 +13,7 @@ use m2t_common::records::journal::{Ruling, RulingKind};
 use m2t_common::{DeviceId, Generation, MachineName, Step, counted, some_of, span};
 
 use crate::reason::{DrainReason, EndCause, FailedLink, JoinRefusal, LossCause, RunFailure, list, start_of};
-use crate::run::generations::regroup_timing::RegroupTiming;
+use crate::regroup_timing::RegroupTiming;
 
 mod severity;
 

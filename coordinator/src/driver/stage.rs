@@ -8,12 +8,13 @@ use m2t_common::protocol::status::{PhaseName, Status};
 use m2t_common::records::coordinator_file::CoordinatorFile;
 use m2t_common::{Timestamp, UsageError};
 use m2t_coordinator_core::{Effect, Input, Survey};
+use tokio::task::JoinHandle;
 
 use super::deciding::{DecidedRun, survey_of};
 use super::running::{Running, changes_ledger};
 use crate::disk_writer::DiskTask;
-use crate::driver_handle::{DriverCommand, DriverHandle};
-use crate::{UndecidedRun, output};
+use crate::driver_handle::DriverCommand;
+use crate::{OpenedRun, UndecidedRun, output};
 
 pub(super) enum Stage {
     Survey(Box<Surveying>),
@@ -25,6 +26,7 @@ pub(super) struct Surveying {
     pub(super) folder: PathBuf,
     undecided: Option<UndecidedRun>,
     decided: Option<DecidedRun>,
+    opening: Option<JoinHandle<anyhow::Result<OpenedRun>>>,
     /// Commands and signals that wait for the run that is being opened.
     pub(super) deferred: Vec<DriverCommand>,
     pub(super) outcome: Option<RunOutcome>,
@@ -43,6 +45,16 @@ impl Stage {
             }
         }
         effects
+    }
+
+    /// Waits until the run of a complete survey is open. In any other stage, it waits for ever.
+    pub(super) async fn opened(&mut self) -> anyhow::Result<OpenedRun> {
+        if let Self::Survey(surveying) = self
+            && let Some(opening) = &mut surveying.opening
+        {
+            return opening.await?;
+        }
+        std::future::pending().await
     }
 
     pub(super) fn next_deadline(&self) -> Option<Timestamp> {
@@ -92,17 +104,18 @@ impl Surveying {
             folder: run.site.folder.path.clone(),
             undecided: Some(run),
             decided: None,
+            opening: None,
             deferred: Vec::new(),
             outcome: None,
         }
     }
 
     pub(super) fn is_opening(&self) -> bool {
-        self.undecided.is_none() && self.decided.is_none()
+        self.opening.is_some()
     }
 
     /// Decides the recipe, or begins to open the run, once the survey is that far. Returns its outcome if it was stopped.
-    pub(super) fn advance(&mut self, driver: &DriverHandle) -> Result<Option<RunOutcome>, UsageError> {
+    pub(super) fn advance(&mut self) -> Result<Option<RunOutcome>, UsageError> {
         if let Some(outcome) = self.outcome {
             return self.end(outcome).map(Some);
         }
@@ -117,12 +130,7 @@ impl Surveying {
         if let Some(trial) = self.survey.trial().cloned()
             && let Some(decided) = self.decided.take()
         {
-            let driver = driver.clone();
-            let opening = tokio::task::spawn_blocking(move || decided.open(&trial).map(Box::new));
-            tokio::spawn(async move {
-                let opened = opening.await.unwrap_or_else(|error| Err(error.into()));
-                driver.send(DriverCommand::Opened(opened)).await
-            });
+            self.opening = Some(tokio::task::spawn_blocking(move || decided.open(&trial)));
         }
         Ok(None)
     }

@@ -1,3 +1,5 @@
+//! Admission and loss, without a survey or a run.
+
 use super::*;
 use crate::tests::hello;
 

@@ -13,7 +13,7 @@ use m2t_common::protocol::status::PhaseName;
 use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName, Recipe, Step};
 
 use crate::pacing::Pacing;
-use crate::run::generations::group::LiveGroup;
+use crate::run::group::LiveGroup;
 use crate::run::phase::Phase;
 use crate::{Core, DiskState, EndCause, JournalRecord, Notice};
 

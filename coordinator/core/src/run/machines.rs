@@ -6,7 +6,6 @@ pub(crate) mod connect_failures;
 pub(crate) mod dataset;
 pub(crate) mod handshake;
 pub(crate) mod links;
-pub(crate) mod machine;
 pub(crate) mod majority;
 pub(crate) mod members;
 pub(crate) mod membership;

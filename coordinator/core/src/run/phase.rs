@@ -8,8 +8,8 @@ use m2t_common::protocol::status::PhaseName;
 use m2t_common::{DeviceId, Generation, MachineName, Step, Timestamp};
 
 use crate::reason::{DrainReason, EndCause, RunFailure};
-use crate::run::generations::group::{LiveGroup, MemberStage};
-use crate::run::generations::survivors::SurvivorSteps;
+use crate::run::group::{LiveGroup, MemberStage};
+use crate::run::survivors::SurvivorSteps;
 
 #[derive(Debug)]
 pub(crate) enum Phase {

@@ -12,8 +12,8 @@ use m2t_common::{DeviceId, counted};
 use crate::Core;
 use crate::reason::{list, start_of};
 use crate::run::commits::evaluations::EvaluationProgress;
-use crate::run::generations::group::{LiveGroup, Member, MemberStage};
-use crate::run::machines::machine::{Machine, MachineState};
+use crate::run::group::{LiveGroup, Member, MemberStage};
+use crate::run::machine::{Machine, MachineState};
 use crate::run::phase::{GroupPhase, Phase};
 
 const N_SHOWN_MISMATCHES: usize = 100;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use m2t_common::Timestamp;
 
-use crate::run::generations::group::MemberStage;
+use crate::run::group::MemberStage;
 use crate::run::machines::links::{PROBE_TIME, ProbeReason};
 use crate::run::phase::{GroupPhase, Phase, Survivors};
 use crate::{Core, EndCause};

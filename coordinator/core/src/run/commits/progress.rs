@@ -7,7 +7,7 @@ use m2t_common::recipe::TrainingPlan;
 use m2t_common::{Generation, Step, Timestamp};
 
 use crate::effect::CommittedStep;
-use crate::run::generations::regroup_timing::RegroupTiming;
+use crate::regroup_timing::RegroupTiming;
 
 /// Steps between two announcements of what is recorded. Daemons keep four times as many reports anyway.
 const ANNOUNCED_EVERY: u64 = 1_024;

@@ -8,7 +8,7 @@ use m2t_common::protocol::machine::{RunOutcome, StopRequest, ToMachine};
 use m2t_common::records::journal::RosterChange;
 use m2t_common::{DeviceId, MachineName, Step, Timestamp};
 
-use crate::run::generations::group::MemberStage;
+use crate::run::group::MemberStage;
 use crate::run::phase::{GroupPhase, Phase};
 use crate::{Core, DrainReason, Effect, EndCause, JournalRecord, Notice, RunFailure};
 

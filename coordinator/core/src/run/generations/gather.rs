@@ -5,8 +5,8 @@ use m2t_common::protocol::placement::Planner;
 use m2t_common::{DeviceId, Generation, Placement, Step};
 
 use crate::reason::list;
-use crate::run::generations::group::LiveGroup;
-use crate::run::machines::machine::{Machine, MachineState};
+use crate::run::group::LiveGroup;
+use crate::run::machine::{Machine, MachineState};
 use crate::run::phase::Phase;
 use crate::{Core, JournalRecord, Notice};
 

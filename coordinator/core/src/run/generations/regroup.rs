@@ -22,14 +22,14 @@ use m2t_common::protocol::status::PhaseName;
 use m2t_common::recipe::TeacherStatistics;
 use m2t_common::{Backoff, DeviceId, Generation, MachineName, Step, Timestamp};
 
-use crate::run::generations::group::{LiveGroup, MemberStage};
-use crate::run::generations::regroup_timing::RegroupTimer;
-use crate::run::generations::survivors::SurvivorSteps;
+use crate::regroup_timing::RegroupTimer;
+use crate::run::group::{LiveGroup, MemberStage};
+use crate::run::machine::Machine;
 use crate::run::machines::connect_failures::ConnectFailures;
 use crate::run::machines::links::ProbeReason;
-use crate::run::machines::machine::Machine;
 use crate::run::machines::unequal_gpus::UnequalGpus;
 use crate::run::phase::{GroupPhase, Phase, Survivors};
+use crate::run::survivors::SurvivorSteps;
 use crate::{Core, DrainReason, EndCause, JournalRecord, Notice};
 
 /// Pauses before another generation is tried.

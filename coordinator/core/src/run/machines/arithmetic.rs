@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use m2t_common::recipe::{MixedArithmetic, Reduction};
 use m2t_common::{Placement, Step};
 
-use crate::run::machines::machine::Machine;
+use crate::run::machine::Machine;
 use crate::{Core, JoinRefusal, JournalRecord, Notice};
 
 /// The release of torch with which all runs began whose journal names no build.

@@ -12,7 +12,7 @@ use m2t_common::protocol::status::{PauseCause, PhaseName};
 use m2t_common::{DeviceId, MachineName, Step, Timestamp};
 
 use crate::pacing::Change;
-use crate::run::machines::machine::{DataOutage, Machine, MachineState};
+use crate::run::machine::{DataOutage, Machine, MachineState};
 use crate::run::machines::members::Members;
 use crate::{Core, JoinRefusal, JournalRecord, Notice, RunFailure};
 

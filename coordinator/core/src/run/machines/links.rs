@@ -19,7 +19,7 @@ use m2t_common::protocol::machine::{Peer, Probe, ToMachine, UnreachablePeer};
 use m2t_common::{Backoff, MachineName, Timestamp};
 
 use crate::reason::{FailedLink, LinkCause};
-use crate::run::machines::machine::Machine;
+use crate::run::machine::Machine;
 use crate::{Core, Effect, Notice};
 
 /// Machines that each machine probes. Probing all would take too long in a large run.

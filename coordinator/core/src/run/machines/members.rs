@@ -6,7 +6,7 @@ use std::time::Duration;
 use m2t_common::protocol::machine::Hello;
 use m2t_common::{DeviceId, Generation, MachineName, Timestamp};
 
-use crate::run::machines::machine::{DataOutage, IdleTrainer, Machine, MachineState, devices_of};
+use crate::run::machine::{DataOutage, IdleTrainer, Machine, MachineState, devices_of};
 use crate::tally::Tally;
 
 #[derive(Debug, Default)]

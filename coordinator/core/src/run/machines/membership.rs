@@ -11,7 +11,7 @@ use m2t_common::{DeviceId, MachineName};
 
 use crate::connections::Contact;
 use crate::input::StreamId;
-use crate::run::machines::machine::MachineState;
+use crate::run::machine::MachineState;
 use crate::run::machines::roster::Absence;
 use crate::{Core, DrainReason, Effect, EndCause, JoinRefusal, LossCause, Notice, RunFailure};
 

@@ -6,7 +6,7 @@
 
 use m2t_common::{DeviceId, Generation, MachineName};
 
-use crate::run::machines::machine::{IdleTrainer, Machine};
+use crate::run::machine::{IdleTrainer, Machine};
 use crate::{Core, EndCause, JournalRecord, Notice, RunFailure};
 
 impl Core {

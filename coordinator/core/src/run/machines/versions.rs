@@ -8,7 +8,7 @@
 use m2t_common::protocol::machine::{DatasetInfo, ObjectVersions};
 use m2t_common::{Generation, MachineName};
 
-use crate::run::machines::machine::MachineState;
+use crate::run::machine::MachineState;
 use crate::{Core, JournalRecord};
 
 impl Core {

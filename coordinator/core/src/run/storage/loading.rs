@@ -17,7 +17,7 @@ use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::{DeviceId, Generation};
 
 use crate::Core;
-use crate::run::generations::group::LiveGroup;
+use crate::run::group::LiveGroup;
 
 /// Devices that were to start from a checkpoint, and have not become ready.
 #[derive(Debug, Default)]

@@ -11,8 +11,8 @@ use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::{Generation, MachineName, Step};
 
 use crate::Core;
-use crate::run::generations::group::LiveGroup;
-use crate::run::machines::machine::Machine;
+use crate::run::group::LiveGroup;
+use crate::run::machine::Machine;
 
 impl Core {
     /// Whether the run can use a checkpoint of `step` that `generation` wrote. A delivery may be long delayed, so its

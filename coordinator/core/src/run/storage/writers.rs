@@ -15,7 +15,7 @@ use std::time::Duration;
 use m2t_common::protocol::machine::StopRequest;
 use m2t_common::{DeviceId, Generation, MachineName, Placement};
 
-use crate::run::generations::group::MemberStage;
+use crate::run::group::MemberStage;
 use crate::run::phase::{GroupPhase, Phase};
 use crate::{Core, EndCause, JournalRecord};
 

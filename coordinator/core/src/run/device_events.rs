@@ -7,8 +7,8 @@ use m2t_common::recipe::OnNotFinite;
 use m2t_common::{DeviceId, Generation, Step};
 
 use crate::run::commits::evaluations::EvaluationProgress;
-use crate::run::generations::group::{LiveGroup, MemberStage};
-use crate::run::machines::machine::IdleTrainer;
+use crate::run::group::{LiveGroup, MemberStage};
+use crate::run::machine::IdleTrainer;
 use crate::{Core, DrainReason, EndCause, JournalRecord, Notice};
 
 impl Core {

@@ -10,7 +10,7 @@ use m2t_common::recipe::schedule::Stretch;
 use m2t_common::records::journal::JournalState;
 use m2t_common::{DeviceId, Generation, MachineName, Placement, Step};
 
-use crate::run::machines::machine::devices_of;
+use crate::run::machine::devices_of;
 use crate::tally::Tally;
 
 #[derive(Debug)]
