@@ -83,7 +83,7 @@ impl Overview {
             match name {
                 "optimizer" => rows.push((name, optimizer(recipe))),
                 "length" if let Some(interval) = &interval => {
-                    rows.push((name, format!("{text}; saved {interval}")))
+                    rows.push((name, format!("{text}; saved {interval}")));
                 }
                 "saves" if interval.is_some() => {}
                 "views" if colour_cure(recipe).is_empty() => {}
