@@ -9,8 +9,8 @@ use m2t_common::protocol::verification::MismatchReport;
 use m2t_common::recipe::schedule::Stretch;
 use m2t_common::records::coordinator_file::{COORDINATOR_FILE, CoordinatorFile};
 use m2t_common::records::journal::{JournalState, Ruling, RulingKind};
-use m2t_common::records::ledger::{LEDGER_FILE, LedgerSpan, RunLedger};
-use m2t_common::{Recipe, Step, refuse};
+use m2t_common::records::ledger::{Deadline, LEDGER_FILE, LedgerSpan, RunLedger};
+use m2t_common::{Recipe, Step, Timestamp, refuse};
 use m2t_coordinator_core::JournalRecord;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::journal::{JOURNAL, OUTDATED, read_whole};
@@ -98,6 +98,14 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     if !missing.is_empty() {
         missing.extend(ledger.initial_weights.map(JournalRecord::InitialWeights));
         missing.extend(ledger.versions.into_iter().map(JournalRecord::Versions));
+        if let option @ Some(_) = ledger.removed_option {
+            // Only its option still counts.
+            let deadline = Some(Deadline::new(Timestamp::default(), Timestamp::default(), option));
+            missing.extend([
+                JournalRecord::Deadline { deadline },
+                JournalRecord::DeadlineRemoved,
+            ]);
+        }
         if let deadline @ Some(_) = ledger.deadline {
             missing.push(JournalRecord::Deadline { deadline });
         }

@@ -19,6 +19,31 @@ fn start(options: &[&str]) -> Cluster {
     cluster
 }
 
+fn end_soon(cluster: &mut Cluster) {
+    // The time that the run needs depends on the load of this machine.
+    let mut seconds = 2;
+    while let Err(refusal) = cluster.order(&["deadline", "--time", &format!("{seconds}s")]) {
+        assert!(
+            refusal.contains("the deadline is too near") && seconds < 60,
+            "{refusal}"
+        );
+        seconds += 2;
+    }
+    cluster.expect_exit(0);
+}
+
+fn restart_without_journal(cluster: &mut Cluster) {
+    cluster.coordinator().kill();
+    std::fs::remove_file(
+        cluster
+            .output()
+            .join("state")
+            .join(m2t_run_files::journal::JOURNAL),
+    )
+    .unwrap();
+    cluster.start_coordinator();
+}
+
 fn total_steps(status: &Status) -> u64 {
     status
         .progress
@@ -36,29 +61,30 @@ fn a_timed_run_keeps_its_deadline_without_its_journal_and_takes_another() {
         "{first:?}"
     );
 
-    cluster.coordinator().kill();
-    std::fs::remove_file(
-        cluster
-            .output()
-            .join("state")
-            .join(m2t_run_files::journal::JOURNAL),
-    )
-    .unwrap();
-    cluster.start_coordinator();
+    restart_without_journal(&mut cluster);
     let again = cluster.wait_for("steps", |status| status.ends_at.is_some());
     assert_eq!(again.deadline, first.deadline);
     assert!(total_steps(&again) > N_STEPS, "{again:?}");
 
-    // The time that the run needs depends on the load of this machine.
-    let mut seconds = 2;
-    while let Err(refusal) = cluster.order(&["deadline", "--time", &format!("{seconds}s")]) {
-        assert!(
-            refusal.contains("the deadline is too near") && seconds < 60,
-            "{refusal}"
-        );
-        seconds += 2;
-    }
-    cluster.expect_exit(0);
+    cluster.wait_for("a fitted length", |status| {
+        (1..1_000_000).contains(&total_steps(status))
+    });
+    cluster.order(&["deadline", "--remove"]).unwrap();
+    let ledger = cluster.output().join("ledger.json");
+    cluster.wait_for("the ledger", |_| {
+        std::fs::read_to_string(&ledger)
+            .unwrap()
+            .contains("removed_option")
+    });
+    restart_without_journal(&mut cluster);
+    assert_eq!(
+        cluster
+            .wait_for("steps", |status| status.ends_at.is_some())
+            .deadline,
+        None
+    );
+
+    end_soon(&mut cluster);
 
     let last = cluster.metrics().pop().unwrap();
     assert!(last["statistics_momentum"].as_f64().unwrap() < 0.01, "{last}");
@@ -103,4 +129,21 @@ fn a_finished_run_is_extended_by_time_alone_and_the_deadline_can_be_removed() {
         "{rates:?}"
     );
     assert!(cluster.audit().starts_with("clean"));
+}
+
+#[test]
+fn a_repeated_extension_by_steps_and_time_is_refused_once_the_steps_are_done() {
+    let mut cluster = start(&[]);
+    cluster.expect_exit(0);
+
+    let steps = format!("--set=steps={}", N_STEPS + 1);
+    cluster.coordinator_options = ["--extend", &steps, "--time=2h"].map(String::from).into();
+    cluster.start_coordinator();
+    cluster.start_daemon("a", "cpu:4");
+    cluster.wait_for("a measured speed", |status| status.ends_at.is_some());
+    end_soon(&mut cluster);
+
+    let mut repeated = cluster.coordinator_process();
+    repeated.expect_exit(2);
+    assert!(repeated.output().contains("--extend needs more epochs"));
 }

@@ -228,6 +228,26 @@ impl Cluster {
 
     /// Starts the coordinator on free ports. A later start uses the same ports again.
     pub fn start_coordinator(&mut self) {
+        let coordinator = self.coordinator_process();
+        self.page = Some(coordinator.wait_for_line("the address of its page", |line| {
+            let (_, address) = line.split_once("page at ")?;
+            // Without the token of a viewer.
+            address.split('#').next().map(str::to_owned)
+        }));
+        self.address = Some(coordinator.wait_for_line("the address it listens on", |line| {
+            let (_, address) = line.split_once("listening on ")?;
+            address
+                .split_whitespace()
+                .next()?
+                .trim_end_matches(['.', ',', ';'])
+                .parse()
+                .ok()
+        }));
+        self.coordinator = Some(coordinator);
+    }
+
+    /// Starts a coordinator without waiting for it to listen.
+    pub fn coordinator_process(&self) -> Process {
         let ip = self
             .network
             .as_ref()
@@ -270,22 +290,7 @@ impl Cluster {
         if let Some(network) = &self.network {
             command = network.coordinator().wrap(&command);
         }
-        let coordinator = Process::start("coordinator", &mut command).logged_to(self.path("coordinator.log"));
-        self.page = Some(coordinator.wait_for_line("the address of its page", |line| {
-            let (_, address) = line.split_once("page at ")?;
-            // Without the token of a viewer.
-            address.split('#').next().map(str::to_owned)
-        }));
-        self.address = Some(coordinator.wait_for_line("the address it listens on", |line| {
-            let (_, address) = line.split_once("listening on ")?;
-            address
-                .split_whitespace()
-                .next()?
-                .trim_end_matches(['.', ',', ';'])
-                .parse()
-                .ok()
-        }));
-        self.coordinator = Some(coordinator);
+        Process::start("coordinator", &mut command).logged_to(self.path("coordinator.log"))
     }
 
     /// With `M2T_TEST_GPU`, which `cargo xtask test --gpu` sets, stand-in GPUs take the place of CPU devices.

@@ -80,7 +80,7 @@ pub enum CommandAccepted {
     #[display("the run will end within {}; m2t status shows its new length once the speed is measured", span(*within))]
     Deadline { within: Duration },
     #[display(
-        "the run has no deadline now; it keeps its length, or returns to that of its recipe if that is longer"
+        "the run has no deadline now; it keeps its length, or returns to that of its recipe if that is longer, and ends soon if it is past both"
     )]
     DeadlineRemoved,
 }

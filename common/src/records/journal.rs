@@ -118,6 +118,7 @@ impl JournalState {
             replaced: self.damaged.values().cloned().collect(),
             extended: self.extended.clone(),
             deadline: self.deadline.clone(),
+            removed_option: self.removed_option.clone(),
             stretches: self.stretches.clone(),
             instruction_set: self.instruction_set.clone(),
             libtorch: self.libtorch.clone(),

@@ -103,6 +103,9 @@ pub struct RunLedger {
     /// The time by which the run is to end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<Deadline>,
+    /// The option of a deadline that an operator has removed. Repeating it sets no new one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removed_option: Option<String>,
     /// How the schedule was fitted to deadlines, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stretches: Vec<Stretch>,

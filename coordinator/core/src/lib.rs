@@ -78,6 +78,6 @@ pub use rare::{Marks, Rare};
 pub use reason::{DrainReason, EndCause, FailedLink, JoinRefusal, LinkCause, LossCause, RunFailure};
 pub use regroup_timing::RegroupTiming;
 pub use run::Core;
-pub use run::resume::{ResumeError, check_extension, check_position, extend};
+pub use run::resume::{ResumeError, check_extension, check_position, check_repetition, extend};
 pub use settings::CoreSettings;
 pub use survey::{Findings, Quorum, Survey, SurveySettings};

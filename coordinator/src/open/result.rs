@@ -4,7 +4,7 @@ use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::records::journal::JournalState;
 use m2t_common::records::ownership::Ownership;
 use m2t_common::{Recipe, UsageError, refuse};
-use m2t_coordinator_core::{JournalRecord, ResumeError, extend};
+use m2t_coordinator_core::{JournalRecord, ResumeError, check_repetition, extend};
 use m2t_run_files::checkpoints::{Listing, VerifyDepth};
 
 use crate::Args;
@@ -39,6 +39,9 @@ pub(super) fn reopening(
     );
 
     if args.extend {
+        if let Some(budget) = args.deadline.budget() {
+            check_repetition(&journalled, recipe, &budget.deadline).map_err(UsageError::of)?;
+        }
         let extension = extend(records, recipe, args.deadline.budget().is_some()).map_err(UsageError::of)?;
         if !is_whole(&last) {
             refuse!("{lost}; restore it, or first repeat the command that trained the run, without --extend");

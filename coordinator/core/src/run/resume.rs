@@ -19,7 +19,7 @@ pub enum ResumeError {
         differences: Vec<(String, String, String)>,
     },
     #[error(
-        "the run is at step {done}, and the new schedule ends at step {total}; --extend needs more epochs or steps, or --time"
+        "the run is at step {done}, and the new schedule ends at step {total}; --extend needs more epochs or steps, or a new --time"
     )]
     NotLonger { done: Step, total: u64 },
     #[error("the time of --until has passed; give a later one")]
@@ -126,6 +126,36 @@ pub fn extend(
         is_timed,
         recipe: Box::new(recipe.clone()),
     }))
+}
+
+/// Refuses to repeat a command that has extended a run both by its length and by `deadline`, once the run has that length.
+/// A requeued job must not train on.
+pub fn check_repetition(
+    journal: &JournalState,
+    recipe: &Recipe,
+    deadline: &Deadline,
+) -> Result<(), ResumeError> {
+    let (Some(from), Some(done), Some(data)) =
+        (journal.extended.last(), journal.finished_at(), &journal.data)
+    else {
+        return Ok(());
+    };
+
+    let total = recipe
+        .plan(data.n_samples)
+        .map_or(0, |plan| plan.schedule.total_steps);
+    let has_recipe = journal
+        .recipe
+        .as_ref()
+        .is_some_and(|then| recipe.differences(then).is_empty());
+    let has_option = journal
+        .deadline
+        .as_ref()
+        .is_some_and(|then| then.option == deadline.option);
+    if has_recipe && has_option && from.0 < total && total <= done.0 {
+        return Err(ResumeError::NotLonger { done, total });
+    }
+    Ok(())
 }
 
 /// Refuses another recipe, unless nothing of the run would be lost.

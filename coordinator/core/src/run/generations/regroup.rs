@@ -225,7 +225,7 @@ impl Core {
             Some(longest) => timeout.max(longest * 2),
             None => self.settings.timeouts().quiesce(),
         };
-        if self.members.machines().any(|machine| machine.hello.has_gpus()) {
+        if self.view().cluster.has_gpus() {
             return of_step + self.settings.timeouts().gpu_abort();
         }
         of_step
