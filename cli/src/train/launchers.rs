@@ -96,6 +96,8 @@ pub(super) struct LaunchedTask {
     n_local: u32,
     /// Whether the launcher or a script gives each task GPUs of its own.
     has_own_gpus: bool,
+    /// Whether Slurm binds them to the task. Its device cgroups then hide the other tasks' GPUs, which NCCL must open to reach them.
+    has_bound_gpus: bool,
     options: &'static str,
 }
 
@@ -128,6 +130,10 @@ impl LaunchedTask {
             None => number("SLURM_STEP_NUM_NODES").map(|n_nodes| n_tasks.div_ceil(n_nodes.max(1))),
         };
         let sees_one_gpu = text("CUDA_VISIBLE_DEVICES").is_some_and(|gpus| !gpus.contains(','));
+        let has_bound_gpus = match text("SLURM_GPU_BIND").or_else(|| text("SLURM_TRES_BIND")) {
+            Some(binding) => binding.contains("per_task:"),
+            None => variable("SLURM_GPUS_PER_TASK").is_some(),
+        };
         let launch = Vec::from_iter(launcher.launch.iter().filter_map(|name| text(name)));
 
         Some(Self {
@@ -137,14 +143,16 @@ impl LaunchedTask {
             launch: launch.join("."),
             n_local: n_local.unwrap_or(1),
             has_own_gpus: sees_one_gpu || variable("SLURM_GPUS_PER_TASK").is_some(),
+            has_bound_gpus,
             options: launcher.options,
         })
     }
 
-    /// Refuses several tasks that would each take the same devices.
+    /// Refuses several tasks that would each take the same devices, or whose GPUs could not connect.
     pub(super) fn check(&self, share: Share<'_>) -> Result<(), UsageError> {
         let n_devices = u32::try_from(share.devices.count()).unwrap_or(u32::MAX);
         let is_shared = match share.devices {
+            Devices::Gpus(_) if self.has_bound_gpus && self.launcher == SRUN.name => true,
             Devices::Gpus(_) => !self.has_own_gpus && (!share.is_named || n_devices > 1),
             // The others bind their tasks to different cores.
             Devices::Cpu(_) if self.launcher != TORCHRUN.name => false,
@@ -226,7 +234,19 @@ pub(super) mod tests {
             ("RANK=0 WORLD_SIZE=2 LOCAL_WORLD_SIZE=1", "gpu:8", false, false),
             (srun, "gpu:8", false, true),
             (srun, "cpu:1", false, false),
-            (&format!("{srun} SLURM_GPUS_PER_TASK=2"), "gpu:2", false, false),
+            (&format!("{srun} SLURM_GPUS_PER_TASK=2"), "gpu:2", false, true),
+            (
+                &format!("{srun} SLURM_GPUS_PER_TASK=1 CUDA_VISIBLE_DEVICES=0"),
+                "gpu:1",
+                true,
+                true,
+            ),
+            (
+                "SLURM_PROCID=0 SLURM_STEP_NUM_TASKS=2 SLURM_STEP_NUM_NODES=2 SLURM_GPUS_PER_TASK=8",
+                "gpu:8",
+                false,
+                false,
+            ),
             (&format!("{srun} CUDA_VISIBLE_DEVICES=3"), "gpu:1", false, false),
         ] {
             let share = Share {
