@@ -212,6 +212,7 @@ fn examine(options: &DoctorOptions, version: &'static str) -> anyhow::Result<Vec
         check::programs::all(&programs),
         [Finding::ok("devices", &wanted.devices)],
         gpus,
+        check::gpus::memory(&programs.tensor, wanted),
         [check::gpus::network(network.as_ref())],
         check::machine::room(&resources, wanted),
         check::machine::limits(|limit| rustix::process::getrlimit(limit).current, wanted),

@@ -233,6 +233,12 @@ impl Model {
         self.sized_convolutions(pixels).into_iter().map(of).sum()
     }
 
+    /// Returns the number of values that these convolutions put out.
+    pub fn n_activations(&self, pixels: u32) -> f64 {
+        let of = |conv: SizedConv| conv.shape.to as f64 * conv.side * conv.side;
+        self.sized_convolutions(pixels).into_iter().map(of).sum()
+    }
+
     /// Returns the multiply-adds of a ResNet that takes as long for such a view.
     pub fn work(&self, pixels: u32) -> f64 {
         self.arch.traits().slowness * self.multiply_adds(pixels)

@@ -11,6 +11,7 @@
 pub mod automatic;
 pub mod cadence;
 pub mod facts;
+pub mod gpu_memory;
 pub mod presets;
 pub mod random;
 pub mod resolve;

@@ -361,7 +361,6 @@ def main():
         signal.signal(number, lambda *_: sys.exit(1))
     # m2t-worker sets these for its trainers.
     os.environ["NCCL_NVLS_ENABLE"] = "0"
-    os.environ.setdefault("NCCL_NET_PLUGIN_REF_COUNT", "1")
     os.environ.setdefault("NCCL_GIN_TYPE", "0")
     if torch := importlib.util.find_spec("torch"):
         folders = (os.environ.get("LD_LIBRARY_PATH"), str(Path(torch.origin).with_name("lib")))

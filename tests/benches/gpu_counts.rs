@@ -1,14 +1,13 @@
-//! Counts what one training step of ResNet-50 asks of a GPU, on the stand-in. Prints a line of JSON per case.
+//! Counts launches and memory at full size, in the dry mode of the stand-in GPU. Prints a line of JSON per case.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
 
-use serde_json::json;
-use testbed::{Binaries, FakeGpus};
+use anyhow::Result;
+use serde_json::{Value, json};
+use testbed::{FakeGpus, GpuCounts, PublishedCard, synthesise};
 
-const BATCH_PER_RANK: i64 = 4;
-const SCALED_BATCH: i64 = 128;
-const CASES: [(&str, &str); 4] = [
+const BATCH: i64 = 128;
+const CASES: [(&str, &str); 5] = [
     ("bfloat16", "--set dtype=bfloat16"),
     (
         "bfloat16_unfused",
@@ -16,45 +15,69 @@ const CASES: [(&str, &str); 4] = [
     ),
     ("sgd", "--set optimizer=sgd"),
     ("lars", "--set optimizer=lars"),
+    ("augmented_on_gpu", "--set augment_on=device"),
 ];
+/// With the names that `pytorch_step.py` has for them.
+const OF_PYTORCH: [(&str, &str); 2] = [("bfloat16", "best"), ("sgd", "best_float32")];
 
-pub(super) fn run(folder: &Path) -> anyhow::Result<()> {
-    let (gpus, data) = (FakeGpus::new(folder.to_owned()), folder.join("data"));
-    let mut synth = Command::new(Binaries::get().path("m2t"));
-    synth
-        .args(["data", "synth", "--train-per-class", "8", "--val-per-class", "1"])
-        .arg(&data);
-    anyhow::ensure!(
-        synth.stdout(Stdio::null()).status()?.success(),
-        "cannot generate photographs"
-    );
-    let count = |batch_per_rank: i64, sets: &str| {
-        let options = format!(
-            "-d gpu:2 --world 2 -b {} --set reduction=exact {sets}",
-            2 * batch_per_rank
-        );
-        gpus.count_step(&data.join("train"), &options)
-    };
+pub(super) fn run(folder: &Path) -> Result<()> {
+    let data = synthesise(&folder.join("data"), 32, 1);
+    let gpus = FakeGpus::new(folder.join("gpus"))
+        .dry()
+        .with("FAKE_GPU_MIB", 40_960);
+
     for (case, sets) in CASES {
-        let counts = count(BATCH_PER_RANK, sets);
-        let mut line = json!({
+        let options = format!("-d gpu:1 --world 1 -b {BATCH} --set reduction=float {sets}");
+        let counts = gpus.count_step(|| gpus.train("run", &data, &options));
+        println!("{}", of_step(case, counts));
+    }
+
+    for (case, theirs) in OF_PYTORCH {
+        let mut line = of_step(case, pytorch(&gpus, theirs, 2)?.since(pytorch(&gpus, theirs, 1)?));
+        line["baseline"] = json!("pytorch");
+        println!("{line}");
+    }
+
+    for card in PublishedCard::ALL {
+        let [step, linear] = card.count(&folder.join(card.preset));
+        let line = json!({
             "bench": "gpu-counts",
-            "case": case,
-            "operations": counts.operations,
-            "kernels": counts.kernels,
-            "host_reads": counts.host_reads,
-            "blocking_copies": counts.blocking_copies,
-            "bytes_to_device": counts.bytes_to_device,
-            "image_bytes": 2 * BATCH_PER_RANK * 3 * 224 * 224,
+            "case": card.preset,
+            "card_mib": card.mib,
+            "estimate_mib": card.estimate() >> 20,
+            "allocated_mib": step.peak_allocated >> 20,
+            "reserved_mib": step.peak_reserved >> 20,
+            "linear_reserved_mib": linear.peak_reserved >> 20,
         });
-        if case.starts_with("bfloat16") {
-            // The bytes of the parameters do not grow with the batch.
-            let half = BATCH_PER_RANK / 2;
-            let an_image = (counts.bytes_moved - count(half, sets).bytes_moved) / half;
-            let scaled = counts.bytes_moved + (SCALED_BATCH - BATCH_PER_RANK) * an_image;
-            line["gigabytes_moved_at_128"] = json!((scaled as f64 / 1e8).round() / 10.0);
-        }
         println!("{line}");
     }
     Ok(())
+}
+
+fn pytorch(gpus: &FakeGpus, case: &str, n_steps: u32) -> Result<GpuCounts> {
+    let python = crate::script("pytorch_step")?;
+    let options = format!("{BATCH} --device cuda --backward-per-view --case {case} --steps {n_steps}");
+
+    let mut command = gpus.command(python.get_program().as_ref());
+    command
+        .env_remove("LD_LIBRARY_PATH")
+        .env_remove("PYTHONDONTWRITEBYTECODE");
+    Ok(gpus.count(command.args(python.get_args()).args(options.split(' '))))
+}
+
+fn of_step(case: &str, counts: GpuCounts) -> Value {
+    json!({
+        "bench": "gpu-counts",
+        "case": case,
+        "operations": counts.operations,
+        "kernels": counts.kernels,
+        "waits": counts.waits,
+        "host_reads": counts.host_reads,
+        "blocking_copies": counts.blocking_copies,
+        "bytes_to_device": counts.bytes_to_device,
+        "image_bytes": 2 * BATCH * 3 * 224 * 224,
+        "gigabytes_moved_at_128": (counts.bytes_moved as f64 / 1e8).round() / 10.0,
+        "allocated_mib": counts.peak_allocated >> 20,
+        "reserved_mib": counts.peak_reserved >> 20,
+    })
 }

@@ -9,14 +9,10 @@
 #include <fstream>
 #include <list>
 #include <mutex>
-#include <set>
 #include <sstream>
 
 namespace fake {
 namespace {
-
-// A device address is a host address with this bit set, at which nothing is mapped.
-constexpr uintptr_t kDeviceBit = uintptr_t{1} << 52;
 
 struct PastAccess {
   uintptr_t begin, end;
@@ -29,7 +25,6 @@ struct PastAccess {
 struct Block {
   size_t n_bytes;
   const Stream* owner = nullptr;
-  std::set<const Stream*> recorded{};
   std::list<PastAccess> accesses{};
 };
 
@@ -37,7 +32,7 @@ using Blocks = std::map<uintptr_t, Block>;
 
 struct Device {
   std::recursive_mutex mutex;
-  int number = 0;
+  std::atomic<int> number = 0;
   Fault fault = kNone;
   Clock host;
   std::map<int64_t, Stream> streams;
@@ -48,14 +43,7 @@ struct Device {
 // Never destroyed, because tensors outlive static objects.
 Device& device = *new Device;
 
-std::string setting(const char* name, const char* otherwise = "") {
-  const char* value = getenv(name);
-  return value ? value : otherwise;
-}
-
 std::string path_of(int number, const char* extension) { return path("gpu" + std::to_string(number) + extension); }
-
-bool is_omitted(const std::string& call) { return setting("FAKE_GPU_OMIT") == call; }
 
 uintptr_t address(const void* memory) { return reinterpret_cast<uintptr_t>(memory); }
 
@@ -90,6 +78,15 @@ bool is_over(const Event& event) { return fault() != kHung && (!event.done || *e
 
 }  // namespace
 
+std::string setting(const char* name, const char* otherwise) {
+  const char* value = getenv(name);
+  return value ? value : otherwise;
+}
+
+bool is_omitted(const std::string& call) { return setting("FAKE_GPU_OMIT") == call; }
+
+int capability() { return std::stoi(setting("FAKE_GPU_CAPABILITY", "80")); }
+
 const std::vector<int>& visible() {
   static const auto& numbers = *new std::vector<int>([] {
     std::vector<int> present;
@@ -118,7 +115,9 @@ std::string path(const std::string& name) {
 
 std::string injected(int number) {
   std::string text;
-  std::ifstream(path_of(number, ".fault")) >> text;
+  const std::string file = path_of(number, ".fault");
+  // Every call of the runtime asks, and a stream is slow to construct.
+  if (!file.empty() && access(file.c_str(), F_OK) == 0) std::ifstream(file) >> text;
   return text;
 }
 
@@ -136,8 +135,26 @@ void fail(Fault fault) {
   device.fault = fault;
 }
 
-const char* describe(int code) {
-  return code == kLaunch ? "unspecified launch failure" : code == kEcc ? "uncorrectable ECC error encountered" : "unknown error";
+int sticky_error() {
+  const Fault code = fault();
+  return code == kHung ? kNone : code;
+}
+
+Operator& current_operator() {
+  thread_local Operator current;
+  return current;
+}
+
+void launch_empty(const char* kernel) {
+  Operator& current = current_operator();
+  if (current.name.empty()) report(std::string("nothing computes ") + kernel + "; add its operator to kComposites");
+  ++current.n_launches;
+  current.has_waited = false;
+}
+
+void count_wait() {
+  ++counts().waits;
+  current_operator().has_waited = true;
 }
 
 Counts& counts() {
@@ -166,6 +183,9 @@ Stream& pooled(int64_t id) {
   std::lock_guard lock(device.mutex);
   return device.streams.try_emplace(id, Stream{id == 0 ? "default" : "pool" + std::to_string(id)}).first->second;
 }
+
+// The handles 0, 1 and 2 name default streams.
+Stream& stream_of(void* handle) { return address(handle) > 2 ? *static_cast<Stream*>(handle) : pooled(0); }
 
 void launch(Stream& stream, const std::string& operation, const std::vector<Access>& accesses) {
   std::lock_guard lock(device.mutex);
@@ -201,6 +221,7 @@ bool query(const Event& event) {
   std::lock_guard lock(device.mutex);
   join(device.host, event.clock);
   for (auto& [begin, block] : device.pinned) {
+    if (block.accesses.empty()) continue;
     block.accesses.remove_if([](const PastAccess& past) { return knows(device.host, past); });
     if (block.accesses.empty()) mprotect(reinterpret_cast<void*>(begin), block.n_bytes, PROT_READ | PROT_WRITE);
   }
@@ -220,49 +241,41 @@ void synchronize(const Event& event) {
 
 void synchronize_device() {
   std::unique_lock lock(device.mutex);
-  const auto events = device.streams;
+  Event all;
+  for (const auto& [id, stream] : device.streams) join(all.clock, stream.clock);
   lock.unlock();
-  for (const auto& [id, event] : events) synchronize(event);
+  synchronize(all);
 }
 
-size_t total_bytes() { return std::stoull(setting("FAKE_GPU_MIB", "16384")) << 20; }
+void allocate(void* memory, size_t n_bytes, Stream& stream) {
+  if (is_dry()) {
+    clear(memory, n_bytes);
+  } else if (n_bytes != kWorkspaceBytes) {
+    memset(mapped(memory), 0xff, n_bytes);
+  }
 
-size_t free_bytes() {
   std::lock_guard lock(device.mutex);
-  return total_bytes() - device.n_used;
-}
-
-void* allocate(size_t n_bytes, Stream& stream) {
-  std::lock_guard lock(device.mutex);
-  void* memory = nullptr;
-  if (n_bytes > free_bytes() || posix_memalign(&memory, 64, n_bytes) != 0) return nullptr;
-  memset(memory, 0xff, n_bytes);
-  memory = reinterpret_cast<void*>(address(memory) | kDeviceBit);
   device.n_used += n_bytes;
+  counts().peak_allocated = std::max<int64_t>(counts().peak_allocated, device.n_used);
   device.blocks.emplace(address(memory), Block{n_bytes, &stream});
   // Earlier work of the stream may still use the same memory.
   launch(stream, "an allocation", {{memory, n_bytes, true}});
-  return memory;
-}
-
-void record_stream(const void* memory, const Stream& stream) {
-  std::lock_guard lock(device.mutex);
-  if (memory && !is_omitted("record_stream")) device.blocks.at(address(memory)).recorded.insert(&stream);
 }
 
 void release(void* memory) {
-  if (!memory) return;
   std::lock_guard lock(device.mutex);
   const Block block = std::move(device.blocks.extract(address(memory)).mapped());
-  for (const PastAccess& past : block.accesses) {
-    // A device that has failed runs nothing more.
-    if (!block.recorded.count(past.stream) && device.fault == kNone) require_order(past, "a free", *block.owner);
-  }
   device.n_used -= block.n_bytes;
-  free(mapped(memory));
+
+  // A device that has failed runs nothing more.
+  if (device.fault != kNone) return;
+  for (const PastAccess& past : block.accesses) require_order(past, "a free", *block.owner);
 }
 
-char* mapped(const void* memory) { return reinterpret_cast<char*>(address(memory) & ~kDeviceBit); }
+bool has_tensor_in(const void* memory, size_t n_bytes) {
+  std::lock_guard lock(device.mutex);
+  return device.blocks.lower_bound(address(memory)) != device.blocks.lower_bound(address(memory) + n_bytes);
+}
 
 void* allocate_pinned(size_t n_bytes) {
   void* memory = mmap(nullptr, n_bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
@@ -290,3 +303,5 @@ void protect(const Access& access, const Stream& stream) {
 }
 
 }  // namespace fake
+
+void fake_unsupported(const char* what) { fake::report(std::string("the stand-in does not support ") + what); }

@@ -8,9 +8,13 @@
 #include <map>
 #include <memory>
 #include <string>
+#include <string_view>
 #include <vector>
 
 #define ENTRY extern "C"
+
+// Ends the process, because it needs something that the stand-in lacks.
+ENTRY [[noreturn]] void fake_unsupported(const char* what);
 
 namespace fake {
 
@@ -38,12 +42,36 @@ struct Access {
 };
 
 struct Counts {
-  std::atomic<int64_t> operations, host_reads, blocking_copies, bytes_to_device, bytes_to_host, bytes_moved, kernels;
+  std::atomic<int64_t> operations, host_reads, blocking_copies, bytes_to_device, bytes_to_host, bytes_moved, kernels, waits;
+  std::atomic<int64_t> peak_allocated, peak_reserved;
+};
+
+// The outermost operator of libtorch that a thread is in, and what its host code has asked of the device.
+struct Operator {
+  // Empty outside operators.
+  std::string_view name;
+  // Whether cuDNN must keep to deterministic algorithms.
+  bool is_deterministic = false;
+  int n_launches = 0;
+  bool has_copied = false;
+  // Whether the host has waited since the last launch.
+  bool has_waited = false;
+  bool has_other_rounding = false;
 };
 
 // The values are CUDA's error codes.
 enum Fault { kNone = 0, kEcc = 214, kHung = 600, kLaunch = 719, kLost = 999 };
 
+// Sets the result of a C function, and returns its code for success.
+template <typename T>
+int answer(T* out, T value) {
+  *out = value;
+  return 0;
+}
+
+std::string setting(const char* name, const char* otherwise = "");
+bool is_omitted(const std::string& call);
+int capability();
 // Numbers on the machine of the devices that this process sees.
 const std::vector<int>& visible();
 std::string uuid(int number);
@@ -56,7 +84,13 @@ std::string injected(int number);
 // Once a process has a fault, it keeps it.
 Fault fault();
 void fail(Fault fault);
-const char* describe(int code);
+// Returns the code with which every call fails after a fault, or 0.
+int sticky_error();
+
+Operator& current_operator();
+// Counts a launch of libtorch for the current operator.
+void launch_empty(const char* kernel);
+void count_wait();
 Counts& counts();
 // Counts an operation that launches these kernels, which read and write this many bytes of device memory.
 void count(int64_t n_kernels, int64_t n_bytes);
@@ -65,6 +99,8 @@ std::atomic<int64_t>& modelled_time();
 
 // libtorch's stream of this id; 0 is the default stream.
 Stream& pooled(int64_t id);
+// Takes a handle of the runtime or of the driver.
+Stream& stream_of(void* handle);
 void launch(Stream& stream, const std::string& operation, const std::vector<Access>& accesses);
 Event record(const Stream& stream);
 void wait(Stream& stream, const Event& event);
@@ -75,14 +111,31 @@ bool is_known_to_host(const Event& event);
 void synchronize(const Event& event);
 void synchronize_device();
 
-// Whether libtorch's cache holds memory of convolutions, which the driver cannot give to NCCL.
+// Whether the process only counts, and leaves large tensors untouched.
+bool is_dry();
+bool is_skipped(size_t n_bytes);
+
+// The workspace of a convolution under a fault of plans. No tensor of a test has this size.
+constexpr size_t kWorkspaceBytes = size_t{1022} << 20;
+bool is_refused_workspace(size_t n_bytes);
+
+// Whether libtorch has returned no memory to the driver since the last convolution.
 inline std::atomic<bool> has_cached_memory;
 size_t total_bytes();
 size_t free_bytes();
-// Returns null if the device is full. As in libtorch's allocator, the memory belongs to the stream.
-void* allocate(size_t n_bytes, Stream& stream);
-void record_stream(const void* memory, const Stream& stream);
+// Returns null if the device is full.
+void* reserve_segment(size_t n_bytes);
+void release_segment(void* memory);
+bool has_idle_segment();
+// Sets device memory to 0, and returns its whole pages to the system.
+void clear(const void* memory, size_t n_bytes);
+
+// libtorch's allocator has given a part of a segment to a tensor. The memory belongs to the stream.
+void allocate(void* memory, size_t n_bytes, Stream& stream);
+// The allocator may now give the memory to later work of its stream.
 void release(void* memory);
+bool has_tensor_in(const void* memory, size_t n_bytes);
+bool is_device(const void* memory);
 // Returns the address at which kernels find device memory.
 char* mapped(const void* memory);
 

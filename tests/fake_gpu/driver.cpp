@@ -1,4 +1,6 @@
-// The functions of the NVIDIA driver that m2t calls.
+// The functions of the NVIDIA driver that m2t and libtorch call.
+#include <dlfcn.h>
+
 #include <cstdio>
 #include <cstring>
 
@@ -18,35 +20,42 @@ thread_local const int* context = nullptr;
 template <typename Call>
 int checked(Call call) {
   if (!context) return kInvalidContext;
-  if (const Fault code = fault(); code != kNone && code != kHung) return code;
+  if (const int code = sticky_error()) return code;
   call();
   return 0;
 }
 
-template <typename T>
-int answer(T* out, T value) {
-  *out = value;
-  return 0;
-}
-
-Stream& or_default(Stream* stream) { return stream ? *stream : pooled(0); }
+// Stands for each kernel that libtorch compiles at run time.
+const Kernel kOfLibtorch{"", "a kernel from NVRTC", 0, nullptr};
 
 }  // namespace
 
-ENTRY int cudaRuntimeGetVersion(int* release) { return answer(release, 13000); }
 ENTRY int cuDriverGetVersion(int* release) { return answer(release, 13000); }
 ENTRY int cuInit(unsigned) { return visible().empty() ? kNoDevice : 0; }
-ENTRY int cuGetErrorString(int code, const char** text) { return answer(text, describe(code)); }
 ENTRY int cuDeviceGetCount(int* n) { return answer<int>(n, visible().size()); }
 ENTRY int cuDeviceGet(int* device, int ordinal) { return answer(device, ordinal); }
 ENTRY int cuDeviceGetName(char* name, int length, int) { return snprintf(name, length, "Stand-in GPU") < 0; }
+ENTRY int cuDeviceTotalMem_v2(size_t* n_bytes, int) { return answer(n_bytes, total_bytes()); }
 ENTRY int cuCtxSetCurrent(const int* entered) { return answer(&context, entered); }
+ENTRY int cuCtxGetCurrent(const int** entered) { return answer(entered, context); }
+
+// NVIDIA's runtime, which libtorch loads, has the same codes.
+ENTRY int cuGetErrorString(int code, const char** text) {
+  const auto describe = reinterpret_cast<const char* (*)(int)>(dlsym(RTLD_DEFAULT, "cudaGetErrorString"));
+  return describe ? answer(text, describe(code)) : kInvalidValue;
+}
+
+// NVIDIA's own libraries ask for tables that no header documents.
+ENTRY int cuGetExportTable(const void**, const void*) { return kNotFound; }
+
+ENTRY int cuDevicePrimaryCtxGetState(int device, unsigned* flags, int* is_active) {
+  *flags = 0;
+  return answer<int>(is_active, visible().at(device) == selected());
+}
 
 ENTRY int cuDeviceGetAttribute(int* value, int attribute, int) {
-  const char* setting = getenv("FAKE_GPU_CAPABILITY");
-  const int capability = setting ? atoi(setting) : 80;
   if (attribute != kCapabilityMajor && attribute != kCapabilityMinor) return kInvalidValue;
-  return answer(value, attribute == kCapabilityMajor ? capability / 10 : capability % 10);
+  return answer(value, attribute == kCapabilityMajor ? capability() / 10 : capability() % 10);
 }
 
 ENTRY int cuDeviceGetUuid_v2(char* bytes, int device) {
@@ -74,7 +83,7 @@ ENTRY int cuStreamCreate(Stream** stream, unsigned) {
 ENTRY int cuStreamDestroy_v2(Stream*) { return 0; }
 
 ENTRY int cuStreamWaitEvent(Stream* stream, Event* event, unsigned) {
-  return checked([&] { wait(or_default(stream), *event); });
+  return checked([&] { wait(stream_of(stream), *event); });
 }
 
 ENTRY int cuEventCreate(Event** event, unsigned) {
@@ -83,12 +92,13 @@ ENTRY int cuEventCreate(Event** event, unsigned) {
 
 ENTRY int cuEventRecord(Event* event, Stream* stream) {
   return checked([&] {
-    *event = record(or_default(stream));
+    *event = record(stream_of(stream));
     event->nanoseconds = modelled_time();
   });
 }
 
 ENTRY int cuEventSynchronize(Event* event) {
+  count_wait();
   return checked([&] { synchronize(*event); });
 }
 
@@ -113,6 +123,8 @@ ENTRY int cuModuleLoadData(std::string** module, const char* image) {
 }
 
 ENTRY int cuModuleGetFunction(const Kernel** function, const std::string* module, const char* name) {
+  if (!current_operator().name.empty()) return answer(function, &kOfLibtorch);
+
   *function = find_kernel(*module, name);
   if (!*function) *function = find_sum_kernel(name);
   return *function ? 0 : kNotFound;
@@ -120,9 +132,11 @@ ENTRY int cuModuleGetFunction(const Kernel** function, const std::string* module
 
 ENTRY int cuLaunchKernel(const Kernel* kernel, unsigned grid_x, unsigned grid_y, unsigned grid_z, unsigned block_x, unsigned block_y,
                          unsigned block_z, unsigned shared_bytes, Stream* stream, void** parameters, void** extra) {
+  if (kernel == &kOfLibtorch) return checked([&] { launch_empty(kernel->name.c_str()); });
+
   const bool has_grid = grid_x > 0 && grid_x <= INT32_MAX && grid_y > 0 && grid_y <= UINT16_MAX && grid_z == 1;
   if (!has_grid || block_x != m2t::gpu::kThreads || block_y != 1 || block_z != 1 || shared_bytes != 0 || extra) return kInvalidValue;
   if (has_fault(*kernel, "refused")) return kOutOfResources;
-  if (kernel->launch_sum) return checked([&] { kernel->launch_sum(*kernel, grid_x, parameters[0], or_default(stream)); });
-  return checked([&] { launch_kernel(*kernel, grid_x, grid_y, *static_cast<const m2t::gpu::Arguments*>(parameters[0]), or_default(stream)); });
+  if (kernel->launch_sum) return checked([&] { kernel->launch_sum(*kernel, grid_x, parameters[0], stream_of(stream)); });
+  return checked([&] { launch_kernel(*kernel, grid_x, grid_y, *static_cast<const m2t::gpu::Arguments*>(parameters[0]), stream_of(stream)); });
 }

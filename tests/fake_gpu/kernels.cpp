@@ -59,6 +59,8 @@ void launch_kernel(const Kernel& kernel, int n_tiles, int n_slabs, m2t::gpu::Arg
   count(1, n_bytes);
   if (has_fault(kernel, "slow")) modelled_time() += 1000000;
   if (has_fault(kernel, "crash")) return fail(kLaunch);
+  if (is_dry()) return;
+
   // A wrong kernel misses the last row.
   if (has_fault(kernel, "wrong") && arguments.grid.rows > 2) --arguments.grid.rows;
   const std::vector<int> threads = shuffled(m2t::gpu::kThreads);

@@ -165,23 +165,22 @@ int start(Communicator* group, Stream* stream, Operation operation) {
   group->last = record(*stream);
   group->worker = std::thread([group, operation, done = stream->done, before = std::move(group->worker)]() mutable {
     if (before.joinable()) before.join();
-    exchange(*group, operation);
+    if (!is_skipped(operation.n_bytes)) exchange(*group, operation);
     *done = true;
   });
   return 0;
 }
 
-int setting(const char* name, int otherwise) { return getenv(name) ? atoi(getenv(name)) : otherwise; }
-
-// NCCL reads the name of its network plugin once, and forgets it when the last reference is gone.
-std::atomic<const char*> plugin{getenv("NCCL_NET_PLUGIN")};
-std::atomic<int> n_plugin_references{setting("NCCL_NET_PLUGIN_REF_COUNT", 0)};
+// NCCL initialises its network plugin whenever a communicator is the only one (`ncclNet_init` in plugin/net/net_v10.cc).
+// aws-ofi-nccl fails the second time, and NCCL then disables it for good (`ncclNetPluginInit` in plugin/net.cc).
+// NCCL_NET_PLUGIN_REF_COUNT only keeps the library loaded, so it does not help.
+std::atomic<int> n_communicators, n_plugin_initialisations;
 
 void choose_network() {
-  if (injected(selected()) == "no-mlx5" && setting("NCCL_GIN_TYPE", -1) == -1) raise(SIGSEGV);
+  if (injected(selected()) == "no-mlx5" && setting("NCCL_GIN_TYPE", "-1") == "-1") raise(SIGSEGV);
 
-  ++n_plugin_references;
-  const char* name = plugin;
+  if (n_communicators++ == 0) ++n_plugin_initialisations;
+  const char* name = n_plugin_initialisations == 1 ? getenv("NCCL_NET_PLUGIN") : nullptr;
   if (const char* log = getenv("NCCL_DEBUG_FILE")) {
     std::ofstream(log, std::ios::app) << "host:1:1 [0] NCCL INFO Using network " << (name ? name : "Socket") << "\n";
   }
@@ -221,7 +220,7 @@ ENTRY int ncclCommInitRankConfig(Communicator** group, int size, UniqueId id, in
   *group = new Communicator{id, rank, size, shared};
   if (injected(selected()) == "no-nvml") (*group)->refusal = kSystemError;
   if (injected(selected()) == "no-peer-access" && size > 1) (*group)->refusal = kCudaError;
-  if (injected(selected()) == "full-cache" && has_cached_memory) (*group)->refusal = kCudaError;
+  if (injected(selected()) == "full-cache" && has_cached_memory && has_idle_segment()) (*group)->refusal = kCudaError;
   if (!(*group)->refusal && ++shared->n_joined == size) shm_unlink(id.name);
   return kInProgress;
 }
@@ -249,7 +248,7 @@ ENTRY int ncclCommDestroy(Communicator* group) {
   synchronize(group->last);
   munmap(group->shared, sizeof(Shared));
   delete group;
-  if (--n_plugin_references == 0) plugin = nullptr;
+  --n_communicators;
   return 0;
 }
 

@@ -1,4 +1,4 @@
-// The functions of NVRTC that m2t calls. The kernels are compiled into the stand-in, so a program only names them.
+// The functions of NVRTC that m2t and libtorch call. m2t's kernels are compiled into the stand-in, so a program only names them.
 #include <cstring>
 
 #include "device.h"
@@ -29,6 +29,11 @@ ENTRY int nvrtcGetProgramLog(Program* program, char* log) { return copy_of(progr
 ENTRY int nvrtcGetCUBINSize(Program* program, size_t* size) { return size_of(program->image, size); }
 ENTRY int nvrtcGetCUBIN(Program* program, char* image) { return copy_of(program->image, image); }
 
+ENTRY int nvrtcVersion(int* major, int* minor) {
+  *major = 13;
+  return fake::answer(minor, 0);
+}
+
 ENTRY int nvrtcCreateProgram(Program** program, const char*, const char*, int, const char* const*, const char* const*) {
   *program = new Program;
   return 0;
@@ -39,7 +44,7 @@ ENTRY int nvrtcCompileProgram(Program* program, int n_options, const char* const
   for (int i = 0; i < n_options; ++i) {
     if (std::string(options[i]).rfind(definition, 0) == 0) program->image = options[i] + definition.size();
   }
-  if (fake::injected(fake::selected()) != "no-compiler") return 0;
+  if (program->image.empty() || fake::injected(fake::selected()) != "no-compiler") return 0;
   program->log = "norm_kernels.cu(1): error: the stand-in refuses this source\n";
   return kCompilationFailed;
 }

@@ -36,6 +36,7 @@ void launch_sum(const Kernel& kernel, int n_blocks, const void* given, Stream& s
   for (const Access& access : accesses) n_bytes += access.n_bytes;
   count(1, n_bytes);
   if (has_fault(kernel, "crash")) return fail(kLaunch);
+  if (is_skipped(n_blocks * 2 * m2t::gpu::kPairs * sizeof(float))) return;
 
   const std::vector<int> threads = shuffled(m2t::gpu::kPairs);
   for (const int block : shuffled(n_blocks - has_fault(kernel, "wrong"))) {

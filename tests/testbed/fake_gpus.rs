@@ -12,18 +12,25 @@ const RUN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fake_gpu/run.sh");
 #[derive(Clone, Debug)]
 pub struct FakeGpus {
     folder: PathBuf,
+    settings: Vec<(&'static str, String)>,
 }
 
-/// What a GPU did in one training step.
+/// What a GPU did in a run, or in one step.
 #[derive(Clone, Copy, Debug)]
-pub struct StepCounts {
+pub struct GpuCounts {
     pub operations: i64,
     pub host_reads: i64,
+    /// Uploads from memory that is not pinned.
     pub blocking_copies: i64,
     pub bytes_to_device: i64,
+    pub bytes_to_host: i64,
     /// Read and written in the GPU's memory, outside convolutions.
     pub bytes_moved: i64,
     pub kernels: i64,
+    pub waits: i64,
+    /// In bytes, over the whole run.
+    pub peak_allocated: i64,
+    pub peak_reserved: i64,
 }
 
 /// A link that fails in the operation number `offset` of a group, counted from its first all-reduce of `anchor` bytes, or
@@ -44,6 +51,41 @@ pub struct Collective {
     pub is_cut: bool,
 }
 
+impl GpuCounts {
+    /// Returns what this run has done beyond a `shorter` one.
+    pub fn since(self, shorter: Self) -> Self {
+        Self {
+            operations: self.operations - shorter.operations,
+            host_reads: self.host_reads - shorter.host_reads,
+            blocking_copies: self.blocking_copies - shorter.blocking_copies,
+            bytes_to_device: self.bytes_to_device - shorter.bytes_to_device,
+            bytes_to_host: self.bytes_to_host - shorter.bytes_to_host,
+            bytes_moved: self.bytes_moved - shorter.bytes_moved,
+            kernels: self.kernels - shorter.kernels,
+            waits: self.waits - shorter.waits,
+            ..self
+        }
+    }
+
+    /// Reads `Counts` of `device.h`.
+    fn of_bytes(bytes: &[u8]) -> Self {
+        let mut numbers = bytes.as_chunks().0.iter().copied().map(i64::from_ne_bytes);
+        let mut next = || numbers.next().unwrap_or(0);
+        Self {
+            operations: next(),
+            host_reads: next(),
+            blocking_copies: next(),
+            bytes_to_device: next(),
+            bytes_to_host: next(),
+            bytes_moved: next(),
+            kernels: next(),
+            waits: next(),
+            peak_allocated: next(),
+            peak_reserved: next(),
+        }
+    }
+}
+
 impl FakeGpus {
     /// Compiles the stand-in if necessary, so that no deadline of a test includes that.
     pub fn new(folder: PathBuf) -> Self {
@@ -53,7 +95,21 @@ impl FakeGpus {
             compiled.expect("bash runs").success(),
             "cannot compile the stand-in GPU"
         );
-        Self { folder }
+        Self {
+            folder,
+            settings: Vec::new(),
+        }
+    }
+
+    /// Sets one of the variables that the stand-in's README lists.
+    pub fn with(mut self, variable: &'static str, value: impl std::fmt::Display) -> Self {
+        self.settings.push((variable, value.to_string()));
+        self
+    }
+
+    /// These GPUs only count, so their numbers mean nothing.
+    pub fn dry(self) -> Self {
+        self.with("FAKE_GPU_DRY", 1)
     }
 
     /// Returns a command that runs `program` on this machine.
@@ -62,73 +118,64 @@ impl FakeGpus {
         command
             .arg(program)
             .env("FAKE_GPU_FOLDER", &self.folder)
-            .env("FAKE_GPU_COUNT", "8");
+            .env("FAKE_GPU_COUNT", "8")
+            .envs(self.settings.clone());
+        command
+    }
+
+    /// Returns `m2t` with these words, in the folder of this machine.
+    pub fn m2t(&self, words: &str) -> Command {
+        let mut command = self.command(&Binaries::get().path("m2t"));
+        command
+            .current_dir(&self.folder)
+            .env("M2T_TOKENS", self.folder.join("tokens"))
+            .args(words.split_whitespace());
         command
     }
 
     /// Returns `m2t train` with these options. Each call needs another `name`.
     pub fn train(&self, name: &str, data: &Path, options: &str) -> Command {
-        let mut command = self.command(&Binaries::get().path("m2t"));
-        command
-            .current_dir(&self.folder)
-            .env("M2T_TOKENS", self.folder.join("tokens"));
-        command
-            .args([
-                "train",
-                "--listen",
-                "127.0.0.1:0",
-                "--experiment-name",
-                name,
-                "--data",
-            ])
-            .arg(data);
-        command
-            .args(["-f", "8x_v100_100e", "--set", "warmup_epochs=0"])
-            .args(options.split_whitespace());
+        let mut command = self.m2t("train --listen 127.0.0.1:0 -f 8x_v100_100e --set warmup_epochs=0");
+        command.args(["--experiment-name", name, "--data"]).arg(data);
+        command.args(options.split_whitespace());
         command
     }
 
-    /// Trains for one step and for two, and returns the difference on GPU 0.
-    pub fn count_step(&self, data: &Path, options: &str) -> StepCounts {
-        let [one, two] = [1, 2].map(|n_steps| {
+    /// Returns `m2t eval` with these options, for a run named `linear`.
+    pub fn evaluate(&self, run: &Path, options: &str) -> Command {
+        let mut command = self.m2t("eval --listen 127.0.0.1:0 --output outputs/linear");
+        command.arg(run).args(options.split_whitespace());
+        command
+    }
+
+    pub fn output(&self, name: &str) -> PathBuf {
+        self.folder.join("outputs").join(name)
+    }
+
+    /// Runs a command, which must succeed, and returns what it has asked of GPU 0.
+    pub fn count(&self, command: &mut Command) -> GpuCounts {
+        let counts = self.folder.join("gpu0.counts");
+        fs::write(&counts, "").expect("the temporary folder can be written");
+
+        let output = command.output().expect("bash runs");
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        assert_eq!(self.races(), "");
+        GpuCounts::of_bytes(&fs::read(&counts).expect("the counts were created"))
+    }
+
+    /// Runs a command that trains for one step and for two, and returns the difference. Deletes all runs of this machine.
+    pub fn count_step(&self, command: impl Fn() -> Command) -> GpuCounts {
+        let [one, two] = ["--set=steps=1", "--set=steps=2"].map(|steps| {
             // A busy machine may leave out a measurement of the features in one of the runs.
-            let options = format!("{options} --set steps={n_steps} --set run.measured_images=0");
-            let output = self.train("counted", data, &options).output();
-            let output = output.expect("bash runs");
-            assert!(
-                output.status.success(),
-                "{}",
-                String::from_utf8_lossy(&output.stderr)
-            );
-            let counts = self.folder.join("gpu0.counts");
-            let bytes = fs::read(&counts).expect("the run used GPU 0");
-            let cleared = fs::remove_file(counts).and(fs::remove_dir_all(self.folder.join("outputs")));
-            cleared.expect("the temporary folder can be written");
-            bytes
-                .as_chunks()
-                .0
-                .iter()
-                .copied()
-                .map(i64::from_ne_bytes)
-                .collect::<Vec<_>>()
+            let counts = self.count(command().args([steps, "--set=run.measured_images=0"]));
+            fs::remove_dir_all(self.folder.join("outputs")).expect("the temporary folder can be written");
+            counts
         });
-        let [
-            operations,
-            host_reads,
-            blocking_copies,
-            bytes_to_device,
-            _,
-            bytes_moved,
-            kernels,
-        ] = std::array::from_fn(|i| two[i] - one[i]);
-        StepCounts {
-            operations,
-            host_reads,
-            blocking_copies,
-            bytes_to_device,
-            bytes_moved,
-            kernels,
-        }
+        two.since(one)
     }
 
     /// Gives each of the next groups one cut.

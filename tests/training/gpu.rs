@@ -75,28 +75,6 @@ fn float64_equals_the_cpu_and_no_bit_depends_on_the_placement() {
     }
 }
 
-/// The network is narrow. `cargo xtask bench gpu-counts` counts the full width, which has more buckets.
-#[test]
-fn a_step_reads_back_once_and_copies_only_its_images() {
-    let machine = Machine::new();
-    let options = "-d gpu:2 --world 2 -b 8 --set channels=8 --set hidden_dim=32 --set optimizer=lars";
-
-    for (dtype, pixels, most_kernels) in [("float32", 224, 1_300), ("float16", 32, 1_400)] {
-        let sets = format!("--set dtype={dtype} --set pixels={pixels} --set initial_loss_scale=1");
-        let counts = machine
-            .gpus(dtype)
-            .count_step(&machine.data, &format!("{options} {sets}"));
-
-        let images = 2 * 4 * 3 * pixels * pixels;
-        assert_eq!((counts.host_reads, counts.blocking_copies), (1, 0), "{counts:?}");
-        assert!(counts.kernels <= most_kernels, "{counts:?}");
-        assert!(
-            (images..images + 12_000).contains(&counts.bytes_to_device),
-            "{counts:?}"
-        );
-    }
-}
-
 /// After five steps, the deadline is the short one. Only then does the encoder make its first backward pass.
 #[test]
 fn a_first_backward_pass_of_mobilenet_in_float16_may_outlast_the_deadline_of_a_step() {
@@ -188,9 +166,9 @@ fn each_missing_synchronisation_is_reported_as_a_race() {
 fn a_batch_that_does_not_fit_is_refused_with_one_that_does() {
     let machine = Machine::new();
     let train = |batch: &str, code| {
-        let options = format!("-d gpu:1 --world 1 -b {batch} --set pixels=64 --set steps=1 {SMALL}");
-        let mut command = machine.gpus("a").train(batch, &machine.data, &options);
-        let mut run = Process::start("m2t train", command.env("FAKE_GPU_MIB", "20"));
+        let options = format!("-d gpu:1 --world 1 -b {batch} --set pixels=128 --set steps=1 {SMALL}");
+        let mut command = machine.gpus("a").dry().train(batch, &machine.data, &options);
+        let mut run = Process::start("m2t train", command.env("FAKE_GPU_MIB", "150"));
         run.expect_exit(code);
         run.output()
     };

@@ -131,6 +131,51 @@ fn other_bits_after_a_failed_allocation_leave_a_gpu_unchecked_and_not_faulty() {
     assert!(!quarantines.iter().any(|line| line.contains("a:1")), "{said}");
 }
 
+/// Three GPUs compute slices of five or six images, and their trial steps have four.
+#[test]
+fn a_plan_that_was_replaced_for_a_large_slice_is_still_excused_after_a_regroup() {
+    let machine = Machine::new();
+    let experiment = experiment("off", "steps = 100000").replace("verify_every = 0", "verify_every = 1");
+    let mut cluster = machine.cluster(
+        4,
+        3,
+        &(experiment + "measured_images = 0\nfused_norms = false\nelastic = true\n"),
+    );
+    cluster.gpus("a").fail(1, "other-plan-if-large");
+    cluster.start_daemon("a", "gpu:3");
+    cluster.daemon("a").wait_for_text("this GPU trains unchecked");
+
+    cluster.order(&["pause"]).unwrap();
+    cluster.wait_for("a pause", |status| status.phase == PhaseName::Paused);
+    cluster.order(&["resume"]).unwrap();
+    cluster.wait_for_step(cluster.metrics().len() as u64 + 2);
+    cluster.order(&["stop"]).unwrap();
+    cluster.expect_exit(4);
+
+    let said = cluster.coordinator().output();
+    assert!(!said.contains("quarantine"), "{said}");
+}
+
+#[test]
+fn an_ecc_error_reaches_the_status_with_the_name_of_its_gpu() {
+    let machine = Machine::new();
+    let mut cluster = machine.cluster(
+        2,
+        2,
+        &(experiment("off", "steps = 100000") + "measured_images = 0\n"),
+    );
+    cluster.start_daemon("a", "gpu:2");
+    cluster.wait_for_step(1);
+    cluster.gpus("a").fail(1, "ecc");
+    cluster.wait_for("a regroup", |status| status.generation.0 > 1);
+
+    let status = cluster.m2t(&["status", "--json"]).output();
+    let reason = "Stand-in GPU (GPU-00000000-0000-0000-0000-000000000001) failed: CUDA error: uncorrectable ECC error encountered";
+    assert!(status.contains(reason), "{status}");
+    cluster.order(&["stop"]).unwrap();
+    cluster.expect_exit(4);
+}
+
 #[test]
 fn a_regroup_keeps_the_network_plugin_and_frees_memory_for_nccl() {
     let machine = Machine::new();
@@ -161,16 +206,8 @@ fn a_regroup_keeps_the_network_plugin_and_frees_memory_for_nccl() {
 #[test]
 fn the_doctor_reports_the_network_of_the_groups_that_train() {
     let machine = Machine::new();
-    let m2t = || {
-        let mut command = machine.gpus("a").command(&Binaries::get().path("m2t"));
-        command.env("NCCL_NET_PLUGIN", "ofi");
-        command
-    };
-
-    let said = doctor(&mut m2t());
+    let said = doctor(machine.gpus("a").m2t("").env("NCCL_NET_PLUGIN", "ofi"));
     assert!(said.contains("NCCL uses the network ofi"), "{said}");
-    let said = doctor(m2t().env("NCCL_NET_PLUGIN_REF_COUNT", "0"));
-    assert!(said.contains("NCCL uses TCP"), "{said}");
 }
 
 fn doctor(command: &mut Command) -> String {

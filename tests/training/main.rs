@@ -7,6 +7,7 @@ mod elastic;
 mod evaluation;
 mod fused_norms;
 mod gpu;
+mod gpu_counts;
 mod gpu_faults;
 mod regroup;
 mod survival;

@@ -147,7 +147,12 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<DaemonEnding> {
     let probe_port = probed.local_addr().with_context(no_port)?.port();
     tokio::spawn(probes::answer(probed, settings.identity.machine.clone()));
 
-    let trainers = Trainers::new(settings.trainer, settings.gpus, events.clone())?;
+    let trainers = Trainers::new(
+        settings.trainer,
+        settings.gpus,
+        settings.identity.devices.clone(),
+        events.clone(),
+    )?;
     let transfers =
         Transfers::new(settings.coordinator.clone(), events.clone()).context("cannot start a thread")?;
     let chosen = settings.spool.as_deref().map(chosen_spool).transpose()?;
@@ -236,14 +241,14 @@ impl DaemonShell {
                 self.outbox = Some(outbox);
                 let reached_at = self.reached_at.filter(|address| is_own(*address));
                 let address = self.chosen_address.or(reached_at).unwrap_or(address);
-                self.trainers.address = Some(address);
+                self.trainers.set_address(address);
                 let address = SocketAddr::new(address, self.probe_port);
                 Input::Connected { address }
             }
             // Behind a tunnel, a daemon on another machine also seems to be on the coordinator's.
             DaemonEvent::Input(Input::Message(ToMachine::ReachedAt { address })) if is_own(address) => {
                 self.reached_at = Some(address);
-                self.trainers.address = Some(address);
+                self.trainers.set_address(address);
                 let outdated = self.trainers.outdated();
                 Input::Moved { address, outdated }
             }

@@ -23,7 +23,9 @@ pub struct AvailableDevices {
     pub gpus: BTreeMap<DeviceIndex, GpuName>,
     /// Of the oldest GPU; 0 without any.
     pub least_capability: Capability,
-    /// Whether no GPU lacks them.
+    /// Bytes of the smallest GPU.
+    pub least_memory: Option<u64>,
+    /// Whether all GPUs have tensor cores.
     pub have_tensor_cores: bool,
 }
 
@@ -32,6 +34,7 @@ pub fn probe_devices(devices: &Devices, trainer: &Path) -> anyhow::Result<Availa
     let mut kinds = BTreeMap::new();
     let mut gpus = BTreeMap::new();
     let mut capabilities = Vec::new();
+    let mut memories = Vec::new();
     let mut have_tensor_cores = true;
     match devices {
         Devices::Cpu(n_shares) => kinds.extend((0..*n_shares).map(|i| (DeviceIndex(i), "cpu".to_owned()))),
@@ -44,6 +47,7 @@ pub fn probe_devices(devices: &Devices, trainer: &Path) -> anyhow::Result<Availa
                 }
                 gpus.insert(index, GpuName::Uuid(gpu.uuid));
                 capabilities.push(gpu.capability);
+                memories.extend(gpu.memory);
             }
         }
     }
@@ -56,6 +60,7 @@ pub fn probe_devices(devices: &Devices, trainer: &Path) -> anyhow::Result<Availa
         facts: facts.collect(),
         gpus,
         least_capability: capabilities.into_iter().min().unwrap_or_default(),
+        least_memory: memories.into_iter().min(),
         have_tensor_cores,
     })
 }

@@ -8,12 +8,11 @@ use m2t_common::protocol::gpu::{GpuName, GpuNetwork};
 use m2t_trainer_client::Trainer;
 use nix::unistd::{Uid, User};
 
-pub(crate) const INTERFACE_VARIABLE: &str = "NCCL_SOCKET_IFNAME";
+const INTERFACE_VARIABLE: &str = "NCCL_SOCKET_IFNAME";
+const FAMILY_VARIABLE: &str = "NCCL_SOCKET_FAMILY";
 
 /// Values for variables that the site leaves open.
-const DEFAULTS: [(&str, &str); 2] = [
-    // From 2.28 on, NCCL unloads a plugin with its last communicator and forgets its name, so the next group would use TCP.
-    ("NCCL_NET_PLUGIN_REF_COUNT", "1"),
+const DEFAULTS: [(&str, &str); 1] = [
     // m2t uses no GPU-initiated networking, whose detection crashes NCCL 2.28 if no RDMA adapter is an mlx5.
     ("NCCL_GIN_TYPE", "0"),
 ];
@@ -22,14 +21,59 @@ const DEFAULTS: [(&str, &str); 2] = [
 pub(crate) fn defaults() -> Vec<(&'static str, &'static str)> {
     let configuration = configuration();
     let mut defaults = DEFAULTS.to_vec();
-    defaults.retain(|(name, _)| std::env::var_os(name).is_none() && !is_configured(name, &configuration));
+    defaults.retain(|(name, _)| is_open(name, &configuration));
     defaults
+}
+
+/// Returns the variables that lead NCCL to `address`, with which the machine joined the run.
+pub(crate) fn socket_variables(address: IpAddr) -> Vec<(&'static str, String)> {
+    let Some(interface) = interface(address) else {
+        return Vec::new();
+    };
+
+    let mut variables = vec![(INTERFACE_VARIABLE, interface)];
+    if is_open(FAMILY_VARIABLE, &configuration()) {
+        variables.push((FAMILY_VARIABLE, family(address).to_owned()));
+    }
+    variables
+}
+
+/// No variable selects one of several addresses of an interface.
+pub(crate) fn warn_of_other_address(address: IpAddr) {
+    let interfaces = m2t_system::interface_addresses();
+    let named = Vec::from_iter(interfaces.iter().map(|own| (own.interface.as_str(), own.address)));
+
+    if let Some((name, first)) = earlier_address(address, &named)
+        && interface(address).is_some()
+    {
+        tracing::warn!(
+            "NCCL will use {first}, the first address of {name}, instead of {address}; if the other machines cannot reach it, move {address} to an interface of its own"
+        );
+    }
+}
+
+/// NCCL never uses the IPv6 loopback address.
+fn family(address: IpAddr) -> &'static str {
+    if address.to_canonical().is_ipv4() || address.is_loopback() {
+        "AF_INET"
+    } else {
+        "AF_INET6"
+    }
+}
+
+/// Returns the interface of `address` with its first address of the same family, if that is another one.
+fn earlier_address<'a>(address: IpAddr, interfaces: &[(&'a str, IpAddr)]) -> Option<(&'a str, IpAddr)> {
+    let address = address.to_canonical();
+    let (name, _) = interfaces.iter().find(|(_, ip)| *ip == address)?;
+    let first = interfaces
+        .iter()
+        .find(|(other, ip)| other == name && ip.is_ipv4() == address.is_ipv4())?;
+    (first.1 != address).then_some(*first)
 }
 
 /// Returns the value of [`INTERFACE_VARIABLE`] for trainers, unless the site or NCCL itself knows better. Left alone,
 /// NCCL takes InfiniBand, or else the first interface, which is often a bridge that no other machine reaches.
-/// `address` is that with which the machine joined the run.
-pub(crate) fn interface(address: IpAddr) -> Option<String> {
+fn interface(address: IpAddr) -> Option<String> {
     if std::env::var_os(INTERFACE_VARIABLE).is_some() {
         return None;
     }
@@ -55,6 +99,10 @@ fn choose_interface(
 
     let (name, _) = interfaces.iter().find(|(_, ip)| *ip == address.to_canonical())?;
     Some(format!("={name}"))
+}
+
+fn is_open(variable: &str, configuration: &[String]) -> bool {
+    std::env::var_os(variable).is_none() && !is_configured(variable, configuration)
 }
 
 /// NCCL never lets its files override the environment, so m2t must not set a variable that they have.
@@ -117,6 +165,22 @@ mod tests {
             None
         );
         assert_eq!(choose("", &[ethernet[1], ("ibp5s0", [10, 1, 0, 2].into())]), None);
+    }
+
+    #[test]
+    fn nccl_gets_the_address_family_and_a_second_address_is_noticed() {
+        let interfaces =
+            ["10.0.0.2", "10.9.0.2", "fd00::2", "fe80::1"].map(|ip| ("eth0", ip.parse().unwrap()));
+        for (address, expected, earlier) in [
+            ("10.0.0.2", "AF_INET", None),
+            ("::ffff:10.9.0.2", "AF_INET", Some(interfaces[0])),
+            ("fd00::2", "AF_INET6", None),
+            ("::1", "AF_INET", None),
+        ] {
+            let address = address.parse().unwrap();
+            assert_eq!(family(address), expected);
+            assert_eq!(earlier_address(address, &interfaces), earlier);
+        }
     }
 
     #[test]

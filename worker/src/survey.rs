@@ -24,6 +24,8 @@ use crate::gpus::AvailableDevices;
 pub struct Hardware {
     pub devices: Devices,
     pub processor: Processor,
+    /// Bytes of the smallest GPU, if that is known.
+    pub gpu_memory: Option<u64>,
     pub trainer: Trainer,
 }
 
@@ -40,6 +42,7 @@ impl Hardware {
         Self {
             devices,
             processor,
+            gpu_memory: present.least_memory,
             trainer: Trainer::at(trainer),
         }
     }

@@ -1,8 +1,6 @@
 //! Estimates of the memory and disk space that a recipe needs, accurate to about 50 %, for warnings.
 
 use m2t_common::Recipe;
-use m2t_common::network::Model;
-use m2t_common::recipe::{Dtype, Method};
 
 /// Memory for the backward pass of one view, relative to the outputs of the encoder's convolutions. Measured
 /// with a ResNet-50: 105 MB per image in float32, 52 MB in bfloat16.
@@ -23,22 +21,12 @@ pub(super) struct Estimate {
 impl Estimate {
     pub(super) fn of(recipe: &Recipe) -> Self {
         let training = &recipe.training;
-        let (element, of_activation) = match training.dtype {
-            Dtype::Float64 => (8.0, 8.0),
-            Dtype::Float32 => (4.0, 4.0),
-            Dtype::Bfloat16 | Dtype::Float16 => (4.0, 2.0),
-        };
-
-        let n_views_at_once = if recipe.method() == Method::StudentContrast {
-            2.0
-        } else {
-            1.0
-        };
-        let images = n_views_at_once * f64::from(training.batch_per_rank);
-        let activations = images * n_activations(&recipe.model, training.pixels) * KEPT * of_activation;
+        let images = recipe.method().n_views_at_once() * f64::from(training.batch_per_rank);
+        let per_image = recipe.model.n_activations(training.pixels) * training.dtype.activation_bytes();
+        let activations = images * per_image * KEPT;
 
         let checkpoint = recipe.most_state_bytes();
-        let student = recipe.n_parameters() as f64 * element;
+        let student = recipe.n_parameters() as f64 * training.dtype.parameter_bytes();
         let state = checkpoint as f64 + STUDENT_COPIES * student;
 
         Self {
@@ -46,15 +34,6 @@ impl Estimate {
             checkpoint,
         }
     }
-}
-
-/// Returns the number of values that the encoder's convolutions put out for an image.
-fn n_activations(model: &Model, pixels: u32) -> f64 {
-    let convolutions = model.sized_convolutions(pixels);
-    convolutions
-        .iter()
-        .map(|conv| conv.shape.to as f64 * conv.side * conv.side)
-        .sum()
 }
 
 #[cfg(test)]

@@ -75,6 +75,7 @@ impl Decision {
             n_devices: invocation.position.n_devices(&hardware.devices),
             n_cores: (n_cores() / u32::try_from(hardware.devices.count())?).max(1),
             processor: hardware.processor,
+            gpu_memory: hardware.gpu_memory,
         };
         Ok(Self {
             decided: undecided.decide(Some(data), Some(devices))?,
@@ -160,6 +161,7 @@ fn probe_or_assume(devices: Devices) -> anyhow::Result<Hardware> {
     Ok(Hardware {
         devices,
         processor: Processor::GpuWithBfloat16,
+        gpu_memory: None,
         trainer,
     })
 }

@@ -22,6 +22,9 @@ pub struct GpuInfo {
     pub name: String,
     #[serde(default)]
     pub capability: Capability,
+    /// In bytes.
+    #[serde(default)]
+    pub memory: Option<u64>,
 }
 
 /// A GPU's compute capability as in the names of architectures: 86 is sm_86.
@@ -121,6 +124,7 @@ mod tests {
             ("NVIDIA RTX A2000", 86, true),
         ] {
             let gpu = GpuInfo {
+                memory: None,
                 number: 0,
                 uuid: String::new(),
                 name: name.to_owned(),

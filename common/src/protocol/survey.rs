@@ -29,6 +29,8 @@ pub struct MachineFacts {
     /// Location of the images on which the run is evaluated.
     pub labels: PathBuf,
     pub processor: Processor,
+    /// Bytes of the smallest GPU, if that is known.
+    pub gpu_memory: Option<u64>,
     /// Cores that the daemon may use.
     pub n_cores: u32,
     /// Equal for daemons that use the same cores; empty if it is not known.

@@ -23,6 +23,13 @@ pub fn plain_message(text: &str) -> String {
     }
 }
 
+/// Returns the first line of an error of CUDA, cuBLAS or cuDNN in a message, or in a panic that quotes one.
+pub fn gpu_error(text: &str) -> Option<&str> {
+    let marks = ["CUDA error: ", "CUDA driver error: ", "cuDNN error: "];
+    let from = marks.iter().find_map(|mark| text.find(mark))?;
+    text[from..].split(['\n', '\\', '"']).next()
+}
+
 /// Whether a line of a crashed program consists of a stack frame, or announces some.
 pub fn is_trace(line: &str) -> bool {
     let line = line.trim_start();

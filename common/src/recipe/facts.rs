@@ -53,6 +53,8 @@ pub struct DeviceFacts {
     /// Processor cores for each device.
     pub n_cores: u32,
     pub processor: Processor,
+    /// Bytes of the smallest GPU, if that is known.
+    pub gpu_memory: Option<u64>,
 }
 
 /// A CPU or GPU has the fast number formats of the CPUs or GPUs above it, so the least of several suits them all.

@@ -21,6 +21,11 @@ pub enum Method {
 }
 
 impl Method {
+    /// Returns how many views of an image wait for one backward pass.
+    pub fn n_views_at_once(self) -> f64 {
+        if self == Self::StudentContrast { 2.0 } else { 1.0 }
+    }
+
     /// Returns the method of a recipe that does not distil.
     pub(super) fn of(loss: Loss, teacher_norm: TeacherNormKind) -> Self {
         match (loss, teacher_norm) {

@@ -26,6 +26,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     teacher::apply(draft);
     kept_out::apply(draft);
     network::apply(draft);
+    devices::choose_arithmetic(draft);
     batch::apply(draft);
     devices::apply(draft);
     method::apply(draft);

@@ -1,6 +1,6 @@
 //! The most bytes that a checkpoint of a recipe can have. The coordinator takes no more from a machine.
 
-use super::{Dtype, Model, Recipe, TeacherStatistics};
+use super::{Dtype, Method, Model, Recipe, TeacherStatistics};
 
 /// More than the name, shape and position of a tensor take in the file's header.
 const HEADER_BYTES_A_TENSOR: u64 = 160;
@@ -55,11 +55,7 @@ impl Recipe {
         let n_statistics = 2 * n_sets * (student.n_channels + teacher.n_channels);
         let n_tensors = ((n_copies + 1) * 4 + 2 * 2 * n_sets) * student.n_layers;
 
-        let n_bytes = if self.training.dtype == Dtype::Float64 {
-            8
-        } else {
-            4
-        };
+        let n_bytes = self.training.dtype.parameter_bytes() as u64;
         (n_parameters + n_statistics).saturating_mul(n_bytes) + n_tensors * HEADER_BYTES_A_TENSOR
     }
 
@@ -79,8 +75,19 @@ impl Recipe {
             ];
         }
 
+        model.student_and_teacher(self.method())
+    }
+}
+
+impl Model {
+    /// Returns the number of parameters that `method` trains, with those of the heads.
+    pub fn n_parameters(&self, method: Method) -> u64 {
+        self.student_and_teacher(method)[0].n_parameters
+    }
+
+    fn student_and_teacher(&self, method: Method) -> [Counts; 2] {
         let mut encoder = Counts::default();
-        for convolution in model.convolutions() {
+        for convolution in self.convolutions() {
             let n_weights = convolution.shape.n_weights();
             let n_outputs = convolution.shape.to.unsigned_abs();
             encoder = match convolution.norm {
@@ -89,11 +96,25 @@ impl Recipe {
             };
         }
 
-        let teacher = encoder.and_head(width, model);
-        if self.method().has_momentum_teacher() {
-            [teacher.and_head(model.low_dim.into(), model), teacher]
+        let teacher = encoder.and_head(self.feature_width().unsigned_abs(), self);
+        if method.has_momentum_teacher() {
+            [teacher.and_head(self.low_dim.into(), self), teacher]
         } else {
             [teacher, teacher]
+        }
+    }
+}
+
+impl Dtype {
+    pub fn parameter_bytes(self) -> f64 {
+        self.activation_bytes().max(4.0)
+    }
+
+    pub fn activation_bytes(self) -> f64 {
+        match self {
+            Self::Float64 => 8.0,
+            Self::Float32 => 4.0,
+            Self::Bfloat16 | Self::Float16 => 2.0,
         }
     }
 }

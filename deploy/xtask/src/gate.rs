@@ -170,6 +170,7 @@ impl Gate<'_> {
             }
         }
 
+        self.set_up_gpus();
         if package.tests_all_programs() {
             self.check("build", self.workspace.cargo(BUILD).args(package.incremental()));
         }
@@ -277,7 +278,15 @@ impl Gate<'_> {
         with_nextest_options(self.workspace.command(self.tools.join("cargo-nextest"), ""))
     }
 
+    fn set_up_gpus(&mut self) {
+        if let failed @ Err(_) = set_up::cuda_headers(self.workspace) {
+            self.stages.record("set-up of GPUs", failed);
+        }
+    }
+
     fn test_on_gpus(&mut self, filter: &str) {
+        self.set_up_gpus();
+
         let script = self.workspace.root.join("tests/fake_gpu/run.sh");
         let mut on_gpus = self.workspace.command(script, "");
         on_gpus.arg(self.nextest().get_program()).env("M2T_TEST_GPU", "0");

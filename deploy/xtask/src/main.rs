@@ -40,7 +40,7 @@ enum Task {
         /// Install libtorch for GPUs: 3.9 GB instead of 1.2
         #[arg(long)]
         cuda: bool,
-        /// Also install the linters and the Python packages of the whole gate: 5 GB
+        /// Also install the linters, headers and Python packages of the whole gate: 5 GB
         #[arg(long)]
         gate: bool,
         /// Compile the first dependencies during the download
@@ -121,6 +121,7 @@ fn run(task: Task) -> Result<ExitCode> {
             }
             if gate {
                 set_up::lint_tools(&workspace)?;
+                set_up::cuda_headers(&workspace)?;
                 set_up::python(&workspace, Python::Tests)?;
             }
             println!("set-up: done");
@@ -155,6 +156,10 @@ fn run(task: Task) -> Result<ExitCode> {
                 .any(|option| option.starts_with("--against") || option == "distill" || option == "network")
             {
                 set_up::python(&workspace, Python::Benchmarks)?;
+            }
+            if passed_on.options.iter().any(|option| option == "gpu-counts") {
+                set_up::cuda_headers(&workspace)?;
+                set_up::python(&workspace, Python::Tests)?;
             }
 
             let mut cargo = workspace.cargo(&format!("bench --quiet --workspace --profile {profile}"));

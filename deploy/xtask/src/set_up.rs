@@ -173,6 +173,19 @@ pub(crate) fn gate_tools(workspace: &Workspace) -> Result<PathBuf> {
     Ok(tools.join("bin"))
 }
 
+/// Provides NVIDIA's headers, against which `tests/fake_gpu/build.sh` compiles the stand-in GPU.
+pub(crate) fn cuda_headers(workspace: &Workspace) -> Result<()> {
+    let packages = requirements(workspace, "cuda-headers")?;
+    provide(&workspace.target.join("cuda-headers"), &packages, |folder| {
+        pip_native(&packages, ARCH, folder)?;
+        for libraries in ["nvidia/cu13/lib", "nvidia/cudnn/lib"] {
+            fs::remove_dir_all(folder.join(libraries))?;
+        }
+        Ok(())
+    })
+    .context("cannot install deploy/requirements/cuda-headers.txt")
+}
+
 /// Provides the linters, and returns their folder. mypy is compiled for one version of Python.
 pub(crate) fn lint_tools(workspace: &Workspace) -> Result<PathBuf> {
     let tools = workspace.target.join("lint-tools");

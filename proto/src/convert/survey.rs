@@ -23,6 +23,7 @@ message!(
         fingerprint,
         labels,
         processor,
+        gpu_memory,
         n_cores,
         core_pool
     }
@@ -86,6 +87,7 @@ mod tests {
                 labels: "/data/val".into(),
                 processor,
                 n_cores: 8,
+                gpu_memory: Some(16 << 30),
                 core_pool: "boot 0-7".into(),
             })
         };

@@ -42,5 +42,6 @@ fn gpu(number: u32) -> GpuInfo {
         uuid: format!("GPU-8a1fb2c3-0011-2233-4455-6677889900{number:02x}"),
         name: "Fake GPU".to_owned(),
         capability: Capability(80),
+        memory: None,
     }
 }

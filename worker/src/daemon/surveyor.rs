@@ -61,6 +61,7 @@ impl Surveyor {
             fingerprint: images.index().facts().fingerprint,
             labels: images.place_of_labels().to_owned(),
             processor: self.hardware.processor,
+            gpu_memory: self.hardware.gpu_memory,
             n_cores: m2t_system::n_cores(),
             core_pool: m2t_system::core_pool().unwrap_or_default(),
         })

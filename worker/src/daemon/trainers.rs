@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
+use m2t_common::protocol::machine::DeviceInfo;
 use m2t_common::protocol::torch_message::LESS_MEMORY;
 use m2t_common::protocol::trainer::{ToTrainer, VERSION, VersionMismatch, check_versions};
 use m2t_common::{DeviceIndex, GpuName, error_chain};
@@ -32,7 +33,7 @@ use tokio::time::timeout;
 use super::Events;
 use super::leftovers::{SocketFolder, remove_segments};
 use super::lines::{LineError, read_message, write_line};
-use super::output::forward_output;
+use super::output::{LastWords, forward_output};
 use crate::nccl;
 use crate::supervisor::{ExitKind, Input, TrainerEvent, TrainerKey};
 use command::{arithmetic_variables, command};
@@ -50,8 +51,9 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct Trainers {
     program: PathBuf,
     gpus: BTreeMap<DeviceIndex, GpuName>,
+    devices: Vec<DeviceInfo>,
     /// The address at which other machines reach this one.
-    pub(super) address: Option<IpAddr>,
+    address: Option<IpAddr>,
     pub(super) sockets: SocketFolder,
     events: Events,
     running: BTreeMap<TrainerKey, TrainerHandle>,
@@ -70,6 +72,7 @@ impl Trainers {
     pub(super) fn new(
         program: PathBuf,
         gpus: BTreeMap<DeviceIndex, GpuName>,
+        devices: Vec<DeviceInfo>,
         events: Events,
     ) -> anyhow::Result<Self> {
         let sockets = SocketFolder::create().context(
@@ -87,11 +90,20 @@ impl Trainers {
         Ok(Self {
             program,
             gpus,
+            devices,
             address: None,
             sockets,
             events,
             running: BTreeMap::new(),
         })
+    }
+
+    /// Sets the address at which other machines reach this one, for the trainers that start from now on.
+    pub(super) fn set_address(&mut self, address: IpAddr) {
+        let is_new = self.address.replace(address) != Some(address);
+        if is_new && !self.gpus.is_empty() {
+            nccl::warn_of_other_address(address);
+        }
     }
 
     pub(super) fn spawn(&mut self, key: TrainerKey, first: ToTrainer) {
@@ -121,7 +133,9 @@ impl Trainers {
 
         let (lines, outgoing) = mpsc::unbounded_channel();
         let (signals, signalled) = mpsc::unbounded_channel();
+        let info = self.devices.iter().find(|info| info.index == device);
         let trainer = TrainerTask {
+            gpu: info.and_then(|info| Some(format!("{} ({})", info.kind, info.uuid.as_ref()?))),
             key,
             program: self.program.clone(),
             socket,
@@ -146,7 +160,7 @@ impl Trainers {
 
     /// Returns the trainers of GPUs that would get another interface for NCCL if they started now.
     pub(super) fn outdated(&self) -> Vec<TrainerKey> {
-        let interface = |address: Option<IpAddr>| address.and_then(nccl::interface);
+        let interface = |address: Option<IpAddr>| address.map(nccl::socket_variables).unwrap_or_default();
         let of_gpus = self
             .running
             .iter()
@@ -183,6 +197,8 @@ impl Trainers {
 
 struct TrainerTask {
     key: TrainerKey,
+    /// Model and UUID of its GPU.
+    gpu: Option<String>,
     program: PathBuf,
     socket: PathBuf,
     /// `None` once the trainer has connected.
@@ -195,7 +211,7 @@ impl TrainerTask {
     async fn run(mut self, mut child: Child, listener: UnixListener) {
         let device = self.key.device;
         let pid = child.id();
-        let last_words = Arc::new(Mutex::new(String::new()));
+        let last_words = Arc::new(Mutex::new(LastWords::default()));
         let output = child.stdout.take();
         let output = output.map(|pipe| tokio::spawn(forward_output(pipe, device, None)));
         let errors = child.stderr.take();
@@ -225,7 +241,10 @@ impl TrainerTask {
             tracing::info!("removed {n} shared memory segments left by the trainer of device {device}");
         }
 
-        let last_words = last_words.lock().map(|words| words.clone()).unwrap_or_default();
+        let last_words = last_words
+            .lock()
+            .map(|words| words.reason(self.gpu.as_deref()))
+            .unwrap_or_default();
         let by_itself = status.as_ref().is_ok_and(|status| status.code().is_some());
         let (kind, how) = if by_itself && self.outgoing.is_some() {
             let how = match check_release(&self.program).await {

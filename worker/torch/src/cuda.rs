@@ -16,6 +16,8 @@ use std::path::PathBuf;
 use std::ptr;
 use std::sync::Arc;
 
+use m2t_common::protocol::torch_message::gpu_error;
+
 pub use arithmetic::{configure, configure_exact, configure_repeatable, with_tf32_products};
 pub use context::{Context, GpuMemory, MAX_USED_VARIABLE, PeakMemory, max_used_mib};
 pub use driver::Driver;
@@ -98,10 +100,7 @@ impl CudaError {
             return Some(Self::NoEngine);
         }
 
-        let marks = ["CUDA error: ", "CUDA driver error: ", "cuDNN error: "];
-        let from = marks.iter().find_map(|mark| text.find(mark))?;
-        let line = text[from..].split(['\n', '\\', '"']).next()?;
-        Some(Self::Failed(line.to_owned()))
+        gpu_error(text).map(|line| Self::Failed(line.to_owned()))
     }
 }
 

@@ -137,6 +137,23 @@ pub fn upload<T: Element + IntoBytes + Immutable>(values: &[T], device: Device) 
     staged.to_device_(device, T::KIND, true, false)
 }
 
+/// Like [`upload`], for a tensor on any device. It keeps the memory format.
+pub fn upload_tensor(tensor: &Tensor, device: Device) -> Tensor {
+    if !device.is_cuda() || tensor.device().is_cuda() || tensor.numel() == 0 {
+        return tensor.to_device(device);
+    }
+
+    let strides = tensor.empty_like().stride();
+    let mut staged = pinned(tensor.numel(), tensor.kind()).as_strided(tensor.size(), strides, 0);
+    staged.copy_(tensor);
+    staged.to_device_(device, tensor.kind(), true, false)
+}
+
+/// Starts to copy a tensor to the CPU. The result is valid only once the host has waited for the current stream.
+pub fn start_download(tensor: &Tensor) -> Tensor {
+    tensor.to_device_(Device::Cpu, tensor.kind(), true, false)
+}
+
 /// Returns a vector on the CPU. One of a GPU is copied to pinned memory.
 ///
 /// # Panics

@@ -123,7 +123,11 @@ fn on_stand_in(build: Build) -> Command {
             "env",
             "ASAN_OPTIONS=detect_leaks=0:alloc_dealloc_mismatch=0:quarantine_size_mb=16",
         ]);
-        command.arg(format!("LD_PRELOAD={} {}", runtime.trim(), blocks.display()));
+        command.arg(format!(
+            "LD_PRELOAD={} {} libfake_gpu.so",
+            runtime.trim(),
+            blocks.display()
+        ));
     }
     command.arg(std::env::current_exe().unwrap());
     command

@@ -178,7 +178,7 @@ impl Evaluator {
             overlap.add(set, chunk.number, &loaded);
             for (encoder, own) in encoders.iter().zip(&mut features) {
                 let rows = unit(&encoder.embed_chunk(chunk, &loaded)?);
-                own[set].push(ChunkFeatures::of(chunk, &loaded, rows));
+                own[set].push(ChunkFeatures::of(chunk, &loaded, &rows));
             }
             sketches.add(set, chunk.number, loaded.sketches);
             Ok(())

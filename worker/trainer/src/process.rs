@@ -14,6 +14,7 @@ pub mod peer_recovery;
 pub mod replay;
 pub mod run_cache;
 
+use std::mem::ManuallyDrop;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
@@ -24,6 +25,7 @@ use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::protocol::trainer::{GenerationConfig, Prepare};
 use m2t_common::recipe::timeouts::RunTimeouts;
 use m2t_common::{Generation, Recipe};
+use m2t_torch::collective::Nccl;
 use m2t_torch::cuda::{self, CudaError};
 
 use crate::embedding::teacher::Teacher;
@@ -53,8 +55,8 @@ pub struct TrainerProcess {
     lists: PathBuf,
     /// The current or the last generation; 0 before the first.
     pub generation: Generation,
-    /// Whether NCCL has formed a group of this GPU alone.
-    has_connected_alone: bool,
+    /// The group of this GPU alone, which keeps NCCL's network plugin initialised.
+    own_group: Option<ManuallyDrop<Nccl>>,
     writer: CheckpointWriter,
     /// `None` before the first task.
     run: Option<RunCache>,
@@ -69,7 +71,7 @@ impl TrainerProcess {
             norms,
             lists,
             generation: Generation(0),
-            has_connected_alone: false,
+            own_group: None,
             run: None,
         }
     }
@@ -77,6 +79,11 @@ impl TrainerProcess {
     /// Performs tasks until the process may exit. The caller reports an error for
     /// [`TrainerProcess::generation`].
     pub fn run(&mut self, tasks: &Receiver<TrainerTask>) -> anyhow::Result<()> {
+        self.perform(tasks)
+            .map_err(|error| self.hardware.failure().unwrap_or(error))
+    }
+
+    fn perform(&mut self, tasks: &Receiver<TrainerTask>) -> anyhow::Result<()> {
         let mut next = tasks.recv();
         while let Ok(task) = next {
             match task {
@@ -106,13 +113,14 @@ impl TrainerProcess {
     fn check_nccl(&mut self, recipe: &Recipe) -> anyhow::Result<()> {
         if let Hardware::Gpu(gpu) = &self.hardware
             && recipe.training.world > 1
-            && !self.has_connected_alone
+            && self.own_group.is_none()
         {
             let timeouts = RunTimeouts::of(recipe.run.heartbeat_timeout);
             let connected = cuda::catch_failure(|| group::connect_alone(gpu, timeouts));
             let connected = connected.unwrap_or_else(|error| Err(error.into()));
-            connected.with_context(|| format!("{} failed", self.hardware))?;
-            self.has_connected_alone = true;
+            let group = connected.with_context(|| format!("{} failed", self.hardware))?;
+            // Closing it would delay the exit on a GPU that hangs.
+            self.own_group = Some(ManuallyDrop::new(group));
         }
         Ok(())
     }

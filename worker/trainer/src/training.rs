@@ -156,7 +156,10 @@ impl TrainingLoop<'_> {
             let loaded = within_memory(self.context, &[], || feed.batch(|event| self.context.send(event)))?;
             let by_time = self.past.clock.due(self.context.config, step_time);
             self.trainer.wants_checkpoint = by_time.is_some() && self.trainer.group().index() == 0;
-            let Some(committed) = self.train_on(&loaded)? else {
+            let Some(committed) = self
+                .trial()
+                .watching_plans(&self.context.own_slices, || self.train_on(&loaded))??
+            else {
                 return self.end();
             };
             stop_request = committed.stop_request;

@@ -4,6 +4,7 @@ use indicatif::BinaryBytes;
 use itertools::Itertools;
 use m2t_common::protocol::gpu::GpuNetwork;
 use m2t_common::protocol::torch_info::{CudaStatus, GpuStatus, NcclStatus, TorchInfo};
+use m2t_common::recipe::gpu_memory::GpuStep;
 use m2t_common::{GpuName, counted};
 use m2t_worker::devices::Devices;
 
@@ -30,6 +31,31 @@ pub(crate) fn all(tensor: &anyhow::Result<TorchInfo>, devices: &Devices) -> [Fin
             [Finding::error("driver", error), gpus, nccl]
         }
     }
+}
+
+/// Compares the smallest GPU with the estimate for one rank. Returns `None` without a usable GPU.
+pub(crate) fn memory(tensor: &anyhow::Result<TorchInfo>, wanted: &Requirements) -> Option<Finding> {
+    let (CudaStatus::Usable { gpus, .. }, Devices::Gpus(asked)) =
+        (&tensor.as_ref().ok()?.cuda, &wanted.devices)
+    else {
+        return None;
+    };
+    let usable = asked
+        .iter()
+        .filter_map(|name| named(gpus, name))
+        .filter(|gpu| gpu.trouble.is_none());
+    let smallest = usable.map(|gpu| gpu.memory).min()?;
+
+    let n_images = wanted.recipe.training.batch_per_rank;
+    let needed = GpuStep::of(&wanted.recipe).bytes(n_images.into());
+    let found = format!(
+        "{} per GPU; estimated need of {} with {n_images} images per rank: {}",
+        BinaryBytes(smallest),
+        wanted.recipe.name,
+        BinaryBytes(needed)
+    );
+    let mend = "use more ranks (--world) with fewer images each, or a dtype of 16 bits";
+    Some(Finding::ok("gpu-memory", found).or_warn((needed > smallest).then_some(mend)))
 }
 
 pub(crate) fn network(chosen: Option<&GpuNetwork>) -> Finding {
@@ -84,11 +110,7 @@ fn for_cpu(tensor: &TorchInfo) -> [Finding; 3] {
 fn availability(present: &[GpuStatus], asked: &[GpuName]) -> Finding {
     let mut used = Vec::new();
     for name in asked {
-        let is_named = |gpu: &&GpuStatus| match name {
-            GpuName::Number(number) => gpu.number == *number,
-            GpuName::Uuid(uuid) => gpu.uuid.eq_ignore_ascii_case(uuid),
-        };
-        let Some(gpu) = present.iter().find(is_named) else {
+        let Some(gpu) = named(present, name) else {
             let found = format!("GPU {name} does not exist; this machine has {}", listed(present));
             return Finding::bad("gpus", found, "name existing GPUs with --devices");
         };
@@ -100,6 +122,13 @@ fn availability(present: &[GpuStatus], asked: &[GpuName]) -> Finding {
 
     let found = format!("{}; no other process uses their memory", listed(&used));
     Finding::ok("gpus", found)
+}
+
+fn named<'a>(present: &'a [GpuStatus], name: &GpuName) -> Option<&'a GpuStatus> {
+    present.iter().find(|gpu| match name {
+        GpuName::Number(number) => gpu.number == *number,
+        GpuName::Uuid(uuid) => gpu.uuid.eq_ignore_ascii_case(uuid),
+    })
 }
 
 fn listed(gpus: &[GpuStatus]) -> String {

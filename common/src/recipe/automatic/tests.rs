@@ -47,6 +47,7 @@ fn choose(situation: &Situation, sets: &[String]) -> Result<ResolvedRecipe, Reci
             n_devices: situation.n_devices,
             n_cores: situation.n_cores,
             processor: situation.processor,
+            gpu_memory: None,
         }),
         weights: situation.pretrained.clone().map(weights),
         begun: None,

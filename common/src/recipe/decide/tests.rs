@@ -91,6 +91,7 @@ fn facts(words: &str) -> Facts {
             n_devices,
             n_cores,
             processor,
+            gpu_memory: None,
         })
     };
     let mut facts = Facts::default();

@@ -1,11 +1,16 @@
 //! `batch` and `world`. Each rank needs the same number of images, at least 2.
 
+use super::budget::model;
 use super::method::may_contrast;
+use crate::recipe::Method;
 use crate::recipe::draft::Draft;
+use crate::recipe::gpu_memory::GpuStep;
 use crate::recipe::request::Base;
 
 /// From so many images on, a contrastive run from random weights has enough steps for a larger batch.
 const MANY_IMAGES: u64 = 20_000;
+/// Images per GPU, in the order of preference.
+const PER_GPU: [u64; 4] = [64, 32, 16, 8];
 
 pub(super) fn apply(draft: &mut Draft<'_>) {
     choose(draft);
@@ -19,7 +24,7 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
     let situation = draft.automatic()?;
     let n_devices = u64::from(situation.devices.n_devices);
     let usual = if situation.devices.processor.is_gpu() {
-        64 * n_devices
+        fitting_a_gpu(draft).unwrap_or(PER_GPU[0]) * n_devices
     } else {
         (16 * n_devices).max(least_on_cpus(draft)?)
     };
@@ -39,6 +44,30 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
         "for the data and the devices",
     );
     Some(())
+}
+
+/// Returns `None` if the memory of the GPUs is unknown.
+fn fitting_a_gpu(draft: &Draft<'_>) -> Option<u64> {
+    let memory = draft.automatic()?.devices.gpu_memory?;
+    let is_open = may_contrast(draft) && !draft.is_users("loss");
+    let step = GpuStep {
+        model: model(draft)?,
+        method: if is_open {
+            Method::StudentContrast
+        } else {
+            draft.method()?
+        },
+        pixels: draft.get("pixels")?,
+        dtype: draft.get("dtype")?,
+    };
+
+    let [larger @ .., smallest] = PER_GPU;
+    Some(
+        larger
+            .into_iter()
+            .find(|n| step.bytes(*n) <= memory)
+            .unwrap_or(smallest),
+    )
 }
 
 fn least_on_cpus(draft: &Draft<'_>) -> Option<u64> {

@@ -5,7 +5,6 @@ use crate::recipe::draft::Draft;
 use crate::recipe::{Dtype, Reduction, TeacherStatistics};
 
 pub(super) fn apply(draft: &mut Draft<'_>) {
-    choose_arithmetic(draft);
     choose_reduction(draft);
     keep_wide_sums(draft);
     choose_elastic(draft);
@@ -13,7 +12,8 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     follow_loader_threads(draft);
 }
 
-fn choose_arithmetic(draft: &mut Draft<'_>) -> Option<()> {
+/// Precedes the batch, whose memory depends on `dtype`.
+pub(super) fn choose_arithmetic(draft: &mut Draft<'_>) -> Option<()> {
     let processor = draft.automatic()?.devices.processor;
     draft.choose(
         "dtype",

@@ -56,6 +56,7 @@ impl Findings {
                 n_devices: in_pool.values().sum(),
                 n_cores: cores.min()?.max(1),
                 processor: able.iter().map(|(_, facts)| facts.processor).min()?,
+                gpu_memory: able.iter().filter_map(|(_, facts)| facts.gpu_memory).min(),
             },
         })
     }

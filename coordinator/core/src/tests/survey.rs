@@ -85,6 +85,7 @@ fn found(n_samples: u64, processor: Processor, n_cores: u32) -> MachineFacts {
         fingerprint: n_samples.to_string(),
         labels: "/data".into(),
         processor,
+        gpu_memory: processor.is_gpu().then_some(u64::from(n_cores) << 30),
         n_cores,
         core_pool: String::new(),
     }
@@ -138,6 +139,7 @@ fn unequal_machines_yield_the_devices_with_the_common_data_and_their_weakest_pro
         n_devices: 5,
         n_cores: 3,
         processor: Processor::GpuWithFloat16,
+        gpu_memory: Some(12 << 30),
     };
     assert_eq!(bench.devices(), Some(expected));
     assert_eq!(bench.survey.findings().unwrap().data.n_samples, 24);

@@ -115,7 +115,12 @@ const IN_TURN: &[&[&str]] = &[
         "^buckets::a_(bucket_gives|run_never)|^spools::",
     ],
     // The work of stand-in GPUs.
-    &["^gpu::a_step_reads_back", "^fused_norms::"],
+    &[
+        "^gpu_counts::memory_(of_a|estimates)",
+        "^gpu_counts::memory_of_(knn|the)",
+        "^fused_norms::",
+        "^gpu_counts::(deterministic|augmentation|distillation)|a_plan_that_was_replaced",
+    ],
     // Machines of stand-in GPUs that are killed.
     &["^survival::on_gpus_against", "^survival::on_gpus_between"],
     // Elastic batches with real trainers.

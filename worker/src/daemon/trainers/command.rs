@@ -81,9 +81,7 @@ pub(super) fn command(
     if let Some(gpu) = gpu {
         command.env("CUDA_VISIBLE_DEVICES", gpu.to_string());
         command.envs(nccl::defaults());
-        if let Some(interface) = address.and_then(nccl::interface) {
-            command.env(nccl::INTERFACE_VARIABLE, interface);
-        }
+        command.envs(address.into_iter().flat_map(nccl::socket_variables));
     }
 
     command

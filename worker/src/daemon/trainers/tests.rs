@@ -9,10 +9,16 @@ async fn the_last_words_of_a_panic_are_its_message() {
     let panic = "thread 'main' panicked at src/main.rs:2:5:\nno such tensor\nstack backtrace:\n   0: core::panic\n             \
         at /rustc/library/core\n\nnote: run with `RUST_BACKTRACE=1` environment variable to display a backtrace\n";
     let abort = "terminate called after throwing an instance of 'c10::Error'\n  what():  no such tensor\n";
-    for (output, expected) in [(panic, "no such tensor"), (abort, "  what():  no such tensor")] {
-        let last = Arc::new(Mutex::new(String::new()));
+    let of_gpu = "m2t-trainer: cuDNN error: CUDNN_STATUS_EXECUTION_FAILED\n  what():  CUDA error: unknown error\n\
+        Compile with `TORCH_USE_CUDA_DSA` to enable device-side assertions.\n";
+    for (output, expected) in [
+        (panic, "no such tensor"),
+        (abort, "no such tensor"),
+        (of_gpu, "T4 failed: CUDA error: unknown error"),
+    ] {
+        let last = Arc::new(Mutex::new(LastWords::default()));
         forward_output(output.as_bytes(), DeviceIndex(0), Some(Arc::clone(&last))).await;
-        assert_eq!(*last.lock().unwrap(), expected);
+        assert_eq!(last.lock().unwrap().reason(Some("T4")), expected);
     }
 }
 
@@ -51,7 +57,7 @@ fn a_trainer_sees_its_own_gpu_and_the_interface_of_its_machine() {
     let has = |name: &str, value: &str| environment.contains(&(name.as_ref(), Some(value.as_ref())));
     assert!(has("CUDA_VISIBLE_DEVICES", "GPU-1"));
     assert_eq!(
-        has("NCCL_SOCKET_IFNAME", "=lo"),
+        has("NCCL_SOCKET_IFNAME", "=lo") && has("NCCL_SOCKET_FAMILY", "AF_INET"),
         std::env::var_os("NCCL_SOCKET_IFNAME").is_none()
     );
 }

@@ -33,6 +33,7 @@ functions! {
         device_get = "cuDeviceGet"(device: *mut c_int, ordinal: c_int);
         device_name = "cuDeviceGetName"(name: *mut c_char, length: c_int, device: c_int);
         device_uuid = "cuDeviceGetUuid_v2"(uuid: *mut [u8; 16], device: c_int);
+        device_memory = "cuDeviceTotalMem_v2"(n_bytes: *mut usize, device: c_int);
         device_attribute = "cuDeviceGetAttribute"(value: *mut c_int, attribute: c_int, device: c_int);
         context = "cuDevicePrimaryCtxRetain"(context: *mut *mut RawContext, device: c_int);
         enter = "cuCtxSetCurrent"(context: *mut RawContext);

@@ -67,7 +67,12 @@ pub(super) fn gpu(driver: &Driver, number: u32) -> Result<GpuInfo, CudaError> {
     }
     let capability = Capability((10 * release[0] + release[1]).cast_unsigned());
 
+    let mut memory = 0;
+    // SAFETY: the out-pointer refers to a live local.
+    unsafe { driver.device_memory(&raw mut memory, device) }?;
+
     Ok(GpuInfo {
+        memory: Some(memory as u64),
         number,
         uuid,
         name,

@@ -43,6 +43,7 @@ pub struct GpuCheck {
 /// whoever starts and kills the peers waits for.
 pub fn check_gpu(name: &GpuName, options: &GroupOptions, say: impl Fn(Value)) -> anyhow::Result<GpuCheck> {
     let backend = Hardware::gpu(name, options.sharing())?;
+    let _kept = connect_alone(&backend, RunTimeouts::default())?;
 
     let began = Instant::now();
     let meet = |id: String| {
@@ -90,8 +91,8 @@ pub fn check_gpu(name: &GpuName, options: &GroupOptions, say: impl Fn(Value)) ->
 /// and NCCL may choose another network for later ones.
 pub fn connect(name: &GpuName) -> anyhow::Result<()> {
     let backend = Hardware::gpu(name, GpuSharing::Shared)?;
-    connect_alone(&backend, RunTimeouts::default())?;
-    connect_alone(&backend, RunTimeouts::default())
+    let _kept = connect_alone(&backend, RunTimeouts::default())?;
+    connect_alone(&backend, RunTimeouts::default()).map(drop)
 }
 
 /// NCCL may not notice a dead peer, so a thread aborts the group, as the daemon's request does in training.

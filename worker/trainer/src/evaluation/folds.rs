@@ -167,6 +167,7 @@ fn in_chunks(rows: &Tensor, members: &[Member<'_>], images: &[usize]) -> Vec<Chu
         let places = Vec::from_iter(some.iter().map(|image| *image as i64));
         chunks.push(ChunkFeatures {
             chunk,
+            device: rows.device(),
             rows: rows.index_select(0, &Tensor::from_slice(&places).to_device(rows.device())),
             labels: ChunkLabels(some.iter().map(|image| Some(members[*image].class)).collect()),
         });

@@ -17,7 +17,7 @@ pub fn features(encoder: &dyn Embedder, images: &ImageSet, pass: Pass<'_>) -> Re
     let mut chunks = Vec::new();
     pass.for_each_chunk(&[images], encoder.view(), |_, chunk, loaded| {
         let rows = encoder.embed_chunk(chunk, &loaded)?;
-        chunks.push(ChunkFeatures::of(chunk, &loaded, rows));
+        chunks.push(ChunkFeatures::of(chunk, &loaded, &rows));
         Ok(())
     })?;
 

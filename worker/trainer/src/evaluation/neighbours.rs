@@ -2,6 +2,8 @@
 //!
 //! The k training images with the largest cosine vote for their classes, each with the weight exp(cosine/T).
 //! Each device searches its own training images. The owner of the held-out chunk then counts the votes.
+//!
+//! The features stay in the memory of the host. A GPU searches them block by block, so they need not fit into its own.
 
 use std::cmp::Ordering;
 
@@ -14,6 +16,13 @@ use tch::{Device, Kind, Tensor};
 
 use crate::embedding::{CHUNK, Chunk, ChunkImages, ChunkLabels, PassError};
 use crate::model::to_vec;
+use crate::progress;
+
+/// Chunks of training images, and held-out images, in one product on a GPU.
+const BLOCK_CHUNKS: usize = 64;
+const BLOCK_QUERIES: usize = 1024;
+/// Chunks of held-out images for which a GPU uploads the training images once.
+const ROUND_CHUNKS: usize = 256;
 
 /// An encoder's unit-length features of this device's chunks.
 #[derive(Debug)]
@@ -31,16 +40,19 @@ pub struct DeviceFeatures {
 #[derive(Debug)]
 pub struct ChunkFeatures {
     pub chunk: u64,
-    /// [n, D].
+    /// [n, D], on the CPU.
     pub rows: Tensor,
+    /// The device that has computed them, and that searches them.
+    pub device: Device,
     pub labels: ChunkLabels,
 }
 
 impl ChunkFeatures {
-    pub(super) fn of(chunk: &Chunk, loaded: &ChunkImages, rows: Tensor) -> Self {
+    pub(super) fn of(chunk: &Chunk, loaded: &ChunkImages, rows: &Tensor) -> Self {
         Self {
             chunk: chunk.number,
-            rows,
+            rows: rows.to_device(Device::Cpu),
+            device: rows.device(),
             labels: loaded.labels.clone(),
         }
     }
@@ -92,9 +104,12 @@ pub fn on_every_device(
 
     // The last column is 1 for an image that was decoded.
     let mut all = Tensor::zeros([n_images as i64, width + 1], tch::kind::FLOAT_CPU);
-    for ChunkFeatures { chunk, rows, labels } in chunks {
+    for ChunkFeatures {
+        chunk, rows, labels, ..
+    } in chunks
+    {
         let places = labels.decoded(*chunk).map(|image| image.0 as i64).collect_vec();
-        let known = labels.known(rows).0.to_device(Device::Cpu).to_kind(Kind::Float);
+        let known = labels.known(rows).0.to_kind(Kind::Float);
         let marked = known.pad([0, 1], "constant", 1.0);
         let _ = all.index_copy_(0, &Tensor::from_slice(&places), &marked);
     }
@@ -125,7 +140,7 @@ pub struct Neighbour {
 pub struct NeighbourSearch<'a> {
     features: &'a DeviceFeatures,
     group: &'a dyn Collective,
-    blocks: Vec<MemoryBlock>,
+    device: Device,
     k: usize,
 }
 
@@ -144,6 +159,7 @@ impl MemoryBlock {
             [only] => only.rows.shallow_clone(),
             _ => Tensor::cat(&chunks.iter().map(|chunk| &chunk.rows).collect::<Vec<_>>(), 0),
         };
+        let rows = rows.to_device(chunks[0].device);
 
         let labelled = chunks
             .iter()
@@ -162,11 +178,8 @@ impl MemoryBlock {
 impl<'a> NeighbourSearch<'a> {
     pub fn new(features: &'a DeviceFeatures, k: u32, group: &'a dyn Collective) -> Self {
         let k = features.classes.len().min(k as usize);
-        // A CPU multiplies chunk by chunk, so that no bit depends on the placement.
-        let is_on_gpu = features.memory.iter().any(|chunk| chunk.rows.device().is_cuda());
-        let n_chunks = if is_on_gpu { features.memory.len() } else { 1 };
         Self {
-            blocks: features.memory.chunks(n_chunks).map(MemoryBlock::of).collect(),
+            device: features.memory.first().map_or(Device::Cpu, |chunk| chunk.device),
             features,
             group,
             k,
@@ -176,59 +189,95 @@ impl<'a> NeighbourSearch<'a> {
     /// Calls `look` with the neighbours and the label of each held-out image of this device that decodes. Every device
     /// of the group must call this.
     pub fn for_each(&self, mut look: impl FnMut(&[Neighbour], u32)) -> Result<(), TorchError> {
-        for chunk in 0..self.features.n_held_out.div_ceil(CHUNK) {
-            let own = self.features.held_out.iter().find(|own| own.chunk == chunk);
+        let has_gpus = self
+            .group
+            .combine(&[i64::from(self.device.is_cuda())], ReduceOp::Max)?
+            == [1];
+        let all = Vec::from_iter(0..self.features.n_held_out.div_ceil(CHUNK));
 
-            // Only the chunk's owner has its features. The other devices add zeros, which does not round.
-            let size = [
-                (self.features.n_held_out - chunk * CHUNK).min(CHUNK) as i64,
-                self.features.width,
-            ];
-            let mut rows = Tensor::zeros(size, (Kind::Float, Device::Cpu));
-            if let Some(own) = own {
-                rows.copy_(&own.rows.to_device(Device::Cpu));
-            }
-            self.group.all_reduce_blocking(&mut rows, ReduceOp::Sum)?;
+        // A CPU multiplies chunk by chunk, so that no bit depends on the placement. Its blocks share the features' memory.
+        let on_cpu = self.features.memory.chunks(1).filter(|_| !self.device.is_cuda());
+        let resident = on_cpu.map(MemoryBlock::of).collect_vec();
 
-            let nearest = self.gathered(&self.own_nearest(&rows))?;
-            let labels = own.map_or(&[][..], |own| &own.labels.0);
-            for (near, label) in nearest.iter().zip(labels) {
-                if let Some(label) = label {
-                    look(near, *label);
+        for round in all.chunks(if has_gpus { ROUND_CHUNKS } else { 1 }) {
+            let rows: Vec<Tensor> = round
+                .iter()
+                .map(|chunk| self.held_out_rows(*chunk))
+                .try_collect()?;
+            let found = self.own_nearest(&Tensor::cat(&rows, 0), &resident);
+
+            for (chunk, found) in round.iter().zip(found.chunks(CHUNK as usize)) {
+                let labels = self.own_held_out(*chunk).map_or(&[][..], |own| &own.labels.0);
+                for (near, label) in self.gathered(found)?.iter().zip(labels) {
+                    if let Some(label) = label {
+                        look(near, *label);
+                    }
                 }
             }
         }
         Ok(())
     }
 
-    /// Searches this device's images.
-    fn own_nearest(&self, rows: &Tensor) -> Vec<Vec<Neighbour>> {
+    fn own_held_out(&self, chunk: u64) -> Option<&ChunkFeatures> {
+        self.features.held_out.iter().find(|own| own.chunk == chunk)
+    }
+
+    /// Only the chunk's owner has its features. The other devices add zeros, which does not round.
+    fn held_out_rows(&self, chunk: u64) -> Result<Tensor, TorchError> {
+        let n_images = (self.features.n_held_out - chunk * CHUNK).min(CHUNK);
+        let mut rows = Tensor::zeros([n_images as i64, self.features.width], tch::kind::FLOAT_CPU);
+        if let Some(own) = self.own_held_out(chunk) {
+            rows.copy_(&own.rows);
+        }
+
+        self.group.all_reduce_blocking(&mut rows, ReduceOp::Sum)?;
+        Ok(rows)
+    }
+
+    /// Searches this device's images, which on a CPU are the `resident` blocks.
+    fn own_nearest(&self, rows: &Tensor, resident: &[MemoryBlock]) -> Vec<Vec<Neighbour>> {
         let mut nearest = vec![Vec::new(); rows.size()[0] as usize];
-        for block in &self.blocks {
-            let mut cosines = rows.to_device(block.rows.device()).matmul(&block.rows.tr()); // [n, m]
-            let cosines = cosines.masked_fill_(&block.is_damaged, f64::NEG_INFINITY);
-
-            // Only the nearest of a large block leave its device. The sort is stable, so ties go to the first images.
-            let (cosines, columns): (Vec<f32>, Option<Vec<i64>>) =
-                if block.images.len() > self.k.max(CHUNK as usize) {
-                    let (sorted, columns) = cosines.sort_stable(true, 1, true);
-                    let first = |all: Tensor| all.narrow(1, 0, self.k as i64);
-                    (to_vec(&first(sorted)), Some(to_vec(&first(columns))))
-                } else {
-                    (to_vec(&cosines), None)
-                };
-
-            let n_columns = cosines.len() / nearest.len();
-            for (row, (nears, cosines)) in nearest.iter_mut().zip(cosines.chunks(n_columns)).enumerate() {
-                let column = |at: usize| {
-                    columns
-                        .as_ref()
-                        .map_or(at, |all| all[row * n_columns + at] as usize)
-                };
-                self.insert_nearer(nears, cosines, |at| block.images[column(at)]);
+        let queries = rows.to_device(self.device).split(BLOCK_QUERIES as i64, 0);
+        let mut search = |block: &MemoryBlock| {
+            for (rows, nearest) in queries.iter().zip(nearest.chunks_mut(BLOCK_QUERIES)) {
+                self.search_block(block, rows, nearest);
             }
+        };
+
+        if self.device.is_cuda() {
+            for chunks in self.features.memory.chunks(BLOCK_CHUNKS) {
+                search(&MemoryBlock::of(chunks));
+                progress::made();
+            }
+        } else {
+            resident.iter().for_each(search);
         }
         nearest
+    }
+
+    fn search_block(&self, block: &MemoryBlock, rows: &Tensor, nearest: &mut [Vec<Neighbour>]) {
+        let mut cosines = rows.matmul(&block.rows.tr()); // [n, m]
+        let cosines = cosines.masked_fill_(&block.is_damaged, f64::NEG_INFINITY);
+
+        // Only the nearest of a large block leave its device. The sort is stable, so ties go to the first images.
+        let (cosines, columns): (Vec<f32>, Option<Vec<i64>>) =
+            if block.images.len() > self.k.max(CHUNK as usize) {
+                let (sorted, columns) = cosines.sort_stable(true, 1, true);
+                let first = |all: Tensor| all.narrow(1, 0, self.k as i64);
+                (to_vec(&first(sorted)), Some(to_vec(&first(columns))))
+            } else {
+                (to_vec(&cosines), None)
+            };
+
+        let n_columns = cosines.len() / nearest.len();
+        for (row, (nears, cosines)) in nearest.iter_mut().zip(cosines.chunks(n_columns)).enumerate() {
+            let column = |at: usize| {
+                columns
+                    .as_ref()
+                    .map_or(at, |all| all[row * n_columns + at] as usize)
+            };
+            self.insert_nearer(nears, cosines, |at| block.images[column(at)]);
+        }
     }
 
     /// Gathers the neighbours as a sum that cannot round: each device fills its own part of a zero vector.

@@ -90,9 +90,11 @@ pub fn join_group(
     })
 }
 
-/// Forms a group of one GPU, and leaves it. A failure here is this device's own, while in a larger group it could be
-/// a peer's.
-pub fn connect_alone(gpu: &NcclBackend, timeouts: RunTimeouts) -> anyhow::Result<()> {
+/// Forms a group of one GPU. A failure here is this device's own, while in a larger group it could be a peer's.
+///
+/// Keep it while the process forms other groups. NCCL 2.28 initialises its network plugin again after the last communicator has
+/// ended. aws-ofi-nccl fails at that, and NCCL then silently uses TCP.
+pub fn connect_alone(gpu: &NcclBackend, timeouts: RunTimeouts) -> anyhow::Result<Nccl> {
     let timeouts = NcclTimeouts {
         connecting: timeouts.gpu_connect(),
         operation: timeouts.gpu_connect(),
@@ -102,7 +104,7 @@ pub fn connect_alone(gpu: &NcclBackend, timeouts: RunTimeouts) -> anyhow::Result
     let connect = || {
         let group = Nccl::start_connecting(gpu, gpu.library.fresh_id()?, (0, 1), timeouts)?;
         group.wait_connected()?;
-        group.barrier()?.wait()
+        group.barrier()?.wait().map(|()| group)
     };
     connect().context("NCCL cannot form a group even of this GPU alone; it needs all GPUs of a machine to work, so look at nvidia-smi, and at NCCL's log with NCCL_DEBUG=INFO")
 }

@@ -118,6 +118,15 @@ impl Hardware {
         }
     }
 
+    /// Returns CUDA's own error if the GPU has failed for good. cuBLAS, cuDNN and NCCL report only that their call failed.
+    pub fn failure(&self) -> Option<anyhow::Error> {
+        let Self::Gpu(backend) = self else { return None };
+        let Err(CudaError::Call { message, .. }) = backend.context.memory() else {
+            return None;
+        };
+        Some(anyhow::anyhow!("{self} failed: CUDA error: {message}"))
+    }
+
     /// Waits until the device has finished all work, to measure time.
     pub fn finish(&self) {
         if let Device::Cuda(ordinal) = self.device() {

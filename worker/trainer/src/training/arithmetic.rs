@@ -4,8 +4,10 @@
 //! depends neither on the data nor on the run's state, so a process computes it once, and can repeat it to check itself.
 //!
 //! If a cuDNN plan cannot get its workspace, ATen silently caches another (`run_single_conv` in `Conv_v8.cpp`), which may
-//! round differently. After a failed allocation, other bits are therefore no evidence of a fault.
+//! round differently. After a failed allocation, other bits are therefore no evidence of a fault. ATen keeps a plan per shape, so a
+//! trial can restore the trust only for slices of its own size.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -14,13 +16,14 @@ use m2t_common::recipe::schedule::Schedule;
 use m2t_common::recipe::{
     Dtype, EncoderStatistics, InitialBlocks, InitialFilters, Reduction, RunConfig, WarmStart,
 };
-use m2t_common::{Rank, Recipe, Step};
+use m2t_common::{Rank, Recipe, Slice, Step};
 use m2t_torch::TorchError;
 use m2t_torch::collective::SingleDevice;
 use m2t_torch::cuda::{self, CudaError};
 use m2t_torch::memory::n_failed_allocations;
 use m2t_torch::norm::kernels::{NormKernels, Operation};
 use m2t_torch::stream::download;
+use parking_lot::Mutex;
 use tch::{Device, Kind, Tensor};
 
 use super::fingerprint::{hash, hash_of_state};
@@ -40,6 +43,8 @@ const N_EXACT_IMAGES: u32 = 4;
 
 /// Allocations that failed within [`RepeatableDevice::repeatably`]. Like cuDNN's plans, it belongs to the process.
 static N_FAILED_REPEATABLY: AtomicI64 = AtomicI64::new(0);
+/// The sizes of the slices during whose deterministic passes an allocation has failed.
+static SHORT_OF_MEMORY: Mutex<BTreeSet<u32>> = Mutex::new(BTreeSet::new());
 
 /// What a process knows about its own arithmetic.
 #[derive(Default)]
@@ -90,8 +95,16 @@ impl Arithmetic {
         Ok(self.hash)
     }
 
+    /// Whether cuDNN may compute `slice` with other plans than on an equal device.
+    pub fn may_have_other_plans(&self, trial: Trial<'_>, slice: Slice) -> Result<bool, TorchError> {
+        let size = slice.n_images();
+        let is_untried =
+            size != trial.recipe.training.batch_per_rank && SHORT_OF_MEMORY.lock().contains(&size);
+        Ok(is_untried || self.has_lacked_memory(trial)?)
+    }
+
     /// Whether cuDNN may have replaced a plan since the trial step.
-    pub fn has_lacked_memory(&self, trial: Trial<'_>) -> Result<bool, TorchError> {
+    fn has_lacked_memory(&self, trial: Trial<'_>) -> Result<bool, TorchError> {
         Ok(trial.n_failed_allocations()? != self.n_failed_allocations)
     }
 
@@ -160,6 +173,19 @@ impl Trial<'_> {
             return n_failed_allocations(self.device.device);
         }
         Ok(N_FAILED_REPEATABLY.load(Ordering::Relaxed))
+    }
+
+    /// Runs `work` on `slices`, and remembers their sizes if cuDNN may have replaced a deterministic plan.
+    pub fn watching_plans<T>(self, slices: &[Slice], work: impl FnOnce() -> T) -> Result<T, TorchError> {
+        let n_before = self.n_failed_allocations()?;
+        let result = work();
+
+        if self.n_failed_allocations()? != n_before {
+            SHORT_OF_MEMORY
+                .lock()
+                .extend(slices.iter().map(|slice| slice.n_images()));
+        }
+        Ok(result)
     }
 
     /// Returns the variance of each channel in a small step.

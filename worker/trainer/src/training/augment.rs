@@ -9,16 +9,11 @@ use m2t_data::augment::{BoxFilter, Jitter, Normalization};
 use m2t_torch::stream::upload;
 use tch::{Kind, Tensor};
 
-/// Maximum number of jitter operations on a view.
-const JITTERS: usize = 4;
-
 /// Finishes cropped views. `levels` [B, 3, H, W] are integers from 0 to 255, the result normalised float32.
 pub fn finish_views(levels: &Tensor, views: &[ViewParameters], normalization: Normalization) -> Tensor {
     tch::no_grad(|| {
         let mut images = ImageBatch(levels.to_kind(Kind::Float)); // [B, 3, H, W]
-        for place in 0..JITTERS {
-            images.jitter(place, views);
-        }
+        images.jitter(views);
         images.blur(views);
 
         let those = |is_asked: fn(&ViewParameters) -> bool| {
@@ -57,24 +52,51 @@ pub fn normalize(levels: &Tensor, Normalization(scales): Normalization) -> Tenso
 struct ImageBatch(Tensor);
 
 impl ImageBatch {
-    /// Applies the operation that each image has at position `place` of its jitter.
-    fn jitter(&mut self, place: usize, views: &[ViewParameters]) {
-        let [mut brightness, mut contrast, mut saturation, mut hue] =
-            [(); JITTERS].map(|()| vec![None; views.len()]);
-        for (i, view) in views.iter().enumerate() {
-            match view.jitter.get(place).copied() {
-                Some(Jitter::Brightness(factor)) => brightness[i] = Some(factor),
-                Some(Jitter::Contrast(factor)) => contrast[i] = Some(factor),
-                Some(Jitter::Saturation(factor)) => saturation[i] = Some(factor),
-                Some(Jitter::Hue(turn)) => hue[i] = Some(f64::from((turn * 255.0) as i32 as u8)),
-                None => {}
-            }
-        }
+    /// Turning the hue takes most launches, so all images do it together, each between its other operations.
+    fn jitter(&mut self, views: &[ViewParameters]) {
+        let part = |number| {
+            let parts = views
+                .iter()
+                .map(|view| view.jitter.split(|jitter| matches!(jitter, Jitter::Hue(_))));
+            Vec::from_iter(parts.map(|mut parts| parts.nth(number).unwrap_or_default()))
+        };
+        let shift = |jitter: &Jitter| match *jitter {
+            Jitter::Hue(turn) => Some(f64::from((turn * 255.0) as i32 as u8)),
+            _ => None,
+        };
 
-        self.change(brightness, |x, factor| whole(&(x * factor)));
-        self.change(contrast, |x, factor| blend(&mean_luma(x), x, factor));
-        self.change(saturation, |x, factor| blend(&luma(x), x, factor));
-        self.change(hue, turn_hue);
+        self.blend_in_order(&part(0));
+        self.change(
+            views.iter().map(|view| view.jitter.iter().find_map(shift)),
+            turn_hue,
+        );
+        self.blend_in_order(&part(1));
+    }
+
+    /// Brightness, contrast and saturation blend an image with black, with its mean luma, and with its luma.
+    fn blend_in_order(&mut self, by_image: &[&[Jitter]]) {
+        let longest = by_image.iter().map(|jitters| jitters.len()).max();
+        for place in 0..longest.unwrap_or(0) {
+            let mut factors = vec![None; by_image.len()];
+            let mut shares = Vec::new();
+            for (jitters, slot) in by_image.iter().zip(&mut factors) {
+                let (factor, of_mean_and_luma) = match jitters.get(place) {
+                    Some(Jitter::Brightness(factor)) => (factor, [0f32, 0.0]),
+                    Some(Jitter::Contrast(factor)) => (factor, [1.0, 0.0]),
+                    Some(Jitter::Saturation(factor)) => (factor, [0.0, 1.0]),
+                    Some(Jitter::Hue(_)) | None => continue,
+                };
+                *slot = Some(*factor);
+                shares.extend(of_mean_and_luma);
+            }
+
+            self.change(factors, |x, factor| {
+                let shares = upload(&shares, x.device()).view([-1, 2, 1, 1]).split(1, 1);
+                let luma = luma(x);
+                let base = (rounded_mean(&luma) * &shares[0]).addcmul(&luma, &shares[1]);
+                blend(&base, x, factor)
+            });
+        }
     }
 
     /// Blurs one filter radius at a time, because filters of one radius differ only in their weights.
@@ -144,13 +166,13 @@ fn blend(a: &Tensor, b: &Tensor, factor: &Tensor) -> Tensor {
 
 /// ITU-R 601 luma in 16-bit fixed point, [b, 1, H, W]. All values are below 2²⁴, so float32 is exact.
 fn luma(x: &Tensor) -> Tensor {
-    let channel = |channel: i64, weight: f64| x.narrow(1, channel, 1) * weight;
-    let sum = channel(0, 19_595.0) + channel(1, 38_470.0) + channel(2, 7_471.0) + 32_768.0;
-    (sum / 65_536.0).floor()
+    let weights = [19_595.0, 38_470.0, 7_471.0].map(|weight: f32| weight / 65_536.0);
+    let weighted = x * upload(&weights, x.device()).view([3, 1, 1]);
+    (weighted.sum_dim_intlist(1, true, None) + 0.5).floor()
 }
 
-fn mean_luma(x: &Tensor) -> Tensor {
-    let sum = luma(x).sum_dim_intlist([1, 2, 3].as_slice(), true, Kind::Double);
+fn rounded_mean(x: &Tensor) -> Tensor {
+    let sum = x.sum_dim_intlist([1, 2, 3].as_slice(), true, Kind::Double);
     let mean = divided(&sum, (x.size()[2] * x.size()[3]) as f64);
     (mean + 0.5).floor().to_kind(Kind::Float)
 }

@@ -39,7 +39,7 @@ pub trait Objective: Debug + Send {
     /// Returns what [`Objective::forward_backward`] reads of a slice's images: by default both views,
     /// [B, 3, H, W] each.
     fn inputs(&self, images: &SliceImages<'_>) -> Vec<Tensor> {
-        vec![images.view(0), images.view(1)]
+        images.both_views()
     }
 
     /// Returns the same for images of noise, with a teacher's targets.
@@ -55,6 +55,9 @@ pub trait Objective: Debug + Send {
         inputs: &[Tensor],
         backward: Backward<'_>,
     ) -> SliceOutput;
+
+    /// Runs once per step, when the device has finished all passes so far.
+    fn after_wait(&self) {}
 
     /// Returns what evaluations during the run judge: by default the encoders of teacher and student.
     fn candidates<'a>(&'a self, _state: &'a State, _statistics: &'a StatisticsSet) -> Candidates<'a> {

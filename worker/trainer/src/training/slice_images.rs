@@ -32,6 +32,27 @@ impl SliceImages<'_> {
 
     /// Returns view 0 or 1, [B, 3, H, W]. Finishes the augmentation if the loader left it to the device.
     pub fn view(&self, view: usize) -> Tensor {
+        let loaded = self.loaded_view(view);
+        let normalization = Normalization::of(&self.recipe.augment);
+        match self.recipe.training.augment_on {
+            AugmentOn::Cpu if loaded.is_floating_point() => loaded,
+            AugmentOn::Cpu => augment::normalize(&loaded, normalization),
+            AugmentOn::Device => augment::finish_views(&loaded, &self.parameters(view), normalization),
+        }
+    }
+
+    /// A GPU augments both views as one batch, which takes half the launches.
+    pub fn both_views(&self) -> Vec<Tensor> {
+        if self.uploaded.is_empty() || self.recipe.training.augment_on == AugmentOn::Cpu {
+            return vec![self.view(0), self.view(1)];
+        }
+
+        let levels = Tensor::cat(&[self.loaded_view(0), self.loaded_view(1)], 0);
+        let parameters = [self.parameters(0), self.parameters(1)].concat();
+        augment::finish_views(&levels, &parameters, Normalization::of(&self.recipe.augment)).chunk(2, 0)
+    }
+
+    fn loaded_view(&self, view: usize) -> Tensor {
         let training = &self.recipe.training;
         let b = i64::from(self.loaded.slice.n_images());
         let side = i64::from(training.pixels);
@@ -40,26 +61,21 @@ impl SliceImages<'_> {
             Some(levels) => levels.view(size),
             None => Tensor::from_data_size(self.loaded.views[view].bytes(), &size, loaded(self.recipe)),
         };
-        let loaded = loaded.permute([0, 3, 1, 2]); // [B, 3, H, W]
+        loaded.permute([0, 3, 1, 2]) // [B, 3, H, W]
+    }
 
-        let normalization = Normalization::of(&self.recipe.augment);
-        match training.augment_on {
-            AugmentOn::Cpu if loaded.is_floating_point() => loaded,
-            AugmentOn::Cpu => augment::normalize(&loaded, normalization),
-            AugmentOn::Device => {
-                let drawn = self.loaded.samples.iter().map(|&sample| {
-                    let key = ViewKey {
-                        seed: self.sampler.seed,
-                        epoch: self.view_epoch(),
-                        sample,
-                        view,
-                    };
-                    // Only the crop depends on the size of the picture, and the loader has done it.
-                    ViewParameters::draw(&self.recipe.augment, (1, 1), key)
-                });
-                augment::finish_views(&loaded, &drawn.collect::<Vec<_>>(), normalization)
-            }
-        }
+    fn parameters(&self, view: usize) -> Vec<ViewParameters> {
+        let drawn = self.loaded.samples.iter().map(|&sample| {
+            let key = ViewKey {
+                seed: self.sampler.seed,
+                epoch: self.view_epoch(),
+                sample,
+                view,
+            };
+            // Only the crop depends on the size of the picture, and the loader has done it.
+            ViewParameters::draw(&self.recipe.augment, (1, 1), key)
+        });
+        drawn.collect()
     }
 
     /// Returns the samples that the views show: for a file that cannot be decoded, its replacement.

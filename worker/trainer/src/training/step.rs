@@ -22,7 +22,7 @@ use m2t_common::recipe::schedule::Schedule;
 use m2t_common::recipe::{Recipe, WarmStart};
 use m2t_common::{Rank, Slice};
 use m2t_torch::collective::Collective;
-use m2t_torch::stream::Moment;
+use m2t_torch::stream::{Moment, upload_tensor};
 use m2t_torch::{TorchError, autograd};
 use tch::{Kind, Tensor};
 
@@ -370,7 +370,7 @@ impl<'a> Trainer<'a> {
     }
 
     fn on_device(&self, input: &Tensor) -> Tensor {
-        let input = input.to_device(self.state.device());
+        let input = upload_tensor(input, self.state.device());
         if input.is_floating_point() {
             input.to_kind(self.activations)
         } else {
@@ -424,6 +424,7 @@ impl<'a> Trainer<'a> {
         let proof = self.group().prove()?;
         let summed = Moment::record(self.state.device())?;
         let values = own.read(&sum, &gradient, proof)?;
+        self.objective.after_wait();
         // The read has waited for all three moments.
         timing.peer_wait = summed.since(&computed);
         if self.group().size() > 1 {

@@ -167,7 +167,7 @@ impl TrainingLoop<'_> {
         let slice = self.context.slices[dispute.pair.slice];
         let computed = self.load_and_compute(&[slice], check)?;
         // Read before the trial step, whose own lack of memory excuses no earlier result.
-        let has_lacked_memory = self.past.arithmetic.has_lacked_memory(self.trial())?;
+        let has_lacked_memory = self.past.arithmetic.may_have_other_plans(self.trial(), slice)?;
         let has_equal_files = dispute.of_owner.files == dispute.of_checker.files;
         let has_changed = has_equal_files && self.past.arithmetic.has_changed(self.trial())?;
 
@@ -289,9 +289,9 @@ impl TrainingLoop<'_> {
         let slices = Vec::from_iter(loaded.batch.slices.iter().map(|views| views.slice));
 
         // In this order, the device returns to its usual algorithms even if its memory runs out.
-        self.device.repeatably(&context.config.recipe.run, || {
-            within_memory(context, &slices, || self.compute_again(loaded, check))
-        })?
+        let trial = self.trial();
+        let compute = || within_memory(context, &slices, || self.compute_again(loaded, check));
+        trial.watching_plans(&slices, || trial.device.repeatably(&trial.recipe.run, compute))??
     }
 
     fn compute_again(&mut self, loaded: &DeviceBatch, check: &Check) -> Result<ByRow, GroupExit> {

@@ -80,6 +80,7 @@ pub(crate) fn answer_on(topic: SurveyTopic) -> SurveyAnswer {
             fingerprint: "first".into(),
             labels: "/data".into(),
             processor: Processor::Cpu,
+            gpu_memory: None,
             n_cores: 2,
             core_pool: String::new(),
         }),

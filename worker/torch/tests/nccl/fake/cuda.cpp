@@ -56,6 +56,11 @@ ENTRY int cuDeviceGet(int* device, int ordinal) noexcept {
   return 0;
 }
 
+ENTRY int cuDeviceTotalMem_v2(size_t* n_bytes, int) noexcept {
+  *n_bytes = size_t{16} << 30;
+  return 0;
+}
+
 ENTRY int cuDeviceGetName(char* name, int length, int device) noexcept {
   snprintf(name, length, "Fake GPU %c", 'A' + device - 10);
   return 0;

@@ -13,6 +13,7 @@ fn telling(images: &ImageSet, chunk: u64) -> ChunkFeatures {
     let rows: Vec<f32> = labels.iter().enumerate().flat_map(row).collect();
     ChunkFeatures {
         chunk,
+        device: tch::Device::Cpu,
         rows: unit(&Tensor::from_slice(&rows).view([-1, 4])),
         labels: ChunkLabels(labels.into_iter().map(Some).collect()),
     }
@@ -20,39 +21,45 @@ fn telling(images: &ImageSet, chunk: u64) -> ChunkFeatures {
 
 #[test]
 fn the_search_finds_the_nearest_images_that_decode_and_the_first_of_equally_near_ones() {
-    let n_images = 150u64;
-    // Every query has this cosine to an image, and many images share one.
-    let cosine = |image: u64| (image % 31) as f32 / 32.0;
-    let is_damaged = |image: u64| image == 61;
+    // A GPU needs two blocks of each.
+    let n_images = 4300u64;
+    let n_queries = 17 * CHUNK;
+    // A positive query has this cosine to an image, and images of both blocks share one.
+    let cosine = |image: u64| (image % 1050) as f32 / 2048.0;
+    let is_damaged = |image: u64| image == 2099;
+    let sign = |query: u64| if query.is_multiple_of(3) { -1f32 } else { 1.0 };
     let chunk = |chunk: u64| {
         let images = chunk * CHUNK..n_images.min((chunk + 1) * CHUNK);
         ChunkFeatures {
             chunk,
-            rows: Tensor::from_slice(&images.clone().map(cosine).collect::<Vec<_>>())
-                .view([-1, 1])
-                .to_device(Hardware::of_tests().device()),
+            rows: Tensor::from_slice(&images.clone().map(cosine).collect::<Vec<_>>()).view([-1, 1]),
+            device: Hardware::of_tests().device(),
             labels: ChunkLabels(images.map(|image| (!is_damaged(image)).then_some(0)).collect()),
         }
     };
-    let queries = ChunkFeatures {
-        chunk: 0,
-        rows: Tensor::from_slice(&[1f32; CHUNK as usize]).view([-1, 1]),
+    let queries = |chunk: u64| ChunkFeatures {
+        chunk,
+        device: tch::Device::Cpu,
+        rows: Tensor::from_slice(&Vec::from_iter((chunk * CHUNK..(chunk + 1) * CHUNK).map(sign)))
+            .view([-1, 1]),
         labels: ChunkLabels(vec![Some(0); CHUNK as usize]),
     };
     let features = DeviceFeatures {
         width: 1,
         memory: (0..n_images.div_ceil(CHUNK)).map(chunk).collect(),
-        held_out: vec![queries],
+        held_out: (0..n_queries / CHUNK).map(queries).collect(),
         classes: vec![0; n_images as usize],
-        n_held_out: CHUNK,
+        n_held_out: n_queries,
     };
-    let mut expected: Vec<u64> = (0..n_images).filter(|&image| !is_damaged(image)).collect();
-    expected.sort_by_key(|image| std::cmp::Reverse(image % 31));
+    let expected = (0..n_queries).map(|query| match sign(query) {
+        1.0 => [1049, 3149, 4199, 1048, 2098, 3148, 4198],
+        _ => [0, 1050, 2100, 3150, 4200, 1, 1051],
+    });
     let mut found = Vec::new();
     NeighbourSearch::new(&features, 7, &SingleDevice::default())
         .for_each(|nearest, _| found.push(nearest.iter().map(|near| near.image).collect::<Vec<_>>()))
         .unwrap();
-    assert_eq!(found, vec![expected[..7].to_vec(); CHUNK as usize]);
+    assert_eq!(found, Vec::from_iter(expected));
 }
 
 #[test]

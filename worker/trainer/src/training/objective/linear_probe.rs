@@ -7,10 +7,12 @@ use std::sync::{Arc, OnceLock};
 use anyhow::{Context, bail, ensure};
 use m2t_common::Rank;
 use m2t_common::protocol::trainer::GenerationConfig;
-use m2t_common::recipe::sampler::ViewCycle;
+use m2t_common::recipe::sampler::{Sample, ViewCycle};
 use m2t_common::recipe::{EncoderKind, LinearHead, Recipe};
 use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
+use m2t_torch::stream::start_download;
+use parking_lot::Mutex;
 use tch::{Device, Kind, Tensor};
 
 use super::batch_statistics::{StatisticsChange, StatisticsChanges};
@@ -30,6 +32,16 @@ pub struct LinearProbe {
     side: EncoderKind,
     /// Features of earlier epochs, if the recipe repeats views.
     cache: OnceLock<Arc<FeatureCache>>,
+    /// Features for the cache that are on their way from a GPU.
+    downloads: Mutex<Vec<NewFeatures>>,
+}
+
+#[derive(Debug)]
+struct NewFeatures {
+    epoch: u64,
+    samples: Vec<Sample>,
+    rows: Tensor,
+    classes: Vec<u32>,
 }
 
 impl LinearProbe {
@@ -39,6 +51,7 @@ impl LinearProbe {
             encoder,
             side: linear.side,
             cache: OnceLock::new(),
+            downloads: Mutex::default(),
         }
     }
 
@@ -103,10 +116,22 @@ impl Objective for LinearProbe {
 
         let features = self.training_features(&images.view(0), images.recipe);
         let classes = images.classes();
-        if let Some(cache) = cache {
-            cache.insert(images.view_epoch(), &images.loaded.samples, &features, &classes);
+        if cache.is_some() {
+            self.downloads.lock().push(NewFeatures {
+                epoch: images.view_epoch(),
+                samples: images.loaded.samples.clone(),
+                rows: start_download(&features),
+                classes: classes.clone(),
+            });
         }
         vec![features, labels(&classes)]
+    }
+
+    fn after_wait(&self) {
+        let Some(cache) = self.cache.get() else { return };
+        for new in self.downloads.lock().drain(..) {
+            cache.insert(new.epoch, &new.samples, &new.rows, &new.classes);
+        }
     }
 
     fn generated_inputs(&self, recipe: &Recipe, device: Device) -> Vec<Tensor> {

@@ -1,0 +1,130 @@
+//! The published presets at full size on their own cards, in the dry mode of the stand-in GPU.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use m2t_common::Recipe;
+use m2t_common::recipe::gpu_memory::{ALLOWANCE, GpuStep};
+use m2t_common::recipe::resolve::{RecipeSource, resolve};
+use m2t_common::records::journal::JournalState;
+use m2t_run_files::journal::{JOURNAL, read_whole};
+
+use super::{Binaries, FakeGpus, GpuCounts};
+
+#[derive(Clone, Copy, Debug)]
+pub struct PublishedCard {
+    pub preset: &'static str,
+    /// What the driver leaves to programs, rounded down.
+    pub mib: u64,
+    capability: u32,
+}
+
+impl PublishedCard {
+    /// The other presets differ from these only in their length and learning rate.
+    pub const ALL: [Self; 4] = [
+        Self::v100("8x_v100_100e"),
+        Self::v100("32x_v100_100e"),
+        Self::rtx_2080_ti("8x_2080ti_100e"),
+        Self::rtx_2080_ti("128x_2080ti_100e"),
+    ];
+
+    const fn v100(preset: &'static str) -> Self {
+        Self {
+            preset,
+            mib: 16_000,
+            capability: 70,
+        }
+    }
+
+    const fn rtx_2080_ti(preset: &'static str) -> Self {
+        Self {
+            preset,
+            mib: 10_800,
+            capability: 75,
+        }
+    }
+
+    /// Returns the bytes that `m2t doctor` expects the preset to need.
+    pub fn estimate(self) -> u64 {
+        let recipe = self.recipe();
+        GpuStep::of(&recipe).bytes(recipe.training.batch_per_rank.into())
+    }
+
+    /// Takes two verified steps of two ranks, and then one of the linear evaluation, on cards that lack the [`ALLOWANCE`].
+    pub fn count(self, folder: &Path) -> [GpuCounts; 2] {
+        let data = thousand_classes(&folder.join("data"));
+        let gpus = FakeGpus::new(folder.to_owned())
+            .dry()
+            .with("FAKE_GPU_MIB", self.mib - (ALLOWANCE >> 20))
+            .with("FAKE_GPU_CAPABILITY", self.capability);
+        let batch = 2 * self.recipe().training.batch_per_rank;
+        let options = format!("-d gpu:2 --world 2 -b {batch} --set run.verify_every=1");
+
+        let mut train = gpus.m2t(&format!(
+            "train --listen 127.0.0.1:0 --experiment-name run {options} -f {}",
+            self.preset
+        ));
+        train.args([
+            "--set=steps=2",
+            "--set=warmup_epochs=0",
+            "--set=run.measured_images=64",
+        ]);
+        let step = gpus.count(train.arg("--data").arg(data));
+        assert_verified(&gpus.output("run"));
+
+        let linear = gpus.count(gpus.evaluate(&gpus.output("run"), &options).arg("--set=steps=1"));
+        assert_verified(&gpus.output("linear"));
+        [step, linear]
+    }
+
+    fn recipe(self) -> Recipe {
+        resolve(RecipeSource::Preset(self.preset), &[], None).expect("the preset exists")
+    }
+}
+
+/// Generates small images of ten classes, with so many per class. Returns the folder of the training images.
+pub fn synthesise(folder: &Path, n_train: u32, n_held_out: u32) -> PathBuf {
+    let options = format!("data synth --pixels 16 --train-per-class {n_train} --val-per-class {n_held_out}");
+    let mut synth = Command::new(Binaries::get().path("m2t"));
+    let output = synth
+        .args(options.split(' '))
+        .arg(folder)
+        .output()
+        .expect("m2t runs");
+    assert!(output.status.success(), "{output:?}");
+    folder.join("train")
+}
+
+/// Returns images with as many classes as ImageNet, of which a few are held out.
+fn thousand_classes(folder: &Path) -> PathBuf {
+    const WRITABLE: &str = "the temporary folder can be written";
+    let list = |folder: &Path| {
+        Vec::from_iter(
+            fs::read_dir(folder)
+                .expect(WRITABLE)
+                .flatten()
+                .map(|entry| entry.path()),
+        )
+    };
+
+    let train = synthesise(folder, 100, 13);
+    for class in list(&train) {
+        for (number, image) in list(&class).into_iter().enumerate().skip(1) {
+            let own = class.with_extension(number.to_string());
+            fs::create_dir(&own).expect(WRITABLE);
+            fs::rename(image, own.join("0.jpg")).expect(WRITABLE);
+        }
+    }
+    train
+}
+
+/// A GPU that lacks the memory for its check trains unchecked, and the run still succeeds.
+fn assert_verified(run: &Path) {
+    let records = read_whole(&run.join("state").join(JOURNAL)).expect("the run has a journal");
+    let checks = JournalState::of(&records).checks;
+    assert!(
+        checks.passed.0 > 0 && checks.left_out.is_empty() && checks.rulings.is_empty(),
+        "{checks:?}"
+    );
+}
