@@ -45,8 +45,9 @@ m2t::ConvShape checked_shape(const Tensor& x, const Tensor& weight, int64_t stri
   TORCH_CHECK(x.is_cpu() && weight.is_cpu() && weight.scalar_type() == kind && (kind == at::kFloat || kind == at::kDouble),
               "a convolution needs both tensors on the CPU, in float32 or in float64");
   const m2t::ConvShape shape{x.size(0), x.size(2), x.size(3), x.size(1), weight.size(0), weight.size(2), stride};
+  const bool has_depthwise_loop = ((shape.kernel == 3 || shape.kernel == 5) && stride <= 2) || (shape.kernel == 7 && stride == 1);
   const bool fits = method == Method::kDepthwise
-                        ? weight.size(1) == 1 && shape.to == shape.from && (shape.kernel == 3 || shape.kernel == 5) && stride <= 2
+                        ? weight.size(1) == 1 && shape.to == shape.from && has_depthwise_loop
                         : weight.size(1) == shape.from && (method == Method::kDirect || (shape.kernel == 3 && stride == 1));
   TORCH_CHECK(fits && weight.size(3) == shape.kernel && shape.kernel % 2 == 1 && stride >= 1, "this method does not convolve ", x.sizes(),
               " with ", weight.sizes(), " at a stride of ", stride);

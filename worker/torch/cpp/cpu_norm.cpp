@@ -215,8 +215,8 @@ class BatchNorm : public torch::autograd::Function<BatchNorm> {
     const bool has_residual = context->saved_data["residual"].toBool();
     const bool is_by_batch = context->saved_data["by_batch"].toBool();
     const Tensor dy = dense(gradients[0]);
-    const Tensor g = y.defined() ? at::empty_like(x) : Tensor();
     Tensor dx = at::empty_like(x);
+    const Tensor g = y.defined() ? at::empty_like(x) : activation == m2t::Activation::kSilu ? dx : Tensor();
     std::vector<double> dweight, dbias;
     const Activation shape(x);
     by_kind(x, [&](const auto& loops, auto element, auto accumulator) {

@@ -99,7 +99,7 @@ Pass forward_pass(const Layer& layer, const Tensor& y) {
   a.weight = floats(layer.weight);
   a.bias = floats(layer.bias);
   a.epsilon = static_cast<float>(layer.epsilon);
-  a.is_rectified = layer.is_rectified();
+  a.then = layer.is_rectified() ? Arguments::kRelu : layer.activation == Activation::kSilu ? Arguments::kSilu : Arguments::kNothing;
   return pass;
 }
 
@@ -144,7 +144,7 @@ class FusedNorm : public torch::autograd::Function<FusedNorm> {
 
     const bool keeps_y = layer.is_rectified() && layer.residual.defined();
     context->save_for_backward({layer.x, used, keeps_y ? y : Tensor()});
-    context->saved_data["rectified"] = layer.is_rectified();
+    context->saved_data["then"] = int64_t{pass.arguments.then};
     context->saved_data["residual"] = layer.residual.defined();
     context->saved_data["by_batch"] = momentum.has_value();
     context->set_materialize_grads(false);
@@ -175,12 +175,12 @@ class FusedNorm : public torch::autograd::Function<FusedNorm> {
     a.dy = address(dy);
     a.dy_of_fork = address(dy_of_fork);
     a.dresidual = address(masked);
-    a.is_rectified = context->saved_data["rectified"].toBool();
+    a.then = static_cast<Arguments::Then>(context->saved_data["then"].toInt());
     pass.sum(kGradientSums);
     if (masked.defined()) {
       a.dy = address(masked);
       a.dy_of_fork = a.y = a.dresidual = nullptr;
-      a.is_rectified = false;
+      a.then = Arguments::kNothing;
     }
     a.dx = address(dx);
     a.dweight = floats(daffine[0]);

@@ -101,20 +101,52 @@ void moments(const T* x, int64_t rows, int64_t channels, const A* around, double
   });
 }
 
+inline double sigmoid(double x) { return 1 / (1 + __builtin_exp(-x)); }
+
+// The C library's exp does not vectorise. This one splits -x into n·ln 2 + r, and sums Taylor's series of r.
+M2T_INLINE float sigmoid(float x) {
+  // Beyond this, the result is 1, or so small that its products would be subnormal.
+  constexpr float kReach = 50;
+  // Adding it rounds to a whole number, and leaves that in the lowest bits.
+  constexpr float kRounder = 0x1.8p23f;
+  const float below = x > kReach ? kReach : x, within = below < -kReach ? -kReach : below;
+  const float rounded = multiply_add(within, -1.44269504f, kRounder), n = rounded - kRounder;
+  const float r = multiply_add(n, 2.12194440e-4f, multiply_add(n, -0.693359375f, -within));
+
+  float series = multiply_add(r, 1.f / 720, 1.f / 120);
+  series = multiply_add(series, r, 1.f / 24);
+  series = multiply_add(series, r, 1.f / 6);
+  series = multiply_add(series, r, 0.5f);
+  series = multiply_add(series, r, 1.f);
+  series = multiply_add(series, r, 1.f);
+
+  uint32_t bits;
+  __builtin_memcpy(&bits, &rounded, sizeof bits);
+  bits = (bits + 127) << 23;
+  float power;
+  __builtin_memcpy(&power, &bits, sizeof power);
+  return 1 / multiply_add(series, power, 1.f);
+}
+
 // The comparisons are false for a NaN, which is kept.
 template <Activation kActivation, typename A>
-inline A activated(A value) {
+M2T_INLINE A activated(A value) {
   if (kActivation == Activation::kRelu) return value < A(0) ? A(0) : value;
   if (kActivation == Activation::kNone) return value;
+  if (kActivation == Activation::kSilu) return value * sigmoid(value);
   const A gate = multiply_add(value, A(1.0 / 6), A(0.5)), above = gate < A(0) ? A(0) : gate;
   return value * (above > A(1) ? A(1) : above);
 }
 
 // Returns the gradient before the activation of `value`.
 template <Activation kActivation, typename A>
-inline A before(A value, A gradient) {
+M2T_INLINE A before(A value, A gradient) {
   if (kActivation == Activation::kRelu) return value > A(0) ? gradient : A(0);
   if (kActivation == Activation::kNone) return gradient;
+  if (kActivation == Activation::kSilu) {
+    const A gate = sigmoid(value);
+    return gradient * gate * multiply_add(value, 1 - gate, A(1));
+  }
   const A inside = multiply_add(value, A(1.0 / 3), A(0.5)), slope = value < A(3) ? inside : A(1);
   return value > A(-3) ? gradient * slope : A(0);
 }
@@ -128,6 +160,7 @@ template <typename Body>
 inline void with_constant(Activation activation, Body body) {
   if (activation == Activation::kNone) body(Constant<Activation::kNone>());
   else if (activation == Activation::kRelu) body(Constant<Activation::kRelu>());
+  else if (activation == Activation::kSilu) body(Constant<Activation::kSilu>());
   else body(Constant<Activation::kHardSwish>());
 }
 
@@ -166,9 +199,10 @@ void sums_back(const T* dy, const T* y, const T* x, T* g, int64_t rows, int64_t 
   if (y == nullptr) {
     with_constant(activation, [=](auto as) {
       constexpr int64_t kGroup = decltype(as)::kValue == Activation::kNone ? 1 : kHalfVector;
-      sum_channels<A, kGroup>(rows, channels, sum, along, [=](int64_t row, int64_t c) {
+      sum_channels<A, kGroup>(rows, channels, sum, along, [=](int64_t row, int64_t c) __attribute__((always_inline)) {
         const A from = widen(x[row + c]);
         const A value = before<decltype(as)::kValue>(multiply_add(from, scale[c], shift[c]), widen(dy[row + c]));
+        if (decltype(as)::kValue == Activation::kSilu) narrow(value, g + row + c);
         return Terms<A>{value, from - mean[c]};
       });
     });

@@ -14,7 +14,7 @@ struct BFloat16 {
   uint16_t bits;
 };
 
-enum class Activation : uint8_t { kNone, kRelu, kHardSwish };
+enum class Activation : uint8_t { kNone, kRelu, kHardSwish, kSilu };
 
 template <typename A>
 struct Affine {
@@ -30,10 +30,10 @@ struct ChannelsLast {
   // y = affine(x) + residual, then the activation. `residual` may be null, and y may be x.
   void (*normalise)(const T* x, const T* residual, T* y, int64_t rows, int64_t channels, Affine<A> affine, Activation activation);
   // g = dy times the activation's slope at affine(x). If y is not null, it is the result of a ReLU, and gives the slope.
-  // sum[c] += Σg, along[c] += Σg·(x − mean[c]). Stores g only if y is not null.
+  // sum[c] += Σg, along[c] += Σg·(x − mean[c]). Stores g only if y is not null, and for SiLU, whose slope is costly.
   void (*sums_back)(const T* dy, const T* y, const T* x, T* g, int64_t rows, int64_t channels, Affine<A> affine, const A* mean,
                     Activation activation, double* sum, double* along);
-  // dx = g·scale − (x − mean)·slope − level, for each channel. g is that of `sums_back` for a null y.
+  // dx = g·scale − (x − mean)·slope − level, for each channel. g is that of `sums_back` for a null y. dx may be dy.
   void (*input_back)(const T* dy, const T* x, T* dx, int64_t rows, int64_t channels, Affine<A> affine, const A* mean, const A* slope,
                      const A* level, Activation activation);
 };

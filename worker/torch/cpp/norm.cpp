@@ -46,6 +46,7 @@ void find_moments(const Tensor& x, Tensor* mean, Tensor* variance) {
 
 Tensor with_what_follows(Tensor y, const Layer& of) {
   if (of.residual.defined()) y.add_(of.residual);
+  if (of.activation == m2t::Activation::kSilu) return at::silu(y);
   return of.activation == m2t::Activation::kHardSwish ? at::hardswish(y) : of.is_rectified() ? y.relu_() : y;
 }
 

@@ -13,7 +13,7 @@ pub enum Method {
     Direct,
     /// Winograd's F(4×4, 3×3), for a kernel of 3 and a stride of 1.
     Winograd,
-    /// For weights `[C, 1, k, k]` with a kernel of 3 or 5, and a stride of 1 or 2.
+    /// For weights `[C, 1, k, k]` with a kernel of 3 or 5 and a stride of 1 or 2, or a kernel of 7 and a stride of 1.
     Depthwise,
 }
 

@@ -50,18 +50,26 @@ pub enum Epilogue<'a> {
     Add(&'a Tensor),
     /// The kernels of GPUs lack it, and leave the whole norm to libtorch.
     HardSwish,
+    Silu,
 }
 
-impl Epilogue<'_> {
+impl<'a> Epilogue<'a> {
+    pub fn residual(self) -> Option<&'a Tensor> {
+        match self {
+            Self::AddRelu(residual) | Self::Add(residual) => Some(residual),
+            Self::Nothing | Self::Relu | Self::HardSwish | Self::Silu => None,
+        }
+    }
+
     /// Returns the residual or null, and the `Activation` of `cpp/kernels.h`. The shim only reads the residual.
     fn raw(self) -> (*const torch_sys::C_tensor, u8) {
-        match self {
-            Self::Nothing => (ptr::null(), 0),
-            Self::Relu => (ptr::null(), 1),
-            Self::AddRelu(residual) => (residual.as_ptr(), 1),
-            Self::Add(residual) => (residual.as_ptr(), 0),
-            Self::HardSwish => (ptr::null(), 2),
-        }
+        let activation = match self {
+            Self::Nothing | Self::Add(_) => 0,
+            Self::Relu | Self::AddRelu(_) => 1,
+            Self::HardSwish => 2,
+            Self::Silu => 3,
+        };
+        (self.residual().map_or(ptr::null(), Tensor::as_ptr), activation)
     }
 }
 

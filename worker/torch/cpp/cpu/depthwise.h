@@ -109,6 +109,7 @@ void add_row(Image<const T> input, Image<const T> dy, int64_t y, const Taps<T> s
 template <bool kBack, typename Body>
 void with_reach(const ConvShape& shape, const Body& body) {
   if (shape.kernel == 3) shape.stride == 1 ? body(Reach<3, 1, kBack>()) : body(Reach<3, 2, kBack>());
+  else if (shape.kernel == 7) body(Reach<7, 1, kBack>());
   else shape.stride == 1 ? body(Reach<5, 1, kBack>()) : body(Reach<5, 2, kBack>());
 }
 

@@ -27,7 +27,11 @@ M2T_DEVICE void pass_gradients(const Arguments& a, const Walk& walk, const Scali
     use(at, x, g);
   };
   const auto by_x = [&](long long at, const Values<W>& x, Values<W> g) {
-    M2T_UNROLL for (int k = 0; k < W; ++k) g[k] = a.is_rectified && scaling.of(x, k) <= 0 ? 0 : g[k];
+    M2T_UNROLL for (int k = 0; k < W; ++k) {
+      const float y = scaling.of(x, k);
+      if (a.then == Arguments::kRelu && y <= 0) g[k] = 0;
+      if (a.then == Arguments::kSilu) g[k] *= sigmoid(y) * fmaf(y, 1 - sigmoid(y), 1.f);
+    }
     use(at, x, g);
   };
   constexpr int kBlocksHere = kBackwardBlocks<W>;

@@ -139,6 +139,15 @@ M2T_DEVICE Values<W> values_at(const float* first) {
   return values;
 }
 
+M2T_DEVICE float sigmoid(float x) {
+#ifdef __CUDACC_RTC__
+  // The exact division calls a function, for which the kernels have no registers left.
+  return __fdividef(1, 1 + __expf(-x));
+#else
+  return 1 / (1 + __builtin_expf(-x));
+#endif
+}
+
 }  // namespace m2t::gpu
 
 #endif

@@ -122,7 +122,8 @@ struct Normalise {
     const auto write = [&](long long at, const Values<W>& x, Values<W> y) {
       M2T_UNROLL for (int k = 0; k < W; ++k) {
         y[k] += scaling.of(x, k);
-        if (a.is_rectified && y[k] < 0) y[k] = 0;
+        if (a.then == Arguments::kRelu && y[k] < 0) y[k] = 0;
+        if (a.then == Arguments::kSilu) y[k] *= sigmoid(y[k]);
       }
       store<T, W>(a.y, at, y);
     };

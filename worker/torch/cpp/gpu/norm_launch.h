@@ -70,8 +70,9 @@ struct Arguments {
   float* used;
 
   float mean_share, variance_share, momentum, epsilon;
-  // Whether a ReLU follows, and whether the gradient flows through the batch's moments.
-  int is_rectified, is_by_batch;
+  // What follows the norm, and whether the gradient flows through the batch's moments.
+  enum Then : int { kNothing, kRelu, kSilu } then;
+  int is_by_batch;
 };
 
 // The kernels, in the order in which the host has them. Each has a narrow and a wide variant.

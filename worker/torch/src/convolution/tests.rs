@@ -34,6 +34,7 @@ impl Case {
                 [to, from, 2 * draw(0, if from < 20 { 3 } else { 1 }) + 1],
                 draw(1, 3),
             ),
+            Method::Depthwise if from % 4 == 1 => ([from, 1, 7], 1),
             Method::Depthwise => ([from, 1, 2 * draw(1, 2) + 1], draw(1, 2)),
         };
         let random = |size| Tensor::randn(size, (Kind::Float, Device::Cpu));
@@ -157,7 +158,7 @@ fn tensors_that_do_not_suit_the_method_are_refused() {
         (ones(&[4, 4, 3, 3]), 2, Method::Winograd),
         (ones(&[4, 4, 1, 1]), 1, Method::Winograd),
         (ones(&[8, 1, 3, 3]), 1, Method::Depthwise),
-        (ones(&[4, 1, 7, 7]), 1, Method::Depthwise),
+        (ones(&[4, 1, 7, 7]), 2, Method::Depthwise),
         (ones(&[4, 1, 3, 3]), 3, Method::Depthwise),
     ] {
         assert!(

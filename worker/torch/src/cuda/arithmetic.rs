@@ -1,31 +1,43 @@
 //! Numerical settings of libtorch on a GPU.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use m2t_common::recipe::RunConfig;
 
 use crate::TorchError;
 use crate::shim::{checked, m2t_arithmetic, m2t_tf32_products};
 
+static IS_REPEATABLE: AtomicBool = AtomicBool::new(false);
+
 /// Lets cuDNN search for its fastest algorithms and use TF32, as far as the run allows it.
 pub fn configure(run: &RunConfig) -> Result<(), TorchError> {
-    // SAFETY: the shim only sets flags of libtorch. No memory is shared.
-    checked(unsafe { m2t_arithmetic(u8::from(run.deterministic), u8::from(run.uses_tf32())) })
+    set_flags(run.deterministic.into(), run.uses_tf32().into())
 }
 
 /// Keeps to deterministic algorithms, on the same units of the GPU as the run.
 pub fn configure_repeatable(run: &RunConfig) -> Result<(), TorchError> {
-    // SAFETY: as in `configure`.
-    checked(unsafe { m2t_arithmetic(1, u8::from(run.uses_tf32())) })
+    set_flags(1, run.uses_tf32().into())
 }
 
 /// Keeps to deterministic algorithms in float32, for commands whose results should be those of a CPU up to rounding.
 pub fn configure_exact() -> Result<(), TorchError> {
-    // SAFETY: as in `configure`.
-    checked(unsafe { m2t_arithmetic(1, 0) })
+    set_flags(1, 0)
+}
+
+/// Whether only deterministic algorithms may be used at the moment.
+pub fn is_repeatable() -> bool {
+    IS_REPEATABLE.load(Ordering::Relaxed)
+}
+
+fn set_flags(deterministic: u8, tf32: u8) -> Result<(), TorchError> {
+    IS_REPEATABLE.store(deterministic != 0, Ordering::Relaxed);
+    // SAFETY: the shim only sets flags of libtorch. No memory is shared.
+    checked(unsafe { m2t_arithmetic(deterministic, tf32) })
 }
 
 /// Lets products of matrices use TF32 during `work`, on all threads. If that panics, [`configure`] forbids it again.
 pub fn with_tf32_products<T>(work: impl FnOnce() -> T) -> Result<T, TorchError> {
-    // SAFETY: as in `configure`.
+    // SAFETY: as in `set_flags`.
     let allow = |tf32| checked(unsafe { m2t_tf32_products(tf32) });
     allow(1)?;
     let result = work();

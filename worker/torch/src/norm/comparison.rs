@@ -21,6 +21,7 @@ pub enum Ending {
     Nothing,
     Relu,
     AddRelu,
+    Silu,
 }
 
 /// The inputs of a layer, and the gradient of its output.
@@ -57,7 +58,7 @@ fn half_a_unit(kind: Kind) -> Option<f64> {
 }
 
 impl Ending {
-    pub const ALL: [Self; 3] = [Self::Nothing, Self::Relu, Self::AddRelu];
+    pub const ALL: [Self; 4] = [Self::Nothing, Self::Relu, Self::AddRelu, Self::Silu];
 }
 
 impl Deviation {
@@ -120,6 +121,7 @@ impl Case {
         let epilogue = match case.ending {
             Ending::Nothing => Epilogue::Nothing,
             Ending::Relu => Epilogue::Relu,
+            Ending::Silu => Epilogue::Silu,
             Ending::AddRelu => Epilogue::AddRelu(&case.residual),
         };
 
@@ -226,8 +228,11 @@ impl Case {
         if case.ending == Ending::AddRelu {
             y += &case.residual;
         }
+        if case.ending == Ending::Silu {
+            y = y.silu();
+        }
 
-        if case.ending == Ending::Nothing {
+        if matches!(case.ending, Ending::Nothing | Ending::Silu) {
             let gradients = case.gradients(&y)?;
             return Ok((results(y, moments, gradients), gain));
         }

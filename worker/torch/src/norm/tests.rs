@@ -44,7 +44,7 @@ impl Way {
                 (Kind::BFloat16, 0.02),
                 (Kind::Half, 0.003),
             ] {
-                for then in ["nothing", "relu", "add", "add and relu", "hardswish"] {
+                for then in ["nothing", "relu", "add", "add and relu", "hardswish", "silu"] {
                     let shape = shape.to_vec();
                     all.push(Self {
                         shape,
@@ -97,6 +97,7 @@ fn then<'a>(name: &str, residual: &'a Tensor) -> Epilogue<'a> {
         "relu" => Epilogue::Relu,
         "add" => Epilogue::Add(residual),
         "hardswish" => Epilogue::HardSwish,
+        "silu" => Epilogue::Silu,
         _ => Epilogue::AddRelu(residual),
     }
 }
@@ -107,6 +108,7 @@ fn what_follows(y: Tensor, name: &str, residual: &Tensor) -> Tensor {
         "relu" => y.relu(),
         "add" => y + residual,
         "hardswish" => y.hardswish(),
+        "silu" => y.silu(),
         _ => (y + residual).relu(),
     }
 }

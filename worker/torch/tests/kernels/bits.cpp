@@ -64,11 +64,11 @@ void run_layer(long long rows, int channels, int features) {
   a.used = used.data();
   a.mean_share = a.variance_share = a.is_by_batch = 1;
   a.epsilon = 1e-5f;
-  a.is_rectified = features & kRelu;
+  a.then = features & kRelu ? Arguments::kRelu : Arguments::kNothing;
   launch<Moments<T, W>>(kMoments, a);
   launch<Normalise<T, W>>(kNormalise, a);
 
-  if (!a.residual || !a.is_rectified) a.y = nullptr;
+  if (!a.residual || !(features & kRelu)) a.y = nullptr;
   if (features & kFork) a.dy_of_fork = dy_of_fork.data();
   if (a.residual) a.dresidual = dresidual.data();
   a.dy = dy.data();
