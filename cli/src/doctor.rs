@@ -159,7 +159,7 @@ fn summary(recipe: &Recipe, n_steps: u64) -> String {
     format!(
         "{}: {} at {} pixels, {} of {} images in {}",
         recipe.name,
-        recipe.model.arch,
+        recipe.model.name(),
         recipe.training.pixels,
         counted(n_steps, "step"),
         recipe.global_batch(),

@@ -1,20 +1,22 @@
 //! The encoders that m2t trains, each described once as a list of [`Layer`]s.
 //!
 //! Tensor names, forward pass, initialisation, cost, import and the exports all follow from that list. A family of networks
-//! is one file in `network/`, which builds it from a table.
+//! is one file in `network/`, which builds it from a table. Any other network comes from a file, and has a [`BackboneSummary`].
 
+mod backbone;
 mod mobilenet;
 mod resnet;
 
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
+pub use backbone::BackboneSummary;
 use mobilenet::MobilenetShape;
 pub use resnet::{BlockKind, ResnetShape};
 
 /// The value of `channels` in the published networks.
 pub const PUBLISHED_CHANNELS: u32 = 64;
-/// Of every BatchNorm layer in m2t.
+/// Of the BatchNorm layers in the heads and the built-in networks.
 pub const EPSILON: f64 = 1e-5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
@@ -40,6 +42,9 @@ pub struct Model {
     pub hidden_dim: u32,
     /// z, the output width of projector and predictor.
     pub low_dim: u32,
+    /// Present if `arch` is [`Arch::Backbone`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backbone: Option<Box<BackboneSummary>>,
 }
 
 macro_rules! table_of_networks {
@@ -48,20 +53,27 @@ macro_rules! table_of_networks {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
         pub enum Arch {
             $(#[display($name)] #[serde(rename = $name $(, alias = $timm)?)] $arch,)*
+            /// The network of a backbone file.
+            #[display("backbone")]
+            #[serde(rename = "backbone")]
+            Backbone,
         }
 
         impl Arch {
+            /// The built-in networks.
             pub const ALL: &[Self] = &[$(Self::$arch,)*];
 
             pub fn timm_name(self) -> &'static str {
                 match self {
                     $(Self::$arch => [$($timm,)? $name][0],)*
+                    Self::Backbone => "backbone",
                 }
             }
 
             fn family(self) -> Family {
                 match self {
                     $(Self::$arch => $family,)*
+                    Self::Backbone => Family::Backbone,
                 }
             }
         }
@@ -82,6 +94,7 @@ table_of_networks! {
 enum Family {
     Resnet(ResnetShape),
     Mobilenet(&'static MobilenetShape),
+    Backbone,
 }
 
 /// What the networks of a family share besides their layers.
@@ -184,24 +197,67 @@ impl Arch {
     pub fn resnet(self) -> Option<ResnetShape> {
         match self.family() {
             Family::Resnet(shape) => Some(shape),
-            Family::Mobilenet(_) => None,
+            Family::Mobilenet(_) | Family::Backbone => None,
         }
+    }
+
+    /// Returns a built-in encoder as values of `--set`.
+    pub fn sets(self, channels: impl std::fmt::Display, stem: Stem) -> Vec<String> {
+        vec![
+            format!("arch={self}"),
+            format!("channels={channels}"),
+            format!("stem={stem}"),
+        ]
     }
 
     pub fn traits(self) -> FamilyTraits {
         match self.family() {
             Family::Resnet(_) => resnet::TRAITS,
             Family::Mobilenet(_) => mobilenet::TRAITS,
+            Family::Backbone => backbone::TRAITS,
         }
     }
 }
 
 impl Model {
-    /// Returns the encoder, which maps images [B, 3, H, W] to features [B, d, 1, 1].
+    /// Returns the encoder's name, for people.
+    pub fn name(&self) -> String {
+        self.backbone
+            .as_ref()
+            .map_or_else(|| self.arch.to_string(), |backbone| backbone.name.clone())
+    }
+
+    /// Returns the encoder as values of `--set`. A teacher's file has them, so they are a part of its digest.
+    pub fn encoder_sets(&self) -> Vec<String> {
+        match &self.backbone {
+            Some(backbone) => backbone.sets(),
+            None => self.arch.sets(self.channels, self.stem),
+        }
+    }
+
+    /// Fails with a message if the encoder cannot take the value of `--pixels`.
+    pub fn admit_option(&self, pixels: Option<u32>) -> Result<(), String> {
+        let Some((backbone, pixels)) = self.backbone.as_ref().zip(pixels) else {
+            return Ok(());
+        };
+        backbone
+            .admit(pixels)
+            .map_err(|problem| format!("--pixels {pixels} {problem}"))
+    }
+
+    /// Returns the nearest image size that the encoder takes.
+    pub fn nearest_size(&self, pixels: u32) -> u32 {
+        self.backbone
+            .as_ref()
+            .map_or(pixels, |backbone| backbone.nearest_size(pixels))
+    }
+
+    /// Returns a built-in encoder, which maps images [B, 3, H, W] to features [B, d, 1, 1]. A backbone has no such layers.
     pub fn layers(&self) -> Vec<Layer> {
         match self.arch.family() {
             Family::Resnet(shape) => shape.layers(self),
             Family::Mobilenet(shape) => shape.layers(self),
+            Family::Backbone => Vec::new(),
         }
     }
 
@@ -229,23 +285,39 @@ impl Model {
 
     /// Returns the multiply-adds of the encoder's convolutions for one view with this side.
     pub fn multiply_adds(&self, pixels: u32) -> f64 {
+        if let Some(backbone) = &self.backbone {
+            return backbone.cost(&backbone.multiply_adds, pixels);
+        }
+
         let of = |conv: SizedConv| conv.shape.n_weights() as f64 * conv.side * conv.side;
         self.sized_convolutions(pixels).into_iter().map(of).sum()
     }
 
     /// Returns the number of values that these convolutions put out.
     pub fn n_activations(&self, pixels: u32) -> f64 {
+        if let Some(backbone) = &self.backbone {
+            return backbone.cost(&backbone.activations, pixels);
+        }
+
         let of = |conv: SizedConv| conv.shape.to as f64 * conv.side * conv.side;
         self.sized_convolutions(pixels).into_iter().map(of).sum()
     }
 
     /// Returns the multiply-adds of a ResNet that takes as long for such a view.
     pub fn work(&self, pixels: u32) -> f64 {
+        if let Some(backbone) = &self.backbone {
+            return backbone.work(pixels);
+        }
+
         self.arch.traits().slowness * self.multiply_adds(pixels)
     }
 
     /// Returns d, the number of features.
     pub fn feature_width(&self) -> i64 {
+        if let Some(backbone) = &self.backbone {
+            return backbone.width.into();
+        }
+
         self.convolutions().last().map_or(0, |last| last.shape.to)
     }
 }

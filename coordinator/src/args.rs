@@ -84,7 +84,7 @@ pub struct Args {
     pub data: Vec<PathBuf>,
     /// Begin with pretrained weights: a file, a folder, a run, or a model's name on the Hugging Face hub. Network and
     /// rates follow the weights, unless an experiment file or --set names them. Options of m2t import go behind them, as in
-    /// old.pth#key=student#input=caffe
+    /// old.pth#key=student#input=caffe. A backbone file brings any other network; write FILE#random if its weights are not pretrained
     #[arg(long, value_name = "WEIGHTS")]
     pub init: Option<String>,
     /// Distil a frozen model instead of training with Momentum² Teacher: a ViT, DINOv2, DINOv3, ResNet or MobileNetV3, as a file, a

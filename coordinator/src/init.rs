@@ -41,7 +41,7 @@ pub(crate) fn import(record: &InitRecord, recipe: &Recipe, folder: &Path) -> any
 
     tracing::info!(
         "the run begins with the {} of {}",
-        recipe.model.arch,
+        recipe.model.name(),
         record.source
     );
     Ok(())
@@ -68,17 +68,33 @@ pub(crate) fn weights_of(folder: &Path) -> Option<InitialWeights> {
         .or_else(|| imported_weights(folder))
 }
 
-/// Warns of a new run whose statistics would stay those of a random encoder.
-pub(crate) fn warn_without_weights(recipe: &Recipe, folder: &Path, record: Option<&InitRecord>) {
+/// Refuses a new run that lacks its backbone, and warns of one whose statistics would stay those of a random encoder.
+pub(crate) fn check_without_weights(
+    recipe: &Recipe,
+    folder: &Path,
+    record: Option<&InitRecord>,
+) -> Result<(), UsageError> {
     let has_state = CheckpointFolder::of(folder)
         .list_by_ledger()
         .is_ok_and(|listing| !listing.own_and_undone().is_empty());
+    if record.is_some() || has_state {
+        return Ok(());
+    }
+    if recipe.trains_backbone() {
+        refuse!(
+            "the recipe trains the backbone {}, which {} does not hold; give its file with --init",
+            recipe.model.name(),
+            folder.display()
+        );
+    }
+
     let statistics = recipe.training.warm_start.encoder_statistics;
-    if statistics != EncoderStatistics::Batch && record.is_none() && !has_state {
+    if statistics != EncoderStatistics::Batch {
         tracing::warn!(
             "encoder_statistics = \"{statistics}\" without pretrained weights leaves the encoder without normalisation; give --init, or leave the key out"
         );
     }
+    Ok(())
 }
 
 /// The run needs its source no longer, so neither one that is gone nor a hub that is away is worth a word.

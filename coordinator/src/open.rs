@@ -161,7 +161,7 @@ impl Site {
         let output = OutputFolder::open(self.folder)?;
         let limits = device_limits(args, &recipe, &output.folder)?;
 
-        init::warn_without_weights(&recipe, &output.folder, init.as_ref());
+        init::check_without_weights(&recipe, &output.folder, init.as_ref())?;
         crate::teacher::provide(&recipe, teacher.as_ref(), &output.folder)?;
         if let Some(init) = &init {
             init::import(init, &recipe, &output.folder)?;

@@ -8,6 +8,7 @@ from typing import Any, TypeAlias
 
 import numpy
 import torch
+from m2t_backbone._module import main_output
 from numpy.typing import NDArray
 from PIL import Image
 
@@ -17,8 +18,6 @@ from ._errors import InputError
 Model = Callable[..., Any]
 Features: TypeAlias = NDArray[numpy.float32]
 
-# Their `pooler_output` comes from a layer that the published weights lack, and that is then random.
-_WITHOUT_POOLER = ("vit", "deit")
 # Rounding in 16 bits moves features by less than this share of the distance between images.
 _LARGEST_CHANGE = 0.1
 
@@ -34,14 +33,13 @@ def embedding(model: Model, preprocess: Model | None) -> Iterator[Callable[[list
         raise InputError(f"{type(model).__name__} needs its preprocessing; give that as preprocess=…")
     # The models of CLIP and its kind also take texts.
     forward = getattr(model, "get_image_features", None) or getattr(model, "encode_image", None) or model
-    has_pooler = getattr(getattr(module, "config", None), "model_type", None) not in _WITHOUT_POOLER
     with _ready(module) as place:
 
         def embed(images: list[Image.Image]) -> Features:
             with torch.no_grad():
                 inputs = images if prepare is None else _prepared(prepare, images)
                 output = forward(**place(inputs)) if isinstance(inputs, Mapping) else forward(place(inputs))
-            return _rows(output, len(images), has_pooler=has_pooler)
+            return _rows(main_output(output, module), len(images))
 
         yield embed
 
@@ -104,13 +102,7 @@ def _prepared(preprocess: Model, images: list[Image.Image]) -> Any:
     return torch.stack([torch.as_tensor(view) for view in views])
 
 
-def _rows(output: Any, n_images: int, *, has_pooler: bool) -> Features:
-    if getattr(output, "image_embeds", None) is not None:
-        output = output.image_embeds
-    elif has_pooler and getattr(output, "pooler_output", None) is not None:
-        output = output.pooler_output
-    elif getattr(output, "last_hidden_state", None) is not None:
-        output = output.last_hidden_state[:, 0] if output.last_hidden_state.ndim == 3 else output.last_hidden_state
+def _rows(output: Any, n_images: int) -> Features:
     cure = "give a function that returns one vector for each image"
     try:
         rows = output if isinstance(output, torch.Tensor) else torch.as_tensor(numpy.asarray(output))

@@ -139,6 +139,8 @@ def read(file: Path) -> AnyEncoder:
     about = _metadata.read(file)
     if about.get("names") == "transformers":
         raise InputError(f"{file} has the names of transformers; load it with that library, or give the run")
+    if about.get("arch") == "backbone":
+        raise InputError("only you have the class of this backbone; give an export to its load_state_dict")
 
     weights = _weights(file)
     encoder: AnyEncoder

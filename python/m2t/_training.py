@@ -9,7 +9,7 @@ import tempfile
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from . import _programs, _teacher
 from ._errors import Error, InputError, Stopped
@@ -17,13 +17,17 @@ from ._process import TrainProcess
 from ._programs import AnyPath
 from ._run import Run
 
+if TYPE_CHECKING:
+    from torch import nn
+
 _STOPPED = 4
 
 
 def train(
     data: AnyPath | Sequence[AnyPath],
     *,
-    init: AnyPath | None = None,
+    init: AnyPath | nn.Module | None = None,
+    random_weights: bool = False,
     distill: AnyPath | Callable[..., Any] | None = None,
     preprocess: Callable[..., Any] | None = None,
     output: AnyPath | None = None,
@@ -50,6 +54,9 @@ def train(
     keys, such as `{"augment.hue": 0.05}`, and `arguments` any further words of the command. The same call continues a
     stopped run, and returns a finished one.
 
+    `init` may also be a module, which stays as it is; see `m2t_backbone.save`. With `random_weights`, m2t chooses a
+    recipe for training it from scratch.
+
     `distill` may also be a model of any library, with `preprocess`; see `save_features`.
 
     The run's warnings are warnings of Python, but never become errors.
@@ -62,7 +69,6 @@ def train(
     Raises InputError if options or data cannot be used, Stopped after `m2t stop`, and Error if the run fails.
     """
     options = _programs.options(
-        init=init,
         output=output,
         experiment=experiment,
         epochs=epochs,
@@ -80,33 +86,44 @@ def train(
     words = [*options, *_programs.sets(set or {}), *arguments, "--", *_programs.paths(data)]
     if isinstance(distill, tuple) and preprocess is None:
         distill, preprocess = distill
-    if callable(distill):
-        process = _with_model(distill, preprocess, words, output, progress=progress)
-    elif preprocess is not None or not isinstance(distill, str | os.PathLike | None):
+    if not callable(distill) and (preprocess is not None or not isinstance(distill, str | os.PathLike | None)):
         raise InputError("distill takes a path or a model's name alone, or a model with preprocess")
-    else:
-        process = TrainProcess([*_programs.options(distill=distill), *words], is_shown=progress)
+
+    files = _TemporaryFiles()
+    if not isinstance(init, str | os.PathLike | None):
+        from . import _backbone
+
+        init = _backbone.save(init, files.folder(), words, is_random=random_weights)
+    if random_weights and init is not None:
+        init = f"{os.fspath(init)}#random"
+    if callable(distill):
+        file = files.folder() / _teacher.name_of(distill)
+        if output is not None and (copy := _teacher.copy_in(output, distill, preprocess, words)):
+            file.symlink_to(copy)
+        else:
+            _teacher.write(distill, preprocess, words, file, progress=progress)
+        distill = file
+
+    process = TrainProcess([*_programs.options(init=init, distill=distill), *words], is_shown=progress)
+    weakref.finalize(process, files.remove)
     run = Training(process)
     return run.wait() if wait else run
 
 
-def _with_model(
-    model: Callable[..., Any],
-    preprocess: Callable[..., Any] | None,
-    words: Sequence[str],
-    output: AnyPath | None,
-    *,
-    progress: bool,
-) -> TrainProcess:
-    """Returns the process of a run whose teacher is the model's features. The run keeps a copy of their file."""
-    file = Path(tempfile.mkdtemp(prefix="m2t-"), _teacher.name_of(model))
-    process = TrainProcess([f"--distill={file}", *words], is_shown=progress)
-    weakref.finalize(process, shutil.rmtree, file.parent, ignore_errors=True)
-    if output is not None and (copy := _teacher.copy_in(output, model, preprocess, words)):
-        file.symlink_to(copy)
-    else:
-        _teacher.write(model, preprocess, words, file, progress=progress)
-    return process
+class _TemporaryFiles:
+    """Holds the files that stand for a module or a teacher. The run keeps copies of them."""
+
+    def __init__(self) -> None:
+        self._removals: list[Callable[[], object]] = []
+
+    def folder(self) -> Path:
+        folder = tempfile.mkdtemp(prefix="m2t-")
+        self._removals.append(weakref.finalize(self, shutil.rmtree, folder, ignore_errors=True))
+        return Path(folder)
+
+    def remove(self) -> None:
+        for removal in self._removals:
+            removal()
 
 
 class Training(Run):

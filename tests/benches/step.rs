@@ -56,6 +56,9 @@ pub(crate) struct Options {
     /// Measure only these cases
     #[arg(long, value_delimiter = ',', value_parser = case_names())]
     cases: Vec<String>,
+    /// Measure these modules of `tests/clients/backbone_modules.py` instead, as backbone files
+    #[arg(long, value_delimiter = ',', conflicts_with = "cases")]
+    backbones: Vec<String>,
 }
 
 fn case_names() -> Vec<&'static str> {
@@ -77,6 +80,13 @@ struct Peer {
 }
 
 pub(crate) fn run(runs: u32, options: &Options) -> Result<()> {
+    if !options.backbones.is_empty() {
+        return options
+            .backbones
+            .iter()
+            .try_for_each(|name| race_backbone(name, options, runs));
+    }
+
     let is_wanted = |case: &str| options.cases.is_empty() || options.cases.iter().any(|name| name == case);
     for precision in &PRECISIONS {
         let cases = Vec::from_iter(
@@ -89,11 +99,12 @@ pub(crate) fn run(runs: u32, options: &Options) -> Result<()> {
         if cases.is_empty() {
             continue;
         }
-        let peers = PEERS
-            .iter()
-            .filter(|peer| options.against.iter().any(|name| name == peer.name));
-        let rivals = peers.map(|peer| peer.start(precision, runs));
-        race(precision.dtype, &cases, rivals.collect::<Result<_>>()?, runs)?;
+        race(
+            precision.dtype,
+            &cases,
+            options.rivals(precision, runs, &[])?,
+            runs,
+        )?;
     }
     if !is_wanted(TWO_DEVICES) {
         return Ok(());
@@ -139,15 +150,67 @@ fn race(dtype: &str, cases: &[(&str, &str)], mut rivals: Vec<Rival>, runs: u32) 
     Ok(())
 }
 
+/// Computes in float32. The built-in ResNet-18 is a further rival of its module.
+fn race_backbone(name: &str, options: &Options, runs: u32) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join(name);
+    json_lines(
+        script("pytorch_step")?
+            .args(["--backbone", name, "--save"])
+            .arg(&file),
+    )?;
+
+    let threads = format!("--set=threads_per_device={N_THREADS}");
+    let step =
+        |network: &str| json_lines(measure(1, BATCH).args([&threads, "--set=cpu_kernels=m2t", network]));
+    let mut rivals = options.rivals(&PRECISIONS[0], runs, &["--backbone", name, "--backward-per-view"])?;
+    let mut ours = Vec::new();
+    let mut built_in = Vec::new();
+    for _ in 0..runs {
+        ours.extend(step(&format!("--backbone={}", file.display()))?);
+        if name == "resnet18" {
+            built_in.extend(step("--set=arch=resnet18")?);
+        }
+        rivals.iter_mut().try_for_each(Rival::step)?;
+    }
+
+    let mut others = Vec::from_iter(rivals.iter().map(|rival| (rival.name, &rival.steps)));
+    if !built_in.is_empty() {
+        others.push(("the built-in network", &built_in));
+    }
+    if others.is_empty() {
+        println!("{}", step_line(name, &ours, &[]));
+    }
+    for (other, theirs) in others {
+        println!(
+            "{}",
+            step_line(name, &ours, theirs).against(other, &speeds(theirs))
+        );
+    }
+    Ok(())
+}
+
+impl Options {
+    fn rivals(&self, precision: &Precision, runs: u32, more: &[&str]) -> Result<Vec<Rival>> {
+        let peers = PEERS
+            .iter()
+            .filter(|peer| self.against.iter().any(|name| name == peer.name));
+        peers.map(|peer| peer.start(precision, runs, more)).collect()
+    }
+}
+
 impl Peer {
-    fn start(&self, precision: &Precision, runs: u32) -> Result<Rival> {
+    fn start(&self, precision: &Precision, runs: u32, more: &[&str]) -> Result<Rival> {
         let case = if precision.dtype == "float32" {
             self.float32
         } else {
             self.bfloat16
         };
         let arguments = format!("{BATCH} 224 {N_THREADS} --steps={runs} --case={case} --in-turns");
-        Rival::start(self.name, script("pytorch_step")?.args(arguments.split(' ')))
+        Rival::start(
+            self.name,
+            script("pytorch_step")?.args(arguments.split(' ')).args(more),
+        )
     }
 }
 

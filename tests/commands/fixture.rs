@@ -122,11 +122,15 @@ impl CommandFixture {
 
     /// Copies the Python module into the folder, so that scripts there import it and leave no bytecode in the clone.
     pub(crate) fn install_module(&self) {
-        let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("../python/m2t");
-        std::fs::create_dir_all(self.path("m2t")).unwrap();
-        for entry in std::fs::read_dir(module).unwrap().map(Result::unwrap) {
-            if entry.path().is_file() {
-                std::fs::copy(entry.path(), self.path("m2t").join(entry.file_name())).unwrap();
+        for package in ["m2t", "m2t_backbone"] {
+            let module = Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join("../python")
+                .join(package);
+            std::fs::create_dir_all(self.path(package)).unwrap();
+            for entry in std::fs::read_dir(module).unwrap().map(Result::unwrap) {
+                if entry.path().is_file() {
+                    std::fs::copy(entry.path(), self.path(package).join(entry.file_name())).unwrap();
+                }
             }
         }
     }

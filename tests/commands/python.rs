@@ -46,6 +46,17 @@ fn any_model_is_a_teacher_through_its_features() {
 }
 
 #[test]
+fn a_module_trains_as_a_backbone_or_is_refused() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    client(
+        &fixture,
+        "backbones.py",
+        &[concat!(env!("CARGO_MANIFEST_DIR"), "/clients")],
+    );
+}
+
+#[test]
 fn a_step_of_a_distillation_in_float64_is_that_of_pytorch() {
     client(&CommandFixture::new(), "distill.py", &[]);
 }

@@ -13,7 +13,7 @@ const NARROW: &str = "-b 8 --set pixels=32 --set channels=8 --set hidden_dim=32 
 const ONE_GPU: &str = "-d gpu:1 --world 2";
 
 /// Fails if a step waits more than once, or launches a tenth more or less than `n_launches`.
-fn assert_lean(counts: GpuCounts, n_launches: i64, what: &str) {
+pub(crate) fn assert_lean(counts: GpuCounts, n_launches: i64, what: &str) {
     assert_eq!(
         (counts.waits, counts.blocking_copies),
         (1, 0),
@@ -79,7 +79,7 @@ fn distillation_and_linear_evaluation_wait_once_per_step() {
     assert_lean(gpus.count_step(distil), 1_000, "distillation");
 
     for cache in Variants::asked_for().one_of(["", "--cache-features 1"]) {
-        let options = format!("-b 8 {ONE_GPU} {cache}");
+        let options = format!("-b 8 {ONE_GPU} --set run.evaluate=off {cache}");
         assert_lean(gpus.count_step(|| gpus.evaluate(&run, &options)), 315, &options);
     }
 }

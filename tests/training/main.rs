@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod backbones;
 mod cut_links;
 mod elastic;
 mod evaluation;

@@ -71,7 +71,9 @@ fn survivor(kind: &str, keys: &str) -> Cluster {
     let experiment = format!("{keys}{experiment}verify_every = {verify_every}\n");
     let one = format!("{kind}:1");
 
-    let calm = machine.finished(4, &experiment, &one);
+    let mut calm = machine.cluster(4, 1, &experiment);
+    calm.start_daemon("a", &one);
+    calm.expect_exit(0);
 
     // The machine that returns hosts rank 0, and gets the state from a peer.
     let mut troubled = machine.cluster(4, 3, &experiment);
@@ -86,10 +88,15 @@ fn survivor(kind: &str, keys: &str) -> Cluster {
     assert_nothing_lost(&troubled);
     assert_eq!(course(&troubled), course(&calm));
 
+    assert_whole_state_returns(&calm);
+    troubled
+}
+
+/// Exports the whole state of a run, and imports it again.
+pub(crate) fn assert_whole_state_returns(calm: &Cluster) {
     let run = calm.output().display().to_string();
     let [file, imported] = ["all.safetensors", "imported"].map(|name| calm.path(name).display().to_string());
     calm.trainer_output(&["export", &run, "--what", "all", "--to", &file]);
     calm.trainer_output(&["import", &file, "--to", &imported]);
-    assert_eq!(calm.trainer_output(&["digest", &imported]), course(&calm).0);
-    troubled
+    assert_eq!(calm.trainer_output(&["digest", &imported]), course(calm).0);
 }

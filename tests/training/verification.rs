@@ -415,13 +415,19 @@ fn sound_devices_raise_no_alarm() {
         cluster.start_coordinator();
         cluster.start_daemon("a", "cpu:3");
         cluster.expect_exit(0);
-        let journal = read_whole(&cluster.output().join("state").join(JOURNAL)).unwrap();
-        let covers_all = |record: &&JournalRecord| matches!(record, JournalRecord::Verified { check, .. } if check.unchecked.is_empty());
-        assert_eq!(journal.iter().filter(covers_all).count(), cluster.metrics().len());
-        assert!(
-            ALARMS.iter().all(|kind| cluster.events(kind).is_empty()),
-            "{}",
-            cluster.coordinator().output()
-        );
+        assert_eq!(n_verified_without_alarm(&mut cluster), cluster.metrics().len());
     }
+}
+
+/// Returns the number of checks that covered all devices.
+pub(crate) fn n_verified_without_alarm(cluster: &mut Cluster) -> usize {
+    assert!(
+        ALARMS.iter().all(|kind| cluster.events(kind).is_empty()),
+        "{}",
+        cluster.coordinator().output()
+    );
+
+    let journal = read_whole(&cluster.output().join("state").join(JOURNAL)).unwrap();
+    let covers_all = |record: &&JournalRecord| matches!(record, JournalRecord::Verified { check, .. } if check.unchecked.is_empty());
+    journal.iter().filter(covers_all).count()
 }

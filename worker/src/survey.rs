@@ -49,8 +49,8 @@ impl Hardware {
 
     /// Measures the images per second of one device: those of two steps, or of the loader if that is slower. Returns
     /// `None` if the trainer cannot time a step.
-    pub fn images_per_second(&self, recipe: &Recipe, index: &Index) -> Option<f64> {
-        let of_step = step_speed(&self.trainer, recipe, &self.devices).ok()?;
+    pub fn images_per_second(&self, recipe: &Recipe, init: Option<&str>, index: &Index) -> Option<f64> {
+        let of_step = step_speed(&self.trainer, recipe, init, &self.devices).ok()?;
         Some(of_step.min(self.loaded_per_device(recipe, index).unwrap_or(f64::INFINITY)))
     }
 
@@ -70,10 +70,15 @@ impl Hardware {
 }
 
 /// Returns the images per second of one rank on the first of `devices`.
-pub fn step_speed(trainer: &Trainer, recipe: &Recipe, devices: &Devices) -> Result<f64, TrainerError> {
+pub fn step_speed(
+    trainer: &Trainer,
+    recipe: &Recipe,
+    init: Option<&str>,
+    devices: &Devices,
+) -> Result<f64, TrainerError> {
     let gpu = match devices {
         Devices::Gpus(gpus) => gpus.first(),
         Devices::Cpu(_) => None,
     };
-    trainer.images_per_second(recipe, gpu)
+    trainer.images_per_second(recipe, init, gpu)
 }

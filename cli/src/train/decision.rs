@@ -106,9 +106,11 @@ impl Decision {
         let seen = Observations {
             init: invocation.options.init.as_deref(),
             labels: self.images.place_of_labels(),
-            images_per_second: self
-                .hardware
-                .images_per_second(self.recipe(), self.images.index()),
+            images_per_second: self.hardware.images_per_second(
+                self.recipe(),
+                invocation.options.init.as_deref(),
+                self.images.index(),
+            ),
         };
         Overview::of(self.recipe(), &self.decided.facts, plan, &seen)
     }

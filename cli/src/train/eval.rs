@@ -20,7 +20,6 @@ use m2t_data::{Cache, Index, IndexError, Opener, held_out};
 use m2t_decision::{StoredRun, Undecided};
 use m2t_program::log::write_stderr;
 use m2t_run_files::{DataLocation, Warnings, checkpoints, quality};
-use serde_json::json;
 
 use super::options::{SharedTrainOptions, TrainOptions, folder_in_outputs};
 use super::run_programs;
@@ -314,9 +313,6 @@ impl EvalOptions {
     fn sets(&self, encoder: &EncoderCheckpoint, index: &Index) -> Result<Vec<String>, UsageError> {
         let recipe = &encoder.manifest.recipe;
         let mut sets = vec![
-            format!("arch={}", json!(recipe.model.arch)),
-            format!("channels={}", recipe.model.channels),
-            format!("stem={}", json!(recipe.model.stem)),
             format!("pixels={}", recipe.training.pixels),
             format!("augment.mean={:?}", recipe.augment.mean),
             format!("augment.std={:?}", recipe.augment.std),
@@ -327,6 +323,7 @@ impl EvalOptions {
             format!("linear.classes={}", index.n_class_folders()),
             format!("run.encoder={}", quoted(&encoder.folder)?),
         ];
+        sets.extend(recipe.model.encoder_sets());
 
         let ranges = recipe.value_ranges().by_key();
         sets.extend(ranges.map(|(key, range)| format!("images.{key}={range}")));

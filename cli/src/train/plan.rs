@@ -59,7 +59,7 @@ pub(super) fn brief(invocation: &Invocation<'_>, decision: &Decision, plan: &Tra
         rows.extend(followed.map(|choice| ("note", choice.to_string())));
 
         let pixels = recipe.training.pixels;
-        rows.push(("encoder", format!("{} at {pixels} pixels", recipe.model.arch)));
+        rows.push(("encoder", format!("{} at {pixels} pixels", recipe.model.name())));
         let steps = match decision.decided.facts.time {
             Some(_) => "until the deadline, in steps".to_owned(),
             None => counted(plan.schedule.total_steps, "step"),

@@ -15,7 +15,7 @@ mod stored;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use m2t_common::recipe::facts::{DataFacts, DeviceFacts, Weights};
+use m2t_common::recipe::facts::{DataFacts, DeviceFacts, Pretrained, Weights};
 use m2t_common::recipe::{Facts, Request, ResolvedRecipe, TeacherFacts, automatic, decide};
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_run_files::InitRecord;
@@ -104,12 +104,32 @@ impl Undecided {
         };
 
         // The file may be gone by now.
-        if stored != source && !std::path::absolute(typed).is_ok_and(|path| path == Path::new(stored)) {
+        let is_same_path =
+            stored == source || std::path::absolute(typed).is_ok_and(|path| path == Path::new(stored));
+        if !is_same_path && !self.is_same_backbone(source)? {
             refuse!(
                 "the run in {shown} began with --init {stored}; give the same weights, or use another output folder"
             );
         }
         Ok(())
+    }
+
+    /// Python saves a module to a new file for each call, and a script draws new random weights each time.
+    fn is_same_backbone(&self, source: &str) -> Result<bool, UsageError> {
+        let Some((backbone, init)) = self.provisional.model.backbone.as_ref().zip(self.init.as_ref()) else {
+            return Ok(false);
+        };
+
+        let given = Trainer::installed()
+            .map_err(UsageError::of)?
+            .describe_weights(source)?;
+        let are_random =
+            [&given.sets, &init.sets].map(|sets| sets.iter().any(|set| set == Pretrained::RANDOM));
+        Ok(match are_random {
+            [true, true] => given.sets.iter().any(|set| set.contains(&backbone.graph_digest)),
+            [false, false] => given.blake3 == init.blake3,
+            _ => false,
+        })
     }
 
     /// Reads the model of `--distill`, unless the run began with it. A file of features is compared with `data`.
@@ -174,7 +194,8 @@ impl Decided {
             return Vec::new();
         }
 
-        let chosen = Vec::from_iter(self.resolved.chosen().map(|choice| choice.as_set()));
+        let mut chosen = Vec::from_iter(self.resolved.chosen().map(|choice| choice.as_set()));
+        chosen.retain(|set| !set.starts_with("backbone."));
         let mut lines = Vec::from_iter(self.resolved.followed().map(|choice| choice.to_string()));
         if !chosen.is_empty() {
             lines.push(format!("for the pretrained weights: {}", chosen.join(", ")));

@@ -51,7 +51,8 @@ impl Overview {
         let origin = seen.init.unwrap_or("random weights");
         let encoder = format!(
             "{} from {origin}, at {} pixels",
-            recipe.model.arch, recipe.training.pixels
+            recipe.model.name(),
+            recipe.training.pixels
         );
 
         let mut rows = vec![("data", data), ("encoder", encoder)];
@@ -290,7 +291,7 @@ fn judges(situation: &Situation, recipe: &Recipe, labels: &Path) -> String {
         }
     };
 
-    if !situation.is_pretrained {
+    if !situation.is_pretrained || recipe.run.random_weights {
         return images;
     }
     let sizes = recipe

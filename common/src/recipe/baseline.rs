@@ -21,17 +21,30 @@ impl Recipe {
     }
 
     /// Whether step 0 is evaluated with BatchNorm statistics of the data. Cosine filters and Dirac blocks only work with those, and
-    /// the first steps would bring them without learning anything, which must not count as a gain.
+    /// the first steps would bring them without learning anything, which must not count as a gain. The same may hold for
+    /// random weights from another library.
     pub fn calibrates_baseline(&self) -> bool {
         let training = &self.training;
         let is_structured = training.initial_filters == InitialFilters::Cosine
             || training.initial_blocks == InitialBlocks::Dirac;
-        is_structured && training.linear.is_none() && !self.is_from_weights()
+        (is_structured || self.run.random_weights) && training.linear.is_none() && !self.is_from_weights()
     }
 
     /// Returns the sizes at which the pretrained weights are evaluated beside the run's own.
     pub fn baseline_sizes(&self) -> Vec<u32> {
-        other_sizes(self.training.pixels, self.run.weights_pixels)
+        let pixels = self.training.pixels;
+        let wanted = other_sizes(pixels, self.run.weights_pixels).into_iter();
+        let admitted = wanted
+            .map(|size| self.model.nearest_size(size))
+            .filter(|size| *size != pixels);
+
+        let mut sizes = Vec::new();
+        for size in admitted {
+            if !sizes.contains(&size) {
+                sizes.push(size);
+            }
+        }
+        sizes
     }
 }
 

@@ -15,7 +15,16 @@ pub fn decide(request: &Request, facts: &Facts) -> Result<ResolvedRecipe, Recipe
     match &facts.weights {
         Some(Weights::New(pretrained)) => draft.adopt(&pretrained.sets, "of the pretrained weights")?,
         Some(Weights::Recorded(sets)) => draft.adopt(sets, "recorded in init.json")?,
-        None => {}
+        None => {
+            let begun = facts
+                .begun
+                .as_ref()
+                .and_then(|begun| begun.model.backbone.as_ref());
+            draft.adopt(
+                &begun.map(|backbone| backbone.sets()).unwrap_or_default(),
+                "as the run began",
+            )?;
+        }
     }
 
     rules::apply(&mut draft);

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::USUAL_PIXELS;
 use super::validate::{Checked, Validator};
+use crate::network::BackboneSummary;
 
 /// The table `[distill]`. The teacher's source is in `run.distill_source` instead, because only its digest affects the
 /// result.
@@ -66,6 +67,8 @@ pub struct TeacherFacts {
     pub view: TeacherView,
     pub crop: f64,
     pub cost: TeacherCost,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backbone: Option<Box<BackboneSummary>>,
     /// As its model card states it; empty if that is not known.
     pub licence: String,
     /// What may give the user other features than they expect.

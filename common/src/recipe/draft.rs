@@ -38,6 +38,7 @@ impl<'a> Draft<'a> {
         let situation = self.facts.situation().filter(|_| *self.base == Base::Automatic)?;
         Some(Situation {
             data: self.data()?,
+            is_pretrained: self.is_pretrained(),
             ..situation
         })
     }
@@ -54,7 +55,11 @@ impl<'a> Draft<'a> {
 
     /// Whether the run begins with pretrained weights, and has not recorded its keys for them yet.
     pub(super) fn has_new_weights(&self) -> bool {
-        matches!(self.facts.weights, Some(Weights::New(_)))
+        matches!(self.facts.weights, Some(Weights::New(_))) && self.is_pretrained()
+    }
+
+    pub(super) fn is_pretrained(&self) -> bool {
+        self.facts.weights.is_some() && self.get("run.random_weights") != Some(true)
     }
 
     pub(super) fn distils(&self) -> bool {
@@ -177,6 +182,10 @@ impl<'a> Draft<'a> {
                 teacher.cost.patch
             );
             check.refuse("distill.pixels", &[], problem)
+        } else if let Some(backbone) = &teacher.backbone {
+            backbone
+                .admit(distill.pixels)
+                .or_else(|problem| check.refuse("distill.pixels", &[], problem))
         } else {
             Ok(())
         }

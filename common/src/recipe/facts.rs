@@ -100,6 +100,11 @@ pub struct Situation {
     pub is_pretrained: bool,
 }
 
+impl Pretrained {
+    /// Among the `sets` of weights that were given with `#random`.
+    pub const RANDOM: &str = "run.random_weights=true";
+}
+
 impl Facts {
     pub fn situation(&self) -> Option<Situation> {
         Some(Situation {

@@ -137,6 +137,9 @@ pub struct RunConfig {
     pub light_held_out_images: u64,
     /// The image size that the run's pretrained weights were made for; 0 if it has none.
     pub weights_pixels: u32,
+    /// Whether the weights of `--init` are random, so that the run gets a recipe for training from scratch.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub random_weights: bool,
     /// Training images whose features are measured; below 8: none.
     pub measured_images: u32,
     /// Unseen images on which a distillation is compared with its teacher; below [`LEAST_COMPARED`]: none.

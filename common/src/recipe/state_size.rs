@@ -56,7 +56,19 @@ impl Recipe {
         let n_tensors = ((n_copies + 1) * 4 + 2 * 2 * n_sets) * student.n_layers;
 
         let n_bytes = self.training.dtype.parameter_bytes() as u64;
-        (n_parameters + n_statistics).saturating_mul(n_bytes) + n_tensors * HEADER_BYTES_A_TENSOR
+        let of_backbone = self
+            .model
+            .backbone
+            .as_ref()
+            .map_or(0, |backbone| backbone.n_bytes + n_tensors * backbone.longest_name);
+        (n_parameters + n_statistics).saturating_mul(n_bytes)
+            + n_tensors * HEADER_BYTES_A_TENSOR
+            + of_backbone
+    }
+
+    /// Whether the state holds a backbone. That of a linear evaluation has only the head.
+    pub fn trains_backbone(&self) -> bool {
+        self.model.backbone.is_some() && self.training.linear.is_none()
     }
 
     /// Returns the number of parameters that a run trains.
@@ -87,6 +99,13 @@ impl Model {
 
     fn student_and_teacher(&self, method: Method) -> [Counts; 2] {
         let mut encoder = Counts::default();
+        if let Some(backbone) = &self.backbone {
+            encoder = Counts {
+                n_parameters: backbone.n_parameters,
+                n_channels: backbone.n_channels,
+                n_layers: backbone.n_tensors,
+            };
+        }
         for convolution in self.convolutions() {
             let n_weights = convolution.shape.n_weights();
             let n_outputs = convolution.shape.to.unsigned_abs();

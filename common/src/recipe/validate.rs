@@ -18,7 +18,9 @@ fn bounds(key: &str) -> Option<[f64; 2]> {
         "steps" => [1.0, 1e9],
         "channels" => [1.0, 1024.0],
         "hidden_dim" | "low_dim" | "world" => [1.0, 65_536.0],
-        "pixels" | "distill.pixels" => [8.0, 4096.0],
+        "pixels" | "distill.pixels" | "backbone.pixels" => [8.0, 4096.0],
+        "backbone.width" | "backbone.n_tensors" | "backbone.longest_name" => [1.0, 1e5],
+        "backbone.n_parameters" | "backbone.n_channels" | "backbone.n_bytes" => [0.0, 1e11],
         "distill.crop" => [0.1, 1.0],
         "threads_per_device" | "run.loader_threads" | "run.loader_ahead" => [1.0, 1024.0],
         "lr256" | "trust_coefficient" | "run.restarts" => [0.0, 1e6],
@@ -60,6 +62,15 @@ impl Recipe {
             if let Some(problem) = text.parse().ok().and_then(|value| violation(key, &value)) {
                 return Err(format!("{key} = {text} {problem}"));
             }
+        }
+
+        if let Some(backbone) = &self.model.backbone {
+            let pixels = self.training.pixels;
+            backbone
+                .admit(pixels)
+                .map_err(|problem| format!("pixels = {pixels} {problem}"))?;
+        } else if self.model.arch == crate::network::Arch::Backbone {
+            return Err("arch = \"backbone\" lacks the table of its backbone".to_owned());
         }
 
         let batch = self.global_batch();

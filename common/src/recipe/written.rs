@@ -14,7 +14,7 @@ use super::{
     InitialFilters, Length, LinearHead, Loss, Model, OptimizerKind, Recipe, Reduction, RulesVersion,
     RunConfig, TeacherNormKind, TeacherStatistics, Training, ValueRanges, WarmStart, diagnostics, presets,
 };
-use crate::network::{Arch, Stem};
+use crate::network::{Arch, BackboneSummary, PUBLISHED_CHANNELS, Stem};
 use crate::recipe::schedule::LearningRateSchedule;
 use crate::recipe::timeouts::RunTimeouts;
 
@@ -76,6 +76,8 @@ struct RawRecipe {
     linear: Option<LinearHead>,
     #[serde(skip_serializing_if = "Option::is_none")]
     distill: Option<Distillation>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backbone: Option<Box<BackboneSummary>>,
     augment: Augment,
     images: ImageRules,
     run: RunConfig,
@@ -116,6 +118,7 @@ impl RawRecipe {
                 stem: self.stem,
                 hidden_dim: self.hidden_dim,
                 low_dim: self.low_dim,
+                backbone: self.backbone,
             },
             training: Training {
                 world: self.world,
@@ -180,6 +183,7 @@ impl RawRecipe {
         }
 
         check.within_bounds(entries)?;
+        self.check_backbone(check)?;
         self.check_network(check)?;
         self.check_method(check)?;
         self.check_reduction(check)?;
@@ -187,6 +191,37 @@ impl RawRecipe {
         self.check_schedule(check)?;
         self.check_images(check)?;
         self.check_durations(check)
+    }
+
+    fn check_backbone(&self, check: &Validator<'_>) -> Checked {
+        let Some(backbone) = &self.backbone else {
+            if self.arch == Arch::Backbone {
+                return check.refuse(
+                    "arch",
+                    &[],
+                    "comes with a backbone file; leave out the key, and give --init FILE",
+                );
+            }
+            return Ok(());
+        };
+
+        for (key, is_right) in [
+            ("arch", self.arch == Arch::Backbone),
+            ("channels", self.channels == PUBLISHED_CHANNELS),
+            ("stem", self.stem == Stem::Imagenet),
+            ("backbone.name", BackboneSummary::is_name(&backbone.name)),
+        ] {
+            if !is_right {
+                return check.refuse(
+                    key,
+                    &[],
+                    "cannot change the network of a backbone file; leave out the key",
+                );
+            }
+        }
+        backbone
+            .admit(self.pixels)
+            .or_else(|problem| check.refuse("pixels", &[], problem))
     }
 
     fn check_network(&self, check: &Validator<'_>) -> Checked {

@@ -76,8 +76,14 @@ impl Trainer {
         Some(name.trim().to_owned())
     }
 
-    /// Returns the images per second of one rank on a GPU or the CPU, from two steps without a loader.
-    pub fn images_per_second(&self, recipe: &Recipe, gpu: Option<&GpuName>) -> Result<f64, TrainerError> {
+    /// Returns the images per second of one rank on a GPU or the CPU, from two steps without a loader. A backbone needs
+    /// `init`, its file.
+    pub fn images_per_second(
+        &self,
+        recipe: &Recipe,
+        init: Option<&str>,
+        gpu: Option<&GpuName>,
+    ) -> Result<f64, TrainerError> {
         let training = &recipe.training;
         let mut command = self.command(["measure", "--steps=2"]);
 
@@ -98,7 +104,11 @@ impl Trainer {
             "run.narrow_gpu_sums": recipe.run.narrow_gpu_sums,
             "run.fused_norms": recipe.run.fused_norms,
         });
-        for keys in [json!(recipe.model), others] {
+        let mut model = recipe.model.clone();
+        if model.backbone.take().is_some() {
+            command.args(init.map(|file| format!("--backbone={file}")));
+        }
+        for keys in [json!(model), others] {
             let keys = keys.as_object().into_iter().flatten();
             command.args(keys.map(|(key, value)| format!("--set={key}={value}")));
         }

@@ -93,6 +93,8 @@ pub(super) fn page(root: &Path) -> Result<String> {
         "\n`steps`, a whole number from 1, sets the length of a run instead of `epochs`. It has no default.\n\n\
          `m2t eval` sets `run.encoder` and the table `[linear]`: `side`, `digest`, `classes`, and `draws` with \
          `--cache-features`.\n\n\
+         `--init` with a [backbone file](backbones.md) sets `arch = \"backbone\"` and the table `[backbone]`, which describes it. \
+         `#random` sets `run.random_weights`.\n\n\
          `--distill` sets `distill.digest`, `low_dim`, `run.distill_source`, `run.distill_licence` and \
          `run.distill_multiply_adds`. `distill.pixels`, the side of the images that the teacher sees, is the teacher's own \
          unless you set it. So are `distill.view`, which is `centre` for resizing in proportion, `squeezed` for resizing to \

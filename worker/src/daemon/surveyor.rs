@@ -76,7 +76,7 @@ impl Surveyor {
         };
 
         Ok(Trial {
-            images_per_second: self.hardware.images_per_second(recipe, images.index()),
+            images_per_second: self.hardware.images_per_second(recipe, None, images.index()),
             notes: images.notes(&measured),
         })
     }

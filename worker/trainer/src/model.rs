@@ -4,6 +4,7 @@
 //! teacher are the same [`Network`] with different weights and a different [`Normalise`]. The teacher stops
 //! before the predictor. Shapes: B images per rank, C channels, d features, h hidden, z projected.
 
+mod backbone;
 pub mod encoder;
 pub mod head;
 pub mod initial;
@@ -14,10 +15,12 @@ pub mod vit;
 
 use m2t_common::network::Model;
 use m2t_common::recipe::{CpuKernels, EncoderStatistics, Recipe};
+use m2t_weights::backbone::Backbone;
 use m2t_weights::layout::{LayoutPrefix, ParameterLayout};
 use tch::Tensor;
 use tch::kind::Element;
 
+use backbone::GraphEncoder;
 use encoder::Encoder;
 use head::Head;
 pub use norm::Normalise;
@@ -32,19 +35,37 @@ pub struct Network {
     pub encoder_extent: LayoutPrefix,
     /// The layout of a student without a predictor.
     pub without_predictor: ParameterLayout,
-    encoder: Encoder,
+    encoder: AnyEncoder,
     projector: Head,
     predictor: Head,
 }
 
+#[derive(Debug)]
+enum AnyEncoder {
+    BuiltIn(Encoder),
+    Backbone(GraphEncoder),
+}
+
 impl Network {
+    /// Whether this process has read the recipe's backbone, or needs none.
+    pub fn is_known(recipe: &Recipe) -> bool {
+        recipe.model.backbone.is_none() || Backbone::of(&recipe.model).is_some()
+    }
+
+    /// The network must be [known](Self::is_known).
     pub fn new(recipe: &Recipe) -> Self {
         Self::of(&recipe.model, recipe.training.cpu_kernels)
     }
 
     fn of(model: &Model, kernels: CpuKernels) -> Self {
         let mut layout = ParameterLayout::default();
-        let encoder = Encoder::new(&model.layers(), kernels, &mut layout);
+        let encoder = if model.backbone.is_some() {
+            let backbone = Backbone::of(model).expect("a backbone is read before its network is built");
+            layout.clone_from(&backbone.layout);
+            AnyEncoder::Backbone(GraphEncoder::new(backbone, kernels))
+        } else {
+            AnyEncoder::BuiltIn(Encoder::new(&model.layers(), kernels, &mut layout))
+        };
         let encoder_extent = layout.prefix();
 
         let [hidden, low] = [model.hidden_dim, model.low_dim].map(i64::from);
@@ -76,26 +97,33 @@ impl Network {
 
     /// Returns the student's prediction [B, z], of unit length, in the kind of the state.
     pub fn predict(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
-        let features = self.encoder.forward(images, weights, norm); // [B, d]
+        let features = self.features(images, weights, norm); // [B, d]
         let projection = self.projector.forward(&features, weights, norm); // [B, z]
         let output = self.predictor.forward(&projection, weights, norm); // [B, z]
-        unit(&output.to_kind(weights[1].kind()))
+        unit(&output.to_kind(self.projector.state_kind(weights)))
     }
 
     /// Returns the projection [B, z], of unit length, in the kind of the state.
     pub fn project(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
-        unit(&self.projection(images, weights, norm).to_kind(weights[1].kind()))
+        unit(
+            &self
+                .projection(images, weights, norm)
+                .to_kind(self.projector.state_kind(weights)),
+        )
     }
 
     /// Returns the projector's output [B, z].
     pub fn projection(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
-        let features = self.encoder.forward(images, weights, norm); // [B, d]
+        let features = self.features(images, weights, norm); // [B, d]
         self.projector.forward(&features, weights, norm)
     }
 
     /// Returns the encoder's features [B, d].
     pub fn features(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
-        self.encoder.forward(images, weights, norm) // [B, d]
+        match &self.encoder {
+            AnyEncoder::BuiltIn(encoder) => encoder.forward(images, weights, norm),
+            AnyEncoder::Backbone(encoder) => encoder.forward(images, weights, norm),
+        }
     }
 }
 
@@ -127,6 +155,7 @@ mod tests {
             stem: Stem::Imagenet,
             hidden_dim: 4096,
             low_dim: 256,
+            backbone: None,
         };
         Network::of(&model, CpuKernels::Libtorch)
     }

@@ -140,7 +140,7 @@ impl TrainerProcess {
 
         let recipe = run.data.with_ranges(&prepare.recipe)?;
         run.data.evaluator(&recipe)?;
-        if run.objective.is_none() {
+        if run.objective.is_none() && objective::is_ready(&recipe) {
             run.objective = Some(objective::open(
                 &recipe,
                 &*run.data.index()?,

@@ -18,6 +18,7 @@ use m2t_common::{Rank, Step};
 use m2t_torch::collective::{Collective, SingleDevice};
 use m2t_torch::stream::download;
 use m2t_torch::{TorchError, bytes_of};
+use m2t_weights::backbone::{Backbone, DEFINITION};
 use m2t_weights::import::States;
 use m2t_weights::layout::{ParameterLayout, StateSpec};
 use m2t_weights::snapshot::{NamedBytes, Snapshot, SnapshotError, TensorType};
@@ -59,7 +60,7 @@ impl State {
         let spec = Arc::new(spec(recipe));
         let options = (kind(recipe), Device::Cpu);
         let flat = initial::parameters(&spec.layout, recipe.training.seed, options);
-        if recipe.training.linear.is_none() {
+        if recipe.training.linear.is_none() && spec.backbone.is_none() {
             initial::structure_encoder(recipe, &flat);
         }
         Self::from_parameters(recipe, &spec, ranks, &flat.to_device(device))
@@ -179,16 +180,19 @@ impl State {
         matches!(self.statistics, RunningStatistics::Shared(_)).then(|| Snapshot { step, tensors }.digest())
     }
 
-    /// Returns every tensor with its name, in the order of the names.
+    /// Returns every tensor with its name.
     fn bytes(&self, statistics: StatisticsVectors<Tensor>) -> impl Iterator<Item = (String, NamedBytes)> {
         let rows = self.rows(statistics);
         let vectors: Vec<Tensor> = rows.iter().map(|row| download(&row.vector)).collect();
-        entries(&self.spec.layout, &rows).into_iter().map(move |entry| {
+        let tensors = entries(&self.spec.layout, &rows).into_iter().map(move |entry| {
             let dtype = self.dtype();
             let shape = entry.sides();
             let bytes = bytes_of(&view(&vectors[entry.row], entry.offset, &entry.shape));
             (entry.name, NamedBytes { dtype, shape, bytes })
-        })
+        });
+
+        let backbone = self.spec.backbone.iter();
+        tensors.chain(backbone.map(|backbone| (DEFINITION.to_owned(), backbone.definition.clone())))
     }
 
     /// A snapshot that does not fit leaves the state unchanged.
@@ -257,6 +261,7 @@ pub fn spec(recipe: &Recipe) -> StateSpec {
                 },
                 teacher: network.teacher,
                 encoder: network.encoder_extent,
+                backbone: Backbone::of(&recipe.model),
                 buffers,
                 has_loss_scale,
             }
@@ -265,6 +270,7 @@ pub fn spec(recipe: &Recipe) -> StateSpec {
             layout: Classifier::new(&recipe.model, linear.classes).layout,
             teacher: nothing,
             encoder: nothing,
+            backbone: None,
             buffers,
             has_loss_scale,
         },

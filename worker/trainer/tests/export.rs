@@ -13,6 +13,9 @@
 #[path = "../../../tests/testbed/python.rs"]
 mod python;
 
+#[path = "export/backbones.rs"]
+mod backbones;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;

@@ -28,6 +28,7 @@ use m2t_run_files::imported::model_name;
 use m2t_run_files::quality;
 use safetensors::Dtype;
 
+use crate::backbone::Backbone;
 use crate::checkpoint::{self, CheckpointError};
 pub use crate::head::Head;
 use crate::import::frozen::{Frozen, FrozenNetwork, ModelView};
@@ -144,6 +145,12 @@ pub enum ExportError {
     OneEncoder(PathBuf),
     #[error("{} is a vision transformer, which m2t exports only to ONNX, and only below 2 GB; end the name in .onnx, or distil it first", .0.display())]
     Vit(PathBuf),
+    #[error(
+        "the backbone {0} is exported as its module's state dict; end the name in .safetensors or .pth, and leave out --names, --projector and --labels"
+    )]
+    OnlyStateDict(String),
+    #[error("{0}")]
+    Pixels(String),
     #[error("the format {0} has its own names; leave out --names")]
     OwnNames(ExportFormat),
     #[error(
@@ -357,6 +364,13 @@ impl Subject<'_> {
         mut tensors: Vec<NamedTensor>,
         about: &About,
     ) -> Result<String, ExportError> {
+        if let Some(backbone) =
+            Backbone::of(&recipe.model).filter(|_| self.export.what == ExportScope::Encoder)
+        {
+            self.require_state_dict(&recipe.model)?;
+            tensors = backbone.state_dict(tensors);
+        }
+
         let names = self.export.names_in(self.format);
         if self.export.what == ExportScope::Encoder && names == NamingScheme::Torchvision {
             naming::for_torchvision(&recipe.model, &mut tensors);
@@ -375,6 +389,16 @@ impl Subject<'_> {
         recipe.training.pixels = self.view.pixels;
         self.format.write(self, &recipe, tensors, about)?;
         Ok(size)
+    }
+
+    fn require_state_dict(self, model: &Model) -> Result<(), ExportError> {
+        let is_file = matches!(self.format, ExportFormat::Safetensors | ExportFormat::Pth);
+        if !is_file || self.head.is_some() || self.export.projector || self.export.names.is_some() {
+            return Err(ExportError::OnlyStateDict(model.name()));
+        }
+        model
+            .admit_option(self.export.pixels)
+            .map_err(ExportError::Pixels)
     }
 
     fn misfit(self) -> Option<String> {
@@ -437,7 +461,7 @@ fn encoder(
 }
 
 fn describe(export: &Export, manifest: &Manifest) -> String {
-    let arch = manifest.recipe.model.arch;
+    let arch = manifest.recipe.model.name();
     let adjective = export.side().adjective(manifest);
     match export.what {
         ExportScope::All => format!("the whole state of a {arch}'s run"),

@@ -46,6 +46,7 @@ use m2t_data::{Cache, IndexError, Opener};
 use m2t_run_files::checkpoints::CHECKPOINTS;
 use m2t_run_files::imported::ImportRecord;
 
+use crate::backbone::BackboneError;
 use crate::checkpoint::{self, CheckpointError, CheckpointMetadata};
 use crate::hub::{HubError, HubSettings};
 use crate::layout::StateSpec;
@@ -173,6 +174,8 @@ pub enum ImportError {
     Features(#[from] crate::features::FeaturesError),
     #[error("{} cannot be loaded", file.display())]
     Pth { file: PathBuf, source: PthProblem },
+    #[error("{} is not a valid backbone file", file.display())]
+    Backbone { file: PathBuf, source: BackboneError },
     /// The file can be read, but holds no weights that fit.
     #[error("{0}")]
     Content(String),
@@ -204,6 +207,7 @@ impl Import {
             prefix: self.prefix.clone(),
             input: self.input,
             heads: None,
+            is_random: false,
             allow_missing: self.allow_missing,
             allow_extra: self.allow_extra,
         };
@@ -221,10 +225,11 @@ pub fn import(import: &Import, states: States) -> Result<Imported, ImportError> 
     let source = ImportSource::read(request, &location)?;
 
     let (mut recipe, step) = recipe::choose(import, request, &source)?;
+    recipe::require_same_backbone(request, &source, &recipe)?;
     if recipe.value_ranges().is_empty() {
         recipe.measured = source.ranges;
     }
-    if step == Step(0) && import.recipe.is_none() && recipe.run.weights_pixels == 0 {
+    if step == Step(0) && import.recipe.is_none() && recipe.run.weights_pixels == 0 && !request.is_random {
         recipe.run.weights_pixels = m2t_common::recipe::weights_pixels(source.pixels, recipe.model.stem);
     }
     if recipe.training.linear.is_some() {
@@ -340,7 +345,7 @@ fn summary(
         "wrote {}: {} tensors of a {}, {}",
         checkpoint.display(),
         mapping.taken.len(),
-        recipe.model.arch,
+        recipe.model.name(),
         source.kind
     )];
 
@@ -373,6 +378,7 @@ fn summary(
     }
 
     if source.kind == SourceKind::Encoder
+        && !recipe.run.random_weights
         && recipe.training.warm_start.encoder_statistics == EncoderStatistics::Batch
     {
         lines.push(

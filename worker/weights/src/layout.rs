@@ -5,6 +5,10 @@
 //! order of the forward pass: the teacher's are a prefix of the student's, and a backward pass fills the
 //! gradient from its end.
 
+use std::sync::Arc;
+
+use crate::backbone::Backbone;
+
 /// Index in [`ParameterLayout::parameters`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParameterId(pub usize);
@@ -29,6 +33,8 @@ pub enum ParameterRole {
     ClassifierBias,
     NormWeight,
     NormBias,
+    /// Any other parameter of a backbone, such as a token or the weight of a LayerNorm.
+    Other,
 }
 
 #[derive(Clone, Debug)]
@@ -59,6 +65,9 @@ pub struct NormLayer {
     pub channels: i64,
     /// First channel in the flat vectors of statistics.
     pub offset: i64,
+    pub epsilon: f64,
+    /// Weight and bias, if both are trained and no other layer uses them.
+    pub affine: Option<[ParameterId; 2]>,
 }
 
 /// All parameters and normalisation layers, in the order of the forward pass.
@@ -109,11 +118,19 @@ impl ParameterLayout {
     }
 
     /// Appends the statistics of a normalisation layer.
-    pub fn norm(&mut self, name: String, channels: i64) -> NormId {
+    pub fn norm(
+        &mut self,
+        name: String,
+        channels: i64,
+        epsilon: f64,
+        affine: Option<[ParameterId; 2]>,
+    ) -> NormId {
         self.norms.push(NormLayer {
             name,
             channels,
             offset: self.n_channels,
+            epsilon,
+            affine,
         });
         self.n_channels += channels;
         NormId(self.norms.len() - 1)
@@ -132,4 +149,6 @@ pub struct StateSpec {
     pub buffers: &'static [&'static str],
     /// Whether the state has a loss scale, as that of a run in float16 does.
     pub has_loss_scale: bool,
+    /// The encoder, unless it is built in.
+    pub backbone: Option<Arc<Backbone>>,
 }

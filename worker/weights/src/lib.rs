@@ -1,5 +1,6 @@
 //! Named tensors as bytes: checkpoint files, PyTorch's `.pth`, import and export. Nothing here needs libtorch.
 
+pub mod backbone;
 pub mod checkpoint;
 pub mod export;
 pub mod features;

@@ -21,7 +21,7 @@ pub struct NamedBytes {
 }
 
 impl NamedBytes {
-    pub(crate) fn named<'a>(&'a self, name: &'a str) -> TensorRef<'a> {
+    pub fn named<'a>(&'a self, name: &'a str) -> TensorRef<'a> {
         TensorRef {
             name,
             dtype: self.dtype,

@@ -14,7 +14,7 @@ use crate::layout::{LayoutPrefix, ParameterLayout, StateSpec};
 /// Name of the factor on the next step's loss, a vector of one number.
 pub const LOSS_SCALE: &str = "float16.loss_scale";
 /// Names of the statistics of a normalisation layer.
-const STATISTICS: [&str; 2] = ["running_mean", "running_var"];
+pub(crate) const STATISTICS: [&str; 2] = ["running_mean", "running_var"];
 
 /// Statistics by the prefix of their names, "" if shared, otherwise "rank3.": mean and variance of the
 /// student, then of the teacher.

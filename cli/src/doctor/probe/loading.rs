@@ -17,7 +17,7 @@ pub(crate) struct LoadingProbe {
 
 pub(crate) fn loading(folder: &Path, wanted: &Requirements) -> Result<LoadingProbe> {
     let n_gpus = wanted.devices.count() as u32;
-    let of_one_gpu = step_speed(&Trainer::installed()?, &wanted.recipe, &wanted.devices)?;
+    let of_one_gpu = step_speed(&Trainer::installed()?, &wanted.recipe, None, &wanted.devices)?;
     let index = super::folders::open(folder, &wanted.recipe)?;
     Ok(LoadingProbe {
         loaded: loader_speed(&index, &wanted.recipe, n_gpus)?,

@@ -112,6 +112,7 @@ fn facts(words: &str) -> Facts {
             }
             "teacher" => {
                 facts.teacher = Some(TeacherFacts {
+                    backbone: None,
                     source: "a/teacher".to_owned(),
                     digest: "0".repeat(64),
                     width: 384,

@@ -46,5 +46,6 @@ pub(super) fn model(draft: &Draft<'_>) -> Option<Model> {
         stem: draft.get("stem")?,
         hidden_dim: draft.get("hidden_dim")?,
         low_dim: draft.get("low_dim")?,
+        backbone: draft.get("backbone"),
     })
 }

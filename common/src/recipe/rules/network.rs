@@ -2,7 +2,7 @@
 //! network.
 
 use super::budget::affordable_images;
-use crate::network::Arch;
+use crate::network::{Arch, BackboneSummary, PUBLISHED_CHANNELS};
 use crate::recipe::baseline::{STRIDE, suited_pixels, weights_pixels};
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::Weights;
@@ -19,6 +19,33 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     choose_pixels_for_weights(draft);
     choose_pixels(draft);
     choose_network(draft);
+    follow_backbone(draft);
+}
+
+/// The keys of a preset give way to a backbone.
+fn follow_backbone(draft: &mut Draft<'_>) -> Option<()> {
+    draft.get::<BackboneSummary>("backbone")?;
+
+    let pixels = draft.get("pixels")?;
+    if admitted(draft, pixels) != pixels {
+        draft.follow(
+            "pixels",
+            admitted(draft, pixels),
+            "the nearest size of the backbone",
+        );
+    }
+    if draft.get::<u32>("channels")? != PUBLISHED_CHANNELS || draft.get::<String>("stem")? != "imagenet" {
+        draft.follow("channels", PUBLISHED_CHANNELS, "unused by a backbone");
+        draft.follow("stem", "imagenet", "unused by a backbone");
+    }
+    Some(())
+}
+
+/// Returns the nearest size that the encoder takes.
+fn admitted(draft: &Draft<'_>, pixels: u32) -> u32 {
+    draft
+        .get::<BackboneSummary>("backbone")
+        .map_or(pixels, |backbone| backbone.nearest_size(pixels))
 }
 
 fn choose_weights_pixels(draft: &mut Draft<'_>) -> Option<()> {
@@ -26,7 +53,11 @@ fn choose_weights_pixels(draft: &mut Draft<'_>) -> Option<()> {
         return None;
     };
 
-    let pixels = weights_pixels(pretrained.pixels, draft.get("stem")?);
+    if !draft.is_pretrained() {
+        return None;
+    }
+
+    let pixels = admitted(draft, weights_pixels(pretrained.pixels, draft.get("stem")?));
     let reason = match pretrained.pixels {
         Some(_) => "of the pretrained weights",
         None => "assumed, because the weights state none",
@@ -59,7 +90,7 @@ fn choose_pixels_for_weights(draft: &mut Draft<'_>) -> Option<()> {
     }
 
     let reason = "the size that suits the weights, as far as the devices can afford it";
-    draft.choose("pixels", pixels, reason);
+    draft.choose("pixels", admitted(draft, pixels), reason);
     Some(())
 }
 
@@ -74,7 +105,11 @@ fn choose_pixels(draft: &mut Draft<'_>) -> Option<()> {
     };
 
     let reason = "the size of the images, as far as the devices can afford it";
-    draft.choose("pixels", (situation.side / 8 * 8).clamp(32, affordable), reason);
+    draft.choose(
+        "pixels",
+        admitted(draft, (situation.side / 8 * 8).clamp(32, affordable)),
+        reason,
+    );
     Some(())
 }
 

@@ -40,7 +40,7 @@ fn choose_for_teacher(draft: &mut Draft<'_>) -> Option<()> {
             keep(draft, &begun.augment);
             return None;
         }
-        (Base::ByWorld(_), None) => draft.facts.weights.is_some(),
+        (Base::ByWorld(_), None) => draft.is_pretrained(),
         _ => draft.automatic()?.is_pretrained,
     };
 

@@ -56,6 +56,7 @@ const IN_TURN: &[&[&str]] = &[
         "^python::(a_step_of_a_distillation|vits_in_every_layout|any_model)",
         "^python::(mobilenets_equal|pretrained_models)|^archives::downloads",
         "^python::(onnxruntime|a_few_labels)|^peers::with_the_same_weights",
+        "^python::a_module_trains",
     ],
     // Faults of stand-in GPUs.
     &[
@@ -119,10 +120,14 @@ const IN_TURN: &[&[&str]] = &[
         "^gpu_counts::memory_(of_a|estimates)",
         "^gpu_counts::memory_of_(knn|the)",
         "^fused_norms::",
+        "^backbones::gpus_",
         "^gpu_counts::(deterministic|augmentation|distillation)|a_plan_that_was_replaced",
     ],
-    // Machines of stand-in GPUs that are killed.
-    &["^survival::on_gpus_against", "^survival::on_gpus_between"],
+    // Killed machines, with other losses and on stand-in GPUs.
+    &[
+        "^survival::(on_gpus_against|between)",
+        "^survival::(on_gpus_between|against)",
+    ],
     // Elastic batches with real trainers.
     &[
         "^elastic::an_undisturbed_elastic_run",

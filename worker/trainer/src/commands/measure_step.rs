@@ -1,6 +1,7 @@
 //! Measures the real training step on generated images, without loader, daemon or coordinator.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,15 +18,17 @@ use m2t_torch::collective::nccl::NcclTimeouts;
 use m2t_torch::cuda::PeakMemory;
 use m2t_torch::facts;
 use m2t_torch::profile::{OperationTime, profiled};
+use m2t_weights::import::{Import, describe};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::link::membership::Membership;
+use crate::model::Network;
 use crate::process::fused_norms::FusedNorms;
 use crate::process::group::Meeting;
 use crate::process::hardware::{GpuSharing, Hardware};
-use crate::state::State;
+use crate::state::{self, State};
 use crate::training::arithmetic::{Arithmetic, RepeatableDevice, Trial};
 use crate::training::objective;
 use crate::training::slice_images::generated_views;
@@ -41,6 +44,9 @@ pub struct StepBenchOptions {
     /// Change a key of the recipe 8x_v100_100e, which here has one rank of `batch` images per device
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub sets: Vec<String>,
+    /// Measure the network of this backbone file, with generated weights
+    #[arg(long, value_name = "FILE")]
+    pub backbone: Option<PathBuf>,
     /// Images per rank
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..))]
     pub batch: u32,
@@ -255,8 +261,21 @@ fn largest_difference(
 fn recipe(options: &StepBenchOptions) -> anyhow::Result<Recipe> {
     let GroupOptions { devices, index, .. } = options.group;
     let mut sets = vec![format!("batch={}", options.batch * devices)];
+    if let Some(file) = &options.backbone {
+        let import = Import {
+            file: file.clone(),
+            describe: true,
+            ..Import::default()
+        };
+        sets.extend(describe(&import, state::spec)?.sets);
+    }
     sets.extend(options.sets.iter().cloned());
+
     let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &sets, Some(devices))?;
+    ensure!(
+        Network::is_known(&recipe),
+        "give the file of the backbone with --backbone"
+    );
     ensure!(index < devices, "--index must be less than --devices");
     Ok(recipe)
 }

@@ -60,6 +60,10 @@ fn open(which: &SampleEncoder, recipe: &Recipe, index: &Index) -> anyhow::Result
     match which {
         SampleEncoder::Checkpoint(folder) => Ok(Encoder::open_run(folder, Choice::default())?.encoder),
         SampleEncoder::Random => {
+            anyhow::ensure!(
+                recipe.model.backbone.is_none(),
+                "the initial weights of the backbone are not in the run"
+            );
             let mut encoder = Encoder::random(recipe);
             encoder.calibrate(index, Pass::alone())?;
             Ok(encoder)

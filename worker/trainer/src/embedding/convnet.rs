@@ -1,4 +1,4 @@
-//! A convolutional network with fixed weights and statistics.
+//! A built-in network or a backbone, with fixed weights and statistics.
 
 use m2t_common::recipe::{EncoderKind, Recipe};
 use m2t_data::loader::CenterCrop;
@@ -50,7 +50,7 @@ impl FrozenConvnet {
         let weights = self.weights.iter().zip(parameters).map(|(own, parameter)| {
             let kind = match parameter.role {
                 ParameterRole::Convolution | ParameterRole::ConvolutionBias => activations,
-                ParameterRole::NormWeight | ParameterRole::NormBias => statistics,
+                ParameterRole::NormWeight | ParameterRole::NormBias | ParameterRole::Other => statistics,
                 _ => own.kind(),
             };
             own.to_kind(kind).to_device(device)

@@ -227,6 +227,15 @@ fn of_model(
 }
 
 fn convnet(recipe: &Recipe, snapshot: &Snapshot, choice: Choice, kind: Kind) -> anyhow::Result<FixedNetwork> {
+    recipe
+        .model
+        .admit_option(choice.pixels.filter(|_| choice.side.is_some()))
+        .map_err(anyhow::Error::msg)?;
+    ensure!(
+        recipe.model.backbone.is_none() || choice.side != Some(EncoderKind::Random),
+        "m2t does not know how a backbone is initialised; save the module with random weights, and give that file"
+    );
+
     let (side, state) = match choice.side {
         None => return Ok(FixedNetwork::Pixels),
         Some(side @ EncoderKind::Random) => (side, State::initial(recipe, &[Rank(0)], Device::Cpu)),

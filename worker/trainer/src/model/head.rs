@@ -3,7 +3,7 @@
 use m2t_common::network::Model;
 use m2t_torch::norm::Epilogue;
 use m2t_weights::layout::{ParameterId, ParameterLayout, ParameterRole};
-use tch::Tensor;
+use tch::{Kind, Tensor};
 
 use super::norm::{Norm, Normalise};
 use super::product::linear;
@@ -41,6 +41,11 @@ impl Head {
             norm: Norm::new(layout, &name(1), widths[1]),
             last: Linear::new(layout, &name(2), [widths[1], widths[2]], roles(widths[1])),
         }
+    }
+
+    /// Returns the type of the state, which the weights of a norm keep.
+    pub fn state_kind(&self, weights: &[Tensor]) -> Kind {
+        weights[self.norm.weight.0].kind()
     }
 
     pub fn forward(&self, x: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {

@@ -2,7 +2,8 @@
 //!
 //! Convolutions: Kaiming normal, fan_out; bias 0. Linear layers: uniform ±1/√fan_in, PyTorch's
 //! default. Normalisation: weight 1, bias 0, also in the last layer of a block. Linear head: normal with σ 0.01, bias 0.
-//! The keys `initial_filters` and `initial_blocks` then change parts of the encoder.
+//! The keys `initial_filters` and `initial_blocks` then change parts of a built-in encoder. A backbone trains from the weights of its
+//! file, and gets these only for trial steps.
 
 mod cosine;
 mod dirac;
@@ -13,7 +14,7 @@ use m2t_common::recipe::{InitialBlocks, InitialFilters, Recipe};
 use m2t_weights::layout::{Parameter, ParameterLayout, ParameterRole};
 use tch::{Device, Kind, Tensor};
 
-use super::{Network, view};
+use super::{AnyEncoder, Network, view};
 
 /// Views of the parameters in a flat vector, by the names of their layers.
 struct NamedParameters<'a> {
@@ -75,7 +76,11 @@ pub fn structure_encoder(recipe: &Recipe, flat: &Tensor) {
 
 /// Makes the identity of each block of the encoder that can be one.
 pub(super) fn zero_branches(network: &Network, flat: &Tensor) {
-    for scale in network.encoder.branch_scales() {
+    let AnyEncoder::BuiltIn(encoder) = &network.encoder else {
+        return;
+    };
+
+    for scale in encoder.branch_scales() {
         let _ = view::parameter(flat, &network.layout.parameters[scale.0]).zero_();
     }
 }
@@ -90,6 +95,9 @@ fn value(parameter: &Parameter, stream: &mut RandomStream) -> f64 {
         ParameterRole::LinearBias { fan_in } => uniform(stream, fan_in),
         ParameterRole::ClassifierWeight => 0.01 * stream.normal(),
         ParameterRole::NormWeight => 1.0,
+        // It may be a factor or an exponent, where 0 would hide a branch.
+        ParameterRole::Other if shape.len() <= 1 => stream.uniform(0.5, 1.0),
+        ParameterRole::Other => uniform(stream, parameter.len() / shape[0]),
         ParameterRole::ConvolutionBias | ParameterRole::ClassifierBias | ParameterRole::NormBias => 0.0,
     }
 }

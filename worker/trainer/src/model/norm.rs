@@ -2,9 +2,11 @@
 //!
 //! None of them changes the state. The caller keeps the statistics of a forward pass until the step commits.
 
+use std::sync::Arc;
+
 pub use m2t_common::network::EPSILON;
 use m2t_torch::norm::{self, Affine, Blend, Epilogue};
-use m2t_weights::layout::{LayoutPrefix, NormId, ParameterId, ParameterLayout};
+use m2t_weights::layout::{LayoutPrefix, NormId, NormLayer, ParameterId, ParameterLayout};
 use tch::{Device, Kind, Tensor};
 
 use crate::progress;
@@ -28,11 +30,10 @@ pub struct Norm {
 impl Norm {
     pub fn new(layout: &mut ParameterLayout, name: &str, channels: i64) -> Self {
         use m2t_weights::layout::ParameterRole::{NormBias, NormWeight};
-        Self {
-            weight: layout.parameter(format!("{name}.weight"), &[channels], NormWeight),
-            bias: layout.parameter(format!("{name}.bias"), &[channels], NormBias),
-            layer: layout.norm(name.to_owned(), channels),
-        }
+        let weight = layout.parameter(format!("{name}.weight"), &[channels], NormWeight);
+        let bias = layout.parameter(format!("{name}.bias"), &[channels], NormBias);
+        let layer = layout.norm(name.to_owned(), channels, EPSILON, Some([weight, bias]));
+        Self { weight, bias, layer }
     }
 
     pub fn forward(
@@ -56,17 +57,16 @@ impl Norm {
 pub struct Statistics {
     pub mean: Tensor,
     pub var: Tensor,
-    layers: Vec<(i64, i64)>,
+    layers: Arc<[NormLayer]>,
 }
 
 impl Statistics {
     /// Starts with mean 0 and variance 1 for the layers of `prefix`.
     pub fn new(layout: &ParameterLayout, prefix: LayoutPrefix, options: (Kind, Device)) -> Self {
-        let layers = layout.norms[..prefix.n_norms].iter();
         Self {
             mean: Tensor::zeros([prefix.n_channels], options),
             var: Tensor::ones([prefix.n_channels], options),
-            layers: layers.map(|layer| (layer.offset, layer.channels)).collect(),
+            layers: layout.norms[..prefix.n_norms].into(),
         }
     }
 
@@ -77,7 +77,7 @@ impl Statistics {
 
     /// Uses other vectors for the same layers.
     pub fn with_values(&self, mean: Tensor, var: Tensor) -> Self {
-        let layers = self.layers.clone();
+        let layers = Arc::clone(&self.layers);
         Self { mean, var, layers }
     }
 
@@ -91,12 +91,16 @@ impl Statistics {
 
     /// Returns the number of channels of each layer.
     pub fn widths(&self) -> Vec<i64> {
-        self.layers.iter().map(|&(_, channels)| channels).collect()
+        self.layers.iter().map(|layer| layer.channels).collect()
+    }
+
+    pub fn epsilon(&self, layer: NormId) -> f64 {
+        self.layers[layer.0].epsilon
     }
 
     /// Returns views of a layer's mean and variance, `[C]` each.
     pub fn layer(&self, layer: NormId) -> [Tensor; 2] {
-        let (offset, channels) = self.layers[layer.0];
+        let NormLayer { offset, channels, .. } = self.layers[layer.0];
         [&self.mean, &self.var].map(|all| all.narrow(0, offset, channels))
     }
 }
@@ -110,7 +114,14 @@ impl Normalise for BatchNorm<'_> {
     fn normalise(&mut self, layer: NormId, x: Tensor, affine: Affine<'_>, epilogue: Epilogue<'_>) -> Tensor {
         let [mean, var] = self.running.layer(layer);
         let running = statistics(&mean, &var);
-        norm::batch_norm(&x, affine, running, (RUNNING_MOMENTUM, EPSILON), epilogue).expect(SHAPES)
+        norm::batch_norm(
+            &x,
+            affine,
+            running,
+            (RUNNING_MOMENTUM, self.running.epsilon(layer)),
+            epilogue,
+        )
+        .expect(SHAPES)
     }
 }
 
@@ -167,7 +178,8 @@ impl Normalise for TeacherNorm {
             mean_share: self.alpha,
             variance_share: self.alpha * twice_unbiased(n),
         };
-        let (y, moments) = norm::blended_norm(x, affine, blend, EPSILON, epilogue).expect(SHAPES);
+        let (y, moments) =
+            norm::blended_norm(x, affine, blend, self.blended.epsilon(layer), epilogue).expect(SHAPES);
 
         [self.means[layer.0], self.variances[layer.0]] = moments;
         self.counts[layer.0] = n;
@@ -183,7 +195,14 @@ pub struct FrozenNorm<'a> {
 impl Normalise for FrozenNorm<'_> {
     fn normalise(&mut self, layer: NormId, x: Tensor, affine: Affine<'_>, epilogue: Epilogue<'_>) -> Tensor {
         let [mean, var] = self.statistics.layer(layer);
-        norm::normalise(x, affine, statistics(&mean, &var), EPSILON, epilogue).expect(SHAPES)
+        norm::normalise(
+            x,
+            affine,
+            statistics(&mean, &var),
+            self.statistics.epsilon(layer),
+            epilogue,
+        )
+        .expect(SHAPES)
     }
 }
 
@@ -199,7 +218,14 @@ impl Normalise for MeasuringNorm {
         mean.copy_(&batch_mean);
         var.copy_(&batch_var);
 
-        norm::normalise(x, affine, statistics(&mean, &var), EPSILON, epilogue).expect(SHAPES)
+        norm::normalise(
+            x,
+            affine,
+            statistics(&mean, &var),
+            self.statistics.epsilon(layer),
+            epilogue,
+        )
+        .expect(SHAPES)
     }
 }
 
@@ -218,10 +244,15 @@ impl<N: Normalise> Normalise for PartlyFixedNorm<'_, N> {
 
         let [mean, var] = self.fixed.layer(layer);
         let by = statistics(&mean, &var);
-        if affine.weight.requires_grad() {
-            norm::fixed_norm(&x, affine, by, EPSILON, epilogue).expect(SHAPES)
+        let operands = [&x, affine.weight, affine.bias];
+        if operands
+            .into_iter()
+            .chain(epilogue.residual())
+            .any(Tensor::requires_grad)
+        {
+            norm::fixed_norm(&x, affine, by, self.fixed.epsilon(layer), epilogue).expect(SHAPES)
         } else {
-            norm::normalise(x, affine, by, EPSILON, epilogue).expect(SHAPES)
+            norm::normalise(x, affine, by, self.fixed.epsilon(layer), epilogue).expect(SHAPES)
         }
     }
 }

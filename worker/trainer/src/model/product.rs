@@ -6,6 +6,7 @@
 use std::sync::LazyLock;
 
 use itertools::iproduct;
+use m2t_common::recipe::CpuKernels;
 use m2t_torch::convolution::{Method, convolve};
 use tch::{Kind, Tensor};
 
@@ -45,6 +46,25 @@ pub(super) fn own_conv2d(x: &Tensor, weight: &Tensor, stride: i64) -> Option<Ten
     Some(y.to_kind(x.kind()))
 }
 
+/// With m2t's kernels, a linear layer on tokens, [B, …, C], is a 1×1 convolution.
+pub(super) fn linear_by(kernels: CpuKernels, x: &Tensor, weight: &Tensor, bias: Option<&Tensor>) -> Tensor {
+    if kernels == CpuKernels::Libtorch || x.dim() < 3 || x.kind() == Kind::BFloat16 {
+        return operand(x)
+            .linear(&operand(weight), bias.map(operand))
+            .to_kind(x.kind());
+    }
+
+    let [pixels, weight] = [&x.flatten(0, -2), weight].map(|rows| operand(rows).unsqueeze(2).unsqueeze(3));
+    let mut y = convolve(&pixels, &weight, 1, Method::Direct).expect("a layer has the width of its input");
+    if let Some(bias) = bias {
+        y += bias.view([-1, 1, 1]);
+    }
+
+    let mut sides = x.size();
+    sides[x.dim() - 1] = -1;
+    y.reshape(sides).to_kind(x.kind())
+}
+
 /// Neither the number of images nor a timing counts, so that an image has the same bits in every batch and on every day.
 fn fastest_method(x: &Tensor, weight: &Tensor, stride: i64) -> Option<Method> {
     let (_, channels, height, width) = x.size4().ok()?;
@@ -54,7 +74,7 @@ fn fastest_method(x: &Tensor, weight: &Tensor, stride: i64) -> Option<Method> {
     }
 
     if from < channels {
-        return (from == 1 && to == channels && matches!((kernel, stride), (3 | 5, 1 | 2)))
+        return (from == 1 && to == channels && matches!((kernel, stride), (3 | 5, 1 | 2) | (7, 1)))
             .then_some(Method::Depthwise);
     }
 
@@ -70,9 +90,7 @@ fn fastest_method(x: &Tensor, weight: &Tensor, stride: i64) -> Option<Method> {
 }
 
 pub(super) fn linear(x: &Tensor, weight: &Tensor, bias: &Tensor) -> Tensor {
-    operand(x)
-        .linear(&operand(weight), Some(operand(bias)))
-        .to_kind(x.kind())
+    linear_by(CpuKernels::Libtorch, x, weight, Some(bias))
 }
 
 /// Returns whether a convolution is a wide 3×3 one with at most 2×2 outputs, as in the last stages for small images.
@@ -127,7 +145,8 @@ fn n_missing_channels(weight: &Tensor, stride: i64) -> i64 {
     }
 }
 
-fn operand(x: &Tensor) -> Tensor {
+/// Returns `x` in the type in which its device multiplies it.
+pub(super) fn operand(x: &Tensor) -> Tensor {
     let is_slow = x.kind() == Kind::Half || (x.kind() == Kind::BFloat16 && !*HAS_AVX512);
     if is_slow && !x.device().is_cuda() {
         x.to_kind(Kind::Float)

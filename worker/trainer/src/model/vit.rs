@@ -1,11 +1,12 @@
 //! The forward pass of a frozen vision transformer, as transformers computes it. Shapes: B images, T tokens, D channels.
 
 use m2t_common::recipe::CpuKernels;
-use m2t_torch::convolution::{Method, convolve};
 use m2t_weights::export::VitConstants;
 use m2t_weights::import::vit::{Activation, Block, Branch, Layer, Positions, Resizing, Vit};
 use m2t_weights::snapshot::NamedBytes;
 use tch::{Device, Kind, Tensor};
+
+use super::product::linear_by;
 
 /// Returns the number of features.
 pub fn width(vit: &Vit<Tensor>) -> i64 {
@@ -250,18 +251,7 @@ struct Products(CpuKernels);
 impl Products {
     /// `x` is [B, T, D].
     fn linear(self, layer: &Layer<Tensor>, x: &Tensor) -> Tensor {
-        if self.0 == CpuKernels::Libtorch {
-            return x.linear(&layer.weight, layer.bias.as_ref());
-        }
-
-        let [pixels, weight] =
-            [x.flatten(0, 1), layer.weight.shallow_clone()].map(|rows| rows.unsqueeze(2).unsqueeze(3));
-        let y = convolve(&pixels, &weight, 1, Method::Direct).expect("a layer has the width of its input");
-        let mut y = y.view([x.size()[0], x.size()[1], -1]);
-        if let Some(bias) = &layer.bias {
-            y += bias;
-        }
-        y
+        linear_by(self.0, x, &layer.weight, layer.bias.as_ref())
     }
 
     /// Ends a branch whose last layer gets `x`.

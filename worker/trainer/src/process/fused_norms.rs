@@ -208,6 +208,12 @@ fn typical_layers(recipe: &Recipe) -> [Layer; 3] {
 
 /// Returns the numbers of channels that the norms of the network have.
 fn widths(recipe: &Recipe) -> BTreeSet<i64> {
+    // A device may get its backbone only from its group.
+    if let Some(backbone) = &recipe.model.backbone {
+        let widths = backbone.norm_widths.iter().chain([&recipe.model.hidden_dim]);
+        return widths.map(|&width| width.into()).collect();
+    }
+
     let norms = Network::new(recipe).layout.norms;
     norms.iter().map(|norm| norm.channels).collect()
 }

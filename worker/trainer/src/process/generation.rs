@@ -34,12 +34,10 @@ use crate::training::arithmetic::RepeatableDevice;
 use crate::training::context::GenerationContext;
 use crate::training::feed::Feed;
 use crate::training::group_exit::GroupExit;
-use crate::training::objective;
+use crate::training::objective::{self, Objective};
 use crate::training::step::Trainer;
 use crate::training::writer::CheckpointWriter;
 use crate::training::{GenerationEnd, TrainingLoop};
-
-const NO_OBJECTIVE: &str = "the training objective is missing";
 
 /// Takes part in a generation until it ends.
 pub fn run(
@@ -56,18 +54,25 @@ pub fn run(
 
     let transfer = initial_state(context, &mut kept.state, device)?;
     let evaluator = open_evaluator(context, kept, device)?;
-    let objective = kept.objective.as_deref().context(NO_OBJECTIVE)?;
-    let mut feed = Feed::start(context, objective.loading(config, &context.index), device)?;
+    let start_feed =
+        |objective: &dyn Objective| Feed::start(context, objective.loading(config, &context.index), device);
+    let feed = kept.objective.as_deref().map(start_feed).transpose()?;
 
     let group = group::join_group(context, hardware)?;
     group::run_in(config, &*group, || {
         if let Some(transfer) = transfer {
+            transfer.share_backbone(&config.recipe, device, &*group)?;
             let blank = || State::blank(&config.recipe, ranks, device);
             transfer.broadcast(&mut kept.state, blank, &*group)?;
         }
         agree_on_ranges(config, kept, &*group)?;
 
-        let objective = kept.objective.as_deref().context(NO_OBJECTIVE)?;
+        // A device that has just received its backbone has neither yet.
+        let objective = &**kept
+            .objective
+            .get_or_insert_with(|| objective::pretraining(&config.recipe));
+        let mut feed = feed.map_or_else(|| start_feed(objective), Ok)?;
+
         let state = kept.state.as_mut().context("the state is missing")?;
         let trainer = Trainer::of_share(
             &config.recipe,
@@ -167,7 +172,7 @@ fn open_evaluator(
         let recipe = &config.recipe;
         let train = data.index()?;
         let evaluator = data.evaluator(recipe)?;
-        let objective = if has_objective {
+        let objective = if has_objective || !objective::is_ready(recipe) {
             None
         } else {
             Some(objective::open(recipe, &train, device)?)
@@ -265,6 +270,10 @@ fn initial_state(
     let state = move || match &config.start_from {
         StateSource::Checkpoint(name) => Ok(read(&config, &ranks, name)?.on(device)),
         StateSource::Initial | StateSource::Peer { .. } => {
+            ensure!(
+                !config.recipe.trains_backbone(),
+                "the run has no checkpoint with its backbone; give the backbone file with --init"
+            );
             anyhow::Ok(State::initial(&config.recipe, &ranks, device))
         }
     };
@@ -291,6 +300,7 @@ fn read(config: &GenerationConfig, ranks: &[Rank], name: &CheckpointName) -> any
         folder.display()
     );
 
+    checkpoint::read::backbone(&folder, &manifest)?;
     let blank = State::blank(&config.recipe, ranks, Device::Cpu);
     Ok(checkpoint::load(&folder, &manifest, blank)?)
 }

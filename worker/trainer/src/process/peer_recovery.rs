@@ -8,12 +8,14 @@ use itertools::Itertools;
 use m2t_common::protocol::machine::StateSource;
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::TeacherStatistics;
-use m2t_common::{DeviceId, Step};
+use m2t_common::{DeviceId, Recipe, Step};
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, Handle};
-use tch::Tensor;
+use m2t_weights::backbone::Backbone;
+use tch::{Device, Kind, Tensor};
 
 use crate::state::State;
+use crate::training::group_exit::GroupExit;
 
 #[derive(Clone, Copy, Debug)]
 pub struct StateTransfer {
@@ -59,6 +61,43 @@ impl StateTransfer {
             });
         }
         Ok(Self { root, step })
+    }
+
+    /// Sends the definition of the recipe's backbone to the devices that have not read it. They need it to lay out a state.
+    pub fn share_backbone(
+        self,
+        recipe: &Recipe,
+        device: Device,
+        group: &dyn Collective,
+    ) -> Result<(), GroupExit> {
+        if !recipe.trains_backbone() {
+            return Ok(());
+        }
+
+        let own = Backbone::of(&recipe.model);
+        let own = own.as_ref().map_or(&[][..], |own| &own.definition.bytes);
+        let lengths = group.gather(&[own.len() as i64])?;
+        let lacks = Vec::from_iter(lengths.iter().map(|row| row[0] == 0));
+        if !lacks.contains(&true) {
+            return Ok(());
+        }
+
+        let n_bytes = lengths[self.root][0] as usize;
+        let mut padded = own.to_vec();
+        padded.resize(n_bytes.next_multiple_of(size_of::<i64>()), 0);
+        let words = Tensor::from_slice(&padded)
+            .view_dtype(Kind::Int64)
+            .to_device(device);
+        group.deliver(&words, self.root, &lacks)?.wait()?;
+        group.prove()?.check()?;
+
+        match Backbone::from_definition(&m2t_torch::bytes_of(&m2t_torch::stream::download(&words))[..n_bytes])
+        {
+            Ok(received) if received.is_in(&recipe.model) => Ok(()),
+            _ => Err(GroupExit::Broken(
+                "the backbone was damaged on its way from another device".to_owned(),
+            )),
+        }
     }
 
     /// Broadcasts the source's state to every device that needs it. `kept` is `None` while a state is being

@@ -10,6 +10,7 @@ use std::thread;
 
 use m2t_common::Step;
 use m2t_torch::stream::download;
+use m2t_weights::backbone::{Backbone, DEFINITION};
 use m2t_weights::snapshot::{TensorRef, TensorRefs};
 use m2t_weights::tensor_table::{TensorEntry, TensorRow, entries};
 use parking_lot::Mutex;
@@ -35,6 +36,7 @@ pub struct FrozenState {
     lengths: Vec<usize>,
     buffer: Vec<u8>,
     pool: BufferPool,
+    backbone: Option<Arc<Backbone>>,
 }
 
 /// A frozen state with its tensors in the file's order.
@@ -116,6 +118,7 @@ impl FrozenState {
             lengths,
             buffer,
             pool: pool.clone(),
+            backbone: state.spec.backbone.clone(),
         }
     }
 
@@ -165,9 +168,14 @@ impl FileOrderedState {
                 bytes: &vector[place(entry, frozen.dtype.bitsize() / 8)],
             }
         });
+        let definition = frozen
+            .backbone
+            .iter()
+            .map(|backbone| backbone.definition.named(DEFINITION));
+
         TensorRefs {
             step: frozen.step,
-            tensors: tensors.collect(),
+            tensors: tensors.chain(definition).collect(),
         }
     }
 }

@@ -3,11 +3,11 @@
 //! A layer computes γ·(x − m₀)/s₀ + β, where s is √(σ² + ε). With the mean m and the deviation s, it computes the same
 //! if β becomes β + γ·(m − m₀)/s₀, and γ becomes γ·s/s₀. The ε keeps this exact for channels that never vary.
 
-use m2t_weights::layout::{NormId, ParameterRole, StateSpec};
+use m2t_weights::layout::{NormId, StateSpec};
 use tch::{Kind, Tensor};
 
 use super::{Parameters, RunningStatistics, State, StatisticsSet};
-use crate::model::norm::{EPSILON, Statistics};
+use crate::model::norm::Statistics;
 
 impl State {
     /// Returns a copy in which student and teacher have the encoder's statistics `to`, on every rank. `from` are those
@@ -35,16 +35,14 @@ impl State {
     }
 }
 
-/// Changes γ and β of the encoder's layers, in float64.
+/// Changes γ and β of the encoder's layers, in float64. A backbone's layer that trains none of its own only gets the statistics.
 fn rescale(spec: &StateSpec, parameters: &Parameters, from: &Statistics, to: &Statistics) {
-    let of_role = |role| {
-        let all = spec.layout.parameters.iter().zip(&parameters.views);
-        all.filter(move |(parameter, _)| parameter.role == role)
-            .map(|(_, view)| view.shallow_clone())
-    };
-    let layers = of_role(ParameterRole::NormWeight).zip(of_role(ParameterRole::NormBias));
+    for (layer, norm) in spec.layout.norms[..spec.encoder.n_norms].iter().enumerate() {
+        let Some(affine) = norm.affine else {
+            continue;
+        };
 
-    for (layer, (mut gamma, mut beta)) in layers.take(spec.encoder.n_norms).enumerate() {
+        let [mut gamma, mut beta] = affine.map(|id| parameters.views[id.0].shallow_clone());
         let [old_mean, old_deviation] = mean_and_deviation(from, NormId(layer));
         let [mean, deviation] = mean_and_deviation(to, NormId(layer));
         let slope = gamma.to_kind(Kind::Double) / old_deviation;
@@ -55,7 +53,7 @@ fn rescale(spec: &StateSpec, parameters: &Parameters, from: &Statistics, to: &St
 
 fn mean_and_deviation(statistics: &Statistics, layer: NormId) -> [Tensor; 2] {
     let [mean, variance] = statistics.layer(layer).map(|x| x.to_kind(Kind::Double));
-    [mean, (variance + EPSILON).sqrt()]
+    [mean, (variance + statistics.epsilon(layer)).sqrt()]
 }
 
 #[cfg(test)]

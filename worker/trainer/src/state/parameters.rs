@@ -24,17 +24,17 @@ impl Parameters {
         Self { flat, views }
     }
 
-    /// Returns weights for forward passes: those of normalisations unchanged, all others in `kind`.
+    /// Returns weights for forward passes: those of convolutions and linear layers in `kind`, all others unchanged.
     pub fn cast(&self, layout: &ParameterLayout, kind: Kind) -> Vec<Tensor> {
         let all = self.flat.to_kind(kind);
 
         let mut weights = Vec::with_capacity(self.views.len());
         for (own, parameter) in self.views.iter().zip(&layout.parameters) {
-            let is_of_norm = matches!(
+            let stays_wide = matches!(
                 parameter.role,
-                ParameterRole::NormWeight | ParameterRole::NormBias
+                ParameterRole::NormWeight | ParameterRole::NormBias | ParameterRole::Other
             );
-            if is_of_norm || own.kind() == kind {
+            if stays_wide || own.kind() == kind {
                 weights.push(own.shallow_clone());
             } else {
                 weights.push(view::parameter(&all, parameter));

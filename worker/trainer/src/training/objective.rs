@@ -66,11 +66,17 @@ pub trait Objective: Debug + Send {
 }
 
 /// Opens the objective of a recipe. Fails if a linear head does not fit its encoder or the data.
+/// It must be [ready](is_ready).
 pub fn open(recipe: &Recipe, train: &Index, device: Device) -> anyhow::Result<Box<dyn Objective>> {
     match &recipe.training.linear {
         Some(linear) => Ok(Box::new(LinearProbe::open(recipe, linear, train, device)?)),
         None => Ok(pretraining(recipe)),
     }
+}
+
+/// A backbone arrives with the state, and its objective has to wait for that.
+pub fn is_ready(recipe: &Recipe) -> bool {
+    !recipe.trains_backbone() || crate::model::Network::is_known(recipe)
 }
 
 /// Returns the objective of a recipe that pretrains an encoder.

@@ -10,6 +10,7 @@ use tch::Device;
 
 use super::objective;
 use super::step::Trainer;
+use crate::model::Network;
 use crate::state::State;
 
 /// Size of ImageNet, for the schedule.
@@ -17,6 +18,10 @@ pub const N_IMAGES: u64 = 1_281_167;
 
 /// Halves the recipe's batch per rank until a pretraining step of one rank fits into the device's memory.
 pub fn fitting_batch(recipe: &Recipe, device: Device) -> Option<u32> {
+    if !Network::is_known(recipe) {
+        return None;
+    }
+
     let halved = std::iter::successors(Some(recipe.training.batch_per_rank), |n| Some(n / 2));
     // An operation that fails within `tch::no_grad` leaves gradients off.
     halved.take_while(|n| *n > 1).find(|&n| {

@@ -344,7 +344,7 @@ fn spread(parameter: &Parameter) -> (f64, f64) {
         | ParameterRole::ConvolutionBias
         | ParameterRole::NormBias
         | ParameterRole::ClassifierBias => (0.2, 0.0),
-        ParameterRole::NormWeight => (0.4, 1.0),
+        ParameterRole::NormWeight | ParameterRole::Other => (0.4, 1.0),
     }
 }
 

@@ -9,6 +9,8 @@ use safetensors::SafeTensors;
 use safetensors::tensor::TensorView;
 
 use super::CheckpointError;
+use crate::backbone::{Backbone, DEFINITION};
+use crate::safetensors_file::SafetensorsFile;
 use crate::snapshot::{NamedBytes, Snapshot};
 
 const NO_PANIC: &str = "reading and hashing do not panic";
@@ -33,7 +35,31 @@ pub fn read(folder: &Path) -> Result<(Manifest, Snapshot), CheckpointError> {
     require_file(folder, expected, bytes.len() as u64, &found)?;
     let snapshot = snapshot?;
     require_state(folder, &manifest, &snapshot.digest())?;
+
+    if manifest.recipe.trains_backbone() {
+        let definition = snapshot.tensors.get(DEFINITION);
+        require_backbone(folder, &manifest, definition.map_or(&[], |tensor| &tensor.bytes))?;
+    }
     Ok((manifest, snapshot))
+}
+
+/// Reads only the backbone of a checkpoint, if it has one. The recipe's digest of it verifies it.
+pub fn backbone(folder: &Path, manifest: &Manifest) -> Result<(), CheckpointError> {
+    if !manifest.recipe.trains_backbone() {
+        return Ok(());
+    }
+
+    let file = SafetensorsFile::open(&folder.join(STATE_FILE)).map_err(unreadable(folder))?;
+    let definition = file.and_then(|file| Some(file.bytes(file.header.info(DEFINITION)?)));
+    let definition = definition.transpose().map_err(unreadable(folder))?;
+    require_backbone(folder, manifest, &definition.unwrap_or_default())
+}
+
+fn require_backbone(folder: &Path, manifest: &Manifest, definition: &[u8]) -> Result<(), CheckpointError> {
+    match Backbone::from_definition(definition) {
+        Ok(backbone) if backbone.is_in(&manifest.recipe.model) => Ok(()),
+        _ => Err(damaged(folder, "it lacks the backbone of its recipe".to_owned())),
+    }
 }
 
 fn parse(folder: &Path, manifest: &Manifest, bytes: &[u8]) -> Result<Snapshot, CheckpointError> {

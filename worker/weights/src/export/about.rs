@@ -6,6 +6,7 @@ use m2t_common::network::{Arch, Model, PUBLISHED_CHANNELS, Stem};
 use m2t_common::protocol::manifest::Manifest;
 
 use super::{ExportFormat, ExportScope, Head, NamingScheme, Subject};
+use crate::backbone::{self, Backbone};
 use crate::import::frozen::ModelView;
 
 /// The key by which an export is recognised.
@@ -47,7 +48,11 @@ pub(super) fn card_beginning(arch: Option<Arch>) -> String {
 
 /// Returns `None` for a file that begins otherwise. It is no card, and is not replaced.
 pub(super) fn card_body(text: &str) -> Option<&str> {
-    let mut kinds = Arch::ALL.iter().copied().map(Some).chain([None]);
+    let mut kinds = Arch::ALL
+        .iter()
+        .copied()
+        .map(Some)
+        .chain([Some(Arch::Backbone), None]);
     kinds.find_map(|arch| text.strip_prefix(&card_beginning(arch)))
 }
 
@@ -124,7 +129,16 @@ fn metadata(subject: Subject<'_>) -> About {
         return about;
     }
 
+    // With its description, the export is a backbone file again.
+    let backbone = model.and_then(Backbone::of);
+    about.extend(
+        backbone
+            .iter()
+            .map(|own| (backbone::KEY, own.description.clone())),
+    );
+
     let names = match format {
+        _ if backbone.is_some() => "module".to_owned(),
         _ if format.is_folder() => format.to_string(),
         ExportFormat::Onnx if model.is_none_or(|model| model.arch.resnet().is_none()) => {
             NamingScheme::Timm.to_string()

@@ -74,7 +74,7 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Pat
     let export = subject.export;
     let run = m2t_run_files::checkpoints::run_of(checkpoint);
     let imported = run.and_then(ImportRecord::of);
-    let arch = manifest.recipe.model.arch;
+    let arch = manifest.recipe.model.name();
     let what = match export.what {
         ExportScope::Encoder => format!("the {} encoder, a {arch}", export.side().adjective(manifest)),
         ExportScope::All => {
@@ -118,7 +118,7 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Pat
          ## Origin\n\n| | |\n| --- | --- |\n{training}{origin}\n\
          ## Results\n\n{results}\n\
          {usage}{recipe}",
-        card_beginning(Some(arch))
+        card_beginning(Some(manifest.recipe.model.arch))
     )
 }
 

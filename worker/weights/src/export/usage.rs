@@ -157,6 +157,11 @@ fn load_encoder(subject: Subject<'_>, file: &str) -> String {
     let export = subject.export;
     match export.what {
         ExportScope::All => weights,
+        _ if arch(subject) == Arch::Backbone => {
+            format!(
+                "{weights}\n\n# Create `encoder` as the module that you saved.\nencoder.load_state_dict(weights, strict=True)"
+            )
+        }
         _ if export.projector => {
             format!("{weights}\n\nimport m2t\nencoder = m2t.load_encoder({file})  # the projector is its fc")
         }

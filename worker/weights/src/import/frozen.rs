@@ -190,7 +190,9 @@ fn read_convnet<T>(request: &Request, location: &Location, states: States) -> Re
     sets.extend(NO_HEADS.map(str::to_owned));
     sets.extend_from_slice(&source.image_sets);
     let mut recipe = recipe::of_sets(request, &sets)?;
-    recipe.training.pixels = source.pixels.unwrap_or(weights_pixels(None, recipe.model.stem));
+    recipe.training.pixels = recipe
+        .model
+        .nearest_size(source.pixels.unwrap_or(weights_pixels(None, recipe.model.stem)));
     recipe.measured = source.ranges;
 
     let misfit = |mismatch| tensor_mapping::misfit(&mismatch, request, &source, &recipe);

@@ -31,7 +31,7 @@ Sources:
   those of Python's huggingface_hub (HF_HOME, HF_HUB_CACHE, HF_TOKEN, HF_ENDPOINT, HF_HUB_OFFLINE).
 
 --key, --prefix, --input, --allow-missing and --allow-extra can also be written behind the source, and --init takes them in that form:
-dino.pth#key=student#input=0..1#allow-extra.
+dino.pth#key=student#input=0..1#allow-extra. #random says that the weights are not pretrained.
 
 Supported contents:
 - Encoders with the names of torchvision, timm or transformers, or with numbers, as torch.nn.Sequential saves them. Student and teacher get the

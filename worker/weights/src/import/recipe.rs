@@ -28,7 +28,13 @@ pub(super) fn choose(
     if let Some(experiment) = &options.experiment {
         let read = |path: &Path| fs::read_to_string(path);
         let of_input = request.input.map(|kind| kind.inputs().normalisation.sets());
-        let sets = Vec::from_iter(of_input.into_iter().flatten().chain(options.sets.clone()));
+        let mut sets = Vec::from_iter(
+            source
+                .backbone
+                .iter()
+                .flat_map(|backbone| backbone.summary.sets()),
+        );
+        sets.extend(of_input.into_iter().flatten().chain(options.sets.clone()));
         let loaded = load(experiment, &sets, options.world, read)?;
         return Ok((loaded.recipe, Step(0)));
     }
@@ -49,6 +55,22 @@ pub(super) fn choose(
     Ok((recipe, Step(0)))
 }
 
+/// Refuses a recipe with another backbone than the source's, if either has one.
+pub(super) fn require_same_backbone(
+    request: &Request,
+    source: &ImportSource,
+    recipe: &Recipe,
+) -> Result<(), ImportError> {
+    match &source.backbone {
+        None if recipe.model.backbone.is_none() => Ok(()),
+        Some(backbone) if backbone.is_in(&recipe.model) => Ok(()),
+        _ => Err(request.refuse(&format!(
+            "is not the {} of the recipe; give that file, or leave arch and [backbone] out of the recipe",
+            recipe.model.name()
+        ))),
+    }
+}
+
 /// Returns the source's network and normalisation as settings for `--set`.
 pub(super) fn stated_sets(request: &Request, source: &ImportSource) -> Result<Vec<String>, ImportError> {
     source.sets().map_err(|problem| {
@@ -56,7 +78,10 @@ pub(super) fn stated_sets(request: &Request, source: &ImportSource) -> Result<Ve
             "has none of the networks {} with the names of torchvision, timm or transformers: {problem}",
             Arch::ALL.iter().format(", ")
         );
-        request.refuse_network(&lack, "give the weights of one of them")
+        request.refuse_network(
+            &lack,
+            "give the weights of one of them, or save any other module with m2t_backbone.save",
+        )
     })
 }
 

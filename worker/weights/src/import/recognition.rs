@@ -4,28 +4,35 @@
 //! their descriptions, which also say how to translate their tensors from torchvision's form.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
 
 use m2t_common::network::{Arch, BlockKind, EPSILON, LayerName, Model, ResnetShape, Stem};
 use m2t_common::{counted, some_of};
 
 use super::selection::{OWN, PUBLISHED, SourceKind};
 use super::tensors::{SourceTensor, SourceTensors, listed, take_prefix};
+use crate::backbone::Backbone;
 use crate::torchvision::{NamedLayer, for_other_epsilon, renamed_layers};
 
 /// Four times the published width.
 const MOST_CHANNELS: u32 = 256;
 
 /// Returns the network as settings for `--set`, or a clause that says why it is unknown.
-pub(super) fn network(tensors: &SourceTensors, kind: SourceKind) -> Result<Vec<String>, String> {
+pub(super) fn network(
+    tensors: &SourceTensors,
+    kind: SourceKind,
+    backbone: Option<&Backbone>,
+) -> Result<Vec<String>, String> {
     let prefix = match kind {
         SourceKind::Encoder => "",
         SourceKind::Published => PUBLISHED[0],
         SourceKind::Whole => OWN[0],
     };
-    let mut sets = match described(tensors, prefix, |name| &name.own) {
-        Some(model) => encoder_sets(model.arch, model.channels, model.stem),
-        None => resnet(tensors, prefix)?,
+    let mut sets = if let Some(backbone) = backbone {
+        backbone.summary.sets()
+    } else if let Some(model) = described(tensors, prefix, |name| &name.own) {
+        model.encoder_sets()
+    } else {
+        resnet(tensors, prefix)?
     };
 
     if kind != SourceKind::Encoder {
@@ -36,15 +43,6 @@ pub(super) fn network(tensors: &SourceTensors, kind: SourceKind) -> Result<Vec<S
         }
     }
     Ok(sets)
-}
-
-/// Returns an encoder as settings for `--set`. A teacher's file has them, so they are a part of its digest.
-pub(super) fn encoder_sets(arch: Arch, channels: impl Display, stem: Stem) -> Vec<String> {
-    vec![
-        format!("arch={arch}"),
-        format!("channels={channels}"),
-        format!("stem={stem}"),
-    ]
 }
 
 fn resnet(tensors: &SourceTensors, prefix: &str) -> Result<Vec<String>, String> {
@@ -83,7 +81,7 @@ fn resnet(tensors: &SourceTensors, prefix: &str) -> Result<Vec<String>, String> 
     let Some(arch) = Arch::ALL.iter().find(|arch| arch.resnet() == Some(found)) else {
         return Err(format!("its four stages have {depths:?} blocks"));
     };
-    Ok(encoder_sets(*arch, channels, stem))
+    Ok(arch.sets(channels, stem))
 }
 
 fn n_blocks(tensors: &SourceTensors, stage: &str) -> usize {
@@ -104,6 +102,7 @@ pub(super) fn described(
         let step = arch.traits().channel_step;
         for n in 1..=MOST_CHANNELS / step {
             let model = Model {
+                backbone: None,
                 arch,
                 channels: n * step,
                 stem: Stem::Imagenet,

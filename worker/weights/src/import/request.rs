@@ -12,7 +12,7 @@ use clap::ValueEnum;
 use super::ImportError;
 use super::inputs::InputKind;
 
-const KNOWN: &str = "#key=KEY, #prefix=PREFIX, #input=KIND, #allow-missing and #allow-extra";
+const KNOWN: &str = "#key=KEY, #prefix=PREFIX, #input=KIND, #random, #allow-missing and #allow-extra";
 
 /// A source with its options, which mean what those of `m2t import` do.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +25,8 @@ pub(super) struct Request {
     pub(super) input: Option<InputKind>,
     /// The attention heads of a ViT whose files do not state them.
     pub(super) heads: Option<u32>,
+    /// Whether the weights are a random initialisation.
+    pub(super) is_random: bool,
     pub(super) allow_missing: bool,
     pub(super) allow_extra: bool,
 }
@@ -130,6 +132,7 @@ impl Request {
             changed.prefix.map(|prefix| format!("#prefix={prefix}")),
             changed.input.map(|input| format!("#input={input}")),
             changed.heads.map(|heads| format!("#heads={heads}")),
+            changed.is_random.then(|| "#random".to_owned()),
             changed.allow_missing.then(|| "#allow-missing".to_owned()),
             changed.allow_extra.then(|| "#allow-extra".to_owned()),
         ];
@@ -146,6 +149,7 @@ impl Request {
             Some(("prefix", prefix)) => self.prefix = Some(prefix.to_owned()),
             Some(("input", kind)) => self.input = Some(InputKind::from_str(kind, true).ok()?),
             Some(("heads", heads)) if self.is_frozen() => self.heads = Some(heads.parse().ok()?),
+            None if choice == "random" => self.is_random = true,
             None if choice == "allow-missing" => self.allow_missing = true,
             None if choice == "allow-extra" => self.allow_extra = true,
             _ => return None,

@@ -2,13 +2,15 @@
 
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use itertools::iproduct;
 use m2t_common::Step;
 use m2t_common::protocol::manifest::STATE_FILE;
+use m2t_common::recipe::facts::Pretrained;
 use m2t_common::recipe::{Recipe, ValueRanges};
 
-use super::content::{About, Content};
+use super::content::{About, Content, unreadable};
 use super::inputs::Inputs;
 use super::location::{Holder, Location};
 use super::model_config::CONFIG;
@@ -17,6 +19,7 @@ use super::selection::{self, OWN, PUBLISHED, Selection, SourceKind};
 use super::state_dicts::{self, StateDict, USUAL_KEYS};
 use super::tensors::{self, SourceTensor, SourceTensors, take_prefix};
 use super::{ImportError, InputKind, Request, names, recognition};
+use crate::backbone::{self, Backbone, BackboneError};
 use crate::checkpoint;
 use crate::pth::Archive;
 
@@ -57,11 +60,17 @@ pub(super) struct ImportSource {
     pub(super) pixels: Option<u32>,
     /// Digest of the file.
     pub(super) blake3: String,
+    /// The network, if the source brings its own.
+    pub(super) backbone: Option<Arc<Backbone>>,
+    is_random: bool,
 }
 
 impl ImportSource {
     pub(super) fn read(request: &Request, location: &Location) -> Result<Self, ImportError> {
-        let mut source = Self::default();
+        let mut source = Self {
+            is_random: request.is_random,
+            ..Self::default()
+        };
         source.notes.extend(location.note.clone());
         source.warnings.extend(location.warning.clone());
         let selection = match &location.holder {
@@ -70,25 +79,16 @@ impl ImportSource {
         };
         source.take(request, &selection)?;
 
-        let is_own = source.pixels.is_some();
-        source.add_config(&location.holder);
-        source.tensors = names::translated(source.tensors);
-        let is_unchecked = match &location.holder {
-            Holder::Model(config) => !config.is_checked,
-            _ => true,
-        };
-        if !recognition::from_torchvision(&mut source.tensors) && is_unchecked && !is_own {
-            source.doubt_padding(request)?;
-        }
-        if source.kind == SourceKind::Encoder && recognition::complete(&mut source.tensors) {
-            source.warnings.push(format!(
-                "{} lacks the layer that MobileNetV3 has after its pooling, or has a head of its own there; m2t takes the \
-                 convolutions, and lets that layer pass their features on",
-                request.file.display()
-            ));
+        if source.backbone.is_none() {
+            source.translate(request, &location.holder)?;
         }
 
         source.expect(request.input.map(InputKind::inputs));
+        if source.is_bgr && source.backbone.is_some() {
+            return Err(request.refuse(
+                "is a backbone, which takes RGB; reverse the channels in the module, and save it again",
+            ));
+        }
         if source.is_bgr {
             reverse_channels(&mut source.tensors);
             let note =
@@ -105,10 +105,36 @@ impl ImportSource {
         Ok(source)
     }
 
+    /// Gives the tensors of a built-in network the names and the form that m2t uses.
+    fn translate(&mut self, request: &Request, holder: &Holder) -> Result<(), ImportError> {
+        let is_own = self.pixels.is_some();
+        self.add_config(holder);
+        self.tensors = names::translated(std::mem::take(&mut self.tensors));
+        let is_unchecked = match holder {
+            Holder::Model(config) => !config.is_checked,
+            _ => true,
+        };
+        if !recognition::from_torchvision(&mut self.tensors) && is_unchecked && !is_own {
+            self.doubt_padding(request)?;
+        }
+        if self.kind == SourceKind::Encoder && recognition::complete(&mut self.tensors) {
+            self.warnings.push(format!(
+                "{} lacks the layer that MobileNetV3 has after its pooling, or has a head of its own there; m2t takes the \
+                 convolutions, and lets that layer pass their features on",
+                request.file.display()
+            ));
+        }
+        Ok(())
+    }
+
     /// Returns network and normalisation as settings for `--set`, or a clause that says why the network is unknown.
     pub(super) fn sets(&self) -> Result<Vec<String>, String> {
-        let mut sets = recognition::network(&self.tensors, self.kind)?;
+        let mut sets = recognition::network(&self.tensors, self.kind, self.backbone.as_deref())?;
         sets.extend(self.normalisation.into_iter().flat_map(Normalisation::sets));
+        if self.is_random {
+            // The run starts from the file's weights, so no rule may choose an initialisation.
+            sets.extend([Pretrained::RANDOM, "initial_blocks=random"].map(str::to_owned));
+        }
         Ok(sets)
     }
 
@@ -165,6 +191,12 @@ impl ImportSource {
 
         let about = content.about();
         let selection = match content {
+            _ if about.contains_key(backbone::KEY) => {
+                self.add_backbone(request, &about[backbone::KEY], &content.into_tensors(request)?)?
+            }
+            _ if about.get("arch").is_some_and(|arch| arch == "backbone") => {
+                self.add_flat(request, content.into_tensors(request)?)?
+            }
             Content::Safetensors(tensors, _) => self.add_flat(request, tensors)?,
             Content::Pth(archive) => self.add_pth(request, &archive)?,
         };
@@ -172,8 +204,39 @@ impl ImportSource {
         Ok(selection)
     }
 
+    /// Adds the trained tensors of a backbone file. Its definition keeps the others.
+    fn add_backbone(
+        &mut self,
+        request: &Request,
+        description: &str,
+        tensors: &SourceTensors,
+    ) -> Result<Selection, ImportError> {
+        let shapes = tensors.iter().map(|(name, tensor)| (&**name, &*tensor.shape));
+        let found = Backbone::from_file(description, shapes, |name| (tensors[name].read)())
+            .map_err(of_backbone(request))?;
+
+        for name in found.trained_names() {
+            self.tensors
+                .insert(format!("{}{name}", backbone::PREFIX), tensors[&name].clone());
+        }
+        self.normalisation = found.mean_and_std.map(|[mean, std]| Normalisation { mean, std });
+        self.pixels = Some(found.graphs[0].pixels);
+        self.backbone = Some(found);
+        Ok(Selection::default())
+    }
+
     /// Adds the tensors of a format that has no keys.
-    fn add_flat(&mut self, request: &Request, tensors: SourceTensors) -> Result<Selection, ImportError> {
+    fn add_flat(&mut self, request: &Request, mut tensors: SourceTensors) -> Result<Selection, ImportError> {
+        if let Some(definition) = tensors.remove(backbone::DEFINITION) {
+            let definition = (definition.read)().map_err(unreadable(&request.file))?;
+            self.backbone = Some(Backbone::from_definition(&definition.bytes).map_err(of_backbone(request))?);
+            self.tensors = tensors;
+
+            let mut whole = Selection::default();
+            whole.taken.kind = SourceKind::Whole;
+            return Ok(whole);
+        }
+
         let candidates = selection::candidates(&tensors, None, request);
         self.tensors = tensors;
         Ok(selection::select(&candidates, request)?.unwrap_or_default())
@@ -337,6 +400,11 @@ pub(super) fn image_sets(recipe: &Recipe) -> [String; 2] {
         format!("images.background={:?}", recipe.images.background),
         format!("images.bands={}", recipe.images.bands),
     ]
+}
+
+fn of_backbone(request: &Request) -> impl FnOnce(BackboneError) -> ImportError {
+    let file = request.file.clone();
+    |source| ImportError::Backbone { file, source }
 }
 
 fn json<T: serde::de::DeserializeOwned>(about: &About, key: &str) -> Option<T> {

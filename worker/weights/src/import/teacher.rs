@@ -21,7 +21,8 @@ use super::location::Location;
 use super::source::image_sets;
 use super::tensors::{self, SourceTensors};
 use super::vit::{Vit, VitConfig};
-use super::{ImportError, Request, States, recipe, recognition};
+use super::{ImportError, Request, States, recipe};
+use crate::backbone::{Backbone, DEFINITION};
 use crate::features::{FeatureFile, FeaturesError, LOST};
 use crate::hub::HubSettings;
 use crate::snapshot::{NamedBytes, Snapshot};
@@ -34,7 +35,7 @@ const COSTLY_PIXELS: u32 = 2 * USUAL_PIXELS;
 
 #[derive(Serialize, Deserialize)]
 struct Network {
-    /// The normalisation, and the network unless it is a ViT, as for `--set`.
+    /// The normalisation, and the network unless it is a ViT or a backbone, as for `--set`.
     sets: Vec<String>,
     vit: Option<VitConfig>,
 }
@@ -89,18 +90,24 @@ impl Teacher {
         let warnings = warnings(request, &model);
 
         let (vit, mut tensors) = model.vit_source.unzip();
+        let mut backbone = None;
         let (width, cost) = match model.network {
             FrozenNetwork::Vit(vit) => (vit.class_token[2] as u32, cost_of_vit(&vit)),
             FrozenNetwork::Convnet(recipe, snapshot) => {
                 tensors = Some(encoder_of(snapshot));
                 let own = &recipe.model;
-                sets.extend(recognition::encoder_sets(own.arch, own.channels, own.stem));
+                match &own.backbone {
+                    // The estimates in its summary are no part of the teacher's digest.
+                    Some(summary) => backbone = Some(summary.clone()),
+                    None => sets.extend(own.encoder_sets()),
+                }
                 (own.feature_width() as u32, cost_of_convnet(&recipe))
             }
         };
 
         Self {
             facts: TeacherFacts {
+                backbone,
                 warnings,
                 ..facts(width, model.view.pixels, model.view.framing, cost)
             },
@@ -151,12 +158,18 @@ impl Teacher {
             TeacherContent::Features(features) => features.write_table(&mut write)?,
             TeacherContent::Network(network, tensors) => {
                 let about = BTreeMap::from([(KEY, serde_json::to_string(network)?)]);
+                let dtype = |name: &str| if name == DEFINITION { Dtype::U8 } else { Dtype::F32 };
                 let shapes = tensors
                     .iter()
-                    .map(|(name, tensor)| (&**name, Dtype::F32, &*tensor.shape));
+                    .map(|(name, tensor)| (&**name, dtype(name), &*tensor.shape));
                 write(&safetensors_file::header(shapes, &about)?)?;
-                for tensor in tensors.values() {
-                    write(&tensor.floats()?.bytes)?;
+                for (name, tensor) in tensors {
+                    let stored = if name == DEFINITION {
+                        (tensor.read)()
+                    } else {
+                        tensor.floats()
+                    };
+                    write(&stored?.bytes)?;
                 }
             }
         }
@@ -178,6 +191,7 @@ fn facts(width: u32, pixels: u32, framing: Framing, cost: TeacherCost) -> Teache
             TeacherView::Centre
         },
         crop: framing.crop,
+        backbone: None,
         cost,
         licence: String::new(),
         warnings: Vec::new(),
@@ -205,6 +219,16 @@ pub fn read<T>(
     let network = about.get(KEY).and_then(|json| serde_json::from_str(json).ok());
     let Network { mut sets, vit } = network.ok_or_else(damaged)?;
     sets.extend(NO_HEADS.map(str::to_owned));
+    if let Some(definition) = tensors.get(DEFINITION) {
+        let definition = (definition.read)().map_err(unreadable(&request.file))?;
+        sets.extend(
+            Backbone::from_definition(&definition.bytes)
+                .map_err(|_| damaged())?
+                .summary
+                .sets(),
+        );
+        sets.push(format!("pixels={}", distill.pixels));
+    }
     let recipe = recipe::of_sets(request, &sets)?;
     let view = ModelView::of(&recipe);
 
@@ -224,7 +248,7 @@ pub fn read<T>(
 fn encoder_of(snapshot: Snapshot) -> SourceTensors {
     let is_of_encoder = |name: &str| name.starts_with("teacher.") && !name.starts_with("teacher.fc.");
     let all = snapshot.tensors.into_iter();
-    tensors::in_memory(all.filter(|(name, _)| is_of_encoder(name)))
+    tensors::in_memory(all.filter(|(name, _)| is_of_encoder(name) || name == DEFINITION))
 }
 
 fn warnings(request: &Request, model: &Frozen<Vec<usize>>) -> Vec<String> {

@@ -155,10 +155,10 @@ pub(super) fn misfit(
     recipe: &Recipe,
 ) -> ImportError {
     let model = &recipe.model;
-    let mut own = recognition::encoder_sets(model.arch, model.channels, model.stem);
+    let mut own = model.encoder_sets();
     own.push(format!("hidden_dim={}", model.hidden_dim));
     own.push(format!("low_dim={}", model.low_dim));
-    let found = recognition::network(&source.tensors, source.kind);
+    let found = recognition::network(&source.tensors, source.kind, source.backbone.as_deref());
     let others = found.iter().flatten().filter(|set| !own.contains(set));
     let others: Vec<String> = others.map(|set| format!("--set {set}")).collect();
 
@@ -216,7 +216,7 @@ fn require_encoder(source: &ImportSource, spec: &StateSpec) -> Result<(), Tensor
             .clone()
             .map(|parameter| format!("{prefix}{}", parameter.name));
         let n_found = names.filter(|name| source.tensors.contains_key(name)).count();
-        if 2 * n_found <= n_needed {
+        if 2 * n_found <= n_needed && n_needed > 0 {
             return Err(TensorMismatch::NoEncoder {
                 n_found,
                 n_needed,

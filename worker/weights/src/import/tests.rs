@@ -129,11 +129,12 @@ fn spec(recipe: &Recipe) -> StateSpec {
         );
         layout.parameter(format!("{norm}.weight"), &[shape.to], ParameterRole::NormWeight);
         layout.parameter(format!("{norm}.bias"), &[shape.to], ParameterRole::NormBias);
-        layout.norm(norm, shape.to);
+        layout.norm(norm, shape.to, m2t_common::network::EPSILON, None);
     }
     let encoder = layout.prefix();
     layout.parameter("fc.0.bias".to_owned(), &[3], ParameterRole::NormBias);
     StateSpec {
+        backbone: None,
         teacher: layout.prefix(),
         layout,
         encoder,

@@ -23,7 +23,9 @@ const TOLERANCE: f64 = 3.0;
 /// Returns these warnings after the source's own. Call it when the tensors are known to fit the recipe.
 pub(super) fn all(request: &Request, source: &ImportSource, recipe: &Recipe) -> Vec<String> {
     let mut warnings = source.warnings.clone();
-    warnings.extend(about_normalisation(request, source, recipe));
+    if !request.is_random {
+        warnings.extend(about_normalisation(request, source, recipe));
+    }
     warnings.extend(about_channels(request, source, recipe));
     warnings
 }
@@ -81,6 +83,12 @@ fn assumed(request: &Request, source: &ImportSource, recipe: &Recipe) -> Option<
     let used = Normalisation::of_recipe(&recipe.augment);
     if !is_same(used, InputKind::Imagenet.inputs().normalisation) {
         return None;
+    }
+    if source.backbone.is_some() {
+        return Some(format!(
+            "the backbone {} does not state its normalisation, so m2t assumes ImageNet's; give m2t_backbone.save its mean and std",
+            recipe.model.name()
+        ));
     }
     if request.is_frozen() {
         return Some(assumed_of_model(request, InputKind::Imagenet));

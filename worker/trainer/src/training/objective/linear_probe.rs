@@ -203,7 +203,7 @@ fn open_encoder(
     let theirs = &manifest.recipe.model;
     let ours = &recipe.model;
     ensure!(
-        (theirs.arch, theirs.channels, theirs.stem) == (ours.arch, ours.channels, ours.stem),
+        theirs.encoder_sets() == ours.encoder_sets(),
         "the encoder of {} is {theirs:?}, but the recipe says {ours:?}; change the recipe",
         folder.display()
     );

@@ -112,6 +112,7 @@ impl Lars {
 fn is_adapted(parameter: &Parameter) -> bool {
     match parameter.role {
         ParameterRole::Convolution | ParameterRole::Linear | ParameterRole::ClassifierWeight => true,
+        ParameterRole::Other => parameter.shape.iter().filter(|side| **side > 1).count() > 1,
         ParameterRole::NormWeight
         | ParameterRole::NormBias
         | ParameterRole::ConvolutionBias

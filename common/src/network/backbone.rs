@@ -1,0 +1,90 @@
+//! What a recipe says about a network that comes from a backbone file. Only trainers read its graphs.
+
+use itertools::Itertools;
+use serde::{Deserialize, Serialize};
+
+use super::{FamilyTraits, resnet};
+
+pub(super) const TRAITS: FamilyTraits = FamilyTraits {
+    tag: "backbone",
+    has_small_stem: false,
+    ..resnet::TRAITS
+};
+
+/// The time of a MAC and of an activation, in MACs of a ResNet with their share of its activations.
+const WORK_PER_MULTIPLY_ADD: f64 = 0.8;
+const WORK_PER_ACTIVATION: f64 = 150.0;
+
+/// The table `[backbone]`, which `--init` fills in.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BackboneSummary {
+    pub name: String,
+    /// BLAKE3 of its definition: the graphs and the frozen tensors.
+    pub digest: String,
+    /// BLAKE3 of the graphs alone, which other random weights do not change.
+    pub graph_digest: String,
+    /// Number of features.
+    pub width: u32,
+    /// The image sizes that it admits. The next two lists have the cost of one view at each.
+    pub pixels: Vec<u32>,
+    pub multiply_adds: Vec<u64>,
+    pub activations: Vec<u64>,
+    pub n_parameters: u64,
+    /// Channels of all BatchNorm layers.
+    pub n_channels: u64,
+    /// The different numbers of channels that these layers have.
+    pub norm_widths: Vec<u32>,
+    /// This and the rest bound the size of a checkpoint.
+    pub n_tensors: u64,
+    pub longest_name: u64,
+    /// Size of the definition.
+    pub n_bytes: u64,
+}
+
+impl BackboneSummary {
+    /// Whether the text can stand in messages, pages and cards as it is.
+    pub fn is_name(text: &str) -> bool {
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
+        (1..=64).contains(&text.len()) && text.chars().all(is_plain)
+    }
+
+    /// Returns the keys that select this network, as values of `--set`.
+    pub fn sets(&self) -> Vec<String> {
+        let table = toml::Table::try_from(self).expect("a summary is plain data");
+        let keys = table.iter().map(|(key, value)| format!("backbone.{key}={value}"));
+        ["arch=backbone".to_owned()].into_iter().chain(keys).collect()
+    }
+
+    /// Returns the admitted size that is nearest to `pixels`; of two, the smaller.
+    pub fn nearest_size(&self, pixels: u32) -> u32 {
+        let sizes = self.pixels.iter().copied();
+        sizes
+            .min_by_key(|&size| (size.abs_diff(pixels), size))
+            .unwrap_or(pixels)
+    }
+
+    /// Fails with a clause that follows the size in a message.
+    pub fn admit(&self, pixels: u32) -> Result<(), String> {
+        if self.pixels.contains(&pixels) {
+            return Ok(());
+        }
+        Err(format!(
+            "is not among the image sizes of {} ({}); choose one of them, or save the module with other pixels",
+            self.name,
+            self.pixels.iter().sorted().format(", ")
+        ))
+    }
+
+    pub(super) fn work(&self, pixels: u32) -> f64 {
+        WORK_PER_MULTIPLY_ADD * self.cost(&self.multiply_adds, pixels)
+            + WORK_PER_ACTIVATION * self.cost(&self.activations, pixels)
+    }
+
+    /// Returns the entry of `costs` for the nearest size.
+    pub(super) fn cost(&self, costs: &[u64], pixels: u32) -> f64 {
+        let nearest = self.nearest_size(pixels);
+        let found = self.pixels.iter().zip(costs).find(|(size, _)| **size == nearest);
+        found.map_or(0.0, |(_, cost)| *cost as f64)
+    }
+}

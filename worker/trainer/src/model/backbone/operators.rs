@@ -1,0 +1,275 @@
+//! Computes the operators of a graph.
+//!
+//! With 16-bit images the types follow PyTorch's autocast: products take 16 bits, operators that need range or precision take
+//! float32, and the others take the widest of their inputs. Every backward pass is deterministic where the run asks for that.
+
+use m2t_common::recipe::CpuKernels;
+use m2t_torch::cuda;
+use m2t_weights::backbone::graph::{Binary, Conv2d, Op, Pool, Unary};
+use tch::{Kind, Tensor};
+
+use crate::model::product::{conv2d, linear_by, operand, own_conv2d};
+
+/// How one forward pass computes.
+#[derive(Clone, Copy)]
+pub(super) struct Arithmetic {
+    n_images: i64,
+    /// The type of products.
+    narrow: Kind,
+    /// float32, or float64.
+    pub(super) wide: Kind,
+    kernels: CpuKernels,
+}
+
+impl Arithmetic {
+    pub(super) fn new(images: &Tensor, kernels: CpuKernels) -> Self {
+        let narrow = images.kind();
+        let wide = if narrow == Kind::Double {
+            narrow
+        } else {
+            Kind::Float
+        };
+        Self {
+            n_images: images.size()[0],
+            narrow,
+            wide,
+            kernels,
+        }
+    }
+
+    /// The last of `inputs` is the node's stored tensor or its indices, if it has any.
+    pub(super) fn compute(self, op: &Op, inputs: &[Tensor]) -> Tensor {
+        let x = &inputs[0];
+        let wide = |place: usize| inputs[place].to_kind(self.wide);
+        let narrow = || Vec::from_iter(inputs.iter().map(|input| input.to_kind(self.narrow)));
+
+        match *op {
+            Op::Images | Op::BatchNorm { .. } => unreachable!("the plan has other actions for these"),
+            Op::Tensor { per_image: None, .. } => x.shallow_clone(),
+            Op::Tensor {
+                per_image: Some(dim), ..
+            } => Tensor::cat(&vec![x; self.n_images as usize], dim.into()),
+
+            Op::Unary(function) => self.unary(function, x),
+            Op::Binary(function) => self.binary(function, x, &inputs[1]),
+            Op::Elu => x.elu(),
+            Op::LeakyRelu { slope } => x.prelu(&Tensor::full([1], slope, (x.kind(), x.device()))),
+            Op::Clamp { min, max } => {
+                wide(0).clamp(min.unwrap_or(f64::NEG_INFINITY), max.unwrap_or(f64::INFINITY))
+            }
+            Op::Hardtanh { min: 0.0, max: 6.0 } => x.relu6(),
+            // Unlike a clamp, it has no gradient at its bounds.
+            Op::Hardtanh { min, max } => x.masked_fill(&x.le(min), min).masked_fill(&x.ge(max), max),
+            Op::Power { exponent } => wide(0).pow_tensor_scalar(exponent),
+            Op::Where => wide(1).where_self(&x.ne(0), &wide(2)),
+
+            Op::Reshape { ref shape } => x.reshape(self.sides(shape)),
+            Op::Expand { ref shape } => x.expand(self.sides(shape), false),
+            Op::Permute { ref order } => x.permute(signed(order)),
+            Op::Slice {
+                dim,
+                start,
+                end,
+                step,
+            } => x.slice(dim.into(), i64::from(start), i64::from(end), step.into()),
+            Op::Take { dim, .. } => take(x, dim.into(), &inputs[1]),
+            Op::Cat { dim } => Tensor::cat(inputs, dim.into()),
+            Op::Pad { ref widths } => {
+                x.constant_pad_nd(Vec::from_iter(widths.iter().rev().flat_map(|pair| signed(pair))))
+            }
+
+            Op::Sum { ref dims } => x.sum_dim_intlist(signed(dims), true, self.wide),
+            Op::Mean { ref dims } => self.mean(x, &signed(dims)),
+            Op::Max { ref dims } => x.amax(signed(dims), true),
+            Op::Norm { ref dims } => wide(0).norm_scalaropt_dim(2, signed(dims), true),
+            Op::Softmax { dim } => x.softmax(dim.into(), self.wide),
+
+            Op::Conv2d(settings) => self.convolve(&narrow(), settings),
+            Op::Linear => {
+                let inputs = narrow();
+                linear_by(self.kernels, &inputs[0], &inputs[1], inputs.get(2))
+            }
+            // A module that has widened both factors wants to avoid an overflow.
+            Op::Matmul if inputs.iter().all(|input| input.kind() == self.wide) => x.matmul(&inputs[1]),
+            Op::Matmul => {
+                let inputs = narrow();
+                operand(&inputs[0])
+                    .matmul(&operand(&inputs[1]))
+                    .to_kind(self.narrow)
+            }
+            Op::Attention { scale } => self.attend(&narrow(), scale),
+            Op::MaxPool(pool) => {
+                let [kernel, stride, padding] = window(pool);
+                x.max_pool2d(kernel, stride, padding, [1, 1], pool.ceil_mode)
+            }
+            Op::AvgPool(pool) => {
+                let [kernel, stride, padding] = window(pool);
+                x.avg_pool2d(
+                    kernel,
+                    stride,
+                    padding,
+                    pool.ceil_mode,
+                    pool.count_include_pad,
+                    None,
+                )
+            }
+
+            Op::LayerNorm { epsilon } => {
+                wide(0).layer_norm(inputs[1].size(), Some(wide(1)), Some(wide(2)), epsilon, true)
+            }
+            Op::GroupNorm { groups, epsilon } => {
+                wide(0)
+                    .contiguous()
+                    .group_norm(groups.into(), Some(wide(1)), Some(wide(2)), epsilon, true)
+            }
+        }
+    }
+
+    fn unary(self, function: Unary, x: &Tensor) -> Tensor {
+        let wide = || x.to_kind(self.wide);
+        match function {
+            Unary::Relu => x.relu(),
+            Unary::Silu => x.silu(),
+            Unary::Gelu => x.gelu("none"),
+            Unary::GeluTanh => x.gelu("tanh"),
+            Unary::Hardswish => x.hardswish(),
+            Unary::Hardsigmoid => x.hardsigmoid(),
+            Unary::Mish => x.mish(),
+            Unary::Sigmoid => x.sigmoid(),
+            Unary::Tanh => x.tanh(),
+            Unary::Sqrt => x.sqrt(),
+            Unary::Abs => x.abs(),
+            Unary::Neg => x.neg(),
+            Unary::Sin => x.sin(),
+            Unary::Cos => x.cos(),
+            Unary::Erf => x.erf(),
+            Unary::Detach => x.detach(),
+            Unary::Softplus => wide().softplus(),
+            Unary::Exp => wide().exp(),
+            Unary::Log => wide().log(),
+            Unary::Rsqrt => wide().rsqrt(),
+            Unary::Reciprocal => wide().reciprocal(),
+            Unary::Float32 => wide(),
+        }
+    }
+
+    fn binary(self, function: Binary, x: &Tensor, y: &Tensor) -> Tensor {
+        match function {
+            Binary::Add => x + y,
+            Binary::Sub => x - y,
+            Binary::Mul => x * y,
+            Binary::Div => x / y,
+            Binary::Pow => x.to_kind(self.wide).pow(&y.to_kind(self.wide)),
+            Binary::Maximum => x.maximum(y),
+            Binary::Minimum => x.minimum(y),
+            Binary::Greater => x.gt_tensor(y).to_kind(self.narrow),
+        }
+    }
+
+    fn mean(self, x: &Tensor, dims: &[i64]) -> Tensor {
+        if self.kernels == CpuKernels::Libtorch || x.kind() == Kind::Half {
+            return x.mean_dim(dims, true, None);
+        }
+
+        // The gradient of a sum is a view, where that of a mean fills as much memory as x.
+        let sum = x.sum_dim_intlist(dims, true, None);
+        &sum / (x.numel() / sum.numel()) as i64
+    }
+
+    fn convolve(self, inputs: &[Tensor], settings: Conv2d) -> Tensor {
+        let x = &inputs[0];
+        let weight = &inputs[1];
+        let bias = inputs.get(2);
+        let [stride, padding, dilation] =
+            [settings.stride, settings.padding, settings.dilation].map(|pair| pair.map(i64::from));
+        let (_, from, height, width) = weight.size4().expect("the shapes are checked");
+
+        let is_pointwise = [height, width] == [1, 1] && padding == [0, 0];
+        if is_pointwise && settings.groups == 1 && x.size()[2..] == [1, 1] {
+            return linear_by(self.kernels, &x.flatten(1, -1), &weight.flatten(1, -1), bias)
+                .unsqueeze(2)
+                .unsqueeze(3);
+        }
+
+        let is_square = height == width && stride[0] == stride[1] && dilation == [1, 1];
+        let is_centred = height % 2 == 1 && padding == [height / 2; 2];
+        let is_dense_or_depthwise = settings.groups == 1 || (from == 1 && !is_pointwise);
+        if is_square && is_centred && is_dense_or_depthwise {
+            let own = match self.kernels {
+                CpuKernels::M2t => own_conv2d(x, weight, stride[0]),
+                CpuKernels::Libtorch => None,
+            };
+            let mut y = own.unwrap_or_else(|| conv2d(x, weight, stride[0], padding[0]));
+            if let Some(bias) = bias {
+                y += bias.view([-1, 1, 1]);
+            }
+            return y;
+        }
+
+        // This avoids the fault of oneDNN that `conv2d` describes.
+        if is_pointwise && stride != [1, 1] {
+            let mut inputs = Vec::from_iter(inputs.iter().map(Tensor::shallow_clone));
+            inputs[0] = x.slice(2, None, None, stride[0]).slice(3, None, None, stride[1]);
+            return self.convolve(
+                &inputs,
+                Conv2d {
+                    stride: [1, 1],
+                    ..settings
+                },
+            );
+        }
+
+        let y = operand(x).conv2d(
+            &operand(weight),
+            bias.map(operand),
+            stride,
+            padding,
+            dilation,
+            settings.groups.into(),
+        );
+        y.to_kind(self.narrow)
+    }
+
+    fn attend(self, inputs: &[Tensor], scale: f64) -> Tensor {
+        let [query, key, value] = [0, 1, 2].map(|place| operand(&inputs[place]));
+        let mask = inputs.get(3).map(operand);
+
+        // The fused backward passes of CUDA add with atomics.
+        let must_repeat =
+            query.device().is_cuda() && cuda::is_repeatable() && inputs.iter().any(Tensor::requires_grad);
+        let attended = if must_repeat {
+            Tensor::internal_scaled_dot_product_attention_math(
+                &query, &key, &value, mask, 0.0, false, None, scale, false,
+            )
+            .0
+        } else {
+            Tensor::scaled_dot_product_attention(&query, &key, &value, mask, 0.0, false, scale, false)
+        };
+        attended.to_kind(self.narrow)
+    }
+
+    fn sides(self, shape: &[i64]) -> Vec<i64> {
+        shape
+            .iter()
+            .map(|&side| if side < 0 { -side * self.n_images } else { side })
+            .collect()
+    }
+}
+
+/// Unlike indexing, an embedding has a deterministic gradient on every device.
+fn take(x: &Tensor, dim: i64, indices: &Tensor) -> Tensor {
+    let moved = x.transpose(0, dim);
+    let mut sides = moved.size();
+    let rows = Tensor::embedding(&moved.reshape([sides[0], -1]), indices, -1, false, false);
+
+    sides[0] = -1;
+    rows.reshape(sides).transpose(0, dim)
+}
+
+fn window(pool: Pool) -> [[i64; 2]; 3] {
+    [pool.kernel_size, pool.stride, pool.padding].map(|pair| pair.map(i64::from))
+}
+
+fn signed<T: Copy + Into<i64>>(numbers: &[T]) -> Vec<i64> {
+    numbers.iter().map(|&number| number.into()).collect()
+}

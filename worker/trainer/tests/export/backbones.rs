@@ -1,0 +1,258 @@
+//! Compares the interpreter of backbones with their modules, and fuzzes the reader against libtorch.
+//!
+//! `M2T_BACKBONES` names other modules of `tests/clients/backbone_modules.py`, such as `published`.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use m2t_common::recipe::CpuKernels;
+use m2t_common::recipe::random::RandomStream;
+use m2t_common::{Rank, Recipe};
+use m2t_trainer::commands::weights::import;
+use m2t_trainer::model::Network;
+use m2t_trainer::model::norm::{BatchNorm, FrozenNorm, PartlyFixedNorm};
+use m2t_trainer::state::{State, checkpoint};
+use m2t_weights::import::{Import, ImportError};
+use safetensors::SafeTensors;
+use serde_json::{Value, json};
+use tch::{Device, Kind, Tensor};
+
+use crate::python::{python, workspace};
+
+const KEY: &str = "m2t_backbone";
+
+fn stored() -> PathBuf {
+    workspace().join("tests/released/backbone-1")
+}
+
+#[test]
+fn features_and_gradients_equal_those_of_the_module() {
+    let Some(mut client) = python(&workspace().join("tests/clients/backbone_modules.py")) else {
+        return;
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let names = std::env::var("M2T_BACKBONES").unwrap_or("tiny".to_owned());
+    assert!(
+        client
+            .arg(folder.path())
+            .args(names.split(','))
+            .status()
+            .unwrap()
+            .success()
+    );
+
+    let mut n_compared = 0;
+    for entry in fs::read_dir(folder.path()).unwrap() {
+        let file = entry.unwrap().path();
+        if file.extension().unwrap() == "safetensors" {
+            let (recipe, state) = imported(&file).unwrap();
+            compare(recipe, &state, &file.with_extension("reference"));
+            n_compared += 1;
+        }
+    }
+    assert!(n_compared > 0);
+}
+
+#[test]
+fn stored_files_and_checkpoints_of_version_1_keep_their_meaning() {
+    let (recipe, state) = restored(&stored().join("rare-checkpoint"));
+    compare(recipe, &state, &stored().join("rare.reference"));
+
+    for name in ["mixed", "rare"] {
+        let file = stored().join(name);
+        let (recipe, state) = imported(&file.with_extension("safetensors")).unwrap();
+        compare(recipe, &state, &file.with_extension("reference"));
+    }
+}
+
+#[test]
+fn a_mutated_file_is_refused_or_runs() {
+    m2t_torch::set_threads(1);
+    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let n_cases = number("M2T_MUTATIONS").unwrap_or(300);
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("mutated.safetensors");
+
+    let mut n_refused = 0;
+    for case in 0..n_cases {
+        let mut random = RandomStream::new("mutated backbone", &[case]);
+        let bytes =
+            fs::read(stored().join(["mixed.safetensors", "rare.safetensors"][case as usize % 2])).unwrap();
+        let (_, header) = SafeTensors::read_metadata(&bytes).unwrap();
+        let mut description: Value = header.metadata().as_ref().unwrap()[KEY].parse().unwrap();
+        let change = mutate(&mut description, &mut random);
+        println!("case {case}: {change}");
+
+        let about = HashMap::from([(KEY.to_owned(), description.to_string())]);
+        safetensors::serialize_to_file(
+            SafeTensors::deserialize(&bytes).unwrap().tensors(),
+            Some(about),
+            &file,
+        )
+        .unwrap();
+        match imported(&file) {
+            Ok((recipe, state)) => run_at_every_size(&recipe, &state),
+            Err(_) => n_refused += 1,
+        }
+    }
+    assert!(
+        (n_cases / 2..n_cases * 19 / 20).contains(&n_refused),
+        "{n_refused}"
+    );
+}
+
+/// Replaces one value by a similar one of the file, by a neighbour, or by an extreme.
+fn mutate(description: &mut Value, random: &mut RandomStream) -> String {
+    let mut pick = |n: usize| random.uniform(0.0, n as f64) as usize % n;
+    let mut all = Vec::new();
+    list_pointers(description, "", &mut all);
+    let target = &all[pick(all.len())];
+    let similar = Vec::from_iter(
+        all.iter()
+            .filter(|other| other.rsplit('/').next() == target.rsplit('/').next()),
+    );
+
+    let extremes = json!([
+        0,
+        1,
+        -1,
+        255,
+        65_535,
+        u32::MAX,
+        i64::MAX,
+        i64::MIN,
+        1e300,
+        null,
+        [],
+        "from_file"
+    ]);
+    let new = match (pick(3), description.pointer(target).unwrap().as_i64()) {
+        (0, _) => extremes[pick(12)].clone(),
+        (1, Some(old)) => json!(old + [-2, -1, 1, 2][pick(4)]),
+        _ => description.pointer(similar[pick(similar.len())]).unwrap().clone(),
+    };
+
+    let change = format!("{target} = {:.80}", new.to_string());
+    *description.pointer_mut(target).unwrap() = new;
+    change
+}
+
+fn list_pointers(value: &Value, at: &str, all: &mut Vec<String>) {
+    all.push(at.to_owned());
+    for (key, child) in value
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(key, _)| *key != "layer")
+    {
+        list_pointers(child, &format!("{at}/{key}"), all);
+    }
+    for (place, child) in value.as_array().into_iter().flatten().enumerate() {
+        list_pointers(child, &format!("{at}/{place}"), all);
+    }
+}
+
+fn run_at_every_size(recipe: &Recipe, state: &State) {
+    let network = Network::new(recipe);
+    for &pixels in &recipe.model.backbone.as_ref().unwrap().pixels {
+        let images = Tensor::randn([3, 3, pixels.into(), pixels.into()], (Kind::Double, Device::Cpu));
+        let (features, weights) = forward(&network, state, &images, 0);
+        assert_eq!(features.size(), [3, network.width]);
+
+        features.sum(None).backward();
+        assert!(weights.iter().all(|weight| weight.grad().defined()));
+    }
+}
+
+fn imported(file: &Path) -> Result<(Recipe, State), ImportError> {
+    let folder = tempfile::tempdir().unwrap();
+    let imported = import(&Import {
+        file: file.to_owned(),
+        to: Some(folder.path().to_owned()),
+        sets: ["dtype=float64", "hidden_dim=2", "low_dim=2", "cpu_kernels=m2t"]
+            .map(str::to_owned)
+            .into(),
+        ..Import::default()
+    })?;
+    Ok(restored(&imported.checkpoint))
+}
+
+fn restored(folder: &Path) -> (Recipe, State) {
+    let (manifest, snapshot) = checkpoint::read(folder).unwrap();
+    let state = State::restored(&manifest.recipe, &snapshot).unwrap();
+    (manifest.recipe, state)
+}
+
+/// Returns the student's features, and the encoder's weights as the leaves of their graph.
+fn forward(network: &Network, state: &State, images: &Tensor, n_fixed: usize) -> (Tensor, Vec<Tensor>) {
+    let views = &state.student.views[..network.encoder_extent.n_parameters];
+    let weights = Vec::from_iter(views.iter().map(|view| view.detach().set_requires_grad(true)));
+    let fixed = &state.statistics.for_rank(Rank(0)).student;
+    let running = &fixed.map(Tensor::copy);
+
+    let mut norm = PartlyFixedNorm {
+        n_fixed,
+        fixed,
+        rest: BatchNorm { running },
+    };
+    (network.features(images, &weights, &mut norm), weights)
+}
+
+fn compare(mut recipe: Recipe, state: &State, file: &Path) {
+    m2t_torch::set_threads(1);
+    let reference = BTreeMap::from_iter(Tensor::read_safetensors(file).unwrap());
+    let norm = |x: &Tensor| x.norm().double_value(&[]);
+    let mut worst = 0.0;
+    let mut require = |error: f64, what: &str| {
+        assert!(error < 1e-9, "{}, {what}: {error:e}", file.display());
+        worst = error.max(worst);
+    };
+
+    for (case, n_fixed, kernels) in [
+        ("fixed", usize::MAX, CpuKernels::M2t),
+        ("few", 0, CpuKernels::Libtorch),
+        ("more", 0, CpuKernels::M2t),
+    ] {
+        recipe.training.cpu_kernels = kernels;
+        let network = Network::new(&recipe);
+        let expected = |name: &str| &reference[&format!("{case}.{name}")];
+        let images = expected("images")
+            .permute([0, 2, 3, 1])
+            .contiguous()
+            .permute([0, 3, 1, 2]);
+        let error_of =
+            |features: &Tensor| norm(&(features - expected("features"))) / norm(expected("features"));
+
+        if n_fixed > 0 {
+            let statistics = &state.statistics.for_rank(Rank(0)).teacher;
+            require(
+                error_of(&network.features(&images, &state.teacher.views, &mut FrozenNorm { statistics })),
+                "evaluation",
+            );
+        }
+        let (features, weights) = forward(&network, state, &images, n_fixed);
+        require(error_of(&features), case);
+
+        (features * expected("direction")).sum(None).backward();
+        let prefix = format!("{case}.module.");
+        assert_eq!(
+            weights.len(),
+            reference.keys().filter(|name| name.starts_with(&prefix)).count()
+        );
+        // A gradient that is 0 in theory, such as that of a bias before a norm, consists of rounding errors.
+        let floor = 1e-4
+            * weights
+                .iter()
+                .map(|weight| norm(&weight.grad()))
+                .fold(0.0, f64::max);
+        for (weight, parameter) in weights.iter().zip(&network.layout.parameters) {
+            let theirs = expected(&parameter.name);
+            require(
+                norm(&(weight.grad() - theirs)) / (norm(theirs) + floor),
+                &parameter.name,
+            );
+        }
+    }
+    println!("{}: worst difference {worst:.1e}", file.display());
+}

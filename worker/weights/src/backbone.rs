@@ -1,0 +1,368 @@
+//! Backbones: networks that users bring as a file, which `python/m2t_backbone` writes.
+//!
+//! The file is a module's state dict, with a [graph] for each admitted image size in its metadata. It is untrusted input.
+//!
+//! The *definition* of a backbone is all that training does not change: the graphs, the frozen tensors, and the shapes of the
+//! others. Every state holds it as the tensor [`DEFINITION`], so checkpoints, spools and mirrors carry it without knowing, and a
+//! recipe names it by its digest. A process remembers each definition that it has read, and [`Backbone::of`] looks it up.
+
+mod cost;
+pub mod graph;
+mod parameters;
+mod shapes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::{fmt, io};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use itertools::Itertools;
+use m2t_common::network::{BackboneSummary, Model};
+use parking_lot::Mutex;
+use safetensors::{Dtype, SafeTensors};
+use serde::Deserialize;
+
+use crate::layout::ParameterLayout;
+use crate::snapshot::NamedBytes;
+use crate::tensor_table::{STATISTICS, of_network};
+use crate::{safetensors_file, values};
+use graph::{Graph, Op, Shape};
+
+/// The name of the definition among the tensors of a state. It is the last by its name, as it is in a file by its type, so that a
+/// reader can hash a state while it streams.
+pub const DEFINITION: &str = "user_backbone.definition";
+/// Precedes the module's names in a state, where they could otherwise collide with those of the heads.
+pub const PREFIX: &str = "module.";
+/// The key of the description in the metadata of a file.
+pub(crate) const KEY: &str = "m2t_backbone";
+/// The key of the shapes of the trained tensors, in the metadata of a definition.
+const SHAPES_KEY: &str = "trained";
+const VERSION: u64 = 1;
+const MOST_GRAPHS: usize = 32;
+const MOST_FEATURES: i64 = 65_536;
+
+static KNOWN: Mutex<BTreeMap<String, Arc<Backbone>>> = Mutex::new(BTreeMap::new());
+
+type Shapes = BTreeMap<String, Shape>;
+
+pub struct Backbone {
+    pub summary: BackboneSummary,
+    pub graphs: Vec<Graph>,
+    /// Its names begin with [`PREFIX`].
+    pub layout: ParameterLayout,
+    pub definition: NamedBytes,
+    pub(crate) mean_and_std: Option<[[f64; 3]; 2]>,
+    /// As the file has it.
+    pub(crate) description: String,
+    /// The entries of the state dict that training does not change.
+    frozen: BTreeMap<String, NamedBytes>,
+    constants: BTreeMap<String, NamedBytes>,
+    tied: BTreeMap<String, String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum BackboneError {
+    #[error("it has version {0} of the format, and this m2t reads version {VERSION}; upgrade m2t")]
+    Version(u64),
+    #[error("{0}; save the module again with m2t_backbone.save")]
+    Invalid(String),
+    #[error(transparent)]
+    Read(#[from] io::Error),
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Description {
+    #[serde(rename = "version")]
+    _version: u64,
+    name: String,
+    /// The trained ones.
+    parameters: BTreeSet<String>,
+    /// Maps each further name of a tensor to its first.
+    tied: BTreeMap<String, String>,
+    /// The first is for the size that the weights were made for.
+    graphs: Vec<Graph>,
+    constants: BTreeMap<String, Constant>,
+    mean_and_std: Option<[[f64; 3]; 2]>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Constant {
+    shape: Vec<usize>,
+    /// Little-endian float64, in base64.
+    values: String,
+}
+
+impl Backbone {
+    /// Returns the backbone of a model, if it has one and this process has read it.
+    pub fn of(model: &Model) -> Option<Arc<Self>> {
+        KNOWN.lock().get(&model.backbone.as_ref()?.digest).cloned()
+    }
+
+    /// Reads the description of a file whose tensors have these `shapes`. Calls `read` for the frozen ones.
+    pub(crate) fn from_file<'a>(
+        description: &str,
+        shapes: impl Iterator<Item = (&'a str, &'a [usize])>,
+        read: impl Fn(&str) -> io::Result<NamedBytes>,
+    ) -> Result<Arc<Self>, BackboneError> {
+        let parsed = Description::parse(description)?;
+        let names = parsed.trained_names();
+
+        let mut trained = Shapes::new();
+        let mut frozen = Vec::new();
+        for (name, shape) in shapes {
+            if names.contains(name) {
+                trained.insert(name.to_owned(), signed(shape));
+            } else if !parsed.tied.contains_key(name) {
+                frozen.push((name.to_owned(), read(name)?));
+            }
+        }
+
+        let trained = serde_json::to_string(&trained).map_err(invalid)?;
+        let about = BTreeMap::from([(KEY, description.to_owned()), (SHAPES_KEY, trained)]);
+        let mut definition = Vec::new();
+        safetensors_file::write(&frozen, &about, &mut definition)?;
+        Self::from_definition(&definition)
+    }
+
+    /// Checks a definition, and remembers it.
+    pub fn from_definition(bytes: &[u8]) -> Result<Arc<Self>, BackboneError> {
+        let digest = blake3::hash(bytes).to_string();
+        if let Some(known) = KNOWN.lock().get(&digest) {
+            return Ok(Arc::clone(known));
+        }
+
+        let backbone = Arc::new(Self::parse(bytes, digest.clone())?);
+        KNOWN.lock().insert(digest, Arc::clone(&backbone));
+        Ok(backbone)
+    }
+
+    fn parse(bytes: &[u8], digest: String) -> Result<Self, BackboneError> {
+        let (_, header) = SafeTensors::read_metadata(bytes).map_err(invalid)?;
+        let text = |key| {
+            header
+                .metadata()
+                .as_ref()
+                .and_then(|about| about.get(key))
+                .map_or("", String::as_str)
+        };
+        let mut description = Description::parse(text(KEY))?;
+        let trained: Shapes = serde_json::from_str(text(SHAPES_KEY)).map_err(invalid)?;
+
+        let file = SafeTensors::deserialize(bytes).map_err(invalid)?;
+        let frozen = file
+            .iter()
+            .map(|(name, view)| (name.to_owned(), view.into()))
+            .collect();
+        let constants = description.decode_constants()?;
+        description
+            .check(&trained, &frozen, &constants)
+            .map_err(invalid)?;
+        let layout =
+            parameters::lay_out(&description.graphs, &description.parameters, &trained).map_err(invalid)?;
+
+        Ok(Self {
+            summary: description.summary(text(KEY), digest, &layout, bytes.len()),
+            graphs: description.graphs,
+            layout,
+            definition: NamedBytes {
+                dtype: Dtype::U8,
+                shape: vec![bytes.len()],
+                bytes: bytes.to_vec(),
+            },
+            mean_and_std: description.mean_and_std,
+            description: text(KEY).to_owned(),
+            frozen,
+            constants,
+            tied: description.tied,
+        })
+    }
+
+    /// Whether a recipe's summary is of this backbone. Its estimates may be those of another release.
+    pub fn is_in(&self, model: &Model) -> bool {
+        let own = &self.summary;
+        model.backbone.as_ref().is_some_and(|stated| {
+            (&stated.digest, stated.width, &stated.pixels) == (&own.digest, own.width, &own.pixels)
+        })
+    }
+
+    /// Returns a constant or a frozen tensor, in float64.
+    pub fn fixed_tensor(&self, name: &str) -> Option<NamedBytes> {
+        values::converted(self.constants.get(name).or(self.frozen.get(name))?, Dtype::F64)
+    }
+
+    /// Returns the module's names of the tensors that training changes.
+    pub(crate) fn trained_names(&self) -> BTreeSet<String> {
+        let tensors = of_network(&self.layout, self.layout.prefix()).into_iter();
+        tensors.map(|(name, _)| name[PREFIX.len()..].to_owned()).collect()
+    }
+
+    /// Returns the module's whole state dict. `encoder` has the trained tensors, under their names in the layout.
+    pub(crate) fn state_dict(&self, encoder: Vec<(String, NamedBytes)>) -> Vec<(String, NamedBytes)> {
+        let names = self.trained_names();
+        let mut all = self.frozen.clone();
+        for (name, tensor) in encoder {
+            if let Some(name) = name.strip_prefix(PREFIX).filter(|name| names.contains(*name)) {
+                all.insert(name.to_owned(), tensor);
+            }
+        }
+
+        for (name, first) in &self.tied {
+            all.insert(name.clone(), all[first].clone());
+        }
+        all.into_iter().collect()
+    }
+}
+
+impl fmt::Debug for Backbone {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.summary.fmt(formatter)
+    }
+}
+
+impl Description {
+    fn parse(json: &str) -> Result<Self, BackboneError> {
+        #[derive(Deserialize)]
+        struct Versioned {
+            version: u64,
+        }
+
+        let Versioned { version } = serde_json::from_str(json).map_err(invalid)?;
+        if version != VERSION {
+            return Err(BackboneError::Version(version));
+        }
+        serde_json::from_str(json).map_err(invalid)
+    }
+
+    /// Returns the names of the parameters, and of the statistics of the BatchNorm layers.
+    fn trained_names(&self) -> BTreeSet<String> {
+        let mut names = self.parameters.clone();
+        for node in self.graphs.iter().flat_map(|graph| &graph.nodes) {
+            if let Op::BatchNorm { name, .. } = &node.op {
+                names.extend(STATISTICS.map(|what| format!("{name}.{what}")));
+            }
+        }
+        names
+    }
+
+    fn decode_constants(&self) -> Result<BTreeMap<String, NamedBytes>, BackboneError> {
+        let mut constants = BTreeMap::new();
+        for (name, Constant { shape, values }) in &self.constants {
+            let bytes = BASE64_STANDARD.decode(values).map_err(invalid)?;
+            let n_bytes =
+                shapes::n_elements(&signed(shape)).map(|n| n.unsigned_abs() as usize * size_of::<f64>());
+            if n_bytes != Some(bytes.len()) {
+                return Err(invalid(format!("the constant {name:?} does not fill its shape")));
+            }
+            constants.insert(
+                name.clone(),
+                NamedBytes {
+                    dtype: Dtype::F64,
+                    shape: shape.clone(),
+                    bytes,
+                },
+            );
+        }
+        Ok(constants)
+    }
+
+    /// Infers the shapes of the graphs, too. The error is a clause.
+    fn check(
+        &mut self,
+        trained: &Shapes,
+        frozen: &BTreeMap<String, NamedBytes>,
+        constants: &BTreeMap<String, NamedBytes>,
+    ) -> Result<(), String> {
+        let sizes = BTreeSet::from_iter(self.graphs.iter().map(|graph| graph.pixels));
+        if !(1..=MOST_GRAPHS).contains(&sizes.len()) || sizes.range(8..=4096).count() != self.graphs.len() {
+            return Err(format!(
+                "it needs 1 to {MOST_GRAPHS} different image sizes, between 8 and 4096 pixels"
+            ));
+        }
+        if !BackboneSummary::is_name(&self.name) || self.parameters.is_empty() {
+            return Err("it needs a plain name, and a parameter to train".to_owned());
+        }
+
+        let names = self.trained_names();
+        let is_stored = |name: &String| names.contains(name) || frozen.contains_key(name);
+        if let Some((name, _)) = self
+            .tied
+            .iter()
+            .find(|(name, first)| is_stored(name) || !is_stored(first))
+        {
+            return Err(format!("{name:?} is not a second name of a tensor"));
+        }
+
+        let shape_of = |name: &str| {
+            if self.parameters.contains(name) {
+                return trained
+                    .get(name)
+                    .filter(|shape| shape.iter().all(|side| *side > 0))
+                    .cloned();
+            }
+            let fixed = constants.get(name).or(frozen.get(name))?;
+            matches!(fixed.dtype, Dtype::F64 | Dtype::F32 | Dtype::F16 | Dtype::BF16)
+                .then(|| signed(&fixed.shape))
+        };
+        for graph in &mut self.graphs {
+            shapes::infer(graph, shape_of)?;
+        }
+
+        let outputs = self.graphs.iter().map(|graph| Some(&*graph.nodes.last()?.shape));
+        match outputs.dedup().exactly_one() {
+            Ok(Some([-1, 1..=MOST_FEATURES])) => Ok(()),
+            _ => Err(format!(
+                "its graphs must all give the same number of features, at most {MOST_FEATURES}"
+            )),
+        }
+    }
+
+    fn summary(
+        &self,
+        json: &str,
+        digest: String,
+        layout: &ParameterLayout,
+        n_bytes: usize,
+    ) -> BackboneSummary {
+        let features = self.graphs[0].nodes.last().expect("the graphs are checked");
+        let tensors = of_network(layout, layout.prefix());
+        let norm_widths = layout.norms.iter().map(|norm| norm.channels as u32);
+
+        BackboneSummary {
+            name: self.name.clone(),
+            graph_digest: blake3::hash(json.as_bytes()).to_string(),
+            digest,
+            width: features.shape[1] as u32,
+            pixels: self.graphs.iter().map(|graph| graph.pixels).collect(),
+            multiply_adds: self.graphs.iter().map(cost::multiply_adds).collect(),
+            activations: self.graphs.iter().map(cost::n_activations).collect(),
+            n_parameters: layout
+                .parameters
+                .iter()
+                .map(|parameter| parameter.len().unsigned_abs())
+                .sum(),
+            n_channels: layout.prefix().n_channels.unsigned_abs(),
+            norm_widths: norm_widths.sorted().dedup().collect(),
+            n_tensors: tensors.len() as u64,
+            longest_name: tensors
+                .iter()
+                .map(|(name, _)| name.len() as u64)
+                .max()
+                .unwrap_or(0),
+            n_bytes: n_bytes as u64,
+        }
+    }
+}
+
+/// A side that is too large becomes 0, which no shape may have.
+fn signed(shape: &[usize]) -> Shape {
+    shape
+        .iter()
+        .map(|&side| i64::try_from(side).unwrap_or(0))
+        .collect()
+}
+
+fn invalid(problem: impl fmt::Display) -> BackboneError {
+    BackboneError::Invalid(problem.to_string())
+}
