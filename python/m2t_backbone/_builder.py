@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeAlias
 
 import torch
 
@@ -19,7 +19,7 @@ class Value:
     shape: list[int]
 
 
-Operand = Value | torch.Tensor | float
+Operand: TypeAlias = Value | torch.Tensor | float
 
 
 class Builder:

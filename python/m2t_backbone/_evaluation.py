@@ -12,8 +12,9 @@ from ._graph import Graph
 
 Function = Callable[..., Tensor]
 
-OF_TORCH = "relu sigmoid tanh exp log sqrt rsqrt abs neg sin cos erf reciprocal detach".split()
-OF_FUNCTIONAL = "silu hardswish hardsigmoid mish".split()
+ELEMENTARY = ["exp", "log", "sqrt", "rsqrt", "abs", "neg", "sin", "cos", "erf", "reciprocal"]
+OF_TORCH = [*ELEMENTARY, "relu", "sigmoid", "tanh", "detach"]
+OF_FUNCTIONAL = ["silu", "hardswish", "hardsigmoid", "mish"]
 UNARY: dict[str, Function] = {
     **{name: getattr(torch, name) for name in OF_TORCH},
     **{name: getattr(functional, name) for name in [*OF_FUNCTIONAL, "gelu", "softplus"]},
@@ -21,7 +22,7 @@ UNARY: dict[str, Function] = {
     "float32": lambda x: x,
 }
 BINARY: dict[str, Function] = {
-    **{name: getattr(torch, name) for name in "add sub mul div pow maximum minimum".split()},
+    **{name: getattr(torch, name) for name in ["add", "sub", "mul", "div", "pow", "maximum", "minimum"]},
     "greater": lambda x, y: (x > y).to(x.dtype),
 }
 OTHERS: dict[str, Function] = {

@@ -70,7 +70,7 @@ class WorkingCopy:
 
         if turned_off:
             kinds = ", ".join(sorted({type(layer).__name__ for layer in turned_off}))
-            self.warnings.append(f"m2t trains without dropout and drop path, so these layers are in evaluation mode: {kinds}")
+            self.warnings.append(f"m2t trains without dropout and drop path, so it turns them off in: {kinds}")
         if not features.requires_grad:
             raise UnsupportedModule("no parameter of the module gets a gradient; remove its no_grad() or detach()")
 

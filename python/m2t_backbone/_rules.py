@@ -1,7 +1,7 @@
 """The table of the ATen operators that a module may use, and the rules for those that only move or combine elements.
 
-A rule expresses an operator by those of the backbone file. It raises NotImplementedError for settings that it lacks. The
-tracer reshapes what it returns to the operator's real result.
+A rule expresses an operator by those of the backbone file. It raises NotImplementedError for settings that it lacks.
+The tracer reshapes what it returns to the operator's real result.
 """
 
 from __future__ import annotations

@@ -46,7 +46,7 @@ class InFloat64(TorchFunctionMode):
 
         has_float64 = any(getattr(leaf, "dtype", None) == torch.float64 for leaf in tree_leaves((args, kwargs)))
         if has_float64 and not name.endswith("_"):
-            args, kwargs = tree_map_only(Tensor, lambda x: x.double() if x.dtype == torch.float32 else x, (args, kwargs))
+            args, kwargs = tree_map_only(Tensor, _without_float32, (args, kwargs))
             if kwargs and kwargs.get("dtype") == torch.float32 and name not in CASTS:
                 kwargs = {**kwargs, "dtype": torch.float64}
 
@@ -154,6 +154,10 @@ class Tracer(TorchDispatchMode):
         if not isinstance(value, Value):
             raise refusal(self.layer(), f"uses the indices of aten.{value}, which m2t cannot compute")
         return value
+
+
+def _without_float32(x: Tensor) -> Tensor:
+    return x.double() if x.dtype == torch.float32 else x
 
 
 def _memory(x: Tensor) -> int:

@@ -75,9 +75,10 @@ class Rare(nn.Module):
         pooled = x.clamp(min=0.1).pow(self.exponent).sum((2, 3))
         y = attended.amax((1, 3)) + functional.normalize(pooled) - x.std((2, 3)) + torch.ones(len(x), 4)
 
-        parts = [getattr(y, name)() for name in "tanh sin cos erf abs neg exp square detach".split()]
-        parts += [getattr(functional, name)(y) for name in "elu mish softplus hardsigmoid hardswish relu6 silu".split()]
-        parts += [getattr(pooled, name)() for name in "log sqrt rsqrt reciprocal".split()]
+        parts = [getattr(y, name)() for name in ["tanh", "sin", "cos", "erf", "abs", "neg", "exp", "square", "detach"]]
+        activations = ["elu", "mish", "softplus", "hardsigmoid", "hardswish", "relu6", "silu"]
+        parts += [getattr(functional, name)(y) for name in activations]
+        parts += [getattr(pooled, name)() for name in ["log", "sqrt", "rsqrt", "reciprocal"]]
         parts += [functional.leaky_relu(y - 2, 0.2), functional.hardtanh(y - 1), functional.gelu(y, approximate="tanh")]
         return torch.cat([*parts, y.maximum(pooled), y.minimum(pooled)], 1)
 
