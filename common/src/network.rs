@@ -235,14 +235,14 @@ impl Model {
         }
     }
 
-    /// Fails with a message if the encoder cannot take the value of `--pixels`.
+    /// Fails with a message if the encoder cannot take the size that an option asks for.
     pub fn admit_option(&self, pixels: Option<u32>) -> Result<(), String> {
         let Some((backbone, pixels)) = self.backbone.as_ref().zip(pixels) else {
             return Ok(());
         };
         backbone
             .admit(pixels)
-            .map_err(|problem| format!("--pixels {pixels} {problem}"))
+            .map_err(|problem| format!("{pixels} pixels {problem}"))
     }
 
     /// Returns the nearest image size that the encoder takes.

@@ -79,7 +79,7 @@ fn distillation_and_linear_evaluation_wait_once_per_step() {
     assert_lean(gpus.count_step(distil), 1_000, "distillation");
 
     for cache in Variants::asked_for().one_of(["", "--cache-features 1"]) {
-        let options = format!("-b 8 {ONE_GPU} --set run.evaluate=off {cache}");
+        let options = format!("-b 8 {ONE_GPU} --set run.verify_every=0 {cache}");
         assert_lean(gpus.count_step(|| gpus.evaluate(&run, &options)), 315, &options);
     }
 }

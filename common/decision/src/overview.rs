@@ -315,7 +315,9 @@ fn checks(situation: &Situation, recipe: &Recipe) -> Option<String> {
 /// Returns a sentence if a run from pretrained weights cannot be expected to beat them.
 fn outlook(situation: &Situation, recipe: &Recipe, plan: &TrainingPlan) -> Option<String> {
     let weights_pixels = Some(recipe.run.weights_pixels).filter(|pixels| *pixels > 0)?;
-    let suited = suited_pixels(weights_pixels, situation.side);
+    let suited = recipe
+        .model
+        .nearest_size(suited_pixels(weights_pixels, situation.side));
     let pixels = recipe.training.pixels;
     let n_steps = plan.schedule.total_steps;
 

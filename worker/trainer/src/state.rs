@@ -192,7 +192,7 @@ impl State {
         });
 
         let backbone = self.spec.backbone.iter();
-        tensors.chain(backbone.map(|backbone| (DEFINITION.to_owned(), backbone.definition.clone())))
+        tensors.chain(backbone.map(|bytes| (DEFINITION.to_owned(), NamedBytes::clone(bytes))))
     }
 
     /// A snapshot that does not fit leaves the state unchanged.
@@ -261,7 +261,7 @@ pub fn spec(recipe: &Recipe) -> StateSpec {
                 },
                 teacher: network.teacher,
                 encoder: network.encoder_extent,
-                backbone: Backbone::of(&recipe.model),
+                backbone: Backbone::of(&recipe.model).map(|backbone| Arc::clone(&backbone.definition)),
                 buffers,
                 has_loss_scale,
             }

@@ -50,7 +50,7 @@ pub struct Backbone {
     pub graphs: Vec<Graph>,
     /// Its names begin with [`PREFIX`].
     pub layout: ParameterLayout,
-    pub definition: NamedBytes,
+    pub definition: Arc<NamedBytes>,
     pub(crate) mean_and_std: Option<[[f64; 3]; 2]>,
     /// As the file has it.
     pub(crate) description: String,
@@ -166,11 +166,11 @@ impl Backbone {
             summary: description.summary(text(KEY), digest, &layout, bytes.len()),
             graphs: description.graphs,
             layout,
-            definition: NamedBytes {
+            definition: Arc::new(NamedBytes {
                 dtype: Dtype::U8,
                 shape: vec![bytes.len()],
                 bytes: bytes.to_vec(),
-            },
+            }),
             mean_and_std: description.mean_and_std,
             description: text(KEY).to_owned(),
             frozen,

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use crate::backbone::Backbone;
+use crate::snapshot::NamedBytes;
 
 /// Index in [`ParameterLayout::parameters`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,6 +149,6 @@ pub struct StateSpec {
     pub buffers: &'static [&'static str],
     /// Whether the state has a loss scale, as that of a run in float16 does.
     pub has_loss_scale: bool,
-    /// The encoder, unless it is built in.
-    pub backbone: Option<Arc<Backbone>>,
+    /// The definition of the encoder, unless that is built in.
+    pub backbone: Option<Arc<NamedBytes>>,
 }

@@ -211,8 +211,8 @@ mod tests {
     fn each_slow_test_gets_its_share_of_the_turns() {
         for row in IN_TURN {
             for pattern in *row {
-                let taken = (0..720).filter(|turn| !out_of_turn(*turn).contains(pattern));
-                assert_eq!(taken.count(), 720 / row.len(), "{pattern}");
+                let taken = (0..3600).filter(|turn| !out_of_turn(*turn).contains(pattern));
+                assert_eq!(taken.count(), 3600 / row.len(), "{pattern}");
             }
         }
     }

@@ -10,8 +10,8 @@ use std::thread;
 
 use m2t_common::Step;
 use m2t_torch::stream::download;
-use m2t_weights::backbone::{Backbone, DEFINITION};
-use m2t_weights::snapshot::{TensorRef, TensorRefs};
+use m2t_weights::backbone::DEFINITION;
+use m2t_weights::snapshot::{NamedBytes, TensorRef, TensorRefs};
 use m2t_weights::tensor_table::{TensorEntry, TensorRow, entries};
 use parking_lot::Mutex;
 use safetensors::Dtype;
@@ -36,7 +36,7 @@ pub struct FrozenState {
     lengths: Vec<usize>,
     buffer: Vec<u8>,
     pool: BufferPool,
-    backbone: Option<Arc<Backbone>>,
+    backbone: Option<Arc<NamedBytes>>,
 }
 
 /// A frozen state with its tensors in the file's order.
@@ -168,10 +168,7 @@ impl FileOrderedState {
                 bytes: &vector[place(entry, frozen.dtype.bitsize() / 8)],
             }
         });
-        let definition = frozen
-            .backbone
-            .iter()
-            .map(|backbone| backbone.definition.named(DEFINITION));
+        let definition = frozen.backbone.iter().map(|bytes| bytes.named(DEFINITION));
 
         TensorRefs {
             step: frozen.step,

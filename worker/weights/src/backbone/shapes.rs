@@ -135,7 +135,7 @@ fn output(op: &Op, inputs: &[&[i64]]) -> Option<Shape> {
         }
         (Op::MaxPool(pool) | Op::AvgPool(pool), [x]) => pooled(x, *pool),
 
-        (Op::BatchNorm { epsilon, .. }, [[..0, channels] | [..0, channels, _, _], affine @ ..]) => {
+        (Op::BatchNorm { epsilon, .. }, [[(..0), channels] | [(..0), channels, _, _], affine @ ..]) => {
             same_if(is_epsilon(*epsilon) && (affine.is_empty() || affine == [[*channels]; 2]))
         }
         (Op::LayerNorm { epsilon }, [x, weight @ [_, ..], bias]) => {
