@@ -77,7 +77,7 @@ class WorkingCopy:
         trained = list(self.trained().values())
         gradients = torch.autograd.grad(features.sum(), trained, allow_unused=True)
         for parameter, gradient in zip(trained, gradients, strict=True):
-            parameter.requires_grad_(gradient is not None)
+            parameter.requires_grad_(gradient is not None and parameter.numel() > 0)
         self.perturb()
 
     def perturb(self) -> None:

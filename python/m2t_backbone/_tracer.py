@@ -102,8 +102,8 @@ class Tracer(TorchDispatchMode):
             return self._decompose(function, args, kwargs)
 
         self.builder.layer = self.layer()
-        arguments = tree_map_only(Tensor, self._operand, _by_name(function, args, kwargs))
         try:
+            arguments = tree_map_only(Tensor, self._operand, _by_name(function, args, kwargs))
             # Before the operator overwrites a constant.
             first = self.builder.value(tree_leaves(arguments)[0])
             result = function(*args, **kwargs)

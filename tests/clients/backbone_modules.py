@@ -21,7 +21,7 @@ sys.path.append(str(Path(__file__).parents[2] / "python"))
 
 
 class Mixed(nn.Module):
-    """Has a block of EfficientNet, of ConvNeXt and of a ViT, and tensors that are frozen, tied or unused."""
+    """Has a block of EfficientNet, of ConvNeXt and of a ViT, and tensors that are frozen, tied, empty or unused."""
 
     def __init__(self):
         super().__init__()
@@ -33,6 +33,7 @@ class Mixed(nn.Module):
         self.mlp[3].weight = self.mlp[1].weight
         self.patches = nn.Conv2d(8, 16, 4, 4)
         self.token = nn.Parameter(torch.randn(1, 1, 16))
+        self.registers = nn.Parameter(torch.empty(1, 0, 16))
         self.positions = nn.Parameter(torch.randn(1, 16, 3, 3))
         self.block = nn.TransformerEncoderLayer(16, 2, 16, dropout=0, batch_first=True)
         self.fc = nn.Sequential(nn.Linear(16, 2))
@@ -44,7 +45,8 @@ class Mixed(nn.Module):
 
         x = self.patches(x)
         x = x + functional.interpolate(self.positions, x.shape[2:], mode="bicubic")
-        tokens = torch.cat([self.token.expand(len(x), -1, -1), x.flatten(2).mT], 1)
+        learnt = [each.expand(len(x), -1, -1) for each in (self.token, self.registers)]
+        tokens = torch.cat([*learnt, x.flatten(2).mT], 1)
         return self.block(tokens).mean(1)
 
 
@@ -187,7 +189,7 @@ def reference(module, sizes):
 
         found = {f"module.{name}": each.grad for name, each in module.named_parameters() if each.grad is not None}
         found |= {"images": images, "features": output.detach(), "direction": direction}
-        tensors |= {f"{case}.{name}": tensor.contiguous() for name, tensor in found.items()}
+        tensors |= {f"{case}.{name}": tensor.contiguous() for name, tensor in found.items() if tensor.numel()}
     return tensors
 
 
