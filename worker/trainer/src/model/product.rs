@@ -196,7 +196,7 @@ mod tests {
             (64, 32, [128, 64, 3, 3], 2, Some(Direct)),
             (3, 32, [64, 3, 3, 3], 1, Some(Direct)),
             (72, 8, [72, 1, 5, 5], 2, Some(Depthwise)),
-            (72, 8, [72, 1, 7, 7], 1, None),
+            (72, 8, [72, 1, 7, 7], 1, Some(Method::Depthwise)),
             (72, 8, [72, 2, 3, 3], 1, None),
         ] {
             for (n, kind) in iproduct!([1, 9], [Kind::Float, Kind::Double, Kind::BFloat16]) {
