@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use itertools::Itertools;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{
-    Base, ResolvedEntry, ResolvedRecipe, RunConfig, load, presets, resolve_with_origins,
+    Base, ResolvedEntry, ResolvedRecipe, RunConfig, ValueOrigin, load, presets, resolve_with_origins,
 };
 use m2t_common::{UsageError, refuse, usage};
 use m2t_data::Index;
@@ -50,6 +50,8 @@ pub struct RecipeOptions {
     /// were published with one file, and the choices for DATA follow them
     #[arg(short, long, value_name = "cpu:N|LIST", requires = "name")]
     devices: Option<Devices>,
+    #[command(flatten)]
+    deadline: m2t_decision::DeadlineArgs,
     /// Print one line of JSON instead of TOML
     #[arg(long)]
     json: bool,
@@ -163,6 +165,7 @@ fn print_automatic(data: &str, options: &RecipeOptions, out: &mut impl Write) ->
     training.shared.devices.clone_from(&options.devices);
     training.shared.run.set.clone_from(&options.set);
     training.shared.run.world = options.world;
+    training.shared.run.deadline.clone_from(&options.deadline);
 
     let invocation = Invocation::on_this_machine(&training, MachinePosition::of_environment()?)?;
     let decision = Decision::preview(&invocation)?;
@@ -206,10 +209,23 @@ fn find(name: &str, sets: &[String], world: Option<u32>) -> Result<ResolvedRecip
         let toml = &m2t_run_files::experiment(run)?;
         let name = &run.file_name().unwrap_or_default().to_string_lossy();
         resolve_with_origins(RecipeSource::Experiment { name, toml }, sets, world)
+            .map(|resolved| citing(resolved, &run.join(RECIPE)))
     } else {
         load(name, sets, world, read)
     };
     found.map_err(|error| usage!("{error}"))
+}
+
+/// Lets the origins name the run's own `file`, in place of the experiment file that was made from it.
+fn citing(mut resolved: ResolvedRecipe, file: &Path) -> ResolvedRecipe {
+    let text = read(file).unwrap_or_default();
+    for entry in &mut resolved.entries {
+        if let ValueOrigin::File { name, line } = &mut entry.origin {
+            *name = file.display().to_string();
+            *line = m2t_run_files::line_of_key(&text, &entry.key);
+        }
+    }
+    resolved
 }
 
 pub(crate) fn read(path: &Path) -> std::io::Result<String> {

@@ -1,10 +1,11 @@
-//! The encoders that m2t trains, each described once as a list of [`Layer`]s.
+//! The encoders that m2t trains, of which ResNet and MobileNetV3 are each described once as a list of [`Layer`]s.
 //!
 //! Tensor names, forward pass, initialisation, cost, import and the exports all follow from that list. A family of networks
-//! is one file in `network/`, which builds it from a table. Any other network comes from a file, and has a [`BackboneSummary`].
+//! is one file in `network/`, which builds it from a table. Any other network is a graph in the weights crate, and has a [`BackboneSummary`].
 
 mod backbone;
 mod mobilenet;
+mod named_size;
 mod resnet;
 
 use derive_more::Display;
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 pub use backbone::BackboneSummary;
 use mobilenet::MobilenetShape;
+pub use named_size::{ConvnextSize, NamedSize, VitSize};
 pub use resnet::{BlockKind, ResnetShape};
 
 /// The value of `channels` in the published networks.
@@ -49,7 +51,7 @@ pub struct Model {
 
 macro_rules! table_of_networks {
     ($($arch:ident $name:literal $(in timm $timm:literal)? = $family:expr;)*) => {
-        /// The encoders, as torchvision names them.
+        /// The encoders, as torchvision or timm names them.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
         pub enum Arch {
             $(#[display($name)] #[serde(rename = $name $(, alias = $timm)?)] $arch,)*
@@ -88,12 +90,33 @@ table_of_networks! {
     Resnet152 "resnet152" = Family::resnet(BlockKind::Bottleneck, [3, 8, 36, 3]);
     MobilenetV3Large "mobilenet_v3_large" in timm "mobilenetv3_large_100" = Family::Mobilenet(&mobilenet::LARGE);
     MobilenetV3Small "mobilenet_v3_small" in timm "mobilenetv3_small_100" = Family::Mobilenet(&mobilenet::SMALL);
+    VitTiny "vit_tiny" in timm "vit_tiny_patch16_224" = Family::vit(192, 12);
+    VitSmall "vit_small" in timm "vit_small_patch16_224" = Family::vit(384, 12);
+    VitBase "vit_base" in timm "vit_base_patch16_224" = Family::vit(768, 12);
+    VitLarge "vit_large" in timm "vit_large_patch16_224" = Family::vit(1024, 24);
+    ConvnextAtto "convnext_atto" = Family::convnext(1, 40, [2, 2, 6, 2]);
+    ConvnextFemto "convnext_femto" = Family::convnext(1, 48, [2, 2, 6, 2]);
+    ConvnextPico "convnext_pico" = Family::convnext(1, 64, [2, 2, 6, 2]);
+    ConvnextNano "convnext_nano" = Family::convnext(1, 80, [2, 2, 8, 2]);
+    ConvnextTiny "convnext_tiny" = Family::convnext(1, 96, [3, 3, 9, 3]);
+    ConvnextSmall "convnext_small" = Family::convnext(1, 96, [3, 3, 27, 3]);
+    ConvnextBase "convnext_base" = Family::convnext(1, 128, [3, 3, 27, 3]);
+    ConvnextLarge "convnext_large" = Family::convnext(1, 192, [3, 3, 27, 3]);
+    ConvnextV2Atto "convnextv2_atto" = Family::convnext(2, 40, [2, 2, 6, 2]);
+    ConvnextV2Femto "convnextv2_femto" = Family::convnext(2, 48, [2, 2, 6, 2]);
+    ConvnextV2Pico "convnextv2_pico" = Family::convnext(2, 64, [2, 2, 6, 2]);
+    ConvnextV2Nano "convnextv2_nano" = Family::convnext(2, 80, [2, 2, 8, 2]);
+    ConvnextV2Tiny "convnextv2_tiny" = Family::convnext(2, 96, [3, 3, 9, 3]);
+    ConvnextV2Small "convnextv2_small" = Family::convnext(2, 96, [3, 3, 27, 3]);
+    ConvnextV2Base "convnextv2_base" = Family::convnext(2, 128, [3, 3, 27, 3]);
+    ConvnextV2Large "convnextv2_large" = Family::convnext(2, 192, [3, 3, 27, 3]);
 }
 
 #[derive(Clone, Copy)]
 enum Family {
     Resnet(ResnetShape),
     Mobilenet(&'static MobilenetShape),
+    Named(NamedSize),
     Backbone,
 }
 
@@ -187,17 +210,46 @@ pub struct SizedConv {
 }
 
 impl Family {
+    fn vit(width: u16, depth: u16) -> Self {
+        Self::Named(NamedSize::Vit(VitSize { width, depth }))
+    }
+
+    fn convnext(version: u8, first_width: u16, depths: [u16; 4]) -> Self {
+        Self::Named(NamedSize::Convnext(ConvnextSize {
+            first_width,
+            depths,
+            is_v2: version == 2,
+        }))
+    }
+
     fn resnet(block: BlockKind, depths: [usize; 4]) -> Self {
         Self::Resnet(ResnetShape { depths, block })
     }
 }
 
 impl Arch {
+    /// Returns the ResNets and MobileNets.
+    pub fn with_layers() -> impl Iterator<Item = &'static Self> + Clone {
+        Self::ALL.iter().filter(|arch| arch.has_layers())
+    }
+
+    /// Whether [`Model::layers`] describes it.
+    pub fn has_layers(self) -> bool {
+        matches!(self.family(), Family::Resnet(_) | Family::Mobilenet(_))
+    }
+
+    pub fn named_size(self) -> Option<NamedSize> {
+        match self.family() {
+            Family::Named(size) => Some(size),
+            _ => None,
+        }
+    }
+
     /// Returns `None` for a network of another family.
     pub fn resnet(self) -> Option<ResnetShape> {
         match self.family() {
             Family::Resnet(shape) => Some(shape),
-            Family::Mobilenet(_) | Family::Backbone => None,
+            _ => None,
         }
     }
 
@@ -214,7 +266,7 @@ impl Arch {
         match self.family() {
             Family::Resnet(_) => resnet::TRAITS,
             Family::Mobilenet(_) => mobilenet::TRAITS,
-            Family::Backbone => backbone::TRAITS,
+            Family::Named(_) | Family::Backbone => backbone::TRAITS,
         }
     }
 }
@@ -237,19 +289,31 @@ impl Model {
 
     /// Fails with a message if the encoder cannot take the size that an option asks for.
     pub fn admit_option(&self, pixels: Option<u32>) -> Result<(), String> {
-        let Some((backbone, pixels)) = self.backbone.as_ref().zip(pixels) else {
-            return Ok(());
-        };
-        backbone
-            .admit(pixels)
-            .map_err(|problem| format!("{pixels} pixels {problem}"))
+        self.summary()
+            .zip(pixels)
+            .map_or(Ok(()), |(summary, pixels)| summary.admit_option(pixels))
     }
 
-    /// Returns the nearest image size that the encoder takes.
+    /// Returns the nearest image size that suits the encoder.
     pub fn nearest_size(&self, pixels: u32) -> u32 {
+        self.summary()
+            .map_or(pixels, |summary| summary.nearest_size(pixels))
+    }
+
+    /// Returns `None` for a network that has [layers](Self::layers).
+    pub fn summary(&self) -> Option<BackboneSummary> {
         self.backbone
-            .as_ref()
-            .map_or(pixels, |backbone| backbone.nearest_size(pixels))
+            .as_deref()
+            .cloned()
+            .or_else(|| Some(self.arch.named_size()?.summary(self.arch.to_string())))
+    }
+
+    pub fn has_batch_norm(&self) -> bool {
+        self.summary().is_none_or(|summary| summary.n_channels > 0)
+    }
+
+    pub fn has_layer_norm(&self) -> bool {
+        self.summary().is_some_and(|summary| summary.has_layer_norm)
     }
 
     /// Returns a built-in encoder, which maps images [B, 3, H, W] to features [B, d, 1, 1]. A backbone has no such layers.
@@ -257,7 +321,7 @@ impl Model {
         match self.arch.family() {
             Family::Resnet(shape) => shape.layers(self),
             Family::Mobilenet(shape) => shape.layers(self),
-            Family::Backbone => Vec::new(),
+            Family::Named(_) | Family::Backbone => Vec::new(),
         }
     }
 
@@ -285,7 +349,7 @@ impl Model {
 
     /// Returns the multiply-adds of the encoder's convolutions for one view with this side.
     pub fn multiply_adds(&self, pixels: u32) -> f64 {
-        if let Some(backbone) = &self.backbone {
+        if let Some(backbone) = self.summary() {
             return backbone.cost(&backbone.multiply_adds, pixels);
         }
 
@@ -295,7 +359,7 @@ impl Model {
 
     /// Returns the number of values that these convolutions put out.
     pub fn n_activations(&self, pixels: u32) -> f64 {
-        if let Some(backbone) = &self.backbone {
+        if let Some(backbone) = self.summary() {
             return backbone.cost(&backbone.activations, pixels);
         }
 
@@ -305,7 +369,7 @@ impl Model {
 
     /// Returns the multiply-adds of a ResNet that takes as long for such a view.
     pub fn work(&self, pixels: u32) -> f64 {
-        if let Some(backbone) = &self.backbone {
+        if let Some(backbone) = self.summary() {
             return backbone.work(pixels);
         }
 
@@ -314,7 +378,7 @@ impl Model {
 
     /// Returns d, the number of features.
     pub fn feature_width(&self) -> i64 {
-        if let Some(backbone) = &self.backbone {
+        if let Some(backbone) = self.summary() {
             return backbone.width.into();
         }
 

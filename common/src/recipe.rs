@@ -73,6 +73,7 @@ pub use method::{Loss, Method, TeacherNormKind};
 pub use request::{Base, Request};
 pub use resolve::{load, resolve, resolve_with_origins};
 pub use resolved::{Choice, ResolvedEntry, ResolvedRecipe, ValueOrigin};
+pub use rules::method::{MOST_OF_ADAMW, suits_self_distillation};
 pub use run_config::{
     EvaluationMode, LEAST_COMPARED, LedgerDetail, MAX_SKIPPED_STEPS, MixedArithmetic, OnNotFinite,
     REPLACED_LIMIT, RunConfig, USUAL_FOLDS,
@@ -144,6 +145,15 @@ impl OptimizerKind {
             Self::AdamW => &["momentum", "momentum.square"],
         }
     }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum WeightDecayOn {
+    #[default]
+    All,
+    /// The weights of convolutions and linear layers, but not norms, biases, tokens and positions.
+    Weights,
 }
 
 /// The images that the teacher's running statistics cover.
@@ -239,6 +249,12 @@ pub struct Training {
     pub momentum: f64,
     /// Weight decay of the optimizer.
     pub weight_decay: f64,
+    /// The parameters that AdamW decays.
+    #[serde(default, skip_serializing_if = "warm_start::is_default")]
+    pub weight_decay_on: WeightDecayOn,
+    /// The largest L2 norm of the whole gradient; 0 for no limit.
+    #[serde(default, skip_serializing_if = "warm_start::is_default")]
+    pub clip_grad_norm: f64,
     /// η of LARS.
     pub trust_coefficient: f64,
     /// m₀, the initial momentum of the teacher's parameters.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use m2t_common::recipe::{automatic, parse_duration};
-use m2t_decision::DeadlineArgs;
+use m2t_decision::{DeadlineArgs, KeyArgs};
 use m2t_program::log::LogOptions;
 use m2t_run_files::journal::STATE;
 
@@ -84,10 +84,11 @@ pub struct Args {
     pub data: Vec<PathBuf>,
     /// Begin with pretrained weights: a file, a folder, a run, or a model's name on the Hugging Face hub. Network and
     /// rates follow the weights, unless an experiment file or --set names them. Options of m2t import go behind them, as in
-    /// old.pth#key=student#input=caffe. A backbone file brings any other network; write FILE#random if its weights are not pretrained
+    /// old.pth#key=student#input=caffe. A backbone file brings any other network; write FILE#random if its weights are not pretrained.
+    /// RUN#continue also keeps the heads, the method and the teacher of a run
     #[arg(long, value_name = "WEIGHTS")]
     pub init: Option<String>,
-    /// Distil a frozen model instead of training with Momentum² Teacher: a ViT, DINOv2, DINOv3, ResNet or MobileNetV3, as a file, a
+    /// Distil a frozen model instead of training with Momentum² Teacher: a ViT, DINOv2, DINOv3, ConvNeXt, ResNet or MobileNetV3, as a file, a
     /// folder, a run, or owner/name on the Hugging Face hub; or any model's features of the images, as a file
     #[arg(long, value_name = "MODEL")]
     pub distill: Option<String>,
@@ -161,10 +162,19 @@ pub struct Args {
     #[arg(long, value_name = "KEY=VALUE")]
     pub set: Vec<String>,
     #[command(flatten)]
+    pub keys: KeyArgs,
+    /// Only for its refusal, which names the command that does this
+    #[arg(long, hide = true, value_name = "DIR")]
+    pub tensorboard: Option<Option<PathBuf>>,
+    #[command(flatten)]
     pub log: LogOptions,
 }
 
 impl Args {
+    pub(crate) fn sets(&self) -> Vec<String> {
+        [self.set.clone(), self.keys.sets()].concat()
+    }
+
     pub(crate) fn is_automatic(&self) -> bool {
         self.experiment.as_deref() == Some(automatic::NAME)
     }

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import re
 from collections.abc import Sequence
 from pathlib import Path
@@ -11,6 +10,7 @@ import m2t_backbone
 from m2t_backbone._file import native_size
 from torch import nn
 
+from . import _programs
 from ._errors import InputError
 
 
@@ -20,11 +20,19 @@ def save(module: nn.Module, folder: Path, words: Sequence[str], *, is_random: bo
     file = folder / str(getattr(module, "pretrained_cfg", {}).get("architecture", type(module).__name__))
 
     # The verdict needs the size that the weights were made for, if the module takes both.
-    if pixels and not is_random:
-        with contextlib.suppress(m2t_backbone.UnsupportedModule):
-            return m2t_backbone.save(module, file, pixels=[native_size(module), *pixels])
+    native = native_size(module)
+    problem = None
+    if pixels and pixels != [native] and not is_random:
+        try:
+            return m2t_backbone.save(module, file, pixels=[native, *pixels])
+        except m2t_backbone.UnsupportedModule as error:
+            problem = error
 
     try:
-        return m2t_backbone.save(module, file, pixels=pixels)
+        m2t_backbone.save(module, file, pixels=pixels)
     except m2t_backbone.UnsupportedModule as error:
         raise InputError(str(error)) from error
+
+    if problem:
+        _programs.warn(f"the verdict cannot compare with the pretrained weights at {native} pixels: {problem}")
+    return file

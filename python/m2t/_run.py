@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime
 import json
 import os
 import tempfile
@@ -70,6 +71,30 @@ class Run:
                 raise
             return {"phase": _PHASE_AFTER[turns[-1]["kind"]], "reason": turns[-1]["text"]}
 
+    def pause(self) -> None:
+        """Pauses the run after its current step, with a checkpoint."""
+        _programs.call(["pause", "--", str(self.path)])
+
+    def resume(self) -> None:
+        """Ends a pause."""
+        _programs.call(["resume", "--", str(self.path)])
+
+    def deadline(
+        self,
+        time: str | datetime.timedelta | None = None,
+        *,
+        until: str | datetime.datetime | datetime.time | None = None,
+        remove: bool = False,
+    ) -> None:
+        """Gives the run a new deadline, or removes it, as `m2t deadline` does."""
+        options = deadline_options(time, until) + _programs.options(remove=remove)
+        _programs.call(["deadline", *options, "--", str(self.path)])
+
+    def report(self, to: AnyPath = "report.html", *, pictures: bool = False) -> Path:
+        """Writes the page of `m2t report`, and returns `to`."""
+        _programs.call(["report", *_programs.options(to=to, pictures=pictures), "--", str(self.path)])
+        return Path(to)
+
     def encoder(self, *, best: bool = False, side: Side | None = None) -> AnyEncoder:
         """Returns the encoder with its preprocessing; see `load_encoder`."""
         return load_encoder(self, best=best, side=side)
@@ -129,6 +154,15 @@ class Run:
     def _require_run(self) -> None:
         if not any((self.path / name).exists() for name in ("recipe.json", "metrics.jsonl", "checkpoints")):
             raise InputError(f"{self.path} is not the output folder of a run")
+
+
+def deadline_options(
+    time: str | datetime.timedelta | None, until: str | datetime.datetime | datetime.time | None
+) -> list[str]:
+    return _programs.options(
+        time=f"{time.total_seconds():.0f}s" if isinstance(time, datetime.timedelta) else time,
+        until=until.isoformat(timespec="seconds") if isinstance(until, datetime.datetime | datetime.time) else until,
+    )
 
 
 def read_metrics(run: AnyPath) -> dict[str, list[Any]]:

@@ -15,7 +15,7 @@ from . import _programs, _teacher
 from ._errors import Error, InputError, Stopped
 from ._process import TrainProcess
 from ._programs import AnyPath
-from ._run import Run
+from ._run import Run, deadline_options
 
 if TYPE_CHECKING:
     from torch import nn
@@ -72,8 +72,6 @@ def train(
         output=output,
         experiment=experiment,
         epochs=epochs,
-        time=f"{time.total_seconds():.0f}s" if isinstance(time, datetime.timedelta) else time,
-        until=until.isoformat(timespec="seconds") if isinstance(until, datetime.datetime | datetime.time) else until,
         batch_size=batch_size,
         lr=lr,
         seed=seed,
@@ -83,6 +81,7 @@ def train(
         extend=extend,
         tensorboard=tensorboard,
     )
+    options += deadline_options(time, until)
     words = [*options, *_programs.sets(set or {}), *arguments, "--", *_programs.paths(data)]
     if isinstance(distill, tuple) and preprocess is None:
         distill, preprocess = distill

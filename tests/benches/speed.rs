@@ -97,6 +97,27 @@ pub(super) fn loader(folder: &Path, runs: u32, options: &LoaderOptions) -> Resul
                 .with("of_folder", rate(source)? / rate("folder")?)
         );
     }
+    camera(&data, &folder.join("camera"), options.against.as_deref())
+}
+
+fn camera(photographs: &Path, folder: &Path, against: Option<&str>) -> Result<()> {
+    let ours = json_lines(cargo_bench("loader").arg("--camera").args([photographs, folder]))?;
+    let pillow = baseline(against, "camera", &[&folder.join("large")])?;
+
+    for epoch in ours[0].as_array().context("no epoch was measured")? {
+        let case = epoch["case"].as_str().unwrap_or_default();
+        let line = Measurement::new(
+            "loader",
+            case,
+            "images/s of CPU time",
+            epoch["images_per_second"].as_f64().as_slice(),
+        );
+        println!(
+            "{}",
+            line.with("peak_mib", epoch["peak_mib"].clone())
+                .against("pillow", &numbers(&pillow, "median"))
+        );
+    }
     Ok(())
 }
 

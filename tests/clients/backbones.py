@@ -11,6 +11,7 @@ from pathlib import Path
 import m2t
 import m2t_backbone
 import numpy
+import onnxruntime
 import torch
 import torchvision
 from safetensors import safe_open
@@ -18,7 +19,7 @@ from safetensors.torch import load_file, save_file
 from torch import nn
 
 sys.path.append(sys.argv[1])
-from backbone_modules import Mixed
+from backbone_modules import Mixed, Rare
 
 KEYS = {"steps": 4, "hidden_dim": 16, "run.measured_images": 0}
 TRAIN = {"devices": "cpu:1", "batch_size": 8, "progress": False}
@@ -79,9 +80,19 @@ def its_export_serves_every_command():
         ("train set --distill out.pth --set distill.pixels=40", "not among the image sizes"),
         ("train set --init out.pth --set arch=resnet18", "cannot change the network"),
         ("train set -f run/automatic.toml --output bare --listen 127.0.0.1:0", "give its file with --init"),
-        ("export run --to out.onnx", "state dict"),
+        ("export run --to out --format timm", "state dict"),
     ]:
         assert advice in command(line, 2), line
+
+
+def any_graph_exports_to_onnx():
+    for module in [Mixed().eval(), Rare().eval()]:
+        m2t_backbone.save(module, "any.safetensors", pixels=16)
+        command("export any.safetensors --to any.onnx")
+        session = onnxruntime.InferenceSession("any.onnx")
+        for images in [torch.randn(1, 3, 16, 16), torch.randn(5, 3, 16, 16)]:
+            found = session.run(None, {"images": images.numpy()})[0]
+            numpy.testing.assert_allclose(found, module(images).detach(), atol=1e-4)
 
 
 def resnet18_has_the_losses_of_the_built_in_network():
@@ -144,4 +155,5 @@ torch.manual_seed(0)
 what_would_train_as_something_else_is_refused()
 a_module_trains_and_takes_its_weights_back()
 its_export_serves_every_command()
+any_graph_exports_to_onnx()
 resnet18_has_the_losses_of_the_built_in_network()

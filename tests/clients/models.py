@@ -105,7 +105,7 @@ def what_cannot_be_computed_gets_one_sentence_and_no_file():
         assert reason in said and len(said.splitlines()) == 1, said
         assert not list(Path().glob("refused*"))
     assert "holds one encoder" in run("m2t knn dino --data set --features student", 2).stderr
-    assert "m2t trains only ResNets" in run("m2t train set --init dino --output refused", 2).stderr
+    assert 'hidden_act = "relu"' in run("m2t train set --init relu --output refused", 2).stderr
     assert not Path("refused").exists()
     Path(changed("silent"), "preprocessor_config.json").unlink()
     assert "does not state its normalisation" in run("m2t knn silent --data set").stderr

@@ -167,6 +167,12 @@ def a_continued_run_is_followed_live() -> None:
         followed.append(line["step"])
         if line["step"] == before + 1:
             assert run.status()["progress"]["total_steps"] == 1_000_000
+            run.pause()
+            wait_for(lambda: run.status()["phase"] == "paused")
+            run.resume()
+            run.deadline("2000h")
+            run.deadline(remove=True)
+            assert "endless" in run.report().read_text()
             run.stop()
     assert followed == steps("endless") == logged("endless/tensorboard") and len(followed) > before
     assert_stopped_with_checkpoint()

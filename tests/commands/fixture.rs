@@ -33,6 +33,11 @@ pub(crate) fn with_four_ranks(n_steps: usize) -> String {
     longer.replace("world = 2", "world = 4")
 }
 
+/// Options of `m2t train DATA` for a run of a few seconds, and for a narrow ResNet.
+pub(crate) const BRIEF: &str =
+    "-d cpu:1 -b 8 --set steps=3 --set threads_per_device=1 --set run.measured_images=0 --listen 127.0.0.1:0";
+pub(crate) const NARROW: &str = "--set channels=4 --set pixels=32 --set hidden_dim=32";
+
 /// Keep the libraries of the clients from the network.
 const OFFLINE: [(&str, &str); 6] = [
     ("DO_NOT_TRACK", "true"),
@@ -82,6 +87,12 @@ impl CommandFixture {
         let mut process = self.start(line);
         process.expect_exit(code);
         process.output()
+    }
+
+    /// Runs a command line, which must end with this exit code and print these words.
+    pub(crate) fn expect(&self, line: &str, code: i32, words: &str) {
+        let said = self.run(line, code);
+        assert!(said.contains(words), "{line} did not say {words:?}:\n{said}");
     }
 
     /// Makes `set/train` and `set/val`, with 12 and 4 photographs in each of four classes.

@@ -34,6 +34,24 @@ fn vits_in_every_layout_equal_their_libraries() {
 }
 
 #[test]
+fn families_train_by_name_and_return_to_their_libraries() {
+    for names in testbed::Variants::asked_for().one_of([
+        &["dinov2", "convnext_atto", "vit"][..],
+        &["dinov3", "convnextv2", "vit_tiny_patch16_224"],
+        &[
+            "registers",
+            "convnext",
+            "convnextv2_tiny",
+            "vit_giant_patch14_reg4_dinov2",
+        ],
+    ]) {
+        let fixture = CommandFixture::new();
+        fixture.few_photographs();
+        client(&fixture, "families.py", names);
+    }
+}
+
+#[test]
 fn mobilenets_equal_timm_and_torchvision_on_the_way_in_and_out() {
     client(&CommandFixture::new(), "mobilenet.py", &[]);
 }

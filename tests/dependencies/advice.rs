@@ -61,6 +61,7 @@ const PRINTERS: &[(&str, &[&str])] = &[
     ("worker/src", &[WORKER]),
     ("worker/src/devices.rs", &[WORKER, TRAIN, "m2t doctor"]),
     ("worker/src/endpoint", &[WORKER, TRAIN, "m2t status"]),
+    ("worker/src/survey/loader_speed.rs", &[TRAIN, "m2t doctor"]),
     ("worker/torch", &[WORKER, TRAIN]),
     ("worker/trainer", RUNS),
     (

@@ -14,10 +14,21 @@ use m2t_system::n_cores;
 use m2t_trainer_client::{Trainer, TrainerError};
 
 pub use images::Images;
-pub use loader_speed::loader_speed;
+pub use loader_speed::{LoaderSpeed, loader_speed};
 
 use crate::devices::Devices;
 use crate::gpus::AvailableDevices;
+
+/// On CPUs, a loader with more images per second and thread is not worth a warning, however small the network is.
+pub const SLOW_LOADER: f64 = 30.0;
+
+#[derive(Clone, Debug, Default)]
+pub struct Pace {
+    /// Of one device, over the whole run; `None` if the trainer cannot time a step.
+    pub images_per_second: Option<f64>,
+    /// Present if the loader is slower than the steps.
+    pub warning: Option<String>,
+}
 
 /// The devices of this machine, and the program that trains on them.
 #[derive(Clone, Debug)]
@@ -47,15 +58,19 @@ impl Hardware {
         }
     }
 
-    /// Measures the images per second of one device: those of two steps, or of the loader if that is slower. Returns
-    /// `None` if the trainer cannot time a step.
-    pub fn images_per_second(&self, recipe: &Recipe, init: Option<&str>, index: &Index) -> Option<f64> {
-        let of_step = step_speed(&self.trainer, recipe, init, &self.devices).ok()?;
-        Some(of_step.min(self.loaded_per_device(recipe, index).unwrap_or(f64::INFINITY)))
+    /// Times two steps, and the loader.
+    pub fn pace(&self, recipe: &Recipe, init: Option<&str>, index: &Index) -> Pace {
+        let Ok(of_step) = step_speed(&self.trainer, recipe, init, &self.devices) else {
+            return Pace::default();
+        };
+        self.pace_with_loader(recipe, index, of_step).unwrap_or(Pace {
+            images_per_second: Some(of_step),
+            warning: None,
+        })
     }
 
     /// Returns `None` for a bucket, whose speed before its images are cached says little about a run.
-    fn loaded_per_device(&self, recipe: &Recipe, index: &Index) -> Option<f64> {
+    fn pace_with_loader(&self, recipe: &Recipe, index: &Index, of_step: f64) -> Option<Pace> {
         if index.is_in_bucket() {
             return None;
         }
@@ -65,7 +80,20 @@ impl Hardware {
             recipe.run.fit_to_gpus(gpus.len(), n_cores() as usize);
         }
         let n_devices = recipe.training.world.min(self.devices.count() as u32);
-        Some(loader_speed(index, &recipe, n_devices).ok()? / f64::from(n_devices))
+        let loader = loader_speed(index, &recipe, n_devices).ok()?;
+        let [first, later] =
+            [loader.first_epoch, loader.later_epochs].map(|speed| of_step.min(speed / f64::from(n_devices)));
+
+        let plan = recipe.plan(index.n_samples()).ok()?;
+        let share_of_first =
+            (plan.sampler.steps_per_epoch() as f64 / plan.schedule.total_steps as f64).min(1.0);
+        let is_notable =
+            self.processor.is_gpu() || later < SLOW_LOADER * f64::from(recipe.run.loader_threads);
+        let hint = loader.hint(&recipe);
+        Some(Pace {
+            images_per_second: Some((share_of_first / first + (1.0 - share_of_first) / later).recip()),
+            warning: (later < of_step && is_notable).then(|| format!("the loader sets the pace, with {later:.0} images/s where a device can take {of_step:.0}; {hint}")),
+        })
     }
 }
 

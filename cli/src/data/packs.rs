@@ -41,6 +41,9 @@ pub struct PackOptions {
     /// conversion
     #[arg(long)]
     without_masks: bool,
+    /// Leave out damaged archives, and of a plain tar file only what follows the damage. Held-out images are packed too
+    #[arg(long)]
+    skip_damaged: bool,
 }
 
 #[derive(Args)]
@@ -65,6 +68,7 @@ pub fn pack(options: PackOptions, out: &mut impl Write) -> anyhow::Result<ExitCo
     let choice = Choice {
         image_column: options.image_column.as_deref(),
         leaves_out_masks: options.without_masks,
+        skips_damaged: options.skip_damaged,
     };
     let packed = with_archive_bar(|reading| {
         with_progress_bar("packing", |packing| {

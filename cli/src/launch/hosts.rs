@@ -46,7 +46,7 @@ impl Host {
 /// Parses a host or a list of hosts per line, with optional devices and options of their workers. `#` begins a comment.
 pub(super) fn read(text: &str) -> Result<Vec<Host>, UsageError> {
     let mut hosts: Vec<Host> = Vec::new();
-    for (number, line) in (1..).zip(text.lines()) {
+    for (number, line) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r'])) {
         let (line, _comment) = line.split_once('#').unwrap_or((line, ""));
         if line.trim().is_empty() {
             continue;
@@ -197,6 +197,11 @@ mod tests {
             hosts.iter().map(show).join(" "),
             "a=2 gpu01=0 gpu02=0 gpu7=0 big1=0 h1=1 h2=2"
         );
+    }
+
+    #[test]
+    fn reads_every_kind_of_line_end() {
+        assert_eq!(read("# hosts\ra\rb\r\nc").unwrap(), read("a\nb\nc").unwrap());
     }
 
     #[test]

@@ -124,7 +124,9 @@ fn coordinator(options: &LaunchOptions, output: &Path) -> anyhow::Result<Program
     let mut program = Program::new("m2t-coordinator");
     program.token_file = (!options.insecure).then(|| output.join(SECURITY).join("worker.token"));
     match &options.experiment {
-        file if file.ends_with(".toml") => program.path("--experiment", absolute(file)?),
+        file if m2t_common::recipe::Base::name_of_file(file).is_some() => {
+            program.path("--experiment", absolute(file)?);
+        }
         name => program.option("--experiment", [name]),
     }
 

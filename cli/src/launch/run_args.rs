@@ -1,31 +1,21 @@
 //! The options that `m2t launch`, `m2t train` and `m2t eval` pass to the coordinator.
 
 use clap::Args;
-use m2t_decision::DeadlineArgs;
+use m2t_decision::{DeadlineArgs, KeyArgs};
 
 use super::protocol::Program;
 
 /// Headings in the help.
-pub(crate) const RECIPE: &str = "Recipe options";
+pub(crate) const RECIPE: &str = KeyArgs::HEADING;
 pub(crate) const MACHINES: &str = "Cluster options";
 
 #[derive(Args, Clone, Debug, Default)]
 #[command(mut_arg("time", |arg| arg.help_heading(RECIPE)), mut_arg("until", |arg| arg.help_heading(RECIPE)))]
 pub(crate) struct RunArgs {
-    /// Images per step over all machines [default: the recipe's]
-    #[arg(short, long = "batch-size", alias = "batch_size", value_name = "N", help_heading = RECIPE)]
-    pub(crate) batch: Option<u64>,
-    /// Length of the run in epochs [default: the recipe's]
-    #[arg(long, value_name = "N", help_heading = RECIPE)]
-    pub(crate) epochs: Option<u64>,
+    #[command(flatten)]
+    pub(crate) keys: KeyArgs,
     #[command(flatten)]
     pub(crate) deadline: DeadlineArgs,
-    /// Learning rate for a batch of 256, the key lr256. The peak rate is this times batch / 256 [default: the recipe's]
-    #[arg(long, alias = "learning-rate", value_name = "RATE", help_heading = RECIPE)]
-    pub(crate) lr: Option<f64>,
-    /// Seed of initialisation, sample order and augmentation [default: the recipe's]
-    #[arg(long, value_name = "N", help_heading = RECIPE)]
-    pub(crate) seed: Option<u64>,
     /// Override a recipe key, for example lr256=0.3 or augment.hue=0.05; can be repeated
     #[arg(long, value_name = "KEY=VALUE", help_heading = RECIPE)]
     pub(crate) set: Vec<String>,
@@ -55,11 +45,7 @@ impl RunArgs {
     /// Returns the recipe keys that are set on the command line.
     pub(crate) fn sets(&self) -> Vec<String> {
         let mut sets = self.set.clone();
-        sets.extend(self.batch.map(|batch| format!("batch={batch}")));
-        sets.extend(self.epochs.map(|epochs| format!("epochs={epochs}")));
-        // As TOML writes numbers: 1.0 and 1e-7.
-        sets.extend(self.lr.map(|lr| format!("lr256={lr:?}")));
-        sets.extend(self.seed.map(|seed| format!("seed={seed}")));
+        sets.extend(self.keys.sets());
         if self.elastic {
             sets.push("run.elastic=true".to_owned());
         }

@@ -53,7 +53,34 @@ pub(super) fn of(runs: &[RunReport]) -> Vec<Ranking> {
     let methods = [Method::Knn, Method::Probe, Method::Linear];
     let mut rankings = Vec::from(methods.map(|method| Ranking::by(method, runs)));
     rankings.retain(|ranking| ranking.cells.iter().any(Option::is_some));
+    if let Some((first, text)) = rankings.first_mut().zip(different_methods(runs)) {
+        first.findings.insert(
+            0,
+            Finding {
+                text,
+                is_decided: false,
+            },
+        );
+    }
     rankings
+}
+
+/// A setting may have made the automatic recipe choose another method, which a sweep must not take for the setting's effect.
+fn different_methods(runs: &[RunReport]) -> Option<String> {
+    let recipes = runs
+        .iter()
+        .filter_map(|run| Some((&run.name, run.full_recipe()?)));
+    let trained = recipes
+        .filter(|(_, recipe)| recipe.training.linear.is_none())
+        .collect_vec();
+    if trained.iter().map(|(_, recipe)| recipe.method()).all_equal() {
+        return None;
+    }
+
+    let mut each = trained
+        .iter()
+        .map(|(name, recipe)| format!("{name} uses {}", recipe.method()));
+    Some(format!("the training methods differ: {}", each.join("; ")))
 }
 
 pub(super) fn title(method: Method) -> &'static str {

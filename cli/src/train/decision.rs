@@ -62,12 +62,11 @@ impl Decision {
             images.count(&as_evaluated_so_far(&undecided.provisional, stored))?
         };
 
-        if let Some(init) = &options.init {
-            undecided.read_weights(init)?;
-        }
-        if let Some(distill) = &options.distill {
-            undecided.read_teacher(distill, Some(&options.data()))?;
-        }
+        undecided.read_models(
+            options.init.as_deref(),
+            options.distill.as_deref(),
+            Some(&options.data()),
+        )?;
 
         let hardware = find_hardware(invocation.devices(stored.begun.as_ref()))?;
         let devices = DeviceFacts {
@@ -103,16 +102,18 @@ impl Decision {
     /// Returns `None` unless m2t has just chosen the recipe. Times two steps on the first device, and the loader.
     pub(crate) fn overview(&self, invocation: &Invocation<'_>, plan: &TrainingPlan) -> Option<Overview> {
         self.decided.facts.situation()?;
+        let pace = self.hardware.pace(
+            self.recipe(),
+            invocation.options.init.as_deref(),
+            self.images.index(),
+        );
         let seen = Observations {
             init: invocation.options.init.as_deref(),
-            labels: self.images.place_of_labels(),
-            images_per_second: self.hardware.images_per_second(
-                self.recipe(),
-                invocation.options.init.as_deref(),
-                self.images.index(),
-            ),
+            labels: &self.images.place_of_labels(),
+            images_per_second: pace.images_per_second,
+            warning: pace.warning,
         };
-        Overview::of(self.recipe(), &self.decided.facts, plan, &seen)
+        Overview::of(&self.decided.resolved, &self.decided.facts, plan, &seen)
     }
 
     pub(crate) fn caveats(&self) -> Vec<String> {
@@ -189,7 +190,7 @@ fn open_images(
     if let Some(bound) = stored.data.as_ref().filter(|bound| **bound != index.facts()) {
         refuse!(
             "{} differs from the data of the run in {}: {}; restore the data, or begin another run with a new --output, where \
-             --init {} keeps what this one has learnt",
+             --init {}#continue keeps what this one has learnt",
             data.display(),
             output.display(),
             preflight::difference(&index, output, bound),

@@ -18,6 +18,8 @@ use super::position::MachinePosition;
 
 /// More threads than these gain little within one device.
 const CORES_A_DEVICE: u32 = 8;
+/// The paths reach the other programs as one argument, which Linux limits to 128 KiB.
+const LONGEST_DATA: usize = 100_000;
 
 #[derive(Debug)]
 pub(crate) struct Invocation<'a> {
@@ -86,6 +88,12 @@ impl<'a> Invocation<'a> {
 
         let data = self.options.data();
         data_paths::refuse_malformed(&data)?;
+        if data.as_os_str().len() > LONGEST_DATA {
+            refuse!(
+                "{} paths are too many for one command; name their folder, or a .txt file with one path on each line",
+                self.options.data_paths().len()
+            );
+        }
         if Index::exists(&data) {
             return Ok(());
         }

@@ -20,6 +20,7 @@ Examples:
   m2t train photos/ --init timm/resnet50.a1_in1k
   m2t train photos/ --init timm/mobilenetv3_large_100.ra_in1k --distill facebook/dinov2-small
   m2t train photos/ --epochs 20 --output runs/try
+  m2t train more-photos/ --init runs/try#continue
   m2t train -b 256 -d 0-7 --experiment-name my_run -f 8x_2080ti_100e
   m2t train -d cpu:2 --experiment-name try -f my.toml --data photographs/train
 
@@ -44,15 +45,16 @@ cannot continue; 4 the run was stopped by hand.";
 #[derive(Parser, Clone, Debug, Default)]
 #[command(after_help = EXAMPLES, args_override_self = true)]
 pub struct TrainOptions {
-    /// Training images, in a folder, a pack or archives. m2t chooses a recipe for them, unless -f names one
+    /// Training images, in a folder, a pack, archives or a list. m2t chooses a recipe for them, unless -f names one
     #[arg(value_name = "DATA", conflicts_with = "data")]
     pub(super) images: Vec<PathBuf>,
     /// Begin with pretrained weights: a file, a folder, a run, or a model's name on the Hugging Face hub. Network and
     /// rates follow the weights, unless an experiment file or --set names them. Options of m2t import go behind them, as in
-    /// old.pth#key=student#input=caffe. A backbone file brings any other network; write FILE#random if its weights are not pretrained
+    /// old.pth#key=student#input=caffe. A backbone file brings any other network; write FILE#random if its weights are not pretrained.
+    /// RUN#continue also keeps the heads, the method and the teacher of a run
     #[arg(long, value_name = "WEIGHTS", help_heading = RECIPE)]
     pub(crate) init: Option<String>,
-    /// Distil a frozen model instead of training with Momentum² Teacher: a ViT, DINOv2, DINOv3, ResNet or MobileNetV3, as a file, a
+    /// Distil a frozen model instead of training with Momentum² Teacher: a ViT, DINOv2, DINOv3, ConvNeXt, ResNet or MobileNetV3, as a file, a
     /// folder, a run, or owner/name on the Hugging Face hub; or any model's features of the images, as a file
     #[arg(long, value_name = "MODEL", help_heading = RECIPE)]
     pub(crate) distill: Option<String>,

@@ -9,6 +9,7 @@
 //! anything, so that it refuses bad input without writing a file, and hands its coordinator the [`RunSetup`].
 
 mod deadline_args;
+mod key_args;
 mod overview;
 mod stored;
 
@@ -16,14 +17,18 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use m2t_common::recipe::facts::{DataFacts, DeviceFacts, Pretrained, Weights};
-use m2t_common::recipe::{Facts, Request, ResolvedRecipe, TeacherFacts, automatic, decide};
+use m2t_common::recipe::{
+    Base, Facts, Request, ResolvedRecipe, TeacherFacts, automatic, decide, suits_self_distillation,
+};
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_run_files::InitRecord;
+use m2t_run_files::imported::ImportRecord;
 use m2t_system::TimeBudget;
 use m2t_trainer_client::{Trainer, given_teacher, weights_source};
 use serde::{Deserialize, Serialize};
 
 pub use deadline_args::DeadlineArgs;
+pub use key_args::KeyArgs;
 pub use overview::{Observations, Overview, checkpoints, optimizer};
 pub use stored::{StoredRun, automatic_file, usual_name};
 
@@ -76,8 +81,51 @@ impl Undecided {
         self.facts.time = budget.map(|budget| budget.deadline.given());
     }
 
+    /// Reads the models of `--init` and `--distill`, unless the run began with them. A file of features is compared with `data`.
+    pub fn read_models(
+        &mut self,
+        init: Option<&str>,
+        distill: Option<&str>,
+        data: Option<&Path>,
+    ) -> Result<(), UsageError> {
+        if let Some(init) = init {
+            self.read_weights(init)?;
+        }
+
+        let earlier_teacher = self.facts.earlier().and_then(|earlier| earlier.teacher.clone());
+        let is_open = self.request.base == Base::Automatic && init.is_some() && distill.is_none();
+        let teacher = if is_open && suits_self_distillation(&resolve(&self.request, &self.facts)?) {
+            init
+        } else {
+            distill.or(earlier_teacher.as_deref())
+        };
+        let Some(teacher) = teacher else {
+            return Ok(());
+        };
+
+        let begun = self.facts.begun.as_ref();
+        self.facts.teacher = given_teacher(teacher, begun, &self.folder, data)?;
+        if init.map(weights_source) == Some(weights_source(teacher)) {
+            self.note_own_teacher();
+        }
+        Ok(())
+    }
+
+    /// Only the recipes of backbones tell their own model from another teacher.
+    fn note_own_teacher(&mut self) {
+        if let (Some(Weights::New(weights)), Some(teacher)) =
+            (&mut self.facts.weights, &mut self.facts.teacher)
+            && weights.sets.iter().any(|set| set == "arch=backbone")
+        {
+            weights.sets.push(Pretrained::OWN_TEACHER.to_owned());
+            teacher.pixels = weights.pixels.unwrap_or(teacher.pixels);
+            // The import has the same warnings.
+            teacher.warnings.clear();
+        }
+    }
+
     /// Reads the weights of `--init` for a new run. Refuses others than a run began with.
-    pub fn read_weights(&mut self, typed: &str) -> Result<(), UsageError> {
+    fn read_weights(&mut self, typed: &str) -> Result<(), UsageError> {
         let source = weights_source(typed);
         if self.facts.begun.is_some() {
             return self.require_same_weights(typed, &source);
@@ -123,6 +171,18 @@ impl Undecided {
         let given = Trainer::installed()
             .map_err(UsageError::of)?
             .describe_weights(source)?;
+        let imported =
+            ImportRecord::of(&self.folder).map_or_else(|| given.sets.clone(), |import| import.sets);
+        let is_normalisation = |set: &&String| set.starts_with("augment.");
+        if !given
+            .sets
+            .iter()
+            .filter(is_normalisation)
+            .eq(imported.iter().filter(is_normalisation))
+        {
+            return Ok(false);
+        }
+
         let are_random =
             [&given.sets, &init.sets].map(|sets| sets.iter().any(|set| set == Pretrained::RANDOM));
         Ok(match are_random {
@@ -130,12 +190,6 @@ impl Undecided {
             [false, false] => given.blake3 == init.blake3,
             _ => false,
         })
-    }
-
-    /// Reads the model of `--distill`, unless the run began with it. A file of features is compared with `data`.
-    pub fn read_teacher(&mut self, typed: &str, data: Option<&Path>) -> Result<(), UsageError> {
-        self.facts.teacher = given_teacher(typed, self.facts.begun.as_ref(), &self.folder, data)?;
-        Ok(())
     }
 
     /// The rules that need data or devices apply only if these are known.
@@ -150,6 +204,13 @@ impl Undecided {
             ..self.facts.clone()
         };
         let resolved = resolve(&self.request, &facts)?;
+        if let Some(earlier) = facts.earlier().map(|earlier| earlier.recipe.method())
+            && earlier != resolved.recipe.method()
+        {
+            refuse!(
+                "the earlier run uses {earlier}, and these options select another method; leave them out, or leave out #continue to take only its encoder"
+            );
+        }
 
         let sets = resolved.for_weights.clone();
         Ok(Decided {

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use itertools::Itertools;
-use m2t_common::quality::verdict::{GAINFUL_STEPS, LABELS_NEEDED, is_too_small};
+use m2t_common::quality::verdict::{GAINFUL_STEPS, LABELS_NEEDED, is_too_small, start_name};
 use m2t_common::recipe::facts::{HeldOut, Situation};
 use m2t_common::recipe::{
-    EncoderStatistics, EvaluationMode, Facts, LEAST_COMPARED, Loss, MixedArithmetic, OptimizerKind,
-    TrainingPlan, suited_pixels,
+    EncoderStatistics, EvaluationMode, Facts, LEAST_COMPARED, Loss, MOST_OF_ADAMW, MixedArithmetic,
+    OptimizerKind, ResolvedRecipe, TrainingPlan, suited_pixels,
 };
 use m2t_common::{Recipe, counted, span};
 use m2t_program::rows::{self, Row};
@@ -34,11 +34,19 @@ pub struct Observations<'a> {
     pub labels: &'a Path,
     /// Of one device.
     pub images_per_second: Option<f64>,
+    /// On what limits that speed.
+    pub warning: Option<String>,
 }
 
 impl Overview {
     /// Returns `None` unless m2t has just chosen the recipe from these facts.
-    pub fn of(recipe: &Recipe, facts: &Facts, plan: &TrainingPlan, seen: &Observations<'_>) -> Option<Self> {
+    pub fn of(
+        resolved: &ResolvedRecipe,
+        facts: &Facts,
+        plan: &TrainingPlan,
+        seen: &Observations<'_>,
+    ) -> Option<Self> {
+        let recipe = &resolved.recipe;
         let situation = &facts.situation()?;
         let duration = seen
             .images_per_second
@@ -58,7 +66,7 @@ impl Overview {
         let mut rows = vec![("data", data), ("encoder", encoder)];
         rows.push(match teacher(recipe) {
             Some(text) => ("teacher", text),
-            None => ("method", method(recipe)),
+            None => ("method", method(resolved)),
         });
         rows.extend([
             ("batch", batch(situation, recipe)),
@@ -73,6 +81,8 @@ impl Overview {
         ]);
         rows.extend(checks(situation, recipe).map(|text| ("checks", text)));
         rows.extend(outlook(situation, recipe, plan).map(|text| ("outlook", text)));
+        rows.extend(high_rate(recipe).map(|text| ("warning", text)));
+        rows.extend(seen.warning.clone().map(|text| ("warning", text)));
         Some(Self { rows, duration })
     }
 
@@ -107,8 +117,14 @@ impl fmt::Display for Overview {
     }
 }
 
-fn method(recipe: &Recipe) -> String {
+fn method(resolved: &ResolvedRecipe) -> String {
+    let recipe = &resolved.recipe;
     match recipe.training.loss {
+        loss if (loss == Loss::Distance || recipe.run.continuation)
+            && let Some(choice) = resolved.chosen().find(|choice| choice.key == "loss") =>
+        {
+            format!("{}, {}", recipe.method(), choice.reason)
+        }
         Loss::Distance => recipe.method().to_string(),
         _ => format!("{}; --set loss=distance gives Momentum² Teacher", recipe.method()),
     }
@@ -153,7 +169,11 @@ fn peak_rate(recipe: &Recipe) -> String {
 
 fn teacher(recipe: &Recipe) -> Option<String> {
     let distill = recipe.training.distill.as_ref()?;
-    let source = &recipe.run.distill_source;
+    let source = if recipe.run.self_distillation {
+        "the pretrained model itself"
+    } else {
+        &recipe.run.distill_source
+    };
     Some(match distill.framing() {
         Some(_) => format!(
             "{source}, frozen; it sees each image once, at {} pixels",
@@ -193,6 +213,13 @@ fn length(plan: &TrainingPlan, duration: Option<Duration>) -> String {
 
 fn timed_length(time: Duration) -> String {
     format!("as many steps as fit into {}, by the measured speed", span(time))
+}
+
+fn high_rate(recipe: &Recipe) -> Option<String> {
+    let rate = recipe.training.lr256;
+    (recipe.training.optimizer == OptimizerKind::AdamW && rate > MOST_OF_ADAMW).then(|| {
+        format!("lr256 = {rate} is very high for AdamW; stay below {MOST_OF_ADAMW}, or set another optimizer")
+    })
 }
 
 fn views(recipe: &Recipe) -> String {
@@ -246,6 +273,9 @@ fn rates(recipe: &Recipe, plan: &TrainingPlan) -> String {
     } else if warm_start.encoder_lr_share < 1.0 {
         text += &format!("; encoder: {} × that rate", warm_start.encoder_lr_share);
     }
+    if warm_start.frozen_share > 0.0 {
+        text += &format!(", with its first {:.0} % frozen", 100.0 * warm_start.frozen_share);
+    }
     if recipe.training.projector_lr_share < 1.0 {
         text += &format!("; projector: {} × that rate", recipe.training.projector_lr_share);
     }
@@ -291,7 +321,7 @@ fn judges(situation: &Situation, recipe: &Recipe, labels: &Path) -> String {
         }
     };
 
-    if !situation.is_pretrained || recipe.run.random_weights {
+    if !situation.is_pretrained {
         return images;
     }
     let sizes = recipe
@@ -299,7 +329,7 @@ fn judges(situation: &Situation, recipe: &Recipe, labels: &Path) -> String {
         .into_iter()
         .chain([recipe.training.pixels]);
     let sizes = sizes.sorted().join(", ");
-    format!("{images}; against the pretrained weights at {sizes} pixels")
+    format!("{images}; against {} at {sizes} pixels", start_name(recipe))
 }
 
 /// Returns a sentence if the machines may compute differently, so that they cannot verify each other's steps.
@@ -314,7 +344,8 @@ fn checks(situation: &Situation, recipe: &Recipe) -> Option<String> {
 
 /// Returns a sentence if a run from pretrained weights cannot be expected to beat them.
 fn outlook(situation: &Situation, recipe: &Recipe, plan: &TrainingPlan) -> Option<String> {
-    let weights_pixels = Some(recipe.run.weights_pixels).filter(|pixels| *pixels > 0)?;
+    let weights_pixels =
+        Some(recipe.run.weights_pixels).filter(|pixels| *pixels > 0 && !recipe.run.continuation)?;
     let suited = recipe
         .model
         .nearest_size(suited_pixels(weights_pixels, situation.side));

@@ -29,6 +29,9 @@ pub struct ImportRecord {
     /// As the model's card states it; empty if that is not known.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub licence: String,
+    /// What a continued run descends from, the newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lineage: Vec<String>,
 }
 
 impl ImportRecord {

@@ -46,7 +46,7 @@ pub use init::{INIT, InitRecord, imported_weights};
 pub use jsonl::{JsonlReader, LineStats, MAX_LINE_BYTES};
 pub use measure_series::{MAX_BUCKETS, MeasureCurve, MeasureSeries};
 pub use metrics::{METRICS, MetricsLine, RegroupPhases, StepOrder};
-pub use recipe::{KeyDifference, RECIPE, RecipeRecord, experiment};
+pub use recipe::{KeyDifference, RECIPE, RecipeRecord, experiment, line_of_key};
 pub use train_log::{LogLine, TRAIN_LOG};
 pub use trained_recipe::{begun_recipe, checkpoint_recipe};
 

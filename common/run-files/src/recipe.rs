@@ -90,6 +90,25 @@ pub fn experiment(folder: &Path) -> Result<String, UsageError> {
     Ok(set.map(|(key, value)| format!("{key} = {value}\n")).collect())
 }
 
+/// Returns the line of an experiment file's `key` in the text of a stored recipe, or 1.
+pub fn line_of_key(json: &str, key: &str) -> usize {
+    let mut tables = Vec::new();
+    for (number, line) in (1..).zip(json.lines().map(str::trim)) {
+        let name = line.split('"').nth(1);
+        let path = Vec::from_iter(tables.iter().copied().chain(name)).join(".");
+        if as_written(&path).trim_end_matches("_per_rank") == key {
+            return number;
+        }
+
+        if line.ends_with('{') {
+            tables.extend(name);
+        } else if line.starts_with('}') {
+            tables.pop();
+        }
+    }
+    1
+}
+
 /// Writes the keys as in an experiment file, with texts unquoted.
 fn written(object: &serde_json::Map<String, Value>) -> BTreeMap<String, String> {
     let text = |value| match value {

@@ -1,4 +1,4 @@
-//! What a recipe says about a network that comes from a backbone file. Only trainers read its graphs.
+//! What a recipe says about a ViT, a ConvNeXt or the network of a backbone file. Only trainers read its graphs.
 
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ pub struct BackboneSummary {
     pub name: String,
     /// BLAKE3 of its definition: the graphs and the frozen tensors.
     pub digest: String,
-    /// BLAKE3 of the graphs alone, which other random weights do not change.
+    /// BLAKE3 of the graphs and shapes, which other random weights do not change.
     pub graph_digest: String,
     /// Number of features.
     pub width: u32,
@@ -40,6 +40,11 @@ pub struct BackboneSummary {
     pub longest_name: u64,
     /// Size of the definition.
     pub n_bytes: u64,
+    /// If present, it admits every size from this one on, and multiples of it suit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stride: Option<u32>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_layer_norm: bool,
 }
 
 impl BackboneSummary {
@@ -47,6 +52,15 @@ impl BackboneSummary {
     pub fn is_name(text: &str) -> bool {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
         (1..=64).contains(&text.len()) && text.chars().all(is_plain)
+    }
+
+    /// Returns the sizes at which a network with this stride states its costs.
+    pub fn usual_sizes(stride: u32) -> Vec<u32> {
+        [224, 160, 128, 96, 64, 32]
+            .into_iter()
+            .map(|pixels| nearest_multiple(pixels, stride))
+            .dedup()
+            .collect()
     }
 
     /// Returns the keys that select this network, as values of `--set`.
@@ -58,6 +72,13 @@ impl BackboneSummary {
 
     /// Returns the admitted size that is nearest to `pixels`; of two, the smaller.
     pub fn nearest_size(&self, pixels: u32) -> u32 {
+        self.stride.map_or_else(
+            || self.nearest_listed(pixels),
+            |stride| nearest_multiple(pixels, stride),
+        )
+    }
+
+    fn nearest_listed(&self, pixels: u32) -> u32 {
         let sizes = self.pixels.iter().copied();
         sizes
             .min_by_key(|&size| (size.abs_diff(pixels), size))
@@ -66,8 +87,15 @@ impl BackboneSummary {
 
     /// Fails with a clause that follows the size in a message.
     pub fn admit(&self, pixels: u32) -> Result<(), String> {
-        if self.pixels.contains(&pixels) {
-            return Ok(());
+        match self.stride {
+            Some(stride) if pixels < stride => {
+                return Err(format!(
+                    "is too small for {}, which cuts images into patches of {stride} pixels; give at least {stride}",
+                    self.name
+                ));
+            }
+            None if !self.pixels.contains(&pixels) => {}
+            _ => return Ok(()),
         }
         Err(format!(
             "is not among the image sizes of {} ({}); choose one of them, or save the module with other pixels",
@@ -76,15 +104,27 @@ impl BackboneSummary {
         ))
     }
 
+    /// Like [`Self::admit`], with a whole message.
+    pub fn admit_option(&self, pixels: u32) -> Result<(), String> {
+        self.admit(pixels)
+            .map_err(|problem| format!("{pixels} pixels {problem}"))
+    }
+
     pub(super) fn work(&self, pixels: u32) -> f64 {
         WORK_PER_MULTIPLY_ADD * self.cost(&self.multiply_adds, pixels)
             + WORK_PER_ACTIVATION * self.cost(&self.activations, pixels)
     }
 
-    /// Returns the entry of `costs` for the nearest size.
+    /// Returns the entry of `costs` for the nearest listed size, scaled by the area.
     pub(super) fn cost(&self, costs: &[u64], pixels: u32) -> f64 {
-        let nearest = self.nearest_size(pixels);
+        let nearest = self.nearest_listed(pixels);
+        let ratio = f64::from(self.nearest_size(pixels)) / f64::from(nearest);
         let found = self.pixels.iter().zip(costs).find(|(size, _)| **size == nearest);
-        found.map_or(0.0, |(_, cost)| *cost as f64)
+        found.map_or(0.0, |(_, cost)| *cost as f64 * ratio * ratio)
     }
+}
+
+fn nearest_multiple(pixels: u32, stride: u32) -> u32 {
+    let stride = stride.clamp(1, 4096);
+    ((pixels + (stride - 1) / 2) / stride).max(1) * stride
 }

@@ -16,7 +16,7 @@ use crate::recipe::{EncoderKind, EncoderStatistics};
 use crate::{Recipe, Step};
 pub use closeness::{Approach, Closeness};
 pub use comparison::{Change, Comparison, Figure};
-pub use sentence::{GAINFUL_STEPS, LABELS_NEEDED, clauses, is_too_small, without_evaluations};
+pub use sentence::{GAINFUL_STEPS, LABELS_NEEDED, clauses, is_too_small, start_name, without_evaluations};
 pub use weighing::Outset;
 use weighing::Weighing;
 
@@ -30,6 +30,10 @@ const LEAST_ENTROPY_SHARE: f64 = 0.85;
 /// A pretrained encoder rightly drops the directions that a narrow domain does not need. Sound runs have kept as little as
 /// 0.85 of the entropy, and collapsed ones 0.6 at most: on blood cells, a rank of 79 from 174, and of 16 from 138.
 const LEAST_ENTROPY_SHARE_OF_WEIGHTS: f64 = 0.72;
+/// LayerNorm does not centre the features over the images, so their common part may grow, which lowers both measures and loses nothing.
+/// On blood cells, DINOv2 gains accuracy while its spread falls to 0.11, and its rank to 24 from 97.
+const LEAST_SPREAD_WITH_LAYER_NORM: f64 = 0.03;
+const LEAST_ENTROPY_SHARE_WITH_LAYER_NORM: f64 = 0.5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[display(rename_all = "snake_case")]
@@ -152,7 +156,7 @@ pub fn judge(
 
 /// Judges `measures` against the `initial` ones of step 0.
 fn collapse(measures: &Measures, initial: &Measures, recipe: &Recipe) -> Option<Verdict> {
-    let text = match same_features(initial).filter(|_| recipe.is_from_weights()) {
+    let text = match same_features(initial, recipe).filter(|_| recipe.is_from_weights()) {
         // Training is not the cause, and what it has repaired since would count as a gain.
         Some(finding) => format!(
             "the encoder was collapsed before the first step; {finding}; the weights probably expect another \
@@ -160,7 +164,8 @@ fn collapse(measures: &Measures, initial: &Measures, recipe: &Recipe) -> Option<
              augment.std; hint: m2t report --pictures shows whether the images are misread instead"
         ),
         None => {
-            let finding = same_features(measures).or_else(|| fewer_directions(measures, initial, recipe))?;
+            let finding =
+                same_features(measures, recipe).or_else(|| fewer_directions(measures, initial, recipe))?;
             format!("the encoder has collapsed; {finding}; {}", cure(recipe))
         }
     };
@@ -171,10 +176,16 @@ fn collapse(measures: &Measures, initial: &Measures, recipe: &Recipe) -> Option<
     })
 }
 
-fn same_features(measures: &Measures) -> Option<String> {
+fn same_features(measures: &Measures, recipe: &Recipe) -> Option<String> {
     let spread = *measures.get(FEATURE_SPREAD)?;
     let rank = *measures.get(EFFECTIVE_RANK)?;
-    (spread < LEAST_SPREAD || rank < LEAST_RANK).then(|| {
+    let least_spread = if recipe.model.has_layer_norm() {
+        LEAST_SPREAD_WITH_LAYER_NORM
+    } else {
+        LEAST_SPREAD
+    };
+
+    (spread < least_spread || rank < LEAST_RANK).then(|| {
         format!("it gives all images nearly the same features (spread {spread:.3}, effective rank {rank:.1})")
     })
 }
@@ -182,7 +193,9 @@ fn same_features(measures: &Measures) -> Option<String> {
 fn fewer_directions(measures: &Measures, initial: &Measures, recipe: &Recipe) -> Option<String> {
     let rank = *measures.get(EFFECTIVE_RANK)?;
     let initial_rank = *initial.get(EFFECTIVE_RANK)?;
-    let share = if recipe.is_from_weights() {
+    let share = if recipe.model.has_layer_norm() {
+        LEAST_ENTROPY_SHARE_WITH_LAYER_NORM
+    } else if recipe.is_from_weights() {
         LEAST_ENTROPY_SHARE_OF_WEIGHTS
     } else {
         LEAST_ENTROPY_SHARE

@@ -31,6 +31,9 @@ pub struct Augment {
     pub crop_area: [f64; 2],
     /// Width / height of a crop, log-uniform: minimum and maximum.
     pub crop_ratio: [f64; 2],
+    /// Whether the views of an elongated image come from a random window, which is no more elongated than `crop_ratio`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub crop_window: bool,
     /// Probability of colour jitter.
     pub jitter_p: f64,
     /// The brightness factor is uniform in 1 ± this value.

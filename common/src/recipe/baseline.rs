@@ -15,6 +15,9 @@ pub(super) const STRIDE: u32 = 32;
 const MOST_ENLARGEMENT: u32 = 4;
 
 impl Recipe {
+    /// Training images from which a randomly initialised encoder gets its statistics.
+    pub const CALIBRATION_IMAGES: u64 = 2048;
+
     /// Whether the run began with pretrained weights. Runs of earlier releases show that only by their statistics.
     pub fn is_from_weights(&self) -> bool {
         self.run.weights_pixels > 0 || self.training.warm_start.encoder_statistics == EncoderStatistics::Fixed
@@ -27,7 +30,10 @@ impl Recipe {
         let training = &self.training;
         let is_structured = training.initial_filters == InitialFilters::Cosine
             || training.initial_blocks == InitialBlocks::Dirac;
-        (is_structured || self.run.random_weights) && training.linear.is_none() && !self.is_from_weights()
+        (is_structured || self.run.random_weights)
+            && training.linear.is_none()
+            && !self.is_from_weights()
+            && self.model.has_batch_norm()
     }
 
     /// Returns the sizes at which the pretrained weights are evaluated beside the run's own.
@@ -36,7 +42,7 @@ impl Recipe {
         let wanted = other_sizes(pixels, self.run.weights_pixels).into_iter();
         let admitted = wanted
             .map(|size| self.model.nearest_size(size))
-            .filter(|size| *size != pixels);
+            .filter(|size| *size != pixels && (!self.run.continuation || *size == self.run.weights_pixels));
 
         let mut sizes = Vec::new();
         for size in admitted {

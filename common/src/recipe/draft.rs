@@ -38,7 +38,6 @@ impl<'a> Draft<'a> {
         let situation = self.facts.situation().filter(|_| *self.base == Base::Automatic)?;
         Some(Situation {
             data: self.data()?,
-            is_pretrained: self.is_pretrained(),
             ..situation
         })
     }
@@ -59,7 +58,7 @@ impl<'a> Draft<'a> {
     }
 
     pub(super) fn is_pretrained(&self) -> bool {
-        self.facts.weights.is_some() && self.get("run.random_weights") != Some(true)
+        self.facts.is_pretrained()
     }
 
     pub(super) fn distils(&self) -> bool {
@@ -110,7 +109,8 @@ impl<'a> Draft<'a> {
     pub(super) fn choose_for_weights(&mut self, key: &str, value: impl Serialize, reason: &str) {
         self.choose(key, value, reason);
         let in_use = self.layers.value(key).map(|value| format!("{key}={value}"));
-        self.for_weights.extend(in_use);
+        let new = in_use.filter(|set| !self.for_weights.contains(set));
+        self.for_weights.extend(new);
     }
 
     /// Lets a value of the defaults or of a preset give way. Every start of the run finds the new value again.

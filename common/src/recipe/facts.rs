@@ -70,7 +70,7 @@ pub enum Processor {
 }
 
 /// The pretrained weights with which a run begins.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum Weights {
     /// Those of `--init`, for a run that has not begun.
     New(Pretrained),
@@ -79,7 +79,7 @@ pub enum Weights {
 }
 
 /// What `m2t import --describe` says about pretrained weights.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Pretrained {
     /// Of the file with the weights.
     pub blake3: String,
@@ -88,6 +88,16 @@ pub struct Pretrained {
     /// Side of the images that they were made for, if their source states it.
     #[serde(default)]
     pub pixels: Option<u32>,
+    #[serde(default)]
+    pub earlier: Option<Box<EarlierRun>>,
+}
+
+/// The run that `--init RUN#continue` names.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct EarlierRun {
+    pub recipe: Recipe,
+    /// Its copy of its frozen teacher, or else that teacher's source.
+    pub teacher: Option<String>,
 }
 
 /// The facts that an automatic recipe needs, all of them known.
@@ -103,6 +113,8 @@ pub struct Situation {
 impl Pretrained {
     /// Among the `sets` of weights that were given with `#random`.
     pub const RANDOM: &str = "run.random_weights=true";
+    /// Among the `sets` of weights that are also the frozen teacher.
+    pub const OWN_TEACHER: &str = "run.self_distillation=true";
 }
 
 impl Facts {
@@ -111,8 +123,25 @@ impl Facts {
             data: self.data?,
             side: self.data?.side?,
             devices: self.devices?,
-            is_pretrained: self.weights.is_some(),
+            is_pretrained: self.is_pretrained(),
         })
+    }
+
+    /// Returns the run that a new one continues.
+    pub fn earlier(&self) -> Option<&EarlierRun> {
+        match &self.weights {
+            Some(Weights::New(weights)) => weights.earlier.as_deref(),
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_pretrained(&self) -> bool {
+        match &self.weights {
+            Some(Weights::New(Pretrained { sets, .. }) | Weights::Recorded(sets)) => {
+                !sets.iter().any(|set| set == Pretrained::RANDOM)
+            }
+            None => false,
+        }
     }
 }
 

@@ -26,6 +26,9 @@ pub struct ImageRules {
     /// Not stored while it is empty, so that the digests of earlier recipes stay the same.
     #[serde(default, skip_serializing_if = "Bands::is_empty")]
     pub bands: Bands,
+    /// Images are reduced by the largest whole factor that leaves their shorter side this long. 0 keeps them, and is not stored.
+    #[serde(default, skip_serializing_if = "super::warm_start::is_default")]
+    pub reduce_to: u32,
 }
 
 /// The channels of a file that become red, green and blue, counted from 1. If it is empty, the file says what its
@@ -94,6 +97,7 @@ impl ImageRules {
         float_range: RangeSetting::AUTO,
         background: [1.0; 3],
         bands: Bands(None),
+        reduce_to: 0,
     };
 
     /// Returns these rules in their newest versions, by which new evaluations of any encoder read images.
@@ -120,6 +124,11 @@ impl ImageRules {
             bands: bands.unwrap_or(self.bands),
             ..self
         }
+    }
+
+    /// Returns the factor by which `reduce_to` reduces an image with this shorter side.
+    pub fn reduction_factor(reduce_to: u32, side: u32) -> u32 {
+        side.checked_div(reduce_to).unwrap_or(1).clamp(1, 256)
     }
 
     /// Returns the ranges that are not left to the data.

@@ -14,6 +14,7 @@ const DECODING_A_PIXEL: f64 = 600.0;
 pub(super) struct Judged<'a> {
     pub(super) model: &'a Model,
     pub(super) method: Method,
+    pub(super) frozen_share: f64,
     pub(super) pixels: u32,
     /// The value of `run.weights_pixels`.
     pub(super) weights_pixels: u32,
@@ -21,6 +22,7 @@ pub(super) struct Judged<'a> {
     pub(super) teacher: Option<f64>,
     /// Typical length of the images' shorter side.
     pub(super) side: u32,
+    pub(super) reduce_to: u32,
 }
 
 /// The costs of embedding one image.
@@ -64,7 +66,13 @@ impl Recipe {
         } else {
             n_held_out
         };
-        measures + encoders + n_new as f64 * cost.teacher
+        let is_calibrated = self.calibrates_baseline() && run.evaluate != EvaluationMode::Off;
+        let n_calibrating = if is_calibrated {
+            plan.sampler.n_samples.min(Self::CALIBRATION_IMAGES)
+        } else {
+            0
+        };
+        measures + encoders + n_calibrating as f64 * cost.pass + n_new as f64 * cost.teacher
     }
 
     /// Returns the cost of the frozen teacher's features of the images that the run trains on; 0 without such a teacher.
@@ -79,6 +87,7 @@ impl Recipe {
         JudgingCost::of(&Judged {
             model: &self.model,
             method: self.method(),
+            frozen_share: self.training.warm_start.frozen_share,
             pixels: self.training.pixels,
             weights_pixels: self.run.weights_pixels,
             teacher: self
@@ -87,6 +96,7 @@ impl Recipe {
                 .as_ref()
                 .map(|_| slowness * self.run.distill_multiply_adds),
             side,
+            reduce_to: self.images.reduce_to,
         })
     }
 }
@@ -94,8 +104,9 @@ impl Recipe {
 impl JudgingCost {
     pub(super) fn of(judged: &Judged<'_>) -> Self {
         let Judged { model, pixels, .. } = *judged;
-        let decoding = DECODING_A_PIXEL * f64::from(judged.side).powi(2);
-        let training = judged.method.passes_an_image() * model.work(pixels) + decoding;
+        let side = judged.side / super::ImageRules::reduction_factor(judged.reduce_to, judged.side);
+        let decoding = DECODING_A_PIXEL * f64::from(side).powi(2);
+        let training = judged.method.passes_with_frozen(judged.frozen_share) * model.work(pixels) + decoding;
         let pass_at = |size| (INFERENCE_SHARE * model.work(size) + decoding) / training;
         let of_teacher = |multiply_adds| (TEACHER_SHARE * multiply_adds + decoding) / training;
 

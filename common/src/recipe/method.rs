@@ -21,6 +21,31 @@ pub enum Method {
 }
 
 impl Method {
+    pub const ALL: [Self; 5] = [
+        Self::Momentum2Teacher,
+        Self::Byol,
+        Self::TeacherContrast,
+        Self::StudentContrast,
+        Self::Distillation,
+    ];
+
+    /// As model cards tag it.
+    pub fn tag(self) -> &'static str {
+        match self {
+            Self::Momentum2Teacher => "momentum2-teacher",
+            Self::Byol => "byol",
+            Self::TeacherContrast => "contrastive",
+            Self::StudentContrast => "simclr",
+            Self::Distillation => "distillation",
+        }
+    }
+
+    /// Like [`Self::passes_an_image`], if this share of the encoder has no backward pass.
+    pub(super) fn passes_with_frozen(self, share: f64) -> f64 {
+        let n_views = if self == Self::Distillation { 1.0 } else { 2.0 };
+        self.passes_an_image() - 2.0 * n_views * share
+    }
+
     /// Returns how many views of an image wait for one backward pass.
     pub fn n_views_at_once(self) -> f64 {
         if self == Self::StudentContrast { 2.0 } else { 1.0 }

@@ -56,7 +56,10 @@ impl Base {
     pub fn name_of_file(named: &str) -> Option<&str> {
         let path = Path::new(named);
         let stem = path.file_stem().and_then(OsStr::to_str);
-        stem.filter(|_| path.extension() == Some(OsStr::new("toml")))
+        stem.filter(|_| {
+            path.extension()
+                .is_some_and(|ending| ending.eq_ignore_ascii_case("toml"))
+        })
     }
 
     /// Returns the name of the recipe.

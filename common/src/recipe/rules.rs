@@ -6,12 +6,14 @@
 mod batch;
 mod budget;
 mod checkpoints;
+mod continuation;
 mod devices;
 mod evaluation;
 mod images;
 mod kept_out;
+mod layer_norm;
 mod length;
-mod method;
+pub(super) mod method;
 mod network;
 mod rates;
 mod teacher;
@@ -22,16 +24,20 @@ use super::draft::Draft;
 
 /// Each file sees the keys of those before it.
 pub(super) fn apply(draft: &mut Draft<'_>) {
+    continuation::apply(draft);
     images::apply(draft);
     teacher::apply(draft);
     kept_out::apply(draft);
+    layer_norm::choose_frozen_share(draft);
     network::apply(draft);
     devices::choose_arithmetic(draft);
     batch::apply(draft);
+    continuation::keep_rate(draft);
     devices::apply(draft);
     method::apply(draft);
     length::apply(draft);
     warm_up::apply(draft);
+    layer_norm::apply(draft);
     rates::apply(draft);
     views::apply(draft);
     evaluation::apply(draft);

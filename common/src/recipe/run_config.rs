@@ -129,6 +129,8 @@ pub struct RunConfig {
     pub stratified: bool,
     /// Whether evaluations count duplicates like other images.
     pub keep_duplicates: bool,
+    /// Version of the rules that choose the images of an evaluation.
+    pub evaluation_rules: super::RulesVersion,
     /// Whether the student is evaluated beside the teacher.
     pub evaluate_student: bool,
     /// The most training images of a light evaluation.
@@ -140,6 +142,12 @@ pub struct RunConfig {
     /// Whether the weights of `--init` are random, so that the run gets a recipe for training from scratch.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub random_weights: bool,
+    /// Whether the frozen teacher is the model of `--init`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub self_distillation: bool,
+    /// Whether the run continues an earlier one, with its heads and its method.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub continuation: bool,
     /// Training images whose features are measured; below 8: none.
     pub measured_images: u32,
     /// Unseen images on which a distillation is compared with its teacher; below [`LEAST_COMPARED`]: none.
@@ -228,6 +236,7 @@ pub(super) fn with_defaults<'de, D: Deserializer<'de>>(deserializer: D) -> Resul
     // Its samples must stay those of the run's first evaluation.
     keys.entry("stratified").or_insert(json!(false));
     keys.entry("keep_duplicates").or_insert(json!(true));
+    keys.entry("evaluation_rules").or_insert(json!(1));
     keys.entry("narrow_gpu_sums").or_insert(json!(false));
     for (key, default) in presets::defaults()["run"].as_table().into_iter().flatten() {
         if !IN_EVERY_FILE.contains(&key.as_str()) {

@@ -58,8 +58,7 @@ impl Recipe {
         let n_bytes = self.training.dtype.parameter_bytes() as u64;
         let of_backbone = self
             .model
-            .backbone
-            .as_ref()
+            .summary()
             .map_or(0, |backbone| backbone.n_bytes + n_tensors * backbone.longest_name);
         (n_parameters + n_statistics).saturating_mul(n_bytes)
             + n_tensors * HEADER_BYTES_A_TENSOR
@@ -99,7 +98,7 @@ impl Model {
 
     fn student_and_teacher(&self, method: Method) -> [Counts; 2] {
         let mut encoder = Counts::default();
-        if let Some(backbone) = &self.backbone {
+        if let Some(backbone) = self.summary() {
             encoder = Counts {
                 n_parameters: backbone.n_parameters,
                 n_channels: backbone.n_channels,

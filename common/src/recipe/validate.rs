@@ -23,9 +23,9 @@ fn bounds(key: &str) -> Option<[f64; 2]> {
         "backbone.n_parameters" | "backbone.n_channels" | "backbone.n_bytes" => [0.0, 1e11],
         "distill.crop" => [0.1, 1.0],
         "threads_per_device" | "run.loader_threads" | "run.loader_ahead" => [1.0, 1024.0],
-        "lr256" | "trust_coefficient" | "run.restarts" => [0.0, 1e6],
+        "lr256" | "clip_grad_norm" | "trust_coefficient" | "run.restarts" => [0.0, 1e6],
         "momentum" | "weight_decay" | "parameter_momentum" | "run.replaced_limit" => [0.0, 1.0],
-        "final_parameter_momentum" | "statistics_momentum" => [0.0, 1.0],
+        "frozen_share" | "final_parameter_momentum" | "statistics_momentum" => [0.0, 1.0],
         "frozen_steps" | "kept_out" => [0.0, 1e9],
         "encoder_lr_share" | "projector_lr_share" => [0.0, 100.0],
         "linear.classes" => [2.0, 1_048_576.0],
@@ -38,7 +38,7 @@ fn bounds(key: &str) -> Option<[f64; 2]> {
         "augment.blur_sigma" => [0.0, 100.0],
         "run.folds" => [0.0, 100.0],
         "run.compared_images" => [0.0, 4096.0],
-        "run.measured_images" => [0.0, 8192.0],
+        "run.measured_images" | "images.reduce_to" => [0.0, 8192.0],
         "run.light_training_images" | "run.light_held_out_images" => [1.0, 1e9],
         "run.weights_pixels" => [0.0, 4096.0],
         "run.distill_multiply_adds" => [0.0, 1e18],
@@ -64,7 +64,7 @@ impl Recipe {
             }
         }
 
-        if let Some(backbone) = &self.model.backbone {
+        if let Some(backbone) = self.model.summary() {
             let pixels = self.training.pixels;
             backbone
                 .admit(pixels)

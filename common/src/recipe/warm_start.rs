@@ -36,6 +36,9 @@ pub struct WarmStart {
     /// First steps, in which the encoder has no gradient and no update.
     #[serde(skip_serializing_if = "is_default")]
     pub frozen_steps: u64,
+    /// The share of the encoder's parameters, from its first layer on, that is never trained.
+    #[serde(skip_serializing_if = "is_default")]
+    pub frozen_share: f64,
     /// The encoder's learning rate, as a share of that of the predictor.
     #[serde(skip_serializing_if = "is_whole")]
     pub encoder_lr_share: f64,
@@ -46,6 +49,7 @@ impl Default for WarmStart {
         Self {
             encoder_statistics: EncoderStatistics::Batch,
             frozen_steps: 0,
+            frozen_share: 0.0,
             encoder_lr_share: 1.0,
         }
     }
@@ -58,7 +62,7 @@ impl WarmStart {
     }
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 

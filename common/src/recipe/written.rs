@@ -12,7 +12,8 @@ use super::validate::{Checked, Validator};
 use super::{
     Augment, AugmentOn, CpuKernels, Distillation, Dtype, EncoderStatistics, ImageRules, InitialBlocks,
     InitialFilters, Length, LinearHead, Loss, Model, OptimizerKind, Recipe, Reduction, RulesVersion,
-    RunConfig, TeacherNormKind, TeacherStatistics, Training, ValueRanges, WarmStart, diagnostics, presets,
+    RunConfig, TeacherNormKind, TeacherStatistics, Training, ValueRanges, WarmStart, WeightDecayOn,
+    diagnostics, presets,
 };
 use crate::network::{Arch, BackboneSummary, PUBLISHED_CHANNELS, Stem};
 use crate::recipe::schedule::LearningRateSchedule;
@@ -55,6 +56,8 @@ struct RawRecipe {
     optimizer: OptimizerKind,
     momentum: f64,
     weight_decay: f64,
+    weight_decay_on: WeightDecayOn,
+    clip_grad_norm: f64,
     trust_coefficient: f64,
     parameter_momentum: f64,
     final_parameter_momentum: f64,
@@ -71,6 +74,7 @@ struct RawRecipe {
     initial_filters: InitialFilters,
     encoder_statistics: EncoderStatistics,
     frozen_steps: u64,
+    frozen_share: f64,
     encoder_lr_share: f64,
     #[serde(skip_serializing_if = "Option::is_none")]
     linear: Option<LinearHead>,
@@ -108,18 +112,22 @@ impl RawRecipe {
             .collect()
     }
 
+    fn model(&self) -> Model {
+        Model {
+            arch: self.arch,
+            channels: self.channels,
+            stem: self.stem,
+            hidden_dim: self.hidden_dim,
+            low_dim: self.low_dim,
+            backbone: self.backbone.clone(),
+        }
+    }
+
     fn into_recipe(self, name: &str) -> Recipe {
         let steps = Length::Steps(self.steps.unwrap_or(0));
         Recipe {
             name: name.to_owned(),
-            model: Model {
-                arch: self.arch,
-                channels: self.channels,
-                stem: self.stem,
-                hidden_dim: self.hidden_dim,
-                low_dim: self.low_dim,
-                backbone: self.backbone,
-            },
+            model: self.model(),
             training: Training {
                 world: self.world,
                 batch_per_rank: self.batch / self.world,
@@ -137,6 +145,8 @@ impl RawRecipe {
                 optimizer: self.optimizer,
                 momentum: self.momentum,
                 weight_decay: self.weight_decay,
+                weight_decay_on: self.weight_decay_on,
+                clip_grad_norm: self.clip_grad_norm,
                 trust_coefficient: self.trust_coefficient,
                 parameter_momentum: self.parameter_momentum,
                 final_parameter_momentum: self.final_parameter_momentum,
@@ -156,6 +166,7 @@ impl RawRecipe {
                 warm_start: WarmStart {
                     encoder_statistics: self.encoder_statistics,
                     frozen_steps: self.frozen_steps,
+                    frozen_share: self.frozen_share,
                     encoder_lr_share: self.encoder_lr_share,
                 },
             },
@@ -194,7 +205,7 @@ impl RawRecipe {
     }
 
     fn check_backbone(&self, check: &Validator<'_>) -> Checked {
-        let Some(backbone) = &self.backbone else {
+        let Some(backbone) = self.model().summary() else {
             if self.arch == Arch::Backbone {
                 return check.refuse(
                     "arch",
@@ -206,7 +217,7 @@ impl RawRecipe {
         };
 
         for (key, is_right) in [
-            ("arch", self.arch == Arch::Backbone),
+            ("arch", self.arch == Arch::Backbone || self.backbone.is_none()),
             ("channels", self.channels == PUBLISHED_CHANNELS),
             ("stem", self.stem == Stem::Imagenet),
             ("backbone.name", BackboneSummary::is_name(&backbone.name)),
@@ -215,7 +226,7 @@ impl RawRecipe {
                 return check.refuse(
                     key,
                     &[],
-                    "cannot change the network of a backbone file; leave out the key",
+                    format!("cannot change the network {:?}; leave out the key", backbone.name),
                 );
             }
         }
@@ -256,7 +267,10 @@ impl RawRecipe {
     }
 
     fn check_images(&self, check: &Validator<'_>) -> Checked {
-        let is_plain = self.images.corrected() == ImageRules::FIRST.corrected();
+        let is_plain = ImageRules {
+            reduce_to: 0,
+            ..self.images.corrected()
+        } == ImageRules::FIRST.corrected();
         if self.images.decoding == RulesVersion::V1 && !is_plain {
             let others = [
                 "images.integer_range",

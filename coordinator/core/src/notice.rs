@@ -305,8 +305,8 @@ pub enum Notice {
     },
     #[error("finished at step {step}; the state's digest is {state_digest}")]
     Finished { step: Step, state_digest: String },
-    #[error("stopped; the same command continues from step {resume_from}")]
-    Stopped { resume_from: Step },
+    #[error("stopped; the same command continues from step {resume_from}{}", if *.is_paused { ", once m2t resume has ended its pause" } else { "" })]
+    Stopped { resume_from: Step, is_paused: bool },
     #[error("the run {}: {}", describe_end(.0), .0)]
     Failed(RunFailure),
 }

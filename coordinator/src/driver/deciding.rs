@@ -109,9 +109,10 @@ fn print_plan(
         init: run.args.init.as_deref(),
         labels: &findings.labels,
         images_per_second: trial.images_per_second,
+        warning: None,
     };
     let folder: &Path = run.args.output.as_ref().unwrap_or(&run.site.folder.path);
-    if let Some(overview) = Overview::of(&decided.resolved.recipe, &decided.facts, plan, &seen) {
+    if let Some(overview) = Overview::of(&decided.resolved, &decided.facts, plan, &seen) {
         // The run goes on without a reader.
         let _ = writeln!(Messages, "{}", overview.in_full(&automatic_file(folder)));
     }

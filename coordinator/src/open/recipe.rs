@@ -78,12 +78,7 @@ impl RecipeOrigin {
         let is_open = request.base == Base::Automatic;
         let mut undecided = Undecided::new(request, &stored)?;
         undecided.expect_time(args.deadline.budget());
-        if let Some(init) = &args.init {
-            undecided.read_weights(init)?;
-        }
-        if let Some(distill) = &args.distill {
-            undecided.read_teacher(distill, None)?;
-        }
+        undecided.read_models(args.init.as_deref(), args.distill.as_deref(), None)?;
         if is_open {
             return Ok(Decision::AwaitsWorkers(Box::new(undecided)));
         }
@@ -100,6 +95,12 @@ impl RecipeOrigin {
 }
 
 fn request(args: &Args) -> Result<Request, UsageError> {
+    if args.tensorboard.is_some() {
+        return Err(usage!(
+            "the coordinator writes no log for TensorBoard; leave out the option, and run m2t metrics RUN --tensorboard DIR --follow beside it"
+        ));
+    }
+
     let base = match &args.experiment {
         Some(_) if args.is_automatic() => Base::Automatic,
         Some(named) => {
@@ -112,7 +113,7 @@ fn request(args: &Args) -> Result<Request, UsageError> {
         None => Base::ByWorld(presets::for_world(args.world.unwrap_or_default())),
     };
 
-    let mut sets = args.set.clone();
+    let mut sets = args.sets();
     if args.elastic {
         sets.push("run.elastic=true".to_owned());
     }

@@ -56,7 +56,7 @@ fn deciding_options(args: &Args) -> Value {
         "data": Vec::from_iter(args.data.iter().map(|path| path.to_string_lossy())),
         "init": args.init,
         "distill": args.distill,
-        "set": args.set,
+        "set": args.sets(),
         "elastic": args.elastic,
         "deadline": args.deadline.budget().map(|budget| &budget.deadline.option),
         "world": args.world,

@@ -37,9 +37,10 @@ The keys of `[run]` may change when a run is resumed. All other keys must stay t
 ";
 
 /// Valid values of the keys whose range depends on other keys, or is no interval.
-const BESIDE_OTHERS: [(&str, &str); 7] = [
+const BESIDE_OTHERS: [(&str, &str); 8] = [
     ("images.bands", "none, one or three numbers of channels"),
     ("images.listing", "1, 2"),
+    ("run.evaluation_rules", "1, 2"),
     ("images.decoding", "1, 2"),
     ("images.integer_range", "`\"auto\"`, or a pair of numbers"),
     ("images.float_range", "`\"auto\"`, or a pair of numbers"),

@@ -5,9 +5,12 @@
 //! field `sources` has the rates with reading: see [`sources`]. With `--bucket` they include buckets.
 //!
 //! `loader --like-imagenet DIR OUT` first creates files of ImageNet's dimensions and size: see [`mosaics`].
+//! `loader --camera DIR OUT` measures large photographs instead: see [`camera`].
 
 #![expect(clippy::print_stdout, reason = "the result is a line of output")]
 
+#[path = "loader/camera.rs"]
+mod camera;
 #[path = "loader/mosaics.rs"]
 mod mosaics;
 #[path = "../../../tests/testbed/python.rs"]
@@ -44,7 +47,10 @@ fn main() {
         word.map_or(default, |word| word.parse().expect("LIMIT and RUNS are numbers"))
     };
     match words[..] {
-        ["--like-imagenet", dir, out] => mosaics::make(Path::new(dir), Path::new(out), LIMIT),
+        ["--like-imagenet", dir, out] => {
+            mosaics::make(Path::new(dir), Path::new(out), LIMIT, mosaics::IMAGENET);
+        }
+        ["--camera", dir, out] => println!("{}", camera::measure(Path::new(dir), Path::new(out))),
         [dir, ref rest @ ..] => {
             let files = read(Path::new(dir), number(rest.first(), LIMIT) as usize);
             let runs = number(rest.get(1), RUNS);

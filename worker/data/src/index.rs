@@ -19,6 +19,7 @@ pub mod labelled;
 pub mod listing;
 mod merge;
 mod open;
+pub(crate) mod reduced;
 pub mod run_lists;
 mod scan;
 pub(crate) mod shards;
@@ -45,6 +46,7 @@ pub(crate) use columns::{DraftFile, IndexColumns, IndexDraft};
 pub use contents::Content;
 use contents::Contents;
 pub use open::Opener;
+pub use reduced::CacheNeed;
 use shards::Hash;
 pub use source::ChangedSize;
 use source::Source;
@@ -55,6 +57,7 @@ pub struct Index {
     pub(crate) columns: Arc<IndexColumns>,
     source: Arc<dyn Source>,
     contents: Arc<Contents>,
+    reduced: Arc<reduced::ReducedCopies>,
     pub(crate) about: Arc<About>,
     /// Original numbers of the samples that [`Index::pick`] selected, if it was used.
     picked: Option<Arc<[u64]>>,
@@ -76,6 +79,8 @@ pub(crate) struct About {
     /// The held-out part that the layout found.
     pub(crate) held_out: Option<PathBuf>,
     notes: Vec<Note>,
+    /// The paths that were merged, if there are several.
+    parts: Vec<Arc<Self>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -158,6 +163,12 @@ impl Index {
         &self.about.root
     }
 
+    /// Returns the roots of all merged paths, as one path.
+    pub fn roots(&self) -> PathBuf {
+        let roots = Vec::from_iter(self.about.parts.iter().map(|part| part.root.clone()));
+        m2t_bucket::data_paths::join_any(&roots).unwrap_or_else(|| self.root().to_owned())
+    }
+
     pub fn origin(&self) -> &IndexOrigin {
         &self.about.origin
     }
@@ -236,7 +247,7 @@ impl Index {
     pub fn read_file(&self, sample: Sample, bytes: &mut Vec<u8>) -> io::Result<()> {
         let row = self.row(sample);
         self.source.read(row, bytes)?;
-        self.note_content(row, bytes);
+        self.note_content(row, || Content::of(bytes));
         Ok(())
     }
 

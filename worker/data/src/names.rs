@@ -5,6 +5,7 @@ pub(crate) mod bundled_labels;
 pub mod labels;
 pub(crate) mod layout;
 pub(crate) mod left_out;
+pub(crate) mod lists;
 pub(crate) mod location;
 pub(crate) mod part_name;
 pub(crate) mod path_set;

@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use m2t_common::protocol::machine::DatasetInfo;
-use m2t_common::recipe::{EvaluationMode, ImageRules, RulesVersion};
+use m2t_common::recipe::{EvaluationMode, RulesVersion};
 use m2t_common::{Recipe, error_chain};
 use m2t_data::decode::DecodeRules;
 use m2t_data::index::IndexOrigin;
@@ -81,7 +81,7 @@ pub(super) fn run_preflight(
             (None, None) => versions.record()?,
             (None, Some(_)) => versions.verify_and_extend()?,
         }
-        report_images(index, folders.recipe.images);
+        report_images(index, Recipe::clone(&folders.recipe));
     }
 
     Ok(PreflightResult {
@@ -186,8 +186,8 @@ fn report_index(index: &Index, data: &Path, lists: &Lists) {
 }
 
 /// Tells people at the start of a run how its images are decoded, and which of them are of little use.
-fn report_images(index: Index, images: ImageRules) {
-    if images.decoding == RulesVersion::V1 {
+fn report_images(index: Index, recipe: Recipe) {
+    if recipe.images.decoding == RulesVersion::V1 {
         tracing::info!(
             "the run decodes as release 0.1.0 did (images.decoding = 1): without orientation and transparency, and with 16-bit grey clipped"
         );
@@ -195,19 +195,21 @@ fn report_images(index: Index, images: ImageRules) {
 
     let (done, is_done) = channel::<()>();
     std::thread::spawn(move || {
-        log_survey(&index, &images);
+        log_survey(&index, &recipe);
         drop(done);
     });
     let _ = is_done.recv_timeout(SURVEY_PATIENCE);
 }
 
-fn log_survey(index: &Index, images: &ImageRules) {
+fn log_survey(index: &Index, recipe: &Recipe) {
+    let images = &recipe.images;
     // Trainers measure the same, and report a file that cannot be read.
     let Ok(measured) = survey::measure_ranges(index, images) else {
         return;
     };
 
-    let remarks = survey::remarks(index, DecodeRules::new(images, measured), survey::RANGE_KEYS);
+    let remarks =
+        survey::remarks(index, DecodeRules::new(images, measured), survey::RANGE_KEYS).for_training(recipe);
     let data = index.root().display();
     for note in remarks.notes {
         tracing::info!("data {data}: {note}");

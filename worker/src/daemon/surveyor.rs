@@ -59,7 +59,7 @@ impl Surveyor {
         Ok(MachineFacts {
             data,
             fingerprint: images.index().facts().fingerprint,
-            labels: images.place_of_labels().to_owned(),
+            labels: images.place_of_labels(),
             processor: self.hardware.processor,
             gpu_memory: self.hardware.gpu_memory,
             n_cores: m2t_system::n_cores(),
@@ -75,9 +75,12 @@ impl Surveyor {
             ..recipe.clone()
         };
 
+        let pace = self.hardware.pace(recipe, None, images.index());
+        let mut notes = images.notes(&measured);
+        notes.caveats.extend(pace.warning);
         Ok(Trial {
-            images_per_second: self.hardware.images_per_second(recipe, None, images.index()),
-            notes: images.notes(&measured),
+            images_per_second: pace.images_per_second,
+            notes,
         })
     }
 }

@@ -121,11 +121,17 @@ impl Images {
     }
 
     pub fn notes(&self, recipe: &Recipe) -> DataNotes {
-        let mut warnings = Vec::from_iter(warnings_about(&self.index, recipe));
+        let remarks = |index| survey::remarks(index, DecodeRules::of(recipe), survey::RANGE_KEYS);
+        let mut warnings = Vec::from_iter(warnings_about(
+            &self.index,
+            remarks(&self.index).for_training(recipe),
+        ));
         let is_apart = |held_out: &&Index| held_out.root() != self.index.root();
         if let Some(held_out) = self.judged(recipe).and(self.held_out.as_ref()).filter(is_apart) {
             let root = held_out.root().display();
-            warnings.extend(warnings_about(held_out, recipe).map(|warning| format!("{root}: {warning}")));
+            warnings.extend(
+                warnings_about(held_out, remarks(held_out)).map(|warning| format!("{root}: {warning}")),
+            );
         }
 
         DataNotes {
@@ -143,8 +149,8 @@ impl Images {
     }
 
     /// Returns where the labelled images are that judge the run.
-    pub fn place_of_labels(&self) -> &Path {
-        self.held_out.as_ref().unwrap_or(&self.index).root()
+    pub fn place_of_labels(&self) -> std::path::PathBuf {
+        self.held_out.as_ref().unwrap_or(&self.index).roots()
     }
 
     /// Looks for labels beside training images that have none, and then in a folder among them.
@@ -197,13 +203,12 @@ impl Images {
     }
 }
 
-fn warnings_about(index: &Index, recipe: &Recipe) -> impl Iterator<Item = String> {
-    let of_pictures = survey::remarks(index, DecodeRules::of(recipe), survey::RANGE_KEYS).warnings;
+fn warnings_about(index: &Index, remarks: survey::Remarks) -> impl Iterator<Item = String> {
     let notes = index
         .notes()
         .iter()
         .cloned()
-        .chain(of_pictures.into_iter().map(Note::Warning));
+        .chain(remarks.warnings.into_iter().map(Note::Warning));
     notes
         .filter(|note| matches!(note, Note::Warning(_)))
         .map(|note| note.to_string())

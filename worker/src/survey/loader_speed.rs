@@ -8,14 +8,57 @@ use m2t_common::recipe::sampler::DistributedSampler;
 use m2t_common::{Rank, Recipe, Slice, Step};
 use m2t_data::Index;
 use m2t_data::decode::DecodeRules;
+use m2t_data::index::CacheNeed;
 use m2t_data::loader::{ElementType, Loader, LoaderSettings, PrecomputedFeatures};
 
 /// The measurement ends after this time, or after [`MAX_BATCHES`].
 const DURATION: Duration = Duration::from_secs(3);
 const MAX_BATCHES: u64 = 16;
 
-/// Runs the loader of training with the threads of so many devices, and returns its images per second.
-pub fn loader_speed(index: &Index, recipe: &Recipe, n_devices: u32) -> Result<f64> {
+/// In images per second.
+#[derive(Clone, Copy, Debug)]
+pub struct LoaderSpeed {
+    pub first_epoch: f64,
+    /// With the reduced copies in the cache.
+    pub later_epochs: f64,
+    need: Option<CacheNeed>,
+}
+
+/// Runs the loader of training with the threads of so many devices, and measures it.
+pub fn loader_speed(index: &Index, recipe: &Recipe, n_devices: u32) -> Result<LoaderSpeed> {
+    let (first_epoch, n_batches) = measure(index, recipe, n_devices, MAX_BATCHES)?;
+    let need = index.cache_need();
+    let later_epochs = if need.is_some_and(|need| need.fits) && n_batches > 0 {
+        measure(index, recipe, n_devices, n_batches)?.0
+    } else {
+        first_epoch
+    };
+    Ok(LoaderSpeed {
+        first_epoch,
+        later_epochs,
+        need,
+    })
+}
+
+impl LoaderSpeed {
+    /// Says what would make the loader faster.
+    pub fn hint(&self, recipe: &Recipe) -> String {
+        match self.need {
+            Some(CacheNeed { n_bytes, fits: false }) => format!(
+                "large images are decoded in every epoch, so give M2T_CACHE and M2T_CACHE_SIZE room for {} MiB of reduced copies",
+                n_bytes.div_ceil(1 << 20)
+            ),
+            _ if recipe.images.reduce_to == 0 => format!(
+                "--set images.reduce_to={} decodes large images only once; or else give it more cores and run.loader_threads",
+                4 * recipe.training.pixels.min(2048)
+            ),
+            _ => "give it more cores and run.loader_threads, or lower images.reduce_to".to_owned(),
+        }
+    }
+}
+
+/// Returns the images per second, and how many of the first batches were loaded.
+fn measure(index: &Index, recipe: &Recipe, n_devices: u32, most_batches: u64) -> Result<(f64, u64)> {
     let n_threads = n_devices * recipe.run.loader_threads;
     let mut recipe = recipe.clone();
     recipe.measured = m2t_data::survey::measure_ranges(index, &recipe.images)?;
@@ -42,7 +85,7 @@ pub fn loader_speed(index: &Index, recipe: &Recipe, n_devices: u32) -> Result<f6
         pixels: recipe.training.pixels,
         element: ElementType::U8,
         first_step: Step(0),
-        last_step: MAX_BATCHES,
+        last_step: most_batches,
         threads: n_threads,
         augment_on: recipe.training.augment_on,
         ahead: recipe.run.loader_ahead,
@@ -50,10 +93,13 @@ pub fn loader_speed(index: &Index, recipe: &Recipe, n_devices: u32) -> Result<f6
     })?;
 
     let mut n_batches = 0;
-    while n_batches < MAX_BATCHES && began.elapsed() < DURATION {
+    while n_batches < most_batches && began.elapsed() < DURATION {
         let batch = loader.next_within(recipe.run.read_timeout)?;
         n_batches += u64::from(batch.is_some());
     }
 
-    Ok((n_batches * u64::from(batch_per_rank)) as f64 / began.elapsed().as_secs_f64())
+    Ok((
+        (n_batches * u64::from(batch_per_rank)) as f64 / began.elapsed().as_secs_f64(),
+        n_batches,
+    ))
 }

@@ -10,6 +10,7 @@ mod images;
 mod open;
 mod pass;
 pub mod teacher;
+mod vit;
 
 pub use convnet::FrozenConvnet;
 pub use encoder::{Embedder, Encoder};

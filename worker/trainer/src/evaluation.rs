@@ -43,7 +43,7 @@ use folders::Folders;
 use grouping::{Grouping, Member};
 use neighbours::{ChunkFeatures, DeviceFeatures};
 use overlap::{Copies, Overlap};
-pub use splits::EvaluationSettings;
+pub use splits::{EvaluationSettings, Sampling};
 
 /// Duplicates are left out only if at least this share of the held-out images remains.
 const MIN_REMAINING: f64 = 0.1;

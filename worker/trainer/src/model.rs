@@ -4,24 +4,22 @@
 //! teacher are the same [`Network`] with different weights and a different [`Normalise`]. The teacher stops
 //! before the predictor. Shapes: B images per rank, C channels, d features, h hidden, z projected.
 
-mod backbone;
 pub mod encoder;
 pub mod head;
 pub mod initial;
 pub mod norm;
 mod product;
 pub mod view;
-pub mod vit;
 
 use m2t_common::network::Model;
 use m2t_common::recipe::{CpuKernels, EncoderStatistics, Recipe};
 use m2t_weights::backbone::Backbone;
+use m2t_weights::encoder::EncoderGraphs;
 use m2t_weights::layout::{LayoutPrefix, ParameterLayout};
 use tch::Tensor;
 use tch::kind::Element;
 
-use backbone::GraphEncoder;
-use encoder::Encoder;
+use encoder::GraphEncoder;
 use head::Head;
 pub use norm::Normalise;
 
@@ -35,15 +33,9 @@ pub struct Network {
     pub encoder_extent: LayoutPrefix,
     /// The layout of a student without a predictor.
     pub without_predictor: ParameterLayout,
-    encoder: AnyEncoder,
+    encoder: GraphEncoder,
     projector: Head,
     predictor: Head,
-}
-
-#[derive(Debug)]
-enum AnyEncoder {
-    BuiltIn(Encoder),
-    Backbone(GraphEncoder),
 }
 
 impl Network {
@@ -58,14 +50,9 @@ impl Network {
     }
 
     fn of(model: &Model, kernels: CpuKernels) -> Self {
-        let mut layout = ParameterLayout::default();
-        let encoder = if model.backbone.is_some() {
-            let backbone = Backbone::of(model).expect("a backbone is read before its network is built");
-            layout.clone_from(&backbone.layout);
-            AnyEncoder::Backbone(GraphEncoder::new(backbone, kernels))
-        } else {
-            AnyEncoder::BuiltIn(Encoder::new(&model.layers(), kernels, &mut layout))
-        };
+        let graphs = EncoderGraphs::of(model);
+        let mut layout = graphs.layout();
+        let encoder = GraphEncoder::new(graphs, kernels);
         let encoder_extent = layout.prefix();
 
         let [hidden, low] = [model.hidden_dim, model.low_dim].map(i64::from);
@@ -120,10 +107,7 @@ impl Network {
 
     /// Returns the encoder's features [B, d].
     pub fn features(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
-        match &self.encoder {
-            AnyEncoder::BuiltIn(encoder) => encoder.forward(images, weights, norm),
-            AnyEncoder::Backbone(encoder) => encoder.forward(images, weights, norm),
-        }
+        self.encoder.forward(images, weights, norm)
     }
 }
 
@@ -148,16 +132,19 @@ mod tests {
 
     use super::*;
 
-    fn published(arch: Arch) -> Network {
-        let model = Model {
+    fn model(arch: Arch) -> Model {
+        Model {
             arch,
             channels: 64,
             stem: Stem::Imagenet,
             hidden_dim: 4096,
             low_dim: 256,
             backbone: None,
-        };
-        Network::of(&model, CpuKernels::Libtorch)
+        }
+    }
+
+    fn published(arch: Arch) -> Network {
+        Network::of(&model(arch), CpuKernels::Libtorch)
     }
 
     fn n_elements(network: &Network, n_parameters: usize) -> i64 {
@@ -192,7 +179,7 @@ mod tests {
         let names = |arch| -> Vec<String> {
             let network = published(arch);
             let flat = initial::parameters(&network.layout, 0, (tch::Kind::Float, tch::Device::Cpu));
-            initial::zero_branches(&network, &flat);
+            initial::zero_branches(&model(arch), &network.layout, &flat);
             let weights = network
                 .layout
                 .parameters

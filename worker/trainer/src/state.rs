@@ -60,8 +60,8 @@ impl State {
         let spec = Arc::new(spec(recipe));
         let options = (kind(recipe), Device::Cpu);
         let flat = initial::parameters(&spec.layout, recipe.training.seed, options);
-        if recipe.training.linear.is_none() && spec.backbone.is_none() {
-            initial::structure_encoder(recipe, &flat);
+        if recipe.training.linear.is_none() {
+            initial::structure_encoder(recipe, &spec.layout, &flat);
         }
         Self::from_parameters(recipe, &spec, ranks, &flat.to_device(device))
     }

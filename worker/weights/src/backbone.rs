@@ -1,4 +1,4 @@
-//! Backbones: networks that users bring as a file, which `python/m2t_backbone` writes.
+//! Backbones: networks that users bring as a file, which `python/m2t_backbone` writes, and the families that m2t knows by name.
 //!
 //! The file is a module's state dict, with a [graph] for each admitted image size in its metadata. It is untrusted input.
 //!
@@ -6,9 +6,12 @@
 //! others. Every state holds it as the tensor [`DEFINITION`], so checkpoints, spools and mirrors carry it without knowing, and a
 //! recipe names it by its digest. A process remembers each definition that it has read, and [`Backbone::of`] looks it up.
 
+pub(crate) mod builder;
 mod cost;
+pub(crate) mod family;
 pub mod graph;
 mod parameters;
+pub mod resizing;
 mod shapes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +29,10 @@ use crate::layout::ParameterLayout;
 use crate::snapshot::NamedBytes;
 use crate::tensor_table::{STATISTICS, of_network};
 use crate::{safetensors_file, values};
+pub use builder::Initial;
+use family::NamedNetwork;
 use graph::{Graph, Op, Shape};
+use shapes::signed;
 
 /// The name of the definition among the tensors of a state. It is the last by its name, as it is in a file by its type, so that a
 /// reader can hash a state while it streams.
@@ -37,6 +43,8 @@ pub const PREFIX: &str = "module.";
 pub(crate) const KEY: &str = "m2t_backbone";
 /// The key of the shapes of the trained tensors, in the metadata of a definition.
 const SHAPES_KEY: &str = "trained";
+/// The only key in the definition of a named network, with the version of its format.
+const NAMED_KEY: &str = "m2t_network_1";
 const VERSION: u64 = 1;
 const MOST_GRAPHS: usize = 32;
 const MOST_FEATURES: i64 = 65_536;
@@ -47,7 +55,9 @@ type Shapes = BTreeMap<String, Shape>;
 
 pub struct Backbone {
     pub summary: BackboneSummary,
-    pub graphs: Vec<Graph>,
+    graphs: Vec<Graph>,
+    /// If present, it builds the graph for any size.
+    pub(crate) named: Option<NamedNetwork>,
     /// Its names begin with [`PREFIX`].
     pub layout: ParameterLayout,
     pub definition: Arc<NamedBytes>,
@@ -97,6 +107,9 @@ struct Constant {
 impl Backbone {
     /// Returns the backbone of a model, if it has one and this process has read it.
     pub fn of(model: &Model) -> Option<Arc<Self>> {
+        if let Some(network) = NamedNetwork::of_arch(model.arch) {
+            return Self::from_named(&network).ok();
+        }
         KNOWN.lock().get(&model.backbone.as_ref()?.digest).cloned()
     }
 
@@ -126,6 +139,13 @@ impl Backbone {
         Self::from_definition(&definition)
     }
 
+    pub(crate) fn from_named(network: &NamedNetwork) -> Result<Arc<Self>, BackboneError> {
+        let about = BTreeMap::from([(NAMED_KEY, serde_json::to_string(network).map_err(invalid)?)]);
+        let mut definition = Vec::new();
+        safetensors_file::write(&[], &about, &mut definition)?;
+        Self::from_definition(&definition)
+    }
+
     /// Checks a definition, and remembers it.
     pub fn from_definition(bytes: &[u8]) -> Result<Arc<Self>, BackboneError> {
         let digest = blake3::hash(bytes).to_string();
@@ -147,11 +167,16 @@ impl Backbone {
                 .and_then(|about| about.get(key))
                 .map_or("", String::as_str)
         };
+        if !text(NAMED_KEY).is_empty() {
+            let network = serde_json::from_str(text(NAMED_KEY)).map_err(invalid)?;
+            return Self::build(network, bytes, digest).map_err(invalid);
+        }
+
         let mut description = Description::parse(text(KEY))?;
         let trained: Shapes = serde_json::from_str(text(SHAPES_KEY)).map_err(invalid)?;
 
         let file = SafeTensors::deserialize(bytes).map_err(invalid)?;
-        let frozen = file
+        let frozen: BTreeMap<String, NamedBytes> = file
             .iter()
             .map(|(name, view)| (name.to_owned(), view.into()))
             .collect();
@@ -162,29 +187,91 @@ impl Backbone {
         let layout =
             parameters::lay_out(&description.graphs, &description.parameters, &trained).map_err(invalid)?;
 
-        Ok(Self {
-            summary: description.summary(text(KEY), digest, &layout, bytes.len()),
-            graphs: description.graphs,
-            layout,
-            definition: Arc::new(NamedBytes {
-                dtype: Dtype::U8,
-                shape: vec![bytes.len()],
-                bytes: bytes.to_vec(),
-            }),
+        let frozen_shapes = Vec::from_iter(frozen.iter().map(|(name, tensor)| (name, &tensor.shape)));
+        let structure = serde_json::to_vec(&(text(KEY), &trained, frozen_shapes)).map_err(invalid)?;
+
+        let mut backbone = Self {
             mean_and_std: description.mean_and_std,
             description: text(KEY).to_owned(),
             frozen,
             constants,
             tied: description.tied,
-        })
+            ..Self::of_graphs(description.name, description.graphs, layout, bytes, digest)
+        };
+        backbone.summary.graph_digest = blake3::hash(&structure).to_string();
+        Ok(backbone)
     }
 
-    /// Whether a recipe's summary is of this backbone. Its estimates may be those of another release.
+    /// The graphs at the usual sizes give the layout and the costs.
+    fn build(network: NamedNetwork, bytes: &[u8], digest: String) -> Result<Self, String> {
+        let trained = network.shapes()?;
+        let stride = network.family().stride();
+        let sizes = BackboneSummary::usual_sizes(stride).into_iter();
+        let graphs: Vec<Graph> = sizes
+            .map(|pixels| network.family().build(pixels).finish())
+            .try_collect()?;
+        let layout = parameters::lay_out(&graphs, &trained.keys().cloned().collect(), &trained)?;
+
+        let mut backbone = Self::of_graphs(network.name(), graphs, layout, bytes, digest);
+        backbone.summary.stride = Some(stride);
+        backbone.named = Some(network);
+        Ok(backbone)
+    }
+
+    fn of_graphs(
+        name: String,
+        graphs: Vec<Graph>,
+        layout: ParameterLayout,
+        bytes: &[u8],
+        digest: String,
+    ) -> Self {
+        Self {
+            summary: summary(name, &graphs, &layout, bytes.len(), digest),
+            definition: Arc::new(NamedBytes {
+                dtype: Dtype::U8,
+                shape: vec![bytes.len()],
+                bytes: bytes.to_vec(),
+            }),
+            graphs,
+            layout,
+            named: None,
+            mean_and_std: None,
+            description: String::new(),
+            frozen: BTreeMap::new(),
+            constants: BTreeMap::new(),
+            tied: BTreeMap::new(),
+        }
+    }
+
+    /// Returns `None` for a size that the backbone does not admit.
+    pub fn graph(&self, pixels: u32) -> Option<Graph> {
+        self.summary.admit(pixels).ok()?;
+        match &self.named {
+            Some(network) => network.family().build(pixels).finish().ok(),
+            None => self.graphs.iter().find(|graph| graph.pixels == pixels).cloned(),
+        }
+    }
+
+    /// Returns how each parameter of the layout is initialised; `None` for a user's module.
+    pub fn initialisation(&self) -> Option<Vec<Initial>> {
+        let family = self.named.as_ref()?.family();
+        let tensors = family.build(family.stride()).tensors;
+        let names = self
+            .layout
+            .parameters
+            .iter()
+            .map(|parameter| &parameter.name[PREFIX.len()..]);
+        Some(names.map(|name| tensors[name].1).collect())
+    }
+
+    /// Whether a recipe trains this backbone. Its estimates may be those of another release.
     pub fn is_in(&self, model: &Model) -> bool {
         let own = &self.summary;
-        model.backbone.as_ref().is_some_and(|stated| {
-            (&stated.digest, stated.width, &stated.pixels) == (&own.digest, own.width, &own.pixels)
-        })
+        let Some(stated) = &model.backbone else {
+            return Self::of(model).is_some_and(|of_arch| of_arch.summary.digest == own.digest);
+        };
+        (&stated.digest, stated.width, &stated.pixels, stated.stride)
+            == (&own.digest, own.width, &own.pixels, own.stride)
     }
 
     /// Returns a constant or a frozen tensor, in float64.
@@ -250,8 +337,8 @@ impl Description {
         let mut constants = BTreeMap::new();
         for (name, Constant { shape, values }) in &self.constants {
             let bytes = BASE64_STANDARD.decode(values).map_err(invalid)?;
-            let n_bytes =
-                shapes::n_elements(&signed(shape)).map(|n| n.unsigned_abs() as usize * size_of::<f64>());
+            let n_bytes = shapes::n_elements(&signed(shape))
+                .and_then(|n| (n.unsigned_abs() as usize).checked_mul(size_of::<f64>()));
             if n_bytes != Some(bytes.len()) {
                 return Err(invalid(format!("the constant {name:?} does not fill its shape")));
             }
@@ -306,7 +393,7 @@ impl Description {
                 .then(|| signed(&fixed.shape))
         };
         for graph in &mut self.graphs {
-            shapes::infer(graph, shape_of)?;
+            shapes::infer(graph, shapes::MOST_ELEMENTS, shape_of)?;
         }
 
         let outputs = self.graphs.iter().map(|graph| Some(&*graph.nodes.last()?.shape));
@@ -317,50 +404,47 @@ impl Description {
             )),
         }
     }
-
-    fn summary(
-        &self,
-        json: &str,
-        digest: String,
-        layout: &ParameterLayout,
-        n_bytes: usize,
-    ) -> BackboneSummary {
-        let features = self.graphs[0].nodes.last().expect("the graphs are checked");
-        let tensors = of_network(layout, layout.prefix());
-        let norm_widths = layout.norms.iter().map(|norm| norm.channels as u32);
-
-        BackboneSummary {
-            name: self.name.clone(),
-            graph_digest: blake3::hash(json.as_bytes()).to_string(),
-            digest,
-            width: features.shape[1] as u32,
-            pixels: self.graphs.iter().map(|graph| graph.pixels).collect(),
-            multiply_adds: self.graphs.iter().map(cost::multiply_adds).collect(),
-            activations: self.graphs.iter().map(cost::n_activations).collect(),
-            n_parameters: layout
-                .parameters
-                .iter()
-                .map(|parameter| parameter.len().unsigned_abs())
-                .sum(),
-            n_channels: layout.prefix().n_channels.unsigned_abs(),
-            norm_widths: norm_widths.sorted().dedup().collect(),
-            n_tensors: tensors.len() as u64,
-            longest_name: tensors
-                .iter()
-                .map(|(name, _)| name.len() as u64)
-                .max()
-                .unwrap_or(0),
-            n_bytes: n_bytes as u64,
-        }
-    }
 }
 
-/// A side that is too large becomes 0, which no shape may have.
-fn signed(shape: &[usize]) -> Shape {
-    shape
-        .iter()
-        .map(|&side| i64::try_from(side).unwrap_or(0))
-        .collect()
+fn summary(
+    name: String,
+    graphs: &[Graph],
+    layout: &ParameterLayout,
+    n_bytes: usize,
+    digest: String,
+) -> BackboneSummary {
+    let features = graphs[0].nodes.last().expect("the graphs are checked");
+    let tensors = of_network(layout, layout.prefix());
+    let norm_widths = layout.norms.iter().map(|norm| norm.channels as u32);
+
+    BackboneSummary {
+        name,
+        graph_digest: digest.clone(),
+        digest,
+        width: features.shape[1] as u32,
+        pixels: graphs.iter().map(|graph| graph.pixels).collect(),
+        multiply_adds: graphs.iter().map(cost::multiply_adds).collect(),
+        activations: graphs.iter().map(cost::n_activations).collect(),
+        n_parameters: layout
+            .parameters
+            .iter()
+            .map(|parameter| parameter.len().unsigned_abs())
+            .sum(),
+        n_channels: layout.prefix().n_channels.unsigned_abs(),
+        norm_widths: norm_widths.sorted().dedup().collect(),
+        n_tensors: tensors.len() as u64,
+        longest_name: tensors
+            .iter()
+            .map(|(name, _)| name.len() as u64)
+            .max()
+            .unwrap_or(0),
+        n_bytes: n_bytes as u64,
+        stride: None,
+        has_layer_norm: graphs[0]
+            .nodes
+            .iter()
+            .any(|node| matches!(node.op, Op::LayerNorm { .. })),
+    }
 }
 
 fn invalid(problem: impl fmt::Display) -> BackboneError {

@@ -11,6 +11,7 @@ mod folder;
 mod format;
 mod help;
 mod model_card;
+mod named;
 mod naming;
 mod onnx;
 mod places;
@@ -28,8 +29,9 @@ use m2t_run_files::imported::model_name;
 use m2t_run_files::quality;
 use safetensors::Dtype;
 
-use crate::backbone::Backbone;
+use crate::backbone::family::{Family, Library};
 use crate::checkpoint::{self, CheckpointError};
+use crate::encoder::EncoderGraphs;
 pub use crate::head::Head;
 use crate::import::frozen::{Frozen, FrozenNetwork, ModelView};
 use crate::layout::StateSpec;
@@ -39,7 +41,6 @@ use crate::{tensor_table, values};
 use about::{About, misfit};
 pub use format::ExportFormat;
 pub use help::EXPORT as LOADING;
-pub use onnx::VitConstants;
 use places::Places;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, derive_more::Display)]
@@ -70,7 +71,7 @@ pub enum ExportScope {
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Export {
-    /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; or a pretrained ResNet, MobileNetV3, ViT, DINOv2 or
+    /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; or a pretrained ResNet, MobileNetV3, ConvNeXt, ViT, DINOv2 or
     /// DINOv3: a file, a folder, or owner/name on the Hugging Face hub
     pub run: PathBuf,
     /// File to write; its extension sets the format: .safetensors, .onnx, or .pth, .pt, .pth.tar. With --format timm or
@@ -143,12 +144,20 @@ pub enum ExportError {
     AllHasItsSize,
     #[error("{} holds one encoder; leave out --best, --side, --what and --projector, or give a run", .0.display())]
     OneEncoder(PathBuf),
-    #[error("{} is a vision transformer, which m2t exports only to ONNX, and only below 2 GB; end the name in .onnx, or distil it first", .0.display())]
-    Vit(PathBuf),
+    #[error("the network exceeds the 2 GB of an ONNX file; choose another format, or distil it first")]
+    TooLarge,
+    #[error("cannot read the weights")]
+    Read(#[source] std::io::Error),
     #[error(
-        "the backbone {0} is exported as its module's state dict; end the name in .safetensors or .pth, and leave out --names, --projector and --labels"
+        "the backbone {0} is exported as its module's state dict, or to ONNX; end the name in .onnx, or in .safetensors or .pth without --names, --projector and --labels"
     )]
     OnlyStateDict(String),
+    #[error(
+        "this network is exported for {0}, or to ONNX; give --format {0} without --names and --projector, or end the name in .onnx"
+    )]
+    OwnLibrary(ExportFormat),
+    #[error("transformers has no classifier for {0}; end the name in .onnx, or leave out --labels")]
+    NoClassifier(&'static str),
     #[error("{0}")]
     Pixels(String),
     #[error("the format {0} has its own names; leave out --names")]
@@ -174,9 +183,7 @@ pub struct MissingTensor {
 
 /// What the trainer prepares for the export of a pretrained model.
 pub struct Pretrained {
-    pub model: Frozen<NamedBytes>,
-    /// A ViT needs them.
-    pub constants: Option<VitConstants>,
+    pub model: Frozen,
     pub head: Option<Head>,
 }
 
@@ -186,7 +193,8 @@ struct Subject<'a> {
     export: &'a Export,
     format: ExportFormat,
     view: &'a ModelView,
-    /// `None` for a ViT.
+    graphs: &'a EncoderGraphs,
+    /// `None` for a pretrained ViT.
     model: Option<&'a Model>,
     head: Option<&'a Head>,
 }
@@ -198,8 +206,9 @@ impl ExportEncoder {
     pub fn adjective(self, manifest: &Manifest) -> &'static str {
         match self {
             Self::Student => "student's",
-            Self::Teacher if manifest.recipe.training.distill.is_none() => "teacher's",
+            Self::Teacher if manifest.recipe.method().has_momentum_teacher() => "teacher's",
             Self::Teacher if manifest.step.0 == 0 => "initial",
+            Self::Teacher if manifest.recipe.training.distill.is_none() => "trained",
             Self::Teacher => "distilled",
         }
     }
@@ -256,7 +265,7 @@ pub fn export_classifier<E: From<ExportError>>(
 pub fn export_model<E: From<ExportError>>(
     export: &Export,
     spec: impl Fn(&Recipe) -> StateSpec,
-    prepare: impl FnOnce(ExportFormat) -> Result<Pretrained, E>,
+    prepare: impl FnOnce() -> Result<Pretrained, E>,
 ) -> Result<Exported, E> {
     if export.best
         || export.projector
@@ -266,7 +275,7 @@ pub fn export_model<E: From<ExportError>>(
         return Err(ExportError::OneEncoder(export.run.clone()).into());
     }
     let places = Places::of_model(export)?;
-    let pretrained = prepare(places.format)?;
+    let pretrained = prepare()?;
     Ok(write_model(export, spec, places, pretrained)?)
 }
 
@@ -289,14 +298,20 @@ fn write(
 
     let mut view = ModelView::of(recipe);
     view.pixels = export.pixels.unwrap_or(view.pixels);
+    // The state of a linear evaluation has no backbone.
+    let graphs = match recipe.training.linear {
+        Some(_) => EncoderGraphs::Layers(recipe.model.clone()),
+        None => EncoderGraphs::of(&recipe.model),
+    };
     let subject = Subject {
         export,
         format,
         view: &view,
+        graphs: &graphs,
         model: Some(&recipe.model),
         head,
     };
-    let size = subject.write_convnet(recipe, tensors, &about::of_run(subject, &manifest))?;
+    let size = subject.write(tensors, &about::of_run(subject, &manifest))?;
 
     if let Some(place) = &card {
         let text = model_card::of_run(subject, &manifest, &folder);
@@ -314,40 +329,35 @@ fn write_model(
     export: &Export,
     spec: impl Fn(&Recipe) -> StateSpec,
     Places { format, card, folder }: Places,
-    Pretrained {
-        model,
-        constants,
-        head,
-    }: Pretrained,
+    Pretrained { model, head }: Pretrained,
 ) -> Result<Exported, ExportError> {
-    let convnet = match &model.network {
-        FrozenNetwork::Convnet(recipe, _) => Some(recipe.model.clone()),
-        FrozenNetwork::Vit(_) => None,
+    let (graphs, convnet) = match &model.network {
+        FrozenNetwork::Convnet(recipe, _) => (EncoderGraphs::of(&recipe.model), Some(recipe.model.clone())),
+        FrozenNetwork::Vit(vit) => (
+            EncoderGraphs::Backbone(std::sync::Arc::clone(&vit.backbone)),
+            None,
+        ),
     };
     let subject = Subject {
         export,
         format,
         view: &model.view,
+        graphs: &graphs,
         model: convnet.as_ref(),
         head: head.as_ref(),
     };
     let name = model_name(&export.run.to_string_lossy());
     let about = about::of_model(subject, &name, &model.blake3);
 
-    let size = match model.network {
-        FrozenNetwork::Convnet(recipe, snapshot) => {
-            let tensors = encoder(&recipe, &spec(&recipe), snapshot, export);
-            let tensors = tensors.map_err(|source| ExportError::Foreign { folder, source })?;
-            subject.write_convnet(&recipe, tensors, &about)?
-        }
-        FrozenNetwork::Vit(vit) => {
-            let constants = constants.filter(|_| format == ExportFormat::Onnx);
-            let bytes = constants.and_then(|constants| onnx::of_vit(subject, *vit, constants, &about));
-            let bytes = bytes.ok_or(ExportError::Vit(folder))?;
-            output_path::write_atomically(&export.to, |file| file.write_all(&bytes))?;
-            megabytes(bytes.len())
-        }
+    let tensors = match model.network {
+        FrozenNetwork::Convnet(recipe, snapshot) => encoder(&recipe, &spec(&recipe), snapshot, export)
+            .map_err(|source| ExportError::Foreign { folder, source })?,
+        FrozenNetwork::Vit(vit) => vit
+            .weights()
+            .collect::<Result<_, _>>()
+            .map_err(ExportError::Read)?,
     };
+    let size = subject.write(tensors, &about)?;
 
     if let Some(place) = &card {
         let text = model_card::of_model(subject, &name, &model.blake3);
@@ -356,49 +366,83 @@ fn write_model(
     Ok(subject.exported(&format!("the encoder of {name}, {size}"), card.as_deref()))
 }
 
-impl Subject<'_> {
+impl<'a> Subject<'a> {
     /// Takes `tensors` with m2t's names, and returns words for their size.
-    fn write_convnet(
-        self,
-        recipe: &Recipe,
-        mut tensors: Vec<NamedTensor>,
-        about: &About,
-    ) -> Result<String, ExportError> {
-        if let Some(backbone) =
-            Backbone::of(&recipe.model).filter(|_| self.export.what == ExportScope::Encoder)
-        {
-            self.require_state_dict(&recipe.model)?;
-            tensors = backbone.state_dict(tensors);
+    fn write(self, mut tensors: Vec<NamedTensor>, about: &About) -> Result<String, ExportError> {
+        if let Some(backbone) = self.graphs.backbone() {
+            backbone
+                .summary
+                .admit_option(self.view.pixels)
+                .map_err(ExportError::Pixels)?;
         }
 
-        let names = self.export.names_in(self.format);
-        if self.export.what == ExportScope::Encoder && names == NamingScheme::Torchvision {
-            naming::for_torchvision(&recipe.model, &mut tensors);
+        if self.format == ExportFormat::Onnx {
+            tensors.extend(
+                self.head
+                    .into_iter()
+                    .flat_map(|head| head.tensors(onnx::CLASSIFIER)),
+            );
+        } else if self.export.what == ExportScope::Encoder {
+            tensors = self.state_dict(tensors)?;
         }
-        if let Some(head) = self.head {
-            tensors.extend(head.tensors(match self.format {
-                ExportFormat::Onnx => onnx::CLASSIFIER,
-                _ => names.classifier(recipe.model.arch),
-            }));
-        }
+
         let n_bytes = tensors.iter().map(|(_, tensor)| tensor.bytes.len()).sum();
         let size = format!("{} tensors, {}", tensors.len(), megabytes(n_bytes));
-
-        // The folders state the size of their images.
-        let mut recipe = recipe.clone();
-        recipe.training.pixels = self.view.pixels;
-        self.format.write(self, &recipe, tensors, about)?;
+        self.format.write(self, tensors, about)?;
         Ok(size)
     }
 
-    fn require_state_dict(self, model: &Model) -> Result<(), ExportError> {
-        let is_file = matches!(self.format, ExportFormat::Safetensors | ExportFormat::Pth);
-        if !is_file || self.head.is_some() || self.export.projector || self.export.names.is_some() {
-            return Err(ExportError::OnlyStateDict(model.name()));
+    /// Gives the tensors their library's names, and adds the classifier.
+    fn state_dict(self, mut tensors: Vec<NamedTensor>) -> Result<Vec<NamedTensor>, ExportError> {
+        let export = self.export;
+        match (self.graphs, self.family()) {
+            (EncoderGraphs::Backbone(backbone), Some(family)) => {
+                named::state_dict(self, family, backbone.state_dict(tensors))
+            }
+            (EncoderGraphs::Backbone(backbone), None) => {
+                if self.format.is_folder()
+                    || self.head.is_some()
+                    || export.projector
+                    || export.names.is_some()
+                {
+                    return Err(ExportError::OnlyStateDict(backbone.summary.name.clone()));
+                }
+                Ok(backbone.state_dict(tensors))
+            }
+            (EncoderGraphs::Layers(model), _) => {
+                let names = export.names_in(self.format);
+                if names == NamingScheme::Torchvision {
+                    naming::for_torchvision(model, &mut tensors);
+                }
+                tensors.extend(
+                    self.head
+                        .into_iter()
+                        .flat_map(|head| head.tensors(names.classifier(model.arch))),
+                );
+                Ok(tensors)
+            }
         }
-        model
-            .admit_option(self.export.pixels)
-            .map_err(ExportError::Pixels)
+    }
+
+    fn family(self) -> Option<&'a dyn Family> {
+        Some(self.graphs.backbone()?.named.as_ref()?.family())
+    }
+
+    fn library(self) -> Option<Library> {
+        Some(self.family()?.library(self.view.pixels))
+    }
+
+    /// Returns the library of a ViT or ConvNeXt, and its `config.json`. ONNX needs neither.
+    fn library_config(self) -> Option<(ExportFormat, serde_json::Value)> {
+        let library = self.library().filter(|_| self.format != ExportFormat::Onnx)?;
+        Some((named::format_of(&library), named::config(self, &library)))
+    }
+
+    fn width(self) -> i64 {
+        match self.graphs {
+            EncoderGraphs::Layers(model) => model.feature_width(),
+            EncoderGraphs::Backbone(backbone) => backbone.summary.width.into(),
+        }
     }
 
     fn misfit(self) -> Option<String> {

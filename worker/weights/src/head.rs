@@ -19,6 +19,20 @@ pub struct Head {
 impl Head {
     /// Of the classes in the metadata.
     pub(crate) const KEY: &str = "classes";
+    /// Of the number of features in the metadata. A stored classifier may be [wider](Self::widened).
+    pub(crate) const WIDTH_KEY: &str = "num_features";
+
+    /// Returns a classifier that takes `factor` times the inputs, and ignores the added ones.
+    pub(crate) fn widened(&self, factor: usize) -> Self {
+        let rows = self.weight.chunks(self.weight.len() / self.classes.len());
+        let weight = rows
+            .flat_map(|row| [row, &vec![0.0; (factor - 1) * row.len()]].concat())
+            .collect();
+        Self {
+            weight,
+            ..self.clone()
+        }
+    }
 
     pub(crate) fn tensors(&self, layer: &str) -> [(String, NamedBytes); 2] {
         let tensor = |values: &[f32], shape| NamedBytes {

@@ -16,11 +16,13 @@
 //! the optimizer's buffers to parameters. Only the whole state of an m2t run keeps its step.
 
 mod content;
+mod continuation;
 pub mod frozen;
 mod help;
 mod inputs;
 mod location;
 mod model_config;
+mod named;
 mod names;
 mod processor;
 mod recipe;
@@ -31,8 +33,6 @@ mod source;
 mod state_dicts;
 pub mod teacher;
 mod tensor_mapping;
-mod tensors;
-pub mod vit;
 mod warnings;
 
 use std::fs;
@@ -41,6 +41,7 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::Step;
 use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::recipe::facts::EarlierRun;
 use m2t_common::recipe::{EncoderStatistics, Recipe, RecipeError};
 use m2t_data::{Cache, IndexError, Opener};
 use m2t_run_files::checkpoints::CHECKPOINTS;
@@ -123,7 +124,7 @@ pub struct Import {
 }
 
 /// The output of `--describe`.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Debug, PartialEq, serde::Serialize)]
 pub struct Description {
     /// Absolute path of the file with the tensors. Importing it gives the same encoder as importing the source.
     pub file: PathBuf,
@@ -132,6 +133,9 @@ pub struct Description {
     pub sets: Vec<String>,
     /// Side of the images that the weights were made for, if the source states it.
     pub pixels: Option<u32>,
+    /// With `#continue`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub earlier: Option<EarlierRun>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -208,6 +212,7 @@ impl Import {
             input: self.input,
             heads: None,
             is_random: false,
+            continues: false,
             allow_missing: self.allow_missing,
             allow_extra: self.allow_extra,
         };
@@ -279,7 +284,10 @@ pub fn describe(import: &Import, spec: impl Fn(&Recipe) -> StateSpec) -> Result<
     let location = Location::find(request, HubSettings::from_environment)?;
     let source = ImportSource::read(request, &location)?;
     let sets = recipe::stated_sets(request, &source)?;
-    let recipe = recipe::of_sets(request, &sets)?;
+    let recipe = match &source.earlier {
+        Some(earlier) => earlier.recipe.clone(),
+        None => recipe::of_sets(request, &sets)?,
+    };
 
     let misfit = |mismatch| tensor_mapping::misfit(&mismatch, request, &source, &recipe);
     let mapping = TensorMapping::new(&source, &recipe, &spec(&recipe), request).map_err(misfit)?;
@@ -290,6 +298,7 @@ pub fn describe(import: &Import, spec: impl Fn(&Recipe) -> StateSpec) -> Result<
         blake3: source.blake3,
         sets,
         pixels: source.pixels,
+        earlier: source.earlier,
     })
 }
 
@@ -304,7 +313,8 @@ fn record(
         file: name.to_string_lossy().into_owned(),
         source: location.source.clone(),
         blake3: source.blake3.clone(),
-        held: source.kind.to_string(),
+        held: source.held(),
+        lineage: source.lineage.clone(),
         pixels: source.pixels,
         sets: source.sets().unwrap_or_default(),
         // The first line has the path of the checkpoint.
@@ -346,7 +356,7 @@ fn summary(
         checkpoint.display(),
         mapping.taken.len(),
         recipe.model.name(),
-        source.kind
+        source.held()
     )];
 
     lines.push(match source.kind {
@@ -379,6 +389,7 @@ fn summary(
 
     if source.kind == SourceKind::Encoder
         && !recipe.run.random_weights
+        && recipe.model.has_batch_norm()
         && recipe.training.warm_start.encoder_statistics == EncoderStatistics::Batch
     {
         lines.push(

@@ -117,6 +117,35 @@ impl ParameterLayout {
         ParameterId(self.parameters.len() - 1)
     }
 
+    /// Appends a BatchNorm layer with its weight and bias.
+    pub fn affine_norm(&mut self, name: &str, channels: i64) -> (NormId, [ParameterId; 2]) {
+        let weight = self.parameter(format!("{name}.weight"), &[channels], ParameterRole::NormWeight);
+        let bias = self.parameter(format!("{name}.bias"), &[channels], ParameterRole::NormBias);
+        let layer = self.norm(
+            name.to_owned(),
+            channels,
+            m2t_common::network::EPSILON,
+            Some([weight, bias]),
+        );
+        (layer, [weight, bias])
+    }
+
+    /// Returns the first parameters, which lie within so many elements. The result has no norms.
+    pub fn within(&self, n_elements: i64) -> LayoutPrefix {
+        let n_parameters = self
+            .parameters
+            .partition_point(|parameter| parameter.offset + parameter.len() <= n_elements);
+        LayoutPrefix {
+            n_parameters,
+            n_elements: self
+                .parameters
+                .get(n_parameters)
+                .map_or(self.n_elements, |next| next.offset),
+            n_norms: 0,
+            n_channels: 0,
+        }
+    }
+
     /// Appends the statistics of a normalisation layer.
     pub fn norm(
         &mut self,

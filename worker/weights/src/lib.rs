@@ -2,6 +2,7 @@
 
 pub mod backbone;
 pub mod checkpoint;
+pub mod encoder;
 pub mod export;
 pub mod features;
 mod head;
@@ -11,7 +12,9 @@ pub mod layout;
 pub mod output_path;
 pub mod pth;
 mod safetensors_file;
+mod settings;
 pub mod snapshot;
+mod source_tensors;
 pub mod tensor_table;
 mod torchvision;
 mod values;

@@ -24,6 +24,16 @@ pub(crate) fn converted(tensor: &NamedBytes, to: Dtype) -> Option<NamedBytes> {
     })
 }
 
+/// Returns a tensor in float64.
+pub(crate) fn of_floats(shape: Vec<usize>, values: &[f64]) -> NamedBytes {
+    let bytes = values.iter().flat_map(|value| value.to_le_bytes()).collect();
+    NamedBytes {
+        dtype: Dtype::F64,
+        shape,
+        bytes,
+    }
+}
+
 /// Returns the elements, if they are floats.
 pub(crate) fn floats(tensor: &NamedBytes) -> Option<Vec<f64>> {
     Some(match tensor.dtype {

@@ -69,7 +69,15 @@ fn decoding(data: &DatasetProbe, recipe: &Recipe) -> Finding {
     let megabytes = data.sampled.bytes as f64 / 1e6 / seconds;
     let found = format!("{n_good} of {n} sampled files decode, {images:.0} images/s, {megabytes:.1} MB/s");
     if damaged.is_empty() {
-        return Finding::ok("decoding", found);
+        let Some(loader) = data.loader else {
+            return Finding::ok("decoding", found);
+        };
+
+        let speed = loader.later_epochs / f64::from(recipe.run.loader_threads);
+        let found = format!("{found}; after the first epoch, a loader thread makes {speed:.0} images/s");
+        let hint = format!("the loader will probably set the pace; {}", loader.hint(recipe));
+        return Finding::ok("decoding", found)
+            .or_warn((speed < m2t_worker::survey::SLOW_LOADER).then_some(hint));
     }
 
     let describe = |file: &DamagedFile| format!("{}: {}", file.path.display(), file.reason);

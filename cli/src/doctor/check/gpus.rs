@@ -54,8 +54,8 @@ pub(crate) fn memory(tensor: &anyhow::Result<TorchInfo>, wanted: &Requirements) 
         wanted.recipe.name,
         BinaryBytes(needed)
     );
-    let mend = "use more ranks (--world) with fewer images each, or a dtype of 16 bits";
-    Some(Finding::ok("gpu-memory", found).or_warn((needed > smallest).then_some(mend)))
+    let hint = "use more ranks (--world) with fewer images each, or a dtype of 16 bits";
+    Some(Finding::ok("gpu-memory", found).or_warn((needed > smallest).then_some(hint)))
 }
 
 pub(crate) fn network(chosen: Option<&GpuNetwork>) -> Finding {
@@ -84,10 +84,10 @@ pub(crate) fn loading(measured: Option<&anyhow::Result<LoadingProbe>>, wanted: &
     );
 
     let n_needed = (f64::from(n_threads) * asked / loaded.max(1.0)).ceil();
-    let mend = format!(
-        "the GPUs will wait for images; give each about {n_needed} cores and as many run.loader_threads, shrink the images with m2t data pack, or set augment_on=device"
+    let hint = format!(
+        "the GPUs will wait for images; give each about {n_needed} cores and as many run.loader_threads, reduce large images with images.reduce_to, or set augment_on=device"
     );
-    Finding::ok(CHECK, found).or_warn((loaded < asked).then_some(mend))
+    Finding::ok(CHECK, found).or_warn((loaded < asked).then_some(hint))
 }
 
 fn for_cpu(tensor: &TorchInfo) -> [Finding; 3] {

@@ -384,6 +384,7 @@ fn data(n_files: u64, n_damaged: usize) -> DatasetProbe {
         origin: IndexOrigin::Kept,
         notes: Vec::new(),
         held_out: Ok(None),
+        loader: None,
         sampled: SpotCheck {
             n_files,
             bytes: 3_000_000,

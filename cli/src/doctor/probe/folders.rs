@@ -11,8 +11,10 @@ use m2t_data::decode::DecodeRules;
 use m2t_data::index::IndexOrigin;
 use m2t_data::spot_check::{SpotCheck, spot_check};
 use m2t_data::{Cache, Index, Note, Opener, classes, held_out, masks};
+use m2t_worker::survey::{LoaderSpeed, loader_speed};
 
 const SAMPLED: u64 = 256;
+const LARGE_FILE: u64 = 300_000;
 const PROBE: usize = 64 << 20;
 /// Marker file of the coordinator in its output folder.
 const MARK: &str = ".probe";
@@ -27,6 +29,8 @@ pub(crate) struct DatasetProbe {
     /// Folder and number of the held-out images; `None` if the run evaluates nothing.
     pub(crate) held_out: Result<Option<(PathBuf, u64)>, String>,
     pub(crate) sampled: SpotCheck,
+    /// Measured only if the files are large.
+    pub(crate) loader: Option<LoaderSpeed>,
 }
 
 pub(crate) struct OutputProbe {
@@ -65,6 +69,13 @@ pub(crate) fn data(folder: &Path, recipe: &Recipe) -> Result<DatasetProbe> {
     notes.extend(masks::warning(&index, rules).into_iter().map(Note::Warning));
     notes.extend(classes::doubt(&index).map(Note::Warning));
 
+    let sampled = spot_check(&index, rules, SAMPLED, threads)?;
+    let mut loader = None;
+    if sampled.bytes > LARGE_FILE * sampled.n_files && !index.is_in_bucket() {
+        // The spot check reports the files that fail.
+        loader = loader_speed(&index, recipe, 1).ok();
+    }
+
     Ok(DatasetProbe {
         n_samples: index.n_samples(),
         n_classes: index.n_class_folders(),
@@ -72,7 +83,8 @@ pub(crate) fn data(folder: &Path, recipe: &Recipe) -> Result<DatasetProbe> {
         origin: index.origin().clone(),
         notes,
         held_out: held_out.map(|held_out| held_out.map(|index| (index.root().to_owned(), index.n_samples()))),
-        sampled: spot_check(&index, rules, SAMPLED, threads)?,
+        sampled,
+        loader,
     })
 }
 

@@ -20,7 +20,7 @@ pub(crate) fn loading(folder: &Path, wanted: &Requirements) -> Result<LoadingPro
     let of_one_gpu = step_speed(&Trainer::installed()?, &wanted.recipe, None, &wanted.devices)?;
     let index = super::folders::open(folder, &wanted.recipe)?;
     Ok(LoadingProbe {
-        loaded: loader_speed(&index, &wanted.recipe, n_gpus)?,
+        loaded: loader_speed(&index, &wanted.recipe, n_gpus)?.later_epochs,
         asked: f64::from(n_gpus) * of_one_gpu,
     })
 }

@@ -99,6 +99,11 @@ impl Closeness {
             Approach::Further => "further from",
         };
         let error = shown_error(self.standard_error).map(|error| format!(" (± {error} points)"));
+        let images = if recipe.run.continuation && recipe.training.kept_out > 0 {
+            "images that the earlier run may have trained on,"
+        } else {
+            "unseen images"
+        };
 
         [
             format!(
@@ -106,7 +111,7 @@ impl Closeness {
                 start_name(recipe)
             ),
             format!(
-                "on unseen images it finds {:.1} % of the teacher's nearest neighbours, against {:.1} % at {} pixels{}",
+                "on {images} it finds {:.1} % of the teacher's nearest neighbours, against {:.1} % at {} pixels{}",
                 100.0 * self.result,
                 100.0 * self.baseline,
                 self.baseline_pixels,
@@ -117,8 +122,8 @@ impl Closeness {
 
     fn advice(&self, recipe: &Recipe, circumstances: Circumstances) -> String {
         let keep = match recipe.is_from_weights() {
-            true => "keep the pretrained weights, or start again with",
-            false => "start again with --init, or with",
+            true => format!("keep {}, or start again with", start_name(recipe)),
+            false => "start again with --init, or with".to_owned(),
         };
 
         // The order of the arms matters: a collapse overrides whichever way the encoder has moved.

@@ -30,7 +30,7 @@ impl<'a> Finding<'a> {
             .iter()
             .filter(|line| line.encoder == EncoderKind::Teacher && line.step > Step(0));
         let end = *later.max_by_key(|line| line.step)?;
-        let starts = starts(own.iter().copied());
+        let starts = starts(own.iter().copied(), recipe);
 
         let mut finding = Self {
             change: Change::Unknown,
@@ -78,10 +78,15 @@ impl<'a> Finding<'a> {
 }
 
 /// Returns the evaluations of the state of step 0, the most accurate first. Of equally accurate sizes, the cheaper one is
-/// the better.
-pub(super) fn starts<'a>(lines: impl Iterator<Item = &'a EvaluationLine>) -> Vec<&'a EvaluationLine> {
+/// the better. The teacher of a self-distillation is that state too, and may do better with its own framing.
+pub(super) fn starts<'a>(
+    lines: impl Iterator<Item = &'a EvaluationLine>,
+    recipe: &Recipe,
+) -> Vec<&'a EvaluationLine> {
     let is_start = |line: &&EvaluationLine| {
-        line.step == Step(0) && matches!(line.encoder, EncoderKind::Teacher | EncoderKind::Untouched)
+        let is_own_teacher = recipe.run.self_distillation && line.encoder == EncoderKind::Frozen;
+        line.step == Step(0)
+            && (is_own_teacher || matches!(line.encoder, EncoderKind::Teacher | EncoderKind::Untouched))
     };
     let mut starts = Vec::from_iter(lines.filter(is_start));
 
@@ -91,5 +96,8 @@ pub(super) fn starts<'a>(lines: impl Iterator<Item = &'a EvaluationLine>) -> Vec
             .total_cmp(&one.top1)
             .then(one.pixels.cmp(&other.pixels))
     });
+
+    let mut sizes = std::collections::BTreeSet::new();
+    starts.retain(|line| !recipe.run.self_distillation || sizes.insert(line.pixels));
     starts
 }

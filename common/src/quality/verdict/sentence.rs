@@ -60,8 +60,10 @@ pub(super) fn so_far_of(clauses: &[String]) -> String {
 }
 
 /// Names what a run began with.
-pub(super) fn start_name(recipe: &Recipe) -> &'static str {
-    if recipe.is_from_weights() {
+pub fn start_name(recipe: &Recipe) -> &'static str {
+    if recipe.run.continuation {
+        "the earlier run"
+    } else if recipe.is_from_weights() {
         "the pretrained weights"
     } else {
         "its random initialisation"
@@ -91,7 +93,8 @@ pub(super) fn prospect(recipe: &Recipe, last_step: Step) -> Option<String> {
         ))
     } else if is_short {
         Some(format!(
-            "expect no gain over the pretrained weights in {}",
+            "expect no gain over {} in {}",
+            start_name(recipe),
             counted(last_step.0, "step")
         ))
     } else {
@@ -140,8 +143,13 @@ fn statement(weighing: &Weighing<'_>, recipe: &Recipe) -> Vec<String> {
     let end = weighing.knn.end;
     let are_unseen = end.context.is_some_and(|context| context.n_also_trained == 0);
     if recipe.training.kept_out > 0 && recipe.run.evaluates_within_data() && are_unseen {
+        let seen = if recipe.run.continuation {
+            "the earlier run may have"
+        } else {
+            "it has not"
+        };
         clauses.push(format!(
-            "this is on {} of the data that it has not trained on",
+            "this is on {} of the data that {seen} trained on",
             counted(end.n_images, "image")
         ));
     }
@@ -329,7 +337,7 @@ fn for_no_change(result: &Figure, baseline: &Figure, recipe: &Recipe) -> String 
             100.0 * cost
         )
     } else if recipe.is_from_weights() {
-        "keep the pretrained weights, or train for more epochs".to_owned()
+        format!("keep {}, or train for more epochs", start_name(recipe))
     } else {
         "start from pretrained weights with --init, or train for more epochs".to_owned()
     }
@@ -344,7 +352,10 @@ fn for_worse(result: &Figure, baseline: &Figure, recipe: &Recipe) -> String {
     let warm_start = recipe.training.warm_start;
     let setting = if baseline.pixels != result.pixels {
         format!("pixels={}", baseline.pixels)
-    } else if warm_start.encoder_statistics != EncoderStatistics::Batch {
+    } else if warm_start.encoder_statistics != EncoderStatistics::Batch
+        || recipe.run.continuation
+        || !recipe.model.has_batch_norm()
+    {
         format!("encoder_lr_share={:.4}", warm_start.encoder_lr_share / 3.0)
     } else if recipe.training.distill.is_some() {
         "encoder_statistics=matched".to_owned()
@@ -352,5 +363,5 @@ fn for_worse(result: &Figure, baseline: &Figure, recipe: &Recipe) -> String {
         "encoder_statistics=fixed".to_owned()
     };
 
-    format!("keep the pretrained weights, or start again with --set {setting}")
+    format!("keep {}, or start again with --set {setting}", start_name(recipe))
 }

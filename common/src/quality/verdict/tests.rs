@@ -99,6 +99,11 @@ fn a_rank_far_below_that_of_the_start_is_a_collapse() {
         let verdict = collapse(&of_rank(rank), &of_rank(initial), &recipe(64, keys));
         assert_eq!(verdict.is_some(), is_collapsed, "{initial} {rank}");
     }
+
+    let mut vit = recipe(64, WEIGHTS);
+    vit.model.arch = serde_json::from_value("vit_tiny".into()).unwrap();
+    assert!(collapse(&of_rank(24.0), &of_rank(97.0), &vit).is_none());
+    assert!(collapse(&of_rank(8.0), &of_rank(97.0), &vit).is_some());
 }
 
 #[test]
@@ -334,4 +339,24 @@ fn closeness_is_to_the_weights_at_their_best_size_and_never_says_better() {
         assert_eq!((found.change, found.baseline_pixels), (expected, 224));
         assert!(!found.text.contains("better"), "{}", found.text);
     }
+}
+
+#[test]
+fn a_self_distillation_must_beat_its_teacher() {
+    let lines = [
+        paired(0, EncoderKind::Teacher, 224, 0..200),
+        paired(0, EncoderKind::Frozen, 224, 0..360),
+        paired(9, EncoderKind::Teacher, 224, 0..280),
+    ];
+    let mut recipe = recipe(224, WEIGHTS);
+    assert_eq!(
+        compare(&lines, &recipe, Stage::Ended).unwrap().change,
+        Change::Better
+    );
+
+    recipe.run.self_distillation = true;
+    assert_eq!(
+        compare(&lines, &recipe, Stage::Ended).unwrap().change,
+        Change::Worse
+    );
 }

@@ -36,12 +36,13 @@ pub struct Outset {
 }
 
 impl Outset {
-    /// Returns `None` unless both were evaluated, and alike.
+    /// Returns `None` unless both were evaluated alike, and the baseline does not come from the teacher.
     pub fn of(evaluations: &[EvaluationLine], recipe: &Recipe) -> Option<Self> {
         let lines = || evaluations.iter().filter(|line| line.method == Method::Knn);
         let teacher = lines().find(|line| line.encoder == EncoderKind::Frozen)?;
-        let baseline = *starts(lines()).first()?;
-        teacher.is_comparable(baseline).then(|| Self {
+        let baseline = *starts(lines(), recipe).first()?;
+        let is_other_model = !recipe.run.self_distillation && !recipe.run.continuation;
+        (is_other_model && teacher.is_comparable(baseline)).then(|| Self {
             teacher: Figure::of(teacher, recipe),
             baseline: Figure::of(baseline, recipe),
         })

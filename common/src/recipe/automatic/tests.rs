@@ -30,6 +30,7 @@ fn choose(situation: &Situation, sets: &[String]) -> Result<ResolvedRecipe, Reci
     };
     let weights = |sets| {
         Weights::New(Pretrained {
+            earlier: None,
             sets,
             ..Pretrained::default()
         })

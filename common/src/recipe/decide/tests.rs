@@ -106,6 +106,7 @@ fn facts(words: &str) -> Facts {
             "gpus" => facts.devices = machine(32, 12, Processor::GpuWithBfloat16),
             "init" => {
                 facts.weights = Some(Weights::New(Pretrained {
+                    earlier: None,
                     sets: vec!["arch=resnet34".to_owned()],
                     ..Pretrained::default()
                 }));

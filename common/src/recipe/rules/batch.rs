@@ -74,7 +74,9 @@ fn least_on_cpus(draft: &Draft<'_>) -> Option<u64> {
     let situation = draft.automatic()?;
     let is_contrastive = may_contrast(draft);
 
-    if draft.distils() || (is_contrastive && situation.is_pretrained) {
+    if let Some(earlier) = draft.facts.earlier() {
+        Some(earlier.recipe.global_batch().min(128))
+    } else if draft.distils() || (is_contrastive && situation.is_pretrained) {
         // These runs gain more by steps than by their size.
         Some(32)
     } else if is_contrastive && situation.data.n_samples >= MANY_IMAGES {

@@ -32,7 +32,8 @@ pub(super) fn images_within(draft: &Draft<'_>, pixels: u32, seconds: f64) -> Opt
     };
     let budget = speed * f64::from(devices.n_devices) * seconds;
 
-    let an_image = draft.method()?.passes_an_image() * model(draft)?.work(pixels);
+    let an_image =
+        draft.method()?.passes_with_frozen(draft.get("frozen_share")?) * model(draft)?.work(pixels);
     // A frozen teacher sees each image once, and a run that is shorter than an epoch does not show it all.
     let teacher: f64 = draft.get("run.distill_multiply_adds").unwrap_or(0.0);
     let after_all = (budget - teacher * situation.data.n_samples as f64) / an_image;

@@ -9,7 +9,7 @@ use super::length::{n_steps, usual_steps};
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::HeldOut;
 use crate::recipe::judging_cost::{Judged, JudgingCost};
-use crate::recipe::{EvaluationMode, USUAL_FOLDS};
+use crate::recipe::{EvaluationMode, RulesVersion, USUAL_FOLDS};
 
 /// The value of `run.evaluate_on` for a fifth of the training images.
 const WITHIN_DATA: &str = ".";
@@ -42,6 +42,9 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     if begun.is_some_and(|begun| !begun.run.stratified) {
         draft.choose("run.stratified", false, "as the run began");
     }
+    if begun.is_some_and(|begun| begun.run.evaluation_rules == RulesVersion::V1) {
+        draft.choose("run.evaluation_rules", RulesVersion::V1, "as the run began");
+    }
     if begun.is_some_and(|begun| begun.run.keep_duplicates) {
         draft.choose("run.keep_duplicates", true, "as the run began");
     }
@@ -58,10 +61,12 @@ impl Work {
             cost: JudgingCost::of(&Judged {
                 model: &model(draft)?,
                 method: draft.method()?,
+                frozen_share: draft.get("frozen_share")?,
                 pixels: draft.get("pixels")?,
                 weights_pixels: draft.get("run.weights_pixels")?,
                 teacher: draft.distils().then_some(teacher),
                 side: situation.side,
+                reduce_to: draft.get("images.reduce_to")?,
             }),
             an_epoch: per_epoch * batch as f64,
             n_epochs: n_steps(draft)?.max(usual_steps(draft)?) as f64 / per_epoch,

@@ -1,8 +1,9 @@
 //! `loss`: whether an automatic run learns by contrast or by the published method. `docs/benchmarks.md` has what both reach.
 
+use super::budget::model;
 use super::length::{n_steps, usual_steps};
 use crate::recipe::draft::Draft;
-use crate::recipe::{Loss, OptimizerKind};
+use crate::recipe::{Loss, OptimizerKind, ResolvedRecipe};
 
 /// From so many steps on, GPUs take the published method, and that method takes settings like the published ones.
 pub(super) const LONG: u64 = 30_000;
@@ -11,11 +12,43 @@ const LEAST_CONTRASTED: u64 = 4;
 /// Whoever sets one of these keys has the published method in mind.
 const OF_MOMENTUM_TEACHER: [&str; 3] = ["teacher_norm", "statistics_momentum", "parameter_momentum"];
 /// A higher `lr256` is meant for the published method, and would ruin a run with AdamW.
-const MOST_OF_ADAMW: f64 = 0.02;
+pub const MOST_OF_ADAMW: f64 = 0.02;
 
 pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
-    if !may_contrast(draft) || draft.count("batch")? / draft.count("world")? < LEAST_CONTRASTED {
+    let situation = draft.automatic().filter(|_| !draft.distils())?;
+    if situation.is_pretrained {
+        let key = OF_MOMENTUM_TEACHER.into_iter().find(|key| draft.is_users(key))?;
+        if draft.has_new_weights() && model(draft)?.has_layer_norm() {
+            draft.choose(
+                "loss",
+                "distance",
+                &format!("because of your {key}; without it, the model distils itself"),
+            );
+        }
         return None;
+    }
+
+    match cause_of_published(draft) {
+        Some(cause) => draft.choose(
+            "loss",
+            "distance",
+            &format!("because of {cause}; --set loss=infonce_student keeps the usual method"),
+        ),
+        None => draft.choose(
+            "loss",
+            "infonce_student",
+            "learns sooner in a short run; \"distance\" is the published loss",
+        ),
+    }
+    Some(())
+}
+
+fn cause_of_published(draft: &Draft<'_>) -> Option<String> {
+    if let Some(setting) = setting_of_published(draft) {
+        return Some(format!("your {setting}"));
+    }
+    if draft.count("batch")? / draft.count("world")? < LEAST_CONTRASTED {
+        return Some(format!("fewer than {LEAST_CONTRASTED} images per rank"));
     }
 
     let has_length = draft.is_users("steps") || draft.is_users("epochs");
@@ -24,13 +57,22 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     } else {
         usual_steps(draft)?
     };
-    if n_steps >= LONG && draft.automatic()?.devices.processor.is_gpu() {
-        return None;
-    }
+    let is_long = n_steps >= LONG && draft.automatic()?.devices.processor.is_gpu();
+    is_long.then(|| format!("the length of {n_steps} steps"))
+}
 
-    let reason = "learns sooner in a short run; \"distance\" is the published loss";
-    draft.choose("loss", "infonce_student", reason);
-    Some(())
+/// Whether an automatic run without `--distill` should take its pretrained weights as the frozen teacher. The other methods can ruin a ViT.
+pub fn suits_self_distillation(resolved: &ResolvedRecipe) -> bool {
+    let selects_method =
+        |key: &str| ["loss", "distill.digest"].contains(&key) || OF_MOMENTUM_TEACHER.contains(&key);
+    let has_method = resolved
+        .entries
+        .iter()
+        .any(|entry| entry.origin.is_users() && selects_method(&entry.key));
+    resolved.recipe.model.has_layer_norm()
+        && !resolved.recipe.run.random_weights
+        && !resolved.recipe.run.continuation
+        && !has_method
 }
 
 /// Whether an automatic run has a contrastive loss, as far as that is known before its batch and length.
@@ -38,12 +80,12 @@ pub(super) fn may_contrast(draft: &Draft<'_>) -> bool {
     let Some(situation) = draft.automatic().filter(|_| !draft.distils()) else {
         return false;
     };
-    if draft.is_users("loss") {
+    if draft.is_users("loss") || draft.facts.earlier().is_some() {
         return contrasts(draft);
     }
 
     // Pretrained weights gain much by contrast on some images, and lose as much on others. Without labels, nobody would notice.
-    !situation.is_pretrained && !asks_for_published(draft)
+    !situation.is_pretrained && setting_of_published(draft).is_none()
 }
 
 /// Whether the keys so far select a contrastive loss.
@@ -53,10 +95,15 @@ pub(super) fn contrasts(draft: &Draft<'_>) -> bool {
         .is_some_and(|loss| loss != Loss::Distance)
 }
 
-fn asks_for_published(draft: &Draft<'_>) -> bool {
-    let has_other_optimizer =
-        draft.is_users("optimizer") && draft.get("optimizer") != Some(OptimizerKind::AdamW);
-    let has_high_rate = draft.is_users("lr256") && draft.get::<f64>("lr256") > Some(MOST_OF_ADAMW);
-
-    has_other_optimizer || has_high_rate || OF_MOMENTUM_TEACHER.iter().any(|key| draft.is_users(key))
+fn setting_of_published(draft: &Draft<'_>) -> Option<String> {
+    if draft.is_users("optimizer") && draft.get("optimizer") != Some(OptimizerKind::AdamW) {
+        Some("optimizer".to_owned())
+    } else if draft.is_users("lr256") && draft.get::<f64>("lr256") > Some(MOST_OF_ADAMW) {
+        Some(format!("learning rate (lr256) above {MOST_OF_ADAMW}"))
+    } else {
+        OF_MOMENTUM_TEACHER
+            .into_iter()
+            .find(|key| draft.is_users(key))
+            .map(str::to_owned)
+    }
 }

@@ -1,8 +1,8 @@
 //! `pixels`, `run.weights_pixels`, `arch`, `stem`, `hidden_dim` and `low_dim`. Pretrained weights have brought their own
 //! network.
 
-use super::budget::affordable_images;
-use crate::network::{Arch, BackboneSummary, PUBLISHED_CHANNELS};
+use super::budget::{affordable_images, model};
+use crate::network::{Arch, PUBLISHED_CHANNELS};
 use crate::recipe::baseline::{STRIDE, suited_pixels, weights_pixels};
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::Weights;
@@ -24,7 +24,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
 
 /// The keys of a preset give way to a backbone.
 fn follow_backbone(draft: &mut Draft<'_>) -> Option<()> {
-    draft.get::<BackboneSummary>("backbone")?;
+    model(draft)?.summary()?;
 
     let pixels = draft.get("pixels")?;
     if admitted(draft, pixels) != pixels {
@@ -43,9 +43,7 @@ fn follow_backbone(draft: &mut Draft<'_>) -> Option<()> {
 
 /// Returns the nearest size that the encoder takes.
 fn admitted(draft: &Draft<'_>, pixels: u32) -> u32 {
-    draft
-        .get::<BackboneSummary>("backbone")
-        .map_or(pixels, |backbone| backbone.nearest_size(pixels))
+    model(draft).map_or(pixels, |model| model.nearest_size(pixels))
 }
 
 fn choose_weights_pixels(draft: &mut Draft<'_>) -> Option<()> {

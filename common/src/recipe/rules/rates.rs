@@ -16,7 +16,7 @@ const DIRAC_RATE: f64 = 3.75e-4;
 /// The length for which the settings of pretrained weights are tuned.
 const TUNED_STEPS: f64 = 200.0;
 /// The same for a run whose targets come from no momentum teacher.
-const UNHELD_STEPS: f64 = 600.0;
+pub(super) const UNHELD_STEPS: f64 = 600.0;
 /// Up to so many images a rank, the teacher of a short run relies on the history of its statistics from the start.
 const FEW_IMAGES: u64 = 8;
 
@@ -218,12 +218,12 @@ fn for_long_run(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
 
 /// Returns the `lr256` of a peak rate that is `tuned` at a batch of 64. The rate grows with the root of the batch, to
 /// twice as much.
-fn lr256(tuned: f64, batch: u64) -> f64 {
+pub(super) fn lr256(tuned: f64, batch: u64) -> f64 {
     let peak = tuned * (batch as f64 / TUNED_BATCH).sqrt().min(2.0);
     rounded(peak * 256.0 / batch as f64).max(1e-4)
 }
 
 /// Keeps four decimals, because people read the chosen values.
-fn rounded(value: f64) -> f64 {
+pub(super) fn rounded(value: f64) -> f64 {
     (value * 1e4).round() / 1e4
 }

@@ -16,7 +16,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
 
 fn choose(draft: &mut Draft<'_>) -> Option<()> {
     let situation = draft.automatic()?;
-    if situation.is_pretrained {
+    if situation.is_pretrained && draft.facts.earlier().is_none() {
         draft.choose(KEY, 0, "the frozen steps take its place");
     } else {
         let epochs = planned_steps(draft)? / situation.data.steps_per_epoch(draft.count("batch")?);

@@ -23,7 +23,7 @@ pub(super) const WITHOUT_PROCESSES: &str = "!((package(m2t-tests) & kind(test) &
     | (package(m2t-data) & test(/^(storage::bucket|index::source)::tests::/)))";
 /// Tests of the trainer that compute on the GPU which `M2T_TEST_GPU` names. The other tests of GPUs start their own.
 pub(super) const SOME_ON_GPUS: &str = "package(m2t-trainer) & (test(/^resnet18_(lars|sgd)_1rank::(float64|bfloat16)/) \
-    | test(/::float32_first_step$/) | test(/^(warm_lars_1rank_batch|infonce_.*)::float64/) | test(/^autocast_/) \
+    | test(/::float32_first_step$/) | test(/^(warm_lars_1rank_batch|infonce_.*|clipped_.*)::float64/) | test(/^autocast_/) \
     | test(all_but_the_blur) | test(the_search_finds_the_nearest) | test(a_step_of_bad_images) | test(images_that_cannot_be_decoded))";
 pub(super) const ALL_ON_GPUS: &str = "binary(=parity) | binary(=training) | (package(m2t-trainer) & test(/^(training::(step|augment)|evaluation)::/))";
 
@@ -56,7 +56,7 @@ const IN_TURN: &[&[&str]] = &[
         "^python::(a_step_of_a_distillation|vits_in_every_layout|any_model)",
         "^python::(mobilenets_equal|pretrained_models)|^archives::downloads",
         "^python::(onnxruntime|a_few_labels)|^peers::with_the_same_weights",
-        "^python::a_module_trains",
+        "^python::(a_module_trains|families_train)",
     ],
     // Faults of stand-in GPUs.
     &[
@@ -96,7 +96,7 @@ const IN_TURN: &[&[&str]] = &[
     // Parity of other settings at a small width. The core has the warm starts.
     &[
         "^(byol|ending)_.*::float(64|_sum)",
-        "^(history|shares)_.*::float(64|_sum)",
+        "^(history|shares|clipped)_.*::float(64|_sum)",
         "^resnet18_lars_.*::float(64|_sum)",
         "^elastic_.*::(float_sum|bfloat16)|^elastic_infonce.*::float64",
     ],
@@ -108,6 +108,11 @@ const IN_TURN: &[&[&str]] = &[
     ],
     // Sources and judges of a distillation. The core has a whole one.
     &["^distill::features::", "^distill::(storage|judged)::"],
+    // Runs of ViTs and ConvNeXts, and continued ones.
+    &[
+        "^families::a_named|^continuation::method",
+        "^families::pretrained|^continuation::a_distillation",
+    ],
     // Verdicts on a run.
     &["^quality::", "^worth::"],
     // Storage that fails under real trainers.

@@ -50,8 +50,12 @@ pub enum IndexError {
          each with --data: {candidates}"
     )]
     Ambiguous { root: PathBuf, candidates: String },
-    #[error("the archive {path} cannot be used: {problem}; download or copy it again")]
+    #[error(
+        "the archive {path} cannot be used: {problem}; download or copy it again, or pack what is readable with m2t data pack --skip-damaged"
+    )]
     DamagedArchive { path: PathBuf, problem: String },
+    #[error("{} archives cannot be used: {}; download or copy them again, or pack what is readable with m2t data pack --skip-damaged", .0.len(), .0.join(", "))]
+    DamagedArchives(Vec<String>),
     #[error(
         "the archive {path} cannot be used: {problem}; unpack its images with another program, and pass their folder"
     )]

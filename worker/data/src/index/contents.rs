@@ -36,15 +36,15 @@ impl Index {
         (noted > 0).then_some(Content(noted))
     }
 
-    pub(super) fn note_content(&self, row: u64, bytes: &[u8]) {
+    pub(super) fn note_content(&self, row: u64, content: impl FnOnce() -> Content) {
         if let Some(all) = self.contents.0.get() {
-            all[row as usize].store(Content::of(bytes).0, Ordering::Relaxed);
+            all[row as usize].store(content().0, Ordering::Relaxed);
         }
     }
 }
 
 impl Content {
-    fn of(bytes: &[u8]) -> Self {
+    pub(super) fn of(bytes: &[u8]) -> Self {
         let hash = blake3::hash(bytes);
         let first = std::array::from_fn(|i| hash.as_bytes()[i]);
         Self((u64::from_le_bytes(first) >> 1 | 1).cast_signed())

@@ -2,10 +2,9 @@
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use m2t_common::recipe::RulesVersion;
 use m2t_common::recipe::sampler::Sample;
 
 use super::merge::{Member, regroup};
@@ -14,13 +13,10 @@ use super::source::FolderSource;
 use super::{About, Index, IndexOrigin, Opener};
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
-use crate::base::file_names::is_image;
-use crate::names::labels;
 use crate::names::layout::{LayoutRules, Purpose};
+use crate::names::lists;
+pub(super) use crate::names::lists::{files_meant, identity};
 use crate::storage::place::Place;
-
-/// Endings of a file that has the path of an image on each line.
-const LISTS: [&str; 3] = ["txt", "lst", "list"];
 
 /// Every image at some paths, whatever its part and class.
 #[derive(Clone, Debug)]
@@ -35,15 +31,9 @@ impl GivenImages {
         let mut parts = Vec::new();
         let mut files = Vec::new();
         for path in paths {
-            let is_list = path
-                .extension()
-                .is_some_and(|ending| LISTS.iter().any(|list| ending.eq_ignore_ascii_case(list)));
-            if is_list && !path.is_dir() {
-                files.extend(listed(path)?);
-            } else if is_image(path, RulesVersion::NEWEST) && !path.is_dir() {
-                files.push(path.clone());
-            } else {
-                parts.push(Opener::new(cache).all_parts().open(path)?);
+            match lists::files_of(path)? {
+                Some(named) => files.extend(named),
+                None => parts.push(Opener::new(cache).all_parts().open(path)?),
             }
         }
 
@@ -123,43 +113,6 @@ impl GivenImages {
     }
 }
 
-/// Returns one path for all ways to reach the folder of `place`. Members of archives and buckets keep their spelling.
-pub(super) fn identity(place: &Path) -> PathBuf {
-    let folder = m2t_system::folder_of(place);
-    let resolved = folder.canonicalize().or_else(|_| std::path::absolute(folder));
-    resolved
-        .unwrap_or_default()
-        .join(place.file_name().unwrap_or_default())
-}
-
-/// Returns the files that `written` may mean in the list or table `within`: from the current folder, or from its own.
-pub(super) fn files_meant(written: &str, within: &Path) -> Vec<PathBuf> {
-    let beside = within.parent().unwrap_or(Path::new("")).join(written);
-    let mut files = Vec::from_iter([Path::new(written), &beside].into_iter().filter_map(as_stored));
-    files.retain(|file| file.is_file());
-    files.dedup_by_key(|file| identity(file));
-    files
-}
-
-/// Returns the path as the disk spells its accents, if it exists.
-fn as_stored(path: &Path) -> Option<PathBuf> {
-    if path.exists() {
-        return Some(path.to_owned());
-    }
-    if path.as_os_str().is_ascii() {
-        return None;
-    }
-
-    let mut stored = PathBuf::new();
-    for name in path {
-        let others = labels::spellings(&name.to_string_lossy()).map(|name| stored.join(name));
-        stored = std::iter::once(stored.join(name))
-            .chain(others)
-            .find(|path| path.exists())?;
-    }
-    Some(stored)
-}
-
 /// Returns an index without classes, whose samples are called by these paths.
 pub(super) fn of_files(files: &[PathBuf]) -> Result<Index, IndexError> {
     let mut rows = Rows::default();
@@ -184,6 +137,7 @@ pub(super) fn of_files(files: &[PathBuf]) -> Result<Index, IndexError> {
     let about = About {
         paths: Vec::new(),
         lists: None,
+        parts: Vec::new(),
         root: ".".into(),
         origin: IndexOrigin::Walked { not_kept: None },
         locations: Vec::new(),
@@ -194,40 +148,4 @@ pub(super) fn of_files(files: &[PathBuf]) -> Result<Index, IndexError> {
         notes: Vec::new(),
     };
     Ok(Index::new(columns, Arc::new(source), about))
-}
-
-fn listed(list: &Path) -> Result<Vec<PathBuf>, IndexError> {
-    let name = list.display().to_string();
-    let bytes = std::fs::read(list).map_err(IndexError::unreadable(list))?;
-    let refuse = |problem: String| IndexError::Table(format!("the list {name} {problem}"));
-
-    let mut files = Vec::new();
-    for line in labels::lines(&name, &bytes).map_err(IndexError::Table)? {
-        let plain = line.trim().trim_matches('"');
-        let mut meant = files_meant(&line, list);
-        if meant.is_empty() {
-            meant = files_meant(&plain.replace('\\', "/"), list);
-        }
-
-        match &meant[..] {
-            [file] if is_image(file, RulesVersion::NEWEST) => files.push(file.clone()),
-            [_, _] => {
-                return Err(refuse(format!(
-                    "names {plain:?}, which is both here and beside it; write whole paths"
-                )));
-            }
-            _ => {
-                return Err(refuse(format!(
-                    "names {plain:?}, which is no file of an image; write the path of one on each line"
-                )));
-            }
-        }
-    }
-
-    match files.is_empty() {
-        true => Err(refuse(
-            "is empty; write the path of an image on each line".to_owned(),
-        )),
-        false => Ok(files),
-    }
 }

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
-use m2t_bucket::BucketUrl;
-use m2t_common::recipe::{EvaluationMode, Recipe};
+use itertools::Itertools;
+use m2t_bucket::{BucketUrl, data_paths};
+use m2t_common::recipe::{EvaluationMode, Recipe, RulesVersion};
 
 use super::inventory::Inventory;
-use super::{Index, Opener, few_labels, run_lists};
+use super::{About, Index, Opener, few_labels, run_lists};
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
 use crate::base::metadata::FileKind;
@@ -109,13 +110,17 @@ impl Judges {
         place: Option<PathBuf>,
     ) -> Result<Option<Index>, HeldOutError> {
         let evaluate_on = &recipe.run.evaluate_on;
+        let with_others = |first| match recipe.run.evaluation_rules {
+            RulesVersion::V1 => first,
+            RulesVersion::V2 => of_all_paths(first, train, evaluate_on),
+        };
         let is_pretraining = recipe.training.linear.is_none();
 
         // The order of the arms matters: only the first two need no classes in `train`.
         match self {
             Self::FewWithin => Ok(Some(few_labels::open_within(train, opener)?).filter(Index::has_labels)),
             Self::FewApart => {
-                let place = place.map_or_else(|| labelled_folder(train, evaluate_on), Ok)?;
+                let place = place.map_or_else(|| with_others(labelled_folder(train, evaluate_on)), Ok)?;
                 let labelled = opener.held_out().open(&place)?.labelled();
                 require_labels(&labelled)?;
                 Ok(Some(labelled))
@@ -125,7 +130,7 @@ impl Judges {
             Self::Within if is_pretraining => Ok(Some(train.labelled())),
             Self::Within => Err(HeldOutError::TrainedOn(train.root().to_owned())),
             Self::Apart => {
-                let place = place.map_or_else(|| folder(train, evaluate_on), Ok)?;
+                let place = place.map_or_else(|| with_others(folder(train, evaluate_on)), Ok)?;
                 let held_out = opener
                     .held_out()
                     .with_rules(train.about.rules)
@@ -175,7 +180,77 @@ pub fn is_named_in_bucket(recipe: &Recipe) -> bool {
 /// Opens the images beside `train` that runs hold out by default.
 pub fn beside(train: &Index, cache: &Cache) -> Result<Index, HeldOutError> {
     require_labels(train)?;
-    Ok(open(&folder(train, Path::new(DEFAULT))?, cache)?)
+    let usual = Path::new(DEFAULT);
+    Ok(open(&of_all_paths(folder(train, usual), train, usual)?, cache)?)
+}
+
+/// Adds the held-out images of each path of `train` to the `first` ones, and returns them as one path.
+fn of_all_paths(
+    first: Result<PathBuf, HeldOutError>,
+    train: &Index,
+    evaluate_on: &Path,
+) -> Result<PathBuf, HeldOutError> {
+    let is_missing = matches!(first, Err(HeldOutError::Missing(_)));
+    if first.is_err() && !is_missing {
+        return first;
+    }
+
+    let mut paths = Vec::from_iter(first.as_ref().ok().cloned());
+    for part in &train.about.parts {
+        let named = relative_to(&part.root, evaluate_on);
+        if evaluate_on == Path::new(DEFAULT) {
+            if let Some(path) = usual_path_of(part, train)?
+                && !paths.contains(&path)
+                && can_join(&path, train)?
+            {
+                paths.push(path);
+            }
+        } else if Location::exists(&named, &train.about.cache)? {
+            paths.push(named);
+        }
+    }
+
+    let paths = paths
+        .into_iter()
+        .unique()
+        .flat_map(|path| as_named(path, train))
+        .collect_vec();
+    match &paths[..] {
+        [only] => Ok(only.clone()),
+        several => data_paths::join_any(several).map_or(first, Ok),
+    }
+}
+
+/// Warns of held-out images that would make the others unusable.
+fn can_join(path: &Path, train: &Index) -> Result<bool, IndexError> {
+    let known = BTreeSet::from_iter(train.classes());
+    let problem = match open(path, &train.about.cache) {
+        Err(error @ (IndexError::Bucket(_) | IndexError::Store(_))) => return Err(error),
+        Err(error) => error.to_string(),
+        Ok(images) => match images
+            .classes()
+            .find(|class| !class.is_empty() && !known.contains(class))
+        {
+            Some(class) if train.has_labels() => format!("no training image has the class {class}"),
+            _ => return Ok(true),
+        },
+    };
+
+    tracing::warn!("evaluations leave out {}: {problem}", path.display());
+    Ok(false)
+}
+
+/// If the data names single images of the held-out `folder`, returns their list or themselves in its place.
+fn as_named(folder: PathBuf, train: &Index) -> Vec<PathBuf> {
+    let mut parts = train.about.parts.iter().chain([&train.about]);
+    let part = parts.find(|part| part.held_out.as_ref() == Some(&folder));
+    match part.map(|part| &part.locations[0]) {
+        Some(Location { list: Some(list), .. }) => vec![list.clone()],
+        Some(Location { files, top, .. }) if !files.is_empty() => {
+            files.iter().map(|file| top.join(file)).collect()
+        }
+        _ => vec![folder],
+    }
 }
 
 /// Opens the labelled images at `data`; of the parts of a data set, the held-out one.
@@ -185,11 +260,16 @@ pub fn open(data: &Path, cache: &Cache) -> Result<Index, IndexError> {
 
 /// Returns where the images are that runs on `train` hold out by default. They are never among those of `train`.
 pub fn usual_path(train: &Index) -> Result<Option<PathBuf>, IndexError> {
+    usual_path_of(&train.about, train)
+}
+
+/// `part` is all of `train`, or one of its paths.
+fn usual_path_of(part: &About, train: &Index) -> Result<Option<PathBuf>, IndexError> {
     let given = &train.about.locations;
-    let mut found = Vec::from_iter(train.about.held_out.clone());
-    let name = train.root().file_name().unwrap_or_default();
-    found.extend(named_beside(&given[0].volume, train.root(), name)?);
-    for location in given {
+    let mut found = Vec::from_iter(part.held_out.clone());
+    let name = part.root.file_name().unwrap_or_default();
+    found.extend(named_beside(&part.locations[0].volume, &part.root, name)?);
+    for location in &part.locations {
         found.extend(named_beside(
             &location.volume,
             &location.path(),
@@ -210,11 +290,20 @@ pub fn usual_path(train: &Index) -> Result<Option<PathBuf>, IndexError> {
 
 /// Returns [`usual_path`] and the further held-out parts beside it, such as `test` beside `val`.
 pub fn all_paths(train: &Index) -> Result<Vec<PathBuf>, IndexError> {
-    let Some(usual) = usual_path(train)? else {
+    let parts = std::iter::once(&train.about).chain(&train.about.parts);
+    let paths: Vec<PathBuf> = parts
+        .map(|part| all_paths_of(part, train))
+        .flatten_ok()
+        .try_collect()?;
+    Ok(paths.into_iter().unique().collect())
+}
+
+fn all_paths_of(part: &About, train: &Index) -> Result<Vec<PathBuf>, IndexError> {
+    let Some(usual) = usual_path_of(part, train)? else {
         return Ok(Vec::new());
     };
 
-    let mut names = folders_beside(&train.about.locations[0].volume, &usual)?;
+    let mut names = folders_beside(&part.locations[0].volume, &usual)?;
     // A volume does not list the folders within an archive.
     if Opener::new(&train.about.cache)
         .held_out()
@@ -224,7 +313,7 @@ pub fn all_paths(train: &Index) -> Result<Vec<PathBuf>, IndexError> {
         names.push("test".into());
     }
 
-    let own = train.root().file_name().unwrap_or_default();
+    let own = part.root.file_name().unwrap_or_default();
     let mut paths = vec![usual.clone()];
     loop {
         names.retain(|name| !paths.contains(&usual.with_file_name(name)));

@@ -72,6 +72,9 @@ impl Index {
 /// Merges the parts as if their files were copied into one folder. A file that two parts contain counts once.
 pub(super) fn all(parts: &[Index]) -> Index {
     let mut about = joined(parts);
+    about
+        .parts
+        .extend(parts.iter().map(|part| Arc::clone(&part.about)));
     let mut rows = Rows::default();
     let mut seen = HashSet::new();
     for (number, part) in (0..).zip(parts) {

@@ -264,6 +264,7 @@ impl<'a> Opener<'a> {
             locations: vec![location],
             paths: Vec::new(),
             lists: None,
+            parts: Vec::new(),
             cache: self.cache.clone(),
             rules: self.request.rules,
             purpose: self.request.purpose,
@@ -310,6 +311,7 @@ impl Index {
             source,
             about: Arc::new(about),
             contents: Arc::default(),
+            reduced: Arc::default(),
             picked: None,
         }
     }

@@ -33,8 +33,8 @@ const HASH: usize = 32;
 #[derive(Debug)]
 pub(crate) struct Shard {
     number: usize,
-    path: PathBuf,
-    file: DataFile,
+    pub(super) path: PathBuf,
+    pub(super) file: DataFile,
 }
 
 pub(crate) fn open(volume: &Volume, dir: &Path) -> Result<(IndexColumns, Vec<Shard>), IndexError> {

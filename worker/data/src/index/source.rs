@@ -11,14 +11,18 @@ mod pack;
 mod places;
 
 use std::fmt::Debug;
+use std::fs::File;
 use std::io;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
 use m2t_bucket::ETag;
 
 use super::shards::Hash;
 use crate::base::error::IndexError;
+use crate::base::metadata::times;
 use crate::storage::bucket::RemoteFile;
+use crate::storage::volume::DataFile;
 pub(crate) use bucket::BucketSource;
 pub(crate) use folder::FolderSource;
 pub(crate) use merged::MergedSource;
@@ -36,6 +40,9 @@ pub(crate) trait Source: Debug + Send + Sync {
     /// Whether the whole storage of `row` seems to be away, not a single file.
     fn is_away(&self, row: u64) -> bool;
 
+    /// Returns what changes whenever the bytes of `row` do, without reading them. `None` if that cannot be told.
+    fn stamp(&self, row: u64) -> Option<Stamp>;
+
     /// Returns the BLAKE3 of each file in the order of the rows, or nothing if the source stores none.
     fn hashes(&self) -> Result<Vec<Hash>, IndexError> {
         Ok(Vec::new())
@@ -49,6 +56,44 @@ pub(crate) trait Source: Debug + Send + Sync {
     /// Returns the objects in buckets that hold the samples.
     fn objects(&self) -> Vec<RemoteFile> {
         Vec::new()
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    /// The holder, its version, and the position in it.
+    pub(super) text: String,
+    /// When the holder last changed on a disk, in seconds since 1970.
+    pub(super) changed: i64,
+}
+
+impl Stamp {
+    /// A network file system refreshes the times of a file when it is opened.
+    fn of_path(holder: &Path, position: u64) -> Option<Self> {
+        Self::of(&DataFile::Disk(File::open(holder).ok()?), holder, position)
+    }
+
+    fn of(file: &DataFile, holder: &Path, position: u64) -> Option<Self> {
+        Some(match file {
+            DataFile::Bucket(object) => Self {
+                text: format!("{holder:?} {} {position}", object.etag()),
+                changed: 0,
+            },
+            DataFile::Disk(file) => {
+                let found = file.metadata().ok()?;
+                let holder = std::path::absolute(holder).ok()?;
+                let text = format!(
+                    "{holder:?} {} {} {:?} {position}",
+                    found.ino(),
+                    found.len(),
+                    times(&found)
+                );
+                Self {
+                    text,
+                    changed: found.ctime(),
+                }
+            }
+        })
     }
 }
 

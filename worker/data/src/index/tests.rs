@@ -111,7 +111,7 @@ fn errors_name_the_place_and_the_cure() {
         error
     };
     assert!(error(&[], "nowhere").contains("does not exist"));
-    assert!(error(&["1.jpg"], "1.jpg").contains("is a file"));
+    assert!(error(&["1.pdf"], "1.pdf").contains("is a file"));
     assert!(error(&["1.txt"], "").contains("no class folder and no image"));
     assert!(
         error(&["a/1.heic", "b/1.txt"], "").contains("heic (1), txt (1); leaving out 1 image: HEIC files")

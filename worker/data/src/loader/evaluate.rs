@@ -27,7 +27,7 @@ pub struct CenterViews {
 }
 
 /// How evaluations see images.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct CenterCrop {
     pub decoding: DecodeRules,
     pub pixels: u32,
@@ -96,13 +96,17 @@ fn load_views(
     })
 }
 
-/// Decodes `samples`, each on a thread of its own. `None` stands for an image that cannot be decoded.
+/// Decodes `samples` in full, each on a thread of its own. `None` stands for an image that cannot be decoded.
 pub fn whole_pictures(
     index: &Index,
     samples: &[Sample],
     rules: DecodeRules,
 ) -> Result<Vec<Option<Image>>, LoadError> {
     let reader = FileReader::on_disk();
+    let rules = DecodeRules {
+        reduce_to: 0,
+        ..rules
+    };
     let load = |scratch: &mut DecodeScratch, sample: &Sample| {
         let decoded = reader.decode(index, *sample, scratch)?;
         Ok(decoded.ok().map(|_| std::mem::take(&mut scratch.image)))

@@ -16,6 +16,7 @@ use super::read_watchdog::ReadWatchdog;
 use super::stages::{StageTimes, timed};
 use super::{LoadError, Replacement};
 use crate::base::store_failure::StoreFailure;
+use crate::index::reduced::Slot;
 use crate::index::{ChangedSize, Index};
 use crate::pictures::decode::{DecodeError, DecodeRules, Decoder, Image};
 
@@ -36,6 +37,8 @@ pub(super) struct FileReader {
 #[derive(Default)]
 pub(super) struct DecodeScratch {
     bytes: Vec<u8>,
+    /// The file's checksum, if its reduced copy was read instead.
+    cached_checksum: Option<u32>,
     decoder: Decoder,
     /// The picture that was decoded last.
     pub(super) image: Image,
@@ -55,7 +58,8 @@ impl DecodeScratch {
 
     /// Of the file that was read last.
     pub(super) fn checksum(&self) -> u32 {
-        crc32c::crc32c(&self.bytes)
+        self.cached_checksum
+            .unwrap_or_else(|| crc32c::crc32c(&self.bytes))
     }
 }
 
@@ -105,9 +109,31 @@ impl FileReader {
         sample: Sample,
         scratch: &mut DecodeScratch,
     ) -> Result<Result<(), DecodeError>, LoadError> {
+        let look_up = || {
+            let slot = index.slot(sample, scratch.decoder.rules());
+            scratch.cached_checksum = slot.as_ref().and_then(|slot| slot.read(&mut scratch.image));
+            slot
+        };
+        let slot = timed(&mut scratch.times.read, || {
+            scratch.watchdog.watch(sample, scratch.claim, look_up)
+        });
+        if scratch.cached_checksum.is_some() {
+            index.count_reduced(&scratch.image);
+            return Ok(Ok(()));
+        }
+
         self.read(index, sample, scratch)?;
-        let decode = || scratch.decoder.decode(&scratch.bytes, &mut scratch.image);
-        Ok(timed(&mut scratch.times.decode, decode))
+        let decode = || scratch.decoder.decode_reduced(&scratch.bytes, &mut scratch.image);
+        let is_reduced = timed(&mut scratch.times.decode, decode);
+        if let Ok(true) = is_reduced {
+            index.count_reduced(&scratch.image);
+            scratch.watchdog.watch(sample, scratch.claim, || {
+                if let Some(slot) = slot.filter(Slot::is_current) {
+                    slot.keep(&scratch.image, &scratch.bytes);
+                }
+            });
+        }
+        Ok(is_reduced.map(drop))
     }
 
     /// Reads the sample's file into `scratch`.
@@ -117,6 +143,7 @@ impl FileReader {
         sample: Sample,
         scratch: &mut DecodeScratch,
     ) -> Result<(), LoadError> {
+        scratch.cached_checksum = None;
         let bytes = &mut scratch.bytes;
         let times = &mut scratch.times;
         let mut pauses = self.pauses.iter();

@@ -3,6 +3,7 @@
 mod hostile;
 mod known;
 mod packed;
+mod reduced;
 mod slow;
 
 use std::collections::HashMap;

@@ -211,6 +211,17 @@ impl Labels {
     ) -> Result<(), String> {
         let mut without_class = Vec::new();
         for row in rows {
+            // A row without a class counts too, or its image would get the label of a namesake in another part.
+            if let Some(part) = columns.split.as_ref().and_then(|split| split.part_of(row))
+                && let Some(image) = names.find(row.field(columns.image)).image()
+                && *self.parts.entry(image.to_owned()).or_insert(part.clone()) != part
+            {
+                return Err(row.refuse(
+                    "puts its image into another part than an earlier line",
+                    "remove the wrong one",
+                ));
+            }
+
             let mut classes = columns.classes_of(row)?;
             // A row that ends with the image's name may be a damaged one, and is refused below.
             classes
@@ -228,18 +239,10 @@ impl Labels {
             let Some(image) = self.add(row, row.field(columns.image), folders.try_collect()?, names)? else {
                 continue;
             };
-            self.draws.insert(image.clone(), columns.draw_of(row));
-
-            if let Some(part) = columns.split.as_ref().and_then(|split| split.part_of(row))
-                && *self.parts.entry(image).or_insert(part.clone()) != part
-            {
-                return Err(row.refuse(
-                    "puts its image into another part than an earlier line",
-                    "remove the wrong one",
-                ));
-            }
+            self.draws.insert(image, columns.draw_of(row));
         }
 
+        self.parts.retain(|image, _| self.classes.contains_key(image));
         self.class_order = self.class_order.drain(..).unique().collect();
 
         if let Some(first) = without_class.first() {

@@ -6,6 +6,7 @@
 //! set.zip/images/train            a folder in an archive
 //! shards/train                    the archives shards/train.tar or shards/train-0000.tar, shards/train-0001.tar, …
 //! shards/train-{0000..0145}.tar   a pattern
+//! list.txt, 1.jpg                 images, as if they were alone in the deepest folder that has them all
 //! s3://bucket/shards/train        any of these in a bucket
 //! /a + /b                         several of these; see `m2t_bucket::data_paths`
 //! ```
@@ -15,11 +16,13 @@ mod braces;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use itertools::Itertools;
 use m2t_bucket::BucketUrl;
 
 use super::archive_name::ArchiveName;
+use super::lists;
 use super::part_name::PartName;
 use super::path_set::PathSet;
 use crate::base::cache::Cache;
@@ -35,6 +38,10 @@ pub(crate) struct Location {
     pub(crate) folder: PathBuf,
     /// The archives in the folder that are meant; none if the whole folder is.
     pub(crate) archives: Vec<OsString>,
+    /// The images below the folder that are meant, sorted; none unless they were named one by one.
+    pub(crate) files: Arc<[PathBuf]>,
+    /// The list that names them.
+    pub(crate) list: Option<PathBuf>,
     /// The path under which people know the top of the listing.
     pub(crate) top: PathBuf,
     /// The folder below the top that is meant.
@@ -46,14 +53,30 @@ pub(crate) struct Location {
 impl Location {
     /// Returns at least one location.
     pub(crate) fn resolve(data: &Path, cache: &Cache) -> Result<Vec<Self>, IndexError> {
-        if !BucketUrl::is_meant(data) && data.exists() {
-            return Ok(vec![Self::of(&Volume::default(), data)?]);
-        }
+        let is_whole = !BucketUrl::is_meant(data) && data.exists();
+        let paths = if is_whole {
+            vec![data.to_owned()]
+        } else {
+            m2t_bucket::data_paths::split(data)
+        };
 
         let mut locations = Vec::new();
-        for path in m2t_bucket::data_paths::split(data) {
-            locations.extend(Self::of_pattern(&Volume::of(&path, cache)?, &path)?);
+        let mut files = Vec::new();
+        for path in paths {
+            if !BucketUrl::is_meant(&path)
+                && path.is_file()
+                && let Some(named) = lists::files_of(&path)?
+            {
+                if named == std::slice::from_ref(&path) {
+                    files.push(path);
+                } else {
+                    locations.extend(Self::of_files(&named, Some(path)));
+                }
+            } else {
+                locations.extend(Self::of_pattern(&Volume::of(&path, cache)?, &path)?);
+            }
         }
+        locations.extend(Self::of_files(&files, None));
         Ok(locations)
     }
 
@@ -94,6 +117,37 @@ impl Location {
         self.top != self.folder
     }
 
+    fn of_files(files: &[PathBuf], list: Option<PathBuf>) -> Option<Self> {
+        // Links stay unresolved where that is possible, because their names may be the classes.
+        let whole = |file: &PathBuf| {
+            std::path::absolute(file)
+                .ok()
+                .filter(|path| path.iter().all(|name| name != ".."))
+                .unwrap_or_else(|| lists::identity(file))
+        };
+        let files = files.iter().map(whole).sorted().dedup().collect_vec();
+        let last = files.last()?;
+        let folder = files[0]
+            .ancestors()
+            .skip(1)
+            .find(|folder| last.starts_with(folder))?;
+
+        Some(Self {
+            volume: Volume::default(),
+            folder: folder.to_owned(),
+            archives: Vec::new(),
+            files: files
+                .iter()
+                .flat_map(|file| file.strip_prefix(folder))
+                .map(Path::to_owned)
+                .collect(),
+            list,
+            top: folder.to_owned(),
+            inner: PathBuf::new(),
+            known: None,
+        })
+    }
+
     fn of_pattern(volume: &Volume, pattern: &Path) -> Result<Vec<Self>, IndexError> {
         if volume.kind(pattern)?.is_some() {
             return Ok(vec![Self::of(volume, pattern)?]);
@@ -130,6 +184,8 @@ impl Location {
             top,
             inner: PathBuf::new(),
             known: None,
+            files: Arc::default(),
+            list: None,
         }])
     }
 
@@ -143,6 +199,8 @@ impl Location {
                 top: path.to_owned(),
                 inner: PathBuf::new(),
                 known: None,
+                files: Arc::default(),
+                list: None,
             });
         }
 
@@ -176,6 +234,8 @@ impl Location {
             top: top.to_owned(),
             inner: path.strip_prefix(top).map_err(|_| missing())?.to_owned(),
             known: None,
+            files: Arc::default(),
+            list: None,
         })
     }
 }

@@ -37,6 +37,8 @@ pub(crate) struct Spool<'a> {
     pub(crate) folder: &'a Path,
     /// The column of a parquet file that holds the images, if the user has named one.
     pub(crate) image_column: Option<&'a str>,
+    /// Whether damage costs only the rest of a tar file, or any other archive as a whole.
+    pub(crate) skips_damaged: bool,
 }
 
 pub(crate) struct Tree {
@@ -102,8 +104,11 @@ impl Tree {
             late: Vec::new(),
         };
 
-        if location.archives.is_empty() {
+        if location.archives.is_empty() && location.files.is_empty() {
             tree.walk()?;
+        }
+        for file in &*location.files {
+            tree.add_found(Entry::on_disk(file.clone(), Kind::of_file(file, rules)));
         }
         for file in &location.archives {
             let mut name = ArchiveName::parse(file).expect("a location has only archives");

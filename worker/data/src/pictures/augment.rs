@@ -83,7 +83,7 @@ impl ViewParameters {
             vertical_flip,
             quarter_turns,
             solarize: stream.chance(augment.solarize_p[view]),
-            crop: CropBox::draw(augment, size, &mut stream),
+            crop: CropBox::window(augment, size, &numbers[..3]).draw_within(augment, &mut stream),
         }
     }
 

@@ -17,6 +17,7 @@ mod orientation;
 mod others;
 mod png;
 mod raster;
+mod reduce;
 mod tiff;
 mod values;
 
@@ -65,6 +66,8 @@ pub struct DecodeRules {
     /// The colour behind transparent pixels.
     pub background: [u8; 3],
     pub bands: Bands,
+    /// See [`ImageRules::reduce_to`]. Only [`Decoder::decode_reduced`] follows it.
+    pub reduce_to: u32,
 }
 
 /// What decoding a file did to it, and left out of it.
@@ -120,6 +123,7 @@ impl DecodeRules {
             ranges: images.fixed_ranges().or(measured),
             background: images.background.map(|share| (255.0 * share).round() as u8),
             bands: images.bands,
+            reduce_to: images.reduce_to,
         }
     }
 }
@@ -167,6 +171,20 @@ impl Decoder {
     pub fn decode(&mut self, bytes: &[u8], image: &mut Image) -> Result<(), DecodeError> {
         // A panic on hostile data must cost one picture, not the run. The next picture overwrites the state.
         catch_panic(|| self.decode_or_panic(bytes, image)).map_err(DecodeError::Panicked)?
+    }
+
+    /// Like [`Self::decode`], but reduces a large picture. Returns whether it did.
+    pub fn decode_reduced(&mut self, bytes: &[u8], image: &mut Image) -> Result<bool, DecodeError> {
+        self.decode(bytes, image)?;
+        let factor = ImageRules::reduction_factor(self.rules.reduce_to, image.width.min(image.height));
+        if factor > 1 {
+            reduce::by(factor, image);
+        }
+        Ok(factor > 1)
+    }
+
+    pub fn rules(&self) -> DecodeRules {
+        self.rules
     }
 
     /// Returns the traits of the picture that was decoded last.

@@ -32,8 +32,8 @@ use crate::base::parallel::lock;
 use crate::base::shared_listings::Listings;
 use crate::base::store_failure::to_io;
 use ahead::Budget;
-pub(crate) use blocks::Block;
-use blocks::{BLOCK, BlockCache};
+use blocks::BLOCK;
+pub(crate) use blocks::{Block, BlockCache};
 pub use blocks::{bytes_of_buckets, give_up_room};
 use file::Downloads;
 pub(crate) use file::{Reading, RemoteFile};
@@ -71,7 +71,7 @@ struct Version {
 }
 
 /// A hash of an object's store, address, ETag and size.
-type ObjectKey = [u8; 16];
+pub(crate) type ObjectKey = [u8; 16];
 
 impl Remote {
     pub(crate) fn open(path: &Path, cache: &Cache) -> Result<Self, IndexError> {

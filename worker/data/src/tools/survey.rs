@@ -4,8 +4,9 @@
 //! and a continued run finds them again. That makes sample and rounding a part of version 2 of the decoding rules:
 //! changing them needs a new version.
 
+use m2t_common::Recipe;
 use m2t_common::recipe::sampler::Sample;
-use m2t_common::recipe::{ImageRules, RulesVersion, ValueRange, ValueRanges};
+use m2t_common::recipe::{Distillation, ImageRules, RulesVersion, ValueRange, ValueRanges};
 
 use super::masks;
 use crate::base::error::IndexError;
@@ -15,6 +16,7 @@ use crate::base::spread::spread;
 use crate::base::store_failure::StoreFailure;
 use crate::index::Index;
 use crate::loader::LoadError;
+use crate::pictures::augment::CropBox;
 use crate::pictures::decode::{DecodeRules, Decoder, Extent, Image, ValueKind, extent};
 use crate::pictures::findings::{Appearance, Findings};
 
@@ -47,6 +49,8 @@ struct SampleSize {
 pub struct Remarks {
     pub notes: Vec<String>,
     pub warnings: Vec<String>,
+    /// Width and height of the sampled images.
+    sizes: Vec<(u32, u32)>,
 }
 
 /// Returns the ranges that `images` leaves to the data. Reads only files whose names allow more than 8 bits.
@@ -92,12 +96,14 @@ pub fn remarks(index: &Index, rules: DecodeRules, range_option: &str) -> Remarks
     let mut image = Image::default();
     let mut decoder = Decoder::new(rules);
     let mut findings = Findings::default();
+    let mut sizes = Vec::new();
     for sample in LOOKED_AT.pick(index, &all) {
         // A store that is away would make each further sample wait, too.
         let Ok(read) = index.try_read_file(sample, &mut bytes) else {
             return Remarks::default();
         };
         if read.is_ok() && decoder.decode(&bytes, &mut image).is_ok() {
+            sizes.push((image.width, image.height));
             findings.add(
                 &index.entry(sample).path(),
                 Appearance::of(&image, decoder.traits()),
@@ -108,6 +114,7 @@ pub fn remarks(index: &Index, rules: DecodeRules, range_option: &str) -> Remarks
     let mut remarks = Remarks {
         notes: findings.notes(rules.ranges),
         warnings: findings.warnings(range_option),
+        sizes,
     };
     if findings.n_images < index.n_samples() {
         for warning in &mut remarks.warnings {
@@ -133,6 +140,43 @@ pub fn typical_side(index: &Index, rules: DecodeRules) -> Result<Option<u32>, In
 
     sides.sort_unstable();
     Ok(sides.get(sides.len() / 2).copied())
+}
+
+impl Remarks {
+    /// Adds a warning if a run with this recipe misses much of many training images.
+    pub fn for_training(mut self, recipe: &Recipe) -> Self {
+        let framing = recipe.training.distill.as_ref().and_then(Distillation::framing);
+        let has_cropping_teacher = framing.is_some_and(|framing| !framing.is_squeezed);
+        let n_centred = self
+            .sizes
+            .iter()
+            .filter(|size| CropBox::mostly_falls_back(&recipe.augment, **size))
+            .count();
+        let n_cut = self
+            .sizes
+            .iter()
+            .filter(|(width, height)| has_cropping_teacher && *width.max(height) > 2 * width.min(height))
+            .count();
+
+        let n_all = self.sizes.len();
+        for (n, consequence) in [
+            (
+                n_centred,
+                "most training crops fall back to their centre; start a run with --set augment.crop_window=true to cover them",
+            ),
+            (
+                n_cut,
+                "the frozen teacher sees only their centre; cut them into tiles, or start a run with --set distill.view=squeezed",
+            ),
+        ] {
+            if 10 * n > n_all {
+                self.warnings.push(format!(
+                    "{n} of {n_all} sampled images are so elongated that {consequence}"
+                ));
+            }
+        }
+        self
+    }
 }
 
 impl SampleSize {

@@ -218,12 +218,12 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
     };
     val.iter().for_each(data_notes::tell);
     let indexes: Vec<_> = std::iter::once(&train).chain(&val).collect();
-    options.encoder.settle(&mut own.opened, &indexes)?;
+    options.encoder.settle_for_evaluation(&mut own.opened, &indexes)?;
 
     let settings = EvaluationSettings {
         classifiers: vec![by],
         limits: None,
-        is_stratified: true,
+        sampling: crate::evaluation::Sampling::AllClasses,
         keeps_duplicates: options.keep_duplicates,
         n_folds: options.folds,
     };
@@ -261,7 +261,7 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
             ..options.encoder.clone()
         };
         let mut other = as_it_is.open(name, Some(EncoderKind::Teacher), false)?;
-        as_it_is.settle(&mut other.opened, &indexes)?;
+        as_it_is.settle_for_evaluation(&mut other.opened, &indexes)?;
         let compared = against.insert(Against::of(&score, &judge(&other.opened.encoder)?, name)?);
         tracing::info!("{}", compared.text);
     }

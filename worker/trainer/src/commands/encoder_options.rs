@@ -84,11 +84,23 @@ impl EncoderOptions {
         words
     }
 
+    /// Like [`Self::settle`], but keeps the reduced images of the run's own evaluations if they are large enough.
+    pub(super) fn settle_for_evaluation(&self, opened: &mut Opened, sets: &[&Index]) -> anyhow::Result<()> {
+        let reduce_to = opened.view.images.reduce_to;
+        self.settle(opened, sets)?;
+        if u64::from(reduce_to) >= opened.view.framing.resized_side(opened.view.pixels) {
+            opened.encoder.view.decoding.reduce_to = reduce_to;
+        }
+        Ok(())
+    }
+
     /// Completes the encoder's rules for images. Ranges that they lack are measured on the first of the `sets` that has
     /// such images. Logs what people should know about all of them.
     pub(super) fn settle(&self, opened: &mut Opened, sets: &[&Index]) -> anyhow::Result<()> {
         let Opened { encoder, view, .. } = opened;
         view.images = view.images.corrected().with_bands(self.bands);
+        // The features are then those of an export, and images that are read once stay out of the cache.
+        view.images.reduce_to = 0;
         if let Some(range) = self.range {
             view.images = view.images.with_range(range);
             view.measured = ValueRanges::default();

@@ -4,16 +4,16 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use m2t_data::{Cache, Index};
-use m2t_weights::export::{Export, ExportError, ExportFormat, Exported, Head, Pretrained};
+use m2t_weights::export::{Export, ExportError, Exported, Head, Pretrained};
 use m2t_weights::features::FeatureFile;
-use m2t_weights::import::frozen::{self, FrozenNetwork, ModelView};
+use m2t_weights::import::frozen::{self, ModelView};
 use m2t_weights::import::teacher::Teacher;
 use m2t_weights::import::{Import, ImportError, Imported};
 
 use super::encoder_options::EncoderOptions;
 use super::feature_source::FeatureSource;
 use super::labels::LabelOptions;
-use crate::model::{to_vec, vit};
+use crate::model::to_vec;
 use crate::state;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -36,9 +36,7 @@ impl ExportOptions {
         );
 
         if frozen::is_model(&self.export.run) {
-            return m2t_weights::export::export_model(&self.export, state::spec, |format| {
-                self.prepare(format)
-            });
+            return m2t_weights::export::export_model(&self.export, state::spec, || self.prepare());
         }
         if self.labels.labels.is_empty() {
             return Ok(export(&self.export)?);
@@ -48,22 +46,10 @@ impl ExportOptions {
         })
     }
 
-    fn prepare(&self, format: ExportFormat) -> anyhow::Result<Pretrained> {
+    fn prepare(&self) -> anyhow::Result<Pretrained> {
         let path = &self.export.run;
-        let mut model = frozen::read(path, state::STATES, |bytes| bytes)?;
+        let mut model = frozen::read(path, state::STATES)?;
         model.view.pixels = self.export.pixels.unwrap_or(model.view.pixels);
-
-        let mut constants = None;
-        if let FrozenNetwork::Vit(vit) = &model.network {
-            let patch = vit.patches.weight.shape[2];
-            ensure!(format == ExportFormat::Onnx, ExportError::Vit(path.clone()));
-            ensure!(
-                model.view.pixels as usize >= patch,
-                "{} cuts images into patches of {patch} pixels; give at least --pixels {patch}",
-                path.display()
-            );
-            constants = Some(vit::constants(vit, model.view.pixels));
-        }
 
         // A fit opens the model again, and then tells its warnings.
         let head = if self.labels.labels.is_empty() {
@@ -77,11 +63,7 @@ impl ExportOptions {
             model.view = view;
             Some(head)
         };
-        Ok(Pretrained {
-            model,
-            constants,
-            head,
-        })
+        Ok(Pretrained { model, head })
     }
 
     /// Returns the classifier of `m2t predict` for the encoder at `path`, and how that saw the images.

@@ -1,21 +1,17 @@
 //! An encoder: a network with fixed weights, and how it sees images.
 
 use m2t_common::Recipe;
+use m2t_common::recipe::EncoderKind;
 use m2t_common::recipe::sampler::Sample;
-use m2t_common::recipe::{CpuKernels, EncoderKind};
 use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
-use m2t_weights::import::vit::Vit;
 use tch::{Device, Kind, Tensor};
 
 use super::convnet::FrozenConvnet;
 use super::images::{CHUNK, Chunk, ChunkImages, ImageSet};
 use super::pass::{Pass, PassError};
-use crate::model::vit;
+use super::vit::FrozenVit;
 use crate::state::{State, StatisticsSet};
-
-/// Training images from which a randomly initialised encoder gets its statistics.
-const CALIBRATION: u64 = 2048;
 
 /// Whatever has features of images.
 pub trait Embedder {
@@ -33,7 +29,7 @@ pub struct Encoder {
 #[derive(Debug)]
 pub(super) enum FixedNetwork {
     Convnet(Box<FrozenConvnet>),
-    Vit(Box<Vit<Tensor>>, CpuKernels),
+    Vit(Box<FrozenVit>),
     /// The pixels are the features.
     Pixels,
 }
@@ -51,7 +47,7 @@ impl Encoder {
     pub fn shape(&self) -> (i64, Kind) {
         match &self.network {
             FixedNetwork::Convnet(convnet) => convnet.shape(),
-            FixedNetwork::Vit(vit, _) => (vit::width(vit), vit.class_token.kind()),
+            FixedNetwork::Vit(vit) => (vit.width, vit.kind),
             FixedNetwork::Pixels => (3 * i64::from(self.view.pixels).pow(2), Kind::Float),
         }
     }
@@ -60,34 +56,15 @@ impl Encoder {
     pub fn features(&self, images: &Tensor) -> Tensor {
         match &self.network {
             FixedNetwork::Convnet(convnet) => convnet.features(images),
-            FixedNetwork::Vit(vit, kernels) => {
-                let device = vit.class_token.device();
-                // On a CPU, no bit may depend on the other images. A copy is aligned in memory wherever the image lay, and
-                // some kernels round by that.
-                let batch = if device.is_cuda() {
-                    CHUNK as i64
-                } else {
-                    self.exact_batch()
-                };
-
-                let batches = images
-                    .to_device(device)
-                    .to_kind(vit.class_token.kind())
-                    .split(batch, 0);
-                let features = batches
-                    .iter()
-                    .map(|batch| vit::features(vit, &batch.copy(), *kernels));
-                tch::no_grad(|| Tensor::cat(&features.collect::<Vec<_>>(), 0))
-            }
+            FixedNetwork::Vit(vit) => vit.features(images),
             FixedNetwork::Pixels => images.flatten(1, -1),
         }
     }
 
     /// Returns how many images it computes at a time if no bit of one may depend on the others.
     pub fn exact_batch(&self) -> i64 {
-        match self.network {
-            // So many share the time that it takes to rearrange the weights.
-            FixedNetwork::Vit(_, CpuKernels::M2t) => 8,
+        match &self.network {
+            FixedNetwork::Vit(vit) => vit.exact_batch,
             _ => 1,
         }
     }
@@ -112,7 +89,7 @@ impl Encoder {
         };
 
         // Neighbouring files have the same class, so the images are sampled from the whole set.
-        let some = ImageSet::sampled(train, CALIBRATION);
+        let some = ImageSet::sampled(train, Recipe::CALIBRATION_IMAGES);
         // A partial chunk may be too small to have a variance.
         let n_used = (some.n_images() / CHUNK * CHUNK).max(some.n_images().min(CHUNK));
         let used = some.pick((0..n_used).map(Sample)).quiet();

@@ -11,13 +11,13 @@ use m2t_program::log::warn_user;
 use m2t_run_files::quality::best_folder;
 use m2t_weights::import::frozen::{self, FrozenNetwork, ModelView};
 use m2t_weights::import::teacher;
-use m2t_weights::snapshot::{NamedBytes, Snapshot};
-use tch::{Device, Kind, Tensor};
+use m2t_weights::snapshot::Snapshot;
+use tch::{Device, Kind};
 
 use super::convnet::FrozenConvnet;
 use super::encoder::{Encoder, FixedNetwork};
+use super::vit::FrozenVit;
 use crate::model::encoder::kernels_on;
-use crate::model::vit;
 use crate::state::{self, State, checkpoint};
 
 /// Which encoder of a source is wanted. The default is a run's result, as the run computes it, on the CPU.
@@ -109,17 +109,15 @@ impl Encoder {
             "{shown} is read without a projector; leave out --projector, or give a run"
         );
 
-        let model = frozen::read(path, state::STATES, |bytes| {
-            tensor(&bytes, Kind::Float, choice.device)
-        })?;
+        let model = frozen::read(path, state::STATES)?;
         let arch = match &model.network {
             FrozenNetwork::Convnet(recipe, _) => recipe.model.arch.to_string(),
             FrozenNetwork::Vit(vit) => {
-                let patch = vit::patch_pixels(vit);
-                ensure!(
-                    i64::from(choice.pixels.unwrap_or(model.view.pixels)) >= patch,
-                    "{shown} cuts images into patches of {patch} pixels; give at least --pixels {patch}"
-                );
+                let admitted = vit
+                    .backbone
+                    .summary
+                    .admit_option(choice.pixels.unwrap_or(model.view.pixels));
+                admitted.map_err(anyhow::Error::msg)?;
                 "vit".to_owned()
             }
         };
@@ -154,9 +152,7 @@ impl Encoder {
         device: Device,
     ) -> anyhow::Result<Self> {
         let kind = state::kind(run);
-        let (network, own) = teacher::read(folder, distill, state::STATES, |bytes| {
-            tensor(&bytes, kind, device)
-        })?;
+        let (network, own) = teacher::read(folder, distill, state::STATES)?;
         Ok(Self {
             network: of_model(
                 network,
@@ -210,7 +206,7 @@ impl Opened {
 }
 
 fn of_model(
-    network: FrozenNetwork<Tensor>,
+    network: FrozenNetwork,
     choice: Choice,
     kind: Kind,
     kernels: CpuKernels,
@@ -220,9 +216,13 @@ fn of_model(
             recipe.training.cpu_kernels = kernels;
             convnet(&recipe, &snapshot, choice, kind)
         }
-        FrozenNetwork::Vit(vit) => Ok(choice
-            .side
-            .map_or(FixedNetwork::Pixels, |_| FixedNetwork::Vit(vit, kernels))),
+        FrozenNetwork::Vit(_) if choice.side.is_none() => Ok(FixedNetwork::Pixels),
+        FrozenNetwork::Vit(vit) => Ok(FixedNetwork::Vit(Box::new(FrozenVit::load(
+            vit,
+            kernels,
+            kind,
+            choice.device,
+        )?))),
     }
 }
 
@@ -232,7 +232,8 @@ fn convnet(recipe: &Recipe, snapshot: &Snapshot, choice: Choice, kind: Kind) -> 
         .admit_option(choice.pixels.filter(|_| choice.side.is_some()))
         .map_err(anyhow::Error::msg)?;
     ensure!(
-        recipe.model.backbone.is_none() || choice.side != Some(EncoderKind::Random),
+        recipe.model.summary().is_none_or(|own| own.stride.is_some())
+            || choice.side != Some(EncoderKind::Random),
         "m2t does not know how a backbone is initialised; save the module with random weights, and give that file"
     );
 
@@ -248,8 +249,4 @@ fn convnet(recipe: &Recipe, snapshot: &Snapshot, choice: Choice, kind: Kind) -> 
         kind,
         choice.device,
     ))))
-}
-
-fn tensor(floats: &NamedBytes, kind: Kind, device: Device) -> Tensor {
-    vit::tensor(floats).to_kind(kind).to_device(device)
 }

@@ -4,8 +4,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
+use itertools::Itertools;
 use m2t_common::recipe::sampler::{Permutation, Sample};
-use m2t_common::recipe::{EvaluationMode, Recipe, RunConfig};
+use m2t_common::recipe::{EvaluationMode, Recipe, RulesVersion, RunConfig};
 use m2t_data::Index;
 use m2t_data::duplicates::Duplicates;
 use m2t_data::held_out::Judges;
@@ -18,18 +19,29 @@ use crate::embedding::ImageSet;
 
 /// One of so many training images is held out if there are no others.
 const N_PARTS: usize = 5;
+/// A sample gives up classes to have so many known images of each, but keeps at least so many classes.
+const PER_CLASS: u64 = 10;
+const LEAST_CLASSES: usize = 20;
 
 #[derive(Clone, Debug)]
 pub struct EvaluationSettings {
     pub classifiers: Vec<FeatureClassifier>,
     /// The most images with known classes, and the most held-out ones.
     pub limits: Option<[u64; 2]>,
-    /// Whether samples have every class.
-    pub is_stratified: bool,
+    pub sampling: Sampling,
     /// Whether duplicates count like other images.
     pub keeps_duplicates: bool,
     /// Of a cross-validation; 0 for none.
     pub n_folds: u32,
+}
+
+/// Stored runs keep the way in which they first sampled their images.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sampling {
+    Uniform,
+    AllClasses,
+    /// Of very many classes, as many as get several images each.
+    SeveralPerClass,
 }
 
 impl EvaluationSettings {
@@ -41,16 +53,65 @@ impl EvaluationSettings {
             ],
             limits: (run.evaluate == EvaluationMode::Light)
                 .then_some([run.light_training_images, run.light_held_out_images]),
-            is_stratified: run.stratified,
+            sampling: match (run.stratified, run.evaluation_rules) {
+                (false, _) => Sampling::Uniform,
+                (true, RulesVersion::V1) => Sampling::AllClasses,
+                (true, RulesVersion::V2) => Sampling::SeveralPerClass,
+            },
             keeps_duplicates: run.keep_duplicates,
             n_folds: run.folds,
         }
     }
 
+    /// Leaves classes out of both parts if the sample would have too few images of each to recognise it by.
+    fn with_affordable_classes(&self, parts: [Index; 2]) -> [Index; 2] {
+        // A cross-validation may have only the second part.
+        let known = usize::from(parts[0].n_samples() == 0);
+        let Some(mut room) = self
+            .limits
+            .map(|limits| limits[known])
+            .filter(|_| self.sampling == Sampling::SeveralPerClass)
+        else {
+            return parts;
+        };
+
+        let sizes = parts
+            .each_ref()
+            .map(|part| part.entries().map(|entry| entry.class).counts());
+        let needed = |class: &u32| sizes[known].get(class).map_or(0, |n| PER_CLASS.min(*n as u64));
+        if sizes[known].len() <= LEAST_CLASSES || sizes[known].keys().map(needed).sum::<u64>() <= room {
+            return parts;
+        }
+
+        let n_classes = u64::from(parts[0].n_classes());
+        let permutation = Permutation::new(n_classes, 0, 2);
+        let shuffled = (0..n_classes).map(|place| permutation.at(place) as u32);
+        let mut chosen = HashSet::new();
+        for class in shuffled.sorted_by_key(|class| !sizes[1].contains_key(class)) {
+            if needed(&class) > room && chosen.len() >= LEAST_CLASSES {
+                break;
+            }
+            room = room.saturating_sub(needed(&class));
+            chosen.insert(class);
+        }
+
+        tracing::info!(
+            "light evaluations take {} of the {n_classes} classes; m2t knn takes all",
+            chosen.len()
+        );
+        parts.map(|part| {
+            part.pick(
+                (0..part.n_samples())
+                    .map(Sample)
+                    .filter(|sample| chosen.contains(&part.entry(*sample).class)),
+            )
+        })
+    }
+
     fn sample(&self, index: &Index, limit: Option<u64>) -> ImageSet {
         let mut samples = match limit {
             None => return ImageSet::all(index),
-            Some(n) if self.is_stratified => index.stratified(n),
+            Some(n) if self.sampling != Sampling::Uniform => index.stratified(n),
             Some(n) => index.some(n),
         };
 
@@ -96,6 +157,7 @@ impl Evaluator {
         let mut parts = [train.labelled(), held_out.labelled()];
         require_known_classes(&parts[0], &parts[1])?;
         parts[1] = parts[1].with_classes_of(&parts[0]);
+        let parts = settings.with_affordable_classes(parts);
 
         let [memory, mut held_out] =
             [0, 1].map(|part| settings.sample(&parts[part], settings.limits.map(|limits| limits[part])));
@@ -152,7 +214,7 @@ impl Evaluator {
         let grouping = Grouping::new(&members);
         let has_folders = members.iter().any(|member| member.folder.is_some());
         let are_unseen = !has_folders && !kept_out.is_empty();
-        let needs_folds = has_folders || grouping.has_groups() || settings.is_stratified;
+        let needs_folds = has_folders || grouping.has_groups() || settings.sampling != Sampling::Uniform;
         let folds = needs_folds.then(|| grouping.folds(N_PARTS));
 
         // The first arm precedes the folds, which a stratified evaluation has even if images were kept out of training.

@@ -1,228 +1,212 @@
-//! The encoder: the layers that [`m2t_common::network`] describes, with their places among the parameters.
+//! The forward pass of every encoder: an interpreter of its graphs.
+//!
+//! All shapes were checked, so no operator fails here. BatchNorm layers go through [`Normalise`], which lets one graph serve student,
+//! teacher and evaluation.
 
-use m2t_common::network::{Activation, ConvShape, Convolution, Layer};
+mod operators;
+mod plan;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
 use m2t_common::recipe::CpuKernels;
-use m2t_torch::norm::{Epilogue, fork};
-use m2t_weights::layout::{ParameterId, ParameterLayout, ParameterRole};
-use tch::Tensor;
+use m2t_torch::norm::{Affine, Epilogue};
+use m2t_torch::stream::upload_tensor;
+use m2t_weights::backbone::graph::{Graph, Op, Unary, signed};
+use m2t_weights::encoder::EncoderGraphs;
+use m2t_weights::snapshot::NamedBytes;
+use parking_lot::Mutex;
+use tch::{Device, Kind, Tensor};
 
-use super::norm::{Norm, Normalise};
-use super::product::{conv2d, linear, own_conv2d};
-
-/// Maps images [B, 3, H, W] to features [B, d].
-#[derive(Debug)]
-pub struct Encoder(Vec<Part>);
-
-/// See [`Layer`].
-#[derive(Debug)]
-enum Part {
-    Convolution(Conv),
-    MaxPool,
-    /// Leaves [B, C].
-    AveragePool(CpuKernels),
-    Residual(Box<Residual>),
-    Gate(Encoder),
-}
+use super::norm::Normalise;
+use crate::progress;
+use operators::Arithmetic;
+use plan::{Action, Ending, FusedNorm, Fusion, Plan};
 
 #[derive(Debug)]
-struct Conv {
-    weight: ParameterId,
-    shape: ConvShape,
-    offset: Offset,
-    activation: Activation,
+pub struct GraphEncoder {
+    graphs: EncoderGraphs,
     kernels: CpuKernels,
+    is_batch_invariant: bool,
+    /// By image size.
+    plans: Mutex<HashMap<(u32, Fusion), Arc<Plan>>>,
+    /// Frozen tensors, constants and indices are uploaded once.
+    constants: Mutex<HashMap<ConstantKey, Tensor>>,
 }
 
-#[derive(Debug)]
-enum Offset {
-    Norm(Norm),
-    /// Only after the pooling.
-    Bias(ParameterId),
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct ConstantKey {
+    pixels: u32,
+    node: usize,
+    device: Device,
+    kind: Kind,
 }
 
-#[derive(Debug)]
-struct Residual {
-    /// The branch without its last convolution.
-    first: Encoder,
-    last: Conv,
-    shortcut: Option<Conv>,
-    activation: Activation,
-}
-
-impl Encoder {
-    pub fn new(layers: &[Layer], kernels: CpuKernels, layout: &mut ParameterLayout) -> Self {
-        let parts = layers.iter().map(|layer| Part::new(layer, kernels, layout));
-        Self(parts.collect())
-    }
-
-    pub fn forward(&self, input: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
-        let mut x = input.shallow_clone();
-        for part in &self.0 {
-            x = match part {
-                Part::Convolution(conv) => conv.forward(&x, weights, norm),
-                Part::MaxPool => x.max_pool2d([3, 3], [2, 2], [1, 1], [1, 1], false),
-                // The gradient of a sum is a view, where that of a mean fills as much memory as x.
-                Part::AveragePool(kernels) if kernels_on(x.device(), *kernels) == CpuKernels::M2t => {
-                    x.sum_dim_intlist([2, 3].as_slice(), false, None) / (x.size()[2] * x.size()[3])
-                }
-                Part::AveragePool(_) => x.mean_dim([2, 3].as_slice(), false, None),
-                Part::Residual(block) => block.forward(&x, weights, norm),
-                Part::Gate(gate) => &x * gate.forward(&x, weights, norm).unsqueeze(2).unsqueeze(3),
-            };
-        }
-        x
-    }
-
-    /// Returns the last BatchNorm weight of each block whose shortcut is its input. Zeros there make it the identity.
-    pub fn branch_scales(&self) -> Vec<ParameterId> {
-        let mut scales = Vec::new();
-        for part in &self.0 {
-            if let Part::Residual(block) = part
-                && block.shortcut.is_none()
-                && let Offset::Norm(norm) = block.last.offset
-            {
-                scales.push(norm.weight);
-            }
-        }
-        scales
-    }
-}
-
-impl Part {
-    fn new(layer: &Layer, kernels: CpuKernels, layout: &mut ParameterLayout) -> Self {
-        match layer {
-            Layer::Convolution(convolution) => Self::Convolution(Conv::new(convolution, kernels, layout)),
-            Layer::MaxPool => Self::MaxPool,
-            Layer::AveragePool { .. } => Self::AveragePool(kernels),
-            Layer::Gate { layers, .. } => Self::Gate(Encoder::new(layers, kernels, layout)),
-            Layer::Residual {
-                branch,
-                shortcut,
-                activation,
-                ..
-            } => {
-                let [first @ .., Layer::Convolution(last)] = &branch[..] else {
-                    unreachable!("a branch ends with a convolution");
-                };
-
-                // The order of these fields is that of their parameters in the layout.
-                Self::Residual(Box::new(Residual {
-                    first: Encoder::new(first, kernels, layout),
-                    last: Conv::new(last, kernels, layout),
-                    shortcut: shortcut
-                        .as_ref()
-                        .map(|shortcut| Conv::new(shortcut, kernels, layout)),
-                    activation: *activation,
-                }))
-            }
-        }
-    }
-}
-
-impl Conv {
-    fn new(convolution: &Convolution, kernels: CpuKernels, layout: &mut ParameterLayout) -> Self {
-        let name = &convolution.name.own;
-        let shape = convolution.shape;
-        let weight = layout.parameter(
-            format!("{name}.weight"),
-            &shape.sides(),
-            ParameterRole::Convolution,
-        );
-        let offset = match &convolution.norm {
-            Some(norm) => Offset::Norm(Norm::new(layout, &norm.own, shape.to)),
-            None => Offset::Bias(layout.parameter(
-                format!("{name}.bias"),
-                &[shape.to],
-                ParameterRole::ConvolutionBias,
-            )),
-        };
-
+impl GraphEncoder {
+    pub fn new(graphs: EncoderGraphs, kernels: CpuKernels) -> Self {
         Self {
-            weight,
-            shape,
-            offset,
-            activation: convolution.activation,
+            graphs,
             kernels,
+            is_batch_invariant: false,
+            plans: Mutex::default(),
+            constants: Mutex::default(),
         }
     }
 
-    fn uses_own_kernels(&self, x: &Tensor) -> bool {
-        kernels_on(x.device(), self.kernels) == CpuKernels::M2t
+    /// With m2t's kernels, no bit of a ViT's features then depends on the other images of the batch.
+    #[must_use]
+    pub fn batch_invariant(self) -> Self {
+        Self {
+            is_batch_invariant: self.kernels == CpuKernels::M2t,
+            ..self
+        }
     }
 
-    fn forward(&self, x: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
-        match (&self.offset, self.activation) {
-            (Offset::Norm(_), Activation::Relu) => self.with_epilogue(x, weights, norm, Epilogue::Relu),
-            (Offset::Norm(_), Activation::HardSwish) if self.uses_own_kernels(x) => {
-                self.with_epilogue(x, weights, norm, Epilogue::HardSwish)
+    /// Maps images [B, 3, H, W] of an admitted size to features [B, d] of the same type.
+    pub fn forward(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
+        let size = images.size();
+        let kernels = kernels_on(images.device(), self.kernels);
+        let plan = self.plan(size[2] as u32, kernels);
+        let graph = &plan.graph;
+        if let (0, Some(features)) = (size[0], graph.nodes.last()) {
+            return images.reshape([0, features.shape[1]]);
+        }
+
+        let arithmetic = Arithmetic::new(images, kernels);
+        let _first = progress::first_time(images.device(), ("encoder", size, images.kind()));
+        let mut values = Vec::from_iter(graph.nodes.iter().map(|_| None));
+
+        for step in &plan.steps {
+            let op = &graph.nodes[step.node].op;
+            let inputs = step
+                .inputs
+                .iter()
+                .map(|&input| values[input].as_ref().map(Tensor::shallow_clone));
+            let mut inputs: Vec<Tensor> = inputs
+                .collect::<Option<_>>()
+                .expect("a value lives until its last use");
+            for &node in &step.last_uses {
+                values[node] = None;
             }
-            (_, other) => activate(self.with_epilogue(x, weights, norm, Epilogue::Nothing), other),
+
+            values[step.node] = Some(match &step.action {
+                Action::Images => images.shallow_clone(),
+                Action::Parameter(id) => arithmetic.compute(op, &weights[id.0..=id.0]),
+                Action::Compute => {
+                    inputs.extend(self.constant(graph, step.node, images.device(), arithmetic.wide));
+                    if self.is_batch_invariant {
+                        arithmetic.compute_by_image(op, &inputs)
+                    } else {
+                        arithmetic.compute(op, &inputs)
+                    }
+                }
+                Action::Norm(fused) => normalise(*fused, inputs, arithmetic, norm),
+                Action::Split { dim, lengths, parts } => {
+                    for (&node, part) in parts.iter().zip(inputs[0].split_with_sizes(lengths, *dim)) {
+                        values[node] = Some(part);
+                    }
+                    continue;
+                }
+            });
+            progress::made();
         }
+
+        let features = values.pop().flatten().expect("the last node gives the features");
+        features.to_kind(images.kind()).contiguous()
     }
 
-    /// Only a norm has an epilogue.
-    fn with_epilogue(
-        &self,
-        x: &Tensor,
-        weights: &[Tensor],
-        norm: &mut impl Normalise,
-        epilogue: Epilogue<'_>,
-    ) -> Tensor {
-        let weight = &weights[self.weight.0];
-        let ConvShape { stride, kernel, .. } = self.shape;
-
-        match self.offset {
-            Offset::Norm(own) => {
-                let y = if self.uses_own_kernels(x) {
-                    own_conv2d(x, weight, stride)
-                } else {
-                    None
-                };
-                let y = y.unwrap_or_else(|| conv2d(x, weight, stride, kernel / 2));
-                own.forward(y, weights, norm, epilogue)
-            }
-            Offset::Bias(bias) => linear(x, &weight.flatten(1, -1), &weights[bias.0]),
-        }
-    }
-}
-
-impl Residual {
-    fn forward(&self, x: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
-        let y = self.first.forward(x, weights, norm);
-        let x = fork(x).expect("any tensor can have a second use");
-        let shortcut = match &self.shortcut {
-            Some(shortcut) => shortcut.forward(&x, weights, norm),
-            None => x,
+    fn plan(&self, pixels: u32, kernels: CpuKernels) -> Arc<Plan> {
+        // Fusing changes the rounding, which stored runs with libtorch's kernels rely on.
+        let fusion = match (&self.graphs, kernels) {
+            (EncoderGraphs::Layers(_), CpuKernels::Libtorch) => Fusion::OnlyRelu,
+            _ => Fusion::All,
         };
 
-        match self.activation {
-            Activation::Relu => self
-                .last
-                .with_epilogue(&y, weights, norm, Epilogue::AddRelu(&shortcut)),
-            Activation::None if self.last.uses_own_kernels(&y) => {
-                self.last
-                    .with_epilogue(&y, weights, norm, Epilogue::Add(&shortcut))
-            }
-            other => activate(self.last.forward(&y, weights, norm) + shortcut, other),
-        }
+        let make = || Arc::new(Plan::of(&self.graphs, pixels, fusion));
+        Arc::clone(self.plans.lock().entry((pixels, fusion)).or_insert_with(make))
     }
-}
 
-fn activate(mut x: Tensor, activation: Activation) -> Tensor {
-    match activation {
-        Activation::None => x,
-        Activation::Relu => x.relu(),
-        Activation::HardSwish if x.requires_grad() => x.hardswish(),
-        Activation::HardSwish => x.hardswish_(),
-        Activation::HardSigmoid => x.hardsigmoid(),
+    /// Returns the operand that a node does not get from other nodes, if it has one.
+    fn constant(&self, graph: &Graph, node: usize, device: Device, kind: Kind) -> Option<Tensor> {
+        let key = ConstantKey {
+            pixels: graph.pixels,
+            node,
+            device,
+            kind,
+        };
+        if let Some(known) = self.constants.lock().get(&key) {
+            return Some(known.shallow_clone());
+        }
+
+        let input = || &graph.nodes[graph.nodes[node].inputs[0]];
+        let table = || Some(tensor_of(graph.constants.get(input().tensor_name()?)?));
+        let on_host = match &graph.nodes[node].op {
+            Op::Tensor { name, .. } => tensor_of(&self.graphs.fixed_tensor(graph, name)?).to_kind(kind),
+            // Rotary positions are rounded once, from float64.
+            Op::Unary(Unary::Sin) => table()?.sin().to_kind(kind),
+            Op::Unary(Unary::Cos) => table()?.cos().to_kind(kind),
+            Op::Resize { side, method } => tensor_of(&method.matrix(input().shape[2], *side)).to_kind(kind),
+            Op::Take { indices, .. } => Tensor::from_slice(&signed(indices)),
+            _ => return None,
+        };
+        let constant = upload_tensor(&on_host, device);
+        self.constants.lock().insert(key, constant.shallow_clone());
+        Some(constant)
     }
 }
 
 /// Returns the kernels that compute on a device, if the recipe asks for `of_cpus`.
-pub fn kernels_on(device: tch::Device, of_cpus: CpuKernels) -> CpuKernels {
+pub fn kernels_on(device: Device, of_cpus: CpuKernels) -> CpuKernels {
     if device.is_cuda() {
         CpuKernels::Libtorch
     } else {
         of_cpus
     }
+}
+
+/// `floats` are float32 or float64.
+pub fn tensor_of(floats: &NamedBytes) -> Tensor {
+    let kind = if floats.dtype == safetensors::Dtype::F64 {
+        Kind::Double
+    } else {
+        Kind::Float
+    };
+    let size = Vec::from_iter(floats.shape.iter().map(|&side| side as i64));
+    Tensor::from_data_size(&floats.bytes, &size, kind)
+}
+
+/// `inputs` are x, then weight and bias if the layer has them, then the residual if it adds one.
+fn normalise(
+    fused: FusedNorm,
+    inputs: Vec<Tensor>,
+    arithmetic: Arithmetic,
+    norm: &mut impl Normalise,
+) -> Tensor {
+    let mut inputs = inputs.into_iter();
+    let mut x = inputs.next().expect("a norm has an input");
+    // A norm without a backward pass overwrites its input.
+    if !fused.owns_input && !x.requires_grad() {
+        x = x.copy();
+    }
+
+    let mut residual = || {
+        inputs
+            .next_back()
+            .expect("an addition has two inputs")
+            .to_kind(x.kind())
+    };
+    let epilogue = match fused.ending {
+        Ending::Nothing => Epilogue::Nothing,
+        Ending::Relu => Epilogue::Relu,
+        Ending::Silu => Epilogue::Silu,
+        Ending::HardSwish => Epilogue::HardSwish,
+        Ending::Add => Epilogue::Add(&residual()),
+        Ending::AddRelu => Epilogue::AddRelu(&residual()),
+    };
+
+    let [weight, bias] = &[1, 0].map(|neutral| match inputs.next() {
+        Some(own) => own.to_kind(arithmetic.wide),
+        None => Tensor::full([x.size()[1]], neutral, (arithmetic.wide, x.device())),
+    });
+    norm.normalise(fused.layer, x, Affine { weight, bias }, epilogue)
 }

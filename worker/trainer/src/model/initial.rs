@@ -2,19 +2,21 @@
 //!
 //! Convolutions: Kaiming normal, fan_out; bias 0. Linear layers: uniform ±1/√fan_in, PyTorch's
 //! default. Normalisation: weight 1, bias 0, also in the last layer of a block. Linear head: normal with σ 0.01, bias 0.
-//! The keys `initial_filters` and `initial_blocks` then change parts of a built-in encoder. A backbone trains from the weights of its
+//! The keys `initial_filters` and `initial_blocks` then change parts of a ResNet or MobileNet. ViTs and ConvNeXts start as in timm.
+//! A user's module trains from the weights of its
 //! file, and gets these only for trial steps.
 
 mod cosine;
 mod dirac;
 
-use m2t_common::network::{Convolution, LayerName};
+use m2t_common::network::{Convolution, Layer, LayerName, Model};
 use m2t_common::recipe::random::RandomStream;
 use m2t_common::recipe::{InitialBlocks, InitialFilters, Recipe};
+use m2t_weights::backbone::{Backbone, Initial};
 use m2t_weights::layout::{Parameter, ParameterLayout, ParameterRole};
 use tch::{Device, Kind, Tensor};
 
-use super::{AnyEncoder, Network, view};
+use super::view;
 
 /// Views of the parameters in a flat vector, by the names of their layers.
 struct NamedParameters<'a> {
@@ -43,31 +45,44 @@ impl NamedParameters<'_> {
 
 pub fn parameters(layout: &ParameterLayout, seed: u64, options: (Kind, Device)) -> Tensor {
     let flat = Tensor::zeros([layout.prefix().n_elements], options);
-    for (i, parameter) in (0u64..).zip(&layout.parameters) {
-        let mut stream = RandomStream::new("initial parameter", &[seed, i]);
-        let values: Vec<f32> = (0..parameter.len())
-            .map(|_| value(parameter, &mut stream) as f32)
-            .collect();
-        view::parameter(&flat, parameter)
-            .copy_(&Tensor::from_slice(&values).view(parameter.shape.as_slice()));
+    for (number, parameter) in (0..).zip(&layout.parameters) {
+        fill(&flat, parameter, [seed, number], |stream| {
+            value(parameter, stream)
+        });
     }
     flat
 }
 
-/// Applies `initial_filters` and `initial_blocks` to the random parameters of a network.
-pub fn structure_encoder(recipe: &Recipe, flat: &Tensor) {
-    let network = Network::new(recipe);
-    let parameters = NamedParameters {
-        layout: &network.layout,
-        flat,
-    };
+fn fill(flat: &Tensor, parameter: &Parameter, seeds: [u64; 2], draw: impl Fn(&mut RandomStream) -> f64) {
+    let mut stream = RandomStream::new("initial parameter", &seeds);
+    let values: Vec<f32> = (0..parameter.len()).map(|_| draw(&mut stream) as f32).collect();
+    view::parameter(flat, parameter).copy_(&Tensor::from_slice(&values).view(parameter.shape.as_slice()));
+}
 
+/// Applies the family's initialisation, or `initial_filters` and `initial_blocks`, to the random parameters of a network.
+pub fn structure_encoder(recipe: &Recipe, layout: &ParameterLayout, flat: &Tensor) {
+    if let Some(backbone) = Backbone::of(&recipe.model) {
+        for (number, initial) in backbone.initialisation().into_iter().flatten().enumerate() {
+            fill(
+                flat,
+                &layout.parameters[number],
+                [recipe.training.seed, number as u64],
+                |stream| match initial {
+                    Initial::Random => 0.02 * stream.normal(),
+                    Initial::Constant(value) => value,
+                },
+            );
+        }
+        return;
+    }
+
+    let parameters = NamedParameters { layout, flat };
     if recipe.training.initial_filters == InitialFilters::Cosine {
         cosine::fill(&parameters.weight(&recipe.model.convolutions()[0]));
     }
 
     if recipe.training.initial_blocks != InitialBlocks::Random {
-        zero_branches(&network, flat);
+        zero_branches(&recipe.model, layout, flat);
     }
     if recipe.training.initial_blocks == InitialBlocks::Dirac {
         dirac::fill(&recipe.model.layers(), &parameters);
@@ -75,13 +90,17 @@ pub fn structure_encoder(recipe: &Recipe, flat: &Tensor) {
 }
 
 /// Makes the identity of each block of the encoder that can be one.
-pub(super) fn zero_branches(network: &Network, flat: &Tensor) {
-    let AnyEncoder::BuiltIn(encoder) = &network.encoder else {
-        return;
-    };
-
-    for scale in encoder.branch_scales() {
-        let _ = view::parameter(flat, &network.layout.parameters[scale.0]).zero_();
+pub(super) fn zero_branches(model: &Model, layout: &ParameterLayout, flat: &Tensor) {
+    for layer in model.layers() {
+        if let Layer::Residual {
+            branch,
+            shortcut: None,
+            ..
+        } = layer
+            && let Some(Layer::Convolution(Convolution { norm: Some(norm), .. })) = branch.last()
+        {
+            let _ = NamedParameters { layout, flat }.get(norm, "weight").zero_();
+        }
     }
 }
 

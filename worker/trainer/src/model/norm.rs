@@ -29,10 +29,7 @@ pub struct Norm {
 
 impl Norm {
     pub fn new(layout: &mut ParameterLayout, name: &str, channels: i64) -> Self {
-        use m2t_weights::layout::ParameterRole::{NormBias, NormWeight};
-        let weight = layout.parameter(format!("{name}.weight"), &[channels], NormWeight);
-        let bias = layout.parameter(format!("{name}.bias"), &[channels], NormBias);
-        let layer = layout.norm(name.to_owned(), channels, EPSILON, Some([weight, bias]));
+        let (layer, [weight, bias]) = layout.affine_norm(name, channels);
         Self { weight, bias, layer }
     }
 

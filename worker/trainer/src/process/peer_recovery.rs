@@ -90,6 +90,9 @@ impl StateTransfer {
             .to_device(device);
         group.deliver(&words, self.root, &lacks)?.wait()?;
         group.prove()?.check()?;
+        if !own.is_empty() {
+            return Ok(());
+        }
 
         match Backbone::from_definition(&m2t_torch::bytes_of(&m2t_torch::stream::download(&words))[..n_bytes])
         {

@@ -55,8 +55,9 @@ impl StateEvaluation<'_> {
             Candidates::Encoders(sides) => {
                 let mut all = self.own_encoders(sides, statistics, pass)?;
                 if state.step == Step(0) {
-                    all.extend(self.baselines(statistics, pass)?);
-                    all.extend(self.frozen_teacher(pass)?);
+                    let frozen = self.frozen_teacher(pass)?;
+                    all.extend(self.baselines(statistics, frozen.as_ref(), pass)?);
+                    all.extend(frozen);
                 }
                 all
             }
@@ -115,14 +116,25 @@ impl StateEvaluation<'_> {
     }
 
     /// The state of step 0 holds the untouched weights.
-    fn baselines(&self, statistics: &StatisticsSet, pass: Pass<'_>) -> Result<Vec<Scored>, PassError> {
+    fn baselines(
+        &self,
+        statistics: &StatisticsSet,
+        frozen: Option<&Scored>,
+        pass: Pass<'_>,
+    ) -> Result<Vec<Scored>, PassError> {
         let encoder = EncoderKind::Untouched;
         let mut weights = Encoder::of_state(self.recipe, self.state, encoder, statistics);
 
         let mut all = Vec::new();
         for pixels in self.recipe.baseline_sizes() {
             weights.view.pixels = pixels;
-            let scores = self.evaluator.evaluate(&[&weights], pass)?.concat();
+            let network = self.teacher.and_then(|teacher| teacher.network());
+            let is_teacher = self.recipe.run.self_distillation
+                && network.is_some_and(|network| network.view() == weights.view);
+            let scores = match frozen {
+                Some(frozen) if is_teacher => frozen.scores.clone(),
+                _ => self.evaluator.evaluate(&[&weights], pass)?.concat(),
+            };
             all.push(Scored {
                 encoder,
                 pixels: Some(pixels),

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use m2t_common::Step;
 use m2t_common::recipe::{OptimizerKind, Training, WarmStart};
-use m2t_weights::layout::{ParameterLayout, StateSpec};
+use m2t_weights::layout::{ALIGNMENT, LayoutPrefix, ParameterLayout, StateSpec};
 use tch::Tensor;
 
 pub trait Optimizer: Debug + Send {
@@ -48,11 +48,12 @@ impl Part {
     }
 }
 
-/// Returns encoder, projector and the rest, for the step that begins at `step`. Neighbours that are updated alike are one
+/// Returns the frozen layers, the encoder, the projector and the rest, for the step that begins at `step`. Neighbours that are updated alike are one
 /// part, which needs fewer kernels.
 pub fn parts(spec: &StateSpec, warm_start: &WarmStart, projector_share: f64, step: Step) -> Vec<Part> {
     let n_unfrozen = step.0.saturating_sub(warm_start.frozen_steps);
     let ends = [
+        (first_layers(spec, warm_start), None, n_unfrozen),
         (spec.encoder, warm_start.share_at(step), n_unfrozen),
         (spec.teacher, Some(projector_share), step.0),
         (spec.layout.prefix(), Some(1.0), step.0),
@@ -80,6 +81,24 @@ pub fn parts(spec: &StateSpec, warm_start: &WarmStart, projector_share: f64, ste
         }
     }
     parts
+}
+
+/// Scales the gradient to a norm of at most `limit`. It is the sum over all slices, so the result does not depend on their placement.
+pub fn clip(gradient: &mut Tensor, norm: f64, limit: f64) {
+    if gradient.device().is_cuda() {
+        // The rounding of `norm`, one long float32 sum, depends on the GPU's number of multiprocessors, and would let replicas diverge.
+        let of_rows = gradient.view([-1, ALIGNMENT]).norm_scalaropt_dim(2.0, 1, false);
+        let excess = (of_rows.to_kind(tch::Kind::Double).norm() / limit).clamp_min(1.0);
+        *gradient /= excess.to_kind(gradient.kind());
+    } else if norm > limit {
+        *gradient *= limit / norm;
+    }
+}
+
+/// Returns the parameters that `frozen_share` keeps from training.
+pub fn first_layers(spec: &StateSpec, warm_start: &WarmStart) -> LayoutPrefix {
+    spec.layout
+        .within((warm_start.frozen_share * spec.encoder.n_elements as f64) as i64)
 }
 
 pub fn of(training: &Training) -> Box<dyn Optimizer> {

@@ -52,6 +52,7 @@ pub struct Trainer<'a> {
     optimizer: Box<dyn Optimizer>,
     warm_start: WarmStart,
     projector_lr_share: f64,
+    clip_grad_norm: f64,
     summation: Summation,
     readiness: Arc<BucketReadiness>,
     buckets: Vec<PreparedBucket>,
@@ -188,6 +189,7 @@ impl<'a> Trainer<'a> {
             optimizer: optimizer::of(training),
             warm_start: training.warm_start,
             projector_lr_share: training.projector_lr_share,
+            clip_grad_norm: training.clip_grad_norm,
             summation,
             slices: share.own,
             activations: activations(recipe),
@@ -364,7 +366,7 @@ impl<'a> Trainer<'a> {
     /// Returns how many of the first parameters are frozen in the next step.
     fn n_frozen(&self) -> usize {
         match self.warm_start.share_at(self.state.step) {
-            Some(_) => 0,
+            Some(_) => optimizer::first_layers(&self.state.spec, &self.warm_start).n_parameters,
             None => self.state.spec.encoder.n_parameters,
         }
     }
@@ -462,13 +464,17 @@ impl<'a> Trainer<'a> {
     }
 
     /// Updates optimizer, statistics and teacher. It cannot fail.
-    pub fn commit(&mut self, reduced: ReducedStep, at: &Schedule) -> Committed {
+    pub fn commit(&mut self, mut reduced: ReducedStep, at: &Schedule) -> Committed {
         self.adopt_prepared();
 
         let state = &mut *self.state;
         let values = reduced.values;
         let step = state.step;
         let world = self.summation.world;
+
+        if self.clip_grad_norm > 0.0 {
+            optimizer::clip(&mut reduced.gradient, values.gradient_norm, self.clip_grad_norm);
+        }
 
         tch::no_grad(|| {
             self.optimizer.update(Update {

@@ -13,7 +13,8 @@ use m2t_common::network::{Arch, Stem};
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::schedule::{LearningRateSchedule, Schedule};
 use m2t_common::recipe::{
-    Dtype, Loss, OptimizerKind, Recipe, Reduction, TeacherNormKind, TeacherStatistics, WarmStart, resolve,
+    Dtype, Loss, OptimizerKind, Recipe, Reduction, TeacherNormKind, TeacherStatistics, WarmStart,
+    WeightDecayOn, resolve,
 };
 use m2t_trainer::model::view;
 use m2t_trainer::state::State;
@@ -67,6 +68,10 @@ struct Settings {
     temperature: Option<f64>,
     optimizer: OptimizerKind,
     weight_decay: f64,
+    #[serde(default)]
+    weight_decay_on: WeightDecayOn,
+    #[serde(default)]
+    clip_grad_norm: f64,
     parameter_momentum: f64,
     #[serde(default)]
     teacher_norm: TeacherNormKind,
@@ -152,6 +157,8 @@ impl Case {
         recipe.training.temperature = case.temperature.unwrap_or(recipe.training.temperature);
         recipe.training.optimizer = case.optimizer;
         recipe.training.weight_decay = case.weight_decay;
+        recipe.training.weight_decay_on = case.weight_decay_on;
+        recipe.training.clip_grad_norm = case.clip_grad_norm;
         recipe.training.teacher_norm = case.teacher_norm;
         recipe.training.teacher_statistics = case.teacher_statistics;
         recipe.training.warm_start = case.warm_start.unwrap_or_default();

@@ -54,6 +54,9 @@ CASES = {
     "infonce_student_adamw_2ranks_global": {"ranks": 2, "optimizer": "adamw", "lr": 0.002, "weight_decay": 0.05}
     | {"loss": "infonce_student", "temperature": 0.1}
     | {"warm_start": {"encoder_statistics": "batch", "frozen_steps": 0, "encoder_lr_share": 0.5}},
+    "clipped_adamw_2ranks_global": {"ranks": 2, "optimizer": "adamw", "lr": 0.002, "weight_decay": 0.5, "steps": 4}
+    | {"loss": "infonce_student", "temperature": 0.1, "weight_decay_on": "weights", "clip_grad_norm": 0.5}
+    | {"warm_start": FIXED | {"frozen_steps": 1, "frozen_share": 0.5}},
     "elastic_sgd_2ranks_global": {"ranks": 2, "slices": [5, 7, 4], "optimizer": "sgd", "lr": 0.02, "steps": 3}
     | {"warm_start": {"encoder_statistics": "batch", "frozen_steps": 0, "encoder_lr_share": 1.0}},
     "elastic_infonce_2ranks_global": {"ranks": 2, "slices": [10, 6], "optimizer": "sgd", "lr": 0.02, "steps": 3}
@@ -179,6 +182,10 @@ class Run:
         predictor = [p for name, p in self.student.items() if name not in of_teacher]
         groups = [{"params": part} for part in (self.encoder, projector, predictor)]
         options = {"weight_decay": case["weight_decay"]}
+        if case.get("weight_decay_on") == "weights":
+            weights = [{"params": [p for p in group["params"] if p.dim() > 1]} for group in groups]
+            others = [{"params": [p for p in group["params"] if p.dim() == 1], "weight_decay": 0} for group in groups]
+            groups = weights + others
         if case["optimizer"] == "sgd":
             self.optimizer = torch.optim.SGD(groups, momentum=0.9, **options)
         elif case["optimizer"] == "adamw":
@@ -248,13 +255,17 @@ class Run:
         rate = (case["lr"] - 1e-6) * step / warmup + 1e-6 if step <= warmup else rate
         now, later = ((1 + math.cos(math.pi * i / total)) / 2 for i in (step, step + 1))
         alpha = now * max(case.get("statistics_momentum", 1.0), 1 / (step + 1))
-        for p in self.encoder:
-            p.requires_grad_(step >= case["warm_start"]["frozen_steps"])
+        ends = np.cumsum([p.numel() for p in self.encoder])
+        for p, share in zip(self.encoder, (ends / ends[-1]).tolist(), strict=True):
+            is_frozen = share <= case["warm_start"].get("frozen_share", 0)
+            p.requires_grad_(step >= case["warm_start"]["frozen_steps"] and not is_frozen)
         losses, seen = self.differentiate(step, alpha)
         gradient = torch.cat([p.grad.flatten() for p in self.student.values() if p.grad is not None])
-        self.optimizer.param_groups[0]["lr"] = rate * case["warm_start"]["encoder_lr_share"]
-        self.optimizer.param_groups[1]["lr"] = rate * case.get("projector_lr_share", 1.0)
-        self.optimizer.param_groups[2]["lr"] = rate
+        shares = case["warm_start"]["encoder_lr_share"], case.get("projector_lr_share", 1.0), 1.0
+        for number, group in enumerate(self.optimizer.param_groups):
+            group["lr"] = rate * shares[number % 3]
+        if "clip_grad_norm" in case:
+            torch.nn.utils.clip_grad_norm_(self.student.values(), case["clip_grad_norm"])
         self.optimizer.step()
         is_global = case["teacher_statistics"] == "global"
         for rank in ranks:

@@ -2,16 +2,24 @@
 //!
 //! Operators mean what PyTorch's functions of the same name do. In a shape, −k stands for k times the batch size.
 
+use std::collections::BTreeMap;
+
 use serde::Deserialize;
+
+use super::resizing::Resizing;
+use crate::snapshot::NamedBytes;
 
 pub type Shape = Vec<i64>;
 
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Graph {
     pub pixels: u32,
     /// Each node comes after its inputs. The last one gives the features, [B, d].
     pub nodes: Vec<Node>,
+    /// What a builder has computed for this size, in float64.
+    #[serde(skip)]
+    pub constants: BTreeMap<String, NamedBytes>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -125,6 +133,19 @@ pub enum Op {
         groups: u32,
         epsilon: f64,
     },
+
+    /// Resizes a square grid, [1, C, H, W]. Only m2t's own graphs have this operator and the next two.
+    #[serde(skip)]
+    Resize {
+        side: i64,
+        method: Resizing,
+    },
+    /// The mean over height and width.
+    #[serde(skip)]
+    GlobalPool,
+    /// A second use of a norm's output. That norm then adds both gradients in its own backward pass.
+    #[serde(skip)]
+    Fork,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -218,4 +239,9 @@ impl Node {
             _ => &self.inputs,
         }
     }
+}
+
+/// Converts an operator's settings to the type of a side.
+pub fn signed<T: Copy + Into<i64>>(numbers: &[T]) -> Vec<i64> {
+    numbers.iter().map(|&number| number.into()).collect()
 }

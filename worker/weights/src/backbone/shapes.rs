@@ -9,13 +9,17 @@ use super::graph::{Conv2d, Graph, Op, Pool, Shape};
 
 const MOST_NODES: usize = 50_000;
 const MOST_DIMENSIONS: usize = 12;
-/// Of one tensor, per image.
-const MOST_ELEMENTS: u64 = 1 << 28;
-/// Of all tensors of a graph, per image.
-const MOST_ELEMENTS_IN_ALL: u64 = 1 << 34;
+/// The most elements per image of one tensor in a file.
+pub(super) const MOST_ELEMENTS: u64 = 1 << 28;
+/// All tensors of a graph may have as many elements as so many of the largest.
+const MOST_LARGEST_TENSORS: u64 = 64;
 
 /// Fills in the shapes. `stored` has those of the file's tensors. The error is a clause.
-pub(super) fn infer(graph: &mut Graph, stored: impl Fn(&str) -> Option<Shape>) -> Result<(), String> {
+pub(super) fn infer(
+    graph: &mut Graph,
+    most_elements: u64,
+    stored: impl Fn(&str) -> Option<Shape>,
+) -> Result<(), String> {
     if graph.nodes.len() > MOST_NODES {
         return Err(format!("a graph has more than {MOST_NODES} nodes"));
     }
@@ -44,10 +48,20 @@ pub(super) fn infer(graph: &mut Graph, stored: impl Fn(&str) -> Option<Shape>) -
         };
         let shape = shape.ok_or_else(|| fault("has settings or inputs that do not fit"))?;
 
-        n_in_all += n_elements(&shape)
-            .ok_or_else(|| fault("is empty or too large"))?
-            .unsigned_abs();
-        if n_in_all > MOST_ELEMENTS_IN_ALL {
+        let scores = match node.op {
+            Op::Attention { .. } => scores(inputs[0], inputs[1]),
+            _ => None,
+        };
+        let size = |shape: &[i64]| {
+            let n = n_elements(shape)
+                .map(i64::unsigned_abs)
+                .filter(|n| *n <= most_elements);
+            n.ok_or_else(|| fault("is empty or too large"))
+        };
+        size(&scores.unwrap_or_default())?;
+
+        n_in_all += size(&shape)?;
+        if n_in_all > MOST_LARGEST_TENSORS * most_elements {
             return Err(fault("makes the graph too large"));
         }
         node.shape = shape;
@@ -55,22 +69,28 @@ pub(super) fn infer(graph: &mut Graph, stored: impl Fn(&str) -> Option<Shape>) -
     Ok(())
 }
 
-/// Returns the product of the sides, if the shape is within the limits.
+/// Returns the product of the sides, if the shape is valid.
 pub(super) fn n_elements(shape: &[i64]) -> Option<i64> {
     require(shape.len() <= MOST_DIMENSIONS && shape.iter().filter(|side| **side < 0).count() <= 1)?;
     let product = shape
         .iter()
         .try_fold(1i64, |product, side| product.checked_mul(*side))?;
-    (1..=MOST_ELEMENTS)
-        .contains(&product.unsigned_abs())
-        .then_some(product)
+    (product != 0).then_some(product)
+}
+
+/// A side that is too large becomes 0, which no shape may have.
+pub(super) fn signed(shape: &[usize]) -> Shape {
+    shape
+        .iter()
+        .map(|&side| i64::try_from(side).unwrap_or(0))
+        .collect()
 }
 
 fn output(op: &Op, inputs: &[&[i64]]) -> Option<Shape> {
     let same_if = |condition: bool| condition.then(|| inputs[0].to_vec());
 
     match (op, inputs) {
-        (Op::Unary(_) | Op::Elu, [x]) => Some(x.to_vec()),
+        (Op::Unary(_) | Op::Elu | Op::Fork, [x]) => Some(x.to_vec()),
         (Op::LeakyRelu { slope: number } | Op::Power { exponent: number }, [_]) => {
             same_if(fits_float16(*number))
         }
@@ -90,6 +110,7 @@ fn output(op: &Op, inputs: &[&[i64]]) -> Option<Shape> {
                 .map(|&dim| x.get(usize::from(dim)).copied())
                 .collect()
         }
+
         (
             &Op::Slice {
                 dim,
@@ -106,6 +127,7 @@ fn output(op: &Op, inputs: &[&[i64]]) -> Option<Shape> {
             require(i64::from(*indices.iter().max()?) < side(x, *dim)?)?;
             with_side(x, *dim, indices.len() as i64)
         }
+
         (&Op::Cat { dim }, [first, ..]) => {
             require(inputs.iter().map(|part| with_side(part, dim, 1)).all_equal())?;
             with_side(
@@ -134,6 +156,8 @@ fn output(op: &Op, inputs: &[&[i64]]) -> Option<Shape> {
             attended(query, key, value, mask)
         }
         (Op::MaxPool(pool) | Op::AvgPool(pool), [x]) => pooled(x, *pool),
+        (Op::GlobalPool, [[n, channels, _, _]]) => Some(vec![*n, *channels, 1, 1]),
+        (Op::Resize { side, .. }, [[1, channels, _, _]]) => Some(vec![1, *channels, *side, *side]),
 
         (Op::BatchNorm { epsilon, .. }, [[(..0), channels] | [(..0), channels, _, _], affine @ ..]) => {
             same_if(is_epsilon(*epsilon) && (affine.is_empty() || affine == [[*channels]; 2]))
@@ -231,14 +255,17 @@ fn product(x: &[i64], y: &[i64]) -> Option<Shape> {
 }
 
 fn attended(query: &[i64], key: &[i64], value: &[i64], mask: &[&[i64]]) -> Option<Shape> {
-    let (batch, [n_keys, width]) = key.split_last_chunk()?;
     require(value.split_last()?.1 == key.split_last()?.1)?;
-    let scores = product(query, &[batch, &[*width, *n_keys]].concat())?;
-    n_elements(&scores)?;
+    let scores = scores(query, key)?;
 
     let fits = |mask: &&[i64]| mask.len() >= 2 && broadcast(&scores, mask).as_ref() == Some(&scores);
     require(mask.len() <= 1 && mask.iter().all(fits))?;
     product(&scores, value)
+}
+
+fn scores(query: &[i64], key: &[i64]) -> Option<Shape> {
+    let (batch, [n_keys, width]) = key.split_last_chunk()?;
+    product(query, &[batch, &[*width, *n_keys]].concat())
 }
 
 fn fits_bias(weight: &[i64], bias: &[&[i64]]) -> bool {

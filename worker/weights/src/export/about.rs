@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use itertools::iproduct;
 use m2t_common::network::{Arch, Model, PUBLISHED_CHANNELS, Stem};
 use m2t_common::protocol::manifest::Manifest;
+use m2t_common::recipe::Method;
 
 use super::{ExportFormat, ExportScope, Head, NamingScheme, Subject};
-use crate::backbone::{self, Backbone};
+use crate::backbone::{self, family};
 use crate::import::frozen::ModelView;
 
 /// The key by which an export is recognised.
@@ -35,25 +37,24 @@ impl ModelView {
     }
 }
 
-/// Returns the first lines of the card of a run with this network, or else of a pretrained model.
-pub(super) fn card_beginning(arch: Option<Arch>) -> String {
-    match arch {
-        Some(arch) => format!(
-            "---\ntags: [self-supervised, {}, momentum2-teacher]\n---\n",
-            arch.traits().tag
-        ),
-        None => "---\ntags: [exported-by-m2t]\n---\n".to_owned(),
-    }
+/// Returns the first lines of the card of a run with this network and method, or else of a pretrained model.
+pub(super) fn card_beginning(run: Option<(Arch, Method)>) -> String {
+    let Some((arch, method)) = run else {
+        return "---\ntags: [exported-by-m2t]\n---\n".to_owned();
+    };
+    format!(
+        "---\ntags: [self-supervised, {}, {}]\n---\n",
+        arch.traits().tag,
+        method.tag()
+    )
 }
 
 /// Returns `None` for a file that begins otherwise. It is no card, and is not replaced.
 pub(super) fn card_body(text: &str) -> Option<&str> {
-    let mut kinds = Arch::ALL
-        .iter()
-        .copied()
-        .map(Some)
-        .chain([Some(Arch::Backbone), None]);
-    kinds.find_map(|arch| text.strip_prefix(&card_beginning(arch)))
+    let runs = iproduct!(Arch::ALL.iter().copied().chain([Arch::Backbone]), Method::ALL);
+    runs.map(Some)
+        .chain([None])
+        .find_map(|run| text.strip_prefix(&card_beginning(run)))
 }
 
 pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest) -> About {
@@ -94,6 +95,7 @@ fn metadata(subject: Subject<'_>) -> About {
         view,
         model,
         head,
+        graphs,
     } = subject;
     let [mean, std] = view.mean_and_std();
     let mut about = view.about();
@@ -129,16 +131,21 @@ fn metadata(subject: Subject<'_>) -> About {
         return about;
     }
 
-    // With its description, the export is a backbone file again.
-    let backbone = model.and_then(Backbone::of);
-    about.extend(
-        backbone
-            .iter()
-            .map(|own| (backbone::KEY, own.description.clone())),
-    );
+    // With its configuration or description, m2t can read the export again.
+    let mut own_names = None;
+    if let Some((library, config)) = subject.library_config() {
+        about.extend([
+            (family::CONFIG_KEY, config.to_string()),
+            (Head::WIDTH_KEY, subject.width().to_string()),
+        ]);
+        own_names = Some(library.to_string());
+    } else if let Some(module) = graphs.backbone().filter(|_| format != ExportFormat::Onnx) {
+        about.insert(backbone::KEY, module.description.clone());
+        own_names = Some("module".to_owned());
+    }
 
     let names = match format {
-        _ if backbone.is_some() => "module".to_owned(),
+        _ if let Some(names) = own_names => names,
         _ if format.is_folder() => format.to_string(),
         ExportFormat::Onnx if model.is_none_or(|model| model.arch.resnet().is_none()) => {
             NamingScheme::Timm.to_string()

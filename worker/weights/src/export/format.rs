@@ -3,11 +3,10 @@
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
-use m2t_common::Recipe;
 use serde_json::json;
 
 use super::about::About;
-use super::{ExportError, NamedTensor, Subject, onnx, timm, transformers};
+use super::{ExportError, NamedTensor, Subject, named, onnx, timm, transformers};
 use crate::output_path::write_atomically;
 use crate::pth;
 use crate::safetensors_file;
@@ -50,12 +49,10 @@ impl ExportFormat {
     pub(super) fn write(
         self,
         subject: Subject<'_>,
-        recipe: &Recipe,
         tensors: Vec<NamedTensor>,
         about: &About,
     ) -> Result<(), ExportError> {
         let to = &subject.export.to;
-        let head = subject.head;
 
         let written = match self {
             Self::Safetensors => write_atomically(to, |file| safetensors_file::write(&tensors, about, file)),
@@ -63,11 +60,19 @@ impl ExportFormat {
                 let into = BufWriter::with_capacity(1 << 20, file);
                 pth::write(into, "archive", &tensors, &format!("{:#}", json!(about)))
             }),
-            Self::Onnx => write_atomically(to, |file| {
-                file.write_all(&onnx::of_convnet(subject, &recipe.model, tensors, about))
-            }),
-            Self::Timm => timm::folder(recipe, tensors, head)?.write(about, to),
-            Self::Transformers => transformers::folder(recipe, tensors, head)?.write(about, to),
+            Self::Onnx => {
+                let bytes = onnx::file(subject, tensors, about)?;
+                write_atomically(to, |file| file.write_all(&bytes))
+            }
+            Self::Timm | Self::Transformers => {
+                let folder = match (subject.library(), subject.model) {
+                    (Some(library), _) => named::folder(subject, &library, tensors),
+                    (None, Some(model)) if self == Self::Timm => timm::folder(subject, model, tensors)?,
+                    (None, Some(model)) => transformers::folder(subject, model, tensors)?,
+                    (None, None) => unreachable!("a ViT has a library"),
+                };
+                folder.write(about, to)
+            }
         };
         Ok(written?)
     }

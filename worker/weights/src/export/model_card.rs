@@ -118,7 +118,7 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Pat
          ## Origin\n\n| | |\n| --- | --- |\n{training}{origin}\n\
          ## Results\n\n{results}\n\
          {usage}{recipe}",
-        card_beginning(Some(manifest.recipe.model.arch))
+        card_beginning(Some((manifest.recipe.model.arch, method)))
     )
 }
 
@@ -225,7 +225,10 @@ fn origin_rows(manifest: &Manifest, imported: Option<&ImportRecord>) -> String {
     let mut rows = String::new();
     let mut row = |name: &str, value: &str| rows += &format!("| {name} | {value} |\n");
 
-    if let Some(from) = imported {
+    for origin in imported.iter().flat_map(|from| &from.lineage) {
+        row("continues from", &format!("`{}`", model_name(origin)));
+    }
+    if let Some(from) = imported.filter(|from| from.lineage.is_empty()) {
         row("initial weights", &format!("`{}`", from.name()));
         row("licence of those weights", &licence(&from.licence));
     }

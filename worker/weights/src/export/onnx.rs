@@ -1,24 +1,22 @@
-//! An encoder as a graph of ONNX: normalised `images` [N, 3, H, W] to `features` [N, d], for any N, H and W. A classifier
-//! gives `logits` [N, classes] instead. A ViT takes one size only, and with the preprocessing the input is bytes [N, H, W, 3].
+//! An encoder as a graph of ONNX: normalised `images` [N, 3, H, W] to `features` [N, d]. A classifier
+//! gives `logits` [N, classes] instead. Only ResNet and MobileNetV3 take any H and W. With the preprocessing the input is bytes [N, H, W, 3].
 //!
 //! BatchNorm is not folded into the convolutions. Runtimes do so when they load the file.
 
 mod messages;
+mod operators;
 mod preprocessing;
-mod vit;
 
-use m2t_common::network::{Activation, Convolution, EPSILON, Layer, Model};
+use m2t_common::network::EPSILON;
 use prost::Message;
 use safetensors::Dtype;
 
 use super::about::About;
-use super::{NamedTensor, Subject};
-use crate::import::vit::Vit;
+use super::{ExportError, NamedTensor, Subject};
 use crate::snapshot::NamedBytes;
 use messages::{
     Attribute, Entry, FLOAT, Graph, INT64, ModelFile, Node, OperatorSet, Side, Tensor, UINT8, ValueInfo,
 };
-pub use vit::VitConstants;
 
 /// The name of the classifier's layer.
 pub(super) const CLASSIFIER: &str = "fc";
@@ -33,12 +31,11 @@ const IR_VERSION: i64 = 8;
 const OPERATOR_SET_OF_PREPROCESSING: i64 = 18;
 
 /// Returns the bytes of the file. `tensors` are float32, with m2t's names, and include the classifier's.
-pub(super) fn of_convnet(
+pub(super) fn file(
     subject: Subject<'_>,
-    model: &Model,
     tensors: Vec<NamedTensor>,
     about: &About,
-) -> Vec<u8> {
+) -> Result<Vec<u8>, ExportError> {
     let mut nodes = Nodes::default();
     // Leaves out `num_batches_tracked`, which no node reads.
     for (name, tensor) in tensors
@@ -49,42 +46,22 @@ pub(super) fn of_convnet(
     }
 
     let images = nodes.input(subject);
-    let x = nodes.layers(&images, &model.layers());
-    let width = if subject.export.projector {
+    let x = operators::add_encoder(&mut nodes, subject, &images);
+    let width = if let Some(model) = subject.model.filter(|_| subject.export.projector) {
         let x = nodes.add("Flatten", "flatten", &[&x], Vec::new());
         let x = nodes.linear(&x, "fc.0", "fc.0");
         let x = nodes.norm(&x, "fc.1");
-        let x = nodes.activate(&x, Activation::Relu);
+        let x = nodes.add("Relu", "fc.1.relu", &[&x], Vec::new());
         nodes.linear(&x, "fc.3", OUTPUT);
         i64::from(model.low_dim)
     } else {
         nodes.add("Flatten", OUTPUT, &[&x], Vec::new());
-        model.feature_width()
+        subject.width()
     };
 
-    nodes.into_file(subject, width, about).encode_to_vec()
-}
-
-/// Returns the bytes of the file; `None` if they are more than a message of protobuf can have.
-pub(super) fn of_vit(
-    subject: Subject<'_>,
-    vit: Vit<NamedBytes>,
-    constants: VitConstants,
-    about: &About,
-) -> Option<Vec<u8>> {
-    let mut nodes = Nodes::default();
-    for (name, tensor) in subject.head.into_iter().flat_map(|head| head.tensors(CLASSIFIER)) {
-        nodes.weights(&name, tensor);
-    }
-
-    let width = vit.class_token.shape[2] as i64;
-    let images = nodes.input(subject);
-    vit::add(&mut nodes, &images, vit, constants);
-
     let file = nodes.into_file(subject, width, about);
-    i32::try_from(file.encoded_len())
-        .is_ok()
-        .then(|| file.encode_to_vec())
+    i32::try_from(file.encoded_len()).map_err(|_| ExportError::TooLarge)?;
+    Ok(file.encode_to_vec())
 }
 
 /// A graph under construction. A node or a constant has the name of its result, which each method returns.
@@ -114,10 +91,10 @@ impl Nodes {
         let [n, h, w] = ["N", "H", "W"].map(Side::free);
         let colours = Side::fixed(3);
         let pixels = Side::fixed(subject.view.pixels.into());
-        let input = match subject.model {
+        let input = match subject.graphs.backbone() {
             _ if subject.export.preprocess => ValueInfo::new(INPUT, UINT8, vec![n, h, w, colours]),
-            Some(_) => ValueInfo::new(INPUT, FLOAT, vec![n, colours, h, w]),
-            None => ValueInfo::new(INPUT, FLOAT, vec![n, colours, pixels.clone(), pixels]),
+            None => ValueInfo::new(INPUT, FLOAT, vec![n, colours, h, w]),
+            Some(_) => ValueInfo::new(INPUT, FLOAT, vec![n, colours, pixels.clone(), pixels]),
         };
         let graph = Graph {
             node: self.nodes,
@@ -207,51 +184,6 @@ impl Nodes {
         )
     }
 
-    fn layers(&mut self, input: &str, layers: &[Layer]) -> String {
-        let mut x = input.to_owned();
-        for layer in layers {
-            x = match layer {
-                Layer::Convolution(convolution) => self.convolution(&x, convolution),
-                Layer::MaxPool => self.add("MaxPool", "maxpool", &[&x], window(3, 2)),
-                Layer::AveragePool { name } => self.add("GlobalAveragePool", name, &[&x], Vec::new()),
-                Layer::Residual {
-                    name,
-                    branch,
-                    shortcut,
-                    activation,
-                } => {
-                    let y = self.layers(&x, branch);
-                    let shortcut = shortcut
-                        .as_ref()
-                        .map(|convolution| self.convolution(&x, convolution));
-                    let sum = self.add("Add", name, &[&y, &shortcut.unwrap_or(x)], Vec::new());
-                    self.activate(&sum, *activation)
-                }
-                Layer::Gate { name, layers } => {
-                    let scale = self.layers(&x, layers);
-                    self.add("Mul", name, &[&x, &scale], Vec::new())
-                }
-            };
-        }
-        x
-    }
-
-    fn convolution(&mut self, x: &str, convolution: &Convolution) -> String {
-        let name = &convolution.name.own;
-        let shape = convolution.shape;
-        let [weight, bias] = ["weight", "bias"].map(|tensor| format!("{name}.{tensor}"));
-        let mut attributes = window(shape.kernel, shape.stride);
-        attributes.extend((shape.groups > 1).then(|| Attribute::integer("group", shape.groups)));
-        let y = match &convolution.norm {
-            Some(norm) => {
-                let y = self.add("Conv", name, &[x, &weight], attributes);
-                self.norm(&y, &norm.own)
-            }
-            None => self.add("Conv", name, &[x, &weight, &bias], attributes),
-        };
-        self.activate(&y, convolution.activation)
-    }
-
     fn norm(&mut self, x: &str, norm: &str) -> String {
         let [scale, bias, mean, var] =
             ["weight", "bias", "running_mean", "running_var"].map(|tensor| format!("{norm}.{tensor}"));
@@ -264,20 +196,12 @@ impl Nodes {
         )
     }
 
-    fn activate(&mut self, x: &str, activation: Activation) -> String {
-        let (operator, attributes) = match activation {
-            Activation::None => return x.to_owned(),
-            Activation::Relu => ("Relu", Vec::new()),
-            Activation::HardSwish => ("HardSwish", Vec::new()),
-            // The default slope is 0.2.
-            Activation::HardSigmoid => ("HardSigmoid", vec![Attribute::float("alpha", 1.0 / 6.0)]),
-        };
-        self.add(
-            operator,
-            &format!("{x}.{}", operator.to_lowercase()),
-            &[x],
-            attributes,
-        )
+    fn rename_last(&mut self, name: &str) -> String {
+        if let Some(last) = self.nodes.last_mut() {
+            name.clone_into(&mut last.name);
+            last.output = vec![name.to_owned()];
+        }
+        name.to_owned()
     }
 
     fn add(&mut self, operator: &str, name: &str, inputs: &[&str], attribute: Vec<Attribute>) -> String {
@@ -290,13 +214,4 @@ impl Nodes {
         });
         name.to_owned()
     }
-}
-
-/// Returns the attributes of a square window that is padded by half its side.
-fn window(kernel: i64, stride: i64) -> Vec<Attribute> {
-    vec![
-        Attribute::integers("kernel_shape", vec![kernel; 2]),
-        Attribute::integers("strides", vec![stride; 2]),
-        Attribute::integers("pads", vec![kernel / 2; 4]),
-    ]
 }

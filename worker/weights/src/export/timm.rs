@@ -1,20 +1,18 @@
 //! An encoder as a model of timm, whose names the tensors have.
 
-use m2t_common::Recipe;
-use m2t_common::network::{PUBLISHED_CHANNELS, Stem};
+use m2t_common::network::{Model, PUBLISHED_CHANNELS, Stem};
 use m2t_common::recipe::Framing;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::folder::{CONFIG, ModelFolder};
-use super::{ExportError, ExportFormat, Head, NamedTensor};
+use super::{ExportError, ExportFormat, NamedTensor, Subject};
 
 /// Fails if timm cannot build the network.
 pub(super) fn folder(
-    recipe: &Recipe,
+    subject: Subject<'_>,
+    model: &Model,
     tensors: Vec<NamedTensor>,
-    head: Option<&Head>,
 ) -> Result<ModelFolder, ExportError> {
-    let model = &recipe.model;
     let lacks = |setting| ExportError::NoSuchNetwork {
         library: ExportFormat::Timm,
         network: model.arch.resnet().map_or("network", |_| "ResNet"),
@@ -27,38 +25,50 @@ pub(super) fn folder(
         return Err(lacks(format!("channels = {}", model.channels)));
     }
 
-    let pixels = recipe.training.pixels;
-    let pooled = pixels.div_ceil(32);
-    let n_classes = head.map_or(0, |head| head.classes.len());
-    let mut config = json!({
-        "architecture": model.arch.timm_name(),
+    let network = json!({ "architecture": model.arch.timm_name() });
+    let config = config(
+        subject,
+        network,
+        &model.convolutions()[0].name.own,
+        model.arch.traits().timm_classifier,
+    );
+    Ok(ModelFolder {
+        tensors,
+        configs: vec![(CONFIG, config)],
+    })
+}
+
+/// Adds the images and the classes to the configuration of a network.
+pub(super) fn config(subject: Subject<'_>, mut config: Value, first_conv: &str, classifier: &str) -> Value {
+    let view = subject.view;
+    let [mean, std] = view.mean_and_std();
+    let pooled = view.pixels.div_ceil(32);
+    let n_classes = subject.head.map_or(0, |head| head.classes.len());
+
+    config["num_classes"] = json!(n_classes);
+    config["num_features"] = json!(subject.width());
+    config["pretrained_cfg"] = json!({
+        "input_size": [3, view.pixels, view.pixels],
+        "fixed_input_size": false,
+        "interpolation": "bilinear",
+        "crop_pct": crop_share(view.framing, view.pixels),
+        "crop_mode": if view.framing.is_squeezed { "squash" } else { "center" },
+        "mean": mean,
+        "std": std,
         "num_classes": n_classes,
-        "num_features": model.feature_width(),
-        "pretrained_cfg": {
-            "input_size": [3, pixels, pixels],
-            "fixed_input_size": false,
-            "interpolation": "bilinear",
-            "crop_pct": crop_share(pixels),
-            "crop_mode": "center",
-            "mean": recipe.augment.mean,
-            "std": recipe.augment.std,
-            "num_classes": n_classes,
-            "pool_size": [pooled, pooled],
-            "first_conv": model.convolutions()[0].name.own,
-            "classifier": model.arch.traits().timm_classifier,
-        },
+        "pool_size": [pooled, pooled],
+        "first_conv": first_conv,
+        "classifier": classifier,
     });
-    if let Some(head) = head {
+    if let Some(head) = subject.head {
         config["label_names"] = json!(head.classes);
     }
-
-    let configs = vec![(CONFIG, config)];
-    Ok(ModelFolder { tensors, configs })
+    config
 }
 
 /// timm resizes to `floor(pixels / share)`, so a quotient that is rounded the wrong way would cost a pixel.
-fn crop_share(pixels: u32) -> f64 {
-    let side = Framing::USUAL.resized_side(pixels) as f64;
+fn crop_share(framing: Framing, pixels: u32) -> f64 {
+    let side = framing.resized_side(pixels) as f64;
     let pixels = f64::from(pixels);
 
     let share = pixels / side;
@@ -75,9 +85,9 @@ mod tests {
 
     #[test]
     fn timm_resizes_to_the_side_of_the_evaluations() {
-        assert_eq!(crop_share(224), 0.875);
+        assert_eq!(crop_share(Framing::USUAL, 224), 0.875);
         for pixels in 1..=4096 {
-            let side = (f64::from(pixels) / crop_share(pixels)).floor();
+            let side = (f64::from(pixels) / crop_share(Framing::USUAL, pixels)).floor();
             assert_eq!(side, Framing::USUAL.resized_side(pixels) as f64, "{pixels}");
         }
     }

@@ -1,23 +1,22 @@
 //! An encoder as a `ResNetModel` of transformers, or as a `ResNetForImageClassification`, with its image processor.
 
-use m2t_common::Recipe;
-use m2t_common::network::{BlockKind, Stem};
-use m2t_common::recipe::Framing;
+use m2t_common::network::{BlockKind, Model, Stem};
 use serde_json::{Value, json};
 
 use super::folder::{CONFIG, ModelFolder, PREPROCESSOR};
-use super::{ExportError, ExportFormat, Head, NamedTensor};
+use super::{ExportError, ExportFormat, Head, NamedTensor, Subject};
+use crate::import::frozen::ModelView;
 
 /// Pillow's number for the filter.
 const BILINEAR: u8 = 2;
 
 /// Fails if transformers cannot build the network.
 pub(super) fn folder(
-    recipe: &Recipe,
+    subject: Subject<'_>,
+    model: &Model,
     mut tensors: Vec<NamedTensor>,
-    head: Option<&Head>,
 ) -> Result<ModelFolder, ExportError> {
-    let model = &recipe.model;
+    let head = subject.head;
     let lacks = |network, setting| ExportError::NoSuchNetwork {
         library: ExportFormat::Transformers,
         network,
@@ -30,8 +29,7 @@ pub(super) fn folder(
         return Err(lacks("network", format!("arch = \"{}\"", model.arch)));
     };
 
-    let mut config = json!({
-        "architectures": ["ResNetModel"],
+    let config = json!({
         "model_type": "resnet",
         "num_channels": 3,
         "embedding_size": model.channels,
@@ -45,13 +43,7 @@ pub(super) fn folder(
         "downsample_in_first_stage": false,
         "downsample_in_bottleneck": false,
     });
-    if let Some(head) = head {
-        config["architectures"] = json!(["ResNetForImageClassification"]);
-        for (number, class) in head.classes.iter().enumerate() {
-            config["id2label"][number.to_string()] = json!(class);
-            config["label2id"][class] = json!(number);
-        }
-    }
+    let config = with_class(config, "ResNet", head);
 
     let backbone = if head.is_some() { "resnet." } else { "" };
     for (name, _) in &mut tensors {
@@ -61,26 +53,52 @@ pub(super) fn folder(
         };
     }
 
-    let configs = vec![(CONFIG, config), (PREPROCESSOR, preprocessor(recipe))];
+    let configs = vec![(CONFIG, config), (PREPROCESSOR, preprocessor(subject.view))];
     Ok(ModelFolder { tensors, configs })
 }
 
+pub(super) fn with_class(mut config: Value, family: &str, head: Option<&Head>) -> Value {
+    config["architectures"] = json!([class_name(family, head)]);
+    if let Some(head) = head {
+        let numbered = || head.classes.iter().enumerate();
+        config["id2label"] = numbered()
+            .map(|(number, class)| (number.to_string(), class.as_str()))
+            .collect();
+        config["label2id"] = numbered()
+            .map(|(number, class)| (class.as_str(), number))
+            .collect();
+    }
+    config
+}
+
+pub(super) fn class_name(family: &str, head: Option<&Head>) -> String {
+    format!("{family}{}", head.map_or("Model", |_| "ForImageClassification"))
+}
+
 /// The processor of ConvNeXt, which ResNets have by default, distorts images from 384 pixels on. That of BiT does not.
-fn preprocessor(recipe: &Recipe) -> Value {
-    let pixels = recipe.training.pixels;
+pub(super) fn preprocessor(view: &ModelView) -> Value {
+    let pixels = view.pixels;
+    let [mean, std] = view.mean_and_std();
+    let side = view.framing.resized_side(pixels);
+    let size = if view.framing.is_squeezed {
+        json!({ "height": side, "width": side })
+    } else {
+        json!({ "shortest_edge": side })
+    };
+
     json!({
         "image_processor_type": "BitImageProcessor",
         "do_convert_rgb": true,
         "do_resize": true,
-        "size": { "shortest_edge": Framing::USUAL.resized_side(pixels) },
+        "size": size,
         "resample": BILINEAR,
         "do_center_crop": true,
         "crop_size": { "height": pixels, "width": pixels },
         "do_rescale": true,
         "rescale_factor": 1.0 / 255.0,
         "do_normalize": true,
-        "image_mean": recipe.augment.mean,
-        "image_std": recipe.augment.std,
+        "image_mean": mean,
+        "image_std": std,
     })
 }
 

@@ -5,7 +5,8 @@
 use m2t_common::network::Arch;
 use serde_json::json;
 
-use super::{ExportFormat, ExportScope, Head, Subject};
+use super::{ExportFormat, ExportScope, Head, Subject, named};
+use crate::backbone::family::Library;
 use crate::import::frozen::ModelView;
 
 /// `remark` follows the code.
@@ -17,7 +18,7 @@ pub(super) fn section(subject: Subject<'_>, file: &str, remark: &str) -> String 
             "```python\n{}\n```\n\nThis leads from a file to its features:\n\n```python\n{}\n\n{}\n```\n",
             load_encoder(subject, file),
             read_image(subject),
-            embed(subject.format)
+            embed(subject)
         ),
     };
 
@@ -77,6 +78,9 @@ fn of_classifier(subject: Subject<'_>, head: &Head, file: &str) -> String {
     let logits = match subject.format {
         ExportFormat::Onnx => "session.run([\"logits\"], {\"images\": read(path)})[0]",
         ExportFormat::Transformers => "model.model(torch.from_numpy(read(path))).logits",
+        _ if matches!(subject.library(), Some(Library::Transformers { .. })) => {
+            "model(torch.from_numpy(read(path))).logits"
+        }
         _ => "model(torch.from_numpy(read(path)))",
     };
     let code = format!(
@@ -125,6 +129,13 @@ fn load_classifier(subject: Subject<'_>, file: &str) -> String {
     } else {
         ""
     };
+    if let Some(library) = subject.library() {
+        return format!(
+            "import {reader}torch\nweights = {weights}\n{}",
+            named::from_weights(subject, &library, "model")
+        );
+    }
+
     let (library, model) = subject.export.names().new_classifier(arch(subject));
     format!("import {reader}torch, {library}\nmodel = {model}.eval()\nmodel.load_state_dict({weights})")
 }
@@ -157,6 +168,10 @@ fn load_encoder(subject: Subject<'_>, file: &str) -> String {
     let export = subject.export;
     match export.what {
         ExportScope::All => weights,
+        _ if let Some(library) = subject.library() => format!(
+            "{weights}\n\n{}",
+            named::from_weights(subject, &library, "encoder")
+        ),
         _ if arch(subject) == Arch::Backbone => {
             format!(
                 "{weights}\n\n# Create `encoder` as the module that you saved.\nencoder.load_state_dict(weights, strict=True)"
@@ -176,16 +191,17 @@ fn load_encoder(subject: Subject<'_>, file: &str) -> String {
 }
 
 fn arch(subject: Subject<'_>) -> Arch {
-    subject.model.expect("a ViT is exported only to ONNX").arch
+    subject.model.expect("a ViT has a library").arch
 }
 
 /// Returns the function `embed`, for the code of [`load_encoder`].
-fn embed(format: ExportFormat) -> String {
-    let output = match format {
+fn embed(subject: Subject<'_>) -> String {
+    let output = match subject.format {
         ExportFormat::Onnx => {
             return "def embed(path):\n    return session.run([\"features\"], {\"images\": read(path)})[0][0]"
                 .to_owned();
         }
+        _ if let Some(Library::Transformers { features, .. }) = subject.library() => features,
         ExportFormat::Transformers => ".pooler_output",
         _ => "",
     };

@@ -7,10 +7,10 @@ use std::{fs, io};
 
 use safetensors::SafeTensors;
 
-use super::tensors::{self, SourceTensors};
 use super::{ImportError, Request, state_dicts};
 use crate::pth::{Archive, PthProblem};
 use crate::safetensors_file::SafetensorsFile;
+use crate::source_tensors::{self, SourceTensors};
 
 /// Ends the name of the file that lists the shards of a model.
 pub(super) const INDEX: &str = ".index.json";
@@ -57,7 +57,7 @@ impl Content {
             let mut hasher = blake3::Hasher::new();
             hasher.update_reader(&opened.file).map_err(unreadable(file))?;
             let header = opened.header.clone();
-            let tensors = tensors::of_safetensors(&header, move |tensor| opened.bytes(tensor));
+            let tensors = source_tensors::of_safetensors(&header, move |tensor| opened.bytes(tensor));
             let about = header.metadata().clone().unwrap_or_default();
             return Ok((Self::Safetensors(tensors, about), hasher.finalize().to_string()));
         }
@@ -69,7 +69,7 @@ impl Content {
             Ok((_, header)) => {
                 let about = header.metadata().clone().unwrap_or_default();
                 let data = bytes.len() - header.data_len();
-                let tensors = tensors::of_safetensors(&header, move |tensor| {
+                let tensors = source_tensors::of_safetensors(&header, move |tensor| {
                     Ok(bytes[data..][tensor.data_offsets.0..tensor.data_offsets.1].to_vec())
                 });
                 return Ok((Self::Safetensors(tensors, about), blake3));

@@ -1,7 +1,5 @@
 //! Reads a pretrained model into memory, for commands that only compute its features. Writes only to the hub's cache.
 
-mod vit_source;
-
 use std::fs;
 use std::path::Path;
 
@@ -12,24 +10,31 @@ use m2t_data::loader::CenterCrop;
 
 use super::content::{Content, unreadable};
 use super::location::{self, Holder, Location};
+pub use super::named::NamedModel;
 use super::processor::Normalisation;
 use super::source::ImportSource;
 use super::tensor_mapping::{self, TensorMapping};
-use super::tensors::{SourceTensor, SourceTensors};
-use super::vit::{Vit, VitConfig};
 use super::{ImportError, Request, States, recipe, warnings};
 use crate::head::Head;
 use crate::hub::HubSettings;
-use crate::snapshot::{NamedBytes, Snapshot};
+use crate::snapshot::Snapshot;
+use crate::source_tensors::SourceTensor;
 
 /// Nothing is computed with the heads.
 pub(super) const NO_HEADS: [&str; 2] = ["hidden_dim=8", "low_dim=8"];
 
 /// The last layer of a classifier in torchvision, timm and transformers.
-const HEADS: [&str; 4] = ["fc", "classifier", "classifier.1", "classifier.3"];
+const HEADS: [&str; 6] = [
+    "fc",
+    "classifier",
+    "classifier.1",
+    "classifier.3",
+    "head",
+    "head.fc",
+];
 
-pub struct Frozen<T> {
-    pub network: FrozenNetwork<T>,
+pub struct Frozen {
+    pub network: FrozenNetwork,
     pub view: ModelView,
     /// Digest of the file.
     pub blake3: String,
@@ -37,14 +42,13 @@ pub struct Frozen<T> {
     pub warnings: Vec<String>,
     /// Whether the source states the image size.
     pub states_pixels: bool,
-    /// For a ViT, what a teacher's file has of it.
-    pub(super) vit_source: Option<(VitConfig, SourceTensors)>,
 }
 
-pub enum FrozenNetwork<T> {
+pub enum FrozenNetwork {
     /// A state of the recipe, whose teacher has the weights.
     Convnet(Box<Recipe>, Snapshot),
-    Vit(Box<Vit<T>>),
+    /// It may be too large for the copies that a state has.
+    Vit(NamedModel),
 }
 
 /// How a model or the encoder of a run sees images.
@@ -106,15 +110,11 @@ pub fn is_model(path: &Path) -> bool {
     }
 }
 
-/// Reads the model that `path` names. `tensor` converts each tensor of a ViT, which it gets in float32.
-pub fn read<T>(
-    path: &Path,
-    states: States,
-    tensor: impl Fn(NamedBytes) -> T,
-) -> Result<Frozen<T>, ImportError> {
+/// Reads the model that `path` names.
+pub fn read(path: &Path, states: States) -> Result<Frozen, ImportError> {
     let request = &Request::frozen(path).with_choices()?;
     let location = Location::find(request, HubSettings::from_environment)?;
-    read_at(request, &location, states, tensor)
+    read_at(request, &location, states)
 }
 
 /// Reads the classifier of `m2t export --labels`; `None` if the model has none.
@@ -127,6 +127,10 @@ pub fn read_head(path: &Path) -> Result<Option<Head>, ImportError> {
     let classes: Vec<String> = classes
         .and_then(|json| serde_json::from_str(&json).ok())
         .unwrap_or_default();
+    let stated_width = content
+        .about()
+        .get(Head::WIDTH_KEY)
+        .and_then(|width| width.parse().ok());
     let tensors = content.into_tensors(request)?;
 
     for layer in HEADS {
@@ -135,8 +139,12 @@ pub fn read_head(path: &Path) -> Result<Option<Head>, ImportError> {
             && matches!(weight.shape[..], [n @ (2..), (1..)] if n == classes.len() && bias.shape == [n])
         {
             let read = |tensor: &SourceTensor| tensor.values().map_err(unreadable(&location.file));
+            let rows = read(weight)?;
+            let used = rows
+                .chunks(weight.side(1))
+                .flat_map(|row| row.iter().take(stated_width.unwrap_or(row.len())));
             return Ok(Some(Head {
-                weight: read(weight)?,
+                weight: used.copied().collect(),
                 bias: read(bias)?,
                 classes,
                 expectation: "the card of the earlier export says what accuracy to expect".to_owned(),
@@ -146,54 +154,40 @@ pub fn read_head(path: &Path) -> Result<Option<Head>, ImportError> {
     Ok(None)
 }
 
-pub(super) fn read_at<T>(
-    request: &Request,
-    location: &Location,
-    states: States,
-    tensor: impl FnMut(NamedBytes) -> T,
-) -> Result<Frozen<T>, ImportError> {
-    let model = match &location.holder {
-        Holder::Model(model) => Some(&**model),
-        Holder::Nothing => None,
-        Holder::Checkpoint(_) => return read_convnet(request, location, states),
-    };
-    if let Some(model) = model
-        && let Some(vit) = &model.vit
+pub(super) fn read_at(request: &Request, location: &Location, states: States) -> Result<Frozen, ImportError> {
+    let mut source = ImportSource::read(request, location)?;
+    if let Holder::Model(model) = &location.holder
+        && let Some(other) = &model.other_type
+        && source.sets().is_err()
     {
-        return vit_source::described(request, location, vit, &model.view, tensor);
+        return Err(request.refuse_model(&format!("is a model of the type {other:?}")));
     }
 
-    let refusal = match read_convnet(request, location, states) {
-        Err(refusal @ ImportError::Content(_)) => refusal,
-        read => return read,
-    };
-
-    // Without a configuration, only the tensors can show that the model is a ViT.
-    let Some(model) = model.filter(|model| model.is_checked) else {
-        return vit_source::undescribed(request, location, tensor)?.ok_or(refusal);
-    };
-    Err(match &model.other_type {
-        Some(other) if has_no_convnet(request, location) => {
-            request.refuse_model(&format!("is a model of the type {other:?}"))
-        }
-        _ => refusal,
-    })
-}
-
-fn has_no_convnet(request: &Request, location: &Location) -> bool {
-    ImportSource::read(request, location).is_ok_and(|source| source.sets().is_err())
-}
-
-fn read_convnet<T>(request: &Request, location: &Location, states: States) -> Result<Frozen<T>, ImportError> {
-    let source = ImportSource::read(request, location)?;
     let mut sets = recipe::stated_sets(request, &source)?;
     sets.extend(NO_HEADS.map(str::to_owned));
     sets.extend_from_slice(&source.image_sets);
     let mut recipe = recipe::of_sets(request, &sets)?;
-    recipe.training.pixels = recipe
-        .model
-        .nearest_size(source.pixels.unwrap_or(weights_pixels(None, recipe.model.stem)));
+    let stated = source.pixels.unwrap_or(weights_pixels(None, recipe.model.stem));
+    let is_admitted = recipe.model.admit_option(Some(stated)).is_ok();
+    recipe.training.pixels = if is_admitted {
+        stated
+    } else {
+        recipe.model.nearest_size(stated)
+    };
     recipe.measured = source.ranges;
+
+    if let Some((vit, framing)) = source.vit.take() {
+        return Ok(Frozen {
+            view: ModelView {
+                framing,
+                ..ModelView::of(&recipe)
+            },
+            network: FrozenNetwork::Vit(vit),
+            blake3: source.blake3,
+            states_pixels: source.pixels.is_some(),
+            warnings: source.warnings,
+        });
+    }
 
     let misfit = |mismatch| tensor_mapping::misfit(&mismatch, request, &source, &recipe);
     let mapping = TensorMapping::new(&source, &recipe, &(states.spec)(&recipe), request).map_err(misfit)?;
@@ -212,7 +206,6 @@ fn read_convnet<T>(request: &Request, location: &Location, states: States) -> Re
         network: FrozenNetwork::Convnet(Box::new(recipe), snapshot),
         blake3: source.blake3,
         states_pixels: source.pixels.is_some(),
-        vit_source: None,
         warnings,
     })
 }

@@ -10,9 +10,11 @@ use m2t_common::network::Arch;
 use serde_json::Value;
 
 use super::content::unreadable;
-use super::processor::{StatedView, setting};
-use super::vit::{TimmVit, VitConfig, VitDescription};
+use super::processor::StatedView;
 use super::{ImportError, Request};
+use crate::backbone::family::Described;
+use crate::backbone::family::vit::VitConfig;
+use crate::settings::{setting, timm_architecture};
 
 pub(super) const CONFIG: &str = "config.json";
 /// Describes LoRA or another adapter of PEFT, which transformers applies to the weights beside it.
@@ -21,8 +23,6 @@ const PREPROCESSOR: &str = "preprocessor_config.json";
 /// Its key `image_processor` takes the place of [`PREPROCESSOR`].
 const PROCESSOR: &str = "processor_config.json";
 
-/// Keys, beside `architecture`, by which the configurations of timm are recognised.
-const OF_TIMM: [&str; 3] = ["pretrained_cfg", "num_features", "first_conv"];
 /// Arguments of timm's ResNets that leave the encoder as it is, or that show in the shapes.
 const HARMLESS_ARGUMENTS: [&str; 9] = [
     "drop_block_rate",
@@ -42,7 +42,7 @@ pub(super) struct ModelConfig {
     /// Its `model_type`, unless that is one which m2t computes.
     pub(super) other_type: Option<String>,
     pub(super) view: StatedView,
-    pub(super) vit: Option<VitDescription>,
+    pub(super) named: Option<Described>,
 }
 
 impl ModelConfig {
@@ -67,28 +67,19 @@ impl ModelConfig {
         }
 
         let of_config = |setting: String| other_network(request, CONFIG, &setting);
-        let vit = match timm_architecture(config) {
-            Some(architecture) => TimmVit::of(architecture, config).map(|vit| vit.map(VitDescription::Timm)),
-            None => VitConfig::of(config).map(|vit| vit.map(VitDescription::Transformers)),
-        };
-        if vit.is_some() && !request.is_frozen() {
-            return Err(request.refuse(
-                "is a ViT, and m2t trains only ResNets and MobileNetV3; give the weights of one, or use the ViT with --distill, m2t knn, probe or features",
-            ));
-        }
-        let vit = vit.transpose().map_err(of_config)?;
+        let named = Described::of(config).transpose().map_err(of_config)?;
 
-        let view = match (&vit, &processor, timm_inputs(config)) {
-            (Some(VitDescription::Timm(_)), _, Some(inputs)) => {
+        let view = match (&named, &processor, timm_inputs(config)) {
+            (Some(Described::Vit(_)), _, Some(inputs)) => {
                 StatedView::of_timm_vit(inputs).map_err(of_config)?
             }
-            (Some(VitDescription::Transformers(vit)), Some(processor), _) => {
-                let view = StatedView::of_vit_processor(processor, vit.usually_crops());
+            (Some(Described::Vit(_)), Some(processor), _) => {
+                let usually_crops = matches!(VitConfig::of(config), Some(Ok(vit)) if vit.usually_crops());
+                let view = StatedView::of_vit_processor(processor, usually_crops);
                 view.map_err(|setting| other_network(request, "image processor", &setting))?
             }
-            (Some(_), ..) => StatedView::default(),
-            (None, processor, inputs) => {
-                if let Some(setting) = difference(config) {
+            (_, processor, inputs) => {
+                if let Some(setting) = difference(config).filter(|_| named.is_none()) {
                     return Err(of_config(setting));
                 }
 
@@ -106,13 +97,13 @@ impl ModelConfig {
         };
 
         let other_type = model_type
-            .filter(|name| vit.is_none() && *name != "resnet")
+            .filter(|name| named.is_none() && *name != "resnet")
             .map(str::to_owned);
         Ok(Self {
             is_checked,
             other_type,
             view,
-            vit,
+            named,
         })
     }
 }
@@ -128,10 +119,10 @@ impl Request {
 
 /// Refuses a network because of a `setting` in the `file` that describes it.
 fn other_network(request: &Request, file: &str, setting: &str) -> ImportError {
-    let plain = Arch::ALL.iter().map(|arch| arch.timm_name()).format(", ");
+    let plain = Arch::with_layers().map(|arch| arch.timm_name()).format(", ");
     request.refuse_network(
         &format!("is another network than m2t computes: its {file} has {setting}"),
-        &format!("choose one of the plain networks {plain}"),
+        &format!("choose one of the plain networks {plain}, a ViT, DINOv2, DINOv3 or ConvNeXt, or save the module with m2t_backbone.save"),
     )
 }
 
@@ -153,10 +144,10 @@ fn read_json(file: &Path) -> Result<Value, ImportError> {
 /// Returns the setting by which the network differs from those that m2t trains, if any.
 fn difference(config: &Value) -> Option<String> {
     let stated = |key: &str| Some(setting(config, key));
-    let is_plain = |name: &str| Arch::ALL.iter().any(|arch| arch.timm_name() == name);
+    let is_plain = |name: &str| Arch::with_layers().any(|arch| arch.timm_name() == name);
     if let Some(architecture) = timm_architecture(config) {
         if !is_plain(architecture) && architecture.contains("mobilenetv3") {
-            let supported = Arch::ALL.iter().map(|arch| arch.timm_name());
+            let supported = Arch::with_layers().map(|arch| arch.timm_name());
             let supported = supported
                 .filter(|name| name.contains("mobilenetv3"))
                 .join(" and ");
@@ -217,11 +208,4 @@ fn difference(config: &Value) -> Option<String> {
     } else {
         None
     }
-}
-
-fn timm_architecture(config: &Value) -> Option<&str> {
-    let is_timm = OF_TIMM.iter().any(|key| config.get(key).is_some());
-    let name = config["architecture"].as_str()?;
-    // timm names all its variants like resnet50d or resnetblur50.
-    (is_timm || name.starts_with("resnet") || name.contains("mobilenet")).then_some(name)
 }

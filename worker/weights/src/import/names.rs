@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use itertools::Itertools;
 
-use super::tensors::SourceTensors;
+use crate::source_tensors::SourceTensors;
 
 /// Parts that wrappers of PyTorch put into names, at any depth.
 const WRAPPERS: [&str; 3] = ["_orig_mod", "_checkpoint_wrapped_module", "_fsdp_wrapped_module"];

@@ -7,6 +7,8 @@ use std::ops::RangeInclusive;
 use m2t_common::recipe::{Augment, Framing};
 use serde_json::Value;
 
+use crate::settings::{require_square, setting};
+
 /// Any other size is a placeholder, such as -1.
 const SIDES: RangeInclusive<u32> = 8..=4096;
 /// The crop of transformers' processors that crop, unless their file states another.
@@ -197,24 +199,6 @@ pub(super) fn side(size: &Value) -> Option<u32> {
         _ => size.as_u64(),
     };
     u32::try_from(side?).ok().filter(|side| SIDES.contains(side))
-}
-
-/// Refuses a size whose height is not its width.
-pub(super) fn require_square(config: &Value, key: &str) -> Result<(), String> {
-    let size = &config[key];
-    let is_square = match size.as_array().map(Vec::as_slice) {
-        Some([.., height, width]) => height == width,
-        _ => size["height"] == size["width"],
-    };
-    if is_square {
-        Ok(())
-    } else {
-        Err(setting(config, key))
-    }
-}
-
-pub(super) fn setting(config: &Value, key: &str) -> String {
-    format!("{key} = {}", config[key])
 }
 
 /// Reads three numbers, or one for all channels.

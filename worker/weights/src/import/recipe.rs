@@ -62,7 +62,7 @@ pub(super) fn require_same_backbone(
     recipe: &Recipe,
 ) -> Result<(), ImportError> {
     match &source.backbone {
-        None if recipe.model.backbone.is_none() => Ok(()),
+        None if recipe.model.arch.has_layers() => Ok(()),
         Some(backbone) if backbone.is_in(&recipe.model) => Ok(()),
         _ => Err(request.refuse(&format!(
             "is not the {} of the recipe; give that file, or leave arch and [backbone] out of the recipe",
@@ -76,7 +76,7 @@ pub(super) fn stated_sets(request: &Request, source: &ImportSource) -> Result<Ve
     source.sets().map_err(|problem| {
         let lack = format!(
             "has none of the networks {} with the names of torchvision, timm or transformers: {problem}",
-            Arch::ALL.iter().format(", ")
+            Arch::with_layers().format(", ")
         );
         request.refuse_network(
             &lack,

@@ -9,8 +9,8 @@ use m2t_common::network::{Arch, BlockKind, EPSILON, LayerName, Model, ResnetShap
 use m2t_common::{counted, some_of};
 
 use super::selection::{OWN, PUBLISHED, SourceKind};
-use super::tensors::{SourceTensor, SourceTensors, listed, take_prefix};
 use crate::backbone::Backbone;
+use crate::source_tensors::{SourceTensor, SourceTensors, listed, take_prefix};
 use crate::torchvision::{NamedLayer, for_other_epsilon, renamed_layers};
 
 /// Four times the published width.
@@ -78,7 +78,7 @@ fn resnet(tensors: &SourceTensors, prefix: &str) -> Result<Vec<String>, String> 
         None => BlockKind::Basic,
     };
     let found = ResnetShape { depths, block };
-    let Some(arch) = Arch::ALL.iter().find(|arch| arch.resnet() == Some(found)) else {
+    let Some(arch) = Arch::with_layers().find(|arch| arch.resnet() == Some(found)) else {
         return Err(format!("its four stages have {depths:?} blocks"));
     };
     Ok(arch.sets(channels, stem))
@@ -98,7 +98,7 @@ pub(super) fn described(
     name: fn(&LayerName) -> &str,
 ) -> Option<Model> {
     let mut shares = Vec::new();
-    for &arch in Arch::ALL.iter().filter(|arch| arch.resnet().is_none()) {
+    for &arch in Arch::with_layers().filter(|arch| arch.resnet().is_none()) {
         let step = arch.traits().channel_step;
         for n in 1..=MOST_CHANNELS / step {
             let model = Model {

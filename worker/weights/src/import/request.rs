@@ -12,7 +12,8 @@ use clap::ValueEnum;
 use super::ImportError;
 use super::inputs::InputKind;
 
-const KNOWN: &str = "#key=KEY, #prefix=PREFIX, #input=KIND, #random, #allow-missing and #allow-extra";
+const KNOWN: &str =
+    "#key=KEY, #prefix=PREFIX, #input=KIND, #random, #continue, #allow-missing and #allow-extra";
 
 /// A source with its options, which mean what those of `m2t import` do.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +28,8 @@ pub(super) struct Request {
     pub(super) heads: Option<u32>,
     /// Whether the weights are a random initialisation.
     pub(super) is_random: bool,
+    /// Whether the source is a run whose heads and method are kept.
+    pub(super) continues: bool,
     pub(super) allow_missing: bool,
     pub(super) allow_extra: bool,
 }
@@ -39,7 +42,7 @@ pub(super) enum Purpose {
     Import,
     /// After `--init`.
     Init,
-    /// As a model whose features are only computed. It may be a ViT.
+    /// As a model whose features are only computed.
     Frozen,
 }
 
@@ -94,7 +97,7 @@ impl Request {
     /// Refuses a model that m2t does not compute, and names the way around that. `what` follows its name.
     pub(super) fn refuse_model(&self, what: &str) -> ImportError {
         self.refuse(&format!(
-            "{what}; m2t computes the standard variants of ResNet, MobileNetV3, ViT, DINOv2 and DINOv3, and distils any other model from its features: \
+            "{what}; m2t computes the standard variants of ResNet, MobileNetV3, ConvNeXt, ViT, DINOv2 and DINOv3, and distils any other model from its features: \
              give m2t train --distill a file of them, or call m2t.train(DATA, distill=model, preprocess=…) in Python"
         ))
     }
@@ -105,6 +108,16 @@ impl Request {
             Purpose::Frozen => self.refuse_model(what),
             Purpose::Import | Purpose::Init => self.refuse(&format!("{what}; {cure}")),
         }
+    }
+
+    /// Says what is assumed of a model that states no normalisation.
+    pub(super) fn assumed_input(&self, kind: InputKind) -> String {
+        format!(
+            "{} does not state its normalisation, so m2t assumes {}; give that to confirm it, or another of {}",
+            self.file.display(),
+            self.advice(&[format!("input={kind}")]),
+            InputKind::names()
+        )
     }
 
     /// Returns an option as the user of this import has to write it.
@@ -133,6 +146,7 @@ impl Request {
             changed.input.map(|input| format!("#input={input}")),
             changed.heads.map(|heads| format!("#heads={heads}")),
             changed.is_random.then(|| "#random".to_owned()),
+            changed.continues.then(|| "#continue".to_owned()),
             changed.allow_missing.then(|| "#allow-missing".to_owned()),
             changed.allow_extra.then(|| "#allow-extra".to_owned()),
         ];
@@ -148,8 +162,9 @@ impl Request {
             Some(("key", key)) => self.key = Some(key.to_owned()),
             Some(("prefix", prefix)) => self.prefix = Some(prefix.to_owned()),
             Some(("input", kind)) => self.input = Some(InputKind::from_str(kind, true).ok()?),
-            Some(("heads", heads)) if self.is_frozen() => self.heads = Some(heads.parse().ok()?),
+            Some(("heads", heads)) => self.heads = Some(heads.parse().ok()?),
             None if choice == "random" => self.is_random = true,
+            None if choice == "continue" && !self.is_frozen() => self.continues = true,
             None if choice == "allow-missing" => self.allow_missing = true,
             None if choice == "allow-extra" => self.allow_extra = true,
             _ => return None,

@@ -6,9 +6,9 @@ use itertools::Itertools;
 use m2t_common::some_of;
 
 use super::state_dicts::USUAL_KEYS;
-use super::tensors::SourceTensors;
-use super::vit::TimmVit;
 use super::{ImportError, Purpose, Request, names};
+use crate::backbone::family::vit::TimmVit;
+use crate::source_tensors::SourceTensors;
 
 /// Prefixes of both networks in the published `M2Teacher`.
 pub(super) const PUBLISHED: [&str; 2] = ["student_encoder.", "teacher_encoder."];

@@ -6,22 +6,25 @@ use std::sync::Arc;
 
 use itertools::iproduct;
 use m2t_common::Step;
+use m2t_common::network::Arch;
 use m2t_common::protocol::manifest::STATE_FILE;
-use m2t_common::recipe::facts::Pretrained;
-use m2t_common::recipe::{Recipe, ValueRanges};
+use m2t_common::recipe::facts::{EarlierRun, Pretrained};
+use m2t_common::recipe::{Framing, ImageRules, Recipe, USUAL_PIXELS, ValueRanges};
 
 use super::content::{About, Content, unreadable};
 use super::inputs::Inputs;
 use super::location::{Holder, Location};
 use super::model_config::CONFIG;
-use super::processor::{Normalisation, side};
+use super::named::{self, Found, NamedModel};
+use super::processor::{Normalisation, StatedView, side};
 use super::selection::{self, OWN, PUBLISHED, Selection, SourceKind};
 use super::state_dicts::{self, StateDict, USUAL_KEYS};
-use super::tensors::{self, SourceTensor, SourceTensors, take_prefix};
-use super::{ImportError, InputKind, Request, names, recognition};
+use super::{ImportError, InputKind, Request, continuation, names, recognition};
+use crate::backbone::family::{CONFIG_KEY, Described};
 use crate::backbone::{self, Backbone, BackboneError};
 use crate::checkpoint;
 use crate::pth::Archive;
+use crate::source_tensors::{self, SourceTensor, SourceTensors, take_prefix};
 
 /// Prefix of the teacher's statistics that count, in a state where each rank has its own.
 const FIRST_RANKS_TEACHER: &str = "rank0.teacher.";
@@ -62,20 +65,62 @@ pub(super) struct ImportSource {
     pub(super) blake3: String,
     /// The network, if the source brings its own.
     pub(super) backbone: Option<Arc<Backbone>>,
+    /// A ViT in its library's files, and the part of an image that it sees there.
+    pub(super) vit: Option<(NamedModel, Framing)>,
+    /// These two are set by `#continue`.
+    pub(super) earlier: Option<EarlierRun>,
+    pub(super) lineage: Vec<String>,
     is_random: bool,
 }
 
 impl ImportSource {
     pub(super) fn read(request: &Request, location: &Location) -> Result<Self, ImportError> {
-        let mut source = Self {
-            is_random: request.is_random,
-            ..Self::default()
+        if request.continues && (request.is_random || !matches!(location.holder, Holder::Checkpoint(_))) {
+            return Err(request
+                .refuse("is not a trained run of m2t; give a run's output folder, or leave out #continue"));
+        }
+
+        let read = Self::read_recognised(request, location);
+        let is_unknown = match &read {
+            Ok(source) => source.sets().is_err(),
+            Err(error) => matches!(error, ImportError::Content(_)),
         };
-        source.notes.extend(location.note.clone());
-        source.warnings.extend(location.warning.clone());
+        let is_described = match &location.holder {
+            Holder::Model(config) => config.is_checked,
+            Holder::Checkpoint(_) => true,
+            Holder::Nothing => false,
+        };
+
+        // Without a configuration, only the tensors can show that the model is a ViT. A pipe cannot be read again.
+        if is_unknown
+            && !is_described
+            && location.file.is_file()
+            && let Some((found, blake3)) = named::undescribed(request, location)?
+        {
+            let mut source = Self {
+                blake3,
+                ..Self::empty(request, location)
+            };
+            source.add_named(request, found);
+            return Ok(source);
+        }
+        read
+    }
+
+    fn empty(request: &Request, location: &Location) -> Self {
+        Self {
+            is_random: request.is_random,
+            notes: Vec::from_iter(location.note.clone()),
+            warnings: Vec::from_iter(location.warning.clone()),
+            ..Self::default()
+        }
+    }
+
+    fn read_recognised(request: &Request, location: &Location) -> Result<Self, ImportError> {
+        let mut source = Self::empty(request, location);
         let selection = match &location.holder {
             Holder::Checkpoint(folder) => source.add_checkpoint(request, folder)?,
-            Holder::Nothing | Holder::Model(_) => source.add_file(request, &location.file)?,
+            Holder::Nothing | Holder::Model(_) => source.add_file(request, location)?,
         };
         source.take(request, &selection)?;
 
@@ -96,7 +141,10 @@ impl ImportSource {
             source.notes.push(note.to_owned());
         }
 
-        if request.encoder_only || matches!(location.holder, Holder::Checkpoint(_)) {
+        if request.continues {
+            source.tensors = continuation::networks(std::mem::take(&mut source.tensors));
+            source.kind = SourceKind::Published;
+        } else if request.encoder_only || matches!(location.holder, Holder::Checkpoint(_)) {
             source.keep_teachers_encoder();
         }
         if source.kind != SourceKind::Whole {
@@ -125,6 +173,14 @@ impl ImportSource {
             ));
         }
         Ok(())
+    }
+
+    /// Describes what was taken.
+    pub(super) fn held(&self) -> String {
+        self.earlier.as_ref().map_or_else(
+            || self.kind.to_string(),
+            |_| "an earlier run with its heads".to_owned(),
+        )
     }
 
     /// Returns network and normalisation as settings for `--set`, or a clause that says why the network is unknown.
@@ -173,28 +229,63 @@ impl ImportSource {
             );
         }
 
+        if request.continues {
+            self.earlier = Some(continuation::earlier_run(&manifest, folder));
+            self.lineage = continuation::lineage(&manifest, folder);
+        }
+
         let state = manifest.files.iter().find(|file| file.name == STATE_FILE);
         self.blake3 = state.map(|file| file.blake3.clone()).unwrap_or_default();
         self.ranges = manifest.recipe.value_ranges();
         self.normalisation = Some(Normalisation::of_recipe(&manifest.recipe.augment));
         self.pixels = Some(manifest.recipe.training.pixels);
-        self.image_sets = image_sets(&manifest.recipe).into();
+        self.image_sets = image_sets(&manifest.recipe.images).into();
 
         self.notes
             .push(format!("took the checkpoint of step {}", manifest.step));
-        self.add_flat(request, tensors::in_memory(snapshot.tensors))
+        self.add_flat(request, source_tensors::in_memory(snapshot.tensors))
     }
 
-    fn add_file(&mut self, request: &Request, file: &Path) -> Result<Selection, ImportError> {
-        let (content, blake3) = Content::read(request, file)?;
+    fn add_file(&mut self, request: &Request, location: &Location) -> Result<Selection, ImportError> {
+        let (content, blake3) = Content::read(request, &location.file)?;
         self.blake3 = blake3;
 
         let about = content.about();
+        if about.contains_key("m2t_version")
+            && let Some(Ok(description)) = json(&about, CONFIG_KEY).as_ref().and_then(Described::of)
+        {
+            self.add_metadata(&about);
+            let stated = StatedView {
+                normalisation: self.normalisation,
+                pixels: self.pixels,
+                framing: framing(&about),
+                doubt: None,
+            };
+            self.add_named(
+                request,
+                named::described(request, &description, &stated, content)?,
+            );
+            return Ok(Selection::default());
+        }
+        if let Holder::Model(config) = &location.holder
+            && let Some(description) = &config.named
+            && !about.contains_key(backbone::KEY)
+        {
+            self.add_named(
+                request,
+                named::described(request, description, &config.view, content)?,
+            );
+            return Ok(Selection::default());
+        }
+
+        let arch = about
+            .get("arch")
+            .and_then(|arch| serde_json::from_value::<Arch>(arch.as_str().into()).ok());
         let selection = match content {
             _ if about.contains_key(backbone::KEY) => {
                 self.add_backbone(request, &about[backbone::KEY], &content.into_tensors(request)?)?
             }
-            _ if about.get("arch").is_some_and(|arch| arch == "backbone") => {
+            _ if arch.is_some_and(|arch| !arch.has_layers()) => {
                 self.add_flat(request, content.into_tensors(request)?)?
             }
             Content::Safetensors(tensors, _) => self.add_flat(request, tensors)?,
@@ -202,6 +293,36 @@ impl ImportSource {
         };
         self.add_metadata(&about);
         Ok(selection)
+    }
+
+    fn add_named(
+        &mut self,
+        request: &Request,
+        Found {
+            model,
+            view,
+            warnings,
+        }: Found,
+    ) {
+        self.add_trained(Arc::clone(&model.backbone), &model.tensors);
+        self.warnings.extend(warnings);
+        self.normalisation = view.normalisation;
+        self.pixels = match view.pixels {
+            Some(named::LEARNT_BY_DINOV2) if !request.is_frozen() => Some(USUAL_PIXELS),
+            stated => stated,
+        };
+
+        if model.vit().is_some() {
+            self.vit = Some((model, view.framing.unwrap_or(Framing::USUAL)));
+        }
+    }
+
+    fn add_trained(&mut self, network: Arc<Backbone>, tensors: &SourceTensors) {
+        for name in network.trained_names() {
+            self.tensors
+                .insert(format!("{}{name}", backbone::PREFIX), tensors[&name].clone());
+        }
+        self.backbone = Some(network);
     }
 
     /// Adds the trained tensors of a backbone file. Its definition keeps the others.
@@ -215,13 +336,9 @@ impl ImportSource {
         let found = Backbone::from_file(description, shapes, |name| (tensors[name].read)())
             .map_err(of_backbone(request))?;
 
-        for name in found.trained_names() {
-            self.tensors
-                .insert(format!("{}{name}", backbone::PREFIX), tensors[&name].clone());
-        }
         self.normalisation = found.mean_and_std.map(|[mean, std]| Normalisation { mean, std });
-        self.pixels = Some(found.graphs[0].pixels);
-        self.backbone = Some(found);
+        self.pixels = Some(found.summary.pixels[0]);
+        self.add_trained(found, tensors);
         Ok(Selection::default())
     }
 
@@ -344,7 +461,7 @@ impl ImportSource {
         }
 
         if prefix != given {
-            self.beside.extend(tensors::listed(&outside));
+            self.beside.extend(source_tensors::listed(&outside));
         } else if !outside.is_empty() {
             self.beside
                 .push(format!("{} tensors without {prefix}", outside.len()));
@@ -394,12 +511,27 @@ impl ExportedRun {
     }
 }
 
-/// Returns the recipe's background and bands, as for `--set`.
-pub(super) fn image_sets(recipe: &Recipe) -> [String; 2] {
+/// Returns background and bands, as for `--set`.
+pub(super) fn image_sets(images: &ImageRules) -> [String; 2] {
     [
-        format!("images.background={:?}", recipe.images.background),
-        format!("images.bands={}", recipe.images.bands),
+        format!("images.background={:?}", images.background),
+        format!("images.bands={}", images.bands),
     ]
+}
+
+/// Returns the framing that an export states.
+fn framing(about: &About) -> Option<Framing> {
+    let pixels: u32 = json(about, "pixels")?;
+    let resized: u64 = json(about, "resize")?;
+    let crop = if resized == Framing::USUAL.resized_side(pixels) {
+        Framing::USUAL.crop
+    } else {
+        f64::from(pixels) / resized as f64
+    };
+    (0.1..=1.0).contains(&crop).then_some(Framing {
+        is_squeezed: about.contains_key("squeezed"),
+        crop,
+    })
 }
 
 fn of_backbone(request: &Request) -> impl FnOnce(BackboneError) -> ImportError {

@@ -4,8 +4,8 @@ use std::rc::Rc;
 
 use m2t_common::some_of;
 
-use super::tensors::{SourceTensor, SourceTensors};
 use crate::pth::{Archive, Node};
+use crate::source_tensors::{SourceTensor, SourceTensors};
 
 /// Keys under which training scripts save the network that they train.
 pub(super) const USUAL_KEYS: [&str; 2] = ["model", "state_dict"];

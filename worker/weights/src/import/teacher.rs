@@ -16,16 +16,17 @@ use safetensors::Dtype;
 use serde::{Deserialize, Serialize};
 
 use super::content::{Content, unreadable};
-use super::frozen::{self, Frozen, FrozenNetwork, ModelView, NO_HEADS};
+use super::frozen::{self, Frozen, FrozenNetwork, ModelView, NO_HEADS, NamedModel};
 use super::location::Location;
 use super::source::image_sets;
-use super::tensors::{self, SourceTensors};
-use super::vit::{Vit, VitConfig};
 use super::{ImportError, Request, States, recipe};
+use crate::backbone::family::NamedNetwork;
+use crate::backbone::family::vit::{Vit, VitConfig};
 use crate::backbone::{Backbone, DEFINITION};
 use crate::features::{FeatureFile, FeaturesError, LOST};
 use crate::hub::HubSettings;
-use crate::snapshot::{NamedBytes, Snapshot};
+use crate::snapshot::Snapshot;
+use crate::source_tensors::{self, SourceTensors};
 use crate::{output_path, safetensors_file};
 
 /// The key of the metadata, with the version of the format.
@@ -58,8 +59,25 @@ impl Teacher {
         let location = Location::find(request, HubSettings::from_environment)?;
         let mut teacher = match FeatureFile::open(&location.file)? {
             Some(features) => Self::of_features(features),
+            None if let Some(digest) = location
+                .file
+                .file_name()
+                .and_then(|name| Distillation::digest_of_file(name.to_str()?)) =>
+            {
+                let (network, view) = read_copy(request, digest, states)?;
+                Self::of_model(
+                    request,
+                    Frozen {
+                        network,
+                        view,
+                        blake3: digest.to_owned(),
+                        warnings: Vec::new(),
+                        states_pixels: true,
+                    },
+                )
+            }
             None => {
-                let model = frozen::read_at(request, &location, states, |tensor| tensor.shape)?;
+                let model = frozen::read_at(request, &location, states)?;
                 Self::of_model(request, model)
             }
         };
@@ -84,24 +102,29 @@ impl Teacher {
         Self { facts, content }
     }
 
-    /// `model` has the shapes of a ViT's tensors.
-    fn of_model(request: &Request, model: Frozen<Vec<usize>>) -> Self {
+    fn of_model(request: &Request, model: Frozen) -> Self {
         let mut sets = Vec::from(model.view.normalisation.sets());
         let warnings = warnings(request, &model);
 
-        let (vit, mut tensors) = model.vit_source.unzip();
+        let mut vit = None;
         let mut backbone = None;
-        let (width, cost) = match model.network {
-            FrozenNetwork::Vit(vit) => (vit.class_token[2] as u32, cost_of_vit(&vit)),
+        let (width, cost, tensors) = match model.network {
+            FrozenNetwork::Vit(own) => {
+                vit = own.vit().map(|vit| vit.config.clone());
+                (own.backbone.summary.width, own.cost(), own.tensors)
+            }
             FrozenNetwork::Convnet(recipe, snapshot) => {
-                tensors = Some(encoder_of(snapshot));
                 let own = &recipe.model;
                 match &own.backbone {
                     // The estimates in its summary are no part of the teacher's digest.
                     Some(summary) => backbone = Some(summary.clone()),
                     None => sets.extend(own.encoder_sets()),
                 }
-                (own.feature_width() as u32, cost_of_convnet(&recipe))
+                (
+                    own.feature_width() as u32,
+                    cost_of_convnet(&recipe),
+                    encoder_of(snapshot),
+                )
             }
         };
 
@@ -111,7 +134,7 @@ impl Teacher {
                 warnings,
                 ..facts(width, model.view.pixels, model.view.framing, cost)
             },
-            content: TeacherContent::Network(Box::new(Network { sets, vit }), tensors.unwrap_or_default()),
+            content: TeacherContent::Network(Box::new(Network { sets, vit }), tensors),
         }
     }
 
@@ -198,18 +221,27 @@ fn facts(width: u32, pixels: u32, framing: Framing, cost: TeacherCost) -> Teache
     }
 }
 
-/// Reads the file of a teacher that is a network, in `folder`. Of its view, only the normalisation is the teacher's own. The
-/// other arguments are as for [`frozen::read`].
-pub fn read<T>(
+/// Reads the file of a teacher that is a network, in `folder`. Of its view, only the normalisation is the teacher's own.
+pub fn read(
     folder: &Path,
     distill: &Distillation,
     states: States,
-    tensor: impl Fn(NamedBytes) -> T,
-) -> Result<(FrozenNetwork<T>, ModelView), ImportError> {
-    let request = &Request::frozen(&folder.join(distill.file_name()));
+) -> Result<(FrozenNetwork, ModelView), ImportError> {
+    read_copy(
+        &Request::frozen(&folder.join(distill.file_name())),
+        &distill.digest,
+        states,
+    )
+}
+
+fn read_copy(
+    request: &Request,
+    expected: &str,
+    states: States,
+) -> Result<(FrozenNetwork, ModelView), ImportError> {
     let damaged = || request.refuse(LOST);
     let (tensors, about) = match Content::read(request, &request.file) {
-        Ok((Content::Safetensors(tensors, about), digest)) if digest == distill.digest => (tensors, about),
+        Ok((Content::Safetensors(tensors, about), digest)) if digest == expected => (tensors, about),
         Err(ImportError::Read { file, source }) if source.kind() != io::ErrorKind::NotFound => {
             return Err(ImportError::Read { file, source });
         }
@@ -227,14 +259,15 @@ pub fn read<T>(
                 .summary
                 .sets(),
         );
-        sets.push(format!("pixels={}", distill.pixels));
     }
     let recipe = recipe::of_sets(request, &sets)?;
     let view = ModelView::of(&recipe);
 
     if let Some(config) = vit {
-        let vit = config.read(tensors, tensor).map_err(|_| damaged())?;
-        return Ok((FrozenNetwork::Vit(Box::new(vit)), view));
+        let network = NamedNetwork::Vit(Box::new(Vit::of_tensors(config, &tensors)));
+        network.require_tensors(&tensors).map_err(|_| damaged())?;
+        let backbone = Backbone::from_named(&network).map_err(|_| damaged())?;
+        return Ok((FrozenNetwork::Vit(NamedModel { backbone, tensors }), view));
     }
 
     let mut snapshot = (states.initial)(&recipe).map_err(ImportError::State)?;
@@ -248,10 +281,10 @@ pub fn read<T>(
 fn encoder_of(snapshot: Snapshot) -> SourceTensors {
     let is_of_encoder = |name: &str| name.starts_with("teacher.") && !name.starts_with("teacher.fc.");
     let all = snapshot.tensors.into_iter();
-    tensors::in_memory(all.filter(|(name, _)| is_of_encoder(name) || name == DEFINITION))
+    source_tensors::in_memory(all.filter(|(name, _)| is_of_encoder(name) || name == DEFINITION))
 }
 
-fn warnings(request: &Request, model: &Frozen<Vec<usize>>) -> Vec<String> {
+fn warnings(request: &Request, model: &Frozen) -> Vec<String> {
     let mut warnings = model.warnings.clone();
     let file = request.file.display();
     let pixels = model.view.pixels;
@@ -261,25 +294,21 @@ fn warnings(request: &Request, model: &Frozen<Vec<usize>>) -> Vec<String> {
         ));
     }
 
-    let recipe = match &model.network {
-        FrozenNetwork::Convnet(recipe, _) => recipe,
-        FrozenNetwork::Vit(vit) => {
-            if pixels >= COSTLY_PIXELS {
-                let [own, usual] = [pixels, USUAL_PIXELS].map(|pixels| cost_of_vit(vit).at(pixels));
-                warnings.push(format!(
-                    "{file} states {pixels} pixels, which cost {:.0} times as much as --set distill.pixels={USUAL_PIXELS}",
-                    own / usual
-                ));
-            }
-            return warnings;
-        }
-    };
-
-    let mut own = Vec::from(image_sets(recipe));
-    if let Ok(usual) = recipe::of_sets(request, &[]) {
-        own.retain(|set| !image_sets(&usual).contains(set));
+    if let FrozenNetwork::Vit(vit) = &model.network
+        && pixels >= COSTLY_PIXELS
+    {
+        let [own, usual] = [pixels, USUAL_PIXELS].map(|pixels| vit.cost().at(pixels));
+        warnings.push(format!(
+            "{file} states {pixels} pixels, which cost {:.0} times as much as --set distill.pixels={USUAL_PIXELS}",
+            own / usual
+        ));
     }
-    let ranges = recipe.value_ranges().by_key();
+
+    let mut own = Vec::from(image_sets(&model.view.images));
+    if let Ok(usual) = recipe::of_sets(request, &[]) {
+        own.retain(|set| !image_sets(&usual.images).contains(set));
+    }
+    let ranges = model.view.value_ranges().by_key();
     own.extend(ranges.map(|(key, range)| format!("images.{key}={range}")));
     if !own.is_empty() {
         warnings.push(format!(
@@ -298,23 +327,5 @@ fn cost_of_convnet(recipe: &Recipe) -> TeacherCost {
         n_other_tokens: 0,
         a_token: recipe.model.multiply_adds(pixels) / f64::from(pixels).powi(2),
         a_pair: 0.0,
-    }
-}
-
-/// `vit` has the shapes of its tensors.
-fn cost_of_vit(vit: &Vit<Vec<usize>>) -> TeacherCost {
-    let mut layers = vec![&vit.patches];
-    for block in &vit.blocks {
-        layers.extend(&block.projections);
-        layers.extend([&block.attention.output, &block.hidden, &block.mlp.output]);
-    }
-
-    let n_weights = layers.iter().map(|layer| layer.weight.iter().product::<usize>());
-    TeacherCost {
-        patch: vit.patches.weight[2] as u32,
-        n_other_tokens: 1 + vit.registers.as_ref().map_or(0, |shape| shape[1] as u32),
-        a_token: n_weights.sum::<usize>() as f64,
-        // Once for the attention's weights, and once for its values.
-        a_pair: (2 * vit.class_token[2] * vit.blocks.len()) as f64,
     }
 }

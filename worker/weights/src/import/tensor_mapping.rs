@@ -8,10 +8,10 @@ use safetensors::Dtype;
 
 use super::selection::{OWN, PUBLISHED, SourceKind};
 use super::source::ImportSource;
-use super::tensors::listed;
 use super::{ImportError, Request, recognition};
 use crate::layout::{ParameterRole, StateSpec};
 use crate::snapshot::{NamedBytes, Snapshot};
+use crate::source_tensors::listed;
 use crate::tensor_table::{LOSS_SCALE, TensorEntry, of_network, of_spec, state_names};
 use crate::values::{converted, floats};
 

@@ -2,7 +2,7 @@
 //! accuracy, and nothing else shows why.
 
 use itertools::{Itertools, iproduct};
-use m2t_common::recipe::Recipe;
+use m2t_common::recipe::{EncoderStatistics, Recipe};
 
 use super::names::OWN_STEMS;
 use super::processor::Normalisation;
@@ -27,7 +27,25 @@ pub(super) fn all(request: &Request, source: &ImportSource, recipe: &Recipe) -> 
         warnings.extend(about_normalisation(request, source, recipe));
     }
     warnings.extend(about_channels(request, source, recipe));
+    warnings.extend(about_matching(source, recipe));
     warnings
+}
+
+fn about_matching(source: &ImportSource, recipe: &Recipe) -> Option<String> {
+    let norm = source
+        .backbone
+        .as_ref()?
+        .layout
+        .norms
+        .iter()
+        .find(|norm| norm.affine.is_none())?;
+    (recipe.training.warm_start.encoder_statistics == EncoderStatistics::Matched).then(|| {
+        format!(
+            "the BatchNorm {:?} trains no weight and bias of its own, so matched statistics change its output; to keep it, call eval() on that \
+             layer, or give --set encoder_statistics=fixed",
+            &norm.name[crate::backbone::PREFIX.len()..]
+        )
+    })
 }
 
 /// The new images may have other channels than the old ones, so the keys of the weights are not taken over.
@@ -36,8 +54,8 @@ fn about_channels(request: &Request, source: &ImportSource, recipe: &Recipe) -> 
         return None;
     }
 
-    let learnt = image_sets(&recipe::of_sets(request, &source.image_sets).ok()?);
-    let used = image_sets(recipe);
+    let learnt = image_sets(&recipe::of_sets(request, &source.image_sets).ok()?.images);
+    let used = image_sets(&recipe.images);
     let others = learnt.iter().filter(|set| !used.contains(set));
     let cure = others
         .map(|set| format!("--set '{}'", set.replace(' ', "")))
@@ -91,7 +109,7 @@ fn assumed(request: &Request, source: &ImportSource, recipe: &Recipe) -> Option<
         ));
     }
     if request.is_frozen() {
-        return Some(assumed_of_model(request, InputKind::Imagenet));
+        return Some(request.assumed_input(InputKind::Imagenet));
     }
 
     let size = match source.pixels {
@@ -111,16 +129,6 @@ fn assumed(request: &Request, source: &ImportSource, recipe: &Recipe) -> Option<
         advice(InputKind::Unit),
         request.spelled("input=imagenet"),
     ))
-}
-
-/// Says what is assumed of a frozen model that states no normalisation.
-pub(super) fn assumed_of_model(request: &Request, kind: InputKind) -> String {
-    format!(
-        "{} does not state its normalisation, so m2t assumes {}; give that to confirm it, or another of {}",
-        request.file.display(),
-        request.advice(&[format!("input={kind}")]),
-        InputKind::names()
-    )
 }
 
 fn other_scale(request: &Request, source: &ImportSource, used: Normalisation) -> Option<String> {

@@ -191,7 +191,10 @@ impl Core {
 
         let resume_from = self.journal.start_step();
         self.phase.stop(resume_from);
-        self.end(Notice::Stopped { resume_from });
+        self.end(Notice::Stopped {
+            resume_from,
+            is_paused: self.journal.paused,
+        });
     }
 
     pub(crate) fn fail(&mut self, failure: RunFailure) {

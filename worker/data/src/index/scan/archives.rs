@@ -41,6 +41,8 @@ pub(super) fn select_and_read(
 
         archives.sort_by(|a, b| tree.archive(a).path.cmp(&tree.archive(b).path));
         let archives = without_surplus(tree, selection, archives);
+        tree.notes
+            .extend(numbered_like_shards(tree, selection, &archives));
         let on_disk = archives
             .iter()
             .filter(|entry| entry.place.framing == Framing::File);
@@ -56,6 +58,20 @@ pub(super) fn select_and_read(
         )));
     }
     Ok(())
+}
+
+/// `7.tar` stands for the class 7, as in MNIST, but downloads also number their shards like that.
+fn numbered_like_shards(tree: &Tree, selection: &Selection, archives: &[Entry]) -> Option<Note> {
+    let is_number = |name: &str| name.parse::<u8>().is_ok();
+    let numbered = archives.iter().filter(|entry| {
+        is_number(&tree.archive(entry).name.folder) && entry.folder().parent() == Some(&selection.folder)
+    });
+    numbered.clone().nth(1)?;
+
+    let names = some_of(numbered.map(|entry| tree.archive(entry).path.display()));
+    Some(Note::Warning(format!(
+        "each of the archives {names} counts as a class; if they are shards, put shard- before their names"
+    )))
 }
 
 /// Beside a folder of images, `train.parquet` and `test.parquet` are tables about them.

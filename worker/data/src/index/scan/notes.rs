@@ -1,11 +1,12 @@
 //! What people are told about the classes of a data set.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
 use m2t_common::counted;
 
 use super::super::IndexDraft;
+use crate::base::file_names::{PNG, TIFF, is_among};
 use crate::base::note::Note;
 use crate::names::layout::some_of;
 use crate::names::part_name::PartName;
@@ -14,6 +15,9 @@ use crate::names::part_name::PartName;
 const FEW_CLASSES: usize = 4;
 /// Number of files whose names are looked at, evenly spread.
 const SAMPLED_NAMES: usize = 2000;
+/// Names of bands besides the numbered ones.
+const BANDS: [&str; 9] = ["b8a", "vv", "vh", "hh", "hv", "red", "green", "blue", "nir"];
+const MOST_BANDS: usize = 36;
 
 pub(super) fn describe_classes(draft: &IndexDraft) -> Option<Note> {
     let classes = draft.classes.keys().filter(|name| !name.is_empty());
@@ -29,6 +33,7 @@ pub(super) fn doubt_classes(draft: &IndexDraft) -> impl Iterator<Item = Note> + 
         without_class(draft),
         classes_like_parts(draft),
         files_like_parts(draft),
+        bands_as_files(draft),
     ]
     .into_iter()
     .flatten()
@@ -85,6 +90,48 @@ fn files_like_parts(draft: &IndexDraft) -> Option<Note> {
     )))
 }
 
+/// Satellite data sets keep a file per band, such as `B04.tif` or `scene_VV.tif`.
+fn bands_as_files(draft: &IndexDraft) -> Option<Note> {
+    let all = draft
+        .classes
+        .iter()
+        .flat_map(|(class, files)| files.iter().map(move |file| Path::new(class).join(&file.below)));
+    let paths = all.take(SAMPLED_NAMES).collect_vec();
+    let mut scenes = paths
+        .iter()
+        .filter_map(|path| Some((scene_of(path)?, path)))
+        .into_group_map();
+    scenes.retain(|_, bands| (2..=MOST_BANDS).contains(&bands.len()));
+    if 2 * scenes.values().map(Vec::len).sum::<usize>() <= paths.len() {
+        return None;
+    }
+
+    let first = scenes.values().min()?;
+    Some(Note::Warning(format!(
+        "files such as {} and {} look like bands of one scene, but each counts as an image; stack three of them, as with gdal_merge -separate -o \
+         scene.tif B04.tif B03.tif B02.tif, and give --set 'images.bands=[1,2,3]'",
+        first[0].display(),
+        first[1].display()
+    )))
+}
+
+/// Returns the path without the word that names a band, if it has one.
+fn scene_of(path: &Path) -> Option<PathBuf> {
+    let is_band = |word: &&str| {
+        let number = ["band", "b", "ch"]
+            .iter()
+            .find_map(|prefix| word.strip_prefix(prefix));
+        BANDS.contains(word) || number.is_some_and(|number| number.len() <= 2 && number.parse::<u8>().is_ok())
+    };
+
+    let extension = path.extension()?;
+    let stem = path.file_stem()?.to_str()?.to_lowercase();
+    let (bands, others): (Vec<_>, Vec<_>) = stem.split(['_', '-', '.', ' ']).partition(is_band);
+    // Many ordinary PNGs are called b1.png or red.png.
+    let may_be_band = is_among(extension, TIFF) || (is_among(extension, PNG) && !others.is_empty());
+    (may_be_band && !bands.is_empty()).then(|| path.with_file_name(format!("{}_", others.join("_"))))
+}
+
 /// The beginning of the note on late files. Cached indices know of them only by this note.
 pub(crate) const LATE_NOTE: &str = "the run keeps its list of images, and ignores ";
 
@@ -93,6 +140,6 @@ pub(crate) fn describe_late(paths: &[PathBuf]) -> Option<Note> {
     let first = paths.iter().min()?.display();
     let files = counted(paths.len() as u64, "new file");
     Some(Note::Warning(format!(
-        "{LATE_NOTE}{files}, such as {first}; to use new images, start another run"
+        "{LATE_NOTE}{files}, such as {first}; to use new images, start another run, which --init RUN#continue bases on this one"
     )))
 }

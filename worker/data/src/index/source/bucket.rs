@@ -9,7 +9,7 @@ use m2t_bucket::ETag;
 
 use super::super::IndexColumns;
 use super::places::describe;
-use super::{ChangedSize, Source};
+use super::{ChangedSize, Source, Stamp};
 use crate::storage::bucket::{Reading, RemoteFile};
 use crate::storage::place::{Framing, Place};
 use crate::storage::volume::Volume;
@@ -37,6 +37,12 @@ impl BucketSource {
 }
 
 impl Source for BucketSource {
+    fn stamp(&self, row: u64) -> Option<Stamp> {
+        let holder = self.holder(row);
+        let object = self.volume.open(&holder, Reading::Scattered).ok()?;
+        Stamp::of(&object, &holder, self.place(row).map_or(0, |place| place.offset))
+    }
+
     fn read(&self, row: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
         let indexed = self.columns.n_bytes(row..row + 1);
         let mut file = self.volume.open(&self.holder(row), Reading::Scattered)?;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::super::IndexColumns;
-use super::{ChangedSize, Source, witnesses};
+use super::{ChangedSize, Source, Stamp, witnesses};
 
 #[derive(Debug)]
 pub(crate) struct FolderSource {
@@ -21,6 +21,10 @@ thread_local! {
 }
 
 impl Source for FolderSource {
+    fn stamp(&self, row: u64) -> Option<Stamp> {
+        Stamp::of_path(&self.describe(row), 0)
+    }
+
     fn read(&self, row: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
         let entry = self.columns.entry(row);
         PATH.with_borrow_mut(|path| {

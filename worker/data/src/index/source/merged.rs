@@ -7,7 +7,7 @@ use std::sync::Arc;
 use itertools::Itertools;
 use m2t_bucket::ETag;
 
-use super::Source;
+use super::{Source, Stamp};
 use crate::base::error::IndexError;
 use crate::index::shards::Hash;
 use crate::storage::bucket::RemoteFile;
@@ -27,6 +27,11 @@ impl MergedSource {
 }
 
 impl Source for MergedSource {
+    fn stamp(&self, row: u64) -> Option<Stamp> {
+        let (part, row) = self.find(row);
+        part.stamp(row)
+    }
+
     fn read(&self, row: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
         let (part, row) = self.find(row);
         part.read(row, bytes)

@@ -8,7 +8,7 @@ use itertools::Itertools;
 use m2t_bucket::ETag;
 
 use super::super::IndexColumns;
-use super::Source;
+use super::{Source, Stamp};
 use crate::base::error::IndexError;
 use crate::index::shards::{Hash, Shard};
 use crate::storage::bucket::RemoteFile;
@@ -21,6 +21,11 @@ pub(crate) struct PackSource {
 }
 
 impl Source for PackSource {
+    fn stamp(&self, row: u64) -> Option<Stamp> {
+        let shard = &self.shards[self.columns.shard_of(row)?];
+        Stamp::of(&shard.file, &shard.path, row)
+    }
+
     fn read(&self, row: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
         let shard = self.columns.shard_of(row).expect("a pack has shards");
         self.shards[shard].read(&self.columns, row, bytes)

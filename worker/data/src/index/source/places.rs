@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::super::IndexColumns;
 use super::folder::{PATH, read_whole};
-use super::{Source, witnesses};
+use super::{Source, Stamp, witnesses};
 use crate::names::location::below;
 use crate::storage::place::Framing;
 use crate::storage::volume::DataFile;
@@ -22,6 +22,11 @@ pub(crate) struct PlacesSource {
 }
 
 impl Source for PlacesSource {
+    fn stamp(&self, row: u64) -> Option<Stamp> {
+        let place = self.columns.place(row);
+        Stamp::of_path(&self.folder.join(self.columns.holder_file(place)), place.offset)
+    }
+
     fn read(&self, row: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
         let place = self.columns.place(row);
         let size = self.columns.n_bytes(row..row + 1);

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use itertools::Itertools;
 use quick_xml::errors::IllFormedError;
 use quick_xml::events::{BytesStart, Event};
 use quick_xml::{Reader, XmlVersion};
@@ -14,6 +15,8 @@ const ADVICE: &str = "export the labels as \"CVAT for images\", COCO or CSV";
 
 struct Image {
     name: String,
+    /// Empty in the export of a task.
+    subset: String,
     /// The classes in each column.
     classes: BTreeMap<String, BTreeSet<String>>,
 }
@@ -35,10 +38,30 @@ pub(super) fn records(file: &str, text: &str) -> Result<Option<Vec<Record>>, Str
         ));
     }
 
-    let records = images
-        .into_iter()
-        .map(|image| records::of_image(image.name, image.classes));
-    Ok(Some(records.collect()))
+    // A name is unique only within its subset, which is a folder among the exported images.
+    let has_subsets = !images.iter().map(|image| &image.subset).all_equal();
+    let has_namesakes = has_subsets && !images.iter().map(|image| &image.name).all_unique();
+    let mut records = Vec::new();
+    for Image {
+        name,
+        subset,
+        classes,
+    } in images
+    {
+        let mut record = records::of_image(
+            if has_namesakes {
+                format!("{subset}/{name}")
+            } else {
+                name
+            },
+            classes,
+        );
+        if has_subsets {
+            record.insert("subset".to_owned(), subset);
+        }
+        records.push(record);
+    }
+    Ok(Some(records))
 }
 
 fn images(text: &str) -> quick_xml::Result<Vec<Image>> {
@@ -66,6 +89,7 @@ fn enter(open: &[BytesStart<'_>], images: &mut Vec<Image>) -> quick_xml::Result<
     match open {
         [_, image] if is_named(image, "image") => images.push(Image {
             name: attribute(image, "name")?,
+            subset: attribute(image, "subset")?,
             classes: BTreeMap::new(),
         }),
         [_, image, annotation] if is_named(image, "image") => {

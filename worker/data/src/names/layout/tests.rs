@@ -13,6 +13,8 @@ fn select(paths: &[String], purpose: Purpose) -> Result<Selection, IndexError> {
     }
     let location = Location {
         known: None,
+        list: None,
+        files: [].into(),
         volume: crate::storage::volume::Volume::default(),
         folder: "set".into(),
         archives: Vec::new(),

@@ -48,6 +48,7 @@ impl Tree {
         let n_done = AtomicU64::new(0);
         let advance = |n| progress(n_done.fetch_add(n, Ordering::Relaxed).saturating_add(n), total);
 
+        let mut damaged = Vec::new();
         let at_once = spool.map_or(ARCHIVES_AT_ONCE, |_| CONVERSIONS_AT_ONCE);
         for (entries, sizes) in archives.chunks(at_once).zip(sizes.chunks(at_once)) {
             let listed = parallel::io(entries.iter().zip(sizes), |(entry, size)| {
@@ -58,11 +59,31 @@ impl Tree {
                     }
                 });
                 advance(size - reported);
-                listed
+                match listed {
+                    Err(IndexError::DamagedArchive { path, problem }) => Ok(Err((path, problem))),
+                    listed => listed.map(Ok),
+                }
             })?;
             for (entry, listed) in entries.iter().zip(listed) {
-                self.add_members(entry, listed)?;
+                match listed {
+                    Ok(listed) => self.add_members(entry, listed)?,
+                    Err(damage) => damaged.push(damage),
+                }
             }
+        }
+
+        let each = damaged
+            .iter()
+            .map(|(path, problem)| format!("{} ({problem})", path.display()));
+        match &damaged[..] {
+            [] => {}
+            _ if spool.is_some_and(|spool| spool.skips_damaged) => {
+                self.notes.extend(
+                    each.map(|archive| Note::Warning(format!("leaving out the damaged archive {archive}"))),
+                );
+            }
+            [(path, problem)] => return Err(refusal(path, Flaw::Damaged(problem.clone()))),
+            _ => return Err(IndexError::DamagedArchives(each.collect())),
         }
         Ok(())
     }

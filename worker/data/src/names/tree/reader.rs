@@ -52,15 +52,30 @@ impl Reader<'_> {
             self.inflate(compression, reached)?;
         }
 
-        let members = match format {
-            Format::Zip => zip::list(&self.range),
-            _ => tar::list(&self.range, reached),
+        let mut members = Vec::new();
+        let listed = match format {
+            Format::Zip => zip::list(&self.range).map(|all| members = all),
+            _ => tar::list_into(&self.range, &mut members, reached),
         };
-        let (members, replaced) = as_unpacked(members.map_err(|flaw| self.refuse(flaw))?);
+        let note = match listed {
+            Ok(()) => None,
+            Err(Flaw::Damaged(problem))
+                if !members.is_empty() && self.spool.is_some_and(|spool| spool.skips_damaged) =>
+            {
+                let whole = m2t_common::counted(members.len() as u64, "file");
+                Some(Note::Warning(format!(
+                    "leaving out the rest of {} after {whole}: {problem}",
+                    self.path.display()
+                )))
+            }
+            Err(flaw) => return Err(self.refuse(flaw)),
+        };
+
+        let (members, replaced) = as_unpacked(members);
         Ok(Listed {
             members,
             replaced,
-            note: None,
+            note,
             file: self.file,
             start: self.range.start,
         })

@@ -77,7 +77,7 @@ impl Tree {
         Ok(())
     }
 
-    fn add_found(&mut self, entry: Entry) {
+    pub(super) fn add_found(&mut self, entry: Entry) {
         if !self.admit(&entry.path) {
             if entry.kind.is_image() || ArchiveName::parse(entry.name()).is_some() {
                 self.late.push(entry.path);

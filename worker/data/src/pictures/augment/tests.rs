@@ -316,3 +316,50 @@ fn flips_and_turns_give_all_eight_orientations_equally_often_and_change_no_other
         "{counts:?}"
     );
 }
+
+#[test]
+fn with_a_window_the_views_cover_every_tenth_of_any_shape() {
+    for least_area in [0.08, 0.3, 0.5, 0.9] {
+        let plain = Augment {
+            crop_area: [least_area, 1.0],
+            ..Augment::published()
+        };
+        let windowed = Augment {
+            crop_window: true,
+            ..plain.clone()
+        };
+        assert_eq!(drawn(&windowed, (90, 90), 0), drawn(&plain, (90, 90), 0));
+        assert!(CropBox::mostly_falls_back(&plain, (2000, 100)));
+        assert!(!CropBox::mostly_falls_back(&plain, (100, 100)));
+        assert!(!CropBox::mostly_falls_back(&windowed, (2000, 100)));
+
+        for length in [100, 130, 150, 200, 250, 330, 500, 1000] {
+            let wide = drawn(&windowed, (length, 100), 0);
+            let high = drawn(&windowed, (100, length), 1);
+            for middle in (0..10).map(|tenth| (2 * tenth + 1) * length / 20) {
+                let covers = |start: u32, side: u32| (start..start + side).contains(&middle);
+                let of_wide = share(&wide, |view| covers(view.crop.left, view.crop.width));
+                let of_high = share(&high, |view| covers(view.crop.top, view.crop.height));
+                assert!(
+                    of_wide.min(of_high) >= 0.03,
+                    "{least_area}, {middle} of {length}: {of_wide}, {of_high}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn both_views_come_from_one_window() {
+    let augment = Augment {
+        crop_window: true,
+        ..Augment::published()
+    };
+    let [first, second] = [0, 1].map(|view| drawn(&augment, (1000, 100), view));
+    assert!(
+        first
+            .iter()
+            .zip(&second)
+            .all(|(a, b)| a.crop.left.abs_diff(b.crop.left) < 134)
+    );
+}

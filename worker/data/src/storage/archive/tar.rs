@@ -27,6 +27,16 @@ struct Extended {
 /// Calls `reached` with the position of each header.
 pub(crate) fn list(archive: &impl Region, reached: &mut dyn FnMut(u64)) -> Result<Vec<Member>, Flaw> {
     let mut members = Vec::new();
+    list_into(archive, &mut members, reached)?;
+    Ok(members)
+}
+
+/// Like [`list`]. After an error, `members` has the whole ones before it.
+pub(crate) fn list_into(
+    archive: &impl Region,
+    members: &mut Vec<Member>,
+    reached: &mut dyn FnMut(u64),
+) -> Result<(), Flaw> {
     let mut extended = Extended::default();
     let mut header = Header::new_old();
     let mut position = 0;
@@ -64,14 +74,16 @@ pub(crate) fn list(archive: &impl Region, reached: &mut dyn FnMut(u64)) -> Resul
                 if size > 0 && !has_content(archive, &header, &extended, position)? {
                     size = 0;
                 }
-                members.extend(std::mem::take(&mut extended).member(&header, position, size)?);
+                let member = std::mem::take(&mut extended).member(&header, position, size)?;
+                archive.require(position, size)?;
+                members.extend(member);
             }
         }
 
         archive.require(position, size)?;
         position += size.next_multiple_of(TAR_BLOCK);
     }
-    Ok(members)
+    Ok(())
 }
 
 impl Extended {

@@ -1,4 +1,5 @@
-//! The cache of buckets on the local disk: one file for each block of an object. All processes of a user share it.
+//! The cache of buckets on the local disk: one file for each block of an object. All processes of a user share it. Reduced
+//! copies of large images are blocks too, whose object is their data set.
 //!
 //! ```text
 //! buckets/blocks/3F/3F…A0-17   block 17 of one version of an object: pages, each followed by its CRC-32
@@ -65,7 +66,7 @@ pub fn bytes_of_buckets(root: &Path) -> u64 {
 
 impl BlockCache {
     /// Without a `size`, the disk decides. The error is a clause that says why there is no cache.
-    pub(super) fn open(cache: Option<&Path>, size: Option<u64>) -> Result<Self, String> {
+    pub(crate) fn open(cache: Option<&Path>, size: Option<u64>) -> Result<Self, String> {
         let folder = cache.ok_or("no cache folder is set")?.join(FOLDER);
         match Room::open(&folder, size) {
             Ok(room) => Ok(Self { folder, room }),
@@ -100,10 +101,43 @@ impl BlockCache {
 
         let is_intact = PAGES.with_borrow_mut(|pages| block.read(&file, offset, out, pages));
         if !is_intact {
-            let _ = fs::remove_file(&path);
-            self.room.doubt_count();
+            self.discard(block.object, block.number);
         }
         is_intact
+    }
+
+    /// Keeps other processes from displacing the object's blocks.
+    pub(crate) fn hold(&self, object: ObjectKey) {
+        self.claim().add(object);
+        self.claim().publish();
+    }
+
+    /// Like [`Self::read`], for all of a block of any size up to `limit`.
+    pub(crate) fn read_whole(&self, object: ObjectKey, number: u64, limit: usize, out: &mut Vec<u8>) -> bool {
+        let Ok(found) = fs::metadata(self.folder.join(file_of(object, number))) else {
+            return false;
+        };
+
+        let stored = (found.len() as usize).min(limit);
+        let size = stored.saturating_sub(stored.div_ceil(STORED_PAGE) * CHECKSUM);
+        out.resize(size, 0);
+        self.read(Block { object, number, size }, 0, out)
+    }
+
+    pub(crate) fn keep_whole(&self, object: ObjectKey, number: u64, bytes: &[u8]) {
+        self.keep(
+            Block {
+                object,
+                number,
+                size: bytes.len(),
+            },
+            bytes,
+        );
+    }
+
+    pub(crate) fn discard(&self, object: ObjectKey, number: u64) {
+        let _ = fs::remove_file(self.folder.join(file_of(object, number)));
+        self.room.doubt_count();
     }
 
     /// Stores a block if there is room.
@@ -156,7 +190,13 @@ impl Block {
     fn checksum(self, page_number: usize, page: &[u8]) -> [u8; CHECKSUM] {
         let mut crc = Crc::new();
         crc.update(&self.object);
-        crc.update(&(self.number * BLOCK + (page_number * PAGE) as u64).to_le_bytes());
+        crc.update(
+            &self
+                .number
+                .wrapping_mul(BLOCK)
+                .wrapping_add((page_number * PAGE) as u64)
+                .to_le_bytes(),
+        );
         crc.update(page);
         crc.sum().to_le_bytes()
     }

@@ -263,6 +263,7 @@ fn held_out_images_and_their_labels_are_found_beside_the_data() {
     let spool = bench.path("");
     let converted = Opener::new(&Cache::none().with_access(s3.access()))
         .with_spool(crate::names::tree::Spool {
+            skips_damaged: false,
             folder: &spool,
             image_column: None,
         })

@@ -38,6 +38,7 @@ pub(super) fn convert(
     let opener = opener.with_spool(tree::Spool {
         folder: &spool.0,
         image_column: choice.image_column,
+        skips_damaged: choice.skips_damaged,
     });
 
     let pack_into = |to: &Path, index: &Index| {

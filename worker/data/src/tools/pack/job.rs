@@ -26,6 +26,7 @@ pub struct Choice<'a> {
     /// The column of parquet files; by default the usual one.
     pub image_column: Option<&'a str>,
     pub leaves_out_masks: bool,
+    pub skips_damaged: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -29,6 +29,11 @@ pub fn pack_reading(
     let opener = Opener::new(&cache).with_progress(reading);
     match opener.open(&what.from) {
         Err(IndexError::NeedsPack { .. }) => convert(what, choice, opener, progress),
+        Ok(_) | Err(IndexError::DamagedArchive { .. } | IndexError::DamagedArchives(_))
+            if choice.skips_damaged =>
+        {
+            convert(what, choice, opener, progress)
+        }
         // The held-out images have masks too.
         Ok(_) if choice.leaves_out_masks => convert(what, choice, opener, progress),
         index => pack_index(&index?, what, progress, &|_| Ok(())),

@@ -4,7 +4,7 @@ use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use tch::kind::FLOAT_CPU;
 
 use super::*;
-use crate::model::to_vec;
+use crate::model::{Network, to_vec};
 
 /// Returns the initial tensors of a narrow network by their names.
 fn initialised(sets: &str) -> std::collections::BTreeMap<String, Tensor> {
@@ -17,7 +17,7 @@ fn initialised(sets: &str) -> std::collections::BTreeMap<String, Tensor> {
 
     let layout = Network::new(&recipe).layout;
     let flat = parameters(&layout, 0, FLOAT_CPU);
-    structure_encoder(&recipe, &flat);
+    structure_encoder(&recipe, &layout, &flat);
     let all = layout.parameters.iter();
     all.map(|p| (p.name.clone(), view::parameter(&flat, p))).collect()
 }

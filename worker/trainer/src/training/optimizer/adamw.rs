@@ -1,9 +1,10 @@
-//! AdamW (arXiv 1711.05101) with PyTorch's β₂ and ε, and weight decay on every parameter.
+//! AdamW (arXiv 1711.05101) with PyTorch's β₂ and ε.
 
-use m2t_common::recipe::Training;
+use m2t_common::recipe::{Training, WeightDecayOn};
 use m2t_torch::flat::{self, AdamUpdate};
+use m2t_weights::layout::ParameterRole;
 
-use super::{Optimizer, Update};
+use super::{Optimizer, Part, Update};
 
 const BETA2: f64 = 0.999;
 const EPSILON: f64 = 1e-8;
@@ -13,6 +14,7 @@ const EPSILON: f64 = 1e-8;
 pub struct AdamW {
     beta1: f64,
     weight_decay: f64,
+    weight_decay_on: WeightDecayOn,
 }
 
 impl AdamW {
@@ -20,6 +22,7 @@ impl AdamW {
         Self {
             beta1: training.momentum,
             weight_decay: training.weight_decay,
+            weight_decay_on: training.weight_decay_on,
         }
     }
 
@@ -45,7 +48,12 @@ impl Optimizer for AdamW {
         for part in &update.parts {
             let Some(share) = part.share else { continue };
 
-            let factors = self.factors(update.learning_rate * share, part.n_earlier_updates + 1);
+            let mut factors = self.factors(update.learning_rate * share, part.n_earlier_updates + 1);
+            if self.weight_decay_on == WeightDecayOn::Weights && self.weight_decay > 0.0 {
+                decay_weights(&update, part, factors.retained);
+                factors.retained = 1.0;
+            }
+
             let changed = [
                 &mut part.of(update.parameters),
                 &mut part.of(update.buffers[0]),
@@ -53,6 +61,18 @@ impl Optimizer for AdamW {
             ];
             flat::adam_update(changed, &part.of(update.gradient), factors)
                 .expect("parameters, buffers and gradient are flat vectors of one layout");
+        }
+    }
+}
+
+fn decay_weights(update: &Update<'_>, part: &Part, retained: f64) {
+    for parameter in &update.layout.parameters[part.parameters.clone()] {
+        if matches!(
+            parameter.role,
+            ParameterRole::Convolution | ParameterRole::Linear | ParameterRole::ClassifierWeight
+        ) {
+            let mut weight = update.parameters.narrow(0, parameter.offset, parameter.len());
+            weight *= retained;
         }
     }
 }

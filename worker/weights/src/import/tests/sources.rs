@@ -67,6 +67,7 @@ fn takes_weights_and_normalisation_from_a_models_folder() {
             blake3: run.record.blake3,
             sets: STATED.map(str::to_owned).into(),
             pixels: None,
+            earlier: None,
         };
         assert_eq!(described(&folder.path("model")), expected);
         assert_eq!(described(&file), expected);

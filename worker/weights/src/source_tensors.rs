@@ -12,24 +12,24 @@ use crate::snapshot::NamedBytes;
 use crate::values::converted;
 
 /// Tensors by name.
-pub(super) type SourceTensors = BTreeMap<String, SourceTensor>;
+pub(crate) type SourceTensors = BTreeMap<String, SourceTensor>;
 
 /// A tensor of the file. Its elements are read only when they are needed, because a file may be larger than the memory,
 /// and any number of tensors may share the same bytes.
 #[derive(Clone)]
-pub(super) struct SourceTensor {
-    pub(super) shape: Vec<usize>,
-    pub(super) read: Rc<dyn Fn() -> io::Result<NamedBytes>>,
+pub(crate) struct SourceTensor {
+    pub(crate) shape: Vec<usize>,
+    pub(crate) read: Rc<dyn Fn() -> io::Result<NamedBytes>>,
 }
 
 impl SourceTensor {
-    pub(super) fn new(shape: Vec<usize>, read: impl Fn() -> io::Result<NamedBytes> + 'static) -> Self {
+    pub(crate) fn new(shape: Vec<usize>, read: impl Fn() -> io::Result<NamedBytes> + 'static) -> Self {
         let read = Rc::new(read);
         Self { shape, read }
     }
 
     /// `compute` returns the elements in float32.
-    pub(super) fn computed(shape: Vec<usize>, compute: impl Fn() -> io::Result<Vec<u8>> + 'static) -> Self {
+    pub(crate) fn computed(shape: Vec<usize>, compute: impl Fn() -> io::Result<Vec<u8>> + 'static) -> Self {
         Self::new(shape.clone(), move || {
             Ok(NamedBytes {
                 dtype: Dtype::F32,
@@ -40,24 +40,24 @@ impl SourceTensor {
     }
 
     /// Returns the elements in float32.
-    pub(super) fn floats(&self) -> io::Result<NamedBytes> {
+    pub(crate) fn floats(&self) -> io::Result<NamedBytes> {
         let quantised = || io::Error::new(io::ErrorKind::InvalidData, "it is quantised");
         converted(&(self.read)()?, Dtype::F32).ok_or_else(quantised)
     }
 
-    pub(super) fn values(&self) -> io::Result<Vec<f32>> {
+    pub(crate) fn values(&self) -> io::Result<Vec<f32>> {
         let bytes = self.floats()?.bytes;
         let (values, _) = bytes.as_chunks();
         Ok(values.iter().map(|value| f32::from_le_bytes(*value)).collect())
     }
 
     /// Returns 0 if there is no such side.
-    pub(super) fn side(&self, dimension: usize) -> usize {
+    pub(crate) fn side(&self, dimension: usize) -> usize {
         self.shape.get(dimension).copied().unwrap_or(0)
     }
 
     /// Returns a `range` of the side `dimension`, which the tensor must have. All sides before it must be 1.
-    pub(super) fn part(&self, dimension: usize, range: Range<usize>) -> Self {
+    pub(crate) fn part(&self, dimension: usize, range: Range<usize>) -> Self {
         let whole = self.clone();
         let mut shape = self.shape.clone();
         shape[dimension] = range.len();
@@ -68,7 +68,7 @@ impl SourceTensor {
     }
 
     /// Appends `other` along `dimension`, before which all sides are 1. Returns `None` if the other sides differ.
-    pub(super) fn joined(&self, other: &Self, dimension: usize) -> Option<Self> {
+    pub(crate) fn joined(&self, other: &Self, dimension: usize) -> Option<Self> {
         let mut shape = self.shape.clone();
         *shape.get_mut(dimension)? = other.side(dimension);
         if shape != other.shape {
@@ -85,7 +85,7 @@ impl SourceTensor {
 }
 
 /// Returns the tensors of a file whose header is verified.
-pub(super) fn of_safetensors(
+pub(crate) fn of_safetensors(
     header: &Metadata,
     bytes: impl Fn(&TensorInfo) -> io::Result<Vec<u8>> + 'static,
 ) -> SourceTensors {
@@ -107,7 +107,7 @@ pub(super) fn of_safetensors(
     tensors
 }
 
-pub(super) fn in_memory(tensors: impl IntoIterator<Item = (String, NamedBytes)>) -> SourceTensors {
+pub(crate) fn in_memory(tensors: impl IntoIterator<Item = (String, NamedBytes)>) -> SourceTensors {
     let mut all = SourceTensors::new();
     for (name, tensor) in tensors {
         let shape = tensor.shape.clone();
@@ -117,14 +117,14 @@ pub(super) fn in_memory(tensors: impl IntoIterator<Item = (String, NamedBytes)>)
 }
 
 /// Returns each name with its shape, for messages.
-pub(super) fn listed(tensors: &SourceTensors) -> impl Iterator<Item = String> {
+pub(crate) fn listed(tensors: &SourceTensors) -> impl Iterator<Item = String> {
     tensors
         .iter()
         .map(|(name, tensor)| format!("{name} {:?}", tensor.shape))
 }
 
 /// Removes the tensors whose names begin with `prefix`, and returns them without it.
-pub(super) fn take_prefix(tensors: &mut SourceTensors, prefix: &str) -> SourceTensors {
+pub(crate) fn take_prefix(tensors: &mut SourceTensors, prefix: &str) -> SourceTensors {
     let taken = tensors.extract_if(.., |name, _| name.starts_with(prefix));
     taken
         .map(|(name, tensor)| (name[prefix.len()..].to_owned(), tensor))

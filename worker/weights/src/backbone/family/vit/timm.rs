@@ -3,12 +3,16 @@
 //! timm names hundreds of variants, and many have the tensors of a plain ViT. So only known names are accepted.
 
 use itertools::Itertools;
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
-use super::config::{Family, VitConfig};
-use super::{CLASS_TOKEN, PATCHES, POSITIONS, REGISTERS, Resizing};
-use crate::import::processor::{require_square, setting};
-use crate::import::tensors::{SourceTensor, SourceTensors, take_prefix};
+use super::config::{ModelType, VitConfig};
+use super::{
+    CLASS_TOKEN, LAYER_SCALES, Library, PATCHES, POSITIONS, REGISTERS, Resizing, StateDict, Vit, replaced,
+};
+use crate::settings::{require_known_arguments, require_square};
+use crate::source_tensors::{SourceTensor, SourceTensors, take_prefix};
+use crate::values::floats;
 
 /// Name, width and heads.
 const SIZES: [(&str, u64, u64); 7] = [
@@ -45,10 +49,26 @@ const KNOWN_ARGUMENTS: [&str; 15] = [
 const UNUSED: [&str; 5] = ["decoder_", "dino_head.", "head.", "ibot_head.", "mask_token"];
 /// Channels of a head in all published models of DINO and DINOv2, and in timm's up to the large ones.
 const HEAD_WIDTH: usize = 64;
+/// Parts of the graph's names, and timm's.
+const NAMES: [[&str; 2]; 12] = [
+    [CLASS_TOKEN, "cls_token"],
+    [POSITIONS, "pos_embed"],
+    [REGISTERS, "reg_token"],
+    [PATCHES, "patch_embed.proj"],
+    ["layernorm", "norm"],
+    ["encoder.layer", "blocks"],
+    ["attention.attention.query", "attn.qkv"],
+    ["attention.output.dense", "attn.proj"],
+    [LAYER_SCALES[0], "ls1.gamma"],
+    [LAYER_SCALES[1], "ls2.gamma"],
+    ["weights_in", "fc1"],
+    ["weights_out", "fc2"],
+];
 
 /// What timm's `config.json` says; the default is that of a file without one.
-#[derive(Clone, Debug, Default)]
-pub(in crate::import) struct TimmVit {
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct TimmVit {
+    architecture: Option<String>,
     /// Width and number of heads.
     size: Option<(u64, u64)>,
     /// Whether the class token and the registers have positions.
@@ -57,7 +77,7 @@ pub(in crate::import) struct TimmVit {
 
 impl TimmVit {
     /// Returns `None` for another kind of model. The error is the setting that m2t cannot follow.
-    pub(in crate::import) fn of(architecture: &str, config: &Value) -> Option<Result<Self, String>> {
+    pub(crate) fn of(architecture: &str, config: &Value) -> Option<Result<Self, String>> {
         let (family, size, patch, variant) = architecture.splitn(4, '_').collect_tuple()?;
         if !["vit", "deit", "deit3"].contains(&family)
             || !patch.starts_with("patch")
@@ -71,6 +91,7 @@ impl TimmVit {
         let arguments = &config["model_args"];
         let has_no_class = family == "deit3" || variant.starts_with("reg4");
         Some(check_arguments(config).map(|()| Self {
+            architecture: Some(architecture.to_owned()),
             size: Some((
                 arguments["embed_dim"].as_u64().unwrap_or(width),
                 arguments["num_heads"].as_u64().unwrap_or(heads),
@@ -79,8 +100,15 @@ impl TimmVit {
         }))
     }
 
+    pub(super) fn named(architecture: &str) -> Self {
+        Self {
+            architecture: Some(architecture.to_owned()),
+            ..Self::default()
+        }
+    }
+
     /// Returns the prefixes below which `tensors` have such a network.
-    pub(in crate::import) fn prefixes(tensors: &SourceTensors) -> impl Iterator<Item = &str> {
+    pub(crate) fn prefixes(tensors: &SourceTensors) -> impl Iterator<Item = &str> {
         let prefixes = tensors
             .keys()
             .filter_map(|name| name.strip_suffix("patch_embed.proj.weight"));
@@ -88,7 +116,7 @@ impl TimmVit {
     }
 
     /// Whether the tensors are those of DINOv2's own code, whose heads are known.
-    pub(in crate::import) fn is_dinov2(tensors: &SourceTensors) -> bool {
+    pub(crate) fn is_dinov2(tensors: &SourceTensors) -> bool {
         tensors.contains_key("mask_token") && tensors.keys().any(|name| name.ends_with("ls1.gamma"))
     }
 
@@ -137,7 +165,7 @@ impl TimmVit {
             .count();
 
         let config = VitConfig {
-            model_type: Family::Timm,
+            model_type: ModelType::Timm,
             hidden_size: u32::try_from(width).ok(),
             num_hidden_layers: u32::try_from(n_blocks).ok(),
             num_attention_heads: Some(n_heads),
@@ -156,6 +184,77 @@ impl TimmVit {
             .into_iter()
             .flat_map(|(name, tensor)| renamed(&name, tensor, is_gated));
         Ok((config, named.collect()))
+    }
+
+    pub(super) fn library(&self, vit: &Vit, learnt_pixels: u32) -> Library {
+        let is_gated = vit.config.is_gated();
+        let similar = if is_gated {
+            "vit_giant_patch14_dinov2"
+        } else {
+            "vit_base_patch16_224"
+        };
+
+        // timm rounds the product of width and ratio down.
+        let hidden_width = i64::from(vit.hidden_widths[0]) << u8::from(is_gated);
+        let margin = if hidden_width % vit.width() == 0 { 0.0 } else { 0.5 };
+        let arguments = json!({
+            "img_size": learnt_pixels,
+            "dynamic_img_size": learnt_pixels.is_multiple_of(vit.patch.into()),
+            "patch_size": vit.patch,
+            "embed_dim": vit.width(),
+            "depth": vit.hidden_widths.len(),
+            "num_heads": vit.config.n_heads(),
+            "mlp_ratio": (hidden_width as f64 + margin) / vit.width() as f64,
+            "reg_tokens": vit.n_registers,
+            "no_embed_class": self.embeds_class == Some(false),
+            "qkv_bias": vit.has("attention.attention.query.bias"),
+            "proj_bias": vit.has("attention.output.dense.bias"),
+            "init_values": if vit.has(LAYER_SCALES[0]) { 1e-5 } else { 0.0 },
+        });
+
+        Library::Timm {
+            config: json!({ "architecture": self.architecture.as_deref().unwrap_or(similar), "model_args": arguments }),
+            first_conv: "patch_embed.proj",
+            classifier: "head",
+        }
+    }
+
+    pub(super) fn translate_back(&self, vit: &Vit, mut tensors: StateDict) -> StateDict {
+        let width = vit.config.width();
+        if let [Some(mut positions), Some(token)] =
+            [POSITIONS, CLASS_TOKEN].map(|name| tensors.get(name).and_then(floats))
+        {
+            if self.embeds_class == Some(false) {
+                let sum = positions
+                    .drain(..width)
+                    .zip(token)
+                    .map(|(position, token)| position + token);
+                tensors.insert(CLASS_TOKEN.to_owned(), vit.tokens(&sum.collect_vec()));
+            } else {
+                positions.splice(width..width, vec![0.0; width * usize::from(vit.n_registers)]);
+            }
+            tensors.insert(POSITIONS.to_owned(), vit.tokens(&positions));
+        }
+
+        let queries = tensors
+            .extract_if(.., |name, _| name.contains("query"))
+            .collect_vec();
+        for (name, mut joined) in queries {
+            for part in ["key", "value"]
+                .map(|role| tensors.remove(&name.replace("query", role)))
+                .into_iter()
+                .flatten()
+            {
+                joined.shape[0] += part.shape[0];
+                joined.bytes.extend(part.bytes);
+            }
+            tensors.insert(name, joined);
+        }
+
+        tensors
+            .into_iter()
+            .map(|(name, tensor)| (replaced(&name, &NAMES), tensor))
+            .collect()
     }
 
     /// Gives the class token a position, and adds those of the registers to them. Returns the side of the grid.
@@ -193,21 +292,7 @@ fn check_arguments(config: &Value) -> Result<(), String> {
     let arguments = &config["model_args"];
     require_square(arguments, "img_size")?;
     require_square(arguments, "patch_size")?;
-    for place in [config, arguments] {
-        let pool = place["global_pool"].as_str().unwrap_or_default();
-        if !["", "token"].contains(&pool) {
-            return Err(setting(place, "global_pool"));
-        }
-    }
-
-    let is_known = |key: &str| KNOWN_ARGUMENTS.contains(&key) || key == "global_pool" || key.contains("drop");
-    match arguments
-        .as_object()
-        .and_then(|all| all.keys().find(|key| !is_known(key)))
-    {
-        Some(key) => Err(format!("model_args.{}", setting(arguments, key))),
-        None => Ok(()),
-    }
+    require_known_arguments(config, "token", &KNOWN_ARGUMENTS)
 }
 
 /// Returns the tensors of transformers' DINOv2 that a tensor stands for. An unknown one keeps its name.

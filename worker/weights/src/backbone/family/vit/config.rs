@@ -3,14 +3,15 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Activation, Resizing};
-use crate::import::processor::{require_square, setting};
+use crate::backbone::graph::Unary;
+use crate::backbone::resizing::Resizing;
+use crate::settings::{require_square, setting};
 
 /// The keys that matter. Those that are `None` have transformers' defaults. A teacher's file has them all, so a new one
 /// changes the digests of teachers unless serde skips its default.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(in crate::import) struct VitConfig {
-    pub(super) model_type: Family,
+pub(crate) struct VitConfig {
+    pub(super) model_type: ModelType,
     pub(super) hidden_size: Option<u32>,
     pub(super) num_hidden_layers: Option<u32>,
     pub(super) num_attention_heads: Option<u32>,
@@ -19,10 +20,10 @@ pub(in crate::import) struct VitConfig {
     pub(super) qkv_bias: Option<bool>,
     #[serde(alias = "use_gated_mlp")]
     pub(super) use_swiglu_ffn: Option<bool>,
-    pub(in crate::import) image_size: Option<Value>,
+    pub(crate) image_size: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) rope_theta: Option<f64>,
-    /// Only for [`Family::Timm`].
+    /// Only for [`ModelType::Timm`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) m2t_resizing: Option<Resizing>,
     /// Ends of the names of the biases that a DINOv3 ignores.
@@ -32,7 +33,7 @@ pub(in crate::import) struct VitConfig {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Family {
+pub(super) enum ModelType {
     #[default]
     Vit,
     Dinov2,
@@ -45,12 +46,12 @@ pub(super) enum Family {
 
 impl VitConfig {
     /// Returns `None` for the configuration of another kind of model. The error is the setting that m2t cannot follow.
-    pub(in crate::import) fn of(config: &Value) -> Option<Result<Self, String>> {
-        let family = Family::deserialize(config.get("model_type")?).ok()?;
+    pub(crate) fn of(config: &Value) -> Option<Result<Self, String>> {
+        let family = ModelType::deserialize(config.get("model_type")?).ok()?;
         Some(Self::of_family(family, config))
     }
 
-    fn of_family(family: Family, config: &Value) -> Result<Self, String> {
+    fn of_family(family: ModelType, config: &Value) -> Result<Self, String> {
         require_square(config, "image_size")?;
         require_square(config, "patch_size")?;
         if config["is_causal"] == true {
@@ -62,7 +63,7 @@ impl VitConfig {
 
         let mut config = config.clone();
         // Each family ignores the other's key for a gate.
-        let other_gate = if family == Family::Dinov3Vit {
+        let other_gate = if family == ModelType::Dinov3Vit {
             "use_swiglu_ffn"
         } else {
             "use_gated_mlp"
@@ -70,7 +71,7 @@ impl VitConfig {
         config.as_object_mut().map(|keys| keys.remove(other_gate));
         let mut own = Self::deserialize(&config).map_err(|error| format!("an invalid value ({error})"))?;
 
-        if family == Family::Dinov3Vit {
+        if family == ModelType::Dinov3Vit {
             let biases = [
                 ("query_bias", true, "query.bias"),
                 ("key_bias", false, "key.bias"),
@@ -92,7 +93,7 @@ impl VitConfig {
     pub(super) fn checked(self) -> Result<Self, String> {
         let width = self.width();
         let n_heads = self.n_heads() as usize;
-        let is_dinov3 = self.model_type == Family::Dinov3Vit;
+        let is_dinov3 = self.model_type == ModelType::Dinov3Vit;
         let is_known = |activation| match activation {
             "silu" | "swish" if is_dinov3 => true,
             _ => activation == "gelu" || (self.is_gated() && !is_dinov3),
@@ -114,20 +115,20 @@ impl VitConfig {
     }
 
     /// Whether the processor of the family's published models cuts out the centre. The others squeeze the image.
-    pub(in crate::import) fn usually_crops(&self) -> bool {
-        !matches!(self.model_type, Family::Vit | Family::Dinov3Vit)
+    pub(crate) fn usually_crops(&self) -> bool {
+        !matches!(self.model_type, ModelType::Vit | ModelType::Dinov3Vit)
     }
 
     /// Whether the family's published models take values from -1 to 1. The others have ImageNet's normalisation.
-    pub(in crate::import) fn is_usually_signed(&self) -> bool {
-        self.model_type == Family::Vit
+    pub(crate) fn is_usually_signed(&self) -> bool {
+        self.model_type == ModelType::Vit
     }
 
     pub(super) fn width(&self) -> usize {
         self.hidden_size.unwrap_or(self.unless_dinov3(768, 384)) as usize
     }
 
-    pub(in crate::import) fn n_heads(&self) -> u32 {
+    pub(crate) fn n_heads(&self) -> u32 {
         self.num_attention_heads.unwrap_or(self.unless_dinov3(12, 6))
     }
 
@@ -136,11 +137,25 @@ impl VitConfig {
     }
 
     pub(super) fn is_gated(&self) -> bool {
-        self.model_type != Family::Vit && self.use_swiglu_ffn == Some(true)
+        self.model_type != ModelType::Vit && self.use_swiglu_ffn == Some(true)
+    }
+
+    /// Returns the names of a block's two norms, and of the two layers of its MLP.
+    pub(super) fn names_in_block(&self) -> [&'static str; 4] {
+        match self.model_type {
+            ModelType::Vit => [
+                "layernorm_before",
+                "layernorm_after",
+                "intermediate.dense",
+                "output.dense",
+            ],
+            _ if self.is_gated() => ["norm1", "norm2", "mlp.weights_in", "mlp.weights_out"],
+            _ => ["norm1", "norm2", "mlp.fc1", "mlp.fc2"],
+        }
     }
 
     pub(super) fn epsilon(&self) -> f64 {
-        let usual = if self.model_type == Family::Vit {
+        let usual = if self.model_type == ModelType::Vit {
             1e-12
         } else {
             self.unless_dinov3(1e-6, 1e-5)
@@ -148,11 +163,11 @@ impl VitConfig {
         self.layer_norm_eps.unwrap_or(usual)
     }
 
-    pub(super) fn activation(&self) -> Activation {
+    pub(super) fn activation(&self) -> Unary {
         let is_stated = self.hidden_act.as_ref().is_some_and(|name| name != "gelu");
         match self.unless_dinov3(self.is_gated(), is_stated) {
-            true => Activation::Silu,
-            false => Activation::Gelu,
+            true => Unary::Silu,
+            false => Unary::Gelu,
         }
     }
 
@@ -162,13 +177,13 @@ impl VitConfig {
 
     pub(super) fn resizing(&self) -> Resizing {
         match self.model_type {
-            Family::Dinov2WithRegisters => Resizing::Antialiased,
+            ModelType::Dinov2WithRegisters => Resizing::Antialiased,
             _ => self.m2t_resizing.unwrap_or(Resizing::Plain),
         }
     }
 
     fn unless_dinov3<T>(&self, usual: T, of_dinov3: T) -> T {
-        if self.model_type == Family::Dinov3Vit {
+        if self.model_type == ModelType::Dinov3Vit {
             of_dinov3
         } else {
             usual

@@ -2,13 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use m2t_weights::backbone::PREFIX;
 use m2t_weights::backbone::graph::{Binary, Graph, Op, Unary};
-use m2t_weights::layout::{NormId, ParameterId, ParameterLayout};
+use m2t_weights::encoder::EncoderGraphs;
+use m2t_weights::layout::{NormId, ParameterId};
 
 #[derive(Debug)]
 pub(super) struct Plan {
+    pub(super) graph: Graph,
     pub(super) steps: Vec<Step>,
+}
+
+/// The endings that a norm may have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Fusion {
+    All,
+    /// A ReLU, with or without an addition before it.
+    OnlyRelu,
 }
 
 #[derive(Debug)]
@@ -61,29 +70,36 @@ struct Planner<'a> {
     users: Vec<Vec<usize>>,
     /// The nodes that are a part of a step already.
     fused: BTreeSet<usize>,
-    n_norms: usize,
+    fusion: Fusion,
 }
 
 impl Plan {
-    pub(super) fn of(graph: &Graph, layout: &ParameterLayout) -> Self {
-        let names = layout
-            .parameters
-            .iter()
-            .map(|parameter| &parameter.name[PREFIX.len()..]);
+    pub(super) fn of(graphs: &EncoderGraphs, pixels: u32, fusion: Fusion) -> Self {
+        let graph = graphs.graph(pixels);
+        let layout = graphs.layout();
+        let start = graphs.prefix().len();
+        let names = layout.parameters.iter().map(|parameter| &parameter.name[start..]);
         let parameters: BTreeMap<&str, usize> = names.zip(0..).collect();
+        let norms: BTreeMap<&str, usize> = layout
+            .norms
+            .iter()
+            .map(|norm| &norm.name[start..])
+            .zip(0..)
+            .collect();
+
         let mut planner = Planner {
-            graph,
+            graph: &graph,
             users: graph.users(),
             fused: BTreeSet::new(),
-            n_norms: 0,
+            fusion,
         };
 
         let mut steps = Vec::new();
         for (number, node) in graph.nodes.iter().enumerate() {
             let action = match &node.op {
                 _ if planner.fused.contains(&number) => continue,
-                Op::BatchNorm { .. } => {
-                    steps.push(planner.fuse_norm(number));
+                Op::BatchNorm { name, .. } => {
+                    steps.push(planner.fuse_norm(number, NormId(norms[name.as_str()])));
                     continue;
                 }
                 Op::Images => Action::Images,
@@ -113,13 +129,12 @@ impl Plan {
                 }
             }
         }
-        Self { steps }
+        Self { graph, steps }
     }
 }
 
 impl Planner<'_> {
-    /// Call it for the norms in their order, which is that of the layout.
-    fn fuse_norm(&mut self, norm: usize) -> Step {
+    fn fuse_norm(&mut self, norm: usize, layer: NormId) -> Step {
         let nodes = &self.graph.nodes;
         let mut inputs = nodes[norm].inputs.clone();
         let mut last = norm;
@@ -129,14 +144,13 @@ impl Planner<'_> {
             && !self.fused.contains(&next)
         {
             let others = nodes[next].inputs.iter().copied().filter(|input| *input != last);
-            let has_same_shape = others
-                .clone()
-                .all(|other| nodes[other].shape == nodes[norm].shape);
             ending = match (ending, &nodes[next].op) {
                 (Ending::Nothing, Op::Unary(Unary::Relu)) => Ending::Relu,
                 (Ending::Nothing, Op::Unary(Unary::Silu)) => Ending::Silu,
-                (Ending::Nothing, Op::Unary(Unary::Hardswish)) => Ending::HardSwish,
-                (Ending::Nothing, Op::Binary(Binary::Add)) if has_same_shape => Ending::Add,
+                (Ending::Nothing, Op::Unary(Unary::Hardswish)) if self.fusion == Fusion::All => {
+                    Ending::HardSwish
+                }
+                (Ending::Nothing, Op::Binary(Binary::Add)) if self.may_add(norm, next) => Ending::Add,
                 (Ending::Add, Op::Unary(Unary::Relu)) => Ending::AddRelu,
                 _ => break,
             };
@@ -148,17 +162,29 @@ impl Planner<'_> {
 
         let is_fresh = matches!(nodes[inputs[0]].op, Op::Conv2d(_) | Op::Linear);
         let fused = FusedNorm {
-            layer: NormId(self.n_norms),
+            layer,
             ending,
             owns_input: is_fresh && self.users[inputs[0]].len() == 1,
         };
-        self.n_norms += 1;
         Step {
             node: last,
             action: Action::Norm(fused),
             inputs,
             last_uses: Vec::new(),
         }
+    }
+
+    /// Of two norms whose outputs are added, that of the first operand adds the other.
+    fn may_add(&self, norm: usize, sum: usize) -> bool {
+        let nodes = &self.graph.nodes;
+        let operands = &nodes[sum].inputs;
+        let has_same_shapes = operands
+            .iter()
+            .all(|&operand| nodes[operand].shape == nodes[norm].shape);
+        let gives_way = operands[0] > norm && matches!(nodes[operands[0]].op, Op::BatchNorm { .. });
+        let precedes_relu = matches!(self.users[sum][..], [next] if nodes[next].op == Op::Unary(Unary::Relu));
+
+        has_same_shapes && !gives_way && (precedes_relu || self.fusion == Fusion::All)
     }
 
     /// Returns `None` unless the slices of `whole` along a dimension cover it exactly once.

@@ -5,7 +5,9 @@
 
 use m2t_common::recipe::CpuKernels;
 use m2t_torch::cuda;
-use m2t_weights::backbone::graph::{Binary, Conv2d, Op, Pool, Unary};
+use m2t_torch::norm::fork;
+use m2t_weights::backbone::graph::{Binary, Conv2d, Op, Pool, Unary, signed};
+use m2t_weights::backbone::resizing::Resizing;
 use tch::{Kind, Tensor};
 
 use crate::model::product::{conv2d, linear_by, operand, own_conv2d};
@@ -37,7 +39,7 @@ impl Arithmetic {
         }
     }
 
-    /// The last of `inputs` is the node's stored tensor or its indices, if it has any.
+    /// The last of `inputs` is the node's constant, if it has one: a stored tensor, indices, a matrix or the result.
     pub(super) fn compute(self, op: &Op, inputs: &[Tensor]) -> Tensor {
         let x = &inputs[0];
         let wide = |place: usize| inputs[place].to_kind(self.wide);
@@ -50,6 +52,9 @@ impl Arithmetic {
                 per_image: Some(dim), ..
             } => Tensor::cat(&vec![x; self.n_images as usize], dim.into()),
 
+            Op::Fork => fork(x).expect("any tensor can have a second use"),
+
+            Op::Unary(_) if let [_, result] = inputs => result.shallow_clone(),
             Op::Unary(function) => self.unary(function, x),
             Op::Binary(function) => self.binary(function, x, &inputs[1]),
             Op::Elu => x.elu(),
@@ -73,13 +78,16 @@ impl Arithmetic {
                 step,
             } => x.slice(dim.into(), i64::from(start), i64::from(end), step.into()),
             Op::Take { dim, .. } => take(x, dim.into(), &inputs[1]),
+            Op::Resize { side, method } => resize(&wide(0), side, method, &inputs[1]),
             Op::Cat { dim } => Tensor::cat(inputs, dim.into()),
             Op::Pad { ref widths } => {
                 x.constant_pad_nd(Vec::from_iter(widths.iter().rev().flat_map(|pair| signed(pair))))
             }
 
             Op::Sum { ref dims } => x.sum_dim_intlist(signed(dims), true, self.wide),
+            Op::Mean { ref dims } if x.kind() == Kind::Half => x.mean_dim(signed(dims), true, None),
             Op::Mean { ref dims } => self.mean(x, &signed(dims)),
+            Op::GlobalPool => self.mean(x, &[2, 3]),
             Op::Max { ref dims } => x.amax(signed(dims), true),
             Op::Norm { ref dims } => wide(0).norm_scalaropt_dim(2, signed(dims), true),
             Op::Softmax { dim } => x.softmax(dim.into(), self.wide),
@@ -125,6 +133,23 @@ impl Arithmetic {
         }
     }
 
+    /// Gives libtorch one image at a time for those operators of a ViT whose rounding depends on the batch.
+    pub(super) fn compute_by_image(self, op: &Op, inputs: &[Tensor]) -> Tensor {
+        let (batches, weights) = match op {
+            Op::Conv2d(_) | Op::Unary(Unary::Gelu | Unary::Silu) => inputs.split_at(1),
+            Op::Attention { .. } => inputs.split_at(3),
+            _ => return self.compute(op, inputs),
+        };
+
+        let mut results = Vec::new();
+        for image in 0..self.n_images {
+            let mut own = Vec::from_iter(batches.iter().map(|x| aligned(x.narrow(0, image, 1))));
+            own.extend(weights.iter().map(Tensor::shallow_clone));
+            results.push(self.compute(op, &own));
+        }
+        Tensor::cat(&results, 0)
+    }
+
     fn unary(self, function: Unary, x: &Tensor) -> Tensor {
         let wide = || x.to_kind(self.wide);
         match function {
@@ -167,7 +192,7 @@ impl Arithmetic {
     }
 
     fn mean(self, x: &Tensor, dims: &[i64]) -> Tensor {
-        if self.kernels == CpuKernels::Libtorch || x.kind() == Kind::Half {
+        if self.kernels == CpuKernels::Libtorch {
             return x.mean_dim(dims, true, None);
         }
 
@@ -185,7 +210,7 @@ impl Arithmetic {
         let (_, from, height, width) = weight.size4().expect("the shapes are checked");
 
         let is_pointwise = [height, width] == [1, 1] && padding == [0, 0];
-        if is_pointwise && settings.groups == 1 && x.size()[2..] == [1, 1] {
+        if is_pointwise && settings.groups == 1 && bias.is_some() && x.size()[2..] == [1, 1] {
             return linear_by(self.kernels, &x.flatten(1, -1), &weight.flatten(1, -1), bias)
                 .unsqueeze(2)
                 .unsqueeze(3);
@@ -256,6 +281,26 @@ impl Arithmetic {
     }
 }
 
+/// Some kernels round by where in a cache line their input begins.
+fn aligned(part: Tensor) -> Tensor {
+    if part.data_ptr().addr().is_multiple_of(64) {
+        part
+    } else {
+        part.copy()
+    }
+}
+
+/// The gradient of libtorch's resizing is not deterministic on GPUs, so training takes the `matrix`.
+fn resize(x: &Tensor, side: i64, method: Resizing, matrix: &Tensor) -> Tensor {
+    let scale = method.scale(x.size()[2], side);
+    match method {
+        _ if x.requires_grad() => matrix.matmul(&x.matmul(&matrix.tr())),
+        Resizing::Antialiased => x.internal_upsample_bicubic2d_aa([side; 2], false, None, None),
+        Resizing::Offset => x.upsample_bicubic2d([side; 2], false, scale, scale),
+        Resizing::Plain => x.upsample_bicubic2d([side; 2], false, None, None),
+    }
+}
+
 /// Unlike indexing, an embedding has a deterministic gradient on every device.
 fn take(x: &Tensor, dim: i64, indices: &Tensor) -> Tensor {
     let moved = x.transpose(0, dim);
@@ -268,8 +313,4 @@ fn take(x: &Tensor, dim: i64, indices: &Tensor) -> Tensor {
 
 fn window(pool: Pool) -> [[i64; 2]; 3] {
     [pool.kernel_size, pool.stride, pool.padding].map(|pair| pair.map(i64::from))
-}
-
-fn signed<T: Copy + Into<i64>>(numbers: &[T]) -> Vec<i64> {
-    numbers.iter().map(|&number| number.into()).collect()
 }

@@ -1,0 +1,103 @@
+//! The keys that `--init RUN#continue` takes from the earlier run. They come first, and the other rules then treat it as pretrained weights.
+//!
+//! Length, batch, devices and evaluations are chosen again, because data and hardware may differ.
+
+use serde_json::json;
+
+use crate::recipe::draft::Draft;
+use crate::recipe::presets;
+
+const REASON: &str = "as in the earlier run";
+/// The keys of the method.
+const KEPT: [&str; 18] = [
+    "pixels",
+    "loss",
+    "temperature",
+    "teacher_norm",
+    "optimizer",
+    "momentum",
+    "weight_decay",
+    "weight_decay_on",
+    "clip_grad_norm",
+    "trust_coefficient",
+    "parameter_momentum",
+    "final_parameter_momentum",
+    "statistics_momentum",
+    "projector_lr_share",
+    "encoder_lr_share",
+    "encoder_statistics",
+    "frozen_share",
+    "augment_on",
+];
+/// The keys of `[augment]` and `[images]` that a new run chooses again.
+const RENEWED: [&str; 4] = ["crop_window", "reduce_to", "listing", "decoding"];
+
+pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
+    let earlier = &draft.facts.earlier()?.recipe;
+    let defaults = json!(presets::defaults());
+    let mut stored = json!(earlier);
+
+    // Measured again, the ranges could show the same images to the same weights at another brightness.
+    for (key, range) in [
+        ("integer_range", earlier.measured.integer),
+        ("float_range", earlier.measured.float),
+    ] {
+        if range.is_some() && !stored["images"][key].is_array() {
+            stored["images"][key] = json!(range);
+        }
+    }
+
+    // A stored recipe leaves out some defaults.
+    for key in KEPT {
+        draft.choose_for_weights(key, stored["training"].get(key).unwrap_or(&defaults[key]), REASON);
+    }
+    for table in ["augment", "images"] {
+        for (key, default) in defaults[table]
+            .as_object()?
+            .iter()
+            .filter(|(key, _)| !RENEWED.contains(&key.as_str()))
+        {
+            draft.choose_for_weights(
+                &format!("{table}.{key}"),
+                stored[table].get(key).unwrap_or(default),
+                REASON,
+            );
+        }
+    }
+
+    draft.choose_for_weights("run.continuation", true, "given with --init");
+    draft.choose_for_weights("run.weights_pixels", earlier.training.pixels, REASON);
+    draft.choose_for_weights("frozen_steps", 0, "the heads are trained");
+    draft.choose_for_weights(
+        "seed",
+        earlier.training.seed % (1 << 62) + 1,
+        "for other views than in the earlier run",
+    );
+    keep_teacher(draft)
+}
+
+/// A copy of a teacher knows neither its view nor its origin.
+fn keep_teacher(draft: &mut Draft<'_>) -> Option<()> {
+    let earlier = &draft.facts.earlier()?.recipe;
+    let distill = earlier.training.distill.as_ref()?;
+    if draft.facts.teacher.as_ref()?.digest == distill.digest {
+        draft.choose("distill.pixels", distill.pixels, REASON);
+        draft.choose("distill.view", distill.view, REASON);
+        draft.choose("distill.crop", distill.crop, REASON);
+        draft.choose("run.distill_source", &earlier.run.distill_source, REASON);
+        draft.choose("run.distill_licence", &earlier.run.distill_licence, REASON);
+    }
+    Some(())
+}
+
+/// Follows the batch. The peak rate changes with its root, to at most twice as much.
+pub(super) fn keep_rate(draft: &mut Draft<'_>) -> Option<()> {
+    let earlier = &draft.facts.earlier()?.recipe;
+    let growth = draft.count("batch")? as f64 / earlier.global_batch() as f64;
+    draft.choose_for_weights(
+        "lr256",
+        earlier.training.lr256 * growth.sqrt().min(2.0) / growth,
+        "as in the earlier run, for this batch",
+    );
+    Some(())
+}

@@ -1,0 +1,77 @@
+//! The optimizer of networks with LayerNorm, which the rates of LARS harm. `rates` fills in the keys that stay open here.
+
+use super::budget::model;
+use super::length::n_steps;
+use super::rates::{UNHELD_STEPS, lr256, rounded};
+use crate::recipe::OptimizerKind;
+use crate::recipe::draft::Draft;
+
+const REASON: &str = "for a network with LayerNorm";
+/// The peak rate of new heads on pretrained weights, at a batch of 64.
+const HEAD_RATE: f64 = 1.414e-3;
+
+/// Precedes image size and length, because frozen layers make a step cheaper. Only another teacher has news for the first layers.
+pub(super) fn choose_frozen_share(draft: &mut Draft<'_>) -> Option<()> {
+    if draft.has_new_weights() && model(draft)?.has_layer_norm() && !has_other_teacher(draft) {
+        draft.choose_for_weights("frozen_share", 0.5, "the first layers keep what the model knows");
+    }
+    Some(())
+}
+
+pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
+    let model = model(draft)?;
+    let choose = if draft.has_new_weights() {
+        Draft::choose_for_weights
+    } else if draft.automatic()?.is_pretrained {
+        return None;
+    } else {
+        Draft::choose
+    };
+
+    if !model.has_batch_norm() {
+        choose(
+            draft,
+            "encoder_statistics",
+            toml::Value::from("batch"),
+            "the encoder has no BatchNorm",
+        );
+        choose(
+            draft,
+            "initial_blocks",
+            "random".into(),
+            "the encoder has no BatchNorm",
+        );
+    }
+    if !model.has_layer_norm() {
+        return None;
+    }
+
+    choose(draft, "optimizer", "adamw".into(), REASON);
+    if draft.get("optimizer") == Some(OptimizerKind::AdamW) {
+        choose(draft, "weight_decay_on", "weights".into(), REASON);
+        choose(draft, "clip_grad_norm", 3.0.into(), REASON);
+        for_pretrained_weights(draft);
+    }
+    Some(())
+}
+
+/// Without a frozen teacher, nothing holds the encoder near its pretrained weights, so it takes the smallest steps.
+fn for_pretrained_weights(draft: &mut Draft<'_>) -> Option<()> {
+    if !draft.has_new_weights() {
+        return None;
+    }
+
+    let share = match (draft.distils(), has_other_teacher(draft)) {
+        (true, true) => 0.2,
+        (true, false) => 0.1,
+        (false, _) => 0.02,
+    };
+    let length = (n_steps(draft)? as f64 / UNHELD_STEPS).clamp(1.0, 100.0);
+    draft.choose_for_weights("lr256", lr256(HEAD_RATE, draft.count("batch")?), REASON);
+    draft.choose_for_weights("encoder_lr_share", rounded(share / length.sqrt()), REASON);
+    Some(())
+}
+
+fn has_other_teacher(draft: &Draft<'_>) -> bool {
+    draft.distils() && draft.get("run.self_distillation") != Some(true)
+}

@@ -1,0 +1,235 @@
+//! Data as people have it: large, wide, listed, in several folders, in many classes, or cut short.
+
+use std::fs;
+
+use crate::fixture::{BRIEF, CommandFixture, NARROW};
+
+/// Writes a PPM file of 8 × 8 cells, whose colour follows from `class` and whose pattern from `number`.
+fn image(fixture: &CommandFixture, name: &str, [width, height]: [usize; 2], class: usize, number: usize) {
+    let mut bytes = format!("P6 {width} {height} 255\n").into_bytes();
+    for row in 0..8 {
+        let cells = (0..8).flat_map(|column| {
+            let shade = (31 * column + 57 * row + 101 * number + 7 * class).pow(3) % 251 % 24;
+            [1, 5, 25]
+                .map(|digit| (20 + class / digit % 5 * 45 + shade) as u8)
+                .repeat(width / 8)
+        });
+        bytes.extend(Vec::from_iter(cells).repeat(height / 8));
+    }
+
+    fs::create_dir_all(fixture.path(name).parent().unwrap()).unwrap();
+    fs::write(fixture.path(name), bytes).unwrap();
+}
+
+fn images(fixture: &CommandFixture, folder: &str, size: [usize; 2], n: usize) {
+    for number in 0..n {
+        image(fixture, &format!("{folder}/{number}.ppm"), size, number, number);
+    }
+}
+
+#[test]
+fn large_images_give_one_digest_with_any_cache_and_on_two_machines() {
+    let fixture = CommandFixture::with_four_ranks(12);
+    fs::remove_dir_all(fixture.path("data")).unwrap();
+    images(&fixture, "data", [800, 528], 32);
+    fixture.expect(&format!("m2t recipe data {NARROW}"), 0, "reduce_to = 256");
+
+    let keys = "--set images.reduce_to=64 --set augment.crop_window=true --set run.measured_images=0 --set threads_per_device=1 \
+                --set run.heartbeat_timeout=30s";
+    let train = |variables: &str, run: &str| {
+        fixture.run(
+            &format!(
+                "{variables} m2t train -f tiny.toml --data data -d cpu:1 --listen 127.0.0.1:0 {keys} -o {run}"
+            ),
+            0,
+        );
+        fixture.run(&format!("m2t checkpoint digest {run}"), 0)
+    };
+    let cache = |name: &str| format!("M2T_CACHE={}", fixture.path(name).display());
+    let expected = train(&format!("{} M2T_CACHE_SIZE=0", cache("none")), "uncached");
+    // Younger files get no copy.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    assert_eq!(train(&cache("warm"), "filling"), expected);
+    assert_eq!(fixture.run("find warm -type f -size 39", 0).lines().count(), 32);
+
+    let (mut coordinator, address) = fixture.coordinator(&format!("--start-devices 2 {keys}"));
+    let start = |name: &str| {
+        fixture.start(&format!(
+            "{} m2t-worker --coordinator {address} --devices cpu:1 --name {name}",
+            cache(name)
+        ))
+    };
+    let _workers = [start("warm"), start("cold")];
+    coordinator.expect_exit(0);
+    assert_eq!(fixture.run("m2t checkpoint digest out", 0), expected);
+}
+
+#[test]
+fn wide_images_get_a_window_or_a_warning() {
+    let fixture = CommandFixture::new();
+    images(&fixture, "streets", [200, 32], 24);
+
+    let automatic = fixture.run(&format!("m2t recipe streets {NARROW}"), 0);
+    assert!(
+        automatic.contains("crop_window = true") && !automatic.contains("fall back"),
+        "{automatic}"
+    );
+    let preset = format!("m2t train -f tiny.toml --data streets {BRIEF} --set augment.crop_area=[0.5,1]");
+    fixture.expect(&preset, 0, "most training crops fall back to their centre");
+}
+
+#[test]
+fn the_held_out_images_of_all_folders_count_in_any_order() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    fixture.run(
+        "m2t data synth south --classes 4 --train-per-class 4 --val-per-class 7 --pixels 40 --seed 2",
+        0,
+    );
+
+    fixture.expect(
+        &format!("m2t train set south {BRIEF} {NARROW} -o run"),
+        0,
+        "the 44 held-out images",
+    );
+    let [one, other] = ["set --data south", "south --data set"].map(|data| {
+        let [json, _] = crate::fixture::succeed(&mut fixture.command(&format!("m2t knn run --data {data}")));
+        json.parse::<serde_json::Value>().unwrap()["top1"]
+            .as_f64()
+            .unwrap()
+    });
+    assert_eq!(one.to_bits(), other.to_bits());
+
+    fixture.write(
+        "set.txt",
+        &fixture.run("find set -name *.jpg -not -path */val/grass/*", 0),
+    );
+    fixture.write("south.txt", &fixture.run("find south/train -name *.jpg", 0));
+    fixture.expect("m2t knn run --data set.txt", 0, "\"n\":12,");
+    fixture.expect("m2t knn run --data set.txt --data south.txt", 0, "\"n\":40,");
+
+    fixture.run("mv south/val/grass south/val/moss", 0);
+    fixture.expect(
+        "m2t knn run --data set --data south",
+        0,
+        "no training image has the class moss",
+    );
+}
+
+#[test]
+fn a_sample_of_very_many_classes_has_several_images_of_each() {
+    let fixture = CommandFixture::new();
+    for number in 0..660 {
+        let class = number / 6;
+        let name = String::from_iter([class / 26, class % 26].map(|letter| char::from(b'a' + letter as u8)));
+        image(
+            &fixture,
+            &format!("kinds/{name}/{number}.ppm"),
+            [32, 32],
+            class,
+            number,
+        );
+    }
+
+    let sample = "--set run.light_training_images=100 --set run.light_held_out_images=20 --set run.evaluate_student=false";
+    fixture.run(&format!("m2t train kinds {BRIEF} {NARROW} {sample} -o run"), 0);
+    let evaluations = fixture.json("run/evaluations.jsonl");
+    let last = evaluations.iter().rfind(|line| line["method"] == "knn").unwrap();
+    assert!(last["top1"].as_f64().unwrap() > 0.5, "{last}");
+}
+
+#[test]
+fn lists_and_single_files_are_data() {
+    let fixture = CommandFixture::new();
+    images(&fixture, "all", [32, 32], 30);
+    let names = Vec::from_iter((0..24).map(|number| format!("all/{number}.ppm")));
+    fixture.write("list.txt", &format!("\u{feff}{}\r\n", names.join("\r\n")));
+
+    let [listed, named] = [("list.txt", "a"), (&names.join(" "), "b")].map(|(data, run)| {
+        fixture.expect(
+            &format!("m2t train {data} {BRIEF} {NARROW} -o {run}"),
+            0,
+            "24 images",
+        );
+        fixture.run(&format!("m2t checkpoint digest {run}"), 0)
+    });
+    assert_eq!(listed, named);
+
+    fixture.write("wrong.txt", "all/1.ppm\nall/gone.ppm\n");
+    fixture.expect("m2t data check wrong.txt", 2, "gone.ppm");
+}
+
+#[test]
+fn all_truncated_shards_are_named_and_the_rest_can_be_packed() {
+    let fixture = CommandFixture::new();
+    images(&fixture, "all", [32, 32], 8);
+    fs::create_dir(fixture.path("shards")).unwrap();
+    for n in 0..4 {
+        fixture.run(&format!("tar -cf shards/{n}.tar -C all {n}.ppm {}.ppm", n + 4), 0);
+    }
+    fixture.expect("m2t data check shards", 0, "counts as a class");
+    fixture.expect("m2t data pack shards whole --skip-damaged", 0, "8 images");
+
+    fixture.run("truncate -s 5000 shards/1.tar shards/3.tar", 0);
+    fixture.expect(
+        "m2t data check shards",
+        2,
+        "shards/1.tar (it is truncated), shards/3.tar",
+    );
+    fixture.run("m2t data pack shards refused", 2);
+    fixture.expect("m2t data pack shards rest --skip-damaged", 0, "3.tar");
+    fixture.expect("m2t data check rest", 0, "6 images");
+}
+
+#[test]
+fn a_file_for_each_band_gets_a_warning() {
+    let fixture = CommandFixture::new();
+    for number in 0..16 {
+        image(
+            &fixture,
+            &format!("scenes/area{0}/area{0}_B0{1}.tif", number / 8, number % 8 + 1),
+            [32, 32],
+            0,
+            number,
+        );
+    }
+    fixture.expect("m2t data check scenes", 0, "look like bands of one scene");
+}
+
+#[test]
+fn cvat_subsets_are_splits() {
+    let fixture = CommandFixture::new();
+    images(&fixture, "flat", [32, 32], 3);
+    let rows = [(0, "Train", "hat"), (1, "Train", "shoe"), (2, "Test", "hat")].map(|(n, subset, label)| {
+        format!("<image id='{n}' name='{n}.ppm' subset='{subset}'><tag label='{label}'/></image>")
+    });
+    fixture.write(
+        "annotations.xml",
+        &format!("<annotations>{}</annotations>", rows.concat()),
+    );
+
+    fixture.run("m2t data arrange flat --labels annotations.xml", 0);
+    assert!(fixture.path("flat-arranged/test/hat/2.ppm").exists());
+    assert!(fixture.path("flat-arranged/train/hat/0.ppm").exists());
+}
+
+#[test]
+fn plan_and_report_say_that_a_rate_changed_the_method() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+
+    fixture.expect(
+        &format!("m2t train set {BRIEF} {NARROW} --lr 0.01 -o low"),
+        0,
+        "SimCLR",
+    );
+    fixture.expect(
+        &format!("m2t train set {BRIEF} {NARROW} --lr 0.03 -o high"),
+        0,
+        "because of your learning rate",
+    );
+    fixture.expect("m2t report low high", 0, "the training methods differ");
+
+    fixture.run("cp tiny.toml RECIPE.TOML", 0);
+    fixture.expect("m2t recipe RECIPE.TOML", 0, "channels = 8");
+}
