@@ -138,7 +138,7 @@ def _weights(file: Path) -> Any:
 def read(file: Path) -> AnyEncoder:
     about = _metadata.read(file)
     if "config" in about and "names" in about:
-        raise InputError(f"this network needs {about['names']}; export it in that format, and load it as its card shows")
+        raise InputError(f"this network needs {about['names']}; export it in that format, and follow its card")
     if about.get("names") == "transformers":
         raise InputError(f"{file} has the names of transformers; load it with that library, or give the run")
     if about.get("arch") == "backbone":

@@ -34,8 +34,7 @@ fn large_images_give_one_digest_with_any_cache_and_on_two_machines() {
     images(&fixture, "data", [800, 528], 32);
     fixture.expect(&format!("m2t recipe data {NARROW}"), 0, "reduce_to = 256");
 
-    let keys = "--set images.reduce_to=64 --set augment.crop_window=true --set run.measured_images=0 --set threads_per_device=1 \
-                --set run.heartbeat_timeout=30s";
+    let keys = "--set images.reduce_to=64 --set augment.crop_window=true --set run.measured_images=0 --set threads_per_device=1";
     let train = |variables: &str, run: &str| {
         fixture.run(
             &format!(
