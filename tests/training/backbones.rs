@@ -67,7 +67,7 @@ fn a_killed_machine_changes_no_bit_and_no_device_is_blamed() {
         assert_nothing_lost(&troubled);
         assert_eq!(course(&troubled), course(&calm));
         // The kill may take the report of one check.
-assert!(n_verified_without_alarm(&mut troubled) >= 11);
+        assert!(n_verified_without_alarm(&mut troubled) >= 11);
         assert_whole_state_returns(&calm);
     }
 }

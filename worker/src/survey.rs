@@ -92,7 +92,12 @@ impl Hardware {
         let hint = loader.hint(&recipe);
         Some(Pace {
             images_per_second: Some((share_of_first / first + (1.0 - share_of_first) / later).recip()),
-            warning: (later < of_step && is_notable).then(|| format!("the loader sets the pace, with {later:.0} images/s where a device can take {of_step:.0}; {hint}")),
+            warning: (later < of_step && is_notable).then(|| {
+                format!(
+                    "the loader sets the pace, with {later:.0} images/s \
+                     where a device can take {of_step:.0}; {hint}"
+                )
+            }),
         })
     }
 }

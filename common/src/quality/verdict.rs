@@ -31,7 +31,7 @@ const LEAST_ENTROPY_SHARE: f64 = 0.85;
 /// 0.85 of the entropy, and collapsed ones 0.6 at most: on blood cells, a rank of 79 from 174, and of 16 from 138.
 const LEAST_ENTROPY_SHARE_OF_WEIGHTS: f64 = 0.72;
 /// LayerNorm does not centre the features over the images, so their common part may grow, which lowers both measures and loses nothing.
-/// On blood cells, DINOv2 gains accuracy while its spread falls to 0.11, and its rank to 24 from 97.
+/// On blood cells, DINOv2 gains accuracy while its spread falls to 0.09, and its rank to 17 from 77.
 const LEAST_SPREAD_WITH_LAYER_NORM: f64 = 0.03;
 const LEAST_ENTROPY_SHARE_WITH_LAYER_NORM: f64 = 0.5;
 

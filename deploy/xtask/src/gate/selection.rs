@@ -108,10 +108,11 @@ const IN_TURN: &[&[&str]] = &[
     ],
     // Sources and judges of a distillation. The core has a whole one.
     &["^distill::features::", "^distill::(storage|judged)::"],
-    // Runs of ViTs and ConvNeXts, and continued ones.
+    // Runs of ViTs and ConvNeXts, continued ones, and ones on large images.
     &[
         "^families::a_named|^continuation::method",
         "^families::pretrained|^continuation::a_distillation",
+        "^inputs::(large|lists|plan)",
     ],
     // Verdicts on a run.
     &["^quality::", "^worth::"],

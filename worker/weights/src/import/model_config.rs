@@ -122,7 +122,10 @@ fn other_network(request: &Request, file: &str, setting: &str) -> ImportError {
     let plain = Arch::with_layers().map(|arch| arch.timm_name()).format(", ");
     request.refuse_network(
         &format!("is another network than m2t computes: its {file} has {setting}"),
-        &format!("choose one of the plain networks {plain}, a ViT, DINOv2, DINOv3 or ConvNeXt, or save the module with m2t_backbone.save"),
+        &format!(
+            "choose one of the plain networks {plain}, a ViT, DINOv2, DINOv3 or ConvNeXt, \
+             or save the module with m2t_backbone.save"
+        ),
     )
 }
 
