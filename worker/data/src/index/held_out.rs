@@ -215,10 +215,7 @@ fn of_all_paths(
         .unique()
         .flat_map(|path| as_named(path, train))
         .collect_vec();
-    match &paths[..] {
-        [only] => Ok(only.clone()),
-        several => data_paths::join_any(several).map_or(first, Ok),
-    }
+    data_paths::join_any(&paths).map_or(first, Ok)
 }
 
 /// Warns of held-out images that would make the others unusable.
