@@ -107,7 +107,13 @@ fn the_held_out_images_of_all_folders_count_in_any_order() {
     fixture.expect("m2t knn run --data set.txt", 0, "\"n\":12,");
     fixture.expect("m2t knn run --data set.txt --data south.txt", 0, "\"n\":40,");
 
-    fixture.run("mv south/val/grass south/val/moss", 0);
+    fixture.run("cp -r south/val/grass south/val/moss", 0);
+    let longer = BRIEF.replace("steps=3", "steps=6");
+    fixture.expect(
+        &format!("m2t train set south {longer} {NARROW} --extend -o run"),
+        0,
+        "held out  44 images",
+    );
     fixture.expect(
         "m2t knn run --data set --data south",
         0,

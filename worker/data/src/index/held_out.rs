@@ -112,7 +112,7 @@ impl Judges {
         let evaluate_on = &recipe.run.evaluate_on;
         let with_others = |first| match recipe.run.evaluation_rules {
             RulesVersion::V1 => first,
-            RulesVersion::V2 => of_all_paths(first, train, evaluate_on),
+            RulesVersion::V2 => of_all_paths(first, train, evaluate_on, opener),
         };
         let is_pretraining = recipe.training.linear.is_none();
 
@@ -181,7 +181,8 @@ pub fn is_named_in_bucket(recipe: &Recipe) -> bool {
 pub fn beside(train: &Index, cache: &Cache) -> Result<Index, HeldOutError> {
     require_labels(train)?;
     let usual = Path::new(DEFAULT);
-    Ok(open(&of_all_paths(folder(train, usual), train, usual)?, cache)?)
+    let place = of_all_paths(folder(train, usual), train, usual, Opener::new(cache))?;
+    Ok(open(&place, cache)?)
 }
 
 /// Adds the held-out images of each path of `train` to the `first` ones, and returns them as one path.
@@ -189,6 +190,7 @@ fn of_all_paths(
     first: Result<PathBuf, HeldOutError>,
     train: &Index,
     evaluate_on: &Path,
+    opener: Opener<'_>,
 ) -> Result<PathBuf, HeldOutError> {
     let is_missing = matches!(first, Err(HeldOutError::Missing(_)));
     if first.is_err() && !is_missing {
@@ -201,7 +203,7 @@ fn of_all_paths(
         if evaluate_on == Path::new(DEFAULT) {
             if let Some(path) = usual_path_of(part, train)?
                 && !paths.contains(&path)
-                && can_join(&path, train)?
+                && can_join(&path, train, opener.for_path(paths.len()))?
             {
                 paths.push(path);
             }
@@ -219,9 +221,9 @@ fn of_all_paths(
 }
 
 /// Warns of held-out images that would make the others unusable.
-fn can_join(path: &Path, train: &Index) -> Result<bool, IndexError> {
+fn can_join(path: &Path, train: &Index, opener: Opener<'_>) -> Result<bool, IndexError> {
     let known = BTreeSet::from_iter(train.classes());
-    let problem = match open(path, &train.about.cache) {
+    let problem = match opener.held_out().open(path) {
         Err(error @ (IndexError::Bucket(_) | IndexError::Store(_))) => return Err(error),
         Err(error) => error.to_string(),
         Ok(images) => match images

@@ -93,6 +93,11 @@ impl<'a> Opener<'a> {
         Self { known, ..self }
     }
 
+    /// Returns the opener for one of several paths, with the files that the run knows there.
+    pub(super) fn for_path(self, number: usize) -> Self {
+        self.within(self.known.get(number..).unwrap_or_default())
+    }
+
     /// Converts the archives that cannot be read in place.
     pub(crate) fn with_spool(mut self, spool: Spool<'a>) -> Self {
         self.request.spool = Some(spool);
