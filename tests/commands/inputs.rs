@@ -122,6 +122,27 @@ fn the_held_out_images_of_all_folders_count_in_any_order() {
 }
 
 #[test]
+fn held_out_images_that_a_run_left_out_stay_out_after_their_repair() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    for (name, seed) in [("south", 2), ("west", 3)] {
+        let sizes = "--classes 4 --train-per-class 4 --val-per-class 7 --pixels 40";
+        fixture.run(&format!("m2t data synth {name} {sizes} --seed {seed}"), 0);
+    }
+    fixture.run("cp -r west/val/grass west/val/moss", 0);
+
+    let train = format!("m2t train set south west {BRIEF} {NARROW} -o run");
+    fixture.expect(&train, 0, "held out  44 images");
+
+    fixture.run("rm -r west/val/moss", 0);
+    fixture.expect(
+        &train.replace("steps=3", "steps=6 --extend"),
+        0,
+        "held out  44 images",
+    );
+}
+
+#[test]
 fn a_sample_of_very_many_classes_has_several_images_of_each() {
     let fixture = CommandFixture::new();
     for number in 0..660 {

@@ -86,7 +86,11 @@ impl Judges {
         if let Some(inventory) = lists.and_then(|folder| Inventory::read(&folder.join(name))) {
             let opener = Opener::new(cache).within(&inventory.paths);
             // A folder that the search prefers may have arrived.
-            let found = is_default(recipe).then(|| relative_to(train.root(), &inventory.place));
+            let places = inventory
+                .places
+                .iter()
+                .map(|place| relative_to(train.root(), place));
+            let found = is_default(recipe).then(|| data_paths::join(&places.collect_vec()));
             for place in found.map(Some).into_iter().chain([None]) {
                 match self.open_with(recipe, train, opener, place) {
                     Ok(Some(index)) if index.facts().fingerprint == inventory.fingerprint => {

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! m2t data inventory 1
-//! fields, each after its length in 8 bytes, little-endian: the fingerprint, the place, the path set of each location
+//! fields, each after its length in 8 bytes, little-endian: the fingerprint, the places with NUL between them, the path set of each location
 //! BLAKE3 of all that
 //! ```
 
@@ -23,15 +23,15 @@ const HEADER: &[u8] = b"m2t data inventory 1\n";
 pub(super) struct Inventory {
     pub(super) fingerprint: String,
     /// Where held-out images were found, relative to the training images.
-    pub(super) place: PathBuf,
+    pub(super) places: Vec<PathBuf>,
     pub(super) paths: Vec<PathSet>,
 }
 
 impl Inventory {
-    pub(super) fn of(index: &Index, place: PathBuf) -> Self {
+    pub(super) fn of(index: &Index, places: Vec<PathBuf>) -> Self {
         Self {
             fingerprint: index.facts().fingerprint,
-            place,
+            places,
             paths: index.about.paths.clone(),
         }
     }
@@ -42,7 +42,8 @@ impl Inventory {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let texts = [self.fingerprint.as_bytes(), self.place.as_os_str().as_bytes()];
+        let places = Vec::from_iter(self.places.iter().map(|place| place.as_os_str().as_bytes())).join(&0);
+        let texts = [self.fingerprint.as_bytes(), &places];
         let mut bytes = HEADER.to_vec();
         for field in texts
             .into_iter()
@@ -70,10 +71,13 @@ impl Inventory {
             fields.push(rest.split_off(..length)?);
         }
 
-        let ([fingerprint, place], paths) = fields.split_first_chunk()?;
+        let ([fingerprint, places], paths) = fields.split_first_chunk()?;
         Some(Self {
             fingerprint: String::from_utf8_lossy(fingerprint).into_owned(),
-            place: OsStr::from_bytes(place).into(),
+            places: places
+                .split(|byte| *byte == 0)
+                .map(|place| OsStr::from_bytes(place).into())
+                .collect(),
             paths: paths
                 .iter()
                 .map(|set| PathSet(Bytes::copy_from_slice(set)))

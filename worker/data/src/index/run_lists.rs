@@ -97,16 +97,21 @@ pub fn held_out_inventory_name(train: &DatasetInfo, recipe: &Recipe) -> String {
 
 /// Returns the content of the inventory of `index`, which is `train` or its held-out images.
 pub fn inventory(index: &Index, train: &Index) -> Vec<u8> {
-    let found = index.about.locations[0].path();
+    let locations = index.about.locations.iter();
+    let places = locations.map(|location| relative_place(location.path(), train));
+    Inventory::of(index, places.collect()).encode()
+}
+
+fn relative_place(found: PathBuf, train: &Index) -> PathBuf {
     let mut place = PathBuf::new();
     for folder in train.root().ancestors() {
         if let Ok(below) = found.strip_prefix(folder) {
             place.extend(below);
-            return Inventory::of(index, place).encode();
+            return place;
         }
         place.push("..");
     }
-    Inventory::of(index, found).encode()
+    found
 }
 
 /// Returns the notes on late files for the first process that asks, among those with this folder of `lists`.
