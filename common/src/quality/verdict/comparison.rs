@@ -89,7 +89,7 @@ impl Figure {
             top1: line.top1,
             pixels,
             multiply_adds: match line.encoder {
-                EncoderKind::Frozen => recipe.run.distill_multiply_adds,
+                EncoderKind::Frozen if !recipe.run.self_distillation => recipe.run.distill_multiply_adds,
                 _ => recipe.model.multiply_adds(pixels),
             },
         }

@@ -355,8 +355,10 @@ fn a_self_distillation_must_beat_its_teacher() {
     );
 
     recipe.run.self_distillation = true;
+    let found = compare(&lines, &recipe, Stage::Ended).unwrap();
+    assert_eq!(found.change, Change::Worse);
     assert_eq!(
-        compare(&lines, &recipe, Stage::Ended).unwrap().change,
-        Change::Worse
+        found.baselines[0].multiply_adds.to_bits(),
+        found.result.multiply_adds.to_bits()
     );
 }
