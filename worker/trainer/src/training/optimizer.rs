@@ -9,8 +9,8 @@ use std::ops::Range;
 
 use m2t_common::Step;
 use m2t_common::recipe::{OptimizerKind, Training, WarmStart};
-use m2t_weights::layout::{ALIGNMENT, LayoutPrefix, ParameterLayout, StateSpec};
-use tch::Tensor;
+use m2t_weights::layout::{ALIGNMENT, LayoutPrefix, Parameter, ParameterLayout, StateSpec};
+use tch::{Kind, Tensor};
 
 pub trait Optimizer: Debug + Send {
     /// Updates parameters and buffers in place. It cannot fail.
@@ -87,12 +87,24 @@ pub fn parts(spec: &StateSpec, warm_start: &WarmStart, projector_share: f64, ste
 pub fn clip(gradient: &mut Tensor, norm: f64, limit: f64) {
     if gradient.device().is_cuda() {
         // The rounding of `norm`, one long float32 sum, depends on the GPU's number of multiprocessors, and would let replicas diverge.
-        let of_rows = gradient.view([-1, ALIGNMENT]).norm_scalaropt_dim(2.0, 1, false);
-        let excess = (of_rows.to_kind(tch::Kind::Double).norm() / limit).clamp_min(1.0);
+        let excess = (row_norms(gradient).norm() / limit).clamp_min(1.0);
         *gradient /= excess.to_kind(gradient.kind());
     } else if norm > limit {
         *gradient *= limit / norm;
     }
+}
+
+/// Each row belongs to one parameter, so one kernel can treat the parameters differently.
+fn rows(flat: &Tensor) -> Tensor {
+    flat.view([-1, ALIGNMENT])
+}
+
+fn n_rows(parameter: &Parameter) -> i64 {
+    (parameter.len() + ALIGNMENT - 1) / ALIGNMENT
+}
+
+fn row_norms(flat: &Tensor) -> Tensor {
+    rows(flat).norm_scalaropt_dim(2.0, 1, false).to_kind(Kind::Double)
 }
 
 /// Returns the parameters that `frozen_share` keeps from training.

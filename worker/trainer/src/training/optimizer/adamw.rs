@@ -1,10 +1,14 @@
 //! AdamW (arXiv 1711.05101) with PyTorch's β₂ and ε.
 
+use std::cell::OnceCell;
+
 use m2t_common::recipe::{Training, WeightDecayOn};
 use m2t_torch::flat::{self, AdamUpdate};
-use m2t_weights::layout::ParameterRole;
+use m2t_torch::stream::upload;
+use m2t_weights::layout::{ALIGNMENT, Parameter, ParameterRole};
+use tch::Tensor;
 
-use super::{Optimizer, Part, Update};
+use super::{Optimizer, Part, Update, n_rows, rows};
 
 const BETA2: f64 = 0.999;
 const EPSILON: f64 = 1e-8;
@@ -15,6 +19,8 @@ pub struct AdamW {
     beta1: f64,
     weight_decay: f64,
     weight_decay_on: WeightDecayOn,
+    /// Whether each of the [`rows`] belongs to a weight.
+    weight_rows: OnceCell<Tensor>,
 }
 
 impl AdamW {
@@ -23,7 +29,21 @@ impl AdamW {
             beta1: training.momentum,
             weight_decay: training.weight_decay,
             weight_decay_on: training.weight_decay_on,
+            weight_rows: OnceCell::new(),
         }
+    }
+
+    fn decay_weights(&self, update: &Update<'_>, part: &Part, retained: f64) {
+        let weight_rows = self.weight_rows.get_or_init(|| {
+            let parameters = update.layout.parameters.iter();
+            let flags = parameters.flat_map(|parameter| (0..n_rows(parameter)).map(|_| is_weight(parameter)));
+            upload(&Vec::from_iter(flags), update.parameters.device()).unsqueeze(1)
+        });
+
+        let mut values = rows(&part.of(update.parameters));
+        let decays = weight_rows.narrow(0, part.elements.start / ALIGNMENT, values.size()[0]);
+        values *=
+            Tensor::ones(decays.size(), (values.kind(), values.device())).masked_fill_(&decays, retained);
     }
 
     /// Folds the corrections of the averages' bias into rate and ε. `number` counts updates from 1.
@@ -50,7 +70,7 @@ impl Optimizer for AdamW {
 
             let mut factors = self.factors(update.learning_rate * share, part.n_earlier_updates + 1);
             if self.weight_decay_on == WeightDecayOn::Weights && self.weight_decay > 0.0 {
-                decay_weights(&update, part, factors.retained);
+                self.decay_weights(&update, part, factors.retained);
                 factors.retained = 1.0;
             }
 
@@ -65,14 +85,9 @@ impl Optimizer for AdamW {
     }
 }
 
-fn decay_weights(update: &Update<'_>, part: &Part, retained: f64) {
-    for parameter in &update.layout.parameters[part.parameters.clone()] {
-        if matches!(
-            parameter.role,
-            ParameterRole::Convolution | ParameterRole::Linear | ParameterRole::ClassifierWeight
-        ) {
-            let mut weight = update.parameters.narrow(0, parameter.offset, parameter.len());
-            weight *= retained;
-        }
-    }
+fn is_weight(parameter: &Parameter) -> bool {
+    matches!(
+        parameter.role,
+        ParameterRole::Convolution | ParameterRole::Linear | ParameterRole::ClassifierWeight
+    )
 }

@@ -5,10 +5,10 @@ use std::cell::OnceCell;
 use m2t_common::recipe::Training;
 use m2t_torch::flat::{self, SgdUpdate};
 use m2t_torch::stream::upload;
-use m2t_weights::layout::{ALIGNMENT, Parameter, ParameterRole};
-use tch::{Kind, Tensor};
+use m2t_weights::layout::{Parameter, ParameterRole};
+use tch::Tensor;
 
-use super::{Optimizer, Update};
+use super::{Optimizer, Update, n_rows, row_norms, rows};
 use crate::model::to_vec;
 
 /// buf ← 0.9·buf + a·(g + wd·p); p ← p − buf. The parameter's rate a is *inside* the buffer.
@@ -17,7 +17,7 @@ pub struct Lars {
     momentum: f64,
     weight_decay: f64,
     trust_coefficient: f64,
-    /// On a GPU: the parameter to which each row of [`ALIGNMENT`] elements belongs.
+    /// On a GPU: the parameter to which each of the [`rows`] belongs.
     owners: OnceCell<Tensor>,
 }
 
@@ -73,16 +73,11 @@ impl Lars {
 
     /// Needs few kernels and reads no number back, for a GPU.
     fn update_all(&self, mut update: Update<'_>) {
-        let rows = |flat: &Tensor| flat.view([-1, ALIGNMENT]);
-        let n_rows = |parameter: &Parameter| (parameter.len() + ALIGNMENT - 1) / ALIGNMENT;
         let n_rows: Vec<i64> = update.layout.parameters.iter().map(n_rows).collect();
         let lengths = upload(&n_rows, update.gradient.device());
 
         let norms = |flat: &Tensor| {
-            let squares = rows(flat)
-                .norm_scalaropt_dim(2.0, 1, false)
-                .to_kind(Kind::Double)
-                .square_();
+            let squares = row_norms(flat).square_();
             Tensor::segment_reduce(&squares, "sum", Some(&lengths), None, None, 0, true, 0.0).sqrt_()
         };
 
