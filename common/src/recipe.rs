@@ -37,6 +37,7 @@ mod layers;
 mod linear_head;
 mod method;
 mod nearest;
+mod reduction;
 mod request;
 mod resolved;
 mod rules;

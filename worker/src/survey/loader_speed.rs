@@ -50,7 +50,7 @@ impl LoaderSpeed {
             ),
             _ if recipe.images.reduce_to == 0 => format!(
                 "--set images.reduce_to={} decodes large images only once; or else give it more cores and run.loader_threads",
-                4 * recipe.training.pixels.min(2048)
+                recipe.suited_reduction()
             ),
             _ => "give it more cores and run.loader_threads, or lower images.reduce_to".to_owned(),
         }

@@ -4,6 +4,7 @@
 
 use serde_json::json;
 
+use super::rates::rate_growth;
 use crate::recipe::draft::Draft;
 use crate::recipe::presets;
 
@@ -90,13 +91,13 @@ fn keep_teacher(draft: &mut Draft<'_>) -> Option<()> {
     Some(())
 }
 
-/// Follows the batch. The peak rate changes with its root, to at most twice as much.
+/// Follows the batch.
 pub(super) fn keep_rate(draft: &mut Draft<'_>) -> Option<()> {
     let earlier = &draft.facts.earlier()?.recipe;
     let growth = draft.count("batch")? as f64 / earlier.global_batch() as f64;
     draft.choose_for_weights(
         "lr256",
-        earlier.training.lr256 * growth.sqrt().min(2.0) / growth,
+        earlier.training.lr256 * rate_growth(growth) / growth,
         "as in the earlier run, for this batch",
     );
     Some(())

@@ -216,11 +216,15 @@ fn for_long_run(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
     draft.choose("parameter_momentum", 0.99, reason);
 }
 
-/// Returns the `lr256` of a peak rate that is `tuned` at a batch of 64. The rate grows with the root of the batch, to
-/// twice as much.
+/// Returns the `lr256` of a peak rate that is `tuned` at a batch of 64.
 pub(super) fn lr256(tuned: f64, batch: u64) -> f64 {
-    let peak = tuned * (batch as f64 / TUNED_BATCH).sqrt().min(2.0);
+    let peak = tuned * rate_growth(batch as f64 / TUNED_BATCH);
     rounded(peak * 256.0 / batch as f64).max(1e-4)
+}
+
+/// A peak rate grows with the root of the batch, to twice as much.
+pub(super) fn rate_growth(batch_growth: f64) -> f64 {
+    batch_growth.sqrt().min(2.0)
 }
 
 /// Keeps four decimals, because people read the chosen values.

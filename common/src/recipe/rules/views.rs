@@ -2,14 +2,11 @@
 
 use super::method::contrasts;
 use crate::recipe::draft::Draft;
+use crate::recipe::reduction::ViewSizes;
 use crate::recipe::{Augment, Base, Framing};
 
 /// Below so many images, colour and brightness alone tell one from the others.
 const FEW_IMAGES: u64 = 10_000;
-/// Images of less than twice this size are not worth a cached copy.
-const LEAST_REDUCED: u32 = 256;
-/// Reduced sizes are multiples of this, so that similar runs share their caches.
-const REDUCED_STEP: u32 = 128;
 const LITTLE_DETAIL: &str = "small views have little detail to lose";
 
 pub(super) fn apply(draft: &mut Draft<'_>) {
@@ -36,17 +33,20 @@ fn choose_for_any_image(draft: &mut Draft<'_>) -> Option<()> {
         "so that the views cover elongated images",
     );
 
-    let [least_area, _]: [f64; 2] = draft.get("augment.crop_area")?;
-    let [narrow, wide]: [f64; 2] = draft.get("augment.crop_ratio")?;
-    let pixels = draft.get::<f64>("pixels")?;
-    let of_crops = pixels / (least_area * narrow.min(wide.recip())).sqrt();
-    let of_evaluations = pixels.max(draft.get("run.weights_pixels")?) / Framing::USUAL.crop;
     let of_teacher =
         draft.get("distill.pixels").unwrap_or(0.0) / draft.get("distill.crop").unwrap_or(Framing::USUAL.crop);
-
-    let needed = of_crops.max(of_evaluations).max(of_teacher).round() as u32;
-    let side = needed.clamp(LEAST_REDUCED, 8192).next_multiple_of(REDUCED_STEP);
-    draft.choose("images.reduce_to", side, "the smallest crop keeps its detail");
+    let sizes = ViewSizes {
+        pixels: draft.get("pixels")?,
+        weights_pixels: draft.get("run.weights_pixels")?,
+        crop_area: draft.get("augment.crop_area")?,
+        crop_ratio: draft.get("augment.crop_ratio")?,
+        of_teacher,
+    };
+    draft.choose(
+        "images.reduce_to",
+        sizes.reduced_side(),
+        "the smallest crop keeps its detail",
+    );
     Some(())
 }
 
