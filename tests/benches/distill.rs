@@ -128,14 +128,14 @@ impl Study<'_> {
             let recipe = m2t_run_files::checkpoint_recipe(&output).context("the run has no checkpoint")?;
             all.push(self.judge.run(&output, recipe.training.pixels)?);
             agreements.push(agreement::print(
-                &recipe.model.arch.to_string(),
+                &recipe.model.name(),
                 &self.data.name(),
                 &output,
             )?);
             last = Some((recipe, output));
         }
         let (recipe, output) = last.context("--seeds names no seed")?;
-        let (arch, mean) = (recipe.model.arch, Figures::mean(&all));
+        let (arch, mean) = (recipe.model.name(), Figures::mean(&all));
         let in_onnxruntime = |pixels| onnx_milliseconds(&output, pixels);
         let point = mean.knn.at(recipe.model.multiply_adds(mean.pixels) / 1e9);
         let each = |figure: fn(&Figures) -> f64| all.iter().map(figure).collect_vec();
@@ -208,7 +208,7 @@ fn onnx_milliseconds(run: &Path, pixels: u32) -> Result<f64> {
     succeed(
         programs::m2t("export")
             .arg(run)
-            .arg("--no-card")
+            .args(["--no-card", &format!("--pixels={pixels}")])
             .arg("--to")
             .arg(&file),
     )?;
