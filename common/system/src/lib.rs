@@ -1,10 +1,11 @@
 //! What all programs need from Linux: the processor's cores and instructions, stop signals, the death of their parent,
-//! file locks, synced folders, private files, addresses to listen on, and local time.
+//! peak memory, file locks, synced folders, private files, addresses to listen on, and local time.
 
 mod clock;
 mod disk;
 mod file_lock;
 mod listen_address;
+mod memory;
 mod privacy;
 mod processor;
 mod replace_file;
@@ -18,6 +19,7 @@ pub use listen_address::{
     InterfaceAddress, address_of_route, host_name, interface_addresses, listen_address,
     listen_on_both_families, local_address_to, means_loopback_here,
 };
+pub use memory::peak_memory;
 pub use privacy::{Privacy, make_private_folder, privacy};
 pub use processor::{core_pool, has_bfloat16, instruction_set, n_cores, processor_model};
 pub use replace_file::{create_file, draft_in, folder_of, replace_file, replace_own_file, sync_folder};

@@ -12,7 +12,7 @@ mod python;
 #[allow(dead_code, unreachable_pub, unused_imports, reason = "the testbed exports it")]
 mod s3;
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::process::Command;
@@ -124,9 +124,7 @@ fn timed(s3: &S3, folder: &Path, command: impl Fn(&Path) -> io::Result<Command>)
 }
 
 fn peak_kib_of(process: u32) -> Option<f64> {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    peak.trim_end_matches("kB").trim().parse().ok()
+    Some(m2t_system::peak_memory(process)? as f64 / 1024.0)
 }
 
 fn store(s3: &S3, scratch: &Path) -> io::Result<()> {

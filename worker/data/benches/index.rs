@@ -68,15 +68,13 @@ fn open(archive: &Path) -> io::Result<Value> {
     let index = Index::open(archive, &Cache::usual()).map_err(io::Error::other)?;
     let seconds = start.elapsed().as_secs_f64();
     let cpu = clock_gettime(ClockId::ProcessCPUTime);
-    let status = fs::read_to_string("/proc/self/status")?;
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-    let peak_kib: Option<f64> = peak.and_then(|peak| peak.trim_end_matches("kB").trim().parse().ok());
+    let peak = m2t_system::peak_memory(std::process::id());
     Ok(json!({
         "entries": index.n_samples(),
         "is_cached": *index.origin() == IndexOrigin::Kept,
         "seconds": seconds,
         "cpu_seconds": cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9,
-        "peak_mb": peak_kib.map(|kib| kib * 1024.0 / 1e6),
+        "peak_mb": peak.map(|n_bytes| n_bytes as f64 / 1e6),
     }))
 }
 

@@ -88,7 +88,5 @@ fn epoch(data: &Path, cache: &Cache, reduce_to: u32) -> f64 {
 
 /// Of this process so far.
 fn peak_mib() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    Some(peak.split_whitespace().next()?.parse::<u64>().ok()? / 1024)
+    Some(m2t_system::peak_memory(std::process::id())? >> 20)
 }

@@ -308,8 +308,6 @@ fn median(mut values: Vec<f64>) -> f64 {
 
 /// Returns the peak of the resident memory.
 fn peak_mib() -> anyhow::Result<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").context("cannot read the process status")?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-    let kib = line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());
-    Ok(kib.context("the system does not report the peak memory of this process")? / 1024)
+    let peak = m2t_system::peak_memory(std::process::id());
+    Ok(peak.context("the system does not report the peak memory of this process")? >> 20)
 }
