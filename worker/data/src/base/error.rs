@@ -24,7 +24,7 @@ pub enum IndexError {
     )]
     Missing(PathBuf),
     #[error(
-        "{0} is a file, but its name is not that of a tar, zip or parquet file; pass a folder of images or an archive"
+        "{0} is a file, but its name is not that of a tar, zip or parquet file; pass a folder of images, an archive, or a .txt file that lists images"
     )]
     NoArchive(PathBuf),
     #[error("the pattern {pattern} cannot be used: {problem}; write it like train-{{0000..0145}}.tar")]
