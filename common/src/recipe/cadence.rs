@@ -56,24 +56,30 @@ impl<'a> Cadence<'a> {
             return step.0.is_multiple_of(self.interval);
         };
 
-        // The end of an epoch has a checkpoint, which `--best` can choose.
-        let per_epoch = self.plan.sampler.steps_per_epoch();
-        let unit = if stretch.last.0 / self.n_parts >= per_epoch {
-            per_epoch
-        } else {
-            1
-        };
+        let unit = self.unit(stretch.last);
         step.0.is_multiple_of(unit) && self.part_at(step) > self.part_at(Step(step.0 - unit))
     }
 
     /// Returns how often it is due from `from` on, before the last step, if the run is stretched to end at `last`.
     pub fn count(&self, from: Step, last: Step) -> u64 {
         if self.follows_parts(from, last) {
-            return self.n_parts - 1 - self.part_at(from);
+            let unit = self.unit(last);
+            let last_chance = Step(from.0.saturating_sub(1) / unit * unit);
+            return self.n_parts - 1 - self.part_at(last_chance);
         }
 
         let n_before = |step: Step| step.0.saturating_sub(1) / self.interval;
         n_before(last).saturating_sub(n_before(from))
+    }
+
+    /// A part ends at a multiple of so many steps. The end of an epoch has a checkpoint, which `--best` can choose.
+    fn unit(&self, last: Step) -> u64 {
+        let per_epoch = self.plan.sampler.steps_per_epoch();
+        if last.0 / self.n_parts >= per_epoch {
+            per_epoch
+        } else {
+            1
+        }
     }
 
     fn follows_parts(&self, from: Step, last: Step) -> bool {
@@ -94,7 +100,7 @@ mod tests {
     use crate::recipe::schedule::Stretch;
 
     /// The recipe has 1,000 epochs of 10 steps.
-    fn evaluated(every: u64, stretches: &[(u64, u64)]) -> Vec<u64> {
+    fn stretched(every: u64, stretches: &[(u64, u64)]) -> (Recipe, TrainingPlan) {
         let toml = &format!("world = 1\nbatch = 8\nepochs = 1000\n[run]\nevaluate_every = {every}");
         let recipe = resolve(RecipeSource::Experiment { name: "test", toml }, &[], None).unwrap();
         let stretches = Vec::from_iter(
@@ -103,7 +109,11 @@ mod tests {
                 .map(|&(from, last)| Stretch::new(Step(from), Step(last))),
         );
         let plan = recipe.plan(80).unwrap().stretched(&stretches);
+        (recipe, plan)
+    }
 
+    fn evaluated(every: u64, stretches: &[(u64, u64)]) -> Vec<u64> {
+        let (recipe, plan) = stretched(every, stretches);
         let cadence = Cadence::of_evaluations(&recipe, &plan);
         Vec::from_iter((0..=plan.schedule.total_steps).filter(|step| cadence.is_due(Step(*step))))
     }
@@ -112,6 +122,20 @@ mod tests {
     fn a_run_that_a_deadline_shortens_is_still_evaluated_on_the_way() {
         assert_eq!(evaluated(100, &[(0, 200)]), [0, 70, 140, 200]);
         assert_eq!(evaluated(100, &[(0, 200), (60, 110)]), [0, 70, 90, 110]);
+    }
+
+    #[test]
+    fn an_evaluation_counts_until_its_step_is_over() {
+        for last in [200, 2_500] {
+            let (recipe, plan) = stretched(100, &[(0, last)]);
+            let due = evaluated(100, &[(0, last)]);
+
+            for from in 1..last - FEWEST_STEPS {
+                let n_due = due.iter().filter(|step| (from..last).contains(step)).count();
+                let counted = Cadence::of_evaluations(&recipe, &plan).count(Step(from), Step(last));
+                assert_eq!(counted, n_due as u64, "from {from} to {last}");
+            }
+        }
     }
 
     #[test]
