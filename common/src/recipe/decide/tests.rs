@@ -154,6 +154,11 @@ fn a_time_budget_decides_the_length_for_which_the_rates_are_chosen() {
 
     assert!(n_steps("2000 laptop 8h") > 3 * n_steps("2000 laptop"));
     assert_eq!(recipe("2000 laptop 5s"), recipe("2000 laptop"));
+
+    let [hurried, usual] = ["9000 apart laptop 5s", "9000 apart laptop"].map(recipe);
+    assert_eq!(hurried.training, usual.training);
+    assert!(hurried.run.evaluate_every > usual.run.evaluate_every);
+    assert!(usual.run.evaluate_student && !hurried.run.evaluate_student);
 }
 
 #[test]

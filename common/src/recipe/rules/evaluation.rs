@@ -2,10 +2,10 @@
 //!
 //! An automatic run aims at a fixed share of its time for them: it evaluates less often, and leaves out the student. The
 //! start with its baselines and the end are always evaluated, and never on fewer images, which would overstate the gain.
-//! A run that the user shortened is evaluated like one of the usual length.
+//! A run that the user shortened is evaluated like one of the usual length, unless a deadline makes that cost steps.
 
 use super::budget::model;
-use super::length::{n_steps, usual_steps};
+use super::length::{n_steps, steps_of_near_deadline, usual_steps};
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::HeldOut;
 use crate::recipe::judging_cost::{Judged, JudgingCost};
@@ -29,6 +29,8 @@ struct Work {
     an_epoch: f64,
     /// May be a fraction.
     n_epochs: f64,
+    /// Those of them for which a deadline leaves time.
+    n_timely_epochs: f64,
 }
 
 pub(super) fn apply(draft: &mut Draft<'_>) {
@@ -56,6 +58,8 @@ impl Work {
         let batch = draft.count("batch")?;
         let per_epoch = situation.data.steps_per_epoch(batch) as f64;
         let teacher = draft.get("run.distill_multiply_adds").unwrap_or(0.0);
+        let n_steps = n_steps(draft)?.max(usual_steps(draft)?);
+        let n_timely = steps_of_near_deadline(draft).map_or(n_steps, |most| most.min(n_steps));
 
         Some(Self {
             cost: JudgingCost::of(&Judged {
@@ -69,7 +73,8 @@ impl Work {
                 reduce_to: draft.get("images.reduce_to")?,
             }),
             an_epoch: per_epoch * batch as f64,
-            n_epochs: n_steps(draft)?.max(usual_steps(draft)?) as f64 / per_epoch,
+            n_epochs: n_steps as f64 / per_epoch,
+            n_timely_epochs: n_timely as f64 / per_epoch,
         })
     }
 }
@@ -118,8 +123,8 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<()> {
         mut start,
         teacher,
     } = work.cost;
-    let teaching = teacher * work.an_epoch * work.n_epochs.min(1.0);
-    let budget = FOR_EVALUATIONS * (work.an_epoch * work.n_epochs + teaching);
+    let teaching = teacher * work.an_epoch * work.n_timely_epochs.min(1.0);
+    let budget = FOR_EVALUATIONS * (work.an_epoch * work.n_timely_epochs + teaching);
     if matches!(data.held_out, HeldOut::Apart(_)) {
         // A frozen teacher computes only the held-out images anew, which are up to half of all.
         start += teacher / 2.0;

@@ -33,6 +33,11 @@ fn timed_steps(draft: &Draft<'_>) -> Option<u64> {
     (expected >= LEAST_TIMED_STEPS).then(|| (expected / per_epoch).clamp(1, MOST_TIMED_EPOCHS) * per_epoch)
 }
 
+/// Returns the most steps to expect before a deadline that is too near to shape the recipe.
+pub(super) fn steps_of_near_deadline(draft: &Draft<'_>) -> Option<u64> {
+    (draft.facts.time.is_some() && timed_steps(draft).is_none()).then_some(LEAST_TIMED_STEPS)
+}
+
 /// Returns the length that the recipe names, which sets the proportions of the schedule.
 pub(super) fn planned_steps(draft: &Draft<'_>) -> Option<u64> {
     let Some(epochs) = draft.count("epochs") else {
