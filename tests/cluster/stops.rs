@@ -96,7 +96,13 @@ fn a_second_signal_ends_a_daemon_at_once() {
     cluster
         .daemon("a")
         .wait_for_text("leaving: waiting for the group");
+
+    // Signals within a second count as one.
+    std::thread::sleep(std::time::Duration::from_secs(1));
     cluster.daemon("a").signal(Signal::TERM);
+    cluster
+        .daemon("a")
+        .wait_for_text("a second signal kills the trainers");
     cluster.daemon("a").expect_exit(4);
     for trainer in trainers {
         wait_until_gone(trainer);
