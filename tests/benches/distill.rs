@@ -135,7 +135,8 @@ impl Study<'_> {
             last = Some((recipe, output));
         }
         let (recipe, output) = last.context("--seeds names no seed")?;
-        let (arch, mean) = (recipe.model.name(), Figures::mean(&all));
+        let arch = recipe.model.name();
+        let mean = Figures::mean(&all);
         let in_onnxruntime = |pixels| onnx_milliseconds(&output, pixels);
         let point = mean.knn.at(recipe.model.multiply_adds(mean.pixels) / 1e9);
         let each = |figure: fn(&Figures) -> f64| all.iter().map(figure).collect_vec();

@@ -2,7 +2,7 @@
 //!
 //! An automatic run aims at a fixed share of its time for them: it evaluates less often, and leaves out the student. The
 //! start with its baselines and the end are always evaluated, and never on fewer images, which would overstate the gain.
-//! A run that the user shortened is evaluated like one of the usual length, unless a deadline makes that cost steps.
+//! A run that the user shortened is evaluated like one of the usual length, unless it has a deadline.
 
 use super::budget::model;
 use super::length::{n_steps, steps_of_near_deadline, usual_steps};
@@ -29,7 +29,7 @@ struct Work {
     an_epoch: f64,
     /// May be a fraction.
     n_epochs: f64,
-    /// Those of them for which a deadline leaves time.
+    /// The epochs for which a deadline leaves time.
     n_timely_epochs: f64,
 }
 
