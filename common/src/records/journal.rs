@@ -98,6 +98,8 @@ pub struct JournalState {
     pub starts: BTreeMap<Generation, Step>,
     /// Whether a step ever counted.
     has_steps: bool,
+    /// Whether a generation is known to have started from random weights.
+    has_drawn_weights: bool,
     past: PastStates,
 }
 
@@ -253,6 +255,9 @@ impl JournalState {
     fn begin_generation(&mut self, generation: Generation, placement: &Placement, start_from: &StateSource) {
         let start = start_from.step();
         self.accept_unchecked_steps(start_from);
+
+        // A journal that was rebuilt from the ledger has no roster, and calls every state of step 0 initial.
+        self.has_drawn_weights |= *start_from == StateSource::Initial && !self.roster.attached.is_empty();
 
         self.generation = self.generation.max(generation);
         self.starts.insert(generation, start);
@@ -436,6 +441,11 @@ impl JournalState {
     /// Whether the run began with the random weights of its recipe.
     pub fn began_at_random(&self) -> bool {
         self.initial_weights.is_none() && !self.was_given_a_state && self.ledger.imported() == Step(0)
+    }
+
+    /// Unlike [`Self::began_at_random`], this is false if the record of other weights may have been lost.
+    pub(crate) fn surely_began_at_random(&self) -> bool {
+        self.has_drawn_weights && self.began_at_random()
     }
 
     /// Returns the state to start from without a device's memory; `None` if there is none that gives the run's result.

@@ -142,9 +142,15 @@ impl<'a> RunRecords<'a> {
         }
     }
 
+    /// Whether the run may have begun with this checkpoint, or with a later one.
+    fn may_be_given(&self, found: &Provenance<'_>) -> bool {
+        found.step <= self.ledger.ledger.imported()
+            && !self.journal.is_some_and(JournalState::surely_began_at_random)
+    }
+
     fn has_other_data(&self, found: &Provenance<'_>) -> bool {
         let own = &self.ledger;
-        if own.n_samples == 0 || found.step <= own.ledger.imported() {
+        if own.n_samples == 0 || self.may_be_given(found) {
             return false;
         }
 
@@ -184,12 +190,20 @@ impl<'a> RunRecords<'a> {
     /// A run that has no step of its own continues from any checkpoint that it is given.
     fn has_other_writer(&self, found: &Provenance<'_>, ids: &BTreeSet<&str>) -> bool {
         let steps = &self.ledger.ledger;
-        if found.step.min(steps.end()) <= steps.imported() {
+        if steps.end() <= steps.imported() || self.may_be_given(found) {
             return false;
         }
 
-        let may_have_lost_id = ids.is_empty() && found.step <= steps.end();
         let is_other = |origin: &Origin| origin.run != self.id && !ids.contains(origin.run.as_str());
+        if found.step == Step(0) {
+            // Imported weights name no writer. A wrong guess costs nothing, because the run can draw its weights again.
+            let is_known = self
+                .journal
+                .is_some_and(|journal| journal.knows_state(&found.state()));
+            return !is_known && found.origin.is_none_or(is_other);
+        }
+
+        let may_have_lost_id = ids.is_empty() && found.step <= steps.end();
         !may_have_lost_id && found.origin.is_some_and(is_other)
     }
 }

@@ -97,6 +97,40 @@ fn an_imported_run_without_checkpoints_ends_whether_or_not_a_file_names_its_weig
 }
 
 #[test]
+fn a_run_from_random_weights_does_not_start_again_from_those_of_another_run() {
+    let mut before = Story::training(4);
+    before.step();
+    before.checkpoint();
+
+    let mut story = restarted(before.journal, &[0]);
+    story.join(1, "a");
+    story.join(2, "b");
+    assert_eq!(story.core.status().generation, Generation(2));
+    assert_eq!(newest_start(&story), Some(&StateSource::Initial));
+}
+
+#[test]
+fn the_checkpoint_of_step_0_counts_if_the_run_may_have_begun_with_it_or_has_no_step() {
+    let mut rebuilt = Story::training(4);
+    rebuilt.step();
+    rebuilt.checkpoint();
+    rebuilt
+        .journal
+        .retain(|record| !matches!(record, JournalRecord::Roster(_) | JournalRecord::Checkpoint(_)));
+
+    for before in [given(0, None), rebuilt, Story::training(4)] {
+        let mut story = restarted(before.journal, &[0]);
+        story.join(1, "a");
+        story.join(2, "b");
+        assert_eq!(story.core.status().generation, Generation(2));
+        assert_eq!(
+            newest_start(&story),
+            Some(&StateSource::Checkpoint(checkpoint(0).name))
+        );
+    }
+}
+
+#[test]
 fn an_extended_run_never_repeats_steps_of_its_first_schedule() {
     let mut before = Story::training(4);
     for _ in 0..2 {

@@ -192,6 +192,11 @@ fn a_machine_can_be_readmitted_to_write_the_last_checkpoint() {
 }
 
 #[test]
+fn the_checkpoint_of_step_0_of_another_run_does_not_count() {
+    History::new(Kind::Operated, 1007).check();
+}
+
+#[test]
 fn deadlines_hold_through_stalls_suspends_and_extensions() {
     let seen = live_through(Kind::Timed, seeds(TIMED));
     for branch in Rare::ALL {
