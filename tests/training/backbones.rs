@@ -12,6 +12,9 @@ use crate::verification::n_verified_without_alarm;
 const EXPERIMENT: &str = "hidden_dim = 32\nlow_dim = 16\nbatch = 12\nsteps = 12\nwarmup_epochs = 0\ncpu_kernels = 'm2t'\n\
                           threads_per_device = 2\n[run]\nevaluate = 'off'\nmeasured_images = 0\nverify_every = 1\n";
 
+/// By default, the first half of a network with LayerNorm is frozen, and its operators have no backward pass.
+const ALL_LAYERS: &str = "--set frozen_share=0";
+
 fn stored(name: &str) -> String {
     format!(
         "{}/released/backbone-1/{name}.safetensors",
@@ -45,7 +48,7 @@ fn a_killed_machine_changes_no_bit_and_no_device_is_blamed() {
 
     for (kind, keys) in Variants::asked_for().one_of([
         ("cpu", "encoder_statistics = 'fixed'"),
-        ("cpu", "encoder_statistics = 'batch'"),
+        ("cpu", "encoder_statistics = 'batch'\nfrozen_share = 0"),
         ("cpu", "encoder_statistics = 'matched'\nloss = 'infonce_student'\noptimizer = 'adamw'\ndtype = 'bfloat16'"),
         ("gpu", "loss = 'infonce_student'\ndtype = 'float16'\ninitial_loss_scale = 16"),
     ]) {
@@ -87,7 +90,7 @@ fn gpus_follow_the_float32_loss_in_16_bits_and_in_the_strict_mode() {
             let run = format!("{name}-{dtype}-{kind}");
             let options = format!(
                 "-d {kind}:1 --world 1 -b 8 --set steps=2 --set hidden_dim=64 --set dtype={own} --set initial_loss_scale=16 \
-                 --set encoder_statistics=batch --set run.deterministic=true --set run.measured_images=0 --init"
+                 --set encoder_statistics=batch --set run.deterministic=true --set run.measured_images=0 {ALL_LAYERS} --init"
             );
             gpus.count(gpus.train(&run, &machine.data, &options).arg(file(name)));
 
@@ -109,7 +112,7 @@ fn gpus_wait_once_per_step() {
 
     for (name, n_launches) in Variants::asked_for().one_of([("mixed", 700), ("rare", 1_180)]) {
         let options = format!(
-            "-d gpu:1 --world 1 -b 8 --set hidden_dim=32 --set dtype=bfloat16 --init {}",
+            "-d gpu:1 --world 1 -b 8 --set hidden_dim=32 --set dtype=bfloat16 {ALL_LAYERS} --init {}",
             stored(name)
         );
         assert_lean(
