@@ -256,7 +256,7 @@ impl JournalState {
         let start = start_from.step();
         self.accept_unchecked_steps(start_from);
 
-        // A journal that was rebuilt from the ledger has no roster, and calls every state of step 0 initial.
+        // A journal rebuilt from the ledger says `Initial` even for imported weights. Its empty roster identifies it.
         self.has_drawn_weights |= *start_from == StateSource::Initial && !self.roster.attached.is_empty();
 
         self.generation = self.generation.max(generation);

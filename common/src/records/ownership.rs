@@ -196,7 +196,7 @@ impl<'a> RunRecords<'a> {
 
         let is_other = |origin: &Origin| origin.run != self.id && !ids.contains(origin.run.as_str());
         if found.step == Step(0) {
-            // Imported weights name no writer. A wrong guess costs nothing, because the run can draw its weights again.
+            // The run began with random weights, which its seed reproduces. A checkpoint without an origin is an import.
             let is_known = self
                 .journal
                 .is_some_and(|journal| journal.knows_state(&found.state()));
