@@ -96,6 +96,10 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     missing.extend(skipped.map(|step| JournalRecord::Skipped { step }));
 
     if !missing.is_empty() {
+        missing.push(JournalRecord::Rebuilt {
+            random_init: ledger.random_init,
+            states: ledger.states,
+        });
         missing.extend(ledger.initial_weights.map(JournalRecord::InitialWeights));
         missing.extend(ledger.versions.into_iter().map(JournalRecord::Versions));
         if let option @ Some(_) = ledger.removed_option {

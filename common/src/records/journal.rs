@@ -30,7 +30,7 @@ pub use rollbacks::{Rollbacks, Undone};
 pub struct JournalState {
     pub recipe: Option<Recipe>,
     pub initial_weights: Option<InitialWeights>,
-    /// Whether the run had a checkpoint before its first generation, whoever put it there.
+    /// Whether the run began with a checkpoint that it did not compute, whoever put it there.
     pub was_given_a_state: bool,
     pub data: Option<DatasetInfo>,
     /// By the digest of their objects.
@@ -98,8 +98,10 @@ pub struct JournalState {
     pub starts: BTreeMap<Generation, Step>,
     /// Whether a step ever counted.
     has_steps: bool,
-    /// Whether a generation is known to have started from random weights.
+    /// Whether the state of step 0 is known to be the recipe's random weights.
     has_drawn_weights: bool,
+    /// Whether the checkpoint of step 0 was copied in after that.
+    is_start_copied: bool,
     past: PastStates,
 }
 
@@ -127,6 +129,12 @@ impl JournalState {
             skipped: self.skipped.iter().copied().collect(),
             begun: self.generation_without_steps(),
             initial_weights: self.initial_weights.clone(),
+            random_init: self.random_init(),
+            states: self
+                .checkpoints
+                .values()
+                .map(|report| (report.name.clone(), report.state_digest.clone()))
+                .collect(),
             versions: self.versions.values().cloned().collect(),
             mismatches: Vec::new(),
             counts_upto: self.counts_upto(),
@@ -159,6 +167,8 @@ impl JournalState {
                 self.forget_deadline();
             }
             JournalRecord::InitialWeights(weights) => self.initial_weights = Some(weights.clone()),
+            JournalRecord::StartCopied => self.is_start_copied = true,
+            JournalRecord::Rebuilt { random_init, states } => self.recall_weights(*random_init, states),
             JournalRecord::Data(info) => {
                 // The damaged files were those of an earlier data set.
                 self.damaged.clear();
@@ -252,12 +262,29 @@ impl JournalState {
         }
     }
 
+    fn recall_weights(&mut self, random_init: Option<bool>, states: &[(CheckpointName, String)]) {
+        self.has_drawn_weights = random_init == Some(true);
+        self.was_given_a_state |= random_init == Some(false);
+        self.past.recalled.extend(states.iter().cloned());
+    }
+
     fn begin_generation(&mut self, generation: Generation, placement: &Placement, start_from: &StateSource) {
         let start = start_from.step();
         self.accept_unchecked_steps(start_from);
 
-        // A journal rebuilt from the ledger says `Initial` even for imported weights. Its empty roster identifies it.
-        self.has_drawn_weights |= *start_from == StateSource::Initial && !self.roster.attached.is_empty();
+        match start_from {
+            // A journal that an earlier release rebuilt has no roster, and says `Initial` even for imported weights.
+            StateSource::Initial => {
+                self.has_drawn_weights = !self.roster.attached.is_empty();
+                self.is_start_copied = false;
+            }
+            // Earlier releases did not record whether it was copied in.
+            StateSource::Checkpoint(_) if start == Step(0) => {
+                self.has_drawn_weights = false;
+                self.was_given_a_state |= self.is_start_copied;
+            }
+            StateSource::Checkpoint(_) | StateSource::Peer { .. } => {}
+        }
 
         self.generation = self.generation.max(generation);
         self.starts.insert(generation, start);
@@ -438,14 +465,13 @@ impl JournalState {
         self.finished.as_ref().map(|(step, _)| *step)
     }
 
-    /// Whether the run began with the random weights of its recipe.
-    pub fn began_at_random(&self) -> bool {
-        self.initial_weights.is_none() && !self.was_given_a_state && self.ledger.imported() == Step(0)
-    }
+    /// Whether the run began with the random weights of its recipe; `None` if the records do not say.
+    pub fn random_init(&self) -> Option<bool> {
+        if self.initial_weights.is_some() || self.was_given_a_state || self.ledger.imported() > Step(0) {
+            return Some(false);
+        }
 
-    /// Unlike [`Self::began_at_random`], this is false if the record of other weights may have been lost.
-    pub(crate) fn surely_began_at_random(&self) -> bool {
-        self.has_drawn_weights && self.began_at_random()
+        self.has_drawn_weights.then_some(true)
     }
 
     /// Returns the state to start from without a device's memory; `None` if there is none that gives the run's result.
@@ -460,7 +486,7 @@ impl JournalState {
     /// Returns the steps from which the run can continue to its result without a device's memory, oldest first.
     pub fn steps_on_disk(&self) -> BTreeSet<Step> {
         let mut steps = BTreeSet::from_iter(self.checkpoints.keys().map(CheckpointName::step));
-        steps.extend(self.began_at_random().then_some(Step(0)));
+        steps.extend((self.random_init() != Some(false)).then_some(Step(0)));
         steps.retain(|step| self.extended.last() <= Some(step));
         steps
     }

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::counted;
 use crate::ids::{Generation, Rank, Step, Timestamp};
 use crate::protocol::machine::ObjectVersions;
+use crate::protocol::manifest::CheckpointName;
 use crate::protocol::pace::Goodput;
 use crate::protocol::placement::Placement;
 use crate::protocol::report::ReplacedFile;
@@ -125,6 +126,13 @@ pub struct RunLedger {
     /// The weights with which the run began, unless they were random.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub initial_weights: Option<InitialWeights>,
+    /// Whether the run began with the random weights of its recipe, if that is known. A copied checkpoint makes it false
+    /// without any `initial_weights`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub random_init: Option<bool>,
+    /// The checkpoints that counted at the last change to this file, each with the digest of its state.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub states: Vec<(CheckpointName, String)>,
     /// The versions of the objects that the run reads from buckets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub versions: Vec<ObjectVersions>,

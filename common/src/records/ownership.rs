@@ -132,20 +132,23 @@ impl<'a> RunRecords<'a> {
         }
     }
 
-    /// Whether the run is known to have computed this state, or at least its step if no journal has the states.
+    /// Whether the run is known to have computed this state, or at least its step if no record has the states.
     fn has_recorded(&self, found: &Provenance<'_>) -> bool {
         let steps = &self.ledger.ledger;
         match self.journal {
             _ if found.step <= steps.imported() => false,
-            Some(journal) if !journal.checkpoints.is_empty() => journal.knows_state(&found.state()),
+            Some(journal) if journal.knows_any_state() => journal.knows_state(&found.state()),
+            None if !self.ledger.states.is_empty() => self.ledger.states.contains(&found.state()),
             _ => found.step <= steps.end(),
         }
     }
 
     /// Whether the run may have begun with this checkpoint, or with a later one.
     fn may_be_given(&self, found: &Provenance<'_>) -> bool {
-        found.step <= self.ledger.ledger.imported()
-            && !self.journal.is_some_and(JournalState::surely_began_at_random)
+        let random_init = self
+            .journal
+            .map_or(self.ledger.random_init, JournalState::random_init);
+        found.step <= self.ledger.ledger.imported() && random_init != Some(true)
     }
 
     fn has_other_data(&self, found: &Provenance<'_>) -> bool {
@@ -177,7 +180,14 @@ impl<'a> RunRecords<'a> {
     /// Runs with the same recipe and data differ if they began with other weights, or are elastic or timed.
     fn has_other_state(&self, found: &Provenance<'_>) -> bool {
         let Some(journal) = self.journal else {
-            return false;
+            // The ledger may be older than a step that the run has repeated.
+            let is_own = found.origin.is_some_and(|origin| origin.run == self.id);
+            let recorded = self
+                .ledger
+                .states
+                .iter()
+                .find(|(name, _)| name.step() == found.step);
+            return !is_own && recorded.is_some_and(|(_, digest)| digest != found.state_digest);
         };
 
         // The run may have repeated the step with another result while no coordinator listened.

@@ -2,8 +2,9 @@
 
 use clap::Parser;
 use m2t_common::protocol::machine::{DatasetInfo, StateSource};
-use m2t_common::protocol::manifest::{FORMAT, Manifest, STATE_FILE};
+use m2t_common::protocol::manifest::{CheckpointName, FORMAT, Manifest, STATE_FILE};
 use m2t_common::records::coordinator_file::COORDINATOR_FILE;
+use m2t_common::records::journal::{JournalState, RosterChange};
 use m2t_common::records::ledger::{LEDGER_FILE, Ledger, RunLedger};
 use m2t_common::{Generation, Placement};
 use m2t_run_files::checkpoints::CheckpointFolder;
@@ -141,4 +142,92 @@ fn a_finished_run_without_its_journal_is_still_finished_and_can_be_extended() {
     let reopened = open(&args(output.path(), &["--set", "epochs=200"])).unwrap();
     assert_eq!(reopened.core.run_ledger().extended, [end]);
     assert_eq!(reopened.core.finished(), None);
+}
+
+/// Returns the folder of a run that did one step after generations from `starts`, and then lost its journal.
+fn without_journal(starts: &[StateSource], change: impl FnOnce(&mut RunLedger)) -> TempDir {
+    let mut journal = JournalState::of(&[JournalRecord::Roster(RosterChange::Attached {
+        machine: "a".parse().unwrap(),
+        n_devices: 1,
+    })]);
+    for start in starts {
+        journal.apply(&JournalRecord::Generation {
+            generation: journal.generation.next(),
+            placement: Placement::default(),
+            start_from: start.clone(),
+            last_step: None,
+            reopens: false,
+        });
+    }
+    journal.apply(&JournalRecord::Committed { upto: Step(1) });
+
+    let mut ledger = journal.run_ledger();
+    change(&mut ledger);
+
+    let output = tempfile::tempdir().unwrap();
+    let recipe = recipe_of(&args(output.path(), &[]));
+    std::fs::write(output.path().join("recipe.json"), json!(recipe).to_string()).unwrap();
+    std::fs::write(output.path().join(LEDGER_FILE), json!(ledger).to_string()).unwrap();
+    output
+}
+
+/// Copies a checkpoint into the folder. Returns whether it counts before and after the journal is rebuilt.
+fn counts_copy(output: &TempDir, step: Step) -> [bool; 2] {
+    write_checkpoint(output.path(), step);
+    let counts = || {
+        !CheckpointFolder::of(output.path())
+            .list()
+            .unwrap()
+            .own()
+            .is_empty()
+    };
+
+    let before = counts();
+    open(&args(output.path(), &[])).unwrap();
+    [before, counts()]
+}
+
+#[test]
+fn a_run_from_random_weights_takes_no_checkpoint_of_step_0_after_a_lost_journal() {
+    let output = without_journal(&[StateSource::Initial], |_| {});
+    assert_eq!(counts_copy(&output, Step(0)), [false; 2]);
+}
+
+#[test]
+fn a_checkpoint_of_step_0_that_the_run_may_have_begun_with_outlasts_the_journal() {
+    let given = StateSource::Checkpoint(CheckpointName::new(Step(0)));
+    let given_late = without_journal(&[StateSource::Initial, given], |_| {});
+    assert_eq!(counts_copy(&given_late, Step(0)), [true; 2]);
+
+    let of_earlier_release = without_journal(&[StateSource::Initial], |ledger| ledger.random_init = None);
+    assert_eq!(counts_copy(&of_earlier_release, Step(0)), [true; 2]);
+}
+
+#[test]
+fn a_run_from_a_copied_checkpoint_of_step_0_draws_no_weights_after_a_lost_journal() {
+    let given = StateSource::Checkpoint(CheckpointName::new(Step(0)));
+    let output = without_journal(&[given], |ledger| ledger.random_init = Some(false));
+
+    let rebuilt = JournalState::of(&missing_records(&[], output.path()));
+    assert_eq!(rebuilt.state_on_disk(), None);
+    assert_eq!(rebuilt.run_ledger().random_init, Some(false));
+    assert_eq!(counts_copy(&output, Step(0)), [true; 2]);
+}
+
+#[test]
+fn a_replaced_checkpoint_does_not_count_after_a_lost_journal() {
+    for step in [Step(0), Step(1)] {
+        for (digest, is_own) in [("d", true), ("other", false)] {
+            let given = StateSource::Checkpoint(CheckpointName::new(Step(0)));
+            let output = without_journal(&[given], |ledger| {
+                ledger.states = vec![(CheckpointName::new(step), digest.to_owned())];
+            });
+            let rebuilt = JournalState::of(&missing_records(&[], output.path()));
+            assert!(
+                rebuilt.known_names().is_empty(),
+                "a mirror would take it for dropped"
+            );
+            assert_eq!(counts_copy(&output, step), [is_own; 2], "{step} {digest}");
+        }
+    }
 }

@@ -55,7 +55,7 @@ impl CheckpointFolder {
         })
     }
 
-    /// Like [`Self::list`], without the cost of reading the journal. It misses a replaced step of the same recipe and data.
+    /// Like [`Self::list`], without the cost of reading the journal. It knows only the states of recent checkpoints.
     pub fn list_by_ledger(&self) -> io::Result<Listing> {
         self.list_by(&self.records())
     }

@@ -13,6 +13,9 @@ type State = (CheckpointName, String);
 pub(super) struct PastStates {
     /// All that ever counted.
     pub(super) known: BTreeSet<State>,
+    /// Those that the ledger named when lost records were rebuilt. They are kept apart, because a mirror does not restore
+    /// a known one that no longer counts.
+    pub(super) recalled: BTreeSet<State>,
     /// Those that a faulty device may have computed.
     pub(super) suspect: BTreeSet<State>,
 }
@@ -41,11 +44,15 @@ impl JournalState {
 
     /// Whether the state of this manifest ever counted.
     pub fn knows(&self, manifest: &Manifest) -> bool {
-        self.knows_state(&state_of(manifest))
+        self.past.known.contains(&state_of(manifest))
+    }
+
+    pub(crate) fn knows_any_state(&self) -> bool {
+        !self.past.known.is_empty() || !self.past.recalled.is_empty()
     }
 
     pub(crate) fn knows_state(&self, state: &State) -> bool {
-        self.past.known.contains(state)
+        self.past.known.contains(state) || self.past.recalled.contains(state)
     }
 
     /// Whether the state of this manifest is suspect, or the run computed another one for its step.
@@ -55,10 +62,10 @@ impl JournalState {
 
     pub(crate) fn rejects_state(&self, state: &State) -> bool {
         let (name, digest) = state;
-        let known = &self.past.known;
+        let mut recorded = self.past.known.union(&self.past.recalled);
         let is_another = match self.checkpoints.get(name) {
             Some(counted) => counted.state_digest != *digest,
-            None => !known.contains(state) && known.iter().any(|(known, _)| known == name),
+            None => !self.knows_state(state) && recorded.any(|(other, _)| other == name),
         };
         is_another || self.past.suspect.contains(state)
     }

@@ -23,6 +23,13 @@ pub enum JournalRecord {
     },
     /// The run begins with these weights, and never with random ones.
     InitialWeights(InitialWeights),
+    /// Another run's checkpoint of step 0 was found after a generation had drawn random weights, but before any step counted.
+    StartCopied,
+    /// Lost records were rebuilt from the [`RunLedger`](crate::records::ledger::RunLedger), which says this about the weights.
+    Rebuilt {
+        random_init: Option<bool>,
+        states: Vec<(CheckpointName, String)>,
+    },
     /// The data set that binds every machine. A later record replaces it if no step was committed between them.
     Data(DatasetInfo),
     /// The versions that bind every machine which reads these objects.

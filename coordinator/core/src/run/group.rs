@@ -90,7 +90,7 @@ impl LiveGroup {
     pub(crate) fn of(journal: &JournalState, is_start_evaluated: bool) -> Option<Self> {
         let start_from = match journal.start_from.clone()? {
             // A record that was rebuilt from the ledger tells only the step.
-            StateSource::Initial if !journal.began_at_random() => {
+            StateSource::Initial if journal.random_init() == Some(false) => {
                 StateSource::Checkpoint(CheckpointName::new(Step(0)))
             }
             other => other,

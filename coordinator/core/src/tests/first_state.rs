@@ -111,6 +111,7 @@ fn a_run_from_random_weights_does_not_start_again_from_those_of_another_run() {
 
 #[test]
 fn the_checkpoint_of_step_0_counts_if_the_run_may_have_begun_with_it_or_has_no_step() {
+    // Earlier releases rebuilt a journal without a record of the run's weights.
     let mut rebuilt = Story::training(4);
     rebuilt.step();
     rebuilt.checkpoint();
@@ -128,6 +129,27 @@ fn the_checkpoint_of_step_0_counts_if_the_run_may_have_begun_with_it_or_has_no_s
             Some(&StateSource::Checkpoint(checkpoint(0).name))
         );
     }
+}
+
+#[test]
+fn a_run_that_was_given_a_checkpoint_after_its_first_generation_never_draws_weights_again() {
+    let mut before = restarted(Story::training(4).journal, &[0]);
+    before.join(1, "a");
+    before.join(2, "b");
+    before.meet();
+    before.step();
+    before.checkpoint();
+
+    let ledger = before.core.run_ledger();
+    assert_eq!(ledger.random_init, Some(false));
+    assert_eq!(
+        ledger.states.last(),
+        Some(&(checkpoint(1).name, checkpoint(1).state_digest))
+    );
+
+    let story = restarted(before.journal, &[]);
+    assert_eq!(story.effects().last().unwrap(), "exit Refused");
+    assert!(story.phase_and_reason().contains("m2t import"));
 }
 
 #[test]

@@ -497,6 +497,8 @@ impl Observed {
             | JournalRecord::Verified { .. }
             | JournalRecord::Mismatched(_)
             | JournalRecord::InitialWeights(_)
+            | JournalRecord::StartCopied
+            | JournalRecord::Rebuilt { .. }
             | JournalRecord::Data(_)
             | JournalRecord::Versions(_)
             | JournalRecord::WriterFailed { .. }

@@ -138,6 +138,26 @@ fn a_later_checkpoint_of_a_twin_run_is_foreign_before_the_run_has_finished() {
 }
 
 #[test]
+fn the_ledger_rejects_a_twin_run_but_not_a_repeated_step() {
+    let mut run = Run::new();
+    run.add(1, |manifest| set_origin(manifest, "before a restore", "cats"));
+    run.add(2, |manifest| set_origin(manifest, "other", "cats"));
+
+    let first = CheckpointName::new(Step(1));
+    let digest = run.checkpoints.manifest(&first).unwrap().state_digest;
+    run.ledger.states.push((first, digest));
+    run.save();
+    assert_eq!(run.newest(), 1);
+
+    run.ledger
+        .states
+        .push((CheckpointName::new(Step(2)), "undone".to_owned()));
+    run.save();
+    run.add(2, |manifest| set_origin(manifest, "own", "cats"));
+    assert_eq!(run.newest(), 2);
+}
+
+#[test]
 fn a_run_without_checkpoints_takes_no_recipe_from_a_foreign_one() {
     let run = Run::new();
     for step in [1, 2] {

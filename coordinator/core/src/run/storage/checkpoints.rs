@@ -92,10 +92,17 @@ impl CheckpointHandler<'_> {
     fn adopt(&mut self, found: FoundCheckpoint) {
         // Imported weights that name no data set have 0.
         self.checkpoints.n_samples_on_disk = Some(found.n_samples).filter(|&n| n > 0);
-        if !self.journal.checkpoints.contains_key(&found.report.name) {
-            self.journal
-                .persist(JournalRecord::Checkpoint(found.report), self.out);
+        if self.journal.checkpoints.contains_key(&found.report.name) {
+            return;
         }
+
+        let is_copied = !self.journal.known_names().contains(&found.report.name)
+            && found.origin.is_none_or(|origin| origin.run != self.probe);
+        if is_copied && found.report.step == Step(0) && self.journal.random_init() == Some(true) {
+            self.journal.persist(JournalRecord::StartCopied, self.out);
+        }
+        self.journal
+            .persist(JournalRecord::Checkpoint(found.report), self.out);
     }
 
     /// Requests verification of a reported checkpoint that is newer than all verified ones. The report of an
