@@ -98,7 +98,7 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     if !missing.is_empty() {
         missing.push(JournalRecord::Rebuilt {
             random_init: ledger.random_init,
-            states: ledger.states,
+            states: ledger.states.clone(),
         });
         missing.extend(ledger.initial_weights.map(JournalRecord::InitialWeights));
         missing.extend(ledger.versions.into_iter().map(JournalRecord::Versions));
@@ -118,7 +118,7 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     let mismatches = ledger.mismatches.into_iter().skip(known.checks.rulings.len());
     missing.extend(mismatches.map(ruling_of));
     if known.finished.is_none() {
-        missing.extend(finished(output, end));
+        missing.extend(finished(output, end, &ledger.states));
     }
 
     missing
@@ -135,10 +135,15 @@ fn extension(from: Step, recipe: Option<&Recipe>, stretches: &[Stretch]) -> Opti
 }
 
 /// Returns the record of the run's end if its last coordinator announced it.
-fn finished(output: &Path, step: Step) -> Option<JournalRecord> {
+fn finished(output: &Path, step: Step, states: &[(CheckpointName, String)]) -> Option<JournalRecord> {
     let announced = read::<CoordinatorFile>(output, COORDINATOR_FILE)?;
-    let last = CheckpointFolder::of(output).manifest(&CheckpointName::new(step));
-    let state_digest = last.ok()?.state_digest;
+    let last = CheckpointFolder::of(output)
+        .manifest(&CheckpointName::new(step))
+        .ok()?;
+
+    // The checkpoint may have been replaced by another run's.
+    let recorded = states.iter().find(|(name, _)| name.step() == step);
+    let state_digest = recorded.map_or(last.state_digest, |(_, digest)| digest.clone());
     (announced == CoordinatorFile::Finished).then_some(JournalRecord::Finished { step, state_digest })
 }
 

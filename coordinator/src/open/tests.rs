@@ -231,3 +231,16 @@ fn a_replaced_checkpoint_does_not_count_after_a_lost_journal() {
         }
     }
 }
+
+#[test]
+fn a_finished_run_without_its_journal_does_not_take_a_copied_checkpoint_for_its_result() {
+    let output = without_journal(&[StateSource::Initial], |ledger| {
+        ledger.states = vec![(CheckpointName::new(Step(1)), "own".to_owned())];
+    });
+    let announcement = json!(CoordinatorFile::Finished).to_string();
+    std::fs::write(output.path().join(COORDINATOR_FILE), announcement).unwrap();
+    write_checkpoint(output.path(), Step(1));
+
+    let rebuilt = JournalState::of(&missing_records(&[], output.path()));
+    assert_eq!(rebuilt.finished, Some((Step(1), "own".to_owned())));
+}
