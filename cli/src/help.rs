@@ -114,13 +114,14 @@ Example:
 Exit codes: 0 success; 1 failure; 2 an option is out of range, or the folder is
 not empty.";
 
-/// For `m2t checkpoint digest`.
+/// For `m2t checkpoint path`.
 pub const CHECKPOINT_PATH: &str = "\
 Example:
   m2t checkpoint path outputs/demo
 
 Exit codes: 0 success; 2 the run has no checkpoint.";
 
+/// For `m2t checkpoint digest`.
 pub const DIGEST: &str = "\
 Verifies the files of the checkpoint first. Equal digests mean equal training
 states, to the bit, on whatever devices they were trained.

@@ -28,6 +28,7 @@ use std::process::{Command, ExitCode};
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use m2t_common::{UsageError, refuse};
+use m2t_program::log::{self, Audience, LogOptions};
 use m2t_run_files::checkpoints;
 use m2t_worker::child::sibling_program;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, CoordinatorEndpoint};
@@ -64,9 +65,16 @@ impl CoordinatorArgs {
     }
 }
 
+/// Returns the checkpoint that `run` stands for, and warns about those that are passed over.
+fn find_checkpoint(run: &Path) -> PathBuf {
+    // The warnings go to the log, which this program does not otherwise start.
+    log::start("m2t", LogOptions::default(), Audience::Daemon);
+    checkpoints::find(run)
+}
+
 /// `m2t checkpoint path`.
 pub fn print_checkpoint(run: &Path, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let found = checkpoints::find(run);
+    let found = find_checkpoint(run);
     if !checkpoints::is_checkpoint(&found) {
         refuse!(
             "{} has no checkpoint; give the output folder of a run",

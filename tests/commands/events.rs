@@ -171,6 +171,8 @@ fn an_extension_does_not_adopt_the_checkpoint_of_another_run() {
             .run("m2t checkpoint path out", 0)
             .contains("out/checkpoints/step-000000002")
     );
+    fixture.expect("m2t checkpoint path out", 0, "step-000000004 is passed over");
+    fixture.expect("m2t eval out --data missing", 2, "step-000000004 is passed over");
 
     fixture.run(&format!("{train} -o out --set steps=4 --extend"), 0);
     assert_eq!(n_steps(&fixture), 4);

@@ -41,7 +41,7 @@ pub(super) enum Wanted {
 
 /// Fails without the newest encoder. Adds a warning to the run if that of the start is missing.
 pub(super) fn compare(run: &mut RunReport, images: &RunImages, wanted: Wanted) -> anyhow::Result<Compared> {
-    let newest = checkpoints::find(&run.folder);
+    let newest = crate::find_checkpoint(&run.folder);
     ensure!(checkpoints::is_checkpoint(&newest), "the run has no checkpoint");
     let step = checkpoints::read_manifest(&newest)
         .ok()

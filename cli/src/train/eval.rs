@@ -151,7 +151,7 @@ struct EncoderCheckpoint {
 
 /// Opens the newest checkpoint of a run, or `run` itself if it is a checkpoint.
 fn find(run: &Path) -> Result<EncoderCheckpoint, UsageError> {
-    let folder = &checkpoints::find(run);
+    let folder = &crate::find_checkpoint(run);
     let shown = folder.display();
     if folder == run && !checkpoints::is_checkpoint(run) {
         refuse!(
