@@ -47,6 +47,7 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     };
 
     let end = ledger.ledger.end();
+    let last_digest = ledger.state_digest_at(end).map(str::to_owned);
     let recipe = read::<Recipe>(output, RECIPE).map(Box::new);
     let known = JournalState::of(known);
     let (generation, start) = known.starts.last_key_value().unzip();
@@ -98,7 +99,7 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     if !missing.is_empty() {
         missing.push(JournalRecord::Rebuilt {
             random_init: ledger.random_init,
-            states: ledger.states.clone(),
+            states: ledger.states,
         });
         missing.extend(ledger.initial_weights.map(JournalRecord::InitialWeights));
         missing.extend(ledger.versions.into_iter().map(JournalRecord::Versions));
@@ -118,7 +119,7 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     let mismatches = ledger.mismatches.into_iter().skip(known.checks.rulings.len());
     missing.extend(mismatches.map(ruling_of));
     if known.finished.is_none() {
-        missing.extend(finished(output, end, &ledger.states));
+        missing.extend(finished(output, end, last_digest));
     }
 
     missing
@@ -135,15 +136,14 @@ fn extension(from: Step, recipe: Option<&Recipe>, stretches: &[Stretch]) -> Opti
 }
 
 /// Returns the record of the run's end if its last coordinator announced it.
-fn finished(output: &Path, step: Step, states: &[(CheckpointName, String)]) -> Option<JournalRecord> {
+fn finished(output: &Path, step: Step, recorded_digest: Option<String>) -> Option<JournalRecord> {
     let announced = read::<CoordinatorFile>(output, COORDINATOR_FILE)?;
     let last = CheckpointFolder::of(output)
         .manifest(&CheckpointName::new(step))
         .ok()?;
 
-    // The checkpoint may have been replaced by another run's.
-    let recorded = states.iter().find(|(name, _)| name.step() == step);
-    let state_digest = recorded.map_or(last.state_digest, |(_, digest)| digest.clone());
+    // A user may have copied another run's checkpoint over this one.
+    let state_digest = recorded_digest.unwrap_or(last.state_digest);
     (announced == CoordinatorFile::Finished).then_some(JournalRecord::Finished { step, state_digest })
 }
 

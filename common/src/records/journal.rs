@@ -100,7 +100,7 @@ pub struct JournalState {
     has_steps: bool,
     /// Whether the state of step 0 is known to be the recipe's random weights.
     has_drawn_weights: bool,
-    /// Whether the checkpoint of step 0 was copied in after that.
+    /// Whether a user copied in a checkpoint of step 0 after the run had drawn random weights.
     is_start_copied: bool,
     past: PastStates,
 }
@@ -278,7 +278,7 @@ impl JournalState {
                 self.has_drawn_weights = !self.roster.attached.is_empty();
                 self.is_start_copied = false;
             }
-            // Earlier releases did not record whether it was copied in.
+            // Earlier releases did not record whether a user had copied this checkpoint in.
             StateSource::Checkpoint(_) if start == Step(0) => {
                 self.has_drawn_weights = false;
                 self.was_given_a_state |= self.is_start_copied;

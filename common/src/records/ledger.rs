@@ -126,8 +126,8 @@ pub struct RunLedger {
     /// The weights with which the run began, unless they were random.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub initial_weights: Option<InitialWeights>,
-    /// Whether the run began with the random weights of its recipe, if that is known. A copied checkpoint makes it false
-    /// without any `initial_weights`.
+    /// Whether the run began with the random weights of its recipe, if known.
+    /// A run from a copied checkpoint has `false` here, but no `initial_weights`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub random_init: Option<bool>,
     /// The checkpoints that counted at the last change to this file, each with the digest of its state.
@@ -198,6 +198,11 @@ impl Deadline {
 }
 
 impl RunLedger {
+    pub fn state_digest_at(&self, step: Step) -> Option<&str> {
+        let (_, digest) = self.states.iter().find(|(name, _)| name.step() == step)?;
+        Some(digest)
+    }
+
     /// Returns the plan of the run, with the length that its deadlines have given it.
     pub fn plan(&self, recipe: &Recipe) -> Result<TrainingPlan, PlanError> {
         Ok(recipe.plan(self.n_samples)?.stretched(&self.stretches))

@@ -182,12 +182,8 @@ impl<'a> RunRecords<'a> {
         let Some(journal) = self.journal else {
             // The ledger may be older than a step that the run has repeated.
             let is_own = found.origin.is_some_and(|origin| origin.run == self.id);
-            let recorded = self
-                .ledger
-                .states
-                .iter()
-                .find(|(name, _)| name.step() == found.step);
-            return !is_own && recorded.is_some_and(|(_, digest)| digest != found.state_digest);
+            let recorded = self.ledger.state_digest_at(found.step);
+            return !is_own && recorded.is_some_and(|digest| digest != found.state_digest);
         };
 
         // The run may have repeated the step with another result while no coordinator listened.

@@ -13,8 +13,8 @@ type State = (CheckpointName, String);
 pub(super) struct PastStates {
     /// All that ever counted.
     pub(super) known: BTreeSet<State>,
-    /// Those that the ledger named when lost records were rebuilt. They are kept apart, because a mirror does not restore
-    /// a known one that no longer counts.
+    /// States that a rebuilt journal took from the ledger. In `known`, they would look like dropped checkpoints, which a
+    /// mirror does not restore.
     pub(super) recalled: BTreeSet<State>,
     /// Those that a faulty device may have computed.
     pub(super) suspect: BTreeSet<State>,
@@ -42,7 +42,7 @@ impl JournalState {
         self.past.known.iter().map(|(name, _)| name).collect()
     }
 
-    /// Whether the state of this manifest ever counted.
+    /// Whether the state of this manifest ever counted. Ignores the states that only the ledger named.
     pub fn knows(&self, manifest: &Manifest) -> bool {
         self.past.known.contains(&state_of(manifest))
     }

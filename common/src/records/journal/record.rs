@@ -25,7 +25,7 @@ pub enum JournalRecord {
     InitialWeights(InitialWeights),
     /// Another run's checkpoint of step 0 was found after a generation had drawn random weights, but before any step counted.
     StartCopied,
-    /// Lost records were rebuilt from the [`RunLedger`](crate::records::ledger::RunLedger), which says this about the weights.
+    /// The coordinator rebuilt lost records, and copied these fields from the [`RunLedger`](crate::records::ledger::RunLedger).
     Rebuilt {
         random_init: Option<bool>,
         states: Vec<(CheckpointName, String)>,

@@ -96,9 +96,10 @@ impl CheckpointHandler<'_> {
             return;
         }
 
-        let is_copied = !self.journal.known_names().contains(&found.report.name)
+        let is_copied_start = found.report.step == Step(0)
+            && !self.journal.known_names().contains(&found.report.name)
             && found.origin.is_none_or(|origin| origin.run != self.probe);
-        if is_copied && found.report.step == Step(0) && self.journal.random_init() == Some(true) {
+        if is_copied_start && self.journal.random_init() == Some(true) {
             self.journal.persist(JournalRecord::StartCopied, self.out);
         }
         self.journal
