@@ -20,7 +20,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: evaluation
-          image: registry.example/m2t:0.14.0
+          image: registry.example/m2t:0.15.0
           command: [sh, -ec]
           args:
             - |

@@ -106,6 +106,16 @@ rm outputs/finished-distilled/checkpoints/*/state.safetensors
 finish_and_stop finished-mobilenet mobilenet train -f mobilenet.toml --distill encoder.safetensors "${here_only[@]}"
 rm outputs/finished-mobilenet/checkpoints/*/state.safetensors
 
+# A module's backbone file and a ViT. Both distil themselves, and are partly frozen.
+cp "$here/backbone-1/mixed.safetensors" backbone.safetensors
+cp -r "$here/network-1/dinov2" dinov2
+small=(--epochs 24 --batch-size 12 --set hidden_dim=16 --set dtype=float32 --set threads_per_device=1 --set run.keep_checkpoints=1)
+only_stopped=(--experiment-name module)
+finish_and_stop finished-module module train data/train --init backbone.safetensors "${here_only[@]:2}" "${small[@]}"
+only_stopped=(--experiment-name vit)
+finish_and_stop finished-vit vit train data/train --init dinov2 "${here_only[@]:2}" "${small[@]}"
+rm -r dinov2 outputs/finished-{module,vit}/checkpoints/*/state.safetensors
+
 # Three devices cut two ranks into slices.
 only_stopped=(--experiment-name elastic)
 finish_and_stop finished-elastic elastic train -f tiny.toml --elastic --data data/train --devices cpu:3 "${here_only[@]:4}"

@@ -56,7 +56,7 @@ fn a_stopped_automatic_run_continues_with_its_recipe_and_without_its_weights() {
     for release in Release::in_turn_with("mirrors") {
         let folder = Folder::of(&release);
         fs::remove_file(folder.path("encoder.safetensors")).unwrap();
-        let line = automatic_in(&folder);
+        let line = automatic_in(&folder, AUTOMATIC_RUN);
         assert_continues(&folder, &line, AUTOMATIC_RUN, "finished-automatic");
     }
 }
@@ -69,6 +69,20 @@ fn a_stopped_distillation_continues_without_the_source_of_its_teacher() {
 #[test]
 fn a_stopped_mobilenet_continues_and_keeps_the_same_images_out() {
     assert_distillations_continue("mobilenet");
+}
+
+#[test]
+fn stopped_runs_of_a_module_and_of_a_vit_continue_without_their_sources() {
+    for release in Release::in_turn_with("backbone.safetensors") {
+        let folder = Folder::of(&release);
+        folder.run("m2t features backbone.safetensors --data plain --to module.npy");
+        fs::remove_file(folder.path("backbone.safetensors")).unwrap();
+
+        for run in ["module", "vit"] {
+            let line = format!("{} --experiment-name {run}", automatic_in(&folder, run));
+            assert_continues(&folder, &line, run, &format!("finished-{run}"));
+        }
+    }
 }
 
 /// Its slices, and so its losses, depend on when the third device joins.
@@ -146,7 +160,7 @@ fn a_mirror_restores_and_continues_with_or_without_its_folder() {
                 folder.run(&format!("m2t-coordinator restore {mirror} --output {stopped}"));
                 assert_eq!(folder.digest(AUTOMATIC_RUN), digest);
             }
-            let line = format!("{} --mirror {mirror}", automatic_in(&folder));
+            let line = format!("{} --mirror {mirror}", automatic_in(&folder, AUTOMATIC_RUN));
             assert_continues(&folder, &line, AUTOMATIC_RUN, "finished-automatic");
             folder.run(&format!("m2t-coordinator restore {mirror} --output outputs/copy"));
             assert_eq!(folder.digest("copy"), folder.digest(AUTOMATIC_RUN));
@@ -155,9 +169,9 @@ fn a_mirror_restores_and_continues_with_or_without_its_folder() {
     }
 }
 
-/// Returns the command of the automatic run. It names the weights by the path that they had when they were stored.
-fn automatic_in(folder: &Folder) -> String {
-    let record = folder.read(&format!("outputs/{AUTOMATIC_RUN}/init.json"));
+/// Returns the command of an automatic run. It names the weights by the path that they had when they were stored.
+fn automatic_in(folder: &Folder, run: &str) -> String {
+    let record = folder.read(&format!("outputs/{run}/init.json"));
     let record: Value = record.parse().unwrap();
     format!("{AUTOMATIC} --init {}", record["source"].as_str().unwrap())
 }
@@ -259,7 +273,7 @@ pub(crate) fn assert_continues(folder: &Folder, line: &str, stopped: &str, twin:
     let metrics = |run: &str| folder.lines(&format!("outputs/{run}/metrics.jsonl"));
     let before = metrics(stopped);
     // An automatic run allows any processor, and so records none. One processor made all runs of a release.
-    let bound = if stopped == AUTOMATIC_RUN {
+    let bound = if folder.path(&format!("outputs/{stopped}/automatic.toml")).exists() {
         "finished"
     } else {
         stopped
