@@ -15,6 +15,8 @@ use crate::progress;
 static HAS_AVX512: LazyLock<bool> =
     LazyLock::new(|| m2t_torch::facts::libtorch().instruction_set == "AVX512");
 
+static HAS_AMX: LazyLock<bool> = LazyLock::new(|| m2t_system::instruction_set().contains("AMX"));
+
 /// With fewer channels, the transforms cost more than they save.
 const LEAST_WINOGRAD_CHANNELS: i64 = 8;
 
@@ -22,8 +24,8 @@ const LEAST_WINOGRAD_CHANNELS: i64 = 8;
 pub(super) fn conv2d(x: &Tensor, weight: &Tensor, stride: i64, padding: i64) -> Tensor {
     let _first = progress::first_time(x.device(), (x.size(), weight.size(), x.kind(), stride));
 
-    let mut input = operand(x);
-    let mut weight = operand(weight);
+    let mut input = convolved(x, weight, stride, padding);
+    let mut weight = weight.to_kind(input.kind());
     if is_faster_as_product(&input, &weight, stride) {
         return as_product(&input, &weight, stride).to_kind(x.kind());
     }
@@ -145,6 +147,22 @@ fn n_missing_channels(weight: &Tensor, stride: i64) -> i64 {
     }
 }
 
+/// Returns `x` in the type in which its device convolves it. `stride` and `padding` are those along the width.
+///
+/// oneDNN computes two kinds of convolution wrongly in bfloat16. If a padded input is narrower than the stride, the weight's
+/// gradient has uninitialised values. With AMX, the output is wrong for large patches of a few channels.
+pub(super) fn convolved(x: &Tensor, weight: &Tensor, stride: i64, padding: i64) -> Tensor {
+    let (_, n_channels, _, kernel) = weight.size4().expect("a weight has four dimensions");
+    let has_wrong_gradient = padding > 0 && x.size()[3] < stride;
+    let has_few_channels = n_channels < 32 && n_channels % 2 == 0;
+    let has_wrong_output = stride > 2 && has_few_channels && n_channels * kernel >= 64 && *HAS_AMX;
+
+    if x.kind() == Kind::BFloat16 && !x.device().is_cuda() && (has_wrong_gradient || has_wrong_output) {
+        return x.to_kind(Kind::Float);
+    }
+    operand(x)
+}
+
 /// Returns `x` in the type in which its device multiplies it.
 pub(super) fn operand(x: &Tensor) -> Tensor {
     let is_slow = x.kind() == Kind::Half || (x.kind() == Kind::BFloat16 && !*HAS_AVX512);
@@ -208,6 +226,34 @@ mod tests {
                     "{x:?} {weight:?}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn tiny_maps_and_large_patches_are_right_in_bfloat16() {
+        let shapes = [
+            (3, 2, 1, 1),
+            (3, 2, 1, 2),
+            (7, 4, 3, 3),
+            (4, 4, 0, 12),
+            (6, 6, 0, 18),
+            (16, 16, 0, 48),
+        ];
+        for (n_channels, (kernel, stride, padding, side)) in iproduct!([3, 4, 7, 16, 24, 32], shapes) {
+            let random = |size| Tensor::randn(size, (Kind::BFloat16, Device::Cpu)).permute([0, 3, 1, 2]);
+            let x = random([5, side, side, n_channels]);
+            let weight = random([32, kernel, kernel, n_channels]);
+
+            let [narrow, double] = [Kind::BFloat16, Kind::Double].map(|kind| {
+                let weight = weight.to_kind(kind).detach().set_requires_grad(true);
+                conv2d(&x.to_kind(kind), &weight, stride, padding)
+                    .square()
+                    .sum(kind)
+                    .backward();
+                weight.grad().to_kind(Kind::Double)
+            });
+            let error = ((narrow - &double).norm() / double.norm()).double_value(&[]);
+            assert!(error < 0.02, "{x:?} {weight:?}: {error}");
         }
     }
 

@@ -10,7 +10,7 @@ use m2t_weights::backbone::graph::{Binary, Conv2d, Op, Pool, Unary, signed};
 use m2t_weights::backbone::resizing::Resizing;
 use tch::{Kind, Tensor};
 
-use crate::model::product::{conv2d, linear_by, operand, own_conv2d};
+use crate::model::product::{conv2d, convolved, linear_by, operand, own_conv2d};
 
 /// How one forward pass computes.
 #[derive(Clone, Copy)]
@@ -244,9 +244,10 @@ impl Arithmetic {
             );
         }
 
-        let y = operand(x).conv2d(
-            &operand(weight),
-            bias.map(operand),
+        let input = convolved(x, weight, stride[1], padding[1]);
+        let y = input.conv2d(
+            &weight.to_kind(input.kind()),
+            bias.map(|bias| bias.to_kind(input.kind())),
             stride,
             padding,
             dilation,
