@@ -1,7 +1,5 @@
 //! Trouble that machines share: data that cannot be read, and a coordinator that is away for long. No step is lost.
 
-use std::time::Duration;
-
 use m2t_common::Generation;
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::status::PhaseName;
@@ -82,9 +80,9 @@ fn whatever_happens_while_the_coordinator_is_away_is_told_later() {
             .count()
     };
     // Two are to be kept, and a new one is unknown to the coordinator.
-    while !checkpoints.join("step-000005000").exists() || n_kept() > 3 {
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    testbed::wait_for("the last of three checkpoints", || {
+        (checkpoints.join("step-000005000").exists() && n_kept() <= 3).then_some(())
+    });
     cluster.start_coordinator();
     wait_held_at(&cluster, 5_000);
     cluster.control.release();

@@ -308,6 +308,10 @@ impl DaemonShell {
             Effect::DeleteUnreported { output, probe, name } => {
                 // What is left is deleted when the coordinator is back.
                 tokio::task::spawn_blocking(move || {
+                    // Another deletion could take the newer checkpoints that this one has listed.
+                    static ONE_AT_A_TIME: std::sync::Mutex<()> = std::sync::Mutex::new(());
+                    let _turn = ONE_AT_A_TIME.lock();
+
                     m2t_run_files::probe::require(&output, &probe)?;
                     CheckpointFolder::of(&output).delete_if_superseded(&name)
                 });
