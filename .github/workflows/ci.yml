@@ -22,12 +22,24 @@ jobs:
           persist-credentials: false
       - name: Install the toolchain of rust-toolchain.toml
         run: rustup toolchain install
+      # .ci/cache.py checks each file of an older cache against its own inputs.
+      - name: Note the inputs of the cache that are no files
+        id: machine
+        run: echo "key=$(date +%Y-%m)-$({ c++ --version; python3 -VV; } | cksum | cut -d ' ' -f 1)" >>"$GITHUB_OUTPUT"
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/m2t-ci
+          key: gate-${{ steps.machine.outputs.key }}-${{ hashFiles('Cargo.*', 'rust-toolchain.toml', '.cargo/config.toml', '.ci/cache.py', 'deploy/requirements/*', 'deploy/xtask/src/set_up.rs') }}
+          restore-keys: gate-
       # Tests of networks, disks and services need root.
       - name: Run the gate
         env:
           # All pushes to a pull request run the same slow tests, so none skips a test that has failed.
           M2T_TEST_TURN: ${{ github.event.pull_request.id }}
-        run: sudo -E env "PATH=$PATH" "HOME=$HOME" .ci/run
+          M2T_CI_CACHE_GB: 9
+        run: |
+          mkdir -p ~/.cache/m2t-ci
+          sudo -E env "PATH=$PATH" "HOME=$HOME" .ci/run
 
   arm:
     runs-on: ubuntu-24.04-arm

@@ -4,7 +4,9 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod alerts;
+mod ci_cache;
 mod config;
+mod cpu_time;
 mod failure_policies;
 mod gpu_check;
 mod manifests;

@@ -3,6 +3,7 @@
 //! | tier | for | needs |
 //! | --- | --- | --- |
 //! | `CRATE [FILTER]` | an edit | libtorch |
+//! | `--changed` | one change | Python packages |
 //! | no option: the core | anyone with a clone | libtorch |
 //! | `--rest`, after the core | CI | Python packages, system packages, root |
 //!
@@ -10,6 +11,8 @@
 
 mod background;
 mod budget;
+mod changed;
+pub(crate) mod cpu_time;
 mod one_crate;
 mod selection;
 mod stages;
@@ -25,12 +28,15 @@ use crate::set_up::{self, Libtorch, Python};
 use crate::workspace::{self, Workspace};
 use background::Background;
 use budget::Budget;
+use changed::Change;
 use one_crate::Crate;
 pub(crate) use selection::FEATURES;
 use stages::Stages;
 use test_counts::TestCounts;
 
 const BUILD: &str = "build --release --workspace --bins";
+const DURATION: &str =
+    "On two cores, the tests take 4 to 7 minutes. In a fresh clone, the build adds 8 to 15 minutes.";
 
 #[derive(clap::Args)]
 #[command(group = clap::ArgGroup::new("tier"))]
@@ -46,6 +52,9 @@ pub(crate) struct Options {
     /// Run what the last `cargo xtask test` has left to CI
     #[arg(long, group = "tier")]
     rest: bool,
+    /// Run the linters, and the tests for the files that differ from COMMIT [default: HEAD]
+    #[arg(long, value_name = "COMMIT", group = "tier", num_args = 0..=1, default_missing_value = "HEAD", conflicts_with = "all")]
+    changed: Option<String>,
     /// Run only formatting, clippy and the tests of the pure crates
     #[arg(long, group = "tier")]
     quick: bool,
@@ -75,7 +84,8 @@ pub(crate) struct Options {
 
 impl Options {
     fn is_run_by_ci(&self) -> bool {
-        let is_part = self.package.is_some() || self.quick || self.medium || self.gpu;
+        let is_part =
+            self.package.is_some() || self.changed.is_some() || self.quick || self.medium || self.gpu;
         self.rest || !(is_part || self.is_whole())
     }
 
@@ -98,6 +108,10 @@ struct Gate<'a> {
 }
 
 pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> {
+    if options.is_run_by_ci() && !options.rest {
+        eprintln!("{DURATION}");
+    }
+
     let budget = if options.is_run_by_ci() {
         Some(Budget::of(workspace)?)
     } else {
@@ -106,6 +120,10 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> 
     let mut stages = Stages::begin(budget);
     let package = options.package.as_ref();
     let package = package.map(|name| Crate::find(workspace, name)).transpose()?;
+    let commit = options.changed.as_ref();
+    let change = commit
+        .map(|commit| Change::since(workspace, commit))
+        .transpose()?;
 
     set_up::libtorch_while_compiling(workspace, Libtorch::Cpu, crate::RELEASE)?;
     let tools = set_up::gate_tools(workspace)?;
@@ -122,6 +140,8 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> 
     };
     if let Some(package) = package {
         gate.one_crate(&package);
+    } else if let Some(change) = change {
+        gate.changed(&change);
     } else if options.quick {
         gate.format();
         gate.check("clippy", &mut workspace.cargo(CLIPPY));
@@ -175,6 +195,16 @@ impl Gate<'_> {
             self.check("build", self.workspace.cargo(BUILD).args(package.incremental()));
         }
         self.test("tests", self.nextest().args(package.all_tests(filter)));
+    }
+
+    fn changed(&mut self, change: &Change) {
+        self.format();
+        self.set_up_gpus();
+        self.build_tests();
+        self.start_linters();
+
+        self.test_workspace("tests", &mut self.nextest(), &change.filter());
+        self.left_out = change.summary();
     }
 
     fn core(&mut self) {
@@ -307,6 +337,11 @@ impl Gate<'_> {
         // There is none before the first run.
         let _ = std::fs::remove_file(&junit);
 
+        let xtask = self.workspace.target.join("release/xtask");
+        nextest.arg(format!(
+            "--config=target.'cfg(unix)'.runner=[{xtask:?}, 'cpu-time']"
+        ));
+
         let passed = workspace::run(nextest);
         let results = std::fs::read_to_string(&junit).context("nextest left no results");
         passed.and(results.and_then(|xml| self.counts.add_junit(&xml)))
@@ -332,9 +367,13 @@ fn with_nextest_options(mut command: Command) -> Command {
     command
         .args(["nextest", "run", "--release", "--profile", "gate"])
         // Tests of real processes mostly wait.
-        .args(["--test-threads", &(workspace::n_cores() + 3).to_string()])
-        // Page faults take a sixth of the tests' time unless malloc asks for huge pages.
-        .env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1")
+        .args(["--test-threads", &(workspace::n_cores() + 4).to_string()])
+        // Page faults take a sixth of the tests' time unless malloc asks for huge pages. The simulations and the start of
+        // libtorch save as much if it keeps more freed blocks at hand.
+        .env(
+            "GLIBC_TUNABLES",
+            "glibc.malloc.hugetlb=1:glibc.malloc.tcache_count=1000",
+        )
         // Threads that spin while they wait would take the cores from other tests.
         .env("OMP_WAIT_POLICY", "passive");
     command

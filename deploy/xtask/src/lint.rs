@@ -96,8 +96,11 @@ impl<'a> Lint<'a> {
 
         let commands = match linter {
             Linter::Ruff => vec![self.ruff(&files)],
-            // One by one, because mypy refuses two scripts of one name.
-            Linter::Mypy => files.iter().map(|file| self.mypy(file)).collect(),
+            // Folder by folder, because mypy refuses two scripts of one name.
+            Linter::Mypy => {
+                let folders = files.chunk_by(|one, other| one.parent() == other.parent());
+                folders.map(|files| self.mypy(files)).collect()
+            }
             Linter::Shellcheck if !has_shellcheck() => {
                 let lack = "shellcheck is not installed (Debian: apt install shellcheck)";
                 return Ok(Verdict::Skipped { lack });
@@ -128,12 +131,12 @@ impl<'a> Lint<'a> {
         ruff
     }
 
-    fn mypy(&self, file: &Path) -> Command {
+    fn mypy(&self, files: &[&Path]) -> Command {
         let arguments = "-m mypy --config-file .config/mypy.ini";
         let mut mypy = self.workspace.command("python3", arguments);
         mypy.env("PYTHONPATH", &self.tools)
             .env("MYPY_CACHE_DIR", self.workspace.target.join("mypy-cache"))
-            .arg(file);
+            .args(files);
         mypy
     }
 

@@ -10,6 +10,7 @@ mod lint;
 mod set_up;
 mod workspace;
 
+use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
@@ -26,6 +27,8 @@ const RELEASE: &str = "release";
 const PROGRAMS: &str = "--workspace --bin m2t --bin m2t-coordinator --bin m2t-trainer --bin m2t-worker";
 /// The programs, and those that only tests and benchmarks run.
 const WITH_TOOLS: &str = "--workspace --bins";
+const DEMO_DURATION: &str =
+    "On two cores, the demo takes 1 to 2 minutes. In a fresh clone, the build adds 8 to 15 minutes.";
 const BENCH_USAGE: &str = "\
 Usage: cargo xtask bench NAME [OPTIONS]
 
@@ -80,6 +83,13 @@ enum Task {
         #[arg(long, value_name = "DIR")]
         programs: Option<PathBuf>,
     },
+    /// Run a test for nextest, and print its CPU time
+    #[command(hide = true, disable_help_flag = true)]
+    CpuTime {
+        program: OsString,
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<OsString>,
+    },
 }
 
 #[derive(Args)]
@@ -128,6 +138,7 @@ fn run(task: Task) -> Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         Task::Test(options) => gate::run(&workspace, &options),
+        Task::CpuTime { program, arguments } => gate::cpu_time::measure(&program, &arguments),
         Task::Lint { files, clippy } => {
             let code = lint::run(&workspace, &files)?;
             if clippy {
@@ -136,6 +147,7 @@ fn run(task: Task) -> Result<ExitCode> {
             Ok(code)
         }
         Task::Demo => {
+            eprintln!("{DEMO_DURATION}");
             let folder = workspace.target.join("demo");
             std::fs::create_dir_all(&folder)?;
             let m2t = build(&workspace, RELEASE, PROGRAMS)?.join("m2t");

@@ -21,9 +21,9 @@ const STAMP: &str = "versions.txt";
 const PIP: &str = "-m pip install --no-input --no-compile --disable-pip-version-check --only-binary :all:";
 /// Older pips, such as 23, do not know that the newest of these versions of manylinux includes the others.
 const PLATFORMS: &str = "_2_28 _2_27 _2_25 _2_18 _2_17 2014 _2_12 2010 _2_5 1";
-/// Python runs it at each start. Collecting garbage takes a fifth of the time of importing torch. Benchmarks, which
-/// nextest does not run, keep Python's defaults.
-const SITE: &str = "import gc, os\nif 'NEXTEST' in os.environ:\n    gc.set_threshold(500_000)\n";
+/// Python runs it at each start. Collecting garbage takes a fifth of the time of importing torch, and more at the exit.
+/// Benchmarks, which nextest does not run, keep Python's defaults.
+const SITE: &str = "import atexit, gc, os\nif 'NEXTEST' in os.environ:\n    gc.set_threshold(500_000)\n    atexit.register(gc.freeze)\n";
 /// Compiles the commonest modules once, which tests that begin together would each do.
 const FIRST_IMPORT: &str = "import timm, torch, torchvision, transformers.modeling_utils";
 /// Dependencies that need no libtorch, and take about as long as its download. `m2t-features` selects their features.

@@ -62,6 +62,19 @@ pub(crate) fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
+/// Returns what a command prints. Fails with its error messages.
+pub(crate) fn output(command: &mut Command) -> Result<String> {
+    let output = command
+        .output()
+        .with_context(|| format!("cannot run `{}`", typed(command)))?;
+    ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
 /// Runs all commands, some at a time, and fails with the errors of all that failed.
 pub(crate) fn run_all(commands: Vec<Command>, n_at_once: usize) -> Result<()> {
     let waiting = Mutex::new(commands);

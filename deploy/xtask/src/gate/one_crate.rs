@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::Result;
 
 use super::selection::FEATURES;
 use crate::WrongUsage;
-use crate::workspace::Workspace;
+use crate::workspace::{self, Workspace};
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Crate {
     name: String,
     folder: PathBuf,
@@ -16,29 +16,47 @@ pub(super) struct Crate {
 
 impl Crate {
     pub(super) fn find(workspace: &Workspace, typed: &str) -> Result<Self> {
-        let mut tree = workspace.cargo("tree --workspace --depth 0 --prefix none --color never");
-        let listed = tree.output().context("cannot run cargo")?;
-        ensure!(
-            listed.status.success(),
-            "{}",
-            String::from_utf8_lossy(&listed.stderr)
-        );
-
-        Ok(Self::among(
-            &String::from_utf8(listed.stdout)?,
-            &workspace.root,
-            typed,
-        )?)
+        Ok(Self::among(Self::all(workspace)?, &workspace.root, typed)?)
     }
 
-    /// `members` has a line `NAME VERSION (FOLDER)` for each crate.
-    fn among(members: &str, root: &Path, typed: &str) -> Result<Self, WrongUsage> {
-        let mut names = Vec::new();
-        for (name, rest) in members.lines().filter_map(|line| line.split_once(' ')) {
+    pub(super) fn all(workspace: &Workspace) -> Result<Vec<Self>> {
+        Self::in_tree(workspace, "--depth 0")
+    }
+
+    /// Returns the innermost crate whose folder has the file.
+    pub(super) fn owner<'a>(members: &'a [Self], file: &Path) -> Option<&'a Self> {
+        let above = members.iter().filter(|member| file.starts_with(&member.folder));
+        above.max_by_key(|member| member.folder.as_os_str().len())
+    }
+
+    /// Returns its name, and those of the crates that depend on it.
+    pub(super) fn with_dependents(&self, workspace: &Workspace) -> Result<Vec<String>> {
+        let found = Self::in_tree(workspace, &format!("--invert {}", self.name))?;
+        Ok(found.into_iter().map(|member| member.name).collect())
+    }
+
+    fn in_tree(workspace: &Workspace, options: &str) -> Result<Vec<Self>> {
+        let mut tree = workspace.cargo(&format!("tree --workspace --prefix none --color never {options}"));
+        Ok(Self::parse(&workspace::output(&mut tree)?))
+    }
+
+    /// Reads a line `NAME VERSION (FOLDER)` for each crate.
+    fn parse(lines: &str) -> Vec<Self> {
+        let mut members = Vec::new();
+        for (name, rest) in lines.lines().filter_map(|line| line.split_once(' ')) {
             let (_, folder) = rest.split_once("(/").unwrap_or_default();
-            let folder = Path::new("/").join(folder.strip_suffix(')').unwrap_or(folder));
+            members.push(Self {
+                name: name.to_owned(),
+                folder: Path::new("/").join(folder.strip_suffix(')').unwrap_or(folder)),
+            });
+        }
+        members
+    }
+
+    fn among(members: Vec<Self>, root: &Path, typed: &str) -> Result<Self, WrongUsage> {
+        let mut names = Vec::new();
+        for Self { name, folder } in members {
             if name == typed || name.strip_prefix("m2t-") == Some(typed) || folder == root.join(typed) {
-                let name = name.to_owned();
                 return Ok(Self { name, folder });
             }
             names.push(name);
@@ -106,7 +124,9 @@ mod tests {
 
     #[test]
     fn a_crate_is_found_by_its_name_or_its_folder() {
-        let name = |typed| Crate::among(MEMBERS, Path::new("/my (m2t)"), typed).map(|found| found.name);
+        let name = |typed| {
+            Crate::among(Crate::parse(MEMBERS), Path::new("/my (m2t)"), typed).map(|found| found.name)
+        };
         for typed in ["m2t-facts", "facts", "common/facts/"] {
             assert_eq!(name(typed).unwrap(), "m2t-facts");
         }

@@ -27,7 +27,7 @@ pub(super) const SOME_ON_GPUS: &str = "package(m2t-trainer) & (test(/^resnet18_(
     | test(all_but_the_blur) | test(the_search_finds_the_nearest) | test(a_step_of_bad_images) | test(images_that_cannot_be_decoded))";
 pub(super) const ALL_ON_GPUS: &str = "binary(=parity) | binary(=training) | (package(m2t-trainer) & test(/^(training::(step|augment)|evaluation)::/))";
 
-/// The test programs that the core builds, beside the unit tests of all libraries.
+/// The test programs that the core builds, beside the unit tests of the libraries.
 const CORE_PROGRAMS: [&str; 8] = [
     "cluster",
     "commands",
@@ -38,6 +38,8 @@ const CORE_PROGRAMS: [&str; 8] = [
     "shell",
     "training",
 ];
+/// Its unit tests need optimisation, and so take longer to compile than all others together.
+const NOT_BUILT_IN_CORE: &str = "m2t-data";
 /// Of the programs that train, the core takes one test of each kind. It leaves out slow unit tests too.
 const NOT_IN_CORE: &str = "(binary(=training) & !test(/^regroup::(a_coordinator_that_is_killed|a_group_shrinks)/)) \
     | (binary(=parity) & !test(/^warm_.*::float64$/)) \
@@ -152,12 +154,17 @@ Left to CI, and to `cargo xtask test --rest`:
     the skipped tests above
     clippy, the linters and the type checker, licences
     tests of stand-in GPUs and NCCL, cut networks, chaos runs, services, `m2t launch` and the web page
+    the unit tests of m2t-data
     most tests of commands, of stored releases and of faulty devices
     simulations, fuzz tests, evaluations in every placement, and parity at the published sizes
 ";
 
 pub(super) fn core_targets() -> Vec<String> {
-    let mut options = vec!["--workspace".to_owned(), "--lib".to_owned()];
+    let mut options = vec![
+        "--workspace".to_owned(),
+        format!("--exclude={NOT_BUILT_IN_CORE}"),
+        "--lib".to_owned(),
+    ];
     options.extend(CORE_PROGRAMS.map(|name| format!("--test={name}")));
     options
 }
@@ -198,7 +205,9 @@ pub(super) fn of_rest(workspace: &Workspace) -> Result<String> {
 
 fn rest<'a>(skipped: impl Iterator<Item = &'a Test>) -> String {
     let programs = CORE_PROGRAMS.map(|name| format!("binary(={name})")).join(" | ");
-    let mut filter = format!("!(kind(lib) | kind(proc-macro) | {programs}) | {NOT_IN_CORE}");
+    let mut filter = format!(
+        "!(kind(lib) | kind(proc-macro) | {programs}) | package(={NOT_BUILT_IN_CORE}) | {NOT_IN_CORE}"
+    );
     for Test { program, name } in skipped {
         filter += &format!(" | (binary_id(={program}) & test(={name}))");
     }

@@ -5,9 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use super::budget::{Budget, FILE};
-
-/// Linux reports times in hundredths of a second.
-const TICK: Duration = Duration::from_millis(10);
+use super::cpu_time;
 
 pub(super) struct Stages {
     begun: Instant,
@@ -126,19 +124,11 @@ impl Stages {
 
 impl Moment {
     fn now() -> Self {
-        let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
         Self {
             clock: Instant::now(),
-            processor: time_of_children(&stat),
+            processor: cpu_time::of_children(),
         }
     }
-}
-
-/// Adds the fields `cutime` and `cstime` of proc_pid_stat(5), which are the 14th and 15th after the program's name.
-fn time_of_children(stat: &str) -> Duration {
-    let (_, fields) = stat.rsplit_once(')').unwrap_or_default();
-    let ticks = fields.split_whitespace().skip(13).take(2);
-    TICK * ticks.filter_map(|field| field.parse::<u32>().ok()).sum()
 }
 
 fn minutes(duration: Duration) -> String {
@@ -150,9 +140,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn processor_time_is_that_of_the_children() {
-        let stat = "7 (a) b) S 1 7 7 0 -1 4194304 90 80 0 0 11 12 6000 150 20 0 1 0 5";
-        assert_eq!(minutes(time_of_children(stat)), "1 min 01 s");
+    fn durations_are_rounded_down_to_seconds() {
+        assert_eq!(minutes(Duration::from_millis(61_500)), "1 min 01 s");
     }
 
     #[test]

@@ -6,9 +6,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quick_junit::{Report, TestCase, TestCaseStatus};
 
+use super::cpu_time;
+
 /// Begins the lacks that no installation can supply.
 const HARDWARE: &str = "the processor lacks";
-const N_SLOWEST: usize = 10;
+const N_LISTED_PROGRAMS: usize = 10;
+const N_LISTED_TESTS: usize = 20;
 /// Of the tests that are skipped for one lack, so many are named.
 const N_NAMED: usize = 5;
 
@@ -18,7 +21,8 @@ pub(super) struct TestCounts {
     n_failed: u64,
     /// What each skipped test lacks.
     skipped: Vec<(Test, Vec<String>)>,
-    times: BTreeSet<(Duration, Test)>,
+    /// A test that runs on CPUs and on GPUs has the sum of both.
+    cpu_times: BTreeMap<Test, Duration>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +40,9 @@ impl TestCounts {
                 program: case.classname.as_deref().unwrap_or_default().to_owned(),
                 name: case.name.as_str().to_owned(),
             };
-            self.times.extend(case.time.map(|time| (time, test.clone())));
+            if let Some(time) = case.system_err.as_deref().and_then(cpu_time::in_output) {
+                *self.cpu_times.entry(test.clone()).or_default() += time;
+            }
 
             let lacks = lacks_of(case);
             match &case.status {
@@ -85,17 +91,18 @@ impl TestCounts {
             .count()
     }
 
-    /// Lists the test programs and the tests that took longest. Tests run side by side, so their sum exceeds the stage.
+    /// Lists the test programs and the tests that took the most CPU time.
     pub(super) fn times(&self) -> String {
         let mut sums: BTreeMap<&str, Duration> = BTreeMap::new();
         let mut tests = BTreeSet::new();
-        for (time, Test { program, name }) in &self.times {
+        for (Test { program, name }, time) in &self.cpu_times {
             *sums.entry(program).or_default() += *time;
             tests.insert((*time, format!("{program} {name}")));
         }
 
         let programs = sums.into_iter().map(|(program, sum)| (sum, program.to_owned()));
-        slowest("test programs, by the sum of their tests", &programs.collect()) + &slowest("tests", &tests)
+        ranking("test programs", &programs.collect(), N_LISTED_PROGRAMS)
+            + &ranking("tests", &tests, N_LISTED_TESTS)
     }
 
     /// Lists each lack, and below it the first tests that were skipped for it.
@@ -131,13 +138,13 @@ impl TestCounts {
     }
 }
 
-fn slowest(what: &str, times: &BTreeSet<(Duration, String)>) -> String {
+fn ranking(what: &str, times: &BTreeSet<(Duration, String)>, n_listed: usize) -> String {
     if times.is_empty() {
         return String::new();
     }
 
-    let mut text = format!("slowest {what}:\n");
-    for (time, name) in times.iter().rev().take(N_SLOWEST) {
+    let mut text = format!("{what} by CPU time, children included:\n");
+    for (time, name) in times.iter().rev().take(n_listed) {
         text += &format!("{:>8.1} s  {name}\n", time.as_secs_f64());
     }
     text + "\n"
@@ -211,20 +218,25 @@ mod tests {
     }
 
     #[test]
-    fn the_ten_slowest_tests_of_all_runs_are_listed() {
+    fn the_twenty_tests_with_the_most_cpu_time_are_listed() {
         let mut counts = TestCounts::default();
         assert_eq!(counts.times(), "");
-        for seconds in [3, 12, 1, 7, 9, 2, 11, 4, 10, 5, 8, 6] {
-            let case = format!(r#"<testcase name="t{seconds}" classname="m2t::a" time="{seconds}.5"/>"#);
+        for seconds in 1..=22 {
+            let output = format!("<system-err>a log\nCPU time in ms: {seconds}500\n</system-err>");
+            let case =
+                format!(r#"<testcase name="t{seconds}" classname="m2t::a" time="99">{output}</testcase>"#);
             let xml =
                 format!(r#"<testsuites name="gate"><testsuite name="a">{case}</testsuite></testsuites>"#);
             counts.add_junit(&xml).unwrap();
         }
         let slowest = counts.times();
         let lines: Vec<&str> = slowest.trim_end().lines().collect();
-        assert_eq!(lines[1], "    84.0 s  m2t::a");
-        assert_eq!(lines[3..5], ["slowest tests:", "    12.5 s  m2t::a t12"]);
-        assert_eq!(lines[13..], ["     3.5 s  m2t::a t3"]);
+        assert_eq!(lines[1], "   264.0 s  m2t::a");
+        assert_eq!(
+            lines[3..5],
+            ["tests by CPU time, children included:", "    22.5 s  m2t::a t22"]
+        );
+        assert_eq!(lines[23..], ["     3.5 s  m2t::a t3"]);
     }
 
     #[test]
