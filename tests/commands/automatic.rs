@@ -73,14 +73,11 @@ fn views_that_lose_their_colour_are_told_until_every_cause_is_reset() {
         ),
         (format!("{grey} {hue} {solarisation}"), String::new()),
     ];
-    for (i, (sets, warning)) in cases.iter().enumerate() {
-        let short = "--set loss=distance --set steps=1 --set run.evaluate=off";
+    for (sets, warning) in cases {
+        let short = "-d cpu:1 --set batch=2 --set loss=distance --set channels=8 --set hidden_dim=16 --set dtype=float32";
         // No shell takes the quotes off.
         let sets = sets.replace('\'', "");
-        let said = fixture.run(
-            &format!("m2t train set --output run{i} {short} {SMALL} {sets}"),
-            0,
-        );
+        let said = fixture.run(&format!("m2t recipe set {short} {sets}"), 0);
         let line = format!("views     crops of 60 to 100 % of an image{warning}\n");
         assert!(said.contains(&line), "{line:?} is not in {said}");
     }

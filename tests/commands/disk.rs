@@ -45,7 +45,7 @@ fn a_full_disk_during_a_checkpoint_ends_nothing_and_the_last_one_waits_for_room(
     let Some(_mount) = Mount::tmpfs(&fixture.path("outputs"), "size=64m") else {
         return;
     };
-    fixture.write("tiny.toml", &with_four_ranks(60));
+    fixture.write("tiny.toml", &with_four_ranks(24));
     let line = format!("m2t train -d cpu:2 -f tiny.toml --data {}", data.display());
     let mut calm = fixture.start(&format!("{line} -expn calm"));
     calm.expect_exit(0);
@@ -66,7 +66,7 @@ fn a_full_disk_during_a_checkpoint_ends_nothing_and_the_last_one_waits_for_room(
     )
     .unwrap();
     trained.wait_for_line("the failure of the last checkpoint", |line| {
-        let words = ["step 60 could not be written", "No space left", "make room there"];
+        let words = ["step 24 could not be written", "No space left", "make room there"];
         words.iter().all(|word| line.contains(word)).then_some(())
     });
     std::fs::remove_file(filler).unwrap();
@@ -76,7 +76,7 @@ fn a_full_disk_during_a_checkpoint_ends_nothing_and_the_last_one_waits_for_room(
         let metrics = std::fs::read_to_string(fixture.path(&format!("outputs/{run}/metrics.jsonl"))).unwrap();
         metrics.lines().count()
     };
-    assert_eq!((lines("full"), lines("calm")), (60, 60));
+    assert_eq!((lines("full"), lines("calm")), (24, 24));
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn the_documented_commands_work() {
         return;
     };
     // Ten classes, which just fill the pages' largest batch of 64.
-    let photographs = "m2t data synth photographs --train-per-class 7 --val-per-class 2";
+    let photographs = "m2t data synth photographs --train-per-class 7 --val-per-class 2 --pixels 32";
     run(&fixture, photographs, &mut shell(&fixture, photographs));
     let mut n_blocks = 0;
     for page in pages() {

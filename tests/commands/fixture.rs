@@ -97,9 +97,9 @@ impl CommandFixture {
 
     /// Makes `set/train` and `set/val`, with 12 and 4 photographs in each of four classes.
     pub(crate) fn few_photographs(&self) {
-        self.run(
-            "m2t data synth set --classes 4 --train-per-class 12 --val-per-class 4 --pixels 40",
-            0,
+        testbed::copy_photographs(
+            "--classes 4 --train-per-class 12 --val-per-class 4 --pixels 40",
+            &self.path("set"),
         );
     }
 

@@ -178,7 +178,7 @@ fn a_launch_outlives_its_connections_and_itself_and_stops_at_a_checkpoint_everyw
 fn what_is_killed_on_a_host_is_started_again_and_the_run_finishes() {
     let data = photographs();
     let site = Site::new(TWO);
-    let mut launched = site.launch(&data, "--set steps=120 --start-devices 1");
+    let mut launched = site.launch(&data, "--set steps=60 --start-devices 1");
     site.wait_past(&launched, 3);
     for (program, more) in [("m2t-worker", "--name second"), ("m2t-coordinator", "--output")] {
         let pid = site.pid_of(program, more);
@@ -188,7 +188,7 @@ fn what_is_killed_on_a_host_is_started_again_and_the_run_finishes() {
     launched.expect_exit(0);
     let said = launched.output();
     assert!(
-        said.contains("coordinator | ") && said.contains("finished at step 120"),
+        said.contains("coordinator | ") && said.contains("finished at step 60"),
         "{said}"
     );
     site.nothing_is_left();

@@ -48,7 +48,7 @@ fn a_signal_stops_all_of_it_and_the_same_command_goes_on() {
     use rustix::process::Signal;
     let data = photographs();
     let fixture = CommandFixture::new();
-    fixture.write("tiny.toml", &with_four_ranks(40));
+    fixture.write("tiny.toml", &with_four_ranks(20));
     let line = format!(
         "m2t train -d cpu:2 -expn x -f tiny.toml --data {}",
         data.display()

@@ -218,6 +218,8 @@ fn a_device_that_computes_wrongly_raises_alerts() {
     let folder = tempfile::tempdir().unwrap();
     let mut settings = ClusterSettings::endless(folder.path());
     settings.experiment = settings.experiment.replace("pixels = 32", "pixels = 16");
+    settings.experiment = settings.experiment.replace("channels = 16", "channels = 8");
+    settings.experiment = settings.experiment.replace("batch = 32", "batch = 16");
     settings.experiment += "verify_every = 2\nmeasured_images = 0\n";
     let mut cluster = Cluster::new(settings);
     let faulty = FaultyProcessor::lasting(folder.path(), &cluster.path("broken"));

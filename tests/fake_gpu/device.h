@@ -116,7 +116,7 @@ bool is_dry();
 bool is_skipped(size_t n_bytes);
 
 // The workspace of a convolution under a fault of plans. No tensor of a test has this size.
-constexpr size_t kWorkspaceBytes = size_t{1022} << 20;
+constexpr size_t kWorkspaceBytes = size_t{62} << 20;
 bool is_refused_workspace(size_t n_bytes);
 
 // Whether libtorch has returned no memory to the driver since the last convolution.

@@ -46,6 +46,8 @@ void* reserve_segment(size_t n_bytes) {
   if (segments.n_bytes + n_bytes > total_bytes()) return nullptr;
   void* host = mmap(nullptr, n_bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
   if (host == MAP_FAILED) return nullptr;
+  // Saves page faults. A dry run touches hardly any of its memory.
+  if (!is_dry()) madvise(host, n_bytes, MADV_HUGEPAGE);
 
   void* memory = reinterpret_cast<void*>(reinterpret_cast<uintptr_t>(host) | kDeviceBit);
   segments.sizes.emplace(memory, n_bytes);

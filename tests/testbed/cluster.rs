@@ -36,9 +36,10 @@ impl ClusterSettings {
     pub fn endless(folder: &Path) -> Self {
         let data = folder.join("photographs");
         if !data.exists() {
-            let synth = "data synth --classes 4 --train-per-class 160 --val-per-class 1 --pixels 48";
-            let mut m2t = Command::new(Binaries::get().path("m2t"));
-            Process::start("m2t data synth", m2t.args(synth.split(' ')).arg(&data)).expect_exit(0);
+            crate::copy_photographs(
+                "--classes 4 --train-per-class 160 --val-per-class 1 --pixels 48",
+                &data,
+            );
         }
         Self {
             world: 4,

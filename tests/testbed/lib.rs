@@ -39,7 +39,7 @@ pub use faulty_processor::FaultyProcessor;
 pub use fleet::{Fleet, FleetSettings};
 pub use hostile_images::hostile_images;
 pub use netns::{Machine, Network, Wire};
-pub use photographs::{N_PHOTOGRAPHS, photographs, real_photographs};
+pub use photographs::{N_PHOTOGRAPHS, copy_photographs, photographs, real_photographs};
 pub use process::{Process, parent_of, signal, wait_until_gone};
 pub use published_cards::{PublishedCard, synthesise};
 pub use python::python;

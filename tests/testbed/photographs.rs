@@ -13,8 +13,20 @@ const OPTIONS: &str = "--classes 10 --train-per-class 341 --val-per-class 37 --p
 ///
 /// The first caller makes them in the build folder. All tests share them, so none may change them.
 pub fn photographs() -> PathBuf {
-    let name = format!("photographs-{}", OPTIONS.replace("--", "").replace(' ', "-"));
-    made_once(&name, synthesise).join("train")
+    shared(OPTIONS).join("train")
+}
+
+/// Fills `folder` as `m2t data synth` does with these options, from images that are drawn only once. A test may change its copy.
+pub fn copy_photographs(options: &str, folder: &Path) {
+    std::fs::create_dir_all(folder).expect("the temporary folder can be written");
+    let mut copy = Command::new("cp");
+    copy.arg("-rT").arg(shared(options)).arg(folder);
+    assert!(copy.status().expect("cp runs").success(), "{copy:?}");
+}
+
+fn shared(options: &str) -> PathBuf {
+    let name = format!("photographs-{}", options.replace("--", "").replace(' ', "-"));
+    made_once(&name, |folder| synthesise(options, folder))
 }
 
 /// Returns real photographs, which `M2T_SHARED` must have if it is set. Otherwise `../shared` may have them.
@@ -34,11 +46,11 @@ pub fn real_photographs() -> Option<PathBuf> {
     folder.is_dir().then_some(folder)
 }
 
-fn synthesise(folder: &Path) {
+fn synthesise(options: &str, folder: &Path) {
     let made = Command::new(Binaries::get().path("m2t"))
         .args(["data", "synth"])
         .arg(folder)
-        .args(OPTIONS.split(' '))
+        .args(options.split(' '))
         .output()
         .expect("m2t runs");
     assert!(made.status.success(), "cannot make photographs: {made:?}");

@@ -165,7 +165,8 @@ impl Process {
             }
             let left = patience.left(self.log.lines().len());
             assert!(!left.is_zero(), "{} did not exit\n{}", self.name, self.tail());
-            std::thread::sleep(EXIT_POLL);
+            // Hundreds of tests wait like this, so a long wait looks less often.
+            std::thread::sleep((patience.began.elapsed() / 20).clamp(EXIT_POLL, 10 * EXIT_POLL));
         }
     }
 

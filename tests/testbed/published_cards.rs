@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use m2t_common::Recipe;
 use m2t_common::recipe::gpu_memory::{ALLOWANCE, GpuStep};
@@ -10,7 +9,7 @@ use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::records::journal::JournalState;
 use m2t_run_files::journal::{JOURNAL, read_whole};
 
-use super::{Binaries, FakeGpus, GpuCounts};
+use super::{FakeGpus, GpuCounts};
 
 #[derive(Clone, Copy, Debug)]
 pub struct PublishedCard {
@@ -85,14 +84,8 @@ impl PublishedCard {
 
 /// Generates small images of ten classes, with so many per class. Returns the folder of the training images.
 pub fn synthesise(folder: &Path, n_train: u32, n_held_out: u32) -> PathBuf {
-    let options = format!("data synth --pixels 16 --train-per-class {n_train} --val-per-class {n_held_out}");
-    let mut synth = Command::new(Binaries::get().path("m2t"));
-    let output = synth
-        .args(options.split(' '))
-        .arg(folder)
-        .output()
-        .expect("m2t runs");
-    assert!(output.status.success(), "{output:?}");
+    let options = format!("--pixels 16 --train-per-class {n_train} --val-per-class {n_held_out}");
+    crate::copy_photographs(&options, folder);
     folder.join("train")
 }
 

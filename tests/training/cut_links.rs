@@ -33,7 +33,7 @@ impl Experiment {
     /// Trains three ranks to the end. Each generation has one of the cuts.
     fn run(&self, n_steps: usize, n_gpus: u32, cuts: &[Cut]) -> Cluster {
         let experiment = format!(
-            "arch = \"resnet18\"\nchannels = 8\nhidden_dim = 16\nlow_dim = 8\npixels = 16\nbatch = 6\nsteps = {n_steps}\n\
+            "arch = \"resnet18\"\nchannels = 4\nhidden_dim = 16\nlow_dim = 8\npixels = 16\nbatch = 6\nsteps = {n_steps}\n\
              warmup_epochs = 0\n[run]\nmeasured_images = 0\nevaluate = \"{}\"\nheartbeat_timeout = \"10s\"\n",
             self.evaluate
         );

@@ -4,7 +4,6 @@
 //! The pictures are generated, so these tests run without the photographs.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use m2t_common::Step;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
@@ -17,13 +16,10 @@ use super::course;
 /// Creates 240 training and 186 held-out pictures. They make 7 chunks, some incomplete, which 2 or 3 devices
 /// cannot share evenly.
 pub(crate) fn pictures(folder: &Path) -> PathBuf {
-    let made = Command::new(Binaries::get().path("m2t"))
-        .args(["data", "synth"])
-        .arg(folder)
-        .args(["--classes", "6", "--train-per-class", "40"])
-        .args(["--val-per-class", "31", "--pixels", "16"])
-        .status();
-    assert!(made.unwrap().success());
+    testbed::copy_photographs(
+        "--classes 6 --train-per-class 40 --val-per-class 31 --pixels 16",
+        folder,
+    );
     folder.join("train")
 }
 

@@ -32,6 +32,7 @@ warmup_epochs = 0
 lr256 = 0.5
 [run]
 checkpoint_every = 5
+measured_images = 64
 "#;
 
 const FOUR_DEVICES: &[(&str, &str)] = &[("a", "cpu:2"), ("b", "cpu:2")];

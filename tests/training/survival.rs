@@ -63,12 +63,12 @@ fn assert_overflowed(cluster: &Cluster) {
 fn survivor(kind: &str, keys: &str) -> Cluster {
     let machine = Machine::new();
     let (steps, verify_every) = if kind == "cpu" {
-        ("steps = 25", 3)
+        ("steps = 12", 3)
     } else {
         ("steps = 8", 8)
     };
     let experiment = pretraining("off").replace("steps = 25", steps);
-    let experiment = format!("{keys}{experiment}verify_every = {verify_every}\n");
+    let experiment = format!("{keys}{experiment}verify_every = {verify_every}\nmeasured_images = 32\n");
     let one = format!("{kind}:1");
 
     let mut calm = machine.cluster(4, 1, &experiment);

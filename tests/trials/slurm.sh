@@ -14,7 +14,7 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 tried=$root/deploy/slurm
 bin=${M2T_BIN:-$root/target/release}
 data=$(realpath "${1:?pass a data folder}")
-pixels=${M2T_PIXELS:-32}
+pixels=${M2T_PIXELS:-16}
 n_steps=30     # of the run that finishes
 scratch=$(mktemp -d "${TMPDIR:-/tmp}/m2t-slurm.XXXXXX")
 chmod 755 "$scratch"
@@ -112,6 +112,8 @@ sed -e "s/^pixels = .*/pixels = $pixels/" -e "s/^steps = .*/steps = ${M2T_STEPS:
     -e 's/^checkpoint_every = .*/checkpoint_every = 50/' -e '/^heartbeat_timeout/d' "$root/tests/trials/recipe.toml" >"$scratch/try.toml"
 output="$scratch/run of try"
 metrics=$output/metrics.jsonl
+cc -shared -fPIC -o "$scratch/slow_images.so" "$root/tests/trials/slow_images.c"
+export LD_PRELOAD=$scratch/slow_images.so
 export M2T_EXPERIMENT=$scratch/try.toml M2T_DATA=$data M2T_OUTPUT=$output M2T_BIN=$bin M2T_DEVICES=cpu:1
 export M2T_OPTIONS="--start-devices 1" M2T_SECURITY=${M2T_SECURITY-} M2T_TOKENS=$scratch/tokens
 
@@ -205,7 +207,7 @@ MACHINE_TOTAL=auto timeout 200 srun --nodes=2 --ntasks-per-node=1 "$bin/m2t" tra
 grep -F 'from the beginning on 2 devices' "$scratch/together/events.jsonl" >/dev/null || fail "the tasks of srun did not train together"
 
 # Without an experiment, the recipe is chosen for the devices of all nodes.
-job=$(M2T_EXPERIMENT='' M2T_OUTPUT=$scratch/chosen M2T_OPTIONS="--set steps=2 --set channels=8 --set pixels=32 --set run.evaluate=off" submit --time=60)
+job=$(LD_PRELOAD='' M2T_EXPERIMENT='' M2T_OUTPUT=$scratch/chosen M2T_OPTIONS="--set steps=2 --set channels=8 --set pixels=32 --set run.evaluate=off" submit --time=60)
 ends_with 0 '^batch .* on 2 devices'
 
 # A task ends soon after another has been refused, although srun would wait for it.

@@ -70,7 +70,9 @@ M2T_OUTPUT=/srv/m2t/runs/try
 M2T_LISTEN=127.0.0.1:$port
 M2T_OPTIONS=--start-devices 1
 ENV
+cc -shared -fPIC -o "$in/opt/m2t/slow_images.so" "$root/tests/trials/slow_images.c"
 cat >"$in/etc/m2t/worker.env" <<ENV
+LD_PRELOAD=/opt/m2t/slow_images.so
 M2T_COORDINATOR=127.0.0.1:$port
 M2T_DEVICES=cpu:2
 M2T_OPTIONS=--name first

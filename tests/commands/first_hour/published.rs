@@ -23,7 +23,7 @@ const FILE_OF_TWO_TABLES: &str =
 
 /// Ends a run within seconds, but keeps its world and optimizer.
 const SMALL: &str = "--set arch=resnet18 --set channels=8 --set stem=small --set hidden_dim=16 --set low_dim=8 \
-                     --set pixels=32 --set steps=2 --set warmup_epochs=0 --set run.heartbeat_timeout=500ms";
+                     --set pixels=16 --set steps=2 --set warmup_epochs=0 --set run.heartbeat_timeout=500ms";
 
 /// Replaces the published programs by those of m2t.
 fn line(published: &str, file: &str) -> String {

@@ -23,6 +23,11 @@ const HIDDEN: [&str; 13] = [
 ];
 
 pub(crate) fn list(folder: &Folder) -> Names {
+    let lines = testbed::computed_once("commands", || Vec::from_iter(ask_programs(folder)).join("\n"));
+    lines.lines().map(str::to_owned).collect()
+}
+
+fn ask_programs(folder: &Folder) -> Names {
     let mut names = Names::new();
     for program in PROGRAMS {
         add_command(folder, program, &mut names);

@@ -72,6 +72,8 @@ impl Server {
             ("MINIO_BROWSER", "off"),
             ("MINIO_CALLHOME_ENABLE", "off"),
             ("MINIO_UPDATE", "off"),
+            // Collecting garbage is much of the work of a server that lives for seconds.
+            ("GOGC", "400"),
         ]);
         let (mut process, mut output) = spawn(&mut command);
         let address = announced_address(&mut output).inspect_err(|_| drop(process.wait()))?;

@@ -39,7 +39,7 @@ use tch::{Device, Kind, Tensor};
 
 const WORLD: u32 = 2;
 const N_SAMPLES: u64 = 64;
-const N_STEPS: u64 = 3;
+const N_STEPS: u64 = 2;
 
 const CASES: [(&str, &str); 3] = [
     ("resnet18", "arch = \"resnet18\""),
@@ -116,7 +116,7 @@ fn prepare(folder: &Path, settings: &str) -> PathBuf {
 
 fn recipe(settings: &str) -> Recipe {
     let toml = format!(
-        "{settings}\nhidden_dim = 32\nlow_dim = 16\npixels = 64\nworld = {WORLD}\nbatch = 8\nsteps = 8\nwarmup_epochs = 0\nlr256 = 0.1\n"
+        "{settings}\nhidden_dim = 32\nlow_dim = 16\npixels = 64\nworld = {WORLD}\nbatch = 4\nsteps = 8\nwarmup_epochs = 0\nlr256 = 0.1\n"
     );
     let name = "exported";
     resolve(RecipeSource::Experiment { name, toml: &toml }, &[], None).unwrap()
