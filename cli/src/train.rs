@@ -60,8 +60,11 @@ pub fn published_spelling(argument: OsString) -> OsString {
 pub fn train(options: &TrainOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     // The Python module names itself, so that its run does not outlive it.
     m2t_system::follow_parent()?;
-    let outcome = run_programs(options)?;
+    if options.live.print_output {
+        return print_output(options, out);
+    }
 
+    let outcome = run_programs(options)?;
     if outcome.code == ExitCode::SUCCESS && outcome.decision.recipe().training.linear.is_none() {
         let shown = outcome.output.to_string_lossy();
         let ending = Ending::read(&outcome.output, &shlex::try_quote(&shown)?);
@@ -83,6 +86,18 @@ pub fn train(options: &TrainOptions, out: &mut impl Write) -> anyhow::Result<Exi
         }
     }
     Ok(outcome.code)
+}
+
+fn print_output(options: &TrainOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let position = MachinePosition::of_environment()?;
+    let invocation = Invocation::on_this_machine(options, position)?;
+    if let (Some(mirror), 0) = (&options.shared.run.mirror, position.machine) {
+        invocation.check_for_machine_0()?;
+        restore(mirror, &invocation.output)?;
+    }
+
+    writeln!(out, "{}", invocation.output.display())?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Runs the programs of this machine to their end.

@@ -316,6 +316,13 @@ impl Model {
         self.summary().is_some_and(|summary| summary.has_layer_norm)
     }
 
+    /// Returns the backbone if it is a user's module, and not a named network.
+    pub fn module(&self) -> Option<&BackboneSummary> {
+        self.backbone
+            .as_deref()
+            .filter(|backbone| backbone.stride.is_none())
+    }
+
     /// Returns a built-in encoder, which maps images [B, 3, H, W] to features [B, d, 1, 1]. A backbone has no such layers.
     pub fn layers(&self) -> Vec<Layer> {
         match self.arch.family() {

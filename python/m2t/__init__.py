@@ -17,7 +17,7 @@ from ._preprocessing import Preprocessing
 from ._run import Run, read_metrics
 from ._teacher import save_features
 from ._training import Training, train
-from ._weights import load_classifier, load_encoder
+from ._weights import load_classifier, load_encoder, load_weights
 
 __all__ = [
     "Error",
@@ -35,6 +35,7 @@ __all__ = [
     "load_classifier",
     "load_encoder",
     "load_image",
+    "load_weights",
     "predict",
     "read_metrics",
     "save_features",

@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 
 import numpy
 import torch
-from m2t_backbone._module import main_output
+from m2t_backbone._readout import image_forward, main_output
 from numpy.typing import NDArray
 from PIL import Image
 
@@ -23,23 +23,24 @@ _LARGEST_CHANGE = 0.1
 
 
 @contextlib.contextmanager
-def embedding(model: Model, preprocess: Model | None) -> Iterator[Callable[[list[Image.Image]], Features]]:
+def embedding(
+    model: Model, preprocess: Model | None, select: Model = main_output
+) -> Iterator[Callable[[list[Image.Image]], Features]]:
     """Yields a function from images to their features. A module computes in evaluation mode, on a GPU if there is one,
-    and is then left as it was."""
+    and is then left as it was. `select` finds the features among the outputs."""
     owner = getattr(model, "__self__", model)
     module = owner if isinstance(owner, torch.nn.Module) else None
     prepare = preprocess if preprocess is not None else getattr(module, "preprocessing", None)
     if module is model and prepare is None:
         raise InputError(f"{type(model).__name__} needs its preprocessing; give that as preprocess=…")
-    # The models of CLIP and its kind also take texts.
-    forward = getattr(model, "get_image_features", None) or getattr(model, "encode_image", None) or model
+    forward = image_forward(model)
     with _ready(module) as place:
 
         def embed(images: list[Image.Image]) -> Features:
             with torch.no_grad():
                 inputs = images if prepare is None else _prepared(prepare, images)
                 output = forward(**place(inputs)) if isinstance(inputs, Mapping) else forward(place(inputs))
-            return _rows(main_output(output, module), len(images))
+            return _rows(select(output, module), len(images))
 
         yield embed
 

@@ -5,7 +5,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-import safetensors.torch
 import torch
 from torch import nn
 from torchvision.models.mobilenetv3 import (  # type: ignore[import-untyped, unused-ignore]
@@ -14,7 +13,7 @@ from torchvision.models.mobilenetv3 import (  # type: ignore[import-untyped, unu
 )
 from torchvision.models.resnet import BasicBlock, Bottleneck, ResNet  # type: ignore[import-untyped, unused-ignore]
 
-from . import _metadata
+from . import _metadata, _state_dict
 from ._errors import InputError
 from ._preprocessing import Preprocessing
 
@@ -111,28 +110,13 @@ class Classifier(nn.Module):
             raise InputError(f"{file} has no classifier; write one with: m2t export RUN --labels DIR --to FILE.pth")
         self.preprocessing = self.encoder.preprocessing
 
-        weights = _weights(file)
+        weights = _state_dict.read(file)
         layer = next(layer for layer in ("fc", "classifier", "classifier.3") if f"{layer}.bias" in weights)
         self.head = nn.Linear(weights[f"{layer}.weight"].shape[1], len(self.classes))
         self.head.load_state_dict({part: weights[f"{layer}.{part}"] for part in ("weight", "bias")})
 
     def forward(self, images: torch.Tensor) -> torch.Tensor:
         return self.head(self.encoder(images))
-
-
-def _no_encoder(file: Path) -> InputError:
-    return InputError(f"{file} holds no encoder; write one with: m2t export RUN --to encoder.pth")
-
-
-def _weights(file: Path) -> Any:
-    try:
-        if _metadata.is_safetensors(file):
-            return safetensors.torch.load_file(file)
-        return torch.load(file, map_location="cpu", weights_only=True)
-    except OSError:
-        raise
-    except Exception as error:  # torch raises almost anything for a file of another format
-        raise _no_encoder(file) from error
 
 
 def read(file: Path) -> AnyEncoder:
@@ -142,16 +126,16 @@ def read(file: Path) -> AnyEncoder:
     if about.get("names") == "transformers":
         raise InputError(f"{file} has the names of transformers; load it with that library, or give the run")
     if about.get("arch") == "backbone":
-        raise InputError("only you have the class of this backbone; give an export to its load_state_dict")
+        raise InputError("only you have this class; call run.load_into(module), or its load_state_dict with an export")
 
-    weights = _weights(file)
+    weights = _state_dict.read(file)
     encoder: AnyEncoder
     if isinstance(weights, Mapping) and "conv1.weight" in weights:
         encoder = Encoder(weights)
     elif isinstance(weights, Mapping) and about.get("arch", "").startswith("mobilenet") and about["what"] == "encoder":
         encoder = MobileNetEncoder(weights)
     else:
-        raise _no_encoder(file)
+        raise _state_dict.no_encoder(file)
     if "m2t_version" in about:
         encoder.preprocessing = Preprocessing.of_metadata(about)  # type: ignore[assignment, unused-ignore]
     encoder.eval()

@@ -82,9 +82,15 @@ def options(**values: object) -> list[str]:
 def paths(data: AnyPath | Sequence[AnyPath]) -> list[str]:
     """Returns the words for one path of images, or for several."""
     given = [data] if isinstance(data, str | os.PathLike) else data
-    if not given:
+    try:
+        words = [os.fspath(path) for path in given]
+    except (TypeError, NotImplementedError):
+        cure = "give a folder, archives or a list file, because m2t reads the images itself"
+        raise _errors.InputError(f"this {type(data).__name__} is no path or list of paths; {cure}") from None
+
+    if not words:
         raise _errors.InputError("data is an empty list; name a folder with images")
-    return [os.fspath(path) for path in given]
+    return words
 
 
 def sets(keys: Mapping[str, Any]) -> list[str]:

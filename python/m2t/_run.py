@@ -15,7 +15,7 @@ from . import _programs
 from ._errors import Error, InputError
 from ._predictions import Labels, label_options
 from ._programs import AnyPath
-from ._weights import Side, load_encoder
+from ._weights import Module, Side, load_encoder, load_weights
 
 if TYPE_CHECKING:
     from ._network import AnyEncoder
@@ -98,6 +98,10 @@ class Run:
     def encoder(self, *, best: bool = False, side: Side | None = None) -> AnyEncoder:
         """Returns the encoder with its preprocessing; see `load_encoder`."""
         return load_encoder(self, best=best, side=side)
+
+    def load_into(self, module: Module, *, best: bool = False, side: Side | None = None) -> Module:
+        """Puts the trained weights into your module, and returns it; see `load_weights`."""
+        return load_weights(module, self, best=best, side=side)
 
     def export(
         self,

@@ -28,6 +28,9 @@ def train(
     *,
     init: AnyPath | nn.Module | None = None,
     random_weights: bool = False,
+    features: str | Callable[..., Any] | None = None,
+    mean: Sequence[float] | None = None,
+    std: Sequence[float] | None = None,
     distill: AnyPath | Callable[..., Any] | None = None,
     preprocess: Callable[..., Any] | None = None,
     output: AnyPath | None = None,
@@ -54,8 +57,8 @@ def train(
     keys, such as `{"augment.hue": 0.05}`, and `arguments` any further words of the command. The same call continues a
     stopped run, and returns a finished one.
 
-    `init` may also be a module, which stays as it is; see `m2t_backbone.save`. With `random_weights`, m2t chooses a
-    recipe for training it from scratch.
+    `init` may also be a module, which stays as it is until `run.load_into(module)`. `m2t_backbone.save` explains
+    `features`, `mean` and `std`. With `random_weights`, m2t chooses a recipe for training it from scratch.
 
     `distill` may also be a model of any library, with `preprocess`; see `save_features`.
 
@@ -88,25 +91,41 @@ def train(
     if not callable(distill) and (preprocess is not None or not isinstance(distill, str | os.PathLike | None)):
         raise InputError("distill takes a path or a model's name alone, or a model with preprocess")
 
+    module = None if isinstance(init, str | os.PathLike) else init
+    of_module = {key: value for key, value in dict(features=features, mean=mean, std=std).items() if value is not None}
+    if module is None and features is not None:
+        raise InputError("features selects a layer of a module; give one as init, or leave features out")
+    if module is None:
+        words = [*_programs.sets({"augment": of_module}), *words]
+
     files = _TemporaryFiles()
-    if not isinstance(init, str | os.PathLike | None):
+    models: dict[str, Any] = {"init": init, "distill": distill}
+    if module is not None:
         from . import _backbone
 
-        init = _backbone.save(init, files.folder(), words, is_random=random_weights)
+        backbone = models["init"] = files.folder() / _backbone.file_name(module)
     if random_weights and init is not None:
-        init = f"{os.fspath(init)}#random"
+        models["init"] = f"{os.fspath(models['init'])}#random"
     if callable(distill):
-        file = files.folder() / _teacher.name_of(distill)
-        if output is not None and (copy := _teacher.copy_in(output, distill, preprocess, words)):
-            file.symlink_to(copy)
-        else:
-            _teacher.write(distill, preprocess, words, file, progress=progress)
-        distill = file
+        models["distill"] = files.folder() / _teacher.name_of(distill)
+    command = [*_programs.options(**models), *words]
 
-    process = TrainProcess([*_programs.options(init=init, distill=distill), *words], is_shown=progress)
+    if module is not None and (of_module or not _backbone.save_for_earlier_run(module, backbone, _output_of(command))):
+        _backbone.save(module, backbone, words, of_module, is_random=random_weights)
+    if callable(distill):
+        if copy := _teacher.copy_in(_output_of(command), distill, preprocess, words):
+            models["distill"].symlink_to(copy)
+        else:
+            _teacher.write(distill, preprocess, words, models["distill"], progress=progress)
+
+    process = TrainProcess(command, is_shown=progress)
     weakref.finalize(process, files.remove)
     run = Training(process)
     return run.wait() if wait else run
+
+
+def _output_of(command: Sequence[str]) -> Path:
+    return Path(_programs.call(["train", "--print-output", *command]).splitlines()[-1])
 
 
 class _TemporaryFiles:

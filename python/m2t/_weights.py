@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Literal, TypeVar
 
 from . import _metadata, _programs
 from ._errors import InputError
 
 if TYPE_CHECKING:
+    from torch import nn
+
     from ._network import AnyEncoder, Classifier
 
 Side = Literal["teacher", "student"]
+Module = TypeVar("Module", bound="nn.Module")
 
 
 def load_encoder(path: _programs.AnyPath, *, best: bool = False, side: Side | None = None) -> AnyEncoder:
@@ -30,13 +35,36 @@ def load_encoder(path: _programs.AnyPath, *, best: bool = False, side: Side | No
     """
     from . import _network
 
-    if file := exported_file(path, best=best, side=side):
+    with _exported(path, best=best, side=side) as file:
         return _network.read(file)
+
+
+def load_weights(module: Module, path: _programs.AnyPath, *, best: bool = False, side: Side | None = None) -> Module:
+    """Puts the weights of a run, a checkpoint or an export into `module`, and returns it.
+
+    The module must have the layers of the one that was trained. Wrappers that only prefix all names may differ.
+    `best` and `side` are as for `load_encoder`.
+
+    Raises InputError, and leaves the module as it is, if the weights do not fit.
+    """
+    from . import _state_dict
+
+    with _exported(path, best=best, side=side) as file:
+        _state_dict.load(module, _state_dict.read(file), os.fspath(path))
+    return module
+
+
+@contextlib.contextmanager
+def _exported(path: _programs.AnyPath, *, best: bool, side: Side | None) -> Iterator[Path]:
+    if file := exported_file(path, best=best, side=side):
+        yield file
+        return
+
     with tempfile.TemporaryDirectory(prefix="m2t-") as folder:
         file = Path(folder, "encoder.safetensors")
         options = _programs.options(to=file, best=best, side=side, no_card=True)
         _programs.call(["export", *options, "--", os.fspath(path)])
-        return _network.read(file)
+        yield file
 
 
 def load_classifier(path: _programs.AnyPath) -> Classifier:

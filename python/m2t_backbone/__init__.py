@@ -7,5 +7,6 @@ This package needs only torch and safetensors, so it runs in the environment of 
 
 from ._file import save
 from ._graph import UnsupportedModule
+from ._readout import Readout
 
-__all__ = ["UnsupportedModule", "save"]
+__all__ = ["Readout", "UnsupportedModule", "save"]

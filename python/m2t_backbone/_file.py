@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import base64
+import contextlib
+import dataclasses
 import hashlib
 import json
 import os
@@ -10,7 +12,7 @@ import re
 import struct
 import tempfile
 import warnings
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -20,15 +22,18 @@ from torch import Tensor, nn
 
 from ._comparison import compare_evaluation, compare_training, noise, traced
 from ._graph import Graph, Node, UnsupportedModule
-from ._module import Features, WorkingCopy
+from ._libraries import model_in, name_of, native_size, stated_size
+from ._module import WorkingCopy
+from ._original import borrowed
+from ._readout import Features
+from ._reference import compare_with_original
+from ._search import Search
 
 KEY = "m2t_backbone"
-VERSION = 1
+VERSION = 2
 USUAL_SIZES = (224, 160, 128, 96, 64, 32)
 # For a module that takes few of those: the multiples of DINOv2's patches, and other common sizes.
 OTHER_SIZES = (256, 168, 112, 84, 56, 48, 28)
-# DINOv2 states 518 pixels, and is used at 224.
-LARGEST_STATED = 448
 
 
 def save(
@@ -38,12 +43,13 @@ def save(
     pixels: int | Sequence[int] | None = None,
     mean: Sequence[float] | None = None,
     std: Sequence[float] | None = None,
-    features: Features | None = None,
+    features: Features | str | None = None,
 ) -> Path:
     """Writes `module` to the safetensors file `to`, after comparing its graph with it. The module stays as it is.
 
-    The module maps RGB images [N, 3, H, W] to features [N, D], or to maps [N, D, H, W], which are averaged. Models of
-    timm and transformers give their pooled features. For any other output, `features(module, images)` computes them.
+    The module maps images [N, 3, H, W] or [N, 1, H, W] to features [N, D], to a map [N, D, H, W], which is averaged, or
+    to a pyramid of maps. A classifier or a segmentation model gives the features before its head, also in a wrapper.
+    `features` overrules that choice, with the name of a layer or with a function of the module and the images.
 
     m2t uses the module only at the sizes in `pixels`, of which the first is the one that its weights were made for. The
     default is the size that the model states, and those from 32 to 224 that it accepts. `mean` and `std` normalise
@@ -51,51 +57,76 @@ def save(
 
     Raises UnsupportedModule, which names the layer, if m2t cannot compute exactly this module.
     """
-    if not isinstance(module, nn.Module) or any(isinstance(part, torch.jit.ScriptModule) for part in module.modules()):
-        raise UnsupportedModule(f"cannot save this {type(module).__name__}; give an nn.Module without TorchScript")
-    normalisation = _normalisation(module, mean, std)
+    require_module(module)
+    normalisation = _normalisation(mean, std) if mean is not None and std is not None else None
+    wanted = [pixels] if isinstance(pixels, int) else pixels
 
-    with torch.random.fork_rng(devices=[]), torch.enable_grad():
+    with torch.random.fork_rng(devices=[]), torch.inference_mode(mode=False), torch.enable_grad(), _as_refusals():
         torch.default_generator.manual_seed(0)
-        copy = WorkingCopy(module, features)
-        graphs = _graphs(copy, [pixels] if isinstance(pixels, int) else pixels)
+        with borrowed(module), torch.no_grad():
+            own_sizes = [native_size(module), *USUAL_SIZES, *OTHER_SIZES, stated_size(module) or USUAL_SIZES[0]]
+            search = Search(module, features, wanted or own_sizes)
+            normalisation = normalisation or _normalisation(mean, std, search.normalisation())
+        with borrowed(module):
+            copy = WorkingCopy(module, search.features)
+            graphs = _graphs(copy, wanted)
+        with borrowed(module):
+            compare_with_original(copy, graphs[min(graphs)], min(graphs))
 
-    description = json.dumps(_description(copy, graphs) | normalisation, separators=(",", ":"), allow_nan=False)
-    tensors = {name: tensor.cpu().contiguous().clone() for name, tensor in module.state_dict().items()}
-    with tempfile.TemporaryDirectory(prefix=".m2t-", dir=Path(to).absolute().parent) as folder:
-        # `save_file` would make it unreadable for a coordinator that runs as another user.
-        Path(folder, "draft").write_bytes(safetensors.torch.save(tensors, {KEY: description}))
-        os.replace(Path(folder, "draft"), to)
+    description = _description(copy, graphs) | normalisation
+    if search.function is None:
+        description["readout"] = dataclasses.asdict(search.readout)
+    write(module, json.dumps(description, separators=(",", ":"), allow_nan=False), Path(to))
 
-    for warning in copy.warnings:
+    for warning in search.warnings + copy.warnings:
         warnings.warn(warning, stacklevel=2)
     return Path(to)
 
 
-def native_size(module: nn.Module) -> int:
-    """Returns the size at which the module's weights are usually used."""
-    stated = _stated_size(module)
-    return stated if stated and stated <= LARGEST_STATED else USUAL_SIZES[0]
+def require_module(module: nn.Module) -> None:
+    if not isinstance(module, nn.Module) or any(isinstance(part, torch.jit.ScriptModule) for part in module.modules()):
+        raise UnsupportedModule(f"cannot save this {type(module).__name__}; give an nn.Module without TorchScript")
+    if not any(parameter.is_floating_point() for parameter in module.parameters()):
+        raise UnsupportedModule("the module has no parameter to train; give one with weights")
+    if any(nn.parameter.is_lazy(parameter) or parameter.is_meta for parameter in module.parameters()):
+        raise UnsupportedModule("some parameters have no values yet; load them, or call a lazy module once")
+    if getattr(getattr(model_in(module), "config", None), "model_type", None) == "vit_mae":
+        raise UnsupportedModule("this MAE masks random patches; load its weights with ViTModel.from_pretrained")
 
 
-def _stated_size(module: nn.Module) -> int | None:
-    of_timm = getattr(module, "pretrained_cfg", {}).get("input_size", [None])[-1]
-    # A ViT of timm may have been created for another size than its weights.
-    of_patches = (getattr(getattr(module, "patch_embed", None), "img_size", None) or [None])[-1] if of_timm else None
-    size = of_patches or of_timm or getattr(getattr(module, "config", module), "image_size", None)
-    return size if isinstance(size, int) else None
+def write(module: nn.Module, description: str, to: Path) -> None:
+    tensors = {name: tensor.cpu().contiguous().clone() for name, tensor in module.state_dict().items()}
+    with tempfile.TemporaryDirectory(prefix=".m2t-", dir=to.absolute().parent) as folder:
+        # `save_file` would make it unreadable for a coordinator that runs as another user.
+        Path(folder, "draft").write_bytes(safetensors.torch.save(tensors, {KEY: description}))
+        os.replace(Path(folder, "draft"), to)
 
 
-def _normalisation(module: nn.Module, mean: Sequence[float] | None, std: Sequence[float] | None) -> dict[str, Any]:
-    stated = getattr(module, "pretrained_cfg", {})
-    mean = stated.get("mean") if mean is None else mean
-    std = stated.get("std") if std is None else std
+@contextlib.contextmanager
+def _as_refusals() -> Iterator[None]:
+    """The module's code may raise anything when it is traced."""
+    try:
+        yield
+    except UnsupportedModule:
+        raise
+    except Exception as error:
+        cause = f"{type(error).__name__}: {error}"
+        raise UnsupportedModule(f"cannot trace the module ({cause}); simplify it, or use it as a teacher") from error
+
+
+def _normalisation(
+    mean: Sequence[float] | None, std: Sequence[float] | None, stated: Sequence[Sequence[float]] | None = None
+) -> dict[str, Any]:
+    if stated:
+        mean = stated[0] if mean is None else mean
+        std = stated[1] if std is None else std
     if mean is None and std is None:
         return {}
 
-    if mean is None or std is None or len(mean) != 3 or len(std) != 3 or not all(0 <= x <= 1 for x in [*mean, *std]):
-        raise UnsupportedModule("give both mean and std, each as three numbers between 0 and 1")
-    return {"mean_and_std": [[float(x) for x in mean], [float(x) for x in std]]}
+    both = [torch.as_tensor([] if each is None else each, dtype=torch.float64).flatten() for each in (mean, std)]
+    if not all(len(each) in (1, 3) and each.min() >= 0 and each.max() <= 1 for each in both) or not both[1].all():
+        raise UnsupportedModule("give both mean and std, each as one or three numbers between 0 and 1")
+    return {"mean_and_std": [each.expand(3).tolist() for each in both]}
 
 
 def _graphs(copy: WorkingCopy, wanted: Sequence[int] | None) -> dict[int, Graph]:
@@ -112,10 +143,6 @@ def _graphs(copy: WorkingCopy, wanted: Sequence[int] | None) -> dict[int, Graph]
             compare_training(copy, graphs[pixels], pixels)
             compared.add(operators)
         compare_evaluation(copy, graphs[pixels], pixels)
-
-    last = graphs[sizes[0]][-1]
-    if last.op == "linear" and re.match(r"(fc|heads?|classifier)\b", last.layer):
-        copy.warnings.append(f"the features are the output of {last.layer}; replace a classifier by nn.Identity()")
     return graphs
 
 
@@ -146,7 +173,7 @@ def _usual_sizes(copy: WorkingCopy) -> list[int]:
 
     working = {pixels: width for pixels, width in widths.items() if isinstance(width, int)}
     if not working:
-        return _checked_sizes(copy, [_stated_size(copy.module) or own])
+        return _checked_sizes(copy, [stated_size(copy.module) or own])
     return [pixels for pixels, width in working.items() if width == next(iter(working.values()))]
 
 
@@ -160,12 +187,13 @@ def _width(copy: WorkingCopy, pixels: int) -> int | Exception:
 
 def _description(copy: WorkingCopy, graphs: dict[int, Graph]) -> dict[str, Any]:
     constants: dict[str, Any] = {}
-    name = getattr(copy.module, "pretrained_cfg", {}).get("architecture", type(copy.module).__name__)
+    name = name_of(model_in(copy.module))
     return {
         "version": VERSION,
         "name": re.sub(r"[^A-Za-z0-9_.-]", "_", name)[:64],
         "parameters": list(copy.trained()),
         "tied": copy.tied,
+        **copy.count_untrained(graphs[min(graphs)]),
         "graphs": [
             {"pixels": pixels, "nodes": [_node(node, constants) for node in graph]} for pixels, graph in graphs.items()
         ],

@@ -94,8 +94,7 @@ def _group_norm(graph: Builder, x: Value, call: Call) -> Value:
 
 @rule("rms_norm")
 def _rms_norm(graph: Builder, x: Value, call: Call) -> Value:
-    epsilon = torch.finfo(torch.float64).eps if call["eps"] is None else call["eps"]
-    y = _divided_by_rms(graph, x, range(-len(call["normalized_shape"]), 0), epsilon)
+    y = _divided_by_rms(graph, x, range(-len(call["normalized_shape"]), 0), call["eps"])
     return y if call["weight"] is None else graph.binary("mul", y, call["weight"])
 
 

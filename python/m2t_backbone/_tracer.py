@@ -20,6 +20,7 @@ from torch.utils.weak import WeakIdKeyDictionary
 from ._builder import Builder, Value
 from ._graph import Graph, pruned, refusal
 from ._layer_rules import RULES
+from ._memory import storage_of
 from ._rules import Call
 
 # These read only the shape and the type of a tensor.
@@ -35,8 +36,10 @@ class InFloat64(TorchFunctionMode):
     Like any such mode, it turns off the fused inference path of `nn.MultiheadAttention`.
     """
 
-    def __init__(self, tracer: Tracer | None = None) -> None:
+    def __init__(self, number_type: torch.dtype = torch.float32, tracer: Tracer | None = None) -> None:
         super().__init__()
+        # PyTorch computes the norms of 16-bit types in float32.
+        self.epsilon = torch.finfo(torch.promote_types(number_type, torch.float32)).eps
         self.tracer = tracer
 
     def __torch_function__(self, function: Any, _: Any, args: Any = (), kwargs: Any = None) -> Any:
@@ -44,11 +47,20 @@ class InFloat64(TorchFunctionMode):
         if self.tracer and name in READS and self.tracer.is_traced(args[0]):
             raise refusal(self.tracer.layer(), f"reads the values of a tensor in Python, with {name}")
 
+        if name == "rms_norm":
+            kwargs = dict(zip(["input", "normalized_shape", "weight", "eps"], args, strict=False)) | (kwargs or {})
+            args = ()
+            if kwargs.get("eps") is None:
+                kwargs["eps"] = self.epsilon
+
         has_float64 = any(getattr(leaf, "dtype", None) == torch.float64 for leaf in tree_leaves((args, kwargs)))
         if has_float64 and not name.endswith("_"):
             args, kwargs = tree_map_only(Tensor, _without_float32, (args, kwargs))
             if kwargs and kwargs.get("dtype") == torch.float32 and name not in CASTS:
                 kwargs = {**kwargs, "dtype": torch.float64}
+
+        if self.tracer and name == "requires_grad_":
+            return args[0]
 
         result = function(*args, **(kwargs or {}))
         if name in CASTS and has_float64 and getattr(result, "dtype", None) == torch.float32:
@@ -59,12 +71,13 @@ class InFloat64(TorchFunctionMode):
 class Tracer(TorchDispatchMode):
     """`tensors` is the state dict without tied names. `layer` describes the layer that is running."""
 
-    def __init__(self, tensors: Mapping[str, Tensor], layer: Callable[[], str]) -> None:
+    def __init__(self, tensors: Mapping[str, Tensor], layer: Callable[[], str], number_type: torch.dtype) -> None:
         super().__init__()
+        self.number_type = number_type
         self.layer = layer
         self.builder = Builder({id(tensor): name for name, tensor in tensors.items()})
         self.trained = {id(tensor) for tensor in tensors.values() if tensor.requires_grad}
-        self.stored = {_memory(tensor): name for name, tensor in tensors.items() if tensor.numel()}
+        self.stored = {storage_of(tensor): name for name, tensor in tensors.items() if tensor.numel()}
         # For each traced tensor: its value or else the operator that made it, and the writes that its memory had then.
         self.values: Any = WeakIdKeyDictionary()
         self.n_writes: collections.Counter[int] = collections.Counter()
@@ -74,12 +87,12 @@ class Tracer(TorchDispatchMode):
     def trace(self, forward: Callable[[Tensor], Tensor], images: Tensor) -> Graph:
         self._bind(images, self.builder.add("images", [], images.shape))
         # Gradients are on, so that a region without them shows.
-        with torch.inference_mode(), torch.enable_grad(), InFloat64(self), self:
+        with torch.inference_mode(), torch.enable_grad(), InFloat64(self.number_type, self), self:
             features = forward(images)
         return pruned(self.builder.graph, self.builder.value(self._operand(features)).number)
 
     def is_traced(self, x: object) -> bool:
-        return isinstance(x, Tensor) and (x in self.values or id(x) in self.trained or _memory(x) in self.n_writes)
+        return isinstance(x, Tensor) and (x in self.values or id(x) in self.trained or storage_of(x) in self.n_writes)
 
     def widened(self, x: Tensor) -> Tensor:
         copy = x.clone()
@@ -91,7 +104,7 @@ class Tracer(TorchDispatchMode):
         kwargs = kwargs or {}
         name = function.overloadpacket.__name__
         is_in_place = name.endswith("_") and not name.endswith("__")
-        changed = self.stored.get(_memory(args[0]), "") if is_in_place and isinstance(args[0], Tensor) else ""
+        changed = self.stored.get(storage_of(args[0]), "") if is_in_place and isinstance(args[0], Tensor) else ""
         if changed and not changed.endswith("num_batches_tracked"):
             raise refusal(self.layer(), f"changes {changed} in its forward pass, with aten.{name}")
 
@@ -113,7 +126,7 @@ class Tracer(TorchDispatchMode):
             raise refusal(self.layer(), f"uses aten.{name} {lack}, which m2t cannot compute") from None
 
         if is_in_place and values is not first and call.name not in ("squeeze", "unsqueeze", "transpose", "t"):
-            self.n_writes[_memory(result)] += 1
+            self.n_writes[storage_of(result)] += 1
             self.written.append(result)
         self._bind_results(call, [values] if isinstance(values, Value) else values, args[0])
         return result
@@ -140,7 +153,7 @@ class Tracer(TorchDispatchMode):
             self._bind(result, value)
 
     def _bind(self, x: Tensor, value: Value | str) -> None:
-        self.values[x] = (value, self.n_writes[_memory(x)])
+        self.values[x] = (value, self.n_writes[storage_of(x)])
 
     def _operand(self, x: Tensor) -> Value | Tensor:
         if not self.is_traced(x):
@@ -149,7 +162,7 @@ class Tracer(TorchDispatchMode):
             self._bind(x, self.builder.value(x))
 
         value, n_writes = self.values.get(x, (None, 0))
-        if n_writes != self.n_writes[_memory(x)]:
+        if n_writes != self.n_writes[storage_of(x)]:
             raise refusal(self.layer(), "reads a tensor after a view of it was changed in place")
         if not isinstance(value, Value):
             raise refusal(self.layer(), f"uses the indices of aten.{value}, which m2t cannot compute")
@@ -158,10 +171,6 @@ class Tracer(TorchDispatchMode):
 
 def _without_float32(x: Tensor) -> Tensor:
     return x.double() if x.dtype == torch.float32 else x
-
-
-def _memory(x: Tensor) -> int:
-    return x.untyped_storage().data_ptr()
 
 
 def _by_name(function: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:

@@ -75,6 +75,27 @@ fn a_module_trains_as_a_backbone_or_is_refused() {
 }
 
 #[test]
+fn exporter_finds_the_features_inside_wrappers() {
+    client(&CommandFixture::new(), "module_features.py", &[]);
+}
+
+#[test]
+fn exporter_refuses_a_random_module_or_keeps_its_features_and_gradients() {
+    let count = match testbed::Variants::asked_for() {
+        testbed::Variants::All => "1000",
+        _ => "38",
+    };
+    client(&CommandFixture::new(), "random_modules.py", &["0", count]);
+}
+
+#[test]
+fn a_module_with_adapters_trains_only_those_and_an_earlier_run_continues() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    client(&fixture, "wrapped_runs.py", &[]);
+}
+
+#[test]
 fn a_step_of_a_distillation_in_float64_is_that_of_pytorch() {
     client(&CommandFixture::new(), "distill.py", &[]);
 }

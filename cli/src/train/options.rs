@@ -89,6 +89,9 @@ pub(super) struct LiveOptions {
     /// Instead of a progress bar, print lines of JSON: {"output": FOLDER}, then {"status": STATUS} after each change
     #[arg(long)]
     pub(super) json: bool,
+    /// Only print the output folder, after restoring it from its mirror; for the Python module
+    #[arg(long, hide = true)]
+    pub(super) print_output: bool,
 }
 
 /// Options that `m2t train` and `m2t eval` share.

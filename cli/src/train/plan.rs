@@ -60,6 +60,7 @@ pub(super) fn brief(invocation: &Invocation<'_>, decision: &Decision, plan: &Tra
 
         let pixels = recipe.training.pixels;
         rows.push(("encoder", format!("{} at {pixels} pixels", recipe.model.name())));
+        rows.extend(m2t_decision::module_rows(recipe));
         let steps = match decision.decided.facts.time {
             Some(_) => "until the deadline, in steps".to_owned(),
             None => counted(plan.schedule.total_steps, "step"),

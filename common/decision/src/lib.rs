@@ -22,14 +22,14 @@ use m2t_common::recipe::{
 };
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_run_files::InitRecord;
-use m2t_run_files::imported::ImportRecord;
+use m2t_run_files::imported::{ImportRecord, model_name};
 use m2t_system::TimeBudget;
 use m2t_trainer_client::{Trainer, given_teacher, weights_source};
 use serde::{Deserialize, Serialize};
 
 pub use deadline_args::DeadlineArgs;
 pub use key_args::KeyArgs;
-pub use overview::{Observations, Overview, checkpoints, optimizer};
+pub use overview::{Observations, Overview, checkpoints, module_rows, optimizer};
 pub use stored::{StoredRun, automatic_file, usual_name};
 
 /// A request whose keys are valid, with all that is known of its run apart from data and devices.
@@ -155,6 +155,9 @@ impl Undecided {
         let is_same_path =
             stored == source || std::path::absolute(typed).is_ok_and(|path| path == Path::new(stored));
         if !is_same_path && !self.is_same_backbone(source)? {
+            // The file of a module may be a temporary one.
+            let is_module = self.provisional.model.module().is_some();
+            let stored = if is_module { &model_name(stored) } else { stored };
             refuse!(
                 "the run in {shown} began with --init {stored}; give the same weights, or use another output folder"
             );
@@ -249,7 +252,7 @@ impl Decided {
         })
     }
 
-    /// Returns a line for each key of a new named recipe that gave way, and one for the keys that its weights set.
+    /// Returns a line for each key of a new named recipe that gave way, and lines on its weights.
     pub fn adjustments(&self) -> Vec<String> {
         if self.facts.begun.is_some() {
             return Vec::new();
@@ -260,6 +263,9 @@ impl Decided {
         let mut lines = Vec::from_iter(self.resolved.followed().map(|choice| choice.to_string()));
         if !chosen.is_empty() {
             lines.push(format!("for the pretrained weights: {}", chosen.join(", ")));
+        }
+        for (name, text) in module_rows(&self.resolved.recipe) {
+            lines.push(format!("{name}: {text}"));
         }
         lines
     }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use itertools::Itertools;
+use m2t_common::network::BackboneSummary;
 use m2t_common::quality::verdict::{GAINFUL_STEPS, LABELS_NEEDED, is_too_small, start_name};
 use m2t_common::recipe::facts::{HeldOut, Situation};
 use m2t_common::recipe::{
@@ -13,6 +14,7 @@ use m2t_common::recipe::{
 };
 use m2t_common::{Recipe, counted, span};
 use m2t_program::rows::{self, Row};
+use m2t_run_files::imported::model_name;
 use serde::Serialize;
 use serde_json::json;
 
@@ -56,7 +58,12 @@ impl Overview {
             "{} images of about {} pixels",
             situation.data.n_samples, situation.side
         );
-        let origin = seen.init.unwrap_or("random weights");
+        let origin = match seen.init {
+            Some(_) if recipe.run.random_weights => "random weights".to_owned(),
+            // Python passes a module in a temporary file.
+            Some(init) if recipe.model.module().is_some() => model_name(init),
+            init => init.unwrap_or("random weights").to_owned(),
+        };
         let encoder = format!(
             "{} from {origin}, at {} pixels",
             recipe.model.name(),
@@ -64,6 +71,7 @@ impl Overview {
         );
 
         let mut rows = vec![("data", data), ("encoder", encoder)];
+        rows.extend(module_rows(recipe));
         rows.push(match teacher(recipe) {
             Some(text) => ("teacher", text),
             None => ("method", method(resolved)),
@@ -115,6 +123,34 @@ impl fmt::Display for Overview {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", rows::lines(&self.rows))
     }
+}
+
+/// Says what is trained of a user's module. Other networks have no such rows.
+pub fn module_rows(recipe: &Recipe) -> Vec<Row> {
+    let Some(
+        module @ BackboneSummary {
+            features: Some(source),
+            n_frozen: Some(n_frozen),
+            n_unused: Some(n_unused),
+            ..
+        },
+    ) = recipe.model.module()
+    else {
+        return Vec::new();
+    };
+
+    let features = format!("{} from {source}", module.width);
+    let parameters = counted(module.n_parameters, "parameter");
+    let others = format!("{n_frozen} frozen, {n_unused} unused");
+    let share = 100.0 * recipe.training.warm_start.frozen_share;
+    let weights = if share > 0.0 {
+        format!(
+            "{parameters} trainable, {others}; the first {share:.0} % are not trained, unless you --set frozen_share=0"
+        )
+    } else {
+        format!("{parameters} trained, {others}")
+    };
+    vec![("features", features), ("weights", weights)]
 }
 
 fn method(resolved: &ResolvedRecipe) -> String {

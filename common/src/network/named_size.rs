@@ -59,6 +59,9 @@ impl NamedSize {
             n_bytes: 4096,
             stride: Some(stride.into()),
             has_layer_norm: true,
+            features: None,
+            n_frozen: None,
+            n_unused: None,
         }
     }
 }

@@ -6,6 +6,7 @@
 //!                         └───────────────────────────────────────────────────────────────────────────────┘
 //! ```
 
+mod caveats;
 pub mod fused_norms;
 pub mod generation;
 pub mod group;

@@ -8,9 +8,11 @@
 
 pub(crate) mod builder;
 mod cost;
+mod description;
 pub(crate) mod family;
 pub mod graph;
 mod parameters;
+mod readout;
 pub mod resizing;
 mod shapes;
 
@@ -18,20 +20,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::{fmt, io};
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use itertools::Itertools;
 use m2t_common::network::{BackboneSummary, Model};
 use parking_lot::Mutex;
 use safetensors::{Dtype, SafeTensors};
-use serde::Deserialize;
 
 use crate::layout::ParameterLayout;
 use crate::snapshot::NamedBytes;
-use crate::tensor_table::{STATISTICS, of_network};
+use crate::tensor_table::of_network;
 use crate::{safetensors_file, values};
 pub use builder::Initial;
+use description::Description;
 use family::NamedNetwork;
-use graph::{Graph, Op, Shape};
+use graph::{Binary, Graph, Node, Op, Shape};
+use readout::Readout;
 use shapes::signed;
 
 /// The name of the definition among the tensors of a state. It is the last by its name, as it is in a file by its type, so that a
@@ -45,9 +47,7 @@ pub(crate) const KEY: &str = "m2t_backbone";
 const SHAPES_KEY: &str = "trained";
 /// The only key in the definition of a named network, with the version of its format.
 const NAMED_KEY: &str = "m2t_network_1";
-const VERSION: u64 = 1;
-const MOST_GRAPHS: usize = 32;
-const MOST_FEATURES: i64 = 65_536;
+const VERSION: u64 = 2;
 
 static KNOWN: Mutex<BTreeMap<String, Arc<Backbone>>> = Mutex::new(BTreeMap::new());
 
@@ -62,6 +62,9 @@ pub struct Backbone {
     pub layout: ParameterLayout,
     pub definition: Arc<NamedBytes>,
     pub(crate) mean_and_std: Option<[[f64; 3]; 2]>,
+    pub(crate) readout: Option<Readout>,
+    /// The last layer, if it seems to give logits and the user may not know.
+    pub unnoticed_classifier: Option<String>,
     /// As the file has it.
     pub(crate) description: String,
     /// The entries of the state dict that training does not change.
@@ -72,36 +75,12 @@ pub struct Backbone {
 
 #[derive(Debug, thiserror::Error)]
 pub enum BackboneError {
-    #[error("it has version {0} of the format, and this m2t reads version {VERSION}; upgrade m2t")]
+    #[error("it has version {0} of the format, and this m2t reads up to version {VERSION}; upgrade m2t")]
     Version(u64),
     #[error("{0}; save the module again with m2t_backbone.save")]
     Invalid(String),
     #[error(transparent)]
     Read(#[from] io::Error),
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Description {
-    #[serde(rename = "version")]
-    _version: u64,
-    name: String,
-    /// The trained ones.
-    parameters: BTreeSet<String>,
-    /// Maps each further name of a tensor to its first.
-    tied: BTreeMap<String, String>,
-    /// The first is for the size that the weights were made for.
-    graphs: Vec<Graph>,
-    constants: BTreeMap<String, Constant>,
-    mean_and_std: Option<[[f64; 3]; 2]>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Constant {
-    shape: Vec<usize>,
-    /// Little-endian float64, in base64.
-    values: String,
 }
 
 impl Backbone {
@@ -190,7 +169,11 @@ impl Backbone {
         let frozen_shapes = Vec::from_iter(frozen.iter().map(|(name, tensor)| (name, &tensor.shape)));
         let structure = serde_json::to_vec(&(text(KEY), &trained, frozen_shapes)).map_err(invalid)?;
 
+        let features = description.features();
+        let [n_frozen, n_unused] = description.count_untrained(&frozen);
         let mut backbone = Self {
+            unnoticed_classifier: description.unnoticed_classifier(),
+            readout: description.readout,
             mean_and_std: description.mean_and_std,
             description: text(KEY).to_owned(),
             frozen,
@@ -198,6 +181,9 @@ impl Backbone {
             tied: description.tied,
             ..Self::of_graphs(description.name, description.graphs, layout, bytes, digest)
         };
+        backbone.summary.features = Some(features);
+        backbone.summary.n_frozen = Some(n_frozen);
+        backbone.summary.n_unused = Some(n_unused);
         backbone.summary.graph_digest = blake3::hash(&structure).to_string();
         Ok(backbone)
     }
@@ -236,6 +222,8 @@ impl Backbone {
             layout,
             named: None,
             mean_and_std: None,
+            readout: None,
+            unnoticed_classifier: None,
             description: String::new(),
             frozen: BTreeMap::new(),
             constants: BTreeMap::new(),
@@ -308,104 +296,6 @@ impl fmt::Debug for Backbone {
     }
 }
 
-impl Description {
-    fn parse(json: &str) -> Result<Self, BackboneError> {
-        #[derive(Deserialize)]
-        struct Versioned {
-            version: u64,
-        }
-
-        let Versioned { version } = serde_json::from_str(json).map_err(invalid)?;
-        if version != VERSION {
-            return Err(BackboneError::Version(version));
-        }
-        serde_json::from_str(json).map_err(invalid)
-    }
-
-    /// Returns the names of the parameters, and of the statistics of the BatchNorm layers.
-    fn trained_names(&self) -> BTreeSet<String> {
-        let mut names = self.parameters.clone();
-        for node in self.graphs.iter().flat_map(|graph| &graph.nodes) {
-            if let Op::BatchNorm { name, .. } = &node.op {
-                names.extend(STATISTICS.map(|what| format!("{name}.{what}")));
-            }
-        }
-        names
-    }
-
-    fn decode_constants(&self) -> Result<BTreeMap<String, NamedBytes>, BackboneError> {
-        let mut constants = BTreeMap::new();
-        for (name, Constant { shape, values }) in &self.constants {
-            let bytes = BASE64_STANDARD.decode(values).map_err(invalid)?;
-            let n_bytes = shapes::n_elements(&signed(shape))
-                .and_then(|n| (n.unsigned_abs() as usize).checked_mul(size_of::<f64>()));
-            if n_bytes != Some(bytes.len()) {
-                return Err(invalid(format!("the constant {name:?} does not fill its shape")));
-            }
-            constants.insert(
-                name.clone(),
-                NamedBytes {
-                    dtype: Dtype::F64,
-                    shape: shape.clone(),
-                    bytes,
-                },
-            );
-        }
-        Ok(constants)
-    }
-
-    /// Infers the shapes of the graphs, too. The error is a clause.
-    fn check(
-        &mut self,
-        trained: &Shapes,
-        frozen: &BTreeMap<String, NamedBytes>,
-        constants: &BTreeMap<String, NamedBytes>,
-    ) -> Result<(), String> {
-        let sizes = BTreeSet::from_iter(self.graphs.iter().map(|graph| graph.pixels));
-        if !(1..=MOST_GRAPHS).contains(&sizes.len()) || sizes.range(8..=4096).count() != self.graphs.len() {
-            return Err(format!(
-                "it needs 1 to {MOST_GRAPHS} different image sizes, between 8 and 4096 pixels"
-            ));
-        }
-        if !BackboneSummary::is_name(&self.name) || self.parameters.is_empty() {
-            return Err("it needs a plain name, and a parameter to train".to_owned());
-        }
-
-        let names = self.trained_names();
-        let is_stored = |name: &String| names.contains(name) || frozen.contains_key(name);
-        if let Some((name, _)) = self
-            .tied
-            .iter()
-            .find(|(name, first)| is_stored(name) || !is_stored(first))
-        {
-            return Err(format!("{name:?} is not a second name of a tensor"));
-        }
-
-        let shape_of = |name: &str| {
-            if self.parameters.contains(name) {
-                return trained
-                    .get(name)
-                    .filter(|shape| shape.iter().all(|side| *side > 0))
-                    .cloned();
-            }
-            let fixed = constants.get(name).or(frozen.get(name))?;
-            matches!(fixed.dtype, Dtype::F64 | Dtype::F32 | Dtype::F16 | Dtype::BF16)
-                .then(|| signed(&fixed.shape))
-        };
-        for graph in &mut self.graphs {
-            shapes::infer(graph, shapes::MOST_ELEMENTS, shape_of)?;
-        }
-
-        let outputs = self.graphs.iter().map(|graph| Some(&*graph.nodes.last()?.shape));
-        match outputs.dedup().exactly_one() {
-            Ok(Some([-1, 1..=MOST_FEATURES])) => Ok(()),
-            _ => Err(format!(
-                "its graphs must all give the same number of features, at most {MOST_FEATURES}"
-            )),
-        }
-    }
-}
-
 fn summary(
     name: String,
     graphs: &[Graph],
@@ -440,10 +330,25 @@ fn summary(
             .unwrap_or(0),
         n_bytes: n_bytes as u64,
         stride: None,
-        has_layer_norm: graphs[0]
-            .nodes
-            .iter()
-            .any(|node| matches!(node.op, Op::LayerNorm { .. })),
+        has_layer_norm: graphs[0].nodes.iter().any(|node| is_layer_norm(node, &graphs[0])),
+        features: None,
+        n_frozen: None,
+        n_unused: None,
+    }
+}
+
+/// Also recognises an RMSNorm, or a LayerNorm that is written out, by the mean of squares along one dimension.
+fn is_layer_norm(node: &Node, graph: &Graph) -> bool {
+    match &node.op {
+        Op::LayerNorm { .. } => true,
+        Op::Mean { dims } => {
+            let input = &graph.nodes[node.inputs[0]];
+            let is_product = input.op == Op::Binary(Binary::Mul) && input.inputs[0] == input.inputs[1];
+            let is_square = is_product || input.op == Op::Power { exponent: 2.0 };
+            let is_of_images = node.shape.iter().any(|side| *side < 0);
+            is_square && is_of_images && dims.len() == 1
+        }
+        _ => false,
     }
 }
 

@@ -12,7 +12,9 @@ const HEAD_RATE: f64 = 1.414e-3;
 
 /// Precedes image size and length, because frozen layers make a step cheaper. Only another teacher has news for the first layers.
 pub(super) fn choose_frozen_share(draft: &mut Draft<'_>) -> Option<()> {
-    if draft.has_new_weights() && model(draft)?.has_layer_norm() && !has_other_teacher(draft) {
+    let model = model(draft)?;
+    let is_chosen_by_user = model.module().is_some_and(|module| module.n_frozen > Some(0));
+    if draft.has_new_weights() && model.has_layer_norm() && !has_other_teacher(draft) && !is_chosen_by_user {
         draft.choose_for_weights("frozen_share", 0.5, "the first layers keep what the model knows");
     }
     Some(())

@@ -24,10 +24,10 @@ use crate::embedding::teacher::Teacher;
 use crate::evaluation::Evaluator;
 use crate::link::input_error::InputError;
 use crate::link::membership::Membership;
-use crate::process::group;
 use crate::process::hardware::Hardware;
 use crate::process::peer_recovery::{self, StateTransfer};
 use crate::process::run_cache::{RunCache, RunData};
+use crate::process::{caveats, group};
 use crate::state::State;
 use crate::state::checkpoint;
 use crate::training::arithmetic::RepeatableDevice;
@@ -66,6 +66,7 @@ pub fn run(
             transfer.broadcast(&mut kept.state, blank, &*group)?;
         }
         agree_on_ranges(config, kept, &*group)?;
+        caveats::warn_once(context);
 
         // A device that has just received its backbone has neither yet.
         let objective = &**kept

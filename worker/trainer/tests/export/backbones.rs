@@ -67,6 +67,41 @@ fn stored_files_and_checkpoints_of_version_1_keep_their_meaning() {
 }
 
 #[test]
+fn a_stored_file_of_version_2_keeps_its_meaning() {
+    let (recipe, state) = imported(&stored().with_file_name("backbone-2/mixed.safetensors")).unwrap();
+    let module = recipe.model.module().unwrap();
+    assert_eq!([module.n_frozen, module.n_unused], [Some(16), Some(34)]);
+    compare(recipe, &state, &stored().join("mixed.reference"));
+}
+
+#[test]
+fn thousands_of_names_for_one_tensor_are_refused() {
+    let bytes = fs::read(stored().join("rare.safetensors")).unwrap();
+    let (_, header) = SafeTensors::read_metadata(&bytes).unwrap();
+    let mut description: Value = header.metadata().as_ref().unwrap()[KEY].parse().unwrap();
+    let zeros = vec![0; 1 << 20];
+    let large = safetensors::tensor::TensorView::new(safetensors::Dtype::U8, vec![zeros.len()], &zeros);
+    let mut tensors = SafeTensors::deserialize(&bytes).unwrap().tensors();
+    tensors.push(("large".to_owned(), large.unwrap()));
+
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("tied.safetensors");
+    for n_names in [100, 8000] {
+        description["tied"] = (0..n_names).map(|n| (format!("name{n}"), "large")).collect();
+        let about = HashMap::from([(KEY.to_owned(), description.to_string())]);
+        safetensors::serialize_to_file(tensors.clone(), Some(about), &file).unwrap();
+
+        match imported(&file) {
+            Ok(_) => assert_eq!(n_names, 100),
+            Err(error) => assert!(
+                n_names == 8000 && format!("{error:?}").contains("tied names"),
+                "{error}"
+            ),
+        }
+    }
+}
+
+#[test]
 fn a_mutated_file_is_refused_or_runs() {
     m2t_torch::set_threads(1);
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::quality::verdict::{self, Circumstances, Comparison, Stage};
+use m2t_common::recipe::facts::Pretrained;
 use m2t_common::recipe::{EncoderKind, Length};
 use m2t_common::{Step, counted};
 use m2t_run_files::imported::{ImportRecord, model_name};
@@ -91,6 +92,8 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Pat
     let is_trained = imported.is_none() || manifest.step > Step(0);
     let made = match &imported {
         None => trained,
+        Some(from) if is_random(from) && is_trained => format!("{trained}, from random weights"),
+        Some(from) if is_random(from) => "with random weights".to_owned(),
         Some(from) if is_trained => format!("{trained}, {}", began(from)),
         Some(from) => began(from),
     };
@@ -126,6 +129,10 @@ fn file_name(export: &Export) -> String {
     // A folder may be named `.`.
     let to = export.to.canonicalize().unwrap_or_else(|_| export.to.clone());
     to.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+fn is_random(from: &ImportRecord) -> bool {
+    from.sets.iter().any(|set| set == Pretrained::RANDOM)
 }
 
 fn began(from: &ImportRecord) -> String {
@@ -228,7 +235,7 @@ fn origin_rows(manifest: &Manifest, imported: Option<&ImportRecord>) -> String {
     for origin in imported.iter().flat_map(|from| &from.lineage) {
         row("continues from", &format!("`{}`", model_name(origin)));
     }
-    if let Some(from) = imported.filter(|from| from.lineage.is_empty()) {
+    if let Some(from) = imported.filter(|from| from.lineage.is_empty() && !is_random(from)) {
         row("initial weights", &format!("`{}`", from.name()));
         row("licence of those weights", &licence(&from.licence));
     }

@@ -1,4 +1,5 @@
-//! The part of a card that shows how to use the file. Its code runs as it stands, and needs no m2t for ordinary images.
+//! The part of a card that shows how to use the file. Its code runs as it stands, and needs no m2t for ordinary images
+//! and built-in networks.
 //!
 //! Names are written as strings of JSON, which are those of Python whatever they contain.
 
@@ -6,6 +7,7 @@ use m2t_common::network::Arch;
 use serde_json::json;
 
 use super::{ExportFormat, ExportScope, Head, Subject, named};
+use crate::backbone::Backbone;
 use crate::backbone::family::Library;
 use crate::import::frozen::ModelView;
 
@@ -18,7 +20,7 @@ pub(super) fn section(subject: Subject<'_>, file: &str, remark: &str) -> String 
             "```python\n{}\n```\n\nThis leads from a file to its features:\n\n```python\n{}\n\n{}\n```\n",
             load_encoder(subject, file),
             read_image(subject),
-            embed(subject)
+            embed(subject, file)
         ),
     };
 
@@ -195,7 +197,7 @@ fn arch(subject: Subject<'_>) -> Arch {
 }
 
 /// Returns the function `embed`, for the code of [`load_encoder`].
-fn embed(subject: Subject<'_>) -> String {
+fn embed(subject: Subject<'_>, file: &str) -> String {
     let output = match subject.format {
         ExportFormat::Onnx => {
             return "def embed(path):\n    return session.run([\"features\"], {\"images\": read(path)})[0][0]"
@@ -203,11 +205,35 @@ fn embed(subject: Subject<'_>) -> String {
         }
         _ if let Some(Library::Transformers { features, .. }) = subject.library() => features,
         ExportFormat::Transformers => ".pooler_output",
+        _ if let Some(module) = subject
+            .graphs
+            .backbone()
+            .filter(|backbone| backbone.named.is_none()) =>
+        {
+            return embed_of_module(module, file);
+        }
         _ => "",
     };
     format!(
         "def embed(path):\n    import torch\n    return encoder.eval()(torch.from_numpy(read(path))){output}.detach().flatten().numpy()"
     )
+}
+
+/// The module's own output may be logits, a map or a pyramid.
+fn embed_of_module(module: &Backbone, file: &str) -> String {
+    match &module.readout {
+        Some(readout) => format!(
+            "def embed(path):\n    import m2t_backbone, torch\n    features = {}\n    \
+             images = torch.from_numpy(read(path)).to(next(encoder.parameters()))\n    \
+             return features(encoder.eval(), images)[0].detach().float().cpu().numpy()",
+            readout.in_python()
+        ),
+        None => format!(
+            "def embed(path):\n    import m2t  # The file's graph computes the features that you selected.\n    \
+             return m2t.embed({}, [path])[0]",
+            json!(file)
+        ),
+    }
 }
 
 /// Returns the function `read`, which makes the network's input of a file.

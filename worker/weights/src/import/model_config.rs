@@ -120,12 +120,17 @@ impl Request {
 /// Refuses a network because of a `setting` in the `file` that describes it.
 fn other_network(request: &Request, file: &str, setting: &str) -> ImportError {
     let plain = Arch::with_layers().map(|arch| arch.timm_name()).format(", ");
-    request.refuse_network(
-        &format!("is another network than m2t computes: its {file} has {setting}"),
-        &format!(
+    let cure = if setting.contains("vit_mae") {
+        "load an MAE with ViTModel.from_pretrained, which does not mask its patches, and give that module to m2t.train".to_owned()
+    } else {
+        format!(
             "choose one of the plain networks {plain}, a ViT, DINOv2, DINOv3 or ConvNeXt, \
              or save the module with m2t_backbone.save"
-        ),
+        )
+    };
+    request.refuse_network(
+        &format!("is another network than m2t computes: its {file} has {setting}"),
+        &cure,
     )
 }
 

@@ -104,7 +104,7 @@ fn assumed(request: &Request, source: &ImportSource, recipe: &Recipe) -> Option<
     }
     if source.backbone.is_some() {
         return Some(format!(
-            "the backbone {} does not state its normalisation, so m2t assumes ImageNet's; give m2t_backbone.save its mean and std",
+            "the backbone {} does not state its normalisation, so m2t assumes ImageNet's; give mean and std to m2t.train or m2t_backbone.save",
             recipe.model.name()
         ));
     }

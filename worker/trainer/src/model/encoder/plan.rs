@@ -70,6 +70,8 @@ struct Planner<'a> {
     users: Vec<Vec<usize>>,
     /// The nodes that are a part of a step already.
     fused: BTreeSet<usize>,
+    /// The values and dimensions whose slices have been examined. Once is enough, and keeps planning linear.
+    sliced: BTreeSet<(usize, u8)>,
     fusion: Fusion,
 }
 
@@ -91,6 +93,7 @@ impl Plan {
             graph: &graph,
             users: graph.users(),
             fused: BTreeSet::new(),
+            sliced: BTreeSet::new(),
             fusion,
         };
 
@@ -189,6 +192,10 @@ impl Planner<'_> {
 
     /// Returns `None` unless the slices of `whole` along a dimension cover it exactly once.
     fn fuse_slices(&mut self, whole: usize, along: u8) -> Option<Action> {
+        if !self.sliced.insert((whole, along)) {
+            return None;
+        }
+
         let mut ranges = BTreeSet::new();
         for &user in &self.users[whole] {
             if let Op::Slice {
