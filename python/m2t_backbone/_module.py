@@ -14,7 +14,7 @@ from torch.utils.weak import WeakIdKeyDictionary
 
 from ._graph import Graph, UnsupportedModule, refusal
 from ._memory import identity, storage_of
-from ._original import as_input
+from ._original import as_input, autograd_leaves
 from ._readout import Features
 from ._tracer import InFloat64, Tracer
 
@@ -76,6 +76,9 @@ class WorkingCopy:
             self.warnings.append(f"m2t trains without dropout and drop path, so it turns them off in: {kinds}")
         if not features.requires_grad:
             raise UnsupportedModule("the features reach no trainable parameter; unfreeze some, or remove no_grad()")
+        for leaf in autograd_leaves(features).values():
+            if name := self.copies.trainable.get(storage_of(leaf)):
+                raise UnsupportedModule(f"the module keeps a result of {name}; compute it in each forward pass")
 
         trained = list(self.trained().values())
         gradients = torch.autograd.grad(features.sum(), trained, allow_unused=True)

@@ -65,6 +65,23 @@ def as_input(images: Tensor, module: nn.Module) -> Tensor:
     return images.to(weights[0], copy=True)
 
 
+def autograd_leaves(result: Tensor) -> dict[int, Tensor]:
+    """Returns the tensors that a backward pass would reach, by their ids."""
+    seen = {None}
+    waiting = [result.grad_fn]
+    leaves = {}
+    while waiting:
+        node = waiting.pop()
+        if node in seen:
+            continue
+
+        seen.add(node)
+        waiting += [following for following, _ in node.next_functions]
+        if hasattr(node, "variable") and node.variable.numel():
+            leaves[id(node.variable)] = node.variable
+    return leaves
+
+
 def _restore_tensor(tensor: Tensor, memory: Tensor, values: Tensor, requires_grad: bool) -> None:
     with torch.inference_mode(tensor.is_inference()):
         if not torch.equal(memory.cpu(), values):

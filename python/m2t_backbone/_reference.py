@@ -16,7 +16,7 @@ from ._evaluation import evaluate
 from ._graph import Graph, UnsupportedModule
 from ._memory import identity, require_apart
 from ._module import WorkingCopy
-from ._original import as_input, set_evaluation_mode
+from ._original import as_input, autograd_leaves, set_evaluation_mode
 
 # Shares of the features' norm. The second is for 16 bits, and for GPUs, which may use TF32.
 TOLERANCE = 1e-4
@@ -78,7 +78,7 @@ def _compare_trained(copy: WorkingCopy, tensors: Mapping[str, Tensor], images: T
 
     names = {identity(tensor): name for name, tensor in reversed(list(tensors.items()))}
     reached = set()
-    leaves, again = (_leaves(copy.features(copy.module, images.clone())) for _ in range(2))
+    leaves, again = (autograd_leaves(copy.features(copy.module, images.clone())) for _ in range(2))
     # Hooks for activation checkpointing turn activations into leaves, but into new ones in each pass.
     for leaf in (leaves[key] for key in leaves if key in again):
         if identity(leaf) not in names:
@@ -94,23 +94,6 @@ def _compare_trained(copy: WorkingCopy, tensors: Mapping[str, Tensor], images: T
             f"{names[key]} gets a gradient in only one of the module and its graph; "
             "let the module compute everything from its parameters in each forward pass"
         )
-
-
-def _leaves(result: Tensor) -> dict[int, Tensor]:
-    """Returns the tensors that a backward pass would reach, by their ids."""
-    seen = {None}
-    waiting = [result.grad_fn]
-    leaves = {}
-    while waiting:
-        node = waiting.pop()
-        if node in seen:
-            continue
-
-        seen.add(node)
-        waiting += [following for following, _ in node.next_functions]
-        if hasattr(node, "variable") and node.variable.numel():
-            leaves[id(node.variable)] = node.variable
-    return leaves
 
 
 def _require_plain_gradient(name: str, parameter: Tensor) -> None:

@@ -115,6 +115,11 @@ def stored_view(one, _):
     return Calls(lambda x: one(x) * view, one=one)
 
 
+def stored_result(one, _):
+    result = one.bias.view(4, 1, 1) + 1
+    return Calls(lambda x: one(x) * result, one=one)
+
+
 def gradient_hook(one, _):
     one.weight.register_hook(lambda gradient: gradient / 2)
     return one
@@ -132,7 +137,7 @@ def assigned_data(one, _):
 
 ACCEPTED = [closure, captured_parameter, forward_hook, watching_hook, tied, shared_memory, adjacent_memory, frozen]
 ACCEPTED += [stopped_gradient, batch_norm, dropout, checkpointed, parametrized]
-REFUSABLE = [unregistered, transposed_memory, stored_view, gradient_hook, backward_hook, assigned_data]
+REFUSABLE = [unregistered, transposed_memory, stored_view, stored_result, gradient_hook, backward_hook, assigned_data]
 BLOCKS = ACCEPTED + REFUSABLE
 WRAPPERS = [nn.Sequential, nn.DataParallel, lambda inner: Calls(inner.forward, inner=inner, unused=conv())]
 
