@@ -73,6 +73,9 @@ def save(
         with borrowed(module):
             compare_with_original(copy, graphs[min(graphs)], min(graphs))
 
+    if features is None:
+        search.check_last_operator(graphs[min(graphs)])
+
     description = _description(copy, graphs) | normalisation
     if search.function is None:
         description["readout"] = dataclasses.asdict(search.readout)

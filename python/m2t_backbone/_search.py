@@ -17,13 +17,14 @@ import torch
 from torch import Tensor, nn
 from torch.utils._pytree import tree_leaves, tree_map_only
 
-from ._graph import UnsupportedModule
+from ._graph import Graph, UnsupportedModule
 from ._libraries import is_model, is_of_timm, is_of_transformers, timm_config
 from ._original import as_input, intercepted, set_evaluation_mode
 from ._readout import ADVICE, Features, Readout, coarsest_map, pooled, to_grey
 
 CLASSIFIER = re.compile(r"classifier|logits|(cls|class|classification|seg|segmentation|decode)_head")
 HEAD = re.compile(r"_?fc|heads?|last_linear")
+ON_LOGITS = "but m2t trains on its output, which may be logits"
 
 
 @dataclass
@@ -76,6 +77,14 @@ class Search:
                 found.add(_before_wrapper(tuple(config["mean"]), tuple(config["std"]), first.first_input))
         return found.pop() if len(found) == 1 else None
 
+    def check_last_operator(self, graph: Graph) -> None:
+        """Warns about a classifier that is no layer of its own, but a product with a parameter."""
+        last = graph[-1]
+        layer = dict(self.module.named_modules()).get(last.layer.rpartition(" (")[0], self.module)
+        is_of_library = any(layer in model.modules() for model in self.models)
+        if last.op in ("linear", "matmul") and self.readout == Readout() and not is_of_library and not self.warnings:
+            self._warn_about(last.layer, ON_LOGITS)
+
     def _find_input(self, sizes: Sequence[int]) -> Tensor:
         """Returns images that the module accepts. Sets the entry and the channels of the readout."""
         errors = []
@@ -116,16 +125,16 @@ class Search:
         earlier = self._of_library(around, calls, output)
         head = None if earlier else self._final_head(around)
         if head and (earlier := self._before(head, calls, output)):
-            self._warn_about(head, f"so m2t trains {earlier}")
+            self._warn_about(f"the layer {head.name}", f"so m2t trains {earlier}")
 
         if earlier and earlier != self.readout:
             self.readout = earlier
             self._skip_heads()
         elif head := head or next(filter(self._is_classifier, with_weights), None):
-            self._warn_about(head, "but m2t trains on its output, which may be logits")
+            self._warn_about(f"the layer {head.name}", ON_LOGITS)
 
-    def _warn_about(self, head: Call, outcome: str) -> None:
-        self.warnings.append(f"the layer {head.name} looks like a classifier, {outcome}; to change that, {ADVICE}")
+    def _warn_about(self, head: str, outcome: str) -> None:
+        self.warnings.append(f"{head} looks like a classifier, {outcome}; to change that, {ADVICE}")
 
     def _of_library(self, around: list[Call], calls: list[Call], output: Any) -> Readout | None:
         """Returns the features of a library's model that ends the module."""

@@ -101,6 +101,7 @@ def other_heads_are_left_out_or_reported():
     head = nn.Linear(8, 3)
     assert "classifier" in saved(Task(lambda x: head(body(x)), body=body, classifier=head), body)[1]
     assert "may be logits" in saved(nn.Sequential(body, head), lambda x: head(body(x)))[1]
+    assert "may be logits" in saved(Task(lambda x: body(x) @ head.weight.T, body=body, classes=head.weight))[1]
 
     model = torchvision.models.VisionTransformer(16, 8, 1, 1, 8, 8)
     assert saved(nn.Sequential(model))[0]["readout"]["layer"] == "0.heads"

@@ -93,8 +93,16 @@ def a_run_of_version_1_continues_on_its_logits_with_a_warning():
     assert "from random weights" in card and "look it up" not in card
 
 
+def an_encoder_that_stays_frozen_gets_a_warning():
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        m2t.train("set", init="bare.pth", **TRAIN | {"set": KEYS | {"frozen_steps": 30, "loss": "distance"}})
+    assert any("frozen for 30 steps, but the run has only 3" in str(warning.message) for warning in caught)
+
+
 torch.manual_seed(0)
 adapters_train_alike_in_a_wrapper_and_return_to_the_module()
 a_run_of_version_1_continues_on_its_logits_with_a_warning()
+an_encoder_that_stays_frozen_gets_a_warning()
 with assert_raises_regex(m2t.InputError, "TensorDataset is no path"):
     m2t.train(torch.utils.data.TensorDataset(torch.zeros(2, 3, 8, 8)))
