@@ -37,6 +37,7 @@ mod layers;
 mod linear_head;
 mod method;
 mod nearest;
+mod origin;
 mod reduction;
 mod request;
 mod resolved;
@@ -71,6 +72,7 @@ pub use images::{Auto, Bands, ImageRules, RangeSetting, RulesVersion, ValueRange
 pub use initialisation::{InitialBlocks, InitialFilters};
 pub use linear_head::LinearHead;
 pub use method::{Loss, Method, TeacherNormKind};
+pub use origin::WeightsOrigin;
 pub use request::{Base, Request};
 pub use resolve::{load, resolve, resolve_with_origins};
 pub use resolved::{Choice, ResolvedEntry, ResolvedRecipe, ValueOrigin};

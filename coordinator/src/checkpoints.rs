@@ -17,6 +17,13 @@ pub(crate) struct Checkpoints {
     pub(crate) folder: CheckpointFolder,
 }
 
+/// Whether a run's checkpoints may have a shorter schedule than its recipe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Schedule {
+    Same,
+    Extended,
+}
+
 impl Checkpoints {
     pub(crate) fn of(output: &Path) -> Self {
         let folder = CheckpointFolder::of(output);
@@ -29,15 +36,18 @@ impl Checkpoints {
     }
 
     /// Verifies the run's checkpoints, the newest complete one by checksum. Refuses another recipe than theirs.
-    pub(crate) fn scan(&self, listing: Listing, recipe: &Recipe) -> Result<DiskState, ResumeError> {
+    pub(crate) fn scan(
+        &self,
+        listing: &Listing,
+        recipe: &Recipe,
+        schedule: Schedule,
+    ) -> Result<DiskState, ResumeError> {
         let mut facts = DiskState::default();
-        for Listed {
-            name,
-            manifest,
-            ownership,
-        } in listing.0.into_iter().rev()
-        {
-            match (ownership, manifest) {
+        for listed in listing.0.iter().rev() {
+            let name = listed.name.clone();
+            let adopted = adoptable(listed, recipe).filter(|_| schedule == Schedule::Extended);
+            let recipe = adopted.map_or(recipe, |manifest| &manifest.recipe);
+            match (listed.ownership, &listed.manifest) {
                 (Ownership::Foreign(reason), _) => {
                     facts.damaged.push((name, reason.to_string()));
                     continue;
@@ -106,20 +116,16 @@ impl Checkpoints {
     }
 
     /// Writes the recipe of an extended run into the manifests of its own checkpoints.
-    pub(crate) fn adopt(&self, listing: &mut Listing, recipe: &Recipe) -> Result<(), DiskError> {
-        for listed in &mut listing.0 {
-            if listed.ownership == Ownership::Own
-                && let Some(manifest) = &mut listed.manifest
-                && manifest.step == listed.name.step()
-                && check_extension(recipe, &manifest.recipe).is_ok()
-            {
-                manifest.recipe = Recipe {
+    pub(crate) fn adopt(&self, listing: &Listing, recipe: &Recipe) -> Result<(), DiskError> {
+        for manifest in listing.0.iter().filter_map(|listed| adoptable(listed, recipe)) {
+            self.replace_manifest(&Manifest {
+                recipe: Recipe {
                     measured: manifest.recipe.measured,
                     ..recipe.clone()
-                };
-                manifest.recipe_digest = recipe.digest();
-                self.replace_manifest(manifest)?;
-            }
+                },
+                recipe_digest: recipe.digest(),
+                ..manifest.clone()
+            })?;
         }
         Ok(())
     }
@@ -144,6 +150,13 @@ impl Checkpoints {
         let replaced = self.folder.replace_manifest(manifest);
         replaced.map_err(failed("write", &checkpoint.join(MANIFEST_FILE)))
     }
+}
+
+/// Returns the manifest of one of the run's own checkpoints, if it differs from `recipe` in the schedule at most.
+fn adoptable<'a>(listed: &'a Listed, recipe: &Recipe) -> Option<&'a Manifest> {
+    let manifest = listed.manifest.as_ref()?;
+    let is_own = listed.ownership == Ownership::Own && manifest.step == listed.name.step();
+    (is_own && check_extension(recipe, &manifest.recipe).is_ok()).then_some(manifest)
 }
 
 /// Verifies a checkpoint for the core. One that cannot be read is damaged only if the output folder is there.

@@ -22,15 +22,20 @@ use m2t_trainer_client::{Trainer, TrainerError};
 use crate::checkpoints::found;
 use crate::output::replace;
 
-/// Writes the checkpoint of step 0 unless the run has a checkpoint. The caller has locked `folder`.
-pub(crate) fn import(record: &InitRecord, recipe: &Recipe, folder: &Path) -> anyhow::Result<()> {
+pub(crate) fn has_whole_checkpoint(folder: &Path) -> std::io::Result<bool> {
     let checkpoints = CheckpointFolder::of(folder);
     let is_whole = |name: &CheckpointName| checkpoints.whole(name, VerifyDepth::Bytes).is_ok();
-    if checkpoints.list()?.own_and_undone().iter().rev().any(is_whole) {
-        warn_if_changed(record, folder);
-        return write_record(record, folder);
-    }
+    Ok(checkpoints.list()?.own_and_undone().iter().rev().any(is_whole))
+}
 
+/// Restores the record of a run that has a checkpoint.
+pub(crate) fn keep(record: &InitRecord, folder: &Path) -> anyhow::Result<()> {
+    warn_if_changed(record, folder);
+    write_record(record, folder)
+}
+
+/// Writes the checkpoint of step 0. The caller has locked `folder`.
+pub(crate) fn import(record: &InitRecord, recipe: &Recipe, folder: &Path) -> anyhow::Result<()> {
     write_first_checkpoint(record, recipe, folder)?;
     for warning in ImportRecord::of(folder)
         .into_iter()

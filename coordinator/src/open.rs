@@ -1,5 +1,6 @@
 //! Prepares a run: recipe, output folder, journal, checkpoints. Refuses invalid input before the run starts.
 
+mod admission;
 mod messages;
 mod recipe;
 mod result;
@@ -12,17 +13,14 @@ use anyhow::bail;
 use m2t_common::recipe::presets::USUAL_DATA;
 use m2t_common::recipe::timeouts::RunTimeouts;
 use m2t_common::records::coordinator_file::CoordinatorFile;
-use m2t_common::records::journal::JournalState;
-use m2t_common::records::ownership::RunRecords;
-use m2t_common::{Recipe, Step, UsageError, usage};
-use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord, check_position};
+use m2t_common::{Recipe, UsageError, usage};
+use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord};
 use m2t_decision::{RunSetup, Undecided};
+use m2t_run_files::MetricsLine;
 use m2t_run_files::journal::{JOURNAL, OUTDATED, STATE};
-use m2t_run_files::{MetricsLine, data_lists};
 use m2t_system::host_name;
 
 use crate::args::PageAddress;
-use crate::checkpoints::Checkpoints;
 use crate::journal::{Journal, RedbJournal};
 use crate::lost_journal::{missing_records, set_damaged_aside};
 use crate::mirror::{self, Mirror, Store};
@@ -30,6 +28,7 @@ use crate::output::{self, LockedFolder, OutputFolder};
 use crate::run_history::RunHistory;
 use crate::security::{self, Security};
 use crate::{Args, Savepoint, init};
+use admission::Admission;
 pub use messages::Ending;
 use messages::Greeting;
 use recipe::{Decision, RecipeOrigin};
@@ -151,21 +150,12 @@ pub(crate) fn prepare_with(
 }
 
 impl Site {
-    /// Provides the teacher and the first checkpoint, and creates the core.
+    /// Compares the run with its journal, and only then writes to its folder.
     pub(crate) fn open(self, args: &Args, setup: RunSetup) -> anyhow::Result<OpenedRun> {
-        let RunSetup {
-            recipe,
-            init,
-            teacher,
-        } = setup;
-        let output = OutputFolder::open(self.folder)?;
-        let limits = device_limits(args, &recipe, &output.folder)?;
-
-        init::check_without_weights(&recipe, &output.folder, init.as_ref())?;
-        crate::teacher::provide(&recipe, teacher.as_ref(), &output.folder)?;
-        if let Some(init) = &init {
-            init::import(init, &recipe, &output.folder)?;
-        }
+        tracing::debug!("the run {}", setup.start.way);
+        let mut output = OutputFolder::open(self.folder)?;
+        let limits = device_limits(args, &setup.recipe, &output.folder)?;
+        init::check_without_weights(&setup.recipe, &output.folder, setup.init.as_ref())?;
 
         let settings = CoreSettings {
             start_devices: limits.to_start,
@@ -178,10 +168,71 @@ impl Site {
             output: output.folder.clone(),
             probe: output.probe.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            recipe,
+            recipe: setup.recipe.clone(),
         };
-        resume_or_begin(args, settings, output, self.mirror, self.announcement)
+
+        let security = open_security(args, &output.folder, &settings.probe)?;
+        let state = args.state_of(&output.folder);
+        let (mut journal, records) = open_journal(&state, &output.folder, self.mirror.as_ref())?;
+        let admission = Admission::of(records, &settings, &setup, args, output.last_step()?)?;
+
+        if admission.core.finished().is_none() && self.announcement == Announcement::Stale {
+            // Other machines must neither take an extended run for finished, nor look for a killed coordinator.
+            output.announce(None);
+        }
+        let is_extension = args.extend && admission.reopens();
+        let (core, mut disk) = admission.record(&mut *journal, &mut output, &settings.recipe)?;
+        read_progress(&mut disk, &mut output, &settings.recipe)?;
+
+        let default = output.folder.join(STATE);
+        let is_elsewhere =
+            |folder| std::fs::canonicalize(&default).ok() != std::fs::canonicalize(folder).ok();
+        if security.is_none() || is_elsewhere(args.credentials.as_ref().unwrap_or(&state)) {
+            security::remove_tokens(&default);
+        }
+
+        // The files of a finished run stay as they were sealed.
+        if core.finished().is_none() {
+            output.remove_seal()?;
+            if is_elsewhere(&state) {
+                // Audits must not trust a journal that the run has left behind. Usually there is none.
+                let _ = std::fs::rename(default.join(JOURNAL), default.join(OUTDATED));
+            }
+            disk.samples = output.keep_samples(settings.recipe.run.ledger, disk.metrics)?;
+            output.write_recipe(&settings.recipe)?;
+            output.write_data_location(&settings.data);
+        }
+
+        if args.extend && core.finished().is_none() {
+            output.ledger = Some(core.run_ledger());
+            output.write()?;
+        }
+
+        Ok(OpenedRun {
+            history: RunHistory::new(&output.folder, &disk),
+            core,
+            disk,
+            settings,
+            journal,
+            output,
+            security,
+            mirror: self.mirror,
+            savepoint: Savepoint::default(),
+            is_extension,
+            is_service: args.service,
+            assumes_imagenet: args.experiment.is_none(),
+        })
     }
+}
+
+/// Adds what the records in the output folder say about the steps so far.
+fn read_progress(disk: &mut DiskState, output: &mut OutputFolder, recipe: &Recipe) -> anyhow::Result<()> {
+    let ledger = m2t_run_files::account(&output.folder, &mut m2t_run_files::Warnings::default());
+    disk.goodput = ledger.and_then(|ledger| ledger.goodput).unwrap_or_default();
+    disk.initial_weights = init::weights_of(&output.folder);
+    disk.evaluations = output.evaluations.all(|line| serde_json::from_str(line).ok())?;
+    disk.measures = MetricsLine::measure_history(&output.folder, recipe)?;
+    Ok(())
 }
 
 /// Refuses the keys whose values only a coordinator can judge.
@@ -272,115 +323,6 @@ fn names_of(args: &Args) -> Vec<String> {
     names.sort_unstable();
     names.dedup();
     names
-}
-
-/// Opens journal and checkpoints. Refuses a recipe that differs from the one they were made with, unless no step
-/// was done with that.
-fn resume_or_begin(
-    args: &Args,
-    settings: CoreSettings,
-    mut output: OutputFolder,
-    mirror: Option<Mirror>,
-    announcement: Announcement,
-) -> anyhow::Result<OpenedRun> {
-    let default = output.folder.join(STATE);
-    let state = args.state_of(&output.folder);
-    let is_elsewhere = |folder| std::fs::canonicalize(&default).ok() != std::fs::canonicalize(folder).ok();
-    let credentials = args.credentials.as_ref().unwrap_or(&state);
-    let security = open_security(args, &output.folder, &settings.probe)?;
-
-    let (mut journal, mut records) = open_journal(&state, &output.folder, mirror.as_ref())?;
-    let checkpoints = Checkpoints::of(&output.folder);
-    // The run is still as it ended, so an extension cannot make a later checkpoint look like its own.
-    let mut listing = checkpoints.list(&RunRecords::of_journal(
-        &JournalState::of(&records),
-        &settings.probe,
-    ))?;
-    let reopening = result::reopening(&records, &checkpoints, &listing, &settings.recipe, args)?;
-    records.extend_from_slice(&reopening);
-
-    let journalled = JournalState::of(&records);
-    let last_step = output.last_step()?;
-    let has_other_recipe =
-        (journalled.recipe.as_ref()).is_some_and(|then| !settings.recipe.differences(then).is_empty());
-    let is_begun_anew = last_step == Step(0) && !journalled.has_begun() && has_other_recipe;
-    if is_begun_anew {
-        // The last generation may not have ended, for example after a crash.
-        records.push(JournalRecord::Ended);
-    }
-
-    let core = Core::new(settings.clone(), records).map_err(UsageError::of)?;
-    if core.finished().is_none() && announcement == Announcement::Stale {
-        // Other machines must neither take an extended run for finished, nor look for a killed coordinator.
-        output.announce(None);
-    }
-    // Only now, because a lost journal is completed from an announcement of the end.
-    if !reopening.is_empty() {
-        journal.append(&reopening)?;
-    }
-    // A checkpoint from the mirror may be older than the extension.
-    if core.finished().is_none() && !core.run_ledger().extended.is_empty() {
-        checkpoints.adopt(&mut listing, &settings.recipe)?;
-    }
-
-    let mut disk = checkpoints
-        .scan(listing, &settings.recipe)
-        .map_err(UsageError::of)?;
-    check_position(&journalled, &disk, &settings.recipe).map_err(UsageError::of)?;
-    if is_begun_anew {
-        journal.append(&[JournalRecord::Ended])?;
-        output.forget_evaluations()?;
-    }
-    // Workers that are still attached would not offer their inventories again.
-    if last_step.max(journalled.ledger.end()) == Step(0)
-        && journalled.roster.attached.is_empty()
-        && !journalled.rollbacks.has_any()
-    {
-        data_lists::forget_inventories(&output.folder)?;
-    }
-
-    let ledger = m2t_run_files::account(&output.folder, &mut m2t_run_files::Warnings::default());
-    disk.goodput = ledger.and_then(|ledger| ledger.goodput).unwrap_or_default();
-    disk.metrics = last_step;
-    disk.initial_weights = init::weights_of(&output.folder);
-    disk.evaluations = output.evaluations.all(|line| serde_json::from_str(line).ok())?;
-    disk.measures = MetricsLine::measure_history(&output.folder, &settings.recipe)?;
-
-    if security.is_none() || is_elsewhere(credentials) {
-        security::remove_tokens(&default);
-    }
-
-    // The files of a finished run stay as they were sealed.
-    if core.finished().is_none() {
-        output.remove_seal()?;
-        if is_elsewhere(&state) {
-            // Audits must not trust a journal that the run has left behind. Usually there is none.
-            let _ = std::fs::rename(default.join(JOURNAL), default.join(OUTDATED));
-        }
-        disk.samples = output.keep_samples(settings.recipe.run.ledger, disk.metrics)?;
-        output.write_recipe(&settings.recipe)?;
-        output.write_data_location(&settings.data);
-    }
-
-    if args.extend && core.finished().is_none() {
-        output.ledger = Some(core.run_ledger());
-        output.write()?;
-    }
-
-    Ok(OpenedRun {
-        history: RunHistory::new(&output.folder, &disk),
-        core,
-        disk,
-        settings,
-        journal,
-        output,
-        security,
-        mirror,
-        savepoint: Savepoint::default(),
-        is_extension: args.extend && !reopening.is_empty(),
-        is_service: args.service,
-        assumes_imagenet: args.experiment.is_none(),
-    })
 }
 
 /// Returns `None` with `--insecure`.

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use m2t_common::recipe::facts::{DeviceFacts, Processor};
 use m2t_common::recipe::{Base, EvaluationMode, TrainingPlan};
-use m2t_common::{Recipe, UsageError, refuse, usage};
+use m2t_common::{Recipe, UsageError, usage};
 use m2t_data::run_lists::BoundData;
 use m2t_data::{Cache, Opener, held_out};
-use m2t_decision::{Decided, Observations, Overview, StoredRun, Undecided};
+use m2t_decision::{Decided, Observations, OtherData, Overview, Sources, StoredRun, Undecided};
 use m2t_program::log::write_stderr;
 use m2t_program::rows::Row;
 use m2t_system::n_cores;
@@ -50,23 +50,25 @@ impl Decision {
         let mut undecided = Undecided::new(request, stored)?;
         undecided.expect_time(options.shared.run.deadline.budget());
 
-        let mut images = open_images(
+        let (mut images, other_data) = open_images(
             &options.data(),
             &undecided.provisional,
             stored,
             &invocation.output,
         )?;
+        undecided.choose_start(&Sources {
+            init: options.init.as_deref(),
+            distill: options.distill.as_deref(),
+            data: Some(&options.data()),
+            other_data,
+            extends: options.shared.run.extend,
+        })?;
+
         let data = if is_open {
             images.survey(&undecided.provisional)?
         } else {
             images.count(&as_evaluated_so_far(&undecided.provisional, stored))?
         };
-
-        undecided.read_models(
-            options.init.as_deref(),
-            options.distill.as_deref(),
-            Some(&options.data()),
-        )?;
 
         let hardware = find_hardware(invocation.devices(stored.begun.as_ref()))?;
         let devices = DeviceFacts {
@@ -169,13 +171,13 @@ fn probe_or_assume(devices: Devices) -> anyhow::Result<Hardware> {
     })
 }
 
-/// Lists the images as a run with `recipe` does. Refuses others than those of the run that `output` holds.
+/// Lists the images as a run with `recipe` does. Also says how they differ from those of the run that `output` holds.
 fn open_images(
     data: &Path,
     recipe: &Recipe,
     stored: &StoredRun,
     output: &Path,
-) -> Result<Images, UsageError> {
+) -> Result<(Images, Option<OtherData>), UsageError> {
     let data = m2t_data::data_paths::absolute(data)?;
     let cache = Cache::usual();
     let bound = stored.data.as_ref().map(|info| BoundData { info, lists: output });
@@ -187,18 +189,12 @@ fn open_images(
     drop(listing);
     let index = index.map_err(UsageError::of)?;
 
-    if let Some(bound) = stored.data.as_ref().filter(|bound| **bound != index.facts()) {
-        refuse!(
-            "{} differs from the data of the run in {}: {}; restore the data, or begin another run with a new --output, where \
-             --init {}#continue keeps what this one has learnt",
-            data.display(),
-            output.display(),
-            preflight::difference(&index, output, bound),
-            output.display()
-        );
-    }
-
-    Ok(Images::new(index))
+    let unmatched = stored.data.as_ref().filter(|bound| **bound != index.facts());
+    let other = unmatched.map(|bound| OtherData {
+        path: data,
+        difference: preflight::difference(&index, output, bound),
+    });
+    Ok((Images::new(index), other))
 }
 
 /// Reading a folder of many files takes minutes on a file server. Says so after a while, until the value is dropped.

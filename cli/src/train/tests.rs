@@ -51,6 +51,7 @@ impl TrainOptions {
         let recipe = invocation.provisional_recipe(&StoredRun::default())?;
         let setup = RunSetup {
             recipe,
+            start: m2t_decision::Start::default(),
             init: None,
             teacher: None,
         };

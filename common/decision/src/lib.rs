@@ -11,25 +11,30 @@
 mod deadline_args;
 mod key_args;
 mod overview;
+mod sources;
+mod start;
 mod stored;
 
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use m2t_common::recipe::facts::{DataFacts, DeviceFacts, Pretrained, Weights};
+use m2t_common::recipe::facts::{DataFacts, DeviceFacts, Weights};
 use m2t_common::recipe::{
-    Base, Facts, Request, ResolvedRecipe, TeacherFacts, automatic, decide, suits_self_distillation,
+    Base, Facts, Request, ResolvedRecipe, TeacherFacts, WeightsOrigin, automatic, decide,
+    suits_self_distillation,
 };
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_run_files::InitRecord;
-use m2t_run_files::imported::{ImportRecord, model_name};
 use m2t_system::TimeBudget;
-use m2t_trainer_client::{Trainer, given_teacher, weights_source};
+use m2t_trainer_client::weights_source;
 use serde::{Deserialize, Serialize};
 
 pub use deadline_args::DeadlineArgs;
 pub use key_args::KeyArgs;
 pub use overview::{Observations, Overview, checkpoints, module_rows, optimizer};
+pub use sources::Sources;
+use start::Given;
+pub use start::{OtherData, Start, Way};
 pub use stored::{StoredRun, automatic_file, usual_name};
 
 /// A request whose keys are valid, with all that is known of its run apart from data and devices.
@@ -39,19 +44,22 @@ pub struct Undecided {
     request: Request,
     facts: Facts,
     init: Option<InitRecord>,
-    folder: PathBuf,
+    stored: StoredRun,
+    start: Start,
 }
 
 pub struct Decided {
     pub resolved: ResolvedRecipe,
     pub facts: Facts,
     init: Option<InitRecord>,
+    start: Start,
 }
 
 /// What a coordinator needs of a decision.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RunSetup {
     pub recipe: Recipe,
+    pub start: Start,
     pub init: Option<InitRecord>,
     /// The model of `--distill`, if it was read.
     pub teacher: Option<TeacherFacts>,
@@ -72,7 +80,8 @@ impl Undecided {
             request,
             facts,
             init,
-            folder: stored.folder.clone(),
+            stored: stored.clone(),
+            start: Start::default(),
         })
     }
 
@@ -81,17 +90,39 @@ impl Undecided {
         self.facts.time = budget.map(|budget| budget.deadline.given());
     }
 
-    /// Reads the models of `--init` and `--distill`, unless the run began with them. A file of features is compared with `data`.
-    pub fn read_models(
-        &mut self,
-        init: Option<&str>,
-        distill: Option<&str>,
-        data: Option<&Path>,
-    ) -> Result<(), UsageError> {
-        if let Some(init) = init {
-            self.read_weights(init)?;
+    /// Chooses the way to start. A new run takes its weights and its teacher from `sources`, and any other compares them with its own.
+    pub fn choose_start(&mut self, sources: &Sources<'_>) -> Result<(), UsageError> {
+        if sources.init.is_some() && self.stored.begun.is_none() && self.provisional.training.linear.is_some()
+        {
+            refuse!("--init is for pretraining; evaluate weights with m2t import and m2t eval");
         }
 
+        let request = sources.read(&self.stored)?;
+        let chosen = start::choose(&request, &self.stored);
+        self.start = chosen.map_err(|refusal| UsageError::new(refusal.message(&self.stored)))?;
+        if !matches!(self.start.way, Way::Begin(_)) {
+            self.facts.teacher = request.teacher.and_then(|given| given.facts);
+            return Ok(());
+        }
+
+        if let Some(Given {
+            source,
+            facts: Some(weights),
+        }) = request.weights
+        {
+            self.init = Some(InitRecord {
+                source,
+                blake3: weights.blake3.clone(),
+                sets: Vec::new(),
+            });
+            self.facts.weights = Some(Weights::New(weights));
+        }
+        self.read_teacher(sources)
+    }
+
+    /// Reads the teacher of a new run: that of `--distill`, that of the run which it continues, or its own weights.
+    fn read_teacher(&mut self, sources: &Sources<'_>) -> Result<(), UsageError> {
+        let Sources { init, distill, .. } = *sources;
         let earlier_teacher = self.facts.earlier().and_then(|earlier| earlier.teacher.clone());
         let is_open = self.request.base == Base::Automatic && init.is_some() && distill.is_none();
         let teacher = if is_open && suits_self_distillation(&resolve(&self.request, &self.facts)?) {
@@ -99,13 +130,12 @@ impl Undecided {
         } else {
             distill.or(earlier_teacher.as_deref())
         };
-        let Some(teacher) = teacher else {
+        let Some(source) = teacher.map(weights_source) else {
             return Ok(());
         };
 
-        let begun = self.facts.begun.as_ref();
-        self.facts.teacher = given_teacher(teacher, begun, &self.folder, data)?;
-        if init.map(weights_source) == Some(weights_source(teacher)) {
+        self.facts.teacher = Some(sources::trainer()?.describe_teacher(&source, sources.data)?);
+        if init.map(weights_source) == Some(source) {
             self.note_own_teacher();
         }
         Ok(())
@@ -117,82 +147,11 @@ impl Undecided {
             (&mut self.facts.weights, &mut self.facts.teacher)
             && weights.sets.iter().any(|set| set == "arch=backbone")
         {
-            weights.sets.push(Pretrained::OWN_TEACHER.to_owned());
+            weights.sets.push(WeightsOrigin::OWN_TEACHER.to_owned());
             teacher.pixels = weights.pixels.unwrap_or(teacher.pixels);
             // The import has the same warnings.
             teacher.warnings.clear();
         }
-    }
-
-    /// Reads the weights of `--init` for a new run. Refuses others than a run began with.
-    fn read_weights(&mut self, typed: &str) -> Result<(), UsageError> {
-        let source = weights_source(typed);
-        if self.facts.begun.is_some() {
-            return self.require_same_weights(typed, &source);
-        }
-        if self.provisional.training.linear.is_some() {
-            refuse!("--init is for pretraining; evaluate weights with m2t import and m2t eval");
-        }
-
-        let trainer = Trainer::installed().map_err(UsageError::of)?;
-        let pretrained = trainer.describe_weights(&source)?;
-        self.init = Some(InitRecord {
-            source,
-            blake3: pretrained.blake3.clone(),
-            sets: Vec::new(),
-        });
-        self.facts.weights = Some(Weights::New(pretrained));
-        Ok(())
-    }
-
-    fn require_same_weights(&self, typed: &str, source: &str) -> Result<(), UsageError> {
-        let shown = self.folder.display();
-        let Some(InitRecord { source: stored, .. }) = &self.init else {
-            refuse!("the run in {shown} began without --init; leave it out, or use another output folder");
-        };
-
-        // The file may be gone by now.
-        let is_same_path =
-            stored == source || std::path::absolute(typed).is_ok_and(|path| path == Path::new(stored));
-        if !is_same_path && !self.is_same_backbone(source)? {
-            // The file of a module may be a temporary one.
-            let is_module = self.provisional.model.module().is_some();
-            let stored = if is_module { &model_name(stored) } else { stored };
-            refuse!(
-                "the run in {shown} began with --init {stored}; give the same weights, or use another output folder"
-            );
-        }
-        Ok(())
-    }
-
-    /// Python saves a module to a new file for each call, and a script draws new random weights each time.
-    fn is_same_backbone(&self, source: &str) -> Result<bool, UsageError> {
-        let Some((backbone, init)) = self.provisional.model.backbone.as_ref().zip(self.init.as_ref()) else {
-            return Ok(false);
-        };
-
-        let given = Trainer::installed()
-            .map_err(UsageError::of)?
-            .describe_weights(source)?;
-        let imported =
-            ImportRecord::of(&self.folder).map_or_else(|| given.sets.clone(), |import| import.sets);
-        let is_normalisation = |set: &&String| set.starts_with("augment.");
-        if !given
-            .sets
-            .iter()
-            .filter(is_normalisation)
-            .eq(imported.iter().filter(is_normalisation))
-        {
-            return Ok(false);
-        }
-
-        let are_random =
-            [&given.sets, &init.sets].map(|sets| sets.iter().any(|set| set == Pretrained::RANDOM));
-        Ok(match are_random {
-            [true, true] => given.sets.iter().any(|set| set.contains(&backbone.graph_digest)),
-            [false, false] => given.blake3 == init.blake3,
-            _ => false,
-        })
     }
 
     /// The rules that need data or devices apply only if these are known.
@@ -220,6 +179,7 @@ impl Undecided {
             init: self.init.clone().map(|record| InitRecord { sets, ..record }),
             resolved,
             facts,
+            start: self.start.clone(),
         })
     }
 }
@@ -228,6 +188,7 @@ impl Decided {
     pub fn setup(&self) -> RunSetup {
         RunSetup {
             recipe: self.resolved.recipe.clone(),
+            start: self.start.clone(),
             init: self.init.clone(),
             teacher: self.facts.teacher.clone(),
         }

@@ -10,7 +10,7 @@ use m2t_common::quality::verdict::{GAINFUL_STEPS, LABELS_NEEDED, is_too_small, s
 use m2t_common::recipe::facts::{HeldOut, Situation};
 use m2t_common::recipe::{
     EncoderStatistics, EvaluationMode, Facts, LEAST_COMPARED, Loss, MOST_OF_ADAMW, MixedArithmetic,
-    OptimizerKind, ResolvedRecipe, TrainingPlan, suited_pixels,
+    OptimizerKind, ResolvedRecipe, TrainingPlan, WeightsOrigin, suited_pixels,
 };
 use m2t_common::{Recipe, counted, span};
 use m2t_program::rows::{self, Row};
@@ -59,7 +59,7 @@ impl Overview {
             situation.data.n_samples, situation.side
         );
         let origin = match seen.init {
-            Some(_) if recipe.run.random_weights => "random weights".to_owned(),
+            Some(_) if recipe.origin() == WeightsOrigin::Untrained => "random weights".to_owned(),
             // Python passes a module in a temporary file.
             Some(init) if recipe.model.module().is_some() => model_name(init),
             init => init.unwrap_or("random weights").to_owned(),
@@ -156,7 +156,7 @@ pub fn module_rows(recipe: &Recipe) -> Vec<Row> {
 fn method(resolved: &ResolvedRecipe) -> String {
     let recipe = &resolved.recipe;
     match recipe.training.loss {
-        loss if (loss == Loss::Distance || recipe.run.continuation)
+        loss if (loss == Loss::Distance || recipe.origin() == WeightsOrigin::EarlierRun)
             && let Some(choice) = resolved.chosen().find(|choice| choice.key == "loss") =>
         {
             format!("{}, {}", recipe.method(), choice.reason)
@@ -205,7 +205,7 @@ fn peak_rate(recipe: &Recipe) -> String {
 
 fn teacher(recipe: &Recipe) -> Option<String> {
     let distill = recipe.training.distill.as_ref()?;
-    let source = if recipe.run.self_distillation {
+    let source = if recipe.origin() == WeightsOrigin::OwnTeacher {
         "the pretrained model itself"
     } else {
         &recipe.run.distill_source
@@ -380,8 +380,8 @@ fn checks(situation: &Situation, recipe: &Recipe) -> Option<String> {
 
 /// Returns a sentence if a run from pretrained weights cannot be expected to beat them.
 fn outlook(situation: &Situation, recipe: &Recipe, plan: &TrainingPlan) -> Option<String> {
-    let weights_pixels =
-        Some(recipe.run.weights_pixels).filter(|pixels| *pixels > 0 && !recipe.run.continuation)?;
+    let weights_pixels = Some(recipe.run.weights_pixels)
+        .filter(|pixels| *pixels > 0 && recipe.origin() != WeightsOrigin::EarlierRun)?;
     let suited = recipe
         .model
         .nearest_size(suited_pixels(weights_pixels, situation.side));

@@ -6,17 +6,31 @@ use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::recipe::Base;
 use m2t_common::recipe::automatic::NAME;
 use m2t_common::{Recipe, Step, UsageError, refuse, usage};
+use m2t_run_files::imported::ImportRecord;
 use m2t_run_files::journal::STATE;
-use m2t_run_files::{InitRecord, Warnings, account, begun_recipe};
+use m2t_run_files::{InitRecord, SEAL, Warnings, account, begun_recipe, checkpoint_recipe};
 
 /// The default is an empty folder.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct StoredRun {
+    /// Present once the run has a step or a checkpoint.
     pub begun: Option<Recipe>,
     /// Known once the run has committed a step.
     pub data: Option<DatasetInfo>,
     pub(crate) init: Option<InitRecord>,
+    pub(crate) import: Option<ImportRecord>,
+    pub(crate) progress: Progress,
     pub(crate) folder: PathBuf,
+}
+
+/// What is left of a run that has begun.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// It has no checkpoint.
+    #[default]
+    Lost,
+    Saved,
+    Finished,
 }
 
 impl StoredRun {
@@ -25,10 +39,18 @@ impl StoredRun {
     }
 
     pub fn with_journal_in(state: &Path, output: &Path) -> Result<Self, UsageError> {
+        let progress = match checkpoint_recipe(output) {
+            None => Progress::Lost,
+            Some(_) if output.join(SEAL).exists() => Progress::Finished,
+            Some(_) => Progress::Saved,
+        };
+
         Ok(Self {
             begun: begun_recipe(output),
             data: data_of_run(output),
             init: InitRecord::with_journal_in(state, output)?,
+            import: ImportRecord::of(output),
+            progress,
             folder: output.to_owned(),
         })
     }

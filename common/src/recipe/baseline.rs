@@ -1,6 +1,6 @@
 //! The image sizes at which pretrained weights are good. A run trains at such a size, and is compared with them there.
 
-use super::{EncoderStatistics, InitialBlocks, InitialFilters, Recipe};
+use super::{EncoderStatistics, InitialBlocks, InitialFilters, Recipe, WeightsOrigin};
 use crate::network::Stem;
 
 /// The size for which nearly all published ResNets were made.
@@ -30,7 +30,7 @@ impl Recipe {
         let training = &self.training;
         let is_structured = training.initial_filters == InitialFilters::Cosine
             || training.initial_blocks == InitialBlocks::Dirac;
-        (is_structured || self.run.random_weights)
+        (is_structured || self.origin() == WeightsOrigin::Untrained)
             && training.linear.is_none()
             && !self.is_from_weights()
             && self.model.has_batch_norm()
@@ -40,9 +40,10 @@ impl Recipe {
     pub fn baseline_sizes(&self) -> Vec<u32> {
         let pixels = self.training.pixels;
         let wanted = other_sizes(pixels, self.run.weights_pixels).into_iter();
-        let admitted = wanted
-            .map(|size| self.model.nearest_size(size))
-            .filter(|size| *size != pixels && (!self.run.continuation || *size == self.run.weights_pixels));
+        let admitted = wanted.map(|size| self.model.nearest_size(size)).filter(|size| {
+            *size != pixels
+                && (self.origin() != WeightsOrigin::EarlierRun || *size == self.run.weights_pixels)
+        });
 
         let mut sizes = Vec::new();
         for size in admitted {

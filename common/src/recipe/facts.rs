@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Recipe, TeacherFacts};
+use super::{Recipe, TeacherFacts, WeightsOrigin};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Facts {
@@ -110,13 +110,6 @@ pub struct Situation {
     pub is_pretrained: bool,
 }
 
-impl Pretrained {
-    /// Among the `sets` of weights that were given with `#random`.
-    pub const RANDOM: &str = "run.random_weights=true";
-    /// Among the `sets` of weights that are also the frozen teacher.
-    pub const OWN_TEACHER: &str = "run.self_distillation=true";
-}
-
 impl Facts {
     pub fn situation(&self) -> Option<Situation> {
         Some(Situation {
@@ -138,7 +131,7 @@ impl Facts {
     pub(super) fn is_pretrained(&self) -> bool {
         match &self.weights {
             Some(Weights::New(Pretrained { sets, .. }) | Weights::Recorded(sets)) => {
-                !sets.iter().any(|set| set == Pretrained::RANDOM)
+                WeightsOrigin::of_sets(sets) != WeightsOrigin::Untrained
             }
             None => false,
         }

@@ -141,13 +141,13 @@ pub struct RunConfig {
     pub weights_pixels: u32,
     /// Whether the weights of `--init` are random, so that the run gets a recipe for training from scratch.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub random_weights: bool,
+    pub(crate) random_weights: bool,
     /// Whether the frozen teacher is the model of `--init`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub self_distillation: bool,
+    pub(crate) self_distillation: bool,
     /// Whether the run continues an earlier one, with its heads and its method.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub continuation: bool,
+    pub(crate) continuation: bool,
     /// Training images whose features are measured; below 8: none.
     pub measured_images: u32,
     /// Unseen images on which a distillation is compared with its teacher; below [`LEAST_COMPARED`]: none.

@@ -6,6 +6,7 @@
 
 mod checks;
 mod copies;
+mod first_state;
 mod record;
 mod rollbacks;
 
@@ -22,6 +23,7 @@ use crate::records::ledger::{Deadline, InitialWeights, Ledger, LedgerSpan, RunLe
 use crate::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
 pub use checks::{Checks, FaultyDevice, FinalRuling, Ruling, RulingKind};
 use copies::PastStates;
+use first_state::FirstState;
 pub use record::{DropReason, JournalRecord, RosterChange};
 pub use rollbacks::{Rollbacks, Undone};
 
@@ -30,8 +32,6 @@ pub use rollbacks::{Rollbacks, Undone};
 pub struct JournalState {
     pub recipe: Option<Recipe>,
     pub initial_weights: Option<InitialWeights>,
-    /// Whether the run began with a checkpoint that it did not compute, whoever put it there.
-    pub was_given_a_state: bool,
     pub data: Option<DatasetInfo>,
     /// By the digest of their objects.
     pub versions: BTreeMap<String, ObjectVersions>,
@@ -98,10 +98,7 @@ pub struct JournalState {
     pub starts: BTreeMap<Generation, Step>,
     /// Whether a step ever counted.
     has_steps: bool,
-    /// Whether the state of step 0 is known to be the recipe's random weights.
-    has_drawn_weights: bool,
-    /// Whether a user copied in a checkpoint of step 0 after the run had drawn random weights.
-    is_start_copied: bool,
+    first_state: FirstState,
     past: PastStates,
 }
 
@@ -167,7 +164,7 @@ impl JournalState {
                 self.forget_deadline();
             }
             JournalRecord::InitialWeights(weights) => self.initial_weights = Some(weights.clone()),
-            JournalRecord::StartCopied => self.is_start_copied = true,
+            JournalRecord::StartCopied => self.first_state.change_to(FirstState::Replaced),
             JournalRecord::Rebuilt { random_init, states } => self.recall_weights(*random_init, states),
             JournalRecord::Data(info) => {
                 // The damaged files were those of an earlier data set.
@@ -263,8 +260,7 @@ impl JournalState {
     }
 
     fn recall_weights(&mut self, random_init: Option<bool>, states: &[(CheckpointName, String)]) {
-        self.has_drawn_weights = random_init == Some(true);
-        self.was_given_a_state |= random_init == Some(false);
+        self.first_state = self.first_state.recalled(random_init);
         self.past.recalled.extend(states.iter().cloned());
     }
 
@@ -274,14 +270,12 @@ impl JournalState {
 
         match start_from {
             // A journal that an earlier release rebuilt has no roster, and says `Initial` even for imported weights.
-            StateSource::Initial => {
-                self.has_drawn_weights = !self.roster.attached.is_empty();
-                self.is_start_copied = false;
+            StateSource::Initial if self.roster.attached.is_empty() => {
+                self.first_state.change_to(FirstState::Unknown);
             }
-            // Earlier releases did not record whether a user had copied this checkpoint in.
+            StateSource::Initial => self.first_state.change_to(FirstState::Drawn),
             StateSource::Checkpoint(_) if start == Step(0) => {
-                self.has_drawn_weights = false;
-                self.was_given_a_state |= self.is_start_copied;
+                self.first_state = self.first_state.after_start_from_checkpoint();
             }
             StateSource::Checkpoint(_) | StateSource::Peer { .. } => {}
         }
@@ -377,9 +371,9 @@ impl JournalState {
     }
 
     fn add_checkpoint(&mut self, report: &CheckpointReport) {
-        if self.generation == Generation(0) && !self.was_given_a_state {
+        if self.generation == Generation(0) && self.first_state != FirstState::Given {
             // No device computed it, and the run cannot go back before it.
-            self.was_given_a_state = true;
+            self.first_state = FirstState::Given;
             self.last_agreed = report.step;
         }
 
@@ -467,11 +461,11 @@ impl JournalState {
 
     /// Whether the run began with the random weights of its recipe; `None` if the records do not say.
     pub fn random_init(&self) -> Option<bool> {
-        if self.initial_weights.is_some() || self.was_given_a_state || self.ledger.imported() > Step(0) {
+        if self.initial_weights.is_some() || self.ledger.imported() > Step(0) {
             return Some(false);
         }
 
-        self.has_drawn_weights.then_some(true)
+        self.first_state.is_random()
     }
 
     /// Returns the state to start from without a device's memory; `None` if there is none that gives the run's result.

@@ -10,5 +10,4 @@ mod teacher;
 mod weights;
 
 pub use call::{Trainer, TrainerError};
-pub use teacher::given_teacher;
 pub use weights::{KnnAccuracy, is_on_disk, weights_source};

@@ -30,7 +30,7 @@ impl Fixture {
 
     fn scan(&self, recipe: &Recipe) -> Result<DiskState, ResumeError> {
         let listing = self.checkpoints().list(&RunRecords::default()).unwrap();
-        self.checkpoints().scan(listing, recipe)
+        self.checkpoints().scan(&listing, recipe, Schedule::Same)
     }
 
     fn folder(&self, step: u64) -> PathBuf {

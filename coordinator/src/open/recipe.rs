@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use m2t_common::recipe::presets::{self, USUAL_DATA};
 use m2t_common::recipe::{Base, Request};
 use m2t_common::{Recipe, UsageError, usage};
-use m2t_decision::{RunSetup, StoredRun, Undecided, automatic_file, usual_name};
+use m2t_decision::{RunSetup, Sources, StoredRun, Undecided, automatic_file, usual_name};
 
 use super::survey_note::SurveyNote;
 use crate::Args;
@@ -78,7 +78,13 @@ impl RecipeOrigin {
         let is_open = request.base == Base::Automatic;
         let mut undecided = Undecided::new(request, &stored)?;
         undecided.expect_time(args.deadline.budget());
-        undecided.read_models(args.init.as_deref(), args.distill.as_deref(), None)?;
+        undecided.choose_start(&Sources {
+            init: args.init.as_deref(),
+            distill: args.distill.as_deref(),
+            data: None,
+            other_data: None,
+            extends: args.extend,
+        })?;
         if is_open {
             return Ok(Decision::AwaitsWorkers(Box::new(undecided)));
         }

@@ -3,20 +3,27 @@
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::records::journal::JournalState;
 use m2t_common::records::ownership::Ownership;
-use m2t_common::{Recipe, UsageError, refuse};
-use m2t_coordinator_core::{JournalRecord, ResumeError, check_repetition, extend};
-use m2t_run_files::checkpoints::{Listing, VerifyDepth};
+use m2t_common::{UsageError, refuse};
+use m2t_coordinator_core::{CoreSettings, JournalRecord, ResumeError, check_repetition, extend};
+use m2t_run_files::checkpoints::{CheckpointFolder, Listing, VerifyDepth};
 
 use crate::Args;
-use crate::checkpoints::Checkpoints;
+
+/// What a run falls back on if its newest checkpoint is lost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fallback {
+    Checkpoints,
+    /// It has no whole checkpoint, and its weights are to be imported.
+    Import,
+}
 
 /// Returns the records with which a finished run trains again: longer with `--extend`, or to repeat its last steps
 /// if their checkpoint is lost.
 pub(super) fn reopening(
     records: &[JournalRecord],
-    checkpoints: &Checkpoints,
     listing: &Listing,
-    recipe: &Recipe,
+    fallback: Fallback,
+    settings: &CoreSettings,
     args: &Args,
 ) -> anyhow::Result<Vec<JournalRecord>> {
     let journalled = JournalState::of(records);
@@ -24,7 +31,8 @@ pub(super) fn reopening(
         return Ok(Vec::new());
     };
 
-    let folder = &checkpoints.folder;
+    let recipe = &settings.recipe;
+    let folder = CheckpointFolder::of(&settings.output);
     let own = listing
         .0
         .iter()
@@ -58,7 +66,7 @@ pub(super) fn reopening(
 
     match own.iter().rfind(|name| is_whole(name)) {
         Some(older) => tracing::warn!("{lost}, so the steps after {older} are repeated"),
-        None if args.mirror.is_some() => {
+        None if args.mirror.is_some() || fallback == Fallback::Import => {
             tracing::warn!("{lost}, and so are all others, so all steps are repeated");
         }
         None => {

@@ -6,7 +6,7 @@ use m2t_common::protocol::manifest::{CheckpointName, FORMAT, Manifest, STATE_FIL
 use m2t_common::records::coordinator_file::COORDINATOR_FILE;
 use m2t_common::records::journal::{JournalState, RosterChange};
 use m2t_common::records::ledger::{LEDGER_FILE, Ledger, RunLedger};
-use m2t_common::{Generation, Placement};
+use m2t_common::{Generation, Placement, Step};
 use m2t_run_files::checkpoints::CheckpointFolder;
 use serde_json::json;
 use tempfile::TempDir;

@@ -42,7 +42,7 @@ use std::path::{Path, PathBuf};
 use m2t_common::Step;
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::recipe::facts::EarlierRun;
-use m2t_common::recipe::{EncoderStatistics, Recipe, RecipeError};
+use m2t_common::recipe::{EncoderStatistics, Recipe, RecipeError, WeightsOrigin};
 use m2t_data::{Cache, IndexError, Opener};
 use m2t_run_files::checkpoints::CHECKPOINTS;
 use m2t_run_files::imported::ImportRecord;
@@ -388,7 +388,7 @@ fn summary(
     }
 
     if source.kind == SourceKind::Encoder
-        && !recipe.run.random_weights
+        && recipe.origin() != WeightsOrigin::Untrained
         && recipe.model.has_batch_norm()
         && recipe.training.warm_start.encoder_statistics == EncoderStatistics::Batch
     {

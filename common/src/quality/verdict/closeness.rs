@@ -11,6 +11,7 @@ use crate::quality::evaluation::{Difference, shown_error};
 use crate::quality::measures::{
     Measures, TEACHER_NEIGHBOURS, TEACHER_NEIGHBOURS_ERROR, teacher_neighbours_at,
 };
+use crate::recipe::WeightsOrigin;
 
 const LABELS_DECIDE: &str = "only labels can show whether it is more accurate";
 
@@ -99,7 +100,7 @@ impl Closeness {
             Approach::Further => "further from",
         };
         let error = shown_error(self.standard_error).map(|error| format!(" (± {error} points)"));
-        let images = if recipe.run.continuation && recipe.training.kept_out > 0 {
+        let images = if recipe.origin() == WeightsOrigin::EarlierRun && recipe.training.kept_out > 0 {
             "images that the earlier run may have trained on,"
         } else {
             "unseen images"

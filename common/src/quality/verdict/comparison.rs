@@ -7,7 +7,7 @@ use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::quality::evaluation::EvaluationLine;
-use crate::recipe::EncoderKind;
+use crate::recipe::{EncoderKind, WeightsOrigin};
 use crate::{Recipe, Step};
 
 /// The teacher's k-NN accuracy beside that of the state with which the run began.
@@ -89,7 +89,9 @@ impl Figure {
             top1: line.top1,
             pixels,
             multiply_adds: match line.encoder {
-                EncoderKind::Frozen if !recipe.run.self_distillation => recipe.run.distill_multiply_adds,
+                EncoderKind::Frozen if recipe.origin() != WeightsOrigin::OwnTeacher => {
+                    recipe.run.distill_multiply_adds
+                }
                 _ => recipe.model.multiply_adds(pixels),
             },
         }

@@ -2,7 +2,7 @@
 
 use super::comparison::{Change, Figure};
 use crate::quality::evaluation::{Difference, EvaluationLine, Method};
-use crate::recipe::{EncoderKind, USUAL_PIXELS};
+use crate::recipe::{EncoderKind, USUAL_PIXELS, WeightsOrigin};
 use crate::{Recipe, Step};
 
 /// A comparison by one method, before it is put into words.
@@ -84,7 +84,8 @@ pub(super) fn starts<'a>(
     recipe: &Recipe,
 ) -> Vec<&'a EvaluationLine> {
     let is_start = |line: &&EvaluationLine| {
-        let is_own_teacher = recipe.run.self_distillation && line.encoder == EncoderKind::Frozen;
+        let is_own_teacher =
+            recipe.origin() == WeightsOrigin::OwnTeacher && line.encoder == EncoderKind::Frozen;
         line.step == Step(0)
             && (is_own_teacher || matches!(line.encoder, EncoderKind::Teacher | EncoderKind::Untouched))
     };
@@ -98,6 +99,6 @@ pub(super) fn starts<'a>(
     });
 
     let mut sizes = std::collections::BTreeSet::new();
-    starts.retain(|line| !recipe.run.self_distillation || sizes.insert(line.pixels));
+    starts.retain(|line| recipe.origin() != WeightsOrigin::OwnTeacher || sizes.insert(line.pixels));
     starts
 }

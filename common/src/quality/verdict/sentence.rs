@@ -9,7 +9,7 @@ use super::comparison::{Change, Figure};
 use super::finding::Finding;
 use super::weighing::{Doubt, Outset, Weighing};
 use crate::quality::evaluation::Method;
-use crate::recipe::{EncoderStatistics, EvaluationMode, automatic};
+use crate::recipe::{EncoderStatistics, EvaluationMode, WeightsOrigin, automatic};
 use crate::{Recipe, Step, counted};
 
 /// What a run without labels would need. They are cross-validated, and two encoders differ on about 15 %.
@@ -61,7 +61,7 @@ pub(super) fn so_far_of(clauses: &[String]) -> String {
 
 /// Names what a run began with.
 pub fn start_name(recipe: &Recipe) -> &'static str {
-    if recipe.run.continuation {
+    if recipe.origin() == WeightsOrigin::EarlierRun {
         "the earlier run"
     } else if recipe.is_from_weights() {
         "the pretrained weights"
@@ -143,7 +143,7 @@ fn statement(weighing: &Weighing<'_>, recipe: &Recipe) -> Vec<String> {
     let end = weighing.knn.end;
     let are_unseen = end.context.is_some_and(|context| context.n_also_trained == 0);
     if recipe.training.kept_out > 0 && recipe.run.evaluates_within_data() && are_unseen {
-        let seen = if recipe.run.continuation {
+        let seen = if recipe.origin() == WeightsOrigin::EarlierRun {
             "the earlier run may have"
         } else {
             "it has not"
@@ -353,7 +353,7 @@ fn for_worse(result: &Figure, baseline: &Figure, recipe: &Recipe) -> String {
     let setting = if baseline.pixels != result.pixels {
         format!("pixels={}", baseline.pixels)
     } else if warm_start.encoder_statistics != EncoderStatistics::Batch
-        || recipe.run.continuation
+        || recipe.origin() == WeightsOrigin::EarlierRun
         || !recipe.model.has_batch_norm()
     {
         format!("encoder_lr_share={:.4}", warm_start.encoder_lr_share / 3.0)

@@ -5,7 +5,7 @@ use super::comparison::{Change, Figure};
 use super::finding::{Finding, starts};
 use crate::Recipe;
 use crate::quality::evaluation::{EvaluationLine, Method};
-use crate::recipe::EncoderKind;
+use crate::recipe::{EncoderKind, WeightsOrigin};
 
 /// All that the verdict on a state rests on.
 pub(super) struct Weighing<'a> {
@@ -41,7 +41,10 @@ impl Outset {
         let lines = || evaluations.iter().filter(|line| line.method == Method::Knn);
         let teacher = lines().find(|line| line.encoder == EncoderKind::Frozen)?;
         let baseline = *starts(lines(), recipe).first()?;
-        let is_other_model = !recipe.run.self_distillation && !recipe.run.continuation;
+        let is_other_model = !matches!(
+            recipe.origin(),
+            WeightsOrigin::OwnTeacher | WeightsOrigin::EarlierRun
+        );
         (is_other_model && teacher.is_comparable(baseline)).then(|| Self {
             teacher: Figure::of(teacher, recipe),
             baseline: Figure::of(baseline, recipe),

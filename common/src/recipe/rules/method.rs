@@ -3,7 +3,7 @@
 use super::budget::model;
 use super::length::{n_steps, usual_steps};
 use crate::recipe::draft::Draft;
-use crate::recipe::{Loss, OptimizerKind, ResolvedRecipe};
+use crate::recipe::{Loss, OptimizerKind, ResolvedRecipe, WeightsOrigin};
 
 /// From so many steps on, GPUs take the published method, and that method takes settings like the published ones.
 pub(super) const LONG: u64 = 30_000;
@@ -69,10 +69,11 @@ pub fn suits_self_distillation(resolved: &ResolvedRecipe) -> bool {
         .entries
         .iter()
         .any(|entry| entry.origin.is_users() && selects_method(&entry.key));
-    resolved.recipe.model.has_layer_norm()
-        && !resolved.recipe.run.random_weights
-        && !resolved.recipe.run.continuation
-        && !has_method
+    let has_other_origin = matches!(
+        resolved.recipe.origin(),
+        WeightsOrigin::Untrained | WeightsOrigin::EarlierRun
+    );
+    resolved.recipe.model.has_layer_norm() && !has_other_origin && !has_method
 }
 
 /// Whether an automatic run has a contrastive loss, as far as that is known before its batch and length.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use m2t_common::Step;
 use m2t_common::quality::evaluation::Evaluation;
-use m2t_common::recipe::{EncoderKind, Recipe};
+use m2t_common::recipe::{EncoderKind, Recipe, WeightsOrigin};
 use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
 
@@ -129,7 +129,7 @@ impl StateEvaluation<'_> {
         for pixels in self.recipe.baseline_sizes() {
             weights.view.pixels = pixels;
             let network = self.teacher.and_then(|teacher| teacher.network());
-            let is_teacher = self.recipe.run.self_distillation
+            let is_teacher = self.recipe.origin() == WeightsOrigin::OwnTeacher
                 && network.is_some_and(|network| network.view() == weights.view);
             let scores = match frozen {
                 Some(frozen) if is_teacher => frozen.scores.clone(),

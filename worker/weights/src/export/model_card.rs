@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::quality::verdict::{self, Circumstances, Comparison, Stage};
-use m2t_common::recipe::facts::Pretrained;
+use m2t_common::recipe::WeightsOrigin;
 use m2t_common::recipe::{EncoderKind, Length};
 use m2t_common::{Step, counted};
 use m2t_run_files::imported::{ImportRecord, model_name};
@@ -132,7 +132,7 @@ fn file_name(export: &Export) -> String {
 }
 
 fn is_random(from: &ImportRecord) -> bool {
-    from.sets.iter().any(|set| set == Pretrained::RANDOM)
+    WeightsOrigin::of_sets(&from.sets) == WeightsOrigin::Untrained
 }
 
 fn began(from: &ImportRecord) -> String {

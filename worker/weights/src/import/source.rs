@@ -8,8 +8,8 @@ use itertools::iproduct;
 use m2t_common::Step;
 use m2t_common::network::Arch;
 use m2t_common::protocol::manifest::STATE_FILE;
-use m2t_common::recipe::facts::{EarlierRun, Pretrained};
-use m2t_common::recipe::{Framing, ImageRules, Recipe, USUAL_PIXELS, ValueRanges};
+use m2t_common::recipe::facts::EarlierRun;
+use m2t_common::recipe::{Framing, ImageRules, Recipe, USUAL_PIXELS, ValueRanges, WeightsOrigin};
 
 use super::content::{About, Content, unreadable};
 use super::inputs::Inputs;
@@ -189,7 +189,7 @@ impl ImportSource {
         sets.extend(self.normalisation.into_iter().flat_map(Normalisation::sets));
         if self.is_random {
             // The run starts from the file's weights, so no rule may choose an initialisation.
-            sets.extend([Pretrained::RANDOM, "initial_blocks=random"].map(str::to_owned));
+            sets.extend([WeightsOrigin::UNTRAINED, "initial_blocks=random"].map(str::to_owned));
         }
         Ok(sets)
     }

@@ -1,0 +1,205 @@
+//! The ways in which a start gives its run a state, and the pure function that chooses one. Nothing is written before it.
+//!
+//! A run that has begun has its weights, its teacher and its images from its own records. What the command gives again is only
+//! compared with them. The coordinator's core then compares the recipe with the journal.
+//!
+//! Two more things change a run's state, and neither is a start. A mirror fills the output folder before that is read, and
+//! `m2t resume --from` makes a coordinator that is running go back.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use m2t_common::Recipe;
+use m2t_common::recipe::facts::Pretrained;
+use m2t_common::recipe::{TeacherFacts, WeightsOrigin};
+use m2t_run_files::InitRecord;
+use m2t_run_files::imported::model_name;
+use serde::{Deserialize, Serialize};
+
+use crate::stored::{Progress, StoredRun};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Way {
+    Begin(WeightsOrigin),
+    /// From the checkpoint of `m2t import`, or from one that a user has copied in.
+    Adopt,
+    Resume,
+    /// From the run's first weights.
+    Repeat,
+    Extend,
+    Finished,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Start {
+    pub way: Way,
+}
+
+/// What a command gives.
+#[derive(Default)]
+pub(crate) struct StartRequest {
+    pub(crate) weights: Option<Given<Pretrained>>,
+    pub(crate) teacher: Option<Given<TeacherFacts>>,
+    pub(crate) other_data: Option<OtherData>,
+    pub(crate) extends: bool,
+}
+
+/// The value of `--init` or `--distill`.
+pub(crate) struct Given<T> {
+    /// A path is absolute.
+    pub(crate) source: String,
+    /// `None` if it was not read, because the run has recorded this source or none.
+    pub(crate) facts: Option<T>,
+}
+
+/// Images that are not those of the run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OtherData {
+    pub path: PathBuf,
+    pub difference: String,
+}
+
+/// What a command gives that the run did not begin with.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    Data(OtherData),
+    /// With the run's own, if it has any.
+    Weights(Option<String>),
+    Teacher(Option<String>),
+}
+
+pub(crate) fn choose(request: &StartRequest, stored: &StoredRun) -> Result<Start, Refusal> {
+    if let Some(other) = &request.other_data {
+        return Err(Refusal::Data(other.clone()));
+    }
+    let Some(recipe) = &stored.begun else {
+        let way = Way::Begin(origin(request, stored));
+        return Ok(Start { way });
+    };
+
+    let way = match stored.progress {
+        Progress::Lost => Way::Repeat,
+        Progress::Finished if request.extends => Way::Extend,
+        Progress::Finished => Way::Finished,
+        Progress::Saved if stored.data.is_none() && stored.init.is_none() => Way::Adopt,
+        Progress::Saved => Way::Resume,
+    };
+
+    if let Some(given) = &request.weights {
+        compare_weights(given, recipe, stored)?;
+    }
+    if let Some(given) = &request.teacher {
+        compare_teacher(given, recipe)?;
+    }
+    Ok(Start { way })
+}
+
+/// A start that ended during its import has left the record of its weights.
+fn origin(request: &StartRequest, stored: &StoredRun) -> WeightsOrigin {
+    let given = request.weights.as_ref().and_then(|given| given.facts.as_ref());
+    match (given, &stored.init) {
+        (Some(weights), _) if weights.earlier.is_some() => WeightsOrigin::EarlierRun,
+        (Some(Pretrained { sets, .. }), _) | (None, Some(InitRecord { sets, .. })) => {
+            WeightsOrigin::of_sets(sets)
+        }
+        (None, None) => WeightsOrigin::Drawn,
+    }
+}
+
+fn compare_weights(given: &Given<Pretrained>, recipe: &Recipe, stored: &StoredRun) -> Result<(), Refusal> {
+    let Some(init) = &stored.init else {
+        return Err(Refusal::Weights(None));
+    };
+    let Some(weights) = &given.facts else {
+        return Ok(());
+    };
+
+    let is_normalisation = |set: &&String| set.starts_with("augment.");
+    let imported = stored
+        .import
+        .as_ref()
+        .map_or(&weights.sets, |import| &import.sets);
+    let normalisation = weights.sets.iter().filter(is_normalisation);
+    let is_normalised_alike = normalisation.eq(imported.iter().filter(is_normalisation));
+
+    // Python saves a module to a new file for each call, and a script draws new random weights each time.
+    let are_random =
+        [&weights.sets, &init.sets].map(|sets| WeightsOrigin::of_sets(sets) == WeightsOrigin::Untrained);
+    let is_same = match (&recipe.model.backbone, are_random) {
+        (Some(backbone), [true, true]) => weights
+            .sets
+            .iter()
+            .any(|set| set.contains(&backbone.graph_digest)),
+        (Some(_), [false, false]) => weights.blake3 == init.blake3,
+        _ => false,
+    };
+    if is_same && is_normalised_alike {
+        return Ok(());
+    }
+
+    // The file of a module may be a temporary one.
+    let is_module = recipe.model.module().is_some();
+    let own = if is_module {
+        model_name(&init.source)
+    } else {
+        init.source.clone()
+    };
+    Err(Refusal::Weights(Some(own)))
+}
+
+fn compare_teacher(given: &Given<TeacherFacts>, recipe: &Recipe) -> Result<(), Refusal> {
+    match (&recipe.training.distill, &given.facts) {
+        (None, _) => Err(Refusal::Teacher(None)),
+        (Some(own), Some(teacher)) if teacher.digest != own.digest => {
+            Err(Refusal::Teacher(Some(recipe.run.distill_source.clone())))
+        }
+        (Some(_), _) => Ok(()),
+    }
+}
+
+impl Refusal {
+    pub(crate) fn message(&self, stored: &StoredRun) -> String {
+        let shown = stored.folder.display();
+        match self {
+            Self::Data(OtherData { path, difference }) => format!(
+                "{} differs from the data of the run in {shown}: {difference}; restore the data, or begin another run with a new --output, where \
+                 --init {shown}#continue keeps what this one has learnt",
+                path.display()
+            ),
+            Self::Weights(None) => {
+                format!("the run in {shown} began without --init; leave it out, or use another output folder")
+            }
+            Self::Weights(Some(own)) => format!(
+                "the run in {shown} began with --init {own}; give the same weights, or use another output folder"
+            ),
+            Self::Teacher(None) => format!(
+                "the run in {shown} began without --distill; leave it out, or use another output folder"
+            ),
+            Self::Teacher(Some(own)) => format!(
+                "the run in {shown} began with --distill {own}; give the same teacher, or use another output folder"
+            ),
+        }
+    }
+}
+
+impl Default for Start {
+    fn default() -> Self {
+        Self {
+            way: Way::Begin(WeightsOrigin::Drawn),
+        }
+    }
+}
+
+/// The way with its reason.
+impl fmt::Display for Way {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Begin(_) => "begins, because the output folder has neither a step nor a checkpoint",
+            Self::Adopt => "starts from the checkpoint in the output folder, which it did not compute",
+            Self::Resume => "resumes, because it has a checkpoint and has not finished",
+            Self::Repeat => "repeats its steps, because it has no checkpoint left",
+            Self::Extend => "is extended, because it has finished",
+            Self::Finished => "has finished",
+        })
+    }
+}

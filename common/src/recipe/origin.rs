@@ -1,0 +1,60 @@
+//! Where a run's first weights come from.
+
+use serde::{Deserialize, Serialize};
+
+use super::Recipe;
+
+/// A recipe stores it in keys of `[run]`, which only this type reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WeightsOrigin {
+    /// m2t draws them from the recipe's seed.
+    Drawn,
+    /// `--init FILE#random`.
+    Untrained,
+    /// `--init`, or `m2t import`.
+    Pretrained,
+    /// `--init`, whose model is also the frozen teacher.
+    OwnTeacher,
+    /// `--init RUN#continue`.
+    EarlierRun,
+}
+
+impl WeightsOrigin {
+    /// Among the `sets` of weights that were given with `#random`.
+    pub const UNTRAINED: &str = "run.random_weights=true";
+    /// Among the `sets` of weights that are also the frozen teacher.
+    pub const OWN_TEACHER: &str = "run.self_distillation=true";
+    const EARLIER_RUN: &str = "run.continuation=true";
+
+    /// Returns the origin of given weights, by their keys as values of `--set`.
+    pub fn of_sets(sets: &[String]) -> Self {
+        let has = |wanted: &str| sets.iter().any(|set| set == wanted);
+        if has(Self::EARLIER_RUN) {
+            Self::EarlierRun
+        } else if has(Self::UNTRAINED) {
+            Self::Untrained
+        } else if has(Self::OWN_TEACHER) {
+            Self::OwnTeacher
+        } else {
+            Self::Pretrained
+        }
+    }
+}
+
+impl Recipe {
+    /// The earliest releases did not record pretrained weights in the recipe, so theirs count as drawn.
+    pub fn origin(&self) -> WeightsOrigin {
+        let run = &self.run;
+        if run.continuation {
+            WeightsOrigin::EarlierRun
+        } else if run.random_weights {
+            WeightsOrigin::Untrained
+        } else if run.self_distillation {
+            WeightsOrigin::OwnTeacher
+        } else if run.weights_pixels > 0 {
+            WeightsOrigin::Pretrained
+        } else {
+            WeightsOrigin::Drawn
+        }
+    }
+}
