@@ -4,6 +4,7 @@ mod decode;
 mod duplicates;
 mod packs;
 mod pictures;
+pub(crate) mod run_images;
 mod summary;
 
 use std::io::Write;

@@ -11,12 +11,13 @@ use anyhow::Context;
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::recipe::EncoderStatistics;
+use m2t_common::recipe::facts::Pretrained;
 use m2t_common::records::ledger::InitialWeights;
 use m2t_common::{Recipe, Step, UsageError, refuse};
 use m2t_program::log::warn_user;
 use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
 use m2t_run_files::imported::ImportRecord;
-use m2t_run_files::{IMPORTED, INIT, InitRecord, if_found, imported_weights};
+use m2t_run_files::{IMPORTED, INIT, InitRecord, begun_recipe, if_found, imported_weights};
 use m2t_trainer_client::{Trainer, TrainerError};
 
 use crate::checkpoints::found;
@@ -34,9 +35,14 @@ pub(crate) fn keep(record: &InitRecord, folder: &Path) -> anyhow::Result<()> {
     write_record(record, folder)
 }
 
-/// Writes the checkpoint of step 0. The caller has locked `folder`.
-pub(crate) fn import(record: &InitRecord, recipe: &Recipe, folder: &Path) -> anyhow::Result<()> {
-    write_first_checkpoint(record, recipe, folder)?;
+/// Writes the checkpoint of step 0, from the `copy` of the weights if the command gave one. The caller has locked `folder`.
+pub(crate) fn import(
+    record: &InitRecord,
+    copy: Option<&str>,
+    recipe: &Recipe,
+    folder: &Path,
+) -> anyhow::Result<()> {
+    write_first_checkpoint(record, copy, recipe, folder)?;
     for warning in ImportRecord::of(folder)
         .into_iter()
         .flat_map(|import| import.warnings)
@@ -55,11 +61,12 @@ pub(crate) fn import(record: &InitRecord, recipe: &Recipe, folder: &Path) -> any
 /// Writes the checkpoint of step 0 for a run that has lost all others, and verifies it.
 pub(crate) fn import_again(
     weights: InitialWeights,
+    copy: Option<&str>,
     recipe: &Recipe,
     folder: &Path,
 ) -> anyhow::Result<CheckpointReport> {
     let record = InitRecord::of_weights(weights).context("--init did not give them")?;
-    write_first_checkpoint(&record, recipe, folder)?;
+    write_first_checkpoint(&record, copy, recipe, folder)?;
     let name = CheckpointName::new(Step(0));
     let manifest = CheckpointFolder::of(folder).inspect(&name, recipe, VerifyDepth::Bytes)?;
     Ok(found(name, manifest).report)
@@ -105,11 +112,13 @@ pub(crate) fn check_without_weights(
 /// The run needs its source no longer, so neither one that is gone nor a hub that is away is worth a word.
 fn warn_if_changed(record: &InitRecord, folder: &Path) {
     let source = &record.source;
-    let stated = ImportRecord::of(folder)
-        .map(|import| import.sets)
-        .unwrap_or_default();
+    let import = ImportRecord::of(folder);
+    let has_features = |now: &Pretrained| import.as_ref().is_some_and(|import| import.has_features_of(now));
+    let stated = import.as_ref().map_or(&[][..], |import| &import.sets);
     let change = match Trainer::installed().and_then(|trainer| trainer.describe_weights_offline(source)) {
-        Ok(now) if now.blake3 != record.blake3 => "has changed",
+        Ok(now) if now.blake3 != record.blake3 && !has_features(&now) => "has changed",
+        // Its digest, which is among the keys, covers the unused tensors too.
+        Ok(now) if now.blake3 != record.blake3 => return,
         Ok(now) if !stated.is_empty() && now.sets != stated => "has changed its normalisation",
         Err(TrainerError::Failed(_)) if m2t_trainer_client::is_on_disk(source) => {
             "has changed or become unreadable"
@@ -124,10 +133,15 @@ fn warn_if_changed(record: &InitRecord, folder: &Path) {
     ));
 }
 
-fn write_first_checkpoint(record: &InitRecord, recipe: &Recipe, folder: &Path) -> anyhow::Result<()> {
+fn write_first_checkpoint(
+    record: &InitRecord,
+    copy: Option<&str>,
+    recipe: &Recipe,
+    folder: &Path,
+) -> anyhow::Result<()> {
     let scratch = folder.join(".init");
     if_found(fs::remove_dir_all(&scratch))?;
-    let imported = import_into(&scratch, &record.source, recipe)
+    let imported = import_into(&scratch, copy.unwrap_or(&record.source), recipe)
         .and_then(|()| adopt(&scratch.join("run"), record, folder));
     // What is left there is removed by the next import.
     let _ = fs::remove_dir_all(&scratch);
@@ -155,7 +169,7 @@ fn import_into(scratch: &Path, source: &str, recipe: &Recipe) -> anyhow::Result<
 fn adopt(run: &Path, record: &InitRecord, folder: &Path) -> anyhow::Result<()> {
     if imported_weights(run).is_none_or(|imported| imported.blake3 != record.blake3) {
         refuse!(
-            "{} has changed since the run in {} began with it; restore it, or use another output folder",
+            "{} has changed since the run in {} began with it; restore it, or give a copy of these weights with --init",
             record.source,
             folder.display()
         );
@@ -164,7 +178,14 @@ fn adopt(run: &Path, record: &InitRecord, folder: &Path) -> anyhow::Result<()> {
     write_record(record, folder)?;
     let name = CheckpointName::new(Step(0));
     let checkpoints = CheckpointFolder::of(folder);
-    let moved = fs::rename(run.join(IMPORTED), folder.join(IMPORTED))
-        .and_then(|()| checkpoints.take_from(&CheckpointFolder::of(run), &name));
+    // The account of the first import stays, because the mirror compares it with its own.
+    let is_repeated = begun_recipe(folder).is_some()
+        && imported_weights(folder).is_some_and(|own| own.blake3 == record.blake3);
+    let noted = if is_repeated {
+        Ok(())
+    } else {
+        fs::rename(run.join(IMPORTED), folder.join(IMPORTED))
+    };
+    let moved = noted.and_then(|()| checkpoints.take_from(&CheckpointFolder::of(run), &name));
     moved.with_context(|| format!("could not write {}", checkpoints.path(&name).display()))
 }

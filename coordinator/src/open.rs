@@ -75,6 +75,8 @@ pub struct OpenedRun {
     pub(crate) security: Option<Arc<Security>>,
     pub(crate) mirror: Option<Mirror>,
     pub(crate) savepoint: Savepoint,
+    /// Where the run's first weights are now, if the command gave them under another name.
+    pub(crate) weights: Option<String>,
     /// Whether this start has extended a finished run.
     pub(crate) is_extension: bool,
     pub(crate) is_service: bool,
@@ -218,6 +220,7 @@ impl Site {
             security,
             mirror: self.mirror,
             savepoint: Savepoint::default(),
+            weights: setup.start.weights,
             is_extension,
             is_service: args.service,
             assumes_imagenet: args.experiment.is_none(),

@@ -5,20 +5,31 @@
 
 use std::path::Path;
 
-use m2t_common::recipe::TeacherFacts;
-use m2t_common::{Recipe, refuse, usage};
+use m2t_common::recipe::WeightsOrigin;
+use m2t_common::{refuse, usage};
+use m2t_decision::RunSetup;
 use m2t_program::log::warn_user;
 use m2t_trainer_client::Trainer;
 
-/// `given` is the model of `--distill`, if it was read. The caller has locked `folder`.
-pub(crate) fn provide(recipe: &Recipe, given: Option<&TeacherFacts>, folder: &Path) -> anyhow::Result<()> {
+/// The caller has locked `folder`.
+pub(crate) fn provide(setup: &RunSetup, folder: &Path) -> anyhow::Result<()> {
+    let recipe = &setup.recipe;
     let Some(distill) = &recipe.training.distill else {
         return Ok(());
     };
 
-    let source = given.map_or(&recipe.run.distill_source, |teacher| &teacher.source);
+    let given = setup.teacher.as_ref();
+    let own_weights = setup
+        .start
+        .weights
+        .as_ref()
+        .filter(|_| recipe.origin() == WeightsOrigin::OwnTeacher);
+    let source = given
+        .map(|teacher| &teacher.source)
+        .or(own_weights)
+        .unwrap_or(&recipe.run.distill_source);
     if m2t_run_files::teacher::is_whole(folder, distill) {
-        if given.is_none() {
+        if given.is_none() && own_weights.is_none() {
             warn_if_changed(source, &distill.digest, folder);
         }
         return Ok(());

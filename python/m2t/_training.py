@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from . import _programs, _teacher
+from . import _advice, _programs, _teacher
 from ._errors import Error, InputError, Stopped
 from ._process import TrainProcess
 from ._programs import AnyPath
@@ -93,7 +93,11 @@ def train(
 
     module = None if isinstance(init, str | os.PathLike) else init
     of_module = {key: value for key, value in dict(features=features, mean=mean, std=std).items() if value is not None}
-    if module is None and features is not None:
+    # An earlier run has its own features and origin, so the call that began it may be repeated with this `init`.
+    if isinstance(init, str | os.PathLike) and os.fspath(init).endswith("#continue"):
+        of_module.pop("features", None)
+        random_weights = False
+    if module is None and "features" in of_module:
         raise InputError("features selects a layer of a module; give one as init, or leave features out")
     if module is None:
         words = [*_programs.sets({"augment": of_module}), *words]
@@ -113,14 +117,15 @@ def train(
     if module is not None and (of_module or not _backbone.save_for_earlier_run(module, backbone, _output_of(command))):
         _backbone.save(module, backbone, words, of_module, is_random=random_weights)
     if callable(distill):
-        if copy := _teacher.copy_in(_output_of(command), distill, preprocess, words):
+        folder = _output_of(command)
+        if copy := _teacher.copy_in(folder, distill, preprocess, [f"--run={folder}", *words]):
             models["distill"].symlink_to(copy)
         else:
-            _teacher.write(distill, preprocess, words, models["distill"], progress=progress)
+            _teacher.write(distill, preprocess, [f"--run={folder}", *words], models["distill"], progress=progress)
 
     process = TrainProcess(command, is_shown=progress)
     weakref.finalize(process, files.remove)
-    run = Training(process)
+    run = Training(process, with_init=["features"] if "features" in of_module else [])
     return run.wait() if wait else run
 
 
@@ -147,8 +152,9 @@ class _TemporaryFiles:
 class Training(Run):
     """A run that `train` has started. At the end of a `with` block it is waited for, or stopped after an exception."""
 
-    def __init__(self, process: TrainProcess) -> None:
+    def __init__(self, process: TrainProcess, *, with_init: Sequence[str] = ()) -> None:
         self._process = process
+        self._with_init = with_init
         self._is_stop_wanted = False
         folder = os.getcwd()
         process.start()
@@ -209,4 +215,5 @@ class Training(Run):
             return
         if code == _STOPPED:
             raise Stopped(f"the run in {self._process.output} was stopped; the same call continues it")
-        raise _programs.error(code, self._process.log)
+        error = _programs.error(code, self._process.log)
+        raise type(error)(_advice.for_python(str(error), self._with_init))

@@ -22,6 +22,7 @@ from torch import Tensor, nn
 
 from ._comparison import compare_evaluation, compare_training, noise, traced
 from ._graph import Graph, Node, UnsupportedModule
+from ._inert import inert_parameters
 from ._libraries import model_in, name_of, native_size, stated_size
 from ._module import WorkingCopy
 from ._original import borrowed
@@ -30,6 +31,7 @@ from ._reference import compare_with_original
 from ._search import Search
 
 KEY = "m2t_backbone"
+INERT_KEY = "m2t_inert_parameters"
 VERSION = 2
 USUAL_SIZES = (224, 160, 128, 96, 64, 32)
 # For a module that takes few of those: the multiples of DINOv2's patches, and other common sizes.
@@ -72,6 +74,7 @@ def save(
             graphs = _graphs(copy, wanted)
         with borrowed(module):
             compare_with_original(copy, graphs[min(graphs)], min(graphs))
+        inert = inert_parameters(module, list(copy.trained()), graphs[min(graphs)], min(graphs))
 
     if features is None:
         search.check_last_operator(graphs[min(graphs)])
@@ -79,7 +82,7 @@ def save(
     description = _description(copy, graphs) | normalisation
     if search.function is None:
         description["readout"] = dataclasses.asdict(search.readout)
-    write(module, json.dumps(description, separators=(",", ":"), allow_nan=False), Path(to))
+    write(module, json.dumps(description, separators=(",", ":"), allow_nan=False), Path(to), inert)
 
     for warning in search.warnings + copy.warnings:
         warnings.warn(warning, stacklevel=2)
@@ -97,12 +100,27 @@ def require_module(module: nn.Module) -> None:
         raise UnsupportedModule("this MAE masks random patches; load its weights with ViTModel.from_pretrained")
 
 
-def write(module: nn.Module, description: str, to: Path) -> None:
+def write(module: nn.Module, description: str, to: Path, inert: Sequence[str] = ()) -> None:
     tensors = {name: tensor.cpu().contiguous().clone() for name, tensor in module.state_dict().items()}
+    content = safetensors.torch.save(tensors, {KEY: description})
+    if inert:
+        content = _with_metadata(content, INERT_KEY, json.dumps(list(inert)))
+
     with tempfile.TemporaryDirectory(prefix=".m2t-", dir=to.absolute().parent) as folder:
         # `save_file` would make it unreadable for a coordinator that runs as another user.
-        Path(folder, "draft").write_bytes(safetensors.torch.save(tensors, {KEY: description}))
+        Path(folder, "draft").write_bytes(content)
         os.replace(Path(folder, "draft"), to)
+
+
+def _with_metadata(content: bytes, key: str, value: str) -> bytes:
+    """safetensors writes several keys in a random order, but equal modules must give equal files."""
+    (length,) = struct.unpack_from("<Q", content)
+    header = json.loads(content[8 : 8 + length])
+    header["__metadata__"][key] = value
+
+    text = json.dumps(header, separators=(",", ":")).encode()
+    text += b" " * (-len(text) % 8)
+    return b"".join([struct.pack("<Q", len(text)), text, memoryview(content)[8 + length :]])
 
 
 @contextlib.contextmanager

@@ -113,3 +113,44 @@ fn brighter_images_do_not_change_the_measured_range() {
         "integer_range = [0.0, 4095.0]",
     );
 }
+
+#[test]
+fn the_features_of_an_earlier_run_are_not_taken_for_other_images_of_their_names() {
+    let fixture = CommandFixture::new();
+    // Uncompressed frames have equal sizes too.
+    for (day, factor) in [("monday", 3), ("copy", 3), ("tuesday", 7)] {
+        std::fs::create_dir(fixture.path(day)).unwrap();
+        for number in 1..=16u32 {
+            let mut bytes = b"P5 32 32 255\n".to_vec();
+            bytes.extend((0..1024).map(|place| (place * number * factor % 251) as u8));
+            std::fs::write(fixture.path(&format!("{day}/frame{number}.pgm")), bytes).unwrap();
+        }
+    }
+    fixture.run(&format!("m2t train monday {BRIEF} {NARROW} -o teacher"), 0);
+    fixture.run("m2t features teacher --data monday --to rows.safetensors", 0);
+    fixture.run(
+        &format!("m2t train monday {BRIEF} {NARROW} --distill rows.safetensors -o first"),
+        0,
+    );
+
+    let reused = "was that of another image";
+    fixture.run("m2t recipe copy --init first#continue", 0);
+    fixture.expect("m2t recipe tuesday --init first#continue", 2, reused);
+    fixture.expect(
+        "m2t-coordinator -f automatic --data tuesday --init first#continue --listen 127.0.0.1:0",
+        2,
+        reused,
+    );
+    fixture.expect(
+        &format!("m2t train tuesday {BRIEF} --init first#continue --distill rows.safetensors"),
+        0,
+        reused,
+    );
+
+    std::fs::remove_dir_all(fixture.path("monday")).unwrap();
+    fixture.expect(
+        "m2t recipe tuesday --init first#continue",
+        2,
+        "have moved or changed",
+    );
+}

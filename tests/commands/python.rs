@@ -96,6 +96,21 @@ fn a_module_with_adapters_trains_only_those_and_an_earlier_run_continues() {
 }
 
 #[test]
+fn the_same_call_resumes_a_run_after_any_event() {
+    let all = Vec::from_iter((0..30).map(|number| number.to_string()));
+    let all = Vec::from_iter(all.iter().map(String::as_str));
+    // The first three are those of a module.
+    let cases = match testbed::Variants::asked_for() {
+        testbed::Variants::All => &all[..],
+        _ => &all[..3],
+    };
+
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    client(&fixture, "resuming.py", &[&["advice"], cases].concat());
+}
+
+#[test]
 fn a_step_of_a_distillation_in_float64_is_that_of_pytorch() {
     client(&CommandFixture::new(), "distill.py", &[]);
 }

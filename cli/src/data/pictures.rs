@@ -13,7 +13,10 @@ use m2t_common::{Recipe, UsageError, usage};
 use m2t_data::decode::DecodeRules;
 use m2t_data::loader::whole_pictures;
 use m2t_data::{Cache, Index, Opener, data_paths, held_out, survey};
+use m2t_decision::StoredRun;
 use serde_json::json;
+
+use super::run_images::open_images_of;
 
 #[derive(clap::Args)]
 pub struct PicturesOptions {
@@ -23,12 +26,26 @@ pub struct PicturesOptions {
     experiment: Option<String>,
     #[arg(long = "set")]
     sets: Vec<String>,
+    /// The output folder. A run that has begun there has its own images
+    #[arg(long)]
+    run: Option<PathBuf>,
 }
 
 pub fn pictures(options: &PicturesOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let mut recipe = recipe(options)?;
+    let stored = options
+        .run
+        .as_deref()
+        .map(StoredRun::read)
+        .transpose()?
+        .unwrap_or_default();
+    let mut recipe = recipe(options, &stored)?;
     let cache = Cache::usual();
-    let train = Opener::new(&cache).open_for_run(&data_paths::join(&options.data), &recipe, None);
+    let train = open_images_of(
+        &stored,
+        Opener::new(&cache),
+        &data_paths::join(&options.data),
+        &recipe,
+    );
     let train = train.map_err(UsageError::of)?;
     recipe.measured = survey::measure_ranges(&train, &recipe.images).map_err(|error| usage!("{error}"))?;
 
@@ -45,7 +62,7 @@ pub fn pictures(options: &PicturesOptions, out: &mut impl Write) -> anyhow::Resu
     Ok(ExitCode::SUCCESS)
 }
 
-fn recipe(options: &PicturesOptions) -> Result<Recipe, UsageError> {
+fn recipe(options: &PicturesOptions, stored: &StoredRun) -> Result<Recipe, UsageError> {
     let base = match &options.experiment {
         Some(named) => Base::named(named, None, |path| std::fs::read_to_string(path)),
         None => Ok(Base::Automatic),
@@ -55,7 +72,11 @@ fn recipe(options: &PicturesOptions) -> Result<Recipe, UsageError> {
         sets: options.sets.clone(),
         world: None,
     };
-    let mut recipe = decide(&request, &Facts::default())
+    let facts = Facts {
+        begun: stored.begun.clone(),
+        ..Facts::default()
+    };
+    let mut recipe = decide(&request, &facts)
         .map_err(|error| usage!("{error}"))?
         .recipe;
     recipe.run.evaluate = EvaluationMode::Full;

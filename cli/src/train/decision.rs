@@ -8,7 +8,6 @@ use std::time::Duration;
 use m2t_common::recipe::facts::{DeviceFacts, Processor};
 use m2t_common::recipe::{Base, EvaluationMode, TrainingPlan};
 use m2t_common::{Recipe, UsageError, usage};
-use m2t_data::run_lists::BoundData;
 use m2t_data::{Cache, Opener, held_out};
 use m2t_decision::{Decided, Observations, OtherData, Overview, Sources, StoredRun, Undecided};
 use m2t_program::log::write_stderr;
@@ -21,6 +20,7 @@ use m2t_worker::gpus;
 use m2t_worker::survey::{Hardware, Images};
 
 use super::invocation::Invocation;
+use crate::data::run_images::open_images_of;
 use crate::data::with_archive_bar;
 
 pub(crate) struct Decision {
@@ -50,16 +50,12 @@ impl Decision {
         let mut undecided = Undecided::new(request, stored)?;
         undecided.expect_time(options.shared.run.deadline.budget());
 
-        let (mut images, other_data) = open_images(
-            &options.data(),
-            &undecided.provisional,
-            stored,
-            &invocation.output,
-        )?;
+        let (mut images, other_data) = open_images(&options.data(), &undecided.provisional, stored)?;
         undecided.choose_start(&Sources {
             init: options.init.as_deref(),
             distill: options.distill.as_deref(),
-            data: Some(&options.data()),
+            data: &options.data(),
+            is_listed: true,
             other_data,
             extends: options.shared.run.extend,
         })?;
@@ -171,20 +167,18 @@ fn probe_or_assume(devices: Devices) -> anyhow::Result<Hardware> {
     })
 }
 
-/// Lists the images as a run with `recipe` does. Also says how they differ from those of the run that `output` holds.
+/// Lists the images as a run with `recipe` does. Also says how they differ from those of the `stored` run.
 fn open_images(
     data: &Path,
     recipe: &Recipe,
     stored: &StoredRun,
-    output: &Path,
 ) -> Result<(Images, Option<OtherData>), UsageError> {
     let data = m2t_data::data_paths::absolute(data)?;
     let cache = Cache::usual();
-    let bound = stored.data.as_ref().map(|info| BoundData { info, lists: output });
     let listing = announce_if_slow(data.display().to_string());
     let index = with_archive_bar(|progress| {
         let opener = Opener::new(&cache).with_progress(progress);
-        opener.open_for_run(&data, recipe, bound)
+        open_images_of(stored, opener, &data, recipe)
     });
     drop(listing);
     let index = index.map_err(UsageError::of)?;
@@ -192,7 +186,7 @@ fn open_images(
     let unmatched = stored.data.as_ref().filter(|bound| **bound != index.facts());
     let other = unmatched.map(|bound| OtherData {
         path: data,
-        difference: preflight::difference(&index, output, bound),
+        difference: preflight::difference(&index, &stored.folder, bound),
     });
     Ok((Images::new(index), other))
 }

@@ -15,7 +15,6 @@ use m2t_common::recipe::RulesVersion;
 use m2t_common::recipe::presets::USUAL_DATA;
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_data::held_out::HeldOutError;
-use m2t_data::run_lists::BoundData;
 use m2t_data::{Cache, Index, IndexError, Opener, held_out};
 use m2t_decision::{StoredRun, Undecided};
 use m2t_program::log::write_stderr;
@@ -23,6 +22,7 @@ use m2t_run_files::{DataLocation, Warnings, checkpoints, quality};
 
 use super::options::{SharedTrainOptions, TrainOptions, folder_in_outputs};
 use super::run_programs;
+use crate::data::run_images::open_images_of;
 use crate::data::with_archive_bar;
 use crate::launch::RECIPE;
 use crate::value_name;
@@ -249,10 +249,8 @@ impl EvalOptions {
         let stored = StoredRun::read(&output)?;
         let index = with_archive_bar(|progress| {
             let opener = Opener::new(&cache).with_listing(listing).with_progress(progress);
-            match stored.begun.as_ref().zip(stored.data.as_ref()) {
-                Some((begun, info)) => {
-                    opener.open_for_run(&options.data(), begun, Some(BoundData { info, lists: &output }))
-                }
+            match stored.begun.as_ref().filter(|_| stored.data.is_some()) {
+                Some(begun) => open_images_of(&stored, opener, &options.data(), begun),
                 None => opener.open(&options.data()),
             }
         });

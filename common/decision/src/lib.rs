@@ -8,6 +8,7 @@
 //! A coordinator learns of data and devices from its workers. `m2t train` surveys its own machine before it starts
 //! anything, so that it refuses bad input without writing a file, and hands its coordinator the [`RunSetup`].
 
+mod advice;
 mod deadline_args;
 mod key_args;
 mod overview;
@@ -29,6 +30,7 @@ use m2t_system::TimeBudget;
 use m2t_trainer_client::weights_source;
 use serde::{Deserialize, Serialize};
 
+pub use advice::advice_for_other_recipe;
 pub use deadline_args::DeadlineArgs;
 pub use key_args::KeyArgs;
 pub use overview::{Observations, Overview, checkpoints, module_rows, optimizer};
@@ -99,7 +101,7 @@ impl Undecided {
 
         let request = sources.read(&self.stored)?;
         let chosen = start::choose(&request, &self.stored);
-        self.start = chosen.map_err(|refusal| UsageError::new(refusal.message(&self.stored)))?;
+        self.start = chosen.map_err(|refusal| UsageError::new(advice::explain(&refusal, &self.stored)))?;
         if !matches!(self.start.way, Way::Begin(_)) {
             self.facts.teacher = request.teacher.and_then(|given| given.facts);
             return Ok(());
@@ -134,7 +136,7 @@ impl Undecided {
             return Ok(());
         };
 
-        self.facts.teacher = Some(sources::trainer()?.describe_teacher(&source, sources.data)?);
+        self.facts.teacher = Some(sources.read_teacher(&source, self.facts.earlier())?);
         if init.map(weights_source) == Some(source) {
             self.note_own_teacher();
         }

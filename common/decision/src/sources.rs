@@ -2,8 +2,12 @@
 
 use std::path::Path;
 
-use m2t_common::UsageError;
-use m2t_trainer_client::{Trainer, weights_source};
+use m2t_common::recipe::facts::EarlierRun;
+use m2t_common::recipe::{TeacherFacts, TeacherView};
+use m2t_common::{UsageError, refuse};
+use m2t_run_files::DataLocation;
+use m2t_run_files::imported::model_name;
+use m2t_trainer_client::{NewImages, Trainer, weights_source};
 
 use crate::start::{Given, OtherData, StartRequest};
 use crate::stored::StoredRun;
@@ -12,8 +16,9 @@ use crate::stored::StoredRun;
 pub struct Sources<'a> {
     pub init: Option<&'a str>,
     pub distill: Option<&'a str>,
-    /// The training images, if this machine has them. A new run compares a file of features with them.
-    pub data: Option<&'a Path>,
+    pub data: &'a Path,
+    /// Whether this machine has listed the images. A coordinator leaves that to its workers.
+    pub is_listed: bool,
     /// Present if they are not those of the run.
     pub other_data: Option<OtherData>,
     pub extends: bool,
@@ -49,15 +54,71 @@ impl Sources<'_> {
             let source = weights_source(typed);
             let mut facts = None;
             if recipe.training.distill.is_some() && !names(typed, &recipe.run.distill_source) {
-                facts = Some(trainer()?.describe_teacher(&source, self.data)?);
+                facts = Some(trainer()?.describe_teacher(&source, None)?);
             }
             request.teacher = Some(Given { source, facts });
         }
         Ok(request)
     }
+
+    /// Reads the teacher of a new run. Refuses a file of features that it would take from the `earlier` run for other images.
+    pub(crate) fn read_teacher(
+        &self,
+        source: &str,
+        earlier: Option<&EarlierRun>,
+    ) -> Result<TeacherFacts, UsageError> {
+        let has_features = |run: &&EarlierRun| {
+            run.recipe
+                .training
+                .distill
+                .as_ref()
+                .is_some_and(|own| own.view == TeacherView::None)
+        };
+        let earlier = earlier.filter(has_features);
+        let images = NewImages {
+            data: self.data,
+            earlier: earlier.and_then(|run| run.folder.as_deref()),
+        };
+
+        let Some(earlier) = earlier.filter(|_| self.distill.is_none()) else {
+            let mut teacher = trainer()?.describe_teacher(source, self.is_listed.then_some(images))?;
+            if let Some(doubt) = teacher.reused_rows.take() {
+                let cure = "compute it again unless they show the same";
+                teacher.warnings.push(format!(
+                    "{source} is the earlier run's teacher, and {doubt}; {cure}"
+                ));
+            }
+            return Ok(teacher);
+        };
+
+        // A coordinator need not see the images of its workers.
+        let location = images.earlier.and_then(DataLocation::of);
+        if !self.is_listed
+            && !self.data.exists()
+            && location.is_some_and(|location| location.path == self.data)
+        {
+            return trainer()?.describe_teacher(source, None);
+        }
+
+        let problem = match trainer()?.describe_teacher(source, Some(images)) {
+            Ok(_) if images.earlier.is_none() => {
+                "its images are unknown without its output folder".to_owned()
+            }
+            Ok(TeacherFacts {
+                reused_rows: Some(doubt),
+                ..
+            }) => doubt,
+            Ok(teacher) => return Ok(teacher),
+            Err(error) => error.to_string(),
+        };
+        refuse!(
+            "the earlier run's teacher is a file of features, {}, which cannot serve these images: {problem}; give --distill with their features, or with a model",
+            model_name(&earlier.recipe.run.distill_source)
+        )
+    }
 }
 
-pub(crate) fn trainer() -> Result<Trainer, UsageError> {
+fn trainer() -> Result<Trainer, UsageError> {
     Trainer::installed().map_err(UsageError::of)
 }
 

@@ -33,6 +33,9 @@ pub enum Way {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Start {
     pub way: Way,
+    /// Where the run's first weights are now, if the command gives them under another name. Python saves a module to a new
+    /// file for each call.
+    pub weights: Option<String>,
 }
 
 /// What a command gives.
@@ -65,6 +68,8 @@ pub(crate) enum Refusal {
     Data(OtherData),
     /// With the run's own, if it has any.
     Weights(Option<String>),
+    /// The run has no checkpoint, so only the very same weights would lead to its result.
+    LostWeights(String),
     Teacher(Option<String>),
 }
 
@@ -74,7 +79,7 @@ pub(crate) fn choose(request: &StartRequest, stored: &StoredRun) -> Result<Start
     }
     let Some(recipe) = &stored.begun else {
         let way = Way::Begin(origin(request, stored));
-        return Ok(Start { way });
+        return Ok(Start { way, weights: None });
     };
 
     let way = match stored.progress {
@@ -85,13 +90,14 @@ pub(crate) fn choose(request: &StartRequest, stored: &StoredRun) -> Result<Start
         Progress::Saved => Way::Resume,
     };
 
+    let mut weights = None;
     if let Some(given) = &request.weights {
-        compare_weights(given, recipe, stored)?;
+        weights = compare_weights(given, recipe, stored)?;
     }
     if let Some(given) = &request.teacher {
         compare_teacher(given, recipe)?;
     }
-    Ok(Start { way })
+    Ok(Start { way, weights })
 }
 
 /// A start that ended during its import has left the record of its weights.
@@ -106,36 +112,37 @@ fn origin(request: &StartRequest, stored: &StoredRun) -> WeightsOrigin {
     }
 }
 
-fn compare_weights(given: &Given<Pretrained>, recipe: &Recipe, stored: &StoredRun) -> Result<(), Refusal> {
+/// Returns the given source if it is a copy of the run's own.
+fn compare_weights(
+    given: &Given<Pretrained>,
+    recipe: &Recipe,
+    stored: &StoredRun,
+) -> Result<Option<String>, Refusal> {
     let Some(init) = &stored.init else {
         return Err(Refusal::Weights(None));
     };
     let Some(weights) = &given.facts else {
-        return Ok(());
+        return Ok(None);
     };
 
+    let import = stored.import.as_ref();
     let is_normalisation = |set: &&String| set.starts_with("augment.");
-    let imported = stored
-        .import
-        .as_ref()
-        .map_or(&weights.sets, |import| &import.sets);
+    let imported = import.map_or(&weights.sets, |import| &import.sets);
     let normalisation = weights.sets.iter().filter(is_normalisation);
-    let is_normalised_alike = normalisation.eq(imported.iter().filter(is_normalisation));
+    let is_read_alike = normalisation.eq(imported.iter().filter(is_normalisation))
+        && options(&given.source) == options(&init.source);
+    if is_read_alike && weights.blake3 == init.blake3 {
+        return Ok(Some(given.source.clone()));
+    }
 
-    // Python saves a module to a new file for each call, and a script draws new random weights each time.
-    let are_random =
-        [&weights.sets, &init.sets].map(|sets| WeightsOrigin::of_sets(sets) == WeightsOrigin::Untrained);
-    let is_same = match (&recipe.model.backbone, are_random) {
-        (Some(backbone), [true, true]) => weights
+    // A script without a seed draws all weights anew, or those that its pretrained ones lack.
+    let is_drawn_again = match (&recipe.model.backbone, WeightsOrigin::of_sets(&weights.sets)) {
+        (Some(backbone), WeightsOrigin::Untrained) => weights
             .sets
             .iter()
             .any(|set| set.contains(&backbone.graph_digest)),
-        (Some(_), [false, false]) => weights.blake3 == init.blake3,
-        _ => false,
+        _ => import.is_some_and(|import| import.has_features_of(weights)),
     };
-    if is_same && is_normalised_alike {
-        return Ok(());
-    }
 
     // The file of a module may be a temporary one.
     let is_module = recipe.model.module().is_some();
@@ -144,7 +151,17 @@ fn compare_weights(given: &Given<Pretrained>, recipe: &Recipe, stored: &StoredRu
     } else {
         init.source.clone()
     };
-    Err(Refusal::Weights(Some(own)))
+    match stored.progress {
+        Progress::Lost => Err(Refusal::LostWeights(own)),
+        _ if is_read_alike && is_drawn_again => Ok(None),
+        _ => Err(Refusal::Weights(Some(own))),
+    }
+}
+
+/// Returns what follows the name of a source, such as `key=student`.
+fn options(source: &str) -> Option<&str> {
+    let (_, name) = source.rsplit_once('/').unwrap_or(("", source));
+    name.split_once('#').map(|(_, options)| options)
 }
 
 fn compare_teacher(given: &Given<TeacherFacts>, recipe: &Recipe) -> Result<(), Refusal> {
@@ -157,35 +174,11 @@ fn compare_teacher(given: &Given<TeacherFacts>, recipe: &Recipe) -> Result<(), R
     }
 }
 
-impl Refusal {
-    pub(crate) fn message(&self, stored: &StoredRun) -> String {
-        let shown = stored.folder.display();
-        match self {
-            Self::Data(OtherData { path, difference }) => format!(
-                "{} differs from the data of the run in {shown}: {difference}; restore the data, or begin another run with a new --output, where \
-                 --init {shown}#continue keeps what this one has learnt",
-                path.display()
-            ),
-            Self::Weights(None) => {
-                format!("the run in {shown} began without --init; leave it out, or use another output folder")
-            }
-            Self::Weights(Some(own)) => format!(
-                "the run in {shown} began with --init {own}; give the same weights, or use another output folder"
-            ),
-            Self::Teacher(None) => format!(
-                "the run in {shown} began without --distill; leave it out, or use another output folder"
-            ),
-            Self::Teacher(Some(own)) => format!(
-                "the run in {shown} began with --distill {own}; give the same teacher, or use another output folder"
-            ),
-        }
-    }
-}
-
 impl Default for Start {
     fn default() -> Self {
         Self {
             way: Way::Begin(WeightsOrigin::Drawn),
+            weights: None,
         }
     }
 }
@@ -203,3 +196,6 @@ impl fmt::Display for Way {
         })
     }
 }
+
+#[cfg(test)]
+mod tests;

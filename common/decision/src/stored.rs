@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::recipe::Base;
 use m2t_common::recipe::automatic::NAME;
-use m2t_common::{Recipe, Step, UsageError, refuse, usage};
+use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_run_files::imported::ImportRecord;
 use m2t_run_files::journal::STATE;
-use m2t_run_files::{InitRecord, SEAL, Warnings, account, begun_recipe, checkpoint_recipe};
+use m2t_run_files::{InitRecord, SEAL, begun_recipe, checkpoint_recipe, trained_data};
 
 /// The default is an empty folder.
 #[derive(Clone, Default)]
@@ -20,7 +20,7 @@ pub struct StoredRun {
     pub(crate) init: Option<InitRecord>,
     pub(crate) import: Option<ImportRecord>,
     pub(crate) progress: Progress,
-    pub(crate) folder: PathBuf,
+    pub folder: PathBuf,
 }
 
 /// What is left of a run that has begun.
@@ -47,7 +47,7 @@ impl StoredRun {
 
         Ok(Self {
             begun: begun_recipe(output),
-            data: data_of_run(output),
+            data: trained_data(output),
             init: InitRecord::with_journal_in(state, output)?,
             import: ImportRecord::of(output),
             progress,
@@ -107,13 +107,4 @@ pub fn usual_name<'a>(data: &Path, models: impl IntoIterator<Item = &'a str>) ->
         "" => NAME.to_owned(),
         name => name.to_owned(),
     }
-}
-
-fn data_of_run(output: &Path) -> Option<DatasetInfo> {
-    let ledger = account(output, &mut Warnings::default())?;
-    let is_bound = ledger.ledger.end() > Step(0) && !ledger.fingerprint.is_empty();
-    is_bound.then_some(DatasetInfo {
-        n_samples: ledger.n_samples,
-        fingerprint: ledger.fingerprint,
-    })
 }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use m2t_common::recipe::facts::Pretrained;
 use serde::{Deserialize, Serialize};
 
 use crate::IMPORTED;
@@ -14,6 +15,9 @@ pub struct ImportRecord {
     #[serde(default)]
     pub source: String,
     pub blake3: String,
+    /// Of the tensors that decide the features of a backbone file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_blake3: Option<String>,
     /// Description of the file's content.
     pub held: String,
     /// Side of the images that the weights were made for, if the source states it.
@@ -38,6 +42,11 @@ impl ImportRecord {
     /// Reads the record from a run's output folder; `None` if the run was not imported.
     pub fn of(run: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(run.join(IMPORTED)).ok()?).ok()
+    }
+
+    /// Whether the `given` backbone file has the features of the imported one, whatever its other tensors are.
+    pub fn has_features_of(&self, given: &Pretrained) -> bool {
+        self.used_blake3.is_some() && self.used_blake3 == given.used_blake3
     }
 
     /// Names the weights for people on other machines.

@@ -48,7 +48,7 @@ pub use measure_series::{MAX_BUCKETS, MeasureCurve, MeasureSeries};
 pub use metrics::{METRICS, MetricsLine, RegroupPhases, StepOrder};
 pub use recipe::{KeyDifference, RECIPE, RecipeRecord, experiment, line_of_key};
 pub use train_log::{LogLine, TRAIN_LOG};
-pub use trained_recipe::{begun_recipe, checkpoint_recipe};
+pub use trained_recipe::{begun_recipe, checkpoint_recipe, trained_data};
 
 /// File of the [`seal`], which only a finished run has.
 pub const SEAL: &str = "seal.b3";

@@ -1,7 +1,8 @@
-//! The recipe with which a run has trained, as its checkpoints record it.
+//! The recipe and the data set with which a run has trained, as its checkpoints and its ledger record them.
 
 use std::path::Path;
 
+use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::records::ownership::{Contradiction, Ownership};
 use m2t_common::{Recipe, Step};
 
@@ -38,4 +39,14 @@ pub fn checkpoint_recipe(folder: &Path) -> Option<Recipe> {
     let newest = all.into_iter().rev().find_map(|listed| listed.manifest);
     let named = || read_manifest(folder).ok();
     newest.or_else(named).map(|manifest| manifest.recipe)
+}
+
+/// Returns the data set of the run in `folder`, once that has committed a step.
+pub fn trained_data(folder: &Path) -> Option<DatasetInfo> {
+    let ledger = crate::account(folder, &mut Warnings::default())?;
+    let is_bound = ledger.ledger.end() > Step(0) && !ledger.fingerprint.is_empty();
+    is_bound.then_some(DatasetInfo {
+        n_samples: ledger.n_samples,
+        fingerprint: ledger.fingerprint,
+    })
 }

@@ -73,6 +73,9 @@ pub struct TeacherFacts {
     pub licence: String,
     /// What may give the user other features than they expect.
     pub warnings: Vec<String>,
+    /// Why the rows of a file of features may belong to the images of the run that a new one continues.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reused_rows: Option<String>,
 }
 
 /// The multiply-adds of a network that cuts an image into patches. A ResNet has patches of one pixel.

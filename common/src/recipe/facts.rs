@@ -2,6 +2,7 @@
 //!
 //! No fact is a measurement, so one command on one kind of machine always gives one recipe.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -83,6 +84,9 @@ pub enum Weights {
 pub struct Pretrained {
     /// Of the file with the weights.
     pub blake3: String,
+    /// Of the tensors that decide the features of a backbone file.
+    #[serde(default)]
+    pub used_blake3: Option<String>,
     /// Their network, and their normalisation of images if it is known, as values of `--set`.
     pub sets: Vec<String>,
     /// Side of the images that they were made for, if their source states it.
@@ -98,6 +102,9 @@ pub struct EarlierRun {
     pub recipe: Recipe,
     /// Its copy of its frozen teacher, or else that teacher's source.
     pub teacher: Option<String>,
+    /// `None` for a checkpoint that was copied out of its run.
+    #[serde(default)]
+    pub folder: Option<PathBuf>,
 }
 
 /// The facts that an automatic recipe needs, all of them known.

@@ -10,4 +10,5 @@ mod teacher;
 mod weights;
 
 pub use call::{Trainer, TrainerError};
+pub use teacher::NewImages;
 pub use weights::{KnnAccuracy, is_on_disk, weights_source};

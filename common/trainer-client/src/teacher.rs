@@ -7,13 +7,28 @@ use m2t_common::recipe::TeacherFacts;
 
 use crate::call::{Trainer, TrainerError};
 
+/// The images of a run that has not begun. One that has begun owns its teacher, and needs no such check.
+#[derive(Clone, Copy)]
+pub struct NewImages<'a> {
+    pub data: &'a Path,
+    /// The folder of the run that it continues.
+    pub earlier: Option<&'a Path>,
+}
+
 impl Trainer {
     /// Fetches and reads the model of `--distill`. A terminal shows the progress of a download. A file of features must
-    /// have a row for each image of `data`.
-    pub fn describe_teacher(&self, source: &str, data: Option<&Path>) -> Result<TeacherFacts, UsageError> {
+    /// have a row for each of the `images`.
+    pub fn describe_teacher(
+        &self,
+        source: &str,
+        images: Option<NewImages<'_>>,
+    ) -> Result<TeacherFacts, UsageError> {
         let mut command = self.command(["teacher"]);
-        if let Some(data) = data {
+        if let Some(NewImages { data, earlier }) = images {
             command.arg("--data").arg(data);
+            if let Some(folder) = earlier {
+                command.arg("--earlier").arg(folder);
+            }
         }
         command.args(["--", source]);
         self.describe(command, "--distill", source)

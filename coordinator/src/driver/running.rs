@@ -20,6 +20,8 @@ pub(super) struct Running {
     pub(super) core: Core,
     pub(super) mirror: Option<RunningMirror>,
     settings: CoreSettings,
+    /// See [`OpenedRun::weights`].
+    weights: Option<String>,
     disk: std::sync::mpsc::Sender<DiskTask>,
     /// `None` once the start is accepted.
     probation: Option<Probation>,
@@ -56,6 +58,7 @@ impl Running {
             core: opened.core,
             mirror,
             settings: opened.settings,
+            weights: opened.weights,
             probation: disk.savepoint.is_open().then(Probation::default),
             disk: disk.start().context("could not start a thread")?,
             assumes_imagenet: opened.assumes_imagenet,
@@ -109,8 +112,9 @@ impl Running {
     fn import(&self, weights: InitialWeights) {
         let settings = self.settings.clone();
         let driver = self.handle.clone();
+        let copy = self.weights.clone();
         tokio::task::spawn_blocking(move || {
-            let imported = init::import_again(weights, &settings.recipe, &settings.output);
+            let imported = init::import_again(weights, copy.as_deref(), &settings.recipe, &settings.output);
             driver.report(Input::WeightsImported(
                 imported.map_err(|error| format!("{error:#}")),
             ));

@@ -58,12 +58,12 @@ impl Admission {
             // The last generation may not have ended, for example after a crash.
             records.push(JournalRecord::Ended);
         }
-        let core = Core::new(settings.clone(), records).map_err(UsageError::of)?;
+        let core = Core::new(settings.clone(), records).map_err(result::refusal(settings))?;
 
-        teacher::provide(recipe, setup.teacher.as_ref(), &settings.output)?;
+        teacher::provide(setup, &settings.output)?;
         match (&setup.init, fallback) {
             (Some(record), Fallback::Import) => {
-                init::import(record, recipe, &settings.output)?;
+                init::import(record, setup.start.weights.as_deref(), recipe, &settings.output)?;
                 listing = list()?;
             }
             (Some(record), Fallback::Checkpoints) => init::keep(record, &settings.output)?,
@@ -79,7 +79,7 @@ impl Admission {
         };
         let mut disk = checkpoints
             .scan(&listing, recipe, schedule)
-            .map_err(UsageError::of)?;
+            .map_err(result::refusal(settings))?;
         check_position(&journalled, &disk, recipe).map_err(UsageError::of)?;
         disk.metrics = last_step;
 

@@ -58,7 +58,7 @@ impl RecipeOrigin {
     }
 
     /// Reads the run in `folder`, and the pretrained weights and the teacher of a new one.
-    pub(super) fn decide(self, args: &Args, folder: &Path) -> Result<Decision, UsageError> {
+    pub(super) fn decide(self, args: &Args, folder: &Path) -> anyhow::Result<Decision> {
         let mut request = match self {
             Self::Inherited(setup) => return Ok(Decision::Made(setup)),
             Self::Requested { request, .. } => request,
@@ -81,7 +81,8 @@ impl RecipeOrigin {
         undecided.choose_start(&Sources {
             init: args.init.as_deref(),
             distill: args.distill.as_deref(),
-            data: None,
+            data: &super::data_location(args)?,
+            is_listed: false,
             other_data: None,
             extends: args.extend,
         })?;

@@ -3,8 +3,9 @@
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::records::journal::JournalState;
 use m2t_common::records::ownership::Ownership;
-use m2t_common::{UsageError, refuse};
+use m2t_common::{UsageError, refuse, usage};
 use m2t_coordinator_core::{CoreSettings, JournalRecord, ResumeError, check_repetition, extend};
+use m2t_decision::advice_for_other_recipe;
 use m2t_run_files::checkpoints::{CheckpointFolder, Listing, VerifyDepth};
 
 use crate::Args;
@@ -50,7 +51,8 @@ pub(super) fn reopening(
         if let Some(budget) = args.deadline.budget() {
             check_repetition(&journalled, recipe, &budget.deadline).map_err(UsageError::of)?;
         }
-        let extension = extend(records, recipe, args.deadline.budget().is_some()).map_err(UsageError::of)?;
+        let extension =
+            extend(records, recipe, args.deadline.budget().is_some()).map_err(refusal(settings))?;
         if !is_whole(&last) {
             refuse!("{lost}; restore it, or first repeat the command that trained the run, without --extend");
         }
@@ -61,7 +63,7 @@ pub(super) fn reopening(
         return Ok(Vec::new());
     }
     if let Some(then) = &journalled.recipe {
-        ResumeError::check(recipe, then).map_err(UsageError::of)?;
+        ResumeError::check(recipe, then).map_err(refusal(settings))?;
     }
 
     match own.iter().rfind(|name| is_whole(name)) {
@@ -79,4 +81,17 @@ pub(super) fn reopening(
     }
 
     Ok(JournalRecord::reopening(step).into())
+}
+
+/// Adds the way that keeps the work to the refusal of another recipe. Another world has a better remedy of its own.
+pub(super) fn refusal(settings: &CoreSettings) -> impl Fn(ResumeError) -> UsageError {
+    |error| match &error {
+        ResumeError::OtherRecipe { differences }
+            if !differences.iter().any(|(key, ..)| key == "training.world")
+                && let Some(advice) = advice_for_other_recipe(&settings.output, &settings.recipe) =>
+        {
+            usage!("{error}; {advice}")
+        }
+        _ => UsageError::of(error),
+    }
 }

@@ -175,6 +175,9 @@ enum Command {
         /// The training images, for each of which a file of features must have a row
         #[arg(long, value_name = "DIR")]
         data: Option<PathBuf>,
+        /// The run that a new one continues, whose rows must not be taken for other images
+        #[arg(long, value_name = "RUN", requires = "data")]
+        earlier: Option<PathBuf>,
     },
     /// Write the features of every image of a folder to a safetensors or .npy file
     #[command(after_long_help = features::HELP)]
@@ -287,8 +290,9 @@ fn run(command: Command) -> anyhow::Result<()> {
             to,
             digest,
             data,
+            earlier,
         } => {
-            let teacher = weights::teacher(&source, data.as_deref())?;
+            let teacher = weights::teacher(&source, data.as_deref(), earlier.as_deref())?;
             if let Some((folder, digest)) = to.zip(digest) {
                 teacher.write(&folder, &digest)?;
             }

@@ -273,6 +273,19 @@ impl Backbone {
         tensors.map(|(name, _)| name[PREFIX.len()..].to_owned()).collect()
     }
 
+    /// Like [`Self::trained_names`], with the frozen tensors that take part in the features.
+    pub(crate) fn used_names(&self) -> BTreeSet<String> {
+        let mut names = self.trained_names();
+        for node in self.graphs.iter().flat_map(|graph| &graph.nodes) {
+            if let Op::Tensor { name, .. } = &node.op
+                && self.frozen.contains_key(name)
+            {
+                names.insert(name.clone());
+            }
+        }
+        names
+    }
+
     /// Returns the module's whole state dict. `encoder` has the trained tensors, under their names in the layout.
     pub(crate) fn state_dict(&self, encoder: Vec<(String, NamedBytes)>) -> Vec<(String, NamedBytes)> {
         let names = self.trained_names();

@@ -33,6 +33,7 @@ mod source;
 mod state_dicts;
 pub mod teacher;
 mod tensor_mapping;
+mod used_weights;
 mod warnings;
 
 use std::fs;
@@ -129,6 +130,9 @@ pub struct Description {
     /// Absolute path of the file with the tensors. Importing it gives the same encoder as importing the source.
     pub file: PathBuf,
     pub blake3: String,
+    /// Of the tensors that decide the features of a backbone file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub used_blake3: Option<String>,
     /// The encoder's network and normalisation, as for `--set`.
     pub sets: Vec<String>,
     /// Side of the images that the weights were made for, if the source states it.
@@ -296,6 +300,7 @@ pub fn describe(import: &Import, spec: impl Fn(&Recipe) -> StateSpec) -> Result<
     Ok(Description {
         file: location.file,
         blake3: source.blake3,
+        used_blake3: source.used_blake3,
         sets,
         pixels: source.pixels,
         earlier: source.earlier,
@@ -313,6 +318,7 @@ fn record(
         file: name.to_string_lossy().into_owned(),
         source: location.source.clone(),
         blake3: source.blake3.clone(),
+        used_blake3: source.used_blake3.clone(),
         held: source.held(),
         lineage: source.lineage.clone(),
         pixels: source.pixels,

@@ -1,7 +1,7 @@
 //! A table of requests and facts, with the keys that m2t decides for them.
 
 use super::*;
-use crate::recipe::facts::{DataFacts, DeviceFacts, HeldOut, Pretrained, Processor};
+use crate::recipe::facts::{DataFacts, DeviceFacts, EarlierRun, HeldOut, Pretrained, Processor};
 use crate::recipe::{Framing, TeacherCost, TeacherFacts, TeacherView, presets};
 
 /// Each row has a command, the facts, and keys of the result. A command is a preset, `automatic` or `-`, then values of
@@ -126,6 +126,7 @@ fn facts(words: &str) -> Facts {
                     },
                     licence: String::new(),
                     warnings: Vec::new(),
+                    reused_rows: None,
                 });
             }
             n_samples => {
@@ -177,6 +178,27 @@ fn decides_the_keys_of_the_table() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn a_continued_run_chooses_its_rate_again_for_another_optimizer() {
+    let mut facts = facts("3409 laptop");
+    let earlier = decide(&request("automatic loss=distance"), &facts)
+        .unwrap()
+        .recipe;
+    facts.weights = Some(Weights::New(Pretrained {
+        earlier: Some(Box::new(EarlierRun {
+            recipe: earlier.clone(),
+            teacher: None,
+            folder: None,
+        })),
+        ..Pretrained::default()
+    }));
+
+    let [same, other] = ["automatic optimizer=sgd", "automatic optimizer=adamw"]
+        .map(|command| decide(&request(command), &facts).unwrap().recipe);
+    assert_eq!(same.training.lr256.to_bits(), earlier.training.lr256.to_bits());
+    assert!(earlier.peak_learning_rate() > 0.5 && other.peak_learning_rate() < 1e-3);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::rates::rate_growth;
 use crate::recipe::draft::Draft;
-use crate::recipe::presets;
+use crate::recipe::{Recipe, presets};
 
 const REASON: &str = "as in the earlier run";
 /// The keys of the method.
@@ -30,6 +30,13 @@ const KEPT: [&str; 18] = [
     "frozen_share",
     "augment_on",
 ];
+/// Those of them that were chosen for the optimizer. Like the rate, they could ruin a run with another one.
+const OF_OPTIMIZER: [&str; 4] = [
+    "momentum",
+    "weight_decay",
+    "trust_coefficient",
+    "encoder_lr_share",
+];
 /// The keys of `[augment]` and `[images]` that a new run chooses again.
 const RENEWED: [&str; 4] = ["crop_window", "reduce_to", "listing", "decoding"];
 
@@ -49,7 +56,11 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     }
 
     // A stored recipe leaves out some defaults.
-    for key in KEPT {
+    let keeps_optimizer = keeps_optimizer(draft, earlier);
+    for key in KEPT
+        .into_iter()
+        .filter(|key| keeps_optimizer || !OF_OPTIMIZER.contains(key))
+    {
         draft.choose_for_weights(key, stored["training"].get(key).unwrap_or(&defaults[key]), REASON);
     }
     for table in ["augment", "images"] {
@@ -77,6 +88,10 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     keep_teacher(draft)
 }
 
+fn keeps_optimizer(draft: &Draft<'_>, earlier: &Recipe) -> bool {
+    !draft.is_users("optimizer") || draft.get("optimizer") == Some(earlier.training.optimizer)
+}
+
 /// A copy of a teacher knows neither its view nor its origin.
 fn keep_teacher(draft: &mut Draft<'_>) -> Option<()> {
     let earlier = &draft.facts.earlier()?.recipe;
@@ -94,6 +109,10 @@ fn keep_teacher(draft: &mut Draft<'_>) -> Option<()> {
 /// Follows the batch.
 pub(super) fn keep_rate(draft: &mut Draft<'_>) -> Option<()> {
     let earlier = &draft.facts.earlier()?.recipe;
+    if !keeps_optimizer(draft, earlier) {
+        return None;
+    }
+
     let growth = draft.count("batch")? as f64 / earlier.global_batch() as f64;
     draft.choose_for_weights(
         "lr256",

@@ -110,11 +110,11 @@ pub fn import(import: &Import) -> Result<Imported, ImportError> {
     m2t_weights::import::import(import, state::STATES)
 }
 
-/// A file of features is compared with the images of `data`.
-pub fn teacher(source: &str, data: Option<&Path>) -> Result<Teacher, ImportError> {
+/// A file of features is compared with the images of a new run in `data`, and with those of the `earlier` run that it continues.
+pub fn teacher(source: &str, data: Option<&Path>, earlier: Option<&Path>) -> Result<Teacher, ImportError> {
     let mut teacher = Teacher::of_source(source, state::STATES)?;
     if let Some(data) = data {
-        teacher.check_images(|| Ok(Index::open(data, &Cache::usual())?))?;
+        teacher.check_images(|| Ok(Index::open(data, &Cache::usual())?), earlier)?;
     }
     Ok(teacher)
 }

@@ -27,6 +27,8 @@ const TABLES: [&str; 9] = [
 ];
 /// Rows that are passed on at a time.
 const BLOCK: usize = 1024;
+/// Pairs of images of equal size whose bytes are compared.
+const N_COMPARED: usize = 256;
 
 pub struct FeatureFile {
     path: PathBuf,
@@ -148,12 +150,38 @@ impl FeatureFile {
         }))
     }
 
-    /// Passes on the features of the `images` in float32, some at a time and in the order of the file.
-    pub fn for_each_block<E: From<FeaturesError>>(
+    /// Returns the places of an `earlier` image and of another one in `train`, if the two have the same row.
+    pub(crate) fn reused_row(
         &self,
-        images: &Index,
-        mut take: impl FnMut(&[Sample], &[u8]) -> Result<(), E>,
-    ) -> Result<(), E> {
+        earlier: &Index,
+        train: &Index,
+    ) -> Result<Option<[PathBuf; 2]>, FeaturesError> {
+        let mut pairs = Vec::new();
+        for pair in self
+            .samples_by_row(earlier)?
+            .into_iter()
+            .zip(self.samples_by_row(train)?)
+        {
+            if let (Some(old), Some(new)) = pair
+                && earlier.locate(old) != train.locate(new)
+            {
+                pairs.push((old, new));
+            }
+        }
+
+        let read = |images: &Index, sample| {
+            let mut bytes = Vec::new();
+            images.read_file(sample, &mut bytes).ok().map(|()| bytes)
+        };
+        let by_size = pairs
+            .iter()
+            .find(|(old, new)| earlier.entry(*old).size != train.entry(*new).size);
+        let mut some = pairs.iter().step_by(pairs.len().div_ceil(N_COMPARED).max(1));
+        let other = by_size.or_else(|| some.find(|(old, new)| read(earlier, *old) != read(train, *new)));
+        Ok(other.map(|(old, new)| [earlier.locate(*old), train.locate(*new)]))
+    }
+
+    fn samples_by_row(&self, images: &Index) -> Result<Vec<Option<Sample>>, FeaturesError> {
         let naming = Naming::of_training(&self.names, images, &self.path.display().to_string())?;
         let mut by_row = vec![None; self.names.len()];
         for (sample, image) in (0..).map(Sample).zip(images.entries()) {
@@ -161,6 +189,16 @@ impl FeatureFile {
                 by_row[row] = Some(sample);
             }
         }
+        Ok(by_row)
+    }
+
+    /// Passes on the features of the `images` in float32, some at a time and in the order of the file.
+    pub fn for_each_block<E: From<FeaturesError>>(
+        &self,
+        images: &Index,
+        mut take: impl FnMut(&[Sample], &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let by_row = self.samples_by_row(images)?;
 
         let mut samples = Vec::new();
         let mut bytes = Vec::new();

@@ -2,12 +2,18 @@
 
 use std::path::Path;
 
+use itertools::Itertools;
+use m2t_common::Recipe;
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::recipe::facts::EarlierRun;
+use m2t_data::run_lists::BoundData;
+use m2t_data::{Cache, Index, Opener};
 use m2t_run_files::checkpoints::run_of;
 use m2t_run_files::imported::{ImportRecord, model_name};
+use m2t_run_files::{DataLocation, checkpoint_recipe, trained_data};
 
 use super::selection::{OWN, PUBLISHED};
+use crate::features::{FeatureFile, FeaturesError};
 use crate::source_tensors::{SourceTensors, take_prefix};
 
 pub(super) fn earlier_run(manifest: &Manifest, checkpoint: &Path) -> EarlierRun {
@@ -18,7 +24,65 @@ pub(super) fn earlier_run(manifest: &Manifest, checkpoint: &Path) -> EarlierRun 
             None => recipe.run.distill_source.clone(),
         }
     });
-    EarlierRun { recipe, teacher }
+    let folder = run_of(checkpoint).map(Path::to_owned);
+    EarlierRun {
+        recipe,
+        teacher,
+        folder,
+    }
+}
+
+/// Returns a clause if the run in `folder` has distilled the `features` with this `digest`, and its rows may now be taken for other
+/// images of `train`. Cameras repeat their file names.
+pub(super) fn doubt_rows(
+    features: &FeatureFile,
+    digest: &str,
+    folder: &Path,
+    train: &Index,
+) -> Result<Option<String>, FeaturesError> {
+    let has_teacher = |recipe: &Recipe| {
+        recipe
+            .training
+            .distill
+            .as_ref()
+            .is_some_and(|own| own.digest == digest)
+    };
+    let Some((recipe, info)) = checkpoint_recipe(folder)
+        .filter(has_teacher)
+        .zip(trained_data(folder))
+    else {
+        return Ok(None);
+    };
+
+    let bound = BoundData {
+        info: &info,
+        lists: folder,
+    };
+    let cache = Cache::usual();
+    let open = |location: DataLocation| {
+        Opener::new(&cache)
+            .open_for_run(&location.path, &recipe, Some(bound))
+            .ok()
+    };
+    if let Some(earlier) = DataLocation::of(folder)
+        .and_then(open)
+        .filter(|index| index.facts() == info)
+    {
+        let found = features.reused_row(&earlier, train)?;
+        return Ok(found.map(|[old, new]| {
+            format!(
+                "its row for {} was that of another image, {}",
+                new.display(),
+                old.display()
+            )
+        }));
+    }
+
+    // The fingerprint has names and sizes. Uncompressed frames all have the same size.
+    let has_moved = train.facts() == info && !train.entries().map(|image| image.size).all_equal();
+    Ok((!has_moved).then(|| {
+        "the earlier run's images have moved or changed, so its rows may be those of other images".to_owned()
+    }))
 }
 
 /// Returns a line for the earlier run, and for each of its own origins.

@@ -19,7 +19,7 @@ use super::named::{self, Found, NamedModel};
 use super::processor::{Normalisation, StatedView, side};
 use super::selection::{self, OWN, PUBLISHED, Selection, SourceKind};
 use super::state_dicts::{self, StateDict, USUAL_KEYS};
-use super::{ImportError, InputKind, Request, continuation, names, recognition};
+use super::{ImportError, InputKind, Request, continuation, names, recognition, used_weights};
 use crate::backbone::family::{CONFIG_KEY, Described};
 use crate::backbone::{self, Backbone, BackboneError};
 use crate::checkpoint;
@@ -63,6 +63,8 @@ pub(super) struct ImportSource {
     pub(super) pixels: Option<u32>,
     /// Digest of the file.
     pub(super) blake3: String,
+    /// Digest of the tensors that decide the features of a backbone file.
+    pub(super) used_blake3: Option<String>,
     /// The network, if the source brings its own.
     pub(super) backbone: Option<Arc<Backbone>>,
     /// A ViT in its library's files, and the part of an image that it sees there.
@@ -283,7 +285,7 @@ impl ImportSource {
             .and_then(|arch| serde_json::from_value::<Arch>(arch.as_str().into()).ok());
         let selection = match content {
             _ if about.contains_key(backbone::KEY) => {
-                self.add_backbone(request, &about[backbone::KEY], &content.into_tensors(request)?)?
+                self.add_backbone(request, &about, &content.into_tensors(request)?)?
             }
             _ if arch.is_some_and(|arch| !arch.has_layers()) => {
                 self.add_flat(request, content.into_tensors(request)?)?
@@ -329,13 +331,15 @@ impl ImportSource {
     fn add_backbone(
         &mut self,
         request: &Request,
-        description: &str,
+        about: &About,
         tensors: &SourceTensors,
     ) -> Result<Selection, ImportError> {
         let shapes = tensors.iter().map(|(name, tensor)| (&**name, &*tensor.shape));
-        let found = Backbone::from_file(description, shapes, |name| (tensors[name].read)())
+        let found = Backbone::from_file(&about[backbone::KEY], shapes, |name| (tensors[name].read)())
             .map_err(of_backbone(request))?;
 
+        self.used_blake3 =
+            Some(used_weights::digest(&found, tensors, about).map_err(unreadable(&request.file))?);
         self.normalisation = found.mean_and_std.map(|[mean, std]| Normalisation { mean, std });
         self.pixels = Some(found.summary.pixels[0]);
         self.add_trained(found, tensors);

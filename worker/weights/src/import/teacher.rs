@@ -19,7 +19,7 @@ use super::content::{Content, unreadable};
 use super::frozen::{self, Frozen, FrozenNetwork, ModelView, NO_HEADS, NamedModel};
 use super::location::Location;
 use super::source::image_sets;
-use super::{ImportError, Request, States, recipe};
+use super::{ImportError, Request, States, continuation, recipe};
 use crate::backbone::family::NamedNetwork;
 use crate::backbone::family::vit::{Vit, VitConfig};
 use crate::backbone::{Backbone, DEFINITION};
@@ -138,13 +138,21 @@ impl Teacher {
         }
     }
 
-    /// Refuses a file of features that lacks an image of `train`, which is called only for such a file.
+    /// Refuses a file of features that lacks an image of `train`, which is called only for such a file. `earlier` is the folder of
+    /// the run that the new one continues.
     pub fn check_images(
         &mut self,
         train: impl FnOnce() -> Result<Index, ImportError>,
+        earlier: Option<&Path>,
     ) -> Result<(), ImportError> {
-        if let TeacherContent::Features(features) = &self.content {
-            self.facts.warnings.extend(features.check(&train()?)?);
+        let TeacherContent::Features(features) = &self.content else {
+            return Ok(());
+        };
+
+        let train = train()?;
+        self.facts.warnings.extend(features.check(&train)?);
+        if let Some(folder) = earlier {
+            self.facts.reused_rows = continuation::doubt_rows(features, &self.facts.digest, folder, &train)?;
         }
         Ok(())
     }
@@ -152,7 +160,7 @@ impl Teacher {
     /// Writes the file into `folder`, completely or not at all. Fails unless it has this `digest`.
     pub fn write(&self, folder: &Path, digest: &str) -> Result<(), ImportError> {
         let changed = format!(
-            "{} is no longer the teacher that the recipe names; restore it, or use another output folder",
+            "{} is no longer the teacher that the recipe names; restore it, or give a copy of that teacher with --distill",
             self.facts.source
         );
         if self.facts.digest != digest {
@@ -218,6 +226,7 @@ fn facts(width: u32, pixels: u32, framing: Framing, cost: TeacherCost) -> Teache
         cost,
         licence: String::new(),
         warnings: Vec::new(),
+        reused_rows: None,
     }
 }
 

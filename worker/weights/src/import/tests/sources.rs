@@ -63,6 +63,7 @@ fn takes_weights_and_normalisation_from_a_models_folder() {
         assert_eq!((run.recipe.augment.mean, run.recipe.augment.std), (mean, std));
         assert_eq!(Path::new(&run.record.source), folder.path("model"));
         let expected = Description {
+            used_blake3: None,
             file: file.clone(),
             blake3: run.record.blake3,
             sets: STATED.map(str::to_owned).into(),

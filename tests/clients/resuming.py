@@ -1,0 +1,221 @@
+"""Stops runs, lets something happen, and repeats the call. Each must end with the digest of an undisturbed run.
+
+The cases have every pair of values of source, teacher, data and event. The arguments are their numbers, or `advice`.
+Works in the current folder, which has photographs in set/; see tests/commands/python.rs.
+"""
+
+import ast
+import contextlib
+import gc
+import itertools
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tarfile
+import time
+from pathlib import Path
+
+import m2t
+import numpy
+import torch
+from torch import nn
+
+SOURCES = ["module", "random", "file", "hub", "earlier run"]
+TEACHERS = ["none", "python", "model", "features"]
+DATA = ["list", "folder", "two folders", "shards"]
+EVENTS = ["run again", "data grown", "checkpoints lost", "source deleted", "folder moved", "extension"]
+CASES = [
+    (source, TEACHERS[(row + column) % 4], DATA[(row + 2 * column + column // 2) % 4], event)
+    for row, source in enumerate(SOURCES)
+    for column, event in enumerate(EVENTS)
+]
+
+KEYS = {"pixels": 16, "hidden_dim": 16, "threads_per_device": 1, "run.evaluate": "off", "run.measured_images": 0}
+TRAIN = {"devices": "cpu:1", "batch_size": 8, "progress": False, "arguments": ["--listen=127.0.0.1:0"]}
+TOP = Path.cwd()
+IMAGES = sorted((TOP / "set/train").glob("*/*"))
+# It comes first in the index, among the images by which a teacher in Python is recognised.
+LATE = min((TOP / "set/val").glob("*/*"))
+STEPS = 60
+
+
+class Adapted(nn.Module):
+    """A pretrained layer with a new adapter, and a head that the features do not use."""
+
+    image_size = 16
+
+    def __init__(self, published=0):
+        super().__init__()
+        self.down = nn.Conv2d(3, 2, 4, 4, bias=False)
+        self.up = nn.Conv2d(2, 8, 1, bias=False)
+        nn.init.zeros_(self.up.weight)
+        self.unused = nn.Linear(8, 10)
+        with torch.random.fork_rng():
+            torch.manual_seed(published)
+            self.stem = nn.Conv2d(3, 8, 4, 4)
+
+    def forward(self, images):
+        return (self.stem(images) + self.up(self.down(images))).tanh()
+
+
+def thumbnails(images):
+    return numpy.stack([numpy.asarray(image.resize((2, 2)), "float32").ravel() for image in images])
+
+
+def digest(run):
+    return subprocess.check_output(["m2t", "checkpoint", "digest", run], text=True)
+
+
+def write_shard(name, images):
+    with tarfile.open(f"shards/{name}.tar", "w") as shard:
+        for image in images:
+            shard.add(image, f"{image.parent.name}/{image.name}")
+
+
+def make_data(form):
+    shutil.copytree(TOP / "set/train", "one")
+    if form == "two folders":
+        shutil.copytree(TOP / "set/val", "two")
+        return ["one", "two"]
+    if form == "list":
+        Path("train.txt").write_text("".join(f"{file} {file.parent.name}\n" for file in Path("one").glob("*/*")))
+        return "train.txt"
+    if form == "shards":
+        Path("shards").mkdir()
+        write_shard("train-001", IMAGES[::2])
+        write_shard("train-002", IMAGES[1::2])
+        return "shards"
+    return "one"
+
+
+def grow_data(form):
+    shutil.copy(LATE, f"one/{LATE.parent.name}/0-late.jpg")
+    if form == "list":
+        with open("train.txt", "a") as lines:
+            lines.write(f"one/{LATE.parent.name}/0-late.jpg new\n{LATE} new\none/awaited.jpg new\n")
+    if form == "shards":
+        write_shard("train-000", [LATE])
+
+
+class Script:
+    """What a user's script gives to `m2t.train`. Its files are in the current folder."""
+
+    def __init__(self, source, teacher, form):
+        self.source = source
+        self.data = make_data(form)
+        self.keys = KEYS | ({} if source == "module" else {"channels": 4})
+
+        shutil.copytree(TOP / "published", "sources")
+        shutil.copytree("sources/folder", f"sources/models--lab--tiny/snapshots/{'0' * 40}")
+        Path("sources/models--lab--tiny/refs").mkdir()
+        Path("sources/models--lab--tiny/refs/main").write_text("0" * 40)
+
+        distill = {"python": thumbnails, "model": "sources/encoder.pth", "features": "sources/features.npz"}
+        self.distill = distill.get(teacher)
+        if teacher == "features":
+            m2t.save_features(thumbnails, self.data, self.distill, progress=False)
+        if source == "earlier run":
+            m2t.train(self.data, distill=self.distill, output="sources/first", set=self.keys | {"steps": 2}, **TRAIN)
+
+    def train(self, output, steps=STEPS, draw=0, **options):
+        os.environ["HF_HUB_CACHE"] = str(Path("sources").absolute())
+        torch.manual_seed(draw)
+        sources = {"file": "sources/encoder.pth", "hub": "lab/tiny", "earlier run": "sources/first#continue"}
+        init = Adapted() if self.source == "module" else sources.get(self.source)
+
+        given = {"init": init, "distill": self.distill, "set": self.keys | {"steps": steps}, "output": output}
+        return m2t.train(self.data, **TRAIN | given | options)
+
+    def stop_early(self):
+        """Returns the length of the run. On a busy machine, a short one may finish before it is stopped."""
+        for steps in [STEPS, 4 * STEPS, 16 * STEPS]:
+            run = self.train("run", steps, wait=False)
+            metrics = Path("run/metrics.jsonl")
+            while not (metrics.exists() and metrics.stat().st_size) and not run._ends_soon():
+                time.sleep(0.01)
+            run.stop()
+            if len(run.metrics()["loss"]) < steps:
+                return steps
+            shutil.rmtree("run")
+        raise AssertionError("the run could not be stopped")
+
+
+def resumes(source, teacher, form, event):
+    script = Script(source, teacher, form)
+    if event == "extension":
+        script.train("run", 3)
+        shutil.copytree("run", "undisturbed")
+        expected = digest(script.train("undisturbed", 6, extend=True, init=None, distill=None))
+        return expected == digest(script.train("run", 6, extend=True, draw=1))
+
+    steps = script.stop_early()
+    expected = digest(script.train("undisturbed", steps))
+    # That removes the temporary files of the earlier calls.
+    gc.collect()
+
+    folder = Path.cwd()
+    if event == "source deleted":
+        shutil.rmtree("sources")
+    elif event == "data grown":
+        grow_data(form)
+    elif event == "folder moved":
+        os.chdir(folder.rename(f"{folder}-moved"))
+    elif event == "checkpoints lost":
+        shutil.rmtree("run/checkpoints")
+
+    is_left_out = event == "source deleted" and source == "module"
+    options = {"init": None, "distill": None} if is_left_out else {}
+    return expected == digest(script.train("run", steps, draw=int(event == "run again"), **options))
+
+
+def follow_advice(script, **options):
+    """Returns the run that the advice of a refusal leads to."""
+    try:
+        script.train("run", **options)
+    except m2t.InputError as error:
+        without, keywords = re.search(r"repeat the call(?: without (.*), and)? with (.*)", str(error)).groups()
+    else:
+        raise AssertionError(f"{options} was not refused")
+
+    advised = dict.fromkeys(without.split(" or ") if without else [])
+    advised |= {word.arg: word.value.value for word in ast.parse(f"f({keywords})").body[0].value.keywords}
+    return script.train(**options | advised)
+
+
+def refusals_name_calls_that_keep_the_work():
+    script = Script("module", "none", "folder")
+    first = digest(script.train("run", 3))
+    assert digest(follow_advice(script, steps=3, init=Adapted(published=1))) == first
+
+    lower = follow_advice(script, steps=3, lr=1e-5)
+    assert first.strip() in Path(lower, "imported.json").read_text()
+
+    next(Path("one").glob("*/*")).unlink()
+    fewer = follow_advice(script, steps=3)
+    assert Path(fewer).name == "run-3" and first.strip() in Path(fewer, "imported.json").read_text()
+
+
+def main(arguments):
+    columns = [SOURCES, TEACHERS, DATA, EVENTS]
+    for one, other in itertools.combinations(range(4), 2):
+        assert len({(case[one], case[other]) for case in CASES}) == len(columns[one]) * len(columns[other])
+
+    Path("published/folder").mkdir(parents=True)
+    run = m2t.train("set", output="pretrained", set=KEYS | {"channels": 4, "steps": 2}, **TRAIN)
+    run.export("published/encoder.pth")
+    run.export("published/folder/model.safetensors")
+
+    for name in arguments:
+        (TOP / name).mkdir()
+        with contextlib.chdir(TOP / name):
+            if name == "advice":
+                refusals_name_calls_that_keep_the_work()
+            else:
+                print(name, CASES[int(name)], flush=True)
+                assert resumes(*CASES[int(name)])
+
+
+torch.set_num_threads(1)
+main(sys.argv[1:])
