@@ -10,6 +10,7 @@
 
 pub mod coordinator_stream;
 mod courier;
+mod deletions;
 mod kept_steps;
 mod leftovers;
 mod lines;
@@ -40,6 +41,7 @@ use rustix::process::Signal;
 use tokio::sync::mpsc;
 
 use courier::Transfers;
+use deletions::Deletions;
 use kept_steps::KeptSteps;
 use leftovers::SocketFolder;
 use lists::{Lists, Originals};
@@ -171,6 +173,7 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<DaemonEnding> {
         events,
         outbox: None,
         kept: KeptSteps::new(trainers.sockets.path().to_owned()),
+        deletions: Arc::default(),
         probe_port,
         chosen_address: settings.identity.chosen_address,
         reached_at: None,
@@ -223,6 +226,7 @@ struct DaemonShell {
     events: Events,
     outbox: Option<mpsc::UnboundedSender<Outgoing>>,
     kept: KeptSteps,
+    deletions: Arc<Deletions>,
     probe_port: u16,
     chosen_address: Option<IpAddr>,
     /// The address at which the other machines reach a coordinator on this machine.
@@ -305,17 +309,7 @@ impl DaemonShell {
                 // On a slow disk this takes long.
                 tokio::task::spawn_blocking(move || CheckpointFolder::of(&output).delete(&name));
             }
-            Effect::DeleteUnreported { output, probe, name } => {
-                // What is left is deleted when the coordinator is back.
-                tokio::task::spawn_blocking(move || {
-                    // Another deletion could take the newer checkpoints that this one has listed.
-                    static ONE_AT_A_TIME: std::sync::Mutex<()> = std::sync::Mutex::new(());
-                    let _turn = ONE_AT_A_TIME.lock();
-
-                    m2t_run_files::probe::require(&output, &probe)?;
-                    CheckpointFolder::of(&output).delete_if_superseded(&name)
-                });
-            }
+            Effect::DeleteUnreported { output, probe, name } => self.deletions.add(output, probe, name),
             Effect::Probe(Probe { number, peers }) => {
                 let events = self.events.clone();
                 tokio::spawn(async move {

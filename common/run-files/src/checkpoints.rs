@@ -116,14 +116,19 @@ impl CheckpointFolder {
         }
     }
 
-    /// Deletes a checkpoint if a newer one of the same run is whole.
-    pub fn delete_if_superseded(&self, name: &CheckpointName) -> io::Result<()> {
-        let names = self.list()?.own_and_undone();
-        let mut newer = names.iter().rev().take_while(|other| *other > name);
-        if newer.any(|other| self.whole(other, VerifyDepth::Bytes).is_ok()) {
-            self.delete(name)?;
-        }
-        Ok(())
+    /// Deletes each of the checkpoints for which a newer one of the same run is whole.
+    pub fn delete_if_superseded(&self, names: &[CheckpointName]) -> io::Result<()> {
+        let own = self.list()?.own_and_undone();
+        let mut newer = own
+            .iter()
+            .rev()
+            .take_while(|other| names.iter().any(|name| *other > name));
+        let Some(whole) = newer.find(|other| self.whole(other, VerifyDepth::Bytes).is_ok()) else {
+            return Ok(());
+        };
+
+        let mut superseded = names.iter().filter(|name| *name < whole);
+        superseded.try_for_each(|name| self.delete(name))
     }
 
     /// Renames a damaged checkpoint to `NAME.damaged`, which replaces an earlier one.

@@ -93,10 +93,14 @@ fn a_checkpoint_is_not_deleted_in_favour_of_a_damaged_one() {
     let checkpoints = CheckpointFolder::of(output.path());
     let [older, newer] = [1, 2].map(|step| CheckpointName::new(write(&checkpoints, step).step));
     fs::write(checkpoints.path(&newer).join(STATE_FILE), state(3)).unwrap();
-    checkpoints.delete_if_superseded(&older).unwrap();
+    checkpoints
+        .delete_if_superseded(std::slice::from_ref(&older))
+        .unwrap();
     assert_eq!(checkpoints.list_by_ledger().unwrap().of_any_owner().len(), 2);
     write(&checkpoints, 2);
-    checkpoints.delete_if_superseded(&older).unwrap();
+    checkpoints
+        .delete_if_superseded(std::slice::from_ref(&older))
+        .unwrap();
     assert_eq!(checkpoints.list_by_ledger().unwrap().of_any_owner(), [newer]);
 }
 

@@ -107,7 +107,9 @@ fn a_checkpoint_of_other_data_or_another_recipe_is_used_only_by_its_path() {
         let run = Run::new();
         run.add(3, change);
         let own = CheckpointName::new(Step(2));
-        run.checkpoints.delete_if_superseded(&own).unwrap();
+        run.checkpoints
+            .delete_if_superseded(std::slice::from_ref(&own))
+            .unwrap();
 
         assert_eq!(run.newest(), 2);
         assert_eq!(checkpoint_recipe(run.folder.path()), Some(run.recipe));
