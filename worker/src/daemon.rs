@@ -180,6 +180,7 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<DaemonEnding> {
         trainers,
         transfers,
         spool,
+        chosen_spool: chosen,
         surveyor: Arc::new(Surveyor::new(settings.hardware, copy.clone())),
         copy,
     };
@@ -234,6 +235,8 @@ struct DaemonShell {
     trainers: Trainers,
     transfers: Transfers,
     spool: Spool,
+    /// The folder in `--spool`.
+    chosen_spool: Option<SocketFolder>,
     surveyor: Arc<Surveyor>,
     copy: Option<Arc<LocalCopy>>,
 }
@@ -275,7 +278,13 @@ impl DaemonShell {
         }
     }
 
-    fn start_preflight(&self, folders: RunFolders) {
+    fn start_preflight(&mut self, folders: RunFolders) {
+        let of_spool = self.chosen_spool.as_mut().map_or(Ok(()), SocketFolder::restore);
+        if let Err(error) = self.trainers.sockets.restore().and(of_spool) {
+            let problem = format!("cannot restore the worker's temporary folder: {error}");
+            return self.events.send(Input::PreflightDone(folders, Err(problem)));
+        }
+
         let events = self.events.clone();
         let spool = self.spool.clone();
         let copy = self.copy.clone();

@@ -13,12 +13,12 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
 use m2t_system::LockOutcome;
-use rustix::process::{Pid, test_kill_process};
+use rustix::process::{Pid, geteuid, test_kill_process};
 use tempfile::TempDir;
 
 const PREFIX: &str = "m2t-worker-";
@@ -32,8 +32,15 @@ const LONGEST_NAME: &str = "device-1024-1000000.sock";
 #[derive(Debug)]
 pub(super) struct SocketFolder {
     folder: TempDir,
+    locks: Locks,
+}
+
+#[derive(Debug)]
+struct Locks {
     /// Marks the daemon as running.
-    _lock: File,
+    _owner: File,
+    /// systemd-tmpfiles leaves a locked folder alone, however old its files are.
+    _folder: File,
 }
 
 impl SocketFolder {
@@ -70,12 +77,30 @@ impl SocketFolder {
             .permissions(fs::Permissions::from_mode(0o700))
             .tempdir_in(parent)?;
 
-        let draft = folder.path().join(".owner");
-        let lock = File::create(&draft)?;
-        // Nobody else knows the file yet, so the lock is free.
-        m2t_system::lock(&lock);
-        fs::rename(draft, folder.path().join(OWNER))?;
-        Ok(Self { folder, _lock: lock })
+        let locks = Locks::take(folder.path())?;
+        Ok(Self { folder, locks })
+    }
+
+    /// Creates the folder again if a cleaner of temporary files has removed it, as may happen while a worker waits for days.
+    pub(super) fn restore(&mut self) -> std::io::Result<()> {
+        let path = self.folder.path();
+        if !path.exists() {
+            fs::create_dir_all(m2t_system::folder_of(path))?;
+            fs::DirBuilder::new().mode(0o700).create(path)?;
+        }
+
+        let found = fs::symlink_metadata(path)?;
+        if !found.is_dir() || found.uid() != geteuid().as_raw() {
+            let problem = format!(
+                "{} was removed, and another user has taken its name; start the worker again",
+                path.display()
+            );
+            return Err(std::io::Error::other(problem));
+        }
+        if !path.join(OWNER).exists() {
+            self.locks = Locks::take(path)?;
+        }
+        Ok(())
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -92,6 +117,24 @@ impl SocketFolder {
                 "could not record trainer process {pid}: {error}; its shared memory may be left behind"
             );
         }
+    }
+}
+
+impl Locks {
+    fn take(path: &Path) -> std::io::Result<Self> {
+        let draft = path.join(".owner");
+        let owner = File::create(&draft)?;
+        // Nobody else knows the file yet, so the lock is free.
+        m2t_system::lock(&owner);
+        fs::rename(draft, path.join(OWNER))?;
+
+        let folder = File::open(path)?;
+        // Without locks, the folder is only restored.
+        let _ = folder.try_lock();
+        Ok(Self {
+            _owner: owner,
+            _folder: folder,
+        })
     }
 }
 
@@ -200,9 +243,9 @@ mod tests {
         folder.register_trainer(dead);
         folder.register_trainer(living);
         assert_eq!(remove_folder(folder.path(), memory.path()).unwrap(), None);
-        let SocketFolder { folder, _lock } = folder;
+        let SocketFolder { folder, locks } = folder;
         let folder = folder.keep();
-        drop(_lock);
+        drop(locks);
         assert_eq!(remove_folder(&folder, memory.path()).unwrap(), None);
         fs::write(folder.join(TRAINERS), format!("{dead}\n")).unwrap();
         assert_eq!(remove_folder(&folder, memory.path()).unwrap(), Some(2));
@@ -212,6 +255,25 @@ mod tests {
                 assert_eq!(memory.path().join(name).exists(), expected, "{name}");
             }
         }
+    }
+
+    #[test]
+    fn a_folder_that_a_cleaner_removed_is_restored_as_private() {
+        let parent = tempfile::tempdir().unwrap();
+        let mut folder = SocketFolder::new(parent.path()).unwrap();
+        fs::write(folder.path().join("list"), "kept").unwrap();
+        folder.restore().unwrap();
+        assert!(folder.path().join("list").exists());
+
+        fs::remove_dir_all(parent.path()).unwrap();
+        folder.restore().unwrap();
+        remove_leftovers(parent.path());
+        assert_eq!(fs::metadata(folder.path()).unwrap().mode() & 0o777, 0o700);
+        assert!(File::open(folder.path()).unwrap().try_lock().is_err());
+
+        fs::remove_dir_all(folder.path()).unwrap();
+        std::os::unix::fs::symlink(parent.path(), folder.path()).unwrap();
+        folder.restore().unwrap_err();
     }
 
     #[test]

@@ -122,6 +122,7 @@ impl Trainers {
     /// Starts a trainer. Its socket listens before the process starts, so that the trainer can connect at once.
     fn start_process(&mut self, key: TrainerKey) -> std::io::Result<()> {
         let TrainerKey { device, serial } = key;
+        self.sockets.restore()?;
         let socket = self.sockets.path().join(format!("device-{device}-{serial}.sock"));
         let listener = UnixListener::bind(&socket)?;
         fs::set_permissions(&socket, Permissions::from_mode(0o600))?;
