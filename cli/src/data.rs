@@ -24,7 +24,7 @@ use m2t_data::check::{DatasetReport, Sketching};
 use m2t_data::decode::DecodeRules;
 use m2t_data::duplicates::{Duplicates, sketches};
 use m2t_data::labels::TableOptions;
-use m2t_data::{Cache, IndexError, Note, Opener, Progress, check, classes, masks};
+use m2t_data::{Cache, IndexError, Note, Opener, Progress, check, classes, data_paths, masks};
 pub use packs::{PackOptions, UnpackOptions, pack, unpack};
 pub use pictures::{PicturesOptions, pictures};
 use serde::Serialize;
@@ -36,8 +36,9 @@ use serde::Serialize;
                   not a data set."
 )]
 pub struct CheckOptions {
-    /// Images: a folder, a pack or an archive
-    dir: PathBuf,
+    /// Images, as for m2t train: folders, packs, archives, lists, or the files themselves
+    #[arg(required = true)]
+    dir: Vec<PathBuf>,
     /// Number of threads that read and decode [default: one per core]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
@@ -66,6 +67,8 @@ struct Checked<'a> {
     report: &'a DatasetReport,
     #[serde(skip_serializing_if = "Option::is_none")]
     duplicates: Option<Listing<'a>>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    held_out: &'a [DatasetReport],
 }
 
 #[derive(Args)]
@@ -132,7 +135,7 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
         Opener::new(&cache)
             .anew()
             .with_progress(progress)
-            .open(&options.dir)
+            .open(&data_paths::join(&options.dir))
     });
     let index = index.map_err(UsageError::of)?;
     tell(index.notes());
@@ -164,6 +167,12 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
         search.write_files(&listing, rules)?;
         duplicates = Some(listing);
     }
+
+    let mut of_held_out = Vec::new();
+    for split in held_out.iter().filter(|_| !search.duplicates) {
+        let checked = check::check_by(split, &images, Sketching::Off, threads, &|| bar.inc(1));
+        of_held_out.push(checked.map_err(UsageError::of)?);
+    }
     bar.finish_and_clear();
 
     let of_masks = masks::warning(&index, rules);
@@ -179,16 +188,22 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
         let line = Checked {
             report: &report,
             duplicates,
+            held_out: &of_held_out,
         };
         writeln!(out, "{}", serde_json::to_string(&line)?)?;
     } else {
         summary::write(&report, &index, out)?;
+        for (report, split) in of_held_out.iter().zip(&held_out) {
+            writeln!(out)?;
+            summary::write(report, split, out)?;
+        }
         if let Some(listing) = &duplicates {
             search.print(listing, out)?;
         }
     }
 
-    let is_sound = report.damaged.is_empty() && report.broken_links.is_empty();
+    let mut reports = of_held_out.iter().chain([&report]);
+    let is_sound = reports.all(|report| report.damaged.is_empty() && report.broken_links.is_empty());
     Ok(ExitCode::from(u8::from(!is_sound)))
 }
 

@@ -31,6 +31,9 @@ pub struct DoctorOptions {
     /// Training images: check the recipe, the devices and the output folder that `m2t train DATA` would use
     #[arg(value_name = "DATA", conflicts_with = "data")]
     images: Vec<PathBuf>,
+    /// With DATA: the held-out images of `m2t train`
+    #[arg(long, value_name = "DIR", requires = "images")]
+    val: Vec<PathBuf>,
     /// With DATA: the pretrained weights of `m2t train`
     #[arg(long, value_name = "WEIGHTS", requires = "images")]
     init: Option<String>,
@@ -120,6 +123,7 @@ impl Subject {
         if let Some(experiment) = &options.experiment {
             training.experiment.clone_from(experiment);
         }
+        training.held_out.val.clone_from(&options.val);
         training.init.clone_from(&options.init);
         training.distill.clone_from(&options.distill);
         training.output.clone_from(&options.output);

@@ -99,6 +99,8 @@ pub struct LaunchOptions {
     /// Data folder on every host, unless its line in HOSTS names another. May be given several times
     #[arg(long, value_name = "DIR", required = true)]
     data: Vec<PathBuf>,
+    #[command(flatten)]
+    held_out: m2t_decision::HeldOutArgs,
     /// Output folder on the coordinator's host. The others need not see it
     #[arg(short, long, value_name = "DIR")]
     output: PathBuf,

@@ -34,6 +34,8 @@ pub struct RecipeOptions {
     /// More images, as for `m2t train`
     #[arg(value_name = "DATA")]
     more_data: Vec<PathBuf>,
+    #[command(flatten)]
+    held_out: m2t_decision::HeldOutArgs,
     /// With DATA: choose for these pretrained weights, as `m2t train` does
     #[arg(long, value_name = "WEIGHTS", requires = "name")]
     init: Option<String>,
@@ -107,6 +109,9 @@ pub fn run(options: &RecipeOptions, out: &mut impl Write) -> anyhow::Result<Exit
         (None, Some(name)) if options.distill.is_some() => refuse!(
             "{name} is not a folder, pack or archive of images; --distill needs images, as in m2t recipe photos/ --distill MODEL"
         ),
+        (None, _) if !options.held_out.val.is_empty() => {
+            refuse!("--val needs training images, as in m2t recipe photos/ --val others/")
+        }
         (None, Some(name)) if is_missing_folder(name) => {
             refuse!("{name} does not exist; name a folder of images, the output folder of a run, or a preset")
         }
@@ -160,6 +165,7 @@ fn is_missing_folder(name: &str) -> bool {
 /// Prints the recipe of `m2t train DATA` in a new output folder.
 fn print_automatic(data: &str, options: &RecipeOptions, out: &mut impl Write) -> anyhow::Result<()> {
     let mut training = TrainOptions::for_data([&[data.into()], &options.more_data[..]].concat());
+    training.held_out.clone_from(&options.held_out);
     training.init.clone_from(&options.init);
     training.distill.clone_from(&options.distill);
     training.shared.devices.clone_from(&options.devices);

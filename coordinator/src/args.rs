@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use m2t_common::recipe::{automatic, parse_duration};
-use m2t_decision::{DeadlineArgs, KeyArgs};
+use m2t_decision::{DeadlineArgs, HeldOutArgs, KeyArgs};
 use m2t_program::log::LogOptions;
 use m2t_run_files::journal::STATE;
 
@@ -82,6 +82,8 @@ pub struct Args {
     /// precedence [default: data/imagenet_train]
     #[arg(long, value_name = "DIR")]
     pub data: Vec<PathBuf>,
+    #[command(flatten)]
+    pub held_out: HeldOutArgs,
     /// Begin with pretrained weights: a file, a folder, a run, or a model's name on the Hugging Face hub. Network and
     /// rates follow the weights, unless an experiment file or --set names them. Options of m2t import go behind them, as in
     /// old.pth#key=student#input=caffe. A backbone file brings any other network; write FILE#random if its weights are not pretrained.

@@ -75,6 +75,19 @@ lacks_devices() {
 }
 # With a grace time, Slurm signals the daemons of a preempted job, but not this script.
 is_preempted() { [[ $(scontrol show job "$SLURM_JOB_ID" 2>/dev/null) =~ PreemptTime=[0-9] ]]; }
+# Runs on each node. The usual cache is in the home folder, which nodes share, and which often has a quota.
+# shellcheck disable=SC2317,SC2329
+use_local_cache() {
+    local disk folder
+    for disk in "${SLURM_TMPDIR:-}" "${TMPDIR:-}" /tmp /var/tmp; do
+        [ -z "${M2T_CACHE+set}" ] || return 0
+        [[ $(stat -f -c %T "$disk" 2>/dev/null) =~ ^(ext|xfs|btrfs|zfs) ]] || continue
+
+        folder=$disk/m2t-cache-$UID
+        mkdir -m 700 "$folder" 2>/dev/null
+        if [ -O "$folder" ] && [ ! -L "$folder" ]; then export M2T_CACHE=$folder; fi
+    done
+}
 checkpoint_before=$(newest_checkpoint)
 
 "$bin/m2t-coordinator" --experiment "$M2T_EXPERIMENT" --data "$M2T_DATA" --output "$M2T_OUTPUT" \
@@ -92,7 +105,7 @@ if goes_on; then
     as worker
     # shellcheck disable=SC2016
     srun --no-kill --kill-on-bad-exit=0 --wait=0 --export=ALL bash -c \
-        'exec "$0" --name "$SLURMD_NODENAME" "$@"' "$bin/m2t-worker" \
+        "$(declare -f use_local_cache); use_local_cache; "'exec "$0" --name "$SLURMD_NODENAME" "$@"' "$bin/m2t-worker" \
         --coordinator "$address" --service --devices "$devices" "${worker_options[@]}" "${access[@]}" &
     daemons=$!
 fi

@@ -26,6 +26,7 @@ _STOPPED = 4
 def train(
     data: AnyPath | Sequence[AnyPath],
     *,
+    val: AnyPath | Sequence[AnyPath] | None = None,
     init: AnyPath | nn.Module | None = None,
     random_weights: bool = False,
     features: str | Callable[..., Any] | None = None,
@@ -85,6 +86,7 @@ def train(
         tensorboard=tensorboard,
     )
     options += deadline_options(time, until)
+    options += [] if val is None else [f"--val={path}" for path in _programs.paths(val)]
     words = [*options, *_programs.sets(set or {}), *arguments, "--", *_programs.paths(data)]
     if isinstance(distill, tuple) and preprocess is None:
         distill, preprocess = distill

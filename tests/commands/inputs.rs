@@ -32,7 +32,11 @@ fn large_images_give_one_digest_with_any_cache_and_on_two_machines() {
     let fixture = CommandFixture::with_four_ranks(12);
     fs::remove_dir_all(fixture.path("data")).unwrap();
     images(&fixture, "data", [800, 528], 32);
-    fixture.expect(&format!("m2t recipe data {NARROW}"), 0, "reduce_to = 256");
+    let plan = fixture.run(&format!("m2t recipe data {NARROW}"), 0);
+    assert!(
+        plan.contains("reduce_to = 256") && plan.contains("MiB of reduced images in"),
+        "{plan}"
+    );
 
     let keys = "--set images.reduce_to=64 --set augment.crop_window=true --set run.measured_images=0 --set threads_per_device=1";
     let train = |variables: &str, run: &str| {
@@ -183,6 +187,42 @@ fn lists_and_single_files_are_data() {
 
     fixture.write("wrong.txt", "all/1.ppm\nall/gone.ppm\n");
     fixture.expect("m2t data check wrong.txt", 2, "gone.ppm");
+}
+
+#[test]
+fn all_commands_take_several_paths_split_lists_and_val() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    let found = fixture.run("find set/train -name *.jpg", 0);
+    let mut names = Vec::from_iter(found.lines());
+    names.sort_unstable();
+    let val = Vec::from_iter(names.iter().copied().step_by(6));
+    names.retain(|name| !val.contains(name));
+    fixture.write("train.txt", &names.join("\n"));
+    fixture.write("val.txt", &val.join("\n"));
+
+    let said = fixture.run(&format!("m2t train train.txt val.txt {BRIEF} {NARROW} -o run"), 0);
+    assert!(
+        said.contains("40 images of about") && said.contains("the 8 held-out images"),
+        "{said}"
+    );
+    for (line, words) in [
+        ("recipe train.txt --set run.evaluate_on=val.txt", "val.txt\n"),
+        (
+            "recipe train.txt --val val.txt --val set/val",
+            "the 24 held-out images",
+        ),
+        ("data check train.txt set/val", "56 images"),
+        ("data check train.txt --val val.txt", "8 images"),
+        ("data pack train.txt set/val packed", "56 images"),
+    ] {
+        fixture.expect(&format!("m2t {line}"), 0, words);
+    }
+    fixture.expect(
+        "m2t train -f tiny.toml -d cpu:1 --data set/train --val nowhere",
+        2,
+        "nowhere does not exist",
+    );
 }
 
 #[test]

@@ -5,7 +5,7 @@
 mod images;
 mod loader_speed;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use m2t_common::Recipe;
 use m2t_common::recipe::facts::Processor;
@@ -28,6 +28,8 @@ pub struct Pace {
     pub images_per_second: Option<f64>,
     /// Present if the loader is slower than the steps.
     pub warning: Option<String>,
+    /// The folder of the cache and the bytes of the reduced copies, if the loader stores any.
+    pub copies: Option<(PathBuf, u64)>,
 }
 
 /// The devices of this machine, and the program that trains on them.
@@ -65,7 +67,7 @@ impl Hardware {
         };
         self.pace_with_loader(recipe, index, of_step).unwrap_or(Pace {
             images_per_second: Some(of_step),
-            warning: None,
+            ..Pace::default()
         })
     }
 
@@ -91,6 +93,7 @@ impl Hardware {
             self.processor.is_gpu() || later < SLOW_LOADER * f64::from(recipe.run.loader_threads);
         let hint = loader.hint(&recipe);
         Some(Pace {
+            copies: loader.need.and_then(|need| Some((need.folder?, need.n_bytes))),
             images_per_second: Some((share_of_first / first + (1.0 - share_of_first) / later).recip()),
             warning: (later < of_step && is_notable).then(|| {
                 format!(

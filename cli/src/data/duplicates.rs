@@ -31,8 +31,9 @@ pub(super) struct DuplicateOptions {
     /// Also list duplicates, and leaks between the splits. Deletes nothing
     #[arg(long)]
     pub(super) duplicates: bool,
-    /// Held-out images to search, too. May be given several times [default: folders such as val and test beside the others]
-    #[arg(long, value_name = "DIR", requires = "duplicates")]
+    /// Held-out images to check or to search, too. May be given several times [default: with --duplicates, splits such as val and
+    /// test beside the others]
+    #[arg(long, value_name = "DIR", help_heading = None)]
     val: Vec<PathBuf>,
     /// Write the pairs to this new CSV file instead of printing them
     #[arg(
@@ -112,7 +113,7 @@ impl DuplicateOptions {
         Ok(())
     }
 
-    /// Opens the other splits, if duplicates are asked for.
+    /// Opens the other splits, if they are named or duplicates are asked for.
     pub(super) fn held_out(&self, train: &Index, cache: &Cache) -> Result<Vec<Index>, UsageError> {
         let opener = || Opener::new(cache).anew().held_out();
         if !self.duplicates || !self.val.is_empty() {

@@ -26,8 +26,9 @@ use super::{tell, with_archive_bar, with_progress_bar};
                   folder or the size is invalid, and nothing was changed."
 )]
 pub struct PackOptions {
-    /// Images: a folder or an archive, also a compressed tar file or parquet files
-    dir: PathBuf,
+    /// Images, as for m2t train, or a compressed tar file or parquet files
+    #[arg(required = true)]
+    dir: Vec<PathBuf>,
     /// New or empty folder for the pack, or one of an interrupted command
     out: PathBuf,
     /// Size of the pack's files, such as 512MiB [default: 1GiB, or more for very large data sets]
@@ -61,7 +62,7 @@ pub struct UnpackOptions {
 
 pub fn pack(options: PackOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     let what = Pack {
-        from: options.dir,
+        from: m2t_data::data_paths::join(&options.dir),
         to: options.out,
         shard_size: options.shard_size,
     };

@@ -23,6 +23,8 @@ pub struct PicturesOptions {
     #[arg(required = true)]
     data: Vec<PathBuf>,
     #[arg(long)]
+    val: Vec<PathBuf>,
+    #[arg(long)]
     experiment: Option<String>,
     #[arg(long = "set")]
     sets: Vec<String>,
@@ -67,11 +69,15 @@ fn recipe(options: &PicturesOptions, stored: &StoredRun) -> Result<Recipe, Usage
         Some(named) => Base::named(named, None, |path| std::fs::read_to_string(path)),
         None => Ok(Base::Automatic),
     };
-    let request = Request {
+    let mut request = Request {
         base: base.map_err(|error| usage!("{error}"))?,
         sets: options.sets.clone(),
         world: None,
     };
+    if let Some(val) = data_paths::join_any(&options.val) {
+        m2t_decision::evaluate_on(&mut request, &data_paths::absolute(&val)?)?;
+    }
+
     let facts = Facts {
         begun: stored.begun.clone(),
         ..Facts::default()

@@ -134,6 +134,9 @@ fn coordinator(options: &LaunchOptions, output: &Path) -> anyhow::Result<Program
     let init = options.init.as_deref().map(m2t_trainer_client::weights_source);
     let distill = options.distill.as_deref().map(m2t_trainer_client::weights_source);
     program.path("--data", data);
+    if let Some(val) = m2t_data::data_paths::join_any(&options.held_out.val) {
+        program.path("--val", m2t_data::data_paths::absolute(&val)?);
+    }
     program.path("--output", output);
     program.option("--init", init);
     program.option("--distill", distill);

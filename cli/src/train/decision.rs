@@ -110,6 +110,7 @@ impl Decision {
             labels: &self.images.place_of_labels(),
             images_per_second: pace.images_per_second,
             warning: pace.warning,
+            copies: pace.copies,
         };
         Overview::of(&self.decided.resolved, &self.decided.facts, plan, &seen)
     }

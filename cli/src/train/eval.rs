@@ -224,6 +224,7 @@ impl EvalOptions {
             distill: None,
             live: super::options::LiveOptions::default(),
             images: Vec::new(),
+            held_out: m2t_decision::HeldOutArgs::default(),
             init: None,
             output: self.output.clone(),
             experiment: self.experiment.clone().unwrap_or(preset),

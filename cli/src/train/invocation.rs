@@ -118,7 +118,7 @@ impl<'a> Invocation<'a> {
 
     pub(super) fn request(&self, stored: &StoredRun) -> Result<Request, UsageError> {
         if self.is_automatic() {
-            return Ok(self.options.request_on(stored.automatic_base()?));
+            return self.options.request_on(stored.automatic_base()?);
         }
         self.options.request(&self.experiment)
     }

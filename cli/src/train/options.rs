@@ -9,6 +9,7 @@ use m2t_common::recipe::presets::{DEFAULT_FILE, USUAL_DATA};
 use m2t_common::recipe::{Base, Request, automatic};
 use m2t_common::{MachineName, UsageError, refuse, usage};
 use m2t_data::data_paths;
+use m2t_decision::HeldOutArgs;
 use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress};
 use m2t_worker::network::NetworkArgs;
@@ -48,6 +49,8 @@ pub struct TrainOptions {
     /// Training images, in a folder, a pack, archives or a list. m2t chooses a recipe for them, unless -f names one
     #[arg(value_name = "DATA", conflicts_with = "data")]
     pub(super) images: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) held_out: HeldOutArgs,
     /// Begin with pretrained weights: a file, a folder, a run, or a model's name on the Hugging Face hub. Network and
     /// rates follow the weights, unless an experiment file or --set names them. Options of m2t import go behind them, as in
     /// old.pth#key=student#input=caffe. A backbone file brings any other network; write FILE#random if its weights are not pretrained.
@@ -170,15 +173,19 @@ impl TrainOptions {
     /// Returns the request for a preset or an experiment file, which it reads.
     pub(super) fn request(&self, named: &str) -> Result<Request, UsageError> {
         let base = Base::named(named, self.shared.run.world, |path| std::fs::read_to_string(path));
-        Ok(self.request_on(base.map_err(|error| usage!("{error}"))?))
+        self.request_on(base.map_err(|error| usage!("{error}"))?)
     }
 
-    pub(super) fn request_on(&self, base: Base) -> Request {
-        Request {
+    pub(super) fn request_on(&self, base: Base) -> Result<Request, UsageError> {
+        let mut request = Request {
             base,
             sets: self.shared.run.sets(),
             world: self.shared.run.world,
+        };
+        if let Some(val) = data_paths::join_any(&self.held_out.val) {
+            m2t_decision::evaluate_on(&mut request, &data_paths::absolute(&val)?)?;
         }
+        Ok(request)
     }
 }
 

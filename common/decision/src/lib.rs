@@ -10,6 +10,7 @@
 
 mod advice;
 mod deadline_args;
+mod held_out_args;
 mod key_args;
 mod overview;
 mod sources;
@@ -32,6 +33,7 @@ use serde::{Deserialize, Serialize};
 
 pub use advice::advice_for_other_recipe;
 pub use deadline_args::DeadlineArgs;
+pub use held_out_args::{HeldOutArgs, evaluate_on};
 pub use key_args::KeyArgs;
 pub use overview::{Observations, Overview, checkpoints, module_rows, optimizer};
 pub use sources::Sources;

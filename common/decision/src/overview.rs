@@ -1,7 +1,7 @@
 //! The lines that tell what an automatic recipe has chosen, and how long it will take.
 
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use itertools::Itertools;
@@ -38,6 +38,8 @@ pub struct Observations<'a> {
     pub images_per_second: Option<f64>,
     /// On what limits that speed.
     pub warning: Option<String>,
+    /// The folder of this machine's cache, and the measured bytes of the reduced copies of large images.
+    pub copies: Option<(PathBuf, u64)>,
 }
 
 impl Overview {
@@ -87,6 +89,7 @@ impl Overview {
             ("metric", judges(situation, recipe, seen.labels)),
             ("saves", checkpoints(recipe)),
         ]);
+        rows.extend(cache(situation, recipe, seen).map(|text| ("cache", text)));
         rows.extend(checks(situation, recipe).map(|text| ("checks", text)));
         rows.extend(outlook(situation, recipe, plan).map(|text| ("outlook", text)));
         rows.extend(high_rate(recipe).map(|text| ("warning", text)));
@@ -123,6 +126,24 @@ impl fmt::Display for Overview {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", rows::lines(&self.rows))
     }
+}
+
+/// Says where the reduced copies of large images stay after the run. Without a measurement, they count as squares.
+fn cache(situation: &Situation, recipe: &Recipe, seen: &Observations<'_>) -> Option<String> {
+    let side = u64::from(recipe.images.reduce_to);
+    let (place, n_bytes) = match &seen.copies {
+        Some((folder, n_bytes)) => (folder.display().to_string(), *n_bytes),
+        None if side > 0 && u64::from(situation.side) >= 2 * side => (
+            "each machine's ~/.cache/m2t".to_owned(),
+            3 * side * side * situation.data.n_samples,
+        ),
+        None => return None,
+    };
+
+    let size = n_bytes.div_ceil(1 << 20);
+    Some(format!(
+        "about {size} MiB of reduced images in {place}; M2T_CACHE and M2T_CACHE_SIZE change that"
+    ))
 }
 
 /// Says what is trained of a user's module. Other networks have no such rows.

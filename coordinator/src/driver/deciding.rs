@@ -110,6 +110,7 @@ fn print_plan(
         labels: &findings.labels,
         images_per_second: trial.images_per_second,
         warning: None,
+        copies: None,
     };
     let folder: &Path = run.args.output.as_ref().unwrap_or(&run.site.folder.path);
     if let Some(overview) = Overview::of(&decided.resolved, &decided.facts, plan, &seen) {

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use m2t_bucket::data_paths;
 use m2t_common::recipe::presets::{self, USUAL_DATA};
 use m2t_common::recipe::{Base, Request};
 use m2t_common::{Recipe, UsageError, usage};
@@ -125,9 +126,13 @@ fn request(args: &Args) -> Result<Request, UsageError> {
         sets.push("run.elastic=true".to_owned());
     }
 
-    Ok(Request {
+    let mut request = Request {
         base,
         sets,
         world: args.world,
-    })
+    };
+    if let Some(val) = data_paths::join_any(&args.held_out.val) {
+        m2t_decision::evaluate_on(&mut request, &data_paths::absolute(&val)?)?;
+    }
+    Ok(request)
 }

@@ -54,6 +54,7 @@ impl SurveyNote {
 fn deciding_options(args: &Args) -> Value {
     json!({
         "data": Vec::from_iter(args.data.iter().map(|path| path.to_string_lossy())),
+        "val": Vec::from_iter(args.held_out.val.iter().map(|path| path.to_string_lossy())),
         "init": args.init,
         "distill": args.distill,
         "set": args.sets(),

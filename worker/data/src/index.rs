@@ -59,6 +59,8 @@ pub struct Index {
     contents: Arc<Contents>,
     reduced: Arc<reduced::ReducedCopies>,
     pub(crate) about: Arc<About>,
+    /// The indices of the paths that were merged, if there are several.
+    parts: Arc<[Self]>,
     /// Original numbers of the samples that [`Index::pick`] selected, if it was used.
     picked: Option<Arc<[u64]>>,
 }
@@ -78,6 +80,8 @@ pub(crate) struct About {
     purpose: Purpose,
     /// The held-out part that the layout found.
     pub(crate) held_out: Option<PathBuf>,
+    /// The lists of held-out splits that were named with the other paths, in the order of preference.
+    held_out_lists: Vec<PathBuf>,
     notes: Vec<Note>,
     /// The paths that were merged, if there are several.
     parts: Vec<Arc<Self>>,
@@ -163,10 +167,19 @@ impl Index {
         &self.about.root
     }
 
-    /// Returns the roots of all merged paths, as one path.
+    /// Returns the roots of all merged paths, as one path. A list stands for itself, because its folder may have other images too.
     pub fn roots(&self) -> PathBuf {
-        let roots = Vec::from_iter(self.about.parts.iter().map(|part| part.root.clone()));
-        m2t_bucket::data_paths::join_any(&roots).unwrap_or_else(|| self.root().to_owned())
+        let named = |part: &Arc<About>| match part.locations.first() {
+            Some(Location { list: Some(list), .. }) => list.clone(),
+            _ => part.root.clone(),
+        };
+        let roots = Vec::from_iter(self.about.parts.iter().map(named));
+        m2t_bucket::data_paths::join_any(&roots).unwrap_or_else(|| named(&self.about))
+    }
+
+    /// Returns the index of each path that was merged into this one, if there are several.
+    pub fn parts(&self) -> &[Self] {
+        &self.parts
     }
 
     pub fn origin(&self) -> &IndexOrigin {

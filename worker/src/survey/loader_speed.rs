@@ -16,19 +16,19 @@ const DURATION: Duration = Duration::from_secs(3);
 const MAX_BATCHES: u64 = 16;
 
 /// In images per second.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct LoaderSpeed {
     pub first_epoch: f64,
     /// With the reduced copies in the cache.
     pub later_epochs: f64,
-    need: Option<CacheNeed>,
+    pub(super) need: Option<CacheNeed>,
 }
 
 /// Runs the loader of training with the threads of so many devices, and measures it.
 pub fn loader_speed(index: &Index, recipe: &Recipe, n_devices: u32) -> Result<LoaderSpeed> {
     let (first_epoch, n_batches) = measure(index, recipe, n_devices, MAX_BATCHES)?;
     let need = index.cache_need();
-    let later_epochs = if need.is_some_and(|need| need.fits) && n_batches > 0 {
+    let later_epochs = if need.as_ref().is_some_and(|need| need.fits) && n_batches > 0 {
         measure(index, recipe, n_devices, n_batches)?.0
     } else {
         first_epoch
@@ -44,7 +44,9 @@ impl LoaderSpeed {
     /// Says what would make the loader faster.
     pub fn hint(&self, recipe: &Recipe) -> String {
         match self.need {
-            Some(CacheNeed { n_bytes, fits: false }) => format!(
+            Some(CacheNeed {
+                n_bytes, fits: false, ..
+            }) => format!(
                 "large images are decoded in every epoch, so give M2T_CACHE and M2T_CACHE_SIZE room for {} MiB of reduced copies",
                 n_bytes.div_ceil(1 << 20)
             ),

@@ -69,7 +69,7 @@ fn decoding(data: &DatasetProbe, recipe: &Recipe) -> Finding {
     let megabytes = data.sampled.bytes as f64 / 1e6 / seconds;
     let found = format!("{n_good} of {n} sampled files decode, {images:.0} images/s, {megabytes:.1} MB/s");
     if damaged.is_empty() {
-        let Some(loader) = data.loader else {
+        let Some(loader) = &data.loader else {
             return Finding::ok("decoding", found);
         };
 

@@ -53,7 +53,7 @@ impl Key {
     pub(super) fn of(location: &Location, request: Request<'_>) -> io::Result<Self> {
         let Location { archives, inner, .. } = location;
         let Request { rules, purpose, .. } = request;
-        let files = blake3::hash(format!("{:?}", location.files).as_bytes());
+        let files = blake3::hash(format!("{:?} {:?}", location.files, location.labels).as_bytes());
         Ok(Self {
             volume: location.volume.clone(),
             folder: location.volume.canonical(&location.folder)?,

@@ -145,6 +145,7 @@ pub(super) fn of_files(files: &[PathBuf]) -> Result<Index, IndexError> {
         rules: LayoutRules::Current,
         purpose: Purpose::All,
         held_out: None,
+        held_out_lists: Vec::new(),
         notes: Vec::new(),
     };
     Ok(Index::new(columns, Arc::new(source), about))

@@ -16,6 +16,7 @@ use crate::base::error::IndexError;
 use crate::base::metadata::FileKind;
 use crate::names::archive_name::ArchiveName;
 use crate::names::layout::{LayoutRules, earlier_held_out_among};
+use crate::names::lists;
 use crate::names::location::Location;
 use crate::names::part_name::held_out_among;
 use crate::storage::volume::Volume;
@@ -201,9 +202,18 @@ fn of_all_paths(
         return first;
     }
 
+    // Like folders, `val.txt` takes precedence over `test.txt`.
+    let named = &train.about.held_out_lists;
+    if let Some(best) = named.first().filter(|_| evaluate_on == Path::new(DEFAULT)) {
+        let alike = named
+            .iter()
+            .filter(|list| lists::part_of(list) == lists::part_of(best));
+        return Ok(data_paths::join(&alike.cloned().collect_vec()));
+    }
+
     let mut paths = Vec::from_iter(first.as_ref().ok().cloned());
     for part in &train.about.parts {
-        let named = relative_to(&part.root, evaluate_on);
+        let named = place_of(evaluate_on, part);
         if evaluate_on == Path::new(DEFAULT) {
             if let Some(path) = usual_path_of(part, train)?
                 && !paths.contains(&path)
@@ -263,7 +273,10 @@ pub fn open(data: &Path, cache: &Cache) -> Result<Index, IndexError> {
 
 /// Returns where the images are that runs on `train` hold out by default. They are never among those of `train`.
 pub fn usual_path(train: &Index) -> Result<Option<PathBuf>, IndexError> {
-    usual_path_of(&train.about, train)
+    match train.about.held_out_lists.first() {
+        Some(list) => Ok(Some(list.clone())),
+        None => usual_path_of(&train.about, train),
+    }
 }
 
 /// `part` is all of `train`, or one of its paths.
@@ -280,7 +293,13 @@ fn usual_path_of(part: &About, train: &Index) -> Result<Option<PathBuf>, IndexEr
         )?);
     }
 
-    let is_given = |location: &Location| given.iter().any(|given| identity(given) == identity(location));
+    let own_lists = part
+        .locations
+        .iter()
+        .filter_map(|location| location.list.as_deref());
+    found.extend(own_lists.filter_map(lists::held_out_beside));
+
+    let is_given = |location: &Location| given.iter().any(|given| is_same(given, location));
     for path in found {
         match Location::resolve(&path, &train.about.cache) {
             Ok(locations) if !locations.iter().any(is_given) => return Ok(Some(path)),
@@ -298,7 +317,8 @@ pub fn all_paths(train: &Index) -> Result<Vec<PathBuf>, IndexError> {
         .map(|part| all_paths_of(part, train))
         .flatten_ok()
         .try_collect()?;
-    Ok(paths.into_iter().unique().collect())
+    let named = train.about.held_out_lists.iter().cloned();
+    Ok(named.chain(paths).unique().collect())
 }
 
 fn all_paths_of(part: &About, train: &Index) -> Result<Vec<PathBuf>, IndexError> {
@@ -324,6 +344,14 @@ fn all_paths_of(part: &About, train: &Index) -> Result<Vec<PathBuf>, IndexError>
             Some(name) => paths.push(usual.with_file_name(name)),
             None => return Ok(paths),
         }
+    }
+}
+
+/// Two lists may divide the images of one folder.
+fn is_same(one: &Location, other: &Location) -> bool {
+    match (&one.list, &other.list) {
+        (Some(one), Some(other)) => lists::identity(one) == lists::identity(other),
+        _ => identity(one) == identity(other),
     }
 }
 
@@ -367,7 +395,7 @@ pub fn require_known_classes(train: &Index, held_out: &Index) -> Result<(), Held
 
 /// Finds the folder or archive `evaluate_on`, which is relative to the images of `train`.
 fn folder(train: &Index, evaluate_on: &Path) -> Result<PathBuf, HeldOutError> {
-    let named = relative_to(train.root(), evaluate_on);
+    let named = place_of(evaluate_on, &train.about);
     if evaluate_on == Path::new(DEFAULT) {
         let found = match train.about.rules {
             LayoutRules::Current => usual_path(train)?,
@@ -387,6 +415,21 @@ fn folder(train: &Index, evaluate_on: &Path) -> Result<PathBuf, HeldOutError> {
     } else {
         Err(HeldOutError::Missing(named))
     }
+}
+
+/// `evaluate_on` is relative to the folder of the images, or else to their list.
+fn place_of(evaluate_on: &Path, train: &About) -> PathBuf {
+    let named = relative_to(&train.root, evaluate_on);
+    let list = train
+        .locations
+        .first()
+        .and_then(|location| location.list.as_deref());
+    let Some(list) = list.filter(|_| evaluate_on != Path::new(DEFAULT) && !named.exists()) else {
+        return named;
+    };
+
+    let places = [m2t_system::folder_of(list), list].map(|base| relative_to(base, evaluate_on));
+    places.into_iter().find(|place| place.exists()).unwrap_or(named)
 }
 
 fn earlier_usual_path(volume: &Volume, train: &Path) -> Result<Option<PathBuf>, IndexError> {

@@ -164,5 +164,15 @@ fn assemble(rows: Rows, parts: &[Index], mut about: About) -> Index {
             .map(|place| (place.holder, place.offset))
             .collect(),
     };
-    Index::new(Arc::new(draft.finish()), Arc::new(source), about)
+    let mut index = Index::new(Arc::new(draft.finish()), Arc::new(source), about);
+    match parts {
+        // Some images of a data set, which know of the others.
+        [whole] if whole.root() == index.root() => {
+            index.parts = Arc::clone(&whole.parts);
+            index.reduced = Arc::clone(&whole.reduced);
+        }
+        [_] => {}
+        several => index.parts = several.into(),
+    }
+    index
 }

@@ -10,6 +10,7 @@ use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::recipe::RulesVersion;
 
 use super::cache::Key;
+use super::reduced::ReducedCopies;
 use super::scan::{self, Request, Scanned};
 use super::source::{BucketSource, FolderSource, PackSource, PlacesSource, Source};
 use super::{About, Index, IndexColumns, IndexOrigin, merge, shards};
@@ -20,6 +21,7 @@ use crate::base::note::Note;
 use crate::names::archive_name::ArchiveName;
 use crate::names::layout::{LayoutRules, Purpose, Selection};
 use crate::names::left_out::LeftOut;
+use crate::names::lists;
 use crate::names::location::{Location, below};
 use crate::names::path_set::PathSet;
 use crate::names::tree::{Progress, Spool};
@@ -35,6 +37,8 @@ pub struct Opener<'a> {
     is_anew: bool,
     /// For each location, the only paths that count. Empty if all do.
     known: &'a [PathSet],
+    /// Whether a list such as `val.txt` counts like the other paths.
+    takes_all_lists: bool,
     request: Request<'a>,
 }
 
@@ -51,6 +55,7 @@ impl<'a> Opener<'a> {
             cache,
             is_anew: false,
             known: &[],
+            takes_all_lists: false,
             request,
         }
     }
@@ -73,6 +78,14 @@ impl<'a> Opener<'a> {
     pub fn all_parts(mut self) -> Self {
         self.request.purpose = Purpose::All;
         self
+    }
+
+    /// Merges a list such as `val.txt` with the other paths, instead of holding it out.
+    pub fn all_lists(self) -> Self {
+        Self {
+            takes_all_lists: true,
+            ..self
+        }
     }
 
     pub fn with_progress(mut self, progress: Progress<'a>) -> Self {
@@ -107,10 +120,9 @@ impl<'a> Opener<'a> {
     /// Returns the cached index of `data` if nothing has changed. Otherwise lists the data and caches the result. A
     /// pack contains its own index.
     pub fn open(self, data: &Path) -> Result<Index, IndexError> {
-        let mut locations = Location::resolve(data, self.cache)?;
-        for (location, known) in locations.iter_mut().zip(self.known) {
-            location.known = Some(known.clone());
-        }
+        let mut paths = Location::paths_of(data);
+        let held_out = self.take_held_out_lists(&mut paths);
+        let locations = Location::resolve_paths(paths, self.cache, self.known)?;
 
         let parts: Vec<Index> = locations
             .into_iter()
@@ -120,6 +132,13 @@ impl<'a> Opener<'a> {
             .into_iter()
             .exactly_one()
             .unwrap_or_else(|parts| merge::all(&parts.collect_vec()));
+
+        if let Some(joined) = m2t_bucket::data_paths::join_any(&held_out) {
+            let about = Arc::make_mut(&mut index.about);
+            let note = format!("the held-out images are left out: {}", joined.display());
+            about.notes.push(Note::Info(note));
+            about.held_out_lists = held_out;
+        }
 
         if self.cache.is_wanted
             && let Some(cost) = describe_cost(&index)
@@ -134,6 +153,20 @@ impl<'a> Opener<'a> {
             }
         }
         Ok(index)
+    }
+
+    /// Removes the lists of held-out splits from `paths`, unless nothing else is there to train on. Returns them in the order in
+    /// which a run prefers them.
+    fn take_held_out_lists(self, paths: &mut Vec<PathBuf>) -> Vec<PathBuf> {
+        let is_held_out = |path: &PathBuf| lists::is_held_out(path) && path.is_file();
+        if self.takes_all_lists || self.request.purpose != Purpose::Training || paths.iter().all(is_held_out)
+        {
+            return Vec::new();
+        }
+
+        let mut held_out = Vec::from_iter(paths.extract_if(.., |path| is_held_out(path)));
+        held_out.sort_by_key(|list| lists::part_of(list));
+        held_out
     }
 
     /// Opens training images by the rules that a run began with. `bound` is its data set, if known.
@@ -158,10 +191,24 @@ impl<'a> Opener<'a> {
             return Ok(first);
         }
 
-        match recipe.training.linear {
-            Some(_) => Ok(opened?.labelled()),
-            None => opened,
+        let as_trained = |index: Index| match recipe.training.linear {
+            Some(_) => index.labelled(),
+            None => index,
+        };
+        let opened = opened.map(as_trained);
+
+        // Release 0.14 trained on all lists.
+        if bound.is_some()
+            && !opened.as_ref().is_ok_and(is_bound)
+            && Location::paths_of(data)
+                .iter()
+                .any(|path| lists::is_held_out(path))
+            && let Ok(all) = self.with_rules(rules).all_lists().open(data).map(as_trained)
+            && is_bound(&all)
+        {
+            return Ok(all);
         }
+        opened
     }
 
     fn open_one(mut self, location: Location) -> Result<Index, IndexError> {
@@ -266,6 +313,7 @@ impl<'a> Opener<'a> {
             root,
             origin,
             held_out: held_out.map(|held_out| location.top.join(held_out)),
+            held_out_lists: Vec::new(),
             locations: vec![location],
             paths: Vec::new(),
             lists: None,
@@ -312,11 +360,12 @@ impl Index {
 
     pub(super) fn new(columns: Arc<IndexColumns>, source: Arc<dyn Source>, about: About) -> Self {
         Self {
+            reduced: Arc::new(ReducedCopies::of(Arc::clone(&columns))),
             columns,
             source,
             about: Arc::new(about),
+            parts: Arc::default(),
             contents: Arc::default(),
-            reduced: Arc::default(),
             picked: None,
         }
     }

@@ -1,23 +1,25 @@
 //! Reduced copies of large images in the machine's cache, which save both reading and decoding the files.
 //!
 //! A copy is named by its file's [`Stamp`] and by the rules of decoding. It also has the checksums that reading the file would give, so
-//! nobody can tell whether it was used.
+//! nobody can tell whether it was used. Its place depends on the image's name alone, so the copy of a file that was staged again
+//! replaces the old one. The copies of images that are gone make room once the cache is full.
 //!
 //! ```text
 //! pixels, then little-endian: width (4 bytes), height (4), CRC-32C of the file (4), its content (8), the whole name (32)
 //! ```
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, Once, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::{Buf, BufMut};
 use m2t_common::recipe::sampler::Sample;
 
 use super::source::Stamp;
-use super::{Content, Index};
+use super::{Content, Index, IndexColumns};
 use crate::base::parallel::lock;
 use crate::pictures::decode::{DecodeRules, Image};
 use crate::storage::bucket::{BlockCache, ObjectKey};
@@ -27,8 +29,10 @@ const MOST_BYTES: usize = 256 << 20;
 /// A file with fewer bytes is taken for a small image, and costs no look into the cache.
 const MOST_PIXELS_PER_BYTE: u64 = 16;
 
-#[derive(Default)]
 pub(super) struct ReducedCopies {
+    /// All images of the data set, even if an index has only some.
+    images: Arc<IndexColumns>,
+    pruning: Once,
     blocks: OnceLock<Option<BlockCache>>,
     /// By the rules of decoding.
     objects: Mutex<HashMap<String, ObjectKey>>,
@@ -44,14 +48,39 @@ pub(crate) struct Slot<'a> {
     row: u64,
     stamp: Stamp,
     object: ObjectKey,
+    number: u64,
     name: blake3::Hash,
 }
 
 /// What the copies of all images take, by those that were loaded so far.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct CacheNeed {
     pub n_bytes: u64,
     pub fits: bool,
+    /// `None` if the machine has no cache.
+    pub folder: Option<PathBuf>,
+}
+
+impl ReducedCopies {
+    pub(super) fn of(images: Arc<IndexColumns>) -> Self {
+        Self {
+            images,
+            pruning: Once::new(),
+            blocks: OnceLock::new(),
+            objects: Mutex::default(),
+            n_bytes: AtomicU64::new(0),
+            n_images: AtomicU64::new(0),
+        }
+    }
+
+    /// Removes the copies of images that the data set no longer has. Its claim protects them from the cache's own eviction.
+    fn prune(&self, blocks: &BlockCache, object: ObjectKey) {
+        self.pruning.call_once(|| {
+            let rows = 0..self.images.n_samples();
+            let numbers = HashSet::from_iter(rows.map(|row| number_of(&self.images.entry(row).path())));
+            blocks.retain(object, &numbers);
+        });
+    }
 }
 
 impl Index {
@@ -86,6 +115,7 @@ impl Index {
             row,
             stamp,
             object,
+            number: number_of(&self.entry(sample).path()),
             name,
         })
     }
@@ -104,6 +134,7 @@ impl Index {
         Some(CacheNeed {
             n_bytes,
             fits: self.blocks().is_some_and(|blocks| n_bytes <= blocks.limit()),
+            folder: self.about.cache.folder().map(Path::to_owned),
         })
     }
 
@@ -129,7 +160,7 @@ impl Slot<'_> {
     pub(crate) fn read(&self, image: &mut Image) -> Option<u32> {
         if !self
             .blocks
-            .read_whole(self.object, self.number(), MOST_BYTES, &mut image.pixels)
+            .read_whole(self.object, self.number, MOST_BYTES, &mut image.pixels)
         {
             return None;
         }
@@ -139,8 +170,8 @@ impl Slot<'_> {
             .checked_sub(TRAILER)
             .filter(|_| image.pixels.ends_with(self.name.as_bytes()))
         else {
-            // It was cut off between two pages.
-            self.blocks.discard(self.object, self.number());
+            // It is that of an earlier file, or was cut off between two pages.
+            self.blocks.remove(self.object, self.number);
             return None;
         };
 
@@ -169,12 +200,16 @@ impl Slot<'_> {
         copy.put_i64_le(Content::of(file).0);
         copy.put_slice(self.name.as_bytes());
 
-        self.blocks.keep_whole(self.object, self.number(), &copy);
+        if !self.blocks.has_room_for(copy.len()) {
+            self.index.reduced.prune(self.blocks, self.object);
+        }
+        self.blocks.keep_whole(self.object, self.number, &copy);
     }
+}
 
-    fn number(&self) -> u64 {
-        self.name.as_slice().get_u64_le()
-    }
+fn number_of(image: &Path) -> u64 {
+    let hash = blake3::hash(image.as_os_str().as_encoded_bytes());
+    hash.as_slice().get_u64_le()
 }
 
 impl fmt::Debug for ReducedCopies {

@@ -25,6 +25,7 @@ use super::scan::describe_late;
 use super::{Index, Opener, listing};
 use crate::base::error::IndexError;
 use crate::base::note::Note;
+use crate::names::location::Location;
 
 /// Digits of a hash in the name of a file.
 const N_DIGITS: usize = 16;
@@ -98,7 +99,8 @@ pub fn held_out_inventory_name(train: &DatasetInfo, recipe: &Recipe) -> String {
 /// Returns the content of the inventory of `index`, which is `train` or its held-out images.
 pub fn inventory(index: &Index, train: &Index) -> Vec<u8> {
     let locations = index.about.locations.iter();
-    let places = locations.map(|location| relative_place(location.path(), train));
+    let place = |location: &Location| location.list.clone().unwrap_or_else(|| location.path());
+    let places = locations.map(|location| relative_place(place(location), train));
     Inventory::of(index, places.collect()).encode()
 }
 

@@ -22,7 +22,7 @@ use crate::base::error::IndexError;
 use crate::base::file_names::ARROW;
 use crate::base::note::Note;
 use crate::base::parallel;
-use crate::names::bundled_labels;
+use crate::names::bundled_labels::{self, LABELS_NOTE};
 use crate::names::layout::{LayoutRules, Purpose, Selection, some_of, training_part_of_second_rules};
 use crate::names::left_out::LeftOut;
 use crate::names::location::{Location, below};
@@ -81,7 +81,13 @@ pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned,
     }
 
     refuse_unreadable(&mut tree, &selection)?;
-    bundled_labels::apply(&mut tree, &selection)?;
+    match location.list.as_ref().filter(|_| !tree.classes.is_empty()) {
+        Some(list) => tree.notes.push(Note::Info(format!(
+            "{LABELS_NOTE}are those in {}",
+            list.display()
+        ))),
+        None => bundled_labels::apply(&mut tree, &selection)?,
+    }
     let mut left_out = LeftOut::of(&tree, &selection);
     if request.rules != LayoutRules::Current {
         left_out.beside = remove_images_beside_classes(&mut tree, &selection);

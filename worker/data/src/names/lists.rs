@@ -1,28 +1,125 @@
 //! Images on a disk that are named one by one: on a command line, or in a list.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use m2t_common::recipe::RulesVersion;
 
 use super::labels;
+use super::part_name::{Part, PartName, held_out_among};
 use crate::base::error::IndexError;
 use crate::base::file_names::is_image;
+use crate::storage::archive::members::class_name;
 
-/// Endings of a file that has the path of an image on each line.
+/// Endings of a file that has the path of an image on each line, and perhaps its class.
 const LISTS: [&str; 3] = ["txt", "lst", "list"];
+/// What may stand between the path of an image and its class.
+const SEPARATORS: [char; 4] = ['\t', ' ', ',', ';'];
+
+/// The images of a list.
+#[derive(Default)]
+pub(crate) struct List {
+    /// Each with its class, if its line has one.
+    pub(crate) images: Vec<(PathBuf, Option<String>)>,
+    /// The lines that name no image, each with the reason.
+    pub(crate) faults: Vec<(String, &'static str)>,
+}
+
+impl List {
+    pub(crate) fn read(file: &Path) -> Result<Self, IndexError> {
+        let bytes = std::fs::read(file).map_err(IndexError::unreadable(file))?;
+        let mut list = Self::default();
+        for line in labels::lines(&file.display().to_string(), &bytes).map_err(IndexError::Table)? {
+            list.add(&line, file);
+        }
+        Ok(list)
+    }
+
+    /// Refuses a list that is empty, or has a line that names no image.
+    pub(crate) fn check(&self, file: &Path) -> Result<(), IndexError> {
+        let problem = match self.faults.first() {
+            Some((line, fault)) => format!("names {line:?}, {fault}"),
+            None if self.images.is_empty() => "is empty; write the path of an image on each line".to_owned(),
+            None => return Ok(()),
+        };
+        Err(IndexError::Table(format!(
+            "the list {} {problem}",
+            file.display()
+        )))
+    }
+
+    /// A path may contain separators too, so the whole line is tried first.
+    fn add(&mut self, line: &str, within: &Path) {
+        let split = line
+            .match_indices(SEPARATORS)
+            .map(|(at, _)| (&line[..at], &line[at + 1..]));
+        let mut readings = std::iter::once((line, "")).chain(split);
+        let found = readings.find_map(|(path, rest)| Some((images_meant(path, within)?, rest)));
+
+        let mut refuse = |fault| self.faults.push((unquoted(line).to_owned(), fault));
+        let Some((files, rest)) = found else {
+            return refuse("which is no file of an image; write the path of one on each line");
+        };
+        if files.len() > 1 {
+            refuse("which is both here and beside it; write whole paths");
+        }
+
+        let label = unquoted(rest.trim_start_matches(SEPARATORS));
+        let n_numbers = label
+            .split(SEPARATORS)
+            .filter(|word| word.parse::<f64>().is_ok())
+            .count();
+        if n_numbers > 1 || is_image(label.as_ref(), RulesVersion::NEWEST) {
+            refuse("which has more than an image and its class; leave out the other columns");
+        }
+
+        let is_missing = ["", "-1"].contains(&label) || labels::means_unlabelled(label);
+        let class = (!is_missing).then(|| class_name(label));
+        self.images
+            .extend(files.into_iter().map(|file| (file, class.clone())));
+    }
+}
+
+/// Whether `path` is called like a list, and is no folder.
+pub(crate) fn is_list(path: &Path) -> bool {
+    let is_of_list = |ending: &OsStr| LISTS.iter().any(|list| ending.eq_ignore_ascii_case(list));
+    path.extension().is_some_and(is_of_list) && !path.is_dir()
+}
+
+/// Whether `path` is a list whose name is that of a held-out split, such as `val.txt`.
+pub(crate) fn is_held_out(path: &Path) -> bool {
+    is_list(path) && matches!(part_of(path), Some(Part::HeldOut(_)))
+}
+
+/// Returns the split that the name of a list states.
+pub(crate) fn part_of(list: &Path) -> Option<Part> {
+    Some(PartName::parse(list.file_stem()?)?.part)
+}
+
+/// Returns the list with the held-out images that belong to `list`, such as `val.txt` beside `train.txt`.
+pub(crate) fn held_out_beside(list: &Path) -> Option<PathBuf> {
+    let own = list
+        .file_stem()
+        .filter(|_| part_of(list) == Some(Part::Training))?;
+    let beside =
+        m2t_system::paths_in(m2t_system::folder_of(list)).filter(|path| path.extension() == list.extension());
+    let names = beside.filter_map(|path| Some(path.file_stem()?.to_owned()));
+    let mut name = held_out_among(names, own)?;
+    name.push(".");
+    name.push(list.extension()?);
+    Some(list.with_file_name(name))
+}
 
 /// Returns `None` unless `path` is called like an image or a list, and is no folder.
 pub(crate) fn files_of(path: &Path) -> Result<Option<Vec<PathBuf>>, IndexError> {
-    let is_list = path
-        .extension()
-        .is_some_and(|ending| LISTS.iter().any(|list| ending.eq_ignore_ascii_case(list)));
-    if path.is_dir() {
-        Ok(None)
-    } else if is_list {
-        listed(path).map(Some)
-    } else {
-        Ok(is_image(path, RulesVersion::NEWEST).then(|| vec![path.to_owned()]))
+    if !is_list(path) {
+        let is_file = is_image(path, RulesVersion::NEWEST) && !path.is_dir();
+        return Ok(is_file.then(|| vec![path.to_owned()]));
     }
+
+    let list = List::read(path)?;
+    list.check(path)?;
+    Ok(Some(list.images.into_iter().map(|(file, _)| file).collect()))
 }
 
 /// Returns one path for all ways to reach the folder of `place`. Members of archives and buckets keep their spelling.
@@ -62,38 +159,20 @@ fn as_stored(path: &Path) -> Option<PathBuf> {
     Some(stored)
 }
 
-fn listed(list: &Path) -> Result<Vec<PathBuf>, IndexError> {
-    let name = list.display().to_string();
-    let bytes = std::fs::read(list).map_err(IndexError::unreadable(list))?;
-    let refuse = |problem: String| IndexError::Table(format!("the list {name} {problem}"));
-
-    let mut files = Vec::new();
-    for line in labels::lines(&name, &bytes).map_err(IndexError::Table)? {
-        let plain = line.trim().trim_matches('"');
-        let mut meant = files_meant(&line, list);
-        if meant.is_empty() {
-            meant = files_meant(&plain.replace('\\', "/"), list);
-        }
-
-        match &meant[..] {
-            [file] if is_image(file, RulesVersion::NEWEST) => files.push(file.clone()),
-            [_, _] => {
-                return Err(refuse(format!(
-                    "names {plain:?}, which is both here and beside it; write whole paths"
-                )));
-            }
-            _ => {
-                return Err(refuse(format!(
-                    "names {plain:?}, which is no file of an image; write the path of one on each line"
-                )));
-            }
-        }
+/// Returns `None` unless `written` names at least one image.
+fn images_meant(written: &str, within: &Path) -> Option<Vec<PathBuf>> {
+    let plain = unquoted(written).replace('\\', "/");
+    if !is_image(plain.as_ref(), RulesVersion::NEWEST) {
+        return None;
     }
 
-    match files.is_empty() {
-        true => Err(refuse(
-            "is empty; write the path of an image on each line".to_owned(),
-        )),
-        false => Ok(files),
+    let mut meant = files_meant(written, within);
+    if meant.is_empty() {
+        meant = files_meant(&plain, within);
     }
+    Some(meant).filter(|meant| !meant.is_empty())
+}
+
+fn unquoted(text: &str) -> &str {
+    text.trim().trim_matches('"')
 }

@@ -13,21 +13,24 @@
 //! A path that exists always stands for itself.
 
 mod braces;
+mod named_files;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use itertools::Itertools;
 use m2t_bucket::BucketUrl;
+use m2t_common::recipe::RulesVersion;
 
 use super::archive_name::ArchiveName;
-use super::lists;
+use super::lists::{self, List};
 use super::part_name::PartName;
 use super::path_set::PathSet;
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
-use crate::base::file_names::ARROW;
+use crate::base::file_names::{ARROW, is_image};
 use crate::base::metadata::FileKind;
 use crate::storage::volume::Volume;
 
@@ -40,6 +43,8 @@ pub(crate) struct Location {
     pub(crate) archives: Vec<OsString>,
     /// The images below the folder that are meant, sorted; none unless they were named one by one.
     pub(crate) files: Arc<[PathBuf]>,
+    /// The classes that the list gives to some of them.
+    pub(crate) labels: Arc<BTreeMap<PathBuf, String>>,
     /// The list that names them.
     pub(crate) list: Option<PathBuf>,
     /// The path under which people know the top of the listing.
@@ -53,30 +58,45 @@ pub(crate) struct Location {
 impl Location {
     /// Returns at least one location.
     pub(crate) fn resolve(data: &Path, cache: &Cache) -> Result<Vec<Self>, IndexError> {
-        let is_whole = !BucketUrl::is_meant(data) && data.exists();
-        let paths = if is_whole {
-            vec![data.to_owned()]
-        } else {
-            m2t_bucket::data_paths::split(data)
-        };
+        Self::resolve_paths(Self::paths_of(data), cache, &[])
+    }
 
+    /// Returns the paths that `data` joins.
+    pub(crate) fn paths_of(data: &Path) -> Vec<PathBuf> {
+        if !BucketUrl::is_meant(data) && data.exists() {
+            return vec![data.to_owned()];
+        }
+        m2t_bucket::data_paths::split(data)
+    }
+
+    /// `known` has the files that a run knows at each location. The other lines of a list need not name images yet.
+    pub(crate) fn resolve_paths(
+        paths: Vec<PathBuf>,
+        cache: &Cache,
+        known: &[PathSet],
+    ) -> Result<Vec<Self>, IndexError> {
         let mut locations = Vec::new();
-        let mut files = Vec::new();
+        let mut single = List::default();
         for path in paths {
-            if !BucketUrl::is_meant(&path)
-                && path.is_file()
-                && let Some(named) = lists::files_of(&path)?
-            {
-                if named == std::slice::from_ref(&path) {
-                    files.push(path);
-                } else {
-                    locations.extend(Self::of_files(&named, Some(path)));
+            let is_file = !BucketUrl::is_meant(&path) && path.is_file();
+            if is_file && lists::is_list(&path) {
+                let list = List::read(&path)?;
+                let known = known.get(locations.len());
+                if known.is_none() || list.images.is_empty() {
+                    list.check(&path)?;
                 }
+                locations.extend(named_files::location(list, Some(path), known));
+            } else if is_file && is_image(&path, RulesVersion::NEWEST) {
+                single.images.push((path, None));
             } else {
                 locations.extend(Self::of_pattern(&Volume::of(&path, cache)?, &path)?);
             }
         }
-        locations.extend(Self::of_files(&files, None));
+        locations.extend(named_files::location(single, None, known.get(locations.len())));
+
+        for (location, known) in locations.iter_mut().zip(known) {
+            location.known = Some(known.clone());
+        }
         Ok(locations)
     }
 
@@ -117,37 +137,6 @@ impl Location {
         self.top != self.folder
     }
 
-    fn of_files(files: &[PathBuf], list: Option<PathBuf>) -> Option<Self> {
-        // Links stay unresolved where that is possible, because their names may be the classes.
-        let whole = |file: &PathBuf| {
-            std::path::absolute(file)
-                .ok()
-                .filter(|path| path.iter().all(|name| name != ".."))
-                .unwrap_or_else(|| lists::identity(file))
-        };
-        let files = files.iter().map(whole).sorted().dedup().collect_vec();
-        let last = files.last()?;
-        let folder = files[0]
-            .ancestors()
-            .skip(1)
-            .find(|folder| last.starts_with(folder))?;
-
-        Some(Self {
-            volume: Volume::default(),
-            folder: folder.to_owned(),
-            archives: Vec::new(),
-            files: files
-                .iter()
-                .flat_map(|file| file.strip_prefix(folder))
-                .map(Path::to_owned)
-                .collect(),
-            list,
-            top: folder.to_owned(),
-            inner: PathBuf::new(),
-            known: None,
-        })
-    }
-
     fn of_pattern(volume: &Volume, pattern: &Path) -> Result<Vec<Self>, IndexError> {
         if volume.kind(pattern)?.is_some() {
             return Ok(vec![Self::of(volume, pattern)?]);
@@ -185,6 +174,7 @@ impl Location {
             inner: PathBuf::new(),
             known: None,
             files: Arc::default(),
+            labels: Arc::default(),
             list: None,
         }])
     }
@@ -200,6 +190,7 @@ impl Location {
                 inner: PathBuf::new(),
                 known: None,
                 files: Arc::default(),
+                labels: Arc::default(),
                 list: None,
             });
         }
@@ -235,6 +226,7 @@ impl Location {
             inner: path.strip_prefix(top).map_err(|_| missing())?.to_owned(),
             known: None,
             files: Arc::default(),
+            labels: Arc::default(),
             list: None,
         })
     }

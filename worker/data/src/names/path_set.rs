@@ -23,6 +23,10 @@ impl PathSet {
         std::array::from_fn(|i| hash.as_bytes()[i])
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.0.len() / size_of::<PathHash>()
+    }
+
     pub(crate) fn contains(&self, path: &Path) -> bool {
         let (hashes, _) = self.0.as_chunks();
         hashes.binary_search(&Self::hash(path)).is_ok()
@@ -31,6 +35,6 @@ impl PathSet {
 
 impl std::fmt::Debug for PathSet {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} paths", self.0.len() / size_of::<PathHash>())
+        write!(f, "{} paths", self.len())
     }
 }

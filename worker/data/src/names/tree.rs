@@ -108,7 +108,11 @@ impl Tree {
             tree.walk()?;
         }
         for file in &*location.files {
-            tree.add_found(Entry::on_disk(file.clone(), Kind::of_file(file, rules)));
+            let kind = match location.labels.get(file) {
+                Some(class) if tree.is_known(file) => tree.labelled(class),
+                _ => Kind::of_file(file, rules),
+            };
+            tree.add_found(Entry::on_disk(file.clone(), kind));
         }
         for file in &location.archives {
             let mut name = ArchiveName::parse(file).expect("a location has only archives");

@@ -65,9 +65,9 @@ pub struct ClassifyOptions {
     /// Images to learn classes from, with one folder per class; or the folder or archive that holds train and val. May be given several times
     #[arg(long, visible_alias = "train", value_name = "DIR", required = true)]
     data: Vec<PathBuf>,
-    /// Images to classify, with the same classes [default: a folder such as val or test beside the others]
+    /// Images to classify, with the same classes. May be given several times [default: a folder such as val or test beside the others]
     #[arg(long, value_name = "DIR")]
-    val: Option<PathBuf>,
+    val: Vec<PathBuf>,
     /// Merge train and val, split them into N parts, and hold out each part once
     #[arg(long, default_value_t = 0, value_name = "N", hide_default_value = true)]
     folds: u32,
@@ -205,8 +205,8 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
 
     let cache = Cache::usual();
     let train = data_notes::open(&options.data)?.labelled();
-    let val = match &options.val {
-        Some(val) => Some(held_out::open(val, &cache)?),
+    let val = match m2t_data::data_paths::join_any(&options.val) {
+        Some(val) => Some(held_out::open(&val, &cache)?),
         None => match held_out::beside(&train, &cache) {
             Err(HeldOutError::Missing(_) | HeldOutError::TrainedOn(_)) if options.folds > 0 => None,
             Err(HeldOutError::Missing(folder)) => m2t_common::refuse!(

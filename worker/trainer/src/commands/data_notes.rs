@@ -20,7 +20,7 @@ pub(crate) fn open(data: &[PathBuf]) -> Result<Index, IndexError> {
 /// Opens the training images that have a class for a table of features, and warns of all that get no row in it.
 pub(crate) fn open_for_rows(data: &[PathBuf]) -> Result<Index, IndexError> {
     let data = data_paths::join(data);
-    let index = Index::open(&data, &Cache::usual())?;
+    let index = Opener::new(&Cache::usual()).all_lists().open(&data)?;
     tell(&index);
     tell_classes(&index);
     if let Some(part) = index.held_out_part() {

@@ -1,10 +1,10 @@
 //! Finds the row of each image, although people name images from different folders: `cat/1.jpg`, `train/cat/1.jpg`,
 //! `/data/pets/train/cat/1.jpg` or `1.jpg`.
 //!
-//! All images of a set must be named in the same way. So a row of `val/cat/1.jpg` never stands in for a missing one of
+//! All images of a folder must be named in the same way. So a row of `val/cat/1.jpg` never stands in for a missing one of
 //! `train/cat/1.jpg`.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
@@ -34,11 +34,17 @@ enum Ending {
 /// How the rows name a set of images.
 #[derive(Debug)]
 pub struct Naming {
-    /// Empty, or a folder with a slash at its end.
-    prefix: String,
-    ending: Ending,
+    rule: Rule,
     /// By row, whether it belongs to one of the images.
     is_taken: Vec<bool>,
+}
+
+#[derive(Debug)]
+enum Rule {
+    /// The prefix is empty, or a folder with a slash at its end.
+    Prefix(String, Ending),
+    /// For several folders, each with a prefix of its own: the row of each path in their index.
+    Rows(HashMap<PathBuf, usize>),
 }
 
 /// A prefix with which rows name some of the images.
@@ -60,8 +66,9 @@ impl Naming {
             one.prefix != TeacherFacts::HELD_OUT && (one.n_shared > 0 || !is_held_out)
         };
 
-        let root = train.root().display();
-        let Some(best) = best(names, train, &[], is_allowed, file)? else {
+        let root = train.roots();
+        let root = root.display();
+        let Some((naming, missing)) = Self::find(names, train, &[], is_allowed, file)? else {
             let problem = format!(
                 "has no row for the images of {root}, such as {}; its first name is {:?}, so compute the features of \
                  these images, and name each by its path",
@@ -71,7 +78,6 @@ impl Naming {
             return Err(FeaturesError::content(file, problem));
         };
 
-        let (naming, missing) = Self::of(names, train, best, file)?;
         let Some(named) = decodable(train, &missing)? else {
             return Ok(naming);
         };
@@ -91,28 +97,55 @@ impl Naming {
         file: &str,
     ) -> Result<Option<Self>, FeaturesError> {
         let is_allowed = |one: &Candidate<'_>| {
-            one.n_shared > 0 || [TeacherFacts::HELD_OUT, &training.prefix].contains(&one.prefix)
+            let is_as_training = matches!(&training.rule, Rule::Prefix(prefix, _) if prefix == one.prefix);
+            one.n_shared > 0 || one.prefix == TeacherFacts::HELD_OUT || is_as_training
         };
-        let Some(best) = best(names, held_out, &training.is_taken, is_allowed, file)? else {
+        let Some((naming, missing)) = Self::find(names, held_out, &training.is_taken, is_allowed, file)?
+        else {
             return Ok(None);
         };
 
-        let (naming, missing) = Self::of(names, held_out, best, file)?;
         let mut rows = naming.is_taken.iter().zip(&training.is_taken);
         let shares_rows = rows.any(|(own, other)| *own && *other);
         Ok((!shares_rows && decodable(held_out, &missing)?.is_none()).then_some(naming))
+    }
+
+    /// Returns the naming that leaves the fewest images without a row, and these images. The rows may name each folder of the
+    /// `images`, or all of them as if they were merged.
+    fn find(
+        names: &Names,
+        images: &Index,
+        is_taken: &[bool],
+        is_allowed: impl Fn(&Candidate<'_>) -> bool,
+        file: &str,
+    ) -> Result<Option<(Self, Vec<Sample>)>, FeaturesError> {
+        let of_parts = Rule::of_parts(names, images, is_taken, &is_allowed, file)?;
+        let of_parts = of_parts
+            .map(|rule| Self::of(names, images, rule, file))
+            .transpose()?;
+        if of_parts.as_ref().is_some_and(|(_, missing)| missing.is_empty()) {
+            return Ok(of_parts);
+        }
+
+        let merged = best(names, images, is_taken, is_allowed, file)?;
+        let merged = merged
+            .map(|best| Self::of(names, images, best.into(), file))
+            .transpose()?;
+        Ok(of_parts
+            .into_iter()
+            .chain(merged)
+            .min_by_key(|(_, missing)| missing.len()))
     }
 
     /// Also returns the images without a row.
     fn of(
         names: &Names,
         images: &Index,
-        best: Candidate<'_>,
+        rule: Rule,
         file: &str,
     ) -> Result<(Self, Vec<Sample>), FeaturesError> {
         let mut naming = Self {
-            prefix: best.prefix.to_owned(),
-            ending: best.ending,
+            rule,
             is_taken: vec![false; names.len()],
         };
 
@@ -136,14 +169,72 @@ impl Naming {
     }
 
     pub(super) fn row(&self, names: &Names, image: EntryRef<'_>) -> Option<usize> {
-        let find = |ending: &String| names.find(&format!("{}{ending}", self.prefix));
-        let ending = self.ending.of(image);
-        find(&ending).or_else(|| spellings(&ending).iter().find_map(find))
+        self.rule.row(names, image)
     }
 
     /// Returns the folder of the rows, if that does not end as the folder of the `images` does.
     pub(super) fn other_folder(&self, images: &Index) -> Option<&str> {
-        Some(&*self.prefix).filter(|prefix| !prefix.is_empty() && n_shared(prefix, &root_of(images)) == 0)
+        match &self.rule {
+            Rule::Prefix(prefix, _) if !prefix.is_empty() && n_shared(prefix, &root_of(images)) == 0 => {
+                Some(prefix)
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Rule {
+    /// Returns `None` unless the `images` have several folders, and some rows name each of them.
+    fn of_parts(
+        names: &Names,
+        images: &Index,
+        is_taken: &[bool],
+        is_allowed: impl Fn(&Candidate<'_>) -> bool,
+        file: &str,
+    ) -> Result<Option<Self>, FeaturesError> {
+        if images.parts().is_empty() {
+            return Ok(None);
+        }
+
+        let mut by_place = HashMap::new();
+        for part in images.parts() {
+            let Some(best) = best(
+                names,
+                part,
+                is_taken,
+                |one| one.n_shared > 0 && is_allowed(one),
+                file,
+            )?
+            else {
+                return Ok(None);
+            };
+            let rule = Self::from(best);
+            for (sample, image) in (0..).map(Sample).zip(part.entries()) {
+                by_place.extend(rule.row(names, image).map(|row| (part.locate(sample), row)));
+            }
+        }
+
+        let all = (0..).map(Sample).zip(images.entries());
+        let rows =
+            all.filter_map(|(sample, image)| Some((image.path(), *by_place.get(&images.locate(sample))?)));
+        Ok(Some(Self::Rows(rows.collect())))
+    }
+
+    fn row(&self, names: &Names, image: EntryRef<'_>) -> Option<usize> {
+        match self {
+            Self::Rows(rows) => rows.get(&image.path()).copied(),
+            Self::Prefix(prefix, ending) => {
+                let find = |ending: &String| names.find(&format!("{prefix}{ending}"));
+                let ending = ending.of(image);
+                find(&ending).or_else(|| spellings(&ending).iter().find_map(find))
+            }
+        }
+    }
+}
+
+impl From<Candidate<'_>> for Rule {
+    fn from(best: Candidate<'_>) -> Self {
+        Self::Prefix(best.prefix.to_owned(), best.ending)
     }
 }
 

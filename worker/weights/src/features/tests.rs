@@ -70,6 +70,31 @@ fn images_find_their_own_rows_however_those_are_named() {
 }
 
 #[test]
+fn each_of_several_folders_finds_its_own_rows_even_with_equal_names() {
+    let (folder, [train, _]) = images();
+    let paths = ["set/train", "later"].map(|name| folder.path().join(name));
+    fs::rename(folder.path().join("set/val"), &paths[1]).unwrap();
+    let both = Index::open(&m2t_data::data_paths::join(&paths), &Cache::none()).unwrap();
+
+    let complete = names(&train, &["/elsewhere/later/", "/elsewhere/set/train/"], 0);
+    let naming = Naming::of_training(&complete, &both, "f").unwrap();
+    for sample in (0..12).map(Sample) {
+        let row = naming.row(&complete, both.entry(sample)).unwrap();
+        assert!(
+            both.locate(sample)
+                .ends_with(complete.get(row).strip_prefix("/elsewhere/").unwrap())
+        );
+    }
+
+    let refusal = Naming::of_training(&names(&train, &["later/", "train/"], 1), &both, "f").unwrap_err();
+    assert!(
+        refusal.to_string().contains("no row for 1 of the 12"),
+        "{refusal}"
+    );
+    Naming::of_training(&names(&both, &[""], 0), &both, "f").unwrap();
+}
+
+#[test]
 fn composed_and_decomposed_accents_name_the_same_image() {
     for [on_disk, listed] in [["cafe\u{301}.jpg", "café.jpg"], ["café.jpg", "cafe\u{301}.jpg"]] {
         let folder = tempfile::tempdir().unwrap();

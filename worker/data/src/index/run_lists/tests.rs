@@ -24,7 +24,9 @@ impl Run {
     fn begin(data: &str, make: impl Fn(&Path)) -> Self {
         let folder = tempfile::tempdir().unwrap();
         make(&folder.path().join("set"));
-        let data = folder.path().join(data);
+        let data = crate::data_paths::join(&Vec::from_iter(
+            data.split(' ').map(|name| folder.path().join(name)),
+        ));
         let sets = ["run.evaluate=full".to_owned()];
         let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &sets, None).unwrap();
 
@@ -123,6 +125,93 @@ fn new_shards_change_nothing_even_with_equal_names_or_half_written() {
             run.assert_unchanged(name);
         }
     }
+}
+
+/// Writes `train.txt` and `val.txt`, which divide the images of `set/all`. `label` gives what follows a path.
+fn put_lists(set: &Path, label: fn(&str) -> String) {
+    put_all(
+        &set.join("all"),
+        &named(&["a/1.jpg", "a/2 x.jpg", "b/1.jpg", "a/3.jpg", "b/3.jpg"]),
+    );
+    let lines =
+        |names: &[&str]| String::from_iter(names.iter().map(|name| format!("all/{name}{}\n", label(name))));
+    put(
+        set,
+        "train.txt",
+        lines(&["a/1.jpg", "a/2 x.jpg", "b/1.jpg"]).as_bytes(),
+    );
+    put(set, "val.txt", lines(&["a/3.jpg", "b/3.jpg"]).as_bytes());
+}
+
+#[test]
+fn lists_have_splits_and_may_grow_anywhere() {
+    for data in [
+        "set/train.txt",
+        "set/train.txt set/val.txt",
+        "set/val.txt set/train.txt",
+    ] {
+        let run = Run::begin(data, |set| put_lists(set, |_| String::new()));
+        assert_eq!(run.open().map(|index| index.n_samples()), [3, 2], "{data}");
+
+        put_all(&run.path("set/later"), &named(&IMAGES));
+        let lines = [
+            "all/a/awaited.jpg",
+            "later/a/1.jpg",
+            "later/b/1.jpg",
+            "all/a/1.jpg b",
+            "all/b/ha",
+        ];
+        for (line, list) in itertools::iproduct!(lines, ["set/train.txt", "set/val.txt"]) {
+            let text = fs::read_to_string(run.path(list)).unwrap();
+            fs::write(run.path(list), format!("{text}{line}\n")).unwrap();
+            run.assert_unchanged(line);
+        }
+        assert_eq!(run.open()[0].notes_on_late_files().count(), 1);
+        Index::read(&run.data).unwrap_err();
+    }
+}
+
+#[test]
+fn the_lines_of_a_list_give_classes() {
+    let labels: [fn(&str) -> String; 3] = [
+        |name| format!(" {}", u8::from(name.starts_with('b'))),
+        |name| format!("\t{} bear", &name[..1]),
+        |name| format!(", \"../{}\"", &name[..1]),
+    ];
+    for (label, expected) in labels
+        .into_iter()
+        .zip([["0", "1"], ["a bear", "b bear"], ["_.._a", "_.._b"]])
+    {
+        let run = Run::begin("set/train.txt", |set| put_lists(set, label));
+        for index in run.open() {
+            assert!(index.classes().eq(expected), "{expected:?}");
+            index.read_file(Sample(1), &mut Vec::new()).unwrap();
+        }
+
+        for rest in ["all/a/3.jpg", "10,20,30,40,0"] {
+            run.add("other.txt", format!("all/a/1.jpg {rest}").as_bytes());
+            let refusal = Index::read(&run.path("set/other.txt")).unwrap_err().to_string();
+            assert!(refusal.contains("more than an image and its class"), "{refusal}");
+        }
+    }
+}
+
+#[test]
+fn a_run_that_began_on_its_list_of_held_out_images_keeps_them() {
+    let run = Run::begin("set/train.txt set/val.txt", |set| {
+        put_lists(set, |_| String::new());
+    });
+    let cache = Cache::none();
+    let all = Opener::new(&cache).all_lists().open(&run.data).unwrap();
+    let info = all.facts();
+    put(run.folder.path(), &inventory_name(&info), &inventory(&all, &all));
+
+    let bound = BoundData {
+        info: &info,
+        lists: run.folder.path(),
+    };
+    let opened = Opener::new(&cache).open_for_run(&run.data, &run.recipe, Some(bound));
+    assert_eq!((opened.unwrap().facts(), all.n_samples()), (info, 5));
 }
 
 #[test]

@@ -96,3 +96,26 @@ fn a_changed_file_or_other_rules_do_not_get_the_old_copy() {
         assert!(cached == plain && cached != before);
     }
 }
+
+#[test]
+fn the_copies_of_files_that_are_gone_make_room_in_a_full_cache() {
+    let (data, index) = data_set(65);
+    let folder = tempfile::tempdir().unwrap();
+    all(reducing(data.path(), &Cache::at(folder.path())));
+    let full = Cache::at(folder.path()).with_size(crate::bytes_of_buckets(folder.path()));
+
+    let mut files = Vec::from_iter((0..index.n_samples()).map(|number| index.locate(Sample(number))));
+    // The files are staged again, first under their names, and then under others in the same order.
+    for suffix in ["", ".png"] {
+        thread::sleep(Duration::from_millis(20));
+        for file in &mut files {
+            let bytes = fs::read(&file).unwrap();
+            fs::remove_file(&file).unwrap();
+            file.as_mut_os_string().push(suffix);
+            fs::write(file, bytes).unwrap();
+        }
+
+        all(reducing(data.path(), &full));
+        assert_reads_no_file(reducing(data.path(), &full));
+    }
+}

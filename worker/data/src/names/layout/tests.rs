@@ -15,6 +15,7 @@ fn select(paths: &[String], purpose: Purpose) -> Result<Selection, IndexError> {
         known: None,
         list: None,
         files: [].into(),
+        labels: Default::default(),
         volume: crate::storage::volume::Volume::default(),
         folder: "set".into(),
         archives: Vec::new(),

@@ -13,6 +13,7 @@
 //! what is lost or damaged is downloaded again.
 
 use std::cell::RefCell;
+use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::IoSlice;
 use std::os::unix::fs::FileExt;
@@ -135,7 +136,26 @@ impl BlockCache {
         );
     }
 
-    pub(crate) fn discard(&self, object: ObjectKey, number: u64) {
+    pub(crate) fn has_room_for(&self, size: usize) -> bool {
+        self.has_room(Block {
+            object: ObjectKey::default(),
+            number: 0,
+            size,
+        })
+    }
+
+    /// Removes a block that is no longer needed, so that another can take its room at once.
+    pub(crate) fn remove(&self, object: ObjectKey, number: u64) {
+        self.room.remove(&[self.folder.join(file_of(object, number))]);
+    }
+
+    /// Removes the object's blocks with other `numbers`.
+    pub(crate) fn retain(&self, object: ObjectKey, numbers: &HashSet<u64>) {
+        self.room
+            .remove_where(|(key, number)| key == object && !numbers.contains(&number));
+    }
+
+    fn discard(&self, object: ObjectKey, number: u64) {
         let _ = fs::remove_file(self.folder.join(file_of(object, number)));
         self.room.doubt_count();
     }

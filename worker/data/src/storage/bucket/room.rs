@@ -134,6 +134,28 @@ impl Room {
         evict(self.files(), n_bytes);
     }
 
+    /// Removes files, and lowers the count by their sizes.
+    pub(super) fn remove(&self, paths: &[PathBuf]) {
+        self.under_lock(|count| {
+            let n_freed = evict(
+                paths.iter().cloned().filter_map(StoredFile::at).collect(),
+                u64::MAX,
+            );
+            if let Some(used) = read_count(count) {
+                write_count(count, used.saturating_sub(n_freed))?;
+            }
+            Ok(true)
+        });
+    }
+
+    /// Removes the blocks that are chosen by their object and their number.
+    pub(super) fn remove_where(&self, is_stale: impl Fn((ObjectKey, u64)) -> bool) {
+        let paths = self.files().into_iter().map(|file| file.path);
+        self.remove(&Vec::from_iter(
+            paths.filter(|path| block_of(path).is_some_and(&is_stale)),
+        ));
+    }
+
     /// Has the files counted again before a block is turned away.
     pub(super) fn doubt_count(&self) {
         *lock(&self.next_sweep) = Instant::now();
@@ -215,7 +237,8 @@ impl Room {
         }
 
         let claimed = self.claim.of_all_processes();
-        let is_claimed = |file: &StoredFile| object_of(&file.path).is_some_and(|key| claimed.contains(&key));
+        let is_claimed =
+            |file: &StoredFile| block_of(&file.path).is_some_and(|(key, _)| claimed.contains(&key));
         let (in_use, idle) = files.into_iter().partition(is_claimed);
 
         let with_room = share.saturating_sub(size.max(share / SWEPT_SHARE));
@@ -226,15 +249,7 @@ impl Room {
 
     fn files(&self) -> Vec<StoredFile> {
         let files = paths_in(&self.folder.join(BLOCKS)).flat_map(|folder| paths_in(&folder));
-        let described = files.filter_map(|path| {
-            let found = path.symlink_metadata().ok()?;
-            Some(StoredFile {
-                path,
-                size: on_disk(found.len()),
-                written: found.modified().ok()?,
-            })
-        });
-        described.collect()
+        files.filter_map(StoredFile::at).collect()
     }
 }
 
@@ -244,6 +259,17 @@ struct StoredFile {
     written: std::time::SystemTime,
 }
 
+impl StoredFile {
+    fn at(path: PathBuf) -> Option<Self> {
+        let found = path.symlink_metadata().ok()?;
+        Some(Self {
+            path,
+            size: on_disk(found.len()),
+            written: found.modified().ok()?,
+        })
+    }
+}
+
 /// Returns the file of an object's block, relative to the cache.
 pub(super) fn file_of(object: ObjectKey, number: u64) -> String {
     let spread = object[0].wrapping_add(number as u8);
@@ -251,10 +277,13 @@ pub(super) fn file_of(object: ObjectKey, number: u64) -> String {
     format!("{BLOCKS}/{spread:02X}/{object:032X}-{number}")
 }
 
-/// Returns the object to which the file of a block belongs.
-fn object_of(file: &Path) -> Option<ObjectKey> {
-    let (object, _) = file.file_name()?.to_str()?.split_once('-')?;
-    Some(u128::from_str_radix(object, 16).ok()?.to_be_bytes())
+/// Reverses [`file_of`].
+fn block_of(file: &Path) -> Option<(ObjectKey, u64)> {
+    let (object, number) = file.file_name()?.to_str()?.split_once('-')?;
+    Some((
+        u128::from_str_radix(object, 16).ok()?.to_be_bytes(),
+        number.parse().ok()?,
+    ))
 }
 
 pub(super) fn on_disk(size: u64) -> u64 {
