@@ -147,6 +147,29 @@ fn the_features_of_an_earlier_run_are_not_taken_for_other_images_of_their_names(
         reused,
     );
 
+    // People keep a checkpoint, or the folder of checkpoints, without the records of the run.
+    let newest = std::path::PathBuf::from(fixture.run("m2t checkpoint path first", 0).trim());
+    let inside = std::path::Path::new("bare/checkpoints").join(newest.file_name().unwrap());
+    for folder in [fixture.path("loose"), fixture.path("").join(inside)] {
+        std::fs::create_dir_all(&folder).unwrap();
+        for file in std::fs::read_dir(fixture.path("").join(&newest))
+            .unwrap()
+            .map(Result::unwrap)
+        {
+            std::fs::copy(file.path(), folder.join(file.file_name())).unwrap();
+        }
+    }
+    fixture.expect(
+        "m2t recipe tuesday --init loose#continue",
+        2,
+        "unknown without its output folder",
+    );
+    fixture.expect(
+        "m2t recipe tuesday --init bare#continue",
+        2,
+        "does not record its images",
+    );
+
     std::fs::remove_dir_all(fixture.path("monday")).unwrap();
     fixture.expect(
         "m2t recipe tuesday --init first#continue",

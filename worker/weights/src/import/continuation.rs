@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use itertools::Itertools;
-use m2t_common::Recipe;
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::recipe::facts::EarlierRun;
 use m2t_data::run_lists::BoundData;
@@ -40,19 +39,13 @@ pub(super) fn doubt_rows(
     folder: &Path,
     train: &Index,
 ) -> Result<Option<String>, FeaturesError> {
-    let has_teacher = |recipe: &Recipe| {
-        recipe
-            .training
-            .distill
-            .as_ref()
-            .is_some_and(|own| own.digest == digest)
+    let Some((recipe, info)) = checkpoint_recipe(folder).zip(trained_data(folder)) else {
+        return Ok(Some("its output folder does not record its images".to_owned()));
     };
-    let Some((recipe, info)) = checkpoint_recipe(folder)
-        .filter(has_teacher)
-        .zip(trained_data(folder))
-    else {
+    let distill = recipe.training.distill.as_ref();
+    if distill.is_none_or(|own| own.digest != digest) {
         return Ok(None);
-    };
+    }
 
     let bound = BoundData {
         info: &info,
