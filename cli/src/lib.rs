@@ -11,6 +11,7 @@ pub mod help;
 pub mod launch;
 pub mod metrics;
 pub mod progress;
+pub mod read;
 pub mod recipe;
 pub mod report;
 mod rows;

@@ -18,6 +18,7 @@ const VERSION: &str = m2t_build_facts::version!(
     "worker/src",
     "cli",
     "worker/data",
+    "worker/weights",
     "proto",
     "common"
 );
@@ -92,6 +93,9 @@ enum Command {
     Predict(TrainerArgs),
     /// Turn weights of the published implementation, torchvision or timm into a run's output folder
     Import(TrainerArgs),
+    /// Read the weights or the teacher of a run without libtorch, for the other programs
+    #[command(subcommand, hide = true)]
+    Read(m2t::read::ReadCommand),
 }
 
 #[derive(Args)]
@@ -213,6 +217,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Choose(arguments) => arguments.run("choose"),
         Command::Predict(arguments) => arguments.run("predict"),
         Command::Import(arguments) => arguments.run("import"),
+        Command::Read(command) => m2t::read::run(&command, &mut Results),
     }
 }
 

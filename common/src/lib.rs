@@ -1,6 +1,6 @@
 //! The concepts of m2t as types, and the arithmetic on which all its programs must agree.
 //!
-//! This crate does no I/O, never waits or logs, and does not know tensors. A *rank* is a part of the
+//! This crate does no I/O, and never waits or logs. A *rank* is a part of the
 //! computation. A *device* is hardware and hosts one or more ranks. Whatever must not depend on hardware is
 //! computed here, from the recipe and the step alone.
 //!
@@ -8,14 +8,13 @@
 //!
 //! | module | subject |
 //! | --- | --- |
-//! | [`network`] | the layers of each encoder |
+//! | [`network`] | the encoders, which are the crate `m2t-network` |
 //! | [`recipe`] | the settings of a run, and what follows from them: schedule, order of samples, timeouts |
 //! | [`quality`] | accuracies, and the verdict on a run |
 //! | [`protocol`] | the messages between the programs |
 //! | [`records`] | the journal and the ledger |
 
 pub mod ids;
-pub mod network;
 pub mod protocol;
 pub mod quality;
 pub mod recipe;
@@ -29,6 +28,7 @@ use itertools::Itertools;
 use thiserror::Error;
 
 pub use ids::{DeviceId, DeviceIndex, Generation, MachineName, Rank, Step, Timestamp};
+pub use m2t_network as network;
 pub use protocol::backoff::Backoff;
 pub use protocol::gpu::GpuName;
 pub use protocol::placement::{DevicePlacement, Placement};

@@ -1,4 +1,4 @@
-"""The graph of a backbone at one image size. `worker/weights/src/backbone/graph.rs` defines its operators."""
+"""The graph of a backbone at one image size. `common/network/src/graph.rs` defines its operators."""
 
 from __future__ import annotations
 

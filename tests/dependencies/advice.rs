@@ -17,6 +17,7 @@ const RUNS: &[&str] = &[COORDINATOR, TRAIN, "m2t launch"];
 /// The commands that print the messages of a file. The longest beginning of its path counts.
 const PRINTERS: &[(&str, &[&str])] = &[
     ("common/decision", RUNS),
+    ("common/network", RUNS),
     ("common/program", RUNS),
     ("common/run-files", &["m2t eval", "m2t export"]),
     ("common/src", RUNS),

@@ -10,7 +10,8 @@ use crate::root;
 const WITHIN: &[(&str, &[&str])] = &[
     ("m2t-bucket", &["m2t-common"]),
     ("m2t-build-facts", &[]),
-    ("m2t-common", &[]),
+    ("m2t-common", &["m2t-network"]),
+    ("m2t-network", &[]),
     ("m2t-program", &[]),
     ("m2t-system", &["m2t-common"]),
     ("m2t-trainer-client", &["m2t-common", "m2t-program", "m2t-system"]),
@@ -92,6 +93,7 @@ const WITHIN: &[(&str, &[&str])] = &[
             "m2t-run-files",
             "m2t-system",
             "m2t-trainer-client",
+            "m2t-weights",
             "m2t-worker",
         ],
     ),
@@ -111,11 +113,27 @@ const WITHIN: &[(&str, &[&str])] = &[
 const PURE: &[(&str, &[&str])] = &[
     ("m2t-coordinator-core", &["m2t-common", "serde", "thiserror"]),
     (
+        "m2t-network",
+        &[
+            "base64",
+            "blake3",
+            "derive_more",
+            "half",
+            "itertools",
+            "safetensors",
+            "serde",
+            "serde_json",
+            "thiserror",
+            "toml",
+        ],
+    ),
+    (
         "m2t-common",
         &[
             "blake3",
             "derive_more",
             "itertools",
+            "m2t-network",
             "rand_chacha",
             "rand_core",
             "serde",

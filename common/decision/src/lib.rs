@@ -149,7 +149,7 @@ impl Undecided {
     fn note_own_teacher(&mut self) {
         if let (Some(Weights::New(weights)), Some(teacher)) =
             (&mut self.facts.weights, &mut self.facts.teacher)
-            && weights.sets.iter().any(|set| set == "arch=backbone")
+            && weights.backbone.is_some()
         {
             weights.sets.push(WeightsOrigin::OWN_TEACHER.to_owned());
             teacher.pixels = weights.pixels.unwrap_or(teacher.pixels);

@@ -137,10 +137,10 @@ fn compare_weights(
 
     // A script without a seed draws all weights anew, or those that its pretrained ones lack.
     let is_drawn_again = match (&recipe.model.backbone, WeightsOrigin::of_sets(&weights.sets)) {
-        (Some(backbone), WeightsOrigin::Untrained) => weights
-            .sets
-            .iter()
-            .any(|set| set.contains(&backbone.graph_digest)),
+        (Some(backbone), WeightsOrigin::Untrained) => {
+            let given = weights.backbone.as_ref();
+            given.is_some_and(|given| given.graph_digest == backbone.graph_digest)
+        }
         _ => import.is_some_and(|import| import.has_features_of(weights)),
     };
 

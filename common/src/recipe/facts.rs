@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Recipe, TeacherFacts, WeightsOrigin};
+use crate::network::BackboneSummary;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Facts {
@@ -89,6 +90,9 @@ pub struct Pretrained {
     pub used_blake3: Option<String>,
     /// Their network, and their normalisation of images if it is known, as values of `--set`.
     pub sets: Vec<String>,
+    /// Present unless their network is a ResNet or a MobileNet.
+    #[serde(default)]
+    pub backbone: Option<Box<BackboneSummary>>,
     /// Side of the images that they were made for, if their source states it.
     #[serde(default)]
     pub pixels: Option<u32>,

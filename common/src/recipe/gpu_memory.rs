@@ -35,7 +35,8 @@ impl GpuStep {
 
     /// Returns the bytes that a card needs for slices of `n_images`, with the [`ALLOWANCE`].
     pub fn bytes(&self, n_images: u64) -> u64 {
-        let parameters = self.model.n_parameters(self.method) as f64 * self.dtype.parameter_bytes();
+        let parameters =
+            super::state_size::n_parameters(&self.model, self.method) as f64 * self.dtype.parameter_bytes();
         let activations = self.model.n_activations(self.pixels) * self.dtype.activation_bytes();
         let per_view = KEPT_PER_ACTIVATION * activations + BYTES_PER_PIXEL * f64::from(self.pixels).powi(2);
         let n_views = n_images as f64 * self.method.n_views_at_once();

@@ -86,40 +86,38 @@ impl Recipe {
             ];
         }
 
-        model.student_and_teacher(self.method())
+        student_and_teacher(model, self.method())
     }
 }
 
-impl Model {
-    /// Returns the number of parameters that `method` trains, with those of the heads.
-    pub fn n_parameters(&self, method: Method) -> u64 {
-        self.student_and_teacher(method)[0].n_parameters
+/// Returns the number of parameters that `method` trains, with those of the heads.
+pub(super) fn n_parameters(model: &Model, method: Method) -> u64 {
+    student_and_teacher(model, method)[0].n_parameters
+}
+
+fn student_and_teacher(model: &Model, method: Method) -> [Counts; 2] {
+    let mut encoder = Counts::default();
+    if let Some(backbone) = model.summary() {
+        encoder = Counts {
+            n_parameters: backbone.n_parameters,
+            n_channels: backbone.n_channels,
+            n_layers: backbone.n_tensors,
+        };
+    }
+    for convolution in model.convolutions() {
+        let n_weights = convolution.shape.n_weights();
+        let n_outputs = convolution.shape.to.unsigned_abs();
+        encoder = match convolution.norm {
+            Some(_) => encoder.and_normalised(n_weights, n_outputs),
+            None => encoder.and_plain(n_weights + n_outputs),
+        };
     }
 
-    fn student_and_teacher(&self, method: Method) -> [Counts; 2] {
-        let mut encoder = Counts::default();
-        if let Some(backbone) = self.summary() {
-            encoder = Counts {
-                n_parameters: backbone.n_parameters,
-                n_channels: backbone.n_channels,
-                n_layers: backbone.n_tensors,
-            };
-        }
-        for convolution in self.convolutions() {
-            let n_weights = convolution.shape.n_weights();
-            let n_outputs = convolution.shape.to.unsigned_abs();
-            encoder = match convolution.norm {
-                Some(_) => encoder.and_normalised(n_weights, n_outputs),
-                None => encoder.and_plain(n_weights + n_outputs),
-            };
-        }
-
-        let teacher = encoder.and_head(self.feature_width().unsigned_abs(), self);
-        if method.has_momentum_teacher() {
-            [teacher.and_head(self.low_dim.into(), self), teacher]
-        } else {
-            [teacher, teacher]
-        }
+    let teacher = encoder.and_head(model.feature_width().unsigned_abs(), model);
+    if method.has_momentum_teacher() {
+        [teacher.and_head(model.low_dim.into(), model), teacher]
+    } else {
+        [teacher, teacher]
     }
 }
 

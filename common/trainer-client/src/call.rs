@@ -42,7 +42,22 @@ impl Trainer {
     }
 
     pub(crate) fn command(&self, arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> Command {
-        let mut command = Command::new(&self.program);
+        Self::prepared(Command::new(&self.program), arguments)
+    }
+
+    /// Like [`Self::command`], for one that only reads weights. `m2t` has these too, and starts without libtorch.
+    pub(crate) fn reader(&self, arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> Command {
+        let front = self.program.with_file_name("m2t");
+        if !front.is_file() {
+            return self.command(arguments);
+        }
+
+        let mut command = Command::new(front);
+        command.arg("read");
+        Self::prepared(command, arguments)
+    }
+
+    fn prepared(mut command: Command, arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> Command {
         command.args(arguments).stdin(Stdio::null());
         // The trainer is not the child of the process that this variable names.
         command.env_remove(m2t_system::PARENT_ENV_VAR);

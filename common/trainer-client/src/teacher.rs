@@ -23,7 +23,7 @@ impl Trainer {
         source: &str,
         images: Option<NewImages<'_>>,
     ) -> Result<TeacherFacts, UsageError> {
-        let mut command = self.command(["teacher"]);
+        let mut command = self.reader(["teacher"]);
         if let Some(NewImages { data, earlier }) = images {
             command.arg("--data").arg(data);
             if let Some(folder) = earlier {
@@ -41,7 +41,7 @@ impl Trainer {
         digest: &str,
         folder: &Path,
     ) -> Result<TeacherFacts, TrainerError> {
-        let mut command = self.command(["teacher", "--digest", digest, "--to"]);
+        let mut command = self.reader(["teacher", "--digest", digest, "--to"]);
         self.json(command.arg(folder).args(["--", source]))
     }
 }

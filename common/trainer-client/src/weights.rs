@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 
 use crate::call::{Trainer, TrainerError};
 
+const IMPORT: [&str; 3] = ["import", "--encoder-only", "--for-init"];
 /// Keeps an import to the hub's cache.
 const OFFLINE: &str = "HF_HUB_OFFLINE";
 
@@ -27,7 +28,7 @@ pub struct KnnAccuracy {
 impl Trainer {
     /// Fetches and reads the weights of `--init`. A terminal shows the progress of a download.
     pub fn describe_weights(&self, source: &str) -> Result<Pretrained, UsageError> {
-        let mut command = self.import();
+        let mut command = self.reader(IMPORT);
         command.args(["--describe", "--", source]);
         self.describe(command, "--init", source)
     }
@@ -70,7 +71,7 @@ impl Trainer {
 
     /// Like [`Self::describe_weights`], but without a word and without the network.
     pub fn describe_weights_offline(&self, source: &str) -> Result<Pretrained, TrainerError> {
-        let mut command = self.import();
+        let mut command = self.reader(IMPORT);
         self.json(command.args(["--describe", "--", source]).env(OFFLINE, "1"))
     }
 
@@ -80,14 +81,10 @@ impl Trainer {
     }
 
     fn import_to(&self, source: &str, recipe: &Path, to: &Path) -> Command {
-        let mut command = self.import();
+        let mut command = self.command(IMPORT);
         command.arg("--recipe").arg(recipe).arg("--to").arg(to);
         command.args(["--", source]);
         command
-    }
-
-    fn import(&self) -> Command {
-        self.command(["import", "--encoder-only", "--for-init"])
     }
 }
 

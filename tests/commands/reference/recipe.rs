@@ -60,7 +60,7 @@ struct Key {
 
 /// Types whose fields are keys of a recipe: source file, type, and prefix of the keys.
 const FIELDS: [(&str, &str, &str); 4] = [
-    ("common/src/network.rs", "Model", ""),
+    ("common/network/src/model.rs", "Model", ""),
     ("common/src/recipe.rs", "Training", ""),
     ("common/src/recipe/augment.rs", "Augment", "augment."),
     ("common/src/recipe/run_config.rs", "RunConfig", "run."),

@@ -15,7 +15,7 @@ use m2t_common::{Rank, Recipe, Slice, Step};
 use m2t_data::decode::DecodeRules;
 use m2t_data::loader::PrecomputedFeatures;
 use m2t_data::{Cache, ElementType, Index, Loader, LoaderSettings};
-use m2t_trainer::model::Network;
+use m2t_trainer::model::Networks;
 use m2t_trainer::model::norm::{Statistics, TeacherNorm};
 use m2t_trainer::state::checkpoint;
 use m2t_trainer::state::{State, kind};
@@ -41,7 +41,7 @@ fn main() -> Result<()> {
     let (manifest, snapshot) = checkpoint::read(&checkpoint::find(&options.run))?;
     let recipe = manifest.recipe;
     let state = State::restored(&recipe, &snapshot)?;
-    let network = Network::new(&recipe);
+    let network = Networks::new(&recipe, &state.spec);
     let [earlier, views] = two_batches(&recipe, &options.data)?;
 
     let _no_gradients = tch::no_grad_guard();

@@ -4,16 +4,15 @@
 //! [`Encoder`] is a network with its view of images, and [`Pass`] is the loop over the chunks of an [`ImageSet`].
 
 pub mod cache;
-mod convnet;
 mod encoder;
+mod frozen;
 mod images;
 mod open;
 mod pass;
 pub mod teacher;
-mod vit;
 
-pub use convnet::FrozenConvnet;
 pub use encoder::{Embedder, Encoder};
+pub use frozen::FrozenEncoder;
 pub use images::{CHUNK, Chunk, ChunkImages, ChunkLabels, ImageSet, LoadChunk};
 pub use open::{Choice, Opened, Origin};
 pub use pass::{NoObserver, Pass, PassError, PassObserver};

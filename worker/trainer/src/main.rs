@@ -164,21 +164,7 @@ enum Command {
     Import(import::Import),
     /// Fetch and check the model of --distill, and print its digest, width and cost as a line of JSON
     #[command(hide = true)]
-    Teacher {
-        source: String,
-        /// Also write the run's copy into this folder
-        #[arg(long, value_name = "DIR", requires = "digest")]
-        to: Option<PathBuf>,
-        /// The digest that the copy must have
-        #[arg(long, requires = "to")]
-        digest: Option<String>,
-        /// The training images, for each of which a file of features must have a row
-        #[arg(long, value_name = "DIR")]
-        data: Option<PathBuf>,
-        /// The run that a new one continues, whose rows must not be taken for other images
-        #[arg(long, value_name = "RUN", requires = "data")]
-        earlier: Option<PathBuf>,
-    },
+    Teacher(import::teacher::TeacherOptions),
     /// Write the features of every image of a folder to a safetensors or .npy file
     #[command(after_long_help = features::HELP)]
     Features(features::FeaturesOptions),
@@ -212,7 +198,7 @@ fn main() -> ExitCode {
             | Command::Probe { .. }
             | Command::Export(_)
             | Command::Import(_)
-            | Command::Teacher { .. }
+            | Command::Teacher(_)
             | Command::Features(_)
             | Command::Choose(_)
             | Command::Predict(_)
@@ -275,9 +261,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Libtorch => Ok(writeln!(Results, "{}", doctor::libtorch_build())?),
         Command::Measure(options) => print_json(&measure(&options, announce)?),
         Command::MeasureCheckpoint(options) => print_json(&measure_checkpoint::measure(&options)?),
-        Command::Import(order) if order.describe => {
-            print_json(&import::describe(&order, m2t_trainer::state::spec)?)
-        }
+        Command::Import(order) if order.describe => print_json(&import::describe(&order)?),
         Command::Import(order) => {
             let imported = weights::import(&order)?;
             for warning in &imported.warnings {
@@ -285,19 +269,7 @@ fn run(command: Command) -> anyhow::Result<()> {
             }
             Ok(writeln!(Messages, "{}", imported.summary.join("\n"))?)
         }
-        Command::Teacher {
-            source,
-            to,
-            digest,
-            data,
-            earlier,
-        } => {
-            let teacher = weights::teacher(&source, data.as_deref(), earlier.as_deref())?;
-            if let Some((folder, digest)) = to.zip(digest) {
-                teacher.write(&folder, &digest)?;
-            }
-            print_json(&teacher.facts)
-        }
+        Command::Teacher(options) => print_json(&options.run()?),
         Command::Features(options) => Ok(writeln!(Messages, "{}", features::write(&options)?)?),
         Command::Choose(options) => Ok(writeln!(Messages, "{}", choose::write(&options)?)?),
         Command::Predict(options) => match predict::write(&options)? {

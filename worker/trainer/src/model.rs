@@ -1,7 +1,7 @@
 //! The networks: encoder, projector and predictor, and how each normalises.
 //!
-//! A network is plain data: its parameters ([`m2t_weights::layout`]) and the order in which they are applied. Student and
-//! teacher are the same [`Network`] with different weights and a different [`Normalise`]. The teacher stops
+//! A network is plain data: its parameters ([`m2t_common::network::layout`]) and the order in which they are applied. Student and
+//! teacher are the same [`Networks`] with different weights and a different [`Normalise`]. The teacher stops
 //! before the predictor. Shapes: B images per rank, C channels, d features, h hidden, z projected.
 
 pub mod encoder;
@@ -11,73 +11,43 @@ pub mod norm;
 mod product;
 pub mod view;
 
-use m2t_common::network::Model;
-use m2t_common::recipe::{CpuKernels, EncoderStatistics, Recipe};
-use m2t_weights::backbone::Backbone;
-use m2t_weights::encoder::EncoderGraphs;
-use m2t_weights::layout::{LayoutPrefix, ParameterLayout};
-use tch::Tensor;
+use std::sync::Arc;
+
+use m2t_common::network::Network;
+use m2t_common::network::heads::Heads;
+use m2t_common::network::layout::{LayoutPrefix, ParameterLayout};
+use m2t_common::recipe::{EncoderStatistics, Recipe};
+use m2t_weights::state_spec::StateSpec;
 use tch::kind::Element;
+use tch::{Kind, Tensor};
 
 use encoder::GraphEncoder;
-use head::Head;
 pub use norm::Normalise;
 
 #[derive(Debug)]
-pub struct Network {
-    /// d, the number of features.
-    pub width: i64,
-    pub layout: ParameterLayout,
-    /// Everything before the predictor.
-    pub teacher: LayoutPrefix,
-    pub encoder_extent: LayoutPrefix,
-    /// The layout of a student without a predictor.
-    pub without_predictor: ParameterLayout,
+pub struct Networks {
+    pub heads: Heads,
     encoder: GraphEncoder,
-    projector: Head,
-    predictor: Head,
 }
 
-impl Network {
-    /// Whether this process has read the recipe's backbone, or needs none.
-    pub fn is_known(recipe: &Recipe) -> bool {
-        recipe.model.backbone.is_none() || Backbone::of(&recipe.model).is_some()
-    }
-
-    /// The network must be [known](Self::is_known).
-    pub fn new(recipe: &Recipe) -> Self {
-        Self::of(&recipe.model, recipe.training.cpu_kernels)
-    }
-
-    fn of(model: &Model, kernels: CpuKernels) -> Self {
-        let graphs = EncoderGraphs::of(model);
-        let mut layout = graphs.layout();
-        let encoder = GraphEncoder::new(graphs, kernels);
-        let encoder_extent = layout.prefix();
-
-        let [hidden, low] = [model.hidden_dim, model.low_dim].map(i64::from);
-        let width = model.feature_width();
-        let projector = Head::new(&mut layout, [0, 1, 3], [width, hidden, low]);
-        let teacher = layout.prefix();
-        let without_predictor = layout.clone();
-
-        let predictor = Head::new(&mut layout, [4, 5, 7], [low, hidden, low]);
+impl Networks {
+    /// `spec` is that of a recipe that pretrains an encoder.
+    pub fn new(recipe: &Recipe, spec: &StateSpec) -> Self {
+        let network = spec.network.as_ref().expect("only a linear head has no encoder");
         Self {
-            width,
-            layout,
-            teacher,
-            encoder_extent,
-            without_predictor,
-            encoder,
-            projector,
-            predictor,
+            heads: Heads::new(&recipe.model, network.layout.clone()),
+            encoder: GraphEncoder::new(Arc::clone(network), recipe.training.cpu_kernels),
         }
+    }
+
+    pub fn encoder(&self) -> &Arc<Network> {
+        self.encoder.network()
     }
 
     /// Returns the first layers, whose statistics the recipe fixes: the encoder, or none.
     pub fn with_fixed_statistics(&self, recipe: &Recipe) -> LayoutPrefix {
         match recipe.training.warm_start.encoder_statistics {
-            EncoderStatistics::Fixed => self.encoder_extent,
+            EncoderStatistics::Fixed => self.heads.encoder,
             EncoderStatistics::Batch | EncoderStatistics::Matched => ParameterLayout::default().prefix(),
         }
     }
@@ -85,9 +55,9 @@ impl Network {
     /// Returns the student's prediction [B, z], of unit length, in the kind of the state.
     pub fn predict(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
         let features = self.features(images, weights, norm); // [B, d]
-        let projection = self.projector.forward(&features, weights, norm); // [B, z]
-        let output = self.predictor.forward(&projection, weights, norm); // [B, z]
-        unit(&output.to_kind(self.projector.state_kind(weights)))
+        let projection = head::forward(self.heads.projector, &features, weights, norm); // [B, z]
+        let output = head::forward(self.heads.predictor, &projection, weights, norm); // [B, z]
+        unit(&output.to_kind(self.state_kind(weights)))
     }
 
     /// Returns the projection [B, z], of unit length, in the kind of the state.
@@ -95,19 +65,24 @@ impl Network {
         unit(
             &self
                 .projection(images, weights, norm)
-                .to_kind(self.projector.state_kind(weights)),
+                .to_kind(self.state_kind(weights)),
         )
     }
 
     /// Returns the projector's output [B, z].
     pub fn projection(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
         let features = self.features(images, weights, norm); // [B, d]
-        self.projector.forward(&features, weights, norm)
+        head::forward(self.heads.projector, &features, weights, norm)
     }
 
     /// Returns the encoder's features [B, d].
     pub fn features(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
         self.encoder.forward(images, weights, norm)
+    }
+
+    /// Returns the type of the state, which the weights of a norm keep.
+    fn state_kind(&self, weights: &[Tensor]) -> Kind {
+        weights[self.heads.projector.norm.weight.0].kind()
     }
 }
 
@@ -128,7 +103,7 @@ pub fn to_vec<T: Element + Copy>(tensor: &Tensor) -> Vec<T> {
 
 #[cfg(test)]
 mod tests {
-    use m2t_common::network::{Arch, Stem};
+    use m2t_common::network::{Arch, Model, Stem};
 
     use super::*;
 
@@ -143,14 +118,15 @@ mod tests {
         }
     }
 
-    fn published(arch: Arch) -> Network {
-        Network::of(&model(arch), CpuKernels::Libtorch)
+    fn published(arch: Arch) -> Heads {
+        let model = model(arch);
+        Heads::new(&model, model.built_in().unwrap().layout.clone())
     }
 
-    fn n_elements(network: &Network, n_parameters: usize) -> i64 {
+    fn n_elements(network: &Heads, n_parameters: usize) -> i64 {
         network.layout.parameters[..n_parameters]
             .iter()
-            .map(m2t_weights::layout::Parameter::len)
+            .map(m2t_common::network::layout::Parameter::len)
             .sum()
     }
 
@@ -167,7 +143,7 @@ mod tests {
         ] {
             let network = published(arch);
             assert_eq!(
-                n_elements(&network, network.encoder_extent.n_parameters),
+                n_elements(&network, network.encoder.n_parameters),
                 expected,
                 "{arch:?}"
             );

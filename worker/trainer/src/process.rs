@@ -141,12 +141,9 @@ impl TrainerProcess {
 
         let recipe = run.data.with_ranges(&prepare.recipe)?;
         run.data.evaluator(&recipe)?;
-        if run.objective.is_none() && objective::is_ready(&recipe) {
-            run.objective = Some(objective::open(
-                &recipe,
-                &*run.data.index()?,
-                self.hardware.device(),
-            )?);
+        if run.objective.is_none() {
+            let train = run.data.index()?;
+            run.objective = objective::open(&recipe, run.backbone.as_ref(), &train, self.hardware.device())?;
         }
 
         self.report_state(None);
@@ -231,6 +228,7 @@ impl TrainerProcess {
     /// Frees the GPU's memory but for a teacher's weights, and finds out with how many images per rank a step works.
     /// Returns 0 if the teacher alone is too large.
     fn fitting_batch(&mut self, config: &GenerationConfig) -> Option<u32> {
+        let backbone = self.run.as_ref().and_then(RunCache::encoder).cloned();
         let teacher = self.run.take().and_then(|run| run.teacher);
         let distill = config.recipe.training.distill.as_ref();
         if distill.is_some_and(|distill| distill.framing().is_some()) {
@@ -242,7 +240,7 @@ impl TrainerProcess {
             }
         }
 
-        fitting_batch(&config.recipe, self.hardware.device())
+        fitting_batch(&config.recipe, backbone.as_ref(), self.hardware.device())
     }
 
     /// Returns a refusal, because another trainer would run out of memory, too.

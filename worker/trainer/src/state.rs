@@ -13,30 +13,22 @@ pub mod running_statistics;
 
 use std::sync::Arc;
 
+use m2t_common::network::DEFINITION;
 use m2t_common::recipe::{Dtype, Recipe};
 use m2t_common::{Rank, Step};
 use m2t_torch::collective::{Collective, SingleDevice};
 use m2t_torch::stream::download;
 use m2t_torch::{TorchError, bytes_of};
-use m2t_weights::backbone::{Backbone, DEFINITION};
-use m2t_weights::import::States;
-use m2t_weights::layout::{ParameterLayout, StateSpec};
 use m2t_weights::snapshot::{NamedBytes, Snapshot, SnapshotError, TensorType};
+use m2t_weights::state_spec::StateSpec;
 use m2t_weights::tensor_table::{self, StatisticsVectors, TensorEntry, TensorRow, entries};
 use tch::{Device, Kind, Tensor};
 
-use crate::model::head::Classifier;
+use crate::model::initial;
 use crate::model::view::view;
-use crate::model::{Network, initial};
 pub use frozen::{BufferPool, FrozenState};
 pub use parameters::Parameters;
 pub use running_statistics::{RunningStatistics, StatisticsSet};
-
-/// For imports and pretrained models.
-pub(crate) const STATES: States = States {
-    spec,
-    initial: |recipe| Ok(initial_snapshot(recipe)?),
-};
 
 #[derive(Debug)]
 pub struct State {
@@ -56,22 +48,18 @@ pub struct State {
 impl State {
     /// Creates the state before the first step. The teacher is a copy of the student. Parameters are drawn on
     /// the CPU, so that they are equal on every device.
-    pub fn initial(recipe: &Recipe, ranks: &[Rank], device: Device) -> Self {
-        let spec = Arc::new(spec(recipe));
+    pub fn initial(recipe: &Recipe, spec: &Arc<StateSpec>, ranks: &[Rank], device: Device) -> Self {
         let options = (kind(recipe), Device::Cpu);
         let flat = initial::parameters(&spec.layout, recipe.training.seed, options);
-        if recipe.training.linear.is_none() {
-            initial::structure_encoder(recipe, &spec.layout, &flat);
-        }
-        Self::from_parameters(recipe, &spec, ranks, &flat.to_device(device))
+        initial::structure_encoder(recipe, spec, &flat);
+        Self::from_parameters(recipe, spec, ranks, &flat.to_device(device))
     }
 
     /// Creates a state without values, to be overwritten by a checkpoint or another device's state.
-    pub fn blank(recipe: &Recipe, ranks: &[Rank], device: Device) -> Self {
-        let spec = Arc::new(spec(recipe));
+    pub fn blank(recipe: &Recipe, spec: &Arc<StateSpec>, ranks: &[Rank], device: Device) -> Self {
         let vector = |prefix| parameters::blank(&spec.layout, prefix, (kind(recipe), device));
         let whole = || vector(spec.layout.prefix());
-        Self::new(recipe, &spec, ranks, [whole(), vector(spec.teacher)], whole)
+        Self::new(recipe, spec, ranks, [whole(), vector(spec.teacher)], whole)
     }
 
     /// Creates the state before the first step from the student's flat vector, on its device.
@@ -83,7 +71,8 @@ impl State {
 
     /// Creates the state of a snapshot for rank 0, on the CPU.
     pub fn restored(recipe: &Recipe, snapshot: &Snapshot) -> Result<Self, SnapshotError> {
-        let mut state = Self::blank(recipe, &[Rank(0)], Device::Cpu);
+        let spec = StateSpec::of_snapshot(recipe, snapshot)?;
+        let mut state = Self::blank(recipe, &spec, &[Rank(0)], Device::Cpu);
         state.restore(snapshot).map(|()| state)
     }
 
@@ -191,7 +180,7 @@ impl State {
             (entry.name, NamedBytes { dtype, shape, bytes })
         });
 
-        let backbone = self.spec.backbone.iter();
+        let backbone = self.spec.definition().into_iter();
         tensors.chain(backbone.map(|bytes| (DEFINITION.to_owned(), NamedBytes::clone(bytes))))
     }
 
@@ -238,43 +227,16 @@ impl State {
 }
 
 /// Returns the state before the first step.
-pub fn initial_snapshot(recipe: &Recipe) -> Result<Snapshot, TorchError> {
+pub fn initial_snapshot(recipe: &Recipe, spec: &Arc<StateSpec>) -> Result<Snapshot, TorchError> {
     let world = recipe.training.world;
     let ranks: Vec<Rank> = (0..world).map(Rank).collect();
-    State::initial(recipe, &ranks, Device::Cpu).snapshot(world, &SingleDevice::default())
+    State::initial(recipe, spec, &ranks, Device::Cpu).snapshot(world, &SingleDevice::default())
 }
 
-/// Returns what the state of a recipe consists of.
-pub fn spec(recipe: &Recipe) -> StateSpec {
-    let buffers = recipe.training.optimizer.buffers();
-    let has_loss_scale = recipe.training.dtype == Dtype::Float16;
-    let nothing = ParameterLayout::default().prefix();
-
-    match &recipe.training.linear {
-        None => {
-            let network = Network::new(recipe);
-            StateSpec {
-                layout: if recipe.method().has_momentum_teacher() {
-                    network.layout
-                } else {
-                    network.without_predictor
-                },
-                teacher: network.teacher,
-                encoder: network.encoder_extent,
-                backbone: Backbone::of(&recipe.model).map(|backbone| Arc::clone(&backbone.definition)),
-                buffers,
-                has_loss_scale,
-            }
-        }
-        Some(linear) => StateSpec {
-            layout: Classifier::new(&recipe.model, linear.classes).layout,
-            teacher: nothing,
-            encoder: nothing,
-            backbone: None,
-            buffers,
-            has_loss_scale,
-        },
-    }
+/// Returns what the state of a recipe without a backbone consists of.
+#[cfg(test)]
+pub(crate) fn spec(recipe: &Recipe) -> Arc<StateSpec> {
+    StateSpec::of(recipe, None).unwrap()
 }
 
 /// Kind of the state's tensors.

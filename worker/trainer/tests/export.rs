@@ -27,12 +27,13 @@ use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{Recipe, resolve};
 use m2t_torch::bytes_of;
 use m2t_torch::collective::{Collective, SingleDevice};
-use m2t_trainer::model::Network;
+use m2t_trainer::model::Networks;
 use m2t_trainer::model::norm::{FrozenNorm, Statistics};
 use m2t_trainer::state::State;
 use m2t_trainer::state::checkpoint::{self, CheckpointMetadata};
 use m2t_trainer::training::objective::pretraining;
 use m2t_trainer::training::step::Trainer;
+use m2t_weights::state_spec::StateSpec;
 use safetensors::Dtype;
 use safetensors::tensor::TensorView;
 use tch::{Device, Kind, Tensor};
@@ -124,8 +125,8 @@ fn recipe(settings: &str) -> Recipe {
 
 fn trained(recipe: &Recipe) -> State {
     let ranks: Vec<Rank> = (0..WORLD).map(Rank).collect();
-    let mut state = State::initial(recipe, &ranks, Device::Cpu);
-    let objective = pretraining(recipe);
+    let mut state = State::initial(recipe, &StateSpec::of(recipe, None).unwrap(), &ranks, Device::Cpu);
+    let objective = pretraining(recipe, &StateSpec::of(recipe, None).unwrap());
     let group: Arc<dyn Collective> = Arc::new(SingleDevice::default());
     let mut trainer = Trainer::new(recipe, &ranks, &mut state, &*objective, group);
     let schedule = recipe.plan(N_SAMPLES).unwrap().schedule;
@@ -158,7 +159,11 @@ fn features(recipe: &Recipe, weights: &[Tensor], statistics: &Statistics, images
             .map(|weight| weight.to_kind(Kind::Double))
             .collect();
         let mut norm = FrozenNorm { statistics };
-        Network::new(recipe).features(&images.to_kind(Kind::Double), &weights, &mut norm)
+        Networks::new(recipe, &StateSpec::of(recipe, None).unwrap()).features(
+            &images.to_kind(Kind::Double),
+            &weights,
+            &mut norm,
+        )
     })
 }
 

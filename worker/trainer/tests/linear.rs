@@ -29,6 +29,7 @@ use m2t_trainer::model::labels;
 use m2t_trainer::state::State;
 use m2t_trainer::training::objective::linear_probe::LinearProbe;
 use m2t_trainer::training::step::Trainer;
+use m2t_weights::state_spec::StateSpec;
 use safetensors::Dtype;
 use safetensors::tensor::TensorView;
 use tch::{Device, Kind, Tensor};
@@ -70,7 +71,12 @@ fn encoder() -> (Recipe, Encoder) {
         None,
     )
     .unwrap();
-    let state = State::initial(&recipe, &[Rank(0)], Device::Cpu);
+    let state = State::initial(
+        &recipe,
+        &StateSpec::of(&recipe, None).unwrap(),
+        &[Rank(0)],
+        Device::Cpu,
+    );
     let encoder = Encoder::of_state(
         &recipe,
         &state,
@@ -111,7 +117,12 @@ fn train(folder: &Path, head: &str) -> PathBuf {
     let (of, encoder) = encoder();
     let recipe = recipe(head, &of);
     let ranks: Vec<Rank> = (0..WORLD).map(Rank).collect();
-    let mut state = State::initial(&recipe, &ranks, Device::Cpu);
+    let mut state = State::initial(
+        &recipe,
+        &StateSpec::of(&recipe, None).unwrap(),
+        &ranks,
+        Device::Cpu,
+    );
     let (weight, bias) = (state.student.views[0].copy(), state.student.views[1].copy());
     let group: Arc<dyn Collective> = Arc::new(SingleDevice::default());
     let probe = LinearProbe::new(&recipe, recipe.training.linear.as_ref().unwrap(), encoder);

@@ -22,6 +22,7 @@ use m2t_common::protocol::report::{DeviceEvent, Rendezvous};
 use m2t_common::{Generation, Rank, Step};
 use m2t_torch::collective::{Collective, Gloo, GlooEndpoint, GlooTimeouts, RendezvousStore};
 use m2t_trainer::state::State;
+use m2t_weights::state_spec::StateSpec;
 
 /// Time for an answer on a busy machine; far below any timeout.
 const AT_ONCE: Duration = Duration::from_secs(1);
@@ -219,7 +220,12 @@ fn a_hold_in_the_broadcast_leaves_its_receiver_warm() {
     let group = peer(store, 1, 0);
     assert_eq!(needs(&group, 0), [0, 1]);
     // Sends only the first of several vectors.
-    let state = State::initial(&run.recipe, &[Rank(0)], tch::Device::Cpu);
+    let state = State::initial(
+        &run.recipe,
+        &StateSpec::of(&run.recipe, None).unwrap(),
+        &[Rank(0)],
+        tch::Device::Cpu,
+    );
     group.broadcast(&state.student.flat, 0).unwrap().wait().unwrap();
     device.hold(1);
     assert_eq!(device.hear(), (Generation(1), DeviceEvent::Standby));

@@ -22,25 +22,26 @@ mod usage;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use m2t_common::network::Model;
+use m2t_common::Step;
+use m2t_common::network::module::Module;
+use m2t_common::network::{Model, Network};
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::recipe::{EncoderKind, Recipe};
 use m2t_run_files::imported::model_name;
 use m2t_run_files::quality;
 use safetensors::Dtype;
 
-use crate::backbone::family::{Family, Library};
 use crate::checkpoint::{self, CheckpointError};
-use crate::encoder::EncoderGraphs;
 pub use crate::head::Head;
-use crate::import::frozen::{Frozen, FrozenNetwork, ModelView};
-use crate::layout::StateSpec;
+use crate::import::pretrained::{ModelView, Pretrained};
 use crate::output_path::{self, OutputPathError};
-use crate::snapshot::{NamedBytes, Snapshot};
+use crate::snapshot::{NamedBytes, Snapshot, SnapshotError};
+use crate::state_spec::StateSpec;
 use crate::{tensor_table, values};
 use about::{About, misfit};
 pub use format::ExportFormat;
 pub use help::EXPORT as LOADING;
+use m2t_common::network::family::{Family, Library};
 use places::Places;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, derive_more::Display)]
@@ -123,7 +124,7 @@ pub enum ExportError {
     #[error("cannot export this checkpoint; try another one of the run")]
     Checkpoint(#[from] CheckpointError),
     #[error("the checkpoint {} was written by another version of m2t; export it with that version", folder.display())]
-    Foreign { folder: PathBuf, source: MissingTensor },
+    Foreign { folder: PathBuf, source: SnapshotError },
     #[error("{} has a linear head and no encoder; give the run whose encoder it evaluates, or use --what all", checkpoint.display())]
     LinearHead { checkpoint: PathBuf },
     #[error("the format is not clear from the name {}; end it in .safetensors or .pth or .onnx, or add --format, such as --format timm for a folder", .0.display())]
@@ -174,16 +175,9 @@ pub enum ExportError {
     Place(#[from] OutputPathError),
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("it has no tensor {name} of shape {shape:?}")]
-pub struct MissingTensor {
-    name: String,
-    shape: Vec<usize>,
-}
-
 /// What the trainer prepares for the export of a pretrained model.
-pub struct Pretrained {
-    pub model: Frozen,
+pub struct PreparedModel {
+    pub model: Pretrained,
     pub head: Option<Head>,
 }
 
@@ -193,7 +187,8 @@ struct Subject<'a> {
     export: &'a Export,
     format: ExportFormat,
     view: &'a ModelView,
-    graphs: &'a EncoderGraphs,
+    /// `None` for the state of a linear evaluation.
+    network: Option<&'a Network>,
     /// `None` for a pretrained ViT.
     model: Option<&'a Model>,
     head: Option<&'a Head>,
@@ -241,16 +236,14 @@ impl Export {
     }
 }
 
-/// Writes the export and its card, each file completely or not at all. `spec` returns what the state of a recipe
-/// consists of.
-pub fn export(export: &Export, spec: impl Fn(&Recipe) -> StateSpec) -> Result<Exported, ExportError> {
-    write(export, spec, Places::of(export)?, None)
+/// Writes the export and its card, each file completely or not at all.
+pub fn export(export: &Export) -> Result<Exported, ExportError> {
+    write(export, Places::of(export)?, None)
 }
 
 /// Like [`export`], with the classifier that `fit` returns for the folder of the checkpoint.
 pub fn export_classifier<E: From<ExportError>>(
     export: &Export,
-    spec: impl Fn(&Recipe) -> StateSpec,
     fit: impl FnOnce(&Path) -> Result<Head, E>,
 ) -> Result<Exported, E> {
     if export.projector || export.what == ExportScope::All {
@@ -258,14 +251,13 @@ pub fn export_classifier<E: From<ExportError>>(
     }
     let places = Places::of(export)?;
     let head = fit(&places.folder)?;
-    Ok(write(export, spec, places, Some(&head))?)
+    Ok(write(export, places, Some(&head))?)
 }
 
 /// Like [`export`], for a pretrained model. `prepare` is called once the options are found to fit.
 pub fn export_model<E: From<ExportError>>(
     export: &Export,
-    spec: impl Fn(&Recipe) -> StateSpec,
-    prepare: impl FnOnce() -> Result<Pretrained, E>,
+    prepare: impl FnOnce() -> Result<PreparedModel, E>,
 ) -> Result<Exported, E> {
     if export.best
         || export.projector
@@ -276,38 +268,34 @@ pub fn export_model<E: From<ExportError>>(
     }
     let places = Places::of_model(export)?;
     let pretrained = prepare()?;
-    Ok(write_model(export, spec, places, pretrained)?)
+    Ok(write_model(export, places, pretrained)?)
 }
 
 fn write(
     export: &Export,
-    spec: impl Fn(&Recipe) -> StateSpec,
     Places { format, card, folder }: Places,
     head: Option<&Head>,
 ) -> Result<Exported, ExportError> {
     let (manifest, snapshot) = checkpoint::read(&folder)?;
     let recipe = &manifest.recipe;
+    let foreign = |source| ExportError::Foreign {
+        folder: folder.clone(),
+        source,
+    };
+    let spec = StateSpec::of_snapshot(recipe, &snapshot).map_err(foreign)?;
     let tensors = match export.what {
         ExportScope::All => snapshot.tensors.into_iter().collect(),
         _ if recipe.training.linear.is_some() => return Err(ExportError::LinearHead { checkpoint: folder }),
-        ExportScope::Encoder => match encoder(recipe, &spec(recipe), snapshot, export) {
-            Ok(tensors) => tensors,
-            Err(source) => return Err(ExportError::Foreign { folder, source }),
-        },
+        ExportScope::Encoder => encoder(recipe, &spec, snapshot, export).map_err(foreign)?,
     };
 
     let mut view = ModelView::of(recipe);
     view.pixels = export.pixels.unwrap_or(view.pixels);
-    // The state of a linear evaluation has no backbone.
-    let graphs = match recipe.training.linear {
-        Some(_) => EncoderGraphs::Layers(recipe.model.clone()),
-        None => EncoderGraphs::of(&recipe.model),
-    };
     let subject = Subject {
         export,
         format,
         view: &view,
-        graphs: &graphs,
+        network: spec.network.as_deref(),
         model: Some(&recipe.model),
         head,
     };
@@ -327,40 +315,29 @@ fn write(
 
 fn write_model(
     export: &Export,
-    spec: impl Fn(&Recipe) -> StateSpec,
-    Places { format, card, folder }: Places,
-    Pretrained { model, head }: Pretrained,
+    Places { format, card, .. }: Places,
+    PreparedModel { model, head }: PreparedModel,
 ) -> Result<Exported, ExportError> {
-    let (graphs, convnet) = match &model.network {
-        FrozenNetwork::Convnet(recipe, _) => (EncoderGraphs::of(&recipe.model), Some(recipe.model.clone())),
-        FrozenNetwork::Vit(vit) => (
-            EncoderGraphs::Backbone(std::sync::Arc::clone(&vit.backbone)),
-            None,
-        ),
-    };
     let subject = Subject {
         export,
         format,
         view: &model.view,
-        graphs: &graphs,
-        model: convnet.as_ref(),
+        network: Some(&model.network),
+        model: (!model.origin.is_published_vit).then_some(&model.network.model),
         head: head.as_ref(),
     };
     let name = model_name(&export.run.to_string_lossy());
-    let about = about::of_model(subject, &name, &model.blake3);
+    let about = about::of_model(subject, &name, &model.origin.blake3);
 
-    let tensors = match model.network {
-        FrozenNetwork::Convnet(recipe, snapshot) => encoder(&recipe, &spec(&recipe), snapshot, export)
-            .map_err(|source| ExportError::Foreign { folder, source })?,
-        FrozenNetwork::Vit(vit) => vit
-            .weights()
-            .collect::<Result<_, _>>()
-            .map_err(ExportError::Read)?,
-    };
+    let tensors = model
+        .weights()
+        .collect::<Result<_, _>>()
+        .map_err(ExportError::Read)?;
+    let tensors = with_counts(tensors, Step(0));
     let size = subject.write(tensors, &about)?;
 
     if let Some(place) = &card {
-        let text = model_card::of_model(subject, &name, &model.blake3);
+        let text = model_card::of_model(subject, &name, &model.origin.blake3);
         output_path::write_atomically(place, |file| file.write_all(text.as_bytes()))?;
     }
     Ok(subject.exported(&format!("the encoder of {name}, {size}"), card.as_deref()))
@@ -369,11 +346,9 @@ fn write_model(
 impl<'a> Subject<'a> {
     /// Takes `tensors` with m2t's names, and returns words for their size.
     fn write(self, mut tensors: Vec<NamedTensor>, about: &About) -> Result<String, ExportError> {
-        if let Some(backbone) = self.graphs.backbone() {
-            backbone
-                .summary
-                .admit_option(self.view.pixels)
-                .map_err(ExportError::Pixels)?;
+        if let Some(network) = self.network {
+            let admitted = network.model.admit_option(Some(self.view.pixels));
+            admitted.map_err(ExportError::Pixels)?;
         }
 
         if self.format == ExportFormat::Onnx {
@@ -395,37 +370,37 @@ impl<'a> Subject<'a> {
     /// Gives the tensors their library's names, and adds the classifier.
     fn state_dict(self, mut tensors: Vec<NamedTensor>) -> Result<Vec<NamedTensor>, ExportError> {
         let export = self.export;
-        match (self.graphs, self.family()) {
-            (EncoderGraphs::Backbone(backbone), Some(family)) => {
-                named::state_dict(self, family, backbone.state_dict(tensors))
-            }
-            (EncoderGraphs::Backbone(backbone), None) => {
-                if self.format.is_folder()
-                    || self.head.is_some()
-                    || export.projector
-                    || export.names.is_some()
-                {
-                    return Err(ExportError::OnlyStateDict(backbone.summary.name.clone()));
-                }
-                Ok(backbone.state_dict(tensors))
-            }
-            (EncoderGraphs::Layers(model), _) => {
-                let names = export.names_in(self.format);
-                if names == NamingScheme::Torchvision {
-                    naming::for_torchvision(model, &mut tensors);
-                }
-                tensors.extend(
-                    self.head
-                        .into_iter()
-                        .flat_map(|head| head.tensors(names.classifier(model.arch))),
-                );
-                Ok(tensors)
-            }
+        let network = self.network();
+        if let Some(family) = self.family() {
+            return named::state_dict(self, family, network.state_dict(tensors));
         }
+        if network.module().is_some() {
+            if self.format.is_folder() || self.head.is_some() || export.projector || export.names.is_some() {
+                return Err(ExportError::OnlyStateDict(network.model.name()));
+            }
+            return Ok(network.state_dict(tensors).into_iter().collect());
+        }
+
+        let names = export.names_in(self.format);
+        if names == NamingScheme::Torchvision {
+            naming::for_torchvision(&network.model, &mut tensors);
+        }
+        let classifier = names.classifier(network.model.arch);
+        tensors.extend(self.head.into_iter().flat_map(|head| head.tensors(classifier)));
+        Ok(tensors)
+    }
+
+    fn network(self) -> &'a Network {
+        self.network
+            .expect("a linear head is exported only as a whole state")
+    }
+
+    fn module(self) -> Option<&'a Module> {
+        self.network?.module()
     }
 
     fn family(self) -> Option<&'a dyn Family> {
-        Some(self.graphs.backbone()?.named.as_ref()?.family())
+        Some(self.network?.named()?.family())
     }
 
     fn library(self) -> Option<Library> {
@@ -439,10 +414,7 @@ impl<'a> Subject<'a> {
     }
 
     fn width(self) -> i64 {
-        match self.graphs {
-            EncoderGraphs::Layers(model) => model.feature_width(),
-            EncoderGraphs::Backbone(backbone) => backbone.summary.width.into(),
-        }
+        self.network().model.feature_width()
     }
 
     fn misfit(self) -> Option<String> {
@@ -474,21 +446,15 @@ fn encoder(
     spec: &StateSpec,
     mut snapshot: Snapshot,
     export: &Export,
-) -> Result<Vec<NamedTensor>, MissingTensor> {
+) -> Result<Vec<NamedTensor>, SnapshotError> {
     let side = export.side().to_string();
     let extent = if export.projector {
         spec.teacher
     } else {
         spec.encoder
     };
-    // torchvision's `num_batches_tracked`, a scalar that evaluation does not use.
-    let n_batches = NamedBytes {
-        dtype: Dtype::I64,
-        shape: Vec::new(),
-        bytes: snapshot.step.0.to_le_bytes().to_vec(),
-    };
     let mut tensors = Vec::new();
-    for (exported, shape) in tensor_table::of_network(&spec.layout, extent) {
+    for (exported, shape) in spec.layout.tensors(extent) {
         let mut names = tensor_table::state_names(recipe, &side, &exported);
         let name = names.next().unwrap_or_default();
         let found = snapshot
@@ -496,12 +462,27 @@ fn encoder(
             .remove(&name)
             .filter(|found| found.shape == shape);
         let found = found.and_then(|found| values::converted(&found, Dtype::F32));
-        tensors.push((exported.clone(), found.ok_or(MissingTensor { name, shape })?));
-        if let Some(layer) = exported.strip_suffix(".running_var") {
-            tensors.push((format!("{layer}.num_batches_tracked"), n_batches.clone()));
-        }
+        tensors.push((exported, found.ok_or(SnapshotError::Missing { name })?));
     }
-    Ok(tensors)
+    Ok(with_counts(tensors, snapshot.step))
+}
+
+/// Gives each BatchNorm torchvision's `num_batches_tracked`, a scalar that evaluation does not use.
+fn with_counts(tensors: Vec<NamedTensor>, step: Step) -> Vec<NamedTensor> {
+    let count = NamedBytes {
+        dtype: Dtype::I64,
+        shape: Vec::new(),
+        bytes: step.0.to_le_bytes().to_vec(),
+    };
+
+    let mut all = Vec::new();
+    for (name, tensor) in tensors {
+        let layer = name.strip_suffix(".running_var");
+        let counter = layer.map(|layer| (format!("{layer}.num_batches_tracked"), count.clone()));
+        all.push((name, tensor));
+        all.extend(counter);
+    }
+    all
 }
 
 fn describe(export: &Export, manifest: &Manifest) -> String {

@@ -17,13 +17,13 @@
 
 mod content;
 mod continuation;
-pub mod frozen;
 mod help;
 mod inputs;
 mod location;
 mod model_config;
 mod named;
 mod names;
+pub mod pretrained;
 mod processor;
 mod recipe;
 mod recognition;
@@ -39,6 +39,7 @@ mod warnings;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use m2t_common::Step;
 use m2t_common::protocol::manifest::CheckpointName;
@@ -48,16 +49,16 @@ use m2t_data::{Cache, IndexError, Opener};
 use m2t_run_files::checkpoints::CHECKPOINTS;
 use m2t_run_files::imported::ImportRecord;
 
-use crate::backbone::BackboneError;
 use crate::checkpoint::{self, CheckpointError, CheckpointMetadata};
 use crate::hub::{HubError, HubSettings};
-use crate::layout::StateSpec;
 use crate::output_path::{self, OutputPathError};
 use crate::pth::PthProblem;
 use crate::snapshot::Snapshot;
+use crate::state_spec::StateSpec;
 pub use help::IMPORT as HELP;
 pub use inputs::InputKind;
 use location::Location;
+use m2t_common::network::{BackboneError, BackboneSummary, Network};
 use request::{Purpose, Request};
 use selection::SourceKind;
 use source::ImportSource;
@@ -135,6 +136,11 @@ pub struct Description {
     pub used_blake3: Option<String>,
     /// The encoder's network and normalisation, as for `--set`.
     pub sets: Vec<String>,
+    /// Present unless the network is a ResNet or a MobileNet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backbone: Option<Box<BackboneSummary>>,
+    #[serde(skip)]
+    pub network: Option<Arc<Network>>,
     /// Side of the images that the weights were made for, if the source states it.
     pub pixels: Option<u32>,
     /// With `#continue`.
@@ -153,14 +159,8 @@ pub struct Imported {
 
 type BoxedError = Box<dyn std::error::Error + Send + Sync>;
 
-/// What an import needs to know of a recipe's state. Only the trainer can tell, because it has the networks.
-#[derive(Clone, Copy)]
-pub struct States {
-    /// Returns what the state consists of.
-    pub spec: fn(&Recipe) -> StateSpec,
-    /// Returns the state before the first step.
-    pub initial: fn(&Recipe) -> Result<Snapshot, BoxedError>,
-}
+/// Returns the state before the first step, which only the trainer can compute.
+pub type InitialState = fn(&Recipe, &Arc<StateSpec>) -> Result<Snapshot, BoxedError>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
@@ -225,7 +225,7 @@ impl Import {
 }
 
 /// Reads the file, and writes the checkpoint completely or not at all.
-pub fn import(import: &Import, states: States) -> Result<Imported, ImportError> {
+pub fn import(import: &Import, initial: InitialState) -> Result<Imported, ImportError> {
     let request = &import.request()?;
     let to = import.to.as_deref().ok_or(ImportError::NoFolder)?;
     require_new(to)?;
@@ -234,7 +234,7 @@ pub fn import(import: &Import, states: States) -> Result<Imported, ImportError> 
     let source = ImportSource::read(request, &location)?;
 
     let (mut recipe, step) = recipe::choose(import, request, &source)?;
-    recipe::require_same_backbone(request, &source, &recipe)?;
+    let spec = source.spec(request, &recipe)?;
     if recipe.value_ranges().is_empty() {
         recipe.measured = source.ranges;
     }
@@ -253,9 +253,9 @@ pub fn import(import: &Import, states: States) -> Result<Imported, ImportError> 
     };
 
     let misfit = |mismatch| tensor_mapping::misfit(&mismatch, request, &source, &recipe);
-    let mapping = TensorMapping::new(&source, &recipe, &(states.spec)(&recipe), request).map_err(misfit)?;
+    let mapping = TensorMapping::new(&source, &recipe, &spec, request).map_err(misfit)?;
     // The file's tensors overwrite it.
-    let mut snapshot = (states.initial)(&recipe).map_err(ImportError::State)?;
+    let mut snapshot = initial(&recipe, &spec).map_err(ImportError::State)?;
     mapping.copy(&source, &mut snapshot).map_err(misfit)?;
     snapshot.step = step;
 
@@ -283,7 +283,7 @@ pub fn import(import: &Import, states: States) -> Result<Imported, ImportError> 
 }
 
 /// Fetches the source and checks its encoder as an import would. Writes only to the hub's cache.
-pub fn describe(import: &Import, spec: impl Fn(&Recipe) -> StateSpec) -> Result<Description, ImportError> {
+pub fn describe(import: &Import) -> Result<Description, ImportError> {
     let request = &import.request()?;
     let location = Location::find(request, HubSettings::from_environment)?;
     let source = ImportSource::read(request, &location)?;
@@ -294,7 +294,8 @@ pub fn describe(import: &Import, spec: impl Fn(&Recipe) -> StateSpec) -> Result<
     };
 
     let misfit = |mismatch| tensor_mapping::misfit(&mismatch, request, &source, &recipe);
-    let mapping = TensorMapping::new(&source, &recipe, &spec(&recipe), request).map_err(misfit)?;
+    let spec = source.spec(request, &recipe)?;
+    let mapping = TensorMapping::new(&source, &recipe, &spec, request).map_err(misfit)?;
     mapping.check(&source).map_err(misfit)?;
 
     Ok(Description {
@@ -302,6 +303,11 @@ pub fn describe(import: &Import, spec: impl Fn(&Recipe) -> StateSpec) -> Result<
         blake3: source.blake3,
         used_blake3: source.used_blake3,
         sets,
+        backbone: source
+            .backbone
+            .as_ref()
+            .and_then(|own| own.model.backbone.clone()),
+        network: source.backbone,
         pixels: source.pixels,
         earlier: source.earlier,
     })

@@ -1,20 +1,18 @@
 //! Named tensors as bytes: checkpoint files, PyTorch's `.pth`, import and export. Nothing here needs libtorch.
 
-pub mod backbone;
 pub mod checkpoint;
-pub mod encoder;
 pub mod export;
 pub mod features;
 mod head;
 pub mod hub;
 pub mod import;
-pub mod layout;
+pub mod initial;
 pub mod output_path;
 pub mod pth;
 mod safetensors_file;
-mod settings;
 pub mod snapshot;
-mod source_tensors;
+pub mod state_spec;
 pub mod tensor_table;
 mod torchvision;
-mod values;
+
+use m2t_common::network::tensors::{source as source_tensors, values};

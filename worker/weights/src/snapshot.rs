@@ -3,42 +3,13 @@
 use std::collections::BTreeMap;
 
 use m2t_common::Step;
+pub use m2t_common::network::tensors::{NamedBytes, TensorRef};
 use safetensors::Dtype;
-use safetensors::tensor::TensorView;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Snapshot {
     pub step: Step,
     pub tensors: BTreeMap<String, NamedBytes>,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub struct NamedBytes {
-    pub dtype: Dtype,
-    pub shape: Vec<usize>,
-    /// In row-major order, little endian.
-    pub bytes: Vec<u8>,
-}
-
-impl NamedBytes {
-    pub fn named<'a>(&'a self, name: &'a str) -> TensorRef<'a> {
-        TensorRef {
-            name,
-            dtype: self.dtype,
-            shape: &self.shape,
-            bytes: &self.bytes,
-        }
-    }
-}
-
-impl From<TensorView<'_>> for NamedBytes {
-    fn from(view: TensorView<'_>) -> Self {
-        Self {
-            dtype: view.dtype(),
-            shape: view.shape().to_vec(),
-            bytes: view.data().to_vec(),
-        }
-    }
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -58,15 +29,6 @@ pub enum SnapshotError {
 pub struct TensorRefs<'a> {
     pub step: Step,
     pub tensors: Vec<TensorRef<'a>>,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub struct TensorRef<'a> {
-    pub name: &'a str,
-    pub dtype: Dtype,
-    pub shape: &'a [usize],
-    /// In row-major order, little endian.
-    pub bytes: &'a [u8],
 }
 
 impl Snapshot {

@@ -7,14 +7,13 @@
 use std::collections::BTreeMap;
 
 use itertools::iproduct;
+use m2t_common::network::layout::{ParameterLayout, STATISTICS, sides};
 use m2t_common::recipe::{Recipe, TeacherStatistics};
 
-use crate::layout::{LayoutPrefix, ParameterLayout, StateSpec};
+use crate::state_spec::StateSpec;
 
 /// Name of the factor on the next step's loss, a vector of one number.
 pub const LOSS_SCALE: &str = "float16.loss_scale";
-/// Names of the statistics of a normalisation layer.
-pub(crate) const STATISTICS: [&str; 2] = ["running_mean", "running_var"];
 
 /// Statistics by the prefix of their names, "" if shared, otherwise "rank3.": mean and variance of the
 /// student, then of the teacher.
@@ -84,16 +83,6 @@ pub(crate) fn of_spec(spec: &StateSpec, recipe: &Recipe) -> Vec<TensorEntry> {
     let loss_scale = spec.has_loss_scale.then_some(());
     let rows = rows(spec, [(); 2], buffers, statistics.collect(), loss_scale);
     entries(&spec.layout, &rows)
-}
-
-/// Returns the shapes of the tensors in the first part of a network, by their names without a prefix: parameters,
-/// then statistics.
-pub(crate) fn of_network(layout: &ParameterLayout, part: LayoutPrefix) -> Vec<(String, Vec<usize>)> {
-    let parameters = layout.parameters[..part.n_parameters].iter();
-    let parameters = parameters.map(|parameter| (parameter.name.clone(), sides(&parameter.shape)));
-    let statistics = iproduct!(&layout.norms[..part.n_norms], STATISTICS)
-        .map(|(layer, what)| (format!("{}.{what}", layer.name), sides(&[layer.channels])));
-    parameters.chain(statistics).collect()
 }
 
 /// Returns the names in a state of a tensor of the network `side`. Statistics may have one for each rank.
@@ -174,10 +163,6 @@ impl TensorEntry {
             _ => MemoryOrder::RowMajor,
         }
     }
-}
-
-fn sides(shape: &[i64]) -> Vec<usize> {
-    shape.iter().map(|side| side.unsigned_abs() as usize).collect()
 }
 
 /// Order of a tensor's elements in a flat vector.

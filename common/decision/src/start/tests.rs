@@ -1,6 +1,7 @@
 //! Every source, teacher and form of data, after every event.
 
 use itertools::iproduct;
+use m2t_common::network::BackboneSummary;
 use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::recipe::facts::EarlierRun;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
@@ -64,11 +65,16 @@ fn recipe(teacher: Option<&str>) -> Recipe {
     resolve(RecipeSource::Preset("demo"), &sets, None).unwrap()
 }
 
+fn module() -> Box<BackboneSummary> {
+    let summary = json!({
+        "name": "Net", "digest": "", "graph_digest": "graph", "width": 8, "pixels": [16], "multiply_adds": [1], "activations": [1],
+        "n_parameters": 1, "n_channels": 0, "norm_widths": [], "n_tensors": 1, "longest_name": 1, "n_bytes": 1,
+    });
+    serde_json::from_value(summary).unwrap()
+}
+
 fn weights(source: &str) -> Pretrained {
-    let mut sets = vec![
-        "augment.mean=[0.5,0.5,0.5]".to_owned(),
-        "backbone.graph_digest=\"graph\"".to_owned(),
-    ];
+    let mut sets = vec!["augment.mean=[0.5,0.5,0.5]".to_owned()];
     sets.extend((source == UNTRAINED).then(|| WeightsOrigin::UNTRAINED.to_owned()));
     let earlier = EarlierRun {
         recipe: recipe(None),
@@ -80,6 +86,7 @@ fn weights(source: &str) -> Pretrained {
         blake3: "file".to_owned(),
         used_blake3: source.starts_with(MODULE).then(|| "used".to_owned()),
         sets,
+        backbone: source.starts_with(MODULE).then(module),
         pixels: None,
         earlier: (source == EARLIER).then(|| Box::new(earlier)),
     }
@@ -104,11 +111,7 @@ fn teacher(digit: &str) -> TeacherFacts {
 fn stored(source: Option<&str>, teacher: Option<&str>, event: Event) -> StoredRun {
     let mut recipe = recipe(teacher);
     if source.is_some_and(|source| source.starts_with(MODULE)) {
-        let summary = json!({
-            "name": "Net", "digest": "", "graph_digest": "graph", "width": 8, "pixels": [16], "multiply_adds": [1], "activations": [1],
-            "n_parameters": 1, "n_channels": 0, "norm_widths": [], "n_tensors": 1, "longest_name": 1, "n_bytes": 1,
-        });
-        recipe.model.backbone = serde_json::from_value(summary).unwrap();
+        recipe.model.backbone = Some(module());
     }
 
     let import = source.map(weights).map(|own| {

@@ -9,7 +9,7 @@ use m2t_data::decode::DecodeRules;
 use m2t_data::{Index, survey};
 use m2t_weights::export::ExportEncoder;
 use m2t_weights::features::FeatureFile;
-use m2t_weights::import::frozen::ModelView;
+use m2t_weights::import::pretrained::ModelView;
 use tch::{Device, Kind, Tensor};
 
 use super::encoder_options::{CommandEncoder, EncoderOptions};

@@ -8,6 +8,7 @@ use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::{Rank, Step};
 use m2t_torch::collective::SingleDevice;
+use m2t_weights::state_spec::StateSpec;
 use serde::Serialize;
 use tch::Device;
 
@@ -52,7 +53,8 @@ pub fn measure(options: &CheckpointBenchOptions) -> anyhow::Result<CheckpointBen
     let world = recipe.training.world;
     let group = SingleDevice::default();
     let ranks = [Rank(0)];
-    let mut state = State::initial(&recipe, &ranks, Device::Cpu);
+    let spec = StateSpec::of(&recipe, None)?;
+    let mut state = State::initial(&recipe, &spec, &ranks, Device::Cpu);
     let buffers = BufferPool::default();
     buffers.preallocate(state.n_frozen_bytes(world));
     let metadata = CheckpointMetadata {
@@ -84,7 +86,7 @@ pub fn measure(options: &CheckpointBenchOptions) -> anyhow::Result<CheckpointBen
 
         let (took, loaded) = seconds(|| -> anyhow::Result<State> {
             let found = manifest(&answer.checkpoint)?;
-            let blank = State::blank(&recipe, &ranks, Device::Cpu);
+            let blank = State::blank(&recipe, &spec, &ranks, Device::Cpu);
             Ok(load(&answer.checkpoint, &found, blank)?)
         });
         answer.load.push(took);

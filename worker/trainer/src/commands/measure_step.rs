@@ -19,16 +19,16 @@ use m2t_torch::cuda::PeakMemory;
 use m2t_torch::facts;
 use m2t_torch::profile::{OperationTime, profiled};
 use m2t_weights::import::{Import, describe};
+use m2t_weights::state_spec::StateSpec;
 use rustix::thread::{CpuSet, sched_setaffinity};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::link::membership::Membership;
-use crate::model::Network;
 use crate::process::fused_norms::FusedNorms;
 use crate::process::group::Meeting;
 use crate::process::hardware::{GpuSharing, Hardware};
-use crate::state::{self, State};
+use crate::state::State;
 use crate::training::arithmetic::{Arithmetic, RepeatableDevice, Trial};
 use crate::training::objective;
 use crate::training::slice_images::generated_views;
@@ -156,7 +156,7 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
         Hardware::Gpu(backend) => Some(PeakMemory::begin(&backend.context)?),
     };
 
-    let recipe = recipe(options)?;
+    let (recipe, spec) = recipe(options)?;
     if let Some(core) = options.core {
         pin_to_core(core)?;
     }
@@ -167,8 +167,8 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
     let announce = |meet| say(json!({ "meet": meet }));
     let group = options.group.meeting()?.join(&hardware, announce)?;
 
-    let mut state = State::initial(&recipe, &[rank], hardware.device());
-    let objective = objective::pretraining(&recipe);
+    let mut state = State::initial(&recipe, &spec, &[rank], hardware.device());
+    let objective = objective::pretraining(&recipe, &spec);
     let schedule = recipe.plan(N_IMAGES)?.schedule;
     let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group);
     let batch = [generated_views(&recipe, rank, hardware.device())];
@@ -258,26 +258,27 @@ fn largest_difference(
     })
 }
 
-fn recipe(options: &StepBenchOptions) -> anyhow::Result<Recipe> {
+fn recipe(options: &StepBenchOptions) -> anyhow::Result<(Recipe, Arc<StateSpec>)> {
     let GroupOptions { devices, index, .. } = options.group;
     let mut sets = vec![format!("batch={}", options.batch * devices)];
+    let mut backbone = None;
     if let Some(file) = &options.backbone {
         let import = Import {
             file: file.clone(),
             describe: true,
             ..Import::default()
         };
-        sets.extend(describe(&import, state::spec)?.sets);
+        let description = describe(&import)?;
+        sets.extend(description.sets);
+        backbone = description.network;
     }
     sets.extend(options.sets.iter().cloned());
 
     let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &sets, Some(devices))?;
-    ensure!(
-        Network::is_known(&recipe),
-        "give the file of the backbone with --backbone"
-    );
+    let spec = StateSpec::of(&recipe, backbone.as_ref()).ok();
+    let spec = spec.context("give the file of the backbone with --backbone")?;
     ensure!(index < devices, "--index must be less than --devices");
-    Ok(recipe)
+    Ok((recipe, spec))
 }
 
 /// Also applies to threads that are started later.

@@ -13,7 +13,7 @@ use m2t_common::recipe::sampler::Sample;
 use m2t_data::file_names::shell_word;
 use m2t_data::given::GivenImages;
 use m2t_weights::export::ExportEncoder;
-use m2t_weights::import::frozen;
+use m2t_weights::import::pretrained;
 use m2t_weights::output_path;
 use serde::Serialize;
 use tch::Tensor;
@@ -189,7 +189,9 @@ fn by_labels(
 fn by_export(options: &PredictOptions, images: &GivenImages) -> anyhow::Result<(Guesses, Summary)> {
     let source = FeatureSource::open(&options.source, options.side, &options.encoder, &[&images.index])?;
     let head = match source {
-        FeatureSource::Encoder(_) if frozen::is_model(&options.source) => frozen::read_head(&options.source)?,
+        FeatureSource::Encoder(_) if pretrained::is_model(&options.source) => {
+            pretrained::read_head(&options.source)?
+        }
         _ => None,
     };
     let head = head.with_context(|| {

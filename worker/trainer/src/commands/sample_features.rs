@@ -64,7 +64,7 @@ fn open(which: &SampleEncoder, recipe: &Recipe, index: &Index) -> anyhow::Result
                 recipe.model.backbone.is_none(),
                 "the initial weights of the backbone are not in the run"
             );
-            let mut encoder = Encoder::random(recipe);
+            let mut encoder = Encoder::random(recipe)?;
             encoder.calibrate(index, Pass::alone())?;
             Ok(encoder)
         }

@@ -3,11 +3,9 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use m2t_data::{Cache, Index};
-use m2t_weights::export::{Export, ExportError, Exported, Head, Pretrained};
+use m2t_weights::export::{Export, Exported, Head, PreparedModel, export};
 use m2t_weights::features::FeatureFile;
-use m2t_weights::import::frozen::{self, ModelView};
-use m2t_weights::import::teacher::Teacher;
+use m2t_weights::import::pretrained::{self, ModelView};
 use m2t_weights::import::{Import, ImportError, Imported};
 
 use super::encoder_options::EncoderOptions;
@@ -35,35 +33,34 @@ impl ExportOptions {
             self.export.run.display()
         );
 
-        if frozen::is_model(&self.export.run) {
-            return m2t_weights::export::export_model(&self.export, state::spec, || self.prepare());
+        if pretrained::is_model(&self.export.run) {
+            return m2t_weights::export::export_model(&self.export, || self.prepare());
         }
         if self.labels.labels.is_empty() {
             return Ok(export(&self.export)?);
         }
-        m2t_weights::export::export_classifier(&self.export, state::spec, |checkpoint| {
-            Ok(self.fit(checkpoint)?.0)
-        })
+        m2t_weights::export::export_classifier(&self.export, |checkpoint| Ok(self.fit(checkpoint)?.0))
     }
 
-    fn prepare(&self) -> anyhow::Result<Pretrained> {
+    fn prepare(&self) -> anyhow::Result<PreparedModel> {
         let path = &self.export.run;
-        let mut model = frozen::read(path, state::STATES)?;
+        let mut model = pretrained::read(path)?;
         model.view.pixels = self.export.pixels.unwrap_or(model.view.pixels);
 
         // A fit opens the model again, and then tells its warnings.
         let head = if self.labels.labels.is_empty() {
             model
+                .origin
                 .warnings
                 .iter()
                 .for_each(|warning| m2t_program::log::warn_user(warning));
-            frozen::read_head(path)?
+            pretrained::read_head(path)?
         } else {
             let (head, view) = self.fit(path)?;
             model.view = view;
             Some(head)
         };
-        Ok(Pretrained { model, head })
+        Ok(PreparedModel { model, head })
     }
 
     /// Returns the classifier of `m2t predict` for the encoder at `path`, and how that saw the images.
@@ -102,21 +99,8 @@ impl ExportOptions {
     }
 }
 
-pub fn export(export: &Export) -> Result<Exported, ExportError> {
-    m2t_weights::export::export(export, state::spec)
-}
-
 pub fn import(import: &Import) -> Result<Imported, ImportError> {
-    m2t_weights::import::import(import, state::STATES)
-}
-
-/// A file of features is compared with the images of a new run in `data`, and with those of the `earlier` run that it continues.
-pub fn teacher(source: &str, data: Option<&Path>, earlier: Option<&Path>) -> Result<Teacher, ImportError> {
-    let mut teacher = Teacher::of_source(source, state::STATES)?;
-    if let Some(data) = data {
-        teacher.check_images(|| Ok(Index::open(data, &Cache::usual())?), earlier)?;
-    }
-    Ok(teacher)
+    m2t_weights::import::import(import, |recipe, spec| Ok(state::initial_snapshot(recipe, spec)?))
 }
 
 #[cfg(test)]

@@ -1,16 +1,18 @@
 //! An encoder: a network with fixed weights, and how it sees images.
 
+use std::sync::Arc;
+
 use m2t_common::Recipe;
+use m2t_common::network::Network;
 use m2t_common::recipe::EncoderKind;
 use m2t_common::recipe::sampler::Sample;
 use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
 use tch::{Device, Kind, Tensor};
 
-use super::convnet::FrozenConvnet;
+use super::frozen::FrozenEncoder;
 use super::images::{CHUNK, Chunk, ChunkImages, ImageSet};
 use super::pass::{Pass, PassError};
-use super::vit::FrozenVit;
 use crate::state::{State, StatisticsSet};
 
 /// Whatever has features of images.
@@ -22,69 +24,66 @@ pub trait Embedder {
 
 #[derive(Debug)]
 pub struct Encoder {
-    pub(super) network: FixedNetwork,
+    /// Without one, the pixels are the features.
+    pub(super) frozen: Option<FrozenEncoder>,
     pub view: CenterCrop,
-}
-
-#[derive(Debug)]
-pub(super) enum FixedNetwork {
-    Convnet(Box<FrozenConvnet>),
-    Vit(Box<FrozenVit>),
-    /// The pixels are the features.
-    Pixels,
 }
 
 impl Encoder {
     /// Returns an encoder of `state`. It shares the state's memory, so it must not outlive the next step.
     pub fn of_state(recipe: &Recipe, state: &State, side: EncoderKind, statistics: &StatisticsSet) -> Self {
         Self {
-            network: FixedNetwork::Convnet(Box::new(FrozenConvnet::of(recipe, state, side, statistics))),
+            frozen: Some(FrozenEncoder::of(recipe, state, side, statistics)),
             view: CenterCrop::of(recipe),
         }
     }
 
+    pub fn network(&self) -> Option<&Arc<Network>> {
+        self.frozen.as_ref().map(FrozenEncoder::network)
+    }
+
     /// Returns d, the number of features, and their element type.
     pub fn shape(&self) -> (i64, Kind) {
-        match &self.network {
-            FixedNetwork::Convnet(convnet) => convnet.shape(),
-            FixedNetwork::Vit(vit) => (vit.width, vit.kind),
-            FixedNetwork::Pixels => (3 * i64::from(self.view.pixels).pow(2), Kind::Float),
+        match &self.frozen {
+            Some(frozen) => frozen.shape(),
+            None => (3 * i64::from(self.view.pixels).pow(2), Kind::Float),
         }
     }
 
     /// Computes features [n, d] from images [n, 3, H, W] of any type on any device.
     pub fn features(&self, images: &Tensor) -> Tensor {
-        match &self.network {
-            FixedNetwork::Convnet(convnet) => convnet.features(images),
-            FixedNetwork::Vit(vit) => vit.features(images),
-            FixedNetwork::Pixels => images.flatten(1, -1),
+        match &self.frozen {
+            Some(frozen) => frozen.features(images),
+            None => images.flatten(1, -1),
         }
     }
 
     /// Returns how many images it computes at a time if no bit of one may depend on the others.
     pub fn exact_batch(&self) -> i64 {
-        match &self.network {
-            FixedNetwork::Vit(vit) => vit.exact_batch,
-            _ => 1,
-        }
+        self.frozen
+            .as_ref()
+            .and_then(|frozen| frozen.exact_batch)
+            .unwrap_or(1)
     }
 
-    /// Whether both are convolutional networks with the same weights and statistics.
+    /// Whether both have the same weights and statistics.
     pub fn is_same(&self, other: &Self) -> bool {
-        matches!((&self.network, &other.network), (FixedNetwork::Convnet(own), FixedNetwork::Convnet(other)) if own.is_same(other))
+        matches!((&self.frozen, &other.frozen), (Some(own), Some(other)) if own.is_same(other))
     }
 
-    /// Copies a convolutional network to `device`; see [`FrozenConvnet::cast`].
-    pub fn cast(mut self, activations: Kind, statistics: Kind, device: Device) -> Self {
-        if let FixedNetwork::Convnet(convnet) = self.network {
-            self.network = FixedNetwork::Convnet(Box::new(convnet.cast(activations, statistics, device)));
+    /// Copies the network to `device`; see [`FrozenEncoder::cast`].
+    pub fn cast(self, activations: Kind, statistics: Kind, device: Device) -> Self {
+        Self {
+            frozen: self
+                .frozen
+                .map(|frozen| frozen.cast(activations, statistics, device)),
+            ..self
         }
-        self
     }
 
     /// Gives a randomly initialised network the statistics of the images of `train`. Every device must call this.
     pub fn calibrate(&mut self, train: &Index, pass: Pass<'_>) -> Result<(), PassError> {
-        let FixedNetwork::Convnet(convnet) = &mut self.network else {
+        let Some(frozen) = &mut self.frozen else {
             return Ok(());
         };
 
@@ -93,7 +92,7 @@ impl Encoder {
         // A partial chunk may be too small to have a variance.
         let n_used = (some.n_images() / CHUNK * CHUNK).max(some.n_images().min(CHUNK));
         let used = some.pick((0..n_used).map(Sample)).quiet();
-        convnet.calibrate(&used, self.view, pass)
+        frozen.calibrate(&used, self.view, pass)
     }
 }
 

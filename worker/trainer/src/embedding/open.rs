@@ -9,14 +9,14 @@ use m2t_common::{Rank, Recipe};
 use m2t_data::loader::CenterCrop;
 use m2t_program::log::warn_user;
 use m2t_run_files::quality::best_folder;
-use m2t_weights::import::frozen::{self, FrozenNetwork, ModelView};
+use m2t_weights::import::pretrained::{self, ModelView};
 use m2t_weights::import::teacher;
 use m2t_weights::snapshot::Snapshot;
+use m2t_weights::state_spec::{NoBackbone, StateSpec};
 use tch::{Device, Kind};
 
-use super::convnet::FrozenConvnet;
-use super::encoder::{Encoder, FixedNetwork};
-use super::vit::FrozenVit;
+use super::encoder::Encoder;
+use super::frozen::FrozenEncoder;
 use crate::model::encoder::kernels_on;
 use crate::state::{self, State, checkpoint};
 
@@ -66,7 +66,7 @@ impl Default for Choice {
 impl Encoder {
     /// Opens whatever the command line names. Tells the user the warnings about a model.
     pub fn open(source: &Path, choice: Choice) -> anyhow::Result<Opened> {
-        match frozen::is_model(source) {
+        match pretrained::is_model(source) {
             true => Self::open_model(source, choice),
             false => Self::open_run(source, choice),
         }
@@ -84,8 +84,7 @@ impl Encoder {
             recipe.training.linear.is_none() || choice.side.is_none(),
             "{shown} has a linear head and no encoder; give the run whose encoder it evaluates"
         );
-        let network =
-            convnet(recipe, &snapshot, choice, state::kind(recipe)).with_context(|| shown.to_string())?;
+        let network = of_snapshot(recipe, &snapshot, choice).with_context(|| shown.to_string())?;
 
         let view = ModelView::of(recipe);
         let threads = recipe.training.threads_per_device;
@@ -109,22 +108,29 @@ impl Encoder {
             "{shown} is read without a projector; leave out --projector, or give a run"
         );
 
-        let model = frozen::read(path, state::STATES)?;
-        let arch = match &model.network {
-            FrozenNetwork::Convnet(recipe, _) => recipe.model.arch.to_string(),
-            FrozenNetwork::Vit(vit) => {
-                let admitted = vit
-                    .backbone
-                    .summary
-                    .admit_option(choice.pixels.unwrap_or(model.view.pixels));
-                admitted.map_err(anyhow::Error::msg)?;
-                "vit".to_owned()
-            }
-        };
-        let network = of_model(model.network, choice, Kind::Float, CpuKernels::Libtorch)?;
+        let model = pretrained::read(path)?;
+        let arch = model.arch();
+        let mut network = None;
+        if choice.side.is_some() {
+            let pixels = choice.pixels.unwrap_or(model.view.pixels);
+            model
+                .network
+                .model
+                .admit_option(Some(pixels))
+                .map_err(anyhow::Error::msg)?;
+            network = Some(FrozenEncoder::load(
+                &model,
+                CpuKernels::Libtorch,
+                (Kind::Float, choice.device),
+            )?);
+        }
 
-        model.warnings.iter().for_each(|warning| warn_user(warning));
-        if choice.pixels.is_none() && !model.states_pixels {
+        model
+            .origin
+            .warnings
+            .iter()
+            .for_each(|warning| warn_user(warning));
+        if choice.pixels.is_none() && !model.origin.states_pixels {
             let pixels = model.view.pixels;
             warn_user(&format!(
                 "{shown} does not state its image size, so m2t assumes {pixels} pixels; --pixels gives another"
@@ -133,7 +139,7 @@ impl Encoder {
 
         let origin = Origin::Model {
             arch,
-            blake3: model.blake3,
+            blake3: model.origin.blake3,
         };
         Ok(Opened::new(
             network,
@@ -151,42 +157,30 @@ impl Encoder {
         folder: &Path,
         device: Device,
     ) -> anyhow::Result<Self> {
-        let kind = state::kind(run);
-        let (network, own) = teacher::read(folder, distill, state::STATES)?;
+        let model = teacher::read(folder, distill)?;
+        let kernels = kernels_on(device, run.training.cpu_kernels);
         Ok(Self {
-            network: of_model(
-                network,
-                Choice {
-                    device,
-                    ..Choice::default()
-                },
-                kind,
-                kernels_on(device, run.training.cpu_kernels),
-            )?,
+            frozen: Some(FrozenEncoder::load(&model, kernels, (state::kind(run), device))?),
             view: CenterCrop {
                 pixels: distill.pixels,
                 framing: distill.framing().context("the teacher is a file of features")?,
-                normalization: own.crop(1).normalization,
+                normalization: model.view.crop(1).normalization,
                 ..CenterCrop::of(run)
             },
         })
     }
 
     /// Returns the encoder with which a run of `recipe` begins without weights. It must be [calibrated](Self::calibrate).
-    pub fn random(recipe: &Recipe) -> Self {
-        let state = State::initial(recipe, &[Rank(0)], Device::Cpu);
-        Self::of_state(
-            recipe,
-            &state,
-            EncoderKind::Random,
-            state.statistics.for_rank(Rank(0)),
-        )
+    pub fn random(recipe: &Recipe) -> Result<Self, NoBackbone> {
+        let state = State::initial(recipe, &StateSpec::of(recipe, None)?, &[Rank(0)], Device::Cpu);
+        let statistics = state.statistics.for_rank(Rank(0));
+        Ok(Self::of_state(recipe, &state, EncoderKind::Random, statistics))
     }
 }
 
 impl Opened {
     fn new(
-        network: FixedNetwork,
+        frozen: Option<FrozenEncoder>,
         mut view: ModelView,
         origin: Origin,
         choice: Choice,
@@ -194,7 +188,7 @@ impl Opened {
     ) -> Self {
         view.pixels = choice.pixels.unwrap_or(view.pixels);
         let encoder = Encoder {
-            network,
+            frozen,
             view: view.crop(choice.threads.unwrap_or(usual_threads)),
         };
         Self {
@@ -205,48 +199,32 @@ impl Opened {
     }
 }
 
-fn of_model(
-    network: FrozenNetwork,
+fn of_snapshot(
+    recipe: &Recipe,
+    snapshot: &Snapshot,
     choice: Choice,
-    kind: Kind,
-    kernels: CpuKernels,
-) -> anyhow::Result<FixedNetwork> {
-    match network {
-        FrozenNetwork::Convnet(mut recipe, snapshot) => {
-            recipe.training.cpu_kernels = kernels;
-            convnet(&recipe, &snapshot, choice, kind)
-        }
-        FrozenNetwork::Vit(_) if choice.side.is_none() => Ok(FixedNetwork::Pixels),
-        FrozenNetwork::Vit(vit) => Ok(FixedNetwork::Vit(Box::new(FrozenVit::load(
-            vit,
-            kernels,
-            kind,
-            choice.device,
-        )?))),
-    }
-}
-
-fn convnet(recipe: &Recipe, snapshot: &Snapshot, choice: Choice, kind: Kind) -> anyhow::Result<FixedNetwork> {
+) -> anyhow::Result<Option<FrozenEncoder>> {
+    let Some(side) = choice.side else { return Ok(None) };
     recipe
         .model
-        .admit_option(choice.pixels.filter(|_| choice.side.is_some()))
+        .admit_option(choice.pixels)
         .map_err(anyhow::Error::msg)?;
-    ensure!(
-        recipe.model.summary().is_none_or(|own| own.stride.is_some())
-            || choice.side != Some(EncoderKind::Random),
-        "m2t does not know how a backbone is initialised; save the module with random weights, and give that file"
-    );
 
-    let (side, state) = match choice.side {
-        None => return Ok(FixedNetwork::Pixels),
-        Some(side @ EncoderKind::Random) => (side, State::initial(recipe, &[Rank(0)], Device::Cpu)),
-        Some(side) => (side, State::restored(recipe, snapshot)?),
+    let state = if side == EncoderKind::Random {
+        ensure!(
+            recipe.model.module().is_none(),
+            "m2t does not know how a backbone is initialised; save the module with random weights, and give that file"
+        );
+        let spec = StateSpec::of_snapshot(recipe, snapshot)?;
+        State::initial(recipe, &spec, &[Rank(0)], Device::Cpu)
+    } else {
+        State::restored(recipe, snapshot)?
     };
-    let mut convnet = FrozenConvnet::of(recipe, &state, side, state.statistics.for_rank(Rank(0)));
-    convnet.projected = choice.has_projector.then_some(recipe.model.low_dim.into());
-    Ok(FixedNetwork::Convnet(Box::new(convnet.cast(
-        kind,
-        kind,
-        choice.device,
-    ))))
+
+    let mut frozen = FrozenEncoder::of(recipe, &state, side, state.statistics.for_rank(Rank(0)));
+    if choice.has_projector {
+        frozen.add_projector(recipe);
+    }
+    let kind = state::kind(recipe);
+    Ok(Some(frozen.cast(kind, kind, choice.device)))
 }

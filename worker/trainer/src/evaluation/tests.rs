@@ -166,8 +166,13 @@ fn of_state(
     group: &dyn Collective,
     observer: &dyn PassObserver,
 ) -> EvaluationOutcome {
-    let state = State::initial(recipe, &[Rank(0)], Hardware::of_tests().device());
-    let objective = pretraining(recipe);
+    let state = State::initial(
+        recipe,
+        &crate::state::spec(recipe),
+        &[Rank(0)],
+        Hardware::of_tests().device(),
+    );
+    let objective = pretraining(recipe, &crate::state::spec(recipe));
     let evaluation = StateEvaluation {
         evaluator,
         recipe,
@@ -275,7 +280,7 @@ fn baselines_outcomes_and_copies_do_not_depend_on_the_number_of_devices() {
 #[test]
 fn student_and_teacher_share_a_pass_only_while_they_are_equal() {
     let recipe = recipe("");
-    let state = State::initial(&recipe, &[Rank(0)], Device::Cpu);
+    let state = State::initial(&recipe, &crate::state::spec(&recipe), &[Rank(0)], Device::Cpu);
     let encoder = |side| Encoder::of_state(&recipe, &state, side, state.statistics.for_rank(Rank(0)));
     assert!(encoder(EncoderKind::Teacher).is_same(&encoder(EncoderKind::Student)));
     let _ = state.student.views[0].detach().fill_(0.5);

@@ -9,11 +9,11 @@ mod plan;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use m2t_common::network::Network;
+use m2t_common::network::graph::{Graph, Op, Unary, signed};
 use m2t_common::recipe::CpuKernels;
 use m2t_torch::norm::{Affine, Epilogue};
 use m2t_torch::stream::upload_tensor;
-use m2t_weights::backbone::graph::{Graph, Op, Unary, signed};
-use m2t_weights::encoder::EncoderGraphs;
 use m2t_weights::snapshot::NamedBytes;
 use parking_lot::Mutex;
 use tch::{Device, Kind, Tensor};
@@ -25,7 +25,7 @@ use plan::{Action, Ending, FusedNorm, Fusion, Plan};
 
 #[derive(Debug)]
 pub struct GraphEncoder {
-    graphs: EncoderGraphs,
+    network: Arc<Network>,
     kernels: CpuKernels,
     is_batch_invariant: bool,
     /// By image size.
@@ -43,14 +43,18 @@ struct ConstantKey {
 }
 
 impl GraphEncoder {
-    pub fn new(graphs: EncoderGraphs, kernels: CpuKernels) -> Self {
+    pub fn new(network: Arc<Network>, kernels: CpuKernels) -> Self {
         Self {
-            graphs,
+            network,
             kernels,
             is_batch_invariant: false,
             plans: Mutex::default(),
             constants: Mutex::default(),
         }
+    }
+
+    pub fn network(&self) -> &Arc<Network> {
+        &self.network
     }
 
     /// With m2t's kernels, no bit of a ViT's features then depends on the other images of the batch.
@@ -117,12 +121,12 @@ impl GraphEncoder {
 
     fn plan(&self, pixels: u32, kernels: CpuKernels) -> Arc<Plan> {
         // Fusing changes the rounding, which stored runs with libtorch's kernels rely on.
-        let fusion = match (&self.graphs, kernels) {
-            (EncoderGraphs::Layers(_), CpuKernels::Libtorch) => Fusion::OnlyRelu,
+        let fusion = match kernels {
+            CpuKernels::Libtorch if self.network.is_list_of_layers() => Fusion::OnlyRelu,
             _ => Fusion::All,
         };
 
-        let make = || Arc::new(Plan::of(&self.graphs, pixels, fusion));
+        let make = || Arc::new(Plan::of(&self.network, pixels, fusion));
         Arc::clone(self.plans.lock().entry((pixels, fusion)).or_insert_with(make))
     }
 
@@ -141,7 +145,7 @@ impl GraphEncoder {
         let input = || &graph.nodes[graph.nodes[node].inputs[0]];
         let table = || Some(tensor_of(graph.constants.get(input().tensor_name()?)?));
         let on_host = match &graph.nodes[node].op {
-            Op::Tensor { name, .. } => tensor_of(&self.graphs.fixed_tensor(graph, name)?).to_kind(kind),
+            Op::Tensor { name, .. } => tensor_of(&self.network.fixed_tensor(graph, name)?).to_kind(kind),
             // Rotary positions are rounded once, from float64.
             Op::Unary(Unary::Sin) => table()?.sin().to_kind(kind),
             Op::Unary(Unary::Cos) => table()?.cos().to_kind(kind),

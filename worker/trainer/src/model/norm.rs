@@ -5,11 +5,9 @@
 use std::sync::Arc;
 
 pub use m2t_common::network::EPSILON;
+use m2t_common::network::layout::{LayoutPrefix, NormId, NormLayer, ParameterLayout};
 use m2t_torch::norm::{self, Affine, Blend, Epilogue};
-use m2t_weights::layout::{LayoutPrefix, NormId, NormLayer, ParameterId, ParameterLayout};
 use tch::{Device, Kind, Tensor};
-
-use crate::progress;
 
 /// Momentum of the running statistics of a [`BatchNorm`].
 pub const RUNNING_MOMENTUM: f64 = 0.1;
@@ -17,36 +15,6 @@ pub const RUNNING_MOMENTUM: f64 = 0.1;
 pub trait Normalise {
     /// `x` is `[B, C]` or `[B, C, H, W]`, the affine parameters are `[C]`. Applies the epilogue, too.
     fn normalise(&mut self, layer: NormId, x: Tensor, affine: Affine<'_>, epilogue: Epilogue<'_>) -> Tensor;
-}
-
-/// A normalisation layer, as indices into the layout.
-#[derive(Clone, Copy, Debug)]
-pub struct Norm {
-    pub(super) weight: ParameterId,
-    bias: ParameterId,
-    layer: NormId,
-}
-
-impl Norm {
-    pub fn new(layout: &mut ParameterLayout, name: &str, channels: i64) -> Self {
-        let (layer, [weight, bias]) = layout.affine_norm(name, channels);
-        Self { weight, bias, layer }
-    }
-
-    pub fn forward(
-        &self,
-        x: Tensor,
-        weights: &[Tensor],
-        norm: &mut impl Normalise,
-        epilogue: Epilogue<'_>,
-    ) -> Tensor {
-        let affine = Affine {
-            weight: &weights[self.weight.0],
-            bias: &weights[self.bias.0],
-        };
-        progress::made();
-        norm.normalise(self.layer, x, affine, epilogue)
-    }
 }
 
 /// Mean and variance of every channel of a network, as two flat vectors `[ΣC]`.

@@ -1,6 +1,6 @@
 //! Views of parameters in a flat vector.
 
-use m2t_weights::layout::Parameter;
+use m2t_common::network::layout::Parameter;
 use tch::Tensor;
 
 /// Returns the parameter's view of a flat vector.

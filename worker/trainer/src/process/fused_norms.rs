@@ -17,7 +17,6 @@ use m2t_torch::norm::comparison::Ending;
 use m2t_torch::norm::kernels::{Element, NormKernels, Operation};
 use m2t_torch::norm::selection::{Criterion, Layer, Verdict, select};
 
-use crate::model::Network;
 use crate::state::activations;
 use crate::training::arithmetic::RepeatableDevice;
 
@@ -209,13 +208,14 @@ fn typical_layers(recipe: &Recipe) -> [Layer; 3] {
 /// Returns the numbers of channels that the norms of the network have.
 fn widths(recipe: &Recipe) -> BTreeSet<i64> {
     // A device may get its backbone only from its group.
-    if let Some(backbone) = &recipe.model.backbone {
-        let widths = backbone.norm_widths.iter().chain([&recipe.model.hidden_dim]);
-        return widths.map(|&width| width.into()).collect();
+    let model = &recipe.model;
+    let mut widths = BTreeSet::from([model.hidden_dim.into()]);
+    if let Some(backbone) = &model.backbone {
+        widths.extend(backbone.norm_widths.iter().copied().map(i64::from));
+    } else if let Some(network) = model.built_in() {
+        widths.extend(network.layout.norms.iter().map(|norm| norm.channels));
     }
-
-    let norms = Network::new(recipe).layout.norms;
-    norms.iter().map(|norm| norm.channels).collect()
+    widths
 }
 
 /// Fails if the GPU has an error that lasts, as after an access to wrong memory.

@@ -18,6 +18,7 @@ use m2t_common::recipe::{ValueRange, ValueRanges};
 use m2t_data::Index;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_torch::collective::Collective;
+use m2t_weights::state_spec::StateSpec;
 use tch::Device;
 
 use crate::embedding::teacher::Teacher;
@@ -53,6 +54,9 @@ pub fn run(
     m2t_program::log::set_context("ranks", ranks.iter().map(|rank| rank.0).collect::<Vec<_>>());
 
     let transfer = initial_state(context, &mut kept.state, device)?;
+    if let Some(state) = &kept.state {
+        kept.backbone.clone_from(&state.spec.network);
+    }
     let evaluator = open_evaluator(context, kept, device)?;
     let start_feed =
         |objective: &dyn Objective| Feed::start(context, objective.loading(config, &context.index), device);
@@ -61,20 +65,21 @@ pub fn run(
     let group = group::join_group(context, hardware)?;
     group::run_in(config, &*group, || {
         if let Some(transfer) = transfer {
-            transfer.share_backbone(&config.recipe, device, &*group)?;
-            let blank = || State::blank(&config.recipe, ranks, device);
+            transfer.share_backbone(&config.recipe, &mut kept.backbone, device, &*group)?;
+            let spec = StateSpec::of(&config.recipe, kept.backbone.as_ref()).map_err(anyhow::Error::from)?;
+            let blank = || State::blank(&config.recipe, &spec, ranks, device);
             transfer.broadcast(&mut kept.state, blank, &*group)?;
         }
         agree_on_ranges(config, kept, &*group)?;
-        caveats::warn_once(context);
+        let state = kept.state.as_mut().context("the state is missing")?;
+        caveats::warn_once(context, &state.spec);
 
         // A device that has just received its backbone has neither yet.
         let objective = &**kept
             .objective
-            .get_or_insert_with(|| objective::pretraining(&config.recipe));
+            .get_or_insert_with(|| objective::pretraining(&config.recipe, &state.spec));
         let mut feed = feed.map_or_else(|| start_feed(objective), Ok)?;
 
-        let state = kept.state.as_mut().context("the state is missing")?;
         let trainer = Trainer::of_share(
             &config.recipe,
             context.share(),
@@ -167,16 +172,17 @@ fn open_evaluator(
 
     let has_objective = kept.objective.is_some();
     let has_teacher = kept.teacher.is_some();
+    let backbone = kept.backbone.clone();
     let data = Arc::clone(&kept.data);
     let config = context.config.clone();
     let read = move || {
         let recipe = &config.recipe;
         let train = data.index()?;
         let evaluator = data.evaluator(recipe)?;
-        let objective = if has_objective || !objective::is_ready(recipe) {
+        let objective = if has_objective {
             None
         } else {
-            Some(objective::open(recipe, &train, device)?)
+            objective::open(recipe, backbone.as_ref(), &train, device)?
         };
         let teacher = match &recipe.training.distill {
             Some(distill) if !has_teacher => Some(Teacher::open(&config, distill, &train, device)?),
@@ -271,11 +277,8 @@ fn initial_state(
     let state = move || match &config.start_from {
         StateSource::Checkpoint(name) => Ok(read(&config, &ranks, name)?.on(device)),
         StateSource::Initial | StateSource::Peer { .. } => {
-            ensure!(
-                !config.recipe.trains_backbone(),
-                "the run has no checkpoint with its backbone; give the backbone file with --init"
-            );
-            anyhow::Ok(State::initial(&config.recipe, &ranks, device))
+            let spec = StateSpec::of(&config.recipe, None)?;
+            anyhow::Ok(State::initial(&config.recipe, &spec, &ranks, device))
         }
     };
     *kept = Some(context.membership.run_detached(state)??);
@@ -301,7 +304,8 @@ fn read(config: &GenerationConfig, ranks: &[Rank], name: &CheckpointName) -> any
         folder.display()
     );
 
-    checkpoint::read::backbone(&folder, &manifest)?;
-    let blank = State::blank(&config.recipe, ranks, Device::Cpu);
+    let backbone = checkpoint::read::backbone(&folder, &manifest)?;
+    let spec = StateSpec::of(&config.recipe, backbone.as_ref())?;
+    let blank = State::blank(&config.recipe, &spec, ranks, Device::Cpu);
     Ok(checkpoint::load(&folder, &manifest, blank)?)
 }

@@ -4,14 +4,16 @@
 //! NCCL's broadcast passes through every device, so those that have the state take part with a copy, which an interruption may
 //! damage.
 
+use std::sync::Arc;
+
 use itertools::Itertools;
+use m2t_common::network::Network;
 use m2t_common::protocol::machine::StateSource;
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::TeacherStatistics;
 use m2t_common::{DeviceId, Recipe, Step};
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, Handle};
-use m2t_weights::backbone::Backbone;
 use tch::{Device, Kind, Tensor};
 
 use crate::state::State;
@@ -67,6 +69,7 @@ impl StateTransfer {
     pub fn share_backbone(
         self,
         recipe: &Recipe,
+        backbone: &mut Option<Arc<Network>>,
         device: Device,
         group: &dyn Collective,
     ) -> Result<(), GroupExit> {
@@ -74,8 +77,8 @@ impl StateTransfer {
             return Ok(());
         }
 
-        let own = Backbone::of(&recipe.model);
-        let own = own.as_ref().map_or(&[][..], |own| &own.definition.bytes);
+        let own = backbone.as_ref().and_then(|own| own.definition.as_ref());
+        let own = own.map_or(&[][..], |definition| &definition.bytes);
         let lengths = group.gather(&[own.len() as i64])?;
         let lacks = Vec::from_iter(lengths.iter().map(|row| row[0] == 0));
         if !lacks.contains(&true) {
@@ -94,13 +97,14 @@ impl StateTransfer {
             return Ok(());
         }
 
-        match Backbone::from_definition(&m2t_torch::bytes_of(&m2t_torch::stream::download(&words))[..n_bytes])
-        {
-            Ok(received) if received.is_in(&recipe.model) => Ok(()),
-            _ => Err(GroupExit::Broken(
-                "the backbone was damaged on its way from another device".to_owned(),
-            )),
+        let received = m2t_torch::bytes_of(&m2t_torch::stream::download(&words));
+        let received = Network::from_definition(&received[..n_bytes]).ok();
+        *backbone = received.filter(|received| received.is_in(&recipe.model));
+        if backbone.is_none() {
+            let problem = "the backbone was damaged on its way from another device";
+            return Err(GroupExit::Broken(problem.to_owned()));
         }
+        Ok(())
     }
 
     /// Broadcasts the source's state to every device that needs it. `kept` is `None` while a state is being

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
+use m2t_common::network::Network;
 use m2t_common::protocol::machine::{DatasetInfo, ObjectVersions};
 use m2t_common::recipe::{EvaluationMode, Recipe, RecipeDigest, RunConfig, ValueRanges};
 use m2t_data::run_lists::{self, BoundData};
@@ -29,6 +30,8 @@ pub struct DataSource {
 pub struct RunCache {
     recipe: RecipeDigest,
     pub data: Arc<RunData>,
+    /// Present once a checkpoint or another device has brought it.
+    pub backbone: Option<Arc<Network>>,
     pub objective: Option<Box<dyn Objective>>,
     pub teacher: Option<Teacher>,
     /// Of the run, when objective and teacher opened their caches of features.
@@ -49,6 +52,7 @@ impl RunCache {
         let run = slot.get_or_insert_with(|| Self {
             recipe: digest,
             data: RunData::of(recipe, source),
+            backbone: None,
             objective: None,
             teacher: None,
             n_mismatches: 0,
@@ -64,6 +68,13 @@ impl RunCache {
             run.data = RunData::of(recipe, source);
         }
         run
+    }
+
+    /// Returns the encoder that the run trains or evaluates, if this process has it.
+    pub fn encoder(&self) -> Option<&Arc<Network>> {
+        self.backbone
+            .as_ref()
+            .or_else(|| self.objective.as_ref()?.encoder())
     }
 
     /// Takes the ranges of another machine's data, and forgets what was made with its own.

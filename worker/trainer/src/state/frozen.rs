@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::thread;
 
 use m2t_common::Step;
+use m2t_common::network::DEFINITION;
 use m2t_torch::stream::download;
-use m2t_weights::backbone::DEFINITION;
 use m2t_weights::snapshot::{NamedBytes, TensorRef, TensorRefs};
 use m2t_weights::tensor_table::{TensorEntry, TensorRow, entries};
 use parking_lot::Mutex;
@@ -118,7 +118,7 @@ impl FrozenState {
             lengths,
             buffer,
             pool: pool.clone(),
-            backbone: state.spec.backbone.clone(),
+            backbone: state.spec.definition().cloned(),
         }
     }
 

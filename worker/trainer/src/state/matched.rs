@@ -3,7 +3,8 @@
 //! A layer computes γ·(x − m₀)/s₀ + β, where s is √(σ² + ε). With the mean m and the deviation s, it computes the same
 //! if β becomes β + γ·(m − m₀)/s₀, and γ becomes γ·s/s₀. The ε keeps this exact for channels that never vary.
 
-use m2t_weights::layout::{NormId, StateSpec};
+use m2t_common::network::layout::NormId;
+use m2t_weights::state_spec::StateSpec;
 use tch::{Kind, Tensor};
 
 use super::{Parameters, RunningStatistics, State, StatisticsSet};
@@ -65,7 +66,7 @@ mod tests {
     use tch::Device;
 
     use super::*;
-    use crate::embedding::FrozenConvnet;
+    use crate::embedding::FrozenEncoder;
 
     fn noise(shape: &[i64], seed: u64) -> Tensor {
         let mut random = RandomStream::new("matched", &[seed]);
@@ -86,7 +87,12 @@ mod tests {
             None,
         )
         .unwrap();
-        let state = State::initial(&recipe, &[Rank(0), Rank(1)], Device::Cpu);
+        let state = State::initial(
+            &recipe,
+            &crate::state::spec(&recipe),
+            &[Rank(0), Rank(1)],
+            Device::Cpu,
+        );
         // The stem's first channel is dead, and the stored statistics of the second say that it is.
         for side in [&state.student, &state.teacher] {
             let _ = side.views[0].get(0).zero_();
@@ -106,7 +112,7 @@ mod tests {
         };
         let digest_before = digest(&state);
         let encoder = |state: &State, side, rank| {
-            FrozenConvnet::of(&recipe, state, side, state.statistics.for_rank(Rank(rank)))
+            FrozenEncoder::of(&recipe, state, side, state.statistics.for_rank(Rank(rank)))
         };
         let untouched = encoder(&state, EncoderKind::Student, 0);
         let views = noise(&[16, 3, 64, 64], 0) * 0.5 + 1.0;
@@ -123,7 +129,7 @@ mod tests {
             let found = encoder(&matched, side, rank).features(&others);
             assert!(error(&found, &untouched.features(&others)) < 1e-5, "{side:?}");
         }
-        let network = crate::model::Network::new(&recipe);
+        let network = crate::model::Networks::new(&recipe, &crate::state::spec(&recipe));
         let in_training = |state: &State| {
             let running = &state.statistics.for_rank(Rank(0)).student.map(Tensor::copy);
             let mut norm = crate::model::norm::BatchNorm { running };

@@ -1,7 +1,7 @@
 //! A network's parameters: one flat vector, and a view of it for each parameter.
 
+use m2t_common::network::layout::{LayoutPrefix, ParameterLayout, ParameterRole};
 use m2t_torch::flat;
-use m2t_weights::layout::{LayoutPrefix, ParameterLayout, ParameterRole};
 use tch::{Device, Kind, Tensor};
 
 use crate::model::view;

@@ -6,7 +6,7 @@ use m2t_common::Rank;
 use m2t_common::recipe::TeacherStatistics;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
-use m2t_weights::layout::StateSpec;
+use m2t_weights::state_spec::StateSpec;
 use m2t_weights::tensor_table::StatisticsVectors;
 use tch::{Device, Kind, Tensor};
 

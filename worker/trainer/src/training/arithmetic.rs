@@ -23,6 +23,7 @@ use m2t_torch::cuda::{self, CudaError};
 use m2t_torch::memory::n_failed_allocations;
 use m2t_torch::norm::kernels::{NormKernels, Operation};
 use m2t_torch::stream::download;
+use m2t_weights::state_spec::StateSpec;
 use parking_lot::Mutex;
 use tch::{Device, Kind, Tensor};
 
@@ -30,7 +31,7 @@ use super::fingerprint::{hash, hash_of_state};
 use super::objective::{self, Objective};
 use super::step::{Contribution, Trainer};
 use crate::model::norm::MeasuringNorm;
-use crate::model::{Network, view};
+use crate::model::{Networks, view};
 use crate::progress;
 use crate::state::{State, activations};
 
@@ -199,7 +200,8 @@ impl Trial<'_> {
         // Only some GPUs have it.
         recipe.run.tf32 = false;
 
-        let objective = objective::pretraining(&recipe);
+        let spec = StateSpec::of(&recipe, self.objective.encoder())?;
+        let objective = objective::pretraining(&recipe, &spec);
         let small = Trial {
             recipe: &recipe,
             objective: &*objective,
@@ -237,7 +239,8 @@ impl Trial<'_> {
         recipe.training.initial_blocks = InitialBlocks::Random;
         recipe.training.initial_filters = InitialFilters::Random;
         recipe.training.warm_start.frozen_steps = 0;
-        let mut state = State::initial(&recipe, &[Rank(0)], self.device.device);
+        let spec = StateSpec::of(&recipe, self.objective.encoder())?;
+        let mut state = State::initial(&recipe, &spec, &[Rank(0)], self.device.device);
         // Trials are compared with those of other generations, which may have other stretches.
         let schedule = &self.schedule.stretched(&[]);
         state.step = Step(schedule.total_steps / 2);
@@ -301,7 +304,7 @@ fn fix_batch_statistics(recipe: &Recipe, state: &mut State, inputs: &[Tensor]) {
     let weights = state.teacher.cast(&state.spec.layout, activations(recipe));
     let statistics = state.statistics.for_rank(Rank(0)).teacher.map(Tensor::copy);
     let mut norm = MeasuringNorm { statistics };
-    let _ = tch::no_grad(|| Network::new(recipe).features(&images, &weights, &mut norm));
+    let _ = tch::no_grad(|| Networks::new(recipe, &state.spec).features(&images, &weights, &mut norm));
     state.set_encoder_statistics(&norm.statistics);
 }
 
@@ -333,7 +336,7 @@ mod tests {
         let trial = Trial {
             recipe: &recipe,
             schedule: &recipe.plan(100).unwrap().schedule,
-            objective: &*objective::pretraining(&recipe),
+            objective: &*objective::pretraining(&recipe, &crate::state::spec(&recipe)),
             device: &RepeatableDevice {
                 device: Device::Cpu,
                 kernels: None,

@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use m2t_common::network::layout::ParameterLayout;
 use m2t_common::protocol::verification::Fingerprint;
 use m2t_common::recipe::random::RandomStream;
 use m2t_torch::collective::{Collective, ReduceOp};
 use m2t_torch::stream::{download, upload};
 use m2t_torch::{TorchError, bytes_of};
-use m2t_weights::layout::ParameterLayout;
 use tch::{Kind, Tensor};
 
 use crate::state::{RunningStatistics, State, StatisticsSet};
@@ -200,7 +200,7 @@ fn condensed(vector: &Tensor) -> Tensor {
 
 #[cfg(test)]
 mod tests {
-    use m2t_weights::layout::ParameterRole;
+    use m2t_common::network::layout::ParameterRole;
 
     use super::*;
 

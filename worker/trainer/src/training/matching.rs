@@ -8,7 +8,7 @@ use m2t_common::{Rank, Slice};
 use tch::Tensor;
 
 use super::TrainingLoop;
-use crate::embedding::FrozenConvnet;
+use crate::embedding::FrozenEncoder;
 use crate::state::running_statistics::add_as_integers;
 use crate::training::feed::{DeviceBatch, Feed};
 use crate::training::group_exit::GroupExit;
@@ -30,7 +30,7 @@ impl TrainingLoop<'_> {
         let stored = state.statistics.of_rank_0(self.world(), group)?;
         // One device measures, because two GPUs may round differently.
         let own = if group.index() == 0 {
-            FrozenConvnet::of(recipe, state, EncoderKind::Student, &stored).moments(&self.first_views()?)
+            FrozenEncoder::of(recipe, state, EncoderKind::Student, &stored).moments(&self.first_views()?)
         } else {
             stored.student.map(Tensor::zeros_like)
         };

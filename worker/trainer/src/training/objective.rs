@@ -13,12 +13,16 @@ pub mod student_contrast;
 
 use std::fmt::Debug;
 
+use std::sync::Arc;
+
+use m2t_common::network::Network;
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::schedule::Rates;
 use m2t_common::recipe::{EncoderKind, Method, Recipe};
 use m2t_common::{Rank, Slice};
 use m2t_data::Index;
 use m2t_data::loader::PrecomputedFeatures;
+use m2t_weights::state_spec::StateSpec;
 use tch::{Device, Kind, Tensor};
 
 use crate::state::{State, StatisticsSet};
@@ -31,6 +35,9 @@ use momentum2_teacher::Momentum2Teacher;
 use student_contrast::StudentContrast;
 
 pub trait Objective: Debug + Send {
+    /// Returns the encoder that it trains or evaluates; `None` for the pixels themselves.
+    fn encoder(&self) -> Option<&Arc<Network>>;
+
     /// Returns what the loader prepares for a generation: two views of every image by default.
     fn loading(&self, _config: &GenerationConfig, _index: &Index) -> Loading {
         Loading::of_views(2)
@@ -66,26 +73,28 @@ pub trait Objective: Debug + Send {
 }
 
 /// Opens the objective of a recipe. Fails if a linear head does not fit its encoder or the data.
-/// It must be [ready](is_ready).
-pub fn open(recipe: &Recipe, train: &Index, device: Device) -> anyhow::Result<Box<dyn Objective>> {
+/// A backbone arrives with the state, and until then the result is `None`.
+pub fn open(
+    recipe: &Recipe,
+    backbone: Option<&Arc<Network>>,
+    train: &Index,
+    device: Device,
+) -> anyhow::Result<Option<Box<dyn Objective>>> {
     match &recipe.training.linear {
-        Some(linear) => Ok(Box::new(LinearProbe::open(recipe, linear, train, device)?)),
-        None => Ok(pretraining(recipe)),
+        Some(linear) => Ok(Some(Box::new(LinearProbe::open(recipe, linear, train, device)?))),
+        None => Ok(StateSpec::of(recipe, backbone)
+            .ok()
+            .map(|spec| pretraining(recipe, &spec))),
     }
 }
 
-/// A backbone arrives with the state, and its objective has to wait for that.
-pub fn is_ready(recipe: &Recipe) -> bool {
-    !recipe.trains_backbone() || crate::model::Network::is_known(recipe)
-}
-
 /// Returns the objective of a recipe that pretrains an encoder.
-pub fn pretraining(recipe: &Recipe) -> Box<dyn Objective> {
+pub fn pretraining(recipe: &Recipe, spec: &StateSpec) -> Box<dyn Objective> {
     match recipe.method() {
-        Method::Distillation => Box::new(Distillation::new(recipe)),
-        Method::StudentContrast => Box::new(StudentContrast::new(recipe)),
+        Method::Distillation => Box::new(Distillation::new(recipe, spec)),
+        Method::StudentContrast => Box::new(StudentContrast::new(recipe, spec)),
         Method::Momentum2Teacher | Method::Byol | Method::TeacherContrast => {
-            Box::new(Momentum2Teacher::new(recipe))
+            Box::new(Momentum2Teacher::new(recipe, spec))
         }
     }
 }

@@ -8,8 +8,9 @@ use std::fmt::Debug;
 use std::ops::Range;
 
 use m2t_common::Step;
+use m2t_common::network::layout::{ALIGNMENT, LayoutPrefix, Parameter, ParameterLayout};
 use m2t_common::recipe::{OptimizerKind, Training, WarmStart};
-use m2t_weights::layout::{ALIGNMENT, LayoutPrefix, Parameter, ParameterLayout, StateSpec};
+use m2t_weights::state_spec::StateSpec;
 use tch::{Kind, Tensor};
 
 pub trait Optimizer: Debug + Send {

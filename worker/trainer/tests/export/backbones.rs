@@ -10,7 +10,7 @@ use m2t_common::recipe::CpuKernels;
 use m2t_common::recipe::random::RandomStream;
 use m2t_common::{Rank, Recipe};
 use m2t_trainer::commands::weights::import;
-use m2t_trainer::model::Network;
+use m2t_trainer::model::Networks;
 use m2t_trainer::model::norm::{BatchNorm, FrozenNorm, PartlyFixedNorm};
 use m2t_trainer::state::{State, checkpoint};
 use m2t_weights::import::{Import, ImportError};
@@ -189,11 +189,11 @@ fn list_pointers(value: &Value, at: &str, all: &mut Vec<String>) {
 }
 
 fn run_at_every_size(recipe: &Recipe, state: &State) {
-    let network = Network::new(recipe);
+    let network = Networks::new(recipe, &state.spec);
     for &pixels in &recipe.model.backbone.as_ref().unwrap().pixels {
         let images = Tensor::randn([3, 3, pixels.into(), pixels.into()], (Kind::Double, Device::Cpu));
         let (features, weights) = forward(&network, state, &images, 0);
-        assert_eq!(features.size(), [3, network.width]);
+        assert_eq!(features.size(), [3, recipe.model.feature_width()]);
 
         features.sum(None).backward();
         assert!(weights.iter().all(|weight| weight.grad().defined()));
@@ -220,8 +220,8 @@ fn restored(folder: &Path) -> (Recipe, State) {
 }
 
 /// Returns the student's features, and the encoder's weights as the leaves of their graph.
-fn forward(network: &Network, state: &State, images: &Tensor, n_fixed: usize) -> (Tensor, Vec<Tensor>) {
-    let views = &state.student.views[..network.encoder_extent.n_parameters];
+fn forward(network: &Networks, state: &State, images: &Tensor, n_fixed: usize) -> (Tensor, Vec<Tensor>) {
+    let views = &state.student.views[..network.heads.encoder.n_parameters];
     let weights = Vec::from_iter(views.iter().map(|view| view.detach().set_requires_grad(true)));
     let fixed = &state.statistics.for_rank(Rank(0)).student;
     let running = &fixed.map(Tensor::copy);
@@ -250,7 +250,7 @@ fn compare(mut recipe: Recipe, state: &State, file: &Path) {
         ("more", 0, CpuKernels::M2t),
     ] {
         recipe.training.cpu_kernels = kernels;
-        let network = Network::new(&recipe);
+        let network = Networks::new(&recipe, &state.spec);
         let expected = |name: &str| &reference[&format!("{case}.{name}")];
         let images = expected("images")
             .permute([0, 2, 3, 1])
@@ -281,7 +281,7 @@ fn compare(mut recipe: Recipe, state: &State, file: &Path) {
                 .iter()
                 .map(|weight| norm(&weight.grad()))
                 .fold(0.0, f64::max);
-        for (weight, parameter) in weights.iter().zip(&network.layout.parameters) {
+        for (weight, parameter) in weights.iter().zip(&network.heads.layout.parameters) {
             let theirs = expected(&parameter.name);
             require(
                 norm(&(weight.grad() - theirs)) / (norm(theirs) + floor),

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use m2t_common::Slice;
+use m2t_common::network::layout::{Parameter, ParameterLayout, ParameterRole};
 use m2t_common::network::{Arch, Stem};
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::schedule::{LearningRateSchedule, Schedule};
@@ -19,7 +20,6 @@ use m2t_common::recipe::{
 use m2t_trainer::model::view;
 use m2t_trainer::state::State;
 use m2t_trainer::training::step::Committed;
-use m2t_weights::layout::{Parameter, ParameterLayout, ParameterRole};
 use m2t_weights::snapshot::Snapshot;
 use serde::Deserialize;
 use tch::{Device, Kind, Tensor};

@@ -13,9 +13,10 @@ use m2t_torch::collective::{Collective, Gloo, GlooTimeouts, RendezvousStore, Sin
 use m2t_torch::norm::kernels::Operation;
 use m2t_trainer::process::fused_norms::FusedNorms;
 use m2t_trainer::process::hardware::Hardware;
-use m2t_trainer::state::{State, kind, spec};
+use m2t_trainer::state::{State, kind};
 use m2t_trainer::training::objective::pretraining;
 use m2t_trainer::training::step::{Share, Trainer};
+use m2t_weights::state_spec::StateSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::case::{Case, worse};
@@ -182,7 +183,7 @@ fn train(path: &Path, settings: Settings, slices: &[usize], group: &Arc<dyn Coll
         norms.used.len(),
         if has_kernels { Operation::ALL.len() } else { 0 }
     );
-    let spec = Arc::new(spec(&recipe));
+    let spec = StateSpec::of(&recipe, None).unwrap();
     let kind = kind(&recipe);
     let flat = case
         .parameters(&spec.layout, kind)
@@ -195,7 +196,7 @@ fn train(path: &Path, settings: Settings, slices: &[usize], group: &Arc<dyn Coll
     let ranks = Vec::from_iter(share.own.iter().map(|slice| slice.first_rank()));
     let mut state = State::from_parameters(&recipe, &spec, &ranks, &flat);
     case.set_statistics(&state);
-    let objective = pretraining(&recipe);
+    let objective = pretraining(&recipe, &spec);
     let mut trainer = Trainer::of_share(&recipe, share, &mut state, &*objective, Arc::clone(group));
     let schedule = case.schedule();
     let mut worst_step = 0.0;

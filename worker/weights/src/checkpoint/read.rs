@@ -1,6 +1,7 @@
 //! Reads checkpoints, and verifies each file against the manifest, and the state as a whole.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::{fs, io, thread};
 
 use m2t_common::protocol::manifest::{FileEntry, Manifest, STATE_FILE};
@@ -9,9 +10,9 @@ use safetensors::SafeTensors;
 use safetensors::tensor::TensorView;
 
 use super::CheckpointError;
-use crate::backbone::{Backbone, DEFINITION};
 use crate::safetensors_file::SafetensorsFile;
 use crate::snapshot::{NamedBytes, Snapshot};
+use m2t_common::network::{DEFINITION, Network};
 
 const NO_PANIC: &str = "reading and hashing do not panic";
 
@@ -44,20 +45,24 @@ pub fn read(folder: &Path) -> Result<(Manifest, Snapshot), CheckpointError> {
 }
 
 /// Reads only the backbone of a checkpoint, if it has one. The recipe's digest of it verifies it.
-pub fn backbone(folder: &Path, manifest: &Manifest) -> Result<(), CheckpointError> {
+pub fn backbone(folder: &Path, manifest: &Manifest) -> Result<Option<Arc<Network>>, CheckpointError> {
     if !manifest.recipe.trains_backbone() {
-        return Ok(());
+        return Ok(None);
     }
 
     let file = SafetensorsFile::open(&folder.join(STATE_FILE)).map_err(unreadable(folder))?;
     let definition = file.and_then(|file| Some(file.bytes(file.header.info(DEFINITION)?)));
     let definition = definition.transpose().map_err(unreadable(folder))?;
-    require_backbone(folder, manifest, &definition.unwrap_or_default())
+    require_backbone(folder, manifest, &definition.unwrap_or_default()).map(Some)
 }
 
-fn require_backbone(folder: &Path, manifest: &Manifest, definition: &[u8]) -> Result<(), CheckpointError> {
-    match Backbone::from_definition(definition) {
-        Ok(backbone) if backbone.is_in(&manifest.recipe.model) => Ok(()),
+fn require_backbone(
+    folder: &Path,
+    manifest: &Manifest,
+    definition: &[u8],
+) -> Result<Arc<Network>, CheckpointError> {
+    match Network::from_definition(definition) {
+        Ok(backbone) if backbone.is_in(&manifest.recipe.model) => Ok(backbone),
         _ => Err(damaged(folder, "it lacks the backbone of its recipe".to_owned())),
     }
 }

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use itertools::iproduct;
-use m2t_common::network::{Arch, Model, PUBLISHED_CHANNELS, Stem};
+use m2t_common::network::{Arch, Model, PUBLISHED_CHANNELS, Stem, family, module};
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::recipe::Method;
 
 use super::{ExportFormat, ExportScope, Head, NamingScheme, Subject};
-use crate::backbone::{self, family};
-use crate::import::frozen::ModelView;
+use crate::import::pretrained::ModelView;
 
 /// The key by which an export is recognised.
 pub(super) const VERSION_KEY: &str = "m2t_version";
@@ -95,7 +94,7 @@ fn metadata(subject: Subject<'_>) -> About {
         view,
         model,
         head,
-        graphs,
+        ..
     } = subject;
     let [mean, std] = view.mean_and_std();
     let mut about = view.about();
@@ -139,8 +138,8 @@ fn metadata(subject: Subject<'_>) -> About {
             (Head::WIDTH_KEY, subject.width().to_string()),
         ]);
         own_names = Some(library.to_string());
-    } else if let Some(module) = graphs.backbone().filter(|_| format != ExportFormat::Onnx) {
-        about.insert(backbone::KEY, module.description.clone());
+    } else if let Some(own) = subject.module().filter(|_| format != ExportFormat::Onnx) {
+        about.insert(module::KEY, own.description.clone());
         own_names = Some("module".to_owned());
     }
 

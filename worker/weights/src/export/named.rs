@@ -4,13 +4,13 @@ use serde_json::{Value, json};
 
 use super::folder::{CONFIG, ModelFolder, PREPROCESSOR};
 use super::{ExportError, ExportFormat, NamedTensor, NamingScheme, Subject, timm, transformers};
-use crate::backbone::family::{Family, Library};
+use m2t_common::network::family::{Family, Library, StateDict};
 
 /// `tensors` have the names of the graph. The result includes the classifier.
 pub(super) fn state_dict(
     subject: Subject<'_>,
     family: &dyn Family,
-    tensors: Vec<NamedTensor>,
+    tensors: StateDict,
 ) -> Result<Vec<NamedTensor>, ExportError> {
     let library = family.library(subject.view.pixels);
     let own = format_of(&library);
@@ -22,7 +22,7 @@ pub(super) fn state_dict(
         return Err(ExportError::OwnLibrary(own));
     }
 
-    let mut tensors = Vec::from_iter(family.to_library(tensors.into_iter().collect(), subject.view.pixels));
+    let mut tensors = Vec::from_iter(family.to_library(tensors, subject.view.pixels));
     let Some(head) = subject.head else {
         return Ok(tensors);
     };

@@ -91,10 +91,12 @@ impl Nodes {
         let [n, h, w] = ["N", "H", "W"].map(Side::free);
         let colours = Side::fixed(3);
         let pixels = Side::fixed(subject.view.pixels.into());
-        let input = match subject.graphs.backbone() {
-            _ if subject.export.preprocess => ValueInfo::new(INPUT, UINT8, vec![n, h, w, colours]),
-            None => ValueInfo::new(INPUT, FLOAT, vec![n, colours, h, w]),
-            Some(_) => ValueInfo::new(INPUT, FLOAT, vec![n, colours, pixels.clone(), pixels]),
+        let input = if subject.export.preprocess {
+            ValueInfo::new(INPUT, UINT8, vec![n, h, w, colours])
+        } else if subject.network().is_list_of_layers() {
+            ValueInfo::new(INPUT, FLOAT, vec![n, colours, h, w])
+        } else {
+            ValueInfo::new(INPUT, FLOAT, vec![n, colours, pixels.clone(), pixels])
         };
         let graph = Graph {
             node: self.nodes,

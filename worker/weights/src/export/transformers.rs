@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::folder::{CONFIG, ModelFolder, PREPROCESSOR};
 use super::{ExportError, ExportFormat, Head, NamedTensor, Subject};
-use crate::import::frozen::ModelView;
+use crate::import::pretrained::ModelView;
 
 /// Pillow's number for the filter.
 const BILINEAR: u8 = 2;

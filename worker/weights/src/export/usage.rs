@@ -7,9 +7,9 @@ use m2t_common::network::Arch;
 use serde_json::json;
 
 use super::{ExportFormat, ExportScope, Head, Subject, named};
-use crate::backbone::Backbone;
-use crate::backbone::family::Library;
-use crate::import::frozen::ModelView;
+use crate::import::pretrained::ModelView;
+use m2t_common::network::family::Library;
+use m2t_common::network::module::Module;
 
 /// `remark` follows the code.
 pub(super) fn section(subject: Subject<'_>, file: &str, remark: &str) -> String {
@@ -205,13 +205,7 @@ fn embed(subject: Subject<'_>, file: &str) -> String {
         }
         _ if let Some(Library::Transformers { features, .. }) = subject.library() => features,
         ExportFormat::Transformers => ".pooler_output",
-        _ if let Some(module) = subject
-            .graphs
-            .backbone()
-            .filter(|backbone| backbone.named.is_none()) =>
-        {
-            return embed_of_module(module, file);
-        }
+        _ if let Some(module) = subject.module() => return embed_of_module(module, file),
         _ => "",
     };
     format!(
@@ -220,7 +214,7 @@ fn embed(subject: Subject<'_>, file: &str) -> String {
 }
 
 /// The module's own output may be logits, a map or a pyramid.
-fn embed_of_module(module: &Backbone, file: &str) -> String {
+fn embed_of_module(module: &Module, file: &str) -> String {
     match &module.readout {
         Some(readout) => format!(
             "def embed(path):\n    import m2t_backbone, torch\n    features = {}\n    \

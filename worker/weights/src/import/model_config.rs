@@ -12,9 +12,9 @@ use serde_json::Value;
 use super::content::unreadable;
 use super::processor::StatedView;
 use super::{ImportError, Request};
-use crate::backbone::family::Described;
-use crate::backbone::family::vit::VitConfig;
-use crate::settings::{setting, timm_architecture};
+use m2t_common::network::family::Described;
+use m2t_common::network::family::settings::{setting, timm_architecture};
+use m2t_common::network::family::vit::VitConfig;
 
 pub(super) const CONFIG: &str = "config.json";
 /// Describes LoRA or another adapter of PEFT, which transformers applies to the weights beside it.
@@ -42,7 +42,9 @@ pub(super) struct ModelConfig {
     /// Its `model_type`, unless that is one which m2t computes.
     pub(super) other_type: Option<String>,
     pub(super) view: StatedView,
-    pub(super) named: Option<Described>,
+    /// The content of `config.json`.
+    pub(super) json: Value,
+    pub(super) family: Option<Described>,
 }
 
 impl ModelConfig {
@@ -70,10 +72,8 @@ impl ModelConfig {
         let named = Described::of(config).transpose().map_err(of_config)?;
 
         let view = match (&named, &processor, timm_inputs(config)) {
-            (Some(Described::Vit(_)), _, Some(inputs)) => {
-                StatedView::of_timm_vit(inputs).map_err(of_config)?
-            }
-            (Some(Described::Vit(_)), Some(processor), _) => {
+            (Some(Described::Vit), _, Some(inputs)) => StatedView::of_timm_vit(inputs).map_err(of_config)?,
+            (Some(Described::Vit), Some(processor), _) => {
                 let usually_crops = matches!(VitConfig::of(config), Some(Ok(vit)) if vit.usually_crops());
                 let view = StatedView::of_vit_processor(processor, usually_crops);
                 view.map_err(|setting| other_network(request, "image processor", &setting))?
@@ -103,7 +103,8 @@ impl ModelConfig {
             is_checked,
             other_type,
             view,
-            named,
+            json: config.clone(),
+            family: named,
         })
     }
 }

@@ -1,83 +1,55 @@
 //! Finds a ViT or a ConvNeXt in its files, and settles how it sees images.
 
-use std::io;
 use std::sync::Arc;
 
-use m2t_common::recipe::{Framing, TeacherCost};
+use m2t_common::network::Network;
+use m2t_common::network::family::settings::timm_architecture;
+use m2t_common::network::family::vit::{TimmVit, Vit, VitConfig};
+use m2t_common::network::family::{Described, NamedNetwork};
+use m2t_common::network::layout::sides;
+use m2t_common::recipe::Framing;
+use m2t_common::{counted, some_of};
+use serde_json::Value;
 
 use super::content::Content;
 use super::location::Location;
 use super::model_config::CONFIG;
 use super::processor::{SQUEEZED, StatedView, side};
 use super::{ImportError, InputKind, Purpose, Request, selection, state_dicts};
-use crate::backbone::family::vit::{TimmVit, Vit, VitConfig, VitDescription};
-use crate::backbone::family::{Described, NamedNetwork};
-use crate::backbone::{Backbone, PREFIX};
-use crate::snapshot::NamedBytes;
 use crate::source_tensors::{SourceTensors, take_prefix};
 
 /// DINOv2 has positions for this size, and is used at 224 pixels.
 pub(super) const LEARNT_BY_DINOV2: u32 = 518;
 
-/// A network whose weights stay in their file until they are needed.
-pub struct NamedModel {
-    pub backbone: Arc<Backbone>,
+pub(super) struct Found {
+    pub(super) network: Arc<Network>,
     /// With the names of the graph.
     pub(super) tensors: SourceTensors,
-}
-
-pub(super) struct Found {
-    pub(super) model: NamedModel,
     /// Its normalisation is known.
     pub(super) view: StatedView,
     pub(super) warnings: Vec<String>,
 }
 
-impl NamedModel {
-    /// Reads the parameters in the order of the layout and with its names, in float32.
-    pub fn weights(&self) -> impl Iterator<Item = io::Result<(String, NamedBytes)>> {
-        let names = self
-            .backbone
-            .layout
-            .parameters
-            .iter()
-            .map(|parameter| &parameter.name);
-        names.map(|name| Ok((name.clone(), self.tensors[&name[PREFIX.len()..]].floats()?)))
-    }
-
-    pub(super) fn vit(&self) -> Option<&Vit> {
-        match &self.backbone.named {
-            Some(NamedNetwork::Vit(vit)) => Some(vit),
-            _ => None,
-        }
-    }
-
-    pub(super) fn cost(&self) -> TeacherCost {
-        self.vit().map(Vit::cost).unwrap_or_default()
-    }
+pub(super) fn vit(network: &Network) -> Option<&Vit> {
+    network.named()?.vit()
 }
 
 /// Reads the network that a `config.json` describes.
 pub(super) fn described(
     request: &Request,
-    description: &Described,
+    family: Described,
+    config: &Value,
     stated: &StatedView,
     content: Content,
 ) -> Result<Found, ImportError> {
-    let takes_heads = matches!(description, Described::Vit(vit) if matches!(**vit, VitDescription::Timm(_)));
+    let takes_heads = family == Described::Vit && timm_architecture(config).is_some();
     if request.key.is_some() || request.prefix.is_some() || (request.heads.is_some() && !takes_heads) {
         return Err(request.refuse(&format!(
-            "is a {description}, whose only option is #input= for RGB; leave out the others"
+            "is a {family}, whose only option is #input= for RGB; leave out the others"
         )));
     }
 
-    let model = read(
-        request,
-        description,
-        content.into_tensors(request)?,
-        &format!("does not fit its {CONFIG}"),
-    )?;
-    Ok(Found::new(request, model, stated))
+    read(request, family, config, stated, content.into_tensors(request)?)
 }
 
 /// Reads a file with timm's names that has no `config.json`, and returns its digest too. Returns `None` if it holds no such ViT.
@@ -107,12 +79,16 @@ pub(super) fn undescribed(
         .unwrap_or_default();
 
     let are_heads_known = request.heads.is_some() || TimmVit::is_dinov2(&tensors);
-    let description = Described::Vit(Box::new(VitDescription::Timm(TimmVit::default())));
-    let model = read(request, &description, tensors, "is no plain ViT")?;
-    let mut found = Found::new(request, model, &StatedView::default());
+    let mut found = read(
+        request,
+        Described::Vit,
+        &Value::Null,
+        &StatedView::default(),
+        tensors,
+    )?;
 
     let file = request.file.display();
-    if let Some(vit) = found.model.vit().filter(|_| !are_heads_known) {
+    if let Some(vit) = vit(&found.network).filter(|_| !are_heads_known) {
         let heads = format!("heads={}", vit.config.n_heads());
         let advice = if request.purpose == Purpose::Import {
             format!("{file}#{heads}")
@@ -127,35 +103,73 @@ pub(super) fn undescribed(
     Ok(Some((found, blake3)))
 }
 
-/// `misfit` says what the model is if its tensors cannot be used.
+/// `config` is null for a file without one.
 fn read(
     request: &Request,
-    description: &Described,
+    family: Described,
+    config: &Value,
+    stated: &StatedView,
     tensors: SourceTensors,
-    misfit: &str,
-) -> Result<NamedModel, ImportError> {
+) -> Result<Found, ImportError> {
     let is_bgr = request.input.is_some_and(|input| input.inputs().is_bgr);
     if request.allow_extra || request.allow_missing || is_bgr {
         return Err(request.refuse(&format!(
-            "is a {description}, which takes RGB and needs all its tensors; leave out the option"
+            "is a {family}, which takes RGB and needs all its tensors; leave out the option"
         )));
     }
 
+    let fault = match config {
+        Value::Null => "is no plain ViT".to_owned(),
+        _ => format!("does not fit its {CONFIG}"),
+    };
     let misfit = |problem| {
         request.refuse_network(
-            &format!("{misfit}: {problem}"),
+            &format!("{fault}: {problem}"),
             "save the module with m2t_backbone.save",
         )
     };
-    let (network, tensors) = description.read(tensors, request.heads).map_err(misfit)?;
-    let backbone = Backbone::from_named(&network).map_err(|error| misfit(error.to_string()))?;
-    Ok(NamedModel { backbone, tensors })
+    let (network, tensors) = family.read(config, tensors, request.heads).map_err(misfit)?;
+    require_tensors(&network, &tensors).map_err(misfit)?;
+
+    let network = Network::from_named(&network).map_err(|error| misfit(error.to_string()))?;
+    Ok(Found::new(request, network, tensors, stated))
+}
+
+/// Fails with a clause unless the file has exactly the network's tensors, with finite values.
+pub(super) fn require_tensors(network: &NamedNetwork, tensors: &SourceTensors) -> Result<(), String> {
+    let shapes = network.shapes()?;
+    for (name, shape) in &shapes {
+        let found = tensors.get(name).ok_or_else(|| format!("it has no {name}"))?;
+        if let ([_, 3, _, _], &[_, n @ (1 | 2 | 4..), _, _]) = (&shape[..], &found.shape[..]) {
+            let channels = counted(n as u64, "channel");
+            return Err(format!("its images have {channels}, not red, green and blue"));
+        }
+        if found.shape != sides(shape) {
+            return Err(format!("{name} has the shape {:?}, not {shape:?}", found.shape));
+        }
+
+        let values = found
+            .values()
+            .map_err(|error| format!("{name} cannot be read, because {error}"))?;
+        if !values.into_iter().all(f32::is_finite) {
+            return Err(format!("{name} has values that are not finite"));
+        }
+    }
+
+    // transformers stores an empty tensor for no registers.
+    let mut unknown = Vec::from_iter(tensors.keys());
+    unknown.retain(|name| !shapes.contains_key(*name) && !tensors[*name].shape.contains(&0));
+    if !unknown.is_empty() {
+        let names = some_of(unknown.into_iter());
+        return Err(format!("it has tensors that the network does not know: {names}"));
+    }
+    Ok(())
 }
 
 impl Found {
     /// Completes the `stated` view with what is usual in the model's family.
-    fn new(request: &Request, model: NamedModel, stated: &StatedView) -> Self {
-        let config = model.vit().map(|vit| &vit.config);
+    fn new(request: &Request, network: Arc<Network>, tensors: SourceTensors, stated: &StatedView) -> Self {
+        let config = vit(&network).map(|vit| &vit.config);
         let file = request.file.display();
         let mut warnings = Vec::from_iter(stated.doubt.map(|doubt| format!("{file} {doubt}")));
 
@@ -185,7 +199,8 @@ impl Found {
             doubt: None,
         };
         Self {
-            model,
+            network,
+            tensors,
             view,
             warnings,
         }

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use m2t_common::recipe::{Augment, Framing};
 use serde_json::Value;
 
-use crate::settings::{require_square, setting};
+use m2t_common::network::family::settings::{require_square, setting};
 
 /// Any other size is a placeholder, such as -1.
 const SIDES: RangeInclusive<u32> = 8..=4096;

@@ -32,7 +32,7 @@ pub(super) fn choose(
             source
                 .backbone
                 .iter()
-                .flat_map(|backbone| backbone.summary.sets()),
+                .flat_map(|backbone| backbone.model.encoder_sets()),
         );
         sets.extend(of_input.into_iter().flatten().chain(options.sets.clone()));
         let loaded = load(experiment, &sets, options.world, read)?;
@@ -53,22 +53,6 @@ pub(super) fn choose(
     let sets = [stated_sets(request, source)?, options.sets.clone()].concat();
     let recipe = resolve(resolve::RecipeSource::Preset(USUAL), &sets, options.world)?;
     Ok((recipe, Step(0)))
-}
-
-/// Refuses a recipe with another backbone than the source's, if either has one.
-pub(super) fn require_same_backbone(
-    request: &Request,
-    source: &ImportSource,
-    recipe: &Recipe,
-) -> Result<(), ImportError> {
-    match &source.backbone {
-        None if recipe.model.arch.has_layers() => Ok(()),
-        Some(backbone) if backbone.is_in(&recipe.model) => Ok(()),
-        _ => Err(request.refuse(&format!(
-            "is not the {} of the recipe; give that file, or leave arch and [backbone] out of the recipe",
-            recipe.model.name()
-        ))),
-    }
 }
 
 /// Returns the source's network and normalisation as settings for `--set`.

@@ -1,4 +1,4 @@
-//! Recognises a source's network by the names and shapes of its tensors, and states it as keys of a recipe.
+//! Recognises a source's network by the names and shapes of its tensors.
 //!
 //! A ResNet is recognised by its blocks, so that a refusal can say how it differs. The other networks are compared with
 //! their descriptions, which also say how to translate their tensors from torchvision's form.
@@ -9,43 +9,40 @@ use m2t_common::network::{Arch, BlockKind, EPSILON, LayerName, Model, ResnetShap
 use m2t_common::{counted, some_of};
 
 use super::selection::{OWN, PUBLISHED, SourceKind};
-use crate::backbone::Backbone;
 use crate::source_tensors::{SourceTensor, SourceTensors, listed, take_prefix};
 use crate::torchvision::{NamedLayer, for_other_epsilon, renamed_layers};
+use m2t_common::network::Network;
 
 /// Four times the published width.
 const MOST_CHANNELS: u32 = 256;
 
-/// Returns the network as settings for `--set`, or a clause that says why it is unknown.
+/// Returns the network, or a clause that says why it is unknown. The width of a head that the source lacks is 0.
 pub(super) fn network(
     tensors: &SourceTensors,
     kind: SourceKind,
-    backbone: Option<&Backbone>,
-) -> Result<Vec<String>, String> {
+    backbone: Option<&Network>,
+) -> Result<Model, String> {
     let prefix = match kind {
         SourceKind::Encoder => "",
         SourceKind::Published => PUBLISHED[0],
         SourceKind::Whole => OWN[0],
     };
-    let mut sets = if let Some(backbone) = backbone {
-        backbone.summary.sets()
-    } else if let Some(model) = described(tensors, prefix, |name| &name.own) {
-        model.encoder_sets()
-    } else {
-        resnet(tensors, prefix)?
-    };
+    let own = backbone.map(|backbone| backbone.model.clone());
+    let own = own.or_else(|| described(tensors, prefix, |name| &name.own));
+    let encoder = own.map_or_else(|| resnet(tensors, prefix), Ok)?;
 
-    if kind != SourceKind::Encoder {
-        for (key, name) in [("hidden_dim", "fc.0.weight"), ("low_dim", "fc.3.weight")] {
-            if let Some([width, ..]) = shape_of(tensors, prefix, name) {
-                sets.push(format!("{key}={width}"));
-            }
-        }
-    }
-    Ok(sets)
+    let width = |name| match shape_of(tensors, prefix, name) {
+        Some(&[width, ..]) if kind != SourceKind::Encoder => u32::try_from(width).unwrap_or(u32::MAX),
+        _ => 0,
+    };
+    Ok(Model {
+        hidden_dim: width("fc.0.weight"),
+        low_dim: width("fc.3.weight"),
+        ..encoder
+    })
 }
 
-fn resnet(tensors: &SourceTensors, prefix: &str) -> Result<Vec<String>, String> {
+fn resnet(tensors: &SourceTensors, prefix: &str) -> Result<Model, String> {
     let shape = |name: &str| shape_of(tensors, prefix, name);
     let Some(first) = shape("conv1.weight") else {
         if shape("conv_stem.weight").is_some() || shape("features.0.0.weight").is_some() {
@@ -78,10 +75,11 @@ fn resnet(tensors: &SourceTensors, prefix: &str) -> Result<Vec<String>, String> 
         None => BlockKind::Basic,
     };
     let found = ResnetShape { depths, block };
-    let Some(arch) = Arch::with_layers().find(|arch| arch.resnet() == Some(found)) else {
+    let Some(&arch) = Arch::with_layers().find(|arch| arch.resnet() == Some(found)) else {
         return Err(format!("its four stages have {depths:?} blocks"));
     };
-    Ok(arch.sets(channels, stem))
+    let channels = u32::try_from(channels).unwrap_or(u32::MAX);
+    Ok(Model::of_encoder(arch, channels, stem))
 }
 
 fn n_blocks(tensors: &SourceTensors, stage: &str) -> usize {
@@ -101,14 +99,7 @@ pub(super) fn described(
     for &arch in Arch::with_layers().filter(|arch| arch.resnet().is_none()) {
         let step = arch.traits().channel_step;
         for n in 1..=MOST_CHANNELS / step {
-            let model = Model {
-                backbone: None,
-                arch,
-                channels: n * step,
-                stem: Stem::Imagenet,
-                hidden_dim: 0,
-                low_dim: 0,
-            };
+            let model = Model::of_encoder(arch, n * step, Stem::Imagenet);
             let all = model.convolutions();
             let found = all.iter().filter(|convolution| {
                 let sides = convolution.shape.sides().map(|side| side as usize);

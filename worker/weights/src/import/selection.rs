@@ -7,8 +7,8 @@ use m2t_common::some_of;
 
 use super::state_dicts::USUAL_KEYS;
 use super::{ImportError, Purpose, Request, names};
-use crate::backbone::family::vit::TimmVit;
 use crate::source_tensors::SourceTensors;
+use m2t_common::network::family::vit::TimmVit;
 
 /// Prefixes of both networks in the published `M2Teacher`.
 pub(super) const PUBLISHED: [&str; 2] = ["student_encoder.", "teacher_encoder."];

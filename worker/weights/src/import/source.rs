@@ -4,9 +4,9 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use itertools::iproduct;
+use itertools::{Itertools, iproduct};
 use m2t_common::Step;
-use m2t_common::network::Arch;
+use m2t_common::network::{Arch, BackboneError, DEFINITION, Model, Network, PREFIX, module};
 use m2t_common::protocol::manifest::STATE_FILE;
 use m2t_common::recipe::facts::EarlierRun;
 use m2t_common::recipe::{Framing, ImageRules, Recipe, USUAL_PIXELS, ValueRanges, WeightsOrigin};
@@ -15,16 +15,16 @@ use super::content::{About, Content, unreadable};
 use super::inputs::Inputs;
 use super::location::{Holder, Location};
 use super::model_config::CONFIG;
-use super::named::{self, Found, NamedModel};
+use super::named::{self, Found};
 use super::processor::{Normalisation, StatedView, side};
 use super::selection::{self, OWN, PUBLISHED, Selection, SourceKind};
 use super::state_dicts::{self, StateDict, USUAL_KEYS};
 use super::{ImportError, InputKind, Request, continuation, names, recognition, used_weights};
-use crate::backbone::family::{CONFIG_KEY, Described};
-use crate::backbone::{self, Backbone, BackboneError};
 use crate::checkpoint;
 use crate::pth::Archive;
 use crate::source_tensors::{self, SourceTensor, SourceTensors, take_prefix};
+use crate::state_spec::StateSpec;
+use m2t_common::network::family::{CONFIG_KEY, Described};
 
 /// Prefix of the teacher's statistics that count, in a state where each rank has its own.
 const FIRST_RANKS_TEACHER: &str = "rank0.teacher.";
@@ -66,9 +66,11 @@ pub(super) struct ImportSource {
     /// Digest of the tensors that decide the features of a backbone file.
     pub(super) used_blake3: Option<String>,
     /// The network, if the source brings its own.
-    pub(super) backbone: Option<Arc<Backbone>>,
-    /// A ViT in its library's files, and the part of an image that it sees there.
-    pub(super) vit: Option<(NamedModel, Framing)>,
+    pub(super) backbone: Option<Arc<Network>>,
+    /// Whether that is a ViT in its library's files.
+    pub(super) is_published_vit: bool,
+    /// The part of an image that the weights see.
+    pub(super) framing: Option<Framing>,
     /// These two are set by `#continue`.
     pub(super) earlier: Option<EarlierRun>,
     pub(super) lineage: Vec<String>,
@@ -84,7 +86,7 @@ impl ImportSource {
 
         let read = Self::read_recognised(request, location);
         let is_unknown = match &read {
-            Ok(source) => source.sets().is_err(),
+            Ok(source) => source.model().is_err(),
             Err(error) => matches!(error, ImportError::Content(_)),
         };
         let is_described = match &location.holder {
@@ -185,9 +187,31 @@ impl ImportSource {
         )
     }
 
-    /// Returns network and normalisation as settings for `--set`, or a clause that says why the network is unknown.
+    /// Returns the network, or a clause that says why it is unknown.
+    pub(super) fn model(&self) -> Result<Model, String> {
+        recognition::network(&self.tensors, self.kind, self.backbone.as_deref())
+    }
+
+    /// Returns what a state of `recipe` with these weights consists of. Refuses a recipe with another backbone.
+    pub(super) fn spec(&self, request: &Request, recipe: &Recipe) -> Result<Arc<StateSpec>, ImportError> {
+        let fits = match &self.backbone {
+            Some(backbone) => backbone.is_in(&recipe.model),
+            None => recipe.model.summary().is_none(),
+        };
+        let spec = StateSpec::of(recipe, self.backbone.as_ref())
+            .ok()
+            .filter(|_| fits);
+        spec.ok_or_else(|| {
+            request.refuse(&format!(
+                "is not the {} of the recipe; give that file, or leave arch and [backbone] out of the recipe",
+                recipe.model.name()
+            ))
+        })
+    }
+
+    /// Like [`Self::model`], with the normalisation and as they are recorded: as values of `--set`.
     pub(super) fn sets(&self) -> Result<Vec<String>, String> {
-        let mut sets = recognition::network(&self.tensors, self.kind, self.backbone.as_deref())?;
+        let mut sets = self.model()?.sets();
         sets.extend(self.normalisation.into_iter().flat_map(Normalisation::sets));
         if self.is_random {
             // The run starts from the file's weights, so no rule may choose an initialisation.
@@ -254,7 +278,8 @@ impl ImportSource {
 
         let about = content.about();
         if about.contains_key("m2t_version")
-            && let Some(Ok(description)) = json(&about, CONFIG_KEY).as_ref().and_then(Described::of)
+            && let Some(config) = json(&about, CONFIG_KEY)
+            && let Some(Ok(family)) = Described::of(&config)
         {
             self.add_metadata(&about);
             let stated = StatedView {
@@ -265,17 +290,17 @@ impl ImportSource {
             };
             self.add_named(
                 request,
-                named::described(request, &description, &stated, content)?,
+                named::described(request, family, &config, &stated, content)?,
             );
             return Ok(Selection::default());
         }
         if let Holder::Model(config) = &location.holder
-            && let Some(description) = &config.named
-            && !about.contains_key(backbone::KEY)
+            && let Some(family) = config.family
+            && !about.contains_key(module::KEY)
         {
             self.add_named(
                 request,
-                named::described(request, description, &config.view, content)?,
+                named::described(request, family, &config.json, &config.view, content)?,
             );
             return Ok(Selection::default());
         }
@@ -284,10 +309,10 @@ impl ImportSource {
             .get("arch")
             .and_then(|arch| serde_json::from_value::<Arch>(arch.as_str().into()).ok());
         let selection = match content {
-            _ if about.contains_key(backbone::KEY) => {
+            _ if about.contains_key(module::KEY) => {
                 self.add_backbone(request, &about, &content.into_tensors(request)?)?
             }
-            _ if arch.is_some_and(|arch| !arch.has_layers()) => {
+            _ if arch.is_some_and(|arch| !Arch::with_layers().contains(&arch)) => {
                 self.add_flat(request, content.into_tensors(request)?)?
             }
             Content::Safetensors(tensors, _) => self.add_flat(request, tensors)?,
@@ -297,16 +322,13 @@ impl ImportSource {
         Ok(selection)
     }
 
-    fn add_named(
-        &mut self,
-        request: &Request,
-        Found {
-            model,
+    fn add_named(&mut self, request: &Request, found: Found) {
+        let Found {
+            network,
+            tensors,
             view,
             warnings,
-        }: Found,
-    ) {
-        self.add_trained(Arc::clone(&model.backbone), &model.tensors);
+        } = found;
         self.warnings.extend(warnings);
         self.normalisation = view.normalisation;
         self.pixels = match view.pixels {
@@ -314,16 +336,15 @@ impl ImportSource {
             stated => stated,
         };
 
-        if model.vit().is_some() {
-            self.vit = Some((model, view.framing.unwrap_or(Framing::USUAL)));
-        }
-    }
-
-    fn add_trained(&mut self, network: Arc<Backbone>, tensors: &SourceTensors) {
-        for name in network.trained_names() {
-            self.tensors
-                .insert(format!("{}{name}", backbone::PREFIX), tensors[&name].clone());
-        }
+        self.is_published_vit = named::vit(&network).is_some();
+        self.framing = view.framing.filter(|_| self.is_published_vit);
+        // The copy of a teacher has always had the empty tensor of a ViT without registers.
+        let kept = tensors.into_iter().filter(|(_, tensor)| {
+            !tensor.shape.contains(&0) || (self.is_published_vit && request.is_frozen())
+        });
+        self.tensors = kept
+            .map(|(name, tensor)| (format!("{PREFIX}{name}"), tensor))
+            .collect();
         self.backbone = Some(network);
     }
 
@@ -335,22 +356,29 @@ impl ImportSource {
         tensors: &SourceTensors,
     ) -> Result<Selection, ImportError> {
         let shapes = tensors.iter().map(|(name, tensor)| (&**name, &*tensor.shape));
-        let found = Backbone::from_file(&about[backbone::KEY], shapes, |name| (tensors[name].read)())
-            .map_err(of_backbone(request))?;
+        let definition = module::definition(&about[module::KEY], shapes, |name| (tensors[name].read)());
+        let found = definition.and_then(|definition| Network::from_definition(&definition));
+        let found = found.map_err(of_backbone(request))?;
 
         self.used_blake3 =
             Some(used_weights::digest(&found, tensors, about).map_err(unreadable(&request.file))?);
-        self.normalisation = found.mean_and_std.map(|[mean, std]| Normalisation { mean, std });
-        self.pixels = Some(found.summary.pixels[0]);
-        self.add_trained(found, tensors);
+        let stated = found.module().and_then(|module| module.mean_and_std);
+        self.normalisation = stated.map(|[mean, std]| Normalisation { mean, std });
+        self.pixels = found.model.summary().map(|summary| summary.pixels[0]);
+
+        for name in found.trained_names() {
+            self.tensors
+                .insert(format!("{PREFIX}{name}"), tensors[&name].clone());
+        }
+        self.backbone = Some(found);
         Ok(Selection::default())
     }
 
     /// Adds the tensors of a format that has no keys.
     fn add_flat(&mut self, request: &Request, mut tensors: SourceTensors) -> Result<Selection, ImportError> {
-        if let Some(definition) = tensors.remove(backbone::DEFINITION) {
+        if let Some(definition) = tensors.remove(DEFINITION) {
             let definition = (definition.read)().map_err(unreadable(&request.file))?;
-            self.backbone = Some(Backbone::from_definition(&definition.bytes).map_err(of_backbone(request))?);
+            self.backbone = Some(Network::from_definition(&definition.bytes).map_err(of_backbone(request))?);
             self.tensors = tensors;
 
             let mut whole = Selection::default();

@@ -6,39 +6,74 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use m2t_common::recipe::{
-    Distillation, Framing, Recipe, TeacherCost, TeacherFacts, TeacherView, USUAL_PIXELS,
-};
-use m2t_data::Index;
+use m2t_common::recipe::{Distillation, Framing, TeacherCost, TeacherFacts, TeacherView, USUAL_PIXELS};
+use m2t_data::{Cache, Index};
 use safetensors::Dtype;
 use serde::{Deserialize, Serialize};
 
 use super::content::{Content, unreadable};
-use super::frozen::{self, Frozen, FrozenNetwork, ModelView, NO_HEADS, NamedModel};
 use super::location::Location;
+use super::pretrained::{self, ModelView, Origin, Pretrained};
 use super::source::image_sets;
-use super::{ImportError, Request, States, continuation, recipe};
-use crate::backbone::family::NamedNetwork;
-use crate::backbone::family::vit::{Vit, VitConfig};
-use crate::backbone::{Backbone, DEFINITION};
+use super::{ImportError, Request, continuation, named, recipe};
 use crate::features::{FeatureFile, FeaturesError, LOST};
 use crate::hub::HubSettings;
-use crate::snapshot::Snapshot;
 use crate::source_tensors::{self, SourceTensors};
 use crate::{output_path, safetensors_file};
+use m2t_common::network::family::NamedNetwork;
+use m2t_common::network::family::vit::{Vit, VitConfig};
+use m2t_common::network::graph::cost;
+use m2t_common::network::{DEFINITION, Network, PREFIX};
 
 /// The key of the metadata, with the version of the format.
 const KEY: &str = "m2t_teacher_1";
+/// Precedes the names of the tensors, unless the teacher is a published ViT.
+const SIDE: &str = "teacher.";
 /// From this size on, the user is told what a ViT costs.
 const COSTLY_PIXELS: u32 = 2 * USUAL_PIXELS;
 
 #[derive(Serialize, Deserialize)]
-struct Network {
+struct Stored {
     /// The normalisation, and the network unless it is a ViT or a backbone, as for `--set`.
     sets: Vec<String>,
     vit: Option<VitConfig>,
+}
+
+/// The command that reads a teacher for a run.
+#[derive(Clone, Debug, clap::Args)]
+pub struct TeacherOptions {
+    source: String,
+    /// Also write the run's copy into this folder
+    #[arg(long, value_name = "DIR", requires = "digest")]
+    to: Option<PathBuf>,
+    /// The digest that the copy must have
+    #[arg(long, requires = "to")]
+    digest: Option<String>,
+    /// The training images, for each of which a file of features must have a row
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// The run that a new one continues, whose rows must not be taken for other images
+    #[arg(long, value_name = "RUN", requires = "data")]
+    earlier: Option<PathBuf>,
+}
+
+impl TeacherOptions {
+    pub fn run(&self) -> Result<TeacherFacts, ImportError> {
+        let mut teacher = Teacher::of_source(&self.source)?;
+        if let Some(data) = &self.data {
+            teacher.check_images(
+                || Ok(Index::open(data, &Cache::usual())?),
+                self.earlier.as_deref(),
+            )?;
+        }
+        if let Some((folder, digest)) = self.to.as_ref().zip(self.digest.as_ref()) {
+            teacher.write(folder, digest)?;
+        }
+        Ok(teacher.facts)
+    }
 }
 
 /// A teacher that was checked, and can be written. Its numbers stay in the source until then.
@@ -48,13 +83,13 @@ pub struct Teacher {
 }
 
 enum TeacherContent {
-    Network(Box<Network>, SourceTensors),
+    Network(Box<Stored>, SourceTensors),
     Features(Box<FeatureFile>),
 }
 
 impl Teacher {
     /// Reads the model or the features that `source` names.
-    pub fn of_source(source: &str, states: States) -> Result<Self, ImportError> {
+    pub fn of_source(source: &str) -> Result<Self, ImportError> {
         let request = &Request::frozen(Path::new(source)).with_choices()?;
         let location = Location::find(request, HubSettings::from_environment)?;
         let mut teacher = match FeatureFile::open(&location.file)? {
@@ -64,22 +99,9 @@ impl Teacher {
                 .file_name()
                 .and_then(|name| Distillation::digest_of_file(name.to_str()?)) =>
             {
-                let (network, view) = read_copy(request, digest, states)?;
-                Self::of_model(
-                    request,
-                    Frozen {
-                        network,
-                        view,
-                        blake3: digest.to_owned(),
-                        warnings: Vec::new(),
-                        states_pixels: true,
-                    },
-                )
+                Self::of_model(request, read_copy(request, digest)?)
             }
-            None => {
-                let model = frozen::read_at(request, &location, states)?;
-                Self::of_model(request, model)
-            }
+            None => Self::of_model(request, pretrained::read_at(request, &location)?),
         };
 
         source.clone_into(&mut teacher.facts.source);
@@ -102,40 +124,38 @@ impl Teacher {
         Self { facts, content }
     }
 
-    fn of_model(request: &Request, model: Frozen) -> Self {
-        let mut sets = Vec::from(model.view.normalisation.sets());
-        let warnings = warnings(request, &model);
-
-        let mut vit = None;
-        let mut backbone = None;
-        let (width, cost, tensors) = match model.network {
-            FrozenNetwork::Vit(own) => {
-                vit = own.vit().map(|vit| vit.config.clone());
-                (own.backbone.summary.width, own.cost(), own.tensors)
-            }
-            FrozenNetwork::Convnet(recipe, snapshot) => {
-                let own = &recipe.model;
-                match &own.backbone {
-                    // The estimates in its summary are no part of the teacher's digest.
-                    Some(summary) => backbone = Some(summary.clone()),
-                    None => sets.extend(own.encoder_sets()),
-                }
-                (
-                    own.feature_width() as u32,
-                    cost_of_convnet(&recipe),
-                    encoder_of(snapshot),
-                )
-            }
+    fn of_model(request: &Request, model: Pretrained) -> Self {
+        let network = &model.network;
+        let width = network.model.feature_width() as u32;
+        let mut facts = TeacherFacts {
+            warnings: warnings(request, &model),
+            ..facts(width, model.view.pixels, model.view.framing, cost_of(&model))
         };
 
-        Self {
-            facts: TeacherFacts {
-                backbone,
-                warnings,
-                ..facts(width, model.view.pixels, model.view.framing, cost)
-            },
-            content: TeacherContent::Network(Box::new(Network { sets, vit }), tensors),
+        let mut stored = Stored {
+            sets: model.view.normalisation.sets().into(),
+            vit: None,
+        };
+        let mut tensors = model.tensors;
+        if let Some(vit) = named::vit(network).filter(|_| model.origin.is_published_vit) {
+            stored.vit = Some(vit.config.clone());
+            tensors = source_tensors::take_prefix(&mut tensors, PREFIX);
+        } else {
+            tensors = with_prefix(SIDE, tensors);
+            if let Some(definition) = &network.definition {
+                // The estimates in its summary are no part of the teacher's digest.
+                facts.backbone.clone_from(&network.model.backbone);
+                tensors.extend(source_tensors::in_memory([(
+                    DEFINITION.to_owned(),
+                    (**definition).clone(),
+                )]));
+            } else {
+                stored.sets.extend(network.model.encoder_sets());
+            }
         }
+
+        let content = TeacherContent::Network(Box::new(stored), tensors);
+        Self { facts, content }
     }
 
     /// Refuses a file of features that lacks an image of `train`, which is called only for such a file. `earlier` is the folder of
@@ -231,25 +251,16 @@ fn facts(width: u32, pixels: u32, framing: Framing, cost: TeacherCost) -> Teache
 }
 
 /// Reads the file of a teacher that is a network, in `folder`. Of its view, only the normalisation is the teacher's own.
-pub fn read(
-    folder: &Path,
-    distill: &Distillation,
-    states: States,
-) -> Result<(FrozenNetwork, ModelView), ImportError> {
+pub fn read(folder: &Path, distill: &Distillation) -> Result<Pretrained, ImportError> {
     read_copy(
         &Request::frozen(&folder.join(distill.file_name())),
         &distill.digest,
-        states,
     )
 }
 
-fn read_copy(
-    request: &Request,
-    expected: &str,
-    states: States,
-) -> Result<(FrozenNetwork, ModelView), ImportError> {
+fn read_copy(request: &Request, expected: &str) -> Result<Pretrained, ImportError> {
     let damaged = || request.refuse(LOST);
-    let (tensors, about) = match Content::read(request, &request.file) {
+    let (mut tensors, about) = match Content::read(request, &request.file) {
         Ok((Content::Safetensors(tensors, about), digest)) if digest == expected => (tensors, about),
         Err(ImportError::Read { file, source }) if source.kind() != io::ErrorKind::NotFound => {
             return Err(ImportError::Read { file, source });
@@ -257,56 +268,64 @@ fn read_copy(
         _ => return Err(damaged()),
     };
 
-    let network = about.get(KEY).and_then(|json| serde_json::from_str(json).ok());
-    let Network { mut sets, vit } = network.ok_or_else(damaged)?;
-    sets.extend(NO_HEADS.map(str::to_owned));
-    if let Some(definition) = tensors.get(DEFINITION) {
-        let definition = (definition.read)().map_err(unreadable(&request.file))?;
-        sets.extend(
-            Backbone::from_definition(&definition.bytes)
-                .map_err(|_| damaged())?
-                .summary
-                .sets(),
-        );
-    }
+    let stored = about.get(KEY).and_then(|json| serde_json::from_str(json).ok());
+    let Stored { sets, vit } = stored.ok_or_else(damaged)?;
     let recipe = recipe::of_sets(request, &sets)?;
-    let view = ModelView::of(&recipe);
+    let origin = Origin {
+        blake3: expected.to_owned(),
+        states_pixels: true,
+        is_published_vit: vit.is_some(),
+        ..Origin::default()
+    };
 
-    if let Some(config) = vit {
-        let network = NamedNetwork::Vit(Box::new(Vit::of_tensors(config, &tensors)));
-        network.require_tensors(&tensors).map_err(|_| damaged())?;
-        let backbone = Backbone::from_named(&network).map_err(|_| damaged())?;
-        return Ok((FrozenNetwork::Vit(NamedModel { backbone, tensors }), view));
-    }
+    let network = if let Some(config) = vit {
+        let vit = NamedNetwork::Vit(Box::new(Vit::of_tensors(config, &tensors)));
+        tensors = with_prefix(PREFIX, tensors);
+        Network::from_named(&vit).ok()
+    } else {
+        let definition = tensors.get(DEFINITION).map(|definition| (definition.read)());
+        tensors = source_tensors::take_prefix(&mut tensors, SIDE);
+        match definition.transpose().map_err(unreadable(&request.file))? {
+            Some(definition) => Network::from_definition(&definition.bytes).ok(),
+            None => recipe.model.built_in(),
+        }
+    };
+    let is_whole = |network: &Arc<Network>| {
+        let mut needed = network.layout.tensors(network.layout.prefix()).into_iter();
+        needed.all(|(name, shape)| tensors.get(&name).is_some_and(|found| found.shape == shape))
+    };
+    let network = network.filter(is_whole).ok_or_else(damaged)?;
 
-    let mut snapshot = (states.initial)(&recipe).map_err(ImportError::State)?;
-    for (name, tensor) in tensors {
-        *snapshot.tensors.get_mut(&name).ok_or_else(damaged)? =
-            (tensor.read)().map_err(unreadable(&request.file))?;
+    let mut view = ModelView::of(&recipe);
+    if !origin.is_published_vit {
+        view.pixels = network.model.nearest_size(view.pixels);
     }
-    Ok((FrozenNetwork::Convnet(Box::new(recipe), snapshot), view))
+    Ok(Pretrained {
+        network,
+        tensors,
+        view,
+        origin,
+    })
 }
 
-fn encoder_of(snapshot: Snapshot) -> SourceTensors {
-    let is_of_encoder = |name: &str| name.starts_with("teacher.") && !name.starts_with("teacher.fc.");
-    let all = snapshot.tensors.into_iter();
-    source_tensors::in_memory(all.filter(|(name, _)| is_of_encoder(name) || name == DEFINITION))
+fn with_prefix(prefix: &str, tensors: SourceTensors) -> SourceTensors {
+    let all = tensors.into_iter();
+    all.map(|(name, tensor)| (format!("{prefix}{name}"), tensor))
+        .collect()
 }
 
-fn warnings(request: &Request, model: &Frozen) -> Vec<String> {
-    let mut warnings = model.warnings.clone();
+fn warnings(request: &Request, model: &Pretrained) -> Vec<String> {
+    let mut warnings = model.origin.warnings.clone();
     let file = request.file.display();
     let pixels = model.view.pixels;
-    if !model.states_pixels {
+    if !model.origin.states_pixels {
         warnings.push(format!(
             "{file} does not state its image size, so it sees {pixels} pixels unless --set distill.pixels=N says otherwise"
         ));
     }
 
-    if let FrozenNetwork::Vit(vit) = &model.network
-        && pixels >= COSTLY_PIXELS
-    {
-        let [own, usual] = [pixels, USUAL_PIXELS].map(|pixels| vit.cost().at(pixels));
+    if model.origin.is_published_vit && pixels >= COSTLY_PIXELS {
+        let [own, usual] = [pixels, USUAL_PIXELS].map(|pixels| cost_of(model).at(pixels));
         warnings.push(format!(
             "{file} states {pixels} pixels, which cost {:.0} times as much as --set distill.pixels={USUAL_PIXELS}",
             own / usual
@@ -329,12 +348,30 @@ fn warnings(request: &Request, model: &Frozen) -> Vec<String> {
     warnings
 }
 
-fn cost_of_convnet(recipe: &Recipe) -> TeacherCost {
-    let pixels = recipe.training.pixels;
+/// Returns the curve through the costs of the network's graphs: of two for a ViT, whose attention grows faster than the image.
+fn cost_of(model: &Pretrained) -> TeacherCost {
+    let Pretrained { network, view, .. } = model;
+    let Some(named) = network.named().filter(|_| model.origin.is_published_vit) else {
+        return TeacherCost {
+            patch: 1,
+            a_token: network.model.multiply_adds(view.pixels) / f64::from(view.pixels).powi(2),
+            ..TeacherCost::default()
+        };
+    };
+
+    let patch = named.family().stride();
+    let [(few, of_few), (many, of_many)] = [8, 16].map(|grid: u32| {
+        let n_tokens = f64::from(grid * grid + 1);
+        (
+            n_tokens,
+            cost::multiply_adds(&network.graph(grid * patch)) as f64 / n_tokens,
+        )
+    });
+    let a_pair = ((of_many - of_few) / (many - few)).max(0.0);
     TeacherCost {
-        patch: 1,
-        n_other_tokens: 0,
-        a_token: recipe.model.multiply_adds(pixels) / f64::from(pixels).powi(2),
-        a_pair: 0.0,
+        patch,
+        n_other_tokens: 1,
+        a_token: of_many - many * a_pair,
+        a_pair,
     }
 }

@@ -8,12 +8,13 @@ use safetensors::Dtype;
 
 use super::selection::{OWN, PUBLISHED, SourceKind};
 use super::source::ImportSource;
-use super::{ImportError, Request, recognition};
-use crate::layout::{ParameterRole, StateSpec};
+use super::{ImportError, Request};
 use crate::snapshot::{NamedBytes, Snapshot};
 use crate::source_tensors::listed;
-use crate::tensor_table::{LOSS_SCALE, TensorEntry, of_network, of_spec, state_names};
+use crate::state_spec::StateSpec;
+use crate::tensor_table::{LOSS_SCALE, TensorEntry, of_spec, state_names};
 use crate::values::{converted, floats};
+use m2t_common::network::layout::ParameterRole;
 
 /// Prefixes of the classifier in torchvision and timm, and in transformers.
 const CLASSIFIERS: [&str; 2] = ["fc.", "classifier."];
@@ -155,11 +156,9 @@ pub(super) fn misfit(
     recipe: &Recipe,
 ) -> ImportError {
     let model = &recipe.model;
-    let mut own = model.encoder_sets();
-    own.push(format!("hidden_dim={}", model.hidden_dim));
-    own.push(format!("low_dim={}", model.low_dim));
-    let found = recognition::network(&source.tensors, source.kind, source.backbone.as_deref());
-    let others = found.iter().flatten().filter(|set| !own.contains(set));
+    let own = model.sets();
+    let found = source.model().into_iter().flat_map(|found| found.sets());
+    let others = found.filter(|set| !own.contains(set));
     let others: Vec<String> = others.map(|set| format!("--set {set}")).collect();
 
     // The order matters: another network explains only the mismatches that follow its arm.
@@ -249,7 +248,7 @@ fn has_other_optimizer(source: &ImportSource, recipe: &Recipe, spec: &StateSpec)
 /// Returns the targets of the tensors in a file of this kind.
 fn targets(kind: SourceKind, recipe: &Recipe, spec: &StateSpec) -> Vec<TensorTarget> {
     let network = |part, prefix: &str, sides: &[&str]| {
-        network_targets(recipe, of_network(&spec.layout, part), prefix, sides)
+        network_targets(recipe, spec.layout.tensors(part), prefix, sides)
     };
     let itself = |entry: TensorEntry| TensorTarget {
         shape: entry.sides(),

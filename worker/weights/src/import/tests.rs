@@ -15,7 +15,6 @@ use safetensors::tensor::TensorView;
 use tempfile::TempDir;
 
 use super::*;
-use crate::layout::{ParameterLayout, ParameterRole};
 use crate::snapshot::NamedBytes;
 use crate::{pth, tensor_table};
 
@@ -80,11 +79,7 @@ fn try_import(source: &Path, more: &[&str]) -> Result<Run, String> {
     let folder = Folder::new();
     let to = folder.path("run");
     let order = options(source, &[&["--to", to.to_str().unwrap()], more].concat());
-    let states = States {
-        spec,
-        initial: |recipe| Ok(state(recipe, 0)),
-    };
-    let imported = import(&order, states).map_err(|error| {
+    let imported = import(&order, |recipe, _| Ok(state(recipe, 0))).map_err(|error| {
         assert!(!to.exists());
         error_chain(&error)
     })?;
@@ -110,37 +105,13 @@ fn assert_refused(source: &Path, more: &[&str], words: &str) {
 }
 
 fn narrow(sets: &[&str]) -> Recipe {
-    let toml = "arch = \"resnet18\"\nchannels = 2\nworld = 2\nbatch = 8";
+    let toml = "arch = \"resnet18\"\nchannels = 2\nhidden_dim = 8\nlow_dim = 8\nworld = 2\nbatch = 8";
     let sets: Vec<String> = sets.iter().map(|&set| set.to_owned()).collect();
     resolve(RecipeSource::Experiment { name: "narrow", toml }, &sets, None).unwrap()
 }
 
-/// Returns the layout of the recipe's encoder, with a head of one tensor.
-fn spec(recipe: &Recipe) -> StateSpec {
-    let mut layout = ParameterLayout::default();
-    for convolution in recipe.model.convolutions() {
-        let name = convolution.name.own;
-        let shape = convolution.shape;
-        let norm = convolution.norm.unwrap().own;
-        layout.parameter(
-            format!("{name}.weight"),
-            &shape.sides(),
-            ParameterRole::Convolution,
-        );
-        layout.parameter(format!("{norm}.weight"), &[shape.to], ParameterRole::NormWeight);
-        layout.parameter(format!("{norm}.bias"), &[shape.to], ParameterRole::NormBias);
-        layout.norm(norm, shape.to, m2t_common::network::EPSILON, None);
-    }
-    let encoder = layout.prefix();
-    layout.parameter("fc.0.bias".to_owned(), &[3], ParameterRole::NormBias);
-    StateSpec {
-        backbone: None,
-        teacher: layout.prefix(),
-        layout,
-        encoder,
-        buffers: &["momentum"],
-        has_loss_scale: false,
-    }
+fn spec(recipe: &Recipe) -> Arc<StateSpec> {
+    StateSpec::of(recipe, None).unwrap()
 }
 
 /// Returns a tensor whose elements are all `value`.
@@ -173,7 +144,7 @@ fn state(recipe: &Recipe, seed: usize) -> Snapshot {
 
 fn encoder_of(recipe: &Recipe, seed: usize) -> Tensors {
     let spec = spec(recipe);
-    numbered(tensor_table::of_network(&spec.layout, spec.encoder), seed)
+    numbered(spec.layout.tensors(spec.encoder), seed)
 }
 
 fn encoder(seed: usize) -> Tensors {

@@ -43,7 +43,7 @@ fn about_matching(source: &ImportSource, recipe: &Recipe) -> Option<String> {
         format!(
             "the BatchNorm {:?} trains no weight and bias of its own, so matched statistics change its output; to keep it, call eval() on that \
              layer, or give --set encoder_statistics=fixed",
-            &norm.name[crate::backbone::PREFIX.len()..]
+            &norm.name[m2t_common::network::PREFIX.len()..]
         )
     })
 }

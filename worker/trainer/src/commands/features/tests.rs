@@ -13,7 +13,7 @@ use tch::{Device, Tensor};
 use tempfile::TempDir;
 
 use super::*;
-use crate::model::Network;
+use crate::model::Networks;
 use crate::model::norm::FrozenNorm;
 use crate::state::State;
 use crate::state::checkpoint::{self, CheckpointMetadata};
@@ -32,7 +32,7 @@ fn stage() -> (TempDir, State) {
     let toml = "arch = \"resnet18\"\nstem = \"small\"\nchannels = 8\nhidden_dim = 8\nlow_dim = 4\npixels = 32\nworld = 1\n\
                 batch = 8\nsteps = 9\nwarmup_epochs = 0\n";
     let recipe = resolve(RecipeSource::Experiment { name: "small", toml }, &[], None).unwrap();
-    let mut state = State::initial(&recipe, &[Rank(0)], Device::Cpu);
+    let mut state = State::initial(&recipe, &crate::state::spec(&recipe), &[Rank(0)], Device::Cpu);
     state.step = Step(5);
     // Differs from the student's.
     let _ = state
@@ -83,7 +83,7 @@ fn own(folder: &TempDir, state: &State, side: ExportEncoder, i: u64) -> Vec<f32>
         ExportEncoder::Teacher => (&state.teacher.views, &history.teacher),
     };
     let mut norm = FrozenNorm { statistics };
-    let network = Network::new(&manifest.recipe);
+    let network = Networks::new(&manifest.recipe, &crate::state::spec(&manifest.recipe));
     let features = tch::no_grad(|| network.features(&images, weights, &mut norm));
     Vec::try_from(features.reshape([-1])).unwrap()
 }

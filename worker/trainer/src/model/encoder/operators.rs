@@ -3,11 +3,11 @@
 //! With 16-bit images the types follow PyTorch's autocast: products take 16 bits, operators that need range or precision take
 //! float32, and the others take the widest of their inputs. Every backward pass is deterministic where the run asks for that.
 
+use m2t_common::network::graph::resizing::Resizing;
+use m2t_common::network::graph::{Binary, Conv2d, Op, Pool, Unary, signed};
 use m2t_common::recipe::CpuKernels;
 use m2t_torch::cuda;
 use m2t_torch::norm::fork;
-use m2t_weights::backbone::graph::{Binary, Conv2d, Op, Pool, Unary, signed};
-use m2t_weights::backbone::resizing::Resizing;
 use tch::{Kind, Tensor};
 
 use crate::model::product::{conv2d, convolved, linear_by, operand, own_conv2d};

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use m2t_weights::backbone::graph::{Binary, Graph, Op, Unary};
-use m2t_weights::encoder::EncoderGraphs;
-use m2t_weights::layout::{NormId, ParameterId};
+use m2t_common::network::Network;
+use m2t_common::network::graph::{Binary, Graph, Op, Unary};
+use m2t_common::network::layout::{NormId, ParameterId};
 
 #[derive(Debug)]
 pub(super) struct Plan {
@@ -76,10 +76,10 @@ struct Planner<'a> {
 }
 
 impl Plan {
-    pub(super) fn of(graphs: &EncoderGraphs, pixels: u32, fusion: Fusion) -> Self {
-        let graph = graphs.graph(pixels);
-        let layout = graphs.layout();
-        let start = graphs.prefix().len();
+    pub(super) fn of(network: &Network, pixels: u32, fusion: Fusion) -> Self {
+        let graph = network.graph(pixels);
+        let layout = &network.layout;
+        let start = network.prefix().len();
         let names = layout.parameters.iter().map(|parameter| &parameter.name[start..]);
         let parameters: BTreeMap<&str, usize> = names.zip(0..).collect();
         let norms: BTreeMap<&str, usize> = layout

@@ -4,7 +4,7 @@ use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use tch::kind::FLOAT_CPU;
 
 use super::*;
-use crate::model::{Network, to_vec};
+use crate::model::to_vec;
 
 /// Returns the initial tensors of a narrow network by their names.
 fn initialised(sets: &str) -> std::collections::BTreeMap<String, Tensor> {
@@ -15,9 +15,9 @@ fn initialised(sets: &str) -> std::collections::BTreeMap<String, Tensor> {
     let sets = Vec::from_iter(sets.split_whitespace().map(str::to_owned));
     let recipe = resolve(source, &sets, None).unwrap();
 
-    let layout = Network::new(&recipe).layout;
+    let layout = crate::state::spec(&recipe).layout.clone();
     let flat = parameters(&layout, 0, FLOAT_CPU);
-    structure_encoder(&recipe, &layout, &flat);
+    structure_encoder(&recipe, &crate::state::spec(&recipe), &flat);
     let all = layout.parameters.iter();
     all.map(|p| (p.name.clone(), view::parameter(&flat, p))).collect()
 }

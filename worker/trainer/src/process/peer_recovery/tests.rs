@@ -26,7 +26,7 @@ fn recipe() -> Recipe {
 }
 
 fn state(value: f64, step: u64) -> State {
-    let mut state = State::blank(&recipe(), &RANKS, Device::Cpu);
+    let mut state = State::blank(&recipe(), &crate::state::spec(&recipe()), &RANKS, Device::Cpu);
     for mut vector in vectors(&state) {
         let _ = vector.fill_(value);
     }
@@ -111,7 +111,11 @@ impl Collective for Played {
 }
 
 fn share(kept: &mut Option<State>, group: &Played) -> Result<(), TorchError> {
-    DONATION.broadcast(kept, || State::blank(&recipe(), &RANKS, Device::Cpu), group)
+    DONATION.broadcast(
+        kept,
+        || State::blank(&recipe(), &crate::state::spec(&recipe()), &RANKS, Device::Cpu),
+        group,
+    )
 }
 
 #[test]

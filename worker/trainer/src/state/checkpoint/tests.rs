@@ -54,7 +54,7 @@ fn state(settings: &str, step: u64) -> (Recipe, State) {
     let name = "small";
     let recipe = resolve(RecipeSource::Experiment { name, toml: &toml }, &[], None).unwrap();
     let ranks = [Rank(0), Rank(1)];
-    let mut state = State::initial(&recipe, &ranks, Device::Cpu);
+    let mut state = State::initial(&recipe, &crate::state::spec(&recipe), &ranks, Device::Cpu);
     state.step = Step(step);
     let parameters = state.spec.layout.parameters.clone();
     for (i, (_, vectors)) in state.statistics.local_vectors().iter().enumerate() {
@@ -128,7 +128,7 @@ fn a_state_comes_back_whole_with_the_padding_of_its_vectors() {
         let found = manifest(&checkpoint).unwrap();
         // A device of a larger group keeps the statistics of only one rank.
         for ranks in [&[Rank(0), Rank(1)][..], &[Rank(1)]] {
-            let blank = State::blank(&recipe, ranks, Device::Cpu);
+            let blank = State::blank(&recipe, &crate::state::spec(&recipe), ranks, Device::Cpu);
             let loaded = load(&checkpoint, &found, blank).unwrap();
             assert_eq!((loaded.step, loaded.digest()), (Step(7), state.digest()));
             for (one, other) in [
@@ -158,7 +158,10 @@ fn nothing_damaged_and_nothing_of_another_network_is_loaded() {
     let checkpoint = folder.path().join(report.name.as_str());
     let (found, file) = (manifest(&checkpoint).unwrap(), checkpoint.join(STATE_FILE));
     let whole = fs::read(&file).unwrap();
-    let blank = |sets: &str| State::blank(&state(sets, 0).0, &[Rank(0), Rank(1)], Device::Cpu);
+    let blank = |sets: &str| {
+        let (recipe, state) = state(sets, 0);
+        State::blank(&recipe, &state.spec, &[Rank(0), Rank(1)], Device::Cpu)
+    };
     let mut wrong = vec![
         whole[..whole.len() - 1].to_vec(),
         whole[..5].to_vec(),

@@ -2,28 +2,32 @@
 //!
 //! The state's own teacher makes no forward pass. It follows the student's weights as always, and takes its statistics.
 
+use std::sync::Arc;
+
+use m2t_common::network::Network;
+use m2t_common::network::layout::LayoutPrefix;
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::Recipe;
 use m2t_data::Index;
-use m2t_weights::layout::LayoutPrefix;
+use m2t_weights::state_spec::StateSpec;
 use tch::Tensor;
 
 use super::batch_statistics::StatisticsChanges;
 use super::loss::distance;
 use super::{Backward, Loading, Objective, SliceOutput, StepModel};
-use crate::model::Network;
+use crate::model::Networks;
 use crate::model::norm::{BatchNorm, PartlyFixedNorm};
 use crate::training::slice_images::SliceImages;
 
 #[derive(Debug)]
 pub struct Distillation {
-    network: Network,
+    network: Networks,
     fixed: LayoutPrefix,
 }
 
 impl Distillation {
-    pub fn new(recipe: &Recipe) -> Self {
-        let network = Network::new(recipe);
+    pub fn new(recipe: &Recipe, spec: &StateSpec) -> Self {
+        let network = Networks::new(recipe, spec);
         Self {
             fixed: network.with_fixed_statistics(recipe),
             network,
@@ -32,6 +36,10 @@ impl Distillation {
 }
 
 impl Objective for Distillation {
+    fn encoder(&self) -> Option<&Arc<Network>> {
+        Some(self.network.encoder())
+    }
+
     fn loading(&self, _config: &GenerationConfig, _index: &Index) -> Loading {
         Loading::of_views(1)
     }

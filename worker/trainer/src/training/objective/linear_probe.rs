@@ -6,6 +6,8 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, bail, ensure};
 use m2t_common::Rank;
+use m2t_common::network::Network;
+use m2t_common::network::heads::Classifier;
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::sampler::{Sample, ViewCycle};
 use m2t_common::recipe::{EncoderKind, LinearHead, Recipe};
@@ -19,7 +21,7 @@ use super::batch_statistics::{StatisticsChange, StatisticsChanges};
 use super::{Backward, Candidates, ImageLosses, Loading, Objective, SliceOutput, StepModel};
 use crate::embedding::cache::{CacheSettings, FeatureCache};
 use crate::embedding::{Choice, Encoder, Opened, Origin, Pass, PassError};
-use crate::model::head::Classifier;
+use crate::model::head;
 use crate::model::labels;
 use crate::model::norm::{BatchNorm, FrozenNorm, Statistics};
 use crate::state::{State, StatisticsSet, activations, checkpoint, kind};
@@ -72,7 +74,7 @@ impl LinearProbe {
     /// Returns the logits [n, classes] of features [n, d], normalised with the given running statistics.
     pub fn logits(&self, state: &State, statistics: &Statistics, features: &Tensor) -> Tensor {
         let mut norm = FrozenNorm { statistics };
-        tch::no_grad(|| self.classifier.forward(features, &state.student.views, &mut norm))
+        tch::no_grad(|| head::classify(&self.classifier, features, &state.student.views, &mut norm))
     }
 
     /// Kernels round by the size of a batch. Where bits repeat, features for the cache are therefore computed in batches of a
@@ -89,6 +91,10 @@ impl LinearProbe {
 }
 
 impl Objective for LinearProbe {
+    fn encoder(&self) -> Option<&Arc<Network>> {
+        self.encoder.network()
+    }
+
     fn loading(&self, config: &GenerationConfig, index: &Index) -> Loading {
         let recipe = &config.recipe;
         let (width, kind) = self.encoder.shape();
@@ -152,7 +158,7 @@ impl Objective for LinearProbe {
     ) -> SliceOutput {
         let running = model.statistics.student.map(Tensor::copy);
         let mut norm = BatchNorm { running: &running };
-        let logits = self.classifier.forward(&inputs[0], model.student, &mut norm); // [B, classes]
+        let logits = head::classify(&self.classifier, &inputs[0], model.student, &mut norm); // [B, classes]
 
         SliceOutput {
             loss: backward.last(&cross_entropy(&logits, &inputs[1])),
@@ -256,7 +262,7 @@ mod tests {
     fn cached_features_do_not_depend_on_the_size_of_the_slice() {
         let sets = ["arch=resnet18", "channels=16", "pixels=16", "batch=24"].map(str::to_owned);
         let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &sets, Some(1)).unwrap();
-        let state = State::initial(&recipe, &[Rank(0)], Device::Cpu);
+        let state = State::initial(&recipe, &crate::state::spec(&recipe), &[Rank(0)], Device::Cpu);
         let encoder = Encoder::of_state(
             &recipe,
             &state,

@@ -2,19 +2,23 @@
 //! teacher that normalises by its batch, this is BYOL (arXiv 2006.07733). With InfoNCE as its loss, it resembles MoCo v3
 //! (arXiv 2104.02057).
 
+use std::sync::Arc;
+
+use m2t_common::network::Network;
+use m2t_common::network::layout::LayoutPrefix;
 use m2t_common::recipe::{Loss, Recipe, TeacherNormKind};
-use m2t_weights::layout::LayoutPrefix;
+use m2t_weights::state_spec::StateSpec;
 use tch::Tensor;
 
 use super::batch_statistics::{StatisticsChange, StatisticsChanges};
 use super::loss::{ImageLosses, distance, info_nce};
 use super::{Backward, Objective, SliceOutput, StepModel};
-use crate::model::Network;
+use crate::model::Networks;
 use crate::model::norm::{BatchNorm, PartlyFixedNorm, Statistics, TeacherNorm};
 
 #[derive(Debug)]
 pub struct Momentum2Teacher {
-    network: Network,
+    network: Networks,
     teacher_norm: TeacherNormKind,
     fixed: LayoutPrefix,
     loss: Loss,
@@ -22,8 +26,8 @@ pub struct Momentum2Teacher {
 }
 
 impl Momentum2Teacher {
-    pub fn new(recipe: &Recipe) -> Self {
-        let network = Network::new(recipe);
+    pub fn new(recipe: &Recipe, spec: &StateSpec) -> Self {
+        let network = Networks::new(recipe, spec);
         Self {
             fixed: network.with_fixed_statistics(recipe),
             network,
@@ -81,6 +85,10 @@ impl Momentum2Teacher {
 }
 
 impl Objective for Momentum2Teacher {
+    fn encoder(&self) -> Option<&Arc<Network>> {
+        Some(self.network.encoder())
+    }
+
     fn forward_backward(
         &self,
         model: &StepModel<'_>,

@@ -2,26 +2,30 @@
 //!
 //! The teacher makes no forward pass. Both views share one backward pass, so their activations are in memory together.
 
+use std::sync::Arc;
+
+use m2t_common::network::Network;
+use m2t_common::network::layout::LayoutPrefix;
 use m2t_common::recipe::Recipe;
-use m2t_weights::layout::LayoutPrefix;
+use m2t_weights::state_spec::StateSpec;
 use tch::Tensor;
 
 use super::batch_statistics::StatisticsChanges;
 use super::loss::info_nce;
 use super::{Backward, Objective, SliceOutput, StepModel};
-use crate::model::Network;
+use crate::model::Networks;
 use crate::model::norm::{BatchNorm, PartlyFixedNorm};
 
 #[derive(Debug)]
 pub struct StudentContrast {
-    network: Network,
+    network: Networks,
     fixed: LayoutPrefix,
     temperature: f64,
 }
 
 impl StudentContrast {
-    pub fn new(recipe: &Recipe) -> Self {
-        let network = Network::new(recipe);
+    pub fn new(recipe: &Recipe, spec: &StateSpec) -> Self {
+        let network = Networks::new(recipe, spec);
         Self {
             fixed: network.with_fixed_statistics(recipe),
             network,
@@ -31,6 +35,10 @@ impl StudentContrast {
 }
 
 impl Objective for StudentContrast {
+    fn encoder(&self) -> Option<&Arc<Network>> {
+        Some(self.network.encoder())
+    }
+
     fn forward_backward(
         &self,
         model: &StepModel<'_>,

@@ -2,10 +2,10 @@
 
 use std::cell::OnceCell;
 
+use m2t_common::network::layout::{ALIGNMENT, Parameter, ParameterRole};
 use m2t_common::recipe::{Training, WeightDecayOn};
 use m2t_torch::flat::{self, AdamUpdate};
 use m2t_torch::stream::upload;
-use m2t_weights::layout::{ALIGNMENT, Parameter, ParameterRole};
 use tch::Tensor;
 
 use super::{Optimizer, Part, Update, n_rows, rows};

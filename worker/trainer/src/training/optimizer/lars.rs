@@ -2,10 +2,10 @@
 
 use std::cell::OnceCell;
 
+use m2t_common::network::layout::{Parameter, ParameterRole};
 use m2t_common::recipe::Training;
 use m2t_torch::flat::{self, SgdUpdate};
 use m2t_torch::stream::upload;
-use m2t_weights::layout::{Parameter, ParameterRole};
 use tch::Tensor;
 
 use super::{Optimizer, Update, n_rows, row_norms, rows};

@@ -14,12 +14,12 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use itertools::Itertools;
+use m2t_common::network::layout::ParameterLayout;
 use m2t_common::recipe::Reduction;
 use m2t_torch::TorchError;
 use m2t_torch::blocks::Blocks;
 use m2t_torch::cuda::catch_failure;
 use m2t_torch::stream::{Event, SideStream, record_stream};
-use m2t_weights::layout::ParameterLayout;
 use parking_lot::Mutex;
 use tch::{Device, Tensor};
 
@@ -311,7 +311,7 @@ impl EarlyBuckets {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use m2t_weights::layout::ParameterRole;
+    use m2t_common::network::layout::ParameterRole;
 
     fn layout(lengths: &[i64]) -> ParameterLayout {
         let mut layout = ParameterLayout::default();

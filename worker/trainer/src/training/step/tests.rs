@@ -38,8 +38,8 @@ fn a_prepared_state_counts_only_with_the_commit_of_its_step() {
     let recipe = recipe(TeacherStatistics::Global, Reduction::Exact);
     let ranks = Vec::from_iter((0..WORLD).map(Rank));
     let schedule = recipe.plan(120).unwrap().schedule;
-    let objective = pretraining(&recipe);
-    let initial = || State::initial(&recipe, &ranks, Device::Cpu);
+    let objective = pretraining(&recipe, &crate::state::spec(&recipe));
+    let initial = || State::initial(&recipe, &crate::state::spec(&recipe), &ranks, Device::Cpu);
     let matched = || {
         let state = initial();
         let stored = state.statistics.for_rank(Rank(0));
@@ -142,8 +142,8 @@ impl Bench {
         m2t_torch::set_threads(1);
         Self {
             recipe: recipe.clone(),
-            state: State::initial(recipe, &ranks(), device),
-            objective: pretraining(recipe),
+            state: State::initial(recipe, &crate::state::spec(recipe), &ranks(), device),
+            objective: pretraining(recipe, &crate::state::spec(recipe)),
             group: Arc::new(Breaking(AtomicI64::new(-1), SingleDevice::default())),
             schedule: recipe.plan(100).unwrap().schedule,
         }

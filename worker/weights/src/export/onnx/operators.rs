@@ -4,10 +4,10 @@ use std::f64::consts::{FRAC_1_SQRT_2, FRAC_2_PI};
 
 use super::messages::{Attribute, FLOAT};
 use super::{Nodes, Subject};
-use crate::backbone::graph::{Binary, Conv2d, Graph, Node, Op, Pool, Unary, signed};
 use crate::snapshot::NamedBytes;
-use crate::tensor_table::STATISTICS;
 use crate::values;
+use m2t_common::network::graph::{Binary, Conv2d, Graph, Node, Op, Pool, Unary, signed};
+use m2t_common::network::layout::STATISTICS;
 
 struct Writer<'a> {
     nodes: &'a mut Nodes,
@@ -18,9 +18,9 @@ struct Writer<'a> {
 
 /// Returns the features of the normalised `images`, which `Flatten` makes [N, d]. `nodes` has the trained tensors.
 pub(super) fn add_encoder(nodes: &mut Nodes, subject: Subject<'_>, images: &str) -> String {
-    let mut graph = subject.graphs.graph(subject.view.pixels);
-    let has_layers = subject.graphs.backbone().is_none();
-    if has_layers {
+    let mut graph = subject.network().graph(subject.view.pixels);
+    let is_list_of_layers = subject.network().is_list_of_layers();
+    if is_list_of_layers {
         graph.nodes.pop();
     }
 
@@ -36,7 +36,7 @@ pub(super) fn add_encoder(nodes: &mut Nodes, subject: Subject<'_>, images: &str)
         let result = writer.add(node, &inputs);
 
         // Only there is each layer one node, with a name of its own.
-        results.push(if has_layers && !node.layer.is_empty() {
+        results.push(if is_list_of_layers && !node.layer.is_empty() {
             writer.nodes.rename_last(&node.layer)
         } else {
             result
@@ -131,10 +131,10 @@ impl Writer<'_> {
     }
 
     fn tensor(&mut self, name: &str, shape: &[i64]) -> String {
-        let graphs = self.subject.graphs;
-        let stored = match graphs.fixed_tensor(self.graph, name) {
+        let network = self.subject.network();
+        let stored = match network.fixed_tensor(self.graph, name) {
             Some(fixed) => self.constant(&fixed),
-            None => format!("{}{name}", graphs.prefix()),
+            None => format!("{}{name}", network.prefix()),
         };
 
         let repeats = Vec::from_iter(shape.iter().map(|side| side.signum()));
@@ -293,7 +293,7 @@ impl Writer<'_> {
             &[_, weight, bias] => [weight, bias].map(str::to_owned),
             _ => self.neutral_affine(channels),
         };
-        let [mean, var] = STATISTICS.map(|what| format!("{}{name}.{what}", self.subject.graphs.prefix()));
+        let [mean, var] = STATISTICS.map(|what| format!("{}{name}.{what}", self.subject.network().prefix()));
         self.with_float(
             "BatchNormalization",
             &[inputs[0], &weight, &bias, &mean, &var],

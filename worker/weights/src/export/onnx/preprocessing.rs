@@ -2,7 +2,7 @@
 
 use super::messages::{Attribute, FLOAT, INT64};
 use super::{INPUT, Nodes};
-use crate::import::frozen::ModelView;
+use crate::import::pretrained::ModelView;
 
 /// Returns the images [N, 3, pixels, pixels] that the network takes, from the graph's bytes [N, H, W, 3].
 pub(super) fn add(nodes: &mut Nodes, view: &ModelView) -> String {

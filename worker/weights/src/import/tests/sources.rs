@@ -14,7 +14,7 @@ const STATED: [&str; 5] = [
 ];
 
 fn described(source: &Path) -> Description {
-    describe(&options(source, &["--describe"]), spec).unwrap()
+    describe(&options(source, &["--describe"])).unwrap()
 }
 
 /// Returns the teacher's encoder in a state, with the statistics of rank 0.
@@ -64,6 +64,8 @@ fn takes_weights_and_normalisation_from_a_models_folder() {
         assert_eq!(Path::new(&run.record.source), folder.path("model"));
         let expected = Description {
             used_blake3: None,
+            backbone: None,
+            network: None,
             file: file.clone(),
             blake3: run.record.blake3,
             sets: STATED.map(str::to_owned).into(),
@@ -213,7 +215,7 @@ fn describes_no_encoder_that_is_incomplete_or_not_finite() {
     let folder = Folder::new();
     let refusal = |tensors: &Tensors| {
         let file = folder.write("file", safetensors(tensors));
-        describe(&options(&file, &["--describe"]), spec)
+        describe(&options(&file, &["--describe"]))
             .unwrap_err()
             .to_string()
     };

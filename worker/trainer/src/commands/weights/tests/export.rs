@@ -37,7 +37,7 @@ fn recipe(settings: &str) -> Recipe {
 fn run(recipe: &Recipe) -> (TempDir, State) {
     let output = tempfile::tempdir().unwrap();
     let ranks = [Rank(0), Rank(1)];
-    let mut state = State::initial(recipe, &ranks, Device::Cpu);
+    let mut state = State::initial(recipe, &crate::state::spec(recipe), &ranks, Device::Cpu);
     state.step = Step(7);
     for (i, (_, mut vectors)) in state.statistics.local_vectors().into_iter().enumerate() {
         for (j, vector) in vectors.iter_mut().enumerate() {

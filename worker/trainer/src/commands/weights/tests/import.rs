@@ -40,7 +40,7 @@ fn small(settings: &str) -> Recipe {
 /// Writes a run with a checkpoint at step 7, whose tensors all differ.
 fn run(recipe: &Recipe) -> (TempDir, Snapshot) {
     let output = tempfile::tempdir().unwrap();
-    let mut snapshot = state::initial_snapshot(recipe).unwrap();
+    let mut snapshot = state::initial_snapshot(recipe, &crate::state::spec(recipe)).unwrap();
     snapshot.step = Step(7);
     for (i, tensor) in snapshot.tensors.values_mut().enumerate() {
         let values = (0..tensor.shape.iter().product()).map(|k: usize| (i * 1000 + k) as f32 / 8192.0);
@@ -130,7 +130,10 @@ fn an_encoder_comes_back_bit_for_bit_in_student_and_teacher_and_what_it_has_not_
             exported(output.path(), &first, ExportScope::Encoder);
             let to = path(&format!("imported-{ending}"));
             let said = import(&order(&first, &to)).unwrap().summary.join("\n");
-            let (after, fresh) = (state(&to), state::initial_snapshot(&small("")).unwrap());
+            let (after, fresh) = (
+                state(&to),
+                state::initial_snapshot(&small(""), &crate::state::spec(&small(""))).unwrap(),
+            );
             assert_eq!(after.step, Step(0));
             let history = if settings.is_empty() { "" } else { "rank0." };
             for (name, tensor) in &after.tensors {

@@ -1,0 +1,24 @@
+//! `m2t read`: the two commands of `m2t-trainer` that only read pretrained weights. Loading libtorch would take longer than they do.
+
+use std::io::Write;
+use std::process::ExitCode;
+
+use m2t_weights::import::teacher::TeacherOptions;
+use m2t_weights::import::{Import, describe};
+
+#[derive(Debug, clap::Subcommand)]
+pub enum ReadCommand {
+    /// As `m2t import --describe`
+    Import(Import),
+    /// As `m2t-trainer teacher`
+    Teacher(TeacherOptions),
+}
+
+pub fn run(command: &ReadCommand, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let json = match command {
+        ReadCommand::Import(import) => serde_json::to_string(&describe(import)?)?,
+        ReadCommand::Teacher(options) => serde_json::to_string(&options.run()?)?,
+    };
+    writeln!(out, "{json}")?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,180 @@
+//! The families of networks that m2t builds itself. A new one is a module below this one that implements [`Family`], and a row in the
+//! table here. ResNet and MobileNetV3 are lists of [layers] instead, which the keys of a recipe describe.
+
+pub(crate) mod convnext;
+pub(crate) mod layers;
+pub(crate) mod mobilenet;
+pub(crate) mod resnet;
+pub mod settings;
+pub mod vit;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::BackboneSummary;
+use crate::graph::builder::Builder;
+use crate::graph::{Shapes, shapes};
+use crate::tensors::NamedBytes;
+use crate::tensors::source::SourceTensors;
+
+/// In the metadata of an export, the key of its library's configuration.
+pub const CONFIG_KEY: &str = "config";
+const MOST_BLOCKS: usize = 256;
+
+pub type StateDict = BTreeMap<String, NamedBytes>;
+
+pub trait Family {
+    /// Returns `None` for the `config.json` of another kind of model. The error is the setting that m2t cannot follow.
+    fn accepts(config: &Value) -> Option<Result<(), String>>
+    where
+        Self: Sized;
+    /// Returns the network of an accepted `config`, and its tensors under their names in the graph. The error is a clause about the file.
+    fn read(
+        config: &Value,
+        tensors: SourceTensors,
+        heads: Option<u32>,
+    ) -> Result<(Self, SourceTensors), String>
+    where
+        Self: Sized;
+    /// Refuses settings that the builder cannot take. They may come from a checkpoint.
+    fn check(&self) -> Result<(), String>;
+    /// The side of the smallest image. The network ignores what remains beyond a multiple of it.
+    fn stride(&self) -> u32;
+    fn build(&self, pixels: u32) -> Builder;
+    /// Describes the model for the library that it came from.
+    fn library(&self, pixels: u32) -> Library;
+    /// Gives the float32 tensors of the graph their names and shapes in that library.
+    fn to_library(&self, tensors: StateDict, _pixels: u32) -> StateDict {
+        tensors
+    }
+}
+
+macro_rules! table_of_families {
+    ($($variant:ident $name:literal = $family:ty;)*) => {
+        /// Checkpoints store this, so a field may only be added with a default that serde skips.
+        #[derive(Clone, Debug, Serialize, Deserialize)]
+        #[serde(rename_all = "lowercase")]
+        pub enum NamedNetwork {
+            $($variant(Box<$family>),)*
+        }
+
+        /// The family to which a `config.json` belongs. The tensors show the rest.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+        pub enum Described {
+            $(#[display($name)] $variant,)*
+        }
+
+        impl NamedNetwork {
+            pub fn family(&self) -> &dyn Family {
+                match self {
+                    $(Self::$variant(own) => &**own,)*
+                }
+            }
+        }
+
+        impl Described {
+            /// Returns `None` for another kind of model. The error is the setting that m2t cannot follow.
+            pub fn of(config: &Value) -> Option<Result<Self, String>> {
+                None$(.or_else(|| Some(<$family>::accepts(config)?.map(|()| Self::$variant))))*
+            }
+
+            /// See [`Family::read`].
+            pub fn read(
+                self,
+                config: &Value,
+                tensors: SourceTensors,
+                heads: Option<u32>,
+            ) -> Result<(NamedNetwork, SourceTensors), String> {
+                match self {
+                    $(Self::$variant => {
+                        let (own, tensors) = <$family>::read(config, tensors, heads)?;
+                        Ok((NamedNetwork::$variant(Box::new(own)), tensors))
+                    })*
+                }
+            }
+        }
+    };
+}
+
+table_of_families! {
+    Vit "ViT" = vit::Vit;
+    Convnext "ConvNeXt" = convnext::Convnext;
+}
+
+/// `config` is the part of `config.json` that describes the encoder.
+pub enum Library {
+    Timm {
+        config: Value,
+        first_conv: &'static str,
+        classifier: &'static str,
+    },
+    Transformers {
+        config: Value,
+        /// Precedes `Model` and `ForImageClassification`.
+        class: &'static str,
+        /// Selects the features from the model's output, in Python.
+        features: &'static str,
+        /// The inputs of the library's classifier, in multiples of the features, which come first. 0 if there is none.
+        n_classifier_inputs: usize,
+    },
+}
+
+impl NamedNetwork {
+    pub fn vit(&self) -> Option<&vit::Vit> {
+        let Self::Vit(vit) = self else { return None };
+        Some(vit)
+    }
+
+    pub(super) fn name(&self) -> String {
+        let name = match self.family().library(self.family().stride()) {
+            Library::Timm { config, .. } => config["architecture"].clone(),
+            Library::Transformers { config, .. } => config["model_type"].clone(),
+        };
+        name.as_str()
+            .filter(|name| BackboneSummary::is_name(name))
+            .unwrap_or("backbone")
+            .to_owned()
+    }
+
+    /// Returns the shapes of its tensors.
+    pub fn shapes(&self) -> Result<Shapes, String> {
+        let family = self.family();
+        family.check()?;
+
+        let mut all = BTreeMap::new();
+        for (name, (shape, _)) in family.build(family.stride()).tensors {
+            if shapes::n_elements(&shape).is_none_or(|n| n.unsigned_abs() > shapes::MOST_ELEMENTS) {
+                return Err(format!("{name} is empty or too large"));
+            }
+            all.insert(name, shape);
+        }
+        Ok(all)
+    }
+}
+
+/// Returns a side of a tensor. If that is missing or too large, the reader of the file will report it.
+fn side_of(tensors: &SourceTensors, name: &str, dimension: usize) -> u16 {
+    let side = tensors.get(name).map_or(0, |tensor| tensor.side(dimension));
+    u16::try_from(side).unwrap_or(0).max(1)
+}
+
+/// Returns a configuration of transformers without what describes its classifier or its file.
+fn of_encoder(config: &Value) -> Value {
+    const OTHERS: [&str; 9] = [
+        "_name_or_path",
+        "architectures",
+        "auto_map",
+        "dtype",
+        "id2label",
+        "label2id",
+        "num_labels",
+        "problem_type",
+        "torch_dtype",
+    ];
+
+    let mut keys = config.as_object().cloned().unwrap_or_default();
+    keys.retain(|key, _| !OTHERS.contains(&key.as_str()));
+    keys.into()
+}

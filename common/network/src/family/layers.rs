@@ -1,0 +1,219 @@
+//! ResNet and MobileNetV3 are each described once as a list of [`Layer`]s. Their graphs, tensor names, initialisation, import and
+//! exports all follow from that list.
+
+use crate::graph::builder::{Builder, IMAGES, convolution};
+use crate::graph::{Binary, Graph, Op, Pool, Unary};
+use crate::layout::{ParameterLayout, ParameterRole};
+use crate::{EPSILON, Model};
+
+const MAX_POOL: Pool = Pool {
+    kernel_size: [3; 2],
+    stride: [2; 2],
+    padding: [1; 2],
+    ceil_mode: false,
+    count_include_pad: false,
+};
+
+/// Maps [B, C, H, W] to another such tensor. After [`Layer::AveragePool`], H and W are 1.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Layer {
+    Convolution(Convolution),
+    /// 3×3 with a stride of 2.
+    MaxPool,
+    /// Over all positions.
+    AveragePool {
+        name: String,
+    },
+    /// activation(branch(x) + shortcut(x)). The branch ends with a convolution without an activation.
+    Residual {
+        name: String,
+        branch: Vec<Layer>,
+        shortcut: Option<Convolution>,
+        activation: Activation,
+    },
+    /// x · layers(x), where the layers give one number for each channel: squeeze and excitation.
+    Gate {
+        name: String,
+        layers: Vec<Layer>,
+    },
+}
+
+/// A convolution that is padded by half its kernel, then a BatchNorm layer or else a bias, then an activation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Convolution {
+    pub name: LayerName,
+    pub shape: ConvShape,
+    pub norm: Option<LayerName>,
+    pub activation: Activation,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LayerName {
+    /// In timm, and in m2t's checkpoints.
+    pub own: String,
+    pub torchvision: String,
+    /// Whether torchvision has a linear layer in the place of this 1×1 convolution.
+    pub is_linear_there: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConvShape {
+    pub from: i64,
+    pub to: i64,
+    /// Side of the kernel.
+    pub kernel: i64,
+    pub stride: i64,
+    /// Equal to `from` in a depthwise convolution.
+    pub groups: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Activation {
+    None,
+    Relu,
+    /// x · hard sigmoid(x).
+    HardSwish,
+    /// x/6 + ½, between 0 and 1.
+    HardSigmoid,
+}
+
+impl ConvShape {
+    pub(super) fn new(from: i64, to: i64, kernel: i64, stride: i64) -> Self {
+        Self {
+            from,
+            to,
+            kernel,
+            stride,
+            groups: 1,
+        }
+    }
+
+    /// Returns the shape of the weight.
+    pub fn sides(self) -> [i64; 4] {
+        [self.to, self.from / self.groups, self.kernel, self.kernel]
+    }
+
+    pub fn n_weights(self) -> u64 {
+        self.sides().iter().product::<i64>().unsigned_abs()
+    }
+}
+
+impl LayerName {
+    pub(super) fn new(own: String, torchvision: String) -> Self {
+        Self {
+            own,
+            torchvision,
+            is_linear_there: false,
+        }
+    }
+}
+
+/// Returns the convolutions in the order of their parameters.
+pub(crate) fn convolutions(layers: &[Layer]) -> Vec<Convolution> {
+    let mut all = Vec::new();
+    for layer in layers {
+        match layer {
+            Layer::Convolution(convolution) => all.push(convolution.clone()),
+            Layer::Residual { branch, shortcut, .. } => {
+                all.extend(convolutions(branch));
+                all.extend(shortcut.clone());
+            }
+            Layer::Gate { layers, .. } => all.extend(convolutions(layers)),
+            Layer::MaxPool | Layer::AveragePool { .. } => {}
+        }
+    }
+    all
+}
+
+pub(crate) fn layout(model: &Model) -> ParameterLayout {
+    let mut layout = ParameterLayout::default();
+    for Convolution {
+        name, shape, norm, ..
+    } in model.convolutions()
+    {
+        layout.parameter(
+            format!("{}.weight", name.own),
+            &shape.sides(),
+            ParameterRole::Convolution,
+        );
+        if let Some(norm) = norm {
+            layout.affine_norm(&norm.own, shape.to);
+        } else {
+            layout.parameter(
+                format!("{}.bias", name.own),
+                &[shape.to],
+                ParameterRole::ConvolutionBias,
+            );
+        }
+    }
+    layout
+}
+
+/// Returns `None` for keys that no recipe admits, such as a size of 0.
+pub(crate) fn graph(model: &Model, pixels: u32) -> Option<Graph> {
+    let mut graph = Builder::new(pixels);
+    let pooled = add_layers(&mut graph, IMAGES, &model.layers());
+    graph.reshape(pooled, &[-1, model.feature_width()]);
+    graph.finish().ok()
+}
+
+fn add_layers(graph: &mut Builder, input: usize, layers: &[Layer]) -> usize {
+    layers.iter().fold(input, |x, layer| add_layer(graph, x, layer))
+}
+
+fn add_layer(graph: &mut Builder, x: usize, layer: &Layer) -> usize {
+    match layer {
+        Layer::Convolution(convolution) => add_convolution(graph, x, convolution),
+        Layer::MaxPool => graph.named("maxpool", Op::MaxPool(MAX_POOL), &[x]),
+        Layer::AveragePool { name } => graph.named(name, Op::GlobalPool, &[x]),
+        Layer::Gate { name, layers } => {
+            let scale = add_layers(graph, x, layers);
+            graph.named(name, Op::Binary(Binary::Mul), &[x, scale])
+        }
+        Layer::Residual {
+            name,
+            branch,
+            shortcut,
+            activation,
+        } => {
+            // The last norm adds the shortcut, which therefore comes before it.
+            let (first, last) = branch.split_at(branch.len() - 1);
+            let y = add_layers(graph, x, first);
+            let mut x = graph.node(Op::Fork, &[x]);
+            if let Some(shortcut) = shortcut {
+                x = add_convolution(graph, x, shortcut);
+            }
+
+            let y = add_layers(graph, y, last);
+            let sum = graph.named(name, Op::Binary(Binary::Add), &[y, x]);
+            activate(graph, name, sum, *activation)
+        }
+    }
+}
+
+fn add_convolution(graph: &mut Builder, x: usize, layer: &Convolution) -> usize {
+    let shape = layer.shape;
+    let op = convolution(shape.stride, shape.kernel / 2, shape.groups);
+    let Some(norm) = &layer.norm else {
+        let y = graph.layer(&layer.name.own, op, x, &shape.sides());
+        return activate(graph, &layer.name.own, y, layer.activation);
+    };
+
+    let y = graph.layer_without_bias(&layer.name.own, op, x, &shape.sides());
+    let op = Op::BatchNorm {
+        name: norm.own.clone(),
+        epsilon: EPSILON,
+    };
+    let y = graph.layer(&norm.own, op, y, &[shape.to]);
+    activate(graph, &norm.own, y, layer.activation)
+}
+
+fn activate(graph: &mut Builder, layer: &str, x: usize, activation: Activation) -> usize {
+    let (name, function) = match activation {
+        Activation::None => return x,
+        Activation::Relu => ("relu", Unary::Relu),
+        Activation::HardSwish => ("hardswish", Unary::Hardswish),
+        Activation::HardSigmoid => ("hardsigmoid", Unary::Hardsigmoid),
+    };
+    graph.named(&format!("{layer}.{name}"), Op::Unary(function), &[x])
+}

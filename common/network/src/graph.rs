@@ -1,0 +1,255 @@
+//! The graph of a network at one image size. [`Op`] is the closed list of all that a file can make m2t compute.
+//!
+//! Operators mean what PyTorch's functions of the same name do. In a shape, −k stands for k times the batch size.
+
+pub mod builder;
+pub mod cost;
+pub(crate) mod parameters;
+pub mod resizing;
+pub(crate) mod shapes;
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use crate::tensors::NamedBytes;
+use resizing::Resizing;
+
+pub type Shape = Vec<i64>;
+/// By the names of tensors.
+pub type Shapes = BTreeMap<String, Shape>;
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Graph {
+    pub pixels: u32,
+    /// Each node comes after its inputs. The last one gives the features, [B, d].
+    pub nodes: Vec<Node>,
+    /// What a builder has computed for this size, in float64.
+    #[serde(skip)]
+    pub constants: BTreeMap<String, NamedBytes>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Node {
+    pub op: Op,
+    pub inputs: Vec<usize>,
+    /// The module's layer, for messages.
+    pub layer: String,
+    /// The reader infers it.
+    #[serde(skip)]
+    pub shape: Shape,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "snake_case")]
+pub enum Op {
+    Images,
+    /// An entry of the state dict, or a constant. Along the dimension `per_image`, it is repeated for each image.
+    Tensor {
+        name: String,
+        per_image: Option<u8>,
+    },
+
+    Unary(Unary),
+    Binary(Binary),
+    Elu,
+    LeakyRelu {
+        slope: f64,
+    },
+    Clamp {
+        min: Option<f64>,
+        max: Option<f64>,
+    },
+    Hardtanh {
+        min: f64,
+        max: f64,
+    },
+    Power {
+        exponent: f64,
+    },
+    /// Takes the second input where the first is not 0, and else the third.
+    Where,
+
+    Reshape {
+        shape: Shape,
+    },
+    Expand {
+        shape: Shape,
+    },
+    Permute {
+        order: Vec<u8>,
+    },
+    Slice {
+        dim: u8,
+        start: u32,
+        end: u32,
+        step: u32,
+    },
+    Take {
+        dim: u8,
+        indices: Vec<u32>,
+    },
+    Cat {
+        dim: u8,
+    },
+    /// Adds zeros before and after each dimension.
+    Pad {
+        widths: Vec<[u16; 2]>,
+    },
+
+    /// Reduced dimensions stay, with a length of 1.
+    Sum {
+        dims: Vec<u8>,
+    },
+    Mean {
+        dims: Vec<u8>,
+    },
+    Max {
+        dims: Vec<u8>,
+    },
+    /// The L2 norm.
+    Norm {
+        dims: Vec<u8>,
+    },
+    Softmax {
+        dim: u8,
+    },
+
+    /// Takes x, a weight, and optionally a bias. So does a linear layer.
+    Conv2d(Conv2d),
+    Linear,
+    Matmul,
+    /// Takes queries, keys, values, and optionally a mask that is added to the scores.
+    Attention {
+        scale: f64,
+    },
+    MaxPool(Pool),
+    AvgPool(Pool),
+
+    /// Takes x, and optionally weight and bias. Its statistics are `running_mean` and `running_var` below `name`.
+    BatchNorm {
+        name: String,
+        epsilon: f64,
+    },
+    /// Takes x, weight and bias. So does a group norm.
+    LayerNorm {
+        epsilon: f64,
+    },
+    GroupNorm {
+        groups: u32,
+        epsilon: f64,
+    },
+
+    /// Resizes a square grid, [1, C, H, W]. Only m2t's own graphs have this operator and the next two.
+    #[serde(skip)]
+    Resize {
+        side: i64,
+        method: Resizing,
+    },
+    /// The mean over height and width.
+    #[serde(skip)]
+    GlobalPool,
+    /// A second use of a norm's output. That norm then adds both gradients in its own backward pass.
+    #[serde(skip)]
+    Fork,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Unary {
+    Relu,
+    Silu,
+    Gelu,
+    GeluTanh,
+    Hardswish,
+    Hardsigmoid,
+    Mish,
+    Softplus,
+    Sigmoid,
+    Tanh,
+    Exp,
+    Log,
+    Sqrt,
+    Rsqrt,
+    Reciprocal,
+    Abs,
+    Neg,
+    Sin,
+    Cos,
+    Erf,
+    Detach,
+    /// Leaves a 16-bit type.
+    Float32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Binary {
+    Add,
+    Sub,
+    Mul,
+    Div,
+    Pow,
+    Maximum,
+    Minimum,
+    /// Gives 1 or 0.
+    Greater,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Conv2d {
+    pub stride: [u16; 2],
+    pub padding: [u16; 2],
+    pub dilation: [u16; 2],
+    pub groups: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Pool {
+    pub kernel_size: [u16; 2],
+    pub stride: [u16; 2],
+    pub padding: [u16; 2],
+    pub ceil_mode: bool,
+    #[serde(default)]
+    pub count_include_pad: bool,
+}
+
+impl Graph {
+    /// Returns for each node the nodes that take it as an input, once per use.
+    pub fn users(&self) -> Vec<Vec<usize>> {
+        let mut users = vec![Vec::new(); self.nodes.len()];
+        for (number, node) in self.nodes.iter().enumerate() {
+            for &input in &node.inputs {
+                users[input].push(number);
+            }
+        }
+        users
+    }
+}
+
+impl Node {
+    pub fn tensor_name(&self) -> Option<&str> {
+        match &self.op {
+            Op::Tensor { name, .. } => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Returns the inputs to which the backward pass continues.
+    fn differentiable_inputs(&self) -> &[usize] {
+        match self.op {
+            Op::Unary(Unary::Detach) | Op::Binary(Binary::Greater) => &[],
+            Op::Where => &self.inputs[1..],
+            _ => &self.inputs,
+        }
+    }
+}
+
+/// Converts an operator's settings to the type of a side.
+pub fn signed<T: Copy + Into<i64>>(numbers: &[T]) -> Vec<i64> {
+    numbers.iter().map(|&number| number.into()).collect()
+}

@@ -1,0 +1,255 @@
+//! The one type of all encoders.
+//!
+//! The *definition* of a network is all that training does not change: the settings of its family, or a module's graphs, frozen
+//! tensors and shapes. A state holds it as the tensor [`DEFINITION`], so checkpoints, spools and mirrors carry it without knowing, and a
+//! recipe names it by its digest. A ResNet or MobileNet has none, because the keys of a recipe describe it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::{fmt, io};
+
+use itertools::Itertools;
+use safetensors::{Dtype, SafeTensors};
+
+use crate::family::{NamedNetwork, StateDict, layers};
+use crate::graph::builder::Initial;
+use crate::graph::{Graph, parameters};
+use crate::layout::ParameterLayout;
+use crate::module::{Module, VERSION};
+use crate::tensors::{NamedBytes, encoding, values};
+use crate::{Arch, BackboneSummary, Model, PUBLISHED_CHANNELS, Stem};
+
+/// The name of the definition among the tensors of a state. It is the last by its name, as it is in a file by its type, so that a
+/// reader can hash a state while it streams.
+pub const DEFINITION: &str = "user_backbone.definition";
+/// Precedes the names of a network with a definition in a state, where they could otherwise collide with those of the heads.
+pub const PREFIX: &str = "module.";
+/// The only key in the definition of a named network, with the version of its format.
+const NAMED_KEY: &str = "m2t_network_1";
+/// The graph of a list of layers at this size serves every height and width.
+const ANY_PIXELS: u32 = 224;
+
+pub struct Network {
+    /// Names this encoder in a recipe. It has no heads.
+    pub model: Model,
+    /// Its names begin with [`Self::prefix`].
+    pub layout: ParameterLayout,
+    pub definition: Option<Arc<NamedBytes>>,
+    graphs: Graphs,
+}
+
+enum Graphs {
+    Layers,
+    Named(NamedNetwork),
+    Module(Box<Module>),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum BackboneError {
+    #[error("it has version {0} of the format, and this m2t reads up to version {VERSION}; upgrade m2t")]
+    Version(u64),
+    #[error("{0}; save the module again with m2t_backbone.save")]
+    Invalid(String),
+    #[error(transparent)]
+    Read(#[from] io::Error),
+}
+
+impl Network {
+    pub(crate) fn of_layers(model: &Model) -> Self {
+        Self {
+            model: Model::of_encoder(model.arch, model.channels, model.stem),
+            layout: layers::layout(model),
+            definition: None,
+            graphs: Graphs::Layers,
+        }
+    }
+
+    pub fn from_named(network: &NamedNetwork) -> Result<Arc<Self>, BackboneError> {
+        let about = BTreeMap::from([(NAMED_KEY, serde_json::to_string(network).map_err(invalid)?)]);
+        let mut definition = Vec::new();
+        encoding::write(&[], &about, &mut definition)?;
+        Self::from_definition(&definition)
+    }
+
+    pub fn from_definition(definition: &[u8]) -> Result<Arc<Self>, BackboneError> {
+        let (_, header) = SafeTensors::read_metadata(definition).map_err(invalid)?;
+        let text = |key: &str| {
+            let found = header.metadata().as_ref().and_then(|about| about.get(key));
+            found.map_or("", String::as_str)
+        };
+
+        let (graphs, layout, summary) = if text(NAMED_KEY).is_empty() {
+            let (module, layout, summary) = Module::parse(definition, text)?;
+            (Graphs::Module(Box::new(module)), layout, summary)
+        } else {
+            let network = serde_json::from_str(text(NAMED_KEY)).map_err(invalid)?;
+            let (layout, summary) = measure(&network, definition).map_err(invalid)?;
+            (Graphs::Named(network), layout, summary)
+        };
+
+        Ok(Arc::new(Self {
+            model: Model {
+                backbone: Some(Box::new(summary)),
+                ..Model::of_encoder(Arch::Backbone, PUBLISHED_CHANNELS, Stem::Imagenet)
+            },
+            layout,
+            definition: Some(Arc::new(NamedBytes {
+                dtype: Dtype::U8,
+                shape: vec![definition.len()],
+                bytes: definition.to_vec(),
+            })),
+            graphs,
+        }))
+    }
+
+    /// Whether it is a ResNet or a MobileNet, whose one graph takes images of any height and width.
+    pub fn is_list_of_layers(&self) -> bool {
+        matches!(self.graphs, Graphs::Layers)
+    }
+
+    pub fn named(&self) -> Option<&NamedNetwork> {
+        match &self.graphs {
+            Graphs::Named(network) => Some(network),
+            _ => None,
+        }
+    }
+
+    pub fn module(&self) -> Option<&Module> {
+        match &self.graphs {
+            Graphs::Module(module) => Some(module),
+            _ => None,
+        }
+    }
+
+    /// The size must be admitted.
+    pub fn graph(&self, pixels: u32) -> Graph {
+        let graph = match &self.graphs {
+            Graphs::Layers => layers::graph(&self.model, ANY_PIXELS),
+            Graphs::Named(network) => network.family().build(pixels).finish().ok(),
+            Graphs::Module(module) => module.graphs.iter().find(|graph| graph.pixels == pixels).cloned(),
+        };
+        graph.expect("recipes and options admit only the sizes of the network")
+    }
+
+    /// Returns what precedes a name of the graph in the layout.
+    pub fn prefix(&self) -> &'static str {
+        if self.is_list_of_layers() { "" } else { PREFIX }
+    }
+
+    /// Returns how each parameter of the layout is initialised, if its family says so.
+    pub fn initialisation(&self) -> Option<Vec<Initial>> {
+        let family = self.named()?.family();
+        let tensors = family.build(family.stride()).tensors;
+        let parameters = self.layout.parameters.iter();
+        let names = parameters.map(|parameter| &parameter.name[PREFIX.len()..]);
+        Some(names.map(|name| tensors[name].1).collect())
+    }
+
+    /// Whether a recipe trains this network, which has a definition. Its estimates may be those of another release.
+    pub fn is_in(&self, model: &Model) -> bool {
+        let Some((stated, own)) = model.summary().zip(self.model.summary()) else {
+            return false;
+        };
+        (stated.digest, stated.width, stated.pixels, stated.stride)
+            == (own.digest, own.width, own.pixels, own.stride)
+    }
+
+    /// Returns a tensor of `graph` that is not trained, in float64.
+    pub fn fixed_tensor(&self, graph: &Graph, name: &str) -> Option<NamedBytes> {
+        let found = graph.constants.get(name);
+        values::converted(found.or_else(|| self.module()?.fixed_tensor(name))?, Dtype::F64)
+    }
+
+    /// Returns the graph's names of the tensors that training changes.
+    pub fn trained_names(&self) -> BTreeSet<String> {
+        let start = self.prefix().len();
+        let tensors = self.layout.tensors(self.layout.prefix()).into_iter();
+        tensors.map(|(name, _)| name[start..].to_owned()).collect()
+    }
+
+    /// Returns the tensors of the graph, and all others of a module. `encoder` has the trained ones, under their names in the layout.
+    pub fn state_dict(&self, encoder: Vec<(String, NamedBytes)>) -> StateDict {
+        let names = self.trained_names();
+        let mut all = StateDict::new();
+        for (name, tensor) in encoder {
+            if let Some(name) = name
+                .strip_prefix(self.prefix())
+                .filter(|name| names.contains(*name))
+            {
+                all.insert(name.to_owned(), tensor);
+            }
+        }
+
+        if let Some(module) = self.module() {
+            module.complete(&mut all);
+        }
+        all
+    }
+}
+
+/// The model has the digest of the definition.
+impl PartialEq for Network {
+    fn eq(&self, other: &Self) -> bool {
+        self.model == other.model
+    }
+}
+
+impl fmt::Debug for Network {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.model.fmt(formatter)
+    }
+}
+
+/// The graphs at the usual sizes give the layout and the costs.
+fn measure(network: &NamedNetwork, definition: &[u8]) -> Result<(ParameterLayout, BackboneSummary), String> {
+    let trained = network.shapes()?;
+    let stride = network.family().stride();
+    let sizes = BackboneSummary::usual_sizes(stride).into_iter();
+    let graphs: Vec<Graph> = sizes
+        .map(|pixels| network.family().build(pixels).finish())
+        .try_collect()?;
+
+    let layout = parameters::lay_out(&graphs, &trained.keys().cloned().collect(), &trained)?;
+    let summary = BackboneSummary {
+        stride: Some(stride),
+        ..BackboneSummary::of(network.name(), &graphs, &layout, definition)
+    };
+    Ok((layout, summary))
+}
+
+pub(crate) fn invalid(problem: impl fmt::Display) -> BackboneError {
+    BackboneError::Invalid(problem.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// timm's figures for the encoder at 224 pixels. Its ViT computes every token of the last block.
+    #[test]
+    fn every_name_builds_a_network_of_the_published_size() {
+        let model = |arch| Model::of_encoder(arch, PUBLISHED_CHANNELS, Stem::Imagenet);
+        for &arch in Arch::ALL {
+            assert!(model(arch).built_in().is_some(), "{arch}");
+        }
+
+        for (arch, n_parameters, billions) in [
+            (Arch::Resnet50, 23_508_032, 4.09),
+            (Arch::MobilenetV3Large, 4_202_032, 0.215),
+            (Arch::VitSmall, 21_665_664, 4.6 * 11.2 / 12.0),
+            (Arch::ConvnextTiny, 27_820_128, 4.46),
+        ] {
+            let network = model(arch).built_in().unwrap();
+            let found: i64 = network
+                .layout
+                .parameters
+                .iter()
+                .map(crate::layout::Parameter::len)
+                .sum();
+            let ratio = model(arch).multiply_adds(224) / (billions * 1e9);
+
+            assert_eq!(found, n_parameters, "{arch}");
+            assert!((0.98..1.02).contains(&ratio), "{arch}: {ratio}");
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! An encoder with fixed weights and statistics: that of a state, or a pretrained one.
+
+use std::sync::Arc;
+
+use m2t_common::network::Network;
+use m2t_common::network::heads::{Head, Heads};
+use m2t_common::network::layout::{NormId, ParameterRole};
+use m2t_common::recipe::{CpuKernels, EncoderKind, Recipe};
+use m2t_data::loader::CenterCrop;
+use m2t_torch::collective::ReduceOp;
+use m2t_weights::import::pretrained::Pretrained;
+use tch::{Device, Kind, Tensor};
+
+use super::images::{CHUNK, ImageSet};
+use super::pass::{Pass, PassError};
+use crate::model::encoder::{GraphEncoder, tensor_of};
+use crate::model::norm::{FrozenNorm, Statistics, TeacherNorm};
+use crate::model::{Normalise, head, view};
+use crate::state::{State, StatisticsSet, kind};
+
+#[derive(Debug)]
+pub struct FrozenEncoder {
+    encoder: GraphEncoder,
+    /// Those of the encoder, then those of the projector.
+    weights: Vec<Tensor>,
+    statistics: Statistics,
+    activations: Kind,
+    device: Device,
+    projector: Option<Head>,
+    /// How many images it computes at a time, if no bit of one depends on the others then.
+    pub(super) exact_batch: Option<i64>,
+}
+
+impl FrozenEncoder {
+    /// Returns the encoder of `state`. It shares the state's memory, so it must not outlive the next step.
+    pub fn of(recipe: &Recipe, state: &State, side: EncoderKind, history: &StatisticsSet) -> Self {
+        let network = state
+            .spec
+            .network
+            .as_ref()
+            .expect("only a linear head has no encoder");
+        let (parameters, statistics) = match side {
+            EncoderKind::Student => (&state.student, &history.student),
+            EncoderKind::Teacher | EncoderKind::Random | EncoderKind::Untouched | EncoderKind::Frozen => {
+                (&state.teacher, &history.teacher)
+            }
+        };
+
+        Self {
+            encoder: GraphEncoder::new(Arc::clone(network), recipe.training.cpu_kernels),
+            weights: parameters.views.iter().map(Tensor::detach).collect(),
+            statistics: statistics.map(Tensor::shallow_clone),
+            activations: kind(recipe),
+            device: state.device(),
+            projector: None,
+            exact_batch: None,
+        }
+    }
+
+    /// Reads one tensor at a time. A state would hold the weights several times.
+    pub(super) fn load(
+        model: &Pretrained,
+        kernels: CpuKernels,
+        options: (Kind, Device),
+    ) -> std::io::Result<Self> {
+        let (kind, device) = options;
+        let layout = &model.network.layout;
+        let is_published_vit = model.origin.is_published_vit;
+
+        let mut weights = Vec::new();
+        for read in model.weights() {
+            let mut weight = tensor_of(&read?.1);
+            // The order in memory selects the kernel, on whose rounding stored runs rely.
+            if !is_published_vit {
+                let mut as_in_state = view::view(&weight.flatten(0, -1).empty_like(), 0, &weight.size());
+                as_in_state.copy_(&weight);
+                weight = as_in_state;
+            }
+            weights.push(weight.to_kind(kind).to_device(device));
+        }
+
+        let statistics = Statistics::new(layout, layout.prefix(), options);
+        let stored = weights.split_off(layout.parameters.len());
+        let targets = (0..layout.norms.len()).flat_map(|norm| statistics.layer(NormId(norm)));
+        for (mut target, values) in targets.zip(&stored) {
+            target.copy_(values);
+        }
+
+        let encoder = GraphEncoder::new(Arc::clone(&model.network), kernels);
+        Ok(Self {
+            encoder: if is_published_vit {
+                encoder.batch_invariant()
+            } else {
+                encoder
+            },
+            weights,
+            statistics,
+            activations: kind,
+            device,
+            projector: None,
+            // So many share the time that it takes to rearrange the weights.
+            exact_batch: is_published_vit.then_some(if kernels == CpuKernels::M2t { 8 } else { 1 }),
+        })
+    }
+
+    /// Appends the projector of the state from which it was made.
+    pub(super) fn add_projector(&mut self, recipe: &Recipe) {
+        let heads = Heads::new(&recipe.model, self.network().layout.clone());
+        self.projector = Some(heads.projector);
+    }
+
+    pub fn network(&self) -> &Arc<Network> {
+        self.encoder.network()
+    }
+
+    /// Copies the encoder to `device`, with convolutions in the type `activations`, and normalisation in `statistics`.
+    pub fn cast(self, activations: Kind, statistics: Kind, device: Device) -> Self {
+        let parameters = &self.network().layout.parameters;
+        let n_used = self
+            .projector
+            .map_or(parameters.len(), |head| head.last.bias.0 + 1);
+        let weights = self.weights[..n_used].iter().enumerate().map(|(number, own)| {
+            let kind = match parameters.get(number).map(|parameter| parameter.role) {
+                Some(ParameterRole::Convolution | ParameterRole::ConvolutionBias) => activations,
+                Some(ParameterRole::NormWeight | ParameterRole::NormBias | ParameterRole::Other) => {
+                    statistics
+                }
+                _ => own.kind(),
+            };
+            own.to_kind(kind).to_device(device)
+        });
+
+        Self {
+            weights: weights.collect(),
+            statistics: self.statistics.map(|x| x.to_kind(statistics).to_device(device)),
+            activations,
+            device,
+            ..self
+        }
+    }
+
+    /// Whether both encoders have the same weights and statistics.
+    pub fn is_same(&self, other: &Self) -> bool {
+        let extent = self.network().layout.prefix();
+        let mut weights = self.weights.iter().zip(&other.weights).take(extent.n_parameters);
+        let of_encoder = |all: &Tensor| all.narrow(0, 0, extent.n_channels);
+        weights.all(|(own, others)| own.equal(others))
+            && of_encoder(&self.statistics.mean).equal(&of_encoder(&other.statistics.mean))
+            && of_encoder(&self.statistics.var).equal(&of_encoder(&other.statistics.var))
+    }
+
+    /// Returns the number of features, and their element type.
+    pub fn shape(&self) -> (i64, Kind) {
+        let width = match self.projector {
+            Some(head) => self.weights[head.last.bias.0].size()[0],
+            None => self.network().model.feature_width(),
+        };
+        (width, self.activations)
+    }
+
+    /// Computes features [n, d] from images [n, 3, H, W] of any type on any device.
+    pub fn features(&self, images: &Tensor) -> Tensor {
+        let statistics = &self.statistics;
+        let forward = |images: &Tensor| self.forward(images, &mut FrozenNorm { statistics });
+        let Some(exact_batch) = self.exact_batch else {
+            return forward(images);
+        };
+
+        // A copy is aligned in memory wherever the image lay, and some kernels round by that.
+        let size = if self.device.is_cuda() {
+            CHUNK as i64
+        } else {
+            exact_batch
+        };
+        let batches = images
+            .to_device(self.device)
+            .to_kind(self.activations)
+            .split(size, 0);
+        Tensor::cat(
+            &Vec::from_iter(batches.iter().map(|batch| forward(&batch.copy()))),
+            0,
+        )
+    }
+
+    fn forward(&self, images: &Tensor, norm: &mut impl Normalise) -> Tensor {
+        let images = images.to_device(self.device).to_kind(self.activations);
+        tch::no_grad(|| {
+            let features = self.encoder.forward(&images, &self.weights, norm);
+            match self.projector {
+                Some(projector) => head::forward(projector, &features, &self.weights, norm),
+                None => features,
+            }
+        })
+    }
+
+    /// Returns mean and biased variance of the input of each normalisation, over batches of equal size. The passes
+    /// normalise by the encoder's own statistics.
+    pub fn moments(&self, batches: &[Tensor]) -> Statistics {
+        let mut means = Vec::new();
+        let mut variances = Vec::new();
+        for images in batches {
+            let batch = self.of_batch(images, 0.0);
+            means.push(batch.mean.to_kind(Kind::Double));
+            variances.push(batch.var.to_kind(Kind::Double));
+        }
+
+        let average = |rows: &Tensor| rows.mean_dim(0, false, None);
+        let means = Tensor::stack(&means, 0); // [batches, ΣC]
+        let mean = average(&means);
+        let variance = average(&(Tensor::stack(&variances, 0) + (means - &mean).square()));
+
+        let kind = self.statistics.mean.kind();
+        self.statistics
+            .with_values(mean.to_kind(kind), variance.to_kind(kind))
+    }
+
+    /// Sets the statistics to the mean over the chunks of `images`, each normalised by its own statistics. The result does not
+    /// depend on the number of devices.
+    pub(super) fn calibrate(
+        &mut self,
+        images: &ImageSet,
+        view: CenterCrop,
+        pass: Pass<'_>,
+    ) -> Result<(), PassError> {
+        let size = [images.n_chunks() as i64, 2, self.statistics.mean.size()[0]];
+        let mut by_chunk = Tensor::zeros(size, (self.statistics.mean.kind(), Device::Cpu));
+        let mut n_own = 0i64;
+        pass.for_each_chunk(&[images], view, |_, chunk, loaded| {
+            let (decoded, labels) = loaded.labels.known(&loaded.images);
+            if labels.len() > 1 {
+                let batch = self.of_batch(&decoded, 1.0);
+                by_chunk
+                    .get(chunk.number as i64)
+                    .copy_(&Tensor::stack(&[batch.mean, batch.var], 0));
+                n_own += 1;
+            }
+            Ok(())
+        })?;
+
+        let n_batches = pass.group.combine(&[n_own], ReduceOp::Sum)?[0];
+        if n_batches == 0 {
+            return Ok(());
+        }
+
+        // The other devices add zeros to a chunk's row, which is exact.
+        pass.group.all_reduce_blocking(&mut by_chunk, ReduceOp::Sum)?;
+        let total: Tensor = by_chunk.unbind(0).into_iter().sum();
+        let average = (total / n_batches as f64).to_device(self.device); // [2, ΣC]
+        self.statistics = self.statistics.with_values(average.get(0), average.get(1));
+        Ok(())
+    }
+
+    /// Returns the statistics of `images`, in a pass whose normalisation gives them this `weight`.
+    fn of_batch(&self, images: &Tensor, weight: f64) -> Statistics {
+        let mut norm = TeacherNorm::new(&self.statistics, weight);
+        let _ = self.forward(images, &mut norm);
+        norm.into_moments().batch
+    }
+}
