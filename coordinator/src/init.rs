@@ -181,11 +181,14 @@ fn adopt(run: &Path, record: &InitRecord, folder: &Path) -> anyhow::Result<()> {
     // The account of the first import stays, because the mirror compares it with its own.
     let is_repeated = begun_recipe(folder).is_some()
         && imported_weights(folder).is_some_and(|own| own.blake3 == record.blake3);
-    let noted = if is_repeated {
-        Ok(())
-    } else {
-        fs::rename(run.join(IMPORTED), folder.join(IMPORTED))
-    };
+    let kept = ImportRecord::of(if is_repeated { folder } else { run });
+    let form = kept
+        .and_then(|own| own.form_file())
+        .filter(|name| run.join(name).exists());
+    let mut names = form
+        .into_iter()
+        .chain((!is_repeated).then(|| IMPORTED.to_owned()));
+    let noted = names.try_for_each(|name| fs::rename(run.join(&name), folder.join(&name)));
     let moved = noted.and_then(|()| checkpoints.take_from(&CheckpointFolder::of(run), &name));
     moved.with_context(|| format!("could not write {}", checkpoints.path(&name).display()))
 }

@@ -13,7 +13,7 @@ from torchvision.models.mobilenetv3 import (  # type: ignore[import-untyped, unu
 )
 from torchvision.models.resnet import BasicBlock, Bottleneck, ResNet  # type: ignore[import-untyped, unused-ignore]
 
-from . import _metadata, _state_dict
+from . import _library, _metadata, _state_dict
 from ._errors import InputError
 from ._preprocessing import Preprocessing
 
@@ -81,6 +81,17 @@ class MobileNetEncoder(MobileNetV3, AnyEncoder):  # type: ignore[misc, unused-ig
         return features
 
 
+class LibraryEncoder(AnyEncoder):
+    """A ViT or a ConvNeXt. Its attribute `model` is that of timm or transformers."""
+
+    def __init__(self, about: Mapping[str, str], weights: Weights) -> None:
+        super().__init__()
+        self.model = _library.build(about, weights)
+
+    def forward(self, images: torch.Tensor) -> torch.Tensor:
+        return _library.features(self.model, images)
+
+
 def _layers_of_timm(weights: Weights) -> list[str]:
     """Returns the layers of a MobileNetV3 in the order of the forward pass."""
     blocks = sorted({name[: len("blocks.0.0")] for name in weights if name.startswith("blocks.")})
@@ -111,9 +122,13 @@ class Classifier(nn.Module):
         self.preprocessing = self.encoder.preprocessing
 
         weights = _state_dict.read(file)
-        layer = next(layer for layer in ("fc", "classifier", "classifier.3") if f"{layer}.bias" in weights)
-        self.head = nn.Linear(weights[f"{layer}.weight"].shape[1], len(self.classes))
-        self.head.load_state_dict({part: weights[f"{layer}.{part}"] for part in ("weight", "bias")})
+        layers = ("fc", "classifier", "classifier.3", "head", "head.fc")
+        layer = next(layer for layer in layers if f"{layer}.bias" in weights)
+        # The classifier of transformers' DINOv2 has further inputs, whose weights are zero.
+        weight = weights[f"{layer}.weight"]
+        weight = weight[:, : int(_metadata.read(file).get("num_features", weight.shape[1]))]
+        self.head = nn.Linear(weight.shape[1], len(self.classes))
+        self.head.load_state_dict({"weight": weight, "bias": weights[f"{layer}.bias"]})
 
     def forward(self, images: torch.Tensor) -> torch.Tensor:
         return self.head(self.encoder(images))
@@ -121,22 +136,23 @@ class Classifier(nn.Module):
 
 def read(file: Path) -> AnyEncoder:
     about = _metadata.read(file)
-    if "config" in about and "names" in about:
-        raise InputError(f"this network needs {about['names']}; export it in that format, and follow its card")
-    if about.get("names") == "transformers":
+    is_of_library = "config" in about and "names" in about
+    if about.get("names") == "transformers" and not is_of_library:
         raise InputError(f"{file} has the names of transformers; load it with that library, or give the run")
-    if about.get("arch") == "backbone":
+    if about.get("arch") == "backbone" and not is_of_library:
         raise InputError("only you have this class; call run.load_into(module), or its load_state_dict with an export")
 
     weights = _state_dict.read(file)
     encoder: AnyEncoder
-    if isinstance(weights, Mapping) and "conv1.weight" in weights:
+    if is_of_library:
+        encoder = LibraryEncoder(about, weights)
+    elif isinstance(weights, Mapping) and "conv1.weight" in weights:
         encoder = Encoder(weights)
     elif isinstance(weights, Mapping) and about.get("arch", "").startswith("mobilenet") and about["what"] == "encoder":
         encoder = MobileNetEncoder(weights)
     else:
         raise _state_dict.no_encoder(file)
-    if "m2t_version" in about:
+    if "m2t_version" in about and "mean" in about:
         encoder.preprocessing = Preprocessing.of_metadata(about)  # type: ignore[assignment, unused-ignore]
     encoder.eval()
     return encoder

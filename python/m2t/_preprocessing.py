@@ -30,6 +30,8 @@ class Preprocessing:
     """Divides the differences."""
     image_options: Mapping[str, list[float]] = field(default_factory=dict, hash=False)
     """Options of `load_image`."""
+    squeezed: bool = field(default=False, repr=False)
+    """Whether both sides are resized to `resize`."""
 
     @classmethod
     def of_metadata(cls, about: Mapping[str, str]) -> Preprocessing:
@@ -41,6 +43,7 @@ class Preprocessing:
             mean=tuple(json.loads(about["mean"])),
             std=tuple(json.loads(about["std"])),
             image_options={key: json.loads(about[key]) for key in IMAGE_KEYS if key in about},
+            squeezed="squeezed" in about,
         )
 
     def __call__(self, image: AnyPath | Image.Image) -> torch.Tensor:
@@ -51,6 +54,7 @@ class Preprocessing:
             picture = upright_rgb(image, options.get("background", (1.0, 1.0, 1.0)), options.get("bands", ()))
         else:
             picture = load_image(image, **self.image_options)
-        centre = functional.center_crop(functional.resize(picture, self.resize), self.pixels)
+        size = [self.resize, self.resize] if self.squeezed else self.resize
+        centre = functional.center_crop(functional.resize(picture, size), self.pixels)
         view: torch.Tensor = functional.normalize(functional.to_tensor(centre), self.mean, self.std)
         return view

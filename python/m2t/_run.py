@@ -117,15 +117,19 @@ class Run:
         class_column: str | None = None,
         skip_multilabel: bool = False,
         preprocess: bool = False,
+        pixels: int | None = None,
+        like_source: bool = False,
     ) -> Path:
         """Writes the encoder and its card as `m2t export` does, and returns `to`.
 
         The extension sets the format of a file. The formats `timm` and `transformers` are folders. With `labels`,
         it writes the classifier of `m2t.predict`; `pool` is the folder of their images, over which they may `spread`.
-        `preprocess` puts resizing and normalisation into a graph of ONNX.
+        `preprocess` puts resizing and normalisation into a graph of ONNX. `pixels` sets the image size, and
+        `like_source` writes all tensors of the weights that the run began with, under their names.
         """
         options = _programs.options(to=to, format=format, best=best, side=side, projector=projector)
         options += _programs.options(spread=spread, pool=pool, preprocess=preprocess)
+        options += _programs.options(pixels=pixels, like_source=like_source)
         options += _programs.options(class_column=class_column, skip_multilabel=skip_multilabel)
         with tempfile.TemporaryDirectory(prefix="m2t-") as scratch:
             _programs.call(["export", *options, *label_options(labels, Path(scratch)), "--", str(self.path)])

@@ -29,6 +29,8 @@ def load_encoder(path: _programs.AnyPath, *, best: bool = False, side: Side | No
     `preprocessing` turns a file or an image into one of these images, with the size, mean and standard deviation of
     the training.
 
+    A ViT or a ConvNeXt is built by the library that it came from, timm or transformers, and is the attribute `model`.
+
     Of a run it takes the teacher of the newest checkpoint, unless `best` or `side` say otherwise.
 
     Raises InputError, which is a ValueError, if `path` holds no encoder of m2t.
@@ -36,6 +38,13 @@ def load_encoder(path: _programs.AnyPath, *, best: bool = False, side: Side | No
     from . import _network
 
     with _exported(path, best=best, side=side) as file:
+        about = _metadata.read(file)
+        if "source_files" not in about:
+            return _network.read(file)
+
+    # The file has its source's names, which may be those of no library. A run is loaded for the size that it trained at.
+    pixels = about["pixels" if exported_file(path, best=best, side=side) else "trained_pixels"]
+    with _new_export(path, best=best, side=side, pixels=int(pixels)) as file:
         return _network.read(file)
 
 
@@ -60,9 +69,15 @@ def _exported(path: _programs.AnyPath, *, best: bool, side: Side | None) -> Iter
         yield file
         return
 
+    with _new_export(path, best=best, side=side, pixels=None) as file:
+        yield file
+
+
+@contextlib.contextmanager
+def _new_export(path: _programs.AnyPath, *, best: bool, side: Side | None, pixels: int | None) -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix="m2t-") as folder:
         file = Path(folder, "encoder.safetensors")
-        options = _programs.options(to=file, best=best, side=side, no_card=True)
+        options = _programs.options(to=file, best=best, side=side, pixels=pixels, no_card=True)
         _programs.call(["export", *options, "--", os.fspath(path)])
         yield file
 

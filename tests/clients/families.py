@@ -82,16 +82,16 @@ def assert_equal(found, expected, what):
     numpy.testing.assert_allclose(found, expected, atol=1e-4, rtol=0, err_msg=what)
 
 
-def exports_agree(source, library, out):
+def exports_agree(source, library, out, *options):
     """Returns a batch, and m2t's features of it."""
-    export(source, f"{out}.safetensors")
+    export(source, f"{out}.safetensors", *options)
     preprocess = m2t.Preprocessing.of_metadata(safe_open(f"{out}.safetensors", "pt").metadata())
     images = torch.stack([preprocess(file) for file in LOSSLESS])
     expected = m2t.embed(source, LOSSLESS)
     assert_equal(features(run_card(f"{out}.md")["encoder"].eval(), images), expected, f"{out}.safetensors")
     assert_equal(m2t.embed(f"{out}.safetensors", LOSSLESS), expected, f"{out}.safetensors in m2t")
 
-    export(source, out, "--format", library)
+    export(source, out, "--format", library, *options)
     if library == "timm":
         model = timm.create_model(f"local-dir:{out}", pretrained=True).eval()
     else:
@@ -101,6 +101,23 @@ def exports_agree(source, library, out):
     export(source, f"{out}.onnx")
     assert_equal(onnxruntime.InferenceSession(f"{out}.onnx").run(None, {"images": images.numpy()})[0], expected, "ONNX")
     return images, expected
+
+
+def source_form_agrees(run, library, out):
+    """A default export has the size of the source, and the trained weights in the source's tensors."""
+    export(run, f"{out}.safetensors")
+    export(run, out, "--format", library)
+    expected = m2t.embed(run, LOSSLESS, pixels=48)
+    assert_equal(m2t.embed(out, LOSSLESS), expected, f"{out} in m2t")
+
+    card = run_card(f"{out}.md")
+    preprocess = m2t.Preprocessing.of_metadata(safe_open(f"{out}.safetensors", "pt").metadata())
+    images = torch.stack([preprocess(file) for file in LOSSLESS])
+    assert_equal(features(card["encoder"].eval(), images), expected, f"{out}.safetensors")
+
+    encoder = m2t.load_encoder(run)
+    images = torch.stack([encoder.preprocessing(file) for file in LOSSLESS])
+    assert_equal(encoder(images), m2t.embed(run, LOSSLESS), f"{run} in Python")
 
 
 def classifiers_agree(run, library, images):
@@ -114,6 +131,7 @@ def classifiers_agree(run, library, images):
     else:
         logits = t.AutoModelForImageClassification.from_pretrained(out)(images).logits
     assert_equal(logits.softmax(1), torch.from_numpy(expected).softmax(1), out)
+    assert_equal(m2t.load_classifier(out)(images).softmax(1), logits.softmax(1), f"{out} in Python")
 
 
 def check(name):
@@ -130,7 +148,8 @@ def check(name):
     options = {"devices": "cpu:1", "batch_size": 8, "progress": False}
     m2t.train("set", init=name, output=folder, set=KEYS | {"pixels": 32}, **options)
     assert "self_distillation = true" in Path(folder, "automatic.toml").read_text()
-    images, _ = exports_agree(folder, library, f"{stem}-after")
+    images, _ = exports_agree(folder, library, f"{stem}-after", "--pixels", "32")
+    source_form_agrees(folder, library, f"{stem}-returned")
 
     before, after = (load_file(f"{stem}-{when}.safetensors") for when in ["before", "after"])
     is_kept = {key: torch.equal(before[key], after[key]) for key in after}

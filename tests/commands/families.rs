@@ -95,5 +95,9 @@ fn a_named_size_trains_from_random_weights() {
         let [own, exported] =
             ["", "-timm"].map(|ending| features(&fixture, &format!("{arch}{ending}"), "set/val", 192));
         assert_close(&exported, &own);
+
+        let again = format!("m2t recipe set --init {arch}-timm --set arch=");
+        fixture.run(&format!("{again}{arch}"), 0);
+        fixture.expect(&format!("{again}convnext_nano"), 2, "cannot change the network");
     }
 }

@@ -52,6 +52,17 @@ fn families_train_by_name_and_return_to_their_libraries() {
 }
 
 #[test]
+fn every_layout_comes_back_from_a_run_as_it_came() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    let trained = match testbed::Variants::asked_for() {
+        testbed::Variants::All => "all",
+        _ => "meta-dinov2",
+    };
+    client(&fixture, "round_trip.py", &[trained]);
+}
+
+#[test]
 fn mobilenets_equal_timm_and_torchvision_on_the_way_in_and_out() {
     client(&CommandFixture::new(), "mobilenet.py", &[]);
 }

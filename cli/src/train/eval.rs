@@ -322,6 +322,7 @@ impl EvalOptions {
             format!("linear.classes={}", index.n_class_folders()),
             format!("run.encoder={}", quoted(&encoder.folder)?),
         ];
+        sets.extend(recipe.augment.framing().sets());
         sets.extend(recipe.model.encoder_sets());
 
         let ranges = recipe.value_ranges().by_key();

@@ -9,7 +9,7 @@ use crate::family::convnext::Convnext;
 use crate::family::mobilenet::{self, MobilenetShape};
 use crate::family::resnet::{self, BlockKind, ResnetShape};
 use crate::family::vit::Vit;
-use crate::{Network, summary};
+use crate::{BackboneSummary, Network, summary};
 
 macro_rules! table_of_networks {
     ($($arch:ident $name:literal $(in timm $timm:literal)? = $blueprint:expr;)*) => {
@@ -123,6 +123,15 @@ impl Arch {
             Blueprint::Mobilenet(_) => mobilenet::TRAITS,
             Blueprint::Named(_) | Blueprint::Backbone => summary::TRAITS,
         }
+    }
+
+    /// Whether pretrained weights are of the ViT or ConvNeXt of this name. Those of transformers show that only by their size.
+    pub fn describes(self, weights: &BackboneSummary) -> bool {
+        let size = |own: &BackboneSummary| (own.width, own.n_parameters, own.stride);
+        let own = self.network().and_then(|network| network.model.summary());
+        own.is_some_and(|own| {
+            weights.stride.is_some() && (own.name == weights.name || size(&own) == size(weights))
+        })
     }
 
     /// Returns the network if no other key changes it. The rules of a recipe ask often, so each is built once.

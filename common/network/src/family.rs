@@ -43,10 +43,10 @@ pub trait Family {
     /// The side of the smallest image. The network ignores what remains beyond a multiple of it.
     fn stride(&self) -> u32;
     fn build(&self, pixels: u32) -> Builder;
-    /// Describes the model for the library that it came from.
-    fn library(&self, pixels: u32) -> Library;
+    /// Describes the model for the library that it came from: for images of this size, or else with all its learnt positions.
+    fn library(&self, pixels: Option<u32>) -> Library;
     /// Gives the float32 tensors of the graph their names and shapes in that library.
-    fn to_library(&self, tensors: StateDict, _pixels: u32) -> StateDict {
+    fn to_library(&self, tensors: StateDict, _pixels: Option<u32>) -> StateDict {
         tensors
     }
 }
@@ -128,7 +128,7 @@ impl NamedNetwork {
     }
 
     pub(super) fn name(&self) -> String {
-        let name = match self.family().library(self.family().stride()) {
+        let name = match self.family().library(None) {
             Library::Timm { config, .. } => config["architecture"].clone(),
             Library::Transformers { config, .. } => config["model_type"].clone(),
         };

@@ -36,12 +36,21 @@ pub struct ImportRecord {
     /// What a continued run descends from, the newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lineage: Vec<String>,
+    /// BLAKE3 of the file with the source's names and its untrained tensors. Absent for a module, and in the runs of release 0.14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub form: Option<String>,
 }
 
 impl ImportRecord {
     /// Reads the record from a run's output folder; `None` if the run was not imported.
     pub fn of(run: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(run.join(IMPORTED)).ok()?).ok()
+    }
+
+    /// Returns the name of that file in the output folder.
+    pub fn form_file(&self) -> Option<String> {
+        let name = form_file(self.form.as_ref()?);
+        digest_of_form(&name).is_some().then_some(name)
     }
 
     /// Whether the `given` backbone file has the features of the imported one, whatever its other tensors are.
@@ -57,6 +66,16 @@ impl ImportRecord {
             &self.source
         })
     }
+}
+
+pub fn form_file(digest: &str) -> String {
+    format!("source-{digest}.safetensors")
+}
+
+/// Returns the digest that a file must have, if `name` is a [`form_file`].
+pub fn digest_of_form(name: &str) -> Option<&str> {
+    let digest = name.strip_prefix("source-")?.strip_suffix(".safetensors")?;
+    (digest.len() == 64 && digest.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(digest)
 }
 
 /// Returns a name on the hub or the last part of a path, as text that can stand in a code span of a table's cell.

@@ -103,6 +103,7 @@ pub fn is_record(name: &str) -> bool {
     is_listing
         || is_recipe
         || is_teacher
+        || imported::digest_of_form(name).is_some()
         || seal::RECORDS.contains(&name)
         || [SEAL, INIT, IMPORTED].contains(&name)
 }

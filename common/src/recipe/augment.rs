@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::presets;
+use super::distillation::{is_usual_crop, usual_crop};
+use super::{Framing, presets};
 
 /// Where views are computed. The variants round differently, so the choice is part of a recipe's digest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +67,12 @@ pub struct Augment {
     /// Standard deviation of the red, green and blue values, by which normalisation divides.
     #[serde(default = "imagenet_std", skip_serializing_if = "is_imagenet_std")]
     pub std: [f64; 3],
+    /// Whether evaluations and exports resize an image to a square, and not in proportion.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub evaluation_squeezed: bool,
+    /// The share of the resized image's shorter side that evaluations and exports cut from its centre.
+    #[serde(default = "usual_crop", skip_serializing_if = "is_usual_crop")]
+    pub evaluation_crop: f64,
 }
 
 /// Default of `mean` and `std`. Serde skips it, so that digests of older recipes do not change.
@@ -93,6 +100,14 @@ fn is_imagenet_std(std: &[f64; 3]) -> bool {
 }
 
 impl Augment {
+    /// Returns the part of an image that evaluations and exports see.
+    pub fn framing(&self) -> Framing {
+        Framing {
+            is_squeezed: self.evaluation_squeezed,
+            crop: self.evaluation_crop,
+        }
+    }
+
     /// Returns the built-in defaults, which are as published.
     pub fn published() -> Self {
         let views = presets::defaults()["augment"].clone().try_into();

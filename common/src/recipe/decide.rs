@@ -6,14 +6,18 @@ use super::facts::{Facts, Weights};
 use super::layers::Layers;
 use super::request::{Base, Request};
 use super::resolved::ResolvedRecipe;
-use super::rules;
+use super::{Framing, rules};
 
 /// Stacks the defaults, the base, `--set` and `--world`, of which later ones win. The pretrained weights and the rules
 /// then fill in the keys that the user left open. Fails with the first key or value that is wrong.
 pub fn decide(request: &Request, facts: &Facts) -> Result<ResolvedRecipe, RecipeError> {
     let mut draft = Draft::new(stack(request)?, &request.base, facts);
     match &facts.weights {
-        Some(Weights::New(pretrained)) => draft.adopt(&pretrained.sets, "of the pretrained weights")?,
+        Some(Weights::New(pretrained)) => {
+            let mut sets = pretrained.sets.clone();
+            sets.extend(pretrained.framing.into_iter().flat_map(Framing::sets));
+            draft.adopt(&sets, "of the pretrained weights")?;
+        }
         Some(Weights::Recorded(sets)) => draft.adopt(sets, "recorded in init.json")?,
         None => {
             let begun = facts

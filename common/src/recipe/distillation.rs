@@ -45,7 +45,7 @@ pub enum TeacherView {
 }
 
 /// Which part of an image a network with fixed weights sees.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Framing {
     /// Whether the image is resized to a square, and not in proportion.
     pub is_squeezed: bool,
@@ -94,12 +94,12 @@ fn usual_pixels() -> u32 {
     USUAL_PIXELS
 }
 
-fn usual_crop() -> f64 {
+pub(super) fn usual_crop() -> f64 {
     Framing::USUAL.crop
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_usual_crop(crop: &f64) -> bool {
+pub(super) fn is_usual_crop(crop: &f64) -> bool {
     crop.to_bits() == usual_crop().to_bits()
 }
 
@@ -109,11 +109,22 @@ fn is_usual_view(view: &TeacherView) -> bool {
 }
 
 impl Framing {
-    /// That of all evaluations: 224 of 256 pixels.
+    /// That of evaluations, unless pretrained weights bring their own: 224 of 256 pixels.
     pub const USUAL: Self = Self {
         is_squeezed: false,
         crop: 0.875,
     };
+
+    /// Returns the keys that give a run this framing, as values of `--set`. The usual one needs none.
+    pub fn sets(self) -> Vec<String> {
+        if self == Self::USUAL {
+            return Vec::new();
+        }
+        vec![
+            format!("augment.evaluation_squeezed={}", self.is_squeezed),
+            format!("augment.evaluation_crop={:?}", self.crop),
+        ]
+    }
 
     /// Returns the shorter side of the image from which a view of this side is cut.
     pub fn resized_side(self, pixels: u32) -> u64 {

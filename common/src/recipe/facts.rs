@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Recipe, TeacherFacts, WeightsOrigin};
+use super::{Framing, Recipe, TeacherFacts, WeightsOrigin};
 use crate::network::BackboneSummary;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -96,6 +96,9 @@ pub struct Pretrained {
     /// Side of the images that they were made for, if their source states it.
     #[serde(default)]
     pub pixels: Option<u32>,
+    /// The part of an image that they see, if their source states it.
+    #[serde(default)]
+    pub framing: Option<Framing>,
     #[serde(default)]
     pub earlier: Option<Box<EarlierRun>>,
 }

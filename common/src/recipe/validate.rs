@@ -21,7 +21,7 @@ fn bounds(key: &str) -> Option<[f64; 2]> {
         "pixels" | "distill.pixels" | "backbone.pixels" => [8.0, 4096.0],
         "backbone.width" | "backbone.n_tensors" | "backbone.longest_name" => [1.0, 1e5],
         "backbone.n_parameters" | "backbone.n_channels" | "backbone.n_bytes" => [0.0, 1e11],
-        "distill.crop" => [0.1, 1.0],
+        "distill.crop" | "augment.evaluation_crop" => [0.1, 1.0],
         "threads_per_device" | "run.loader_threads" | "run.loader_ahead" => [1.0, 1024.0],
         "lr256" | "clip_grad_norm" | "trust_coefficient" | "run.restarts" => [0.0, 1e6],
         "momentum" | "weight_decay" | "parameter_momentum" | "run.replaced_limit" => [0.0, 1.0],

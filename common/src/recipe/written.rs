@@ -114,7 +114,10 @@ impl RawRecipe {
 
     fn model(&self) -> Model {
         Model {
-            arch: self.arch,
+            arch: match &self.backbone {
+                Some(backbone) if self.arch.describes(backbone) => Arch::Backbone,
+                _ => self.arch,
+            },
             channels: self.channels,
             stem: self.stem,
             hidden_dim: self.hidden_dim,
@@ -217,7 +220,10 @@ impl RawRecipe {
         };
 
         for (key, is_right) in [
-            ("arch", self.arch == Arch::Backbone || self.backbone.is_none()),
+            (
+                "arch",
+                self.model().arch == Arch::Backbone || self.backbone.is_none(),
+            ),
             ("channels", self.channels == PUBLISHED_CHANNELS),
             ("stem", self.stem == Stem::Imagenet),
             ("backbone.name", BackboneSummary::is_name(&backbone.name)),

@@ -139,6 +139,7 @@ impl<'a> Comparison<'a> {
             LEDGER_FILE => self.is_as_sealed(name, own) && serde_json::from_slice::<RunLedger>(own).is_ok(),
             INIT | IMPORTED => newest.is_none(),
             _ if let Some(digest) = Distillation::digest_of_file(name) => hash(own) == digest,
+            _ if let Some(digest) = m2t_run_files::imported::digest_of_form(name) => hash(own) == digest,
             _ if name.ends_with(".toml") => newest.is_none() || self.computes_the_same(own, theirs),
             // A run may still change its data before the first step.
             _ => newest <= Some(Step(0)),

@@ -10,6 +10,7 @@ mod about;
 mod folder;
 mod format;
 mod help;
+mod like_source;
 mod model_card;
 mod named;
 mod naming;
@@ -26,7 +27,7 @@ use m2t_common::Step;
 use m2t_common::network::module::Module;
 use m2t_common::network::{Model, Network};
 use m2t_common::protocol::manifest::Manifest;
-use m2t_common::recipe::{EncoderKind, Recipe};
+use m2t_common::recipe::{EncoderKind, Recipe, USUAL_PIXELS};
 use m2t_run_files::imported::model_name;
 use m2t_run_files::quality;
 use safetensors::Dtype;
@@ -36,6 +37,7 @@ pub use crate::head::Head;
 use crate::import::pretrained::{ModelView, Pretrained};
 use crate::output_path::{self, OutputPathError};
 use crate::snapshot::{NamedBytes, Snapshot, SnapshotError};
+use crate::source_form::{LostForm, SourceForm};
 use crate::state_spec::StateSpec;
 use crate::{tensor_table, values};
 use about::{About, misfit};
@@ -97,7 +99,11 @@ pub struct Export {
     /// Keep the projector after the encoder. That of a distillation maps to the frozen teacher's features, minus their mean
     #[arg(long)]
     pub projector: bool,
-    /// Side of the images in pixels [default: the recipe's, or the model's]
+    /// Write all tensors of the weights that --init gave, with their names and configuration, also for a ResNet or MobileNetV3
+    /// and with their classifier
+    #[arg(long)]
+    pub like_source: bool,
+    /// Side of the images in pixels [default: that of a pretrained ViT or ConvNeXt, or else the recipe's]
     #[arg(long, value_parser = clap::value_parser!(u32).range(8..=4096))]
     pub pixels: Option<u32>,
     /// Put resizing, cropping and normalisation into the ONNX graph, which then takes RGB bytes [N, H, W, 3] of any size
@@ -171,6 +177,24 @@ pub enum ExportError {
         network: &'static str,
         setting: String,
     },
+    #[error(
+        "--like-source keeps the source's layers, names and size; leave it out, or leave out --what, --names, --pixels, --projector, --labels and ONNX"
+    )]
+    NotLikeSource,
+    #[error(
+        "no record of this checkpoint's source is beside it; give the output folder of a run that began with pretrained weights in m2t 0.15 or later, or leave out --like-source"
+    )]
+    NoSource,
+    #[error(
+        "the run's source was no folder for {0}; end the name in .safetensors or .pth, or leave out --like-source"
+    )]
+    NoFolderOfSource(ExportFormat),
+    #[error("{0}; restore it from a copy of the run, or export with --pixels {1} and without --like-source")]
+    LostForm(LostForm, u32),
+    #[error(
+        "the run in this folder began with another network than the checkpoint has; move the checkpoint out of the folder, and export it there"
+    )]
+    OtherSource,
     #[error(transparent)]
     Place(#[from] OutputPathError),
 }
@@ -192,6 +216,8 @@ struct Subject<'a> {
     /// `None` for a pretrained ViT.
     model: Option<&'a Model>,
     head: Option<&'a Head>,
+    /// Present if the export has the image size and all positions of the run's source.
+    source: Option<&'a SourceForm>,
 }
 
 type NamedTensor = (String, NamedBytes);
@@ -259,6 +285,9 @@ pub fn export_model<E: From<ExportError>>(
     export: &Export,
     prepare: impl FnOnce() -> Result<PreparedModel, E>,
 ) -> Result<Exported, E> {
+    if export.like_source {
+        return Err(ExportError::NoSource.into());
+    }
     if export.best
         || export.projector
         || export.what == ExportScope::All
@@ -298,6 +327,20 @@ fn write(
         network: spec.network.as_deref(),
         model: Some(&recipe.model),
         head,
+        source: None,
+    };
+
+    let form = like_source::form(subject, &folder)?;
+    let view = ModelView {
+        pixels: form.as_ref().map_or(view.pixels, |form| {
+            form.layout.files.pixels.unwrap_or(USUAL_PIXELS)
+        }),
+        ..view.clone()
+    };
+    let subject = Subject {
+        view: &view,
+        source: form.as_ref(),
+        ..subject
     };
     let size = subject.write(tensors, &about::of_run(subject, &manifest))?;
 
@@ -310,7 +353,7 @@ fn write(
         describe(export, &manifest),
         manifest.step
     );
-    Ok(subject.exported(&what, card.as_deref()))
+    Ok(subject.exported(&what, card.as_deref(), recipe.training.pixels))
 }
 
 fn write_model(
@@ -325,6 +368,7 @@ fn write_model(
         network: Some(&model.network),
         model: (!model.origin.is_published_vit).then_some(&model.network.model),
         head: head.as_ref(),
+        source: None,
     };
     let name = model_name(&export.run.to_string_lossy());
     let about = about::of_model(subject, &name, &model.origin.blake3);
@@ -340,7 +384,11 @@ fn write_model(
         let text = model_card::of_model(subject, &name, &model.origin.blake3);
         output_path::write_atomically(place, |file| file.write_all(text.as_bytes()))?;
     }
-    Ok(subject.exported(&format!("the encoder of {name}, {size}"), card.as_deref()))
+    Ok(subject.exported(
+        &format!("the encoder of {name}, {size}"),
+        card.as_deref(),
+        model.view.pixels,
+    ))
 }
 
 impl<'a> Subject<'a> {
@@ -371,6 +419,9 @@ impl<'a> Subject<'a> {
     fn state_dict(self, mut tensors: Vec<NamedTensor>) -> Result<Vec<NamedTensor>, ExportError> {
         let export = self.export;
         let network = self.network();
+        if let Some(form) = self.in_source() {
+            return like_source::state_dict(self, form, network, network.state_dict(tensors));
+        }
         if let Some(family) = self.family() {
             return named::state_dict(self, family, network.state_dict(tensors));
         }
@@ -404,7 +455,18 @@ impl<'a> Subject<'a> {
     }
 
     fn library(self) -> Option<Library> {
-        Some(self.family()?.library(self.view.pixels))
+        Some(self.family()?.library(self.fixed_pixels()))
+    }
+
+    /// Returns the size for which a library gets the positions, unless it gets them all.
+    fn fixed_pixels(self) -> Option<u32> {
+        self.source.is_none().then_some(self.view.pixels)
+    }
+
+    /// Returns the form of the run's source, if the tensors have its names.
+    fn in_source(self) -> Option<&'a SourceForm> {
+        self.source
+            .filter(|form| like_source::has_names(form, self.export, self.format))
     }
 
     /// Returns the library of a ViT or ConvNeXt, and its `config.json`. ONNX needs neither.
@@ -419,20 +481,25 @@ impl<'a> Subject<'a> {
 
     fn misfit(self) -> Option<String> {
         match (self.export.what, self.format) {
-            (ExportScope::Encoder, ExportFormat::Safetensors | ExportFormat::Pth) => {
+            (ExportScope::Encoder, ExportFormat::Safetensors | ExportFormat::Pth)
+                if self.source.is_none() =>
+            {
                 misfit(self.model?, self.export.names())
             }
             _ => None,
         }
     }
 
-    fn exported(self, what: &str, card: Option<&Path>) -> Exported {
+    fn exported(self, what: &str, card: Option<&Path>, trained_pixels: u32) -> Exported {
         let mut summary = format!("wrote {}: {what}", self.export.to.display());
         summary.extend(card.map(|card| format!("; its card is {}", card.display())));
         summary.extend(
             self.head
                 .map(|head| format!("\nit ends with a classifier: {}", head.expectation)),
         );
+        for remark in like_source::remarks(self, trained_pixels) {
+            summary += &format!("\n{remark}");
+        }
         Exported {
             summary,
             misfit: self.misfit(),

@@ -15,6 +15,7 @@
 //! An imported run starts at step 0. Published checkpoints have neither their schedule nor the mapping from
 //! the optimizer's buffers to parameters. Only the whole state of an m2t run keeps its step.
 
+mod channels;
 mod content;
 mod continuation;
 mod help;
@@ -23,8 +24,9 @@ mod location;
 mod model_config;
 mod named;
 mod names;
+pub(crate) mod original;
 pub mod pretrained;
-mod processor;
+pub(crate) mod processor;
 mod recipe;
 mod recognition;
 mod request;
@@ -44,7 +46,7 @@ use std::sync::Arc;
 use m2t_common::Step;
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::recipe::facts::EarlierRun;
-use m2t_common::recipe::{EncoderStatistics, Recipe, RecipeError, WeightsOrigin};
+use m2t_common::recipe::{EncoderStatistics, Framing, Recipe, RecipeError, WeightsOrigin};
 use m2t_data::{Cache, IndexError, Opener};
 use m2t_run_files::checkpoints::CHECKPOINTS;
 use m2t_run_files::imported::ImportRecord;
@@ -54,6 +56,7 @@ use crate::hub::{HubError, HubSettings};
 use crate::output_path::{self, OutputPathError};
 use crate::pth::PthProblem;
 use crate::snapshot::Snapshot;
+use crate::source_form::SourceForm;
 use crate::state_spec::StateSpec;
 pub use help::IMPORT as HELP;
 pub use inputs::InputKind;
@@ -143,6 +146,9 @@ pub struct Description {
     pub network: Option<Arc<Network>>,
     /// Side of the images that the weights were made for, if the source states it.
     pub pixels: Option<u32>,
+    /// The part of an image that they see, unless that is the usual one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub framing: Option<Framing>,
     /// With `#continue`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub earlier: Option<EarlierRun>,
@@ -231,7 +237,7 @@ pub fn import(import: &Import, initial: InitialState) -> Result<Imported, Import
     require_new(to)?;
 
     let location = Location::find(request, HubSettings::from_environment)?;
-    let source = ImportSource::read(request, &location)?;
+    let mut source = ImportSource::read(request, &location)?;
 
     let (mut recipe, step) = recipe::choose(import, request, &source)?;
     let spec = source.spec(request, &recipe)?;
@@ -275,7 +281,8 @@ pub fn import(import: &Import, initial: InitialState) -> Result<Imported, Import
     };
 
     // Written first, so that no checkpoint is without it.
-    record(to, &location, &source, &imported)?;
+    let form = form_of(request, &mut source, &spec)?;
+    record(to, &location, &source, &imported, form.as_ref())?;
     // Reports and audits read it, as in every run.
     write_json(&to.join("recipe.json"), &metadata.recipe)?;
     checkpoint::write(&folder, &snapshot.tensor_refs(), &metadata, || ())?;
@@ -309,8 +316,27 @@ pub fn describe(import: &Import) -> Result<Description, ImportError> {
             .and_then(|own| own.model.backbone.clone()),
         network: source.backbone,
         pixels: source.pixels,
+        framing: source.framing.filter(|framing| *framing != Framing::USUAL),
         earlier: source.earlier,
     })
+}
+
+/// Returns what later exports need to take the place of the source.
+fn form_of(
+    request: &Request,
+    source: &mut ImportSource,
+    spec: &StateSpec,
+) -> Result<Option<SourceForm>, ImportError> {
+    let Some(network) = spec
+        .network
+        .as_ref()
+        .filter(|_| !source.original.tensors.is_empty())
+    else {
+        return Ok(source.inherited_form.take());
+    };
+
+    let form = SourceForm::new(network, &source.tensors, &source.original, source.files.clone());
+    form.map(Some).map_err(content::unreadable(&request.file))
 }
 
 fn record(
@@ -318,7 +344,13 @@ fn record(
     location: &Location,
     source: &ImportSource,
     imported: &Imported,
+    form: Option<&SourceForm>,
 ) -> Result<(), ImportError> {
+    fs::create_dir_all(to).map_err(|source| ImportError::Folder {
+        to: to.to_owned(),
+        source,
+    })?;
+
     let name = location.file.file_name().unwrap_or_default();
     let record = ImportRecord {
         file: name.to_string_lossy().into_owned(),
@@ -333,12 +365,8 @@ fn record(
         summary: imported.summary[1..].to_vec(),
         warnings: imported.warnings.clone(),
         licence: location.licence().unwrap_or_default(),
+        form: form.map(|form| form.write(to)).transpose()?,
     };
-
-    fs::create_dir_all(to).map_err(|source| ImportError::Folder {
-        to: to.to_owned(),
-        source,
-    })?;
     Ok(write_json(&to.join(m2t_run_files::IMPORTED), &record)?)
 }
 

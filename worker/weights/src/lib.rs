@@ -11,6 +11,7 @@ pub mod output_path;
 pub mod pth;
 mod safetensors_file;
 pub mod snapshot;
+mod source_form;
 pub mod state_spec;
 pub mod tensor_table;
 mod torchvision;

@@ -24,6 +24,7 @@ use std::ops::Range;
 
 pub use graph::{Node, ObjectId};
 pub use problem::PthProblem;
+pub(crate) use write::storage_class;
 pub use write::write;
 
 use graph::Graph;

@@ -2,11 +2,12 @@
 //!
 //! Another ε is absorbed by the norm's weight, so that the network computes the same in evaluation mode.
 
-use m2t_common::network::{LayerName, Model};
+use m2t_common::network::family::StateDict;
+use m2t_common::network::{EPSILON, LayerName, Model};
 use safetensors::Dtype;
 
 use crate::snapshot::NamedBytes;
-use crate::values::floats;
+use crate::values::{converted, floats};
 
 /// A layer with tensors.
 pub(crate) struct NamedLayer {
@@ -29,6 +30,19 @@ pub(crate) fn renamed_layers(model: &Model) -> Vec<NamedLayer> {
 
     all.retain(|layer| layer.name.own != layer.name.torchvision);
     all
+}
+
+/// Gives the float32 norms of an encoder, which keep m2t's names, the weights for torchvision's ε.
+pub(crate) fn take_epsilon(model: &Model, tensors: &mut StateDict) {
+    let epsilons = [EPSILON, model.arch.traits().torchvision_epsilon];
+    for NamedLayer { name, .. } in renamed_layers(model) {
+        let [weight, variance] = ["weight", "running_var"].map(|part| format!("{}.{part}", name.own));
+        let scaled = tensors.get(&weight).zip(tensors.get(&variance));
+        let scaled = scaled.and_then(|(weight, variance)| for_other_epsilon(weight, variance, epsilons));
+        if let Some(scaled) = scaled.and_then(|exact| converted(&exact, Dtype::F32)) {
+            tensors.insert(weight, scaled);
+        }
+    }
 }
 
 /// Returns γ·√(σ² + ε₁)/√(σ² + ε₀) in float64: the weight with which a norm of ε₁ equals one of ε₀. `None` unless both

@@ -88,6 +88,7 @@ fn weights(source: &str) -> Pretrained {
         sets,
         backbone: source.starts_with(MODULE).then(module),
         pixels: None,
+        framing: None,
         earlier: (source == EARLIER).then(|| Box::new(earlier)),
     }
 }

@@ -190,7 +190,7 @@ impl Family for Convnext {
         graph
     }
 
-    fn library(&self, _pixels: u32) -> Library {
+    fn library(&self, _pixels: Option<u32>) -> Library {
         if !is_of_timm(&self.config) {
             return Library::Transformers {
                 config: self.config.clone(),

@@ -4,6 +4,7 @@
 //! tensor shows. Every tensor of the file must be used, or be known not to matter. An export translates back.
 
 mod config;
+mod dinov3;
 mod graph;
 mod timm;
 mod transformers;
@@ -74,8 +75,16 @@ impl Family for Vit {
         tensors: SourceTensors,
         heads: Option<u32>,
     ) -> Result<(Self, SourceTensors), String> {
-        let origin = VitDescription::of(config).unwrap_or(Ok(VitDescription::Timm(TimmVit::default())))?;
-        let (config, tensors) = match &origin {
+        let mut origin =
+            VitDescription::of(config).unwrap_or(Ok(VitDescription::Timm(TimmVit::default())))?;
+        if let VitDescription::Timm(vit) = &origin
+            && dinov3::is_in(vit, &tensors)
+        {
+            let (config, tensors) = dinov3::translate(vit, tensors, heads)?;
+            return Self::read(&config, tensors, None);
+        }
+
+        let (config, tensors) = match &mut origin {
             VitDescription::Timm(vit) => vit.translate(tensors, heads)?,
             VitDescription::Transformers(config) => {
                 let config = VitConfig::of(config).ok_or("it has no model_type")??;
@@ -115,12 +124,9 @@ impl Family for Vit {
         graph::build(self, pixels)
     }
 
-    fn library(&self, pixels: u32) -> Library {
-        let learnt_pixels = if self.exports_resized(pixels) {
-            pixels
-        } else {
-            u32::from(self.grid) * self.stride()
-        };
+    fn library(&self, pixels: Option<u32>) -> Library {
+        let resized = pixels.filter(|pixels| self.exports_resized(*pixels));
+        let learnt_pixels = resized.unwrap_or(u32::from(self.grid) * self.stride());
         match &self.origin {
             VitDescription::Timm(origin) => origin.library(self, learnt_pixels),
             VitDescription::Transformers(config) => {
@@ -129,11 +135,9 @@ impl Family for Vit {
         }
     }
 
-    fn to_library(&self, mut tensors: StateDict, pixels: u32) -> StateDict {
+    fn to_library(&self, mut tensors: StateDict, pixels: Option<u32>) -> StateDict {
         let width = self.config.width();
-        let grid = i64::from(pixels / self.stride());
-        if self.exports_resized(pixels)
-            && grid != i64::from(self.grid)
+        if let Some(grid) = pixels.and_then(|pixels| self.resized_grid(pixels))
             && let Some(mut positions) = tensors.get(POSITIONS).and_then(values::floats)
         {
             let of_patches = positions.split_off(width);
@@ -209,6 +213,20 @@ impl Vit {
             hidden_widths: vec![4 * width; depth.into()],
             absent: LAYER_SCALES.map(str::to_owned).into(),
         }))
+    }
+
+    /// Returns the side of the grid of positions in an export for this size, unless that is the learnt one.
+    pub fn resized_grid(&self, pixels: u32) -> Option<i64> {
+        let grid = i64::from(pixels / self.stride());
+        (self.exports_resized(pixels) && grid != i64::from(self.grid)).then_some(grid)
+    }
+
+    /// Whether the `config.json` of its file states its number of heads.
+    pub fn has_heads_of(&self, config: &Value) -> bool {
+        match VitDescription::of(config) {
+            Some(Ok(VitDescription::Timm(vit))) => vit.stated_heads(self.config.width()).is_some(),
+            other => other.is_some(),
+        }
     }
 
     fn width(&self) -> i64 {

@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use safetensors::Dtype;
 use safetensors::tensor::{Metadata, TensorInfo};
+use serde::{Deserialize, Serialize};
 
 use crate::tensors::NamedBytes;
 use crate::tensors::values::converted;
@@ -20,12 +21,28 @@ pub type SourceTensors = BTreeMap<String, SourceTensor>;
 pub struct SourceTensor {
     pub shape: Vec<usize>,
     pub read: Rc<dyn Fn() -> io::Result<NamedBytes>>,
+    /// Where its elements lie in the file, once that is [`traced`]. An export puts them back there.
+    pub pieces: Vec<Piece>,
+}
+
+/// Consecutive elements of a tensor, which stand for as many in a tensor of the file.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Piece {
+    pub range: Range<usize>,
+    pub name_in_file: String,
+    pub start_in_file: usize,
+    /// Whether their values are those of the file. Otherwise they differ from these by a constant.
+    pub is_copy: bool,
 }
 
 impl SourceTensor {
     pub fn new(shape: Vec<usize>, read: impl Fn() -> io::Result<NamedBytes> + 'static) -> Self {
         let read = Rc::new(read);
-        Self { shape, read }
+        Self {
+            shape,
+            read,
+            pieces: Vec::new(),
+        }
     }
 
     /// `compute` returns the elements in float32.
@@ -51,6 +68,39 @@ impl SourceTensor {
         Ok(values.iter().map(|value| f32::from_le_bytes(*value)).collect())
     }
 
+    pub fn n_elements(&self) -> usize {
+        self.shape.iter().fold(1, |n, side| n.saturating_mul(*side))
+    }
+
+    /// Returns the pieces within `range`, for a tensor that has these elements from `start` on.
+    pub fn pieces_in(&self, range: Range<usize>, start: usize) -> Vec<Piece> {
+        let overlap = |piece: &Piece| {
+            let first = piece.range.start.max(range.start);
+            let end = piece.range.end.min(range.end);
+            (first < end).then(|| Piece {
+                range: first - range.start + start..end - range.start + start,
+                start_in_file: piece.start_in_file + first - piece.range.start,
+                ..piece.clone()
+            })
+        };
+        self.pieces.iter().filter_map(overlap).collect()
+    }
+
+    /// Lets it stand for the elements of `other`, although its values are others.
+    #[must_use]
+    pub fn in_place_of(self, other: &Self) -> Self {
+        let pieces = other.pieces.iter().cloned();
+        Self {
+            pieces: pieces
+                .map(|piece| Piece {
+                    is_copy: false,
+                    ..piece
+                })
+                .collect(),
+            ..self
+        }
+    }
+
     /// Returns 0 if there is no such side.
     pub fn side(&self, dimension: usize) -> usize {
         self.shape.get(dimension).copied().unwrap_or(0)
@@ -61,10 +111,13 @@ impl SourceTensor {
         let whole = self.clone();
         let mut shape = self.shape.clone();
         shape[dimension] = range.len();
-        let step = size_of::<f32>() * shape[dimension + 1..].iter().product::<usize>();
-        Self::computed(shape, move || {
-            Ok(whole.floats()?.bytes[range.start * step..range.end * step].to_vec())
-        })
+        let step = shape[dimension + 1..].iter().product::<usize>();
+        let elements = range.start * step..range.end * step;
+        let bytes = size_of::<f32>() * elements.start..size_of::<f32>() * elements.end;
+        Self {
+            pieces: self.pieces_in(elements, 0),
+            ..Self::computed(shape, move || Ok(whole.floats()?.bytes[bytes.clone()].to_vec()))
+        }
     }
 
     /// Appends `other` along `dimension`, before which all sides are 1. Returns `None` if the other sides differ.
@@ -78,10 +131,27 @@ impl SourceTensor {
         shape[dimension] += self.shape[dimension];
         let first = self.clone();
         let second = other.clone();
-        Some(Self::computed(shape, move || {
-            Ok([first.floats()?.bytes, second.floats()?.bytes].concat())
-        }))
+        let of_other = other.pieces_in(0..other.n_elements(), self.n_elements());
+        Some(Self {
+            pieces: [self.pieces.clone(), of_other].concat(),
+            ..Self::computed(shape, move || {
+                Ok([first.floats()?.bytes, second.floats()?.bytes].concat())
+            })
+        })
     }
+}
+
+/// Notes each tensor's name in it, so that the tensors that are made of it know where they come from.
+pub fn traced(mut tensors: SourceTensors) -> SourceTensors {
+    for (name, tensor) in &mut tensors {
+        tensor.pieces = vec![Piece {
+            range: 0..tensor.n_elements(),
+            name_in_file: name.clone(),
+            start_in_file: 0,
+            is_copy: true,
+        }];
+    }
+    tensors
 }
 
 /// Returns the tensors of a file whose header is verified.

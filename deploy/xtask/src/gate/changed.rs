@@ -22,12 +22,14 @@ const OF_COMMANDS: &str =
     "binary(=cluster) | test(/^(automatic|calls|first_hour|names|refusals|snapshots|terminal|wrong)::/)";
 const OF_CLUSTERS: &str =
     "binary(=cluster) | test(/^(regroup::a_(coordinator|group)|refusals::|stops::|chaos_with_fake)/)";
+const OF_NETWORKS: &str = "test(/^(backbones|families|stored|warm_start)::/)";
 const OF_PYTHON: &str = "test(/python|^peers::|^archives::|^documentation::/)";
 
 /// The nearest tests of whole programs, by the beginning of a path. The first row that matches counts, and a path without a row
 /// selects every test.
 const NEAREST: &[(&str, &str)] = &[
     ("cli/", OF_COMMANDS),
+    ("common/network/", OF_NETWORKS),
     ("common/", OF_COMMANDS),
     ("coordinator/src/page", "binary(=page)"),
     ("coordinator/", OF_CLUSTERS),
@@ -36,10 +38,7 @@ const NEAREST: &[(&str, &str)] = &[
         "worker/data/",
         "test(/^(buckets|first_hour::data|hostile|images|inputs|stored)::/)",
     ),
-    (
-        "worker/weights/",
-        "test(/^(backbones|families|stored|warm_start)::/)",
-    ),
+    ("worker/weights/", OF_NETWORKS),
     ("worker/torch/", "test(/^(gpu|regroup|stored)::/)"),
     (
         "worker/trainer/",

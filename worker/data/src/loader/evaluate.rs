@@ -42,7 +42,7 @@ impl CenterCrop {
         Self {
             decoding: DecodeRules::of(recipe),
             pixels: recipe.training.pixels,
-            framing: Framing::USUAL,
+            framing: recipe.augment.framing(),
             normalization: Normalization::of(&recipe.augment),
             threads: recipe.run.loader_threads,
         }

@@ -9,6 +9,7 @@ use m2t_common::recipe::Method;
 
 use super::{ExportFormat, ExportScope, Head, NamingScheme, Subject};
 use crate::import::pretrained::ModelView;
+use crate::source_form::FILES_KEY;
 
 /// The key by which an export is recognised.
 pub(super) const VERSION_KEY: &str = "m2t_version";
@@ -66,6 +67,9 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest) -> About {
         ("state_digest", manifest.state_digest.clone()),
     ]);
 
+    if subject.source.is_some() {
+        about.insert("trained_pixels", recipe.training.pixels.to_string());
+    }
     if subject.export.projector {
         about.insert("projector", recipe.model.low_dim.to_string());
     }
@@ -98,6 +102,12 @@ fn metadata(subject: Subject<'_>) -> About {
     } = subject;
     let [mean, std] = view.mean_and_std();
     let mut about = view.about();
+    // m2t reads such a file as it read the source.
+    if export.like_source && subject.in_source().is_some() {
+        about.retain(|key, _| ["format", VERSION_KEY].contains(key));
+        return about;
+    }
+
     about.extend([
         (
             "arch",
@@ -138,6 +148,10 @@ fn metadata(subject: Subject<'_>) -> About {
             (Head::WIDTH_KEY, subject.width().to_string()),
         ]);
         own_names = Some(library.to_string());
+        if let Some(form) = subject.in_source() {
+            let files = serde_json::to_string(&form.layout.files).expect("they are plain data");
+            about.insert(FILES_KEY, files);
+        }
     } else if let Some(own) = subject.module().filter(|_| format != ExportFormat::Onnx) {
         about.insert(module::KEY, own.description.clone());
         own_names = Some("module".to_owned());

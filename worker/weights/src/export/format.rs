@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::json;
 
 use super::about::About;
-use super::{ExportError, NamedTensor, Subject, named, onnx, timm, transformers};
+use super::{ExportError, NamedTensor, Subject, like_source, named, onnx, timm, transformers};
 use crate::output_path::write_atomically;
 use crate::pth;
 use crate::safetensors_file;
@@ -66,6 +66,7 @@ impl ExportFormat {
             }
             Self::Timm | Self::Transformers => {
                 let folder = match (subject.library(), subject.model) {
+                    _ if let Some(form) = subject.in_source() => like_source::folder(subject, form, tensors),
                     (Some(library), _) => named::folder(subject, &library, tensors),
                     (None, Some(model)) if self == Self::Timm => timm::folder(subject, model, tensors)?,
                     (None, Some(model)) => transformers::folder(subject, model, tensors)?,

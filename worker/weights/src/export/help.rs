@@ -6,6 +6,7 @@ pub const EXPORT: &str = r#"Examples:
   m2t export outputs/demo --to encoder.onnx                     for onnxruntime
   m2t export outputs/demo --to classifier.onnx --labels labels.csv --pool photographs --spread --preprocess
   m2t export outputs/mine --to encoder --format timm            a folder; or --format transformers
+  m2t export outputs/mine --to adapted.pth --like-source        loads where the weights of --init did
   m2t export outputs/demo/checkpoints/step-000000400 --to student.pth --side student
   m2t export outputs/demo --to state.safetensors --what all     for m2t import, elsewhere
 

@@ -15,7 +15,7 @@ use m2t_run_files::{MeasureSeries, MetricsLine, Warnings, evaluations};
 use super::about::{card_beginning, card_body};
 use super::folder::CARD;
 use super::format::ENDINGS;
-use super::{Export, ExportFormat, ExportScope, Subject, usage};
+use super::{Export, ExportFormat, ExportScope, Subject, like_source, usage};
 use crate::output_path::{self, OutputPathError};
 
 /// Returns the path of a file's card: the file with the extension `.md`, or with `.md` after its own
@@ -109,11 +109,14 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Pat
     let origin = origin_rows(manifest, imported.as_ref());
     let results = run.and_then(|run| results(run, manifest, export.best));
     let results = results.unwrap_or_else(|| "The run's metrics were not beside the checkpoint.\n".to_owned());
-    let usage = usage::section(
-        subject,
-        &file,
-        subject.head.map_or_else(|| space(export, manifest), |_| ""),
-    );
+    let mut remark = subject
+        .head
+        .map_or_else(|| space(export, manifest), |_| "")
+        .to_owned();
+    for own in like_source::remarks(subject, manifest.recipe.training.pixels) {
+        remark += &format!("\nNote: {own}.\n");
+    }
+    let usage = usage::section(subject, &file, &remark);
 
     format!(
         "{}\n# {file}\n\nThis is {what}, {made}.\n\n\

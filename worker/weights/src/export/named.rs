@@ -12,7 +12,7 @@ pub(super) fn state_dict(
     family: &dyn Family,
     tensors: StateDict,
 ) -> Result<Vec<NamedTensor>, ExportError> {
-    let library = family.library(subject.view.pixels);
+    let library = family.library(subject.fixed_pixels());
     let own = format_of(&library);
     let has_other_names = subject
         .export
@@ -22,7 +22,7 @@ pub(super) fn state_dict(
         return Err(ExportError::OwnLibrary(own));
     }
 
-    let mut tensors = Vec::from_iter(family.to_library(tensors, subject.view.pixels));
+    let mut tensors = Vec::from_iter(family.to_library(tensors, subject.fixed_pixels()));
     let Some(head) = subject.head else {
         return Ok(tensors);
     };

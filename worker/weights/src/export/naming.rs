@@ -1,11 +1,10 @@
 //! The names that an exported encoder has for torchvision and for timm, and the Python that loads it there.
 
-use m2t_common::network::{Arch, EPSILON, Model};
-use safetensors::Dtype;
+use m2t_common::network::family::StateDict;
+use m2t_common::network::{Arch, Model};
 
 use super::{NamedTensor, NamingScheme};
-use crate::torchvision::{NamedLayer, for_other_epsilon, renamed_layers};
-use crate::values::converted;
+use crate::torchvision::{NamedLayer, renamed_layers, take_epsilon};
 
 impl NamingScheme {
     /// Returns the name of a classifier's last layer.
@@ -59,29 +58,20 @@ impl NamingScheme {
 
 /// Gives the float32 `tensors` of an encoder the names, shapes and ε that torchvision has for it.
 pub(super) fn for_torchvision(model: &Model, tensors: &mut [NamedTensor]) {
-    let epsilons = [EPSILON, model.arch.traits().torchvision_epsilon];
-    for NamedLayer { name, .. } in renamed_layers(model) {
-        let prefix = format!("{}.", name.own);
-        let variance = tensors
-            .iter()
-            .find(|(own, _)| own.strip_prefix(&prefix) == Some("running_var"));
-        let variance = variance.map(|(_, variance)| variance.clone());
+    let mut scaled = StateDict::from_iter(tensors.iter().cloned());
+    take_epsilon(model, &mut scaled);
 
-        for (own, tensor) in tensors.iter_mut() {
-            let Some(part) = own.strip_prefix(&prefix) else {
-                continue;
-            };
+    let layers = renamed_layers(model);
+    for (own, tensor) in tensors {
+        let (layer, part) = own.rsplit_once('.').unwrap_or_default();
+        let Some(NamedLayer { name, .. }) = layers.iter().find(|renamed| renamed.name.own == layer) else {
+            continue;
+        };
 
-            if part == "weight" && name.is_linear_there {
-                tensor.shape.truncate(2);
-            }
-            if let Some(variance) = variance.as_ref().filter(|_| part == "weight") {
-                let scaled = for_other_epsilon(tensor, variance, epsilons)
-                    .and_then(|exact| converted(&exact, Dtype::F32));
-                *tensor = scaled.expect("a norm has a float for each channel");
-            }
-
-            *own = format!("{}.{part}", name.torchvision);
+        tensor.clone_from(&scaled[&*own]);
+        if part == "weight" && name.is_linear_there {
+            tensor.shape.truncate(2);
         }
+        *own = format!("{}.{part}", name.torchvision);
     }
 }

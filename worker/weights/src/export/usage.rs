@@ -6,13 +6,25 @@
 use m2t_common::network::Arch;
 use serde_json::json;
 
-use super::{ExportFormat, ExportScope, Head, Subject, named};
+use super::{ExportFormat, ExportScope, Head, Subject, like_source, named};
 use crate::import::pretrained::ModelView;
+use crate::source_form::SourceForm;
 use m2t_common::network::family::Library;
 use m2t_common::network::module::Module;
 
 /// `remark` follows the code.
 pub(super) fn section(subject: Subject<'_>, file: &str, remark: &str) -> String {
+    if subject
+        .in_source()
+        .is_some_and(|form| needs_users_class(subject, form))
+    {
+        return format!(
+            "## How to load it\n\nIt has the names and shapes of the weights that the run began with. Load it with the code that loads \
+             these, and prepare images as for them. In Python, `m2t.embed({}, paths)` computes its features.\n{remark}",
+            json!(file).to_string().replace('`', "\\x60")
+        );
+    }
+
     let code = match (subject.head, subject.export.what) {
         (Some(head), _) => of_classifier(subject, head, file),
         (None, ExportScope::All) => format!("```python\n{}\n```\n", load_encoder(subject, file)),
@@ -32,6 +44,14 @@ pub(super) fn section(subject: Subject<'_>, file: &str, remark: &str) -> String 
         "## How to load it\n\n{code}{misfit}{remark}\n{}\n",
         describe_input(subject)
     )
+}
+
+/// Whether the source is no plain encoder of the library for which m2t can write the code.
+fn needs_users_class(subject: Subject<'_>, form: &SourceForm) -> bool {
+    let own = subject.library().as_ref().map(named::format_of);
+    subject.export.like_source
+        || own != like_source::library(form)
+        || form.layout.files.config["model_type"] == "vit_mae"
 }
 
 fn describe_input(subject: Subject<'_>) -> String {

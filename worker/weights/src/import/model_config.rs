@@ -44,6 +44,8 @@ pub(super) struct ModelConfig {
     pub(super) view: StatedView,
     /// The content of `config.json`.
     pub(super) json: Value,
+    /// That of the image processor, or null.
+    pub(super) processor: Value,
     pub(super) family: Option<Described>,
 }
 
@@ -71,8 +73,10 @@ impl ModelConfig {
         let of_config = |setting: String| other_network(request, CONFIG, &setting);
         let named = Described::of(config).transpose().map_err(of_config)?;
 
-        let view = match (&named, &processor, timm_inputs(config)) {
-            (Some(Described::Vit), _, Some(inputs)) => StatedView::of_timm_vit(inputs).map_err(of_config)?,
+        let mut view = match (&named, &processor, timm_inputs(config)) {
+            (Some(Described::Vit), _, Some(inputs)) => {
+                StatedView::of_timm_framed(inputs).map_err(of_config)?
+            }
             (Some(Described::Vit), Some(processor), _) => {
                 let usually_crops = matches!(VitConfig::of(config), Some(Ok(vit)) if vit.usually_crops());
                 let view = StatedView::of_vit_processor(processor, usually_crops);
@@ -96,6 +100,28 @@ impl ModelConfig {
             }
         };
 
+        if named == Some(Described::Convnext) {
+            let framed = match (&processor, timm_inputs(config)) {
+                (_, Some(inputs)) => Some(StatedView::of_timm_framed(inputs)),
+                (processor, None) => processor.as_ref().map(StatedView::of_convnext_processor),
+            };
+            match framed {
+                Some(Ok(framed)) if framed.pixels == view.pixels => view.framing = framed.framing,
+                Some(_) => {
+                    view.doubt =
+                        Some("frames images in a way that m2t cannot follow, so m2t cuts out their centre")
+                }
+                None => {}
+            }
+        }
+        if timm_architecture(config).is_some_and(|name| name.contains("dinov3"))
+            && config["global_pool"] != "token"
+        {
+            view.doubt = Some(
+                "has the mean of its patches as features in timm, but m2t takes its class token, as DINOv3 does",
+            );
+        }
+
         let other_type = model_type
             .filter(|name| named.is_none() && *name != "resnet")
             .map(str::to_owned);
@@ -104,6 +130,7 @@ impl ModelConfig {
             other_type,
             view,
             json: config.clone(),
+            processor: processor.unwrap_or_default(),
             family: named,
         })
     }
@@ -121,14 +148,10 @@ impl Request {
 /// Refuses a network because of a `setting` in the `file` that describes it.
 fn other_network(request: &Request, file: &str, setting: &str) -> ImportError {
     let plain = Arch::with_layers().map(|arch| arch.timm_name()).format(", ");
-    let cure = if setting.contains("vit_mae") {
-        "load an MAE with ViTModel.from_pretrained, which does not mask its patches, and give that module to m2t.train".to_owned()
-    } else {
-        format!(
-            "choose one of the plain networks {plain}, a ViT, DINOv2, DINOv3 or ConvNeXt, \
-             or save the module with m2t_backbone.save"
-        )
-    };
+    let cure = format!(
+        "choose one of the plain networks {plain}, a ViT, DINOv2, DINOv3 or ConvNeXt, \
+         or save the module with m2t_backbone.save"
+    );
     request.refuse_network(
         &format!("is another network than m2t computes: its {file} has {setting}"),
         &cure,

@@ -14,6 +14,7 @@ use serde_json::Value;
 use super::content::Content;
 use super::location::Location;
 use super::model_config::CONFIG;
+use super::original::Original;
 use super::processor::{SQUEEZED, StatedView, side};
 use super::{ImportError, InputKind, Purpose, Request, selection, state_dicts};
 use crate::source_tensors::{SourceTensors, take_prefix};
@@ -28,6 +29,7 @@ pub(super) struct Found {
     /// Its normalisation is known.
     pub(super) view: StatedView,
     pub(super) warnings: Vec<String>,
+    pub(super) original: Original,
 }
 
 pub(super) fn vit(network: &Network) -> Option<&Vit> {
@@ -42,14 +44,15 @@ pub(super) fn described(
     stated: &StatedView,
     content: Content,
 ) -> Result<Found, ImportError> {
-    let takes_heads = family == Described::Vit && timm_architecture(config).is_some();
+    let takes_heads = family == Described::Vit && (config.is_null() || timm_architecture(config).is_some());
     if request.key.is_some() || request.prefix.is_some() || (request.heads.is_some() && !takes_heads) {
         return Err(request.refuse(&format!(
             "is a {family}, whose only option is #input= for RGB; leave out the others"
         )));
     }
 
-    read(request, family, config, stated, content.into_tensors(request)?)
+    let original = Original::of(content.into_tensors(request)?, "");
+    read(request, family, config, stated, original)
 }
 
 /// Reads a file with timm's names that has no `config.json`, and returns its digest too. Returns `None` if it holds no such ViT.
@@ -74,31 +77,16 @@ pub(super) fn undescribed(
         return Ok(None);
     };
     let own = dicts.iter_mut().rfind(|(key, _)| *key == selection.taken.key);
-    let tensors = own
-        .map(|(_, all)| take_prefix(all, &selection.taken.prefix))
-        .unwrap_or_default();
+    let all = own.map(|(_, all)| std::mem::take(all)).unwrap_or_default();
+    let original = Original::selected(all, &selection);
 
-    let are_heads_known = request.heads.is_some() || TimmVit::is_dinov2(&tensors);
     let mut found = read(
         request,
         Described::Vit,
         &Value::Null,
         &StatedView::default(),
-        tensors,
+        original,
     )?;
-
-    let file = request.file.display();
-    if let Some(vit) = vit(&found.network).filter(|_| !are_heads_known) {
-        let heads = format!("heads={}", vit.config.n_heads());
-        let advice = if request.purpose == Purpose::Import {
-            format!("{file}#{heads}")
-        } else {
-            request.advice(&[heads])
-        };
-        found.warnings.push(format!(
-            "{file} has no {CONFIG}, so m2t assumes a plain ViT with {advice}; give that to confirm it, or another number"
-        ));
-    }
     found.warnings.extend(selection.warning(request));
     Ok(Some((found, blake3)))
 }
@@ -109,7 +97,7 @@ fn read(
     family: Described,
     config: &Value,
     stated: &StatedView,
-    tensors: SourceTensors,
+    original: Original,
 ) -> Result<Found, ImportError> {
     let is_bgr = request.input.is_some_and(|input| input.inputs().is_bgr);
     if request.allow_extra || request.allow_missing || is_bgr {
@@ -128,11 +116,43 @@ fn read(
             "save the module with m2t_backbone.save",
         )
     };
+    let tensors = take_prefix(&mut original.tensors.clone(), &original.prefix);
+    let is_of_dino = config.is_null() && TimmVit::is_dinov2(&tensors);
     let (network, tensors) = family.read(config, tensors, request.heads).map_err(misfit)?;
     require_tensors(&network, &tensors).map_err(misfit)?;
 
     let network = Network::from_named(&network).map_err(|error| misfit(error.to_string()))?;
-    Ok(Found::new(request, network, tensors, stated))
+    let (view, mut warnings) = completed(request, &network, config, stated);
+    if let Some(vit) = vit(&network)
+        && !(request.heads.is_some() || is_of_dino || vit.has_heads_of(config))
+    {
+        warnings.push(assumed_heads(request, vit, config));
+    }
+    Ok(Found {
+        network,
+        tensors,
+        view,
+        warnings,
+        original,
+    })
+}
+
+fn assumed_heads(request: &Request, vit: &Vit, config: &Value) -> String {
+    let file = request.file.display();
+    let heads = format!("heads={}", vit.config.n_heads());
+    let advice = if request.purpose == Purpose::Import {
+        format!("{file}#{heads}")
+    } else {
+        request.advice(&[heads])
+    };
+
+    let reason = match config {
+        Value::Null => format!("has no {CONFIG}"),
+        _ => format!("has another width than its {CONFIG} states"),
+    };
+    format!(
+        "{file} {reason}, so m2t assumes a plain ViT with {advice}; give that to confirm it, or another number"
+    )
 }
 
 /// Fails with a clause unless the file has exactly the network's tensors, with finite values.
@@ -166,43 +186,41 @@ pub(super) fn require_tensors(network: &NamedNetwork, tensors: &SourceTensors) -
     Ok(())
 }
 
-impl Found {
-    /// Completes the `stated` view with what is usual in the model's family.
-    fn new(request: &Request, network: Arc<Network>, tensors: SourceTensors, stated: &StatedView) -> Self {
-        let config = vit(&network).map(|vit| &vit.config);
-        let file = request.file.display();
-        let mut warnings = Vec::from_iter(stated.doubt.map(|doubt| format!("{file} {doubt}")));
+/// Completes the `stated` view with what is usual in the model's family, and returns the warnings about it.
+fn completed(
+    request: &Request,
+    network: &Network,
+    json: &Value,
+    stated: &StatedView,
+) -> (StatedView, Vec<String>) {
+    let config = vit(network).map(|vit| &vit.config);
+    let file = request.file.display();
+    let mut warnings = Vec::from_iter(stated.doubt.map(|doubt| format!("{file} {doubt}")));
 
-        let usual = if config.is_some_and(VitConfig::is_usually_signed) {
-            InputKind::Signed
-        } else {
-            InputKind::Imagenet
-        };
-        let given = request.input.map(|input| input.inputs().normalisation);
-        let known = given.or(stated.normalisation);
-        if known.is_none() {
-            warnings.push(request.assumed_input(usual));
-        }
-
-        let learnt = config.and_then(|config| side(config.image_size.as_ref()?));
-        let framing = if config.is_none_or(VitConfig::usually_crops) {
-            Framing::USUAL
-        } else {
-            SQUEEZED
-        };
-        let view = StatedView {
-            normalisation: known.or(Some(usual.inputs().normalisation)),
-            pixels: stated
-                .pixels
-                .or(learnt.filter(|pixels| *pixels != LEARNT_BY_DINOV2)),
-            framing: stated.framing.or(Some(framing)),
-            doubt: None,
-        };
-        Self {
-            network,
-            tensors,
-            view,
-            warnings,
-        }
+    let usual = if config.is_some_and(VitConfig::is_usually_signed) && json["model_type"] != "vit_mae" {
+        InputKind::Signed
+    } else {
+        InputKind::Imagenet
+    };
+    let given = request.input.map(|input| input.inputs().normalisation);
+    let known = given.or(stated.normalisation);
+    if known.is_none() {
+        warnings.push(request.assumed_input(usual));
     }
+
+    let learnt = config.and_then(|config| side(config.image_size.as_ref()?));
+    let framing = if config.is_none_or(VitConfig::usually_crops) {
+        Framing::USUAL
+    } else {
+        SQUEEZED
+    };
+    let view = StatedView {
+        normalisation: known.or(Some(usual.inputs().normalisation)),
+        pixels: stated
+            .pixels
+            .or(learnt.filter(|pixels| *pixels != LEARNT_BY_DINOV2)),
+        framing: stated.framing.or(Some(framing)),
+        doubt: None,
+    };
+    (view, warnings)
 }

@@ -77,7 +77,7 @@ pub struct ModelView {
     pub images: ImageRules,
     /// The ranges that `images` leaves to the data.
     pub measured: ValueRanges,
-    pub(super) normalisation: Normalisation,
+    pub(crate) normalisation: Normalisation,
 }
 
 impl ModelView {
@@ -93,7 +93,7 @@ impl ModelView {
     pub fn of(recipe: &Recipe) -> Self {
         Self {
             pixels: recipe.training.pixels,
-            framing: Framing::USUAL,
+            framing: recipe.augment.framing(),
             images: recipe.images,
             measured: recipe.measured,
             normalisation: Normalisation::of_recipe(&recipe.augment),

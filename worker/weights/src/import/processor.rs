@@ -14,6 +14,9 @@ const SIDES: RangeInclusive<u32> = 8..=4096;
 /// The crop of transformers' processors that crop, unless their file states another.
 const USUAL_CROP: u32 = 224;
 
+/// From this size on, the processor of ConvNeXt keeps the whole image.
+const SQUEEZED_BY_CONVNEXT: u32 = 384;
+
 /// Keeps all of an image, as the processors of ViT and DINOv3 do.
 pub(super) const SQUEEZED: Framing = Framing {
     is_squeezed: true,
@@ -21,10 +24,10 @@ pub(super) const SQUEEZED: Framing = Framing {
 };
 
 /// Of red, green and blue between 0 and 1.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Normalisation {
-    pub(super) mean: [f64; 3],
-    pub(super) std: [f64; 3],
+#[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Normalisation {
+    pub(crate) mean: [f64; 3],
+    pub(crate) std: [f64; 3],
 }
 
 /// What a model's files state about its images.
@@ -32,7 +35,7 @@ pub(super) struct Normalisation {
 pub(super) struct StatedView {
     pub(super) normalisation: Option<Normalisation>,
     pub(super) pixels: Option<u32>,
-    /// Read only for a ViT, because a ResNet is seen as the runs that begin with it see it.
+    /// Read only for a ViT or a ConvNeXt. The other networks have the usual one.
     pub(super) framing: Option<Framing>,
     /// Where the library's images differ from any that m2t can make. It follows the model's name.
     pub(super) doubt: Option<&'static str>,
@@ -50,7 +53,7 @@ impl StatedView {
     }
 
     /// The error is the setting that m2t cannot follow.
-    pub(super) fn of_timm_vit(inputs: &Value) -> Result<Self, String> {
+    pub(super) fn of_timm_framed(inputs: &Value) -> Result<Self, String> {
         require_square(inputs, "input_size")?;
         let view = Self::of_timm(inputs);
         let is_squeezed = match inputs["crop_mode"].as_str() {
@@ -59,12 +62,7 @@ impl StatedView {
             Some(_) => return Err(setting(inputs, "crop_mode")),
         };
 
-        let share = inputs["crop_pct"].as_f64().unwrap_or(Framing::USUAL.crop);
-        if !(0.1..=1.0).contains(&share) {
-            return Err(setting(inputs, "crop_pct"));
-        }
-        let pixels = f64::from(view.pixels.unwrap_or(USUAL_CROP));
-        let crop = pixels / (pixels / share).floor();
+        let crop = crop_of(inputs, view.pixels.unwrap_or(USUAL_CROP))?;
         let framing = Some(Framing { is_squeezed, crop });
         Ok(Self { framing, ..view })
     }
@@ -77,6 +75,32 @@ impl StatedView {
             pixels: crop.or_else(|| side(&config["size"])),
             ..Self::default()
         }
+    }
+
+    /// Follows the processor of ConvNeXt, or that of an export. The error is the setting that m2t cannot follow.
+    pub(super) fn of_convnext_processor(config: &Value) -> Result<Self, String> {
+        let class = ["image_processor_type", "feature_extractor_type"].map(|key| config[key].as_str());
+        let is_other = class
+            .into_iter()
+            .flatten()
+            .any(|class| !class.starts_with("ConvNext"));
+        let Some(pixels) = side(&config["size"]).filter(|_| !is_other) else {
+            return Self::of_vit_processor(config, true);
+        };
+
+        let framing = if pixels >= SQUEEZED_BY_CONVNEXT {
+            SQUEEZED
+        } else {
+            Framing {
+                is_squeezed: false,
+                crop: crop_of(config, pixels)?,
+            }
+        };
+        Ok(Self {
+            pixels: Some(pixels),
+            framing: Some(framing),
+            ..Self::of_processor(config)
+        })
     }
 
     /// `usually_crops` describes the processor of the model's family, which a file need not name. The error is the setting
@@ -186,6 +210,15 @@ impl Normalisation {
             std: std.map(|value| value / white),
         })
     }
+}
+
+/// Returns the share that the key `crop_pct` keeps, after the libraries have rounded the resized side down.
+fn crop_of(config: &Value, pixels: u32) -> Result<f64, String> {
+    let share = config["crop_pct"].as_f64().unwrap_or(Framing::USUAL.crop);
+    if !(0.1..=1.0).contains(&share) {
+        return Err(setting(config, "crop_pct"));
+    }
+    Ok(f64::from(pixels) / (f64::from(pixels) / share).floor())
 }
 
 /// Reads the shorter side of a size: a number, a list that ends with height and width, or a dict of transformers.

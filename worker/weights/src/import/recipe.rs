@@ -6,7 +6,7 @@ use std::path::Path;
 use itertools::Itertools;
 use m2t_common::Step;
 use m2t_common::network::Arch;
-use m2t_common::recipe::{Recipe, load, resolve};
+use m2t_common::recipe::{Framing, Recipe, load, resolve};
 
 use super::content::unreadable;
 use super::source::ImportSource;
@@ -50,7 +50,8 @@ pub(super) fn choose(
         return Ok((own.recipe.clone(), own.step));
     }
 
-    let sets = [stated_sets(request, source)?, options.sets.clone()].concat();
+    let framing = source.framing.map(Framing::sets).unwrap_or_default();
+    let sets = [stated_sets(request, source)?, framing, options.sets.clone()].concat();
     let recipe = resolve(resolve::RecipeSource::Preset(USUAL), &sets, options.world)?;
     Ok((recipe, Step(0)))
 }

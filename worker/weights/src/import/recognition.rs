@@ -132,7 +132,7 @@ pub(super) fn from_torchvision(tensors: &mut SourceTensors) -> bool {
             if name.is_linear_there {
                 shape.extend([1, 1]);
             }
-            *weight = SourceTensor::new(shape.clone(), move || {
+            let translated = SourceTensor::new(shape.clone(), move || {
                 let mut own = read()?;
                 if let Some(variance) = &variance {
                     // The import refuses whatever is left as it was.
@@ -141,6 +141,7 @@ pub(super) fn from_torchvision(tensors: &mut SourceTensors) -> bool {
                 own.shape.clone_from(&shape);
                 Ok(own)
             });
+            *weight = translated.in_place_of(weight);
         }
         put_under(tensors, &name.own, layer);
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use itertools::{Itertools, iproduct};
+use itertools::Itertools;
 use m2t_common::Step;
 use m2t_common::network::{Arch, BackboneError, DEFINITION, Model, Network, PREFIX, module};
 use m2t_common::protocol::manifest::STATE_FILE;
@@ -16,13 +16,15 @@ use super::inputs::Inputs;
 use super::location::{Holder, Location};
 use super::model_config::CONFIG;
 use super::named::{self, Found};
+use super::original::Original;
 use super::processor::{Normalisation, StatedView, side};
 use super::selection::{self, OWN, PUBLISHED, Selection, SourceKind};
 use super::state_dicts::{self, StateDict, USUAL_KEYS};
-use super::{ImportError, InputKind, Request, continuation, names, recognition, used_weights};
+use super::{ImportError, InputKind, Request, channels, continuation, names, recognition, used_weights};
 use crate::checkpoint;
 use crate::pth::Archive;
-use crate::source_tensors::{self, SourceTensor, SourceTensors, take_prefix};
+use crate::source_form::{FILES_KEY, SourceFiles, SourceForm};
+use crate::source_tensors::{self, SourceTensors, take_prefix};
 use crate::state_spec::StateSpec;
 use m2t_common::network::family::{CONFIG_KEY, Described};
 
@@ -71,6 +73,12 @@ pub(super) struct ImportSource {
     pub(super) is_published_vit: bool,
     /// The part of an image that the weights see.
     pub(super) framing: Option<Framing>,
+    /// Empty for a checkpoint and for a module, whose definition has all its tensors.
+    pub(super) original: Original,
+    /// What came with the weights.
+    pub(super) files: SourceFiles,
+    /// The form of the source of the run whose checkpoint this is.
+    pub(super) inherited_form: Option<SourceForm>,
     /// These two are set by `#continue`.
     pub(super) earlier: Option<EarlierRun>,
     pub(super) lineage: Vec<String>,
@@ -114,6 +122,7 @@ impl ImportSource {
     fn empty(request: &Request, location: &Location) -> Self {
         Self {
             is_random: request.is_random,
+            files: files_of(request, &location.holder),
             notes: Vec::from_iter(location.note.clone()),
             warnings: Vec::from_iter(location.warning.clone()),
             ..Self::default()
@@ -126,6 +135,13 @@ impl ImportSource {
             Holder::Checkpoint(folder) => source.add_checkpoint(request, folder)?,
             Holder::Nothing | Holder::Model(_) => source.add_file(request, location)?,
         };
+        if source.backbone.is_none()
+            && !matches!(location.holder, Holder::Checkpoint(_))
+            && selection.taken.kind == SourceKind::Encoder
+        {
+            source.tensors = source_tensors::traced(std::mem::take(&mut source.tensors));
+            source.original = Original::selected(source.tensors.clone(), &selection);
+        }
         source.take(request, &selection)?;
 
         if source.backbone.is_none() {
@@ -139,7 +155,7 @@ impl ImportSource {
             ));
         }
         if source.is_bgr {
-            reverse_channels(&mut source.tensors);
+            channels::reverse(&mut source.tensors);
             let note =
                 "the weights are for BGR, so the channels of the first convolution are reversed for RGB";
             source.notes.push(note.to_owned());
@@ -166,7 +182,8 @@ impl ImportSource {
             Holder::Model(config) => !config.is_checked,
             _ => true,
         };
-        if !recognition::from_torchvision(&mut self.tensors) && is_unchecked && !is_own {
+        self.original.has_torchvision_epsilon = recognition::from_torchvision(&mut self.tensors);
+        if !self.original.has_torchvision_epsilon && is_unchecked && !is_own {
             self.doubt_padding(request)?;
         }
         if self.kind == SourceKind::Encoder && recognition::complete(&mut self.tensors) {
@@ -265,6 +282,15 @@ impl ImportSource {
         self.ranges = manifest.recipe.value_ranges();
         self.normalisation = Some(Normalisation::of_recipe(&manifest.recipe.augment));
         self.pixels = Some(manifest.recipe.training.pixels);
+        self.framing = Some(manifest.recipe.augment.framing());
+        if !request.is_frozen() {
+            self.inherited_form = SourceForm::of_checkpoint(folder).unwrap_or_else(|lost| {
+                self.warnings.push(format!(
+                    "{lost}, so exports will have the names and the size of this run"
+                ));
+                None
+            });
+        }
         self.image_sets = image_sets(&manifest.recipe.images).into();
 
         self.notes
@@ -285,13 +311,20 @@ impl ImportSource {
             let stated = StatedView {
                 normalisation: self.normalisation,
                 pixels: self.pixels,
-                framing: framing(&about),
+                framing: self.framing,
                 doubt: None,
             };
-            self.add_named(
-                request,
-                named::described(request, family, &config, &stated, content)?,
-            );
+
+            // An export with the names of its source is read as that was.
+            let mut request = request.clone();
+            if let Some(files) = json::<SourceFiles>(&about, FILES_KEY) {
+                request.heads = request.heads.or(files.heads);
+                self.files = files;
+            } else {
+                self.files.config = config;
+            }
+            let found = named::described(&request, family, &self.files.config, &stated, content)?;
+            self.add_named(&request, found);
             return Ok(Selection::default());
         }
         if let Holder::Model(config) = &location.holder
@@ -328,7 +361,10 @@ impl ImportSource {
             tensors,
             view,
             warnings,
+            original,
         } = found;
+        self.original = original;
+        self.files.pixels = view.pixels;
         self.warnings.extend(warnings);
         self.normalisation = view.normalisation;
         self.pixels = match view.pixels {
@@ -337,7 +373,7 @@ impl ImportSource {
         };
 
         self.is_published_vit = named::vit(&network).is_some();
-        self.framing = view.framing.filter(|_| self.is_published_vit);
+        self.framing = view.framing;
         // The copy of a teacher has always had the empty tensor of a ViT without registers.
         let kept = tensors.into_iter().filter(|(_, tensor)| {
             !tensor.shape.contains(&0) || (self.is_published_vit && request.is_frozen())
@@ -446,6 +482,7 @@ impl ImportSource {
             let stated = json(about, "mean").zip(json(about, "std"));
             self.normalisation = stated.map(|(mean, std)| Normalisation { mean, std });
             self.pixels = json(about, "pixels").as_ref().and_then(side);
+            self.framing = framing(about);
             let set = |key| Some(format!("images.{key}={}", about.get(key)?));
             self.image_sets = ["background", "bands"].into_iter().filter_map(set).collect();
         }
@@ -551,6 +588,20 @@ pub(super) fn image_sets(images: &ImageRules) -> [String; 2] {
     ]
 }
 
+fn files_of(request: &Request, holder: &Holder) -> SourceFiles {
+    let mut files = SourceFiles {
+        heads: request.heads,
+        ..SourceFiles::default()
+    };
+    if let Holder::Model(model) = holder {
+        files.config.clone_from(&model.json);
+        files.processor.clone_from(&model.processor);
+        files.normalisation = model.view.normalisation;
+        files.pixels = model.view.pixels;
+    }
+    files
+}
+
 /// Returns the framing that an export states.
 fn framing(about: &About) -> Option<Framing> {
     let pixels: u32 = json(about, "pixels")?;
@@ -573,33 +624,6 @@ fn of_backbone(request: &Request) -> impl FnOnce(BackboneError) -> ImportError {
 
 fn json<T: serde::de::DeserializeOwned>(about: &About, key: &str) -> Option<T> {
     serde_json::from_str(about.get(key)?).ok()
-}
-
-/// Reverses the input channels of the first convolution. A network for BGR then computes the same from RGB.
-fn reverse_channels(tensors: &mut SourceTensors) {
-    let prefixes = [""].into_iter().chain(PUBLISHED).chain(OWN);
-    for (prefix, stem) in iproduct!(prefixes, names::OWN_STEMS) {
-        let name = format!("{prefix}{stem}");
-        let Some(SourceTensor { shape, read }) = tensors.remove(&name) else {
-            continue;
-        };
-
-        let read = move || {
-            let mut stem = read()?;
-            // Any other shape is refused later.
-            if let [n_filters, 3, _, _] = stem.shape[..]
-                && !stem.bytes.is_empty()
-            {
-                let plane = stem.bytes.len() / n_filters / 3;
-                for filter in stem.bytes.chunks_exact_mut(3 * plane) {
-                    let (first, rest) = filter.split_at_mut(plane);
-                    first.swap_with_slice(&mut rest[plane..]);
-                }
-            }
-            Ok(stem)
-        };
-        tensors.insert(name, SourceTensor::new(shape, read));
-    }
 }
 
 /// Returns the dict about which a refusal should speak, if none has an encoder.

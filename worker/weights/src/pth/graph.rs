@@ -8,6 +8,19 @@ use std::ops::Range;
 use safetensors::Dtype;
 
 use super::strided_tensor::{Storage, StridedTensor};
+
+pub(super) const STORAGE_CLASSES: [(&str, Dtype); 10] = [
+    ("DoubleStorage", Dtype::F64),
+    ("FloatStorage", Dtype::F32),
+    ("HalfStorage", Dtype::F16),
+    ("BFloat16Storage", Dtype::BF16),
+    ("LongStorage", Dtype::I64),
+    ("IntStorage", Dtype::I32),
+    ("ShortStorage", Dtype::I16),
+    ("CharStorage", Dtype::I8),
+    ("ByteStorage", Dtype::U8),
+    ("BoolStorage", Dtype::BOOL),
+];
 use crate::snapshot::NamedBytes;
 
 /// Limit for the names of modules, their members, storages and dict entries, in bytes.
@@ -62,16 +75,11 @@ impl Object {
             ("torch", "Size") => Global::Size,
             ("torch._utils", "_rebuild_tensor" | "_rebuild_tensor_v2") => Global::RebuildTensor,
             ("torch._utils", "_rebuild_parameter") => Global::RebuildParameter,
-            ("torch", "DoubleStorage") => Global::Storage(Dtype::F64),
-            ("torch", "FloatStorage") => Global::Storage(Dtype::F32),
-            ("torch", "HalfStorage") => Global::Storage(Dtype::F16),
-            ("torch", "BFloat16Storage") => Global::Storage(Dtype::BF16),
-            ("torch", "LongStorage") => Global::Storage(Dtype::I64),
-            ("torch", "IntStorage") => Global::Storage(Dtype::I32),
-            ("torch", "ShortStorage") => Global::Storage(Dtype::I16),
-            ("torch", "CharStorage") => Global::Storage(Dtype::I8),
-            ("torch", "ByteStorage") => Global::Storage(Dtype::U8),
-            ("torch", "BoolStorage") => Global::Storage(Dtype::BOOL),
+            ("torch", class)
+                if let Some((_, dtype)) = STORAGE_CLASSES.into_iter().find(|own| own.0 == class) =>
+            {
+                Global::Storage(dtype)
+            }
             _ => return Self::Opaque(place),
         })
     }

@@ -12,6 +12,7 @@ use safetensors::Dtype;
 use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, ZipWriter};
 
+use super::graph::STORAGE_CLASSES;
 use super::opcode as op;
 use crate::snapshot::NamedBytes;
 
@@ -123,7 +124,10 @@ impl Pickle {
 
         self.0.push(op::MARK);
         self.text("storage");
-        self.global("torch", storage_class(tensor.dtype));
+        self.global(
+            "torch",
+            storage_class(tensor.dtype).expect("no state or export has another type"),
+        );
         self.text(&i.to_string());
         self.text("cpu");
         self.count(tensor.shape.iter().product());
@@ -143,11 +147,8 @@ fn strides(shape: &[usize]) -> Vec<usize> {
     (0..shape.len()).map(stride).collect()
 }
 
-fn storage_class(dtype: Dtype) -> &'static str {
-    match dtype {
-        Dtype::F32 => "FloatStorage",
-        Dtype::F64 => "DoubleStorage",
-        Dtype::I64 => "LongStorage",
-        other => unreachable!("no state holds tensors of {other}"),
-    }
+/// Returns `None` for a type that m2t neither reads nor writes in a `.pth` file.
+pub(crate) fn storage_class(dtype: Dtype) -> Option<&'static str> {
+    let found = STORAGE_CLASSES.into_iter().find(|(_, own)| *own == dtype);
+    found.map(|(class, _)| class)
 }

@@ -23,6 +23,9 @@ pub struct VitConfig {
     pub image_size: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) rope_theta: Option<f64>,
+    /// The periods that `rope_theta` gives, as a file of DINOv3's own code has rounded them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) m2t_rope_periods: Option<Vec<f64>>,
     /// Only for [`ModelType::Timm`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) m2t_resizing: Option<Resizing>,
@@ -34,7 +37,9 @@ pub struct VitConfig {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum ModelType {
+    /// The encoder of an MAE is such a ViT if it masks no patch.
     #[default]
+    #[serde(alias = "vit_mae")]
     Vit,
     Dinov2,
     Dinov2WithRegisters,

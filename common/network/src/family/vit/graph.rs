@@ -121,13 +121,21 @@ impl VitGraph<'_> {
     fn angles(&mut self, base: f64) -> usize {
         let grid = self.grid;
         let n_frequencies = self.head_width / 4;
+        let usual = (0..n_frequencies).map(|i| base.powf(i as f64 / n_frequencies as f64));
+        let stored = self.vit.config.m2t_rope_periods.clone();
+        let periods = stored
+            .filter(|own| own.len() as i64 == n_frequencies)
+            .unwrap_or_else(|| usual.collect());
 
         let mut angles = vec![0.0; ((self.n_tokens - grid * grid) * self.head_width) as usize];
         for place in (0..grid * grid).flat_map(|patch| [patch / grid, patch % grid].repeat(2)) {
             // From -1 to 1 over the image.
             let centre = (2 * place + 1) as f64 / grid as f64 - 1.0;
-            let periods = (0..n_frequencies).map(|i| base.powf(i as f64 / n_frequencies as f64));
-            angles.extend(periods.map(|period| std::f64::consts::TAU * centre / period));
+            angles.extend(
+                periods
+                    .iter()
+                    .map(|period| std::f64::consts::TAU * centre / period),
+            );
         }
         self.graph
             .constant(vec![self.n_tokens as usize, self.head_width as usize], &angles)

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::config::{ModelType, VitConfig};
+use super::dinov3;
 use super::{
     CLASS_TOKEN, LAYER_SCALES, Library, PATCHES, POSITIONS, REGISTERS, Resizing, StateDict, Vit, replaced,
 };
@@ -28,7 +29,7 @@ const GIANT_DINOV2: (&str, u64, u64) = ("giant", 1536, 24);
 /// What may follow `vit_small_patch16` in a name.
 const VARIANTS: [&str; 5] = ["224", "384", "224_miil", "dinov2", "reg4_dinov2"];
 /// Arguments that leave the features as they are, that show in the shapes, or that are read here.
-const KNOWN_ARGUMENTS: [&str; 15] = [
+pub(super) const KNOWN_ARGUMENTS: [&str; 15] = [
     "depth",
     "dynamic_img_size",
     "embed_dim",
@@ -68,7 +69,7 @@ const NAMES: [[&str; 2]; 12] = [
 /// What timm's `config.json` says; the default is that of a file without one.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct TimmVit {
-    architecture: Option<String>,
+    pub(super) architecture: Option<String>,
     /// Width and number of heads.
     size: Option<(u64, u64)>,
     /// Whether the class token and the registers have positions.
@@ -78,6 +79,14 @@ pub struct TimmVit {
 impl TimmVit {
     /// Returns `None` for another kind of model. The error is the setting that m2t cannot follow.
     pub fn of(architecture: &str, config: &Value) -> Option<Result<Self, String>> {
+        if let Some(size) = dinov3::size_in_timm(architecture) {
+            let arguments = &config["model_args"];
+            return Some(dinov3::check_arguments(config).map(|()| Self {
+                size: Some(stated_size(arguments, size)),
+                ..Self::named(architecture)
+            }));
+        }
+
         let (family, size, patch, variant) = architecture.splitn(4, '_').collect_tuple()?;
         if !["vit", "deit", "deit3"].contains(&family)
             || !patch.starts_with("patch")
@@ -92,10 +101,7 @@ impl TimmVit {
         let has_no_class = family == "deit3" || variant.starts_with("reg4");
         Some(check_arguments(config).map(|()| Self {
             architecture: Some(architecture.to_owned()),
-            size: Some((
-                arguments["embed_dim"].as_u64().unwrap_or(width),
-                arguments["num_heads"].as_u64().unwrap_or(heads),
-            )),
+            size: Some(stated_size(arguments, (width, heads))),
             embeds_class: Some(!arguments["no_embed_class"].as_bool().unwrap_or(has_no_class)),
         }))
     }
@@ -120,8 +126,24 @@ impl TimmVit {
         tensors.contains_key("mask_token") && tensors.keys().any(|name| name.ends_with("ls1.gamma"))
     }
 
+    /// Returns the number of heads that the configuration states for a network of this width.
+    pub(super) fn stated_heads(&self, width: usize) -> Option<u32> {
+        let (_, heads) = self.size.filter(|(stated, _)| *stated == width as u64)?;
+        Some(u32::try_from(heads).unwrap_or(0))
+    }
+
+    pub(super) fn n_heads(&self, width: usize, given: Option<u32>) -> Result<u32, String> {
+        let usual = width
+            .is_multiple_of(HEAD_WIDTH)
+            .then_some((width / HEAD_WIDTH) as u32);
+        given.or(self.stated_heads(width)).or(usual).ok_or_else(|| {
+            format!("its width of {width} does not tell its attention heads, so add #heads=N to its name")
+        })
+    }
+
+    /// Some configurations name a plain architecture and leave its arguments to their card, so the shapes overrule them.
     pub(super) fn translate(
-        &self,
+        &mut self,
         mut tensors: SourceTensors,
         heads: Option<u32>,
     ) -> Result<(VitConfig, SourceTensors), String> {
@@ -131,24 +153,9 @@ impl TimmVit {
         let has_offset =
             self.size.is_none() && Self::is_dinov2(&tensors) && !tensors.contains_key("register_tokens");
         tensors.retain(|name, _| !UNUSED.iter().any(|unused| name.starts_with(unused)));
-        let is_of_dinov3 = |name: &String| name.starts_with("rope_embed.") || name == "storage_tokens";
-        if tensors.keys().any(is_of_dinov3) {
-            return Err(
-                "it has the names of DINOv3's own code, and m2t reads those of transformers".to_owned(),
-            );
-        }
 
         let width = tensors.get("cls_token").ok_or("it has no cls_token")?.side(2);
-        let n_heads = match (heads, self.size) {
-            (Some(heads), _) => heads,
-            (None, Some((stated, heads))) if stated == width as u64 => u32::try_from(heads).unwrap_or(0),
-            (None, None) if width.is_multiple_of(HEAD_WIDTH) => (width / HEAD_WIDTH) as u32,
-            _ => {
-                return Err(format!(
-                    "its width of {width} does not tell its attention heads, so add #heads=N to its name"
-                ));
-            }
-        };
+        let n_heads = self.n_heads(width, heads)?;
 
         let grid = self.align_positions(&mut tensors)?;
         let patches = tensors.get("patch_embed.proj.weight");
@@ -188,10 +195,11 @@ impl TimmVit {
 
     pub(super) fn library(&self, vit: &Vit, learnt_pixels: u32) -> Library {
         let is_gated = vit.config.is_gated();
-        let similar = if is_gated {
-            "vit_giant_patch14_dinov2"
-        } else {
-            "vit_base_patch16_224"
+        // No argument in JSON gives a ViT a gate.
+        let architecture = match self.architecture.as_deref() {
+            Some(stated) if !is_gated || (stated.contains("giant") && stated.ends_with("dinov2")) => stated,
+            _ if is_gated => "vit_giant_patch14_dinov2",
+            _ => "vit_base_patch16_224",
         };
 
         // timm rounds the product of width and ratio down.
@@ -213,7 +221,7 @@ impl TimmVit {
         });
 
         Library::Timm {
-            config: json!({ "architecture": self.architecture.as_deref().unwrap_or(similar), "model_args": arguments }),
+            config: json!({ "architecture": architecture, "model_args": arguments }),
             first_conv: "patch_embed.proj",
             classifier: "head",
         }
@@ -258,7 +266,7 @@ impl TimmVit {
     }
 
     /// Gives the class token a position, and adds those of the registers to them. Returns the side of the grid.
-    fn align_positions(&self, tensors: &mut SourceTensors) -> Result<usize, String> {
+    fn align_positions(&mut self, tensors: &mut SourceTensors) -> Result<usize, String> {
         let all = tensors.remove("pos_embed").ok_or("it has no pos_embed")?;
         let n_registers = tensors.get("reg_token").map_or(0, |registers| registers.side(1));
         let &[1, n_all, width] = &all.shape[..] else {
@@ -266,6 +274,13 @@ impl TimmVit {
         };
 
         let is_square = |n: usize| n.isqrt().pow(2) == n;
+        let fits = |embeds_class: bool| {
+            let n_first = if embeds_class { 1 + n_registers } else { 0 };
+            n_all.checked_sub(n_first).is_some_and(is_square)
+        };
+        self.embeds_class = self
+            .embeds_class
+            .map(|stated| if fits(stated) { stated } else { !stated });
         // DINOv2's own registers have another name, and no positions.
         let embeds_class =
             tensors.contains_key("register_tokens") || self.embeds_class.unwrap_or(!is_square(n_all));
@@ -273,10 +288,13 @@ impl TimmVit {
         let n_patches = n_all.checked_sub(n_first).filter(|n| is_square(*n));
         let n_patches = n_patches.ok_or_else(|| format!("its {n_all} positions are no square grid"))?;
 
-        let of_class = match embeds_class {
-            true => all.part(1, 0..1),
-            false => SourceTensor::computed(vec![1, 1, width], move || Ok(vec![0; size_of::<f32>() * width])),
-        };
+        let mut of_class = all.part(1, 0..n_all.min(1));
+        if !embeds_class {
+            // What this position learns belongs to the class token.
+            let zeros =
+                SourceTensor::computed(vec![1, 1, width], move || Ok(vec![0; size_of::<f32>() * width]));
+            of_class = zeros.in_place_of(&tensors["cls_token"]);
+        }
         if let Some(registers) = tensors.get_mut("reg_token").filter(|_| embeds_class) {
             *registers = sum(registers.clone(), all.part(1, 1..n_first))
                 .ok_or("reg_token has another width than pos_embed")?;
@@ -286,6 +304,14 @@ impl TimmVit {
         }
         Ok(n_patches.isqrt())
     }
+}
+
+fn stated_size(arguments: &Value, (width, heads): (u64, u64)) -> (u64, u64) {
+    let stated = |key: &str| arguments[key].as_u64();
+    (
+        stated("embed_dim").unwrap_or(width),
+        stated("num_heads").unwrap_or(heads),
+    )
 }
 
 fn check_arguments(config: &Value) -> Result<(), String> {
@@ -335,11 +361,13 @@ fn renamed(name: &str, tensor: SourceTensor, is_gated: bool) -> Vec<(String, Sou
     vec![(new, tensor)]
 }
 
-/// Returns `None` if the shapes differ.
+/// The sum takes the place of `one`. Returns `None` if the shapes differ.
 fn sum(one: SourceTensor, other: SourceTensor) -> Option<SourceTensor> {
     let shape = Some(one.shape.clone()).filter(|shape| *shape == other.shape)?;
-    Some(SourceTensor::computed(shape, move || {
+    let place = one.clone();
+    let sum = SourceTensor::computed(shape, move || {
         let pairs = one.values()?.into_iter().zip(other.values()?);
         Ok(pairs.flat_map(|(a, b)| (a + b).to_le_bytes()).collect())
-    }))
+    });
+    Some(sum.in_place_of(&place))
 }

@@ -78,6 +78,7 @@ pub(super) fn library(vit: &Vit, mut config: Value, learnt_pixels: u32) -> Libra
         ModelType::Dinov3Vit => ("DINOv3ViT", 0),
     };
     if vit.config.model_type == ModelType::Vit {
+        config["model_type"] = "vit".into();
         config["image_size"] = learnt_pixels.into();
     }
     Library::Transformers {

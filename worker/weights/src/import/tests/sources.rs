@@ -66,6 +66,7 @@ fn takes_weights_and_normalisation_from_a_models_folder() {
             used_blake3: None,
             backbone: None,
             network: None,
+            framing: None,
             file: file.clone(),
             blake3: run.record.blake3,
             sets: STATED.map(str::to_owned).into(),
