@@ -60,7 +60,7 @@ use crate::ids::Step;
 use crate::network::Model;
 use crate::recipe::sampler::{DistributedSampler, ViewCycle};
 use crate::recipe::schedule::{LearningRateSchedule, Schedule, Stretch, is_one, one};
-pub use augment::{Augment, AugmentOn};
+pub use augment::{Augment, AugmentOn, FixedWindows};
 pub use baseline::{USUAL_PIXELS, suited_pixels, weights_pixels};
 pub use decide::decide;
 pub use diagnostics::key_of_option;

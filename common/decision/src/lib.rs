@@ -152,7 +152,6 @@ impl Undecided {
             && weights.backbone.is_some()
         {
             weights.sets.push(WeightsOrigin::OWN_TEACHER.to_owned());
-            teacher.pixels = weights.pixels.unwrap_or(teacher.pixels);
             // The import has the same warnings.
             teacher.warnings.clear();
         }

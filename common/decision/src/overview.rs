@@ -7,7 +7,7 @@ use std::time::Duration;
 use itertools::Itertools;
 use m2t_common::network::BackboneSummary;
 use m2t_common::quality::verdict::{GAINFUL_STEPS, LABELS_NEEDED, is_too_small, start_name};
-use m2t_common::recipe::facts::{HeldOut, Situation};
+use m2t_common::recipe::facts::{DataFacts, HeldOut, Situation};
 use m2t_common::recipe::{
     EncoderStatistics, EvaluationMode, Facts, LEAST_COMPARED, Loss, MOST_OF_ADAMW, MixedArithmetic,
     OptimizerKind, ResolvedRecipe, TrainingPlan, WeightsOrigin, suited_pixels,
@@ -74,7 +74,7 @@ impl Overview {
 
         let mut rows = vec![("data", data), ("encoder", encoder)];
         rows.extend(module_rows(recipe));
-        rows.push(match teacher(recipe) {
+        rows.push(match teacher(resolved, facts) {
             Some(text) => ("teacher", text),
             None => ("method", method(resolved)),
         });
@@ -84,7 +84,7 @@ impl Overview {
                 "length",
                 facts.time.map_or_else(|| length(plan, duration), timed_length),
             ),
-            ("views", views(recipe)),
+            ("views", views(situation, recipe)),
             ("optimizer", rates(recipe, plan)),
             ("metric", judges(situation, recipe, seen.labels)),
             ("saves", checkpoints(recipe)),
@@ -224,20 +224,41 @@ fn peak_rate(recipe: &Recipe) -> String {
     format!("{rate:.n_decimals$}")
 }
 
-fn teacher(recipe: &Recipe) -> Option<String> {
+fn teacher(resolved: &ResolvedRecipe, facts: &Facts) -> Option<String> {
+    let recipe = &resolved.recipe;
     let distill = recipe.training.distill.as_ref()?;
     let source = if recipe.origin() == WeightsOrigin::OwnTeacher {
         "the pretrained model itself"
     } else {
         &recipe.run.distill_source
     };
-    Some(match distill.framing() {
-        Some(_) => format!(
-            "{source}, frozen; it sees each image once, at {} pixels",
-            distill.pixels
-        ),
-        None => format!("the {} features of each image in {source}", recipe.model.low_dim),
-    })
+    if distill.framing().is_none() {
+        return Some(format!(
+            "the {} features of each image in {source}",
+            recipe.model.low_dim
+        ));
+    }
+
+    let pixels = distill.pixels;
+    let seen = match facts.data.and_then(|data| tiles_per_image(&data, recipe)) {
+        Some(n_tiles) => format!("each tile once ({n_tiles:.1} per image)"),
+        None => "each image once".to_owned(),
+    };
+    let is_chosen = resolved.chosen().any(|choice| choice.key == "distill.pixels");
+    let instead = match facts.teacher.as_ref().map(|teacher| teacher.pixels) {
+        Some(stated) if is_chosen && stated > pixels => {
+            format!("; --set distill.pixels={stated} gives it its own size")
+        }
+        _ => String::new(),
+    };
+    Some(format!(
+        "{source}, frozen; it sees {seen}, at {pixels} pixels{instead}"
+    ))
+}
+
+/// Returns `None` unless a noticeable share of the images is cut into tiles.
+fn tiles_per_image(data: &DataFacts, recipe: &Recipe) -> Option<f64> {
+    Some(data.windows_per_image(recipe.augment.fixed_windows)).filter(|n_tiles| *n_tiles >= 1.05)
 }
 
 fn batch(situation: &Situation, recipe: &Recipe) -> String {
@@ -279,9 +300,13 @@ fn high_rate(recipe: &Recipe) -> Option<String> {
     })
 }
 
-fn views(recipe: &Recipe) -> String {
+fn views(situation: &Situation, recipe: &Recipe) -> String {
     let [least, most] = recipe.augment.crop_area.map(|share| 100.0 * share);
-    let crops = format!("crops of {least:.0} to {most:.0} % of an image");
+    let whole = match tiles_per_image(&situation.data, recipe) {
+        Some(_) => "a tile; an epoch shows one tile of each image",
+        None => "an image",
+    };
+    let crops = format!("crops of {least:.0} to {most:.0} % of {whole}");
     let cure = colour_cure(recipe);
     if cure.is_empty() {
         return crops;
@@ -350,6 +375,12 @@ fn judges(situation: &Situation, recipe: &Recipe, labels: &Path) -> String {
 
     // The arms are ordered: the guards on the recipe overrule the kinds of held-out images below them.
     let images = match held_out {
+        HeldOut::None if recipe.origin() == WeightsOrigin::OwnTeacher => {
+            return format!(
+                "spread and rank of the features; closeness to a teacher that is the model itself cannot tell better from \
+                 worse; {LABELS_NEEDED}"
+            );
+        }
         _ if is_compared && (held_out == HeldOut::None || run.evaluate == EvaluationMode::Off) => closeness,
         HeldOut::None => {
             return format!(
@@ -443,7 +474,7 @@ fn duration(recipe: &Recipe, situation: &Situation, plan: &TrainingPlan, speed: 
 
     let n_steps = plan.schedule.total_steps;
     let judging = recipe.judging_cost(plan, situation.data.labelled(), situation.side);
-    let besides = judging + recipe.teaching_cost(plan, situation.side);
+    let besides = judging + recipe.teaching_cost(plan, situation);
     let seconds = a_step * (n_steps as f64 + besides / recipe.global_batch() as f64);
 
     // More digits would claim too much.

@@ -24,6 +24,27 @@ impl AugmentOn {
     }
 }
 
+/// The parts of an elongated image that its views come from, if they are the same in every run. A frozen teacher has a target
+/// for each.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum FixedWindows {
+    /// [`Augment::crop_window`] decides.
+    #[default]
+    None,
+    /// Nearly square tiles, which take turns from epoch to epoch.
+    Tiles,
+    /// The whole image, squeezed to a square.
+    Whole,
+}
+
+impl FixedWindows {
+    /// Returns whether this is the default, which serde skips so that digests of older recipes do not change.
+    pub fn is_none(&self) -> bool {
+        *self == Self::None
+    }
+}
+
 /// The two views: RandomResizedCrop → jitter → blur → greyscale → flips → turn → solarize → normalise.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -35,6 +56,9 @@ pub struct Augment {
     /// Whether the views of an elongated image come from a random window, which is no more elongated than `crop_ratio`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub crop_window: bool,
+    /// Takes the place of `crop_window`.
+    #[serde(default, skip_serializing_if = "FixedWindows::is_none")]
+    pub fixed_windows: FixedWindows,
     /// Probability of colour jitter.
     pub jitter_p: f64,
     /// The brightness factor is uniform in 1 ± this value.

@@ -8,7 +8,7 @@ pub const USUAL_PIXELS: u32 = 224;
 /// The size for which a ResNet with a small stem is usually made.
 const SMALL_PIXELS: u32 = 32;
 /// Detectors state larger sizes, at which a chunk of an evaluation needs many gigabytes.
-const MOST_PIXELS: u32 = 448;
+pub(super) const MOST_PIXELS: u32 = 448;
 /// A ResNet's last stage has one position for so many pixels.
 pub(super) const STRIDE: u32 = 32;
 /// Small images gain up to this enlargement: ImageNet's ResNet-18 is best on CIFAR-10 at 128 pixels.

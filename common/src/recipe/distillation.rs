@@ -171,6 +171,16 @@ impl Distillation {
 impl TeacherFacts {
     /// In a file of features, this folder stands for the held-out images, whatever theirs is called.
     pub const HELD_OUT: &str = "held-out/";
+
+    /// Returns the size nearest to `pixels` that the teacher takes, in whole patches.
+    pub(super) fn nearest_size(&self, pixels: u32) -> u32 {
+        if let Some(backbone) = &self.backbone {
+            return backbone.nearest_size(pixels);
+        }
+
+        let patch = self.cost.patch.max(1);
+        ((pixels + patch / 2) / patch).max(1) * patch
+    }
 }
 
 impl TeacherCost {

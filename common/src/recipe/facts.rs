@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Framing, Recipe, TeacherFacts, WeightsOrigin};
+use super::{FixedWindows, Framing, Recipe, TeacherFacts, WeightsOrigin};
 use crate::network::BackboneSummary;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -28,6 +28,8 @@ pub struct DataFacts {
     pub n_samples: u64,
     /// Typical length of an image's shorter side, in pixels. Only an automatic recipe needs it.
     pub side: Option<u32>,
+    /// Estimated number of nearly square tiles of all images. Only an automatic recipe needs it.
+    pub n_tiles: Option<u64>,
     pub held_out: HeldOut,
 }
 
@@ -156,6 +158,16 @@ impl DataFacts {
     /// Returns the steps of an epoch, and 1 if the images do not fill a batch.
     pub fn steps_per_epoch(&self, batch: u64) -> u64 {
         (self.n_samples / batch).max(1)
+    }
+
+    /// Returns the mean number of fixed windows of an image; 1 without any.
+    pub fn windows_per_image(&self, windows: FixedWindows) -> f64 {
+        match self.n_tiles {
+            Some(n_tiles) if windows == FixedWindows::Tiles => {
+                (n_tiles as f64 / self.n_samples.max(1) as f64).max(1.0)
+            }
+            _ => 1.0,
+        }
     }
 
     /// Returns the numbers of training images and of held-out images that an evaluation can have.

@@ -1,5 +1,6 @@
 //! What evaluations, measures and a frozen teacher cost, in units of the time that training on one image takes.
 
+use super::facts::Situation;
 use super::method::Method;
 use super::{EvaluationMode, Model, Recipe, TrainingPlan, baseline};
 
@@ -76,9 +77,11 @@ impl Recipe {
     }
 
     /// Returns the cost of the frozen teacher's features of the images that the run trains on; 0 without such a teacher.
-    pub fn teaching_cost(&self, plan: &TrainingPlan, side: u32) -> f64 {
+    pub fn teaching_cost(&self, plan: &TrainingPlan, situation: &Situation) -> f64 {
+        let per_image = situation.data.windows_per_image(self.augment.fixed_windows);
+        let n_targets = plan.sampler.n_samples as f64 * per_image;
         let n_seen = plan.schedule.total_steps.saturating_mul(self.global_batch());
-        n_seen.min(plan.sampler.n_samples) as f64 * self.cost_of_an_image(side).teacher
+        n_targets.min(n_seen as f64) * self.cost_of_an_image(situation.side).teacher
     }
 
     fn cost_of_an_image(&self, side: u32) -> JudgingCost {

@@ -19,6 +19,7 @@ mod rates;
 mod teacher;
 mod views;
 mod warm_up;
+mod windows;
 
 use super::draft::Draft;
 
@@ -26,6 +27,7 @@ use super::draft::Draft;
 pub(super) fn apply(draft: &mut Draft<'_>) {
     continuation::apply(draft);
     images::apply(draft);
+    windows::apply(draft);
     teacher::apply(draft);
     kept_out::apply(draft);
     layer_norm::choose_frozen_share(draft);

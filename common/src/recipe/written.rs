@@ -10,10 +10,10 @@ use super::layers::{Layers, leaves};
 use super::resolved::{ResolvedEntry, ResolvedRecipe};
 use super::validate::{Checked, Validator};
 use super::{
-    Augment, AugmentOn, CpuKernels, Distillation, Dtype, EncoderStatistics, ImageRules, InitialBlocks,
-    InitialFilters, Length, LinearHead, Loss, Model, OptimizerKind, Recipe, Reduction, RulesVersion,
-    RunConfig, TeacherNormKind, TeacherStatistics, Training, ValueRanges, WarmStart, WeightDecayOn,
-    diagnostics, presets,
+    Augment, AugmentOn, CpuKernels, Distillation, Dtype, EncoderStatistics, FixedWindows, ImageRules,
+    InitialBlocks, InitialFilters, Length, LinearHead, Loss, Model, OptimizerKind, Recipe, Reduction,
+    RulesVersion, RunConfig, TeacherNormKind, TeacherStatistics, Training, ValueRanges, WarmStart,
+    WeightDecayOn, diagnostics, presets,
 };
 use crate::network::{Arch, BackboneSummary, PUBLISHED_CHANNELS, Stem};
 use crate::recipe::schedule::LearningRateSchedule;
@@ -187,6 +187,15 @@ impl RawRecipe {
             let problem =
                 "belongs to a linear evaluation, which does not distil; leave out --distill and [distill]";
             return check.refuse("linear.side", &[], problem);
+        }
+        let is_of_file = self
+            .distill
+            .as_ref()
+            .is_some_and(|distill| distill.framing().is_none());
+        if is_of_file && self.augment.fixed_windows == FixedWindows::Tiles {
+            let problem =
+                "needs a teacher that sees the tiles, which a file of features does not; leave out the key";
+            return check.refuse("augment.fixed_windows", &[], problem);
         }
         if self.run.folds == 1 {
             return check.refuse(

@@ -379,7 +379,7 @@ message!(
         standard_error
     }
 );
-enumeration!(Approach = Approach { Closer, Further } else NotMeasurable);
+enumeration!(Approach = Approach { Closer, Further, Unknown } else NotMeasurable);
 
 message!(Verdict = Verdict { kind, text });
 enumeration!(

@@ -33,6 +33,7 @@ message!(
     DataFacts = ImageFacts {
         n_samples,
         side,
+        n_tiles,
         held_out
     }
 );
@@ -81,6 +82,7 @@ mod tests {
                 data: DataFacts {
                     n_samples: 1328,
                     side: Some(96),
+                    n_tiles: Some(2656),
                     held_out,
                 },
                 fingerprint: "f".into(),

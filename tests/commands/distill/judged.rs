@@ -59,7 +59,7 @@ fn without_labels_unseen_images_tell_whether_the_encoder_came_closer_to_its_teac
     );
     assert_eq!(closeness("alone"), closeness("start"));
 
-    // The weights are their own teacher, so they find all its neighbours at their size, and no training can.
+    // The weights are their own teacher, so they find all its neighbours at their size, and closeness says nothing.
     let line = format!(
         "{AUTOMATIC} flat --init start --distill start --set pixels=8 --set steps=3 -d cpu:1 -o harmed"
     );
@@ -67,19 +67,19 @@ fn without_labels_unseen_images_tell_whether_the_encoder_came_closer_to_its_teac
     let harmed = closeness("harmed");
     assert_eq!(
         (&harmed["change"], &harmed["baseline_pixels"]),
-        (&"further".into(), &16.into())
+        (&"unknown".into(), &16.into())
     );
     assert!(harmed["baseline"].as_f64().unwrap() > 0.99, "{harmed}");
     let text = harmed["text"].as_str().unwrap();
     assert!(
-        text.split("; ").all(|clause| said.contains(clause)) && said.contains("as it is, at 16 pixels"),
+        text.split("; ").all(|clause| said.contains(clause)) && !said.contains("as it is"),
         "{said}"
     );
     fixture.run("m2t export harmed --to harmed.safetensors", 0);
     fixture.run("m2t report harmed --to harmed.html", 0);
     for file in ["harmed.md", "harmed.html"] {
         let written = fs::read_to_string(fixture.path(file)).unwrap();
-        assert!(written.contains("is further from the teacher than"), "{file}");
+        assert!(written.contains("cannot tell better from worse"), "{file}");
         assert!(!written.contains("teacher_neighbours_at"), "{file}");
     }
 }

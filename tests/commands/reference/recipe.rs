@@ -97,8 +97,8 @@ pub(super) fn page(root: &Path) -> Result<String> {
          `--init` with a [backbone file](backbones.md) sets `arch = \"backbone\"` and the table `[backbone]`, which describes it. \
          `#random` sets `run.random_weights`.\n\n\
          `--distill` sets `distill.digest`, `low_dim`, `run.distill_source`, `run.distill_licence` and \
-         `run.distill_multiply_adds`. `distill.pixels`, the side of the images that the teacher sees, is the teacher's own \
-         unless you set it. So are `distill.view`, which is `centre` for resizing in proportion, `squeezed` for resizing to \
+         `run.distill_multiply_adds`. `distill.pixels`, the side of the images that the teacher sees, follows from \
+         [the teacher's own](distillation.md#the-teachers-image-size) unless you set it. The teacher also gives `distill.view`, which is `centre` for resizing in proportion, `squeezed` for resizing to \
          a square and `none` for a file of features, and `distill.crop`, the share of the resized side that is kept.\n",
     );
     text.push_str(&published()?);

@@ -30,8 +30,9 @@ use m2t_common::{Slice, Step};
 
 use crate::base::store_failure::StoreFailure;
 use crate::index::Index;
+use crate::pictures::augment::ViewWindow;
 use crate::pictures::decode::DecodeRules;
-pub use evaluate::{CenterCrop, CenterViews, center_views, sketched_views, whole_pictures};
+pub use evaluate::{CenterCrop, CenterViews, center_views, sketched_views, tile_views, whole_pictures};
 use files::FileReader;
 use filler::Filler;
 pub use filler::fill_cache;
@@ -89,6 +90,8 @@ pub struct SliceViews {
     pub views: [Views; 2],
     /// Of the bytes from which each image was decoded; empty if the features are precomputed.
     pub checksums: Vec<u32>,
+    /// The part of each image that its views come from; empty if the features are precomputed.
+    pub windows: Vec<ViewWindow>,
     /// If present, the content of the views is undefined.
     pub precomputed: Option<PrecomputedImages>,
 }

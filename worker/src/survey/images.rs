@@ -46,6 +46,7 @@ impl Images {
         Ok(DataFacts {
             n_samples: self.index.n_samples(),
             side: None,
+            n_tiles: None,
             held_out,
         })
     }
@@ -53,7 +54,7 @@ impl Images {
     /// Returns the facts that an automatic recipe needs. If the images beside the data do not fit, the training images
     /// serve for evaluations.
     pub fn survey(&mut self, recipe: &Recipe) -> Result<DataFacts, UsageError> {
-        let side = self.typical_side(recipe)?;
+        let sizes = self.typical_sizes(recipe)?;
 
         let mut held_out = match few_labels::has_classes(&self.index) {
             true => match self.find_held_out(recipe) {
@@ -69,7 +70,8 @@ impl Images {
 
         Ok(DataFacts {
             n_samples: self.index.n_samples(),
-            side: Some(side),
+            side: Some(sizes.side),
+            n_tiles: Some(sizes.n_tiles),
             held_out,
         })
     }
@@ -190,14 +192,14 @@ impl Images {
         })
     }
 
-    fn typical_side(&self, recipe: &Recipe) -> Result<u32, UsageError> {
+    fn typical_sizes(&self, recipe: &Recipe) -> Result<survey::TypicalSizes, UsageError> {
         let root = self.index.root().display();
         if self.index.n_samples() < 2 {
             refuse!("{root} has one image, and training needs at least two; name a folder with more");
         }
 
-        let side = survey::typical_side(&self.index, DecodeRules::of(recipe)).map_err(UsageError::of)?;
-        side.ok_or_else(|| {
+        let sizes = survey::typical_sizes(&self.index, DecodeRules::of(recipe)).map_err(UsageError::of)?;
+        sizes.ok_or_else(|| {
             usage!("none of a sample of the images in {root} can be decoded; m2t data check says why")
         })
     }

@@ -13,6 +13,6 @@ pub mod teacher;
 
 pub use encoder::{Embedder, Encoder};
 pub use frozen::FrozenEncoder;
-pub use images::{CHUNK, Chunk, ChunkImages, ChunkLabels, ImageSet, LoadChunk};
+pub use images::{CHUNK, Chunk, ChunkImages, ChunkLabels, ImageSet, LoadChunk, SampleTile};
 pub use open::{Choice, Opened, Origin};
 pub use pass::{NoObserver, Pass, PassError, PassObserver};

@@ -422,7 +422,7 @@ impl TrainingLoop<'_> {
         let inputs = self.of_each_slice(batch, uploaded, |images| {
             let mut inputs = self.trainer.objective.inputs(images);
             if let Some(teacher) = self.teacher {
-                inputs.push(teacher.targets(&images.shown(), &load)?);
+                inputs.push(teacher.targets(&images.tiles(), &load)?);
             }
             Ok(inputs)
         });

@@ -1,10 +1,11 @@
 //! The verdict on a distillation that needs no labels: whether it brought the encoder closer to its teacher.
 //!
-//! That is no claim about accuracy, because an encoder also gets closer to a teacher that is the worse model.
+//! That is no claim about accuracy, because an encoder also gets closer to a teacher that is the worse model. And an
+//! encoder that begins as its teacher can only move away from it, whether it improves or not.
 
 use serde::{Deserialize, Serialize};
 
-use super::sentence::{prospect, so_far_of, start_name, with_hint};
+use super::sentence::{LABELS_NEEDED, prospect, so_far_of, start_name, with_hint};
 use super::{Circumstances, Stage};
 use crate::Recipe;
 use crate::quality::evaluation::{Difference, shown_error};
@@ -14,6 +15,8 @@ use crate::quality::measures::{
 use crate::recipe::WeightsOrigin;
 
 const LABELS_DECIDE: &str = "only labels can show whether it is more accurate";
+/// A baseline that finds this share of the teacher's neighbours is the teacher, under whatever name it was given.
+const SHARE_OF_TEACHER_ITSELF: f64 = 0.9;
 
 /// How many of the frozen teacher's nearest neighbours the encoder finds, among images that it did not train on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -42,6 +45,8 @@ pub enum Approach {
     NotMeasurable,
     /// Further from the teacher by more than two standard errors.
     Further,
+    /// The baseline is the teacher itself, so closeness cannot tell better from worse.
+    Unknown,
 }
 
 impl Closeness {
@@ -72,8 +77,12 @@ impl Closeness {
             n_draws: 0,
         };
 
+        let is_own_teacher = recipe.origin() == WeightsOrigin::OwnTeacher
+            || (recipe.is_from_weights() && baseline >= SHARE_OF_TEACHER_ITSELF);
+
         let mut closeness = Self {
             change: match difference.is_measurable(1) {
+                _ if is_own_teacher => Approach::Unknown,
                 true if difference.gain > 0.0 => Approach::Closer,
                 true => Approach::Further,
                 false => Approach::NotMeasurable,
@@ -94,10 +103,20 @@ impl Closeness {
     }
 
     fn statement(&self, recipe: &Recipe) -> [String; 2] {
-        let relation = match self.change {
-            Approach::Closer => "closer to",
-            Approach::NotMeasurable => "not measurably closer to",
-            Approach::Further => "further from",
+        let compared = |relation| {
+            format!(
+                "the encoder is {relation} the teacher than {}",
+                start_name(recipe)
+            )
+        };
+        let headline = match self.change {
+            Approach::Closer => compared("closer to"),
+            Approach::NotMeasurable => compared("not measurably closer to"),
+            Approach::Further => compared("further from"),
+            Approach::Unknown => {
+                "the encoder began as its teacher, so closeness to it cannot tell better from worse"
+                    .to_owned()
+            }
         };
         let error = shown_error(self.standard_error).map(|error| format!(" (± {error} points)"));
         let images = if recipe.origin() == WeightsOrigin::EarlierRun && recipe.training.kept_out > 0 {
@@ -107,10 +126,7 @@ impl Closeness {
         };
 
         [
-            format!(
-                "the encoder is {relation} the teacher than {}",
-                start_name(recipe)
-            ),
+            headline,
             format!(
                 "on {images} it finds {:.1} % of the teacher's nearest neighbours, against {:.1} % at {} pixels{}",
                 100.0 * self.result,
@@ -131,6 +147,10 @@ impl Closeness {
         match self.change {
             _ if circumstances.is_collapsed => "its features have collapsed, so do not use it".to_owned(),
             Approach::Closer => LABELS_DECIDE.to_owned(),
+            Approach::Unknown => format!(
+                "{LABELS_NEEDED}; hint: compare the run and {} on them with m2t knn MODEL --data FOLDER --folds 5",
+                start_name(recipe)
+            ),
             Approach::Further if self.baseline_pixels > recipe.training.pixels => {
                 format!("{keep} --set pixels={}", self.baseline_pixels)
             }

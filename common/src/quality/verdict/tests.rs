@@ -339,6 +339,20 @@ fn closeness_is_to_the_weights_at_their_best_size_and_never_says_better() {
         assert_eq!((found.change, found.baseline_pixels), (expected, 224));
         assert!(!found.text.contains("better"), "{}", found.text);
     }
+
+    // An encoder that is its own teacher is known by its recipe, or else by its baseline.
+    let mut own = recipe.clone();
+    own.run.self_distillation = true;
+    let by_recipe = Closeness::of(&measures(0.25), &initial, &own, Stage::Ended.into());
+    initial.insert(teacher_neighbours_at(224), 0.98);
+    for found in [by_recipe.unwrap(), of(0.25, &initial).unwrap()] {
+        assert_eq!(found.change, Approach::Unknown);
+        assert!(
+            found.text.contains("a folder per class") && !found.text.contains("keep"),
+            "{}",
+            found.text
+        );
+    }
 }
 
 #[test]

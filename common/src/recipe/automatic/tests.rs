@@ -41,6 +41,7 @@ fn choose(situation: &Situation, sets: &[String]) -> Result<ResolvedRecipe, Reci
         data: Some(DataFacts {
             n_samples: situation.n_samples,
             side: Some(situation.side),
+            n_tiles: None,
             held_out: situation.held_out,
         }),
         devices: Some(DeviceFacts {

@@ -6,7 +6,7 @@ use crate::recipe::{Framing, TeacherCost, TeacherFacts, TeacherView, presets};
 
 /// Each row has a command, the facts, and keys of the result. A command is a preset, `automatic` or `-`, then values of
 /// `--set` and `--world=N`. Facts are a number of images, `apart` or `within` for the held-out ones, a machine, `init`,
-/// and `teacher`.
+/// and `teacher`. `wide` gives each image three tiles, `384px` and `518px` are the teacher's size, and `file` makes it a file of features.
 const TABLE: &str = "
 automatic | 48 apart laptop | pixels=64 batch=16 world=1 epochs=100 warmup_epochs=10 loss=infonce_student lr256=0.003 augment.hue=0.1
 automatic loss=distance | 48 apart laptop | optimizer=sgd lr256=8.0 augment.hue=0.5
@@ -46,6 +46,25 @@ automatic steps=70 lr256=0.2 | 3409 laptop init | frozen_steps=10 lr256=0.2 opti
 automatic | 3409 laptop init teacher | pixels=128
 automatic arch=mobilenet_v3_large | 3409 laptop init teacher | pixels=160
 automatic arch=mobilenet_v3_large | 3409 gpus init teacher | pixels=224
+automatic | 3409 laptop | augment.crop_window=true augment.fixed_windows=none
+automatic | 3409 laptop init teacher | augment.fixed_windows=tiles
+automatic | 3409 laptop init teacher file | augment.fixed_windows=whole
+automatic augment.crop_window=false | 3409 laptop init teacher | augment.fixed_windows=none
+- --world=2 | teacher | augment.fixed_windows=tiles
+demo | 3409 teacher | augment.fixed_windows=none
+demo augment.crop_window=true | 3409 teacher | augment.fixed_windows=tiles
+automatic | 9000 apart server init teacher | epochs=6
+automatic | 3000 apart wide server init teacher | epochs=18
+automatic | 3000 apart wide gpus init teacher | epochs=300
+automatic | 16 laptop init teacher 518px | distill.pixels=224
+automatic | 3409 gpus init teacher 518px | distill.pixels=224
+automatic pixels=448 | 3409 gpus init teacher 518px | distill.pixels=448
+automatic distill.pixels=518 | 3409 laptop init teacher 518px | distill.pixels=518
+demo | teacher 518px | distill.pixels=224
+automatic | 500 laptop init teacher 384px | distill.pixels=384
+automatic | 500 wide laptop init teacher 384px | distill.pixels=224
+automatic | 500 laptop 5s init teacher 384px | distill.pixels=224
+automatic | 3409 gpus init teacher 384px | distill.pixels=384
 automatic epochs=3 | | arch=resnet50 batch=1024 warmup_epochs=1
 demo | 4000 apart laptop | batch=64 world=4 threads_per_device=1 lr256=0.4
 demo | 6 | batch=6 world=3
@@ -101,6 +120,16 @@ fn facts(words: &str) -> Facts {
             "5s" => facts.time = Some(std::time::Duration::from_secs(5)),
             "apart" => facts.data.as_mut().unwrap().held_out = HeldOut::Apart(16),
             "within" => facts.data.as_mut().unwrap().held_out = HeldOut::WithinData,
+            "wide" => {
+                let data = facts.data.as_mut().unwrap();
+                data.n_tiles = Some(3 * data.n_samples);
+            }
+            "file" => facts.teacher.as_mut().unwrap().view = TeacherView::None,
+            "384px" | "518px" => {
+                let teacher = facts.teacher.as_mut().unwrap();
+                teacher.pixels = word[..3].parse().unwrap();
+                teacher.cost.a_token = 25e6;
+            }
             "laptop" => facts.devices = machine(1, 2, Processor::Cpu),
             "server" => facts.devices = machine(4, 8, Processor::CpuWithBfloat16),
             "gpus" => facts.devices = machine(32, 12, Processor::GpuWithBfloat16),
@@ -133,6 +162,7 @@ fn facts(words: &str) -> Facts {
                 facts.data = Some(DataFacts {
                     n_samples: n_samples.parse().unwrap(),
                     side: Some(400),
+                    n_tiles: None,
                     held_out: HeldOut::None,
                 });
             }
@@ -229,6 +259,29 @@ fn a_contrastive_run_keeps_the_ema_momentum_that_it_began_with() {
             facts.begun
         );
     }
+}
+
+#[test]
+fn a_distillation_keeps_the_windows_and_the_teachers_size_that_it_began_with() {
+    let command = "demo augment.crop_window=true";
+    for keys in ["", "augment.fixed_windows=none distill.pixels=518"] {
+        let mut facts = facts("teacher 518px");
+        let begun = decide(&request(&format!("{command} {keys}")), &facts)
+            .unwrap()
+            .recipe;
+        facts.begun = Some(begun.clone());
+        assert_eq!(decide(&request(command), &facts).unwrap().recipe, begun);
+    }
+}
+
+#[test]
+fn tiles_are_refused_for_a_file_of_features() {
+    let refusal = decide(
+        &request("demo augment.fixed_windows=tiles"),
+        &facts("teacher file"),
+    )
+    .unwrap_err();
+    assert!(refusal.to_string().contains("a file of features"), "{refusal}");
 }
 
 #[test]

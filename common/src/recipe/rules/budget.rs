@@ -1,11 +1,35 @@
 //! What the devices can afford in the time that a user will wait. It decides image size, length and evaluations.
 
+use super::windows::targets_per_image;
 use crate::network::Model;
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::Processor;
 
 /// Returns the number of images on which the run can afford to train at this size, over all epochs.
 pub(super) fn affordable_images(draft: &Draft<'_>, pixels: u32) -> Option<u64> {
+    images_within(draft, pixels, usual_seconds(draft)?)
+}
+
+/// Estimates the number of images of this size on which the devices train in so many seconds.
+pub(super) fn images_within(draft: &Draft<'_>, pixels: u32, seconds: f64) -> Option<u64> {
+    let budget = speed(draft)? * seconds;
+    let an_image =
+        draft.method()?.passes_with_frozen(draft.get("frozen_share")?) * model(draft)?.work(pixels);
+
+    // A frozen teacher computes each target once, and a short run does not need them all.
+    let teacher: f64 = draft.get("run.distill_multiply_adds").unwrap_or(0.0);
+    let after_all = (budget - teacher * n_targets(draft)?) / an_image;
+    Some(after_all.max(budget / (an_image + teacher)) as u64)
+}
+
+/// Returns the share of the run's time that a frozen teacher takes, if a target costs so many multiply-adds.
+pub(super) fn share_of_teacher(draft: &Draft<'_>, multiply_adds: f64) -> Option<f64> {
+    let given = draft.facts.time.map(|time| time.as_secs_f64());
+    let seconds = given.or(usual_seconds(draft))?;
+    Some(multiply_adds * n_targets(draft)? / (speed(draft)? * seconds))
+}
+
+fn usual_seconds(draft: &Draft<'_>) -> Option<f64> {
     let situation = draft.automatic()?;
     let hours = match (situation.devices.processor.is_gpu(), situation.is_pretrained) {
         (true, false) => 24.0,
@@ -13,16 +37,13 @@ pub(super) fn affordable_images(draft: &Draft<'_>, pixels: u32) -> Option<u64> {
         (false, false) => 2.0,
         (false, true) => 0.75,
     };
-    images_within(draft, pixels, hours * 3600.0)
+    Some(hours * 3600.0)
 }
 
-/// Estimates the number of images of this size on which the devices train in so many seconds.
-pub(super) fn images_within(draft: &Draft<'_>, pixels: u32, seconds: f64) -> Option<u64> {
-    let situation = draft.automatic()?;
-    let devices = situation.devices;
-
-    // Multiply-adds of a device in a second. Those of GPUs are estimates.
-    let speed = match devices.processor {
+/// Returns the multiply-adds of all devices in a second. Those of GPUs are estimates.
+fn speed(draft: &Draft<'_>) -> Option<f64> {
+    let devices = draft.automatic()?.devices;
+    let of_one = match devices.processor {
         Processor::Gpu => 1.5e12,
         // A T4 is the commonest such card. Its peak is 4e12 in float32, and 32e12 in float16.
         Processor::GpuWithFloat16 => 3e12,
@@ -30,14 +51,11 @@ pub(super) fn images_within(draft: &Draft<'_>, pixels: u32, seconds: f64) -> Opt
         Processor::Cpu => 15e9 * f64::from(devices.n_cores),
         Processor::CpuWithBfloat16 => 30e9 * f64::from(devices.n_cores),
     };
-    let budget = speed * f64::from(devices.n_devices) * seconds;
+    Some(of_one * f64::from(devices.n_devices))
+}
 
-    let an_image =
-        draft.method()?.passes_with_frozen(draft.get("frozen_share")?) * model(draft)?.work(pixels);
-    // A frozen teacher sees each image once, and a run that is shorter than an epoch does not show it all.
-    let teacher: f64 = draft.get("run.distill_multiply_adds").unwrap_or(0.0);
-    let after_all = (budget - teacher * situation.data.n_samples as f64) / an_image;
-    Some(after_all.max(budget / (an_image + teacher)) as u64)
+fn n_targets(draft: &Draft<'_>) -> Option<f64> {
+    Some(draft.data()?.n_samples as f64 * targets_per_image(draft))
 }
 
 pub(super) fn model(draft: &Draft<'_>) -> Option<Model> {

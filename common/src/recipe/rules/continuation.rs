@@ -38,7 +38,7 @@ const OF_OPTIMIZER: [&str; 4] = [
     "encoder_lr_share",
 ];
 /// The keys of `[augment]` and `[images]` that a new run chooses again.
-const RENEWED: [&str; 4] = ["crop_window", "reduce_to", "listing", "decoding"];
+const RENEWED: [&str; 5] = ["crop_window", "fixed_windows", "reduce_to", "listing", "decoding"];
 
 pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     let earlier = &draft.facts.earlier()?.recipe;

@@ -3,6 +3,7 @@
 use itertools::Itertools;
 
 use super::budget::{affordable_images, images_within};
+use super::windows::targets_per_image;
 use crate::recipe::draft::Draft;
 use crate::recipe::{ValueOrigin, presets};
 
@@ -59,9 +60,11 @@ pub(super) fn usual_steps(draft: &Draft<'_>) -> Option<u64> {
     }
 
     let affordable = affordable_images(draft, draft.get("pixels")?)? / batch;
+    // An epoch shows one tile of each image, so it takes several to see all of the data once.
+    let of_passes = |n_passes: u64| (n_passes as f64 * targets_per_image(draft)).round() as u64;
 
     if !situation.is_pretrained {
-        return Some((affordable / per_epoch).clamp(1, 100) * per_epoch);
+        return Some((affordable / per_epoch).clamp(1, of_passes(100)) * per_epoch);
     }
     if affordable < per_epoch {
         // Pretrained weights lose more by small images than by not seeing all of them.
@@ -70,8 +73,10 @@ pub(super) fn usual_steps(draft: &Draft<'_>) -> Option<u64> {
 
     let wanted = match (draft.distils(), situation.devices.processor.is_gpu()) {
         (false, _) => (1000 / per_epoch).clamp(10, 40),
-        (true, false) => DISTILLED_STEPS.div_ceil(per_epoch).clamp(6, 100),
-        (true, true) => 100,
+        (true, false) => DISTILLED_STEPS
+            .div_ceil(per_epoch)
+            .clamp(of_passes(6), of_passes(100)),
+        (true, true) => of_passes(100),
     };
     Some(wanted.min(affordable / per_epoch) * per_epoch)
 }

@@ -1,4 +1,4 @@
-//! The keys of `[augment]`, and `images.reduce_to`. Pretrained weights have brought their own mean and deviation.
+//! The keys of `[augment]` other than its windows, and `images.reduce_to`. Pretrained weights have brought their own mean and deviation.
 
 use super::method::contrasts;
 use crate::recipe::draft::Draft;
@@ -21,17 +21,12 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     } else {
         choose_small_views(draft);
     }
-    choose_for_any_image(draft);
+    choose_reduction(draft);
 }
 
-/// Neither key changes the views of small, square images.
-fn choose_for_any_image(draft: &mut Draft<'_>) -> Option<()> {
+/// This does not change the views of small images.
+fn choose_reduction(draft: &mut Draft<'_>) -> Option<()> {
     draft.automatic()?;
-    draft.choose(
-        "augment.crop_window",
-        true,
-        "so that the views cover elongated images",
-    );
 
     let of_teacher =
         draft.get("distill.pixels").unwrap_or(0.0) / draft.get("distill.crop").unwrap_or(Framing::USUAL.crop);

@@ -81,6 +81,7 @@ fn batch_and_warm_up_give_way_to_the_data() {
             data: Some(DataFacts {
                 n_samples,
                 side: None,
+                n_tiles: None,
                 held_out: HeldOut::None,
             }),
             ..Facts::default()

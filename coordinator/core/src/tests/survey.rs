@@ -80,6 +80,7 @@ fn found(n_samples: u64, processor: Processor, n_cores: u32) -> MachineFacts {
         data: DataFacts {
             n_samples,
             side: Some(64),
+            n_tiles: None,
             held_out: HeldOut::None,
         },
         fingerprint: n_samples.to_string(),

@@ -11,7 +11,7 @@ use super::files::{DecodeScratch, FileReader};
 use crate::base::error::DamagedFile;
 use crate::base::parallel::{catch_panic, try_map};
 use crate::index::Index;
-use crate::pictures::augment::{Canvas, Normalization, center_view};
+use crate::pictures::augment::{Canvas, Normalization, Tiles, center_view, center_view_of_part};
 use crate::pictures::decode::{DecodeRules, Image};
 use crate::pictures::sketch::Sketch;
 
@@ -24,6 +24,8 @@ pub struct CenterViews {
     pub damaged: Vec<(Sample, DamagedFile)>,
     /// One element per image. Only [`sketched_views`] fills them.
     pub sketches: Vec<Option<Sketch>>,
+    /// Of each image that can be decoded.
+    pub tiles: Vec<Option<Tiles>>,
 }
 
 /// How evaluations see images.
@@ -35,6 +37,15 @@ pub struct CenterCrop {
     pub normalization: Normalization,
     /// Number of threads that decode; 0 counts as 1.
     pub threads: u32,
+}
+
+/// What is made of each image.
+#[derive(Clone, Copy)]
+enum Wanted<'a> {
+    Centre,
+    CentreAndSketch,
+    /// The centre of a tile, whose number is here for each image.
+    Tile(&'a [u64]),
 }
 
 impl CenterCrop {
@@ -51,7 +62,7 @@ impl CenterCrop {
 
 /// Loads the centre views of `samples`. Fails with the first file, in order, that cannot be read.
 pub fn center_views(index: &Index, samples: Range<u64>, crop: CenterCrop) -> Result<CenterViews, LoadError> {
-    load_views(index, samples, crop, |_| None)
+    load_views(index, samples, crop, Wanted::Centre)
 }
 
 /// Like [`center_views`], with a sketch of each whole image that decodes.
@@ -60,40 +71,66 @@ pub fn sketched_views(
     samples: Range<u64>,
     crop: CenterCrop,
 ) -> Result<CenterViews, LoadError> {
-    load_views(index, samples, crop, |image| Some(Sketch::of(image)))
+    load_views(index, samples, crop, Wanted::CentreAndSketch)
+}
+
+/// Like [`center_views`], for one tile of each image. `numbers` has an argument of [`Tiles::get`] for each of the `samples`.
+pub fn tile_views(
+    index: &Index,
+    samples: Range<u64>,
+    numbers: &[u64],
+    crop: CenterCrop,
+) -> Result<CenterViews, LoadError> {
+    load_views(index, samples, crop, Wanted::Tile(numbers))
 }
 
 fn load_views(
     index: &Index,
     samples: Range<u64>,
     crop: CenterCrop,
-    sketch: fn(&Image) -> Option<Sketch>,
+    wanted: Wanted<'_>,
 ) -> Result<CenterViews, LoadError> {
     let reader = FileReader::on_disk();
     let size = 3 * (crop.pixels as usize).pow(2);
     let mut views = vec![0.0; samples.clone().count() * size];
+    let first = samples.start;
     let places = samples.map(Sample).zip(views.chunks_exact_mut(size));
 
     let canvas = || Canvas::new(crop.pixels, crop.normalization);
     let memory = || (DecodeScratch::new(crop.decoding), canvas());
-    let load = |(scratch, canvas): &mut (DecodeScratch, Canvas), (sample, out)| {
+    let load = |(scratch, canvas): &mut (DecodeScratch, Canvas), (sample, out): (Sample, _)| {
         if let Err(error) = reader.decode(index, sample, scratch)? {
             let path = index.entry(sample).path();
             let reason = error_chain(&error);
-            return Ok((Some((sample, DamagedFile { path, reason })), None));
+            return Ok(Err((sample, DamagedFile { path, reason })));
         }
-        center_view(&scratch.image, crop.framing, canvas, out);
-        Ok((None, sketch(&scratch.image)))
+
+        let image = &scratch.image;
+        let tiles = Tiles::of((image.width, image.height));
+        if let Wanted::Tile(numbers) = wanted {
+            let tile = tiles.get(numbers[(sample.0 - first) as usize]);
+            center_view_of_part(image, tile.area, crop.framing, canvas, out);
+        } else {
+            center_view(image, crop.framing, canvas, out);
+        }
+
+        let sketch = matches!(wanted, Wanted::CentreAndSketch).then(|| Sketch::of(image));
+        Ok(Ok((tiles, sketch)))
     };
 
     let loaded = catch_panic(|| try_map(crop.threads as usize, places, memory, load));
     let loaded = loaded.map_err(LoadError::Panicked)??;
-    let (damaged, sketches): (Vec<_>, _) = loaded.into_iter().unzip();
-    Ok(CenterViews {
+
+    let mut all = CenterViews {
         views,
-        damaged: damaged.into_iter().flatten().collect(),
-        sketches,
-    })
+        ..CenterViews::default()
+    };
+    for image in loaded {
+        let (tiles, sketch) = image.map_err(|damaged| all.damaged.push(damaged)).ok().unzip();
+        all.tiles.push(tiles);
+        all.sketches.push(sketch.flatten());
+    }
+    Ok(all)
 }
 
 /// Decodes `samples` in full, each on a thread of its own. `None` stands for an image that cannot be decoded.

@@ -15,6 +15,7 @@ use m2t_common::recipe::sampler::Sample;
 
 use super::views::ViewPool;
 use super::{Batch, LoadError, LoaderSettings, Lookup, Replacement, SliceViews, StageTimes};
+use crate::pictures::augment::ViewWindow;
 
 /// Memory for the two views of an image.
 type Parts = [BytesMut; 2];
@@ -54,6 +55,8 @@ pub(super) struct FinishedImage {
     pub(super) parts: Parts,
     pub(super) result: Result<Option<Replacement>, LoadError>,
     pub(super) checksum: u32,
+    /// `None` unless views were made.
+    pub(super) window: Option<ViewWindow>,
     pub(super) times: StageTimes,
 }
 
@@ -99,6 +102,7 @@ impl PendingBatch {
             slices.push(SliceViews {
                 slice,
                 checksums: Vec::with_capacity(samples.len()),
+                windows: Vec::with_capacity(samples.len()),
                 samples,
                 views,
                 precomputed,
@@ -151,6 +155,7 @@ impl PendingBatch {
                 let image = image.expect("every image of a complete batch is finished");
                 replaced.extend(image.result?);
                 slice.checksums.push(image.checksum);
+                slice.windows.extend(image.window);
                 times += image.times;
                 for (view, part) in slice.views.iter_mut().zip(image.parts) {
                     view.bytes.unsplit(part);

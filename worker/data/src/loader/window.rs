@@ -22,7 +22,7 @@ use super::unreadable::Unreadable;
 use super::views::ViewPool;
 use super::{Batch, LoadError, LoaderSettings};
 use crate::base::parallel::{catch_panic, lock};
-use crate::pictures::augment::{Canvas, Normalization, ViewKey, ViewParameters};
+use crate::pictures::augment::{Canvas, Normalization, ViewKey, ViewParameters, ViewWindow};
 
 /// Maximum number of additional threads. If more threads hang, the whole storage hangs.
 const MAX_SUBSTITUTES: usize = 32;
@@ -236,14 +236,15 @@ impl Window {
         let image = &scratch.image;
         let has_views = result.is_ok() && claim.purpose == ClaimPurpose::Views;
         let n_views = if has_views { settings.n_views } else { 0 };
+        let size = (image.width, image.height);
+        let key = |view| ViewKey {
+            seed: settings.shards.seed,
+            epoch: claim.epoch,
+            sample: claim.sample,
+            view,
+        };
         for (view, part) in parts.iter_mut().enumerate().take(n_views) {
-            let key = ViewKey {
-                seed: settings.shards.seed,
-                epoch: claim.epoch,
-                sample: claim.sample,
-                view,
-            };
-            let draw = || ViewParameters::draw(&settings.augment, (image.width, image.height), key);
+            let draw = || ViewParameters::draw(&settings.augment, size, key(view));
             timed(&mut times.augment, || match settings.augment_on {
                 AugmentOn::Cpu => draw().render(image, canvas),
                 AugmentOn::Device => draw().crop(image, canvas),
@@ -256,6 +257,7 @@ impl Window {
             parts,
             result,
             checksum,
+            window: has_views.then(|| ViewWindow::of(&settings.augment, size, key(0).window())),
             times,
         })
     }

@@ -11,6 +11,7 @@ mod color;
 mod crop;
 mod hue;
 mod resize;
+mod window;
 
 use arrayvec::ArrayVec;
 use m2t_common::recipe::random::RandomStream;
@@ -21,6 +22,7 @@ use super::decode::Image;
 pub use blur::BoxFilter;
 pub use canvas::{Canvas, ChannelScale, Normalization};
 pub use crop::CropBox;
+pub use window::{Tiles, ViewWindow, WindowKey};
 
 /// Everything that determines the randomness of a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +65,16 @@ pub struct ViewParameters {
     pub solarize: bool,
 }
 
+impl ViewKey {
+    pub fn window(self) -> WindowKey {
+        WindowKey {
+            seed: self.seed,
+            epoch: self.epoch,
+            sample: self.sample,
+        }
+    }
+}
+
 impl ViewParameters {
     /// `size` is the width and height of the picture.
     pub fn draw(augment: &Augment, size: (u32, u32), key: ViewKey) -> Self {
@@ -83,7 +95,7 @@ impl ViewParameters {
             vertical_flip,
             quarter_turns,
             solarize: stream.chance(augment.solarize_p[view]),
-            crop: CropBox::window(augment, size, &numbers[..3]).draw_within(augment, &mut stream),
+            crop: ViewWindow::of(augment, size, key.window()).draw_crop(augment, &mut stream),
         }
     }
 
@@ -137,7 +149,19 @@ impl ViewParameters {
 
 /// Makes the view for evaluation, and writes it, normalised, to `out`: `[3, pixels, pixels]`.
 pub fn center_view(image: &Image, framing: Framing, canvas: &mut Canvas, out: &mut [f32]) {
-    canvas.resized_center(image, framing);
+    let whole = CropBox::whole((image.width, image.height));
+    center_view_of_part(image, whole, framing, canvas, out);
+}
+
+/// Like [`center_view`], as if `part` had been cut out of the image first.
+pub fn center_view_of_part(
+    image: &Image,
+    part: CropBox,
+    framing: Framing,
+    canvas: &mut Canvas,
+    out: &mut [f32],
+) {
+    canvas.resized_center(image, part, framing);
     canvas.write_normalized(out);
 }
 

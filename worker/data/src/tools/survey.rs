@@ -6,7 +6,7 @@
 
 use m2t_common::Recipe;
 use m2t_common::recipe::sampler::Sample;
-use m2t_common::recipe::{Distillation, ImageRules, RulesVersion, ValueRange, ValueRanges};
+use m2t_common::recipe::{FixedWindows, ImageRules, RulesVersion, ValueRange, ValueRanges};
 
 use super::masks;
 use crate::base::error::IndexError;
@@ -16,7 +16,7 @@ use crate::base::spread::spread;
 use crate::base::store_failure::StoreFailure;
 use crate::index::Index;
 use crate::loader::LoadError;
-use crate::pictures::augment::CropBox;
+use crate::pictures::augment::{CropBox, Tiles};
 use crate::pictures::decode::{DecodeRules, Decoder, Extent, Image, ValueKind, extent};
 use crate::pictures::findings::{Appearance, Findings};
 
@@ -51,6 +51,15 @@ pub struct Remarks {
     pub warnings: Vec<String>,
     /// Width and height of the sampled images.
     sizes: Vec<(u32, u32)>,
+}
+
+/// What a sample of the images says about the sizes of all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TypicalSizes {
+    /// The median length of the shorter side.
+    pub side: u32,
+    /// The estimated number of [`Tiles`] of all images.
+    pub n_tiles: u64,
 }
 
 /// Returns the ranges that `images` leaves to the data. Reads only files whose names allow more than 8 bits.
@@ -125,37 +134,48 @@ pub fn remarks(index: &Index, rules: DecodeRules, range_option: &str) -> Remarks
     remarks
 }
 
-/// Returns the median length of the shorter side in a sample of the images; `None` if none of them can be decoded.
-pub fn typical_side(index: &Index, rules: DecodeRules) -> Result<Option<u32>, IndexError> {
+/// Returns `None` if none of a sample of the images can be decoded.
+pub fn typical_sizes(index: &Index, rules: DecodeRules) -> Result<Option<TypicalSizes>, IndexError> {
     let all: Vec<Sample> = (0..index.n_samples()).map(Sample).collect();
     let mut bytes = Vec::new();
     let mut sides = Vec::new();
+    let mut n_tiles = 0;
     for sample in LOOKED_AT.pick(index, &all) {
         if index.try_read_file(sample, &mut bytes)?.is_ok()
             && let Ok(image) = Decoder::new(rules).picture(&bytes)
         {
             sides.push(image.width.min(image.height));
+            n_tiles += u64::from(Tiles::of((image.width, image.height)).count());
         }
     }
 
     sides.sort_unstable();
-    Ok(sides.get(sides.len() / 2).copied())
+    Ok(sides.get(sides.len() / 2).map(|side| TypicalSizes {
+        side: *side,
+        n_tiles: n_tiles * index.n_samples() / sides.len() as u64,
+    }))
 }
 
 impl Remarks {
     /// Adds a warning if a run with this recipe misses much of many training images.
     pub fn for_training(mut self, recipe: &Recipe) -> Self {
-        let framing = recipe.training.distill.as_ref().and_then(Distillation::framing);
-        let has_cropping_teacher = framing.is_some_and(|framing| !framing.is_squeezed);
+        let teacher = recipe.training.distill.as_ref();
+        let has_one_target = teacher.is_some() && recipe.augment.fixed_windows != FixedWindows::Tiles;
+        let of_one_target = if teacher.is_some_and(|teacher| teacher.framing().is_some()) {
+            "one target of the frozen teacher cannot describe all their parts; start a run with --set augment.fixed_windows=tiles"
+        } else {
+            "one row of features cannot describe all their parts; cut them into tiles, or give --distill the model itself"
+        };
+
         let n_centred = self
             .sizes
             .iter()
             .filter(|size| CropBox::mostly_falls_back(&recipe.augment, **size))
             .count();
-        let n_cut = self
+        let n_undescribed = self
             .sizes
             .iter()
-            .filter(|(width, height)| has_cropping_teacher && *width.max(height) > 2 * width.min(height))
+            .filter(|(width, height)| has_one_target && *width.max(height) > 2 * width.min(height))
             .count();
 
         let n_all = self.sizes.len();
@@ -164,10 +184,7 @@ impl Remarks {
                 n_centred,
                 "most training crops fall back to their centre; start a run with --set augment.crop_window=true to cover them",
             ),
-            (
-                n_cut,
-                "the frozen teacher sees only their centre; cut them into tiles, or start a run with --set distill.view=squeezed",
-            ),
+            (n_undescribed, of_one_target),
         ] {
             if 10 * n > n_all {
                 self.warnings.push(format!(

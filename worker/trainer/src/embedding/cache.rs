@@ -37,6 +37,16 @@ use records::{Record, Records, ViewKey};
 
 type Job = Box<dyn FnOnce(&mut Records) + Send>;
 
+/// What features are computed from, as far as that is known.
+#[derive(Clone, Copy, Debug)]
+pub struct CachedView {
+    /// Tells the views of an image apart: the epoch in which the view was drawn, or a teacher's own number for it.
+    pub epoch: u64,
+    pub sample: Sample,
+    /// `None` until the image has been read.
+    pub content: Option<Content>,
+}
+
 /// The features cached by all processes of a run.
 #[derive(Debug)]
 pub struct FeatureCache {
@@ -95,16 +105,16 @@ impl FeatureCache {
 
     /// Returns the content and the features `[d]` of each view that is cached. An image without a content gets the record
     /// of any.
-    pub fn rows(&self, epoch: u64, images: &[(Sample, Option<Content>)]) -> Vec<Option<(Content, Tensor)>> {
-        let own = images.to_vec();
+    pub fn rows(&self, views: &[CachedView]) -> Vec<Option<(Content, Tensor)>> {
+        let own = views.to_vec();
         let found = self.ask(move |records| {
             let found = own
                 .into_iter()
-                .map(|(sample, content)| records.find(epoch, sample, content));
+                .map(|view| records.find(view.epoch, view.sample, view.content));
             found.collect_vec()
         });
 
-        let found = found.unwrap_or_else(|| vec![None; images.len()]).into_iter();
+        let found = found.unwrap_or_else(|| vec![None; views.len()]).into_iter();
         let row = |record: Record| Tensor::from_data_size(&record.features, &[self.width], self.kind);
         found
             .map(|found| found.map(|(content, record)| (content, row(record))))
@@ -113,27 +123,21 @@ impl FeatureCache {
 
     /// Adds features [n, d] of views drawn in `epoch`, of images that have been read.
     pub fn insert(&self, epoch: u64, samples: &[Sample], features: &Tensor, classes: &[u32]) {
-        self.insert_as(epoch, &self.with_contents(samples), features, classes);
+        self.insert_as(&self.views(epoch, samples), features, classes);
     }
 
     /// Like [`Self::insert`], for images that others have read. Leaves out those without a content.
-    pub fn insert_as(
-        &self,
-        epoch: u64,
-        images: &[(Sample, Option<Content>)],
-        features: &Tensor,
-        classes: &[u32],
-    ) {
+    pub fn insert_as(&self, views: &[CachedView], features: &Tensor, classes: &[u32]) {
         assert_eq!(features.kind(), self.kind, "features are of one kind");
 
         let bytes = bytes_of(features);
         let rows = bytes.chunks(n_bytes(self.width, self.kind));
         let mut new = Vec::new();
-        for (&(sample, content), &class, row) in izip!(images, classes, rows) {
-            let Some(content) = content else { continue };
+        for (view, &class, row) in izip!(views, classes, rows) {
+            let Some(content) = view.content else { continue };
             let key = ViewKey {
-                epoch,
-                sample,
+                epoch: view.epoch,
+                sample: view.sample,
                 content,
             };
             let features = row.to_vec();
@@ -186,16 +190,21 @@ impl FeatureCache {
     }
 
     fn records(&self, epoch: u64, samples: &[Sample]) -> Vec<Option<Record>> {
-        let images = self.with_contents(samples).into_iter();
+        let views = self.views(epoch, samples).into_iter();
         let found = self.ask(move |records| {
-            let found = images.map(|(sample, content)| records.get(epoch, sample, content?));
+            let found = views.map(|view| records.get(epoch, view.sample, view.content?));
             found.collect_vec()
         });
         found.unwrap_or_else(|| vec![None; samples.len()])
     }
 
-    fn with_contents(&self, samples: &[Sample]) -> Vec<(Sample, Option<Content>)> {
-        Vec::from_iter(samples.iter().map(|&sample| (sample, self.index.content(sample))))
+    fn views(&self, epoch: u64, samples: &[Sample]) -> Vec<CachedView> {
+        let view = |&sample| CachedView {
+            epoch,
+            sample,
+            content: self.index.content(sample),
+        };
+        samples.iter().map(view).collect()
     }
 
     /// Returns `None` if the disk does not answer in time.

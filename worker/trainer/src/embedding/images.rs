@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use m2t_common::recipe::sampler::Sample;
+use m2t_data::augment::Tiles;
 use m2t_data::duplicates::Sketch;
-use m2t_data::loader::{CenterCrop, CenterViews, center_views, sketched_views};
+use m2t_data::loader::{CenterCrop, CenterViews, center_views, sketched_views, tile_views};
 use m2t_data::{Index, LoadError};
 use parking_lot::Mutex;
 use tch::Tensor;
@@ -22,10 +23,26 @@ pub struct ImageSet {
     pub is_held_out: bool,
     /// Damaged images that the log has named; `None` if it names none.
     named: Option<Arc<Mutex<BTreeSet<Sample>>>>,
-    load_views: LoadViews,
+    views: SetViews,
 }
 
-type LoadViews = fn(&Index, std::ops::Range<u64>, CenterCrop) -> Result<CenterViews, LoadError>;
+/// What is loaded of each image of a set.
+#[derive(Clone, Debug)]
+enum SetViews {
+    Centre,
+    CentreAndSketch,
+    /// With an argument of [`Tiles::get`] for each image.
+    Tile(Arc<[u64]>),
+}
+
+/// A tile of a training image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SampleTile {
+    pub sample: Sample,
+    /// An argument of [`Tiles::get`], so it may exceed the image's last tile.
+    pub number: u64,
+}
+
 type LoadingThread = JoinHandle<Result<CenterViews, LoadError>>;
 
 /// A chunk of a set in one view, which is yet to be loaded.
@@ -50,6 +67,8 @@ pub struct ChunkImages {
     pub hashes: Vec<Option<i64>>,
     /// All `None`, unless the set is [sketched](ImageSet::sketched).
     pub sketches: Vec<Option<Sketch>>,
+    /// `None` if the image cannot be decoded.
+    pub tiles: Vec<Option<Tiles>>,
 }
 
 /// Label of each image of a chunk; `None` if the image cannot be decoded.
@@ -78,11 +97,10 @@ impl Chunk {
     /// Begins to load the images on a thread, for the next call of [`Self::load`].
     pub fn start(self) -> Self {
         // The thread may outlive `main`, so it does not touch libtorch.
-        let index = self.set.index.clone();
-        let range = self.set.range(self.number);
+        let set = self.set.clone();
+        let number = self.number;
         let view = self.view;
-        let load_views = self.set.load_views;
-        *self.started.lock() = Some(std::thread::spawn(move || load_views(&index, range, view)));
+        *self.started.lock() = Some(std::thread::spawn(move || set.load(number, view)));
         self
     }
 
@@ -93,7 +111,7 @@ impl Chunk {
             Some(thread) => thread
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-            None => (self.set.load_views)(&self.set.index, self.set.range(self.number), self.view),
+            None => self.set.load(self.number, self.view),
         };
         Ok(self.set.images(self.number, loaded?, self.view.pixels))
     }
@@ -110,7 +128,23 @@ impl ImageSet {
             index: index.clone(),
             is_held_out: false,
             named: Some(Arc::default()),
-            load_views: center_views,
+            views: SetViews::Centre,
+        }
+    }
+
+    /// Takes tiles of the images of `index`, each as an image of its own.
+    pub fn of_tiles(index: &Index, tiles: &[SampleTile]) -> Self {
+        Self {
+            views: SetViews::Tile(tiles.iter().map(|tile| tile.number).collect()),
+            ..Self::all(&index.pick(tiles.iter().map(|tile| tile.sample)))
+        }
+    }
+
+    /// Returns the number that was given for an image of a set [of tiles](Self::of_tiles); `None` in any other set.
+    pub fn tile_number(&self, image: Sample) -> Option<u64> {
+        match &self.views {
+            SetViews::Tile(numbers) => Some(numbers[image.0 as usize]),
+            SetViews::Centre | SetViews::CentreAndSketch => None,
         }
     }
 
@@ -135,7 +169,7 @@ impl ImageSet {
     /// Returns a set whose chunks come with sketches, for a search for duplicates.
     pub fn sketched(&self) -> Self {
         Self {
-            load_views: sketched_views,
+            views: SetViews::CentreAndSketch,
             ..self.clone()
         }
     }
@@ -170,6 +204,18 @@ impl ImageSet {
         chunk * CHUNK..self.n_images().min((chunk + 1) * CHUNK)
     }
 
+    fn load(&self, chunk: u64, view: CenterCrop) -> Result<CenterViews, LoadError> {
+        let range = self.range(chunk);
+        match &self.views {
+            SetViews::Centre => center_views(&self.index, range, view),
+            SetViews::CentreAndSketch => sketched_views(&self.index, range, view),
+            SetViews::Tile(numbers) => {
+                let numbers = &numbers[range.start as usize..range.end as usize];
+                tile_views(&self.index, range, numbers, view)
+            }
+        }
+    }
+
     fn images(&self, chunk: u64, loaded: CenterViews, pixels: u32) -> ChunkImages {
         let mut labels: Vec<Option<u32>> = self.labels(chunk).into_iter().map(Some).collect();
         for (image, file) in &loaded.damaged {
@@ -194,6 +240,7 @@ impl ImageSet {
         ChunkImages {
             hashes: hashes.collect(),
             sketches: loaded.sketches,
+            tiles: loaded.tiles,
             images,
             labels: ChunkLabels(labels),
         }

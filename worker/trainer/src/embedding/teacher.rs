@@ -1,7 +1,7 @@
 //! The frozen teacher of a distillation, and the targets that it gives the student.
 //!
-//! A teacher is a network, or a table with the features of one. The target is an image's features minus their mean over a
-//! fixed sample of the training images, at unit length.
+//! A teacher is a network, or a table with the features of one. The target is the features of a view's
+//! [window](m2t_data::augment::ViewWindow) minus their mean over a fixed sample of the training images, at unit length.
 
 mod fill;
 mod network;
@@ -20,7 +20,7 @@ use m2t_weights::features::{FeatureTable, Naming};
 use tch::{Device, Kind, Tensor};
 
 use super::encoder::Embedder;
-use super::images::{Chunk, ChunkImages, ImageSet, LoadChunk};
+use super::images::{Chunk, ChunkImages, ImageSet, LoadChunk, SampleTile};
 use crate::model::unit;
 use crate::{progress, state};
 pub use network::CachedNetwork;
@@ -106,11 +106,11 @@ impl Teacher {
         }
     }
 
-    /// Returns the targets [n, z] of training images, on the CPU.
-    pub fn targets(&self, samples: &[Sample], load: LoadChunk<'_>) -> anyhow::Result<Tensor> {
+    /// Returns the targets [n, z] of tiles of training images, on the CPU.
+    pub fn targets(&self, tiles: &[SampleTile], load: LoadChunk<'_>) -> anyhow::Result<Tensor> {
         let mut rows = Vec::new();
-        for (row, sample) in self.features(samples, load)?.into_iter().zip(samples) {
-            let path = || self.index.root().join(self.index.entry(*sample).path());
+        for (row, tile) in self.features(tiles, load)?.into_iter().zip(tiles) {
+            let path = || self.index.root().join(self.index.entry(tile.sample).path());
             rows.push(
                 row.with_context(|| format!("{} changed while it was read; restore it", path().display()))?,
             );
@@ -123,10 +123,14 @@ impl Teacher {
     /// epochs.
     pub fn wanted(&self, n_seen: u64) -> Vec<Sample> {
         match self.index.n_samples() {
-            // An epoch leaves out less than a batch.
-            n if n_seen >= n - n / 8 => (0..n).map(Sample).collect(),
+            n if sees_most(n_seen, n) => (0..n).map(Sample).collect(),
             _ => self.index.some(N_CENTRING),
         }
+    }
+
+    /// Whether `n_tiles` tiles of elongated images are worth computing ahead, in such a run.
+    pub fn wants_tiles(&self, n_tiles: u64, n_seen: u64) -> bool {
+        n_tiles > 0 && sees_most(n_seen, n_tiles.max(self.index.n_samples()))
     }
 
     /// Returns what can be judged of the teacher on the training images and on `held_out`; `None` if a table lacks those
@@ -172,14 +176,14 @@ impl Teacher {
         }
     }
 
-    /// Returns the features `[z]` of each training image, on the CPU; `None` if it cannot be decoded.
-    fn features(&self, samples: &[Sample], load: LoadChunk<'_>) -> anyhow::Result<Vec<Option<Tensor>>> {
+    /// Returns the features `[z]` of each tile, on the CPU; `None` if its image cannot be decoded.
+    fn features(&self, tiles: &[SampleTile], load: LoadChunk<'_>) -> anyhow::Result<Vec<Option<Tensor>>> {
         match &self.source {
-            Source::Network(network) => network.features(samples, load),
+            Source::Network(network) => network.features(tiles, load),
             Source::Table(table, naming) => {
                 let mut rows = Vec::new();
-                for sample in samples {
-                    let found = row(table, naming, &self.index, *sample)?;
+                for tile in tiles {
+                    let found = row(table, naming, &self.index, tile.sample)?;
                     rows.push(found.map(|row| row.to_kind(self.kind)));
                 }
                 Ok(rows)
@@ -212,7 +216,10 @@ impl Teacher {
             });
         }
 
-        let rows = self.features(&self.index.some(N_CENTRING), load)?;
+        // Each image gives one tile, and the next image the next one.
+        let numbered = self.index.some(N_CENTRING).into_iter().zip(0..);
+        let tiles = Vec::from_iter(numbered.map(|(sample, number)| SampleTile { sample, number }));
+        let rows = self.features(&tiles, load)?;
         let n_damaged = rows.iter().filter(|row| row.is_none()).count();
         let rows: Vec<Tensor> = rows.into_iter().flatten().collect();
         let root = self.index.root().display();
@@ -262,6 +269,11 @@ impl Embedder for JudgedTable<'_> {
         }
         Ok(Tensor::stack(&rows, 0))
     }
+}
+
+/// Whether `n_seen` views show most of `n_targets` targets. An epoch leaves out less than a batch.
+fn sees_most(n_seen: u64, n_targets: u64) -> bool {
+    n_seen >= n_targets - n_targets / 8
 }
 
 fn row(

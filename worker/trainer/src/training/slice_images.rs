@@ -9,6 +9,7 @@ use m2t_data::loader::SliceViews;
 use m2t_data::{Batch, Index, ViewKey, ViewParameters};
 use tch::{Device, Kind, Tensor};
 
+use crate::embedding::SampleTile;
 use crate::model::unit;
 use crate::state::activations;
 use crate::training::augment;
@@ -85,6 +86,16 @@ impl SliceImages<'_> {
             replaced.map_or(*sample, |file| file.by)
         };
         self.loaded.samples.iter().map(shown).collect()
+    }
+
+    /// Returns the tiles that the views show.
+    pub fn tiles(&self) -> Vec<SampleTile> {
+        let shown = self.shown().into_iter().zip(&self.loaded.windows);
+        let tiles = shown.map(|(sample, window)| SampleTile {
+            sample,
+            number: window.tile.into(),
+        });
+        tiles.collect()
     }
 
     pub fn classes(&self) -> Vec<u32> {

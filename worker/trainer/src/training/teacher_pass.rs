@@ -34,29 +34,60 @@ impl TrainingLoop<'_> {
         let group = self.trainer.group();
         let config = self.context.config;
         let n_steps = self.context.plan.schedule.total_steps - self.step().0;
-        let wanted = teacher.wanted(n_steps.saturating_mul(config.recipe.global_batch()));
+        let n_seen = n_steps.saturating_mul(config.recipe.global_batch());
+        let wanted = teacher.wanted(n_seen);
         let missing = network.missing(&wanted, group)?;
 
-        if let n_images @ 1.. = missing.n_images() {
-            let observer = &PassReporter {
-                training: self,
-                n_images,
-            };
-            observer.progress(0, 1);
-            match network.fill(&missing, Pass { group, observer }) {
-                Err(PassError::Interrupted(stop_request)) => return Ok(stop_request),
-                Err(PassError::Collective(error)) => return Err(error.into()),
-                // The step that needs the image reports what is wrong with it.
-                Err(PassError::Failed(_) | PassError::Useless(_)) => observer.progress(1, 1),
-                Ok(()) if group.index() == 0 => {
-                    tracing::info!("the teacher has computed the features of {n_images} images");
-                }
-                Ok(()) => {}
+        let filled = self.teach(missing.len(), |pass| network.fill_images(&missing, pass));
+        let filled = filled.and_then(|tiles| {
+            let n_images = missing.len() - tiles.iter().filter(|tile| tile.number == 0).count();
+            self.log_computed(n_images, "images");
+
+            if teacher.wants_tiles(tiles.len() as u64, n_seen) {
+                self.teach(tiles.len(), |pass| network.fill_tiles(&tiles, pass))?;
+                self.log_computed(tiles.len(), "tiles");
             }
+            Ok(())
+        });
+        match filled {
+            Err(PassError::Interrupted(stop_request)) => return Ok(stop_request),
+            Err(PassError::Collective(error)) => return Err(error.into()),
+            // The step that needs the image reports what is wrong with it.
+            Err(PassError::Failed(_) | PassError::Useless(_)) | Ok(()) => {}
         }
 
         network.share(&wanted, config, group)?;
         Ok(StopRequest::Continue)
+    }
+
+    /// Makes a pass over so many images, unless there are none, and reports its progress.
+    fn teach<T: Default>(
+        &self,
+        n_images: usize,
+        fill: impl FnOnce(Pass<'_>) -> Result<T, PassError>,
+    ) -> Result<T, PassError> {
+        if n_images == 0 {
+            return Ok(T::default());
+        }
+
+        let observer = &PassReporter {
+            training: self,
+            n_images: n_images as u64,
+        };
+        observer.progress(0, 1);
+
+        let group = self.trainer.group();
+        let filled = fill(Pass { group, observer });
+        if let Err(PassError::Failed(_) | PassError::Useless(_)) = filled {
+            observer.progress(1, 1);
+        }
+        filled
+    }
+
+    fn log_computed(&self, n: usize, things: &str) {
+        if n > 0 && self.trainer.group().index() == 0 {
+            tracing::info!("the teacher has computed the features of {n} {things}");
+        }
     }
 }
 

@@ -32,8 +32,6 @@ use m2t_common::network::{DEFINITION, Network, PREFIX};
 const KEY: &str = "m2t_teacher_1";
 /// Precedes the names of the tensors, unless the teacher is a published ViT.
 const SIDE: &str = "teacher.";
-/// From this size on, the user is told what a ViT costs.
-const COSTLY_PIXELS: u32 = 2 * USUAL_PIXELS;
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
@@ -321,14 +319,6 @@ fn warnings(request: &Request, model: &Pretrained) -> Vec<String> {
     if !model.origin.states_pixels {
         warnings.push(format!(
             "{file} does not state its image size, so it sees {pixels} pixels unless --set distill.pixels=N says otherwise"
-        ));
-    }
-
-    if model.origin.is_published_vit && pixels >= COSTLY_PIXELS {
-        let [own, usual] = [pixels, USUAL_PIXELS].map(|pixels| cost_of(model).at(pixels));
-        warnings.push(format!(
-            "{file} states {pixels} pixels, which cost {:.0} times as much as --set distill.pixels={USUAL_PIXELS}",
-            own / usual
         ));
     }
 

@@ -75,6 +75,7 @@ pub(crate) fn answer_on(topic: SurveyTopic) -> SurveyAnswer {
             data: DataFacts {
                 n_samples: N_SAMPLES,
                 side: Some(64),
+                n_tiles: None,
                 held_out: HeldOut::None,
             },
             fingerprint: "first".into(),

@@ -54,27 +54,36 @@ impl Canvas {
         self.resize(image, &whole(columns), &whole(rows));
     }
 
-    /// Starts with the centre of `image`, resized so that its shorter side is 256/224 of the canvas. Pixels
-    /// beside the centre count, as if the whole image had been resized and then cropped.
-    pub(super) fn resized_center(&mut self, image: &Image, framing: m2t_common::recipe::Framing) {
+    /// Starts with the centre of a part of `image`, resized so that its shorter side is 256/224 of the canvas. Pixels
+    /// beside the centre count, as if the whole part had been resized and then cropped.
+    pub(super) fn resized_center(
+        &mut self,
+        image: &Image,
+        part: CropBox,
+        framing: m2t_common::recipe::Framing,
+    ) {
         let side = u64::from(self.side);
         let short = framing.resized_side(self.side);
-        let centre = |old: u32| {
+        let centre = |start: u32, old: u32| {
             let shorter = if framing.is_squeezed {
                 old
             } else {
-                image.width.min(image.height)
+                part.width.min(part.height)
             };
             let new = short * u64::from(old) / u64::from(shorter);
             let first = ((new - side) as f64 / 2.0).round_ties_even() as u64;
             AxisResize {
-                from: 0..old,
+                from: start..start + old,
                 to: new,
                 kept: first..first + side,
             }
         };
 
-        self.resize(image, &centre(image.width), &centre(image.height));
+        self.resize(
+            image,
+            &centre(part.left, part.width),
+            &centre(part.top, part.height),
+        );
     }
 
     fn resize(&mut self, image: &Image, columns: &AxisResize, rows: &AxisResize) {

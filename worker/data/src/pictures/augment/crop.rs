@@ -1,4 +1,4 @@
-//! Choice of the crop, as in torchvision's `RandomResizedCrop.get_params`, and of the window that it is taken from.
+//! Choice of the crop, as in torchvision's `RandomResizedCrop.get_params`.
 
 use m2t_common::recipe::Augment;
 use m2t_common::recipe::random::RandomStream;
@@ -20,40 +20,13 @@ impl CropBox {
         Self::draw_fitting(augment, size, stream).unwrap_or_else(|| Self::centred(augment.crop_ratio, size))
     }
 
-    /// Returns the part of the picture that both views come from. `key` must therefore not name the view.
-    pub(super) fn window(augment: &Augment, (width, height): (u32, u32), key: &[u64]) -> Self {
-        let [narrow, wide] = augment.crop_ratio;
-        let ratios = if augment.crop_window {
-            [narrow.min(1.0), wide.max(1.0)]
-        } else {
-            [0.0, f64::INFINITY]
-        };
-        let centred = Self::centred(ratios, (width, height));
-        if (centred.width, centred.height) == (width, height) {
-            return centred;
-        }
-
-        // Its centre is uniform over the picture, and it is pushed inside, so that the ends are not seen far less than the middle.
-        let mut stream = RandomStream::new("window", key);
-        let mut start = |part: u32, whole: u32| {
-            (stream.below(whole.into()) as u32)
-                .saturating_sub(part / 2)
-                .min(whole - part)
-        };
+    /// Returns all of a picture of this width and height.
+    pub(super) fn whole((width, height): (u32, u32)) -> Self {
         Self {
-            top: start(centred.height, height),
-            left: start(centred.width, width),
-            ..centred
-        }
-    }
-
-    /// Draws a crop of this part of a picture.
-    pub(super) fn draw_within(self, augment: &Augment, stream: &mut RandomStream) -> Self {
-        let crop = Self::draw(augment, (self.width, self.height), stream);
-        Self {
-            top: self.top + crop.top,
-            left: self.left + crop.left,
-            ..crop
+            top: 0,
+            left: 0,
+            height,
+            width,
         }
     }
 
@@ -63,7 +36,8 @@ impl CropBox {
         let is_partial = 10 * centred.width < 9 * size.0 || 10 * centred.height < 9 * size.1;
         let mut stream = RandomStream::new("fallbacks", &[]);
         let draws = std::iter::repeat_with(|| Self::draw_fitting(augment, size, &mut stream));
-        is_partial && !augment.crop_window && draws.take(100).flatten().count() < 50
+        let has_windows = augment.crop_window || !augment.fixed_windows.is_none();
+        is_partial && !has_windows && draws.take(100).flatten().count() < 50
     }
 
     fn draw_fitting(
@@ -91,7 +65,7 @@ impl CropBox {
         None
     }
 
-    fn centred([narrow, wide]: [f64; 2], (width, height): (u32, u32)) -> Self {
+    pub(super) fn centred([narrow, wide]: [f64; 2], (width, height): (u32, u32)) -> Self {
         let ratio = f64::from(width) / f64::from(height);
         let rounded = |side: f64| (side.round_ties_even() as u32).max(1);
         let (w, h) = if ratio < narrow {

@@ -221,7 +221,11 @@ fn the_centre_view_is_the_resized_picture_cut() {
         pixels: gradient(150, 100, 0),
     };
     let mut canvas = Canvas::new(56, Normalization::default());
-    canvas.resized_center(&image, Framing::USUAL);
+    canvas.resized_center(
+        &image,
+        CropBox::whole((image.width, image.height)),
+        Framing::USUAL,
+    );
     let whole = |old, new| AxisResize {
         from: 0..old,
         to: new,

@@ -331,7 +331,7 @@ fn a_store_that_is_away_is_neither_damaged_images_nor_missing_ones() {
         &|| held_out::usual_path(&index).err(),
         &|| check::check(&index, 2, &|| {}).err(),
         &|| crate::tools::spot_check::spot_check(&index, Default::default(), 2, 2).err(),
-        &|| crate::tools::survey::typical_side(&index, Default::default()).err(),
+        &|| crate::tools::survey::typical_sizes(&index, Default::default()).err(),
     ];
     let attempts = attempts.iter().enumerate();
     let errors = crate::base::parallel::io(attempts, |(number, attempt)| attempt().ok_or(number));

@@ -2,6 +2,9 @@
 //! and send each other the rest.
 //!
 //! That saves time and shows progress, and no result depends on it: a step computes whatever is still missing.
+//!
+//! Only a decoded image shows how many tiles it has. A first pass therefore computes the images with one tile, and counts the
+//! tiles of the others. A second pass computes those, the first tile of an image last, so that its record stands for all.
 
 use itertools::{Itertools, izip};
 use m2t_common::protocol::trainer::{GenerationConfig, OutputKind};
@@ -11,8 +14,9 @@ use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Device, Tensor};
 
-use super::network::{CachedNetwork, TRAINING};
-use crate::embedding::images::ImageSet;
+use super::network::{CachedNetwork, numbering_of_tile};
+use crate::embedding::cache::{CachedView, FeatureCache};
+use crate::embedding::images::SampleTile;
 use crate::embedding::pass::{Pass, PassError};
 use crate::progress;
 
@@ -22,8 +26,8 @@ const IMAGES_A_SUM: usize = 4096;
 impl CachedNetwork {
     /// Returns those of the `wanted` images that no device has, as far as the disks have room for them. Every device of the
     /// group must call this.
-    pub fn missing(&self, wanted: &[Sample], group: &dyn Collective) -> Result<ImageSet, TorchError> {
-        let has = self.has(wanted).into_iter().map(i64::from).collect_vec();
+    pub fn missing(&self, wanted: &[Sample], group: &dyn Collective) -> Result<Vec<Sample>, TorchError> {
+        let has = self.has(wanted, 0).into_iter().map(i64::from).collect_vec();
         let any_has = group.combine(&has, ReduceOp::Max)?;
         let mut missing = izip!(wanted, any_has)
             .filter(|(_, has)| *has == 0)
@@ -42,13 +46,41 @@ impl CachedNetwork {
         }
 
         missing.truncate(least_room);
-        Ok(ImageSet::all(&self.index.pick(missing.into_iter())).quiet())
+        Ok(missing)
     }
 
-    /// Computes and caches the features of `images`. Every device of the group must call this.
-    pub fn fill(&self, images: &ImageSet, pass: Pass<'_>) -> Result<(), PassError> {
-        pass.for_each_chunk(&[images], self.encoder.view, |_, chunk, loaded| {
-            self.of_loaded(chunk, &loaded).map(drop)
+    /// Computes and caches the features of those `images` that have one tile, and returns the tiles of the others. Every device
+    /// of the group must call this.
+    pub fn fill_images(&self, images: &[Sample], pass: Pass<'_>) -> Result<Vec<SampleTile>, PassError> {
+        let first = images.iter().map(|&sample| SampleTile { sample, number: 0 });
+        let set = self.images(&first.collect_vec());
+
+        let mut counts = vec![0; images.len()];
+        pass.for_each_chunk(&[&set], self.encoder.view, |_, chunk, loaded| {
+            for (image, tiles) in izip!(chunk.samples(), &loaded.tiles) {
+                counts[image.0 as usize] = tiles.map_or(0, |tiles| i64::from(tiles.count()));
+            }
+            self.of_loaded(chunk, &loaded, |tiles| !self.has_tiles || tiles.count() == 1)
+                .map(drop)
+        })?;
+        if !self.has_tiles {
+            return Ok(Vec::new());
+        }
+
+        let mut tiles = Vec::new();
+        for (&sample, n_tiles) in izip!(images, pass.group.combine(&counts, ReduceOp::Max)?) {
+            if n_tiles > 1 {
+                let numbers = (0..n_tiles.unsigned_abs()).rev();
+                tiles.extend(numbers.map(|number| SampleTile { sample, number }));
+            }
+        }
+        Ok(tiles)
+    }
+
+    /// Computes and caches the features of `tiles`. Every device of the group must call this.
+    pub fn fill_tiles(&self, tiles: &[SampleTile], pass: Pass<'_>) -> Result<(), PassError> {
+        pass.for_each_chunk(&[&self.images(tiles)], self.encoder.view, |_, chunk, loaded| {
+            self.of_loaded(chunk, &loaded, |_| true).map(drop)
         })
     }
 
@@ -63,9 +95,31 @@ impl CachedNetwork {
             return Ok(());
         }
 
-        let is_keeper = is_keeper(config, group)?;
+        let keeper = is_keeper(config, group)?.then_some(&self.caches[0]);
         self.synchronise(group)?;
-        let has = self.has(wanted);
+
+        // An image that lacks a tile has none after it.
+        let mut wanted = wanted.to_vec();
+        for number in 0.. {
+            wanted = self.share_tile(&wanted, number, keeper, group)?;
+            if wanted.is_empty() || !self.has_tiles {
+                break;
+            }
+        }
+
+        self.synchronise(group)
+    }
+
+    /// Shares one tile of each of the `wanted` images, and returns the images of which any device has that tile. What arrives
+    /// goes into the cache `keeper`.
+    fn share_tile(
+        &self,
+        wanted: &[Sample],
+        number: u64,
+        keeper: Option<&FeatureCache>,
+        group: &dyn Collective,
+    ) -> Result<Vec<Sample>, TorchError> {
+        let has = self.has(wanted, number);
 
         // Of the devices that have an image's features, the last one sends them. Its number is above 0.
         let own = group.index() as i64 + 1;
@@ -73,9 +127,9 @@ impl CachedNetwork {
         let holders = group.combine(&holders, ReduceOp::Max)?;
         let lacking = has.iter().map(|has| i64::from(!has)).collect_vec();
         let lacking = group.combine(&lacking, ReduceOp::Max)?;
-        let sent = izip!(wanted, holders, lacking).filter(|(_, holder, lacks)| *holder > 0 && *lacks > 0);
+        let sent = izip!(wanted, &holders, lacking).filter(|(_, holder, lacks)| **holder > 0 && *lacks > 0);
         let sent = sent
-            .map(|(sample, holder, _)| (*sample, holder == own))
+            .map(|(&sample, holder, _)| (self.view_of_tile(SampleTile { sample, number }), *holder == own))
             .collect_vec();
 
         let (width, kind) = self.encoder.shape();
@@ -84,10 +138,8 @@ impl CachedNetwork {
             // 0 for an image whose features are not sent.
             let mut contents = vec![0; some.len()];
             let places = some.iter().positions(|(_, is_own)| *is_own).collect_vec();
-            let images = places
-                .iter()
-                .map(|place| (some[*place].0, self.index.content(some[*place].0)));
-            for (place, record) in izip!(&places, self.records(TRAINING, &images.collect_vec(), |_| true)) {
+            let views = places.iter().map(|place| some[*place].0).collect_vec();
+            for (place, record) in izip!(&places, self.records(&views, |_| true)) {
                 if let Some((content, features)) = record {
                     all.get(*place as i64).copy_(&features);
                     contents[*place] = content.0;
@@ -98,22 +150,26 @@ impl CachedNetwork {
             let contents = group.combine(&contents, ReduceOp::Max)?;
             progress::made();
 
-            if is_keeper {
-                let images = izip!(some, contents)
-                    .map(|((sample, _), content)| (*sample, (content > 0).then_some(Content(content))));
-                self.caches[0].insert_as(TRAINING, &images.collect_vec(), &all, &vec![0; some.len()]);
+            if let Some(cache) = keeper {
+                let views = izip!(some, contents).map(|((view, _), content)| CachedView {
+                    content: (content > 0).then_some(Content(content)),
+                    ..*view
+                });
+                cache.insert_as(&views.collect_vec(), &all, &vec![0; some.len()]);
             }
         }
 
-        self.synchronise(group)
+        let held = izip!(wanted, holders).filter(|(_, holder)| *holder > 0);
+        Ok(held.map(|(sample, _)| *sample).collect())
     }
 
-    /// Whether this device finds a record of each image.
-    fn has(&self, samples: &[Sample]) -> Vec<bool> {
+    /// Whether this device finds a record of that tile of each image.
+    fn has(&self, samples: &[Sample], tile: u64) -> Vec<bool> {
         let mut has = vec![false; samples.len()];
         for cache in &self.caches {
             cache.look_again();
-            izip!(&mut has, cache.contains(TRAINING, samples)).for_each(|(has, found)| *has |= found);
+            let found = cache.contains(numbering_of_tile(tile), samples);
+            izip!(&mut has, found).for_each(|(has, found)| *has |= found);
         }
         has
     }

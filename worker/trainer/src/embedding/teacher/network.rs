@@ -1,32 +1,32 @@
-//! A teacher that is a network. It has one view of an image, whose features are cached, and computed whenever the caches
-//! lack them. On a CPU, no bit of them depends on which other images were missing.
+//! A teacher that is a network. It has one view of an image, or of each of its tiles. Their features are cached, and computed
+//! whenever the caches lack them. On a CPU, no bit of them depends on which other images were missing.
 
-use itertools::Itertools;
+use itertools::{Itertools, izip};
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::sampler::Sample;
-use m2t_common::recipe::{CpuKernels, Distillation};
+use m2t_common::recipe::{CpuKernels, Distillation, FixedWindows};
+use m2t_data::augment::Tiles;
 use m2t_data::loader::CenterCrop;
 use m2t_data::{Content, Index};
 use m2t_torch::cuda;
 use tch::{Device, Kind, Tensor};
 
-use crate::embedding::cache::{CacheSettings, FeatureCache};
+use crate::embedding::cache::{CacheSettings, CachedView, FeatureCache};
 use crate::embedding::encoder::{Embedder, Encoder};
-use crate::embedding::images::{CHUNK, Chunk, ChunkImages, ImageSet, LoadChunk};
+use crate::embedding::images::{CHUNK, Chunk, ChunkImages, ImageSet, LoadChunk, SampleTile};
 use crate::model::encoder::kernels_on;
 use crate::progress;
 
 /// In place of an epoch, records say how their images are numbered: as the run's samples, or within some other set. Their
-/// contents keep the images of such sets apart.
-pub(super) const TRAINING: u64 = 0;
+/// contents keep the images of such sets apart. Numbers above these stand for tiles; see [`numbering_of_tile`].
+const TRAINING: u64 = 0;
 const OTHER: u64 = 1;
-
-/// An image's number and, if that is known, its content.
-pub(super) type Image = (Sample, Option<Content>);
 
 pub struct CachedNetwork {
     pub(super) encoder: Encoder,
     pub(super) index: Index,
+    /// Whether elongated images have a target for each tile. If not, an image is its only tile.
+    pub(super) has_tiles: bool,
     /// That of the run, and then that of the machine if it has one.
     pub(super) caches: Vec<FeatureCache>,
     /// The name of the features in the cache of the machine.
@@ -55,7 +55,12 @@ impl CachedNetwork {
         let has_own_kernels = kernels_on(device, recipe.training.cpu_kernels) == CpuKernels::M2t;
         let kernels = if has_own_kernels { " m2t" } else { "" };
         let arithmetic = format!("{kind:?} {} {threads}{kernels}", device.is_cuda());
-        let name = serde_json::to_string(&(distill, &recipe.images, recipe.measured, arithmetic))?;
+        let mut name = serde_json::to_string(&(distill, &recipe.images, recipe.measured, arithmetic))?;
+        let has_tiles = recipe.augment.fixed_windows == FixedWindows::Tiles;
+        if has_tiles {
+            name += " tiles";
+        }
+
         // Machines of all kinds may share a home folder.
         let libtorch = m2t_torch::facts::libtorch();
         let processor = m2t_system::instruction_set();
@@ -77,6 +82,7 @@ impl CachedNetwork {
                 CHUNK as i64
             },
             index: train.clone(),
+            has_tiles,
             encoder,
             caches,
             on_machine,
@@ -106,65 +112,72 @@ impl CachedNetwork {
         self.compute(&images).map(drop)
     }
 
-    /// Returns the features `[z]` of each training image, on the CPU; `None` if it cannot be decoded.
+    /// Returns the features `[z]` of each tile, on the CPU; `None` if its image cannot be decoded.
     pub(super) fn features(
         &self,
-        samples: &[Sample],
+        tiles: &[SampleTile],
         load: LoadChunk<'_>,
     ) -> anyhow::Result<Vec<Option<Tensor>>> {
-        let images = samples
-            .iter()
-            .map(|sample| (*sample, self.index.content(*sample)))
-            .collect_vec();
-        let mut rows = self.cached(TRAINING, &images);
+        let views = tiles.iter().map(|tile| self.view_of_tile(*tile)).collect_vec();
+        let mut rows = self.cached(&views);
 
         let missing: Vec<usize> = rows.iter().positions(Option::is_none).collect();
-        let set = ImageSet::all(&self.index.pick(missing.iter().map(|place| samples[*place]))).quiet();
+        let set = self.images(&missing.iter().map(|place| tiles[*place]).collect_vec());
         for (number, places) in (0..).zip(missing.chunks(CHUNK as usize)) {
             let chunk = set.chunk(number, self.encoder.view);
-            for (place, row) in places.iter().zip(self.of_loaded(&chunk, &load(&chunk)?)?) {
+            for (place, row) in places
+                .iter()
+                .zip(self.of_loaded(&chunk, &load(&chunk)?, |_| true)?)
+            {
                 rows[*place] = row;
             }
         }
         Ok(rows)
     }
 
+    /// Returns the set from which the teacher sees these tiles.
+    pub(super) fn images(&self, tiles: &[SampleTile]) -> ImageSet {
+        let set = if self.has_tiles {
+            ImageSet::of_tiles(&self.index, tiles)
+        } else {
+            ImageSet::all(&self.index.pick(tiles.iter().map(|tile| tile.sample)))
+        };
+        set.quiet()
+    }
+
+    pub(super) fn view_of_tile(&self, tile: SampleTile) -> CachedView {
+        CachedView {
+            epoch: numbering_of_tile(if self.has_tiles { tile.number } else { 0 }),
+            sample: tile.sample,
+            content: self.index.content(tile.sample),
+        }
+    }
+
+    /// Returns the features of a chunk. Of those that are not cached, it computes only the ones whose image `is_wanted`.
     /// Images that were just read may turn out to be cached, because only now their content is known.
     pub(super) fn of_loaded(
         &self,
         chunk: &Chunk,
         loaded: &ChunkImages,
+        is_wanted: impl Fn(Tiles) -> bool,
     ) -> anyhow::Result<Vec<Option<Tensor>>> {
-        let index = chunk.set.index();
-        let own: Option<Vec<Sample>> = chunk
-            .samples()
-            .map(|sample| index.number_in(&self.index, sample))
-            .collect();
-        let (numbering, numbers) = match own {
-            Some(own) => (TRAINING, own),
-            None => (
-                OTHER,
-                chunk.samples().map(|sample| index.unpicked(sample)).collect(),
-            ),
-        };
-        let images = numbers
-            .into_iter()
-            .zip(chunk.samples().map(|sample| index.content(sample)))
+        let views = izip!(chunk.samples(), &loaded.tiles)
+            .map(|(image, tiles)| self.view_of_loaded(&chunk.set, image, *tiles))
             .collect_vec();
 
-        let mut rows = self.cached(numbering, &images);
-        let is_new = |place: &usize| rows[*place].is_none() && loaded.labels.0[*place].is_some();
-        let new = (0..images.len()).filter(is_new).collect_vec();
+        let mut rows = self.cached(&views);
+        let is_new = |place: &usize| rows[*place].is_none() && loaded.tiles[*place].is_some_and(&is_wanted);
+        let new = (0..views.len()).filter(is_new).collect_vec();
         if !new.is_empty() {
-            let views = new
+            let images = new
                 .iter()
                 .map(|place| loaded.images.get(*place as i64))
                 .collect_vec();
-            let features = self.compute(&Tensor::stack(&views, 0))?;
+            let features = self.compute(&Tensor::stack(&images, 0))?;
 
-            let named = new.iter().map(|place| images[*place]).collect_vec();
+            let named = new.iter().map(|place| views[*place]).collect_vec();
             for cache in &self.caches {
-                cache.insert_as(numbering, &named, &features, &vec![0; named.len()]);
+                cache.insert_as(&named, &features, &vec![0; named.len()]);
             }
 
             for (place, row) in new.into_iter().zip(features.unbind(0)) {
@@ -174,26 +187,45 @@ impl CachedNetwork {
         Ok(rows)
     }
 
-    /// Returns the features of those images whose content is known, and has a record.
-    fn cached(&self, numbering: u64, images: &[Image]) -> Vec<Option<Tensor>> {
-        let records = self.records(numbering, images, |image| image.1.is_some());
+    /// Names the record of an image of `set`. The centre of an image with several tiles is none of them, and counts as
+    /// another image.
+    fn view_of_loaded(&self, set: &ImageSet, image: Sample, tiles: Option<Tiles>) -> CachedView {
+        let index = set.index();
+        let tile = match tiles.filter(|tiles| self.has_tiles && tiles.count() > 1) {
+            Some(tiles) => set.tile_number(image).map(|number| tiles.get(number).tile),
+            None => Some(0),
+        };
+
+        let (epoch, sample) = match index.number_in(&self.index, image).zip(tile) {
+            Some((sample, tile)) => (numbering_of_tile(tile.into()), sample),
+            None => (OTHER, index.unpicked(image)),
+        };
+        CachedView {
+            epoch,
+            sample,
+            content: index.content(image),
+        }
+    }
+
+    /// Returns the features of those views whose content is known, and has a record.
+    fn cached(&self, views: &[CachedView]) -> Vec<Option<Tensor>> {
+        let records = self.records(views, |view| view.content.is_some());
         records.into_iter().map(|record| Some(record?.1)).collect()
     }
 
-    /// Returns the first record that a cache has of each image that is wanted.
+    /// Returns the first record that a cache has of each view that is wanted.
     pub(super) fn records(
         &self,
-        numbering: u64,
-        images: &[Image],
-        is_wanted: impl Fn(&Image) -> bool,
+        views: &[CachedView],
+        is_wanted: impl Fn(&CachedView) -> bool,
     ) -> Vec<Option<(Content, Tensor)>> {
-        let mut records = Vec::from_iter(images.iter().map(|_| None));
+        let mut records = Vec::from_iter(views.iter().map(|_| None));
         for cache in &self.caches {
-            let open = (0..images.len())
-                .filter(|place| records[*place].is_none() && is_wanted(&images[*place]))
+            let open = (0..views.len())
+                .filter(|place| records[*place].is_none() && is_wanted(&views[*place]))
                 .collect_vec();
             if !open.is_empty() {
-                let found = cache.rows(numbering, &open.iter().map(|place| images[*place]).collect_vec());
+                let found = cache.rows(&open.iter().map(|place| views[*place]).collect_vec());
                 for (place, record) in open.into_iter().zip(found) {
                     records[place] = record;
                 }
@@ -234,6 +266,15 @@ impl CachedNetwork {
     }
 }
 
+/// Returns what the records of a tile of the training images have in place of an epoch. The first tile of most images is the
+/// image itself, so evaluations share its record.
+pub(super) fn numbering_of_tile(number: u64) -> u64 {
+    match number {
+        0 => TRAINING,
+        _ => OTHER + number,
+    }
+}
+
 impl Embedder for &CachedNetwork {
     fn view(&self) -> CenterCrop {
         self.encoder.view
@@ -241,7 +282,7 @@ impl Embedder for &CachedNetwork {
 
     fn embed_chunk(&self, chunk: &Chunk, loaded: &ChunkImages) -> anyhow::Result<Tensor> {
         let (width, kind) = self.encoder.shape();
-        let rows = self.of_loaded(chunk, loaded)?.into_iter();
+        let rows = self.of_loaded(chunk, loaded, |_| true)?.into_iter();
         let rows = rows.map(|row| row.unwrap_or_else(|| Tensor::zeros([width], (kind, Device::Cpu))));
         Ok(Tensor::stack(&rows.collect_vec(), 0).to_device(self.device))
     }

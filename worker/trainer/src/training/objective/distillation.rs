@@ -1,4 +1,4 @@
-//! Distillation: from one view, the student's projector predicts a frozen teacher's features of the whole image.
+//! Distillation: from one view, the student's projector predicts a frozen teacher's features of the view's window.
 //!
 //! The state's own teacher makes no forward pass. It follows the student's weights as always, and takes its statistics.
 
