@@ -101,3 +101,42 @@ fn a_named_size_trains_from_random_weights() {
         fixture.expect(&format!("{again}convnext_nano"), 2, "cannot change the network");
     }
 }
+
+#[test]
+fn a_stored_run_gives_its_source_back() {
+    let fixture = CommandFixture::new();
+    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/released/source-1");
+    crate::fixture::succeed(fixture.command("cp -r").args([stored, "stored"]));
+    fixture.run("m2t export stored/run --like-source --to back.safetensors", 0);
+
+    let [found, expected] = ["back.safetensors", "stored/vit.safetensors"].map(|name| {
+        let bytes = std::fs::read(fixture.path(name)).unwrap();
+        let n_header = u64::from_le_bytes(bytes[..8].try_into().unwrap()) as usize;
+        let (header, tensors) = bytes[8..].split_at(n_header);
+        let mut header: serde_json::Value = serde_json::from_slice(header).unwrap();
+        header.as_object_mut().unwrap().remove("__metadata__");
+        (header, tensors.to_vec())
+    });
+    assert_eq!(found, expected);
+
+    // A mirror keeps the records.
+    let records = m2t_run_files::record_names(&fixture.path("stored/run")).unwrap();
+    assert!(records.iter().any(|name| name.starts_with("source-")));
+}
+
+#[test]
+fn deciding_a_recipe_loads_libtorch_at_most_once() {
+    let fixture = with_stored();
+    fixture.few_photographs();
+    std::fs::create_dir(fixture.path("loads")).unwrap();
+
+    // The loader writes a file for each process.
+    let mut recipe = fixture.command("m2t recipe set --init stored/convnextv2 --distill stored/dinov2");
+    recipe.env("LD_DEBUG", "files");
+    crate::fixture::succeed(recipe.env("LD_DEBUG_OUTPUT", fixture.path("loads/process")));
+
+    let logs = std::fs::read_dir(fixture.path("loads")).unwrap();
+    let logs = Vec::from_iter(logs.map(|log| std::fs::read_to_string(log.unwrap().path()).unwrap()));
+    assert!(logs.len() >= 3, "the readers are processes of their own");
+    assert!(logs.iter().filter(|log| log.contains("libtorch_cpu")).count() <= 1);
+}
