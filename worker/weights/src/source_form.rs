@@ -121,7 +121,9 @@ impl SourceForm {
                 Some(n) if *n == n_elements => {}
                 Some(_) => {
                     let own = layout.rest_of(network, name, &(tensor.read)()?, &trained)?;
-                    rest.insert(name.clone(), own);
+                    if own.bytes.iter().any(|byte| *byte != 0) {
+                        rest.insert(name.clone(), own);
+                    }
                 }
                 None => match (n_elements <= room).then(|| (tensor.read)()) {
                     Some(Ok(own)) if pth::storage_class(own.dtype).is_some() => {

@@ -113,10 +113,14 @@ impl SourceTensor {
         shape[dimension] = range.len();
         let step = shape[dimension + 1..].iter().product::<usize>();
         let elements = range.start * step..range.end * step;
-        let bytes = size_of::<f32>() * elements.start..size_of::<f32>() * elements.end;
+        let pieces = self.pieces_in(elements.clone(), 0);
+        let compute = move || {
+            let bytes = whole.floats()?.bytes;
+            Ok(bytes[size_of::<f32>() * elements.start..size_of::<f32>() * elements.end].to_vec())
+        };
         Self {
-            pieces: self.pieces_in(elements, 0),
-            ..Self::computed(shape, move || Ok(whole.floats()?.bytes[bytes.clone()].to_vec()))
+            pieces,
+            ..Self::computed(shape, compute)
         }
     }
 

@@ -1,8 +1,9 @@
 //! `pixels`, `run.weights_pixels`, `arch`, `stem`, `hidden_dim` and `low_dim`. Pretrained weights have brought their own
-//! network.
+//! network and framing.
 
 use super::budget::{affordable_images, model};
 use crate::network::{Arch, PUBLISHED_CHANNELS};
+use crate::recipe::Framing;
 use crate::recipe::baseline::{STRIDE, suited_pixels, weights_pixels};
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::Weights;
@@ -16,6 +17,7 @@ const WEIGHTS_PIXELS: &str = "run.weights_pixels";
 pub(super) fn apply(draft: &mut Draft<'_>) {
     choose_weights_pixels(draft);
     follow_weights_pixels(draft);
+    follow_framing(draft);
     choose_pixels_for_weights(draft);
     choose_pixels(draft);
     choose_network(draft);
@@ -69,6 +71,17 @@ fn follow_weights_pixels(draft: &mut Draft<'_>) -> Option<()> {
     let pixels = draft.facts.begun.as_ref()?.run.weights_pixels;
     if pixels > 0 {
         draft.follow(WEIGHTS_PIXELS, pixels, "of the imported weights");
+    }
+    Some(())
+}
+
+/// The same holds for the framing of its weights.
+fn follow_framing(draft: &mut Draft<'_>) -> Option<()> {
+    let framing = draft.facts.begun.as_ref()?.augment.framing();
+    if framing != Framing::USUAL {
+        let reason = "of the imported weights";
+        draft.follow("augment.evaluation_squeezed", framing.is_squeezed, reason);
+        draft.follow("augment.evaluation_crop", framing.crop, reason);
     }
     Some(())
 }

@@ -92,3 +92,15 @@ fn batch_and_warm_up_give_way_to_the_data() {
         assert_eq!(found.join(" "), expected, "{sets} on {n_samples}");
     }
 }
+
+#[test]
+fn an_imported_run_keeps_the_framing_of_its_weights() {
+    let framing = "augment.evaluation_squeezed=true augment.evaluation_crop=1.0";
+    let imported = resolved("demo", framing).recipe;
+    let facts = Facts {
+        begun: Some(imported.clone()),
+        ..Facts::default()
+    };
+
+    assert_eq!(decided("demo", "", &facts).recipe, imported);
+}

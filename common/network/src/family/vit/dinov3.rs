@@ -121,7 +121,7 @@ pub(super) fn translate(
 
 /// transformers can state only the base of the periods, so no others are accepted.
 fn checked_periods(tensor: &SourceTensor) -> Result<Vec<f32>, String> {
-    let periods = tensor.values().unwrap_or_default();
+    let periods = small_values(tensor);
     let is_usual = |(i, period): (usize, &f32)| {
         let usual = BASE.powf(i as f64 / periods.len() as f64);
         (f64::from(*period) / usual - 1.0).abs() < ROUNDING
@@ -144,14 +144,14 @@ fn renamed(mut tensors: SourceTensors) -> Result<SourceTensors, String> {
             continue;
         }
 
-        let mask = masks.get(&format!("{name}_mask"));
-        let mask = mask
-            .map_or(Ok(vec![1.0; 3 * n]), SourceTensor::values)
-            .unwrap_or_default();
+        let mask = masks.get(&format!("{name}_mask")).map(small_values);
         for (third, role) in ["q", "k", "v"].into_iter().enumerate() {
             let rows = third * n..(third + 1) * n;
-            let is_all = |value: f32| mask.get(rows.clone()).is_some_and(|own| own == vec![value; n]);
-            if is_all(1.0) {
+            let is_all = |value: f32| {
+                let own = mask.as_ref().and_then(|mask| mask.get(rows.clone()));
+                own.is_some_and(|own| own == vec![value; n])
+            };
+            if mask.is_none() || is_all(1.0) {
                 let name = new.replace("attn.qkv", &format!("attention.{role}_proj"));
                 all.insert(name, tensor.part(0, rows));
             } else if !is_all(0.0) {
@@ -160,4 +160,12 @@ fn renamed(mut tensors: SourceTensors) -> Result<SourceTensors, String> {
         }
     }
     Ok(all)
+}
+
+/// Returns no values for a tensor that cannot be read, or whose shape is beyond that of any network.
+fn small_values(tensor: &SourceTensor) -> Vec<f32> {
+    if tensor.n_elements() > 1 << 16 {
+        return Vec::new();
+    }
+    tensor.values().unwrap_or_default()
 }

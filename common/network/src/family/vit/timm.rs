@@ -278,12 +278,13 @@ impl TimmVit {
             let n_first = if embeds_class { 1 + n_registers } else { 0 };
             n_all.checked_sub(n_first).is_some_and(is_square)
         };
-        self.embeds_class = self
-            .embeds_class
-            .map(|stated| if fits(stated) { stated } else { !stated });
         // DINOv2's own registers have another name, and no positions.
-        let embeds_class =
-            tensors.contains_key("register_tokens") || self.embeds_class.unwrap_or(!is_square(n_all));
+        let is_of_dinov2 = tensors.contains_key("register_tokens");
+        if let Some(stated) = self.embeds_class.filter(|stated| !is_of_dinov2 && !fits(*stated)) {
+            self.embeds_class = Some(!stated);
+        }
+
+        let embeds_class = is_of_dinov2 || self.embeds_class.unwrap_or(!is_square(n_all));
         let n_first = if embeds_class { 1 + n_registers } else { 0 };
         let n_patches = n_all.checked_sub(n_first).filter(|n| is_square(*n));
         let n_patches = n_patches.ok_or_else(|| format!("its {n_all} positions are no square grid"))?;
