@@ -1,7 +1,7 @@
 //! A coordinator and its daemons in a temporary folder, with a small data set.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,6 +17,7 @@ use super::{BadDisk, Binaries, FakeGpus, Network, PATIENCE, Process, Sharing, St
 use crate::fake::Control;
 
 const STATUS_POLL: Duration = Duration::from_millis(20);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct ClusterSettings {
     pub world: u32,
@@ -376,16 +377,44 @@ impl Cluster {
     pub fn wait_for(&self, what: &str, wanted: impl Fn(&Status) -> bool) -> Status {
         let deadline = Instant::now() + self.patience;
         loop {
-            let status = self.status();
-            match status {
-                Some(status) if wanted(&status) => return status,
-                status => assert!(
-                    Instant::now() < deadline,
-                    "never saw {what}; the last status is {status:#?}"
-                ),
+            // Starting `m2t status` for each poll would occupy half a core, so it only confirms what the page shows.
+            let mut status = self.status_on_page();
+            if status.as_ref().is_none_or(&wanted) {
+                status = self.status();
+                if let Some(confirmed) = status.take_if(|status| wanted(status)) {
+                    return confirmed;
+                }
             }
+
+            assert!(
+                Instant::now() < deadline,
+                "never saw {what}; the last status is {status:#?}"
+            );
             std::thread::sleep(STATUS_POLL);
         }
+    }
+
+    /// Returns `None` unless the page answers in plain HTTP on this machine's loopback.
+    fn status_on_page(&self) -> Option<Status> {
+        let page = self.page.as_ref().filter(|_| self.network.is_none())?;
+        let address: SocketAddr = page.strip_prefix("http://")?.trim_end_matches('/').parse().ok()?;
+        if !address.ip().is_loopback() {
+            return None;
+        }
+
+        let token = std::fs::read_to_string(self.token_file("viewer")).ok()?;
+        let request = format!(
+            "GET /api/status HTTP/1.0\r\nHost: {address}\r\nAuthorization: Bearer {}\r\n\r\n",
+            token.trim()
+        );
+
+        let mut stream = TcpStream::connect_timeout(&address, PAGE_TIMEOUT).ok()?;
+        stream.set_read_timeout(Some(PAGE_TIMEOUT)).ok()?;
+        stream.write_all(request.as_bytes()).ok()?;
+        let answer = std::io::read_to_string(stream).ok()?;
+
+        let (_, body) = answer.split_once("\r\n\r\n")?;
+        serde_json::from_str(body).ok()
     }
 
     pub fn wait_for_step(&self, step: u64) {
