@@ -40,8 +40,9 @@ fn held(step: u64, mut cluster: Cluster) -> Cluster {
 #[test]
 fn a_lost_trainer_is_seen_and_orders_are_carried_out() {
     let Some(program) = chromium() else { return };
-    let mut cluster = held_at(13);
+    // A held step times out after ten seconds, which the browser may need to start on a busy machine.
     let mut browser = Browser::start(&program, DESK);
+    let mut cluster = held_at(13);
     browser.open(&cluster.page_of_operator());
     browser.wait_for("#phase", |text| text == "training");
     browser.wait_for("#advance", |text| text.starts_with("13 of 60 steps"));
