@@ -25,6 +25,8 @@ import torch
 import torchvision
 
 ARCH = "resnet18"
+# Channels of the published checkpoints, which hold three copies of a network. The other files have the real width.
+NARROW = 8
 
 
 class Teachers(torch.nn.Module):
@@ -37,11 +39,24 @@ class Teachers(torch.nn.Module):
 
 
 def network(predictor):
-    net = getattr(torchvision.models, ARCH)()
-    layers = [torch.nn.Linear(512, 24), torch.nn.BatchNorm1d(24), torch.nn.ReLU(), torch.nn.Linear(24, 8)]
+    net = narrow_resnet()
+    layers = [torch.nn.Linear(8 * NARROW, 24), torch.nn.BatchNorm1d(24), torch.nn.ReLU(), torch.nn.Linear(24, 8)]
     if predictor:
         layers += [torch.nn.Linear(8, 24), torch.nn.BatchNorm1d(24), torch.nn.ReLU(), torch.nn.Linear(24, 8)]
     net.fc = torch.nn.Sequential(*layers)
+    return net
+
+
+def narrow_resnet():
+    """torchvision has no option for the width."""
+    net = getattr(torchvision.models, ARCH)()
+    net.inplanes = NARROW
+    net.conv1 = torch.nn.Conv2d(3, NARROW, 7, stride=2, padding=3, bias=False)
+    net.bn1 = torch.nn.BatchNorm2d(NARROW)
+
+    for stage, stride in enumerate([1, 2, 2, 2]):
+        blocks = net._make_layer(torchvision.models.resnet.BasicBlock, NARROW << stage, 2, stride)
+        setattr(net, f"layer{stage + 1}", blocks)
     return net
 
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use m2t_common::Step;
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::recipe::{Dtype, Reduction, TeacherStatistics, resolve};
+use m2t_common::recipe::{CpuKernels, Dtype, Reduction, TeacherStatistics, resolve};
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Handle, Operation, Proof, SingleDevice};
 use tch::Device;
@@ -216,6 +216,11 @@ fn every_way() -> Vec<Recipe> {
         .to_vec();
     let mut mixed = ways[0].clone();
     mixed.training.dtype = Dtype::Bfloat16;
+
+    // At this size, m2t's kernels take half the time. The recipe with mixed precision covers those of libtorch.
+    for way in &mut ways {
+        way.training.cpu_kernels = CpuKernels::M2t;
+    }
     ways.push(mixed);
     ways
 }
