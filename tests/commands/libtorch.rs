@@ -39,4 +39,10 @@ fn the_build_is_asked_for_once_and_again_after_a_library_has_changed() {
     assert_eq!(n_loads_after_a_start(), 2);
     fixture.write("cache/libtorch.json", "{");
     assert_eq!(n_loads_after_a_start(), 3);
+
+    // A trainer with other libraries does not displace the answer.
+    fixture.write("trainer", &script.replace("./empty.so", ""));
+    assert_eq!(n_loads_after_a_start(), 4);
+    fixture.write("trainer", &script);
+    assert_eq!(n_loads_after_a_start(), 4);
 }

@@ -1,9 +1,9 @@
 //! The name of the trainer's build of libtorch, which a daemon needs at each start.
 //!
-//! The trainer must load libtorch to tell it. So a file keeps the last answer, with the libraries that gave it.
+//! The trainer must load libtorch to tell it. So a file keeps the last few answers, with the libraries that gave them.
 
 use std::fs;
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::Path;
 
 use m2t_common::protocol::libtorch;
@@ -12,7 +12,10 @@ use crate::call::{Trainer, TrainerError};
 
 /// `worker/torch/cpp/libraries.cpp` answers it.
 const LIBRARIES: &str = "__libraries";
+/// Has one answer per line, the newest first.
 const FILE: &str = "libtorch.json";
+/// Several installations may share a cache, and so may daemons that preload different libraries.
+const N_KEPT: usize = 16;
 
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Answer {
@@ -28,19 +31,20 @@ impl Trainer {
         };
 
         let file = cache.join(FILE);
-        let kept = serde_json::from_slice::<Answer>(&fs::read(&file).unwrap_or_default());
-        if let Ok(kept) = kept
-            && kept.libraries == libraries
-        {
-            return Ok(kept.build);
+        let mut answers = read_answers(&file);
+        if let Some(kept) = answers.iter().find(|kept| kept.libraries == libraries) {
+            return Ok(kept.build.clone());
         }
 
         let build = self.ask_for_build()?;
-        let answer = Answer { libraries, build };
-        let _ = fs::create_dir_all(cache).and_then(|()| {
-            m2t_system::replace_file(&file, |file| file.write_all(&serde_json::to_vec(&answer)?))
-        });
-        Ok(answer.build)
+        answers.truncate(N_KEPT - 1);
+        let answer = Answer {
+            libraries,
+            build: build.clone(),
+        };
+        answers.insert(0, answer);
+        let _ = fs::create_dir_all(cache).and_then(|()| write_answers(&file, &answers));
+        Ok(build)
     }
 
     fn libraries(&self) -> Option<String> {
@@ -52,4 +56,21 @@ impl Trainer {
         let said = self.text(&mut self.command([libtorch::COMMAND]))?;
         Ok(said.lines().last().unwrap_or_default().to_owned())
     }
+}
+
+/// Passes over damaged lines.
+fn read_answers(file: &Path) -> Vec<Answer> {
+    let text = fs::read_to_string(file).unwrap_or_default();
+    text.lines()
+        .filter_map(|line| serde_json::from_str(line).ok())
+        .collect()
+}
+
+fn write_answers(file: &Path, answers: &[Answer]) -> io::Result<()> {
+    let mut text = String::new();
+    for answer in answers {
+        text += &serde_json::to_string(answer)?;
+        text.push('\n');
+    }
+    m2t_system::replace_file(file, |file| file.write_all(text.as_bytes()))
 }
