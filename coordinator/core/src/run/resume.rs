@@ -63,6 +63,10 @@ fn remedy(differences: &[(String, String, String)]) -> String {
 impl ResumeError {
     /// Refuses the recipe `now` if its mathematics differ from the recipe with which the run began.
     pub fn check(now: &Recipe, then: &Recipe) -> Result<(), Self> {
+        // Listing the differences serialises both recipes, and the simulation resumes after every record.
+        if now == then {
+            return Ok(());
+        }
         Self::unless_empty(now.differences(then))
     }
 

@@ -24,6 +24,9 @@ use crate::timing::Timing;
 use crate::trainer::Cluster;
 pub(crate) use survey::answer_on;
 
+/// Its state is as large as a ResNet-50's. It has fewer layers, which each of the many rebuilt cores counts.
+const NETWORK: &str = "arch = \"resnet18\"\nchannels = 104\n";
+
 /// Images in the data set: three steps per epoch.
 pub(crate) const N_SAMPLES: u64 = 48;
 pub(crate) const BATCH_PER_RANK: u32 = 4;
@@ -79,7 +82,7 @@ impl Shell {
     pub(crate) fn new(run: &str, setting: &Setting, mutation: Option<Mutation>) -> Self {
         let (total, restarts, every) = (setting.total, setting.restarts, setting.verify_every);
         let toml = format!(
-            "world = 4\nbatch = 16\nsteps = {total}\nwarmup_epochs = 1\n[run]\nkeep_checkpoints = 2\nrestarts = {restarts}\nverify_every = {every}"
+            "{NETWORK}world = 4\nbatch = 16\nsteps = {total}\nwarmup_epochs = 1\n[run]\nkeep_checkpoints = 2\nrestarts = {restarts}\nverify_every = {every}"
         );
         let toml = toml.as_str();
         let settings = CoreSettings {
