@@ -23,7 +23,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
 
-use crate::lint::CLIPPY;
+use crate::lint::{CLIPPY, Linter};
 use crate::set_up::{self, Libtorch, Python};
 use crate::workspace::{self, Workspace};
 use background::Background;
@@ -149,7 +149,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> 
     } else if options.medium {
         gate.format();
         gate.build_tests();
-        gate.start_linters();
+        gate.start_linters(None);
         gate.test_workspace("tests", &mut gate.nextest(), selection::WITHOUT_PROCESSES);
     } else if options.gpu {
         gate.check("build", &mut workspace.cargo(BUILD));
@@ -201,7 +201,7 @@ impl Gate<'_> {
         self.format();
         self.set_up_gpus();
         self.build_tests();
-        self.start_linters();
+        self.start_linters(change.unaffected_linter());
 
         self.test_workspace("tests", &mut self.nextest(), &change.filter());
         self.left_out = change.summary();
@@ -230,7 +230,7 @@ impl Gate<'_> {
         self.build_tests();
         // Before clippy, for whose lock on the build folder nextest would wait.
         self.test_on_gpus(selection::SOME_ON_GPUS);
-        self.start_linters();
+        self.start_linters(None);
 
         let mut nextest = self.nextest();
         nextest.envs(self.options.full.then_some(("M2T_TEST_FULL", "1")));
@@ -284,10 +284,11 @@ impl Gate<'_> {
     }
 
     /// At a low priority, they take the CPU time that waiting tests leave.
-    fn start_linters(&mut self) {
+    fn start_linters(&mut self, left_out: Option<Linter>) {
         let Workspace { root, target } = self.workspace;
         let mut lint = self.workspace.command("nice", "-n 10");
         lint.arg(target.join("release/xtask")).args(["lint", "--clippy"]);
+        lint.args(left_out.map(|linter| format!("--skip={}", linter.name())));
         lint.env("CARGO_MANIFEST_DIR", root.join("deploy/xtask"));
         self.linters = Some(Background::start(&mut lint, target.join("linters.log")));
     }

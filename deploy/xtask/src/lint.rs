@@ -21,7 +21,7 @@ const WARNINGS: &str = "-Wall -Wextra -Werror";
 /// What `worker/torch/build.rs` gives the shim.
 const SHIM_FLAGS: &str = "-std=c++17 -Iworker/torch/cpp -DM2T_X86 -DUSE_C10D_GLOO -DM2T_KERNELS=kernels_plain -DM2T_CONVOLUTIONS=convolutions_plain";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Linter {
     Ruff,
     Mypy,
@@ -45,9 +45,12 @@ struct Lint<'a> {
 }
 
 /// Checks `files`, or the whole clone if there are none.
-pub(crate) fn run(workspace: &Workspace, files: &[PathBuf]) -> Result<ExitCode> {
+pub(crate) fn run(workspace: &Workspace, files: &[PathBuf], left_out: &[Linter]) -> Result<ExitCode> {
     let lint = Lint::new(workspace, files)?;
-    let results = Linter::ALL.map(|linter| (linter.name(), lint.check(linter)));
+    let linters = Linter::ALL
+        .into_iter()
+        .filter(|linter| !left_out.contains(linter));
+    let results = Vec::from_iter(linters.map(|linter| (linter.name(), lint.check(linter))));
     for (name, result) in &results {
         match result {
             Ok(Verdict::Passed) => println!("{name}: passed"),

@@ -56,6 +56,9 @@ enum Task {
     Lint {
         /// Files to check [default: all of the clone]
         files: Vec<PathBuf>,
+        /// Leave out this linter; may be repeated
+        #[arg(long, value_name = "LINTER")]
+        skip: Vec<lint::Linter>,
         /// Then run clippy on the whole workspace
         #[arg(long)]
         clippy: bool,
@@ -139,8 +142,8 @@ fn run(task: Task) -> Result<ExitCode> {
         }
         Task::Test(options) => gate::run(&workspace, &options),
         Task::CpuTime { program, arguments } => gate::cpu_time::measure(&program, &arguments),
-        Task::Lint { files, clippy } => {
-            let code = lint::run(&workspace, &files)?;
+        Task::Lint { files, skip, clippy } => {
+            let code = lint::run(&workspace, &files, &skip)?;
             if clippy {
                 workspace::run(&mut workspace.cargo(lint::CLIPPY))?;
             }

@@ -11,6 +11,7 @@ use anyhow::Result;
 use super::one_crate::Crate;
 use super::selection::FEATURES;
 use crate::WrongUsage;
+use crate::lint::Linter;
 use crate::workspace::{self, Workspace};
 
 /// The crate with the tests of whole programs.
@@ -66,8 +67,13 @@ const NEAREST: &[(&str, &str)] = &[
     ("tests/trials/", "test(/^trials::/)"),
 ];
 
+/// C and C++ are compiled for their warnings only after a change to such a file, or to one of these paths.
+const C_EXTENSIONS: [&str; 7] = ["c", "cc", "cpp", "cu", "cxx", "h", "hpp"];
+const SETTINGS_OF_C: [&str; 4] = [".cargo/", ".config/", "deploy/requirements/", "deploy/xtask/"];
+
 pub(super) struct Change {
     n_files: usize,
+    affects_c: bool,
     /// The crates whose own tests all run.
     crates: BTreeSet<String>,
     /// nextest's filters for further tests.
@@ -102,6 +108,7 @@ impl Change {
         let n_files = files.len();
         Ok(Self {
             n_files,
+            affects_c: files.iter().any(|file| affects_c(file)),
             crates,
             nearest,
         })
@@ -111,6 +118,11 @@ impl Change {
         let mut filters = Vec::from_iter(self.crates.iter().map(|name| format!("package(={name})")));
         filters.extend(self.nearest.iter().cloned());
         filters.join(" | ")
+    }
+
+    /// The compiler takes minutes for the headers of libtorch. The other linters are quick, or keep their results.
+    pub(super) fn unaffected_linter(&self) -> Option<Linter> {
+        (!self.affects_c).then_some(Linter::Cc)
     }
 
     pub(super) fn summary(&self) -> String {
@@ -126,6 +138,9 @@ impl Change {
         if !self.nearest.contains(EVERYTHING) {
             text += "    the other tests of whole programs in tests/, although the change may affect them\n";
             text += "    the tests of the crates that do not depend on the change\n";
+        }
+        if !self.affects_c {
+            text += "    the warnings of C and C++, whose files have not changed\n";
         }
         text + "    the trainer's own tests on stand-in GPUs, and licences\n"
     }
@@ -145,6 +160,11 @@ fn changed_files(workspace: &Workspace, commit: &str) -> Result<BTreeSet<String>
     let mut names = workspace::output(diff.arg(base.trim()))?;
     names += &workspace::output(&mut workspace.command("git", "ls-files --others --exclude-standard -z"))?;
     Ok(names.split_terminator('\0').map(str::to_owned).collect())
+}
+
+fn affects_c(file: &str) -> bool {
+    let (_, extension) = file.rsplit_once('.').unwrap_or_default();
+    C_EXTENSIONS.contains(&extension) || SETTINGS_OF_C.iter().any(|start| file.starts_with(start))
 }
 
 fn nearest_tests(root: &Path, file: &str) -> Vec<String> {
@@ -199,6 +219,20 @@ mod tests {
         }
         for (start, _) in NEAREST {
             assert!(workspace.root.join(start).exists(), "{start}");
+        }
+    }
+
+    #[test]
+    fn compiles_c_only_after_a_change_to_its_files_or_settings() {
+        for file in [
+            "worker/torch/cpp/shim.h",
+            "tests/testbed/bad_disk.c",
+            "deploy/requirements/torch.txt",
+        ] {
+            assert!(affects_c(file), "{file}");
+        }
+        for file in ["cli/src/lib.rs", "python/m2t/_run.py", "LICENSE"] {
+            assert!(!affects_c(file), "{file}");
         }
     }
 
