@@ -7,7 +7,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-#define MICROSECONDS_PER_IMAGE 80000
+#define MICROSECONDS_PER_IMAGE 240000
 
 int open64(const char *path, int flags, ...) {
     va_list rest;
