@@ -208,7 +208,9 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Data(DataCommand::Pack(options)) => data::pack(options, &mut Messages),
         Command::Data(DataCommand::Unpack(options)) => data::unpack(options, &mut Messages),
         Command::Data(DataCommand::Pictures(options)) => data::pictures(&options, &mut Results),
-        Command::Checkpoint(CheckpointCommand::Digest { path }) => m2t::run_trainer(&["digest".into(), path]),
+        Command::Checkpoint(CheckpointCommand::Digest { path }) => {
+            m2t::read::print_digest(path.as_ref(), &mut Results)
+        }
         Command::Checkpoint(CheckpointCommand::Path { run }) => m2t::print_checkpoint(&run, &mut Results),
         Command::Knn(arguments) => arguments.run("knn"),
         Command::Probe(arguments) => arguments.run("probe"),

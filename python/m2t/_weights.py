@@ -42,7 +42,7 @@ def load_encoder(path: _programs.AnyPath, *, best: bool = False, side: Side | No
         if "source_files" not in about:
             return _network.read(file)
 
-    # The file has its source's names, which may be those of no library. A run is loaded for the size that it trained at.
+    # The file has its source's names, which may be those of no library. A run is loaded for its own image size.
     pixels = about["pixels" if exported_file(path, best=best, side=side) else "trained_pixels"]
     with _new_export(path, best=best, side=side, pixels=int(pixels)) as file:
         return _network.read(file)

@@ -49,7 +49,14 @@ OF_TIMM = {
     "mobilenetv3_small_100": {"num_classes": 5},
 }
 KEYS = ["pixels=32", "hidden_dim=8"]
-UNMOVED = ["steps=2", "frozen_steps=0", "lr256=0", "encoder_statistics=fixed", "run.measured_images=0", "run.evaluate=off"]
+UNMOVED = [
+    "steps=2",
+    "frozen_steps=0",
+    "lr256=0",
+    "encoder_statistics=fixed",
+    "run.measured_images=0",
+    "run.evaluate=off",
+]
 PHOTOGRAPH = sorted(Path("set/val").glob("*/*"))[0]
 
 
@@ -72,7 +79,19 @@ def begin(source, name):
     folder = f"{name}-run"
     if name in sys.argv or "all" in sys.argv:
         sets = [f"--set={key}" for key in KEYS + UNMOVED]
-        run("train", "set", "--init", source, "-d", "cpu:1", "--batch-size=8", "--listen=127.0.0.1:0", *sets, "-o", folder)
+        run(
+            "train",
+            "set",
+            "--init",
+            source,
+            "-d",
+            "cpu:1",
+            "--batch-size=8",
+            "--listen=127.0.0.1:0",
+            *sets,
+            "-o",
+            folder,
+        )
     else:
         run("import", source, *(f"--set={key}" for key in KEYS), "--to", folder)
     return folder
@@ -144,7 +163,9 @@ def check_timm(name, arguments):
 
     # By default, the model still returns features.
     run("export", folder, "--format=timm", "--to", f"{name}-encoder")
-    assert_same(load_file(f"{name}-encoder/model.safetensors"), without(source, "head.weight", "head.bias", "head.fc"), name)
+    assert_same(
+        load_file(f"{name}-encoder/model.safetensors"), without(source, "head.weight", "head.bias", "head.fc"), name
+    )
     exported = timm.create_model(f"local-dir:{name}-encoder", pretrained=True).eval()
     found, expected = (json.dumps(timm.data.resolve_model_data_config(own)) for own in [exported, model])
     assert found == expected, name
@@ -203,7 +224,9 @@ def check_files():
     model = shaken(timm.create_model("vit_small_plus_patch16_dinov3_qkvb", **TIMM_DINOV3))
     dinov3 = in_dinov3s_code(model)
     check_file("meta-dinov3", dinov3, encoder=dinov3)
-    images = m2t.Preprocessing(PIXELS, PIXELS, timm.data.IMAGENET_DEFAULT_MEAN, timm.data.IMAGENET_DEFAULT_STD)("square.png")
+    images = m2t.Preprocessing(PIXELS, PIXELS, timm.data.IMAGENET_DEFAULT_MEAN, timm.data.IMAGENET_DEFAULT_STD)(
+        "square.png"
+    )
     assert_close(m2t.embed("meta-dinov3-encoder.pth", ["square.png"], pixels=PIXELS), model(images[None]), "DINOv3")
 
     classless = shaken(timm.create_model("deit3_small_patch16_224", **TIMM_VIT | {"num_heads": 2})).state_dict()
@@ -221,7 +244,9 @@ def check_config_without_arguments():
     Path("terse").mkdir()
     save_file(model.state_dict(), "terse/model.safetensors")
     inputs = {"input_size": [3, PIXELS, PIXELS], "mean": [0.5] * 3, "std": [0.25] * 3}
-    Path("terse/config.json").write_text(json.dumps({"architecture": "vit_giant_patch14_224", "pretrained_cfg": inputs}))
+    Path("terse/config.json").write_text(
+        json.dumps({"architecture": "vit_giant_patch14_224", "pretrained_cfg": inputs})
+    )
 
     assert "#heads=1" in run("import", "terse", "--set=hidden_dim=8", "--to", "terse-run")
     run("export", "terse-run", "--format=timm", "--to", "terse-encoder")

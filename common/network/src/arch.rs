@@ -1,15 +1,22 @@
 //! The table of the encoders that `arch` names.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 use serde::{Deserialize, Serialize};
 
+use crate::BackboneSummary;
 use crate::family::NamedNetwork;
 use crate::family::convnext::Convnext;
+use crate::family::layers::FamilyTraits;
 use crate::family::mobilenet::{self, MobilenetShape};
 use crate::family::resnet::{self, BlockKind, ResnetShape};
 use crate::family::vit::Vit;
-use crate::{BackboneSummary, Network, summary};
+
+const OF_BACKBONES: FamilyTraits = FamilyTraits {
+    tag: "backbone",
+    has_small_stem: false,
+    ..resnet::TRAITS
+};
 
 macro_rules! table_of_networks {
     ($($arch:ident $name:literal $(in timm $timm:literal)? = $blueprint:expr;)*) => {
@@ -83,25 +90,6 @@ pub(crate) enum Blueprint {
     Backbone,
 }
 
-/// What the networks of a family share besides their layers.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct FamilyTraits {
-    /// As model cards tag it.
-    pub tag: &'static str,
-    /// How much longer a multiply-add takes than in a ResNet.
-    pub slowness: f64,
-    /// `channels` must be a multiple of this.
-    pub channel_step: u32,
-    pub has_small_stem: bool,
-    /// The largest image size of a distillation on CPUs. A step takes about the same time in every family.
-    pub distilled_pixels: u32,
-    /// The last layer of a classifier in timm, and in torchvision.
-    pub timm_classifier: &'static str,
-    pub torchvision_classifier: &'static str,
-    /// Of torchvision's BatchNorm layers. timm's have [`EPSILON`].
-    pub torchvision_epsilon: f64,
-}
-
 impl Arch {
     /// Returns the ResNets and MobileNets.
     pub fn with_layers() -> impl Iterator<Item = &'static Self> + Clone {
@@ -121,29 +109,35 @@ impl Arch {
         match self.blueprint() {
             Blueprint::Resnet(_) => resnet::TRAITS,
             Blueprint::Mobilenet(_) => mobilenet::TRAITS,
-            Blueprint::Named(_) | Blueprint::Backbone => summary::TRAITS,
+            Blueprint::Named(_) | Blueprint::Backbone => OF_BACKBONES,
         }
     }
 
     /// Whether pretrained weights are of the ViT or ConvNeXt of this name. Those of transformers show that only by their size.
     pub fn describes(self, weights: &BackboneSummary) -> bool {
         let size = |own: &BackboneSummary| (own.width, own.n_parameters, own.stride);
-        let own = self.network().and_then(|network| network.model.summary());
-        own.is_some_and(|own| {
-            weights.stride.is_some() && (own.name == weights.name || size(&own) == size(weights))
+        self.summary().is_some_and(|own| {
+            weights.stride.is_some() && (own.name == weights.name || size(own) == size(weights))
         })
     }
 
-    /// Returns the network if no other key changes it. The rules of a recipe ask often, so each is built once.
-    pub(crate) fn network(self) -> Option<Arc<Network>> {
-        static BUILT: [OnceLock<Option<Arc<Network>>>; Arch::ALL.len()] =
-            [const { OnceLock::new() }; Arch::ALL.len()];
-
+    pub(crate) fn named(self) -> Option<NamedNetwork> {
         let Blueprint::Named(of_size) = self.blueprint() else {
             return None;
         };
-        let build = || Network::from_named(&of_size(self.timm_name())).ok();
-        BUILT[self as usize].get_or_init(build).clone()
+        Some(of_size(self.timm_name()))
+    }
+
+    /// Returns that of a ViT or a ConvNeXt. The rules of a recipe ask often, so each is computed once.
+    pub(crate) fn summary(self) -> Option<&'static BackboneSummary> {
+        static COMPUTED: [OnceLock<Option<BackboneSummary>>; Arch::ALL.len()] =
+            [const { OnceLock::new() }; Arch::ALL.len()];
+
+        let compute = || {
+            let network = self.named()?;
+            Some(network.measure(&network.definition().ok()?).ok()?.1)
+        };
+        COMPUTED.get(self as usize)?.get_or_init(compute).as_ref()
     }
 }
 

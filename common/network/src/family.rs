@@ -9,18 +9,23 @@ pub mod settings;
 pub mod vit;
 
 use std::collections::BTreeMap;
+use std::io;
 
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::BackboneSummary;
 use crate::graph::builder::Builder;
-use crate::graph::{Shapes, shapes};
-use crate::tensors::NamedBytes;
+use crate::graph::{Graph, Shapes, parameters, shapes};
+use crate::layout::ParameterLayout;
 use crate::tensors::source::SourceTensors;
+use crate::tensors::{NamedBytes, encoding};
 
 /// In the metadata of an export, the key of its library's configuration.
 pub const CONFIG_KEY: &str = "config";
+/// The only key in the definition of a named network, with the version of its format.
+pub(crate) const NAMED_KEY: &str = "m2t_network_1";
 const MOST_BLOCKS: usize = 256;
 
 pub type StateDict = BTreeMap<String, NamedBytes>;
@@ -127,7 +132,32 @@ impl NamedNetwork {
         Some(vit)
     }
 
-    pub(super) fn name(&self) -> String {
+    /// Returns what a state stores of it.
+    pub(crate) fn definition(&self) -> io::Result<Vec<u8>> {
+        let about = BTreeMap::from([(NAMED_KEY, serde_json::to_string(self)?)]);
+        let mut definition = Vec::new();
+        encoding::write(&[], &about, &mut definition)?;
+        Ok(definition)
+    }
+
+    /// The graphs at the usual sizes give the layout and the costs.
+    pub(crate) fn measure(&self, definition: &[u8]) -> Result<(ParameterLayout, BackboneSummary), String> {
+        let trained = self.shapes()?;
+        let stride = self.family().stride();
+        let sizes = BackboneSummary::usual_sizes(stride).into_iter();
+        let graphs: Vec<Graph> = sizes
+            .map(|pixels| self.family().build(pixels).finish())
+            .try_collect()?;
+
+        let layout = parameters::lay_out(&graphs, &trained.keys().cloned().collect(), &trained)?;
+        let summary = BackboneSummary {
+            stride: Some(stride),
+            ..BackboneSummary::of(self.name(), &graphs, &layout, definition)
+        };
+        Ok((layout, summary))
+    }
+
+    fn name(&self) -> String {
         let name = match self.family().library(None) {
             Library::Timm { config, .. } => config["architecture"].clone(),
             Library::Transformers { config, .. } => config["model_type"].clone(),

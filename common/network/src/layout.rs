@@ -7,6 +7,11 @@
 
 use itertools::iproduct;
 
+/// Of the BatchNorm layers in the heads and the built-in networks.
+pub const EPSILON: f64 = 1e-5;
+
+/// Precedes the names of a network with a definition in a state, where they could otherwise collide with those of the heads.
+pub const PREFIX: &str = "module.";
 /// Names of the statistics of a normalisation layer.
 pub const STATISTICS: [&str; 2] = ["running_mean", "running_var"];
 
@@ -131,7 +136,7 @@ impl ParameterLayout {
     pub fn affine_norm(&mut self, name: &str, channels: i64) -> (NormId, [ParameterId; 2]) {
         let weight = self.parameter(format!("{name}.weight"), &[channels], ParameterRole::NormWeight);
         let bias = self.parameter(format!("{name}.bias"), &[channels], ParameterRole::NormBias);
-        let layer = self.norm(name.to_owned(), channels, crate::EPSILON, Some([weight, bias]));
+        let layer = self.norm(name.to_owned(), channels, EPSILON, Some([weight, bias]));
         (layer, [weight, bias])
     }
 

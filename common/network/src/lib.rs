@@ -14,12 +14,13 @@ mod network;
 mod summary;
 pub mod tensors;
 
-pub use arch::{Arch, FamilyTraits};
-pub use family::layers::{Activation, ConvShape, Convolution, Layer, LayerName};
+pub use arch::Arch;
+pub use family::layers::{
+    Activation, ConvShape, Convolution, FamilyTraits, Layer, LayerName, PUBLISHED_CHANNELS, Stem,
+};
 pub use family::resnet::{BlockKind, ResnetShape};
-pub use model::{Model, PUBLISHED_CHANNELS, Stem};
-pub use network::{BackboneError, DEFINITION, Network, PREFIX};
+pub use layout::{EPSILON, PREFIX};
+pub use model::Model;
+pub use module::BackboneError;
+pub use network::{DEFINITION, Network};
 pub use summary::BackboneSummary;
-
-/// Of the BatchNorm layers in the heads and the built-in networks.
-pub const EPSILON: f64 = 1e-5;

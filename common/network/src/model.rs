@@ -1,27 +1,11 @@
 //! The keys by which a recipe names its networks, and what a recipe needs to know of them.
 
-use std::sync::Arc;
-
-use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
+use crate::BackboneSummary;
 use crate::arch::{Arch, Blueprint};
-use crate::family::layers::{self, Convolution, Layer};
+use crate::family::layers::{self, Convolution, Layer, Stem};
 use crate::graph::cost;
-use crate::{BackboneSummary, Network};
-
-/// The value of `channels` in the published networks.
-pub const PUBLISHED_CHANNELS: u32 = 64;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
-#[display(rename_all = "lowercase")]
-#[serde(rename_all = "lowercase")]
-pub enum Stem {
-    /// 7×7 convolution of stride 2, then 3×3 max pooling of stride 2. As published, for 224 pixels.
-    Imagenet,
-    /// 3×3 convolution of stride 1 without pooling, for small images.
-    Small,
-}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -51,15 +35,6 @@ impl Model {
             hidden_dim: 0,
             low_dim: 0,
             backbone: None,
-        }
-    }
-
-    /// Returns `None` for a backbone, whose graphs come with its file or with a state.
-    pub fn built_in(&self) -> Option<Arc<Network>> {
-        match self.arch.blueprint() {
-            Blueprint::Backbone => None,
-            Blueprint::Named(_) => self.arch.network(),
-            Blueprint::Resnet(_) | Blueprint::Mobilenet(_) => Some(Arc::new(Network::of_layers(self))),
         }
     }
 
@@ -112,7 +87,7 @@ impl Model {
         }
         Some(BackboneSummary {
             name: self.arch.to_string(),
-            ..self.arch.network()?.model.summary()?
+            ..self.arch.summary()?.clone()
         })
     }
 
@@ -134,8 +109,8 @@ impl Model {
     /// Returns a built-in encoder, which maps images [B, 3, H, W] to features [B, d, 1, 1]. A backbone has no such layers.
     pub fn layers(&self) -> Vec<Layer> {
         match self.arch.blueprint() {
-            Blueprint::Resnet(shape) => shape.layers(self),
-            Blueprint::Mobilenet(shape) => shape.layers(self),
+            Blueprint::Resnet(shape) => shape.layers(self.channels, self.stem),
+            Blueprint::Mobilenet(shape) => shape.layers(self.channels),
             Blueprint::Named(_) | Blueprint::Backbone => Vec::new(),
         }
     }
@@ -149,7 +124,9 @@ impl Model {
     pub fn multiply_adds(&self, pixels: u32) -> f64 {
         match self.summary() {
             Some(backbone) => backbone.cost(&backbone.multiply_adds, pixels),
-            None => layers::graph(self, pixels).map_or(0.0, |graph| cost::multiply_adds(&graph) as f64),
+            None => {
+                layers::graph(&self.layers(), pixels).map_or(0.0, |graph| cost::multiply_adds(&graph) as f64)
+            }
         }
     }
 
@@ -157,7 +134,9 @@ impl Model {
     pub fn n_activations(&self, pixels: u32) -> f64 {
         match self.summary() {
             Some(backbone) => backbone.cost(&backbone.activations, pixels),
-            None => layers::graph(self, pixels).map_or(0.0, |graph| cost::n_convolved(&graph) as f64),
+            None => {
+                layers::graph(&self.layers(), pixels).map_or(0.0, |graph| cost::n_convolved(&graph) as f64)
+            }
         }
     }
 

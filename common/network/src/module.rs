@@ -10,12 +10,11 @@ use std::io;
 
 use safetensors::SafeTensors;
 
+use crate::BackboneSummary;
 use crate::graph::shapes::signed;
 use crate::graph::{Graph, Node, Shapes, parameters};
 use crate::layout::ParameterLayout;
-use crate::network::invalid;
 use crate::tensors::{NamedBytes, encoding};
-use crate::{BackboneError, BackboneSummary};
 use description::Description;
 pub use readout::Readout;
 
@@ -23,7 +22,7 @@ pub use readout::Readout;
 pub const KEY: &str = "m2t_backbone";
 /// The key of the shapes of the trained tensors, in the metadata of a definition.
 const SHAPES_KEY: &str = "trained";
-pub(crate) const VERSION: u64 = 2;
+const VERSION: u64 = 2;
 
 pub struct Module {
     pub(crate) graphs: Vec<Graph>,
@@ -37,6 +36,16 @@ pub struct Module {
     frozen: BTreeMap<String, NamedBytes>,
     constants: BTreeMap<String, NamedBytes>,
     tied: BTreeMap<String, String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum BackboneError {
+    #[error("it has version {0} of the format, and this m2t reads up to version {VERSION}; upgrade m2t")]
+    Version(u64),
+    #[error("{0}; save the module again with m2t_backbone.save")]
+    Invalid(String),
+    #[error(transparent)]
+    Read(#[from] io::Error),
 }
 
 /// Returns the definition of the module in a file whose tensors have these `shapes`. Calls `read` for the frozen ones.
@@ -131,4 +140,8 @@ impl Module {
             state_dict.insert(name.clone(), state_dict[first].clone());
         }
     }
+}
+
+pub(crate) fn invalid(problem: impl std::fmt::Display) -> BackboneError {
+    BackboneError::Invalid(problem.to_string())
 }

@@ -4,28 +4,23 @@
 //! tensors and shapes. A state holds it as the tensor [`DEFINITION`], so checkpoints, spools and mirrors carry it without knowing, and a
 //! recipe names it by its digest. A ResNet or MobileNet has none, because the keys of a recipe describe it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::Arc;
-use std::{fmt, io};
 
-use itertools::Itertools;
 use safetensors::{Dtype, SafeTensors};
 
-use crate::family::{NamedNetwork, StateDict, layers};
+use crate::family::{NAMED_KEY, NamedNetwork, StateDict, layers};
+use crate::graph::Graph;
 use crate::graph::builder::Initial;
-use crate::graph::{Graph, parameters};
-use crate::layout::ParameterLayout;
-use crate::module::{Module, VERSION};
-use crate::tensors::{NamedBytes, encoding, values};
-use crate::{Arch, BackboneSummary, Model, PUBLISHED_CHANNELS, Stem};
+use crate::layout::{PREFIX, ParameterLayout};
+use crate::module::{BackboneError, Module, invalid};
+use crate::tensors::{NamedBytes, values};
+use crate::{Arch, Model, PUBLISHED_CHANNELS, Stem};
 
 /// The name of the definition among the tensors of a state. It is the last by its name, as it is in a file by its type, so that a
 /// reader can hash a state while it streams.
 pub const DEFINITION: &str = "user_backbone.definition";
-/// Precedes the names of a network with a definition in a state, where they could otherwise collide with those of the heads.
-pub const PREFIX: &str = "module.";
-/// The only key in the definition of a named network, with the version of its format.
-const NAMED_KEY: &str = "m2t_network_1";
 /// The graph of a list of layers at this size serves every height and width.
 const ANY_PIXELS: u32 = 224;
 
@@ -44,31 +39,24 @@ enum Graphs {
     Module(Box<Module>),
 }
 
-#[derive(Debug, thiserror::Error)]
-pub enum BackboneError {
-    #[error("it has version {0} of the format, and this m2t reads up to version {VERSION}; upgrade m2t")]
-    Version(u64),
-    #[error("{0}; save the module again with m2t_backbone.save")]
-    Invalid(String),
-    #[error(transparent)]
-    Read(#[from] io::Error),
-}
-
 impl Network {
-    pub(crate) fn of_layers(model: &Model) -> Self {
-        Self {
+    /// Returns `None` for a backbone, whose graphs come with its file or with a state.
+    pub fn built_in(model: &Model) -> Option<Arc<Self>> {
+        let layers = model.layers();
+        if layers.is_empty() {
+            return Self::from_named(&model.arch.named()?).ok();
+        }
+
+        Some(Arc::new(Self {
             model: Model::of_encoder(model.arch, model.channels, model.stem),
-            layout: layers::layout(model),
+            layout: layers::layout(&layers),
             definition: None,
             graphs: Graphs::Layers,
-        }
+        }))
     }
 
     pub fn from_named(network: &NamedNetwork) -> Result<Arc<Self>, BackboneError> {
-        let about = BTreeMap::from([(NAMED_KEY, serde_json::to_string(network).map_err(invalid)?)]);
-        let mut definition = Vec::new();
-        encoding::write(&[], &about, &mut definition)?;
-        Self::from_definition(&definition)
+        Self::from_definition(&network.definition()?)
     }
 
     pub fn from_definition(definition: &[u8]) -> Result<Arc<Self>, BackboneError> {
@@ -82,8 +70,8 @@ impl Network {
             let (module, layout, summary) = Module::parse(definition, text)?;
             (Graphs::Module(Box::new(module)), layout, summary)
         } else {
-            let network = serde_json::from_str(text(NAMED_KEY)).map_err(invalid)?;
-            let (layout, summary) = measure(&network, definition).map_err(invalid)?;
+            let network: NamedNetwork = serde_json::from_str(text(NAMED_KEY)).map_err(invalid)?;
+            let (layout, summary) = network.measure(definition).map_err(invalid)?;
             (Graphs::Named(network), layout, summary)
         };
 
@@ -124,7 +112,7 @@ impl Network {
     /// The size must be admitted.
     pub fn graph(&self, pixels: u32) -> Graph {
         let graph = match &self.graphs {
-            Graphs::Layers => layers::graph(&self.model, ANY_PIXELS),
+            Graphs::Layers => layers::graph(&self.model.layers(), ANY_PIXELS),
             Graphs::Named(network) => network.family().build(pixels).finish().ok(),
             Graphs::Module(module) => module.graphs.iter().find(|graph| graph.pixels == pixels).cloned(),
         };
@@ -200,27 +188,6 @@ impl fmt::Debug for Network {
     }
 }
 
-/// The graphs at the usual sizes give the layout and the costs.
-fn measure(network: &NamedNetwork, definition: &[u8]) -> Result<(ParameterLayout, BackboneSummary), String> {
-    let trained = network.shapes()?;
-    let stride = network.family().stride();
-    let sizes = BackboneSummary::usual_sizes(stride).into_iter();
-    let graphs: Vec<Graph> = sizes
-        .map(|pixels| network.family().build(pixels).finish())
-        .try_collect()?;
-
-    let layout = parameters::lay_out(&graphs, &trained.keys().cloned().collect(), &trained)?;
-    let summary = BackboneSummary {
-        stride: Some(stride),
-        ..BackboneSummary::of(network.name(), &graphs, &layout, definition)
-    };
-    Ok((layout, summary))
-}
-
-pub(crate) fn invalid(problem: impl fmt::Display) -> BackboneError {
-    BackboneError::Invalid(problem.to_string())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -230,7 +197,7 @@ mod tests {
     fn every_name_builds_a_network_of_the_published_size() {
         let model = |arch| Model::of_encoder(arch, PUBLISHED_CHANNELS, Stem::Imagenet);
         for &arch in Arch::ALL {
-            assert!(model(arch).built_in().is_some(), "{arch}");
+            assert!(Network::built_in(&model(arch)).is_some(), "{arch}");
         }
 
         for (arch, n_parameters, billions) in [
@@ -239,7 +206,7 @@ mod tests {
             (Arch::VitSmall, 21_665_664, 4.6 * 11.2 / 12.0),
             (Arch::ConvnextTiny, 27_820_128, 4.46),
         ] {
-            let network = model(arch).built_in().unwrap();
+            let network = Network::built_in(&model(arch)).unwrap();
             let found: i64 = network
                 .layout
                 .parameters

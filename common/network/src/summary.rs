@@ -3,16 +3,8 @@
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
-use crate::FamilyTraits;
-use crate::family::resnet;
 use crate::graph::{Binary, Graph, Node, Op, cost};
 use crate::layout::ParameterLayout;
-
-pub(crate) const TRAITS: FamilyTraits = FamilyTraits {
-    tag: "backbone",
-    has_small_stem: false,
-    ..resnet::TRAITS
-};
 
 /// The time of a MAC and of an activation, in MACs of a ResNet with their share of its activations.
 const WORK_PER_MULTIPLY_ADD: f64 = 0.8;

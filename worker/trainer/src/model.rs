@@ -120,7 +120,7 @@ mod tests {
 
     fn published(arch: Arch) -> Heads {
         let model = model(arch);
-        Heads::new(&model, model.built_in().unwrap().layout.clone())
+        Heads::new(&model, Network::built_in(&model).unwrap().layout.clone())
     }
 
     fn n_elements(network: &Heads, n_parameters: usize) -> i64 {

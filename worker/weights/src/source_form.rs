@@ -18,8 +18,6 @@ use safetensors::{Dtype, SafeTensors};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::import::original::Original;
-use crate::import::processor::Normalisation;
 use crate::output_path::{OutputPathError, write_atomically};
 use crate::snapshot::NamedBytes;
 use crate::source_tensors::SourceTensors;
@@ -53,6 +51,17 @@ pub(crate) struct SourceLayout {
     pub(crate) left_out: Vec<String>,
 }
 
+/// The state dict of a source as its file has it.
+#[derive(Default)]
+pub(crate) struct Original {
+    /// They are traced.
+    pub(crate) tensors: SourceTensors,
+    /// Of the encoder's names.
+    pub(crate) prefix: String,
+    /// Whether its BatchNorm layers have torchvision's ε where m2t's have another.
+    pub(crate) has_torchvision_epsilon: bool,
+}
+
 /// What came with the weights. A missing file is null.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SourceFiles {
@@ -63,6 +72,13 @@ pub(crate) struct SourceFiles {
     pub(crate) pixels: Option<u32>,
     /// The option `#heads=`.
     pub(crate) heads: Option<u32>,
+}
+
+/// Of red, green and blue between 0 and 1.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Normalisation {
+    pub(crate) mean: [f64; 3],
+    pub(crate) std: [f64; 3],
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -46,7 +46,9 @@ impl StateSpec {
             return Ok(Arc::new(spec));
         }
 
-        let network = recipe.model.built_in().or(backbone.cloned()).ok_or(NoBackbone)?;
+        let network = Network::built_in(&recipe.model)
+            .or(backbone.cloned())
+            .ok_or(NoBackbone)?;
         let heads = Heads::new(&recipe.model, network.layout.clone());
         Ok(Arc::new(Self {
             layout: if recipe.method().has_momentum_teacher() {

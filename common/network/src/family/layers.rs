@@ -1,10 +1,12 @@
 //! ResNet and MobileNetV3 are each described once as a list of [`Layer`]s. Their graphs, tensor names, initialisation, import and
 //! exports all follow from that list.
 
+use derive_more::Display;
+use serde::{Deserialize, Serialize};
+
 use crate::graph::builder::{Builder, IMAGES, convolution};
 use crate::graph::{Binary, Graph, Op, Pool, Unary};
-use crate::layout::{ParameterLayout, ParameterRole};
-use crate::{EPSILON, Model};
+use crate::layout::{EPSILON, ParameterLayout, ParameterRole};
 
 const MAX_POOL: Pool = Pool {
     kernel_size: [3; 2],
@@ -13,6 +15,38 @@ const MAX_POOL: Pool = Pool {
     ceil_mode: false,
     count_include_pad: false,
 };
+
+/// The value of `channels` in the published networks.
+pub const PUBLISHED_CHANNELS: u32 = 64;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display(rename_all = "lowercase")]
+#[serde(rename_all = "lowercase")]
+pub enum Stem {
+    /// 7×7 convolution of stride 2, then 3×3 max pooling of stride 2. As published, for 224 pixels.
+    Imagenet,
+    /// 3×3 convolution of stride 1 without pooling, for small images.
+    Small,
+}
+
+/// What the networks of a family share besides their layers.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct FamilyTraits {
+    /// As model cards tag it.
+    pub tag: &'static str,
+    /// How much longer a multiply-add takes than in a ResNet.
+    pub slowness: f64,
+    /// `channels` must be a multiple of this.
+    pub channel_step: u32,
+    pub has_small_stem: bool,
+    /// The largest image size of a distillation on CPUs. A step takes about the same time in every family.
+    pub distilled_pixels: u32,
+    /// The last layer of a classifier in timm, and in torchvision.
+    pub timm_classifier: &'static str,
+    pub torchvision_classifier: &'static str,
+    /// Of torchvision's BatchNorm layers. timm's have [`EPSILON`].
+    pub torchvision_epsilon: f64,
+}
 
 /// Maps [B, C, H, W] to another such tensor. After [`Layer::AveragePool`], H and W are 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -125,11 +159,11 @@ pub(crate) fn convolutions(layers: &[Layer]) -> Vec<Convolution> {
     all
 }
 
-pub(crate) fn layout(model: &Model) -> ParameterLayout {
+pub(crate) fn layout(layers: &[Layer]) -> ParameterLayout {
     let mut layout = ParameterLayout::default();
     for Convolution {
         name, shape, norm, ..
-    } in model.convolutions()
+    } in convolutions(layers)
     {
         layout.parameter(
             format!("{}.weight", name.own),
@@ -150,10 +184,10 @@ pub(crate) fn layout(model: &Model) -> ParameterLayout {
 }
 
 /// Returns `None` for keys that no recipe admits, such as a size of 0.
-pub(crate) fn graph(model: &Model, pixels: u32) -> Option<Graph> {
+pub(crate) fn graph(layers: &[Layer], pixels: u32) -> Option<Graph> {
     let mut graph = Builder::new(pixels);
-    let pooled = add_layers(&mut graph, IMAGES, &model.layers());
-    graph.reshape(pooled, &[-1, model.feature_width()]);
+    let pooled = add_layers(&mut graph, IMAGES, layers);
+    graph.reshape(pooled, &[-1, convolutions(layers).last()?.shape.to]);
     graph.finish().ok()
 }
 

@@ -2,8 +2,7 @@
 //! classifier's last layer. `channels` / 64 scales all widths, as torchvision's `width_mult` does.
 
 use super::layers::Activation::{HardSigmoid, HardSwish, Relu};
-use super::layers::{Activation, ConvShape, Convolution, Layer, LayerName};
-use crate::{FamilyTraits, Model, PUBLISHED_CHANNELS};
+use super::layers::{Activation, ConvShape, Convolution, FamilyTraits, Layer, LayerName, PUBLISHED_CHANNELS};
 
 pub(crate) const TRAITS: FamilyTraits = FamilyTraits {
     tag: "mobilenet",
@@ -80,10 +79,9 @@ pub(crate) const SMALL: MobilenetShape = MobilenetShape {
 };
 
 impl MobilenetShape {
-    pub(crate) fn layers(&self, model: &Model) -> Vec<Layer> {
-        let scaled = |width: i64| {
-            in_eights((width * i64::from(model.channels)) as f64 / f64::from(PUBLISHED_CHANNELS))
-        };
+    pub(crate) fn layers(&self, channels: u32) -> Vec<Layer> {
+        let scaled =
+            |width: i64| in_eights((width * i64::from(channels)) as f64 / f64::from(PUBLISHED_CHANNELS));
 
         let mut from = scaled(16);
         let first = ConvShape::new(3, from, 3, 2);

@@ -1,8 +1,8 @@
 //! ResNets v1.5 ("Deep Residual Learning for Image Recognition", arXiv 1512.03385). As in torchvision, the stride of a
 //! bottleneck is in its 3×3 convolution. torchvision and timm have the same names.
 
-use super::layers::{Activation, ConvShape, Convolution, Layer, LayerName};
-use crate::{EPSILON, FamilyTraits, Model, Stem};
+use super::layers::{Activation, ConvShape, Convolution, FamilyTraits, Layer, LayerName, Stem};
+use crate::layout::EPSILON;
 
 pub(crate) const TRAITS: FamilyTraits = FamilyTraits {
     tag: "resnet",
@@ -32,16 +32,16 @@ pub enum BlockKind {
 }
 
 impl ResnetShape {
-    pub(crate) fn layers(self, model: &Model) -> Vec<Layer> {
-        let channels = i64::from(model.channels);
-        let (kernel, stride) = match model.stem {
+    pub(crate) fn layers(self, channels: u32, stem: Stem) -> Vec<Layer> {
+        let channels = i64::from(channels);
+        let (kernel, stride) = match stem {
             Stem::Imagenet => (7, 2),
             Stem::Small => (3, 1),
         };
         let first = ConvShape::new(3, channels, kernel, stride);
         let first = normalised(["conv1", "bn1"].map(str::to_owned), first, Activation::Relu);
         let mut layers = vec![Layer::Convolution(first)];
-        layers.extend((model.stem == Stem::Imagenet).then_some(Layer::MaxPool));
+        layers.extend((stem == Stem::Imagenet).then_some(Layer::MaxPool));
 
         let mut from = channels;
         for (stage, depth) in self.depths.into_iter().enumerate() {

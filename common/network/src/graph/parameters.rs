@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Shapes;
 use super::{Graph, Node, Op};
-use crate::PREFIX;
-use crate::layout::STATISTICS;
-use crate::layout::{ParameterLayout, ParameterRole};
+use crate::layout::{PREFIX, ParameterLayout, ParameterRole, STATISTICS};
 
 /// Fails with a clause unless all graphs train exactly these `parameters`, and have the same BatchNorm layers.
 pub(crate) fn lay_out(

@@ -8,14 +8,12 @@ use itertools::Itertools;
 use safetensors::Dtype;
 use serde::Deserialize;
 
-use super::VERSION;
 use super::readout::{self, Readout};
-use crate::BackboneError;
+use super::{BackboneError, VERSION, invalid};
 use crate::graph::Shapes;
 use crate::graph::shapes::{self, signed};
 use crate::graph::{Graph, Op};
 use crate::layout::STATISTICS;
-use crate::network::invalid;
 use crate::tensors::NamedBytes;
 
 const MOST_GRAPHS: usize = 32;

@@ -212,7 +212,7 @@ fn widths(recipe: &Recipe) -> BTreeSet<i64> {
     let mut widths = BTreeSet::from([model.hidden_dim.into()]);
     if let Some(backbone) = &model.backbone {
         widths.extend(backbone.norm_widths.iter().copied().map(i64::from));
-    } else if let Some(network) = model.built_in() {
+    } else if let Some(network) = m2t_common::network::Network::built_in(model) {
         widths.extend(network.layout.norms.iter().map(|norm| norm.channels));
     }
     widths

@@ -109,7 +109,7 @@ impl ModelConfig {
                 Some(Ok(framed)) if framed.pixels == view.pixels => view.framing = framed.framing,
                 Some(_) => {
                     view.doubt =
-                        Some("frames images in a way that m2t cannot follow, so m2t cuts out their centre")
+                        Some("frames images in a way that m2t cannot follow, so m2t cuts out their centre");
                 }
                 None => {}
             }

@@ -14,9 +14,9 @@ use serde_json::Value;
 use super::content::Content;
 use super::location::Location;
 use super::model_config::CONFIG;
-use super::original::Original;
 use super::processor::{SQUEEZED, StatedView, side};
 use super::{ImportError, InputKind, Purpose, Request, selection, state_dicts};
+use crate::source_form::Original;
 use crate::source_tensors::{SourceTensors, take_prefix};
 
 /// DINOv2 has positions for this size, and is used at 224 pixels.

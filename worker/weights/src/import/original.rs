@@ -1,17 +1,8 @@
-//! The state dict of a source as its file has it, from which an import takes the [form](crate::source_form) of later exports.
+//! Selects the part of a source's file from which an import takes the [form](crate::source_form) of later exports.
 
 use super::selection::Selection;
+use crate::source_form::Original;
 use crate::source_tensors::{SourceTensors, traced};
-
-#[derive(Default)]
-pub(crate) struct Original {
-    /// They are traced.
-    pub(crate) tensors: SourceTensors,
-    /// Of the encoder's names.
-    pub(crate) prefix: String,
-    /// Whether its BatchNorm layers have torchvision's ε where m2t's have another.
-    pub(crate) has_torchvision_epsilon: bool,
-}
 
 impl Original {
     pub(super) fn of(tensors: SourceTensors, prefix: &str) -> Self {

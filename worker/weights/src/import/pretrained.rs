@@ -209,7 +209,7 @@ pub(super) fn read_at(request: &Request, location: &Location) -> Result<Pretrain
         }
     }
 
-    let network = source.backbone.or_else(|| recipe.model.built_in());
+    let network = source.backbone.or_else(|| Network::built_in(&recipe.model));
     let network = network.expect("a source brings every network that is not built in");
     if !source.is_published_vit {
         source.tensors = completed(&network, source.tensors, recipe.training.seed);

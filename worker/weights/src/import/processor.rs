@@ -7,6 +7,8 @@ use std::ops::RangeInclusive;
 use m2t_common::recipe::{Augment, Framing};
 use serde_json::Value;
 
+pub(super) use crate::source_form::Normalisation;
+
 use m2t_common::network::family::settings::{require_square, setting};
 
 /// Any other size is a placeholder, such as -1.
@@ -22,13 +24,6 @@ pub(super) const SQUEEZED: Framing = Framing {
     is_squeezed: true,
     crop: 1.0,
 };
-
-/// Of red, green and blue between 0 and 1.
-#[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-pub(crate) struct Normalisation {
-    pub(crate) mean: [f64; 3],
-    pub(crate) std: [f64; 3],
-}
 
 /// What a model's files state about its images.
 #[derive(Clone, Debug, Default)]

@@ -285,7 +285,7 @@ fn read_copy(request: &Request, expected: &str) -> Result<Pretrained, ImportErro
         tensors = source_tensors::take_prefix(&mut tensors, SIDE);
         match definition.transpose().map_err(unreadable(&request.file))? {
             Some(definition) => Network::from_definition(&definition.bytes).ok(),
-            None => recipe.model.built_in(),
+            None => Network::built_in(&recipe.model),
         }
     };
     let is_whole = |network: &Arc<Network>| {

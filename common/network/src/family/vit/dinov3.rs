@@ -4,19 +4,8 @@ use serde_json::{Value, json};
 
 use super::replaced;
 use super::timm::{self, TimmVit};
-use crate::family::settings::require_known_arguments;
 use crate::tensors::source::{SourceTensor, SourceTensors, take_prefix};
 
-/// timm's name, width and heads.
-const SIZES: [(&str, u64, u64); 7] = [
-    ("tiny", 192, 3),
-    ("small", 384, 6),
-    ("small_plus", 384, 6),
-    ("base", 768, 12),
-    ("large", 1024, 16),
-    ("huge_plus", 1280, 20),
-    ("7b", 4096, 32),
-];
 /// Beginnings of the names of tensors that the class token does not depend on.
 const UNUSED: [&str; 4] = ["head.", "local_cls_norm.", "mask_token", "projectors."];
 /// Parts of the names in either layout, and those of transformers.
@@ -47,28 +36,13 @@ const BASE: f64 = 100.0;
 /// The published files have their periods in bfloat16.
 const ROUNDING: f64 = 0.02;
 
-/// Returns width and heads of an architecture such as `vit_small_plus_patch16_dinov3_qkvb`.
-pub(super) fn size_in_timm(architecture: &str) -> Option<(u64, u64)> {
-    let name = architecture.strip_prefix("vit_")?.trim_end_matches("_qkvb");
-    let name = name.strip_suffix("_patch16_dinov3")?;
-    let (_, width, heads) = SIZES.into_iter().find(|size| size.0 == name)?;
-    Some((width, heads))
-}
-
-/// timm averages the patches by default, although the weights have learnt with the class token.
-pub(super) fn check_arguments(config: &Value) -> Result<(), String> {
-    let known = [&timm::KNOWN_ARGUMENTS[..], &["num_reg_tokens"]].concat();
-    require_known_arguments(config, "avg", &known)
-        .or_else(|_| require_known_arguments(config, "token", &known))
-}
-
 pub(super) fn is_in(origin: &TimmVit, tensors: &SourceTensors) -> bool {
     let Some(architecture) = &origin.architecture else {
         let has = |name: &str| tensors.contains_key(name);
         let has_four_registers = tensors.get("reg_token").is_some_and(|own| own.side(1) == 4);
         return has(PERIODS) || (has("blocks.0.gamma_1") && has_four_registers && !has("pos_embed"));
     };
-    size_in_timm(architecture).is_some()
+    timm::size_of_dinov3(architecture).is_some()
 }
 
 /// Returns the configuration and the tensors that transformers would have. The error is a clause about the file.

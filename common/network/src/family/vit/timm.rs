@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::config::{ModelType, VitConfig};
-use super::dinov3;
 use super::{
     CLASS_TOKEN, LAYER_SCALES, Library, PATCHES, POSITIONS, REGISTERS, Resizing, StateDict, Vit, replaced,
 };
@@ -26,10 +25,20 @@ const SIZES: [(&str, u64, u64); 7] = [
     ("gigantic", 1664, 16),
 ];
 const GIANT_DINOV2: (&str, u64, u64) = ("giant", 1536, 24);
+/// The same for DINOv3.
+const SIZES_OF_DINOV3: [(&str, u64, u64); 7] = [
+    ("tiny", 192, 3),
+    ("small", 384, 6),
+    ("small_plus", 384, 6),
+    ("base", 768, 12),
+    ("large", 1024, 16),
+    ("huge_plus", 1280, 20),
+    ("7b", 4096, 32),
+];
 /// What may follow `vit_small_patch16` in a name.
 const VARIANTS: [&str; 5] = ["224", "384", "224_miil", "dinov2", "reg4_dinov2"];
 /// Arguments that leave the features as they are, that show in the shapes, or that are read here.
-pub(super) const KNOWN_ARGUMENTS: [&str; 15] = [
+const KNOWN_ARGUMENTS: [&str; 15] = [
     "depth",
     "dynamic_img_size",
     "embed_dim",
@@ -79,9 +88,9 @@ pub struct TimmVit {
 impl TimmVit {
     /// Returns `None` for another kind of model. The error is the setting that m2t cannot follow.
     pub fn of(architecture: &str, config: &Value) -> Option<Result<Self, String>> {
-        if let Some(size) = dinov3::size_in_timm(architecture) {
+        if let Some(size) = size_of_dinov3(architecture) {
             let arguments = &config["model_args"];
-            return Some(dinov3::check_arguments(config).map(|()| Self {
+            return Some(check_arguments_of_dinov3(config).map(|()| Self {
                 size: Some(stated_size(arguments, size)),
                 ..Self::named(architecture)
             }));
@@ -305,6 +314,21 @@ impl TimmVit {
         }
         Ok(n_patches.isqrt())
     }
+}
+
+/// Returns width and heads of an architecture such as `vit_small_plus_patch16_dinov3_qkvb`.
+pub(super) fn size_of_dinov3(architecture: &str) -> Option<(u64, u64)> {
+    let name = architecture.strip_prefix("vit_")?.trim_end_matches("_qkvb");
+    let name = name.strip_suffix("_patch16_dinov3")?;
+    let (_, width, heads) = SIZES_OF_DINOV3.into_iter().find(|size| size.0 == name)?;
+    Some((width, heads))
+}
+
+/// timm averages the patches by default, although the weights have learnt with the class token.
+fn check_arguments_of_dinov3(config: &Value) -> Result<(), String> {
+    let known = [&KNOWN_ARGUMENTS[..], &["num_reg_tokens"]].concat();
+    require_known_arguments(config, "avg", &known)
+        .or_else(|_| require_known_arguments(config, "token", &known))
 }
 
 fn stated_size(arguments: &Value, (width, heads): (u64, u64)) -> (u64, u64) {

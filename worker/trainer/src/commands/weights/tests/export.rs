@@ -68,6 +68,7 @@ fn order(run: &Path, to: &Path, side: ExportEncoder) -> Export {
         side: Some(side),
         names: None,
         no_card: true,
+        like_source: false,
         best: false,
         projector: false,
         pixels: None,
@@ -80,6 +81,7 @@ fn order_all(run: &Path, to: &Path) -> Export {
         what: ExportScope::All,
         side: None,
         no_card: false,
+        like_source: false,
         ..order(run, to, ExportEncoder::Teacher)
     }
 }
@@ -384,6 +386,7 @@ fn each_export_of_a_folder_has_its_own_card() {
     ] {
         let with_card = Export {
             no_card: false,
+            like_source: false,
             ..order(output.path(), &output.path().join(name), ExportEncoder::Teacher)
         };
         let exported = export(&with_card).unwrap();
@@ -401,6 +404,7 @@ fn a_file_that_is_no_card_is_not_replaced_by_one() {
     let file = output.path().join("encoder.pth");
     let with_card = Export {
         no_card: false,
+        like_source: false,
         ..order(output.path(), &file, ExportEncoder::Teacher)
     };
     let refused = export(&with_card).unwrap_err().to_string();
