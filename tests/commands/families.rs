@@ -130,8 +130,9 @@ fn deciding_a_recipe_loads_libtorch_at_most_once() {
     fixture.few_photographs();
     std::fs::create_dir(fixture.path("loads")).unwrap();
 
-    // The loader writes a file for each process.
-    let mut recipe = fixture.command("m2t recipe set --init stored/convnextv2 --distill stored/dinov2");
+    // The loader writes a file for each process. With named devices, only the plan's trial step needs libtorch.
+    let mut recipe =
+        fixture.command("m2t recipe set -d cpu:1 --init stored/convnextv2 --distill stored/dinov2");
     recipe.env("LD_DEBUG", "files");
     crate::fixture::succeed(recipe.env("LD_DEBUG_OUTPUT", fixture.path("loads/process")));
 
