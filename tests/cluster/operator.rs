@@ -39,7 +39,7 @@ fn the_trainers_commands_are_passed_through() {
     let folder = tempfile::tempdir().unwrap();
     let program = folder.path().join("m2t");
     std::fs::copy(Binaries::get().path("m2t"), &program).unwrap();
-    let mut alone = m2t(&program, &["checkpoint", "digest", "x"]);
+    let mut alone = m2t(&program, &["probe", "x"]);
     alone.expect_exit(1);
     assert!(alone.output().contains("cargo build --release -p m2t-trainer"));
     // As after `cargo install` of this one package.
@@ -55,7 +55,7 @@ fn the_trainers_commands_are_passed_through() {
     std::fs::write(&trainer, "#!/bin/sh\necho \"$@\"\nexit 7\n").unwrap();
     std::fs::set_permissions(&trainer, std::fs::Permissions::from_mode(0o755)).unwrap();
     for (arguments, passed_on) in [
-        (&["checkpoint", "digest", "/a b"][..], "digest /a b"),
+        (&["probe", "/a b"][..], "probe /a b"),
         (&["knn", "--train", "t", "--help"], "knn --train t --help"),
         (&["export", "run", "--to", "x"], "export run --to x"),
     ] {

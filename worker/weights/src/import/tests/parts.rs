@@ -192,22 +192,22 @@ fn puts_each_tensor_of_transformers_in_its_place() {
 
 #[test]
 fn takes_both_published_networks_or_only_the_teachers_encoder() {
-    let network = |seed| {
-        let mut tensors = encoder(seed);
-        tensors.insert("fc.0.bias".to_owned(), tensor(&[3], seed));
-        tensors
-    };
+    let spec = spec(&narrow(&[]));
+    let student = numbered(spec.layout.tensors(spec.layout.prefix()), 1);
+    let teacher = numbered(spec.layout.tensors(spec.teacher), 2);
     let tensors = under(&[
-        ("_orig_mod.module.student_encoder.", &network(1)),
-        ("_orig_mod.module.teacher_encoder.", &network(2)),
+        ("_orig_mod.module.student_encoder.", &student),
+        ("_orig_mod.module.teacher_encoder.", &teacher),
     ]);
     let folder = Folder::new();
     let file = folder.write("file", nested_pth(&[&["model"]], &tensors));
     let both = imported(&file, &[]).state.tensors;
-    for (name, tensor) in under(&[("student.", &network(1)), ("teacher.", &network(2))]) {
+    for (name, tensor) in under(&[("student.", &student), ("teacher.", &teacher)]) {
         assert!(both[&name] == tensor, "{name}");
     }
     let run = imported(&file, &["--encoder-only"]);
-    run.assert_encoder(&encoder(2));
-    assert_ne!(run.state.tensors["teacher.fc.0.bias"], tensor(&[3], 2));
+    let mut of_encoder = teacher.clone();
+    of_encoder.retain(|name, _| !name.starts_with("fc."));
+    run.assert_encoder(&of_encoder);
+    assert_ne!(run.state.tensors["teacher.fc.0.bias"], teacher["fc.0.bias"]);
 }
