@@ -298,7 +298,11 @@ bool is_pinned(const void* memory) {
 void protect(const Access& access, const Stream& stream) {
   std::lock_guard lock(device.mutex);
   auto& [begin, block] = *find(device.pinned, access.begin);
-  block.accesses.push_back({begin, begin + block.n_bytes, access.writes, &stream, stream.clock.at(&stream), "a copy"});
+  const PastAccess copy{begin, begin + block.n_bytes, access.writes, &stream, stream.clock.at(&stream), "a copy"};
+  // Another thread may have waited for the stream since the launch. libtorch then reuses the block without a further wait.
+  if (knows(device.host, copy)) return;
+
+  block.accesses.push_back(copy);
   mprotect(reinterpret_cast<void*>(begin), block.n_bytes, access.writes ? PROT_NONE : PROT_READ);
 }
 
