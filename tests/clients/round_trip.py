@@ -236,6 +236,16 @@ def check_files():
     check_file("mobilenet", shaken(mobilenet).state_dict())
     narrow = shaken(t.ResNetModel(t.ResNetConfig(**RESNET))).state_dict()
     check_file("bgr", {f"module.{name}": tensor for name, tensor in narrow.items()}, "#input=caffe")
+    before, after = (m2t.embed(own, ["square.png"], pixels=32) for own in ["bgr-run", "bgr-whole.pth"])
+    assert_close(after, torch.from_numpy(before), "BGR")
+
+    assert not list(Path("bgr-run").glob("source-*"))
+    torch.save(narrow, "bgr.pth")
+    assert "has changed" in run("export", "bgr-run", "--like-source", "--to", "other.pth", code=2)
+
+    t.ResNetModel(t.ResNetConfig(**RESNET)).save_pretrained("bgr-folder")
+    folder = begin("bgr-folder#input=caffe", "bgr-folder")
+    assert "takes BGR" in run("export", folder, "--like-source", "--format=transformers", "--to", "other", code=2)
 
 
 def check_config_without_arguments():

@@ -36,9 +36,19 @@ pub struct ImportRecord {
     /// What a continued run descends from, the newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lineage: Vec<String>,
-    /// BLAKE3 of the file with the source's names and its untrained tensors. Absent for a module, and in the runs of release 0.14.
+    /// BLAKE3 of the file with the source's names and its untrained tensors. Only a ViT or a ConvNeXt has it, since release 0.15.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub form: Option<String>,
+    /// Where an export finds the same for a ResNet or a MobileNet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub original: Option<OriginalWeights>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OriginalWeights {
+    /// As for `--init`, with its options.
+    pub source: String,
+    pub blake3: String,
 }
 
 impl ImportRecord {

@@ -189,6 +189,14 @@ pub enum ExportError {
         "the run's source was no folder for {0}; end the name in .safetensors or .pth, or leave out --like-source"
     )]
     NoFolderOfSource(ExportFormat),
+    #[error(
+        "--like-source needs the weights that the run began with, but {0} is missing or has changed; put them back, or leave out the option"
+    )]
+    LostSource(String),
+    #[error(
+        "the run's source takes BGR, which a model folder cannot state; end the name in .safetensors or .pth, or leave out --like-source"
+    )]
+    BgrFolder,
     #[error("{0}; restore it from a copy of the run, or export with --pixels {1} and without --like-source")]
     LostForm(LostForm, u32),
     #[error(

@@ -49,7 +49,7 @@ use m2t_common::recipe::facts::EarlierRun;
 use m2t_common::recipe::{EncoderStatistics, Framing, Recipe, RecipeError, WeightsOrigin};
 use m2t_data::{Cache, IndexError, Opener};
 use m2t_run_files::checkpoints::CHECKPOINTS;
-use m2t_run_files::imported::ImportRecord;
+use m2t_run_files::imported::{ImportRecord, OriginalWeights};
 
 use crate::checkpoint::{self, CheckpointError, CheckpointMetadata};
 use crate::hub::{HubError, HubSettings};
@@ -281,8 +281,8 @@ pub fn import(import: &Import, initial: InitialState) -> Result<Imported, Import
     };
 
     // Written first, so that no checkpoint is without it.
-    let form = form_of(request, &mut source, &spec)?;
-    record(to, &location, &source, &imported, form.as_ref())?;
+    let kept = kept_source(request, &location, &mut source, &spec)?;
+    record(to, &location, &source, &imported, kept)?;
     // Reports and audits read it, as in every run.
     write_json(&to.join("recipe.json"), &metadata.recipe)?;
     checkpoint::write(&folder, &snapshot.tensor_refs(), &metadata, || ())?;
@@ -321,22 +321,68 @@ pub fn describe(import: &Import) -> Result<Description, ImportError> {
     })
 }
 
-/// Returns what later exports need to take the place of the source.
-fn form_of(
+/// Reads the weights with which a run of `network` began once more. Returns `None` if they have changed.
+pub(crate) fn read_form(
+    original: &OriginalWeights,
+    network: &Network,
+) -> Result<Option<SourceForm>, ImportError> {
+    let import = Import {
+        file: original.source.clone().into(),
+        encoder_only: true,
+        for_init: true,
+        ..Import::default()
+    };
+    let request = &import.request()?;
+    let source = ImportSource::read(request, &Location::find(request, HubSettings::from_environment)?)?;
+
+    if source.blake3 != original.blake3 {
+        return Ok(None);
+    }
+    form_of(request, &source, network).map(Some)
+}
+
+/// What later exports need to take the place of the source.
+#[derive(Default)]
+struct KeptSource {
+    form: Option<SourceForm>,
+    original: Option<OriginalWeights>,
+}
+
+/// Every export of a ViT or a ConvNeXt needs the form. Other networks need it only for an option, so their runs store no copy.
+fn kept_source(
     request: &Request,
+    location: &Location,
     source: &mut ImportSource,
     spec: &StateSpec,
-) -> Result<Option<SourceForm>, ImportError> {
-    let Some(network) = spec
+) -> Result<KeptSource, ImportError> {
+    let mut kept = KeptSource::default();
+    match spec
         .network
         .as_ref()
         .filter(|_| !source.original.tensors.is_empty())
-    else {
-        return Ok(source.inherited_form.take());
-    };
+    {
+        None => {
+            kept.form = source.inherited_form.take();
+            kept.original = source.inherited_original.take();
+        }
+        Some(network) if network.is_list_of_layers() => {
+            let mut typed = location.source.clone();
+            typed.extend(request.key.iter().map(|key| format!("#key={key}")));
+            typed.extend(request.prefix.iter().map(|prefix| format!("#prefix={prefix}")));
+            typed.extend(request.input.map(|input| format!("#input={input}")));
+            kept.original = Some(OriginalWeights {
+                source: typed,
+                blake3: source.blake3.clone(),
+            });
+        }
+        Some(network) => kept.form = Some(form_of(request, source, network)?),
+    }
+    Ok(kept)
+}
 
+fn form_of(request: &Request, source: &ImportSource, network: &Network) -> Result<SourceForm, ImportError> {
     let form = SourceForm::new(network, &source.tensors, &source.original, source.files.clone());
-    form.map(Some).map_err(content::unreadable(&request.file))
+    form.map_err(content::unreadable(&request.file))
 }
 
 fn record(
@@ -344,7 +390,7 @@ fn record(
     location: &Location,
     source: &ImportSource,
     imported: &Imported,
-    form: Option<&SourceForm>,
+    kept: KeptSource,
 ) -> Result<(), ImportError> {
     fs::create_dir_all(to).map_err(|source| ImportError::Folder {
         to: to.to_owned(),
@@ -365,7 +411,8 @@ fn record(
         summary: imported.summary[1..].to_vec(),
         warnings: imported.warnings.clone(),
         licence: location.licence().unwrap_or_default(),
-        form: form.map(|form| form.write(to)).transpose()?,
+        form: kept.form.map(|form| form.write(to)).transpose()?,
+        original: kept.original,
     };
     Ok(write_json(&to.join(m2t_run_files::IMPORTED), &record)?)
 }

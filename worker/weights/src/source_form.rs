@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use m2t_common::network::Network;
 use m2t_common::network::family::StateDict;
 use m2t_common::network::tensors::source::Piece;
+use m2t_common::recipe::Framing;
 use m2t_run_files::checkpoints::run_of;
 use m2t_run_files::imported::{ImportRecord, form_file};
 use safetensors::{Dtype, SafeTensors};
@@ -25,6 +26,8 @@ use crate::{pth, safetensors_file, torchvision, values};
 
 /// In the metadata of an export with the names of its source, the key of the [`SourceFiles`].
 pub(crate) const FILES_KEY: &str = "source_files";
+/// The same metadata has this key if the weights take BGR. Its mean and standard deviation are still in the order RGB.
+pub(crate) const BGR: &str = "takes_bgr";
 /// The key of the metadata, with the version of the format.
 const KEY: &str = "m2t_source_1";
 /// The tensors of a `.pth` file may share their bytes. So the rest has at most as many elements as so many encoders, and some more.
@@ -70,6 +73,10 @@ pub(crate) struct SourceFiles {
     /// As these two state it.
     pub(crate) normalisation: Option<Normalisation>,
     pub(crate) pixels: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) framing: Option<Framing>,
+    #[serde(skip)]
+    pub(crate) is_bgr: bool,
     /// The option `#heads=`.
     pub(crate) heads: Option<u32>,
 }

@@ -9,10 +9,13 @@ use m2t_common::network::Network;
 use m2t_common::network::family::settings::timm_architecture;
 use m2t_common::network::family::{Library, StateDict};
 use m2t_common::some_of;
+use m2t_run_files::checkpoints::run_of;
+use m2t_run_files::imported::ImportRecord;
 use serde_json::{Value, json};
 
 use super::folder::{CONFIG, ModelFolder, PREPROCESSOR};
 use super::{Export, ExportError, ExportFormat, ExportScope, NamedTensor, Subject, named, transformers};
+use crate::import::read_form;
 use crate::source_form::SourceForm;
 
 /// Returns the form of the run's source, if the export follows it. Options that fix the image size or add a layer ask for the run's own.
@@ -30,13 +33,22 @@ pub(super) fn form(subject: Subject<'_>, checkpoint: &Path) -> Result<Option<Sou
         return Ok(None);
     }
 
-    let form = SourceForm::of_checkpoint(checkpoint)
+    let mut form = SourceForm::of_checkpoint(checkpoint)
         .map_err(|lost| ExportError::LostForm(lost, subject.view.pixels))?;
+    let original = run_of(checkpoint)
+        .and_then(ImportRecord::of)
+        .and_then(|record| record.original);
+    if let Some((original, network)) = original.zip(subject.network) {
+        let read = read_form(&original, network).ok().flatten();
+        form = Some(read.ok_or(ExportError::LostSource(original.source))?);
+    }
+
     match &form {
         None if export.like_source => Err(ExportError::NoSource),
         Some(form) if export.like_source && !has_names(form, export, format) => {
             Err(ExportError::NoFolderOfSource(format))
         }
+        Some(form) if form.layout.files.is_bgr && format.is_folder() => Err(ExportError::BgrFolder),
         _ => Ok(form),
     }
 }
@@ -166,6 +178,14 @@ pub(super) fn remarks(subject: Subject<'_>, trained_pixels: u32) -> Vec<String> 
         ));
     }
     if subject.in_source().is_some() {
+        let files = &form.layout.files;
+        if files.is_bgr {
+            remarks.push("like its source, it takes images in the order BGR".to_owned());
+        }
+        if subject.format.is_folder() && files.framing.is_some_and(|own| own != subject.view.framing) {
+            remarks.push("its source crops images differently than the run's evaluations did, so check the crop in its configuration".to_owned());
+        }
+
         remarks.push(
             "tensors that the run did not train are the source's, so train any head or classifier again"
                 .to_owned(),

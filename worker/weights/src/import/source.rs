@@ -10,6 +10,8 @@ use m2t_common::network::{Arch, BackboneError, DEFINITION, Model, Network, PREFI
 use m2t_common::protocol::manifest::STATE_FILE;
 use m2t_common::recipe::facts::EarlierRun;
 use m2t_common::recipe::{Framing, ImageRules, Recipe, USUAL_PIXELS, ValueRanges, WeightsOrigin};
+use m2t_run_files::checkpoints::run_of;
+use m2t_run_files::imported::{ImportRecord, OriginalWeights};
 
 use super::content::{About, Content, unreadable};
 use super::inputs::Inputs;
@@ -23,7 +25,7 @@ use super::{ImportError, InputKind, Request, channels, continuation, names, reco
 use crate::checkpoint;
 use crate::pth::Archive;
 use crate::source_form::Original;
-use crate::source_form::{FILES_KEY, SourceFiles, SourceForm};
+use crate::source_form::{BGR, FILES_KEY, SourceFiles, SourceForm};
 use crate::source_tensors::{self, SourceTensors, take_prefix};
 use crate::state_spec::StateSpec;
 use m2t_common::network::family::{CONFIG_KEY, Described};
@@ -79,6 +81,7 @@ pub(super) struct ImportSource {
     pub(super) files: SourceFiles,
     /// The form of the source of the run whose checkpoint this is.
     pub(super) inherited_form: Option<SourceForm>,
+    pub(super) inherited_original: Option<OriginalWeights>,
     /// These two are set by `#continue`.
     pub(super) earlier: Option<EarlierRun>,
     pub(super) lineage: Vec<String>,
@@ -156,6 +159,7 @@ impl ImportSource {
         }
         if source.is_bgr {
             channels::reverse(&mut source.tensors);
+            source.files.is_bgr = true;
             let note =
                 "the weights are for BGR, so the channels of the first convolution are reversed for RGB";
             source.notes.push(note.to_owned());
@@ -284,6 +288,8 @@ impl ImportSource {
         self.pixels = Some(manifest.recipe.training.pixels);
         self.framing = Some(manifest.recipe.augment.framing());
         if !request.is_frozen() {
+            let record = run_of(folder).and_then(ImportRecord::of);
+            self.inherited_original = record.and_then(|record| record.original);
             self.inherited_form = SourceForm::of_checkpoint(folder).unwrap_or_else(|lost| {
                 self.warnings.push(format!(
                     "{lost}, so exports will have the names and the size of this run"
@@ -483,6 +489,7 @@ impl ImportSource {
             self.normalisation = stated.map(|(mean, std)| Normalisation { mean, std });
             self.pixels = json(about, "pixels").as_ref().and_then(side);
             self.framing = framing(about);
+            self.is_bgr = about.contains_key(BGR);
             let set = |key| Some(format!("images.{key}={}", about.get(key)?));
             self.image_sets = ["background", "bands"].into_iter().filter_map(set).collect();
         }
@@ -598,6 +605,7 @@ fn files_of(request: &Request, holder: &Holder) -> SourceFiles {
         files.processor.clone_from(&model.processor);
         files.normalisation = model.view.normalisation;
         files.pixels = model.view.pixels;
+        files.framing = model.view.framing;
     }
     files
 }
