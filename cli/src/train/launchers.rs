@@ -96,8 +96,8 @@ pub(super) struct LaunchedTask {
     n_local: u32,
     /// Whether the launcher or a script gives each task GPUs of its own.
     has_own_gpus: bool,
-    /// Whether Slurm binds them to the task. Its device cgroups then hide the other tasks' GPUs, which NCCL must open to reach them.
-    has_bound_gpus: bool,
+    /// The number of GPUs in `CUDA_VISIBLE_DEVICES`.
+    n_visible_gpus: Option<usize>,
     options: &'static str,
 }
 
@@ -110,6 +110,8 @@ pub(super) struct Share<'a> {
     /// Cores that the task may use, and those of the machine.
     pub(super) n_cores: u32,
     pub(super) n_machine_cores: u32,
+    /// See [`n_accessible_gpus`].
+    pub(super) n_accessible_gpus: usize,
 }
 
 impl LaunchedTask {
@@ -129,11 +131,7 @@ impl LaunchedTask {
             Some(name) => number(name),
             None => number("SLURM_STEP_NUM_NODES").map(|n_nodes| n_tasks.div_ceil(n_nodes.max(1))),
         };
-        let sees_one_gpu = text("CUDA_VISIBLE_DEVICES").is_some_and(|gpus| !gpus.contains(','));
-        let has_bound_gpus = match text("SLURM_GPU_BIND").or_else(|| text("SLURM_TRES_BIND")) {
-            Some(binding) => binding.contains("per_task:"),
-            None => variable("SLURM_GPUS_PER_TASK").is_some(),
-        };
+        let n_visible_gpus = text("CUDA_VISIBLE_DEVICES").map(|gpus| gpus.split(',').count());
         let launch = Vec::from_iter(launcher.launch.iter().filter_map(|name| text(name)));
 
         Some(Self {
@@ -142,8 +140,8 @@ impl LaunchedTask {
             n_tasks,
             launch: launch.join("."),
             n_local: n_local.unwrap_or(1),
-            has_own_gpus: sees_one_gpu || variable("SLURM_GPUS_PER_TASK").is_some(),
-            has_bound_gpus,
+            has_own_gpus: n_visible_gpus == Some(1) || variable("SLURM_GPUS_PER_TASK").is_some(),
+            n_visible_gpus,
             options: launcher.options,
         })
     }
@@ -151,8 +149,10 @@ impl LaunchedTask {
     /// Refuses several tasks that would each take the same devices, or whose GPUs could not connect.
     pub(super) fn check(&self, share: Share<'_>) -> Result<(), UsageError> {
         let n_devices = u32::try_from(share.devices.count()).unwrap_or(u32::MAX);
+        // NCCL must open the other tasks' GPUs to reach them.
+        let is_confined = self.has_own_gpus && self.n_visible_gpus == Some(share.n_accessible_gpus);
         let is_shared = match share.devices {
-            Devices::Gpus(_) if self.has_bound_gpus && self.launcher == SRUN.name => true,
+            Devices::Gpus(_) if is_confined && self.launcher == SRUN.name => true,
             Devices::Gpus(_) => !self.has_own_gpus && (!share.is_named || n_devices > 1),
             // The others bind their tasks to different cores.
             Devices::Cpu(_) if self.launcher != TORCHRUN.name => false,
@@ -187,6 +187,12 @@ impl LaunchedTask {
             )
         })
     }
+}
+
+/// Counts the GPUs in `/dev` that this process may open. Slurm's device cgroups deny the others, whichever option has bound the GPUs.
+pub(super) fn n_accessible_gpus() -> usize {
+    let is_accessible = |number: &u32| std::fs::File::open(format!("/dev/nvidia{number}")).is_ok();
+    (0..64).filter(is_accessible).count()
 }
 
 #[cfg(test)]
@@ -234,13 +240,6 @@ pub(super) mod tests {
             ("RANK=0 WORLD_SIZE=2 LOCAL_WORLD_SIZE=1", "gpu:8", false, false),
             (srun, "gpu:8", false, true),
             (srun, "cpu:1", false, false),
-            (&format!("{srun} SLURM_GPUS_PER_TASK=2"), "gpu:2", false, true),
-            (
-                &format!("{srun} SLURM_GPUS_PER_TASK=1 CUDA_VISIBLE_DEVICES=0"),
-                "gpu:1",
-                true,
-                true,
-            ),
             (
                 "SLURM_PROCID=0 SLURM_STEP_NUM_TASKS=2 SLURM_STEP_NUM_NODES=2 SLURM_GPUS_PER_TASK=8",
                 "gpu:8",
@@ -254,8 +253,33 @@ pub(super) mod tests {
                 is_named,
                 n_cores: 16,
                 n_machine_cores: 16,
+                n_accessible_gpus: 8,
             };
             assert_eq!(task(text).check(share).is_err(), is_refused, "{text} {devices}");
+        }
+    }
+
+    #[test]
+    fn bound_gpus_are_refused_only_if_they_are_confined() {
+        for (binding, n_own) in [
+            ("SLURM_GPUS_PER_TASK=1 CUDA_VISIBLE_DEVICES=0", 1),
+            ("SLURM_GPUS_PER_TASK=2 CUDA_VISIBLE_DEVICES=0,1", 2),
+            ("SLURM_NTASKS_PER_GPU=1 CUDA_VISIBLE_DEVICES=0", 1),
+        ] {
+            let task = task(&format!(
+                "SLURM_PROCID=0 SLURM_STEP_NUM_TASKS=8 SLURM_STEP_NUM_NODES=2 {binding}"
+            ));
+            let is_refused = |n_accessible_gpus| {
+                let share = Share {
+                    devices: &format!("gpu:{n_own}").parse().unwrap(),
+                    is_named: false,
+                    n_cores: 16,
+                    n_machine_cores: 16,
+                    n_accessible_gpus,
+                };
+                task.check(share).is_err()
+            };
+            assert!(is_refused(n_own) && !is_refused(8), "{binding}");
         }
     }
 
@@ -267,6 +291,7 @@ pub(super) mod tests {
                 is_named: false,
                 n_cores,
                 n_machine_cores: 64,
+                n_accessible_gpus: 0,
             })
         };
         assert!(warning(2).unwrap().ends_with("--bind-to none"));

@@ -62,6 +62,7 @@ fn check(launched: &LaunchedTask, invocation: &Invocation<'_>) -> anyhow::Result
         is_named: invocation.options.shared.devices.is_some(),
         n_cores: m2t_system::n_cores(),
         n_machine_cores: u32::try_from(n_processors)?,
+        n_accessible_gpus: super::launchers::n_accessible_gpus(),
     };
 
     launched.check(share)?;
