@@ -193,7 +193,7 @@ impl Reduction {
     }
 }
 
-/// Both compute the same function, and round differently.
+/// All compute the same function, and round differently.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CpuKernels {
@@ -202,6 +202,8 @@ pub enum CpuKernels {
     Libtorch,
     /// m2t's own convolutions, among them Winograd's, and norms that include every activation.
     M2t,
+    /// These, and its own attention, GELU and patch embedding.
+    M2t2,
 }
 
 impl CpuKernels {

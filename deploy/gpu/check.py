@@ -39,11 +39,13 @@ LIMITS = {"nccl": 60, "step": 2 * MEASUREMENT_SECONDS, "published": MEASUREMENT_
           "ours": 4 * MEASUREMENT_SECONDS, "defaults": 2 * MEASUREMENT_SECONDS, "pytorch_default": MEASUREMENT_SECONDS,
           "two_processes": 2 * MEASUREMENT_SECONDS, "difference": 2 * MEASUREMENT_SECONDS,
           "kill": 90, "train": 240, "distill": 180, "first_runs": 600, "kernels": MEASUREMENT_SECONDS, "parity": 300,
-          "compiled": 900}
+          "vit": 4 * MEASUREMENT_SECONDS, "compiled": 900}
 # These time several steps.
 TIMED = {"published", "pytorch", "ours", "defaults", "pytorch_default", "compiled"}
 # Largest relative difference between the losses of the check `step`.
 TOLERANCE = 3e-2
+# Largest relative errors of a ViT's features and of a weight's gradient, against the CPU's float32.
+VIT_TOLERANCES = {"features": 0.05, "gradient": 0.15}
 # Of the tuned cases of pytorch_step.py, by the card's precision.
 SUFFIXES = {"bfloat16": "", "float16": "_float16", "float32": "_float32"}
 # The models of the README's distillation.
@@ -201,6 +203,22 @@ class Check:
         figures["warm_start"] = self.automatic_run("warm_start", *init, "--set=steps=8")
         figures["contrastive"] = self.automatic_run("contrastive", *init, "--set=steps=8", "--set=loss=infonce_student")
         return figures
+
+    def vit(self) -> dict[str, object]:
+        """Compares a ViT with the CPU's, with the kernels of training and with those of a verified step. Then trains it."""
+        network = ("--set=arch=vit_tiny", f"--set=pixels={self.given.image_pixels}")
+        measure = ("m2t-trainer", "measure", "--gpu", self.given.gpu, "--batch=4", "--steps=1", f"--set=dtype={self.given.dtype}")
+
+        figures: dict[str, object] = {}
+        for kernels, is_deterministic in (("training", "false"), ("deterministic", "true")):
+            process = self.start(*measure, *network, f"--set=run.deterministic={is_deterministic}", "--against-cpu")
+            errors = figures[kernels] = self.answer(process)["against_cpu"]
+            if any(errors[name] > limit for name, limit in VIT_TOLERANCES.items()):
+                raise Failed(f"the {kernels} kernels differ from the CPU's, so train no transformer on this GPU: {errors}")
+
+        size = ("--classes", 2, "--train-per-class", 12, "--val-per-class", 1, "--pixels", self.given.image_pixels)
+        self.output(self.start("m2t", "data", "synth", "data", *size))
+        return figures | self.automatic_run("vit", *network, "--set=steps=3", "--set=run.evaluate=off")
 
     def automatic_run(self, name: str, *options: object) -> dict[str, object]:
         """Trains with the automatic recipe, and fails if a trainer had to be replaced."""

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use anyhow::Result;
+use m2t_common::network::Arch;
 use serde_json::{Value, json};
-use testbed::{FakeGpus, GpuCounts, PublishedCard, synthesise};
+use testbed::{FakeGpus, GpuCounts, PublishedCard, count_automatic, synthesise};
 
 const BATCH: i64 = 128;
 const CASES: [(&str, &str); 5] = [
@@ -20,24 +21,92 @@ const CASES: [(&str, &str); 5] = [
 /// With the names that `pytorch_step.py` has for them.
 const OF_PYTORCH: [(&str, &str); 2] = [("bfloat16", "best"), ("sgd", "best_float32")];
 
-pub(super) fn run(folder: &Path) -> Result<()> {
-    let data = synthesise(&folder.join("data"), 32, 1);
+/// What the automatic recipe chooses for a network with LayerNorm, and what `timm_step.py` does.
+const LIKE_TIMM: &str = "--set dtype=bfloat16 --set loss=infonce_student --set optimizer=adamw --set weight_decay_on=weights \
+                         --set clip_grad_norm=3 --set reduction=float";
+/// MiB and compute capability of a T4, an A10 and an H100.
+const CARDS: [(u64, u32); 3] = [(15_360, 75), (23_000, 86), (81_000, 90)];
+
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// Count only these
+    #[arg(long, value_delimiter = ',', default_value = "resnet,timm,presets,automatic")]
+    parts: Vec<Part>,
+}
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum Part {
+    Resnet,
+    Timm,
+    Presets,
+    Automatic,
+}
+
+pub(super) fn run(folder: &Path, options: &Options) -> Result<()> {
+    let data = synthesise(&folder.join("data"), 40, 1);
     let gpus = FakeGpus::new(folder.join("gpus"))
         .dry()
         .with("FAKE_GPU_MIB", 40_960);
 
+    for part in &options.parts {
+        match part {
+            Part::Resnet => resnet(&gpus, &data)?,
+            Part::Timm => against_timm(&gpus, &data)?,
+            Part::Presets => presets(folder),
+            Part::Automatic => automatic(&gpus, &data),
+        }
+    }
+    Ok(())
+}
+
+fn resnet(gpus: &FakeGpus, data: &Path) -> Result<()> {
     for (case, sets) in CASES {
         let options = format!("-d gpu:1 --world 1 -b {BATCH} --set reduction=float {sets}");
-        let counts = gpus.count_step(|| gpus.train("run", &data, &options));
+        let counts = gpus.count_step(|| gpus.train("run", data, &options));
         println!("{}", of_step(case, counts));
     }
 
     for (case, theirs) in OF_PYTORCH {
-        let mut line = of_step(case, pytorch(&gpus, theirs, 2)?.since(pytorch(&gpus, theirs, 1)?));
-        line["baseline"] = json!("pytorch");
-        println!("{line}");
+        let options = format!("{BATCH} --device cuda --backward-per-view --case {theirs} --steps");
+        println!("{}", of_pytorch(gpus, case, "pytorch_step", &options)?);
     }
+    Ok(())
+}
 
+fn against_timm(gpus: &FakeGpus, data: &Path) -> Result<()> {
+    let n_images = BATCH / 2;
+    for arch in [Arch::VitBase, Arch::ConvnextTiny] {
+        let name = arch.timm_name();
+        let options = format!("-d gpu:1 --world 1 -b {n_images} --set arch={arch} {LIKE_TIMM}");
+        let ours = of_step(name, gpus.count_step(|| gpus.train("run", data, &options)));
+        let theirs = of_pytorch(gpus, name, "timm_step", &format!("{name} {n_images}"))?;
+
+        for mut line in [ours, theirs] {
+            line["image_bytes"] = json!(BATCH * 3 * 224 * 224);
+            println!("{line}");
+        }
+    }
+    Ok(())
+}
+
+fn automatic(gpus: &FakeGpus, data: &Path) {
+    for arch in [Arch::VitSmall, Arch::VitBase, Arch::VitLarge] {
+        for (mib, capability) in CARDS {
+            let mut line = json!({ "bench": "gpu-counts", "case": arch, "card_mib": mib });
+            let gpus = gpus.clone().with("FAKE_GPU_CAPABILITY", capability);
+            match count_automatic(&gpus, mib, data, &format!("--set arch={arch} --set pixels=224")) {
+                Ok((recipe, counts)) => {
+                    line["batch_per_rank"] = json!(recipe.training.batch_per_rank);
+                    line["allocated_mib"] = json!(counts.peak_allocated >> 20);
+                }
+                Err(refusal) => line["refused"] = json!(refusal),
+            }
+            println!("{line}");
+        }
+    }
+}
+
+fn presets(folder: &Path) {
     for card in PublishedCard::ALL {
         let [step, linear] = card.count(&folder.join(card.preset));
         let line = json!({
@@ -51,18 +120,27 @@ pub(super) fn run(folder: &Path) -> Result<()> {
         });
         println!("{line}");
     }
-    Ok(())
 }
 
-fn pytorch(gpus: &FakeGpus, case: &str, n_steps: u32) -> Result<GpuCounts> {
-    let python = crate::script("pytorch_step")?;
-    let options = format!("{BATCH} --device cuda --backward-per-view --case {case} --steps {n_steps}");
+/// Counts the second step of a script. The number of steps follows its `options`.
+fn of_pytorch(gpus: &FakeGpus, case: &str, script: &str, options: &str) -> Result<Value> {
+    let python = crate::script(script)?;
+    let [one, two] = ["1", "2"].map(|n_steps| {
+        let mut command = gpus.command(python.get_program().as_ref());
+        command
+            .env_remove("LD_LIBRARY_PATH")
+            .env_remove("PYTHONDONTWRITEBYTECODE");
+        gpus.count(
+            command
+                .args(python.get_args())
+                .args(options.split(' '))
+                .arg(n_steps),
+        )
+    });
 
-    let mut command = gpus.command(python.get_program().as_ref());
-    command
-        .env_remove("LD_LIBRARY_PATH")
-        .env_remove("PYTHONDONTWRITEBYTECODE");
-    Ok(gpus.count(command.args(python.get_args()).args(options.split(' '))))
+    let mut line = of_step(case, two.since(one));
+    line["baseline"] = json!("pytorch");
+    Ok(line)
 }
 
 fn of_step(case: &str, counts: GpuCounts) -> Value {

@@ -100,7 +100,7 @@ enum Benchmark {
     /// Sending and fetching a checkpoint without a shared disk
     Transfer(transfer::Options),
     /// Operations, host reads and copied bytes of a step on a GPU
-    GpuCounts,
+    GpuCounts(gpu_counts::Options),
     /// Gain in k-NN accuracy over pretrained weights, with the automatic recipe
     WarmStart(warm_start::Options),
     /// k-NN accuracy over the cost of an image, of distilled encoders, their start and their teacher
@@ -164,7 +164,7 @@ fn run(options: Options) -> Result<()> {
         Benchmark::Command(options) => command::run(folder, &options),
         Benchmark::Checkpoint { against } => speed::checkpoint(folder, runs, against.as_deref()),
         Benchmark::Transfer(options) => transfer::run(runs, &options),
-        Benchmark::GpuCounts => gpu_counts::run(folder),
+        Benchmark::GpuCounts(options) => gpu_counts::run(folder, &options),
         Benchmark::WarmStart(options) => warm_start::run(folder, &options),
         Benchmark::Distill(options) => distill::run(folder, runs, &options),
         Benchmark::Accuracy(options) => accuracy::run(folder, &options),

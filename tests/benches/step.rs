@@ -162,7 +162,7 @@ fn race_backbone(name: &str, options: &Options, runs: u32) -> Result<()> {
 
     let threads = format!("--set=threads_per_device={N_THREADS}");
     let step =
-        |network: &str| json_lines(measure(1, BATCH).args([&threads, "--set=cpu_kernels=m2t", network]));
+        |network: &str| json_lines(measure(1, BATCH).args([&threads, "--set=cpu_kernels=m2t2", network]));
     let mut rivals = options.rivals(&PRECISIONS[0], runs, &["--backbone", name, "--backward-per-view"])?;
     let mut ours = Vec::new();
     let mut built_in = Vec::new();

@@ -62,7 +62,7 @@ fn check_with_table(card: &Card, options: &str) -> (Option<i32>, Vec<Value>, Str
 fn each_check_gives_a_line_with_the_card() {
     let (code, lines, table) =
         check_with_table(&A100, &format!("{SMALL} --set stem=small --batch 4 --steps 1"));
-    assert_eq!((code, lines.len()), (Some(0), 16), "{lines:#?}");
+    assert_eq!((code, lines.len()), (Some(0), 17), "{lines:#?}");
     assert!(
         table.contains("4 images a step. Fused norms: evaluation, teacher, student, warm start."),
         "{table}"
@@ -84,6 +84,7 @@ fn each_check_gives_a_line_with_the_card() {
         ("first_runs", "/skipped"),
         ("kernels", "/operations/9/name"),
         ("parity", "/skipped"),
+        ("vit", "/deterministic/gradient"),
         ("compiled", "/skipped"),
     ];
     for (line, (name, figure)) in lines.iter().zip(expected) {
@@ -97,7 +98,7 @@ fn each_check_gives_a_line_with_the_card() {
 #[test]
 fn a_t4_passes_in_float16_with_a_batch_that_suits_its_memory() {
     let (code, lines, table) = check_with_table(&T4, &format!("{SMALL} --steps 1"));
-    assert_eq!((code, lines.len()), (Some(0), 16), "{lines:#?}");
+    assert_eq!((code, lines.len()), (Some(0), 17), "{lines:#?}");
     assert!(lines.iter().all(|line| line["dtype"] == "float16"), "{lines:#?}");
     assert!(
         lines[1]["unfused"].is_f64() && lines[1]["float16"].is_f64(),
@@ -112,6 +113,24 @@ fn a_t4_passes_in_float16_with_a_batch_that_suits_its_memory() {
         assert!(table.contains(text), "{table}");
     }
     assert!(!table.contains("TF32"), "{table}");
+}
+
+#[test]
+fn a_wrong_attention_kernel_fails_the_check() {
+    let card = Card {
+        fault: "wrong-attention",
+        ..A100
+    };
+    let (code, lines, _) = check_with_table(&card, "--only vit --image-pixels 32");
+
+    assert_eq!(code, Some(1), "{lines:#?}");
+    assert!(
+        lines[0]["failed"]
+            .as_str()
+            .unwrap()
+            .contains("attention.attention"),
+        "{lines:#?}"
+    );
 }
 
 #[test]

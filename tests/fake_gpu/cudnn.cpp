@@ -58,6 +58,11 @@ bool fake::is_refused_workspace(size_t n_bytes) {
   return fault.rfind("other-plan", 0) == 0 || (fault == "other-bits" && !current_operator().is_deterministic);
 }
 
+bool fake::lacks_memory_for_check() {
+  const Operator& current = current_operator();
+  return has_trained && current.is_deterministic && current.name == "aten::convolution_backward" && ::injected() == "no-memory-for-checks";
+}
+
 size_t cudnnGetVersion() { return CUDNN_VERSION; }
 size_t cudnnGetCudartVersion() { return CUDART_VERSION; }
 void cudnnGetLastErrorString(char* message, size_t) { *message = 0; }

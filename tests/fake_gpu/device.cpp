@@ -152,6 +152,14 @@ void launch_empty(const char* kernel) {
   current.has_waited = false;
 }
 
+void log_operator(int64_t n_bytes) {
+  static const int file = open(path_of(device.number, ".operators").c_str(), O_WRONLY | O_APPEND | O_CLOEXEC);
+  if (file < 0) return;
+
+  const Operator& current = current_operator();
+  dprintf(file, "%s %s %ld %ld\n", std::string(current.name).c_str(), current.is_deterministic ? "deterministic" : "fast", long{current.n_launches}, n_bytes);
+}
+
 void count_wait() {
   ++counts().waits;
   current_operator().has_waited = true;

@@ -17,7 +17,8 @@ using at::Tensor;
 using torch::jit::Stack;
 
 // CUDA computes these in float32 from 16-bit operands. Most CPUs are also much faster that way.
-const std::set<std::string> kInFloat32{"aten::batch_norm_update_stats", "aten::mm", "aten::addmm", "aten::bmm"};
+const std::set<std::string> kInFloat32{"aten::batch_norm_update_stats", "aten::mm", "aten::addmm", "aten::bmm",
+                                       "aten::native_layer_norm", "aten::native_layer_norm_backward"};
 
 // Returns a CPU tensor with the same memory.
 Tensor alias(const Tensor& x) {
@@ -95,6 +96,7 @@ Stack attend(const c10::FunctionSchema& schema, const Stack& arguments) {
   const Tensor& gradient = arguments[0].toTensor();
   const Tensor of_weights = gradient.matmul(value.mT());
   const Tensor of_scores = weights.mul(of_weights.sub(weights.mul(of_weights).sum(-1, true)));
+  if (injected(selected()) == "wrong-attention") of_scores.narrow(-1, 0, key.size(-2) / 2).zero_();
   return {of_scores.matmul(key).mul_(scale), of_scores.mT().matmul(query).mul_(scale), weights.mT().matmul(gradient), of_scores};
 }
 

@@ -72,7 +72,9 @@ void submit(const c10::FunctionSchema& schema, const Stack& arguments, const Sta
   }
 
   fake::launch(current_stream(), name == "aten::copy_" ? "a copy" : name, accesses);
-  fake::count(fake::current_operator().n_launches, name.rfind("aten::convolution", 0) == 0 ? 0 : n_bytes);
+  if (name.rfind("aten::convolution", 0) == 0) n_bytes = 0;
+  fake::count(fake::current_operator().n_launches, n_bytes);
+  fake::log_operator(n_bytes);
 }
 
 // The operator's work is submitted after its host code, so a wait at the end of that code must cover it now.
@@ -98,8 +100,9 @@ struct Wrapper final : c10::OperatorKernel {
 
     attach_to_allocator();
     const c10::FunctionSchema& schema = op.schema();
-    current = {schema.name(), at::globalContext().deterministicCuDNN()};
+    current = {schema.name(), at::globalContext().deterministicAlgorithms()};
     const auto leave = c10::make_scope_exit([&] { current = {}; });
+    TORCH_CHECK_WITH(OutOfMemoryError, !fake::lacks_memory_for_check(), "CUDA out of memory");
 
     const Stack arguments = torch::jit::last(*stack, schema.arguments().size()).vec();
     real.callBoxed(op, keys, stack);
@@ -133,8 +136,6 @@ bool wrap_operators() {
     // A registration lasts as long as its handle.
     new auto(dispatcher.registerImpl(name, c10::DispatchKey::CUDA, std::move(kernel), {}, nullptr, "stand-in GPU"));
   }
-
-  if (!fake::setting("FAKE_GPU_STRICT").empty()) at::globalContext().setDeterministicAlgorithms(true, /*warn_only=*/false);
   return true;
 }
 

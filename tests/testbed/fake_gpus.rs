@@ -1,5 +1,6 @@
 //! The stand-in GPUs of a machine. `tests/fake_gpu/README.md` describes them.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -176,6 +177,19 @@ impl FakeGpus {
             counts
         });
         two.since(one)
+    }
+
+    /// Like [`Self::count`], but returns each of libtorch's operators once, such as `aten::mm fast` or `aten::mm deterministic`.
+    pub fn operators(&self, command: &mut Command) -> BTreeSet<String> {
+        let file = self.folder.join("gpu0.operators");
+        fs::write(&file, "").expect("the temporary folder can be written");
+        self.count(command);
+
+        let text = fs::read_to_string(file).expect("the file was created");
+        text.lines()
+            .filter_map(|line| line.rsplitn(3, ' ').last())
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Gives each of the next groups one cut.

@@ -1,4 +1,4 @@
-//! The published presets at full size on their own cards, in the dry mode of the stand-in GPU.
+//! The published presets and the automatic recipe at full size on real sizes of cards, in the dry mode of the stand-in GPU.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -82,6 +82,41 @@ impl PublishedCard {
     }
 }
 
+/// Lets m2t choose a recipe for two cards of `mib`, and takes two verified steps of it on cards that lack the [`ALLOWANCE`]. The error is
+/// m2t's refusal.
+pub fn count_automatic(
+    gpus: &FakeGpus,
+    mib: u64,
+    data: &Path,
+    options: &str,
+) -> Result<(Recipe, GpuCounts), String> {
+    let mut choose = gpus.m2t(&format!(
+        "recipe -d gpu:2 --set steps=2 --set run.evaluate=off {options}"
+    ));
+    let chosen = choose
+        .arg(data)
+        .env("FAKE_GPU_MIB", mib.to_string())
+        .output()
+        .expect("bash runs");
+    if chosen.status.code() == Some(2) {
+        return Err(String::from_utf8_lossy(&chosen.stderr).into_owned());
+    }
+
+    let folder = tempfile::tempdir().expect("a temporary folder can be made");
+    let file = folder.path().join("chosen.toml");
+    let run = folder.path().join("run");
+    fs::write(&file, chosen.stdout).expect("the temporary folder can be written");
+
+    let mut train = gpus
+        .m2t("train --listen 127.0.0.1:0 -d gpu:2 --set run.verify_every=1 --set run.measured_images=0 -f");
+    train.arg(file).arg("--data").arg(data).arg("--output").arg(&run);
+    let counts = gpus.count(train.env("FAKE_GPU_MIB", (mib - (ALLOWANCE >> 20)).to_string()));
+
+    assert_verified(&run);
+    let recipe = m2t_run_files::checkpoint_recipe(&run).expect("the run has a checkpoint");
+    Ok((recipe, counts))
+}
+
 /// Generates small images of ten classes, with so many per class. Returns the folder of the training images.
 pub fn synthesise(folder: &Path, n_train: u32, n_held_out: u32) -> PathBuf {
     let options = format!("--pixels 16 --train-per-class {n_train} --val-per-class {n_held_out}");
@@ -113,7 +148,7 @@ fn thousand_classes(folder: &Path) -> PathBuf {
 }
 
 /// A GPU that lacks the memory for its check trains unchecked, and the run still succeeds.
-fn assert_verified(run: &Path) {
+pub fn assert_verified(run: &Path) {
     let records = read_whole(&run.join("state").join(JOURNAL)).expect("the run has a journal");
     let checks = JournalState::of(&records).checks;
     assert!(

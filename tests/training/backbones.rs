@@ -9,7 +9,7 @@ use crate::regroup::assert_nothing_lost;
 use crate::survival::assert_whole_state_returns;
 use crate::verification::n_verified_without_alarm;
 
-const EXPERIMENT: &str = "hidden_dim = 32\nlow_dim = 16\nbatch = 12\nsteps = 12\nwarmup_epochs = 0\ncpu_kernels = 'm2t'\n\
+const EXPERIMENT: &str = "hidden_dim = 32\nlow_dim = 16\nbatch = 12\nsteps = 12\nwarmup_epochs = 0\ncpu_kernels = 'm2t2'\n\
                           threads_per_device = 2\n[run]\nevaluate = 'off'\nmeasured_images = 0\nverify_every = 1\n";
 
 /// By default, the first half of a network with LayerNorm is frozen, and its operators have no backward pass.
@@ -47,7 +47,7 @@ fn a_killed_machine_changes_no_bit_and_no_device_is_blamed() {
     let machine = Machine::new();
 
     for (kind, keys) in Variants::asked_for().one_of([
-        ("cpu", "encoder_statistics = 'fixed'"),
+        ("cpu", "encoder_statistics = 'fixed'\nomit_frozen_state = true"),
         ("cpu", "encoder_statistics = 'batch'\nfrozen_share = 0"),
         ("cpu", "encoder_statistics = 'matched'\nloss = 'infonce_student'\noptimizer = 'adamw'\ndtype = 'bfloat16'"),
         ("gpu", "loss = 'infonce_student'\ndtype = 'float16'\ninitial_loss_scale = 16"),
@@ -78,7 +78,7 @@ fn a_killed_machine_changes_no_bit_and_no_device_is_blamed() {
 #[test]
 fn gpus_follow_the_float32_loss_in_16_bits_and_in_the_strict_mode() {
     let machine = Machine::new();
-    let gpus = machine.gpus("a").with("FAKE_GPU_STRICT", "1");
+    let gpus = machine.gpus("a");
 
     for (name, dtype) in Variants::asked_for().one_of([
         ("mixed", "bfloat16"),

@@ -185,7 +185,7 @@ fn memory_estimates_cover_other_networks_and_methods() {
 #[test]
 fn deterministic_runs_pass_in_the_strict_mode_of_pytorch() {
     let machine = Machine::new();
-    let gpus = machine.gpus("a").with("FAKE_GPU_STRICT", "1");
+    let gpus = machine.gpus("a");
     let usual = "-d gpu:2 --world 2 -b 8 --set pixels=16 --set steps=1 --set run.deterministic=true";
     gpus.count(&mut gpus.train(
         "run",

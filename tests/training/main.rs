@@ -12,6 +12,7 @@ mod gpu_counts;
 mod gpu_faults;
 mod regroup;
 mod survival;
+mod transformers;
 mod verification;
 
 use std::path::PathBuf;

@@ -22,13 +22,13 @@ use std::path::Path;
 
 use m2t_common::recipe::facts::{DataFacts, DeviceFacts, Weights};
 use m2t_common::recipe::{
-    Base, Facts, Request, ResolvedRecipe, TeacherFacts, WeightsOrigin, automatic, decide,
+    Base, Dtype, Facts, Request, ResolvedRecipe, TeacherFacts, WeightsOrigin, automatic, decide,
     suits_self_distillation,
 };
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_run_files::InitRecord;
 use m2t_system::TimeBudget;
-use m2t_trainer_client::weights_source;
+use m2t_trainer_client::{Trainer, weights_source};
 use serde::{Deserialize, Serialize};
 
 pub use advice::advice_for_other_recipe;
@@ -157,18 +157,38 @@ impl Undecided {
         }
     }
 
+    /// Tries new weights in float16 if m2t has chosen that. Where the trial fails, the run itself reports an overflow.
+    fn overflows_float16(&self, resolved: &ResolvedRecipe) -> bool {
+        let (Some(init), Some(Weights::New(_))) = (&self.init, &self.facts.weights) else {
+            return false;
+        };
+        let training = &resolved.recipe.training;
+        if training.dtype != Dtype::Float16 || resolved.chosen().all(|choice| choice.key != "dtype") {
+            return false;
+        }
+
+        let source = init.source.trim_end_matches("#continue");
+        Trainer::installed()
+            .is_ok_and(|trainer| matches!(trainer.fits_float16(source, training.pixels), Ok(false)))
+    }
+
     /// The rules that need data or devices apply only if these are known.
     pub fn decide(
         &self,
         data: Option<DataFacts>,
         devices: Option<DeviceFacts>,
     ) -> Result<Decided, UsageError> {
-        let facts = Facts {
+        let mut facts = Facts {
             data,
             devices,
             ..self.facts.clone()
         };
-        let resolved = resolve(&self.request, &facts)?;
+        let mut resolved = resolve(&self.request, &facts)?;
+        if self.overflows_float16(&resolved) {
+            facts.overflows_float16 = true;
+            resolved = resolve(&self.request, &facts)?;
+        }
+
         if let Some(earlier) = facts.earlier().map(|earlier| earlier.recipe.method())
             && earlier != resolved.recipe.method()
         {

@@ -98,6 +98,18 @@ pub struct LayoutPrefix {
 /// Alignment of parameters, in elements: 64 bytes of float32.
 pub const ALIGNMENT: i64 = 16;
 
+impl LayoutPrefix {
+    /// Returns this prefix in the layout that [`ParameterLayout::after`] gives.
+    #[must_use]
+    pub fn after(self, omitted: Self) -> Self {
+        Self {
+            n_parameters: self.n_parameters - omitted.n_parameters,
+            n_elements: self.n_elements - omitted.n_elements,
+            ..self
+        }
+    }
+}
+
 impl ParameterLayout {
     /// Returns the size of the layout so far.
     pub fn prefix(&self) -> LayoutPrefix {
@@ -154,6 +166,19 @@ impl ParameterLayout {
             n_norms: 0,
             n_channels: 0,
         }
+    }
+
+    /// Returns the layout of vectors that lack the first parameters. It keeps the statistics of all norms.
+    #[must_use]
+    pub fn after(&self, omitted: LayoutPrefix) -> Self {
+        let mut rest = Self::default();
+        for parameter in &self.parameters[omitted.n_parameters..] {
+            rest.parameter(parameter.name.clone(), &parameter.shape, parameter.role);
+        }
+        for norm in &self.norms {
+            rest.norm(norm.name.clone(), norm.channels, norm.epsilon, None);
+        }
+        rest
     }
 
     /// Appends the statistics of a normalisation layer.

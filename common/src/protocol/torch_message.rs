@@ -25,7 +25,12 @@ pub fn plain_message(text: &str) -> String {
 
 /// Returns the first line of an error of CUDA, cuBLAS or cuDNN in a message, or in a panic that quotes one.
 pub fn gpu_error(text: &str) -> Option<&str> {
-    let marks = ["CUDA error: ", "CUDA driver error: ", "cuDNN error: "];
+    let marks = [
+        "CUDA error: ",
+        "CUDA driver error: ",
+        "cuDNN error: ",
+        "cuDNN Frontend error: ",
+    ];
     let from = marks.iter().find_map(|mark| text.find(mark))?;
     text[from..].split(['\n', '\\', '"']).next()
 }
@@ -97,6 +102,15 @@ mod tests {
             "{message}"
         );
         assert!(message.ends_with(LESS_MEMORY), "{message}");
+    }
+
+    #[test]
+    fn an_error_of_the_cudnn_frontend_is_one_of_the_gpu() {
+        let line = "cuDNN Frontend error: No valid execution plans built.";
+        assert_eq!(
+            gpu_error(&format!("Torch(\"{line}\\nException raised")),
+            Some(line)
+        );
     }
 
     #[test]

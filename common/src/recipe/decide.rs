@@ -32,6 +32,9 @@ pub fn decide(request: &Request, facts: &Facts) -> Result<ResolvedRecipe, Recipe
     }
 
     rules::apply(&mut draft);
+    if let Some(problem) = rules::batch::lack_of_memory(&draft) {
+        draft.refuse("batch", problem)?;
+    }
     draft.finish()
 }
 

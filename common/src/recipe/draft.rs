@@ -147,6 +147,10 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
+    pub(super) fn refuse(&self, key: &str, problem: String) -> Checked {
+        Validator(&self.layers).refuse(key, &[], problem)
+    }
+
     pub(super) fn finish(self) -> Result<ResolvedRecipe, RecipeError> {
         let mut resolved = written::read(&self.layers, self.base.name())?;
         self.check_teacher(&resolved.recipe)?;

@@ -17,6 +17,8 @@ pub struct Facts {
     pub weights: Option<Weights>,
     /// The model of `--distill`, unless the run has begun with that source.
     pub teacher: Option<TeacherFacts>,
+    /// Whether the weights of `--init` were tried in float16, and exceed its range.
+    pub overflows_float16: bool,
     /// What `--time` or `--until` gives the run.
     pub time: Option<Duration>,
     /// The recipe of the run in the output folder, if that has begun.

@@ -3,7 +3,7 @@
 //! A rule returns `None` as soon as it lacks a fact or a value, and then does not apply. Choices for an automatic recipe
 //! begin with `draft.automatic()?`, and those for pretrained weights ask `draft.has_new_weights()`.
 
-mod batch;
+pub(super) mod batch;
 mod budget;
 mod checkpoints;
 mod continuation;

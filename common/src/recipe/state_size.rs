@@ -41,7 +41,8 @@ impl Counts {
 }
 
 impl Recipe {
-    /// Returns an upper bound on the size of `state.safetensors`. It exceeds the size only by a part of the header.
+    /// Returns an upper bound on the size of `state.safetensors`. It exceeds the size by a part of the header, and by
+    /// what `omit_frozen_state` saves.
     pub fn most_state_bytes(&self) -> u64 {
         let [student, teacher] = self.student_and_teacher();
         let n_sets = match self.training.teacher_statistics {

@@ -39,6 +39,9 @@ pub struct WarmStart {
     /// The share of the encoder's parameters, from its first layer on, that is never trained.
     #[serde(skip_serializing_if = "is_default")]
     pub frozen_share: f64,
+    /// Whether gradients and the optimizer's buffers leave out those parameters, instead of holding zeros for them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub omit_frozen_state: bool,
     /// The encoder's learning rate, as a share of that of the predictor.
     #[serde(skip_serializing_if = "is_whole")]
     pub encoder_lr_share: f64,
@@ -50,6 +53,7 @@ impl Default for WarmStart {
             encoder_statistics: EncoderStatistics::Batch,
             frozen_steps: 0,
             frozen_share: 0.0,
+            omit_frozen_state: false,
             encoder_lr_share: 1.0,
         }
     }

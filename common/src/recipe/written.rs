@@ -75,6 +75,7 @@ struct RawRecipe {
     encoder_statistics: EncoderStatistics,
     frozen_steps: u64,
     frozen_share: f64,
+    omit_frozen_state: bool,
     encoder_lr_share: f64,
     #[serde(skip_serializing_if = "Option::is_none")]
     linear: Option<LinearHead>,
@@ -170,6 +171,7 @@ impl RawRecipe {
                     encoder_statistics: self.encoder_statistics,
                     frozen_steps: self.frozen_steps,
                     frozen_share: self.frozen_share,
+                    omit_frozen_state: self.omit_frozen_state,
                     encoder_lr_share: self.encoder_lr_share,
                 },
             },

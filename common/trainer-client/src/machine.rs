@@ -98,6 +98,7 @@ impl Trainer {
             "dtype": training.dtype,
             "optimizer": training.optimizer,
             "frozen_share": training.warm_start.frozen_share,
+            "omit_frozen_state": training.warm_start.omit_frozen_state,
             "cpu_kernels": training.cpu_kernels,
             "loss": training.loss,
             "reduction": training.reduction,

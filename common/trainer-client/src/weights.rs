@@ -75,6 +75,14 @@ impl Trainer {
         self.json(command.args(["--describe", "--", source]).env(OFFLINE, "1"))
     }
 
+    /// Tries a forward pass in float16 on the CPU, with weights that were fetched before.
+    pub fn fits_float16(&self, source: &str, pixels: u32) -> Result<bool, TrainerError> {
+        self.json(
+            self.command(["fits-float16", "--", source, &pixels.to_string()])
+                .env(OFFLINE, "1"),
+        )
+    }
+
     /// Runs `m2t-trainer knn` with these arguments.
     pub fn knn<'a>(&self, arguments: impl IntoIterator<Item = &'a str>) -> Result<KnnAccuracy, TrainerError> {
         self.json(self.command(["knn"]).args(arguments))

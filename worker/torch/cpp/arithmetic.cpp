@@ -17,6 +17,14 @@ char* m2t_arithmetic(uint8_t deterministic, uint8_t tf32) {
     context.setDeterministicCuDNN(deterministic);
     context.setBenchmarkCuDNN(!deterministic);
     TORCH_CHECK(!context.allowTF32CuBLAS() && context.allowTF32CuDNN() == (tf32 != 0), "TF32 cannot be set");
+
+    // The flag also selects other operators on CPUs, on whose rounding stored runs rely.
+    context.setDeterministicAlgorithms(deterministic && at::hasCUDA(), /*warn_only=*/false);
+    context.setDeterministicFillUninitializedMemory(false);
+
+    // cuDNN's attention has no deterministic mode, so no verified step could check it. Later releases of PyTorch also avoid it for a
+    // single query, as in a ViT's last block (pytorch/pytorch#194927).
+    context.setSDPUseCuDNN(false);
   });
 }
 

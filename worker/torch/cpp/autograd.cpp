@@ -2,11 +2,13 @@
 #include "shim.h"
 
 #include <ATen/ops/_foreach_add.h>
+#include <ATen/ops/_foreach_copy.h>
 #include <ATen/ops/cat.h>
 #include <torch/csrc/autograd/autograd.h>
 #include <torch/csrc/autograd/function.h>
 
 #include <map>
+#include <utility>
 
 namespace {
 
@@ -15,8 +17,8 @@ using torch::autograd::variable_list;
 // Returns the elements in the order in which parameters are stored.
 at::Tensor flattened(const at::Tensor& x) { return (x.dim() == 4 ? x.permute({0, 2, 3, 1}) : x).reshape({-1}); }
 
-// Needs a few kernels for any number of gradients. libtorch fuses only additions of one type and layout.
-void add_fused(const variable_list& buffers, const variable_list& gradients) {
+// Needs a few kernels for any number of gradients. libtorch fuses only additions of one type and layout, but copies of any type.
+void add_fused(const variable_list& buffers, const variable_list& gradients, bool are_zero) {
   std::map<at::ScalarType, std::pair<variable_list, variable_list>> by_type;
   for (size_t i = 0; i < gradients.size(); ++i) {
     if (!gradients[i].defined()) continue;
@@ -26,6 +28,11 @@ void add_fused(const variable_list& buffers, const variable_list& gradients) {
   }
   for (auto& [type, lists] : by_type) {
     auto& [to, from] = lists;
+    if (are_zero) {
+      at::_foreach_copy_(to, from);
+      continue;
+    }
+
     if (type != to[0].scalar_type()) {
       std::vector<int64_t> lengths;
       for (const auto& gradient : from) lengths.push_back(gradient.numel());
@@ -38,13 +45,14 @@ void add_fused(const variable_list& buffers, const variable_list& gradients) {
 struct AccumulateGradients : torch::autograd::Node {
   variable_list buffers;
   std::function<void()> done;
+  bool is_first_pass = true;
 
   // The highest sequence number makes the engine run this node as soon as its gradients are complete.
   AccumulateGradients() : Node(UINT64_MAX) {}
 
   variable_list apply(variable_list&& gradients) override {
     if (buffers.size() > 1) {
-      add_fused(buffers, gradients);
+      add_fused(buffers, gradients, std::exchange(is_first_pass, false));
     } else if (gradients[0].defined()) {
       buffers[0].add_(gradients[0]);
     }

@@ -1,8 +1,10 @@
 // The table of convolutions.h. M2T_CONVOLUTIONS is the name that this compilation gives it.
 #include "convolutions.h"
 
+#include "cpu/attention.h"
 #include "cpu/depthwise.h"
 #include "cpu/direct.h"
+#include "cpu/linear.h"
 #include "cpu/winograd.h"
 
 namespace m2t {
@@ -18,7 +20,8 @@ constexpr Convolutions<T> convolutions() {
 }  // namespace
 
 const ConvKernels& M2T_CONVOLUTIONS() {
-  static constexpr ConvKernels table{convolutions<float>(), convolutions<double>()};
+  static constexpr ConvKernels table{convolutions<float>(), convolutions<double>(),
+                                     {linear::forward, linear::gelu_backward, attention::forward, attention::backward}};
   return table;
 }
 

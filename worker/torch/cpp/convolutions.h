@@ -1,4 +1,4 @@
-// Convolutions on the CPU, compiled once for each instruction set. As in kernels.h, neither ATen nor the standard library
+// Convolutions and other products on the CPU, compiled once for each instruction set. As in kernels.h, neither ATen nor the standard library
 // may be included.
 //
 // Activations are [images, height, width, channels] in memory, and weights [to, kernel, kernel, from]. The padding is half
@@ -45,9 +45,42 @@ struct Convolutions {
   Convolution<T> depthwise;
 };
 
+struct LinearOperands {
+  // The bias may be null.
+  const float *x, *weight, *bias;
+  // Whether the layer takes gelu(x).
+  bool has_gelu;
+};
+
+struct AttentionShape {
+  int64_t images, heads, queries, keys, width;
+  // Must be positive.
+  float scale;
+};
+
+// [images, heads, tokens, width], with adjacent channels.
+struct Heads {
+  float* at;
+  int64_t image_stride, head_stride, token_stride;
+};
+
+struct AttentionOperands {
+  Heads query, key, value;
+};
+
+struct TokenKernels {
+  // Each token is an image of one pixel, and the direct convolution gives the gradients.
+  void (*linear)(Team& team, const ConvShape& shape, const LinearOperands& of, float* y);
+  // y = gelu(x), and the gradient of y becomes that of x.
+  void (*gelu_backward)(const float* x, int64_t n, float* y, float* gradient);
+  void (*attend)(Team& team, const AttentionShape& shape, const AttentionOperands& of, Heads y);
+  void (*attend_backward)(Team& team, const AttentionShape& shape, const AttentionOperands& of, Heads dy, const AttentionOperands& gradients);
+};
+
 struct ConvKernels {
   Convolutions<float> f32;
   Convolutions<double> f64;
+  TokenKernels tokens;
 };
 
 const ConvKernels& convolutions_plain();

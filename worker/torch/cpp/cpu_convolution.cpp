@@ -2,11 +2,9 @@
 #include "shim.h"
 
 #include <ATen/ATen.h>
-#include <ATen/Parallel.h>
 #include <ATen/record_function.h>
 #include <torch/csrc/autograd/custom_function.h>
 
-#include <atomic>
 #include <vector>
 
 #include "chunks.h"
@@ -19,24 +17,6 @@ using at::Tensor;
 
 // In the order of `Method` in src/convolution.rs.
 enum class Method { kDirect, kWinograd, kDepthwise };
-
-// libtorch's threads. Each takes the next item when it is free, so that a slow core holds nobody up.
-class Threads final : public m2t::Team {
- public:
-  void each(int64_t n_items, int64_t n_bytes, Body body, const void* context) override {
-    const int64_t n_threads = std::min<int64_t>(n_items, at::get_num_threads()), share = (n_bytes + 63) / 64 * 64;
-    const Tensor scratch = at::empty({n_threads * share}, at::kByte);
-    std::atomic<int64_t> next = 0;
-    m2t::in_chunks(n_threads, [&](int64_t thread) {
-      for (int64_t item = next++; item < n_items; item = next++) body(context, item, static_cast<char*>(scratch.data_ptr()) + thread * share);
-    });
-  }
-
-  void* allocate(int64_t n_bytes) override { return held_.emplace_back(at::empty({n_bytes}, at::kByte)).data_ptr(); }
-
- private:
-  std::vector<Tensor> held_;
-};
 
 // The loops read raw memory, so this checks all that they assume.
 m2t::ConvShape checked_shape(const Tensor& x, const Tensor& weight, int64_t stride, Method method) {
@@ -64,7 +44,7 @@ Tensor computed(const m2t::ConvShape& shape, Method method, Choose choose, const
   const Tensor result = at::empty(sides, a.options(), at::MemoryFormat::ChannelsLast);
   const auto run = [&](const auto& all, auto zero) {
     using T = decltype(zero);
-    Threads threads;
+    m2t::Threads threads;
     const auto& own = method == Method::kDirect ? all.direct : method == Method::kWinograd ? all.winograd : all.depthwise;
     choose(own)(threads, shape, m2t::dense(a).template const_data_ptr<T>(), m2t::dense(b).template const_data_ptr<T>(), result.data_ptr<T>());
   };

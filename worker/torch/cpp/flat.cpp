@@ -27,6 +27,32 @@ A* data(at::Tensor* x, int64_t n) {
   return x->data_ptr<A>();
 }
 
+struct ElementRange {
+  int64_t first, n;
+};
+
+// `vectors` are parameters, mean, square and gradient.
+void adapt_on_gpu(at::Tensor* const* vectors, c10::ArrayRef<ElementRange> ranges, const m2t::AdamUpdate& by, const at::Tensor* divisor) {
+  std::vector<at::Tensor> lists[4];
+  for (const ElementRange range : ranges) {
+    for (int i = 0; i < 4; ++i) lists[i].push_back(vectors[i]->narrow(0, range.first, range.n));
+  }
+  const auto& [p, mean, square, g] = lists;
+
+  // The kernel takes a divisor only in float32.
+  std::optional<at::Tensor> scale;
+  if (divisor && divisor->scalar_type() == at::kFloat) {
+    scale = *divisor;
+  } else if (divisor) {
+    at::_foreach_div_(g, *divisor);
+  }
+
+  // The factors include the corrections of the bias. After so many steps, the kernel's own are 1.
+  const std::vector<at::Tensor> steps(ranges.size(), at::full({}, 1e30, vectors[0]->options().dtype(at::kFloat)));
+  const double decay = by.rate == 0 ? 0 : (1 - by.retained) / by.rate;
+  at::_fused_adamw_(p, g, mean, square, {}, steps, by.rate, by.beta1, by.beta2, decay, by.epsilon, /*amsgrad=*/false, /*maximize=*/false, scale);
+}
+
 }  // namespace
 
 extern "C" {
@@ -97,20 +123,28 @@ char* m2t_descend(at::Tensor* p, at::Tensor* buffer, at::Tensor* g, double momen
   });
 }
 
-char* m2t_adapt(at::Tensor* p, at::Tensor* mean, at::Tensor* square, at::Tensor* g, const m2t::AdamUpdate* by) {
+// `bounds` has the first element and the length of each range. `divisor` may be null.
+char* m2t_adapt(at::Tensor* const* vectors, const void* bounds, size_t n_ranges, const m2t::AdamUpdate* by, const at::Tensor* divisor) {
   return m2t::guarded([&] {
-    if (!p->is_cpu()) {
-      mean->lerp_(*g, 1 - by->beta1);
-      square->mul_(by->beta2).addcmul_(*g, *g, 1 - by->beta2);
-      p->mul_(by->retained).addcdiv_(*mean, square->sqrt().add_(by->epsilon), -by->rate);
-      return;
+    const c10::ArrayRef<ElementRange> ranges(static_cast<const ElementRange*>(bounds), n_ranges);
+    if (ranges.empty()) return;
+    TORCH_CHECK(vectors[0]->is_cpu() ? !divisor : by->clipping == 1, "a CPU clips by a factor, and a GPU by a divisor");
+    if (!vectors[0]->is_cpu()) return adapt_on_gpu(vectors, ranges, *by, divisor);
+
+    const int64_t n = vectors[0]->numel();
+    std::vector<ElementRange> pieces;
+    for (const ElementRange range : ranges) {
+      TORCH_CHECK(range.first >= 0 && range.n <= n - range.first, "a range must lie within its vector");
+      for (int64_t at = 0; at < range.n; at += m2t::kChunk) pieces.push_back({range.first + at, std::min(m2t::kChunk, range.n - at)});
     }
 
-    const int64_t n = p->numel();
-    by_flat_kind(*p, [&](const auto& loops, auto zero) {
+    by_flat_kind(*vectors[0], [&](const auto& loops, auto zero) {
       using A = decltype(zero);
-      auto *moved = data<A>(p, n), *m = data<A>(mean, n), *v = data<A>(square, n), *from = data<A>(g, n);
-      m2t::in_pieces(n, [&](int64_t at, int64_t length) { loops.adapt(moved + at, m + at, v + at, from + at, length, *by); });
+      auto *p = data<A>(vectors[0], n), *m = data<A>(vectors[1], n), *v = data<A>(vectors[2], n), *g = data<A>(vectors[3], n);
+      m2t::in_chunks(pieces.size(), [&](int64_t piece) {
+        const int64_t at = pieces[piece].first;
+        loops.adapt(p + at, m + at, v + at, g + at, pieces[piece].n, *by);
+      });
     });
   });
 }

@@ -356,12 +356,13 @@ A flushed(A x) {
 template <typename A>
 void adapt(A* p, A* mean, A* square, const A* g, int64_t n, const AdamUpdate& by) {
   const A new_in_mean = 1 - by.beta1, new_in_square = 1 - by.beta2;
-  const A epsilon = by.epsilon, rate = by.rate, retained = by.retained;
+  const A epsilon = by.epsilon, rate = by.rate, retained = by.retained, clipping = by.clipping;
 
   M2T_INDEPENDENT
   for (int64_t i = 0; i < n; ++i) {
-    const A m = flushed(mean[i] + new_in_mean * (g[i] - mean[i]));
-    const A v = flushed(square[i] + new_in_square * (g[i] * g[i] - square[i]));
+    const A clipped = g[i] * clipping;
+    const A m = flushed(mean[i] + new_in_mean * (clipped - mean[i]));
+    const A v = flushed(square[i] + new_in_square * (clipped * clipped - square[i]));
     mean[i] = m;
     square[i] = v;
     p[i] = retained * p[i] - rate * m / (root(v) + epsilon);

@@ -40,7 +40,7 @@ struct ChannelsLast {
 
 // As `AdamUpdate` in src/flat.rs, which has the formulas.
 struct AdamUpdate {
-  double beta1, beta2, epsilon, rate, retained;
+  double beta1, beta2, epsilon, rate, retained, clipping;
 };
 
 template <typename A>

@@ -16,3 +16,4 @@
 #include "norm.cpp"
 #include "profile.cpp"
 #include "stream.cpp"
+#include "tokens.cpp"

@@ -9,7 +9,7 @@ use crate::shim::{checked, m2t_accumulate, m2t_gradients};
 
 type Callback = Box<dyn Fn() + Send + Sync>;
 
-/// Returns aliases of `weights` whose gradients every backward pass adds to `buffers`, all in one operation. The
+/// Returns aliases of `weights` whose gradients every backward pass adds to `buffers`, which must begin as zeros, all in one operation. The
 /// thread of the pass then calls `ready`. A panic in `ready` aborts the process, as in every `extern "C"` function.
 ///
 /// # Errors

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use m2t_common::protocol::torch_message::gpu_error;
 
-pub use arithmetic::{configure, configure_exact, configure_repeatable, is_repeatable, with_tf32_products};
+pub use arithmetic::{configure, configure_exact, configure_repeatable, with_tf32_products};
 pub use context::{Context, GpuMemory, MAX_USED_VARIABLE, PeakMemory, max_used_mib};
 pub use driver::Driver;
 pub use gpu::{check_kernels, find, gpus};

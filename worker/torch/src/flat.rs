@@ -4,6 +4,8 @@
 //! `cpp/kernels.h`, which return an error for any others. Other devices use libtorch's operations. Single numbers
 //! are tensors of float64 with one element, so that they can stay on their device.
 
+use std::ops::Range;
+
 use tch::{Device, Kind, Tensor};
 
 use crate::TorchError;
@@ -34,6 +36,34 @@ pub struct AdamUpdate {
     pub epsilon: f64,
     pub rate: f64,
     pub retained: f64,
+}
+
+/// How a gradient is scaled down before an update.
+#[derive(Debug)]
+pub enum Clipping {
+    None,
+    /// For a CPU.
+    Factor(f64),
+    /// For a GPU: a number there, of the gradient's type.
+    Divisor(Tensor),
+}
+
+/// `AdamUpdate` of `cpp/kernels.h`.
+#[repr(C)]
+struct ClippedUpdate {
+    update: AdamUpdate,
+    factor: f64,
+}
+
+impl Clipping {
+    /// Takes a pass of its own, which [`adam_update`] does not need.
+    pub fn apply(&self, gradient: &mut Tensor) {
+        match self {
+            Self::None => {}
+            Self::Factor(factor) => *gradient *= *factor,
+            Self::Divisor(divisor) => *gradient /= divisor,
+        }
+    }
 }
 
 fn is_here(x: &Tensor) -> bool {
@@ -122,21 +152,30 @@ pub fn sgd_update(
     })
 }
 
-/// Updates parameters and both moments of the gradient in place.
+/// Updates these `ranges` of the parameters and of both moments in place. The fourth vector is the gradient, which a GPU clips in place.
 pub fn adam_update(
-    [parameters, mean, square]: [&mut Tensor; 3],
-    gradient: &Tensor,
-    by: AdamUpdate,
+    vectors: [&mut Tensor; 4],
+    ranges: &[Range<i64>],
+    update: AdamUpdate,
+    clipping: &Clipping,
 ) -> Result<(), TorchError> {
-    // SAFETY: all tensors are live, the written ones mutably borrowed, and the shim checks lengths and kinds. `by` has the
-    // layout of its namesake in `cpp/kernels.h`.
+    let vectors = vectors.map(Tensor::as_mut_ptr);
+    let bounds = Vec::from_iter(ranges.iter().map(|range| [range.start, range.end - range.start]));
+    let (factor, divisor) = match clipping {
+        Clipping::None => (1.0, std::ptr::null()),
+        Clipping::Factor(factor) => (*factor, std::ptr::null()),
+        Clipping::Divisor(divisor) => (1.0, divisor.as_ptr()),
+    };
+    let by = ClippedUpdate { update, factor };
+
+    // SAFETY: all tensors are live, the written ones mutably borrowed, and the shim checks ranges, lengths and kinds.
     checked(unsafe {
         shim::m2t_adapt(
-            parameters.as_mut_ptr(),
-            mean.as_mut_ptr(),
-            square.as_mut_ptr(),
-            gradient.as_ptr(),
+            vectors.as_ptr(),
+            bounds.as_ptr(),
+            bounds.len(),
             (&raw const by).cast(),
+            divisor,
         )
     })
 }

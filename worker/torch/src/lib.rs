@@ -2,7 +2,7 @@
 //!
 //! It adds what tch lacks: gradients as views of one buffer, with a hook for their completion ([`autograd`]),
 //! groups of devices ([`collective`]), optional CUDA ([`cuda`], [`stream`]), fused norms ([`norm`]), narrow
-//! integers for exact sums ([`blocks`]), faster arithmetic and allocation on the CPU ([`convolution`], [`flat`], [`memory`]), timing ([`profile`]) and version facts ([`facts`]).
+//! integers for exact sums ([`blocks`]), faster arithmetic and allocation on the CPU ([`convolution`], [`tokens`], [`flat`], [`memory`]), timing ([`profile`]) and version facts ([`facts`]).
 //!
 //! A program that uses this crate exits without libtorch's static destructors (`cpp/exit.cpp`), and can list its
 //! libraries before they initialise (`cpp/libraries.cpp`).
@@ -20,6 +20,7 @@ pub mod norm;
 pub mod profile;
 mod shim;
 pub mod stream;
+pub mod tokens;
 
 use m2t_common::protocol::torch_message::plain_message;
 use tch::Tensor;

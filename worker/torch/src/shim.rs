@@ -176,11 +176,25 @@ unsafe extern "C" {
         outer: f64,
     ) -> *mut c_char;
     pub(crate) fn m2t_adapt(
-        p: *mut C_tensor,
-        mean: *mut C_tensor,
-        square: *mut C_tensor,
-        g: *const C_tensor,
+        vectors: *const *mut C_tensor,
+        bounds: *const [i64; 2],
+        n_ranges: usize,
         by: *const c_void,
+        divisor: *const C_tensor,
+    ) -> *mut c_char;
+    pub(crate) fn m2t_linear(
+        x: *const C_tensor,
+        weight: *const C_tensor,
+        bias: *const C_tensor,
+        has_gelu: u8,
+        y: *mut C_tensor,
+    ) -> *mut c_char;
+    pub(crate) fn m2t_attend(
+        query: *const C_tensor,
+        key: *const C_tensor,
+        value: *const C_tensor,
+        scale: f64,
+        y: *mut C_tensor,
     ) -> *mut c_char;
     pub(crate) fn m2t_follow(teacher: *mut C_tensor, student: *const C_tensor, momentum: f64) -> *mut c_char;
 

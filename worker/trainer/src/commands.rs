@@ -11,6 +11,7 @@ pub mod features;
 mod labels;
 pub mod measure_checkpoint;
 pub mod measure_step;
+pub mod precision;
 pub mod predict;
 pub mod sample_features;
 mod table;

@@ -27,7 +27,7 @@ use m2t_trainer::commands::measure_step::{GroupOptions, StepBenchOptions, measur
 use m2t_trainer::commands::predict;
 use m2t_trainer::commands::sample_features;
 use m2t_trainer::commands::weights;
-use m2t_trainer::commands::{doctor, measure_checkpoint};
+use m2t_trainer::commands::{doctor, measure_checkpoint, precision};
 use m2t_trainer::evaluation::FeatureClassifier;
 use m2t_trainer::link::input_error::{InputError, last_event};
 use m2t_trainer::link::membership::Membership;
@@ -177,6 +177,9 @@ enum Command {
     /// Print the features of some images as a line of JSON, for `m2t report`
     #[command(hide = true)]
     SampleFeatures { request: String },
+    /// Print whether pretrained weights give finite features in float16
+    #[command(hide = true)]
+    FitsFloat16 { source: PathBuf, pixels: u32 },
 }
 
 const PROGRAM: &str = "m2t-trainer";
@@ -276,6 +279,7 @@ fn run(command: Command) -> anyhow::Result<()> {
             predicted if options.json => print_json(&predicted),
             predicted => Ok(writeln!(Messages, "{predicted}")?),
         },
+        Command::FitsFloat16 { source, pixels } => print_json(&precision::fits_float16(&source, pixels)?),
         Command::SampleFeatures { request } => {
             print_json(&sample_features::compute(&serde_json::from_str(&request)?)?)
         }

@@ -37,7 +37,7 @@ pub struct State {
     pub student: Parameters,
     /// The student's layout without the predictor.
     pub teacher: Parameters,
-    /// The optimizer's buffers by name, in the student's layout.
+    /// The optimizer's buffers by name, in the layout [`StateSpec::trained`].
     pub buffers: Vec<(&'static str, Tensor)>,
     pub statistics: RunningStatistics,
     /// In float16, the factor on the next step's loss, `[1]`.
@@ -57,16 +57,20 @@ impl State {
 
     /// Creates a state without values, to be overwritten by a checkpoint or another device's state.
     pub fn blank(recipe: &Recipe, spec: &Arc<StateSpec>, ranks: &[Rank], device: Device) -> Self {
-        let vector = |prefix| parameters::blank(&spec.layout, prefix, (kind(recipe), device));
-        let whole = || vector(spec.layout.prefix());
-        Self::new(recipe, spec, ranks, [whole(), vector(spec.teacher)], whole)
+        let options = (kind(recipe), device);
+        let vectors = [spec.layout.prefix(), spec.teacher]
+            .map(|prefix| parameters::blank(&spec.layout, prefix, options));
+        let buffer = || parameters::blank(&spec.trained, spec.trained.prefix(), options);
+        Self::new(recipe, spec, ranks, vectors, buffer)
     }
 
     /// Creates the state before the first step from the student's flat vector, on its device.
     pub fn from_parameters(recipe: &Recipe, spec: &Arc<StateSpec>, ranks: &[Rank], flat: &Tensor) -> Self {
         assert_eq!(flat.size(), [spec.layout.prefix().n_elements]);
         let teacher = flat.narrow(0, 0, spec.teacher.n_elements).copy();
-        Self::new(recipe, spec, ranks, [flat.copy(), teacher], || flat.zeros_like())
+        Self::new(recipe, spec, ranks, [flat.copy(), teacher], || {
+            trained_part(spec, flat).zeros_like()
+        })
     }
 
     /// Creates the state of a snapshot for rank 0, on the CPU.
@@ -224,6 +228,11 @@ impl State {
             other => unreachable!("the state holds no tensors of {other:?}"),
         }
     }
+}
+
+/// Returns the elements of the student's `flat` vector that have a gradient, sharing memory.
+pub fn trained_part(spec: &StateSpec, flat: &Tensor) -> Tensor {
+    flat.narrow(0, spec.omitted.n_elements, spec.trained.prefix().n_elements)
 }
 
 /// Returns the state before the first step.

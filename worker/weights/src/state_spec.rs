@@ -5,19 +5,23 @@ use std::sync::Arc;
 use m2t_common::network::heads::{Classifier, Heads};
 use m2t_common::network::layout::{LayoutPrefix, ParameterLayout};
 use m2t_common::network::{DEFINITION, Network};
-use m2t_common::recipe::{Dtype, Recipe};
+use m2t_common::recipe::{Dtype, Recipe, WarmStart};
 
 use crate::snapshot::{NamedBytes, Snapshot, SnapshotError};
 
 #[derive(Clone, Debug)]
 pub struct StateSpec {
-    /// Of what is trained.
+    /// Of the student.
     pub layout: ParameterLayout,
     /// The part that the teacher shares, if any.
     pub teacher: LayoutPrefix,
     /// The encoder, which comes first; empty if the layout is that of a linear head.
     pub encoder: LayoutPrefix,
-    /// Names of the optimizer's buffers, which have the layout of the parameters.
+    /// The frozen first layers, if the recipe omits them from [`Self::trained`].
+    pub omitted: LayoutPrefix,
+    /// The layout of gradients and of the optimizer's buffers.
+    pub trained: ParameterLayout,
+    /// Names of the optimizer's buffers.
     pub buffers: &'static [&'static str],
     /// Whether the state has a loss scale, as that of a run in float16 does.
     pub has_loss_scale: bool,
@@ -37,12 +41,15 @@ impl StateSpec {
             layout: ParameterLayout::default(),
             teacher: nothing,
             encoder: nothing,
+            omitted: nothing,
+            trained: ParameterLayout::default(),
             buffers: recipe.training.optimizer.buffers(),
             has_loss_scale: recipe.training.dtype == Dtype::Float16,
             network: None,
         };
         if let Some(linear) = &recipe.training.linear {
             spec.layout = Classifier::new(&recipe.model, linear.classes).layout;
+            spec.trained = spec.layout.clone();
             return Ok(Arc::new(spec));
         }
 
@@ -50,17 +57,27 @@ impl StateSpec {
             .or(backbone.cloned())
             .ok_or(NoBackbone)?;
         let heads = Heads::new(&recipe.model, network.layout.clone());
-        Ok(Arc::new(Self {
-            layout: if recipe.method().has_momentum_teacher() {
-                heads.layout
-            } else {
-                heads.without_predictor
-            },
-            teacher: heads.teacher,
-            encoder: heads.encoder,
-            network: Some(network),
-            ..spec
-        }))
+        spec.layout = if recipe.method().has_momentum_teacher() {
+            heads.layout
+        } else {
+            heads.without_predictor
+        };
+        spec.teacher = heads.teacher;
+        spec.encoder = heads.encoder;
+        spec.network = Some(network);
+
+        let warm_start = &recipe.training.warm_start;
+        if warm_start.omit_frozen_state {
+            spec.omitted = spec.first_layers(warm_start);
+        }
+        spec.trained = spec.layout.after(spec.omitted);
+        Ok(Arc::new(spec))
+    }
+
+    /// Returns the parameters that `frozen_share` keeps from training.
+    pub fn first_layers(&self, warm_start: &WarmStart) -> LayoutPrefix {
+        self.layout
+            .within((warm_start.frozen_share * self.encoder.n_elements as f64) as i64)
     }
 
     pub fn of_snapshot(recipe: &Recipe, snapshot: &Snapshot) -> Result<Arc<Self>, SnapshotError> {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use itertools::iproduct;
-use m2t_common::network::layout::{ParameterLayout, STATISTICS, sides};
+use m2t_common::network::layout::{LayoutPrefix, ParameterLayout, STATISTICS, sides};
 use m2t_common::recipe::{Recipe, TeacherStatistics};
 
 use crate::state_spec::StateSpec;
@@ -32,6 +32,8 @@ pub struct TensorRow<V> {
 enum Holds {
     /// The first parameters of the layout.
     Parameters(usize),
+    /// All parameters after these.
+    ParametersAfter(LayoutPrefix),
     /// One value per channel of the first normalisation layers, with this name.
     Channels(usize, &'static str),
     /// One number, whose whole name is the prefix.
@@ -60,7 +62,7 @@ pub fn rows<V>(
     add("student", Holds::Parameters(all.n_parameters), student);
     add("teacher", Holds::Parameters(teachers.n_parameters), teacher);
     for (name, vector) in buffers {
-        add(name, Holds::Parameters(all.n_parameters), vector);
+        add(name, Holds::ParametersAfter(spec.omitted), vector);
     }
 
     let sides = [("student", all.n_norms), ("teacher", teachers.n_norms)];
@@ -125,6 +127,10 @@ pub fn entries<V>(layout: &ParameterLayout, rows: &[TensorRow<V>]) -> Vec<Tensor
             Holds::Parameters(n) => {
                 let parameters = layout.parameters[..n].iter();
                 entries.extend(parameters.map(|p| entry(&p.name, p.offset, &p.shape)));
+            }
+            Holds::ParametersAfter(omitted) => {
+                let parameters = layout.parameters[omitted.n_parameters..].iter();
+                entries.extend(parameters.map(|p| entry(&p.name, p.offset - omitted.n_elements, &p.shape)));
             }
             Holds::Channels(n, what) => {
                 for layer in &layout.norms[..n] {

@@ -38,6 +38,7 @@ fn choose(situation: &Situation, sets: &[String]) -> Result<ResolvedRecipe, Reci
     let facts = Facts {
         teacher: None,
         time: None,
+        overflows_float16: false,
         data: Some(DataFacts {
             n_samples: situation.n_samples,
             side: Some(situation.side),
@@ -392,4 +393,24 @@ fn start_and_end_are_judged_on_all_images_and_others_only_within_15_percent() {
             }
         }
     }
+}
+
+#[test]
+fn a_pretrained_vit_warms_up_at_a_large_batch_and_keeps_its_rate() {
+    let situation = Situation {
+        n_devices: 32,
+        processor: Processor::GpuWithBfloat16,
+        pretrained: Some(vec!["arch=vit_small".to_owned()]),
+        ..laptop(200_000)
+    };
+    let chosen = |batch: u32| {
+        choose(&situation, &[format!("batch={batch}"), "epochs=20".to_owned()])
+            .unwrap()
+            .recipe
+            .training
+    };
+
+    assert_eq!([chosen(64).warmup_epochs, chosen(2048).warmup_epochs], [0, 2]);
+    assert!((8.0 * chosen(2048).lr256 / 2.828e-3 - 1.0).abs() < 0.02);
+    assert!(chosen(64).warm_start.omit_frozen_state);
 }

@@ -4,7 +4,7 @@ use super::budget::model;
 use super::method::may_contrast;
 use crate::recipe::Method;
 use crate::recipe::draft::Draft;
-use crate::recipe::gpu_memory::GpuStep;
+use crate::recipe::gpu_memory::{GpuStep, teacher_bytes};
 use crate::recipe::request::Base;
 
 /// From so many images on, a contrastive run from random weights has enough steps for a larger batch.
@@ -46,20 +46,41 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
     Some(())
 }
 
+/// Returns a clause on `batch` if m2t has chosen it for a new run, and even that does not fit the GPUs.
+pub(in crate::recipe) fn lack_of_memory(draft: &Draft<'_>) -> Option<String> {
+    let memory = draft.automatic()?.devices.gpu_memory?;
+    let per_rank = draft.count("batch")? / draft.count("world")?;
+    let step = gpu_step(draft, draft.method()?)?;
+    let needed = step.bytes(per_rank);
+    if needed <= memory || draft.is_users("batch") || draft.is_users("world") || draft.facts.begun.is_some() {
+        return None;
+    }
+
+    let unverified = GpuStep {
+        is_verified: false,
+        ..step
+    };
+    let remedy = if unverified.bytes(per_rank) <= memory {
+        "turn verified steps off with --set run.verify_every=0"
+    } else {
+        "choose a smaller network or fewer pixels"
+    };
+    let [needed, memory] = [needed, memory].map(|n_bytes| n_bytes as f64 / f64::from(1 << 30));
+    Some(format!(
+        "needs about {needed:.1} GiB per GPU, and the smallest GPU has {memory:.1} GiB; {remedy}, or give --batch-size to try anyway"
+    ))
+}
+
 /// Returns `None` if the memory of the GPUs is unknown.
 fn fitting_a_gpu(draft: &Draft<'_>) -> Option<u64> {
     let memory = draft.automatic()?.devices.gpu_memory?;
     let is_open = may_contrast(draft) && !draft.is_users("loss");
-    let step = GpuStep {
-        model: model(draft)?,
-        method: if is_open {
-            Method::StudentContrast
-        } else {
-            draft.method()?
-        },
-        pixels: draft.get("pixels")?,
-        dtype: draft.get("dtype")?,
+    let method = if is_open {
+        Method::StudentContrast
+    } else {
+        draft.method()?
     };
+    let step = gpu_step(draft, method)?;
 
     let [larger @ .., smallest] = PER_GPU;
     Some(
@@ -68,6 +89,17 @@ fn fitting_a_gpu(draft: &Draft<'_>) -> Option<u64> {
             .find(|n| step.bytes(*n) <= memory)
             .unwrap_or(smallest),
     )
+}
+
+fn gpu_step(draft: &Draft<'_>, method: Method) -> Option<GpuStep> {
+    Some(GpuStep {
+        model: model(draft)?,
+        method,
+        pixels: draft.get("pixels")?,
+        dtype: draft.get("dtype")?,
+        is_verified: draft.automatic()?.devices.n_devices > 1 && draft.count("run.verify_every").is_some(),
+        teacher_bytes: draft.facts.teacher.as_ref().map_or(0, teacher_bytes),
+    })
 }
 
 fn least_on_cpus(draft: &Draft<'_>) -> Option<u64> {

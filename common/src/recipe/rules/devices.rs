@@ -15,6 +15,9 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
 /// Precedes the batch, whose memory depends on `dtype`.
 pub(super) fn choose_arithmetic(draft: &mut Draft<'_>) -> Option<()> {
     let processor = draft.automatic()?.devices.processor;
+    if draft.facts.overflows_float16 {
+        draft.choose("dtype", "float32", "the pretrained weights overflow in float16");
+    }
     draft.choose(
         "dtype",
         processor.fastest_dtype(),
@@ -22,7 +25,7 @@ pub(super) fn choose_arithmetic(draft: &mut Draft<'_>) -> Option<()> {
     );
 
     if !processor.is_gpu() {
-        draft.choose("cpu_kernels", "m2t", "they are faster");
+        draft.choose("cpu_kernels", "m2t2", "they are faster");
     }
 
     draft.choose(

@@ -17,6 +17,13 @@ pub(super) fn choose_frozen_share(draft: &mut Draft<'_>) -> Option<()> {
     if draft.has_new_weights() && model.has_layer_norm() && !has_other_teacher(draft) && !is_chosen_by_user {
         draft.choose_for_weights("frozen_share", 0.5, "the first layers keep what the model knows");
     }
+
+    draft.automatic()?;
+    let begun = draft.facts.begun.as_ref();
+    let may_omit = begun.is_none_or(|begun| begun.training.warm_start.omit_frozen_state);
+    if may_omit && draft.get::<f64>("frozen_share")? > 0.0 {
+        draft.choose("omit_frozen_state", true, "frozen layers need no optimizer state");
+    }
     Some(())
 }
 

@@ -219,7 +219,7 @@ fn for_long_run(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
 /// Returns the `lr256` of a peak rate that is `tuned` at a batch of 64.
 pub(super) fn lr256(tuned: f64, batch: u64) -> f64 {
     let peak = tuned * rate_growth(batch as f64 / TUNED_BATCH);
-    rounded(peak * 256.0 / batch as f64).max(1e-4)
+    rounded(peak * 256.0 / batch as f64)
 }
 
 /// A peak rate grows with the root of the batch, to twice as much.
@@ -227,7 +227,9 @@ pub(super) fn rate_growth(batch_growth: f64) -> f64 {
     batch_growth.sqrt().min(2.0)
 }
 
-/// Keeps four decimals, because people read the chosen values.
+/// Keeps four decimals, because people read the chosen values, or as many more as stay within 2 % of the value.
 pub(super) fn rounded(value: f64) -> f64 {
-    (value * 1e4).round() / 1e4
+    let candidates = [1e4, 1e5, 1e6, 1e7].map(|scale| (value * scale).round() / scale);
+    let is_near = |candidate: &f64| (candidate - value).abs() <= 0.02 * value;
+    candidates.into_iter().find(is_near).unwrap_or(value)
 }

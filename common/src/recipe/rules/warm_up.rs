@@ -1,11 +1,14 @@
 //! `warmup_epochs`.
 
+use super::budget::model;
 use super::length::planned_steps;
 use crate::recipe::draft::Draft;
 use crate::recipe::schedule::LearningRateSchedule;
 use crate::recipe::{Length, automatic};
 
 const KEY: &str = "warmup_epochs";
+/// From this batch on, a network with LayerNorm has twice the rate at which it was tuned without a warm-up.
+const LARGE_BATCH: u64 = 256;
 
 pub(super) fn apply(draft: &mut Draft<'_>) {
     choose(draft);
@@ -16,7 +19,9 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
 
 fn choose(draft: &mut Draft<'_>) -> Option<()> {
     let situation = draft.automatic()?;
-    if situation.is_pretrained && draft.facts.earlier().is_none() {
+    let has_high_rate =
+        draft.count("batch")? >= LARGE_BATCH && model(draft).is_some_and(|model| model.has_layer_norm());
+    if situation.is_pretrained && draft.facts.earlier().is_none() && !has_high_rate {
         draft.choose(KEY, 0, "the frozen steps take its place");
     } else {
         let epochs = planned_steps(draft)? / situation.data.steps_per_epoch(draft.count("batch")?);

@@ -109,7 +109,7 @@ struct Packed {
 
 // Multiplies the matrix that rows(pixels, scratch) returns by `right`. It may use `n_scratch` elements for each pixel.
 template <typename T, typename Rows>
-void multiply_pixels(Team& team, int64_t n_pixels, int64_t n_scratch, const Rows& rows, const Packed<T>& right, T* result) {
+void multiply_pixels(Team& team, int64_t n_pixels, int64_t n_scratch, const Rows& rows, const Packed<T>& right, T* result, const T* bias = nullptr) {
   const Parts blocks(n_pixels, block_pixels(right.n_terms), kBlockRows);
   const Parts groups(right.panels.n, n_parts(right.panels.n, n_parts(kItems, blocks.n)));
   const int64_t n_columns = right.panels.total;
@@ -118,7 +118,8 @@ void multiply_pixels(Team& team, int64_t n_pixels, int64_t n_scratch, const Rows
     const Factor<T> left = rows(pixels, scratch);
     for (int64_t panel = group.first; panel < group.end(); ++panel) {
       const Range columns = right.panels[panel];
-      multiply<T>(left, right[panel], right.n_terms, {result + pixels.first * n_columns + columns.first, n_columns, pixels.n, columns.n, false});
+      const Result<T> to{result + pixels.first * n_columns + columns.first, n_columns, pixels.n, columns.n, false, bias ? bias + columns.first : nullptr};
+      multiply<T>(left, right[panel], right.n_terms, to);
     }
   });
 }

@@ -34,12 +34,20 @@ struct Result {
   int64_t stride, n_rows, n_columns;
   // Whether the product is added to what is there.
   bool adds;
+  // Unless it is null, a value for each column with which the sums begin.
+  const T* bias = nullptr;
 };
 
 // Fetches a line from `ahead` on with each term.
 template <typename T, int kRows, int kVectors>
 M2T_INLINE void multiply_block(Factor<T> a, Panel<T> b, int64_t n_terms, Result<T> c, const char* ahead) {
   Vector<T> sums[kRows][kVectors] = {};
+  if (c.bias) {
+    M2T_UNROLL for (int v = 0; v < kVectors; ++v) {
+      const Vector<T> bias = Lanes<T>(c.n_columns - v * kLanes<T>).load(c.bias + v * kLanes<T>);
+      M2T_UNROLL for (int r = 0; r < kRows; ++r) sums[r][v] = bias;
+    }
+  }
   const T* rows[kRows];
   M2T_UNROLL for (int r = 0; r < kRows; ++r) rows[r] = a.at + least(r, c.n_rows - 1) * a.row_stride;
   M2T_UNROLL for (int r = 0; r < kRows; ++r) {
@@ -65,7 +73,7 @@ M2T_INLINE void multiply_block(Factor<T> a, Panel<T> b, int64_t n_terms, Result<
 
 template <typename T, int kVectors>
 __attribute__((noinline)) void multiply_as(Factor<T> a, Panel<T> b, int64_t n_terms, Result<T> c) {
-  for (int64_t term = 0; term < n_terms; term += kDepth, c.adds = true) {
+  for (int64_t term = 0; term < n_terms; term += kDepth, c.adds = true, c.bias = nullptr) {
     const int64_t n = least(kDepth, n_terms - term);
     const Panel<T> some{b.at + term * b.stride, b.stride};
     // What follows these rows of the panel is usually needed next. The first blocks each fetch a part of it.
@@ -73,7 +81,7 @@ __attribute__((noinline)) void multiply_as(Factor<T> a, Panel<T> b, int64_t n_te
     for (int64_t row = 0, block = 0; row < c.n_rows; ++block) {
       const int64_t n_left = c.n_rows - row;
       const Factor<T> rows{a.at + row * a.row_stride + term * a.term_stride, a.row_stride, a.term_stride};
-      const Result<T> to{c.at + row * c.stride, c.stride, n_left, c.n_columns, c.adds};
+      const Result<T> to{c.at + row * c.stride, c.stride, n_left, c.n_columns, c.adds, c.bias};
       const char* ahead = next + least(block, kPanelVectors - 1) * n * kVectorBytes;
       // Two short blocks waste less than a whole one and a remainder.
       if (n_left <= 4 || n_left == 7 || n_left == 8) {

@@ -1,20 +1,16 @@
 //! Numerical settings of libtorch on a GPU.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use m2t_common::recipe::RunConfig;
 
 use crate::TorchError;
 use crate::shim::{checked, m2t_arithmetic, m2t_tf32_products};
-
-static IS_REPEATABLE: AtomicBool = AtomicBool::new(false);
 
 /// Lets cuDNN search for its fastest algorithms and use TF32, as far as the run allows it.
 pub fn configure(run: &RunConfig) -> Result<(), TorchError> {
     set_flags(run.deterministic.into(), run.uses_tf32().into())
 }
 
-/// Keeps to deterministic algorithms, on the same units of the GPU as the run.
+/// Keeps to deterministic algorithms, like `torch.use_deterministic_algorithms(True)`, on the same units of the GPU as the run.
 pub fn configure_repeatable(run: &RunConfig) -> Result<(), TorchError> {
     set_flags(1, run.uses_tf32().into())
 }
@@ -24,13 +20,7 @@ pub fn configure_exact() -> Result<(), TorchError> {
     set_flags(1, 0)
 }
 
-/// Whether only deterministic algorithms may be used at the moment.
-pub fn is_repeatable() -> bool {
-    IS_REPEATABLE.load(Ordering::Relaxed)
-}
-
 fn set_flags(deterministic: u8, tf32: u8) -> Result<(), TorchError> {
-    IS_REPEATABLE.store(deterministic != 0, Ordering::Relaxed);
     // SAFETY: the shim only sets flags of libtorch. No memory is shared.
     checked(unsafe { m2t_arithmetic(deterministic, tf32) })
 }

@@ -133,6 +133,31 @@ void run(const ConvKernels& kernels) {
   run(kernels.f64);
 }
 
+void run(const TokenKernels& kernels) {
+  Alone team;
+  for (int i = 0; i < kShapes; ++i) {
+    const ConvShape shape{draw(1, 200), 1, 1, draw(1, 300), draw(1, 70), 1, 1};
+    auto x = drawn<float>(shape.images * shape.from), dx = drawn<float>(x.size()), activated = x;
+    auto weight = drawn<float>(shape.to * shape.from), bias = drawn<float>(shape.to), y = drawn<float>(shape.images * shape.to);
+
+    kernels.linear(team, shape, {x.data(), weight.data(), bias.data(), i % 2 == 0}, y.data());
+    kernels.gelu_backward(x.data(), x.size(), activated.data(), dx.data());
+    for (const auto& result : {y, activated, dx}) add_to_hash(result);
+  }
+
+  for (int i = 0; i < kShapes; ++i) {
+    const AttentionShape shape{1, 1, draw(1, 100), draw(1, 100), draw(1, 70), 0.1f};
+    std::vector<std::vector<float>> tensors;
+    const auto tokens = [&](int64_t n) { return Heads{tensors.emplace_back(drawn<float>(n * shape.width)).data(), 0, 0, shape.width}; };
+    const AttentionOperands operands{tokens(shape.queries), tokens(shape.keys), tokens(shape.keys)};
+    const AttentionOperands gradients{tokens(shape.queries), tokens(shape.keys), tokens(shape.keys)};
+
+    kernels.attend(team, shape, operands, tokens(shape.queries));
+    kernels.attend_backward(team, shape, operands, tokens(shape.queries), gradients);
+    for (const auto& tensor : tensors) add_to_hash(tensor);
+  }
+}
+
 void run(const Kernels& kernels) {
   for (int i = 0; i < kWidths; ++i) {
     const int64_t rows = i % 10 == 7 ? draw(129, 270) : draw(1, 24), channels = i == 0 ? 571 : i;
@@ -165,12 +190,14 @@ int main() {
 #else
   bool fails = differs("kernels_plain", kernels_plain(), 0xab9fb857e1fc162e);
   fails |= differs("convolutions_plain", convolutions_plain(), 0xda306c57ce37a62e);
+  fails |= differs("tokens_plain", convolutions_plain().tokens, 0xc6f9b7eee32809e4);
 #endif
 
 #if defined(M2T_X86) && defined(__x86_64__)
   if (__builtin_cpu_supports("avx2") && __builtin_cpu_supports("fma")) {
     fails |= differs("kernels_avx2", kernels_avx2(), 0xca496a438149072f);
     fails |= differs("convolutions_avx2", convolutions_avx2(), 0x3d3e215c857b8745);
+    fails |= differs("tokens_avx2", convolutions_avx2().tokens, 0x06a7a6036ff3d037);
   }
 
   if (__builtin_cpu_supports("avx512bw") && __builtin_cpu_supports("avx512vl") && __builtin_cpu_supports("avx512dq")) {

@@ -24,6 +24,7 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::precision::{Deviation, against_cpu};
 use crate::link::membership::Membership;
 use crate::process::fused_norms::FusedNorms;
 use crate::process::group::Meeting;
@@ -64,6 +65,9 @@ pub struct StepBenchOptions {
     /// At the end, let all devices compute the same rank as in a verified step, and report how far their results differ
     #[arg(long)]
     pub difference: bool,
+    /// At the end, compare the encoder's features and gradients with those of the CPU in float32
+    #[arg(long)]
+    pub against_cpu: bool,
     /// Measure this GPU instead of the CPU; a number or UUID
     #[arg(long, value_name = "NAME")]
     pub gpu: Option<GpuName>,
@@ -139,6 +143,9 @@ pub struct StepBenchResult {
     /// With `--difference`: the time of the trial step, which a trainer computes before it first trains with others.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trial_seconds: Option<f64>,
+    /// With `--against-cpu`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub against_cpu: Option<Deviation>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -222,6 +229,11 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
         fused_norms: norms.used.iter().map(ToString::to_string).collect(),
         difference: difference.transpose()?,
         trial_seconds: options.difference.then(|| seconds_of(trial)).transpose()?,
+        against_cpu: if options.against_cpu {
+            Some(against_cpu(&recipe, &spec, hardware.device())?)
+        } else {
+            None
+        },
     })
 }
 

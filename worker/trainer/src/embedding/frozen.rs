@@ -99,7 +99,7 @@ impl FrozenEncoder {
             device,
             projector: None,
             // So many share the time that it takes to rearrange the weights.
-            exact_batch: is_published_vit.then_some(if kernels == CpuKernels::M2t { 8 } else { 1 }),
+            exact_batch: is_published_vit.then_some(if kernels == CpuKernels::Libtorch { 1 } else { 8 }),
         })
     }
 

@@ -61,7 +61,7 @@ impl GraphEncoder {
     #[must_use]
     pub fn batch_invariant(self) -> Self {
         Self {
-            is_batch_invariant: self.kernels == CpuKernels::M2t,
+            is_batch_invariant: self.kernels != CpuKernels::Libtorch,
             ..self
         }
     }
@@ -70,7 +70,7 @@ impl GraphEncoder {
     pub fn forward(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
         let size = images.size();
         let kernels = kernels_on(images.device(), self.kernels);
-        let plan = self.plan(size[2] as u32, kernels);
+        let plan = self.plan(size[2] as u32, images.device());
         let graph = &plan.graph;
         if let (0, Some(features)) = (size[0], graph.nodes.last()) {
             return images.reshape([0, features.shape[1]]);
@@ -105,6 +105,16 @@ impl GraphEncoder {
                     }
                 }
                 Action::Norm(fused) => normalise(*fused, inputs, arithmetic, norm),
+                Action::GeluLinear => arithmetic.gelu_linear(&inputs),
+                Action::NarrowLayerNorm { epsilon } => arithmetic.narrow_layer_norm(&inputs, *epsilon),
+                Action::NarrowMatmul => arithmetic.narrow_matmul(&inputs),
+                Action::Linears { layers } => {
+                    let n_operands = layers.iter().map(|&layer| graph.nodes[layer].inputs.len() - 1);
+                    for (&node, output) in layers.iter().zip(arithmetic.linears(&inputs, n_operands)) {
+                        values[node] = Some(output);
+                    }
+                    continue;
+                }
                 Action::Split { dim, lengths, parts } => {
                     for (&node, part) in parts.iter().zip(inputs[0].split_with_sizes(lengths, *dim)) {
                         values[node] = Some(part);
@@ -119,10 +129,11 @@ impl GraphEncoder {
         features.to_kind(images.kind()).contiguous()
     }
 
-    fn plan(&self, pixels: u32, kernels: CpuKernels) -> Arc<Plan> {
-        // Fusing changes the rounding, which stored runs with libtorch's kernels rely on.
-        let fusion = match kernels {
+    fn plan(&self, pixels: u32, device: Device) -> Arc<Plan> {
+        // Fusing changes the rounding, which stored runs on CPUs rely on.
+        let fusion = match kernels_on(device, self.kernels) {
             CpuKernels::Libtorch if self.network.is_list_of_layers() => Fusion::OnlyRelu,
+            CpuKernels::Libtorch | CpuKernels::M2t if !device.is_cuda() => Fusion::Norms,
             _ => Fusion::All,
         };
 

@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 use itertools::iproduct;
 use m2t_common::recipe::CpuKernels;
 use m2t_torch::convolution::{Method, convolve};
+use m2t_torch::tokens::{self, Prologue};
 use tch::{Kind, Tensor};
 
 use crate::progress;
@@ -50,6 +51,9 @@ pub(super) fn own_conv2d(x: &Tensor, weight: &Tensor, stride: i64) -> Option<Ten
 
 /// With m2t's kernels, a linear layer on tokens, [B, …, C], is a 1×1 convolution.
 pub(super) fn linear_by(kernels: CpuKernels, x: &Tensor, weight: &Tensor, bias: Option<&Tensor>) -> Tensor {
+    if has_token_kernels(kernels, x) {
+        return linear_after(Prologue::Nothing, x, weight, bias);
+    }
     if kernels == CpuKernels::Libtorch || x.dim() < 3 || x.kind() == Kind::BFloat16 {
         return operand(x)
             .linear(&operand(weight), bias.map(operand))
@@ -65,6 +69,28 @@ pub(super) fn linear_by(kernels: CpuKernels, x: &Tensor, weight: &Tensor, bias: 
     let mut sides = x.size();
     sides[x.dim() - 1] = -1;
     y.reshape(sides).to_kind(x.kind())
+}
+
+/// Whether the loops of [`tokens`] compute with `x`.
+pub(super) fn has_token_kernels(kernels: CpuKernels, x: &Tensor) -> bool {
+    kernels == CpuKernels::M2t2 && x.kind() == Kind::Float && x.dim() >= 3
+}
+
+pub(super) fn linear_after(prologue: Prologue, x: &Tensor, weight: &Tensor, bias: Option<&Tensor>) -> Tensor {
+    tokens::linear(x, weight, bias, prologue).expect("a layer has the width of its input")
+}
+
+/// Computes a convolution whose stride is its kernel as a linear layer on the patches.
+pub(super) fn embed_patches(x: &Tensor, weight: &Tensor, bias: Option<&Tensor>) -> Tensor {
+    let (n, channels, height, width) = x.size4().expect("the shapes are checked");
+    let (_, _, down, across) = weight.size4().expect("the shapes are checked");
+    let [n_rows, n_columns] = [height / down, width / across];
+
+    let covered = x.narrow(2, 0, n_rows * down).narrow(3, 0, n_columns * across);
+    let grid = covered.reshape([n, channels, n_rows, down, n_columns, across]);
+    let patches = grid.permute([0, 2, 4, 3, 5, 1]).flatten(3, -1); // [B, rows, columns, k·k·C]
+    let weight = weight.permute([0, 2, 3, 1]).flatten(1, -1);
+    linear_after(Prologue::Nothing, &patches, &weight, bias).permute([0, 3, 1, 2])
 }
 
 /// Neither the number of images nor a timing counts, so that an image has the same bits in every batch and on every day.

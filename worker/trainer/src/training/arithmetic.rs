@@ -310,7 +310,8 @@ fn fix_batch_statistics(recipe: &Recipe, state: &mut State, inputs: &[Tensor]) {
 
 fn hash_of_step(contribution: &Contribution, state: &State) -> i64 {
     // The features are a factor of the gradient of the first weight after the encoder.
-    let first_of_head = &state.spec.layout.parameters[state.spec.encoder.n_parameters];
+    let spec = &state.spec;
+    let first_of_head = &spec.trained.parameters[spec.encoder.after(spec.omitted).n_parameters];
     let gradient = download(&contribution.gradient);
     let has_features = view::parameter(&gradient, first_of_head).any().int64_value(&[]) != 0;
     let is_finite = gradient.isfinite().all().int64_value(&[]) != 0;

@@ -1,4 +1,4 @@
-//! Survives a slice that is too large for a GPU's memory.
+//! Survives a slice or a check that is too large for a GPU's memory.
 //!
 //! The user has chosen a rank that fits, but the coordinator chooses the slices. A device that cannot compute a larger one
 //! is healthy: it reports the size and leaves the group with its state, and the next generation has smaller slices.
@@ -23,6 +23,19 @@ pub(super) fn within_memory<T>(
         return work();
     }
 
+    if let Some(result) = unless_out_of_memory(work)? {
+        return Ok(result);
+    }
+    context.send(DeviceEvent::OutOfMemory { n_images });
+    Err(GroupExit::Broken(format!(
+        "a slice of {n_images} images does not fit into this GPU's memory"
+    )))
+}
+
+/// Returns `None` if the GPU lacks the memory for `work`, which must not change the state.
+pub(super) fn unless_out_of_memory<T>(
+    work: impl FnOnce() -> Result<T, GroupExit>,
+) -> Result<Option<T>, GroupExit> {
     // An operation that fails within `tch::no_grad` leaves gradients off.
     let result = tch::with_grad(|| catch_failure(work));
     match result.unwrap_or_else(|error| Err(GroupExit::Failed(error.into()))) {
@@ -32,11 +45,8 @@ pub(super) fn within_memory<T>(
                 Some(CudaError::OutOfMemory | CudaError::NoEngine)
             ) =>
         {
-            context.send(DeviceEvent::OutOfMemory { n_images });
-            Err(GroupExit::Broken(format!(
-                "a slice of {n_images} images does not fit into this GPU's memory"
-            )))
+            Ok(None)
         }
-        result => result,
+        result => result.map(Some),
     }
 }

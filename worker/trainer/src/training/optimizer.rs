@@ -8,8 +8,9 @@ use std::fmt::Debug;
 use std::ops::Range;
 
 use m2t_common::Step;
-use m2t_common::network::layout::{ALIGNMENT, LayoutPrefix, Parameter, ParameterLayout};
+use m2t_common::network::layout::{ALIGNMENT, Parameter, ParameterLayout};
 use m2t_common::recipe::{OptimizerKind, Training, WarmStart};
+use m2t_torch::flat::Clipping;
 use m2t_weights::state_spec::StateSpec;
 use tch::{Kind, Tensor};
 
@@ -25,7 +26,9 @@ pub struct Update<'a> {
     pub parameters: &'a mut Tensor,
     /// In the order of [`StateSpec::buffers`].
     pub buffers: Vec<&'a mut Tensor>,
-    pub gradient: &'a Tensor,
+    pub gradient: &'a mut Tensor,
+    /// Not yet applied to the gradient.
+    pub clipping: Clipping,
     pub learning_rate: f64,
     /// They cover the layout, in its order.
     pub parts: Vec<Part>,
@@ -50,11 +53,11 @@ impl Part {
 }
 
 /// Returns the frozen layers, the encoder, the projector and the rest, for the step that begins at `step`. Neighbours that are updated alike are one
-/// part, which needs fewer kernels.
+/// part, which needs fewer kernels. The positions are those of [`StateSpec::trained`].
 pub fn parts(spec: &StateSpec, warm_start: &WarmStart, projector_share: f64, step: Step) -> Vec<Part> {
     let n_unfrozen = step.0.saturating_sub(warm_start.frozen_steps);
     let ends = [
-        (first_layers(spec, warm_start), None, n_unfrozen),
+        (spec.first_layers(warm_start), None, n_unfrozen),
         (spec.encoder, warm_start.share_at(step), n_unfrozen),
         (spec.teacher, Some(projector_share), step.0),
         (spec.layout.prefix(), Some(1.0), step.0),
@@ -62,6 +65,7 @@ pub fn parts(spec: &StateSpec, warm_start: &WarmStart, projector_share: f64, ste
 
     let mut parts: Vec<Part> = Vec::new();
     for (end, share, n_earlier_updates) in ends {
+        let end = end.after(spec.omitted);
         let first_parameter = parts.last().map_or(0, |last| last.parameters.end);
         let first_element = parts.last().map_or(0, |last| last.elements.end);
         if end.n_parameters == first_parameter {
@@ -84,14 +88,17 @@ pub fn parts(spec: &StateSpec, warm_start: &WarmStart, projector_share: f64, ste
     parts
 }
 
-/// Scales the gradient to a norm of at most `limit`. It is the sum over all slices, so the result does not depend on their placement.
-pub fn clip(gradient: &mut Tensor, norm: f64, limit: f64) {
-    if gradient.device().is_cuda() {
+/// Returns what scales the gradient to a norm of at most `limit`; 0 is no limit. The gradient is the sum over all slices, so the result
+/// does not depend on their placement.
+pub fn clipping(gradient: &Tensor, norm: f64, limit: f64) -> Clipping {
+    if limit <= 0.0 {
+        Clipping::None
+    } else if gradient.device().is_cuda() {
         // The rounding of `norm`, one long float32 sum, depends on the GPU's number of multiprocessors, and would let replicas diverge.
         let excess = (row_norms(gradient).norm() / limit).clamp_min(1.0);
-        *gradient /= excess.to_kind(gradient.kind());
-    } else if norm > limit {
-        *gradient *= limit / norm;
+        Clipping::Divisor(excess.to_kind(gradient.kind()))
+    } else {
+        Clipping::Factor((limit / norm).min(1.0))
     }
 }
 
@@ -106,12 +113,6 @@ fn n_rows(parameter: &Parameter) -> i64 {
 
 fn row_norms(flat: &Tensor) -> Tensor {
     rows(flat).norm_scalaropt_dim(2.0, 1, false).to_kind(Kind::Double)
-}
-
-/// Returns the parameters that `frozen_share` keeps from training.
-pub fn first_layers(spec: &StateSpec, warm_start: &WarmStart) -> LayoutPrefix {
-    spec.layout
-        .within((warm_start.frozen_share * spec.encoder.n_elements as f64) as i64)
 }
 
 pub fn of(training: &Training) -> Box<dyn Optimizer> {

@@ -144,7 +144,7 @@ impl Summation {
             }
             Some(blocks) => self.begin(NarrowMean::of(blocks, terms)?),
             None if self.reduction == Reduction::Float => {
-                let divisor = Some(self.world.into());
+                let divisor = (self.world > 1).then_some(self.world.into());
                 self.begin(FloatSum { terms, divisor })
             }
             None if is_alone => {

@@ -27,11 +27,11 @@ use m2t_torch::{TorchError, autograd};
 use tch::{Kind, Tensor};
 
 use crate::progress;
-use crate::state::{Parameters, State, StatisticsSet, activations};
+use crate::state::{Parameters, State, StatisticsSet, activations, trained_part};
 use crate::training::objective::batch_statistics::{self, StatisticsChanges};
 use crate::training::objective::{Backward, Objective, SliceOutput, StepModel};
 use crate::training::optimizer::{self, Optimizer, Update};
-use crate::training::reduction::buckets::{BucketReadiness, GradientReducer, PreparedBucket, build_buckets};
+use crate::training::reduction::buckets::{BucketReadiness, Buckets, GradientReducer};
 use crate::training::reduction::statistics::{ReducedValues, Requests, SliceValues, StepValues};
 use crate::training::reduction::{StepError, Summation};
 pub use contribution::Contribution;
@@ -54,8 +54,9 @@ pub struct Trainer<'a> {
     projector_lr_share: f64,
     clip_grad_norm: f64,
     summation: Summation,
-    readiness: Arc<BucketReadiness>,
-    buckets: Vec<PreparedBucket>,
+    /// For the `frozen_steps`, and for all later ones.
+    buckets: [Buckets; 2],
+    has_momentum_teacher: bool,
     gradients: GradientBuffers,
 }
 
@@ -166,7 +167,7 @@ impl<'a> Trainer<'a> {
         objective: &'a dyn Objective,
         group: Arc<dyn Collective>,
     ) -> Self {
-        let layout = &state.spec.layout;
+        let spec = &state.spec;
         let training = &recipe.training;
         let summation = Summation {
             reduction: if state.device().is_cuda() {
@@ -178,13 +179,18 @@ impl<'a> Trainer<'a> {
             n_slices: share.n_slices,
             group,
         };
-        let buckets = build_buckets(layout, summation.reduction);
-        let prepared = buckets
-            .iter()
-            .map(|bucket| bucket.prepare(layout, &summation, state.device()));
+        let buckets = [spec.encoder, spec.first_layers(&training.warm_start)].map(|frozen| {
+            Buckets::new(
+                &spec.trained,
+                frozen.after(spec.omitted),
+                &summation,
+                state.device(),
+            )
+        });
 
         Self {
-            buckets: prepared.collect(),
+            buckets,
+            has_momentum_teacher: recipe.method().has_momentum_teacher(),
             gradients: GradientBuffers::new(state, share.own.len(), &recipe.run, &summation),
             optimizer: optimizer::of(training),
             warm_start: training.warm_start,
@@ -194,7 +200,6 @@ impl<'a> Trainer<'a> {
             slices: share.own,
             activations: activations(recipe),
             loss_scale: LossScale::of(state),
-            readiness: Arc::new(BucketReadiness::new(buckets)),
             state,
             prepared: None,
             wants_checkpoint: false,
@@ -269,10 +274,14 @@ impl<'a> Trainer<'a> {
         let layout = &self.state.spec.layout;
         PendingStep {
             student: self.start().student.cast(layout, self.activations),
-            teacher: self.start().teacher.cast(layout, self.activations),
+            teacher: if self.has_momentum_teacher {
+                self.start().teacher.cast(layout, self.activations)
+            } else {
+                Vec::new()
+            },
             outputs: Vec::new(),
             reducer: None,
-            readiness: Arc::clone(&self.readiness),
+            readiness: Arc::clone(&self.buckets().readiness),
         }
     }
 
@@ -301,10 +310,8 @@ impl<'a> Trainer<'a> {
         let output = self.run_pass(&pass, at, || {
             if is_last {
                 let parts = self.gradients.parts();
-                let reducer = GradientReducer::start(&self.readiness, &self.buckets, parts, &self.summation);
+                let reducer = GradientReducer::start(self.buckets(), parts, &self.summation);
                 pending.reducer = Some((reducer, Moment::record(self.state.device())));
-                // The gradients of frozen parameters are complete: they stay zero.
-                (0..self.n_frozen()).for_each(|i| self.readiness.mark_ready(i, self.state.device()));
             }
         })?;
 
@@ -320,7 +327,10 @@ impl<'a> Trainer<'a> {
         before_last: impl FnOnce(),
     ) -> Result<SliceOutput, StepError> {
         let shapes = Vec::from_iter(pass.inputs.iter().map(Tensor::size));
-        let _first = progress::first_time(self.state.device(), (shapes, self.activations, self.n_frozen()));
+        let _first = progress::first_time(
+            self.state.device(),
+            (shapes, self.activations, self.buckets().n_frozen),
+        );
 
         let _ = pass.gradient.flat.shallow_clone().zero_();
         let student = self.attach(pass.student, &pass.gradient.views)?;
@@ -343,32 +353,36 @@ impl<'a> Trainer<'a> {
     /// before them.
     fn attach(&self, weights: &[Tensor], buffers: &[Tensor]) -> Result<Vec<Tensor>, StepError> {
         let device = self.state.device();
+        let &Buckets {
+            n_frozen,
+            ref readiness,
+            ..
+        } = self.buckets();
+        let (omitted, weights) = weights.split_at(self.state.spec.omitted.n_parameters);
         let groups: Vec<_> = if device.is_cuda() {
-            let buckets = self.readiness.buckets.iter().rev();
+            let buckets = readiness.buckets.iter().rev();
             buckets.map(|bucket| bucket.parameters.clone()).collect()
         } else {
             (0..weights.len()).map(|i| i..i + 1).collect()
         };
 
-        let n_frozen = self.n_frozen();
-        let mut attached = Vec::from_iter(weights[..n_frozen].iter().map(Tensor::shallow_clone));
+        let frozen = omitted.iter().chain(&weights[..n_frozen]);
+        let mut attached = Vec::from_iter(frozen.map(Tensor::shallow_clone));
         for group in groups.into_iter().filter(|group| group.end > n_frozen) {
             let group = group.start.max(n_frozen)..group.end;
             let weights = &weights[group.clone()];
             let buffers = &buffers[group.clone()];
-            let readiness = Arc::clone(&self.readiness);
+            let readiness = Arc::clone(readiness);
             let ready = move || group.clone().for_each(|i| readiness.mark_ready(i, device));
             attached.extend(autograd::accumulate(weights, buffers, ready).map_err(StepError::Gradients)?);
         }
         Ok(attached)
     }
 
-    /// Returns how many of the first parameters are frozen in the next step.
-    fn n_frozen(&self) -> usize {
-        match self.warm_start.share_at(self.state.step) {
-            Some(_) => optimizer::first_layers(&self.state.spec, &self.warm_start).n_parameters,
-            None => self.state.spec.encoder.n_parameters,
-        }
+    /// Returns the buckets of the next step.
+    fn buckets(&self) -> &Buckets {
+        let trains_encoder = self.warm_start.share_at(self.state.step).is_some();
+        &self.buckets[usize::from(trains_encoder)]
     }
 
     fn on_device(&self, input: &Tensor) -> Tensor {
@@ -386,7 +400,7 @@ impl<'a> Trainer<'a> {
         mut pending: PendingStep,
         stop_request: StopRequest,
     ) -> Result<ReducedStep, StepError> {
-        self.readiness.disarm();
+        pending.readiness.disarm();
         let (mut reducer, started) = pending.reducer.take().ok_or(StepError::ReducerGone)?;
         let began = Instant::now();
         let computed = Moment::record(self.state.device())?;
@@ -472,16 +486,13 @@ impl<'a> Trainer<'a> {
         let step = state.step;
         let world = self.summation.world;
 
-        if self.clip_grad_norm > 0.0 {
-            optimizer::clip(&mut reduced.gradient, values.gradient_norm, self.clip_grad_norm);
-        }
-
         tch::no_grad(|| {
             self.optimizer.update(Update {
-                layout: &state.spec.layout,
-                parameters: &mut state.student.flat,
+                layout: &state.spec.trained,
+                parameters: &mut trained_part(&state.spec, &state.student.flat),
                 buffers: state.buffers.iter_mut().map(|(_, buffer)| buffer).collect(),
-                gradient: &reduced.gradient,
+                clipping: optimizer::clipping(&reduced.gradient, values.gradient_norm, self.clip_grad_norm),
+                gradient: &mut reduced.gradient,
                 learning_rate: at.at(step).learning_rate,
                 parts: optimizer::parts(&state.spec, &self.warm_start, self.projector_lr_share, step),
             });

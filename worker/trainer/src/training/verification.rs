@@ -1,6 +1,7 @@
 //! Verifies a step between its reduction and its commit: other devices load and compute each slice again.
 //!
 //! `m2t_common::protocol::verification` says who checks whom. All devices see all fingerprints, so they go on or leave together.
+//! A GPU that lacks the memory for a check gives no fingerprint, and trains unchecked for the rest of its generation.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,7 @@ use m2t_common::protocol::verification::{
     Fingerprint, InputCause, Inquiry, Pair, PassedCheck, Testimony, pairs,
 };
 use m2t_data::loader::PrecomputedFeatures;
+use m2t_torch::cuda::catch_failure;
 use tch::{Device, Tensor};
 
 use super::TrainingLoop;
@@ -21,7 +23,7 @@ use crate::state::running_statistics::add_as_integers;
 use crate::training::feed::{DeviceBatch, Feed};
 use crate::training::fingerprint::{Fingerprints, hash, hash_of_state, hash_of_text};
 use crate::training::group_exit::GroupExit;
-use crate::training::memory::within_memory;
+use crate::training::memory::{unless_out_of_memory, within_memory};
 use crate::training::objective::Loading;
 use crate::training::reduction::StepError;
 use crate::training::slice_images::SliceImages;
@@ -94,21 +96,22 @@ impl TrainingLoop<'_> {
     fn compare(&mut self, own: &OwnStep<'_>, pairs: &[Pair]) -> Result<Vec<Pair>, GroupExit> {
         let spec = &self.trainer.state().spec;
         let check = Check {
-            fingerprints: Fingerprints::new(&spec.layout, spec.teacher.n_norms),
+            fingerprints: Fingerprints::new(&spec.trained, spec.teacher.n_norms),
             statistics: self.trainer.statistics_of_all()?,
             targets: self.targets_of_all(own)?,
         };
 
-        let position = self.trainer.group().index();
-        let checked = pairs.iter().filter(|pair| pair.checker == position);
-        let first = self.own_fingerprints(own, &check)?;
-        let checked_slices: Vec<Slice> = checked.map(|pair| self.context.slices[pair.slice]).collect();
-        let second = self.load_and_compute(&checked_slices, &check)?;
+        let computed = unless_out_of_memory(|| self.compute_pairs(own, pairs, &check))?;
+        let is_skipped = self.skip_without_memory(computed.as_ref())?;
+        let [first, second] = computed.unwrap_or_default();
+        let pairs = pairs
+            .iter()
+            .filter(|pair| !is_skipped[pair.owner] && !is_skipped[pair.checker]);
 
         let n_slices = self.context.slices.len();
         let first = self.exchange(&first, n_slices, &check)?;
         let second = self.exchange(&second, n_slices, &check)?;
-        let all = pairs.iter().map(|&pair| Compared {
+        let all = pairs.map(|&pair| Compared {
             pair,
             of_owner: &first[pair.slice],
             of_checker: &second[pair.slice],
@@ -126,6 +129,44 @@ impl TrainingLoop<'_> {
             self.inquire(dispute, &check)?;
         }
         Ok(agreed.iter().map(|both| both.pair).collect())
+    }
+
+    /// Returns the fingerprints of this device's slices if others check them, and of the slices that it checks.
+    fn compute_pairs(
+        &mut self,
+        own: &OwnStep<'_>,
+        pairs: &[Pair],
+        check: &Check,
+    ) -> Result<[ByRow; 2], GroupExit> {
+        let position = self.trainer.group().index();
+        let as_owner = if pairs.iter().any(|pair| pair.owner == position) {
+            self.own_fingerprints(own, check)?
+        } else {
+            ByRow::new()
+        };
+
+        let checked = pairs.iter().filter(|pair| pair.checker == position);
+        let slices = Vec::from_iter(checked.map(|pair| self.context.slices[pair.slice]));
+        Ok([as_owner, self.load_and_compute(&slices, check)?])
+    }
+
+    /// Returns for each device whether it has `computed` nothing, and puts such a device in a class of its own.
+    fn skip_without_memory<T>(&mut self, computed: Option<&T>) -> Result<Vec<bool>, GroupExit> {
+        if computed.is_none() {
+            tracing::warn!(
+                "this GPU has no memory to verify step {}, and trains unchecked; lower the batch",
+                self.step().next()
+            );
+        }
+
+        let flags = self.trainer.group().gather(&[i64::from(computed.is_none())])?;
+        let is_skipped = Vec::from_iter(flags.iter().map(|flag| flag[0] != 0));
+        for (position, class, &is_skipped) in izip!(0.., &mut self.classes, &is_skipped) {
+            if is_skipped {
+                *class = position;
+            }
+        }
+        Ok(is_skipped)
     }
 
     /// Reports why a pair differs, and ends the group if the step may be wrong.
@@ -165,7 +206,8 @@ impl TrainingLoop<'_> {
     /// Lets every device compute the disputed slice, and its trial step unless the files explain the difference.
     fn testimonies(&mut self, dispute: &Compared<'_>, check: &Check) -> Result<Vec<Testimony>, GroupExit> {
         let slice = self.context.slices[dispute.pair.slice];
-        let computed = self.load_and_compute(&[slice], check)?;
+        let computed = unless_out_of_memory(|| self.load_and_compute(&[slice], check))?;
+        let is_skipped = self.skip_without_memory(computed.as_ref())?;
         // Read before the trial step, whose own lack of memory excuses no earlier result.
         let has_lacked_memory = self.past.arithmetic.may_have_other_plans(self.trial(), slice)?;
         let has_equal_files = dispute.of_owner.files == dispute.of_checker.files;
@@ -173,6 +215,7 @@ impl TrainingLoop<'_> {
 
         let group = self.trainer.group();
         let own = computed
+            .unwrap_or_default()
             .into_values()
             .map(|fingerprint| (group.index(), fingerprint));
         let fingerprints = self.exchange(&own.collect(), group.size(), check)?;
@@ -217,7 +260,9 @@ impl TrainingLoop<'_> {
 
         testimonies[dispute.pair.owner].earlier = Some(dispute.of_owner.clone());
         testimonies[dispute.pair.checker].earlier = Some(dispute.of_checker.clone());
-        Ok(testimonies)
+
+        let given = izip!(testimonies, is_skipped).filter(|(_, is_skipped)| !is_skipped);
+        Ok(given.map(|(testimony, _)| testimony).collect())
     }
 
     fn targets_of_all(&self, own: &OwnStep<'_>) -> Result<Option<Tensor>, GroupExit> {
@@ -290,8 +335,11 @@ impl TrainingLoop<'_> {
 
         // In this order, the device returns to its usual algorithms even if its memory runs out.
         let trial = self.trial();
-        let compute = || within_memory(context, &slices, || self.compute_again(loaded, check));
-        trial.watching_plans(&slices, || trial.device.repeatably(&trial.recipe.run, compute))??
+        let compute =
+            || catch_failure(|| within_memory(context, &slices, || self.compute_again(loaded, check)));
+        let result =
+            trial.watching_plans(&slices, || trial.device.repeatably(&trial.recipe.run, compute))??;
+        result.map_err(|error| GroupExit::Failed(error.into()))?
     }
 
     fn compute_again(&mut self, loaded: &DeviceBatch, check: &Check) -> Result<ByRow, GroupExit> {

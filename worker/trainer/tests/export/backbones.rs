@@ -247,7 +247,7 @@ fn compare(mut recipe: Recipe, state: &State, file: &Path) {
     for (case, n_fixed, kernels) in [
         ("fixed", usize::MAX, CpuKernels::M2t),
         ("few", 0, CpuKernels::Libtorch),
-        ("more", 0, CpuKernels::M2t),
+        ("more", 0, CpuKernels::M2t2),
     ] {
         recipe.training.cpu_kernels = kernels;
         let network = Networks::new(&recipe, &state.spec);

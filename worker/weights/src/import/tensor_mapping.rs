@@ -237,12 +237,21 @@ fn has_other_optimizer(source: &ImportSource, recipe: &Recipe, spec: &StateSpec)
         return true;
     }
 
-    spec.layout.parameters.iter().any(|parameter| {
+    let mut counts = Vec::new();
+    for parameter in &spec.layout.parameters {
         let buffers = OptimizerKind::AdamW.buffers().iter();
         let names = buffers.map(|buffer| format!("{buffer}.{}", parameter.name));
-        let n_found = names.filter(|name| source.tensors.contains_key(name)).count();
-        n_found != 0 && n_found != spec.buffers.len()
-    })
+        counts.push(names.filter(|name| source.tensors.contains_key(name)).count());
+    }
+
+    // An optimizer of other parameters is another one, too.
+    let stated = source.exported_run.iter().map(|run| &run.recipe);
+    let omits_any = stated
+        .chain([recipe])
+        .any(|of| of.training.warm_start.omit_frozen_state);
+    let n_omitted = counts.iter().take_while(|n| **n == 0).count();
+    (omits_any && n_omitted != spec.omitted.n_parameters)
+        || counts.iter().any(|&n| n != 0 && n != spec.buffers.len())
 }
 
 /// Returns the targets of the tensors in a file of this kind.

@@ -52,8 +52,11 @@ impl CachedNetwork {
         let uses_tf32 = device.is_cuda() && recipe.run.uses_tf32();
 
         // Another seed or length has the same features.
-        let has_own_kernels = kernels_on(device, recipe.training.cpu_kernels) == CpuKernels::M2t;
-        let kernels = if has_own_kernels { " m2t" } else { "" };
+        let kernels = match kernels_on(device, recipe.training.cpu_kernels) {
+            CpuKernels::Libtorch => "",
+            CpuKernels::M2t => " m2t",
+            CpuKernels::M2t2 => " m2t2",
+        };
         let arithmetic = format!("{kind:?} {} {threads}{kernels}", device.is_cuda());
         let mut name = serde_json::to_string(&(distill, &recipe.images, recipe.measured, arithmetic))?;
         let has_tiles = recipe.augment.fixed_windows == FixedWindows::Tiles;

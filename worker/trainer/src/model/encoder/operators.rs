@@ -6,11 +6,13 @@
 use m2t_common::network::graph::resizing::Resizing;
 use m2t_common::network::graph::{Binary, Conv2d, Op, Pool, Unary, signed};
 use m2t_common::recipe::CpuKernels;
-use m2t_torch::cuda;
 use m2t_torch::norm::fork;
+use m2t_torch::tokens::{self, Prologue};
 use tch::{Kind, Tensor};
 
-use crate::model::product::{conv2d, convolved, linear_by, operand, own_conv2d};
+use crate::model::product::{
+    conv2d, convolved, embed_patches, has_token_kernels, linear_after, linear_by, operand, own_conv2d,
+};
 
 /// How one forward pass computes.
 #[derive(Clone, Copy)]
@@ -43,7 +45,7 @@ impl Arithmetic {
     pub(super) fn compute(self, op: &Op, inputs: &[Tensor]) -> Tensor {
         let x = &inputs[0];
         let wide = |place: usize| inputs[place].to_kind(self.wide);
-        let narrow = || Vec::from_iter(inputs.iter().map(|input| input.to_kind(self.narrow)));
+        let narrow = || self.narrowed(inputs);
 
         match *op {
             Op::Images | Op::BatchNorm { .. } => unreachable!("the plan has other actions for these"),
@@ -99,12 +101,7 @@ impl Arithmetic {
             }
             // A module that has widened both factors wants to avoid an overflow.
             Op::Matmul if inputs.iter().all(|input| input.kind() == self.wide) => x.matmul(&inputs[1]),
-            Op::Matmul => {
-                let inputs = narrow();
-                operand(&inputs[0])
-                    .matmul(&operand(&inputs[1]))
-                    .to_kind(self.narrow)
-            }
+            Op::Matmul => self.narrow_matmul(inputs),
             Op::Attention { scale } => self.attend(&narrow(), scale),
             Op::MaxPool(pool) => {
                 let [kernel, stride, padding] = window(pool);
@@ -133,9 +130,65 @@ impl Arithmetic {
         }
     }
 
+    pub(super) fn narrow_matmul(self, inputs: &[Tensor]) -> Tensor {
+        let inputs = self.narrowed(inputs);
+        operand(&inputs[0])
+            .matmul(&operand(&inputs[1]))
+            .to_kind(self.narrow)
+    }
+
+    pub(super) fn gelu_linear(self, inputs: &[Tensor]) -> Tensor {
+        let inputs = self.narrowed(inputs);
+        let x = &inputs[0];
+        if has_token_kernels(self.kernels, x) || (x.device().is_cuda() && x.dim() >= 3) {
+            return linear_after(Prologue::Gelu, x, &inputs[1], inputs.get(2));
+        }
+        linear_by(self.kernels, &x.gelu("none"), &inputs[1], inputs.get(2))
+    }
+
+    /// Returns the outputs of linear layers of one width. After their input, `inputs` has `n_operands` for each: a weight, and any bias.
+    pub(super) fn linears(self, inputs: &[Tensor], n_operands: impl Iterator<Item = usize>) -> Vec<Tensor> {
+        let inputs = self.narrowed(inputs);
+        let width = inputs[1].size()[0];
+        let no_bias = || Tensor::zeros([width], (self.narrow, inputs[0].device()));
+
+        let mut weights = Vec::new();
+        let mut biases = Vec::new();
+        let mut rest = &inputs[1..];
+        for n in n_operands {
+            weights.push(&rest[0]);
+            biases.push(rest[..n].get(1).map_or_else(no_bias, Tensor::shallow_clone));
+            rest = &rest[n..];
+        }
+
+        let joined = linear_by(
+            self.kernels,
+            &inputs[0],
+            &Tensor::cat(&weights, 0),
+            Some(&Tensor::cat(&biases, 0)),
+        );
+        joined.split(width, -1)
+    }
+
+    /// CUDA's kernel computes in float32 whatever its input, so 16 bits need no cast. Only weight and bias are rounded then.
+    pub(super) fn narrow_layer_norm(self, inputs: &[Tensor], epsilon: f64) -> Tensor {
+        let x = &inputs[0];
+        let wide = if x.device().is_cuda() { x.kind() } else { self.wide };
+        Self { wide, ..self }
+            .compute(&Op::LayerNorm { epsilon }, inputs)
+            .to_kind(self.narrow)
+    }
+
+    fn narrowed(self, inputs: &[Tensor]) -> Vec<Tensor> {
+        inputs.iter().map(|input| input.to_kind(self.narrow)).collect()
+    }
+
     /// Gives libtorch one image at a time for those operators of a ViT whose rounding depends on the batch.
     pub(super) fn compute_by_image(self, op: &Op, inputs: &[Tensor]) -> Tensor {
         let (batches, weights) = match op {
+            Op::Attention { .. } if has_token_kernels(self.kernels, &inputs[0]) => {
+                return self.compute(op, inputs);
+            }
             Op::Conv2d(_) | Op::Unary(Unary::Gelu | Unary::Silu) => inputs.split_at(1),
             Op::Attention { .. } => inputs.split_at(3),
             _ => return self.compute(op, inputs),
@@ -216,12 +269,19 @@ impl Arithmetic {
                 .unsqueeze(3);
         }
 
+        let has_patches =
+            stride == [height, width] && padding == [0, 0] && dilation == [1, 1] && !is_pointwise;
+        if has_patches && settings.groups == 1 && has_token_kernels(self.kernels, x) {
+            return embed_patches(x, weight, bias);
+        }
+
         let is_square = height == width && stride[0] == stride[1] && dilation == [1, 1];
         let is_centred = height % 2 == 1 && padding == [height / 2; 2];
         let is_dense_or_depthwise = settings.groups == 1 || (from == 1 && !is_pointwise);
-        if is_square && is_centred && is_dense_or_depthwise {
+        let is_biased_on_gpu = bias.is_some() && x.device().is_cuda();
+        if is_square && is_centred && is_dense_or_depthwise && !is_biased_on_gpu {
             let own = match self.kernels {
-                CpuKernels::M2t => own_conv2d(x, weight, stride[0]),
+                CpuKernels::M2t | CpuKernels::M2t2 => own_conv2d(x, weight, stride[0]),
                 CpuKernels::Libtorch => None,
             };
             let mut y = own.unwrap_or_else(|| conv2d(x, weight, stride[0], padding[0]));
@@ -260,18 +320,15 @@ impl Arithmetic {
         let [query, key, value] = [0, 1, 2].map(|place| operand(&inputs[place]));
         let mask = inputs.get(3).map(operand);
 
-        // The fused backward passes of CUDA add with atomics.
-        let must_repeat =
-            query.device().is_cuda() && cuda::is_repeatable() && inputs.iter().any(Tensor::requires_grad);
-        let attended = if must_repeat {
-            Tensor::internal_scaled_dot_product_attention_math(
-                &query, &key, &value, mask, 0.0, false, None, scale, false,
-            )
-            .0
-        } else {
-            Tensor::scaled_dot_product_attention(&query, &key, &value, mask, 0.0, false, scale, false)
-        };
-        attended.to_kind(self.narrow)
+        let [queries, keys] = [&query, &key].map(Tensor::size);
+        let is_plain =
+            queries.len() == 4 && keys == value.size() && keys.len() == 4 && keys[..2] == queries[..2];
+        if is_plain && mask.is_none() && scale as f32 > 0.0 && has_token_kernels(self.kernels, &inputs[0]) {
+            return tokens::attend(&query, &key, &value, scale).expect("the shapes are checked");
+        }
+
+        Tensor::scaled_dot_product_attention(&query, &key, &value, mask, 0.0, false, scale, false)
+            .to_kind(self.narrow)
     }
 
     fn sides(self, shape: &[i64]) -> Vec<i64> {
@@ -302,7 +359,7 @@ fn resize(x: &Tensor, side: i64, method: Resizing, matrix: &Tensor) -> Tensor {
     }
 }
 
-/// Unlike indexing, an embedding has a deterministic gradient on every device.
+/// Unlike indexing, an embedding always has a deterministic gradient on CPUs.
 fn take(x: &Tensor, dim: i64, indices: &Tensor) -> Tensor {
     let moved = x.transpose(0, dim);
     let mut sides = moved.size();

@@ -1,5 +1,8 @@
 //! Turns a graph into the steps of the interpreter: it fuses nodes, and finds where each value can be freed.
 
+mod products;
+mod pruning;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use m2t_common::network::Network;
@@ -12,11 +15,14 @@ pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
 }
 
-/// The endings that a norm may have.
+/// Which nodes share a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Fusion {
+    /// Norms with their endings, and what `products` and `pruning` find.
     All,
-    /// A ReLU, with or without an addition before it.
+    /// A BatchNorm with any [`Ending`].
+    Norms,
+    /// A BatchNorm and a ReLU, with or without an addition before it.
     OnlyRelu,
 }
 
@@ -37,6 +43,19 @@ pub(super) enum Action {
     /// Applies the node's operator.
     Compute,
     Norm(FusedNorm),
+    /// A linear layer with the GELU before it.
+    GeluLinear,
+    /// Gives the values of several linear layers with one input, such as query, key and value, from one product. It takes that input,
+    /// and then the weight and any bias of each.
+    Linears {
+        layers: Vec<usize>,
+    },
+    /// A LayerNorm that only products read, and whose output therefore has their type.
+    NarrowLayerNorm {
+        epsilon: f64,
+    },
+    /// A matrix product that narrows both factors, as autocast does.
+    NarrowMatmul,
     /// Gives the values of several slices that cover their input. Its backward pass is one concatenation, where each slice would fill
     /// a tensor of the whole size.
     Split {
@@ -77,7 +96,11 @@ struct Planner<'a> {
 
 impl Plan {
     pub(super) fn of(network: &Network, pixels: u32, fusion: Fusion) -> Self {
-        let graph = network.graph(pixels);
+        let mut graph = network.graph(pixels);
+        if fusion == Fusion::All {
+            graph = pruning::without_unread_tokens(graph);
+        }
+
         let layout = &network.layout;
         let start = network.prefix().len();
         let names = layout.parameters.iter().map(|parameter| &parameter.name[start..]);
@@ -124,6 +147,10 @@ impl Plan {
 
         // A fused norm runs in the place of its last node, where its residual exists.
         steps.sort_by_key(|step| step.node);
+        if fusion == Fusion::All {
+            steps = products::fuse(&graph, &planner.users, steps);
+        }
+
         let mut needed = BTreeSet::new();
         for step in steps.iter_mut().rev() {
             for &input in &step.inputs {
@@ -150,7 +177,7 @@ impl Planner<'_> {
             ending = match (ending, &nodes[next].op) {
                 (Ending::Nothing, Op::Unary(Unary::Relu)) => Ending::Relu,
                 (Ending::Nothing, Op::Unary(Unary::Silu)) => Ending::Silu,
-                (Ending::Nothing, Op::Unary(Unary::Hardswish)) if self.fusion == Fusion::All => {
+                (Ending::Nothing, Op::Unary(Unary::Hardswish)) if self.fusion != Fusion::OnlyRelu => {
                     Ending::HardSwish
                 }
                 (Ending::Nothing, Op::Binary(Binary::Add)) if self.may_add(norm, next) => Ending::Add,
@@ -187,7 +214,7 @@ impl Planner<'_> {
         let gives_way = operands[0] > norm && matches!(nodes[operands[0]].op, Op::BatchNorm { .. });
         let precedes_relu = matches!(self.users[sum][..], [next] if nodes[next].op == Op::Unary(Unary::Relu));
 
-        has_same_shapes && !gives_way && (precedes_relu || self.fusion == Fusion::All)
+        has_same_shapes && !gives_way && (precedes_relu || self.fusion != Fusion::OnlyRelu)
     }
 
     /// Returns `None` unless the slices of `whole` along a dimension cover it exactly once.

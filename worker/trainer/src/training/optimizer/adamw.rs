@@ -1,14 +1,12 @@
 //! AdamW (arXiv 1711.05101) with PyTorch's β₂ and ε.
 
-use std::cell::OnceCell;
+use std::ops::Range;
 
 use m2t_common::network::layout::{ALIGNMENT, Parameter, ParameterRole};
 use m2t_common::recipe::{Training, WeightDecayOn};
 use m2t_torch::flat::{self, AdamUpdate};
-use m2t_torch::stream::upload;
-use tch::Tensor;
 
-use super::{Optimizer, Part, Update, n_rows, rows};
+use super::{Optimizer, Update, n_rows};
 
 const BETA2: f64 = 0.999;
 const EPSILON: f64 = 1e-8;
@@ -19,8 +17,6 @@ pub struct AdamW {
     beta1: f64,
     weight_decay: f64,
     weight_decay_on: WeightDecayOn,
-    /// Whether each of the [`rows`] belongs to a weight.
-    weight_rows: OnceCell<Tensor>,
 }
 
 impl AdamW {
@@ -29,21 +25,23 @@ impl AdamW {
             beta1: training.momentum,
             weight_decay: training.weight_decay,
             weight_decay_on: training.weight_decay_on,
-            weight_rows: OnceCell::new(),
         }
     }
 
-    fn decay_weights(&self, update: &Update<'_>, part: &Part, retained: f64) {
-        let weight_rows = self.weight_rows.get_or_init(|| {
-            let parameters = update.layout.parameters.iter();
-            let flags = parameters.flat_map(|parameter| (0..n_rows(parameter)).map(|_| is_weight(parameter)));
-            upload(&Vec::from_iter(flags), update.parameters.device()).unsqueeze(1)
-        });
+    /// Returns the elements of `parameters` that decay, and the others.
+    fn split_by_decay(&self, parameters: &[Parameter]) -> [Vec<Range<i64>>; 2] {
+        let exempts_some = self.weight_decay_on == WeightDecayOn::Weights && self.weight_decay > 0.0;
 
-        let mut values = rows(&part.of(update.parameters));
-        let decays = weight_rows.narrow(0, part.elements.start / ALIGNMENT, values.size()[0]);
-        values *=
-            Tensor::ones(decays.size(), (values.kind(), values.device())).masked_fill_(&decays, retained);
+        let mut groups: [Vec<Range<i64>>; 2] = Default::default();
+        for parameter in parameters {
+            let ranges = &mut groups[usize::from(exempts_some && !is_weight(parameter))];
+            let end = parameter.offset + n_rows(parameter) * ALIGNMENT;
+            match ranges.last_mut() {
+                Some(last) if last.end == parameter.offset => last.end = end,
+                _ => ranges.push(parameter.offset..end),
+            }
+        }
+        groups
     }
 
     /// Folds the corrections of the averages' bias into rate and ε. `number` counts updates from 1.
@@ -64,23 +62,26 @@ impl AdamW {
 }
 
 impl Optimizer for AdamW {
-    fn update(&self, update: Update<'_>) {
+    fn update(&self, mut update: Update<'_>) {
+        let [mean, square] = &mut update.buffers[..] else {
+            unreachable!("AdamW has two buffers")
+        };
+
         for part in &update.parts {
             let Some(share) = part.share else { continue };
 
-            let mut factors = self.factors(update.learning_rate * share, part.n_earlier_updates + 1);
-            if self.weight_decay_on == WeightDecayOn::Weights && self.weight_decay > 0.0 {
-                self.decay_weights(&update, part, factors.retained);
-                factors.retained = 1.0;
-            }
-
-            let changed = [
-                &mut part.of(update.parameters),
-                &mut part.of(update.buffers[0]),
-                &mut part.of(update.buffers[1]),
-            ];
-            flat::adam_update(changed, &part.of(update.gradient), factors)
+            let factors = self.factors(update.learning_rate * share, part.n_earlier_updates + 1);
+            let [decaying, exempt] = self.split_by_decay(&update.layout.parameters[part.parameters.clone()]);
+            for (ranges, retained) in [(decaying, factors.retained), (exempt, 1.0)] {
+                let vectors = [&mut *update.parameters, mean, square, update.gradient];
+                flat::adam_update(
+                    vectors,
+                    &ranges,
+                    AdamUpdate { retained, ..factors },
+                    &update.clipping,
+                )
                 .expect("parameters, buffers and gradient are flat vectors of one layout");
+            }
         }
     }
 }

@@ -89,7 +89,8 @@ impl Lars {
             .to_kind(update.gradient.kind())
             .index_select(0, owners);
 
-        let scaled = rows(&(update.gradient + &*update.parameters * self.weight_decay)) * rates.unsqueeze(1);
+        let scaled =
+            rows(&(&*update.gradient + &*update.parameters * self.weight_decay)) * rates.unsqueeze(1);
         let factors = self.factors(1.0, 0.0);
         flat::sgd_update([update.parameters, update.buffers[0]], &scaled.view(-1), factors).expect(FLAT);
     }
@@ -118,6 +119,8 @@ fn is_adapted(parameter: &Parameter) -> bool {
 
 impl Optimizer for Lars {
     fn update(&self, update: Update<'_>) {
+        update.clipping.apply(update.gradient);
+
         if update.gradient.device().is_cuda() {
             self.update_all(update);
         } else {

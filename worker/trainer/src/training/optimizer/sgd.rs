@@ -23,6 +23,8 @@ impl Sgd {
 
 impl Optimizer for Sgd {
     fn update(&self, update: Update<'_>) {
+        update.clipping.apply(update.gradient);
+
         for part in &update.parts {
             let Some(share) = part.share else { continue };
 

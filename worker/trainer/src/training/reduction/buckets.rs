@@ -6,15 +6,18 @@
 //! On a GPU that thread has its own stream, which waits for each bucket by an event.
 //!
 //! The last bucket is full only when the pass is over. The step's own thread sums it, beside the statistics.
+//!
+//! Frozen parameters are in no bucket, and their mean is zero.
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use itertools::Itertools;
-use m2t_common::network::layout::ParameterLayout;
+use m2t_common::network::layout::{LayoutPrefix, ParameterLayout};
 use m2t_common::recipe::Reduction;
 use m2t_torch::TorchError;
 use m2t_torch::blocks::Blocks;
@@ -42,17 +45,73 @@ pub struct GradientBucket {
 
 /// A bucket with what its sum needs on the device.
 #[derive(Clone, Debug)]
-pub struct PreparedBucket {
+struct PreparedBucket {
     elements: Range<i64>,
     blocks: Option<Blocks>,
 }
 
-/// Cuts the flat gradient, last parameters first. The cut decides the bits of sums without blocks, so theirs must not change.
-pub fn build_buckets(layout: &ParameterLayout, reduction: Reduction) -> Vec<GradientBucket> {
-    match reduction {
-        Reduction::Exact | Reduction::Float => cut_at(layout, CAPACITY, &[]),
-        Reduction::Exact32 | Reduction::Exact16 => cut_at(layout, CAPACITY, &SMALL_ENDS),
+/// The buckets of the steps in which the same parameters are frozen.
+#[derive(Debug)]
+pub struct Buckets {
+    /// So many of the first parameters get no gradient.
+    pub n_frozen: usize,
+    pub readiness: Arc<BucketReadiness>,
+    prepared: Vec<PreparedBucket>,
+}
+
+impl Buckets {
+    pub fn new(
+        layout: &ParameterLayout,
+        frozen: LayoutPrefix,
+        summation: &Summation,
+        device: Device,
+    ) -> Self {
+        let mut buckets = build_buckets(layout, summation.reduction, frozen.n_elements);
+
+        // Among CPUs, an element's place in its bucket decides the order of a floating-point sum, on which stored runs rely.
+        let must_stay_whole =
+            summation.reduction == Reduction::Float && !device.is_cuda() && summation.group.size() > 2;
+        if !must_stay_whole && let Some(last) = buckets.last_mut() {
+            last.elements.start = frozen.n_elements;
+            last.parameters.start = frozen.n_parameters;
+        }
+
+        let prepared = buckets
+            .iter()
+            .map(|bucket| bucket.prepare(layout, summation, device));
+        Self {
+            n_frozen: frozen.n_parameters,
+            prepared: prepared.collect(),
+            readiness: Arc::new(BucketReadiness::new(buckets)),
+        }
     }
+
+    /// Starts to count for the next backward pass, which will not report the frozen parameters.
+    fn arm(&self, device: Device) -> Receiver<FilledBucket> {
+        let filled = self.readiness.arm();
+        let first = self
+            .readiness
+            .buckets
+            .last()
+            .map_or(0, |last| last.parameters.start);
+        for parameter in first..self.n_frozen {
+            self.readiness.mark_ready(parameter, device);
+        }
+        filled
+    }
+}
+
+/// Cuts the flat gradient, from its end to the bucket with the element `first`. The cut decides the bits of sums without blocks, so
+/// theirs must not change.
+fn build_buckets(layout: &ParameterLayout, reduction: Reduction, first: i64) -> Vec<GradientBucket> {
+    let mut buckets = match reduction {
+        Reduction::Exact | Reduction::Float => cut_at(layout, CAPACITY, &[]),
+        Reduction::Exact32 | Reduction::Exact16 => {
+            cut_at(layout, CAPACITY, &SMALL_ENDS.map(|end| first + end))
+        }
+    };
+    buckets.retain(|bucket| bucket.elements.end > first);
+    buckets
 }
 
 fn cut_at(layout: &ParameterLayout, capacity: i64, small_ends: &[i64]) -> Vec<GradientBucket> {
@@ -77,7 +136,7 @@ fn cut_at(layout: &ParameterLayout, capacity: i64, small_ends: &[i64]) -> Vec<Gr
 }
 
 impl GradientBucket {
-    pub fn prepare(&self, layout: &ParameterLayout, summation: &Summation, device: Device) -> PreparedBucket {
+    fn prepare(&self, layout: &ParameterLayout, summation: &Summation, device: Device) -> PreparedBucket {
         let parameters = layout.parameters[self.parameters.clone()].iter();
         let bounds = parameters
             .map(|parameter| parameter.offset)
@@ -200,19 +259,23 @@ pub struct Effort {
 
 impl GradientReducer {
     /// Starts the reduction. `parts` are the gradients of this device's slices; the last is still being filled.
-    pub fn start(
-        readiness: &BucketReadiness,
-        buckets: &[PreparedBucket],
-        parts: Vec<Tensor>,
-        summation: &Summation,
-    ) -> Self {
-        let (last, earlier) = buckets.split_last().expect("a network has parameters");
-        let result = parts[0].empty_like();
-        let (sender, sent) = channel();
+    pub fn start(buckets: &Buckets, parts: Vec<Tensor>, summation: &Summation) -> Self {
+        let (last, earlier) = buckets.prepared.split_last().expect("the heads are trained");
+        let device = parts[0].device();
 
+        // A GPU that has the only slice needs no second copy of its gradient.
+        let is_only_term = parts.len() == 1 && summation.group.size() == 1;
+        let result = if is_only_term && device.is_cuda() && summation.reduction == Reduction::Float {
+            parts[0].shallow_clone()
+        } else {
+            parts[0].empty_like()
+        };
+        let _ = result.narrow(0, 0, last.elements.start).zero_();
+
+        let (sender, sent) = channel();
         let early = EarlyBuckets {
             buckets: earlier.to_vec(),
-            filled: readiness.arm(),
+            filled: buckets.arm(device),
             terms: Terms {
                 parts: parts.iter().map(Tensor::shallow_clone).collect(),
                 result: result.shallow_clone(),
@@ -330,7 +393,7 @@ mod tests {
             elements,
             [176..240, 16..176, 0..16].map(|r: Range<i64>| r).to_vec()
         );
-        assert_eq!(build_buckets(&layout, Reduction::Exact).len(), 1);
+        assert_eq!(build_buckets(&layout, Reduction::Exact, 0).len(), 1);
         let parameters: usize = buckets.iter().map(|b| b.parameters.len()).sum();
         assert_eq!(parameters, 5);
     }
@@ -339,7 +402,7 @@ mod tests {
     fn narrow_sums_end_with_small_buckets() {
         let layout = layout(&[100_000; 100]);
         let starts = |reduction| {
-            build_buckets(&layout, reduction)
+            build_buckets(&layout, reduction, 0)
                 .into_iter()
                 .map(|b| b.elements.start)
         };

@@ -36,7 +36,7 @@ impl Contribution {
 }
 
 impl Trainer<'_> {
-    /// Returns those of this device's slices. The reduction leaves them as they are. Returns none if their gradients share buffers.
+    /// Returns those of this device's slices. The reduction of a group leaves them as they are. Returns none if their gradients share buffers.
     pub(super) fn contributions(&self, pending: &PendingStep) -> Vec<Contribution> {
         if self.gradients.are_shared() {
             return Vec::new();

@@ -8,7 +8,7 @@ use m2t_common::recipe::{Reduction, RunConfig};
 use m2t_torch::{TorchError, flat};
 use tch::Tensor;
 
-use crate::state::{Parameters, State};
+use crate::state::{Parameters, State, trained_part};
 use crate::training::reduction::Summation;
 
 pub(super) struct GradientBuffers {
@@ -25,8 +25,9 @@ impl GradientBuffers {
         let may_share = summation.reduction == Reduction::Float && !is_compared;
         let n_buffers = if may_share { n_slices.min(2) } else { n_slices };
 
-        let layout = &state.spec.layout;
-        let buffer = |_| Parameters::new(layout, layout.prefix(), state.student.flat.zeros_like());
+        let layout = &state.spec.trained;
+        let trained = trained_part(&state.spec, &state.student.flat);
+        let buffer = |_| Parameters::new(layout, layout.prefix(), trained.zeros_like());
         Self {
             buffers: (0..n_buffers).map(buffer).collect(),
             added: Vec::new(),

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use m2t_common::Step;
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::recipe::{CpuKernels, Dtype, Reduction, TeacherStatistics, resolve};
+use m2t_common::recipe::{CpuKernels, Dtype, OptimizerKind, Reduction, TeacherStatistics, resolve};
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Handle, Operation, Proof, SingleDevice};
 use tch::Device;
@@ -59,6 +59,53 @@ fn a_prepared_state_counts_only_with_the_commit_of_its_step() {
     let committed = digest_after(initial(), Some(matched()), i64::MAX);
     assert_eq!(committed, digest_after(matched(), None, i64::MAX));
     assert_ne!(committed, digest_after(initial(), None, i64::MAX));
+}
+
+#[test]
+fn frozen_layers_need_no_bytes_and_no_optimizer_state() {
+    let ranks = Vec::from_iter((0..WORLD).map(Rank));
+    let train = |optimizer, frozen_share, omit_frozen_state| {
+        let mut recipe = recipe(TeacherStatistics::Global, Reduction::Exact32);
+        recipe.training.optimizer = optimizer;
+        recipe.training.warm_start = WarmStart {
+            frozen_steps: 1,
+            frozen_share,
+            omit_frozen_state,
+            ..WarmStart::default()
+        };
+        let spec = crate::state::spec(&recipe);
+        let objective = pretraining(&recipe, &spec);
+        let schedule = recipe.plan(120).unwrap().schedule;
+
+        let mut state = State::initial(&recipe, &spec, &ranks, Device::Cpu);
+        let group = Arc::new(Breaking(AtomicI64::new(i64::MAX), SingleDevice::default()));
+        let mut trainer = Trainer::new(&recipe, &ranks, &mut state, &*objective, group);
+        let sent = [0, 1].map(|step| {
+            let committed = trainer
+                .step(&batch(Step(step)), &schedule, StopRequest::Continue)
+                .unwrap();
+            committed.timing.exchange.unwrap().n_bytes as i64
+        });
+
+        let snapshot = trainer.state().snapshot(WORLD, &SingleDevice::default()).unwrap();
+        (State::restored(&recipe, &snapshot).unwrap(), sent)
+    };
+
+    let (_, all) = train(OptimizerKind::Sgd, 0.0, false);
+    for optimizer in [OptimizerKind::Sgd, OptimizerKind::Lars, OptimizerKind::AdamW] {
+        let (whole, sent_by_whole) = train(optimizer, 0.5, false);
+        let (short, sent) = train(optimizer, 0.5, true);
+        let spec = &short.spec;
+
+        assert!(3 * spec.omitted.n_elements > spec.encoder.n_elements);
+        assert_eq!(
+            sent,
+            [spec.encoder, spec.omitted].map(|frozen| all[1] - 4 * frozen.n_elements)
+        );
+        assert_eq!(sent, sent_by_whole);
+        assert!(short.student.flat.equal(&whole.student.flat));
+        assert!(short.buffers[0].1.equal(&trained_part(spec, &whole.buffers[0].1)));
+    }
 }
 
 /// A group of one, in which one operation fails when the count reaches 0.
