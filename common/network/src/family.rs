@@ -48,6 +48,10 @@ pub trait Family {
     /// The side of the smallest image. The network ignores what remains beyond a multiple of it.
     fn stride(&self) -> u32;
     fn build(&self, pixels: u32) -> Builder;
+    /// Like [`Self::build`], with the same parameters, for a graph that has a feature map.
+    fn build_with_map(&self, pixels: u32) -> Builder {
+        self.build(pixels)
+    }
     /// Describes the model for the library that it came from: for images of this size, or else with all its learnt positions.
     fn library(&self, pixels: Option<u32>) -> Library;
     /// Gives the float32 tensors of the graph their names and shapes in that library.

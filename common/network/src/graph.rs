@@ -4,6 +4,7 @@
 
 pub mod builder;
 pub mod cost;
+pub mod feature_map;
 pub(crate) mod parameters;
 pub mod resizing;
 pub(crate) mod shapes;
@@ -13,6 +14,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use crate::tensors::NamedBytes;
+use feature_map::MapPart;
 use resizing::Resizing;
 
 pub type Shape = Vec<i64>;
@@ -25,6 +27,9 @@ pub struct Graph {
     pub pixels: u32,
     /// Each node comes after its inputs. The last one gives the features, [B, d].
     pub nodes: Vec<Node>,
+    /// The parts of the feature map, the finest first. Empty if the graph has none.
+    #[serde(default)]
+    pub map: Vec<MapPart>,
     /// What a builder has computed for this size, in float64.
     #[serde(skip)]
     pub constants: BTreeMap<String, NamedBytes>,

@@ -6,6 +6,7 @@ use crate::BackboneSummary;
 use crate::arch::{Arch, Blueprint};
 use crate::family::layers::{self, Convolution, Layer, Stem};
 use crate::graph::cost;
+use crate::summary::LAST_STAGES;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -89,6 +90,12 @@ impl Model {
             name: self.arch.to_string(),
             ..self.arch.summary()?.clone()
         })
+    }
+
+    /// See [`BackboneSummary::feature_map`].
+    pub fn feature_map(&self) -> Option<String> {
+        self.summary()
+            .map_or(Some(LAST_STAGES.to_owned()), |summary| summary.feature_map())
     }
 
     pub fn has_batch_norm(&self) -> bool {

@@ -13,6 +13,7 @@ use safetensors::{Dtype, SafeTensors};
 use crate::family::{NAMED_KEY, NamedNetwork, StateDict, layers};
 use crate::graph::Graph;
 use crate::graph::builder::Initial;
+use crate::graph::feature_map::MapShape;
 use crate::layout::{PREFIX, ParameterLayout};
 use crate::module::{BackboneError, Module, invalid};
 use crate::tensors::{NamedBytes, values};
@@ -119,6 +120,26 @@ impl Network {
         graph.expect("recipes and options admit only the sizes of the network")
     }
 
+    /// Like [`Self::graph`], but each part of its map is a node [B, H, W, C] that nothing else reads.
+    pub fn graph_with_map(&self, pixels: u32) -> Graph {
+        let graph = match &self.graphs {
+            Graphs::Layers => layers::graph(&self.model.layers(), pixels),
+            Graphs::Named(network) => network.family().build_with_map(pixels).finish().ok(),
+            Graphs::Module(_) => Some(self.graph(pixels)),
+        };
+
+        let mut graph = graph.expect("recipes and options admit only the sizes of the network");
+        graph.expose_map();
+        graph
+    }
+
+    /// Returns none for a module without a feature map. The size must be admitted.
+    pub fn map_shapes(&self, pixels: u32) -> Vec<MapShape> {
+        self.graph_with_map(pixels)
+            .map_shapes()
+            .expect("the map is checked")
+    }
+
     /// Returns what precedes a name of the graph in the layout.
     pub fn prefix(&self) -> &'static str {
         if self.is_list_of_layers() { "" } else { PREFIX }
@@ -191,6 +212,26 @@ impl fmt::Debug for Network {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The channels are those of timm's `feature_info`.
+    #[test]
+    fn each_family_knows_its_feature_map() {
+        for (arch, expected) in [
+            (Arch::Resnet50, vec![[1024, 10], [2048, 5]]),
+            (Arch::MobilenetV3Large, vec![[112, 10], [960, 5]]),
+            (Arch::MobilenetV3Small, vec![[48, 10], [576, 5]]),
+            (Arch::ConvnextTiny, vec![[384, 10], [768, 5]]),
+            (Arch::VitSmall, vec![[384, 10]]),
+        ] {
+            let network =
+                Network::built_in(&Model::of_encoder(arch, PUBLISHED_CHANNELS, Stem::Imagenet)).unwrap();
+            let found = network
+                .map_shapes(160)
+                .into_iter()
+                .map(|shape| [shape.width, shape.side]);
+            assert_eq!(Vec::from_iter(found), expected, "{arch}");
+        }
+    }
 
     /// timm's figures for the encoder at 224 pixels. Its ViT computes every token of the last block.
     #[test]

@@ -10,6 +10,9 @@ use crate::layout::ParameterLayout;
 const WORK_PER_MULTIPLY_ADD: f64 = 0.8;
 const WORK_PER_ACTIVATION: f64 = 150.0;
 
+/// The feature map of a convnet.
+pub(crate) const LAST_STAGES: &str = "the last two stages";
+
 /// The table `[backbone]`, which `--init` fills in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -49,6 +52,12 @@ pub struct BackboneSummary {
     pub n_frozen: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub n_unused: Option<u64>,
+    /// Where a user's module has its feature map, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub map: Option<String>,
+    /// Channels of all parts of that map.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub map_width: Option<u32>,
 }
 
 impl BackboneSummary {
@@ -85,6 +94,17 @@ impl BackboneSummary {
             features: None,
             n_frozen: None,
             n_unused: None,
+            map: None,
+            map_width: None,
+        }
+    }
+
+    /// Names the feature map, for people; `None` for a module without one.
+    pub fn feature_map(&self) -> Option<String> {
+        match self.stride {
+            None => self.map.clone(),
+            Some(_) if self.name.contains("convnext") => Some(LAST_STAGES.to_owned()),
+            Some(_) => Some("the patch tokens".to_owned()),
         }
     }
 

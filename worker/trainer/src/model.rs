@@ -5,6 +5,7 @@
 //! before the predictor. Shapes: B images per rank, C channels, d features, h hidden, z projected.
 
 pub mod encoder;
+pub mod feature_map;
 pub mod head;
 pub mod initial;
 pub mod norm;

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::{Family, Library, MOST_BLOCKS, NamedNetwork, of_encoder, side_of};
 use crate::family::settings::{require_known_arguments, setting, timm_architecture};
 use crate::graph::builder::{Builder, IMAGES, Initial, convolution};
+use crate::graph::feature_map::MapLayout;
 use crate::graph::{Binary, Op, Unary};
 use crate::tensors::source::{SourceTensors, take_prefix};
 
@@ -180,6 +181,7 @@ impl Family for Convnext {
             for block in 0..self.depths[stage] {
                 x = self.block(&mut graph, &names.of_block(stage, block), x, width);
             }
+            graph.end_stage(x, MapLayout::ChannelsLast);
         }
 
         let usual = if is_of_timm(&self.config) { EPSILON } else { 1e-12 };

@@ -5,6 +5,7 @@ use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::graph::builder::{Builder, IMAGES, convolution};
+use crate::graph::feature_map::MapLayout;
 use crate::graph::{Binary, Graph, Op, Pool, Unary};
 use crate::layout::{EPSILON, ParameterLayout, ParameterRole};
 
@@ -186,8 +187,18 @@ pub(crate) fn layout(layers: &[Layer]) -> ParameterLayout {
 /// Returns `None` for keys that no recipe admits, such as a size of 0.
 pub(crate) fn graph(layers: &[Layer], pixels: u32) -> Option<Graph> {
     let mut graph = Builder::new(pixels);
-    let pooled = add_layers(&mut graph, IMAGES, layers);
-    graph.reshape(pooled, &[-1, convolutions(layers).last()?.shape.to]);
+    let mut x = IMAGES;
+    for layer in layers {
+        let is_strided = convolutions(std::slice::from_ref(layer))
+            .iter()
+            .any(|own| own.shape.stride > 1);
+        if is_strided || matches!(layer, Layer::AveragePool { .. }) {
+            graph.end_stage(x, MapLayout::ChannelsFirst);
+        }
+        x = add_layer(&mut graph, x, layer);
+    }
+
+    graph.reshape(x, &[-1, convolutions(layers).last()?.shape.to]);
     graph.finish().ok()
 }
 

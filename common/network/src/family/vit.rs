@@ -124,6 +124,10 @@ impl Family for Vit {
         graph::build(self, pixels)
     }
 
+    fn build_with_map(&self, pixels: u32) -> Builder {
+        graph::build_with_map(self, pixels)
+    }
+
     fn library(&self, pixels: Option<u32>) -> Library {
         let resized = pixels.filter(|pixels| self.exports_resized(*pixels));
         let learnt_pixels = resized.unwrap_or(u32::from(self.grid) * self.stride());

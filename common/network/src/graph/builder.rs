@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::feature_map::{MapLayout, MapPart};
 use super::shapes;
 use super::{Binary, Conv2d, Graph, Node, Op, Shape};
 use crate::tensors::values;
@@ -49,6 +50,12 @@ impl Builder {
             constants,
             ..self.graph
         })
+    }
+
+    /// Notes the output of a stage. The last two are the feature map.
+    pub(crate) fn end_stage(&mut self, node: usize, layout: MapLayout) {
+        let earlier = self.graph.map.pop();
+        self.graph.map = earlier.into_iter().chain([MapPart { node, layout }]).collect();
     }
 
     pub(crate) fn node(&mut self, op: Op, inputs: &[usize]) -> usize {

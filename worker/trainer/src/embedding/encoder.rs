@@ -58,6 +58,11 @@ impl Encoder {
         }
     }
 
+    /// Returns the features [n, d] before any projector, and the feature map [n, C, s, s]; `None` if the encoder has no map.
+    pub fn features_and_map(&self, images: &Tensor) -> Option<[Tensor; 2]> {
+        self.frozen.as_ref()?.features_and_map(images)
+    }
+
     /// Returns how many images it computes at a time if no bit of one may depend on the others.
     pub fn exact_batch(&self) -> i64 {
         self.frozen

@@ -1,6 +1,6 @@
 //! An encoder with fixed weights and statistics: that of a state, or a pretrained one.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use m2t_common::network::Network;
 use m2t_common::network::heads::{Head, Heads};
@@ -15,12 +15,13 @@ use super::images::{CHUNK, ImageSet};
 use super::pass::{Pass, PassError};
 use crate::model::encoder::{GraphEncoder, tensor_of};
 use crate::model::norm::{FrozenNorm, Statistics, TeacherNorm};
-use crate::model::{Normalise, head, view};
+use crate::model::{Normalise, feature_map, head, view};
 use crate::state::{State, StatisticsSet, kind};
 
 #[derive(Debug)]
 pub struct FrozenEncoder {
     encoder: GraphEncoder,
+    with_map: OnceLock<GraphEncoder>,
     /// Those of the encoder, then those of the projector.
     weights: Vec<Tensor>,
     statistics: Statistics,
@@ -52,6 +53,7 @@ impl FrozenEncoder {
             statistics: statistics.map(Tensor::shallow_clone),
             activations: kind(recipe),
             device: state.device(),
+            with_map: OnceLock::new(),
             projector: None,
             exact_batch: None,
         }
@@ -97,6 +99,7 @@ impl FrozenEncoder {
             statistics,
             activations: kind,
             device,
+            with_map: OnceLock::new(),
             projector: None,
             // So many share the time that it takes to rearrange the weights.
             exact_batch: is_published_vit.then_some(if kernels == CpuKernels::Libtorch { 1 } else { 8 }),
@@ -161,9 +164,33 @@ impl FrozenEncoder {
     /// Computes features [n, d] from images [n, 3, H, W] of any type on any device.
     pub fn features(&self, images: &Tensor) -> Tensor {
         let statistics = &self.statistics;
-        let forward = |images: &Tensor| self.forward(images, &mut FrozenNorm { statistics });
+        let forward = |images: Tensor| self.forward(&images, &mut FrozenNorm { statistics });
+        Tensor::cat(&Vec::from_iter(self.batches(images).into_iter().map(forward)), 0)
+    }
+
+    /// Returns the encoder's features [n, d] and its whole map [n, C, s, s]; `None` if it has no map.
+    pub fn features_and_map(&self, images: &Tensor) -> Option<[Tensor; 2]> {
+        let encoder = self.with_map.get_or_init(|| self.encoder.with_map());
+        let statistics = &self.statistics;
+
+        let mut features = Vec::new();
+        let mut maps = Vec::new();
+        for images in self.batches(images) {
+            let encoded =
+                tch::no_grad(|| encoder.encode(&images, &self.weights, &mut FrozenNorm { statistics }));
+            maps.push(feature_map::joined(&encoded.map)?);
+            features.push(encoded.features);
+        }
+        Some([
+            Tensor::cat(&features, 0),
+            Tensor::cat(&maps, 0).permute([0, 3, 1, 2]),
+        ])
+    }
+
+    fn batches(&self, images: &Tensor) -> Vec<Tensor> {
+        let images = images.to_device(self.device).to_kind(self.activations);
         let Some(exact_batch) = self.exact_batch else {
-            return forward(images);
+            return vec![images];
         };
 
         // A copy is aligned in memory wherever the image lay, and some kernels round by that.
@@ -172,14 +199,7 @@ impl FrozenEncoder {
         } else {
             exact_batch
         };
-        let batches = images
-            .to_device(self.device)
-            .to_kind(self.activations)
-            .split(size, 0);
-        Tensor::cat(
-            &Vec::from_iter(batches.iter().map(|batch| forward(&batch.copy()))),
-            0,
-        )
+        images.split(size, 0).iter().map(Tensor::copy).collect()
     }
 
     fn forward(&self, images: &Tensor, norm: &mut impl Normalise) -> Tensor {

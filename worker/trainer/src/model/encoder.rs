@@ -28,10 +28,19 @@ pub struct GraphEncoder {
     network: Arc<Network>,
     kernels: CpuKernels,
     is_batch_invariant: bool,
+    computes_map: bool,
     /// By image size.
     plans: Mutex<HashMap<(u32, Fusion), Arc<Plan>>>,
     /// Frozen tensors, constants and indices are uploaded once.
     constants: Mutex<HashMap<ConstantKey, Tensor>>,
+}
+
+#[derive(Debug)]
+pub struct Encoded {
+    /// [B, d].
+    pub features: Tensor,
+    /// Its parts, [B, H, W, C] each. Only an encoder [with a map](GraphEncoder::with_map) has any.
+    pub map: Vec<Tensor>,
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -48,6 +57,7 @@ impl GraphEncoder {
             network,
             kernels,
             is_batch_invariant: false,
+            computes_map: false,
             plans: Mutex::default(),
             constants: Mutex::default(),
         }
@@ -66,14 +76,33 @@ impl GraphEncoder {
         }
     }
 
+    /// Returns the same encoder for passes that also give the feature map. Their features may round differently.
+    #[must_use]
+    pub fn with_map(&self) -> Self {
+        Self {
+            computes_map: true,
+            is_batch_invariant: self.is_batch_invariant,
+            ..Self::new(Arc::clone(&self.network), self.kernels)
+        }
+    }
+
     /// Maps images [B, 3, H, W] of an admitted size to features [B, d] of the same type.
     pub fn forward(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
+        self.encode(images, weights, norm).features
+    }
+
+    pub fn encode(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Encoded {
         let size = images.size();
         let kernels = kernels_on(images.device(), self.kernels);
         let plan = self.plan(size[2] as u32, images.device());
         let graph = &plan.graph;
-        if let (0, Some(features)) = (size[0], graph.nodes.last()) {
-            return images.reshape([0, features.shape[1]]);
+        let map = graph.map.iter().filter(|_| self.computes_map);
+        if size[0] == 0 {
+            let empty = |node: usize| images.reshape([&[0], &graph.nodes[node].shape[1..]].concat());
+            return Encoded {
+                features: empty(graph.nodes.len() - 1),
+                map: map.map(|part| empty(part.node)).collect(),
+            };
         }
 
         let arithmetic = Arithmetic::new(images, kernels);
@@ -125,8 +154,14 @@ impl GraphEncoder {
             progress::made();
         }
 
-        let features = values.pop().flatten().expect("the last node gives the features");
-        features.to_kind(images.kind()).contiguous()
+        let output = |node: usize| {
+            let value = values[node].as_ref().expect("no step frees an output");
+            value.to_kind(images.kind()).contiguous()
+        };
+        Encoded {
+            features: output(graph.nodes.len() - 1),
+            map: map.map(|part| output(part.node)).collect(),
+        }
     }
 
     fn plan(&self, pixels: u32, device: Device) -> Arc<Plan> {
@@ -137,7 +172,12 @@ impl GraphEncoder {
             _ => Fusion::All,
         };
 
-        let make = || Arc::new(Plan::of(&self.network, pixels, fusion));
+        let graph = if self.computes_map {
+            Network::graph_with_map
+        } else {
+            Network::graph
+        };
+        let make = || Arc::new(Plan::of(&self.network, graph(&self.network, pixels), fusion));
         Arc::clone(self.plans.lock().entry((pixels, fusion)).or_insert_with(make))
     }
 

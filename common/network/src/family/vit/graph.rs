@@ -2,6 +2,7 @@
 
 use super::{CLASS_TOKEN, LAYER_SCALES, PATCHES, POSITIONS, REGISTERS, Vit};
 use crate::graph::builder::{Builder, IMAGES, Initial, convolution};
+use crate::graph::feature_map::MapLayout;
 use crate::graph::{Op, Unary};
 
 struct VitGraph<'a> {
@@ -15,41 +16,68 @@ struct VitGraph<'a> {
     rotation: Option<[usize; 2]>,
 }
 
+/// Its last block computes only the class token.
 pub(super) fn build(vit: &Vit, pixels: u32) -> Builder {
-    let grid = i64::from(pixels) / i64::from(vit.patch);
-    let mut own = VitGraph {
-        vit,
-        graph: Builder::new(pixels),
-        grid,
-        n_tokens: 1 + i64::from(vit.n_registers) + grid * grid,
-        head_width: vit.width() / i64::from(vit.config.n_heads()),
-        rotation: None,
-    };
-    if let Some(base) = vit.config.rotary_base() {
-        let angles = own.angles(base);
-        own.rotation =
-            Some([Unary::Cos, Unary::Sin].map(|function| own.graph.node(Op::Unary(function), &[angles])));
-    }
-
-    let mut tokens = own.embed();
-    for (number, &hidden_width) in vit.hidden_widths.iter().enumerate() {
-        // Of the last block's results, only the class token is read.
-        let n_queries = if number + 1 == vit.hidden_widths.len() {
-            1
-        } else {
-            own.n_tokens
-        };
-        let block = format!("encoder.layer.{number}");
-        tokens = own.attend(&block, tokens, n_queries);
-        tokens = own.mlp(&block, tokens, hidden_width.into());
-    }
+    let mut own = VitGraph::new(vit, pixels);
+    let tokens = own.blocks(1);
 
     let class_token = own.graph.reshape(tokens, &[-1, vit.width()]);
     own.normalise("layernorm", class_token);
     own.graph
 }
 
-impl VitGraph<'_> {
+pub(super) fn build_with_map(vit: &Vit, pixels: u32) -> Builder {
+    let mut own = VitGraph::new(vit, pixels);
+    let tokens = own.blocks(own.n_tokens);
+    let tokens = own.normalise("layernorm", tokens);
+    own.graph.end_stage(
+        tokens,
+        MapLayout::Tokens {
+            skipped: (own.n_tokens - own.grid.pow(2)) as u32,
+        },
+    );
+
+    let class_token = own.graph.narrow(tokens, 1, 0, 1);
+    own.graph.reshape(class_token, &[-1, vit.width()]);
+    own.graph
+}
+
+impl<'a> VitGraph<'a> {
+    fn new(vit: &'a Vit, pixels: u32) -> Self {
+        let grid = i64::from(pixels) / i64::from(vit.patch);
+        let mut own = Self {
+            vit,
+            graph: Builder::new(pixels),
+            grid,
+            n_tokens: 1 + i64::from(vit.n_registers) + grid * grid,
+            head_width: vit.width() / i64::from(vit.config.n_heads()),
+            rotation: None,
+        };
+        if let Some(base) = vit.config.rotary_base() {
+            let angles = own.angles(base);
+            own.rotation =
+                Some([Unary::Cos, Unary::Sin].map(|function| own.graph.node(Op::Unary(function), &[angles])));
+        }
+        own
+    }
+
+    /// Returns the first `n_read` tokens after the last block.
+    fn blocks(&mut self, n_read: i64) -> usize {
+        let hidden_widths = &self.vit.hidden_widths;
+        let mut tokens = self.embed();
+        for (number, &hidden_width) in hidden_widths.iter().enumerate() {
+            let n_queries = if number + 1 == hidden_widths.len() {
+                n_read
+            } else {
+                self.n_tokens
+            };
+            let block = format!("encoder.layer.{number}");
+            tokens = self.attend(&block, tokens, n_queries);
+            tokens = self.mlp(&block, tokens, hidden_width.into());
+        }
+        tokens
+    }
+
     /// Returns the class token, the registers and the patches, [B, T, D].
     fn embed(&mut self) -> usize {
         let width = self.vit.width();

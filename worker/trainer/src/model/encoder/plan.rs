@@ -95,8 +95,7 @@ struct Planner<'a> {
 }
 
 impl Plan {
-    pub(super) fn of(network: &Network, pixels: u32, fusion: Fusion) -> Self {
-        let mut graph = network.graph(pixels);
+    pub(super) fn of(network: &Network, mut graph: Graph, fusion: Fusion) -> Self {
         if fusion == Fusion::All {
             graph = pruning::without_unread_tokens(graph);
         }

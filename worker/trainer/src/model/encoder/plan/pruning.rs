@@ -13,7 +13,7 @@ struct Tokens {
     end: u32,
 }
 
-pub(super) fn without_unread_tokens(graph: Graph) -> Graph {
+pub(super) fn without_unread_tokens(mut graph: Graph) -> Graph {
     let kept = kept_tokens(&graph);
     let mut nodes: Vec<Node> = Vec::new();
     let mut new_numbers = Vec::new();
@@ -41,6 +41,10 @@ pub(super) fn without_unread_tokens(graph: Graph) -> Graph {
 
         new_numbers.push(nodes.len());
         nodes.push(node);
+    }
+
+    for part in &mut graph.map {
+        part.node = new_numbers[part.node];
     }
     Graph { nodes, ..graph }
 }
