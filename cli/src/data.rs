@@ -19,6 +19,7 @@ use duplicates::{DuplicateOptions, Listing};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use m2t_common::UsageError;
 use m2t_common::recipe::{Bands, ImageRules, RangeSetting};
+use m2t_data::annotated::{AnnotationReport, Annotations};
 use m2t_data::arrange::{self, Arrange, ArrangeError, Transfer};
 use m2t_data::check::{DatasetReport, Sketching};
 use m2t_data::decode::DecodeRules;
@@ -33,7 +34,7 @@ use serde::Serialize;
 #[command(
     after_help = "For a pack, every file is also compared with the original's checksum.\n\n\
                   Exit codes: 0 all images decode; 1 some do not, or a link has no target; 2 the folder is\n\
-                  not a data set."
+                  not a data set, or its masks or boxes are invalid."
 )]
 pub struct CheckOptions {
     /// Images, as for m2t train: folders, packs, archives, lists, or the files themselves
@@ -69,6 +70,8 @@ struct Checked<'a> {
     duplicates: Option<Listing<'a>>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     held_out: &'a [DatasetReport],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    annotations: Option<&'a AnnotationReport>,
 }
 
 #[derive(Args)]
@@ -184,11 +187,16 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
     );
     tell(&doubts);
 
+    // Invalid annotations must not cost the report on the images.
+    let checked = check_annotations(options, &images, &cache, threads);
+    let annotations = checked.as_ref().ok().and_then(Option::as_ref);
+
     if options.json {
         let line = Checked {
             report: &report,
             duplicates,
             held_out: &of_held_out,
+            annotations,
         };
         writeln!(out, "{}", serde_json::to_string(&line)?)?;
     } else {
@@ -197,14 +205,34 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
             writeln!(out)?;
             summary::write(report, split, out)?;
         }
+        if let Some(annotations) = annotations {
+            summary::write_annotations(annotations, out)?;
+        }
         if let Some(listing) = &duplicates {
             search.print(listing, out)?;
         }
     }
+    checked.map_err(UsageError::of)?;
 
     let mut reports = of_held_out.iter().chain([&report]);
     let is_sound = reports.all(|report| report.damaged.is_empty() && report.broken_links.is_empty());
     Ok(ExitCode::from(u8::from(!is_sound)))
+}
+
+fn check_annotations(
+    options: &CheckOptions,
+    images: &ImageRules,
+    cache: &Cache,
+    threads: usize,
+) -> Result<Option<AnnotationReport>, IndexError> {
+    let data = data_paths::join(&options.dir);
+    let held_out = data_paths::join_any(&options.search.val);
+    let Some(annotations) = Annotations::open(&data, held_out.as_deref(), images, cache)? else {
+        return Ok(None);
+    };
+
+    tell(&annotations.notes);
+    annotations.check(threads).map(Some)
 }
 
 pub fn arrange(options: ArrangeOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {

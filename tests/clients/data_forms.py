@@ -5,6 +5,7 @@ name the checks.
 """
 
 import io
+import json
 import os
 import re
 import shutil
@@ -81,7 +82,15 @@ def masks() -> None:
     for n in range(len(PHOTOGRAPHS)):
         Path(f"loose/{n}.cls").write_text(str(n % 2))
     run("tar -cf shard-0001.tar -C loose .")
-    for data in [*layouts, "rgbd", "shard-0001.tar"]:
+    for data in ["pair", "lossy", "voc", "city", "inside", "loose", "shard-0001.tar"]:
+        report = json.loads(run(f"m2t data check {data} --json").splitlines()[-1])
+        assert report["n_samples"] == report["annotations"]["n_training"] == 24, (data, report)
+        assert [found["name"] for found in report["annotations"]["classes"]] == ["0", "255"], (data, report)
+    assert not warned("m2t data pack pair pair-pack --without-masks")
+    Path("pair/masks/3.png").write_text("damaged")
+    assert "masks/3.png cannot be used" in run("m2t data check pair", 2)
+
+    for data in ["unnamed", "foreign", "rgbd"]:
         said = warned(f"m2t data check {data}")
         assert "24 of 48 images" in said and "masks" in said, (data, said)
         cure = re.search(r"only the photographs: (.+)|(m2t data pack \S+ (\S+) --without-masks)", said)
@@ -91,7 +100,7 @@ def masks() -> None:
         said = run(f"m2t data check {cure[1] or cure[3]}")
         assert ": 24 images" in said and "warning" not in said, (data, said)
 
-    _, said = caught(m2t.train, "pair", output="of masks", set={"run.evaluate": "off"}, **TINY)
+    _, said = caught(m2t.train, "foreign", output="of masks", set={"run.evaluate": "off"}, **TINY)
     assert said.count("look like masks") == 1, said
 
 

@@ -134,7 +134,7 @@ fn a_clone_builds_a_wheel_with_module_programs_and_description() {
 }
 
 #[test]
-fn masks_are_named_with_a_cure_that_works() {
+fn masks_are_labels_or_are_named_with_a_cure_that_works() {
     data_forms("masks");
 }
 

@@ -34,7 +34,7 @@ pub(super) struct DuplicateOptions {
     /// Held-out images to check or to search, too. May be given several times [default: with --duplicates, splits such as val and
     /// test beside the others]
     #[arg(long, value_name = "DIR", help_heading = None)]
-    val: Vec<PathBuf>,
+    pub(super) val: Vec<PathBuf>,
     /// Write the pairs to this new CSV file instead of printing them
     #[arg(
         short = 'o',

@@ -6,6 +6,7 @@ use std::path::Path;
 use indicatif::{HumanBytes, HumanCount};
 use itertools::Itertools;
 use m2t_data::Index;
+use m2t_data::annotated::{AnnotationReport, Format};
 use m2t_data::arrange::Arranged;
 use m2t_data::check::{ColorStatistics, DatasetReport, REPLACED_LIMIT};
 use m2t_data::decode::ImageKind;
@@ -30,6 +31,40 @@ pub(super) fn write(report: &DatasetReport, index: &Index, out: &mut impl Write)
         writeln!(out, "{label:12} {text}")?;
     }
     writeln!(out, "{}", verdict(report))
+}
+
+/// Writes the classes of masks or boxes with their shares of the pixels, and the files that have no partner.
+pub(super) fn write_annotations(report: &AnnotationReport, out: &mut impl Write) -> io::Result<()> {
+    let shapes = if report.only_boxes { "boxes" } else { "outlines" };
+    let kind = match report.format {
+        Format::Masks => "masks".to_owned(),
+        Format::Coco => format!("COCO {shapes}"),
+        Format::Yolo => format!("YOLO {shapes}"),
+        Format::Voc => format!("Pascal VOC {shapes}"),
+    };
+    let [training, held_out] = [report.n_training, report.n_held_out].map(HumanCount);
+    writeln!(
+        out,
+        "\n{kind} for {training} training and {held_out} held-out images"
+    )?;
+
+    for class in &report.classes {
+        let name = class.name.replace(char::is_control, " ");
+        writeln!(out, "{:12} {:6.2} %  {name}", "class", 100.0 * class.share)?;
+    }
+    if report.ignored_share > 0.0 {
+        writeln!(out, "{:12} {:6.2} %", "ignored", 100.0 * report.ignored_share)?;
+    }
+
+    for (label, files) in [
+        ("no image", &report.without_image),
+        ("unlabelled", &report.without_annotation),
+    ] {
+        if let Some(names) = count_and_names(files) {
+            writeln!(out, "{label:12} {names}")?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns each finding with its label.

@@ -8,6 +8,7 @@
 //! [`Index::open`] lists a folder or an archive once. The processes of a machine share the result in the
 //! [cache](Cache).
 
+pub mod annotated;
 mod cache;
 mod columns;
 mod contents;
@@ -36,6 +37,7 @@ use m2t_common::recipe::sampler::{Permutation, Sample};
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
 use crate::base::note::Note;
+use crate::names::annotations::masks::MASKS_NOTE;
 use crate::names::bundled_labels::LABELS_NOTE;
 use crate::names::layout::{LayoutRules, Purpose};
 use crate::names::location::Location;
@@ -246,6 +248,12 @@ impl Index {
         self.notes()
             .iter()
             .find(|note| note.text().starts_with(LABELS_NOTE))
+    }
+
+    pub(crate) fn leaves_out_masks(&self) -> bool {
+        self.notes()
+            .iter()
+            .any(|note| note.text().starts_with(MASKS_NOTE))
     }
 
     /// Returns where people find a sample. In a pack or an archive, no file exists at this path.

@@ -37,6 +37,8 @@
 //! | pack | an index and its images in a few large files, the shards |
 //! | listing | an index without a source, stored with a run so that machines can compare their data |
 //! | inventory | the files and folders that an index was made of, stored with a run so that later ones are left out |
+//! | annotation | the mask, polygons or boxes of an image |
+//! | class map | the class of each cell of a grid over an image, made from its annotation |
 //! | cache | a machine's folder for indices and for the blocks of objects in buckets |
 
 mod base;
@@ -57,7 +59,7 @@ pub use base::note::Note;
 pub use base::shared_listings::SharedListings;
 pub use index::versions::{Versions, VersionsError};
 pub use index::{
-    Content, EntryRef, Index, Opener, few_labels, given, held_out, labelled, listing, run_lists,
+    Content, EntryRef, Index, Opener, annotated, few_labels, given, held_out, labelled, listing, run_lists,
 };
 pub use loader::{Batch, ElementType, LoadError, Loader, LoaderSettings, Stopper, is_storage_away};
 pub use m2t_bucket::data_paths;

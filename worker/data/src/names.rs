@@ -1,5 +1,6 @@
 //! From the path that the user gives to the names of the images that are meant, and their classes.
 
+pub(crate) mod annotations;
 pub(crate) mod archive_name;
 pub(crate) mod bundled_labels;
 pub mod labels;

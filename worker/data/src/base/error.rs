@@ -85,6 +85,9 @@ pub enum IndexError {
     Table(String),
     #[error("the labels {path} cannot be used: {problem}; download them again, or move them away")]
     Labels { path: PathBuf, problem: String },
+    /// `problem` ends with the remedy.
+    #[error("the annotations in {path} cannot be used: {problem}")]
+    Annotations { path: PathBuf, problem: String },
     #[error("the pack {0} is not finished; run m2t data pack with the same two folders again to complete it")]
     UnfinishedPack(PathBuf),
     #[error("the pack's file {path} cannot be read; restore it, or make the pack again with m2t data pack")]

@@ -13,6 +13,8 @@ pub(crate) const MAX_PADDING: u64 = 4 << 20;
 pub(crate) const MAX_IMAGE: u64 = 256 << 20;
 /// Bytes of a table of labels, or of the unpacked development kit.
 pub(crate) const MAX_TABLE: u64 = 64 << 20;
+/// Bytes of a JSON file in the format of COCO.
+pub(crate) const MAX_COCO: u64 = 1 << 30;
 /// Paths that a pattern stands for.
 pub(crate) const MAX_PATHS: usize = 100_000;
 

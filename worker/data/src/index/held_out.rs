@@ -92,7 +92,9 @@ impl Judges {
                 .iter()
                 .map(|place| relative_to(train.root(), place));
             let found = is_default(recipe).then(|| data_paths::join(&places.collect_vec()));
-            for place in found.map(Some).into_iter().chain([None]) {
+            let places = found.map(Some).into_iter().chain([None]);
+            // A run of release 0.14 may have masks among its held-out images.
+            for (place, opener) in places.cartesian_product([opener, opener.with_rules(LayoutRules::Third)]) {
                 match self.open_with(recipe, train, opener, place) {
                     Ok(Some(index)) if index.facts().fingerprint == inventory.fingerprint => {
                         return Ok(Some(index));
@@ -138,7 +140,7 @@ impl Judges {
                 let place = place.map_or_else(|| with_others(folder(train, evaluate_on)), Ok)?;
                 let held_out = opener
                     .held_out()
-                    .with_rules(train.about.rules)
+                    .with_rules_up_to(train.about.rules)
                     .open(&place)?
                     .labelled();
                 require_known_classes(train, &held_out)?;
@@ -398,7 +400,7 @@ fn folder(train: &Index, evaluate_on: &Path) -> Result<PathBuf, HeldOutError> {
     let named = place_of(evaluate_on, &train.about);
     if evaluate_on == Path::new(DEFAULT) {
         let found = match train.about.rules {
-            LayoutRules::Current => usual_path(train)?,
+            LayoutRules::Third | LayoutRules::Current => usual_path(train)?,
             _ => earlier_usual_path(&train.about.locations[0].volume, train.root())?,
         };
         return match found {
@@ -460,7 +462,11 @@ fn relative_to(mut folder: &Path, mut path: &Path) -> PathBuf {
 }
 
 /// Finds the folder or the archives beside `train` that hold out images for a training part called `name`.
-fn named_beside(volume: &Volume, train: &Path, name: &OsStr) -> Result<Option<PathBuf>, IndexError> {
+pub(super) fn named_beside(
+    volume: &Volume,
+    train: &Path,
+    name: &OsStr,
+) -> Result<Option<PathBuf>, IndexError> {
     let found = held_out_among(folders_beside(volume, train)?.into_iter(), name);
     Ok(train.parent().zip(found).map(|(parent, name)| parent.join(name)))
 }

@@ -102,6 +102,10 @@ impl<'a> Opener<'a> {
         self
     }
 
+    pub(super) fn with_rules_up_to(self, newest: LayoutRules) -> Self {
+        self.with_rules(self.request.rules.min(newest))
+    }
+
     pub(super) fn within(self, known: &'a [PathSet]) -> Self {
         Self { known, ..self }
     }
@@ -178,7 +182,7 @@ impl<'a> Opener<'a> {
         recipe: &Recipe,
         bound: Option<&DatasetInfo>,
     ) -> Result<Index, IndexError> {
-        let rules = LayoutRules::of(recipe.images.listing);
+        let rules = LayoutRules::of(recipe.images.listing).min(self.request.rules);
         let opened = self.with_rules(rules).open(data);
 
         let is_bound = |index: &Index| bound.is_none_or(|bound| *bound == index.facts());
@@ -197,16 +201,26 @@ impl<'a> Opener<'a> {
         };
         let opened = opened.map(as_trained);
 
-        // Release 0.14 trained on all lists.
-        if bound.is_some()
-            && !opened.as_ref().is_ok_and(is_bound)
-            && Location::paths_of(data)
-                .iter()
-                .any(|path| lists::is_held_out(path))
-            && let Ok(all) = self.with_rules(rules).all_lists().open(data).map(as_trained)
-            && is_bound(&all)
-        {
-            return Ok(all);
+        if bound.is_none() || opened.as_ref().is_ok_and(is_bound) {
+            return opened;
+        }
+
+        // Release 0.14 trained on masks, and on all lists.
+        let with_masks = self.with_rules(rules.min(LayoutRules::Third));
+        let may_have_masks = match &opened {
+            Ok(index) => index.leaves_out_masks(),
+            Err(error) => !matches!(error, IndexError::Store(_)),
+        };
+        let has_lists = Location::paths_of(data)
+            .iter()
+            .any(|path| lists::is_held_out(path));
+        for (may_differ, earlier) in [(may_have_masks, with_masks), (has_lists, with_masks.all_lists())] {
+            if may_differ
+                && let Ok(index) = earlier.open(data).map(as_trained)
+                && is_bound(&index)
+            {
+                return Ok(index);
+            }
         }
         opened
     }
@@ -217,9 +231,9 @@ impl<'a> Opener<'a> {
         {
             remote.list_all(&location.folder)?;
         }
-        // No earlier release read archives, so there are no old rules to keep.
+        // The first two rules read no archives.
         if !location.archives.is_empty() {
-            self.request.rules = LayoutRules::Current;
+            self.request.rules = self.request.rules.max(LayoutRules::Third);
         }
 
         let mut key = Key::of(&location, self.request).map_err(|_| IndexError::Missing(location.path()))?;

@@ -25,6 +25,7 @@ use super::scan::describe_late;
 use super::{Index, Opener, listing};
 use crate::base::error::IndexError;
 use crate::base::note::Note;
+use crate::names::layout::LayoutRules;
 use crate::names::location::Location;
 
 /// Digits of a hash in the name of a file.
@@ -50,7 +51,18 @@ impl Opener<'_> {
             return self.open_by_recipe(data, recipe, None);
         };
         let open = |opener: Opener<'_>| {
-            let index = opener.open_by_recipe(data, recipe, Some(info))?;
+            let mut index = opener.open_by_recipe(data, recipe, Some(info))?;
+            if index.facts() != *info
+                && index.leaves_out_masks()
+                && let Ok(earlier) =
+                    opener
+                        .with_rules(LayoutRules::Third)
+                        .open_by_recipe(data, recipe, Some(info))
+                && n_listed(&earlier, info, lists) > n_listed(&index, info, lists)
+            {
+                // The run began with its masks, and files have come or gone since.
+                index = earlier;
+            }
             Ok(listed_part(&index, info, lists)
                 .unwrap_or(index)
                 .with_lists(lists))
@@ -130,6 +142,18 @@ pub fn claim_notes<'a>(index: &'a Index, lists: &Path) -> Vec<&'a Note> {
 
 fn file_name(hash: &str, extension: &str) -> String {
     format!("data-{}.{extension}", hash.get(..N_DIGITS).unwrap_or_default())
+}
+
+/// Counts the samples of `index` that the run's listing has.
+fn n_listed(index: &Index, data: &DatasetInfo, lists: &Path) -> usize {
+    let Ok(listed) = listing::read(&lists.join(listing_name(data))) else {
+        return 0;
+    };
+
+    let pairs = merge_join_by(index.entries(), listed.entries(), |here, there| {
+        here.order().cmp(&there.order())
+    });
+    pairs.filter(|pair| matches!(pair, Both(..))).count()
 }
 
 /// Returns the samples of the run's listing, if `index` has all of them and more.

@@ -22,6 +22,7 @@ use crate::base::error::IndexError;
 use crate::base::file_names::ARROW;
 use crate::base::note::Note;
 use crate::base::parallel;
+use crate::names::annotations::masks;
 use crate::names::bundled_labels::{self, LABELS_NOTE};
 use crate::names::layout::{LayoutRules, Purpose, Selection, some_of, training_part_of_second_rules};
 use crate::names::left_out::LeftOut;
@@ -35,6 +36,8 @@ pub(crate) use rows::{Row, Rows};
 
 /// Number of files whose sizes a thread reads before it claims the next ones.
 const FILES_A_CLAIM: usize = 256;
+/// More archives than this are shards, which are not listed again in search of annotations.
+const MAX_ANNOTATED_ARCHIVES: usize = 8;
 
 /// How a location is listed.
 #[derive(Clone, Copy)]
@@ -61,7 +64,9 @@ pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned,
     match request.rules {
         LayoutRules::First => {}
         LayoutRules::Second => select_by_second_rules(&tree, &mut selection),
-        LayoutRules::Current => archives::select_and_read(&mut tree, &mut selection, request)?,
+        LayoutRules::Third | LayoutRules::Current => {
+            archives::select_and_read(&mut tree, &mut selection, request)?
+        }
     }
 
     let paths = PathSet::of(std::mem::take(&mut tree.paths));
@@ -74,6 +79,7 @@ pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned,
     };
     tree.late.retain(|path| !is_held_out(path));
     tree.notes.extend(describe_late(&tree.late));
+    tree.notes.extend(masks::describe(&tree));
 
     let is_selected_pack = |entry: &Entry| entry.kind == Kind::Pack && entry.path == selection.folder;
     if tree.entries.iter().any(is_selected_pack) {
@@ -89,7 +95,7 @@ pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned,
         None => bundled_labels::apply(&mut tree, &selection)?,
     }
     let mut left_out = LeftOut::of(&tree, &selection);
-    if request.rules != LayoutRules::Current {
+    if request.rules < LayoutRules::Third {
         left_out.beside = remove_images_beside_classes(&mut tree, &selection);
     }
 
@@ -97,20 +103,12 @@ pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned,
     require_images(&tree, &selection, &left_out)?;
     let without_images = folders_without_images(&tree, &selection)?;
     tree.entries.retain(|entry| entry.kind.is_image());
-    read_sizes(&mut tree)?;
-    if let Some(remote) = tree.volume.remote(&tree.folder) {
-        remote.forget_downloads();
-    }
-
-    let mut draft = Rows::of_tree(&mut tree, &selection)?.into_draft();
-    if draft.holders.is_empty() {
-        draft.places = Vec::new();
-    }
+    let mut draft = take_images(&mut tree, &selection)?;
 
     draft.walked_at = began.map_or(0, |now| u64::try_from(now.as_nanos()).unwrap_or(u64::MAX));
     draft.notes = [selection.notes.clone(), tree.notes, draft.notes, left_out.notes()].concat();
     draft.notes.extend(without_images);
-    if request.rules == LayoutRules::Current && request.purpose != Purpose::All {
+    if request.rules >= LayoutRules::Third && request.purpose != Purpose::All {
         let is_guess = selection.folder != location.inner || !tree.archives.is_empty();
         if is_guess {
             draft.notes.extend(describe_classes(&draft));
@@ -120,9 +118,52 @@ pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned,
 
     draft.known = paths;
     draft.folders = tree.stamps;
-    draft.part = selection.folder;
     draft.held_out = selection.held_out.unwrap_or_default();
     Ok(Scanned::Files(Box::new(draft), left_out))
+}
+
+/// Lists all splits of a location, and marks their masks.
+pub(super) fn whole_tree(location: &Location) -> Result<Tree, IndexError> {
+    let request = Request {
+        rules: LayoutRules::Current,
+        purpose: Purpose::All,
+        spool: None,
+        progress: &|_, _| {},
+    };
+    let mut tree = Tree::list(location, request.rules)?;
+    let mut selection = Selection::all_of(location, request.purpose);
+
+    if tree.archives.len() <= MAX_ANNOTATED_ARCHIVES {
+        // A scan refuses the unreadable archives that a run needs. The others may be anything.
+        let read = archives::select_and_read(&mut tree, &mut selection, request);
+        if let Err(error @ IndexError::Store(_)) = read {
+            return Err(error);
+        }
+    }
+
+    tree.entries.retain(|entry| selection.contains(&entry.path));
+    masks::mark(&mut tree)?;
+    Ok(tree)
+}
+
+/// Returns the draft of a tree that has only images.
+pub(super) fn draft_of(location: &Location, mut tree: Tree) -> Result<IndexDraft, IndexError> {
+    take_images(&mut tree, &Selection::all_of(location, Purpose::All))
+}
+
+/// The entries of `tree` must be selected images.
+fn take_images(tree: &mut Tree, selection: &Selection) -> Result<IndexDraft, IndexError> {
+    read_sizes(tree)?;
+    if let Some(remote) = tree.volume.remote(&tree.folder) {
+        remote.forget_downloads();
+    }
+
+    let mut draft = Rows::of_tree(tree, selection)?.into_draft();
+    if draft.holders.is_empty() {
+        draft.places = Vec::new();
+    }
+    draft.part.clone_from(&selection.folder);
+    Ok(draft)
 }
 
 fn select_by_second_rules(tree: &Tree, selection: &mut Selection) {
@@ -218,7 +259,7 @@ fn folders_without_images(tree: &Tree, selection: &Selection) -> Result<Option<N
     }
 
     let are_classes = !with_images.contains(OsStr::new("")) && tree.classes.is_empty();
-    if !are_classes || tree.rules != LayoutRules::Current || selection.purpose == Purpose::All {
+    if !are_classes || tree.rules < LayoutRules::Third || selection.purpose == Purpose::All {
         return Ok(None);
     }
 

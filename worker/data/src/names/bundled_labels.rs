@@ -38,7 +38,7 @@ struct Table {
 
 /// Gives the selected images the classes that their labels name.
 pub(crate) fn apply(tree: &mut Tree, selection: &Selection) -> Result<(), IndexError> {
-    if tree.rules != LayoutRules::Current {
+    if tree.rules < LayoutRules::Third {
         return Ok(());
     }
 

@@ -34,6 +34,7 @@ use columns::Columns;
 pub use images::spellings;
 use images::{ImageNames, Match, folder_of, path_of, stem};
 pub(crate) use parts::{other_split, split_in};
+pub(crate) use table::text_of;
 use table::{Row, Table};
 
 /// A spreadsheet takes a cell that begins with one of these for a formula, unless an apostrophe stands before it. The

@@ -129,8 +129,13 @@ impl LeftOut {
 
         if let Some(list) = &self.list_of_parts {
             let advice = "to keep them out of training, move them to a folder val";
+            // Pascal VOC's lists split the annotations.
+            let fate = match list.iter().any(|name| name == "ImageSets") {
+                true => "pretraining uses them",
+                false => "is not read",
+            };
             notes.push(Note::Warning(format!(
-                "{} may name held-out images, but is not read; {advice}",
+                "{} may name held-out images, but {fate}; {advice}",
                 list.display()
             )));
         }

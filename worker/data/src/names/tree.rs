@@ -87,22 +87,8 @@ pub(crate) struct Archive {
 
 impl Tree {
     pub(crate) fn list(location: &Location, rules: LayoutRules) -> Result<Self, IndexError> {
-        let mut tree = Self {
-            volume: location.volume.clone(),
-            folder: location.folder.clone(),
-            rules,
-            entries: Vec::new(),
-            archives: Vec::new(),
-            holders: Vec::new(),
-            classes: Vec::new(),
-            class_numbers: HashMap::new(),
-            errors: Vec::new(),
-            stamps: Vec::new(),
-            notes: Vec::new(),
-            known: location.known.clone(),
-            paths: Vec::new(),
-            late: Vec::new(),
-        };
+        let mut tree = Self::empty(&location.volume, &location.folder, rules);
+        tree.known.clone_from(&location.known);
 
         if location.archives.is_empty() && location.files.is_empty() {
             tree.walk()?;
@@ -130,6 +116,19 @@ impl Tree {
             );
         }
         Ok(tree)
+    }
+
+    /// Returns a tree of only the images at these positions, without their labels.
+    pub(crate) fn with_images(&self, images: impl Iterator<Item = usize>) -> Self {
+        let entry = |image: usize| Entry {
+            kind: Kind::Image,
+            ..self.entries[image].clone()
+        };
+        Self {
+            entries: images.map(entry).collect(),
+            holders: self.holders.clone(),
+            ..Self::empty(&self.volume, &self.folder, self.rules)
+        }
     }
 
     pub(crate) fn outline(&self) -> Outline {
@@ -192,6 +191,25 @@ impl Tree {
         self.classes.push(class.to_owned());
         self.class_numbers.insert(class.to_owned(), number);
         Kind::Labelled(number)
+    }
+
+    fn empty(volume: &Volume, folder: &Path, rules: LayoutRules) -> Self {
+        Self {
+            volume: volume.clone(),
+            folder: folder.to_owned(),
+            rules,
+            entries: Vec::new(),
+            archives: Vec::new(),
+            holders: Vec::new(),
+            classes: Vec::new(),
+            class_numbers: HashMap::new(),
+            errors: Vec::new(),
+            stamps: Vec::new(),
+            notes: Vec::new(),
+            known: None,
+            paths: Vec::new(),
+            late: Vec::new(),
+        }
     }
 
     fn is_known(&self, path: &Path) -> bool {

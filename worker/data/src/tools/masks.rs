@@ -1,12 +1,10 @@
-//! Finds the masks and depth maps among the images of a data set.
+//! Finds the depth maps and masks that are still among the images of an index.
 //!
-//! Names alone cannot tell: `mask/1.jpg` beside `no_mask/1.jpg` is a class of photographs. They only form the groups
-//! that may be masks, and a few pictures of each group decide. Masks stay in the index, because stored runs rely on
-//! what is listed; commands warn of them, and `m2t data pack` can leave them out.
+//! A scan leaves out the masks whose names tie them to an image. That misses depth maps, masks with other names, and those
+//! in a pack or in the run of an earlier release. The evidence for these is weaker, so commands only warn of them, and
+//! `m2t data pack` can leave them out. Names form the groups that may be masks, and a few pictures of each group decide.
 
 mod groups;
-
-use std::collections::HashSet;
 
 use itertools::Itertools;
 use m2t_common::recipe::sampler::Sample;
@@ -14,29 +12,9 @@ use m2t_common::recipe::sampler::Sample;
 use crate::base::error::IndexError;
 use crate::base::spread::spread;
 use crate::index::{Index, IndexOrigin};
-use crate::pictures::decode::{DecodeRules, Decoder, Image};
+use crate::pictures::decode::{DecodeRules, Decoder};
+use crate::pictures::look::{FEW_COLORS, LOOKED_AT, Look};
 use groups::{Clue, Group, Groups};
-
-/// Pictures of a group that are looked at. Most of them decide.
-const LOOKED_AT: usize = 5;
-/// Rows of a picture that are looked at, evenly spread.
-const ROWS: usize = 128;
-/// A grey picture or a palette has at most so many colours.
-const FEW_COLORS: usize = 256;
-/// A photograph has at least so many times the detail of its mask.
-const CONTRAST: f64 = 3.0;
-
-/// What tells a mask from a photograph.
-#[derive(Clone, Copy)]
-struct Look {
-    size: (u32, u32),
-    /// Share of the pixels that differ from their left neighbour.
-    detail: f64,
-    /// Share of the pixels that are nearly black or white. Unlike `detail`, it survives JPEG.
-    extremes: f64,
-    /// Counted up to one more than [`FEW_COLORS`].
-    n_colors: usize,
-}
 
 struct Viewer<'a> {
     index: &'a Index,
@@ -133,10 +111,9 @@ impl Viewer<'_> {
             return Ok(false);
         };
 
-        let is_plainer = other.detail >= (CONTRAST * own.detail).max(0.15);
-        let is_two_toned = own.extremes >= 0.95 && other.extremes < 0.8;
+        let is_plainer = own.is_plainer_than(other);
         Ok(match clue {
-            Clue::Word => is_plainer || is_two_toned,
+            Clue::Word => own.is_mask_beside(other),
             Clue::Depth => is_plainer || other.n_colors > FEW_COLORS,
             Clue::Partner => {
                 is_plainer && own.size == other.size && own.detail <= 0.1 && (2..=64).contains(&own.n_colors)
@@ -149,41 +126,5 @@ impl Viewer<'_> {
         let read = self.index.try_read_file(sample, &mut self.bytes)?;
         let image = read.ok().and_then(|()| self.decoder.picture(&self.bytes).ok());
         Ok(image.as_ref().map(Look::of))
-    }
-}
-
-impl Look {
-    fn of(image: &Image) -> Self {
-        let rows = image
-            .pixels
-            .as_chunks::<3>()
-            .0
-            .chunks(image.width.max(1) as usize);
-        let mut colors = HashSet::new();
-        let mut n_pixels = 0usize;
-        let mut n_changes = 0usize;
-        let mut n_extreme = 0usize;
-        for row in rows.step_by((image.height as usize).div_ceil(ROWS).max(1)) {
-            n_pixels += row.len();
-            for run in row.chunk_by(|left, right| left == right) {
-                n_changes += 1;
-                if run[0].iter().all(|level| !(24..232).contains(level)) {
-                    n_extreme += run.len();
-                }
-                if colors.len() <= FEW_COLORS {
-                    colors.insert(run[0]);
-                }
-            }
-            // The first run of a row has no left neighbour.
-            n_changes -= 1;
-        }
-
-        let share = |n: usize| n as f64 / n_pixels.max(1) as f64;
-        Self {
-            size: (image.width, image.height),
-            detail: share(n_changes),
-            extremes: share(n_extreme),
-            n_colors: colors.len(),
-        }
     }
 }

@@ -10,8 +10,9 @@ use m2t_common::counted;
 use super::Request;
 use crate::base::error::IndexError;
 use crate::base::note::Note;
+use crate::names::annotations::masks;
 use crate::names::archive_name::Format;
-use crate::names::layout::{Selection, some_of};
+use crate::names::layout::{LayoutRules, Purpose, Selection, some_of};
 use crate::names::part_name::PartName;
 use crate::names::tree::{Entry, Kind, Tree};
 use crate::storage::place::Framing;
@@ -29,6 +30,9 @@ pub(super) fn select_and_read(
 
     let mut read = Vec::new();
     loop {
+        if request.rules == LayoutRules::Current && request.purpose != Purpose::All {
+            masks::mark(tree)?;
+        }
         selection.narrow(&tree.outline())?;
         let is_selected = |entry: &mut Entry| {
             let is_around = || selection.folder.starts_with(entry.folder());

@@ -30,6 +30,20 @@ pub(super) struct Row<'a> {
     pub(super) fields: Vec<String>,
 }
 
+/// Like [`decode`], for a file that no option describes. Returns `None` if it is not text.
+pub(crate) fn text_of(bytes: &[u8]) -> Option<String> {
+    let options = &super::TableOptions::default();
+    decode(
+        LabelFile {
+            name: "",
+            bytes,
+            options,
+        },
+        &mut Vec::new(),
+    )
+    .ok()
+}
+
 /// Returns the text of a table, with "\n" at the ends of its lines.
 pub(super) fn decode(file: LabelFile<'_>, notes: &mut Vec<String>) -> Result<String, String> {
     let LabelFile { name, bytes, options } = file;

@@ -1,7 +1,7 @@
 //! How earlier releases listed a folder. Their stored runs continue with these rules, so they must never change.
 //!
-//! Both read no archives and no labels, and leave out the images beside class folders. The first rules know no parts,
-//! and go into the folders of operating systems.
+//! All take masks for images. The first two read no archives and no labels, and leave out the images beside class folders.
+//! The first rules know no parts, and go into the folders of operating systems.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -14,12 +14,14 @@ use crate::names::part_name::{Part, PartName};
 /// The second rules know this many of the words for held-out parts.
 const N_HELD_OUT_WORDS: usize = 7;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LayoutRules {
     /// Those of commit 29c85ad.
     First,
     /// Those of release 0.1.0.
     Second,
+    /// Those of releases up to 0.14.0.
+    Third,
     Current,
 }
 
@@ -35,7 +37,7 @@ impl LayoutRules {
         match self {
             Self::First => is_among(path.extension().unwrap_or_default(), &["jpg", "jpeg", "png"]),
             Self::Second => is_image(path, RulesVersion::V1),
-            Self::Current => is_image(path, RulesVersion::V2),
+            Self::Third | Self::Current => is_image(path, RulesVersion::V2),
         }
     }
 }

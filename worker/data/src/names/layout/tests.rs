@@ -92,8 +92,8 @@ fn unclear_layouts_are_refused_with_the_candidates() {
     for (folders, candidates) in [
         ("train2014 train2017 val2017", "set/train2014, set/train2017"),
         (
-            "images/train images/val masks/train masks/val",
-            "set/images, set/masks",
+            "images/train images/val depth/train depth/val",
+            "set/depth, set/images",
         ),
         (
             "2019 2019 2020 work/train work/test",

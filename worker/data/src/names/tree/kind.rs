@@ -24,6 +24,8 @@ pub(crate) enum Kind {
     Image,
     /// An image whose class a label gives.
     Labelled(u32),
+    /// A picture of the classes in another image. Only its content tells it from an image.
+    Mask,
     Archive(u32),
     Pack,
     /// `KEY.cls`, the class of the image `KEY.jpg` as WebDataset stores it.
@@ -47,7 +49,7 @@ impl Kind {
         if rules.is_image(path) {
             return Self::Image;
         }
-        if rules != LayoutRules::Current {
+        if rules < LayoutRules::Third {
             return Self::Other;
         }
 

@@ -83,7 +83,7 @@ impl Tree {
                 self.late.push(entry.path);
             }
         } else if entry.kind == Kind::Other
-            && self.rules == LayoutRules::Current
+            && self.rules >= LayoutRules::Third
             && let Some(name) = ArchiveName::parse(entry.name())
         {
             let path = entry.path.clone();

@@ -75,6 +75,15 @@ pub(super) fn decode(
     Ok(orientation)
 }
 
+/// Sets the stored size of `image` and returns its orientation, without decoding it.
+pub(super) fn read_header(bytes: &[u8], image: &mut Image) -> Result<Orientation, DecodeError> {
+    let mut markers = Markers::default();
+    markers.read(bytes)?;
+    let frame = markers.frame.as_ref().ok_or(DecodeError::Truncated)?;
+    image.set_size(frame.width, frame.height)?;
+    Ok(markers.orientation.unwrap_or_default())
+}
+
 /// Decodes a strip or tile of a TIFF page to RGB. The caller has afforded the memory for a JPEG as `expected`.
 pub(super) fn decode_chunk(
     bytes: &[u8],

@@ -9,7 +9,7 @@ const BLOCK: usize = 32;
 
 /// A value of the tag, 1 to 8.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Orientation(u64);
+pub(crate) struct Orientation(u64);
 
 impl Default for Orientation {
     fn default() -> Self {
@@ -18,7 +18,7 @@ impl Default for Orientation {
 }
 
 impl Orientation {
-    pub(super) const UPRIGHT: Self = Self(1);
+    pub(crate) const UPRIGHT: Self = Self(1);
 
     /// Like viewers, takes a picture with a damaged block or an unknown value as upright.
     pub(super) fn of_exif(block: &[u8]) -> Self {
@@ -59,7 +59,12 @@ impl Orientation {
         }
     }
 
-    fn swaps_sides(self) -> bool {
+    /// Whether the stored x and y run against the axes that they become.
+    pub(crate) fn mirrored_axes(self) -> [bool; 2] {
+        [matches!(self.0, 2 | 3 | 7 | 8), matches!(self.0, 3 | 4 | 6 | 7)]
+    }
+
+    pub(crate) fn swaps_sides(self) -> bool {
         self.0 >= 5
     }
 }

@@ -10,7 +10,7 @@ use m2t_common::recipe::RulesVersion;
 use png::{BitDepth, ColorType, Decoder, DecodingError, Limits, Transformations};
 
 use super::orientation::Orientation;
-use super::raster::{PixelFormat, Raster};
+use super::raster::{Colors, PixelFormat, Raster};
 use super::values::ValueType;
 use super::{DecodeError, Image, Stored};
 
@@ -22,12 +22,13 @@ pub(super) fn is_deep(bytes: &[u8]) -> bool {
     bytes.get(DEPTH_AT) == Some(&16)
 }
 
+pub(super) fn has_palette(bytes: &[u8]) -> bool {
+    bytes.get(DEPTH_AT + 1) == Some(&(ColorType::Indexed as u8))
+}
+
 pub(super) fn read(bytes: &[u8], version: RulesVersion, image: &mut Image) -> Result<Stored, DecodeError> {
     let bytes = closed(bytes);
-    let mut decoder = Decoder::new_with_limits(Cursor::new(bytes.as_ref()), Limits { bytes: 1 << 31 });
-    decoder.set_transformations(Transformations::EXPAND);
-    decoder.set_ignore_text_chunk(true);
-    decoder.set_ignore_iccp_chunk(true);
+    let mut decoder = decoder(&bytes, Transformations::EXPAND);
     let header = decoder.read_header_info().map_err(error)?;
 
     let width = header.width;
@@ -69,6 +70,60 @@ pub(super) fn read(bytes: &[u8], version: RulesVersion, image: &mut Image) -> Re
             .is_some_and(|all| all.num_frames > 1),
         _turn: turn,
     })
+}
+
+/// Reads a file that has a palette, and keeps its indices.
+pub(super) fn read_indices(bytes: &[u8], image: &mut Image) -> Result<Stored, DecodeError> {
+    let bytes = closed(bytes);
+    let mut decoder = decoder(&bytes, Transformations::IDENTITY);
+    let (width, height) = decoder.read_header_info().map_err(error)?.size();
+    let size = image.set_size(width, height)?;
+    let turn = image.afford(size as u64, &bytes)?;
+
+    let mut reader = decoder.read_info().map_err(error)?;
+    let mut packed = vec![
+        0;
+        reader
+            .output_buffer_size()
+            .ok_or(DecodeError::TooLarge { width, height })?
+    ];
+    let frame = reader.next_frame(&mut packed).map_err(error)?;
+    let bits = frame.bit_depth as usize;
+    let mut indices = Vec::with_capacity(size / 3);
+    for row in packed.chunks_exact(frame.line_size) {
+        indices.extend((0..width as usize).map(|x| (row[x * bits / 8] << (x * bits % 8)) >> (8 - bits)));
+    }
+
+    let mut colors = reader
+        .info()
+        .palette
+        .as_deref()
+        .unwrap_or_default()
+        .as_chunks()
+        .0
+        .to_vec();
+    colors.resize(256, [0; 3]);
+    let format = PixelFormat {
+        colors: Colors::Palette(colors),
+        ..PixelFormat::plain(ValueType::U8, 1)
+    };
+    Ok(Stored {
+        raster: Raster {
+            bytes: indices,
+            format,
+        },
+        orientation: chunk(&bytes, *b"eXIf").map_or(Orientation::UPRIGHT, Orientation::of_exif),
+        has_more_pages: false,
+        _turn: turn,
+    })
+}
+
+fn decoder(bytes: &[u8], transformations: Transformations) -> Decoder<Cursor<&[u8]>> {
+    let mut decoder = Decoder::new_with_limits(Cursor::new(bytes), Limits { bytes: 1 << 31 });
+    decoder.set_transformations(transformations);
+    decoder.set_ignore_text_chunk(true);
+    decoder.set_ignore_iccp_chunk(true);
+    decoder
 }
 
 /// Makes bytes of 16-bit values as Pillow's `convert("RGB")` does: it clips plain grey, and else takes the high byte.

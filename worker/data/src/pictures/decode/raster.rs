@@ -91,7 +91,7 @@ impl PixelFormat {
         self.n_channels * self.value_type.size()
     }
 
-    fn n_colors(&self) -> usize {
+    pub(super) fn n_colors(&self) -> usize {
         match self.colors {
             Colors::Grey | Colors::InvertedGrey | Colors::Palette(_) => 1,
             Colors::Rgb => 3,

@@ -90,6 +90,7 @@ fn chosen(index: &Index, choice: Choice<'_>) -> Result<Index, PackError> {
 
     let root = index.root().display();
     let note = match found.first() {
+        None if index.leaves_out_masks() => return Ok(index.clone()),
         None => Note::Warning(format!("no image in {root} looks like a mask, so all are packed")),
         Some(first) => Note::Info(format!(
             "leaving out {} of {root}, such as {}",
