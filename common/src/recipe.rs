@@ -359,6 +359,14 @@ impl TrainingPlan {
 }
 
 impl Recipe {
+    /// Whether it is a distillation with a loss on patches.
+    pub fn has_patch_loss(&self) -> bool {
+        self.training
+            .distill
+            .as_ref()
+            .is_some_and(Distillation::has_patches)
+    }
+
     /// Returns whether the whole states of all devices are compared at `step`. With local teacher statistics
     /// they never are, because these differ by design.
     pub fn is_desync_check(&self, step: Step) -> bool {

@@ -1,7 +1,11 @@
 //! The layout of the heads on an encoder: projector, predictor, and the classifier of a linear evaluation.
 
 use crate::Model;
+use crate::graph::feature_map::MapShape;
 use crate::layout::{LayoutPrefix, NormId, ParameterId, ParameterLayout, ParameterRole};
+
+/// Precedes the names of the head on the feature map.
+pub const PATCH_HEAD: &str = "fc.patches.";
 
 /// An encoder with the heads that pretrain it.
 #[derive(Clone, Debug)]
@@ -14,6 +18,8 @@ pub struct Heads {
     pub without_predictor: ParameterLayout,
     pub projector: Head,
     pub predictor: Head,
+    /// One for each part of the feature map, in a distillation with a loss on patches.
+    pub patches: Vec<PatchHead>,
 }
 
 /// Projector or predictor: Linear, BatchNorm, ReLU, Linear. Maps [B, in] to [B, out].
@@ -22,6 +28,13 @@ pub struct Head {
     pub first: Linear,
     pub norm: Norm,
     pub last: Linear,
+}
+
+/// BatchNorm and a linear layer, for each patch. A deeper head would learn what the map itself should.
+#[derive(Clone, Copy, Debug)]
+pub struct PatchHead {
+    pub norm: Norm,
+    pub linear: Linear,
 }
 
 /// The published linear head: a linear layer, then BatchNorm over the classes. Maps features [B, d] to logits [B, classes].
@@ -47,10 +60,32 @@ pub struct Norm {
 
 impl Heads {
     /// `layout` is that of the encoder of `model`.
-    pub fn new(model: &Model, mut layout: ParameterLayout) -> Self {
+    pub fn new(model: &Model, layout: ParameterLayout) -> Self {
+        Self::with_patches(model, layout, &[], 0)
+    }
+
+    /// Adds heads that give `width` channels for the parts of a feature map.
+    pub fn with_patches(model: &Model, mut layout: ParameterLayout, map: &[MapShape], width: i64) -> Self {
         let encoder = layout.prefix();
         let [hidden, low] = [model.hidden_dim, model.low_dim].map(i64::from);
         let projector = Head::new(&mut layout, [0, 1, 3], [model.feature_width(), hidden, low]);
+
+        let mut patches = Vec::new();
+        for (number, part) in map.iter().enumerate() {
+            let roles = [
+                ParameterRole::Linear,
+                ParameterRole::LinearBias { fan_in: part.width },
+            ];
+            patches.push(PatchHead {
+                norm: Norm::new(&mut layout, &format!("{PATCH_HEAD}{number}.norm"), part.width),
+                linear: Linear::new(
+                    &mut layout,
+                    &format!("{PATCH_HEAD}{number}.linear"),
+                    [part.width, width],
+                    roles,
+                ),
+            });
+        }
         let without_predictor = layout.clone();
 
         let predictor = Head::new(&mut layout, [4, 5, 7], [low, hidden, low]);
@@ -61,6 +96,7 @@ impl Heads {
             without_predictor,
             projector,
             predictor,
+            patches,
         }
     }
 }

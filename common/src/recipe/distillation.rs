@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::USUAL_PIXELS;
 use super::validate::{Checked, Validator};
+use super::warm_start::is_default;
 use crate::network::BackboneSummary;
 
 /// The table `[distill]`. The teacher's source is in `run.distill_source` instead, because only its digest affects the
@@ -26,6 +27,9 @@ pub struct Distillation {
     /// See [`Framing::crop`].
     #[serde(default = "usual_crop", skip_serializing_if = "is_usual_crop")]
     pub crop: f64,
+    /// The share of the loss that compares feature maps. The rest compares pooled features.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub patch_share: f64,
 }
 
 /// No valid recipe has a NaN.
@@ -114,6 +118,11 @@ impl Framing {
         is_squeezed: false,
         crop: 0.875,
     };
+    /// Shows all of an image, as a feature map needs it.
+    pub const WHOLE: Self = Self {
+        is_squeezed: true,
+        crop: 1.0,
+    };
 
     /// Returns the keys that give a run this framing, as values of `--set`. The usual one needs none.
     pub fn sets(self) -> Vec<String> {
@@ -135,6 +144,16 @@ impl Framing {
 impl Distillation {
     const PREFIX: &str = "teacher-";
     const SUFFIX: &str = ".safetensors";
+
+    /// The channels of a patch's target, and the most patches along a side of a stored map. Both are part of the result.
+    pub const PATCH_WIDTH: i64 = 128;
+    pub const MOST_PATCHES: i64 = 16;
+    /// The most that the cache stores of a map in float32: 4 bits per value, and three numbers per channel.
+    pub const MAP_BYTES: i64 = Self::PATCH_WIDTH * (Self::MOST_PATCHES.pow(2) / 2 + 3 * 4);
+
+    pub fn has_patches(&self) -> bool {
+        self.patch_share > 0.0
+    }
 
     /// Returns the name of the teacher's file in the output folder, and in a spool.
     pub fn file_name(&self) -> String {
@@ -171,6 +190,14 @@ impl Distillation {
 impl TeacherFacts {
     /// In a file of features, this folder stands for the held-out images, whatever theirs is called.
     pub const HELD_OUT: &str = "held-out/";
+
+    pub(super) fn has_map(&self) -> bool {
+        self.view != TeacherView::None
+            && self
+                .backbone
+                .as_ref()
+                .is_none_or(|backbone| backbone.feature_map().is_some())
+    }
 
     /// Returns the size nearest to `pixels` that the teacher takes, in whole patches.
     pub(super) fn nearest_size(&self, pixels: u32) -> u32 {

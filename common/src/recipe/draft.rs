@@ -13,7 +13,7 @@ use super::layers::{Layers, leaves, parse_set};
 use super::request::Base;
 use super::resolved::{Choice, ResolvedRecipe, ValueOrigin};
 use super::validate::{self, Checked, Validator};
-use super::{Method, Recipe, written};
+use super::{Framing, Method, Recipe, written};
 
 pub(super) struct Draft<'a> {
     pub(super) base: &'a Base,
@@ -63,6 +63,10 @@ impl<'a> Draft<'a> {
 
     pub(super) fn distils(&self) -> bool {
         self.layers.value("distill").is_some()
+    }
+
+    pub(super) fn has_patch_loss(&self) -> bool {
+        self.get::<f64>("distill.patch_share") > Some(0.0)
     }
 
     /// Returns the method that the keys select so far.
@@ -154,6 +158,7 @@ impl<'a> Draft<'a> {
     pub(super) fn finish(self) -> Result<ResolvedRecipe, RecipeError> {
         let mut resolved = written::read(&self.layers, self.base.name())?;
         self.check_teacher(&resolved.recipe)?;
+        self.check_patches(&resolved.recipe)?;
         resolved.for_weights = self.for_weights;
         Ok(resolved)
     }
@@ -193,6 +198,34 @@ impl<'a> Draft<'a> {
         } else {
             Ok(())
         }
+    }
+
+    /// Refuses a loss on patches unless both networks have a map, and the teacher's covers all that a view can show.
+    fn check_patches(&self, recipe: &Recipe) -> Checked {
+        let Some(distill) = recipe.training.distill.as_ref().filter(|own| own.has_patches()) else {
+            return Ok(());
+        };
+
+        let problem = if self
+            .facts
+            .teacher
+            .as_ref()
+            .is_some_and(|teacher| !teacher.has_map())
+        {
+            "needs a teacher with a feature map, which a file of features and some modules lack; set it to 0"
+        } else if recipe.model.feature_map().is_none() {
+            "needs an encoder with a feature map; name the module's with feature_map=, or set it to 0"
+        } else if distill.framing() != Some(Framing::WHOLE) {
+            "needs a teacher that sees whole images; leave out distill.view and distill.crop"
+        } else if recipe.augment.crop_window
+            && recipe.augment.fixed_windows.is_none()
+            && !distill.digest.is_empty()
+        {
+            "needs windows that do not move; leave out augment.fixed_windows"
+        } else {
+            return Ok(());
+        };
+        self.refuse("distill.patch_share", problem.to_owned())
     }
 
     /// Returns the user's value of `key` as a value of `--set`.

@@ -15,6 +15,7 @@ mod layer_norm;
 mod length;
 pub(super) mod method;
 mod network;
+mod patches;
 mod rates;
 mod teacher;
 mod views;
@@ -25,6 +26,7 @@ use super::draft::Draft;
 
 /// Each file sees the keys of those before it.
 pub(super) fn apply(draft: &mut Draft<'_>) {
+    patches::apply(draft);
     continuation::apply(draft);
     images::apply(draft);
     windows::apply(draft);

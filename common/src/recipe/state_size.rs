@@ -1,6 +1,6 @@
 //! The most bytes that a checkpoint of a recipe can have. The coordinator takes no more from a machine.
 
-use super::{Dtype, Method, Model, Recipe, TeacherStatistics};
+use super::{Distillation, Dtype, Method, Model, Recipe, TeacherStatistics};
 
 /// More than the name, shape and position of a tensor take in the file's header.
 const HEADER_BYTES_A_TENSOR: u64 = 160;
@@ -30,6 +30,14 @@ impl Counts {
             n_layers: self.n_layers + 1,
             ..self
         }
+    }
+
+    /// Adds at least the head on a map of two parts. The map of a built-in network has at most twice as many channels as its features.
+    fn and_patch_head(self, model: &Model) -> Self {
+        let stated = model.module().and_then(|module| module.map_width);
+        let n_inputs = stated.map_or(2 * model.feature_width().unsigned_abs(), u64::from);
+        let n_weights = (n_inputs + 2) * Distillation::PATCH_WIDTH.unsigned_abs();
+        self.and_normalised(0, n_inputs).and_plain(n_weights)
     }
 
     /// Adds a projector or a predictor.
@@ -87,7 +95,12 @@ impl Recipe {
             ];
         }
 
-        student_and_teacher(model, self.method())
+        let both = student_and_teacher(model, self.method());
+        if self.has_patch_loss() {
+            both.map(|counts| counts.and_patch_head(model))
+        } else {
+            both
+        }
     }
 }
 

@@ -25,7 +25,9 @@ fn bounds(key: &str) -> Option<[f64; 2]> {
         "threads_per_device" | "run.loader_threads" | "run.loader_ahead" => [1.0, 1024.0],
         "lr256" | "clip_grad_norm" | "trust_coefficient" | "run.restarts" => [0.0, 1e6],
         "momentum" | "weight_decay" | "parameter_momentum" | "run.replaced_limit" => [0.0, 1.0],
-        "frozen_share" | "final_parameter_momentum" | "statistics_momentum" => [0.0, 1.0],
+        "frozen_share" | "distill.patch_share" | "final_parameter_momentum" | "statistics_momentum" => {
+            [0.0, 1.0]
+        }
         "frozen_steps" | "kept_out" => [0.0, 1e9],
         "encoder_lr_share" | "projector_lr_share" => [0.0, 100.0],
         "linear.classes" => [2.0, 1_048_576.0],

@@ -118,6 +118,7 @@ impl Trainer {
         }
         if let Some(distill) = &training.distill {
             command.arg(format!("--set=distill.pixels={}", distill.pixels));
+            command.arg(format!("--set=distill.patch_share={:?}", distill.patch_share));
         }
 
         let speed: Speed = self.json(&mut command)?;

@@ -18,7 +18,7 @@ use m2t_common::network::Network;
 use m2t_common::network::heads::Heads;
 use m2t_common::network::layout::{LayoutPrefix, ParameterLayout};
 use m2t_common::recipe::{EncoderStatistics, Recipe};
-use m2t_weights::state_spec::StateSpec;
+use m2t_weights::state_spec::{StateSpec, heads_of};
 use tch::kind::Element;
 use tch::{Kind, Tensor};
 
@@ -35,9 +35,14 @@ impl Networks {
     /// `spec` is that of a recipe that pretrains an encoder.
     pub fn new(recipe: &Recipe, spec: &StateSpec) -> Self {
         let network = spec.network.as_ref().expect("only a linear head has no encoder");
+        let encoder = GraphEncoder::new(Arc::clone(network), recipe.training.cpu_kernels);
         Self {
-            heads: Heads::new(&recipe.model, network.layout.clone()),
-            encoder: GraphEncoder::new(Arc::clone(network), recipe.training.cpu_kernels),
+            heads: heads_of(recipe, network),
+            encoder: if recipe.has_patch_loss() {
+                encoder.with_map()
+            } else {
+                encoder
+            },
         }
     }
 
@@ -68,6 +73,19 @@ impl Networks {
                 .projection(images, weights, norm)
                 .to_kind(self.state_kind(weights)),
         )
+    }
+
+    /// Returns the projection [B, z] and a prediction for each patch [B·s·s, p], both of unit length, in the kind of the state.
+    pub fn project_with_patches(
+        &self,
+        images: &Tensor,
+        weights: &[Tensor],
+        norm: &mut impl Normalise,
+    ) -> [Tensor; 2] {
+        let encoded = self.encoder.encode(images, weights, norm);
+        let projection = head::forward(self.heads.projector, &encoded.features, weights, norm);
+        let patches = head::predict_patches(&self.heads.patches, &encoded.map, weights, norm);
+        [projection, patches.flatten(0, 2)].map(|rows| unit(&rows.to_kind(self.state_kind(weights))))
     }
 
     /// Returns the projector's output [B, z].

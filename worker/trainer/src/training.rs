@@ -422,7 +422,12 @@ impl TrainingLoop<'_> {
         let inputs = self.of_each_slice(batch, uploaded, |images| {
             let mut inputs = self.trainer.objective.inputs(images);
             if let Some(teacher) = self.teacher {
-                inputs.push(teacher.targets(&images.tiles(), &load)?);
+                let centres = self
+                    .trainer
+                    .objective
+                    .n_patches()
+                    .map(|side| images.patch_centres(side));
+                inputs.push(teacher.targets(&images.tiles(), centres.as_ref(), &load)?);
             }
             Ok(inputs)
         });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use m2t_common::network::heads::{Classifier, Heads};
 use m2t_common::network::layout::{LayoutPrefix, ParameterLayout};
 use m2t_common::network::{DEFINITION, Network};
-use m2t_common::recipe::{Dtype, Recipe, WarmStart};
+use m2t_common::recipe::{Distillation, Dtype, Recipe, WarmStart};
 
 use crate::snapshot::{NamedBytes, Snapshot, SnapshotError};
 
@@ -56,7 +56,7 @@ impl StateSpec {
         let network = Network::built_in(&recipe.model)
             .or(backbone.cloned())
             .ok_or(NoBackbone)?;
-        let heads = Heads::new(&recipe.model, network.layout.clone());
+        let heads = heads_of(recipe, &network);
         spec.layout = if recipe.method().has_momentum_teacher() {
             heads.layout
         } else {
@@ -92,4 +92,19 @@ impl StateSpec {
     pub fn definition(&self) -> Option<&Arc<NamedBytes>> {
         self.network.as_ref()?.definition.as_ref()
     }
+}
+
+/// Returns the heads with which a recipe trains `network`.
+pub fn heads_of(recipe: &Recipe, network: &Network) -> Heads {
+    let map = if recipe.has_patch_loss() {
+        network.map_shapes(recipe.training.pixels)
+    } else {
+        Vec::new()
+    };
+    Heads::with_patches(
+        &recipe.model,
+        network.layout.clone(),
+        &map,
+        Distillation::PATCH_WIDTH,
+    )
 }

@@ -91,7 +91,7 @@ fn choose_pixels_for_weights(draft: &mut Draft<'_>) -> Option<()> {
     let situation = draft.automatic()?;
     let weights_pixels = draft.get(WEIGHTS_PIXELS).filter(|pixels| *pixels >= 8)?;
     let mut suited = suited_pixels(weights_pixels, situation.side);
-    if draft.distils() && !situation.devices.processor.is_gpu() {
+    if draft.distils() && !draft.has_patch_loss() && !situation.devices.processor.is_gpu() {
         suited = suited.min(draft.get::<Arch>("arch")?.traits().distilled_pixels);
     }
 

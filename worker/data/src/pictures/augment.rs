@@ -78,6 +78,10 @@ impl ViewKey {
 impl ViewParameters {
     /// `size` is the width and height of the picture.
     pub fn draw(augment: &Augment, size: (u32, u32), key: ViewKey) -> Self {
+        Self::draw_within(augment, ViewWindow::of(augment, size, key.window()), key)
+    }
+
+    pub fn draw_within(augment: &Augment, window: ViewWindow, key: ViewKey) -> Self {
         let view = key.view;
         let numbers = [key.seed, key.epoch, key.sample.0, view as u64];
         let (vertical_flip, quarter_turns) = draw_turn(augment, &numbers);
@@ -95,8 +99,35 @@ impl ViewParameters {
             vertical_flip,
             quarter_turns,
             solarize: stream.chance(augment.solarize_p[view]),
-            crop: ViewWindow::of(augment, size, key.window()).draw_crop(augment, &mut stream),
+            crop: window.draw_crop(augment, &mut stream),
         }
+    }
+
+    /// Cuts the view into `side` × `side` patches, and returns row by row where their centres lie in its window, as x and y from 0 to 1.
+    pub fn patch_centres(&self, window: ViewWindow, side: u32) -> impl Iterator<Item = [f64; 2]> {
+        let crop = self.crop;
+        let area = window.area;
+
+        (0..side * side).map(move |patch| {
+            let [mut x, mut y] =
+                [patch % side, patch / side].map(|cell| (f64::from(cell) + 0.5) / f64::from(side));
+
+            // This undoes the stages of `render`, from the last to the first.
+            for _ in 0..self.quarter_turns {
+                [x, y] = [1.0 - y, x];
+            }
+            if self.vertical_flip {
+                y = 1.0 - y;
+            }
+            if self.flip {
+                x = 1.0 - x;
+            }
+
+            [
+                (f64::from(crop.left - area.left) + x * f64::from(crop.width)) / f64::from(area.width),
+                (f64::from(crop.top - area.top) + y * f64::from(crop.height)) / f64::from(area.height),
+            ]
+        })
     }
 
     /// Renders the view on `canvas` in 8 bits. The crop must lie within `image`.

@@ -178,7 +178,11 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
     let objective = objective::pretraining(&recipe, &spec);
     let schedule = recipe.plan(N_IMAGES)?.schedule;
     let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group);
-    let batch = [generated_views(&recipe, rank, hardware.device())];
+    let mut inputs = generated_views(&recipe, rank, hardware.device());
+    if recipe.has_patch_loss() {
+        inputs = objective.generated_inputs(&recipe, hardware.device());
+    }
+    let batch = [inputs];
 
     let mut step = || trainer.step(&batch, &schedule, StopRequest::Continue);
     let mut gpu_peak = || water.as_mut().map(PeakMemory::update).transpose();
@@ -250,7 +254,7 @@ fn largest_difference(
     schedule: &Schedule,
     device: &RepeatableDevice,
 ) -> anyhow::Result<Difference> {
-    let inputs = generated_views(recipe, Rank(0), device.device);
+    let inputs = trainer.objective.generated_inputs(recipe, device.device);
     let slice = Slice::of_rank(Rank(0), recipe.training.batch_per_rank);
     let statistics = trainer.statistics_of_all()?;
     let own = device

@@ -2,9 +2,11 @@
 //!
 //! A teacher is a network, or a table with the features of one. The target is the features of a view's
 //! [window](m2t_data::augment::ViewWindow) minus their mean over a fixed sample of the training images, at unit length.
+//! With a loss on patches, each patch of the view has such a target too, from the feature map of the window.
 
 mod fill;
 mod network;
+mod patches;
 
 use std::cell::RefCell;
 
@@ -16,6 +18,7 @@ use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
+use m2t_torch::stream::upload_tensor;
 use m2t_weights::features::{FeatureTable, Naming};
 use tch::{Device, Kind, Tensor};
 
@@ -33,12 +36,14 @@ pub struct Teacher {
     index: Index,
     kind: Kind,
     width: i64,
+    /// The first elements of a record that have a mean: the features, and those of an average patch.
+    n_averaged: i64,
     mean: RefCell<Option<Mean>>,
 }
 
 /// The mean of the features that is subtracted from all.
 pub struct Mean {
-    /// `[z]`, on the CPU.
+    /// On the CPU: `[z]`, and then the mean of any patches.
     pub features: Tensor,
     pub n_images: i64,
 }
@@ -94,6 +99,7 @@ impl Teacher {
             index: train.clone(),
             kind: state::kind(recipe),
             width,
+            n_averaged: width + if distill.has_patches() { patches::WIDTH } else { 0 },
             mean: RefCell::default(),
         })
     }
@@ -106,8 +112,14 @@ impl Teacher {
         }
     }
 
-    /// Returns the targets [n, z] of tiles of training images, on the CPU.
-    pub fn targets(&self, tiles: &[SampleTile], load: LoadChunk<'_>) -> anyhow::Result<Tensor> {
+    /// Returns the targets [n, z] of tiles of training images. Given the `centres` of their views' patches, each row continues with the
+    /// targets of those.
+    pub fn targets(
+        &self,
+        tiles: &[SampleTile],
+        centres: Option<&Tensor>,
+        load: LoadChunk<'_>,
+    ) -> anyhow::Result<Tensor> {
         let mut rows = Vec::new();
         for (row, tile) in self.features(tiles, load)?.into_iter().zip(tiles) {
             let path = || self.index.root().join(self.index.entry(tile.sample).path());
@@ -116,7 +128,25 @@ impl Teacher {
             );
         }
 
-        Ok(unit(&(Tensor::stack(&rows, 0) - self.mean(load)?.features)))
+        let records = Tensor::stack(&rows, 0);
+        let mean = self.mean(load)?.features;
+        let (
+            Some(&CachedNetwork {
+                maps: Some(maps),
+                device,
+                ..
+            }),
+            Some(centres),
+        ) = (self.network(), centres)
+        else {
+            return Ok(unit(&(records - mean)));
+        };
+
+        // A GPU gets the maps while they are small.
+        let [records, mean] =
+            [records, mean].map(|whole| upload_tensor(&whole, device).tensor_split_indices([self.width], -1));
+        let of_patches = maps.targets(&records[1], &mean[1], &upload_tensor(centres, device));
+        Ok(Tensor::cat(&[unit(&(&records[0] - &mean[0])), of_patches], 1))
     }
 
     /// Returns the samples whose features are worth computing ahead, in a run that trains on `n_seen` images over all
@@ -202,7 +232,7 @@ impl Teacher {
     /// Returns the mean of no images.
     pub fn blank_mean(&self) -> Mean {
         Mean {
-            features: Tensor::zeros([self.width], (self.kind, Device::Cpu)),
+            features: Tensor::zeros([self.n_averaged], (self.kind, Device::Cpu)),
             n_images: 0,
         }
     }
@@ -233,7 +263,9 @@ impl Teacher {
             );
         }
 
-        let mean = Tensor::stack(&rows, 0).mean_dim(0, false, Kind::Double);
+        let mean = Tensor::stack(&rows, 0)
+            .narrow(1, 0, self.n_averaged)
+            .mean_dim(0, false, Kind::Double);
         self.set_mean(Mean {
             features: mean.to_kind(self.kind),
             n_images: rows.len() as i64,

@@ -1,11 +1,11 @@
 //! The forward passes of the heads on an encoder.
 
-use m2t_common::network::heads::{Classifier, Head, Linear, Norm};
+use m2t_common::network::heads::{Classifier, Head, Linear, Norm, PatchHead};
 use m2t_torch::norm::{Affine, Epilogue};
 use tch::Tensor;
 
 use super::norm::Normalise;
-use super::product;
+use super::{feature_map, product};
 use crate::progress;
 
 /// Maps [B, in] to [B, out].
@@ -13,6 +13,29 @@ pub fn forward(head: Head, x: &Tensor, weights: &[Tensor], norm: &mut impl Norma
     let hidden = linear(head.first, x, weights);
     let hidden = normalise(head.norm, hidden, weights, norm, Epilogue::Relu); // [B, h]
     linear(head.last, &hidden, weights)
+}
+
+/// Maps the parts of a feature map to [B, s, s, p], on the grid of the first. Enlarging a part after its linear layer is cheaper.
+pub fn predict_patches(
+    heads: &[PatchHead],
+    map: &[Tensor],
+    weights: &[Tensor],
+    norm: &mut impl Normalise,
+) -> Tensor {
+    let side = map[0].size()[1];
+    let mut predictions = Vec::new();
+    for (head, part) in heads.iter().zip(map) {
+        let normalised = normalise(
+            head.norm,
+            part.permute([0, 3, 1, 2]),
+            weights,
+            norm,
+            Epilogue::Nothing,
+        );
+        let predicted = linear(head.linear, &normalised.permute([0, 2, 3, 1]), weights);
+        predictions.push(feature_map::resized(&predicted, side));
+    }
+    predictions.into_iter().sum()
 }
 
 /// Maps features [B, d] to logits [B, classes].

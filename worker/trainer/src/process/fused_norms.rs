@@ -210,6 +210,7 @@ fn widths(recipe: &Recipe) -> BTreeSet<i64> {
     // A device may get its backbone only from its group.
     let model = &recipe.model;
     let mut widths = BTreeSet::from([model.hidden_dim.into()]);
+    widths.extend(recipe.has_patch_loss().then_some(model.feature_width()));
     if let Some(backbone) = &model.backbone {
         widths.extend(backbone.norm_widths.iter().copied().map(i64::from));
     } else if let Some(network) = m2t_common::network::Network::built_in(model) {

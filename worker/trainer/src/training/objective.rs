@@ -54,6 +54,11 @@ pub trait Objective: Debug + Send {
         generated_views(recipe, Rank(0), device)
     }
 
+    /// Returns the patches along a side of a view, if each needs a target from a frozen teacher.
+    fn n_patches(&self) -> Option<i64> {
+        None
+    }
+
     /// Runs the forward and backward passes of a slice. The inputs are on the device, those in floating point
     /// in the type of the activations. The model's student gets the gradients.
     fn forward_backward(

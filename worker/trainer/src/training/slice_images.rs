@@ -65,18 +65,32 @@ impl SliceImages<'_> {
         loaded.permute([0, 3, 1, 2]) // [B, 3, H, W]
     }
 
+    /// Returns the parameters that the loader drew.
     fn parameters(&self, view: usize) -> Vec<ViewParameters> {
-        let drawn = self.loaded.samples.iter().map(|&sample| {
-            let key = ViewKey {
-                seed: self.sampler.seed,
-                epoch: self.view_epoch(),
-                sample,
-                view,
-            };
-            // Only the crop depends on the size of the picture, and the loader has done it.
-            ViewParameters::draw(&self.recipe.augment, (1, 1), key)
-        });
+        let drawn = self
+            .loaded
+            .samples
+            .iter()
+            .zip(&self.loaded.windows)
+            .map(|(&sample, &window)| {
+                let key = ViewKey {
+                    seed: self.sampler.seed,
+                    epoch: self.view_epoch(),
+                    sample,
+                    view,
+                };
+                ViewParameters::draw_within(&self.recipe.augment, window, key)
+            });
         drawn.collect()
+    }
+
+    /// Returns where the centres of the first view's patches lie in their windows: [B, side, side, 2], with x and y from 0 to 1.
+    pub fn patch_centres(&self, side: i64) -> Tensor {
+        let mut places = Vec::new();
+        for (view, window) in self.parameters(0).iter().zip(&self.loaded.windows) {
+            places.extend(view.patch_centres(*window, side as u32).flatten());
+        }
+        Tensor::from_slice(&places).view([-1, side, side, 2])
     }
 
     /// Returns the samples that the views show: for a file that cannot be decoded, its replacement.
@@ -120,14 +134,15 @@ pub fn generated_views(recipe: &Recipe, rank: Rank, device: Device) -> Vec<Tenso
         return vec![view(0), view(1)];
     }
 
+    let shape = [recipe.training.batch_per_rank, recipe.model.low_dim].map(i64::from);
+    vec![view(0), generated_targets(shape, rank, device)]
+}
+
+/// Returns random rows of unit length.
+pub fn generated_targets([n, width]: [i64; 2], rank: Rank, device: Device) -> Tensor {
     let mut stream = RandomStream::new("targets", &[u64::from(rank.0)]);
-    let b = i64::from(recipe.training.batch_per_rank);
-    let width = i64::from(recipe.model.low_dim);
-    let targets: Vec<f32> = (0..b * width).map(|_| stream.normal() as f32).collect();
-    vec![
-        view(0),
-        unit(&Tensor::from_slice(&targets).view([b, width])).to_device(device),
-    ]
+    let targets: Vec<f32> = (0..n * width).map(|_| stream.normal() as f32).collect();
+    unit(&Tensor::from_slice(&targets).view([n, width])).to_device(device)
 }
 
 fn generated_view(recipe: &Recipe, rank: Rank, view: u64, device: Device) -> Tensor {

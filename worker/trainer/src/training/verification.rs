@@ -271,11 +271,8 @@ impl TrainingLoop<'_> {
         }
 
         let recipe = &self.context.config.recipe;
-        let shape = [
-            self.world() * recipe.training.batch_per_rank,
-            recipe.model.low_dim,
-        ]
-        .map(i64::from);
+        let width = own.inputs[0].last().map_or(0, |targets| targets.size()[1]);
+        let shape = [(self.world() * recipe.training.batch_per_rank).into(), width];
         let all = Tensor::zeros(shape, (crate::state::kind(recipe), Device::Cpu));
         for (slice, inputs) in izip!(&self.context.own_slices, own.inputs) {
             rows_of(&all, *slice).copy_(&inputs[inputs.len() - 1]);

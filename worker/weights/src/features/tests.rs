@@ -155,6 +155,7 @@ fn a_table_that_changes_gives_no_wrong_row() {
     file.write_table(&mut |bytes| io::Write::write_all(&mut table, bytes))
         .unwrap();
     let distill = Distillation {
+        patch_share: 0.0,
         digest: blake3::hash(&table).to_string(),
         pixels: 8,
         view: TeacherView::None,

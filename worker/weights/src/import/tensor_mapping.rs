@@ -14,6 +14,7 @@ use crate::source_tensors::listed;
 use crate::state_spec::StateSpec;
 use crate::tensor_table::{LOSS_SCALE, TensorEntry, of_spec, state_names};
 use crate::values::{converted, floats};
+use m2t_common::network::heads::PATCH_HEAD;
 use m2t_common::network::layout::ParameterRole;
 
 /// Prefixes of the classifier in torchvision and timm, and in transformers.
@@ -93,6 +94,8 @@ impl TensorMapping {
             match left.remove(from) {
                 // A state of another precision keeps the recipe's initial scale.
                 None if from == LOSS_SCALE => {}
+                // A run may continue another with or without a loss on patches.
+                None if from.contains(PATCH_HEAD) && request.continues => {}
                 None => mapping.missing.push(format!("{from} {shape:?}")),
                 Some(found) if found.shape == *shape => mapping.taken.push(target),
                 Some(found) => shapes.push(format!("{from} {:?} instead of {shape:?}", found.shape)),
@@ -104,7 +107,7 @@ impl TensorMapping {
             let named = format!("{name} {:?}", tensor.shape);
             match source.kind {
                 _ if name.ends_with(".num_batches_tracked") => n_counts += 1,
-                _ if name == LOSS_SCALE => mapping.aside.push(named),
+                _ if name == LOSS_SCALE || name.contains(PATCH_HEAD) => mapping.aside.push(named),
                 // The classifier of an encoder that was trained with labels.
                 SourceKind::Encoder if CLASSIFIERS.iter().any(|head| name.starts_with(head)) => {
                     mapping.aside.push(named);

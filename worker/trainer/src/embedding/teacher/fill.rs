@@ -19,6 +19,7 @@ use crate::embedding::cache::{CachedView, FeatureCache};
 use crate::embedding::images::SampleTile;
 use crate::embedding::pass::{Pass, PassError};
 use crate::progress;
+use crate::state::running_statistics::add_as_integers;
 
 /// Images whose features travel in one sum.
 const IMAGES_A_SUM: usize = 4096;
@@ -132,9 +133,9 @@ impl CachedNetwork {
             .map(|(&sample, holder, _)| (self.view_of_tile(SampleTile { sample, number }), *holder == own))
             .collect_vec();
 
-        let (width, kind) = self.encoder.shape();
+        let (_, kind) = self.encoder.shape();
         for some in sent.chunks(IMAGES_A_SUM) {
-            let mut all = Tensor::zeros([some.len() as i64, width], (kind, Device::Cpu));
+            let all = Tensor::zeros([some.len() as i64, self.record_length], (kind, Device::Cpu));
             // 0 for an image whose features are not sent.
             let mut contents = vec![0; some.len()];
             let places = some.iter().positions(|(_, is_own)| *is_own).collect_vec();
@@ -146,7 +147,7 @@ impl CachedNetwork {
                 }
             }
 
-            group.all_reduce_blocking(&mut all, ReduceOp::Sum)?;
+            let all = add_as_integers(&all, group)?;
             let contents = group.combine(&contents, ReduceOp::Max)?;
             progress::made();
 

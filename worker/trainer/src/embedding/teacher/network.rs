@@ -1,6 +1,7 @@
 //! A teacher that is a network. It has one view of an image, or of each of its tiles. Their features are cached, and computed
 //! whenever the caches lack them. On a CPU, no bit of them depends on which other images were missing.
 
+use anyhow::Context;
 use itertools::{Itertools, izip};
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::sampler::Sample;
@@ -11,6 +12,7 @@ use m2t_data::{Content, Index};
 use m2t_torch::cuda;
 use tch::{Device, Kind, Tensor};
 
+use super::patches::MapRecords;
 use crate::embedding::cache::{CacheSettings, CachedView, FeatureCache};
 use crate::embedding::encoder::{Embedder, Encoder};
 use crate::embedding::images::{CHUNK, Chunk, ChunkImages, ImageSet, LoadChunk, SampleTile};
@@ -31,7 +33,11 @@ pub struct CachedNetwork {
     pub(super) caches: Vec<FeatureCache>,
     /// The name of the features in the cache of the machine.
     on_machine: String,
-    device: Device,
+    /// With a loss on patches, a record has the feature map after the features.
+    pub(super) maps: Option<MapRecords>,
+    /// Elements of a record.
+    pub(super) record_length: i64,
+    pub(super) device: Device,
     /// Most images of a forward pass.
     batch: i64,
     uses_tf32: bool,
@@ -46,12 +52,27 @@ impl CachedNetwork {
     ) -> anyhow::Result<Self> {
         let recipe = &config.recipe;
         let encoder = Encoder::open_teacher(recipe, distill, &config.output, device)?;
-        let (width, kind) = encoder.shape();
+        let (mut width, kind) = encoder.shape();
+        let mut maps = None;
+        if distill.has_patches() {
+            let first = encoder
+                .network()
+                .and_then(|network| network.map_shapes(distill.pixels).first().copied());
+            let side = first
+                .context("the teacher has no feature map; set distill.patch_share to 0")?
+                .side;
+            width += maps.insert(MapRecords::new(side, kind)).length();
+        }
+
         let threads = recipe.training.threads_per_device;
         let is_exact = !device.is_cuda() || recipe.run.deterministic;
         let uses_tf32 = device.is_cuda() && recipe.run.uses_tf32();
 
-        // Another seed or length has the same features.
+        // Another seed, length or share of the patches has the same features.
+        let distill = Distillation {
+            patch_share: distill.patch_share.ceil(),
+            ..distill.clone()
+        };
         let kernels = match kernels_on(device, recipe.training.cpu_kernels) {
             CpuKernels::Libtorch => "",
             CpuKernels::M2t => " m2t",
@@ -89,6 +110,8 @@ impl CachedNetwork {
             encoder,
             caches,
             on_machine,
+            maps,
+            record_length: width,
             device,
             uses_tf32,
         };
@@ -115,7 +138,7 @@ impl CachedNetwork {
         self.compute(&images).map(drop)
     }
 
-    /// Returns the features `[z]` of each tile, on the CPU; `None` if its image cannot be decoded.
+    /// Returns the record of each tile, on the CPU; `None` if its image cannot be decoded.
     pub(super) fn features(
         &self,
         tiles: &[SampleTile],
@@ -265,7 +288,22 @@ impl CachedNetwork {
             0
         };
         let padded = Tensor::cat(&[images, &images.narrow(0, 0, n_added)], 0);
-        self.encoder.features(&padded).narrow(0, 0, n)
+        let Some(records) = self.maps else {
+            return self.encoder.features(&padded).narrow(0, 0, n);
+        };
+
+        // On a CPU, no bit of a record may depend on the other images.
+        let [features, maps] = self
+            .encoder
+            .features_and_map(&padded)
+            .expect("the teacher has a map");
+        let together = if self.device.is_cuda() { self.batch } else { 1 };
+        let compressed = maps
+            .split(together, 0)
+            .iter()
+            .map(|some| records.compress(some))
+            .collect_vec();
+        Tensor::cat(&[features, Tensor::cat(&compressed, 0)], 1).narrow(0, 0, n)
     }
 }
 
@@ -286,7 +324,10 @@ impl Embedder for &CachedNetwork {
     fn embed_chunk(&self, chunk: &Chunk, loaded: &ChunkImages) -> anyhow::Result<Tensor> {
         let (width, kind) = self.encoder.shape();
         let rows = self.of_loaded(chunk, loaded, |_| true)?.into_iter();
-        let rows = rows.map(|row| row.unwrap_or_else(|| Tensor::zeros([width], (kind, Device::Cpu))));
+        let rows = rows.map(|row| {
+            row.unwrap_or_else(|| Tensor::zeros([width], (kind, Device::Cpu)))
+                .narrow(0, 0, width)
+        });
         Ok(Tensor::stack(&rows.collect_vec(), 0).to_device(self.device))
     }
 }

@@ -32,6 +32,18 @@ pub(super) fn distance(prediction: &Tensor, target: &Tensor) -> ImageLosses {
     }
 }
 
+/// Blends a loss of the images with one of their patches, whose rows are in the order of the images.
+pub(super) fn with_patches(pooled: ImageLosses, patches: ImageLosses, share: f64) -> ImageLosses {
+    let by_image = patches
+        .by_image
+        .view([pooled.by_image.size()[0], -1])
+        .mean_dim(1, false, None);
+    ImageLosses {
+        mean: pooled.mean * (1.0 - share) + patches.mean * share,
+        by_image: pooled.by_image * (1.0 - share) + by_image * share,
+    }
+}
+
 /// Returns one view's half of InfoNCE (arXiv 2002.05709, equation 1): the cross-entropy of finding an image's other view
 /// among both views of the slice's other images.
 pub(super) fn info_nce(
