@@ -3,6 +3,7 @@
 mod features;
 mod judged;
 mod mobilenet;
+mod patches;
 mod storage;
 mod views;
 

@@ -9,8 +9,8 @@ use m2t_common::network::BackboneSummary;
 use m2t_common::quality::verdict::{GAINFUL_STEPS, LABELS_NEEDED, is_too_small, start_name};
 use m2t_common::recipe::facts::{DataFacts, HeldOut, Situation};
 use m2t_common::recipe::{
-    EncoderStatistics, EvaluationMode, Facts, LEAST_COMPARED, Loss, MOST_OF_ADAMW, MixedArithmetic,
-    OptimizerKind, ResolvedRecipe, TrainingPlan, WeightsOrigin, suited_pixels,
+    Distillation, EncoderStatistics, EvaluationMode, Facts, LEAST_COMPARED, Loss, MOST_OF_ADAMW,
+    MixedArithmetic, OptimizerKind, ResolvedRecipe, TrainingPlan, WeightsOrigin, suited_pixels,
 };
 use m2t_common::{Recipe, counted, span};
 use m2t_program::rows::{self, Row};
@@ -78,6 +78,7 @@ impl Overview {
             Some(text) => ("teacher", text),
             None => ("method", method(resolved)),
         });
+        rows.extend(patches(situation, recipe).map(|text| ("patches", text)));
         rows.extend([
             ("batch", batch(situation, recipe)),
             (
@@ -253,6 +254,20 @@ fn teacher(resolved: &ResolvedRecipe, facts: &Facts) -> Option<String> {
     };
     Some(format!(
         "{source}, frozen; it sees {seen}, at {pixels} pixels{instead}"
+    ))
+}
+
+/// Returns `None` for a run that has no use for a feature map.
+fn patches(situation: &Situation, recipe: &Recipe) -> Option<String> {
+    let distill = recipe.training.distill.as_ref().filter(|own| own.has_patches())?;
+    let map = recipe.model.feature_map()?;
+
+    let data = situation.data;
+    let n_maps = data.n_samples as f64 * data.windows_per_image(recipe.augment.fixed_windows);
+    Some(format!(
+        "{:.0} % of the loss is on {map}; the teacher's maps take up to {:.0} MB of the cache",
+        100.0 * distill.patch_share,
+        (n_maps * Distillation::MAP_BYTES as f64 / 1e6).ceil()
     ))
 }
 

@@ -99,7 +99,8 @@ pub(super) fn page(root: &Path) -> Result<String> {
          `--distill` sets `distill.digest`, `low_dim`, `run.distill_source`, `run.distill_licence` and \
          `run.distill_multiply_adds`. `distill.pixels`, the side of the images that the teacher sees, follows from \
          [the teacher's own](distillation.md#the-teachers-image-size) unless you set it. The teacher also gives `distill.view`, which is `centre` for resizing in proportion, `squeezed` for resizing to \
-         a square and `none` for a file of features, and `distill.crop`, the share of the resized side that is kept.\n",
+         a square and `none` for a file of features, and `distill.crop`, the share of the resized side that is kept. `distill.patch_share`, from 0 to 1, is the share of the \
+         [loss on patches](distillation.md#a-loss-on-patches).\n",
     );
     text.push_str(&published()?);
     Ok(text)

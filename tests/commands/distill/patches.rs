@@ -1,0 +1,110 @@
+//! A loss on patches keeps the promises of other distillations.
+
+use testbed::assert_verified;
+
+use super::*;
+
+const KEYS: &str = "--distill vit --set distill.patch_share=0.5 --set cpu_kernels=m2t2 --set run.verify_every=4 --set augment.crop_window=true \
+                    --set augment.vertical_flip_p=0.5 --set augment.quarter_turn_p=1";
+
+/// Adds images with three tiles each.
+fn with_wide_images() -> CommandFixture {
+    let fixture = with_teacher();
+    let class = fixture
+        .path("set/train")
+        .read_dir()
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap()
+        .path();
+
+    let mut random = RandomStream::new("wide images", &[]);
+    for number in 0..20 {
+        let mut file = b"P6 72 24 255\n".to_vec();
+        file.extend((0..72 * 24 * 3).map(|_| random.below(256) as u8));
+        fs::write(class.join(format!("wide{number}.ppm")), file).unwrap();
+    }
+    fixture
+}
+
+#[test]
+fn a_killed_machine_and_an_empty_cache_change_no_bit() {
+    let fixture = with_wide_images();
+    let keys = format!("{KEYS} --set steps=24 --set world=4");
+    let said = fixture.run(&format!("M2T_CACHE= {TRAIN} {keys} --output calm"), 0);
+    assert!(said.contains("the features of 60 tiles"), "{said}");
+
+    train_with_a_killed_machine(&fixture, &keys, || ());
+    let result = newest(&fixture, "run");
+    assert_eq!(result.state_digest, newest(&fixture, "calm").state_digest);
+    assert!(result.files[0].size <= result.recipe.most_state_bytes());
+    assert_verified(&fixture.path("run"));
+}
+
+#[test]
+fn a_run_is_extended_and_continued_with_its_loss() {
+    let fixture = with_teacher();
+    let train = "m2t train set/train --listen 127.0.0.1:0 -d cpu:1 --set run.evaluate=off";
+    let said = fixture.run(
+        &format!(
+            "{train} --init vit --set distill.patch_share=1 --set frozen_share=0 --epochs 2 --output first"
+        ),
+        0,
+    );
+    assert!(
+        said.contains("100 % of the loss is on the patch tokens; the teacher's maps take up to 3 MB"),
+        "{said}"
+    );
+
+    fixture.run(&format!("{train} --extend --epochs 10 --output first"), 0);
+    fixture.run(
+        &format!("{train} --init first#continue --epochs 1 --output second"),
+        0,
+    );
+    let [first, second] = ["first", "second"].map(|run| losses(&fixture, run));
+    assert!(newest(&fixture, "second").recipe.has_patch_loss());
+    assert!(second[0] < first[0] - 0.05, "{first:?} {second:?}");
+
+    fixture.run(
+        &format!("{train} --init first#continue --set distill.patch_share=0 --epochs 1 --output third"),
+        0,
+    );
+    assert!(!newest(&fixture, "third").recipe.has_patch_loss());
+}
+
+#[test]
+fn gpus_verify_each_other_and_have_the_loss_of_a_cpu() {
+    let fixture = with_wide_images();
+    let gpus = FakeGpus::new(fixture.path("."));
+
+    for (kind, dtype) in [("cpu", "float32"), ("gpu", "bfloat16")] {
+        let mut command = gpus.m2t(&format!(
+            "train -f small.toml --data set/train --listen 127.0.0.1:0 {KEYS} -d {kind}:2 --set world=2 --set steps=1 --set dtype={dtype} --output {kind}"
+        ));
+        gpus.count(command.env("M2T_CACHE", ""));
+        assert_verified(&fixture.path(kind));
+    }
+    assert_close(&losses(&fixture, "gpu"), &losses(&fixture, "cpu"), 0.03);
+}
+
+#[test]
+fn a_teacher_that_does_not_cover_the_views_is_refused() {
+    let fixture = with_teacher();
+    fixture.run("m2t features vit --data set/train --to rows.npy", 0);
+
+    for (options, reason) in [
+        ("--distill rows.npy", "needs a teacher with a feature map"),
+        (
+            "--distill vit --set distill.crop=0.875",
+            "needs a teacher that sees whole images",
+        ),
+        (
+            "--distill vit --set augment.crop_window=true --set augment.fixed_windows=none",
+            "needs windows that do not move",
+        ),
+    ] {
+        let said = fixture.run(&format!("{TRAIN} --set distill.patch_share=0.5 {options}"), 2);
+        assert!(said.contains(reason), "{said}");
+    }
+}
