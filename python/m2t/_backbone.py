@@ -67,6 +67,19 @@ def save_for_earlier_run(module: nn.Module, file: Path, output: Path) -> bool:
     return warnings is not None
 
 
+def began_without_map(output: Path) -> bool:
+    """Whether `output` has a run of a module without a feature map. It would refuse a file that has one."""
+    if description := _description_in(output):
+        return "map_layers" not in json.loads(description)
+
+    # A run that has lost its checkpoints repeats its steps. One without a step starts again.
+    try:
+        has_steps = (output / "metrics.jsonl").stat().st_size > 0
+        return has_steps and "map" not in json.loads((output / "recipe.json").read_bytes())["model"]["backbone"]
+    except (OSError, ValueError, KeyError, TypeError):
+        return False
+
+
 def _description_in(output: Path) -> str | None:
     for state in sorted(output.glob("checkpoints/step-*/state.safetensors"), reverse=True):
         try:

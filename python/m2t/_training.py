@@ -30,6 +30,7 @@ def train(
     init: AnyPath | nn.Module | None = None,
     random_weights: bool = False,
     features: str | Callable[..., Any] | None = None,
+    feature_map: str | Sequence[str] | None = None,
     mean: Sequence[float] | None = None,
     std: Sequence[float] | None = None,
     distill: AnyPath | Callable[..., Any] | None = None,
@@ -59,7 +60,7 @@ def train(
     stopped run, and returns a finished one.
 
     `init` may also be a module, which stays as it is until `run.load_into(module)`. `m2t_backbone.save` explains
-    `features`, `mean` and `std`. With `random_weights`, m2t chooses a recipe for training it from scratch.
+    `features`, `feature_map`, `mean` and `std`. With `random_weights`, m2t chooses a recipe for training from scratch.
 
     `distill` may also be a model of any library, with `preprocess`; see `save_features`.
 
@@ -94,13 +95,16 @@ def train(
         raise InputError("distill takes a path or a model's name alone, or a model with preprocess")
 
     module = None if isinstance(init, str | os.PathLike) else init
-    of_module = {key: value for key, value in dict(features=features, mean=mean, std=std).items() if value is not None}
+    given = dict(features=features, feature_map=feature_map, mean=mean, std=std)
+    of_module = {key: value for key, value in given.items() if value is not None}
     # An earlier run has its own features and origin, so the call that began it may be repeated with this `init`.
     if isinstance(init, str | os.PathLike) and os.fspath(init).endswith("#continue"):
         of_module.pop("features", None)
+        of_module.pop("feature_map", None)
         random_weights = False
-    if module is None and "features" in of_module:
-        raise InputError("features selects a layer of a module; give one as init, or leave features out")
+    of_layers = [key for key in ("features", "feature_map") if key in of_module]
+    if module is None and of_layers:
+        raise InputError(f"{of_layers[0]} selects a layer of a module; give one as init, or leave {of_layers[0]} out")
     if module is None:
         words = [*_programs.sets({"augment": of_module}), *words]
 
@@ -116,8 +120,12 @@ def train(
         models["distill"] = files.folder() / _teacher.name_of(distill)
     command = [*_programs.options(**models), *words]
 
-    if module is not None and (of_module or not _backbone.save_for_earlier_run(module, backbone, _output_of(command))):
-        _backbone.save(module, backbone, words, of_module, is_random=random_weights)
+    if module is not None:
+        folder = _output_of(command)
+        if of_module or not _backbone.save_for_earlier_run(module, backbone, folder):
+            if _backbone.began_without_map(folder):
+                of_module.setdefault("feature_map", ())
+            _backbone.save(module, backbone, words, of_module, is_random=random_weights)
     if callable(distill):
         folder = _output_of(command)
         if copy := _teacher.copy_in(folder, distill, preprocess, [f"--run={folder}", *words]):
@@ -127,7 +135,7 @@ def train(
 
     process = TrainProcess(command, is_shown=progress)
     weakref.finalize(process, files.remove)
-    run = Training(process, with_init=["features"] if "features" in of_module else [])
+    run = Training(process, with_init=of_layers)
     return run.wait() if wait else run
 
 

@@ -21,6 +21,7 @@ import torch
 from torch import Tensor, nn
 
 from ._comparison import compare_evaluation, compare_training, noise, traced
+from ._feature_map import Part, named_layers, parts_of
 from ._graph import Graph, Node, UnsupportedModule
 from ._inert import inert_parameters
 from ._libraries import model_in, name_of, native_size, stated_size
@@ -32,7 +33,9 @@ from ._search import Search
 
 KEY = "m2t_backbone"
 INERT_KEY = "m2t_inert_parameters"
-VERSION = 2
+VERSION = 3
+# A run that began with this version resumes only with the same description, byte for byte.
+VERSION_WITHOUT_MAP = 2
 USUAL_SIZES = (224, 160, 128, 96, 64, 32)
 # For a module that takes few of those: the multiples of DINOv2's patches, and other common sizes.
 OTHER_SIZES = (256, 168, 112, 84, 56, 48, 28)
@@ -46,12 +49,17 @@ def save(
     mean: Sequence[float] | None = None,
     std: Sequence[float] | None = None,
     features: Features | str | None = None,
+    feature_map: str | Sequence[str] | None = None,
 ) -> Path:
     """Writes `module` to the safetensors file `to`, after comparing its graph with it. The module stays as it is.
 
     The module maps images [N, 3, H, W] or [N, 1, H, W] to features [N, D], to a map [N, D, H, W], which is averaged, or
     to a pyramid of maps. A classifier or a segmentation model gives the features before its head, also in a wrapper.
     `features` overrules that choice, with the name of a layer or with a function of the module and the images.
+
+    The feature map, for the loss and the verdict on patches, is a convnet's last two stages or a ViT's patch tokens.
+    `feature_map` overrules that with the names of one or two layers, whose outputs must be the image's grid in
+    row-major order. An empty list stores no map.
 
     m2t uses the module only at the sizes in `pixels`, of which the first is the one that its weights were made for. The
     default is the size that the model states, and those from 32 to 224 that it accepts. `mean` and `std` normalise
@@ -62,6 +70,7 @@ def save(
     require_module(module)
     normalisation = _normalisation(mean, std) if mean is not None and std is not None else None
     wanted = [pixels] if isinstance(pixels, int) else pixels
+    map_layers = None if feature_map is None else named_layers(module, feature_map)
 
     with torch.random.fork_rng(devices=[]), torch.inference_mode(mode=False), torch.enable_grad(), _as_refusals():
         torch.default_generator.manual_seed(0)
@@ -70,7 +79,7 @@ def save(
             search = Search(module, features, wanted or own_sizes)
             normalisation = normalisation or _normalisation(mean, std, search.normalisation())
         with borrowed(module):
-            copy = WorkingCopy(module, search.features)
+            copy = WorkingCopy(module, search.features, map_layers or ())
             graphs = _graphs(copy, wanted)
         with borrowed(module):
             compare_with_original(copy, graphs[min(graphs)], min(graphs))
@@ -80,6 +89,8 @@ def save(
         search.check_last_operator(graphs[min(graphs)])
 
     description = _description(copy, graphs) | normalisation
+    if parts := parts_of(graphs, map_layers):
+        _add_map(description, parts)
     if search.function is None:
         description["readout"] = dataclasses.asdict(search.readout)
     write(module, json.dumps(description, separators=(",", ":"), allow_nan=False), Path(to), inert)
@@ -210,7 +221,7 @@ def _description(copy: WorkingCopy, graphs: dict[int, Graph]) -> dict[str, Any]:
     constants: dict[str, Any] = {}
     name = name_of(model_in(copy.module))
     return {
-        "version": VERSION,
+        "version": VERSION_WITHOUT_MAP,
         "name": re.sub(r"[^A-Za-z0-9_.-]", "_", name)[:64],
         "parameters": list(copy.trained()),
         "tied": copy.tied,
@@ -220,6 +231,12 @@ def _description(copy: WorkingCopy, graphs: dict[int, Graph]) -> dict[str, Any]:
         ],
         "constants": constants,
     }
+
+
+def _add_map(description: dict[str, Any], parts: Sequence[Part]) -> None:
+    description.update(version=VERSION, map_layers=[part.layer for part in parts])
+    for graph in description["graphs"]:
+        graph["map"] = [part.stored(graph["pixels"]) for part in parts]
 
 
 def _node(node: Node, constants: dict[str, Any]) -> dict[str, Any]:

@@ -22,6 +22,8 @@ class Node:
     shape: list[int]
     # Of a tensor that is not in the state dict.
     constant: torch.Tensor | None = field(default=None, repr=False)
+    # Those layers of `feature_map=` that return it.
+    output_of: tuple[str, ...] = ()
 
 
 Graph = list[Node]

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Sequence
 from typing import Any
 
 import torch
@@ -14,17 +15,18 @@ from torch.utils.weak import WeakIdKeyDictionary
 
 from ._graph import Graph, UnsupportedModule, refusal
 from ._memory import identity, storage_of
-from ._original import as_input, autograd_leaves
-from ._readout import Features
+from ._original import as_input, autograd_leaves, intercepted
+from ._readout import Features, coarsest_map
 from ._tracer import InFloat64, Tracer
 
 
 class WorkingCopy:
-    """Changes `module`, so it may compute only within `borrowed`."""
+    """Changes `module`, so it may compute only within `borrowed`. Its traces mark the outputs of `map_layers`."""
 
-    def __init__(self, module: nn.Module, features: Features) -> None:
+    def __init__(self, module: nn.Module, features: Features, map_layers: Sequence[str] = ()) -> None:
         self.module = module
         self.features = features
+        self.map_layers = map_layers
         self.warnings: list[str] = []
         self.number_type = as_input(torch.zeros(0), module).dtype
         self.uses_autocast = False
@@ -57,7 +59,22 @@ class WorkingCopy:
 
     def trace(self, images: Tensor, *, is_training: bool = True) -> Graph:
         tracer = Tracer(self.tensors, self._running_layer, self.number_type)
-        return tracer.trace(functools.partial(self._forward, is_training=is_training), images)
+        called = set()
+
+        def watch(name: str, forward: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+            if name in called:
+                raise UnsupportedModule(f"feature_map names {name!r}, which runs more than once; name another layer")
+            called.add(name)
+
+            output = forward(*args, **kwargs)
+            if tensors := [leaf for leaf in tree_leaves(coarsest_map(output)) if isinstance(leaf, Tensor)]:
+                tracer.note_output(name, tensors[0])
+            return output
+
+        with contextlib.ExitStack() as stack:
+            for name in dict.fromkeys(self.map_layers):
+                stack.enter_context(intercepted(self.module.get_submodule(name), functools.partial(watch, name)))
+            return tracer.trace(functools.partial(self._forward, is_training=is_training), images)
 
     def prepare(self, images: Tensor) -> None:
         """Turns off the random layers, and freezes the parameters that get no gradient."""

@@ -100,6 +100,15 @@ class Tracer(TorchDispatchMode):
             self._bind(copy, self.builder.unary("float32", self._operand(copy)))
         return copy
 
+    def note_output(self, layer: str, x: Tensor) -> None:
+        value = self._operand(x)
+        if isinstance(value, Value):
+            node = self.builder.graph[value.number]
+            node.output_of += (layer,)
+            # A further reshape would take its place.
+            if node.op == "reshape":
+                self.builder.graph[node.inputs[0]].output_of += (layer,)
+
     def __torch_dispatch__(self, function: Any, _: Any, args: Any = (), kwargs: Any = None) -> Any:
         kwargs = kwargs or {}
         name = function.overloadpacket.__name__

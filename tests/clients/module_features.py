@@ -1,4 +1,4 @@
-"""Which features, normalisation and BatchNorm modes the exporter finds, bare and inside wrappers. Trains nothing."""
+"""Which features, maps, normalisation and BatchNorm modes the exporter finds, also inside wrappers. Trains nothing."""
 
 import json
 import warnings
@@ -28,11 +28,11 @@ class Task(nn.Module):
         return self.function(images)
 
 
-def saved(module, expected=None, scale=1, **options):
+def saved(module, expected=None, scale=1, pixels=16, **options):
     """Returns the description and the warnings. The graph must give the features of the function `expected`."""
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
-        m2t_backbone.save(module, "module.safetensors", pixels=16, **options)
+        m2t_backbone.save(module, "module.safetensors", pixels=pixels, **options)
     about = json.loads(safe_open("module.safetensors", "pt").metadata()["m2t_backbone"])
 
     if expected:
@@ -50,6 +50,23 @@ def refusal(module, **options):
     except m2t_backbone.UnsupportedModule as error:
         return str(error)
     raise AssertionError(f"{module} was not refused")
+
+
+def map_layers(module, expected, **options):
+    """At every size, the stored map must have the parts [N, C, H, W] that the function `expected` returns."""
+    about, _ = saved(module, **options)
+    tensors = {name: tensor.double() for name, tensor in module.eval().state_dict().items()}
+    for graph in about["graphs"]:
+        images = torch.randn(2, 3, graph["pixels"], graph["pixels"])
+        nodes = [_node(node, about["constants"]) for node in graph["nodes"]]
+
+        for part, own in zip(graph["map"], expected(images), strict=True):
+            found = evaluate(nodes[: part["node"] + 1], images.double(), tensors, is_training=False).float()
+            if "tokens" in part["layout"]:
+                found = found[:, part["layout"]["tokens"]["skipped"] :].unflatten(1, own.shape[2:])
+            found = found if part["layout"] == "channels_first" else found.permute(0, 3, 1, 2)
+            torch.testing.assert_close(found, own, rtol=1e-4, atol=1e-5)
+    return about["map_layers"]
 
 
 def vit(**options):
@@ -150,7 +167,72 @@ def channels_and_number_types_are_the_modules_own():
     assert saved(vit(num_classes=0).bfloat16())[0]["n_unused"] == 0
 
 
+def the_map_is_that_of_timm():
+    def last(model, n_parts, norm=True):
+        return lambda x: model.forward_intermediates(x, norm=norm, intermediates_only=True)[-n_parts:]
+
+    # At 64 pixels, its stages are [4, 4, 4] and [2, 2, 2] in either layout.
+    convnext = timm.models.ConvNeXt(depths=[1] * 4, dims=[2, 2, 4, 2], ls_init_value=1)
+    assert map_layers(convnext, last(convnext, 2), pixels=[32, 64]) == ["stages.2", "stages.3"]
+
+    swin = timm.models.SwinTransformer(16, 2, embed_dim=4, depths=[2, 1], num_heads=[1, 1], window_size=4)
+    assert map_layers(swin, last(swin, 2)) == ["layers.0", "norm"]
+
+    # With four registers, its nine tokens would also fill a square.
+    for model in [vit(reg_tokens=4), vit(class_token=False, global_pool="map")]:
+        assert map_layers(model, last(model, 1)) == ["norm"]
+
+    # Only its last stage has its tokens in order.
+    hiera = timm.models.Hiera((64, 64), embed_dim=2, stages=[1] * 4)
+    assert map_layers(hiera, last(hiera, 1, norm=False), pixels=64) == ["blocks"]
+    assert "[N, 16, 8] at 64 pixels, not the image's grid" in refusal(hiera, pixels=64, feature_map="blocks.2")
+
+
+def positions_out_of_order_are_no_map():
+    def module(arrange):
+        mlp = nn.Sequential(nn.Linear(4, 4), nn.Tanh(), nn.Linear(4, 4))
+        return nn.Sequential(nn.Conv2d(3, 4, 4, 4), Task(arrange), mlp, Task(lambda x: x.flatten(1, -2).mean(1)))
+
+    channels_last = module(lambda x: x.permute(0, 2, 3, 1))
+    for option in [None, "2"]:
+        map_layers(channels_last, lambda x: [channels_last[:3](x).permute(0, 3, 1, 2)], feature_map=option)
+
+    for arrange, pixels in [
+        (lambda x: x.permute(0, 3, 2, 1), 16),
+        (lambda x: x.reshape(-1, 16, 4), 16),
+        (lambda x: x.reshape(-1, 4, 2, 2, 2, 2).transpose(3, 4).flatten(2).mT, 16),
+        (lambda x: torch.cat([x.flatten(2).mT, torch.ones(len(x), 1, 4)], 1), 16),
+        (lambda x: (x + x.flip(3)).flatten(2).mT, 16),
+        (lambda x: x[..., :2, :2].flatten(2).mT, 16),
+        (lambda x: (x if x.shape[2] == 4 else x.roll(1, 2)).flatten(2).mT, [16, 8]),
+    ]:
+        about, _ = saved(module(arrange), pixels=pixels)
+        assert about["version"] == 2 and "map" not in about["graphs"][0]
+        assert "not the image's grid in row-major order" in refusal(module(arrange), pixels=pixels, feature_map="2")
+
+
+def named_layers_are_the_map_or_are_refused():
+    model = nn.Sequential(stage(3, 4), stage(4, 4), stage(4, 8))
+    model[1][2] = model[0][2]
+    options = {"features": "1", "feature_map": ["1", "0.1"]}
+    assert map_layers(model, lambda x: [model[0][:2](x), model[:2](x)], **options) == ["0.1", "1"]
+    assert "map_layers" not in saved(model, feature_map=[])[0]
+
+    for layers, words in [
+        ("neck", "'neck', which is no layer"),
+        (["0", "1", "2"], "one or two layers"),
+        (model[0], "one or two layers"),
+        (["1", "1"], "the same output"),
+        ("0.2", "more than once"),
+        ("2", "no tensor from which the features are computed"),
+    ]:
+        assert words in refusal(model, features="1", feature_map=layers), layers
+
+
 torch.manual_seed(0)
+the_map_is_that_of_timm()
+positions_out_of_order_are_no_map()
+named_layers_are_the_map_or_are_refused()
 a_wrapped_classifier_gives_its_features_and_its_normalisation()
 models_of_transformers_give_their_pooled_features()
 other_heads_are_left_out_or_reported()

@@ -1,4 +1,4 @@
-"""Trains adapters, bare and wrapped, and continues a run that began on logits.
+"""Trains adapters, bare and wrapped, and continues runs that began on logits or without a feature map.
 
 Works in the current folder, which has photographs in set/; see tests/commands/python.rs.
 """
@@ -93,6 +93,18 @@ def a_run_of_version_1_continues_on_its_logits_with_a_warning():
     assert "from random weights" in card and "look it up" not in card
 
 
+def a_run_of_version_2_continues_without_a_map():
+    module = nn.Sequential(nn.Conv2d(3, 4, 4, 4), nn.Tanh(), nn.Conv2d(4, 8, 2, 2))
+    options = TRAIN | {"random_weights": True, "output": "second", "features": ""}
+    begun = m2t.train("set", init=module, feature_map=[], **options).metrics()
+    assert m2t.train("set", init=module, **options).metrics() == begun
+
+    with assert_raises_regex(m2t.InputError, "without init or features or feature_map"):
+        m2t.train("set", init=module, feature_map="2", **options)
+    with assert_raises_regex(m2t.InputError, "feature_map selects a layer of a module"):
+        m2t.train("set", init="bare.pth", feature_map="2")
+
+
 def an_encoder_that_stays_frozen_gets_a_warning():
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
@@ -103,6 +115,7 @@ def an_encoder_that_stays_frozen_gets_a_warning():
 torch.manual_seed(0)
 adapters_train_alike_in_a_wrapper_and_return_to_the_module()
 a_run_of_version_1_continues_on_its_logits_with_a_warning()
+a_run_of_version_2_continues_without_a_map()
 an_encoder_that_stays_frozen_gets_a_warning()
 with assert_raises_regex(m2t.InputError, "TensorDataset is no path"):
     m2t.train(torch.utils.data.TensorDataset(torch.zeros(2, 3, 8, 8)))

@@ -4,6 +4,8 @@
 
 mod description;
 mod readout;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,7 +24,7 @@ pub use readout::Readout;
 pub const KEY: &str = "m2t_backbone";
 /// The key of the shapes of the trained tensors, in the metadata of a definition.
 const SHAPES_KEY: &str = "trained";
-const VERSION: u64 = 2;
+const VERSION: u64 = 3;
 
 pub struct Module {
     pub(crate) graphs: Vec<Graph>,
@@ -92,6 +94,7 @@ impl Module {
         description
             .check(&trained, &frozen, &constants)
             .map_err(invalid)?;
+        let map_width = description.check_map().map_err(invalid)?;
         let layout =
             parameters::lay_out(&description.graphs, &description.parameters, &trained).map_err(invalid)?;
 
@@ -103,6 +106,8 @@ impl Module {
             features: Some(description.features()),
             n_frozen: Some(n_frozen),
             n_unused: Some(n_unused),
+            map: description.feature_map(),
+            map_width,
             ..BackboneSummary::of(description.name.clone(), &description.graphs, &layout, definition)
         };
 

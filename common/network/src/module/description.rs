@@ -11,11 +11,13 @@ use serde::Deserialize;
 use super::readout::{self, Readout};
 use super::{BackboneError, VERSION, invalid};
 use crate::graph::Shapes;
+use crate::graph::feature_map::MapLayout;
 use crate::graph::shapes::{self, signed};
 use crate::graph::{Graph, Op};
 use crate::layout::STATISTICS;
 use crate::tensors::NamedBytes;
 
+const FIRST_VERSION_WITH_MAP: u64 = 3;
 const MOST_GRAPHS: usize = 32;
 const MOST_FEATURES: i64 = 65_536;
 const MOST_PARAMETERS: u64 = 100_000_000_000;
@@ -41,6 +43,9 @@ pub(super) struct Description {
     /// Parameters that take part in the features without being trained. Absent in version 1, like the next.
     n_frozen: Option<u64>,
     n_unused: Option<u64>,
+    /// The layer of each part of the graphs' feature map. An empty name stands for the module.
+    #[serde(default)]
+    map_layers: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -201,6 +206,54 @@ impl Description {
             self.n_unused.unwrap_or(n_unused),
         ];
         counts.map(|count| count.min(MOST_PARAMETERS))
+    }
+
+    /// Returns the channels of all parts of the feature map, if there is one. The error is a clause.
+    pub(super) fn check_map(&self) -> Result<Option<u32>, String> {
+        let mut of_sizes = BTreeSet::new();
+        for graph in &self.graphs {
+            of_sizes.insert(Vec::from_iter(
+                graph.map_shapes()?.iter().map(|shape| shape.width),
+            ));
+        }
+        let Ok(widths) = of_sizes.into_iter().exactly_one() else {
+            return Err("its feature map must have the same channels at every image size".to_owned());
+        };
+
+        if widths.len() != self.map_layers.len() {
+            return Err("it must name one layer for each part of its feature map".to_owned());
+        }
+        if widths.is_empty() {
+            return Ok(None);
+        }
+        if self.version < FIRST_VERSION_WITH_MAP {
+            return Err(format!(
+                "version {} of the format has no feature map",
+                self.version
+            ));
+        }
+
+        match widths.iter().sum() {
+            width @ 1..=MOST_FEATURES => Ok(Some(width as u32)),
+            _ => Err(format!(
+                "its feature map may have at most {MOST_FEATURES} channels"
+            )),
+        }
+    }
+
+    pub(super) fn feature_map(&self) -> Option<String> {
+        let what = match self.graphs[0].map[..] {
+            [] => return None,
+            [part] if matches!(part.layout, MapLayout::Tokens { .. }) => "patch tokens",
+            [_] => "map",
+            _ => "maps",
+        };
+
+        let mut layers = self.map_layers.iter().map(|name| match name.as_str() {
+            "" => "the module".to_owned(),
+            name => readout::plain(name),
+        });
+        Some(format!("the {what} of {}", layers.join(" and ")))
     }
 
     pub(super) fn features(&self) -> String {

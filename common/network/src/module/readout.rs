@@ -78,7 +78,7 @@ pub(super) fn classifier(graph: &Graph) -> Option<String> {
 }
 
 /// Returns a name from the file as text that is safe in terminals, pages and cards.
-fn plain(name: &str) -> String {
+pub(super) fn plain(name: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "_.-() ".contains(c);
     let chars = name.chars().take(LONGEST_NAME);
     chars.map(|c| if is_plain(c) { c } else { '_' }).collect()
