@@ -81,7 +81,7 @@ enum Command {
     Checkpoint(CheckpointCommand),
     /// Classify held-out images by their nearest neighbours in feature space
     Knn(TrainerArgs),
-    /// Classify held-out images by ridge regression from features to classes
+    /// Classify held-out images by ridge regression from features to classes, or measure the mIoU on masks
     Probe(TrainerArgs),
     /// Export a checkpoint's encoder, or its whole state, for PyTorch, timm, transformers or ONNX
     Export(TrainerArgs),

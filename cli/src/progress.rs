@@ -131,9 +131,15 @@ fn headline(status: &Status, least_wait: f64) -> String {
     };
 
     let loss = format!("loss {loss:.3}, ");
-    let quality = match (status.verdicts.first(), status.evaluations.first()) {
+    let quality = match (
+        status.verdicts.first(),
+        status.miou_evaluation.as_ref().or(status.evaluations.first()),
+    ) {
         (Some(verdict), _) => format!("{}, ", verdict.kind.to_string().replace('_', " ")),
-        (None, Some(result)) => format!("{} {:.1} %, ", result.method, 100.0 * result.top1),
+        (None, Some(result)) => match &result.segmentation {
+            Some(masks) => format!("{masks}, "),
+            None => format!("{} {:.1} %, ", result.method, 100.0 * result.top1),
+        },
         (None, None) => String::new(),
     };
     let wait = if progress.data_wait >= least_wait {

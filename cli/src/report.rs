@@ -11,6 +11,7 @@ mod feature_map;
 mod features;
 mod images;
 mod linear;
+mod masks;
 mod page;
 mod pca;
 mod pictures;

@@ -10,7 +10,7 @@ use m2t_common::Step;
 use m2t_common::protocol::machine::RunOutcome;
 use m2t_common::protocol::status::{PhaseName, Status};
 use m2t_common::protocol::verification::MismatchReport;
-use m2t_common::quality::verdict::{Closeness, Comparison, Verdict};
+use m2t_common::quality::verdict::{Closeness, Comparison, MiouComparison, Verdict};
 use m2t_proto::wire;
 use m2t_run_files::quality::Ending;
 use m2t_run_files::{Warnings, checkpoints};
@@ -85,6 +85,8 @@ struct StatusAtRest {
     #[serde(skip_serializing_if = "Option::is_none")]
     comparison: Option<Comparison>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    miou_comparison: Option<MiouComparison>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     closeness: Option<Closeness>,
     verdicts: Vec<Verdict>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -104,6 +106,7 @@ fn at_rest(run: &Path, outcome: RunOutcome, as_json: bool) -> anyhow::Result<Str
         ),
         step,
         comparison: None,
+        miou_comparison: None,
         closeness: None,
         verdicts: Vec::new(),
         mismatches: m2t_run_files::account(run, &mut Warnings::default())
@@ -120,6 +123,7 @@ fn at_rest(run: &Path, outcome: RunOutcome, as_json: bool) -> anyhow::Result<Str
             phase: PhaseName::Finished,
             reason: format!("the run in {shown} is finished"),
             comparison: ending.comparison,
+            miou_comparison: ending.miou_comparison,
             closeness: ending.closeness,
             verdicts: ending.verdicts,
             ..status

@@ -13,7 +13,7 @@ use m2t_common::protocol::status::{
     DeviceStatus, MachineActivity, MachineStatus, MirrorStatus, PhaseName, RunEvent, RunProgress, Status,
     VerificationStatus,
 };
-use m2t_common::quality::evaluation::Method;
+use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::quality::{measures, verdict};
 use m2t_common::{DeviceId, Rank, counted, some_of, span};
 
@@ -147,7 +147,9 @@ fn facts(status: &Status) -> Vec<(&'static str, String)> {
     }
     rows.extend(mismatches(status).into_iter().map(|text| ("mismatch", text)));
 
-    rows.extend(evaluation(status).map(|text| ("evaluation", text)));
+    for lines in [&status.evaluations[..], status.miou_evaluation.as_slice()] {
+        rows.extend(evaluation(lines).map(|text| ("evaluation", text)));
+    }
     let mut features = status
         .measures
         .iter()
@@ -166,18 +168,11 @@ fn facts(status: &Status) -> Vec<(&'static str, String)> {
 }
 
 /// Returns the newest accuracies of the encoder that the run yields, which come first.
-fn evaluation(status: &Status) -> Option<String> {
-    let first = status.evaluations.first()?;
-    let own = status.evaluations.iter();
+fn evaluation(lines: &[EvaluationLine]) -> Option<String> {
+    let first = lines.first()?;
+    let own = lines.iter();
     let own = own.filter(|line| (line.encoder, line.step) == (first.encoder, first.step));
-    let mut figures = own.map(|line| {
-        let method = match line.method {
-            Method::Knn => "k-NN",
-            Method::Probe => "probe",
-            Method::Linear => "top-1",
-        };
-        format!("{method} {:.1} %", 100.0 * line.top1)
-    });
+    let mut figures = own.map(|line| format!("{} {:.1} %", line.method.label(), 100.0 * line.score()));
 
     Some(format!(
         "{} on {} images, after epoch {}",
@@ -195,7 +190,8 @@ fn clauses(name: &'static str, text: &str) -> Vec<(&'static str, String)> {
 
 fn comparison(status: &Status) -> Vec<(&'static str, String)> {
     let mut rows = Vec::new();
-    if let Some(comparison) = &status.comparison {
+    let leading = verdict::Leading::of(status.miou_comparison.as_ref(), status.comparison.as_ref());
+    if let Some(comparison) = &leading {
         rows = comparison.rows();
         if status
             .verdicts
@@ -206,11 +202,7 @@ fn comparison(status: &Status) -> Vec<(&'static str, String)> {
         }
     }
 
-    let name = if status.comparison.is_some() {
-        "closeness"
-    } else {
-        "verdict"
-    };
+    let name = if leading.is_some() { "closeness" } else { "verdict" };
     if let Some(closeness) = &status.closeness {
         rows.extend(clauses(name, &closeness.text));
     }

@@ -379,9 +379,7 @@ impl Recipe {
     /// head has nothing to show before its first step.
     pub fn is_evaluation(&self, step: Step, plan: &TrainingPlan) -> bool {
         let has_result = step.0 > 0 || self.training.linear.is_none();
-        self.run.evaluate != EvaluationMode::Off
-            && has_result
-            && cadence::Cadence::of_evaluations(self, plan).is_due(step)
+        self.run.evaluates() && has_result && cadence::Cadence::of_evaluations(self, plan).is_due(step)
     }
 
     /// Returns whether the teacher's features are measured at `step`: first, last and every `run.measure_every` epochs.

@@ -70,6 +70,13 @@ pub(crate) fn render(status: &Status, history: &RunHistory) -> String {
     }
 
     evaluations(&mut text, &history.evaluations());
+    if let Some(line) = &status.miou_evaluation {
+        text.gauges(
+            "m2t_evaluation_miou_ratio",
+            "mIoU on held-out masks or boxes in the newest evaluation.",
+        );
+        text.sample(&[("encoder", "teacher")], line.score());
+    }
     quality(&mut text, status);
     health::write(&mut text, status, history);
     text.out
@@ -227,7 +234,9 @@ fn quality(text: &mut MetricsText, status: &Status) {
 /// Exports the newest evaluation of each of the run's encoders and each method.
 fn evaluations(text: &mut MetricsText, evaluations: &[EvaluationLine]) {
     let key = |line: &EvaluationLine| (line.encoder, line.method);
-    let own = evaluations.iter().filter(|line| !line.encoder.is_reference());
+    let own = evaluations
+        .iter()
+        .filter(|line| !line.encoder.is_reference() && line.segmentation.is_none());
     let newest: BTreeMap<_, _> = own.map(|line| (key(line), line)).collect();
     if newest.is_empty() {
         return;

@@ -14,6 +14,7 @@ from ._features import embed
 from ._images import image_options, is_image, load_image
 from ._predictions import Predictions, choose, predict
 from ._preprocessing import Preprocessing
+from ._probe import probe
 from ._run import Run, read_metrics
 from ._teacher import save_features
 from ._training import Training, train
@@ -37,6 +38,7 @@ __all__ = [
     "load_image",
     "load_weights",
     "predict",
+    "probe",
     "read_metrics",
     "save_features",
     "train",

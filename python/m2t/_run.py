@@ -56,7 +56,7 @@ class Run:
 
     def status(self) -> dict[str, Any]:
         """Returns the fields of `m2t status --json`. Of a run that has ended, `phase` and `reason` remain, and of a
-        finished one `comparison`, `closeness` and `verdicts`.
+        finished one `comparison`, `miou_comparison`, `closeness` and `verdicts`.
 
         Raises Error if the run has not ended and its coordinator does not answer.
         """

@@ -81,7 +81,7 @@ fn train(data: &DataSet, output: &Path, scratch: &Path, sets: &[String]) -> Resu
             .args([STUDENT, "train", TEACHER])
             .arg(output),
     )?;
-    print("train", data, Some(verdict.result.top1), [ours, theirs]);
+    print("train", data, Some(verdict.result.score), [ours, theirs]);
     Ok(())
 }
 

@@ -69,6 +69,7 @@ const PRINTERS: &[(&str, &[&str])] = &[
         "worker/trainer/src/commands/classify.rs",
         &["m2t knn", "m2t probe"],
     ),
+    ("worker/trainer/src/commands/classify/", &["m2t probe"]),
     ("worker/trainer/src/commands/data_notes.rs", &["m2t features"]),
     (
         "worker/trainer/src/commands/measure_step.rs",
@@ -84,6 +85,7 @@ const PRINTERS: &[(&str, &[&str])] = &[
     ("worker/trainer/src/commands/predict", &["m2t predict"]),
     ("worker/trainer/src/commands/weights.rs", &["m2t export"]),
     ("worker/trainer/src/embedding/open.rs", &["m2t features"]),
+    ("worker/trainer/src/evaluation/masks.rs", &["m2t probe"]),
     (
         "worker/trainer/src/evaluation/splits.rs",
         &["m2t knn", "m2t probe"],

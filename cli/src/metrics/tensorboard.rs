@@ -98,6 +98,11 @@ impl EventFile {
             (EncoderKind::Frozen, _) => "frozen_teacher".to_owned(),
             (other, _) => other.to_string(),
         };
+        if let Some(masks) = &line.segmentation {
+            let tag = format!("{}/{encoder}_miou", line.method);
+            return self.scalars(line.step.0, wall_time, &[(&*tag, Some(masks.miou))]);
+        }
+
         let tag = |k| format!("{}/{encoder}_top{k}", line.method);
         let scalars = [(&*tag(1), Some(line.top1)), (&*tag(5), Some(line.top5))];
         self.scalars(line.step.0, wall_time, &scalars)

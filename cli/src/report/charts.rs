@@ -58,7 +58,16 @@ pub(super) fn of(runs: &[RunReport], medium: Medium) -> Vec<Chart> {
     for chart in listed {
         match chart.name.as_str() {
             "accuracy" if runs.len() > 1 => charts.extend(by_method(&chart, runs)),
-            "accuracy" => charts.push(chart.with(runs, accuracies)),
+            "accuracy" => {
+                let mut chart = chart.with(runs, accuracies);
+                let has = |method| runs.iter().any(|run| run.last(method).is_some());
+                match (has(Method::Segmentation), has(Method::Knn)) {
+                    (true, true) => chart.title += " and mIoU",
+                    (true, false) => ranking::title(Method::Segmentation).clone_into(&mut chart.title),
+                    (false, _) => {}
+                }
+                charts.push(chart);
+            }
             "loss" => charts.extend(by_loss(&chart, runs)),
             name if name.ends_with("_momentum") => charts.push(chart.with(runs, |run| {
                 // Readers would take these for something of the frozen teacher.
@@ -86,13 +95,16 @@ pub(super) fn of(runs: &[RunReport], medium: Medium) -> Vec<Chart> {
 }
 
 /// Returns a chart for each method, with the encoders that the runs yield.
-fn by_method(accuracy: &Chart, runs: &[RunReport]) -> [Chart; 3] {
-    [Method::Knn, Method::Probe, Method::Linear].map(|method| Chart {
+fn by_method(accuracy: &Chart, runs: &[RunReport]) -> [Chart; 4] {
+    [Method::Knn, Method::Probe, Method::Linear, Method::Segmentation].map(|method| Chart {
         title: ranking::title(method).to_owned(),
         ..accuracy.with(runs, |run| {
-            let (x, y) = run.results(method).map(|line| (line.step.0, line.top1)).unzip();
+            let (x, y) = run
+                .results(method)
+                .map(|line| (line.step.0, line.score()))
+                .unzip();
             let mut lines = vec![Line::new(String::new(), x, y)];
-            lines.extend(baseline(run).filter(|_| method == Method::Knn));
+            lines.extend(baseline(run).filter(|_| method == Method::leading(&run.evaluations)));
             lines
         })
     })
@@ -148,7 +160,7 @@ fn accuracies(run: &RunReport) -> Vec<Line> {
             lines.push(Line::new(kind, Vec::new(), Vec::new()));
         }
         lines[at].x.push(evaluation.step.0);
-        lines[at].y.push(evaluation.top1);
+        lines[at].y.push(evaluation.score());
     }
 
     if let Some(linear) = run.linear_result() {
@@ -160,8 +172,8 @@ fn accuracies(run: &RunReport) -> Vec<Line> {
 }
 
 fn baseline(run: &RunReport) -> Option<Line> {
-    let (kind, top1) = run.baseline()?;
-    Some(Line::new(kind, vec![0, run.last_step], vec![top1; 2]))
+    let (kind, score) = run.baseline()?;
+    Some(Line::new(kind, vec![0, run.last_step], vec![score; 2]))
 }
 
 fn quantity(run: &RunReport, name: &str) -> Line {

@@ -97,7 +97,7 @@ pub(super) fn compare(run: &mut RunReport, images: &RunImages, wanted: Wanted) -
     })
 }
 
-fn first_encoder(
+pub(super) fn first_encoder(
     trainer: &Trainer,
     run: &RunReport,
     recipe: &Recipe,

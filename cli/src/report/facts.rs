@@ -42,7 +42,10 @@ const SETTINGS: [(&str, Fact); 4] = [
     }),
 ];
 
-const FACTS: [(&str, Fact); 30] = [
+const FACTS: [(&str, Fact); 31] = [
+    ("Segmentation mIoU", |run| {
+        run.quality().accuracy(Method::Segmentation)
+    }),
     ("Result", |run| compared(run, "result")),
     ("Baseline", |run| compared(run, "baseline")),
     ("Frozen teacher", |run| compared(run, "teacher")),
@@ -107,14 +110,16 @@ fn known(facts: &[(&'static str, Fact)], runs: &[RunReport]) -> Vec<Row> {
 
 pub(super) fn summary(run: &RunReport) -> String {
     let loss = run.last_loss.map(|loss| format!("loss {loss:.4}"));
-    let knn = run
+    let method = Method::leading(&run.evaluations);
+    let label = method.label();
+    let course = run
         .quality()
-        .accuracy(Method::Knn)
-        .map(|course| format!("k-NN {course}"));
+        .accuracy(method)
+        .map(|course| format!("{label} {course}"));
     let against = compared(run, "result").zip(compared(run, "baseline"));
-    let against = against.map(|(result, baseline)| format!("k-NN {result} · baseline {baseline}"));
+    let against = against.map(|(result, baseline)| format!("{label} {result} · baseline {baseline}"));
     let quality = against
-        .or(knn)
+        .or(course)
         .or_else(|| best(run))
         .or_else(|| run.quality().features());
 
@@ -135,7 +140,7 @@ pub(super) fn summary(run: &RunReport) -> String {
 
 /// Returns a row of the comparison with what the run began with.
 fn compared(run: &RunReport, row: &str) -> Option<String> {
-    let rows = run.quality().judgement(run.stage()).comparison?.rows();
+    let rows = run.quality().judgement(run.stage()).leading()?.rows();
     rows.into_iter()
         .find_map(|(name, text)| (name == row).then_some(text))
 }
@@ -274,14 +279,14 @@ fn accuracy(run: &RunReport, line: &EvaluationLine) -> String {
     format!(
         "{} {:.1} % at step {}",
         run.kind(line),
-        line.top1 * 100.0,
+        line.score() * 100.0,
         line.step
     )
 }
 
 fn best(run: &RunReport) -> Option<String> {
     run.own_evaluations()
-        .max_by(|a, b| a.top1.total_cmp(&b.top1))
+        .max_by(|a, b| a.score().total_cmp(&b.score()))
         .map(|line| accuracy(run, line))
 }
 

@@ -30,6 +30,7 @@ pub(super) fn page(runs: &[RunReport], pictures: &Pictures, axis: Axis) -> Strin
         "recipes": { "names": names, "differences": RecipeRecord::differences(&recipes) },
         "features": pictures.features,
         "views": pictures.views,
+        "masks": pictures.masks,
         "version": env!("CARGO_PKG_VERSION"),
     });
 
@@ -52,6 +53,7 @@ fn run(run: &RunReport) -> Value {
         "summary": facts::summary(run),
         "verdicts": judgement.verdicts,
         "comparison": judgement.comparison,
+        "miou_comparison": judgement.miou_comparison,
         "worth": quality.worth(run.stage()),
         "copies": quality.copies(),
         "regroups": run.regroups,

@@ -7,12 +7,14 @@ use super::encoders::{self, Compared, Wanted};
 use super::feature_map::{self, FeatureView};
 use super::features::FeatureTable;
 use super::images::RunImages;
+use super::masks::MaskRows;
 use super::run::RunReport;
 use super::views::ViewRows;
 
 #[derive(Default)]
 pub(super) struct Pictures {
     pub(super) views: Vec<ViewRows>,
+    pub(super) masks: Vec<MaskRows>,
     pub(super) features: Vec<FeatureView>,
 }
 
@@ -24,6 +26,15 @@ impl Pictures {
         let shown = images.as_ref().filter(|_| !options.no_pictures);
         self.views
             .extend(shown.map(|images| ViewRows::of(&run.name, images)));
+
+        if let Some(images) = shown.filter(|images| images.recipe.run.evaluate_masks) {
+            match MaskRows::of(run, images) {
+                Ok(rows) => self.masks.push(rows),
+                Err(error) => run
+                    .warnings
+                    .add(format!("Predicted masks are missing: {error:#}.")),
+            }
+        }
 
         let compared = match (given, &images) {
             (Some(end), _) => {

@@ -50,7 +50,7 @@ struct Entry<'a> {
 
 /// Returns the methods by which any run was evaluated.
 pub(super) fn of(runs: &[RunReport]) -> Vec<Ranking> {
-    let methods = [Method::Knn, Method::Probe, Method::Linear];
+    let methods = [Method::Segmentation, Method::Knn, Method::Probe, Method::Linear];
     let mut rankings = Vec::from(methods.map(|method| Ranking::by(method, runs)));
     rankings.retain(|ranking| ranking.cells.iter().any(Option::is_some));
     if let Some((first, text)) = rankings.first_mut().zip(different_methods(runs)) {
@@ -88,6 +88,7 @@ pub(super) fn title(method: Method) -> &'static str {
         Method::Knn => "k-NN accuracy",
         Method::Probe => "linear probe",
         Method::Linear => "linear evaluation",
+        Method::Segmentation => "segmentation mIoU",
     }
 }
 
@@ -168,7 +169,7 @@ fn comparable_groups(method: Method, runs: &[RunReport]) -> Vec<Vec<Entry<'_>>> 
     let entries = entries.filter_map(|(place, run)| Entry::of(place, run, method));
 
     let mut groups: Vec<Vec<Entry<'_>>> = Vec::new();
-    for entry in entries.sorted_by(|one, other| other.line.top1.total_cmp(&one.line.top1)) {
+    for entry in entries.sorted_by(|one, other| other.line.score().total_cmp(&one.line.score())) {
         let mut known = groups.iter_mut();
         match known.find(|group| entry.difference_from(&group[0]).is_some()) {
             Some(group) => group.push(entry),
@@ -216,7 +217,8 @@ impl<'a> Entry<'a> {
         }
 
         // Only outcomes identify their images. Two data sets may well have equally many.
-        if self.line.outcomes.is_none() || other.line.outcomes.is_none() {
+        if self.line.segmentation.is_none() && (self.line.outcomes.is_none() || other.line.outcomes.is_none())
+        {
             let is_same_data = self.holder.fingerprint()? == other.holder.fingerprint()?;
             if !is_same_data || !is_same("run.evaluate_on") {
                 return None;
@@ -238,7 +240,7 @@ impl<'a> Entry<'a> {
     }
 
     fn cell(&self, difference: Option<Difference>) -> String {
-        let mut text = format!("{:.1} %", 100.0 * self.line.top1);
+        let mut text = format!("{:.1} %", 100.0 * self.line.score());
         if let Some(difference) = difference {
             text += &format!(" ({difference})");
         }

@@ -4,7 +4,7 @@ import { Chart, kindOf, ticks } from "./chart.js";
 import { byId, element, fillTable, shape } from "./elements.js";
 import { capital, clauses, percent, short, span, whole } from "./words.js";
 
-const { runs, charts, axis, scales, rankings, overview, facts, recipes, features, views, version } = JSON.parse(byId("data").textContent);
+const { runs, charts, axis, scales, rankings, overview, facts, recipes, features, views, masks, version } = JSON.parse(byId("data").textContent);
 const several = runs.length > 1;
 
 const logarithm = (value) => (value > 0 ? Math.log10(value) : null);
@@ -158,6 +158,20 @@ function viewSection({ name, pixels, are_own: areOwn, distils, rows }) {
   );
 }
 
+function maskSection({ name, start, end }) {
+  const figure = ([alt, src]) => element("figure", {}, element("img", { src, alt }), caption(alt));
+  const row = ({ image, mask, map, predicted }, i) => {
+    const before = start?.[i] ?? {};
+    const all = { Image: image, "Map before": before.map, "Map after": map, "Predicted before": before.predicted, "Predicted after": predicted, Labels: mask };
+    return element("div", { class: "row masks" }, ...Object.entries(all).filter(([, src]) => src).map(figure));
+  };
+  return section(
+    several ? `Feature maps and masks of ${name}` : "Feature maps and masks",
+    note("A map shows the first three principal components of its own patches as colours. A linear probe that has not seen these labels predicts the masks. Black pixels are ignored."),
+    ...end.map(row),
+  );
+}
+
 /** A row is an image and its neighbours. Without labels, the captions are the names of the files. */
 function photos(row, hasLabels) {
   const photo = ({ label, file, image }, i) => {
@@ -238,7 +252,7 @@ function banner(run, text, kind) {
 
 const problems = ({ verdicts, copies }) => [...verdicts.map(({ text }) => text), copies].filter(Boolean);
 const problemBanners = (run) => problems(run).map((text) => banner(run, text, "worse"));
-const verdictBanners = (run) => (run.worth && !problems(run).includes(run.worth) ? [banner(run, run.worth, run.comparison?.change ?? "unknown")] : []);
+const verdictBanners = (run) => (run.worth && !problems(run).includes(run.worth) ? [banner(run, run.worth, (run.miou_comparison ?? run.comparison)?.change ?? "unknown")] : []);
 const summary = (run, i) => element("p", {}, several ? element("b", { class: kindOf(i) }, `${run.name} `) : null, run.summary);
 const factRow = ([name, values]) => [name, ...values.map((value) => value ?? "–")];
 
@@ -258,6 +272,7 @@ document.body.append(
     element("section", { class: "charts" }, ...plots.map(({ figure }) => figure)),
     note(plots.length > 0 ? "Lines are running means; bands reach to the extremes. Vertical lines mark regroups. Time counts only the training steps." : "There is no step to draw yet."),
     several ? section("Each run against its start", ...runs.flatMap((run, i) => [summary(run, i), ...verdictBanners(run)])) : null,
+    ...masks.map(maskSection),
     ...views.map(viewSection),
     ...features.flatMap(featureSections),
     section("Facts", table(["", ...names], facts.map(factRow), "none")),

@@ -111,6 +111,7 @@ pub(crate) fn status() -> Status {
             top5: 0.9,
             n_correct: 225,
             n_correct5: 360,
+            segmentation: None,
             n_images: 400,
             n_memory: 4000,
             seconds: 1.5,
@@ -129,6 +130,8 @@ pub(crate) fn status() -> Status {
         verdicts: Vec::new(),
         comparison: None,
         closeness: None,
+        miou_evaluation: None,
+        miou_comparison: None,
         evaluated_share: None,
     }
 }

@@ -186,10 +186,10 @@ fn open_images(
 
     let unmatched = stored.data.as_ref().filter(|bound| **bound != index.facts());
     let other = unmatched.map(|bound| OtherData {
-        path: data,
+        path: data.clone(),
         difference: preflight::difference(&index, &stored.folder, bound),
     });
-    Ok((Images::new(index), other))
+    Ok((Images::new(index, data), other))
 }
 
 /// Reading a folder of many files takes minutes on a file server. Says so after a while, until the value is dropped.

@@ -401,6 +401,7 @@ mod tests {
             top5: 0.95,
             n_correct,
             n_correct5: 190,
+            segmentation: None,
             n_images: 200,
             n_memory: 1000,
             seconds: 1.0,

@@ -171,6 +171,7 @@ fn figure(line: &EvaluationLine) -> String {
         Method::Knn => "k-NN accuracy",
         Method::Probe => "linear probe",
         Method::Linear => "top-1 accuracy",
+        Method::Segmentation => "mIoU",
     };
-    format!("{method} {:.1} %", 100.0 * line.top1)
+    format!("{method} {:.1} %", 100.0 * line.score())
 }

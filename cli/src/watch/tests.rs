@@ -51,9 +51,9 @@ fn a_training_run_fits_a_terminal_of_80_by_24() {
 
 #[test]
 fn health_verdict_and_machines_of_an_evaluated_run_fit_80_by_24() {
-    let figure = |top1| Figure {
+    let figure = |score| Figure {
         step: Step(124),
-        top1,
+        score,
         pixels: 160,
         multiply_adds: 1.11e8,
     };

@@ -390,6 +390,17 @@ fn judges(situation: &Situation, recipe: &Recipe, labels: &Path) -> String {
 
     // The arms are ordered: the guards on the recipe overrule the kinds of held-out images below them.
     let images = match held_out {
+        _ if run.evaluate_masks => {
+            let also = if run.evaluate == EvaluationMode::Off {
+                ""
+            } else {
+                ", and accuracy on the classes"
+            };
+            format!(
+                "mIoU of a linear probe on the feature map{also}; {} have masks or boxes",
+                counted(situation.data.n_annotated, "image")
+            )
+        }
         HeldOut::None if recipe.origin() == WeightsOrigin::OwnTeacher => {
             return format!(
                 "spread and rank of the features; closeness to a teacher that is the model itself cannot tell better from \
@@ -489,7 +500,7 @@ fn duration(recipe: &Recipe, situation: &Situation, plan: &TrainingPlan, speed: 
 
     let n_steps = plan.schedule.total_steps;
     let judging = recipe.judging_cost(plan, situation.data.labelled(), situation.side);
-    let besides = judging + recipe.teaching_cost(plan, situation);
+    let besides = judging + recipe.mask_cost(plan, situation) + recipe.teaching_cost(plan, situation);
     let seconds = a_step * (n_steps as f64 + besides / recipe.global_batch() as f64);
 
     // More digits would claim too much.

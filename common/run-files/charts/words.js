@@ -84,7 +84,7 @@ const HEALTH = {
 /** Returns the CSS class of a machine. */
 export const health = (machine) => Object.keys(HEALTH).find((name) => HEALTH[name].includes(machine.activity)) ?? "idle";
 
-export const capital = (text) => (/^(m2t |k-NN)/.test(text) ? text : text.charAt(0).toUpperCase() + text.slice(1));
+export const capital = (text) => (/^(m2t |k-NN|mIoU)/.test(text) ? text : text.charAt(0).toUpperCase() + text.slice(1));
 
 /** Returns the title of a measure: "Feature spread" for feature_spread. */
 export const titleOf = (name) => capital(name.replaceAll("_", " "));

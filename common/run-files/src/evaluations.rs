@@ -21,7 +21,7 @@ pub fn evaluations(folder: &Path, warnings: &mut Warnings) -> io::Result<Vec<Eva
     let mut all: Vec<EvaluationLine> = Vec::new();
     let mut n_impossible = 0;
     while let Some(line) = lines.read()? {
-        if (0.0..=1.0).contains(&line.top1) {
+        if (0.0..=1.0).contains(&line.score()) {
             all.retain(|other| (other.step, kind(other)) != (line.step, kind(&line)));
             all.push(line);
         } else {
@@ -50,6 +50,7 @@ pub fn kind(evaluation: &EvaluationLine) -> String {
 pub fn kind_in_run(evaluation: &EvaluationLine, result: &str) -> String {
     let method = match evaluation.method {
         Method::Knn => "kNN".to_owned(),
+        Method::Segmentation => "mIoU".to_owned(),
         other => other.to_string(),
     };
     format!("{method}, {}", evaluation.encoder_name(result))

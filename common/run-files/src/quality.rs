@@ -8,9 +8,10 @@ use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::quality::evaluation::{EvaluationLine, Method, context_clause};
 use m2t_common::quality::measures::shown;
 use m2t_common::quality::verdict::{
-    self, Approach, Change, Circumstances, Closeness, Comparison, Course, Figure, Judgement, Stage, Verdict,
+    self, Approach, Change, Circumstances, Closeness, Comparison, Course, Figure, Judgement, Leading,
+    MiouComparison, Stage, Verdict,
 };
-use m2t_common::recipe::{EvaluationMode, automatic};
+use m2t_common::recipe::automatic;
 use m2t_common::{Recipe, Step};
 
 use crate::checkpoints::CheckpointFolder;
@@ -28,6 +29,7 @@ pub struct Ending {
     details: Vec<&'static str>,
     /// What the rows say, for programs.
     pub comparison: Option<Comparison>,
+    pub miou_comparison: Option<MiouComparison>,
     pub closeness: Option<Closeness>,
     pub verdicts: Vec<Verdict>,
 }
@@ -44,12 +46,12 @@ pub struct Quality<'a> {
 }
 
 impl Quality<'_> {
-    /// Returns the teacher's k-NN accuracy at the start and at the end: `54.0 % at the start, 58.1 % at step 9 (+4.1)`.
+    /// Returns the teacher's score at the start and at the end: `54.0 % at the start, 58.1 % at step 9 (+4.1)`.
     pub fn accuracy(&self, method: Method) -> Option<String> {
         let Course { start, end, best } = Course::of(self.evaluations, method)?;
         let at = |line: &EvaluationLine| match line.step.0 {
-            0 => format!("{:.1} % at the start", 100.0 * line.top1),
-            step => format!("{:.1} % at step {step}", 100.0 * line.top1),
+            0 => format!("{:.1} % at the start", 100.0 * line.score()),
+            step => format!("{:.1} % at step {step}", 100.0 * line.score()),
         };
 
         let mut text = match start {
@@ -58,7 +60,7 @@ impl Quality<'_> {
                     "{}, {} ({:+.1})",
                     at(start),
                     at(end),
-                    100.0 * (end.top1 - start.top1)
+                    100.0 * (end.score() - start.score())
                 )
             }
             _ => at(end),
@@ -69,10 +71,14 @@ impl Quality<'_> {
         Some(text)
     }
 
-    /// Returns what is needed to judge the last k-NN accuracy.
+    /// Returns what is needed to judge the last mIoU, or else k-NN accuracy.
     pub fn context(&self) -> Option<String> {
-        let end = Course::of(self.evaluations, Method::Knn)?.end;
-        Some(format!("{} images{}", end.n_images, context_clause(end.context)))
+        let end = Course::of(self.evaluations, Method::leading(self.evaluations))?.end;
+        let context = match &end.segmentation {
+            Some(masks) => masks.context_clause(),
+            None => context_clause(end.context),
+        };
+        Some(format!("{} images{context}", end.n_images))
     }
 
     /// Returns a warning if many held-out images are copies of training images, or are in several classes.
@@ -101,7 +107,7 @@ impl Quality<'_> {
     /// Returns the verdict on whether the run was worth it; `None` if that is not known yet, or is no question.
     pub fn worth(&self, stage: Stage) -> Option<String> {
         let judgement = self.judgement(stage);
-        if let Some(comparison) = judgement.comparison {
+        if let Some(comparison) = judgement.leading() {
             return Some(comparison.text);
         }
         if let Some(closeness) = judgement.closeness {
@@ -109,7 +115,7 @@ impl Quality<'_> {
         }
 
         let recipe = self.recipe.filter(|recipe| recipe.training.linear.is_none())?;
-        let is_unjudged = recipe.run.evaluate == EvaluationMode::Off && recipe.run.compared_images == 0;
+        let is_unjudged = !recipe.run.evaluates() && recipe.run.compared_images == 0;
         match stage {
             Stage::Ended => Some(verdict::without_evaluations(recipe, self.last_step)),
             Stage::Ongoing => is_unjudged.then(|| verdict::without_evaluations(recipe, Step(0))),
@@ -217,23 +223,25 @@ impl Ending {
             last_step: Step(last_step),
         };
 
+        let miou = quality.accuracy(Method::Segmentation);
+        let unknown = miou.is_none().then(|| "unknown".to_owned());
         let mut rows = vec![
-            (
-                "k-NN",
-                quality.accuracy(Method::Knn).or(Some("unknown".to_owned())),
-            ),
+            ("k-NN", quality.accuracy(Method::Knn).or(unknown)),
             ("probe", quality.accuracy(Method::Probe)),
+            ("mIoU", miou),
             ("held out", quality.context()),
             ("features", quality.features()),
         ];
 
         let Judgement {
             comparison,
+            miou_comparison,
             closeness,
             verdicts,
         } = quality.judgement(Stage::Ended);
+        let leading = Leading::of(miou_comparison.as_ref(), comparison.as_ref());
         let mut details = Vec::new();
-        if let Some(comparison) = &comparison {
+        if let Some(comparison) = &leading {
             for (name, text) in comparison.rows() {
                 rows.push((name, Some(text)));
             }
@@ -244,7 +252,7 @@ impl Ending {
             }
         }
 
-        if let (Some(comparison), Some(closeness)) = (&comparison, &closeness) {
+        if let (Some(comparison), Some(closeness)) = (&leading, &closeness) {
             rows.push(("closeness", Some(in_lines(&closeness.text))));
             if comparison.change != Change::Unknown {
                 details.push("closeness");
@@ -279,6 +287,7 @@ impl Ending {
             rows,
             details,
             comparison,
+            miou_comparison,
             closeness,
             verdicts,
         })
@@ -301,8 +310,8 @@ pub fn in_lines(text: &str) -> String {
 fn what_to_use(quality: &Quality<'_>, folder: &Path, typed: &str) -> io::Result<(&'static str, String)> {
     let best = best_checkpoint(folder)?.map(|(_, line)| line);
     let judgement = quality.judgement(Stage::Ended);
-    let baseline_pixels = match judgement.comparison {
-        Some(Comparison {
+    let baseline_pixels = match judgement.leading() {
+        Some(Leading {
             change: Change::Worse,
             result,
             baselines,
@@ -311,7 +320,7 @@ fn what_to_use(quality: &Quality<'_>, folder: &Path, typed: &str) -> io::Result<
             let is_unbeaten = |baseline: &&Figure| {
                 !best
                     .as_ref()
-                    .is_some_and(|best| best.step < result.step && best.top1 > baseline.top1)
+                    .is_some_and(|best| best.step < result.step && best.score() > baseline.score)
             };
             baselines
                 .first()

@@ -12,7 +12,7 @@ use crate::protocol::report::{CheckpointReport, LoaderStage};
 use crate::protocol::verification::MismatchReport;
 use crate::quality::evaluation::EvaluationLine;
 use crate::quality::measures::Measures;
-use crate::quality::verdict::{Closeness, Comparison, Verdict};
+use crate::quality::verdict::{Closeness, Comparison, MiouComparison, Verdict};
 use crate::recipe::timeouts::RunTimeouts;
 
 /// The status of a run at one moment.
@@ -108,6 +108,12 @@ pub struct Status {
     /// Whether the encoder is better than what the run began with; absent until a later state is evaluated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparison: Option<Comparison>,
+    /// The newest evaluation of the teacher on masks or boxes; absent unless `run.evaluate_masks` is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub miou_evaluation: Option<EvaluationLine>,
+    /// Like `comparison`, by mIoU. Where both are present, this one is the verdict.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub miou_comparison: Option<MiouComparison>,
     /// Whether a distillation has brought the encoder closer to its teacher; absent unless `run.compared_images` measures it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub closeness: Option<Closeness>,

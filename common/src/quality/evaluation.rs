@@ -4,6 +4,7 @@
 
 mod chance;
 mod outcomes;
+mod segmentation;
 
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use crate::ids::{Generation, Step};
 use crate::recipe::{EncoderKind, KnnSettings};
 pub use chance::{Difference, shown_error};
 pub use outcomes::Outcomes;
+pub use segmentation::{ClassPixels, NOT_MAP, Segmentation};
 
 /// From this share of copies among the held-out images on, an accuracy gets a warning. Public data sets have a few.
 const MANY_COPIES: f64 = 0.05;
@@ -31,6 +33,34 @@ pub enum Method {
     Probe,
     /// A linear head, trained as published.
     Linear,
+    /// Logistic regression from the patches of the feature map to masks. Its accuracies and `n_correct` count pixels.
+    Segmentation,
+}
+
+impl Method {
+    /// Returns the method that the verdict and `--best` follow in a pretraining with these evaluations.
+    pub fn leading(evaluations: &[EvaluationLine]) -> Self {
+        let newest = |method| {
+            let own = evaluations.iter().filter(|line| line.method == method);
+            own.map(|line| line.step).max()
+        };
+        match newest(Self::Segmentation) {
+            None => Self::Knn,
+            // The masks are no longer evaluated.
+            of_masks if of_masks < newest(Self::Knn) => Self::Knn,
+            Some(_) => Self::Segmentation,
+        }
+    }
+
+    /// Names [`EvaluationLine::score`] before a percentage.
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Knn => "k-NN",
+            Self::Probe => "probe",
+            Self::Linear => "top-1",
+            Self::Segmentation => "mIoU",
+        }
+    }
 }
 
 /// Result of one encoder and one method. [`EvaluationLine`] explains the fields.
@@ -51,6 +81,9 @@ pub struct Evaluation {
     pub pixels: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcomes: Option<Outcomes>,
+    /// The mIoU, for the method `segmentation` only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub segmentation: Option<Segmentation>,
 }
 
 /// What is needed to judge a top-1 accuracy.
@@ -152,11 +185,31 @@ impl Evaluation {
     }
 
     pub fn top1(&self) -> f64 {
-        share(self.n_correct, self.n_images)
+        share(self.n_correct, self.n_classified())
     }
 
     pub fn top5(&self) -> f64 {
-        share(self.n_correct5, self.n_images)
+        share(self.n_correct5, self.n_classified())
+    }
+
+    /// Returns method, result and context for a log.
+    pub fn summary(&self) -> String {
+        let n = self.n_images;
+        match &self.segmentation {
+            Some(masks) => format!("{masks} on {n} held-out images{}", masks.context_clause()),
+            None => format!(
+                "{} {:.2} % of {n} held-out images{}",
+                self.method,
+                100.0 * self.top1(),
+                context_clause(self.context)
+            ),
+        }
+    }
+
+    fn n_classified(&self) -> u64 {
+        self.segmentation
+            .as_ref()
+            .map_or(self.n_images, |masks| masks.n_pixels)
     }
 }
 
@@ -219,6 +272,9 @@ pub struct EvaluationLine {
     /// Which images were classified correctly. Only in `evaluations.jsonl`, for the teacher and the pretrained weights.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcomes: Option<Outcomes>,
+    /// The mIoU, for the method `segmentation` only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub segmentation: Option<Segmentation>,
 }
 
 impl EvaluationLine {
@@ -244,6 +300,7 @@ impl EvaluationLine {
             context: evaluation.context,
             pixels: evaluation.pixels,
             outcomes: evaluation.outcomes.clone(),
+            segmentation: evaluation.segmentation.clone(),
         }
     }
 
@@ -253,18 +310,27 @@ impl EvaluationLine {
     }
 
     /// Returns the line without its outcomes, which are long.
-    pub fn brief(self) -> Self {
-        Self {
-            outcomes: None,
-            ..self
+    pub fn brief(mut self) -> Self {
+        self.outcomes = None;
+        if let Some(masks) = &mut self.segmentation {
+            masks.influences = Vec::new();
         }
+        self
+    }
+
+    /// Returns the figure by which its method ranks encoders: the mIoU, or else the top-1 accuracy.
+    pub fn score(&self) -> f64 {
+        self.segmentation.as_ref().map_or(self.top1, |masks| masks.miou)
     }
 
     /// Whether both come from the same images and settings. No others may be ranked or subtracted.
     pub fn is_comparable(&self, other: &Self) -> bool {
         let setting = |line: &Self| (line.method, line.n_images, line.n_memory, line.settings);
         let both = self.outcomes.as_ref().zip(other.outcomes.as_ref());
-        setting(self) == setting(other) && both.is_none_or(|(own, others)| own.images == others.images)
+        let masks = self.segmentation.as_ref().zip(other.segmentation.as_ref());
+        setting(self) == setting(other)
+            && masks.is_none_or(|(own, others)| own.images == others.images)
+            && both.is_none_or(|(own, others)| own.images == others.images)
     }
 
     /// Returns `None` if the two are not comparable. Lines of earlier releases lack the outcomes, and get the larger error
@@ -272,6 +338,9 @@ impl EvaluationLine {
     pub fn difference_from(&self, other: &Self) -> Option<Difference> {
         if !self.is_comparable(other) {
             return None;
+        }
+        if let Some(own) = &self.segmentation {
+            return own.difference_from(other.segmentation.as_ref()?);
         }
         if let Some(own) = &self.outcomes
             && let Some(others) = &other.outcomes
@@ -311,6 +380,7 @@ mod tests {
             context: None,
             pixels: None,
             outcomes: None,
+            segmentation: None,
         };
         let settings = KnnSettings {
             k: 20,

@@ -15,7 +15,7 @@ use crate::quality::measures::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
 use crate::recipe::{EncoderKind, EncoderStatistics};
 use crate::{Recipe, Step};
 pub use closeness::{Approach, Closeness};
-pub use comparison::{Change, Comparison, Figure};
+pub use comparison::{Change, Comparison, Figure, Leading, MiouComparison, MiouFigure};
 pub use sentence::{GAINFUL_STEPS, LABELS_NEEDED, clauses, is_too_small, start_name, without_evaluations};
 pub use weighing::Outset;
 use weighing::Weighing;
@@ -122,8 +122,15 @@ impl MeasureHistory {
 #[derive(Clone, Debug, Default)]
 pub struct Judgement {
     pub comparison: Option<Comparison>,
+    pub miou_comparison: Option<MiouComparison>,
     pub closeness: Option<Closeness>,
     pub verdicts: Vec<Verdict>,
+}
+
+impl Judgement {
+    pub fn leading(&self) -> Option<Leading> {
+        Leading::of(self.miou_comparison.as_ref(), self.comparison.as_ref())
+    }
 }
 
 /// Judges the newest state of a run.
@@ -142,6 +149,10 @@ pub fn judge(
     }
     verdicts.extend(below_start(evaluations, recipe, circumstances));
     let comparison = compare(evaluations, recipe, circumstances);
+    let of_masks = match Method::leading(evaluations) {
+        Method::Segmentation => compare_by(Method::Segmentation, evaluations, recipe, circumstances),
+        _ => None,
+    };
 
     // Only the measures of a run's last state are the last word on it.
     if measures.newest_step < circumstances.last_step {
@@ -149,6 +160,7 @@ pub fn judge(
     }
     Judgement {
         comparison,
+        miou_comparison: of_masks.map(MiouComparison::of),
         closeness: Closeness::of(&measures.newest, &measures.initial, recipe, circumstances),
         verdicts,
     }
@@ -244,9 +256,18 @@ pub fn compare(
     recipe: &Recipe,
     circumstances: impl Into<Circumstances>,
 ) -> Option<Comparison> {
-    let weighing = Weighing::of(evaluations, |_| true, recipe, circumstances.into())?;
+    compare_by(Method::Knn, evaluations, recipe, circumstances.into())
+}
+
+fn compare_by(
+    method: Method,
+    evaluations: &[EvaluationLine],
+    recipe: &Recipe,
+    circumstances: Circumstances,
+) -> Option<Comparison> {
+    let weighing = Weighing::of(evaluations, method, |_| true, recipe, circumstances)?;
     let is_frozen =
-        |line: &&EvaluationLine| line.encoder == EncoderKind::Frozen && line.is_comparable(weighing.knn.end);
+        |line: &&EvaluationLine| line.encoder == EncoderKind::Frozen && line.is_comparable(weighing.main.end);
     let teacher = evaluations.iter().find(is_frozen);
 
     Some(Comparison {
@@ -255,17 +276,17 @@ pub fn compare(
             Stage::Ongoing => sentence::so_far(&weighing, recipe),
             Stage::Ended => sentence::with_advice(&weighing, recipe),
         },
-        result: weighing.knn.result,
+        result: weighing.main.result,
         standard_error: weighing
-            .knn
+            .main
             .difference
             .map(|difference| difference.standard_error),
-        baselines: weighing.knn.baselines,
+        baselines: weighing.main.baselines,
         teacher: teacher.map(|line| Figure::of(line, recipe)),
     })
 }
 
-/// Returns a verdict if the teacher is measurably worse by k-NN or by the probe. While the run goes on, it may still
+/// Returns a verdict if the teacher is measurably worse by mIoU, or else by k-NN or the probe. While the run goes on, it may still
 /// catch up with the weights at other sizes, so only its own start counts. In the end it has the text of [`compare`].
 fn below_start(
     evaluations: &[EvaluationLine],
@@ -274,7 +295,13 @@ fn below_start(
 ) -> Option<Verdict> {
     let circumstances = circumstances.into();
     let counted = |line: &EvaluationLine| circumstances.stage == Stage::Ended || !line.encoder.is_reference();
-    let weighing = Weighing::of(evaluations, counted, recipe, circumstances)?;
+    let weighing = Weighing::of(
+        evaluations,
+        Method::leading(evaluations),
+        counted,
+        recipe,
+        circumstances,
+    )?;
 
     (weighing.leading().change == Change::Worse).then(|| Verdict {
         kind: VerdictKind::BelowStart,
@@ -305,14 +332,15 @@ impl<'a> Course<'a> {
     }
 }
 
-/// Returns the evaluation of the best state among those that `has_checkpoint`, by the teacher's k-NN accuracy; in a
+/// Returns the evaluation of the best state among those that `has_checkpoint`, by the teacher's mIoU or k-NN accuracy; in a
 /// linear evaluation, by that of the head. Only states that were evaluated like the newest of them count.
 pub fn best(
     evaluations: &[EvaluationLine],
     has_checkpoint: impl Fn(Step) -> bool,
 ) -> Option<&EvaluationLine> {
+    let leading = Method::leading(evaluations);
     let counts = |line: &&EvaluationLine| {
-        line.method == Method::Linear || line.is_same_series(EncoderKind::Teacher, Method::Knn)
+        line.method == Method::Linear || line.is_same_series(EncoderKind::Teacher, leading)
     };
     let kept = Vec::from_iter(
         evaluations
@@ -331,7 +359,11 @@ fn of_teacher(evaluations: &[EvaluationLine], method: Method) -> impl Iterator<I
 }
 
 fn most_accurate<'a>(lines: impl Iterator<Item = &'a EvaluationLine>) -> Option<&'a EvaluationLine> {
-    lines.max_by(|one, other| one.top1.total_cmp(&other.top1).then(one.step.cmp(&other.step)))
+    lines.max_by(|one, other| {
+        one.score()
+            .total_cmp(&other.score())
+            .then(one.step.cmp(&other.step))
+    })
 }
 
 #[cfg(test)]

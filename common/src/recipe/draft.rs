@@ -104,6 +104,11 @@ impl<'a> Draft<'a> {
         self.count(key).filter(|_| self.is_users(key))
     }
 
+    /// Like [`Self::users`], for a value of any type.
+    pub(super) fn users_value<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        self.get(key).filter(|_| self.is_users(key))
+    }
+
     /// Chooses a value for the data or the devices. `automatic.toml` records it.
     pub(super) fn choose(&mut self, key: &str, value: impl Serialize, reason: &str) {
         self.offer(Choice::new(key, value, reason), ValueOrigin::Chosen);

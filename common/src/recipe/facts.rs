@@ -33,6 +33,8 @@ pub struct DataFacts {
     /// Estimated number of nearly square tiles of all images. Only an automatic recipe needs it.
     pub n_tiles: Option<u64>,
     pub held_out: HeldOut,
+    /// Training and held-out images with masks, polygons or boxes. Only an automatic recipe needs it; 0 for any other.
+    pub n_annotated: u64,
 }
 
 /// The images on which accuracy can be measured.

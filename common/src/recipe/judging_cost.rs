@@ -11,6 +11,9 @@ const TEACHER_SHARE: f64 = 0.9;
 /// Decoding a pixel takes as long as so many multiply-adds.
 const DECODING_A_PIXEL: f64 = 600.0;
 
+/// Fitting a probe to one mask, or predicting one, takes as long as so many multiply-adds.
+const PROBING_A_MASK: f64 = 6e8;
+
 /// What decides the costs.
 pub(super) struct Judged<'a> {
     pub(super) model: &'a Model,
@@ -35,6 +38,8 @@ pub(super) struct JudgingCost {
     pub(super) start: f64,
     /// With the frozen teacher; 0 without one.
     pub(super) teacher: f64,
+    /// Of the probe on its feature map.
+    pub(super) probe: f64,
 }
 
 impl Recipe {
@@ -76,6 +81,19 @@ impl Recipe {
         measures + encoders + n_calibrating as f64 * cost.pass + n_new as f64 * cost.teacher
     }
 
+    /// Returns the cost of all evaluations on masks.
+    pub fn mask_cost(&self, plan: &TrainingPlan, situation: &Situation) -> f64 {
+        if !self.run.evaluate_masks {
+            return 0.0;
+        }
+
+        let n_epochs = plan.schedule.total_steps.div_ceil(plan.sampler.steps_per_epoch());
+        let [start, later] = self
+            .cost_of_an_image(situation.side)
+            .of_masks(situation.data.n_annotated);
+        start + n_epochs.div_ceil(self.run.evaluate_every) as f64 * later
+    }
+
     /// Returns the cost of the frozen teacher's features of the images that the run trains on; 0 without such a teacher.
     pub fn teaching_cost(&self, plan: &TrainingPlan, situation: &Situation) -> f64 {
         let per_image = situation.data.windows_per_image(self.augment.fixed_windows);
@@ -105,6 +123,14 @@ impl Recipe {
 }
 
 impl JudgingCost {
+    /// Returns the costs of the first evaluation on masks, and of a later one. A cross-validation sees each image twice.
+    pub(super) fn of_masks(self, n_annotated: u64) -> [f64; 2] {
+        let n_seen = n_annotated
+            .saturating_mul(2)
+            .min(super::RunConfig::MOST_MASKS.iter().sum());
+        [self.start + self.teacher, self.pass].map(|pass| n_seen as f64 * (pass + self.probe))
+    }
+
     pub(super) fn of(judged: &Judged<'_>) -> Self {
         let Judged { model, pixels, .. } = *judged;
         let side = judged.side / super::ImageRules::reduction_factor(judged.reduce_to, judged.side);
@@ -116,6 +142,7 @@ impl JudgingCost {
         let others = baseline::other_sizes(pixels, judged.weights_pixels);
         Self {
             pass: pass_at(pixels),
+            probe: PROBING_A_MASK / training,
             start: pass_at(pixels) + others.into_iter().map(pass_at).sum::<f64>(),
             teacher: judged.teacher.filter(|cost| *cost > 0.0).map_or(0.0, of_teacher),
         }

@@ -129,6 +129,8 @@ pub struct RunConfig {
     pub stratified: bool,
     /// Whether evaluations count duplicates like other images.
     pub keep_duplicates: bool,
+    /// Whether the feature map is evaluated on masks or boxes, whatever `evaluate` says.
+    pub evaluate_masks: bool,
     /// Version of the rules that choose the images of an evaluation.
     pub evaluation_rules: super::RulesVersion,
     /// Whether the student is evaluated beside the teacher.
@@ -176,6 +178,28 @@ pub struct RunConfig {
 }
 
 impl RunConfig {
+    /// The most masks to which a probe is fitted, and the most on which a run evaluates it.
+    pub const MOST_MASKS: [u64; 2] = [100, 250];
+
+    /// Whether the run evaluates anything.
+    pub fn evaluates(&self) -> bool {
+        self.evaluate != EvaluationMode::Off || self.evaluate_masks
+    }
+
+    /// Returns the held-out images that the user has named for the training images in `root`, if any.
+    pub fn named_held_out(&self, root: &std::path::Path) -> Option<PathBuf> {
+        let named = self.evaluate_on.to_string_lossy();
+        if self.evaluates_within_data() || presets::defaults()["run"]["evaluate_on"].as_str() == Some(&*named)
+        {
+            return None;
+        }
+        Some(if named.contains("://") {
+            self.evaluate_on.clone()
+        } else {
+            root.join(&self.evaluate_on)
+        })
+    }
+
     /// The keys that can change the result although a resumed run may change them: by its rounding, its BatchNorm groups, or
     /// skipped steps.
     pub const AFFECTING_RESULT: [&str; 7] = [

@@ -1,5 +1,6 @@
 //! Questions about encoders: pretrained weights, and the accuracy of features.
 
+use std::ffi::OsStr;
 use std::io::IsTerminal;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -86,6 +87,13 @@ impl Trainer {
     /// Runs `m2t-trainer knn` with these arguments.
     pub fn knn<'a>(&self, arguments: impl IntoIterator<Item = &'a str>) -> Result<KnnAccuracy, TrainerError> {
         self.json(self.command(["knn"]).args(arguments))
+    }
+
+    /// Runs `m2t-trainer probe` with these arguments, and returns its pictures of masks.
+    pub fn mask_pictures(&self, arguments: &[&OsStr]) -> Result<serde_json::Value, TrainerError> {
+        let mut command = self.command(["probe", "--masks", "--pictures", "--threads", "all"]);
+        let answer: serde_json::Value = self.json(command.args(arguments))?;
+        Ok(answer["pictures"].clone())
     }
 
     fn import_to(&self, source: &str, recipe: &Path, to: &Path) -> Command {

@@ -7,7 +7,7 @@ use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::operator_command::OperatorCommand;
 use m2t_common::protocol::pace::StepTimes;
 use m2t_common::protocol::report::{CheckpointCost, ReplacedFile};
-use m2t_common::quality::evaluation::{Evaluation, context_clause};
+use m2t_common::quality::evaluation::Evaluation;
 use m2t_common::quality::verdict::{Outset, Verdict};
 use m2t_common::records::journal::{Ruling, RulingKind};
 use m2t_common::{DeviceId, Generation, MachineName, Step, counted, some_of, span};
@@ -110,10 +110,9 @@ pub enum Notice {
         resume_from: Step,
     },
     #[error(
-        "{}: {} {} {:.2} % of {} held-out images{}",
+        "{}: {} {}",
         if .evaluation.step.0 == 0 { "at the start".to_owned() } else { format!("after epoch {epoch}") },
-        .evaluation.encoder_name(.result), .evaluation.method, 100.0 * .evaluation.top1(), .evaluation.n_images,
-        context_clause(.evaluation.context)
+        .evaluation.encoder_name(.result), .evaluation.summary()
     )]
     Evaluated {
         /// Number of complete epochs.

@@ -112,6 +112,8 @@ fn status() -> Status {
         verdicts: Vec::new(),
         comparison: None,
         closeness: None,
+        miou_evaluation: None,
+        miou_comparison: None,
         evaluated_share: None,
     }
 }

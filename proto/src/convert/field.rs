@@ -18,7 +18,7 @@ pub(super) trait Field<W>: Sized {
     fn from_wire(wire: W, field: &'static str) -> Result<Self, WireError>;
 }
 
-value!(String, bool, u32, u64, f64 => Self; |ours| ours, |wire, _| Ok(wire));
+value!(String, bool, i32, u32, u64, f64 => Self; |ours| ours, |wire, _| Ok(wire));
 value!(Step, Generation, Timestamp, Sample => u64; |ours| ours.0, |wire, _| Ok(Self(wire)));
 value!(Rank, DeviceIndex => u32; |ours| ours.0, |wire, _| Ok(Self(wire)));
 value!(u16 => u32; Into::into, |wire, field| wire.try_into().map_err(|e| invalid(field, e)));

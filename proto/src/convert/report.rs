@@ -19,8 +19,12 @@ use m2t_common::protocol::status::{
 use m2t_common::protocol::verification::{
     ArithmeticDifference, InputCause, InputDifference, Mismatch, MismatchReport, Party, PassedCheck,
 };
-use m2t_common::quality::evaluation::{AccuracyContext, Evaluation, EvaluationLine, Method, Outcomes};
-use m2t_common::quality::verdict::{Approach, Change, Closeness, Comparison, Figure, Verdict, VerdictKind};
+use m2t_common::quality::evaluation::{
+    AccuracyContext, Evaluation, EvaluationLine, Method, Outcomes, Segmentation,
+};
+use m2t_common::quality::verdict::{
+    Approach, Change, Closeness, Comparison, Figure, MiouComparison, MiouFigure, Verdict, VerdictKind,
+};
 use m2t_common::recipe::{EncoderKind, KnnSettings};
 
 use super::{Field, enumeration, message, name, one_of, value, wrapper};
@@ -220,10 +224,17 @@ enumeration!(
     }
 );
 message!(TeacherPass = TeacherPass { done, of });
-enumeration!(Method = Method { Knn, Probe, Linear });
+enumeration!(
+    Method = Method {
+        Knn,
+        Probe,
+        Linear,
+        Segmentation
+    }
+);
 
 message!(Evaluation = Evaluation {
-    step, encoder, method, n_images, n_correct, n_correct5, n_memory, duration, context, pixels, outcomes
+    step, encoder, method, n_images, n_correct, n_correct5, n_memory, duration, context, pixels, outcomes, segmentation
 } check_counts);
 
 message!(
@@ -239,6 +250,17 @@ message!(AccuracyContext = AccuracyContext {
     standard_error, mean_class_top1, largest_class_share, n_also_trained, n_copies, n_left_out, n_in_several_classes
 } check_shares);
 
+message!(Segmentation = Segmentation {
+    miou, standard_error, n_pixels, only_boxes, is_cross_validated, is_within_data, images, influences
+} check_miou);
+
+fn check_miou(sent: &wire::Segmentation) -> Result<(), WireError> {
+    if !(0.0..=1.0).contains(&sent.miou) || !sent.standard_error.is_finite() {
+        return Err(invalid("Segmentation", "a share is not between 0 and 1"));
+    }
+    Ok(())
+}
+
 fn check_shares(sent: &wire::AccuracyContext) -> Result<(), WireError> {
     let shares = [
         sent.standard_error,
@@ -252,11 +274,14 @@ fn check_shares(sent: &wire::AccuracyContext) -> Result<(), WireError> {
 }
 
 fn check_counts(sent: &wire::Evaluation) -> Result<(), WireError> {
-    let n_images = sent.n_images;
+    let n_classified = sent
+        .segmentation
+        .as_ref()
+        .map_or(sent.n_images, |masks| masks.n_pixels);
     let n_correct = sent.n_correct;
     let n_correct5 = sent.n_correct5;
-    if n_correct5 > n_images || n_correct > n_correct5 {
-        let counts = format!("{n_correct} and {n_correct5} correct of {n_images}");
+    if n_correct5 > n_classified || n_correct > n_correct5 {
+        let counts = format!("{n_correct} and {n_correct5} correct of {n_classified}");
         return Err(invalid("Evaluation.n_correct", counts));
     }
 
@@ -268,7 +293,7 @@ fn check_counts(sent: &wire::Evaluation) -> Result<(), WireError> {
 
 message!(EvaluationLine = EvaluationFigure {
     step, epoch, generation, encoder, method, top1, top5, n_correct, n_correct5, n_images, n_memory, seconds, context,
-    pixels, outcomes
+    pixels, outcomes, segmentation
     | settings = (k, temperature)
 });
 
@@ -281,7 +306,7 @@ message!(Status = RunStatus {
     experiment, phase, reason, generation, world, batch_per_rank, min_devices, waits, machines, progress, checkpoint,
     events, evaluations, name, measures, verdicts, paused_by, is_evaluating, mirror, comparison, teacher_pass,
     closeness, evaluated_share, verification, mismatches, lost_machines, speed_share, is_elastic, elastic_gain, goodput,
-    traffic, at_risk;
+    traffic, at_risk, miou_evaluation, miou_comparison;
     at = at_unix_ms, deadline = deadline_unix_ms, ends_at = ends_at_unix_ms
 });
 
@@ -359,10 +384,21 @@ message!(
         teacher
     }
 );
+message!(Figure = Figure { step, pixels, multiply_adds; score = top1 });
 message!(
-    Figure = Figure {
+    MiouComparison = MiouComparison {
+        change,
+        text,
+        result,
+        baselines,
+        standard_error,
+        teacher
+    }
+);
+message!(
+    MiouFigure = MiouFigure {
         step,
-        top1,
+        miou,
         pixels,
         multiply_adds
     }

@@ -34,6 +34,7 @@ message!(
         n_samples,
         side,
         n_tiles,
+        n_annotated,
         held_out
     }
 );
@@ -83,6 +84,7 @@ mod tests {
                     n_samples: 1328,
                     side: Some(96),
                     n_tiles: Some(2656),
+                    n_annotated: 20,
                     held_out,
                 },
                 fingerprint: "f".into(),

@@ -18,9 +18,13 @@ use m2t_common::protocol::status::{
 use m2t_common::protocol::verification::{
     ArithmeticDifference, InputCause, InputDifference, Mismatch, MismatchReport, Party, PassedCheck,
 };
-use m2t_common::quality::evaluation::{AccuracyContext, Evaluation, EvaluationLine, Method, Outcomes};
+use m2t_common::quality::evaluation::{
+    AccuracyContext, Evaluation, EvaluationLine, Method, Outcomes, Segmentation,
+};
 use m2t_common::quality::measures::Measures;
-use m2t_common::quality::verdict::{Change, Comparison, Figure, Verdict, VerdictKind};
+use m2t_common::quality::verdict::{
+    Change, Comparison, Figure, MiouComparison, MiouFigure, Verdict, VerdictKind,
+};
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::{EncoderKind, KnnSettings};
@@ -535,6 +539,20 @@ fn status(phase: PhaseName) -> Status {
             baseline_pixels: 224,
             standard_error: 0.01,
         }),
+        miou_evaluation: Some(figure(Method::Segmentation)),
+        miou_comparison: Some(MiouComparison {
+            change: Change::Better,
+            text: "it is".into(),
+            result: MiouFigure {
+                step: Step(6),
+                miou: 0.4,
+                pixels: 64,
+                multiply_adds: 1e8,
+            },
+            baselines: Vec::new(),
+            standard_error: Some(0.01),
+            teacher: None,
+        }),
         comparison: Some(Comparison {
             teacher: Some(at_size(224)),
             change: Change::NotMeasurable,
@@ -549,7 +567,7 @@ fn status(phase: PhaseName) -> Status {
 fn at_size(pixels: u32) -> Figure {
     Figure {
         step: Step(6),
-        top1: 0.5,
+        score: 0.5,
         pixels,
         multiply_adds: 1.8e9,
     }
@@ -563,6 +581,16 @@ fn evaluation(method: Method) -> Evaluation {
         n_images: 372,
         n_correct: 100,
         n_correct5: 300,
+        segmentation: (method == Method::Segmentation).then(|| Segmentation {
+            miou: 0.4,
+            standard_error: 0.01,
+            n_pixels: 900,
+            only_boxes: true,
+            is_cross_validated: false,
+            is_within_data: true,
+            images: "0123".into(),
+            influences: vec![-5, 3],
+        }),
         n_memory: 3409,
         duration: Duration::from_millis(1234),
         context: Some(AccuracyContext {

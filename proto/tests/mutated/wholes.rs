@@ -220,6 +220,7 @@ fn news() -> Vec<DeviceEvent> {
             n_images: 372,
             n_correct: 100,
             n_correct5: 300,
+            segmentation: None,
             n_memory: 3409,
             duration: Duration::from_millis(1234),
             context: None,

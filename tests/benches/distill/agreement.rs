@@ -32,7 +32,7 @@ pub(super) fn print(case: &str, data: &str, run: &Path) -> Result<bool> {
     .with("standard_error", rounded(100.0 * closeness.standard_error))
     .with(
         "accuracy_gain",
-        rounded(100.0 * (labelled.result.top1 - baseline.top1)),
+        rounded(100.0 * (labelled.result.score - baseline.score)),
     )
     .with("with_labels", serde_json::json!(labelled.change))
     .with("without_labels", serde_json::json!(closeness.change))

@@ -22,7 +22,7 @@ file whose name ends in `.jsonl` has one object per line.
 
 const STATUS_TEXT: &str = "\
 `m2t status --json` prints the status as one line. With `--watch` it prints a new line after each change. Of a run
-that has stopped or finished, `m2t status RUN --json` has `phase`, `reason`, `verdicts`, `comparison`, `closeness`,
+that has stopped or finished, `m2t status RUN --json` has `phase`, `reason`, `verdicts`, `comparison`, `miou_comparison`, `closeness`,
 `mismatches` and the `step` of its newest checkpoint. The web page serves the status at `/api/status`. In gRPC it is the message `m2t.v1.RunStatus`.";
 const LOG_TEXT: &str = "\
 With `--log json` or `M2T_LOG=json`, `m2t-coordinator`, `m2t-worker` and `m2t-trainer` write each log line as an
@@ -81,11 +81,14 @@ const PARTS: [Part; 4] = [
             ("common/src/recipe/evaluated.rs", "KnnSettings"),
             ("common/src/quality/evaluation.rs", "AccuracyContext"),
             ("common/src/quality/evaluation/outcomes.rs", "Outcomes"),
+            ("common/src/quality/evaluation/segmentation.rs", "Segmentation"),
             ("common/src/quality/verdict.rs", "Verdict"),
             ("common/src/quality/verdict.rs", "VerdictKind"),
             ("common/src/quality/verdict/comparison.rs", "Comparison"),
             ("common/src/quality/verdict/comparison.rs", "Change"),
             ("common/src/quality/verdict/comparison.rs", "Figure"),
+            ("common/src/quality/verdict/comparison.rs", "MiouComparison"),
+            ("common/src/quality/verdict/comparison.rs", "MiouFigure"),
             ("common/src/quality/verdict/closeness.rs", "Closeness"),
             ("common/src/quality/verdict/closeness.rs", "Approach"),
             ("common/src/protocol/status.rs", "RunEvent"),

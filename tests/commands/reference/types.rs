@@ -70,7 +70,7 @@ fn field(field: &Field) -> Result<Entry> {
         (_, true) => format!("{kind}; may be absent"),
     };
     Ok(Entry {
-        name,
+        name: serde.rename.unwrap_or(name),
         kind: Some(kind),
         doc,
     })
@@ -110,7 +110,7 @@ fn kind(ty: &Type) -> Result<(String, bool)> {
 
 fn named(name: &str) -> &str {
     match name {
-        "u32" | "u64" | "Rank" | "DeviceIndex" | "Generation" | "Step" => "whole number",
+        "i32" | "u32" | "u64" | "Rank" | "DeviceIndex" | "Generation" | "Step" => "whole number",
         "f64" => "number",
         "bool" => "true or false",
         "String" | "MachineName" | "CheckpointName" => "text",
@@ -124,6 +124,7 @@ fn named(name: &str) -> &str {
 
 #[derive(Default)]
 struct Serde {
+    rename: Option<String>,
     rename_all: Option<String>,
     is_left_out: bool,
 }
@@ -141,6 +142,8 @@ fn serde(attributes: &[Attribute]) -> Result<Serde> {
             };
             if meta.path.is_ident("rename_all") {
                 found.rename_all = value;
+            } else if meta.path.is_ident("rename") {
+                found.rename = value;
             } else if meta.path.is_ident("skip_serializing_if") {
                 found.is_left_out = true;
             } else if ![

@@ -45,12 +45,12 @@ impl Surveyor {
         let _listings = SharedListings::begin();
         let cache = Cache::usual();
         let read = |path: &Path| Ok(Opener::new(&cache).open_for_run(path, &run.recipe, None)?);
-        let index = match &self.copy {
-            Some(copy) => copy.choose(run, &cache, read)?.1,
-            None => read(&run.data)?,
+        let (path, index) = match &self.copy {
+            Some(copy) => copy.choose(run, &cache, read)?,
+            None => (run.data.clone(), read(&run.data)?),
         };
 
-        let images = kept.insert(Images::new(index));
+        let images = kept.insert(Images::new(index, path));
         let data = images.survey(&run.recipe)?;
         tracing::info!(
             "found {} images; waiting for the coordinator's recipe",

@@ -1,17 +1,23 @@
 //! What a recipe needs to know of a run's images, and what its user should know of them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::survey::DataNotes;
 use m2t_common::recipe::facts::{DataFacts, HeldOut};
 use m2t_common::recipe::{EvaluationMode, TrainingPlan};
 use m2t_common::{Recipe, UsageError, error_chain, refuse, usage};
+use m2t_data::annotated::Annotations;
 use m2t_data::decode::DecodeRules;
 use m2t_data::held_out::{self, HeldOutError, Judges};
 use m2t_data::{Cache, Index, IndexError, Note, Versions, classes, few_labels, survey};
 
 pub struct Images {
     index: Index,
+    /// The value of `--data`. Annotations may lie outside the root of the index.
+    data: PathBuf,
+    n_annotated: u64,
+    /// What is wrong with the annotations.
+    annotation_warnings: Vec<String>,
     /// The images to evaluate on, once they have been found.
     held_out: Option<Index>,
     /// Why the held-out images beside the data are not used.
@@ -19,9 +25,12 @@ pub struct Images {
 }
 
 impl Images {
-    pub fn new(index: Index) -> Self {
+    pub fn new(index: Index, data: PathBuf) -> Self {
         Self {
             index,
+            data,
+            n_annotated: 0,
+            annotation_warnings: Vec::new(),
             held_out: None,
             unused: None,
         }
@@ -47,6 +56,7 @@ impl Images {
             n_samples: self.index.n_samples(),
             side: None,
             n_tiles: None,
+            n_annotated: 0,
             held_out,
         })
     }
@@ -67,13 +77,50 @@ impl Images {
         if held_out == HeldOut::WithinData && 10 * n_labelled < 9 * self.index.n_samples() {
             held_out = HeldOut::PartOfData(n_labelled);
         }
+        self.find_annotations(recipe)?;
 
         Ok(DataFacts {
             n_samples: self.index.n_samples(),
             side: Some(sizes.side),
             n_tiles: Some(sizes.n_tiles),
+            n_annotated: self.n_annotated,
             held_out,
         })
+    }
+
+    /// Pretraining can do without annotations, so this fails only if the storage is away.
+    fn find_annotations(&mut self, recipe: &Recipe) -> Result<(), UsageError> {
+        let named = recipe.run.named_held_out(self.index.root());
+        let found = match Annotations::open(&self.data, named.as_deref(), &recipe.images, &Cache::usual()) {
+            Ok(Some(found)) => found,
+            Ok(None) => return Ok(()),
+            Err(error @ IndexError::Store(_)) => return Err(UsageError::of(error)),
+            Err(error) => {
+                // Data without annotations may have a fault in its held-out images, which is reported with those.
+                let is_annotated = || {
+                    !matches!(
+                        Annotations::open(&self.data, None, &recipe.images, &Cache::usual()),
+                        Ok(None)
+                    )
+                };
+                if named.is_none() || is_annotated() {
+                    self.annotation_warnings =
+                        vec![format!("no masks or boxes are used: {}", error_chain(&error))];
+                }
+                return Ok(());
+            }
+        };
+
+        let warnings = found.notes.iter().filter(|note| matches!(note, Note::Warning(_)));
+        self.annotation_warnings = warnings.map(Note::to_string).collect();
+        if found.classes.len() > 1 {
+            let splits = found.training.iter().chain(&found.held_out);
+            self.n_annotated = splits.map(|split| split.index.n_samples()).sum();
+        }
+        if found.held_out.is_some() && !few_labels::has_classes(&self.index) {
+            self.unused = None;
+        }
+        Ok(())
     }
 
     /// Fails if a bucket is at fault, and not the images.
@@ -119,7 +166,15 @@ impl Images {
     /// Returns warnings that the evaluation may not be the one that the user expects.
     pub fn caveats(&self, recipe: &Recipe) -> Vec<String> {
         let doubt = self.judged(recipe).and_then(classes::doubt);
-        doubt.into_iter().chain(self.unused.clone()).collect()
+        let mut caveats = Vec::from_iter(doubt.into_iter().chain(self.unused.clone()));
+
+        caveats.extend_from_slice(&self.annotation_warnings);
+        if self.n_annotated > 0 && recipe.model.feature_map().is_none() {
+            caveats.push(
+                "the network has no feature map, so it is not evaluated on the masks or boxes".to_owned(),
+            );
+        }
+        caveats
     }
 
     pub fn notes(&self, recipe: &Recipe) -> DataNotes {
@@ -151,7 +206,7 @@ impl Images {
     }
 
     /// Returns where the labelled images are that judge the run.
-    pub fn place_of_labels(&self) -> std::path::PathBuf {
+    pub fn place_of_labels(&self) -> PathBuf {
         self.held_out.as_ref().unwrap_or(&self.index).roots()
     }
 

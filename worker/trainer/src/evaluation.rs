@@ -1,5 +1,5 @@
 //! Evaluates encoders on all devices of a group together. The methods are nearest neighbours and a linear
-//! probe on the features of any encoder, or a trained linear head.
+//! probe on the features of any encoder, or a trained linear head. [`masks`] evaluates the feature map.
 //!
 //! ```text
 //!  rounds: each device computes the features of one chunk ─► all confirm success ─► next round
@@ -16,6 +16,8 @@ mod duplicates;
 pub mod folders;
 pub mod folds;
 pub mod grouping;
+mod logistic;
+pub mod masks;
 pub mod measures;
 pub mod neighbours;
 pub mod overlap;

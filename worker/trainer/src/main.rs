@@ -21,7 +21,9 @@ use m2t_program::log::{Audience, LogFormat, LogOptions, Messages, Results};
 use m2t_torch::cuda::{CudaError, catch_failure};
 use m2t_trainer::commands::check_gpu::{check_gpu, connect};
 use m2t_trainer::commands::choose;
-use m2t_trainer::commands::classify::{ClassifyOptions, KNN_HELP, KnnResult, PROBE_HELP, classify};
+use m2t_trainer::commands::classify::{
+    ClassifyOptions, KNN_HELP, KnnResult, MaskOptions, PROBE_HELP, Probed, classify, probe,
+};
 use m2t_trainer::commands::features;
 use m2t_trainer::commands::measure_step::{GroupOptions, StepBenchOptions, measure};
 use m2t_trainer::commands::predict;
@@ -138,7 +140,7 @@ enum Command {
         #[arg(long, default_value_t = 0.07, value_parser = positive)]
         temperature: f64,
     },
-    /// Classify held-out images by ridge regression from features to classes; prints a line of JSON
+    /// Classify held-out images by ridge regression from features to classes, or measure the mIoU on masks; prints a line of JSON
     #[command(after_help = PROBE_HELP)]
     Probe {
         #[command(flatten)]
@@ -147,6 +149,8 @@ enum Command {
         /// training images]
         #[arg(long, value_name = "SHARE", value_parser = positive)]
         ridge: Option<f64>,
+        #[command(flatten)]
+        masks: MaskOptions,
     },
     /// Print what libtorch finds on this machine (driver, GPUs, NCCL) as a line of JSON, for `m2t doctor`
     Doctor,
@@ -259,7 +263,7 @@ fn run(command: Command) -> anyhow::Result<()> {
             let settings = KnnSettings { k, temperature };
             print_accuracy(&classify(&of, FeatureClassifier::Knn(settings))?)
         }
-        Command::Probe { of, ridge } => print_accuracy(&classify(&of, FeatureClassifier::Probe { ridge })?),
+        Command::Probe { of, ridge, masks } => print_probed(&probe(&of, ridge, &masks)?),
         Command::Doctor => print_json(&doctor::torch_info()),
         Command::Libtorch => Ok(writeln!(Results, "{}", doctor::libtorch_build())?),
         Command::Measure(options) => print_json(&measure(&options, announce)?),
@@ -296,6 +300,19 @@ fn run(command: Command) -> anyhow::Result<()> {
 fn announce(line: impl std::fmt::Display) {
     // Messages cannot fail.
     let _ = writeln!(Messages, "{line}");
+}
+
+fn print_probed(probed: &Probed) -> anyhow::Result<()> {
+    let result = match probed {
+        Probed::Classes(result) => return print_accuracy(result),
+        Probed::Masks(result) => result,
+    };
+
+    print_json(result)?;
+    if std::io::stdout().is_terminal() {
+        m2t_program::log::write_stderr(&result.to_string());
+    }
+    Ok(())
 }
 
 /// A terminal gets fewer digits and a sentence. It keeps the JSON, because programs may read that through one.

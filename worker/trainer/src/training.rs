@@ -40,6 +40,7 @@ use tch::Tensor;
 use crate::embedding::Chunk;
 use crate::embedding::teacher::Teacher;
 use crate::evaluation::Evaluator;
+use crate::evaluation::masks::MaskEvaluator;
 use crate::link::input_error::InputError;
 use crate::state::checkpoint::CheckpointMetadata;
 use crate::training::context::GenerationContext;
@@ -81,6 +82,8 @@ pub struct TrainingLoop<'a> {
     pub writer: &'a mut CheckpointWriter,
     /// `None` if the recipe disables periodic evaluations.
     pub evaluator: Option<&'a Evaluator>,
+    /// `None` unless the recipe evaluates on masks. An error fails each evaluation, but not the run.
+    pub mask_evaluator: Option<&'a anyhow::Result<MaskEvaluator>>,
     /// `None` unless the run distils.
     pub teacher: Option<&'a Teacher>,
     pub device: &'a RepeatableDevice,

@@ -34,6 +34,14 @@ impl Difference {
         let by_count = FEWEST_CHANGES / self.n_draws.max(1) as f64;
         by_count.max(ERRORS_OF_CHANCE * self.standard_error)
     }
+
+    /// Like [`Self::resolution`], for a score to which an image may add any amount.
+    pub fn graded_resolution(self) -> f64 {
+        if (self.n_draws as f64) < FEWEST_CHANGES {
+            return 1.0;
+        }
+        ERRORS_OF_CHANCE * self.standard_error
+    }
 }
 
 /// Such as `+4.1 ± 1.5 points`, with the standard error.

@@ -42,7 +42,7 @@ impl<'a> Finding<'a> {
 
         if let Some(difference) = finding.difference {
             // The best of several figures is high by chance, too. The probe is a second try besides k-NN.
-            let n_methods = if method == Method::Knn { 1 } else { 2 };
+            let n_methods = if method == Method::Probe { 2 } else { 1 };
             let is_measurable = |n_tries: usize| difference.is_measurable(n_methods * n_tries);
             finding.change = if difference.gain < 0.0 && is_measurable(starts.len()) {
                 Change::Worse
@@ -60,7 +60,10 @@ impl<'a> Finding<'a> {
 
     /// Returns the smallest difference that these images can reveal.
     pub(super) fn resolution(&self) -> f64 {
-        self.difference.map_or(0.0, Difference::resolution)
+        match self.end.method {
+            Method::Segmentation => self.difference.map_or(0.0, Difference::graded_resolution),
+            _ => self.difference.map_or(0.0, Difference::resolution),
+        }
     }
 
     /// Returns the size that the pretrained weights were made for, if they were not evaluated at it. Runs of earlier
@@ -93,8 +96,8 @@ pub(super) fn starts<'a>(
 
     starts.sort_by(|one, other| {
         other
-            .top1
-            .total_cmp(&one.top1)
+            .score()
+            .total_cmp(&one.score())
             .then(one.pixels.cmp(&other.pixels))
     });
 

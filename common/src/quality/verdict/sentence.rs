@@ -8,7 +8,7 @@ use super::Stage;
 use super::comparison::{Change, Figure};
 use super::finding::Finding;
 use super::weighing::{Doubt, Outset, Weighing};
-use crate::quality::evaluation::Method;
+use crate::quality::evaluation::{Method, NOT_MAP};
 use crate::recipe::{EncoderStatistics, EvaluationMode, WeightsOrigin, automatic};
 use crate::{Recipe, Step, counted};
 
@@ -32,7 +32,12 @@ pub fn clauses(text: &str) -> impl Iterator<Item = &str> {
 
 /// Returns the verdict on a run that has no accuracy.
 pub fn without_evaluations(recipe: &Recipe, last_step: Step) -> String {
-    let (cause, hint) = if recipe.run.evaluate != EvaluationMode::Off {
+    let (cause, hint) = if recipe.run.evaluate_masks {
+        (
+            "no evaluation succeeded",
+            "events.jsonl has the cause, and m2t probe evaluates a checkpoint",
+        )
+    } else if recipe.run.evaluate != EvaluationMode::Off {
         (
             "no evaluation succeeded",
             "events.jsonl has the cause, and m2t knn evaluates a checkpoint",
@@ -108,7 +113,7 @@ pub(super) fn so_far(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
 }
 
 pub(super) fn with_advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
-    let step = weighing.knn.result.step;
+    let step = weighing.main.result.step;
     let last_step = weighing.circumstances.last_step;
     let mut clauses = statement(weighing, recipe);
     if step < last_step {
@@ -127,7 +132,7 @@ fn statement(weighing: &Weighing<'_>, recipe: &Recipe) -> Vec<String> {
         && let Some(difference) = probe.difference
     {
         let gain = 100.0 * difference.gain;
-        match (weighing.knn.change, probe.change) {
+        match (weighing.main.change, probe.change) {
             (Change::Better, Change::NotMeasurable) => {
                 clauses.push(format!(
                     "a linear probe shows no measurable change ({gain:+.1} points)"
@@ -140,7 +145,27 @@ fn statement(weighing: &Weighing<'_>, recipe: &Recipe) -> Vec<String> {
         }
     }
 
-    let end = weighing.knn.end;
+    let end = weighing.main.end;
+    if let Some(masks) = &end.segmentation {
+        let harm = weighing
+            .classes
+            .as_ref()
+            .filter(|knn| knn.change == Change::Worse);
+        clauses.extend(harm.map(|knn| {
+            format!(
+                "it classifies whole images worse, with {}",
+                figures(knn, Stage::Ended)
+            )
+        }));
+        if masks.is_within_data {
+            clauses.push(format!(
+                "this is on {} of the training data, whose labels the probe has not seen",
+                counted(end.n_images, "image")
+            ));
+        }
+        clauses.extend(masks.only_boxes.then(|| NOT_MAP.to_owned()));
+    }
+
     let are_unseen = end.context.is_some_and(|context| context.n_also_trained == 0);
     if recipe.training.kept_out > 0 && recipe.run.evaluates_within_data() && are_unseen {
         let seen = if recipe.origin() == WeightsOrigin::EarlierRun {
@@ -179,7 +204,7 @@ fn outcome(weighing: &Weighing<'_>, recipe: &Recipe) -> Vec<String> {
     if let Some(probe) = weighing.contradiction() {
         return vec![
             "k-NN and probe disagree on whether the encoder got better".to_owned(),
-            figures(&weighing.knn, stage),
+            figures(&weighing.main, stage),
             figures(probe, stage),
         ];
     }
@@ -203,13 +228,13 @@ fn outcome(weighing: &Weighing<'_>, recipe: &Recipe) -> Vec<String> {
 
 fn figures(finding: &Finding<'_>, stage: Stage) -> String {
     let method = match finding.end.method {
-        Method::Knn => "k-NN".to_owned(),
-        other => other.to_string(),
+        Method::Segmentation => "mIoU".to_owned(),
+        other => format!("{} accuracy", other.label()),
     };
-    let baseline = finding.baselines.first().map_or(0.0, |baseline| baseline.top1);
+    let baseline = finding.baselines.first().map_or(0.0, |baseline| baseline.score);
     let mut text = format!(
-        "{method} accuracy {:.1} % against {:.1} %",
-        100.0 * finding.result.top1,
+        "{method} {:.1} % against {:.1} %",
+        100.0 * finding.result.score,
         100.0 * baseline
     );
 
@@ -243,7 +268,7 @@ impl fmt::Display for Doubt {
 
 impl fmt::Display for Outset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [teacher, baseline] = [self.teacher, self.baseline].map(|figure| 100.0 * figure.top1);
+        let [teacher, baseline] = [self.teacher, self.baseline].map(|figure| 100.0 * figure.score);
         let pixels = self.baseline.pixels;
         let figures = format!("k-NN accuracy {teacher:.1} % against {baseline:.1} % at {pixels} pixels");
 
@@ -266,16 +291,20 @@ fn advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
     let result = &finding.result;
     let weak_teacher = weighing.outset.filter(|outset| !outset.is_teacher_ahead());
     let has = |doubt| weighing.doubts.contains(&doubt);
+    let is_of_masks = finding.end.method == Method::Segmentation;
 
     // The arms overlap, so their order matters. A contradiction between k-NN and probe comes first, and then a
     // comparison that could not be made. A gain is recommended only once no doubt applies. Without a gain, too few
     // labels (if the change is not measurable) and then a weak teacher come before any advice on the recipe.
     match (finding.change, finding.baselines.first(), weak_teacher) {
-        _ if weighing.contradiction().is_some() && weighing.knn.change == Change::Better => {
+        _ if weighing.contradiction().is_some() && weighing.main.change == Change::Better => {
             "use it to search by similarity, but not for a classifier".to_owned()
         }
         _ if weighing.contradiction().is_some() => {
             "use it for a classifier, but not to search by similarity".to_owned()
+        }
+        (Change::Unknown, ..) if is_of_masks => {
+            "compare it with another encoder by m2t probe --masks --against".to_owned()
         }
         (Change::Unknown, ..) | (_, None, _) => match finding.missing_size(recipe) {
             Some(pixels) => {
@@ -298,7 +327,7 @@ fn advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
             "pretrained weights may still be better, which a run with --init shows".to_owned()
         }
         (Change::NotMeasurable, ..) if finding.resolution() > COARSE => {
-            let teacher = weak_teacher.filter(|outset| outset.teacher.top1 < outset.baseline.top1);
+            let teacher = weak_teacher.filter(|outset| outset.teacher.score < outset.baseline.score);
             too_few(finding)
                 + &teacher.map_or_else(String::new, |outset| format!("{SEPARATOR}hint: {outset}"))
         }

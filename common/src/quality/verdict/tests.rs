@@ -1,5 +1,6 @@
 //! Tests of the verdicts on measures and evaluations.
 
+mod masks;
 mod weighing;
 
 use std::time::Duration;
@@ -35,6 +36,7 @@ fn line(step: u64, encoder: EncoderKind, method: Method, n_correct: u64) -> Eval
         n_images: 400,
         n_correct,
         n_correct5: 400,
+        segmentation: None,
         n_memory: 1000,
         duration: Duration::ZERO,
         context: None,
@@ -205,7 +207,7 @@ fn a_gain_over_a_crippled_start_is_worse_than_the_weights_at_their_best_size() {
         ]
     );
     assert_eq!(
-        comparison.rows()[1].1,
+        Leading::of(None, Some(&comparison)).unwrap().rows()[1].1,
         "80.0 % at 128 pixels, 592 M MACs per image; 77.5 % at 224; 62.5 % at 64"
     );
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Weighs k-NN, probe and collapse together, so that a run has one verdict.
+//! Weighs k-NN, probe, mIoU and collapse together, so that a run has one verdict.
 
 use super::Circumstances;
 use super::comparison::{Change, Figure};
@@ -9,9 +9,12 @@ use crate::recipe::{EncoderKind, WeightsOrigin};
 
 /// All that the verdict on a state rests on.
 pub(super) struct Weighing<'a> {
-    pub(super) knn: Finding<'a>,
+    /// By k-NN, or by mIoU.
+    pub(super) main: Finding<'a>,
     /// Of the same state.
     pub(super) probe: Option<Finding<'a>>,
+    /// The k-NN accuracy of a state that is judged by its mIoU.
+    pub(super) classes: Option<Finding<'a>>,
     pub(super) outset: Option<Outset>,
     pub(super) doubts: Vec<Doubt>,
     pub(super) circumstances: Circumstances,
@@ -52,14 +55,15 @@ impl Outset {
     }
 
     pub fn is_teacher_ahead(&self) -> bool {
-        self.teacher.top1 > self.baseline.top1
+        self.teacher.score > self.baseline.score
     }
 }
 
 impl<'a> Weighing<'a> {
-    /// Returns `None` unless a state after step 0 has a k-NN accuracy. Only the `counted` evaluations are baselines.
+    /// Returns `None` unless a state after step 0 was evaluated by `method`. Only the `counted` evaluations are baselines.
     pub(super) fn of(
         evaluations: &'a [EvaluationLine],
+        method: Method,
         counted: impl Fn(&EvaluationLine) -> bool,
         recipe: &Recipe,
         circumstances: Circumstances,
@@ -68,22 +72,28 @@ impl<'a> Weighing<'a> {
             let lines = evaluations.iter().filter(|line| counted(line));
             Finding::of(lines, method, recipe, circumstances.n_choices.max(1))
         };
-        let knn = by(Method::Knn)?;
+        let main = by(method)?;
+        let beside = |other| by(other).filter(|other| other.end.step == main.end.step);
+        let (probe, classes, outset) = match method {
+            Method::Segmentation => (None, beside(Method::Knn), None),
+            _ => (beside(Method::Probe), None, Outset::of(evaluations, recipe)),
+        };
 
         let mut doubts = Vec::from_iter(circumstances.is_collapsed.then_some(Doubt::Collapsed));
-        if let Some(context) = knn.end.context {
-            let n_images = knn.end.n_images;
+        if let Some(context) = main.end.context {
+            let n_images = main.end.n_images;
             let is_learnt = recipe.training.distill.is_some() && context.is_mostly_trained_on(n_images);
             let share = context.largest_class_share;
             doubts.extend(context.warning(n_images).map(|_| Doubt::Copies));
-            doubts.extend((is_learnt && knn.change == Change::Better).then_some(Doubt::TrainedOn));
-            doubts.extend((knn.end.top1 <= share).then_some(Doubt::Guess(share)));
+            doubts.extend((is_learnt && main.change == Change::Better).then_some(Doubt::TrainedOn));
+            doubts.extend((main.end.top1 <= share).then_some(Doubt::Guess(share)));
         }
 
         Some(Self {
-            probe: by(Method::Probe).filter(|probe| probe.end.step == knn.end.step),
-            outset: Outset::of(evaluations, recipe),
-            knn,
+            probe,
+            classes,
+            outset,
+            main,
             doubts,
             circumstances,
         })
@@ -98,11 +108,11 @@ impl<'a> Weighing<'a> {
         }
     }
 
-    /// Returns the finding that the verdict quotes: that of k-NN, unless only the probe shows harm.
+    /// Returns the finding that the verdict quotes: the main one, unless only the probe shows harm.
     pub(super) fn leading(&self) -> &Finding<'a> {
         match &self.probe {
-            Some(probe) if probe.change == Change::Worse && self.knn.change != Change::Worse => probe,
-            _ => &self.knn,
+            Some(probe) if probe.change == Change::Worse && self.main.change != Change::Worse => probe,
+            _ => &self.main,
         }
     }
 
@@ -110,7 +120,7 @@ impl<'a> Weighing<'a> {
     pub(super) fn contradiction(&self) -> Option<&Finding<'a>> {
         self.probe.as_ref().filter(|probe| {
             matches!(
-                (self.knn.change, probe.change),
+                (self.main.change, probe.change),
                 (Change::Better, Change::Worse) | (Change::Worse, Change::Better)
             )
         })

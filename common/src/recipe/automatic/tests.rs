@@ -43,6 +43,7 @@ fn choose(situation: &Situation, sets: &[String]) -> Result<ResolvedRecipe, Reci
             n_samples: situation.n_samples,
             side: Some(situation.side),
             n_tiles: None,
+            n_annotated: 0,
             held_out: situation.held_out,
         }),
         devices: Some(DeviceFacts {

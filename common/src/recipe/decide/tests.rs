@@ -163,6 +163,7 @@ fn facts(words: &str) -> Facts {
                     n_samples: n_samples.parse().unwrap(),
                     side: Some(400),
                     n_tiles: None,
+                    n_annotated: 0,
                     held_out: HeldOut::None,
                 });
             }

@@ -36,7 +36,10 @@ struct Work {
 pub(super) fn apply(draft: &mut Draft<'_>) {
     if let Some(work) = Work::of(draft) {
         choose_measures(draft, &work);
-        choose_evaluations(draft, &work);
+        let intervals = [choose_masks(draft, &work), choose_evaluations(draft, &work)];
+        if let Some(every) = intervals.into_iter().flatten().max() {
+            draft.choose("run.evaluate_every", every, REASON);
+        }
     }
     follow_data(draft);
 
@@ -50,6 +53,19 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     if begun.is_some_and(|begun| begun.run.keep_duplicates) {
         draft.choose("run.keep_duplicates", true, "as the run began");
     }
+}
+
+/// Whether a run with an automatic recipe is evaluated on masks or boxes.
+pub(super) fn evaluates_masks(draft: &Draft<'_>) -> bool {
+    let is_wanted = draft.users_value("run.evaluate") != Some(EvaluationMode::Off)
+        && draft
+            .facts
+            .begun
+            .as_ref()
+            .is_none_or(|begun| begun.run.evaluate_masks);
+    draft.users_value("run.evaluate_masks").unwrap_or(is_wanted)
+        && draft.facts.data.is_some_and(|data| data.n_annotated >= 2)
+        && model(draft).is_none_or(|model| model.feature_map().is_some())
 }
 
 impl Work {
@@ -77,6 +93,17 @@ impl Work {
             n_timely_epochs: n_timely as f64 / per_epoch,
         })
     }
+
+    fn budget(&self) -> f64 {
+        let teaching = self.cost.teacher * self.an_epoch * self.n_timely_epochs.min(1.0);
+        FOR_EVALUATIONS * (self.an_epoch * self.n_timely_epochs + teaching)
+    }
+
+    /// Returns the epochs between evaluations, of which `n_later` are affordable after the first.
+    fn interval(&self, n_later: f64) -> u64 {
+        let every = (self.n_epochs / n_later.floor().clamp(1.0, 20.0)).ceil() as u64;
+        every.clamp(1, 1_000_000)
+    }
 }
 
 fn choose_measures(draft: &mut Draft<'_>, work: &Work) -> Option<()> {
@@ -99,7 +126,19 @@ fn choose_measures(draft: &mut Draft<'_>, work: &Work) -> Option<()> {
     Some(())
 }
 
-fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<()> {
+/// Returns the epochs between evaluations on masks, if there are any.
+fn choose_masks(draft: &mut Draft<'_>, work: &Work) -> Option<u64> {
+    if !evaluates_masks(draft) {
+        return None;
+    }
+
+    draft.choose("run.evaluate_masks", true, "the images have masks or boxes");
+    let [start, later] = work.cost.of_masks(draft.data()?.n_annotated);
+    Some(work.interval((work.budget() - start) / later))
+}
+
+/// Returns the epochs between evaluations on classes, if there are any.
+fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<u64> {
     let data = draft.automatic()?.data;
     match data.held_out {
         HeldOut::None => return None,
@@ -122,9 +161,9 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<()> {
         pass,
         mut start,
         teacher,
+        ..
     } = work.cost;
-    let teaching = teacher * work.an_epoch * work.n_timely_epochs.min(1.0);
-    let budget = FOR_EVALUATIONS * (work.an_epoch * work.n_timely_epochs + teaching);
+    let budget = work.budget();
     if matches!(data.held_out, HeldOut::Apart(_)) {
         // A frozen teacher computes only the held-out images anew, which are up to half of all.
         start += teacher / 2.0;
@@ -153,10 +192,7 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<()> {
     } else {
         pass
     };
-    let n_later = (budget / n_images - start) / later;
-    let every = (work.n_epochs / n_later.floor().clamp(1.0, 20.0)).ceil() as u64;
-    draft.choose("run.evaluate_every", every.clamp(1, 1_000_000), REASON);
-    Some(())
+    Some(work.interval((budget / n_images - start) / later))
 }
 
 /// Pretraining goes on without held-out images. A linear evaluation would be worthless.

@@ -82,6 +82,7 @@ fn batch_and_warm_up_give_way_to_the_data() {
                 n_samples,
                 side: None,
                 n_tiles: None,
+                n_annotated: 0,
                 held_out: HeldOut::None,
             }),
             ..Facts::default()

@@ -6,6 +6,8 @@ use m2t_common::protocol::machine::DeviceInfo;
 use m2t_common::protocol::status::{
     DeviceStatus, MachineActivity, MachineStatus, PhaseName, RunProgress, Status,
 };
+use m2t_common::quality::evaluation::Method;
+use m2t_common::recipe::EncoderKind;
 use m2t_common::recipe::TrainingPlan;
 use m2t_common::{DeviceId, counted};
 
@@ -69,6 +71,10 @@ impl Core {
             measures: self.evaluations.shown_measures(),
             verdicts: judgement.verdicts,
             comparison: judgement.comparison,
+            miou_evaluation: self
+                .evaluations
+                .newest_of(EncoderKind::Teacher, Method::Segmentation),
+            miou_comparison: judgement.miou_comparison,
             closeness: judgement.closeness,
             events: self.out.events.clone().into(),
         }

@@ -59,6 +59,8 @@ impl Survey {
             measures: Measures::default(),
             verdicts: Vec::new(),
             comparison: None,
+            miou_evaluation: None,
+            miou_comparison: None,
             closeness: None,
             events: self.out.events.clone().into(),
         }

@@ -81,6 +81,7 @@ fn found(n_samples: u64, processor: Processor, n_cores: u32) -> MachineFacts {
             n_samples,
             side: Some(64),
             n_tiles: None,
+            n_annotated: 0,
             held_out: HeldOut::None,
         },
         fingerprint: n_samples.to_string(),

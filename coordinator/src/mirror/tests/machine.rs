@@ -151,6 +151,7 @@ impl Machine {
                 n_images: 2,
                 n_correct: 1,
                 n_correct5: 2,
+                segmentation: None,
                 n_memory: 2,
                 duration: Duration::ZERO,
                 context: None,

@@ -19,10 +19,10 @@ const loss = listed("loss", { height: MAJOR });
 const rate = listed("learning_rate", { height: MINOR });
 const speed = listed("images_per_second", { height: MAJOR, format: (value) => (value >= 100 ? whole(Math.round(value)) : short(value)) });
 const wait = listed("data_wait", { height: MINOR });
-const evaluation = listed("accuracy", { height: MAJOR });
+let evaluation;
 const measures = new Map();
 
-for (const chart of [loss, evaluation]) chart.figure.classList.add("major");
+loss.figure.classList.add("major");
 byId("charts").append(loss.figure, speed.figure);
 byId("minor-charts").append(rate.figure, wait.figure);
 
@@ -106,14 +106,19 @@ export function showEvaluations(evaluations, result) {
   const lines = new Map();
   const hidden = ["untouched", "frozen", ...(result === "teacher" ? [] : ["student"])];
   const own = evaluations.filter(({ encoder }) => !hidden.includes(encoder));
-  for (const { step, encoder, method, top1 } of own) {
-    const name = [encoder === "teacher" ? result : encoder, method].filter(Boolean).join(" ");
+  for (const { step, encoder, method, top1, segmentation } of own) {
+    const name = [encoder === "teacher" ? result : encoder, segmentation ? "mIoU" : method].filter(Boolean).join(" ");
     if (!lines.has(name)) lines.set(name, { name, x: [], y: [], kind: kindOf(lines.size) });
     lines.get(name).x.push(step);
-    lines.get(name).y.push(top1);
+    lines.get(name).y.push(segmentation?.miou ?? top1);
   }
-  const [best] = evaluations.filter(({ encoder, method }) => encoder === "untouched" && method === "knn").sort((a, b) => b.top1 - a.top1);
-  if (best) lines.set("weights", { name: `pretrained at ${best.pixels}`, x: [0, own.at(-1).step], y: [best.top1, best.top1], kind: kindOf(lines.size) });
+  const leading = own.some(({ segmentation }) => segmentation) ? "segmentation" : "knn";
+  const score = ({ top1, segmentation }) => segmentation?.miou ?? top1;
+  const [best] = evaluations.filter(({ encoder, method }) => encoder === "untouched" && method === leading).sort((a, b) => score(b) - score(a));
+  if (best) lines.set("weights", { name: `pretrained at ${best.pixels}`, x: [0, own.at(-1).step], y: [score(best), score(best)], kind: kindOf(lines.size) });
+  const title = own.every(({ segmentation }) => segmentation) ? "Segmentation mIoU" : "Top-1 accuracy and mIoU";
+  evaluation ??= listed("accuracy", { height: MAJOR, ...(leading === "knn" ? {} : { title }) });
+  evaluation.figure.classList.add("major");
   if (!evaluation.figure.isConnected) loss.figure.after(evaluation.figure);
   evaluation.show([...lines.values()]);
 }

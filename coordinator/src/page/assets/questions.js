@@ -70,10 +70,14 @@ function showHealth(status) {
 function progressOfEncoder(status) {
   const accuracy = status.evaluations[0];
   const [baseline] = status.comparison?.baselines ?? [];
-  const change = (status.comparison ?? status.closeness)?.change;
+  const change = (status.miou_comparison ?? status.comparison ?? status.closeness)?.change;
   const mood = { better: "good", closer: "good", worse: "warn", further: "warn" }[change] ?? "idle";
 
   if (status.verdicts.some(({ kind }) => kind === "collapsed")) return ["bad", "The encoder has collapsed"];
+  if (status.miou_evaluation) {
+    const [start] = status.miou_comparison?.baselines ?? [];
+    return [mood, `mIoU ${percent(status.miou_evaluation.segmentation.miou)}${start ? `, from ${percent(start.miou)}` : ""}`];
+  }
   if (baseline) return [mood, `k-NN ${percent(status.comparison.result.top1)}, from ${percent(baseline.top1)}`];
   if (accuracy) return [mood, `${accuracy.method === "knn" ? "k-NN" : capital(accuracy.method)} ${percent(accuracy.top1)}`];
   return [mood, undefined];
@@ -91,7 +95,7 @@ function showLearning(status) {
   say(byId("trend"), details.filter(Boolean).join(" · "));
 
   // A run that is worse has the verdict among its warnings, unless it may still catch up.
-  const comparison = status.comparison ?? status.closeness;
+  const comparison = status.miou_comparison ?? status.comparison ?? status.closeness;
   const place = byId("comparison");
   place.hidden = !comparison || status.verdicts.some((verdict) => verdict.text === comparison.text);
   if (place.hidden) return;

@@ -43,7 +43,16 @@ export function showNumbers(status) {
     const context = accuracy.context ? `± ${percent(error)}; largest class ${percent(guess)}` : `after epoch ${accuracy.epoch}`;
     tile(`Accuracy, ${accuracy.method === "knn" ? "k-NN" : accuracy.method}`, percent(accuracy.top1), status.comparison ? `${sizeAndCost(status.comparison.result)}; ${context}` : context, "prepend");
   }
+  if (status.miou_evaluation) showMiou(status.miou_evaluation, status.miou_comparison);
   if (at?.replaced > 0) tile("Replaced files", whole(at.replaced), "could not be decoded");
+}
+
+function showMiou({ segmentation, n_images: n }, comparison) {
+  const { teacher, baselines: [baseline] = [] } = comparison ?? {};
+  if (teacher) tile("Frozen teacher, mIoU", percent(teacher.miou), sizeAndCost(teacher), "prepend");
+  if (baseline) tile("Baseline, mIoU", percent(baseline.miou), sizeAndCost(baseline), "prepend");
+  const context = `± ${percent(segmentation.standard_error)} on ${whole(n)} images${segmentation.only_boxes ? "; of boxes, and not mAP" : ""}`;
+  tile("Segmentation, mIoU", percent(segmentation.miou), context, "prepend");
 }
 
 const LOSSES = {

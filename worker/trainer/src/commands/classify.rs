@@ -4,22 +4,26 @@
 //! ([`crate::evaluation`]). With folds, train and val are merged and split again, and each part is held out
 //! once. This estimate has a smaller error than that of one small val folder.
 
+mod mask_pictures;
+mod masks;
+
 use std::collections::HashSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use m2t_common::quality::evaluation::{AccuracyContext, Method};
+use m2t_common::quality::evaluation::{AccuracyContext, Difference, Method};
 use m2t_common::quality::verdict::Change;
 use m2t_common::recipe::EncoderKind;
 use m2t_data::held_out::HeldOutError;
-use m2t_data::{Cache, held_out};
+use m2t_data::{Cache, Index, held_out};
 use serde::Serialize;
 
 use super::data_notes;
-use super::encoder_options::EncoderOptions;
+use super::encoder_options::{CommandEncoder, EncoderOptions};
 use crate::embedding::{Encoder, Pass};
 use crate::evaluation::{EvaluationSettings, Evaluator, FeatureClassifier, Score};
+pub use masks::{MaskOptions, MaskResult};
 
 pub const KNN_HELP: &str = "\
 Examples:
@@ -30,7 +34,8 @@ Examples:
 pub const PROBE_HELP: &str = "\
 Examples:
   m2t probe outputs/photos --data photos/train --val photos/test
-  m2t probe outputs/photos --data photos --against outputs/other";
+  m2t probe outputs/photos --data photos --against outputs/other
+  m2t probe facebook/dinov2-small --data streets    images/ beside masks/: the mIoU";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
@@ -164,14 +169,11 @@ impl Against {
         let difference = own.outcomes.difference_from(&other.outcomes, n_images);
         let difference = difference.with_context(unlike)?;
 
-        let (change, relation) = match difference.is_measurable(1) {
-            // The arms overlap: the first that fits counts.
-            true if difference.gain < 0.0 => (Change::Worse, "is worse than"),
-            true if own.context.warning(n_images).is_some() => {
+        let (change, relation) = match relation(difference) {
+            (Change::Better, _) if own.context.warning(n_images).is_some() => {
                 (Change::Unknown, "scores higher, perhaps through duplicates, than")
             }
-            true => (Change::Better, "is better than"),
-            false => (Change::NotMeasurable, "does not differ measurably from"),
+            clear => clear,
         };
 
         let top1 = other.counts.top1();
@@ -193,21 +195,82 @@ impl Against {
     }
 }
 
-pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Result<KnnResult> {
-    let run = options.run.as_ref().or(options.checkpoint.as_ref());
-    let side = match options.features {
-        FeatureSource::Pixels => None,
-        FeatureSource::Student => Some(EncoderKind::Student),
-        FeatureSource::Teacher => Some(EncoderKind::Teacher),
-        FeatureSource::Random => Some(EncoderKind::Random),
-    };
-    let mut own = options.encoder.open(run.context("name a run")?, side, false)?;
+fn relation(difference: Difference) -> (Change, &'static str) {
+    match difference.is_measurable(1) {
+        true if difference.gain < 0.0 => (Change::Worse, "is worse than"),
+        true => (Change::Better, "is better than"),
+        false => (Change::NotMeasurable, "does not differ measurably from"),
+    }
+}
 
-    let cache = Cache::usual();
+impl ClassifyOptions {
+    fn open_own(&self) -> anyhow::Result<CommandEncoder> {
+        let run = self.run.as_ref().or(self.checkpoint.as_ref());
+        let side = match self.features {
+            FeatureSource::Pixels => None,
+            FeatureSource::Student => Some(EncoderKind::Student),
+            FeatureSource::Teacher => Some(EncoderKind::Teacher),
+            FeatureSource::Random => Some(EncoderKind::Random),
+        };
+        self.encoder.open(run.context("name a run")?, side, false)
+    }
+
+    /// Opens the encoder of `--against` for these images.
+    fn open_other(&self, name: &Path, indexes: &[&Index]) -> anyhow::Result<CommandEncoder> {
+        let as_it_is = EncoderOptions {
+            best: false,
+            pixels: None,
+            ..self.encoder.clone()
+        };
+        let mut other = as_it_is.open(name, Some(EncoderKind::Teacher), false)?;
+        as_it_is.settle_for_evaluation(&mut other.opened, indexes)?;
+        Ok(other)
+    }
+}
+
+/// The result of `m2t probe`.
+pub enum Probed {
+    Classes(KnnResult),
+    Masks(MaskResult),
+}
+
+/// Takes masks or boxes if `masks` asks for them, or if the images have no classes.
+pub fn probe(options: &ClassifyOptions, ridge: Option<f64>, masks: &MaskOptions) -> anyhow::Result<Probed> {
+    let own = options.open_own()?;
+    if masks.are_wanted() {
+        let Some(found) = masks::find(options, &own)? else {
+            m2t_common::refuse!(
+                "--data has no masks or boxes; name the folder that holds both images and annotations"
+            );
+        };
+        return masks.evaluate(options, own, &found).map(Probed::Masks);
+    }
+
     let train = data_notes::open(&options.data)?.labelled();
+    if !train.has_labels()
+        && ridge.is_none()
+        && let Some(found) = masks::find(options, &own)?
+    {
+        return masks.evaluate(options, own, &found).map(Probed::Masks);
+    }
+    classify_with(options, FeatureClassifier::Probe { ridge }, own, &train).map(Probed::Classes)
+}
+
+pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Result<KnnResult> {
+    let own = options.open_own()?;
+    classify_with(options, by, own, &data_notes::open(&options.data)?.labelled())
+}
+
+fn classify_with(
+    options: &ClassifyOptions,
+    by: FeatureClassifier,
+    mut own: CommandEncoder,
+    train: &Index,
+) -> anyhow::Result<KnnResult> {
+    let cache = Cache::usual();
     let val = match m2t_data::data_paths::join_any(&options.val) {
         Some(val) => Some(held_out::open(&val, &cache)?),
-        None => match held_out::beside(&train, &cache) {
+        None => match held_out::beside(train, &cache) {
             Err(HeldOutError::Missing(_) | HeldOutError::TrainedOn(_)) if options.folds > 0 => None,
             Err(HeldOutError::Missing(folder)) => m2t_common::refuse!(
                 "there are no held-out images: the folder {} does not exist; name one with --val, or cross-validate with --folds 5",
@@ -217,7 +280,7 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
         },
     };
     val.iter().for_each(data_notes::tell);
-    let indexes: Vec<_> = std::iter::once(&train).chain(&val).collect();
+    let indexes: Vec<_> = std::iter::once(train).chain(&val).collect();
     options.encoder.settle_for_evaluation(&mut own.opened, &indexes)?;
 
     let settings = EvaluationSettings {
@@ -234,13 +297,13 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
         "{n_folds} folds of {n} images are too many; give fewer"
     );
     let evaluator = match &val {
-        Some(val) => Evaluator::new(settings, &train, val)?,
-        None => Evaluator::within(settings, &train, &HashSet::new())?,
+        Some(val) => Evaluator::new(settings, train, val)?,
+        None => Evaluator::within(settings, train, &HashSet::new())?,
     };
 
     let encoder = &mut own.opened.encoder;
-    if side == Some(EncoderKind::Random) {
-        encoder.calibrate(&train, Pass::alone())?;
+    if options.features == FeatureSource::Random {
+        encoder.calibrate(train, Pass::alone())?;
     }
     let judge =
         |encoder: &Encoder| anyhow::Ok(evaluator.evaluate(&[encoder], Pass::alone())?.concat().remove(0));
@@ -255,13 +318,7 @@ pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Res
 
     let mut against = None;
     if let Some(name) = &options.against {
-        let as_it_is = EncoderOptions {
-            best: false,
-            pixels: None,
-            ..options.encoder.clone()
-        };
-        let mut other = as_it_is.open(name, Some(EncoderKind::Teacher), false)?;
-        as_it_is.settle_for_evaluation(&mut other.opened, &indexes)?;
+        let other = options.open_other(name, &indexes)?;
         let compared = against.insert(Against::of(&score, &judge(&other.opened.encoder)?, name)?);
         tracing::info!("{}", compared.text);
     }

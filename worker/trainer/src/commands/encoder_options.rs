@@ -16,7 +16,7 @@ use crate::process::hardware::{GpuSharing, Hardware};
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct EncoderOptions {
-    /// Take the run's best evaluated checkpoint, by its k-NN accuracy, instead of its newest
+    /// Take the run's best evaluated checkpoint, by its mIoU or else its k-NN accuracy, instead of its newest
     #[arg(long)]
     pub best: bool,
     /// Side of the images in pixels [default: the recipe's, or the model's]

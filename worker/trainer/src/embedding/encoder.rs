@@ -20,6 +20,10 @@ pub trait Embedder {
     fn view(&self) -> CenterCrop;
     /// Returns the features [n, d] of a chunk that was loaded in that view. Those of a damaged image mean nothing.
     fn embed_chunk(&self, chunk: &Chunk, loaded: &ChunkImages) -> anyhow::Result<Tensor>;
+    /// Returns the network behind a frozen teacher's features, for an evaluation of its feature map.
+    fn encoder(&self) -> Option<&Encoder> {
+        None
+    }
 }
 
 #[derive(Debug)]
@@ -40,6 +44,13 @@ impl Encoder {
 
     pub fn network(&self) -> Option<&Arc<Network>> {
         self.frozen.as_ref().map(FrozenEncoder::network)
+    }
+
+    /// Returns the channels and the side of the feature map, if there is one.
+    pub fn map_shape(&self) -> Option<[usize; 2]> {
+        let parts = self.network()?.map_shapes(self.view.pixels);
+        let side = parts.iter().map(|part| part.side as usize).max()?;
+        Some([parts.iter().map(|part| part.width as usize).sum(), side])
     }
 
     /// Returns d, the number of features, and their element type.

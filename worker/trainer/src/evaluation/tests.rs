@@ -1,6 +1,7 @@
 //! Evaluations by several devices, each a thread of this process, on generated pictures.
 
 mod made_up;
+mod segmentation;
 
 use std::path::Path;
 use std::sync::{Arc, Barrier, Mutex};

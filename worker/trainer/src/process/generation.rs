@@ -23,6 +23,7 @@ use tch::Device;
 
 use crate::embedding::teacher::Teacher;
 use crate::evaluation::Evaluator;
+use crate::evaluation::masks::MaskEvaluator;
 use crate::link::input_error::InputError;
 use crate::link::membership::Membership;
 use crate::process::hardware::Hardware;
@@ -58,6 +59,7 @@ pub fn run(
         kept.backbone.clone_from(&state.spec.network);
     }
     let evaluator = open_evaluator(context, kept, device)?;
+    let mask_evaluator = open_masks(context, kept)?;
     let start_feed =
         |objective: &dyn Objective| Feed::start(context, objective.loading(config, &context.index), device);
     let feed = kept.objective.as_deref().map(start_feed).transpose()?;
@@ -95,6 +97,7 @@ pub fn run(
             trainer,
             writer,
             evaluator: evaluator.as_ref(),
+            mask_evaluator: mask_evaluator.as_ref(),
             teacher: kept.teacher.as_ref(),
             device: repeatable,
             model: hardware.model(),
@@ -156,6 +159,23 @@ fn n_dissenting_machines(config: &GenerationConfig, all: &[Vec<i64>], bits: &[i6
         }
     }
     machines.len()
+}
+
+fn open_masks(
+    context: &GenerationContext<'_>,
+    kept: &RunCache,
+) -> Result<Option<anyhow::Result<MaskEvaluator>>, GroupExit> {
+    let recipe = context.config.recipe.clone();
+    if !recipe.run.evaluate_masks || recipe.training.linear.is_some() {
+        return Ok(None);
+    }
+
+    let data = Arc::clone(&kept.data);
+    Ok(Some(
+        context
+            .membership
+            .run_detached(move || data.mask_evaluator(&recipe))?,
+    ))
 }
 
 /// Creates the evaluator, and the objective and the teacher if the process has none yet.

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use crate::embedding::teacher::Teacher;
 use crate::evaluation::Evaluator;
+use crate::evaluation::masks::MaskEvaluator;
 use crate::link::input_error::{self, BACKOFF};
 use crate::state::State;
 use crate::training::ProcessPast;
@@ -96,6 +97,7 @@ pub struct RunData {
     held_out: Mutex<Option<Option<Index>>>,
     /// With the keys for which it was made. It remembers what it has found out about the images.
     evaluator: Mutex<Option<(RunConfig, Option<Evaluator>)>>,
+    mask_evaluator: Mutex<Option<MaskEvaluator>>,
     versions: Mutex<Option<Arc<Versions>>>,
 }
 
@@ -108,6 +110,7 @@ impl RunData {
             measured: Mutex::default(),
             held_out: Mutex::default(),
             evaluator: Mutex::default(),
+            mask_evaluator: Mutex::default(),
             versions: Mutex::default(),
         })
     }
@@ -155,6 +158,13 @@ impl RunData {
         Ok(Recipe {
             measured: once(&self.measured, measure)?,
             ..recipe.clone()
+        })
+    }
+
+    pub fn mask_evaluator(&self, recipe: &Recipe) -> anyhow::Result<MaskEvaluator> {
+        let train = self.index()?;
+        once(&self.mask_evaluator, || {
+            MaskEvaluator::of_run(recipe, &self.source.folder, &train)
         })
     }
 

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use m2t_common::Step;
-use m2t_common::quality::evaluation::Evaluation;
+use m2t_common::quality::evaluation::{Evaluation, Method};
 use m2t_common::recipe::{EncoderKind, Recipe, WeightsOrigin};
 use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
@@ -12,6 +12,7 @@ use m2t_data::loader::CenterCrop;
 use super::objective::{Candidates, Objective};
 use crate::embedding::teacher::Teacher;
 use crate::embedding::{Embedder, Encoder, Pass, PassError};
+use crate::evaluation::masks::MaskEvaluator;
 use crate::evaluation::{Evaluator, Score};
 use crate::state::{State, StatisticsSet};
 
@@ -36,6 +37,78 @@ pub struct StateEvaluation<'a> {
     pub state: &'a State,
     /// The training images.
     pub train: &'a Index,
+}
+
+/// What an evaluation on masks reads of a run. No verdict compares students, so it leaves them out.
+pub struct MaskEvaluation<'a> {
+    pub evaluator: &'a anyhow::Result<MaskEvaluator>,
+    pub recipe: &'a Recipe,
+    pub teacher: Option<&'a Teacher>,
+    pub state: &'a State,
+    /// The training images.
+    pub train: &'a Index,
+}
+
+impl MaskEvaluation<'_> {
+    /// Returns the most passes over images that [`Self::run`] makes.
+    pub fn n_passes(&self) -> u64 {
+        if self.state.step > Step(0) {
+            return 2;
+        }
+        let n_encoders = 1 + self.recipe.baseline_sizes().len() as u64 + u64::from(self.teacher.is_some());
+        2 * n_encoders + u64::from(self.recipe.calibrates_baseline())
+    }
+
+    /// Evaluates the state on all devices of a group. Every device must call this with the same state.
+    pub fn run(&self, pass: Pass<'_>) -> Result<Vec<Evaluation>, PassError> {
+        let Self { recipe, state, .. } = *self;
+        let statistics = &state.statistics.of_rank_0(recipe.training.world, pass.group)?;
+        let mut own = Encoder::of_state(recipe, state, EncoderKind::Teacher, statistics);
+        if state.step == Step(0) && recipe.calibrates_baseline() {
+            own.calibrate(self.train, pass)?;
+        }
+
+        let mut all = vec![self.figure(EncoderKind::Teacher, &own, pass)?];
+        if state.step > Step(0) {
+            return Ok(all);
+        }
+
+        let mut weights = Encoder::of_state(recipe, state, EncoderKind::Untouched, statistics);
+        for pixels in recipe.baseline_sizes() {
+            weights.view.pixels = pixels;
+            all.push(self.figure(EncoderKind::Untouched, &weights, pass)?);
+        }
+
+        // The teacher of a self-distillation is among the baselines.
+        let network = self
+            .teacher
+            .and_then(Teacher::network)
+            .filter(|_| recipe.origin() != WeightsOrigin::OwnTeacher);
+        let frozen = network.as_ref().and_then(Embedder::encoder);
+        if let Some(frozen) = frozen.filter(|frozen| frozen.map_shape().is_some()) {
+            all.push(self.figure(EncoderKind::Frozen, frozen, pass)?);
+        }
+        Ok(all)
+    }
+
+    fn figure(&self, kind: EncoderKind, encoder: &Encoder, pass: Pass<'_>) -> Result<Evaluation, PassError> {
+        let began = Instant::now();
+        let score = MaskEvaluator::agreed(self.evaluator, pass.group)?.evaluate(encoder, pass, |_, _| {})?;
+        Ok(Evaluation {
+            step: self.state.step,
+            encoder: kind,
+            method: Method::Segmentation,
+            n_images: score.n_images,
+            n_correct: score.classes.iter().map(|class| class.n_correct).sum(),
+            n_correct5: score.n_correct5,
+            n_memory: score.n_training,
+            duration: began.elapsed(),
+            context: None,
+            pixels: Some(encoder.view.pixels),
+            outcomes: None,
+            segmentation: Some(score.segmentation),
+        })
+    }
 }
 
 impl StateEvaluation<'_> {
@@ -178,6 +251,7 @@ impl StateEvaluation<'_> {
             context: Some(score.context),
             pixels: scored.pixels,
             outcomes: has_outcomes.then_some(score.outcomes),
+            segmentation: None,
         })
     }
 }

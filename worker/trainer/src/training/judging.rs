@@ -15,7 +15,7 @@ use m2t_data::loader::CenterCrop;
 
 use super::TrainingLoop;
 use super::context::GenerationContext;
-use super::evaluating::StateEvaluation;
+use super::evaluating::{MaskEvaluation, StateEvaluation};
 use super::group_exit::GroupExit;
 use crate::embedding::{Chunk, ChunkImages, Embedder, Encoder, ImageSet, Pass, PassError, PassObserver};
 use crate::evaluation::measures::{self, Neighbourhoods};
@@ -33,35 +33,50 @@ impl TrainingLoop<'_> {
         let recipe = &self.context.config.recipe;
         let is_known = step == Step(0) && self.context.config.is_start_evaluated;
         let is_due = recipe.is_evaluation(step, &self.context.plan) && !is_known;
-        let Some(evaluator) = self.evaluator.filter(|_| is_due) else {
+        if !is_due || (self.evaluator.is_none() && self.mask_evaluator.is_none()) {
             return Ok(StopRequest::Continue);
-        };
+        }
 
         let group = self.trainer.group();
         let n_references = recipe.baseline_sizes().len()
             + usize::from(self.teacher.is_some())
             + usize::from(recipe.calibrates_baseline());
         let n_passes = 1 + if step == Step(0) { n_references as u64 } else { 0 };
-        let observer = &ProgressReporter::new(self, n_passes);
-        let evaluation = StateEvaluation {
+        let of_classes = self.evaluator.map(|evaluator| StateEvaluation {
             evaluator,
             recipe,
             objective: self.trainer.objective,
             teacher: self.teacher,
             state: self.trainer.state(),
             train: &self.context.index,
-        };
+        });
+        let of_masks = self.mask_evaluator.map(|evaluator| MaskEvaluation {
+            evaluator,
+            recipe,
+            teacher: self.teacher,
+            state: self.trainer.state(),
+            train: &self.context.index,
+        });
+        let n_passes =
+            of_classes.map_or(0, |_| n_passes) + of_masks.as_ref().map_or(0, MaskEvaluation::n_passes);
+        let observer = &ProgressReporter::new(self, n_passes);
+        let pass = Pass { group, observer };
 
-        let events = match evaluation.run(Pass { group, observer }) {
-            Ok(figures) => figures.into_iter().map(DeviceEvent::Evaluated).collect(),
-            Err(PassError::Failed(error)) => vec![DeviceEvent::EvaluationFailed {
-                step,
-                reason: format!("{error:#}"),
-            }],
-            Err(PassError::Interrupted(stop_request)) => return Ok(stop_request),
-            Err(PassError::Collective(error)) => return Err(error.into()),
-            Err(PassError::Useless(error)) => return Err(error.into()),
-        };
+        // Masks come first, because the verdict follows k-NN whenever that is the newer result.
+        let results = of_masks.iter().map(|masks| masks.run(pass));
+        let mut events = Vec::new();
+        for result in results.chain(of_classes.iter().map(|classes| classes.run(pass))) {
+            match result {
+                Ok(figures) => events.extend(figures.into_iter().map(DeviceEvent::Evaluated)),
+                Err(PassError::Failed(error)) => events.push(DeviceEvent::EvaluationFailed {
+                    step,
+                    reason: format!("{error:#}"),
+                }),
+                Err(PassError::Interrupted(stop_request)) => return Ok(stop_request),
+                Err(PassError::Collective(error)) => return Err(error.into()),
+                Err(PassError::Useless(error)) => return Err(error.into()),
+            }
+        }
 
         observer.finish();
         if group.index() == 0 {

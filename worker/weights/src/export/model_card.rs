@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
-use m2t_common::quality::verdict::{self, Circumstances, Comparison, Stage};
+use m2t_common::quality::verdict::{self, Circumstances, Leading, Stage};
 use m2t_common::recipe::{EncoderKind, Length, WeightsOrigin};
 use m2t_common::{Step, counted};
 use m2t_run_files::imported::{ImportRecord, model_name};
@@ -269,8 +269,9 @@ fn results(run: &Path, manifest: &Manifest, is_picked: bool) -> Option<String> {
     }
 
     let mut lines = evaluations(run, &mut skipped).unwrap_or_default();
+    let leading = Method::leading(&lines);
     let is_choice = |line: &&EvaluationLine| {
-        is_picked && line.step > Step(0) && line.is_same_series(EncoderKind::Teacher, Method::Knn)
+        is_picked && line.step > Step(0) && line.is_same_series(EncoderKind::Teacher, leading)
     };
     let circumstances = Circumstances {
         n_choices: lines.iter().filter(is_choice).count(),
@@ -300,16 +301,20 @@ fn results(run: &Path, manifest: &Manifest, is_picked: bool) -> Option<String> {
     let key = |line: &EvaluationLine| (line.encoder, line.encoder_name(recipe.result_name()), line.method);
     let newest: BTreeMap<_, _> = lines.iter().map(|line| (key(line), line)).collect();
     for ((_, encoder, method), line) in newest {
-        for (name, share) in [("top-1", line.top1), ("top-5", line.top5)] {
+        let shares = match &line.segmentation {
+            Some(masks) => vec![("mIoU", masks.miou)],
+            None => vec![("top-1", line.top1), ("top-5", line.top5)],
+        };
+        for (name, share) in shares {
             let value = format!("{:.2} % of {} images", 100.0 * share, line.n_images);
             rows += &format!("| {encoder}, {method}, {name} | {} | {value} |\n", line.step);
         }
     }
-    Some(worth(judgement.comparison.as_ref(), manifest) + &rows)
+    Some(worth(judgement.leading().as_ref(), manifest) + &rows)
 }
 
 /// Returns a list that compares the checkpoint's teacher with what the run began with.
-fn worth(comparison: Option<&Comparison>, manifest: &Manifest) -> String {
+fn worth(comparison: Option<&Leading>, manifest: &Manifest) -> String {
     let Some(comparison) = comparison else {
         return match manifest.step {
             Step(0) => "This is the state before the first step: training has not changed it.\n\n".to_owned(),
@@ -319,7 +324,7 @@ fn worth(comparison: Option<&Comparison>, manifest: &Manifest) -> String {
         };
     };
 
-    let row = |(name, text): (&str, String)| format!("- k-NN {name}: {text}\n");
+    let row = |(name, text): (&str, String)| format!("- {} {name}: {text}\n", comparison.method.label());
     let figures: String = comparison.rows().into_iter().map(row).collect();
     let judged = manifest.recipe.result_name();
     let clauses = Vec::from_iter(verdict::clauses(&comparison.text));

@@ -9,7 +9,7 @@ use m2t_common::quality::measures::{self, Measures};
 use m2t_common::quality::verdict::{
     self, Circumstances, Judgement, MeasureHistory, Outset, Stage, Verdict, VerdictKind,
 };
-use m2t_common::recipe::EncoderKind;
+use m2t_common::recipe::{EncoderKind, EvaluationMode};
 use m2t_common::{Recipe, Step};
 
 use crate::output::Output;
@@ -49,16 +49,27 @@ impl Evaluations {
 
     /// Whether all that a run evaluates at step 0 is known, so that a new generation need not repeat it.
     pub(crate) fn has_start(&self, recipe: &Recipe) -> bool {
-        self.n_probed_at_start(EncoderKind::Teacher) > 0
-            && self.n_probed_at_start(EncoderKind::Student) >= usize::from(recipe.run.evaluate_student)
-            && self.n_probed_at_start(EncoderKind::Untouched) >= recipe.baseline_sizes().len()
-            && self.n_probed_at_start(EncoderKind::Frozen) >= usize::from(recipe.training.distill.is_some())
+        let run = &recipe.run;
+        let has_own = |method| {
+            self.n_at_start(EncoderKind::Teacher, method) > 0
+                && self.n_at_start(EncoderKind::Untouched, method) >= recipe.baseline_sizes().len()
+        };
+        let has_classes = has_own(Method::Probe)
+            && self.n_at_start(EncoderKind::Student, Method::Probe) >= usize::from(run.evaluate_student)
+            && self.n_at_start(EncoderKind::Frozen, Method::Probe)
+                >= usize::from(recipe.training.distill.is_some());
+
+        if run.evaluate_masks {
+            return has_own(Method::Segmentation) && (has_classes || run.evaluate == EvaluationMode::Off);
+        }
+        has_classes
     }
 
-    fn n_probed_at_start(&self, encoder: EncoderKind) -> usize {
+    fn n_at_start(&self, encoder: EncoderKind, method: Method) -> usize {
         let at_start = self.lines.iter().filter(|line| line.step == Step(0));
-        let probed = at_start.filter(|line| line.is_same_series(encoder, Method::Probe));
-        probed.count()
+        at_start
+            .filter(|line| line.is_same_series(encoder, method))
+            .count()
     }
 
     /// Forgets the evaluations after step `after`, because the next generation repeats them.
@@ -82,17 +93,23 @@ impl Evaluations {
     }
 
     /// Returns the newest result of each encoder and method. Clients of earlier releases cannot read those of the untouched
-    /// weights, which are in the comparison.
+    /// weights, which are in the comparison, nor those on masks.
     pub(crate) fn newest(&self) -> Vec<EvaluationLine> {
         let mut newest = Vec::new();
         for encoder in [EncoderKind::Teacher, EncoderKind::Student, EncoderKind::Random] {
             for method in [Method::Knn, Method::Probe, Method::Linear] {
-                let mut lines = self.lines.iter();
-                let line = lines.rfind(|line| line.is_same_series(encoder, method));
-                newest.extend(line.cloned().map(EvaluationLine::brief));
+                newest.extend(self.newest_of(encoder, method));
             }
         }
         newest
+    }
+
+    pub(crate) fn newest_of(&self, encoder: EncoderKind, method: Method) -> Option<EvaluationLine> {
+        let line = self
+            .lines
+            .iter()
+            .rfind(|line| line.is_same_series(encoder, method));
+        line.cloned().map(EvaluationLine::brief)
     }
 }
 
@@ -143,9 +160,13 @@ impl Core {
         let Evaluations { lines, measures, .. } = &self.evaluations;
 
         // A run that evaluates has ended once its last state is evaluated by both methods. The probe comes second.
+        let decisive = match Method::leading(lines) {
+            Method::Knn => Method::Probe,
+            other => other,
+        };
         let probed = lines
             .iter()
-            .rfind(|line| line.is_same_series(EncoderKind::Teacher, Method::Probe));
+            .rfind(|line| line.is_same_series(EncoderKind::Teacher, decisive));
         let reached = probed.map_or(self.progress.committed, |line| line.step);
         let mut circumstances = Circumstances::from(Stage::Ongoing);
         if Some(reached) == self.progress.last_step() {

@@ -76,6 +76,7 @@ pub(crate) fn answer_on(topic: SurveyTopic) -> SurveyAnswer {
                 n_samples: N_SAMPLES,
                 side: Some(64),
                 n_tiles: None,
+                n_annotated: 0,
                 held_out: HeldOut::None,
             },
             fingerprint: "first".into(),

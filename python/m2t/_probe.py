@@ -1,0 +1,46 @@
+"""The linear probe of `m2t probe`, on classes or on masks."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Sequence
+from typing import Any
+
+from . import _programs
+from ._programs import AnyPath
+from ._weights import Side, exported_file
+
+
+def probe(
+    run: AnyPath,
+    data: AnyPath | Sequence[AnyPath],
+    *,
+    val: AnyPath | None = None,
+    against: AnyPath | None = None,
+    masks: bool = False,
+    ignore_classes: Sequence[int | str] = (),
+    folds: int | None = None,
+    best: bool = False,
+    side: Side | None = None,
+    pixels: int | None = None,
+    gpu: int | str | None = None,
+) -> dict[str, Any]:
+    """Fits a linear probe to a frozen encoder, and returns the fields that `m2t probe` prints.
+
+    Images with classes give `top1`. Images with masks or boxes give `miou`; if they have classes too, only with
+    `masks`. Both come with a `standard_error`. The pixels of `ignore_classes` count for nothing.
+
+    `against` is another encoder. The field of that name then has a paired comparison on the same images, whose
+    `change` is "better", "worse" or "not_measurable". `val` names the held-out images, and `folds` asks for a
+    cross-validation. The other arguments are those of `embed`.
+    """
+    exported_file(run, best=best, side=side)  # refuses the choices that only a run has
+    ignored = [ignore_classes] if isinstance(ignore_classes, str) else ignore_classes
+    options = [f"--data={path}" for path in _programs.paths(data)]
+    options += [f"--ignore-class={name}" for name in ignored]
+    options += _programs.options(val=val, against=against, masks=masks, folds=folds)
+    options += _programs.options(best=best, side=side, pixels=pixels, gpu=gpu, threads="all")
+
+    result: dict[str, Any] = json.loads(_programs.call(["probe", *options, "--", os.fspath(run)]))
+    return result

@@ -1,0 +1,437 @@
+//! Evaluates an encoder's feature map on masks: a linear probe classifies its patches, and the result is an mIoU.
+//!
+//! ```text
+//!  first pass: patches of the training masks go to all devices ─► each fits the same probes, one per fold
+//!  second pass: each device predicts the masks of its chunks ─► all add up the pixels by image and class
+//! ```
+//! One device computes each value and the others add zeros, so no result depends on the placement.
+
+use std::path::Path;
+
+use anyhow::{Context, anyhow, ensure};
+use m2t_common::Recipe;
+use m2t_common::quality::evaluation::{ClassPixels, Segmentation};
+use m2t_common::recipe::sampler::{Permutation, Sample};
+use m2t_common::recipe::{Framing, RunConfig, USUAL_FOLDS};
+use m2t_data::annotated::{AnnotatedImages, Annotations, IGNORE};
+use m2t_data::loader::CenterCrop;
+use m2t_data::{Cache, Index};
+use m2t_torch::collective::{Collective, ReduceOp};
+use tch::{Device, Kind, Tensor};
+
+use super::logistic::Logistic;
+use crate::embedding::{Encoder, ImageSet, Pass, PassError};
+use crate::model::to_vec;
+
+/// Masks are compared at this size, whatever the encoder's is.
+pub const SIDE: usize = 224;
+pub const NO_MAP: &str = "the encoder has no feature map, so it cannot be evaluated on masks or boxes";
+/// Images per forward pass. The maps of a whole chunk could take gigabytes.
+const BATCH: usize = 8;
+/// Without a held-out split, so many images beyond those for the probe replace a cross-validation.
+const ENOUGH_HELD_OUT: u64 = 50;
+/// Bounds patches × channels × classes, and with it the time of a fit. Beyond it, each image gives a sample of its patches.
+const MOST_WORK: usize = 1 << 30;
+/// Fewer classes are no faster. This also bounds the patches to 256 MiB.
+const LEAST_CLASSES: usize = 16;
+const LEAST_PATCHES: usize = 16;
+
+#[derive(Clone)]
+pub struct MaskEvaluator {
+    training: Split,
+    held_out: Split,
+    /// If not 0, both splits are the same, and image i is held out in fold i mod `n_folds`.
+    n_folds: usize,
+    is_within_data: bool,
+    only_boxes: bool,
+    pub classes: Vec<String>,
+    /// Classes whose pixels count for nothing.
+    pub ignored: Vec<u16>,
+}
+
+#[derive(Clone, Debug)]
+pub struct MaskScore {
+    pub segmentation: Segmentation,
+    /// The held-out pixels by class.
+    pub classes: Vec<ClassPixels>,
+    /// Pixels whose class was among the first five.
+    pub n_correct5: u64,
+    /// Held-out images with a pixel that counts.
+    pub n_images: u64,
+    pub n_training: u64,
+}
+
+/// An annotated image as an encoder sees it.
+pub struct MappedImage {
+    /// Its place in its split.
+    pub number: usize,
+    pub image: Tensor,   // [3, H, W]
+    pub patches: Tensor, // [side², C]
+    pub side: usize,
+    /// The classes of [`SIDE`]² pixels.
+    pub mask: Vec<u16>,
+}
+
+/// A sample of annotated images.
+#[derive(Clone)]
+struct Split {
+    all: AnnotatedImages,
+    samples: Vec<Sample>,
+    images: ImageSet,
+}
+
+struct Probe {
+    regression: Logistic,
+    /// The classes that its training masks have, in the order of its logits.
+    classes: Vec<i64>,
+}
+
+impl Split {
+    fn of(all: &AnnotatedImages, samples: Vec<Sample>) -> Self {
+        Self {
+            images: ImageSet::all(&all.index).pick(samples.iter().copied()),
+            all: all.clone(),
+            samples,
+        }
+    }
+}
+
+impl MaskEvaluator {
+    /// Creates the evaluation of a run on `train`, which are the training images at `data`.
+    pub fn of_run(recipe: &Recipe, data: &Path, train: &Index) -> anyhow::Result<Self> {
+        let named = recipe.run.named_held_out(train.root());
+        let found = Annotations::open(data, named.as_deref(), &recipe.images, &Cache::usual())?;
+        let found = found.with_context(|| {
+            format!(
+                "{} has no masks or boxes; set run.evaluate_masks=false",
+                data.display()
+            )
+        })?;
+        Self::new(
+            &found,
+            RunConfig::MOST_MASKS[1].min(recipe.run.light_held_out_images),
+            0,
+        )
+    }
+
+    /// Unless `n_folds` is 0, it cross-validates within the training split, even if there is another.
+    pub fn new(found: &Annotations, most_held_out: u64, mut n_folds: u32) -> anyhow::Result<Self> {
+        let first = found
+            .training
+            .as_ref()
+            .or(found.held_out.as_ref())
+            .context("no image has a mask or a box")?;
+        let second = found
+            .training
+            .as_ref()
+            .and(found.held_out.as_ref())
+            .filter(|_| n_folds == 0);
+        let n = first.index.n_samples();
+        ensure!(
+            found.classes.len() > 1,
+            "the annotations have only one class; an mIoU needs two"
+        );
+        ensure!(
+            n_folds != 1,
+            "one fold leaves no images to learn from; use --folds 5, or leave it out"
+        );
+        ensure!(
+            n > 1 || second.is_some(),
+            "only one image is annotated, so none can be held out; annotate about twenty"
+        );
+
+        let most = RunConfig::MOST_MASKS[0];
+        let mut training = first.index.some(most);
+        let held_out = match second {
+            Some(second) => Split::of(second, second.index.some(most_held_out)),
+            None if n_folds == 0 && n >= most + ENOUGH_HELD_OUT => Split::of(
+                first,
+                first.index.some(most + most_held_out).split_off(training.len()),
+            ),
+            None => {
+                if n_folds == 0 {
+                    n_folds = USUAL_FOLDS;
+                }
+                training = first.index.some(most + most / u64::from(n_folds - 1));
+                Split::of(first, training.clone())
+            }
+        };
+
+        Ok(Self {
+            n_folds: training.len().min(n_folds as usize),
+            training: Split::of(first, training),
+            held_out,
+            is_within_data: found.training.is_some() && second.is_none(),
+            only_boxes: found.only_boxes,
+            classes: found.classes.clone(),
+            ignored: Vec::new(),
+        })
+    }
+
+    /// Fails on all devices of the group unless all have `opened` the same images.
+    pub fn agreed<'a>(
+        opened: &'a anyhow::Result<Self>,
+        group: &dyn Collective,
+    ) -> Result<&'a Self, PassError> {
+        let own = opened.as_ref().map_or(0, Self::fingerprint);
+        let are_same = group.combine(&[own, -own], ReduceOp::Max)? == [own, -own];
+        match opened {
+            Ok(evaluator) if are_same => Ok(evaluator),
+            Ok(_) => Err(PassError::Failed(anyhow!(
+                "the annotated images of the machines differ; give every machine the same folder"
+            ))),
+            Err(error) => Err(PassError::Failed(anyhow!("{error:#}"))),
+        }
+    }
+
+    /// Makes two passes, and shows `look` this device's held-out images with their predicted masks. Every device must call this.
+    pub fn evaluate(
+        &self,
+        encoder: &Encoder,
+        pass: Pass<'_>,
+        mut look: impl FnMut(&MappedImage, &[u16]),
+    ) -> Result<MaskScore, PassError> {
+        let (probes, mut hashes) = self.fit(encoder, pass)?;
+
+        let n_classes = self.classes.len();
+        let mut counts = vec![[0i64; 3]; self.held_out.samples.len() * n_classes];
+        let mut n_correct5 = 0;
+        hashes += self.for_each_image(&self.held_out, encoder, pass, |image| {
+            let (predicted, n_among_five) = probes[image.number % probes.len()].predict(image);
+            let own = &mut counts[image.number * n_classes..];
+            for (&label, &guess) in image
+                .mask
+                .iter()
+                .zip(&predicted)
+                .filter(|(label, _)| **label != IGNORE)
+            {
+                own[usize::from(label)][0] += 1;
+                own[usize::from(guess)][1] += 1;
+                own[usize::from(label)][2] += i64::from(label == guess);
+            }
+            n_correct5 += n_among_five;
+            look(image, &predicted);
+        })?;
+
+        let counts = pass.group.combine(counts.as_flattened(), ReduceOp::Sum)?;
+        let of_class = |counts: &[i64]| ClassPixels {
+            n_labelled: counts[0].cast_unsigned(),
+            n_predicted: counts[1].cast_unsigned(),
+            n_correct: counts[2].cast_unsigned(),
+        };
+        let mut pixels: Vec<Vec<ClassPixels>> = counts
+            .chunks(3 * n_classes)
+            .map(|image| image.chunks(3).map(of_class).collect())
+            .collect();
+        pixels.retain(|image| image.iter().any(|class| class.n_labelled > 0));
+        if pixels.is_empty() {
+            return Err(without_pixels("held-out"));
+        }
+
+        Ok(MaskScore {
+            segmentation: Segmentation {
+                only_boxes: self.only_boxes,
+                is_cross_validated: self.n_folds > 0,
+                is_within_data: self.is_within_data,
+                ..Segmentation::of(format!("{:016x}", self.fingerprint() ^ hashes), &pixels)
+            },
+            classes: ClassPixels::totals(&pixels),
+            n_correct5: pass.group.combine(&[n_correct5], ReduceOp::Sum)?[0].cast_unsigned(),
+            n_images: pixels.len() as u64,
+            n_training: self.training.images.n_images(),
+        })
+    }
+
+    /// Returns the probe of each fold, and a hash of the training masks.
+    fn fit(&self, encoder: &Encoder, pass: Pass<'_>) -> Result<(Vec<Probe>, i64), PassError> {
+        let [width, side] = encoder
+            .map_shape()
+            .ok_or_else(|| PassError::Failed(anyhow!(NO_MAP)))?;
+        let n_images = self.training.samples.len();
+        let n_classes = self.classes.len();
+        let affordable = MOST_WORK / (n_images * width * n_classes.max(LEAST_CLASSES));
+        let n_patches = affordable.max(LEAST_PATCHES).min(side * side);
+
+        let zeros = |n_columns: usize| {
+            Tensor::zeros(
+                [n_images, n_patches, n_columns].map(|n| n as i64),
+                (Kind::Float, Device::Cpu),
+            )
+        };
+        let mut features = zeros(width);
+        let mut shares = zeros(n_classes);
+        let hash = self.for_each_image(&self.training, encoder, pass, |image| {
+            let order = Permutation::new((side * side) as u64, 0, image.number as u64);
+            let taken = Tensor::from_slice(&Vec::from_iter(
+                (0..n_patches as u64).map(|place| order.at(place).cast_signed()),
+            ));
+            features
+                .get(image.number as i64)
+                .copy_(&image.patches.index_select(0, &taken));
+            shares
+                .get(image.number as i64)
+                .copy_(&image.shares(n_classes).index_select(0, &taken));
+        })?;
+        pass.group.all_reduce_blocking(&mut features, ReduceOp::Sum)?;
+        pass.group.all_reduce_blocking(&mut shares, ReduceOp::Sum)?;
+
+        let [features, shares] = [features, shares].map(|all| all.flatten(0, 1));
+        let weights = to_vec::<f32>(&shares.sum_dim_intlist(1, false, Kind::Float));
+        let mut probes = Vec::new();
+        for fold in 0..self.n_folds.max(1) {
+            let is_known = |row: &usize| {
+                weights[*row] > 0.0 && (row / n_patches).checked_rem(self.n_folds) != Some(fold)
+            };
+            let rows = Vec::from_iter((0..weights.len()).filter(is_known).map(|row| row as i64));
+            if rows.is_empty() {
+                return Err(without_pixels("training"));
+            }
+
+            let rows = Tensor::from_slice(&rows);
+            probes.push(Probe::fit(
+                features.index_select(0, &rows),
+                &shares.index_select(0, &rows),
+            ));
+            // A fast device then waits for one fit at most.
+            pass.group.combine(&[0i64], ReduceOp::Max)?;
+        }
+        Ok((probes, hash))
+    }
+
+    /// Calls `look` for each of this device's images that can be decoded. Returns a hash of the masks of all devices.
+    fn for_each_image(
+        &self,
+        split: &Split,
+        encoder: &Encoder,
+        pass: Pass<'_>,
+        mut look: impl FnMut(&MappedImage),
+    ) -> Result<i64, PassError> {
+        let view = CenterCrop {
+            framing: Framing {
+                is_squeezed: true,
+                crop: 1.0,
+            },
+            ..encoder.view
+        };
+
+        let mut hashes = 0;
+        pass.for_each_chunk(&[&split.images], view, |_, chunk, loaded| {
+            let (images, _) = loaded.labels.known(&loaded.images);
+            let decoded = Vec::from_iter(loaded.labels.decoded(chunk.number));
+            for (batch, images) in decoded.chunks(BATCH).zip(images.split(BATCH as i64, 0)) {
+                let [_, maps] = encoder.features_and_map(&images.copy()).context(NO_MAP)?;
+                let maps = maps.to_device(Device::Cpu).to_kind(Kind::Float);
+                ensure!(
+                    maps.sum(Kind::Float).double_value(&[]).is_finite(),
+                    "the encoder's feature map is not finite"
+                );
+
+                for (row, image) in (0..).zip(batch) {
+                    let number = image.0 as usize;
+                    let mask = self.mask(split, number)?;
+                    hashes += hash_of(number, &mask);
+                    look(&MappedImage {
+                        number,
+                        image: images.get(row),
+                        patches: maps.get(row).flatten(1, 2).tr(),
+                        side: maps.size()[2] as usize,
+                        mask,
+                    });
+                }
+                crate::progress::made();
+            }
+            Ok(())
+        })?;
+        Ok(pass.group.combine(&[hashes], ReduceOp::Sum)?[0])
+    }
+
+    fn mask(&self, split: &Split, number: usize) -> anyhow::Result<Vec<u16>> {
+        let mut mask = split
+            .all
+            .class_map(split.samples[number], SIDE as u32, SIDE as u32)?;
+        for class in mask.iter_mut().filter(|class| self.ignored.contains(class)) {
+            *class = IGNORE;
+        }
+        Ok(mask)
+    }
+
+    fn fingerprint(&self) -> i64 {
+        let settings = (self.classes.len() << 16 | self.n_folds) as i64;
+        self.training.images.fingerprint() ^ (self.held_out.images.fingerprint() >> 1) ^ settings
+    }
+}
+
+impl MappedImage {
+    /// Returns the share of each patch that each class covers, [side², K].
+    fn shares(&self, n_classes: usize) -> Tensor {
+        let side = self.side;
+        let patch = |pixel: usize| (2 * pixel + 1) * side / (2 * SIDE);
+
+        let mut counts = vec![0f32; side * side * n_classes];
+        for (pixel, class) in self
+            .mask
+            .iter()
+            .enumerate()
+            .filter(|(_, class)| **class != IGNORE)
+        {
+            counts[(patch(pixel / SIDE) * side + patch(pixel % SIDE)) * n_classes + usize::from(*class)] +=
+                1.0;
+        }
+        Tensor::from_slice(&counts).view([-1, n_classes as i64]) * (side as f64 / SIDE as f64).powi(2)
+    }
+}
+
+impl Probe {
+    fn fit(features: Tensor, shares: &Tensor) -> Self {
+        let present = shares
+            .sum_dim_intlist(0, false, Kind::Float)
+            .nonzero()
+            .flatten(0, 1);
+        Self {
+            regression: Logistic::fit(features, &shares.index_select(1, &present)),
+            classes: to_vec::<i64>(&present),
+        }
+    }
+
+    /// Returns the class of each pixel, and the number of pixels whose label is among the five most likely.
+    fn predict(&self, image: &MappedImage) -> (Vec<u16>, i64) {
+        let side = image.side as i64;
+        let logits = self
+            .regression
+            .logits(&image.patches)
+            .reshape([1, side, side, -1])
+            .permute([0, 3, 1, 2]);
+        let logits = logits.upsample_bilinear2d([SIDE as i64; 2], false, None, None);
+        let logits = to_vec::<f32>(&logits.permute([0, 2, 3, 1]).reshape([-1]));
+
+        let mut predicted = Vec::with_capacity(image.mask.len());
+        let mut n_among_five = 0;
+        for (logits, label) in logits.chunks(self.classes.len()).zip(&image.mask) {
+            let best = (1..logits.len()).fold(
+                0,
+                |best, place| if logits[place] > logits[best] { place } else { best },
+            );
+            predicted.push(self.classes[best] as u16);
+            if let Ok(own) = self.classes.binary_search(&i64::from(*label)) {
+                n_among_five += i64::from(logits.iter().filter(|logit| **logit > logits[own]).count() < 5);
+            }
+        }
+        (predicted, n_among_five)
+    }
+}
+
+fn without_pixels(split: &str) -> PassError {
+    PassError::Failed(anyhow!(
+        "no pixel of the probe's {split} images has a class; m2t data check shows what the annotations hold"
+    ))
+}
+
+/// Has 32 bits, so that a sum over images does not overflow.
+fn hash_of(number: usize, mask: &[u16]) -> i64 {
+    let mix = |hash: u32, class: &u16| {
+        (hash ^ u32::from(*class))
+            .wrapping_mul(0x0100_0193)
+            .rotate_left(5)
+    };
+    mask.iter().fold(!(number as u32), mix).into()
+}
