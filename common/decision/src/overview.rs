@@ -259,10 +259,18 @@ fn teacher(resolved: &ResolvedRecipe, facts: &Facts) -> Option<String> {
 
 /// Returns `None` for a run that has no use for a feature map.
 fn patches(situation: &Situation, recipe: &Recipe) -> Option<String> {
-    let distill = recipe.training.distill.as_ref().filter(|own| own.has_patches())?;
-    let map = recipe.model.feature_map()?;
-
     let data = situation.data;
+    let Some(distill) = recipe.training.distill.as_ref().filter(|own| own.has_patches()) else {
+        return match recipe.model.feature_map() {
+            None => Some("the module has no feature map, so only its pooled features are trained".to_owned()),
+            Some(map) if data.n_annotated > 0 => Some(format!(
+                "no loss is on {map}; a distillation of a model with a feature map can have one"
+            )),
+            Some(_) => None,
+        };
+    };
+
+    let map = recipe.model.feature_map()?;
     let n_maps = data.n_samples as f64 * data.windows_per_image(recipe.augment.fixed_windows);
     Some(format!(
         "{:.0} % of the loss is on {map}; the teacher's maps take up to {:.0} MB of the cache",

@@ -188,14 +188,29 @@ pub(crate) fn layout(layers: &[Layer]) -> ParameterLayout {
 pub(crate) fn graph(layers: &[Layer], pixels: u32) -> Option<Graph> {
     let mut graph = Builder::new(pixels);
     let mut x = IMAGES;
+    let mut last_block = IMAGES;
     for layer in layers {
-        let is_strided = convolutions(std::slice::from_ref(layer))
-            .iter()
-            .any(|own| own.shape.stride > 1);
-        if is_strided || matches!(layer, Layer::AveragePool { .. }) {
+        if matches!(layer, Layer::AveragePool { .. }) {
             graph.end_stage(x, MapLayout::ChannelsFirst);
+        } else if convolutions(std::slice::from_ref(layer))
+            .iter()
+            .any(|own| own.shape.stride > 1)
+        {
+            graph.end_stage(last_block, MapLayout::ChannelsFirst);
         }
+
         x = add_layer(&mut graph, x, layer);
+        // A block without a shortcut is several layers, of which the last has no activation.
+        if matches!(
+            layer,
+            Layer::Residual { .. }
+                | Layer::Convolution(Convolution {
+                    activation: Activation::None,
+                    ..
+                })
+        ) {
+            last_block = x;
+        }
     }
 
     graph.reshape(x, &[-1, convolutions(layers).last()?.shape.to]);

@@ -108,6 +108,9 @@ fn least_on_cpus(draft: &Draft<'_>) -> Option<u64> {
 
     if let Some(earlier) = draft.facts.earlier() {
         Some(earlier.recipe.global_batch().min(128))
+    } else if draft.has_patch_loss() {
+        // Each image has hundreds of targets.
+        Some(16)
     } else if draft.distils() || (is_contrastive && situation.is_pretrained) {
         // These runs gain more by steps than by their size.
         Some(32)

@@ -1,12 +1,16 @@
 //! `distill.patch_share`, and the view of the teacher that a loss on patches needs.
 
+use super::budget::model;
 use crate::recipe::draft::Draft;
 use crate::recipe::{Framing, TeacherView};
 
 const KEY: &str = "distill.patch_share";
+/// The rest keeps the pooled features in use.
+const SHARE: f64 = 0.9;
 
 pub(super) fn apply(draft: &mut Draft<'_>) {
     keep(draft);
+    choose(draft);
 
     if draft.has_patch_loss() {
         let reason = "the teacher's map must cover all that a view can show";
@@ -23,5 +27,19 @@ fn keep(draft: &mut Draft<'_>) -> Option<()> {
 
     let distill = recipe.training.distill.as_ref().filter(|own| own.has_patches())?;
     draft.choose(KEY, distill.patch_share, reason);
+    Some(())
+}
+
+/// A user who has chosen the teacher's view or the windows keeps them.
+fn choose(draft: &mut Draft<'_>) -> Option<()> {
+    let is_new = draft.facts.begun.is_none() && draft.facts.earlier().is_none();
+    let has_maps = draft.facts.teacher.as_ref()?.has_map() && model(draft)?.feature_map().is_some();
+    let has_own_view = ["distill.view", "distill.crop", "augment.fixed_windows"]
+        .iter()
+        .any(|key| draft.is_users(key));
+
+    if draft.automatic()?.data.n_annotated > 0 && is_new && has_maps && !has_own_view {
+        draft.choose(KEY, SHARE, "the images have masks or boxes");
+    }
     Some(())
 }

@@ -317,6 +317,10 @@ pub(super) fn numbering_of_tile(number: u64) -> u64 {
 }
 
 impl Embedder for &CachedNetwork {
+    fn encoder(&self) -> Option<&Encoder> {
+        Some(&self.encoder)
+    }
+
     fn view(&self) -> CenterCrop {
         self.encoder.view
     }
