@@ -1,7 +1,8 @@
-"""Fine-tunes a small FCOS detector on boxes in the layout of Pascal VOC, and prints COCO's mAP as a line of JSON. Needs pycocotools.
+"""Fine-tunes a small FCOS detector on boxes in the layout of Pascal VOC, and prints COCO's mAP as a line of JSON.
+Needs pycocotools.
 
-Arguments: the data, and a model of timm on the hub or an export in that format. It trains for 400 steps of four images at 320 pixels, on the
-first twenty of ImageSets/Main/train.txt, and is tested on test.txt.
+Arguments: the data, and a model of timm on the hub or an export in that format. It trains for 400 steps of four
+images at 320 pixels, on the first twenty of ImageSets/Main/train.txt, and is tested on test.txt.
 """
 
 import contextlib
@@ -31,7 +32,9 @@ class Backbone(nn.Module):
     def __init__(self):
         super().__init__()
         self.encoder = timm.create_model(("local-dir:" if Path(name).is_dir() else "hf-hub:") + name, pretrained=True)
-        self.pyramid = FeaturePyramidNetwork([stage["num_chs"] for stage in self.encoder.feature_info[-3:]], self.out_channels)
+        self.pyramid = FeaturePyramidNetwork(
+            [stage["num_chs"] for stage in self.encoder.feature_info[-3:]], self.out_channels
+        )
 
     def forward(self, images):
         images = images.contiguous(memory_format=torch.channels_last)
@@ -42,21 +45,42 @@ class Backbone(nn.Module):
 def read(split):
     for stem in (data / f"ImageSets/Main/{split}.txt").read_text().split():
         objects = ElementTree.parse(data / f"Annotations/{stem}.xml").findall("object")
-        boxes = torch.tensor([[float(own.findtext(f"bndbox/{key}")) for key in ("xmin", "ymin", "xmax", "ymax")] for own in objects])
+        boxes = torch.tensor(
+            [[float(own.findtext(f"bndbox/{key}")) for key in ("xmin", "ymin", "xmax", "ymax")] for own in objects]
+        )
         labels = torch.tensor([classes.setdefault(own.findtext("name"), len(classes)) for own in objects])
         has_area = (boxes[:, 2:] > boxes[:, :2]).all(1)
-        yield to_tensor(Image.open(data / f"JPEGImages/{stem}.jpg")), {"boxes": boxes[has_area], "labels": labels[has_area]}
+        yield (
+            to_tensor(Image.open(data / f"JPEGImages/{stem}.jpg")),
+            {"boxes": boxes[has_area], "labels": labels[has_area]},
+        )
 
 
 def as_coco(targets):
     rows = []
     for image, target in enumerate(targets):
         scores = target.get("scores", torch.ones(len(target["labels"]))).tolist()
-        for box, label, score in zip(box_convert(target["boxes"], "xyxy", "xywh").tolist(), target["labels"].tolist(), scores, strict=True):
-            rows.append({"id": len(rows) + 1, "image_id": image, "category_id": label, "bbox": box, "area": box[2] * box[3], "iscrowd": 0, "score": score})
+        for box, label, score in zip(
+            box_convert(target["boxes"], "xyxy", "xywh").tolist(), target["labels"].tolist(), scores, strict=True
+        ):
+            rows.append(
+                {
+                    "id": len(rows) + 1,
+                    "image_id": image,
+                    "category_id": label,
+                    "bbox": box,
+                    "area": box[2] * box[3],
+                    "iscrowd": 0,
+                    "score": score,
+                }
+            )
 
     found = COCO()
-    found.dataset = {"annotations": rows, "images": [{"id": i} for i in range(len(targets))], "categories": [{"id": i} for i in classes.values()]}
+    found.dataset = {
+        "annotations": rows,
+        "images": [{"id": i} for i in range(len(targets))],
+        "categories": [{"id": i} for i in classes.values()],
+    }
     found.createIndex()
     return found
 
@@ -64,7 +88,14 @@ def as_coco(targets):
 training, held_out = list(read("train"))[:20], list(read("test"))
 torch.manual_seed(0)
 anchors = anchor_utils.AnchorGenerator(((8,), (16,), (32,)), ((1.0,),) * 3)
-model = fcos.FCOS(Backbone(), len(classes), min_size=240, max_size=320, anchor_generator=anchors, head=fcos.FCOSHead(64, 1, len(classes), 1))
+model = fcos.FCOS(
+    Backbone(),
+    len(classes),
+    min_size=240,
+    max_size=320,
+    anchor_generator=anchors,
+    head=fcos.FCOSHead(64, 1, len(classes), 1),
+)
 rates = [{"params": [weight], "lr": 3e-4 if "encoder" in key else 3e-3} for key, weight in model.named_parameters()]
 optimizer = torch.optim.AdamW(rates, fused=True)
 schedule = torch.optim.lr_scheduler.CosineAnnealingLR(optimizer, N_STEPS)
@@ -82,4 +113,8 @@ with torch.no_grad(), contextlib.redirect_stdout(sys.stderr):
     evaluation.evaluate()
     evaluation.accumulate()
     evaluation.summarize()
-print(json.dumps({"encoder": name, "map": round(100 * evaluation.stats[0], 1), "map50": round(100 * evaluation.stats[1], 1)}))
+print(
+    json.dumps(
+        {"encoder": name, "map": round(100 * evaluation.stats[0], 1), "map50": round(100 * evaluation.stats[1], 1)}
+    )
+)

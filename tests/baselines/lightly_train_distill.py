@@ -1,7 +1,8 @@
 """Distils DINOv2-S into a pretrained MobileNetV3 with lightly-train 0.18, and saves the student as a folder for timm.
 
-Arguments: a folder of images, a new folder, and the number of epochs. The method is the one that lightly-train advises for dense tasks, with its
-defaults apart from the batch, which is m2t's. The teacher comes from the Hugging Face hub, and no telemetry is sent.
+Arguments: a folder of images, a new folder, and the number of epochs. The method is the one that lightly-train
+advises for dense tasks, with its defaults apart from the batch, which is m2t's. The teacher comes from the Hugging
+Face hub, and no telemetry is sent.
 """
 
 import os

@@ -1,8 +1,8 @@
 """Measures an encoder for segmentation in plain PyTorch, without any code of m2t, and prints a line of JSON.
 
-DATA has images/ and masks/, each with train/ and val/. Masks hold class numbers, and 255 is ignored. ENCODER is a model of timm
-or of transformers on the hub, or an export in their format. Images are squeezed to 224 pixels. The feature map is a ViT's patch tokens,
-or a convnet's last two stages joined at stride 16.
+DATA has images/ and masks/, each with train/ and val/. Masks hold class numbers, and 255 is ignored. ENCODER is a
+model of timm or of transformers on the hub, or an export in their format. Images are squeezed to 224 pixels. The
+feature map is a ViT's patch tokens, or a convnet's last two stages joined at stride 16.
 """
 
 import argparse
@@ -53,7 +53,9 @@ def read(data, split, most):
     images, masks = [], []
     for number in numpy.random.default_rng(0).permutation(len(files))[:most]:
         images.append(Image.open(files[number]).convert("RGB").resize((PIXELS, PIXELS), Image.BILINEAR))
-        masks.append(Image.open(data / "masks" / split / f"{files[number].stem}.png").resize((PIXELS, PIXELS), Image.NEAREST))
+        masks.append(
+            Image.open(data / "masks" / split / f"{files[number].stem}.png").resize((PIXELS, PIXELS), Image.NEAREST)
+        )
 
     levels = torch.from_numpy(numpy.stack(images)).permute(0, 3, 1, 2)
     return (levels / 255 - MEAN) / STD, torch.from_numpy(numpy.stack(masks)).long()
@@ -107,7 +109,9 @@ def fine_tune(encoder, images, masks, n_classes, n_steps):
         chosen = torch.randperm(len(images))[:4]
         batch, wanted = (whole[chosen].flip([-1] * (step % 2)) for whole in (images, masks))
         optimizer.zero_grad()
-        functional.cross_entropy(enlarged(model(batch), PIXELS // 2), wanted[:, ::2, ::2], ignore_index=IGNORED).backward()
+        functional.cross_entropy(
+            enlarged(model(batch), PIXELS // 2), wanted[:, ::2, ::2], ignore_index=IGNORED
+        ).backward()
         optimizer.step()
         schedule.step()
     return model
@@ -129,7 +133,12 @@ def main():
     maps, held_out_maps = apply(encoder, images), apply(encoder, held_out)
     draws = [slice(0, 20), slice(20, 40), slice(40, 60), slice(None)]
     *with_20, with_100 = (mean_iou(probe(maps[own], masks[own], n_classes, held_out_maps), truth) for own in draws)
-    line = {"data": given.data.name, "encoder": given.encoder, "frozen_20": round(sum(with_20) / 3, 2), "frozen_100": with_100}
+    line = {
+        "data": given.data.name,
+        "encoder": given.encoder,
+        "frozen_20": round(sum(with_20) / 3, 2),
+        "frozen_100": with_100,
+    }
 
     if given.fine_tune:
         model = fine_tune(encoder, images[:20], masks[:20], n_classes, given.fine_tune)

@@ -1,6 +1,8 @@
-"""Takes contrastive steps with a model of timm on a GPU, as a tuned script does: autocast in bfloat16, clipping and fused AdamW.
+"""Takes contrastive steps with a model of timm on a GPU, as a tuned script does: autocast in bfloat16, clipping and
+fused AdamW.
 
-Arguments: the model, the number of images, and the number of steps. Both views share one pass. Unlike m2t, it keeps no average of the weights.
+Arguments: the model, the number of images, and the number of steps. Both views share one pass. Unlike m2t, it keeps
+no average of the weights.
 """
 
 import ctypes

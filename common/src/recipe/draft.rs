@@ -162,8 +162,8 @@ impl<'a> Draft<'a> {
 
     pub(super) fn finish(self) -> Result<ResolvedRecipe, RecipeError> {
         let mut resolved = written::read(&self.layers, self.base.name())?;
-        self.check_teacher(&resolved.recipe)?;
         self.check_patches(&resolved.recipe)?;
+        self.check_teacher(&resolved.recipe)?;
         resolved.for_weights = self.for_weights;
         Ok(resolved)
     }

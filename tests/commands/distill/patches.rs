@@ -45,7 +45,7 @@ fn a_killed_machine_and_an_empty_cache_change_no_bit() {
 #[test]
 fn a_run_is_extended_and_continued_with_its_loss() {
     let fixture = with_teacher();
-    let train = "m2t train set/train --listen 127.0.0.1:0 -d cpu:1 --set run.evaluate=off";
+    let train = "m2t train set/train --listen 127.0.0.1:0 -d cpu:1 --set run.evaluate=off --lr 0.3";
     let said = fixture.run(
         &format!(
             "{train} --init vit --set distill.patch_share=1 --set frozen_share=0 --epochs 2 --output first"
@@ -64,7 +64,7 @@ fn a_run_is_extended_and_continued_with_its_loss() {
     );
     let [first, second] = ["first", "second"].map(|run| losses(&fixture, run));
     assert!(newest(&fixture, "second").recipe.has_patch_loss());
-    assert!(second[0] < first[0] - 0.05, "{first:?} {second:?}");
+    assert!(second[0] < first[0] - 0.3, "{first:?} {second:?}");
 
     fixture.run(
         &format!("{train} --init first#continue --set distill.patch_share=0 --epochs 1 --output third"),
@@ -107,4 +107,69 @@ fn a_teacher_that_does_not_cover_the_views_is_refused() {
         let said = fixture.run(&format!("{TRAIN} --set distill.patch_share=0.5 {options}"), 2);
         assert!(said.contains(reason), "{said}");
     }
+}
+
+/// With other targets, the loss of the stored head would be near 2.
+#[test]
+fn a_stored_run_finds_the_targets_that_it_has_learnt() {
+    let fixture = with_teacher();
+    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/released/patches-1");
+    crate::fixture::succeed(fixture.command("cp -r").args([stored, "stored"]));
+
+    let options =
+        "--init stored#continue --set dtype=float32 --set steps=1 --set run.evaluate=off --output run";
+    fixture.run(
+        &format!("m2t train set/train --listen 127.0.0.1:0 -d cpu:1 {options}"),
+        0,
+    );
+    assert_close(&losses(&fixture, "run"), &[0.4442], 2e-3);
+}
+
+/// Writes 40 images with a red and a blue part, and masks for half of them.
+fn write_streets(fixture: &CommandFixture) {
+    let mut random = RandomStream::new("streets", &[]);
+    for kind in ["images", "masks"] {
+        fs::create_dir_all(fixture.path("streets").join(kind)).unwrap();
+    }
+
+    for number in 0..40 {
+        let classes = (0..64 * 64).map(|pixel| u8::from((pixel % 64 < 12 + number) == (number % 2 == 0)));
+        let mut image = b"P6 64 64 255 ".to_vec();
+        for class in classes.clone() {
+            image.extend([class, 0, 1 - class].map(|is_on| 150 * is_on + random.below(100) as u8));
+        }
+        fs::write(fixture.path(&format!("streets/images/{number}.ppm")), image).unwrap();
+
+        if number < 20 {
+            let mask = Vec::from_iter(b"P5 64 64 255 ".iter().copied().chain(classes));
+            fs::write(fixture.path(&format!("streets/masks/{number}.pgm")), mask).unwrap();
+        }
+    }
+}
+
+#[test]
+fn masks_turn_on_the_loss_and_a_verdict_on_patches() {
+    let fixture = with_teacher();
+    write_streets(&fixture);
+    let module = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/released/backbone-3/stages.safetensors"
+    );
+    let said = fixture.run(
+        &format!("m2t train streets --listen 127.0.0.1:0 -d cpu:1 --init {module} --distill vit --epochs 1 --output run \
+                  --set encoder_lr_share=0 --set encoder_statistics=fixed"),
+        0,
+    );
+
+    for text in ["40 images", "90 % of the loss is on", "mIoU", "not measurable"] {
+        assert!(said.contains(text), "{text}: {said}");
+    }
+    let lines = fixture.json("run/evaluations.jsonl");
+    assert!(
+        lines
+            .iter()
+            .all(|line| line["segmentation"]["miou"].as_f64() > Some(0.5)),
+        "{lines:?}"
+    );
+    assert!(lines.iter().any(|line| line["encoder"] == "frozen"), "{lines:?}");
 }

@@ -307,10 +307,7 @@ impl MaskEvaluator {
         mut look: impl FnMut(&MappedImage),
     ) -> Result<i64, PassError> {
         let view = CenterCrop {
-            framing: Framing {
-                is_squeezed: true,
-                crop: 1.0,
-            },
+            framing: Framing::WHOLE,
             ..encoder.view
         };
 
