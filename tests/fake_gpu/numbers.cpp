@@ -100,6 +100,12 @@ Stack attend(const c10::FunctionSchema& schema, const Stack& arguments) {
   return {of_scores.matmul(key).mul_(scale), of_scores.mT().matmul(query).mul_(scale), weights.mT().matmul(gradient), of_scores};
 }
 
+// Only CUDA's softmax and its gradient convert between float16 and float32, which their last argument asks for.
+Stack softmax(const c10::OperatorHandle& op, Stack arguments) {
+  arguments.back() = arguments.back().isBool() ? c10::IValue(false) : c10::IValue(arguments[0].toTensor().scalar_type());
+  return call(op, arguments);
+}
+
 bool divides_by_host_number(const c10::OperatorHandle& op, const Stack& arguments) {
   const auto& [name, overload] = op.operator_name();
   const bool is_division = (name == "aten::div" || name == "aten::div_") && (overload == "Tensor" || overload == "out");
@@ -125,6 +131,7 @@ Stack compute(const c10::OperatorHandle& op, const Stack& on_device) {
   if (name.rfind("aten::convolution", 0) == 0) return convolve(op, arguments);
   if (name.rfind("aten::cudnn_batch_norm", 0) == 0) return cudnn_batch_norm(name, arguments);
   if (name.rfind("aten::_scaled_dot_product_", 0) == 0) return attend(op.schema(), replaced(arguments, widened));
+  if (name.rfind("aten::_softmax", 0) == 0 && overload.empty()) return softmax(op, replaced(arguments, widened));
   if (divides_by_host_number(op, on_device)) return multiply_by_reciprocal(op, arguments);
   return call(op, overload.empty() && kInFloat32.count(name) ? replaced(arguments, widened) : arguments);
 }

@@ -44,7 +44,6 @@ fn each_family_takes_a_verified_step_with_the_attention_of_its_card() {
     for (number, (capability, network, kernel)) in cases.enumerate() {
         let gpus = machine
             .gpus(&number.to_string())
-            .dry()
             .with("FAKE_GPU_CAPABILITY", capability);
         let dtype = if capability < 80 { "float16" } else { "bfloat16" };
         let options =
