@@ -76,7 +76,7 @@ def mean_iou(logits, masks):
 
 
 def probe(maps, masks, n_classes, held_out):
-    """Fits a logistic regression from standardised patches to their shares of each class, and returns the held-out logits."""
+    """Fits a logistic regression from standardised patches to their shares of each class. Returns held-out logits."""
     planes = torch.stack([masks == number for number in range(n_classes)], 1).float()
     shares = functional.adaptive_avg_pool2d(planes, maps.shape[-1]).movedim(1, 3).flatten(0, 2)
     rows = maps.movedim(1, 3).flatten(0, 2)

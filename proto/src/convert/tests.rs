@@ -540,19 +540,7 @@ fn status(phase: PhaseName) -> Status {
             standard_error: 0.01,
         }),
         miou_evaluation: Some(figure(Method::Segmentation)),
-        miou_comparison: Some(MiouComparison {
-            change: Change::Better,
-            text: "it is".into(),
-            result: MiouFigure {
-                step: Step(6),
-                miou: 0.4,
-                pixels: 64,
-                multiply_adds: 1e8,
-            },
-            baselines: Vec::new(),
-            standard_error: Some(0.01),
-            teacher: None,
-        }),
+        miou_comparison: Some(miou_comparison()),
         comparison: Some(Comparison {
             teacher: Some(at_size(224)),
             change: Change::NotMeasurable,
@@ -561,6 +549,22 @@ fn status(phase: PhaseName) -> Status {
             baselines: vec![at_size(224), at_size(64)],
             standard_error: Some(0.01),
         }),
+    }
+}
+
+fn miou_comparison() -> MiouComparison {
+    MiouComparison {
+        change: Change::Better,
+        text: "it is".into(),
+        result: MiouFigure {
+            step: Step(6),
+            miou: 0.4,
+            pixels: 64,
+            multiply_adds: 1e8,
+        },
+        baselines: Vec::new(),
+        standard_error: Some(0.01),
+        teacher: None,
     }
 }
 

@@ -76,8 +76,18 @@ fn for_pretrained_weights(draft: &mut Draft<'_>) -> Option<()> {
         (false, _) => 0.02,
     };
     let length = (n_steps(draft)? as f64 / UNHELD_STEPS).clamp(1.0, 100.0);
-    draft.choose_for_weights("lr256", lr256(HEAD_RATE, draft.count("batch")?), REASON);
-    draft.choose_for_weights("encoder_lr_share", rounded(share / length.sqrt()), REASON);
+    // A slow head on patches would bend the feature map towards its random weights.
+    let head_start = if draft.has_patch_loss() { 4.0 } else { 1.0 };
+    draft.choose_for_weights(
+        "lr256",
+        lr256(head_start * HEAD_RATE, draft.count("batch")?),
+        REASON,
+    );
+    draft.choose_for_weights(
+        "encoder_lr_share",
+        rounded(share / head_start / length.sqrt()),
+        REASON,
+    );
     Some(())
 }
 

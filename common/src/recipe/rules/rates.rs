@@ -162,7 +162,9 @@ fn for_pretrained_weights(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
     };
     let length = (n_steps as f64 / tuned_steps).clamp(1.0, 100.0);
     let reason = "for pretrained weights and the number of steps";
-    draft.choose_for_weights("encoder_lr_share", rounded(0.2 / length.sqrt()), reason);
+    // The many targets of patches hold the encoder in place at a higher rate.
+    let share = if draft.has_patch_loss() { 0.6 } else { 0.2 };
+    draft.choose_for_weights("encoder_lr_share", rounded(share / length.sqrt()), reason);
     if has_momentum_teacher {
         draft.choose_for_weights("parameter_momentum", rounded(1.0 - 0.01 / length), reason);
     } else if !draft.distils() {

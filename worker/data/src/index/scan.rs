@@ -65,7 +65,7 @@ pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned,
         LayoutRules::First => {}
         LayoutRules::Second => select_by_second_rules(&tree, &mut selection),
         LayoutRules::Third | LayoutRules::Current => {
-            archives::select_and_read(&mut tree, &mut selection, request)?
+            archives::select_and_read(&mut tree, &mut selection, request)?;
         }
     }
 

@@ -140,7 +140,7 @@ fn children(text: &str) -> Result<Vec<(Vec<u8>, &str)>, String> {
                 children.push((tag.local_name().as_ref().to_vec(), element));
             }
             Event::Start(tag) if tag.local_name().as_ref().eq_ignore_ascii_case(b"annotation") => {
-                is_in_root = true
+                is_in_root = true;
             }
             Event::End(_) if is_in_root => return Ok(children),
             Event::Eof => return Err(malformed("it has no complete <annotation>")),

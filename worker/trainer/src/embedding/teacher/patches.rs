@@ -146,7 +146,7 @@ mod tests {
             let view = ViewParameters::draw(&augment, (width, height), key);
 
             let of_teacher = mean_colours(24, |canvas, out| {
-                center_view_of_part(&image, window.area, Framing::WHOLE, canvas, out)
+                center_view_of_part(&image, window.area, Framing::WHOLE, canvas, out);
             });
             let of_student = mean_colours(6, |canvas, out| view.apply(&image, canvas, out));
             let centres = Tensor::from_slice(&Vec::from_iter(view.patch_centres(window, 6).flatten()))
