@@ -72,7 +72,8 @@ Examples:
 
 `m2t COMMAND --help` has examples for each command. To train on several
 machines, start m2t-coordinator on one of them and m2t-worker on each, or let
-`m2t launch` start them all over ssh.
+`m2t launch` start them all over ssh. To train your own PyTorch module, call
+m2t.train(\"photos\", init=module) in Python.
 
 Exit codes: 0 success; 1 failure; 2 invalid options or input. Commands with
 other exit codes list them in their own --help.";

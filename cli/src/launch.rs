@@ -108,7 +108,7 @@ pub struct LaunchOptions {
     /// Face hub
     #[arg(long, value_name = "WEIGHTS", help_heading = RECIPE)]
     init: Option<String>,
-    /// Distil a frozen ViT, DINOv2, DINOv3, ResNet or MobileNetV3, named like the weights of --init, or a file of features
+    /// Distil a frozen model, named like the weights of --init, or a file of features
     #[arg(long, value_name = "MODEL", help_heading = RECIPE)]
     distill: Option<String>,
     #[command(flatten)]

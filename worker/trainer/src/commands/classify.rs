@@ -52,8 +52,8 @@ pub enum FeatureSource {
 
 #[derive(clap::Args)]
 pub struct ClassifyOptions {
-    /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; or a pretrained ResNet, MobileNetV3, ViT, DINOv2 or
-    /// DINOv3: a file, a folder, or owner/name on the Hugging Face hub
+    /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; or a backbone file or other pretrained
+    /// model: a file, a folder, or owner/name on the Hugging Face hub
     #[arg(required_unless_present = "checkpoint")]
     run: Option<PathBuf>,
     /// The same as RUN

@@ -33,8 +33,8 @@ type About = BTreeMap<&'static str, String>;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct FeaturesOptions {
-    /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; or a pretrained ResNet, MobileNetV3, ViT, DINOv2 or
-    /// DINOv3: a file, a folder, or owner/name on the Hugging Face hub
+    /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; or a backbone file or other pretrained
+    /// model: a file, a folder, or owner/name on the Hugging Face hub
     pub run: PathBuf,
     /// Images: a folder, a pack or an archive. May be given several times
     #[arg(long, value_name = "DIR", required = true)]

@@ -40,8 +40,8 @@ class. `m2t choose` says which images to label, and `m2t export --labels` writes
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PredictOptions {
-    /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; a pretrained ResNet, MobileNetV3, ViT, DINOv2 or
-    /// DINOv3: a file, a folder, or owner/name on the Hugging Face hub; or a file of features. An export that has a classifier
+    /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; a backbone file or other pretrained
+    /// model: a file, a folder, or owner/name on the Hugging Face hub; or a file of features. An export that has a classifier
     /// needs no --labels
     #[arg(value_name = "ENCODER")]
     source: PathBuf,

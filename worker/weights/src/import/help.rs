@@ -24,7 +24,7 @@ To continue training, import with the recipe and the data, and train with both i
 
 Sources:
 - A .pth or safetensors file, recognised by its content.
-- A folder with model.safetensors or pytorch_model.bin. Its config.json must describe a plain ResNet or MobileNetV3. Without -f, the recipe gets the mean and
+- A folder with model.safetensors or pytorch_model.bin. Its config.json must describe a ResNet, MobileNetV3, ConvNeXt or ViT. Without -f, the recipe gets the mean and
   standard deviation of config.json or preprocessor_config.json.
 - The output folder of a run, or one of its checkpoints: the teacher's encoder of the newest checkpoint.
 - owner/name or hf://owner/name, with an optional @revision, if there is no such path: a model on the Hugging Face hub. Cache and token are
