@@ -93,7 +93,7 @@ impl Overview {
         rows.extend(cache(situation, recipe, seen).map(|text| ("cache", text)));
         rows.extend(checks(situation, recipe).map(|text| ("checks", text)));
         rows.extend(outlook(situation, recipe, plan).map(|text| ("outlook", text)));
-        rows.extend(high_rate(recipe).map(|text| ("warning", text)));
+        rows.extend(high_rate(resolved).map(|text| ("warning", text)));
         rows.extend(seen.warning.clone().map(|text| ("warning", text)));
         Some(Self { rows, duration })
     }
@@ -316,7 +316,13 @@ fn timed_length(time: Duration) -> String {
     format!("as many steps as fit into {}, by the measured speed", span(time))
 }
 
-fn high_rate(recipe: &Recipe) -> Option<String> {
+fn high_rate(resolved: &ResolvedRecipe) -> Option<String> {
+    // m2t scales its own rate with the square root of the batch, so a small batch has a high `lr256`.
+    if resolved.for_weights.iter().any(|set| set.starts_with("lr256=")) {
+        return None;
+    }
+
+    let recipe = &resolved.recipe;
     let rate = recipe.training.lr256;
     (recipe.training.optimizer == OptimizerKind::AdamW && rate > MOST_OF_ADAMW).then(|| {
         format!("lr256 = {rate} is very high for AdamW; stay below {MOST_OF_ADAMW}, or set another optimizer")

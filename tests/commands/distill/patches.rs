@@ -161,9 +161,15 @@ fn masks_turn_on_the_loss_and_a_verdict_on_patches() {
         0,
     );
 
-    for text in ["40 images", "90 % of the loss is on", "mIoU", "not measurable"] {
+    for text in [
+        "40 images",
+        "90 % of the loss is on",
+        "mIoU",
+        "no measurable change",
+    ] {
         assert!(said.contains(text), "{text}: {said}");
     }
+    assert!(!said.contains("lr256"), "{said}");
     let lines = fixture.json("run/evaluations.jsonl");
     assert!(
         lines
