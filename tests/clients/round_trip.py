@@ -126,9 +126,16 @@ def check_transformers(name, kind, config, processor):
     model.save_pretrained(name)
     processor.save_pretrained(name)
     folder = begin(name, name)
-    Path(name).rename(f"{name}-moved")
 
-    run("export", folder, "--format=transformers", "--to", name, *(["--like-source"] if name == "resnet" else []))
+    # Only the export of a ResNet needs its source.
+    if name == "resnet":
+        run("export", folder, "--format=transformers", "--like-source", "--to", "resnet-whole")
+        Path(name).rename("resnet-moved")
+        Path("resnet-whole").rename(name)
+    else:
+        Path(name).rename(f"{name}-moved")
+        run("export", folder, "--format=transformers", "--to", name)
+
     assert_same(load_file(f"{name}/model.safetensors"), load_file(f"{name}-moved/model.safetensors"), name)
     for file in ["config.json", "preprocessor_config.json"]:
         assert read_json(f"{name}/{file}") == read_json(f"{name}-moved/{file}"), (name, file)
