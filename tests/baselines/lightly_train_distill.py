@@ -44,7 +44,8 @@ def teacher_weights():
 
 out = Path(sys.argv[2])
 out.mkdir()
-torch.save(teacher_weights(), out / "teacher.pth")
+os.environ["LIGHTLY_TRAIN_MODEL_CACHE_DIR"] = str(out)
+torch.save(teacher_weights(), out / "dinov2_vits14_pretrain.pth")
 student = timm.create_model("hf-hub:timm/mobilenetv3_large_100.ra_in1k", pretrained=True)
 
 lightly_train.pretrain(
@@ -52,7 +53,7 @@ lightly_train.pretrain(
     data=sys.argv[1],
     model=student.to(memory_format=torch.channels_last),
     method="distillationv2",
-    method_args={"teacher": "dinov2/vits14-noreg-notpretrained", "teacher_weights": out / "teacher.pth"},
+    method_args={"teacher": "dinov2/vits14-noreg"},
     epochs=int(sys.argv[3]),
     batch_size=16,
     num_workers=0,
