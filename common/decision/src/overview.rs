@@ -318,7 +318,7 @@ fn timed_length(time: Duration) -> String {
 
 fn high_rate(resolved: &ResolvedRecipe) -> Option<String> {
     // m2t scales its own rate with the square root of the batch, so a small batch has a high `lr256`.
-    if resolved.for_weights.iter().any(|set| set.starts_with("lr256=")) {
+    if resolved.chosen().any(|choice| choice.key == "lr256") {
         return None;
     }
 
