@@ -139,8 +139,6 @@ def read(file: Path) -> AnyEncoder:
     is_of_library = "config" in about and "names" in about
     if about.get("names") == "transformers" and not is_of_library:
         raise InputError(f"{file} has the names of transformers; load it with that library, or give the run")
-    if "takes_bgr" in about:
-        raise InputError(f"{file} takes BGR like its source; load it into the source's model, or give the run")
     if about.get("arch") == "backbone" and not is_of_library:
         raise InputError("only you have this class; call run.load_into(module), or its load_state_dict with an export")
 

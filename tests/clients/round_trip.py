@@ -243,7 +243,7 @@ def check_files():
     check_file("mobilenet", shaken(mobilenet).state_dict())
     narrow = shaken(t.ResNetModel(t.ResNetConfig(**RESNET))).state_dict()
     check_file("bgr", {f"module.{name}": tensor for name, tensor in narrow.items()}, "#input=caffe")
-    before, after = (m2t.embed(own, ["square.png"], pixels=32) for own in ["bgr-run", "bgr-whole.pth"])
+    before, after = (m2t.embed(own, ["square.png"], pixels=32) for own in ["bgr-run", "bgr-whole.pth#input=caffe"])
     assert_close(after, torch.from_numpy(before), "BGR")
 
     assert not list(Path("bgr-run").glob("source-*"))

@@ -26,8 +26,6 @@ use crate::{pth, safetensors_file, torchvision, values};
 
 /// In the metadata of an export with the names of its source, the key of the [`SourceFiles`].
 pub(crate) const FILES_KEY: &str = "source_files";
-/// The same metadata has this key if the weights take BGR. Its mean and standard deviation are still in the order RGB.
-pub(crate) const BGR: &str = "takes_bgr";
 /// The key of the metadata, with the version of the format.
 const KEY: &str = "m2t_source_1";
 /// The tensors of a `.pth` file may share their bytes. So the rest has at most as many elements as so many encoders, and some more.

@@ -9,7 +9,7 @@ use m2t_common::recipe::Method;
 
 use super::{ExportFormat, ExportScope, Head, NamingScheme, Subject};
 use crate::import::pretrained::ModelView;
-use crate::source_form::{BGR, FILES_KEY};
+use crate::source_form::FILES_KEY;
 
 /// The key by which an export is recognised.
 pub(super) const VERSION_KEY: &str = "m2t_version";
@@ -138,10 +138,6 @@ fn metadata(subject: Subject<'_>) -> About {
     if export.what == ExportScope::All {
         about.insert("what", "all".to_owned());
         return about;
-    }
-
-    if subject.in_source().is_some_and(|form| form.layout.files.is_bgr) {
-        about.insert(BGR, true.to_string());
     }
 
     // With its configuration or description, m2t can read the export again.

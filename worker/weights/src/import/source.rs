@@ -25,7 +25,7 @@ use super::{ImportError, InputKind, Request, channels, continuation, names, reco
 use crate::checkpoint;
 use crate::pth::Archive;
 use crate::source_form::Original;
-use crate::source_form::{BGR, FILES_KEY, SourceFiles, SourceForm};
+use crate::source_form::{FILES_KEY, SourceFiles, SourceForm};
 use crate::source_tensors::{self, SourceTensors, take_prefix};
 use crate::state_spec::StateSpec;
 use m2t_common::network::family::{CONFIG_KEY, Described};
@@ -489,7 +489,6 @@ impl ImportSource {
             self.normalisation = stated.map(|(mean, std)| Normalisation { mean, std });
             self.pixels = json(about, "pixels").as_ref().and_then(side);
             self.framing = framing(about);
-            self.is_bgr = about.contains_key(BGR);
             let set = |key| Some(format!("images.{key}={}", about.get(key)?));
             self.image_sets = ["background", "bands"].into_iter().filter_map(set).collect();
         }
