@@ -18,11 +18,10 @@ fn each_family_takes_a_verified_step_with_the_attention_of_its_card() {
     let machine = Machine::new();
     let module = format!("--init {RELEASED}/backbone-1/mixed.safetensors");
     let others = [
-        ("--set arch=convnext_atto --set pixels=32", None),
-        ("--set arch=resnet18 --set channels=8 --set pixels=32", None),
-        ("--set arch=mobilenet_v3_small --set pixels=32", None),
-        // Only this kernel takes a mask.
-        (module.as_str(), Some("efficient")),
+        ("--set arch=convnext_atto --set pixels=32", false),
+        ("--set arch=resnet18 --set channels=8 --set pixels=32", false),
+        ("--set arch=mobilenet_v3_small --set pixels=32", false),
+        (module.as_str(), true),
     ];
     let cards = [
         (100, "flash"),
@@ -34,8 +33,9 @@ fn each_family_takes_a_verified_step_with_the_attention_of_its_card() {
 
     let of_vit =
         cards.map(|(capability, kernel)| (capability, "--set arch=vit_tiny --set pixels=32", Some(kernel)));
-    let of_others =
-        iproduct!(cards, others).map(|((capability, _), (network, kernel))| (capability, network, kernel));
+    let of_others = iproduct!(cards, others).map(|((capability, kernel), (network, has_attention))| {
+        (capability, network, has_attention.then_some(kernel))
+    });
     let cases = Variants::asked_for()
         .one_of(of_vit)
         .into_iter()
