@@ -37,6 +37,11 @@ fn with_teacher() -> CommandFixture {
     fixture
 }
 
+fn a_class_folder(fixture: &CommandFixture) -> std::path::PathBuf {
+    let mut classes = fixture.path("set/train").read_dir().unwrap();
+    classes.next().unwrap().unwrap().path()
+}
+
 fn write_vit(fixture: &CommandFixture, folder: &str, seed: u64) {
     let config =
         json!({"model_type": "vit", "hidden_size": WIDTH, "num_hidden_layers": 1, "num_attention_heads": 2});
@@ -155,19 +160,7 @@ fn train_with_a_killed_machine(fixture: &CommandFixture, keys: &str, remove_sour
 fn three_devices_with_a_killed_machine_and_a_deleted_cache_end_at_the_digest_of_one() {
     let fixture = with_teacher();
     // Its replacement must bring its own target.
-    fs::write(
-        fixture
-            .path("set/train")
-            .read_dir()
-            .unwrap()
-            .next()
-            .unwrap()
-            .unwrap()
-            .path()
-            .join("0.png"),
-        "no image",
-    )
-    .unwrap();
+    fs::write(a_class_folder(&fixture).join("0.png"), "no image").unwrap();
     fixture.run(&format!("{TRAIN} --set steps=2 --output start"), 0);
     let keys = "--init start --distill vit --set steps=40 --set world=4 --set cpu_kernels=m2t";
     fixture.run(&format!("M2T_CACHE= {TRAIN} {keys} --output calm"), 0);

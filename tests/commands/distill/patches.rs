@@ -10,14 +10,7 @@ const KEYS: &str = "--distill vit --set distill.patch_share=0.5 --set cpu_kernel
 /// Adds images with three tiles each.
 fn with_wide_images() -> CommandFixture {
     let fixture = with_teacher();
-    let class = fixture
-        .path("set/train")
-        .read_dir()
-        .unwrap()
-        .next()
-        .unwrap()
-        .unwrap()
-        .path();
+    let class = a_class_folder(&fixture);
 
     let mut random = RandomStream::new("wide images", &[]);
     for number in 0..20 {
