@@ -100,7 +100,7 @@ class Cache:
 
 def entries() -> list[Entry]:
     target = Path(os.environ.get("CARGO_TARGET_DIR") or "target")
-    set_up = Path("deploy/xtask/src/set_up.rs").read_text()
+    set_up = Path("deploy/xtask/src/set_up.rs").read_text() + Path("common/set-up/src/installer.rs").read_text()
     python = f"{sys.executable} {sys.version}"
     # MinIO and the indirect dependencies of the Python packages have no pinned version.
     month = time.strftime("%Y-%m")

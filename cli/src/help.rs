@@ -4,7 +4,10 @@ use std::fmt::Write;
 
 /// The commands by task.
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("To train", &["train", "demo", "launch", "recipe", "doctor"]),
+    (
+        "To train",
+        &["train", "demo", "launch", "recipe", "doctor", "set-up"],
+    ),
     (
         "While a run trains",
         &[
@@ -133,6 +136,24 @@ Examples:
 
 Exit codes: 0 success; 1 no checkpoint passes verification.";
 
+/// For `m2t set-up`.
+pub const SET_UP: &str = "\
+The trainer needs the libtorch of torch 2.11. If your environment has that
+release, this command downloads nothing unless you give --for or --to. Otherwise
+pip or uv fetches a private copy, with your index and proxy, into m2t/ in
+XDG_DATA_HOME, which is usually ~/.local/share. m2t train and the Python module
+run this command by themselves on first use.
+
+Examples:
+  m2t set-up                          for this machine
+  m2t set-up --for cu130              on a login node, for the GPU nodes
+  m2t set-up --for cu126              for a V100, or a driver for CUDA 12
+  m2t set-up --for cpu --download-to wheels
+  m2t set-up --for cpu --wheels wheels    then on a machine without a network
+
+Exit codes: 0 success; 1 failure; 2 invalid options, or the download or the
+installation failed.";
+
 /// For `m2t doctor`.
 pub const DOCTOR: &str = "\
 Prints one line per check, which begins with its state:
@@ -208,8 +229,9 @@ METHOD/ENCODER_top1 and _top5, such as knn/teacher_top1.
 CSV columns: run, step, epoch, generation, time, loss, learning_rate,
 parameter_momentum, statistics_momentum, gradient_norm, images_per_second,
 data_wait, regroup_seconds. For evaluations: run, step, epoch, generation, time,
-encoder, method, top1, top5, n_correct, n_images, seconds. Later versions add
-columns at the end only. Numbers are written with all their digits.
+encoder, method, top1, top5, n_correct, n_images, seconds, and miou if a run is
+evaluated on masks. Later versions add columns at the end only. Numbers are
+written with all their digits.
 
 The time of a step is computed from the start of its generation and the speed of
 each step since. It is accurate to about one step.

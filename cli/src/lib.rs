@@ -15,6 +15,7 @@ pub mod read;
 pub mod recipe;
 pub mod report;
 mod rows;
+pub mod set_up;
 pub mod status;
 pub mod table;
 pub mod train;

@@ -7,7 +7,9 @@ use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use m2t::commands::{self, ControlCommand};
-use m2t::{audit, data, demo, describe, doctor, help, launch, metrics, recipe, report, status, train};
+use m2t::{
+    audit, data, demo, describe, doctor, help, launch, metrics, recipe, report, set_up, status, train,
+};
 use m2t_common::UsageError;
 use m2t_common::recipe::key_of_option;
 use m2t_data::synth::{Synth, SynthError, generate};
@@ -61,6 +63,8 @@ enum Command {
     Order(ControlCommand),
     /// Check whether this machine can train, and print how to fix what is wrong
     Doctor(doctor::DoctorOptions),
+    /// Download the libtorch that the trainer needs, and leave your own torch as it is
+    SetUp(set_up::SetUpOptions),
     /// Print a recipe with the source of each value; without a name, list the published runs
     Recipe(recipe::RecipeOptions),
     /// Write a page with plots of one or several runs, which needs no network
@@ -195,6 +199,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Status(options) => status::run(&options, &mut Results),
         Command::Order(order) => commands::run(order, &mut Messages),
         Command::Doctor(options) => doctor::run(&options, VERSION, &mut Messages),
+        Command::SetUp(options) => set_up::run(&options),
         Command::Recipe(options) => recipe::run(&options, &mut Results),
         Command::Report(options) => report::run(&options, &mut Messages),
         Command::Metrics(options) => metrics::run(&options, &mut Messages),

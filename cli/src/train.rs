@@ -108,6 +108,7 @@ pub(crate) fn run_programs(options: &TrainOptions) -> anyhow::Result<Outcome> {
     }
 
     require_programs(position)?;
+    crate::set_up::if_needed()?;
     let invocation = Invocation::on_this_machine(options, position)?;
     let run = |task: Option<&Task>| {
         options.shared.network.check(&invocation.devices(None))?;

@@ -1,4 +1,4 @@
-"""What hatchling needs to make the wheel: the release of torch, and the programs.
+"""What hatchling needs to make the wheel: the programs.
 
 cargo builds the programs, unless M2T_PACKAGE_FILES names a folder that `lay-out.sh` has filled.
 """
@@ -16,17 +16,9 @@ from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
-from hatchling.metadata.plugin.interface import MetadataHookInterface
 
 PROGRAMS = ["m2t", "m2t-coordinator", "m2t-trainer", "m2t-worker"]
 FILES = "M2T_PACKAGE_FILES"
-
-
-class Dependencies(MetadataHookInterface):
-    def update(self, metadata: dict[str, Any]) -> None:
-        # pip finds the torchvision that belongs to this torch.
-        release, _, _ = torch_version(Path(self.root)).rpartition(".")
-        metadata["dependencies"] = [f"torch=={release}.*", *self.config["dependencies"]]
 
 
 class Programs(BuildHookInterface):
@@ -35,7 +27,7 @@ class Programs(BuildHookInterface):
             return []
         # Before pip fetches gigabytes.
         check_machine()
-        return ["patchelf"] + ([] if "LIBTORCH" in os.environ else ["pip"])
+        return ["patchelf", "pip"]
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         # Removed when this process ends.
@@ -43,9 +35,7 @@ class Programs(BuildHookInterface):
         files = Path(os.environ.get(FILES) or self.scratch.name)
         if FILES not in os.environ:
             root = Path(self.root)
-            with tempfile.TemporaryDirectory(prefix="m2t-torch-") as downloads:
-                programs = build(root, Path(downloads))
-            run([root / "deploy/release/lay-out.sh", programs, files], os.environ.copy(), root)
+            run([root / "deploy/release/lay-out.sh", build(root), files], os.environ.copy(), root)
         build_data["pure_python"] = False
         build_data["tag"] = "py3-none-" + sysconfig.get_platform().replace("-", "_")
         build_data["shared_scripts"] = {str(files / "bin" / name): name for name in PROGRAMS}
@@ -53,9 +43,10 @@ class Programs(BuildHookInterface):
         build_data["sbom_files"] = [str(file) for file in sorted(files.glob("components/*.cdx.json"))]
 
 
-def torch_version(root: Path) -> str:
-    [version] = re.findall(r"^torch==(\S+)$", (root / "deploy/requirements/torch.txt").read_text(), re.MULTILINE)
-    return version
+def is_needed_release(root: Path, torch: Path) -> bool:
+    [release] = re.findall(r"^torch==(\d+\.\d+\.)", (root / "deploy/requirements/torch.txt").read_text(), re.MULTILINE)
+    files = [file for file in (torch / "version.py", torch / "build-version") if file.is_file()]
+    return any(re.search(rf"(^|['\"]){re.escape(release)}", file.read_text()) for file in files)
 
 
 def check_machine() -> None:
@@ -68,35 +59,39 @@ def check_machine() -> None:
         sys.exit(f"building m2t needs a C++ compiler, and there is no {compiler}; install g++, or name one in CXX")
 
 
-def build(root: Path, downloads: Path) -> Path:
+def build(root: Path) -> Path:
     """Returns the folder of the programs."""
     check_machine()
     target = root / os.environ.get("CARGO_TARGET_DIR", "target")
-    # The download has another path in each build, for which cargo would compile the bindings again.
+    environment = os.environ | {"CARGO_TARGET_DIR": str(target)}
+    # With it, the bindings would take the user's torch, whatever its release.
+    environment.pop("LIBTORCH_USE_PYTORCH", None)
+    # The clone may have another path in each build, for which cargo would compile the bindings again.
     link = target / "libtorch"
-    torch = libtorch(root, downloads).resolve()
+    torch = libtorch(root, environment).resolve()
     target.mkdir(parents=True, exist_ok=True)
     link.unlink(missing_ok=True)
     link.symlink_to(torch)
-    environment = os.environ | {"CARGO_TARGET_DIR": str(target), "LIBTORCH": str(link)}
     # With the whole workspace, cargo selects the same features as in every other build.
     cargo = ["cargo", "build", "--locked", "--profile=dist", "--workspace", *(f"--bin={name}" for name in PROGRAMS)]
-    run([*cargo], environment, root)
+    run([*cargo], environment | {"LIBTORCH": str(link)}, root)
     return target / "dist"
 
 
-def libtorch(root: Path, downloads: Path) -> Path:
-    if "LIBTORCH" in os.environ:
-        return Path(os.environ["LIBTORCH"])
-    torch = util.find_spec("torch")
-    if torch is not None and torch.origin is not None:
-        return Path(torch.origin).parent
+def libtorch(root: Path, environment: dict[str, str]) -> Path:
+    """Returns the folder of a torch that the programs can be built with. The user's own may be of another release."""
+    installed = util.find_spec("torch")
+    own = [Path(environment["LIBTORCH"])] if "LIBTORCH" in environment else []
+    own += [Path(installed.origin).parent] if installed and installed.origin else []
+    for torch in own:
+        if is_needed_release(root, torch):
+            return torch
 
     # As a requirement of the build, torch would bring 4 GB of CUDA libraries that the linker does not need.
-    pip = [sys.executable, "-m", "pip", "install", "--no-deps", "--no-compile", "--no-user", f"--target={downloads}"]
-    if subprocess.run([*pip, "-r", "deploy/requirements/libtorch.txt"], cwd=root, check=False).returncode != 0:
-        sys.exit("building m2t needs torch, and pip cannot download it; set PIP_INDEX_URL, or LIBTORCH to its folder")
-    return downloads / "torch"
+    clean = {name: value for name, value in environment.items() if not name.startswith("LIBTORCH")}
+    clean["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
+    run(["cargo", "run", "--locked", "--profile=dist", "--bin=xtask", "--", "set-up"], clean, root)
+    return root / ".libtorch/torch"
 
 
 def run(command: list[str | Path], environment: dict[str, str], folder: Path) -> None:

@@ -36,6 +36,8 @@ class TrainProcess:
         self._started, self._ended = threading.Event(), threading.Event()
 
     def start(self) -> None:
+        _programs.set_up()
+
         # The program stops with a checkpoint when the thread that started it ends, so that is not the caller's.
         threading.Thread(target=self._run, name="m2t train", daemon=True).start()
         self._started.wait()

@@ -1,5 +1,6 @@
 """Finds and calls the program m2t, and turns what it says into warnings and exceptions."""
 
+import functools
 import json
 import os
 import re
@@ -19,6 +20,8 @@ AnyPath = str | os.PathLike[str]
 
 # Outside their log, the programs write a warning as a line or as a row of a table.
 _WARNING = re.compile(r"warning(?::| ) +(.+)")
+# The commands that start the trainer.
+_WITH_LIBTORCH = ("choose", "export", "features", "predict", "probe", "train")
 
 
 class Line(NamedTuple):
@@ -67,6 +70,27 @@ def environment() -> dict[str, str]:
     return fallback | dict(os.environ)
 
 
+@functools.cache
+def set_up() -> None:
+    """Has `m2t set-up` download libtorch if the trainer has none. Its progress is passed on, so that a notebook shows it."""
+    lines = []
+    with subprocess.Popen(
+        [program(), "set-up", "--if-needed"],
+        env=environment(),
+        stdin=subprocess.DEVNULL,
+        stderr=subprocess.PIPE,
+        encoding="utf-8",
+        errors="replace",
+    ) as child:
+        for text in child.stderr or ():
+            lines.append(Line.parse(text))
+            if not text.startswith("m2t: "):
+                print(lines[-1].text, file=sys.stderr, flush=True)
+
+    if child.returncode != 0:
+        raise error(child.returncode, lines)
+
+
 def options(**values: object) -> list[str]:
     """Returns `--batch-size=8` for `batch_size=8`. True is a flag; False and None are left out."""
     given = {name.replace("_", "-"): value for name, value in values.items() if value is not None}
@@ -106,6 +130,9 @@ def sets(keys: Mapping[str, Any]) -> list[str]:
 
 def call(arguments: Sequence[str], reword: Callable[[str], str] = str, /, **variables: str) -> str:
     """Runs m2t to its end, and returns its standard output. Its warnings become those of Python, after `reword`."""
+    if arguments[0] in _WITH_LIBTORCH:
+        set_up()
+
     done = subprocess.run(
         [program(), *arguments],
         env=environment() | {"M2T_LOG": "json"} | variables,

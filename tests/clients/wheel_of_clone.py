@@ -51,7 +51,7 @@ def main(clone: Path, version: str) -> None:
     about = email.message_from_bytes(wheel.read(f"m2t-{version}.dist-info/METADATA"))
     [pinned] = [line for line in (clone / "deploy/requirements/torch.txt").read_text().split() if "==" in line]
     release = pinned.removeprefix("torch==").rpartition(".")[0]
-    assert f"torch=={release}.*" in about.get_all("Requires-Dist")
+    assert "torch>=2.9" in about.get_all("Requires-Dist")
     assert about["Summary"] and about.get_payload().startswith("# m2t")
     module = {f"m2t/{file.name}" for file in (clone / "python/m2t").iterdir() if file.is_file()}
     assert {name for name in wheel.namelist() if name.startswith("m2t/")} == module

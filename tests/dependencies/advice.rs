@@ -20,6 +20,7 @@ const PRINTERS: &[(&str, &[&str])] = &[
     ("common/network", RUNS),
     ("common/program", RUNS),
     ("common/run-files", &["m2t eval", "m2t export"]),
+    ("common/set-up", &["m2t set-up"]),
     ("common/src", RUNS),
     ("common/src/protocol/access", &[WORKER, "m2t status"]),
     ("common/src/ids.rs", &[WORKER, TRAIN]),
@@ -56,6 +57,7 @@ const PRINTERS: &[(&str, &[&str])] = &[
     ("cli/src/metrics", &["m2t metrics"]),
     ("cli/src/recipe.rs", &["m2t recipe"]),
     ("cli/src/report", &["m2t report"]),
+    ("cli/src/set_up.rs", &["m2t set-up"]),
     ("cli/src/table", &["m2t status"]),
     ("cli/src/train", &[TRAIN]),
     ("cli/src/train/eval", &["m2t eval"]),
@@ -97,7 +99,7 @@ const PRINTERS: &[(&str, &[&str])] = &[
 ];
 
 /// Programs of others, whose options follow their names.
-const OTHERS: [&str; 4] = ["cargo ", "dcmj2pnm ", "docker ", "ssh "];
+const OTHERS: [&str; 5] = ["cargo ", "dcmj2pnm ", "docker ", "pip install ", "ssh "];
 
 /// Parts of the paths of tests and tools, of help texts, and of files whose options are arguments for other programs.
 const WITHOUT_MESSAGES: [&str; 8] = [

@@ -13,6 +13,7 @@ const WITHIN: &[(&str, &[&str])] = &[
     ("m2t-common", &["m2t-network"]),
     ("m2t-network", &[]),
     ("m2t-program", &[]),
+    ("m2t-set-up", &[]),
     ("m2t-system", &["m2t-common"]),
     ("m2t-trainer-client", &["m2t-common", "m2t-program", "m2t-system"]),
     (
@@ -44,7 +45,7 @@ const WITHIN: &[(&str, &[&str])] = &[
         ],
     ),
     ("m2t-data", &["m2t-bucket", "m2t-common", "m2t-system"]),
-    ("m2t-torch", &["m2t-common"]),
+    ("m2t-torch", &["m2t-common", "m2t-set-up"]),
     (
         "m2t-weights",
         &[
@@ -91,6 +92,7 @@ const WITHIN: &[(&str, &[&str])] = &[
             "m2t-program",
             "m2t-proto",
             "m2t-run-files",
+            "m2t-set-up",
             "m2t-system",
             "m2t-trainer-client",
             "m2t-weights",
@@ -106,7 +108,7 @@ const WITHIN: &[(&str, &[&str])] = &[
         "m2t-features",
         &["m2t", "m2t-coordinator", "m2t-tests", "m2t-trainer"],
     ),
-    ("xtask", &[]),
+    ("xtask", &["m2t-set-up"]),
 ];
 
 /// Everything that a pure crate may depend on. Dev-dependencies are not restricted.

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use testbed::Process;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-const INPUTS: &str = "Cargo.toml Cargo.lock .cargo deploy/requirements deploy/xtask/src/set_up.rs";
+const INPUTS: &str = "Cargo.toml Cargo.lock .cargo common/set-up/src/installer.rs deploy/requirements deploy/xtask/src/set_up.rs";
 const LIBRARY: &str = ".libtorch/torch/lib/libtorch.so";
 
 struct Checkout {

@@ -14,6 +14,7 @@ mod options;
 mod prometheus;
 mod release;
 mod scripts;
+mod set_up;
 mod tools;
 mod trials;
 mod units;

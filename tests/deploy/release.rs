@@ -11,10 +11,10 @@ use tempfile::TempDir;
 use crate::deploy;
 
 /// A package with a script in place of the trainer. It prints where it finds libraries, and its arguments.
-struct Package(TempDir);
+pub(crate) struct Package(pub(crate) TempDir);
 
 impl Package {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let trainer = folder.path().join("libexec/m2t/m2t-trainer");
         fs::create_dir_all(folder.path().join("bin")).unwrap();
@@ -31,7 +31,7 @@ impl Package {
     }
 
     /// Returns the folder of torch in an environment of this package's folder.
-    fn torch(&self, environment: &str, version: &str) -> PathBuf {
+    pub(crate) fn torch(&self, environment: &str, version: &str) -> PathBuf {
         let torch = self
             .0
             .path()
@@ -43,13 +43,26 @@ impl Package {
         torch
     }
 
-    fn start(&self, variables: &[(&str, &Path)]) -> (Option<i32>, String) {
-        let mut launcher = Command::new(self.0.path().join("bin/m2t-trainer"));
-        for name in ["M2T_TORCH", "VIRTUAL_ENV", "CONDA_PREFIX", "LIBTORCH"] {
-            launcher.env_remove(name);
+    /// Returns a command for one of its programs, for a user who has no torch yet.
+    pub(crate) fn program(&self, name: &str) -> Command {
+        let mut program = Command::new(self.0.path().join("bin").join(name));
+        for name in [
+            "M2T_TORCH",
+            "M2T_LIBRARY_PATH",
+            "VIRTUAL_ENV",
+            "CONDA_PREFIX",
+            "LIBTORCH",
+        ] {
+            program.env_remove(name);
         }
+        program.env("XDG_DATA_HOME", self.0.path().join("data"));
+        program
+    }
+
+    pub(crate) fn start(&self, variables: &[(&str, &Path)]) -> (Option<i32>, String) {
         let variables = variables.iter().copied();
-        let output = launcher
+        let output = self
+            .program("m2t-trainer")
             .env("LD_LIBRARY_PATH", "/other")
             .envs(variables)
             .args(["knn", "a b"])
@@ -84,7 +97,7 @@ fn a_missing_or_other_torch_is_refused_in_a_sentence() {
     assert_eq!(code, Some(2));
     assert!(
         said.starts_with(&format!(
-            "m2t-trainer: torch {} was not found; install",
+            "m2t-trainer: torch {} was not found; install a private copy with: m2t set-up",
             release()
         )),
         "{said}"

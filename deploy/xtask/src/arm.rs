@@ -82,7 +82,7 @@ impl<'a> Cross<'a> {
         fs::create_dir_all(&folder)?;
         let script = workspace.root.join("tests/trials/arm/toolchain.sh");
         workspace::run(workspace.command(script, installer).arg(&toolchain))?;
-        set_up::libtorch_for_arm(workspace, &folder.join("libtorch"))?;
+        set_up::libtorch_for_arm(&folder.join("libtorch"))?;
 
         Ok(Self {
             workspace,

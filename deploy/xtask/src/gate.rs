@@ -22,9 +22,10 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
+use m2t_set_up::Variant;
 
 use crate::lint::{CLIPPY, Linter};
-use crate::set_up::{self, Libtorch, Python};
+use crate::set_up::{self, Python};
 use crate::workspace::{self, Workspace};
 use background::Background;
 use budget::Budget;
@@ -125,7 +126,7 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> 
         .map(|commit| Change::since(workspace, commit))
         .transpose()?;
 
-    set_up::libtorch_while_compiling(workspace, Libtorch::Cpu, crate::RELEASE)?;
+    set_up::libtorch_while_compiling(workspace, Variant::Cpu, crate::RELEASE)?;
     let tools = set_up::gate_tools(workspace)?;
     stages.record("set-up", Ok(()));
 

@@ -111,7 +111,7 @@ impl<'a> Lint<'a> {
             Linter::Shellcheck => vec![self.shellcheck(&files)],
             Linter::Deno => vec![self.deno(&files)],
             Linter::Cc => {
-                set_up::libtorch(self.workspace, set_up::Libtorch::Cpu)?;
+                set_up::libtorch(self.workspace, m2t_set_up::Variant::Cpu)?;
                 let headers = libtorch_headers()?;
                 files.iter().map(|file| self.compiler(file, &headers)).collect()
             }

@@ -17,8 +17,9 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
 use clap::{Args, Parser};
+use m2t_set_up::Variant;
 
-use set_up::{INSTALLERS, Libtorch, Python};
+use set_up::{INSTALLERS, Python};
 use workspace::Workspace;
 
 const DIST: &str = "dist";
@@ -40,9 +41,12 @@ Usage: cargo xtask bench NAME [OPTIONS]
 enum Task {
     /// Install libtorch into .libtorch/; the other commands do this by themselves
     SetUp {
-        /// Install libtorch for GPUs: 3.9 GB instead of 1.2
+        /// Install libtorch for this machine's GPUs, or else for CUDA 13: 3.9 GB instead of 1.2
         #[arg(long)]
         cuda: bool,
+        /// Install this build of libtorch: cu130, or cu126 for a V100 or a driver for CUDA 12
+        #[arg(long = "for", value_name = "BUILD", conflicts_with = "cuda")]
+        variant: Option<Variant>,
         /// Also install the linters, headers and Python packages of the whole gate: 5 GB
         #[arg(long)]
         gate: bool,
@@ -125,8 +129,17 @@ fn main() -> ExitCode {
 fn run(task: Task) -> Result<ExitCode> {
     let workspace = Workspace::find()?;
     match task {
-        Task::SetUp { cuda, gate, compile } => {
-            let wanted = if cuda { Libtorch::Cuda } else { Libtorch::Cpu };
+        Task::SetUp {
+            cuda,
+            variant,
+            gate,
+            compile,
+        } => {
+            let wanted = if cuda {
+                set_up::variant_for_gpus()?
+            } else {
+                variant.unwrap_or(Variant::Cpu)
+            };
             if compile {
                 set_up::libtorch_while_compiling(&workspace, wanted, RELEASE)?;
             } else {
@@ -210,7 +223,7 @@ fn run(task: Task) -> Result<ExitCode> {
 
 /// Builds the programs that cargo's options `targets` select, and returns their folder.
 fn build(workspace: &Workspace, profile: &str, targets: &str) -> Result<PathBuf> {
-    set_up::libtorch_while_compiling(workspace, Libtorch::Cpu, profile)?;
+    set_up::libtorch_while_compiling(workspace, Variant::Cpu, profile)?;
     workspace::run(&mut workspace.cargo(&format!("build {targets} --profile {profile}")))?;
     Ok(workspace.target.join(profile))
 }
@@ -224,7 +237,7 @@ fn test_program(workspace: &Workspace, name: &str) -> Result<Command> {
 /// Builds the programs of a release for the oldest C library that torch runs with, and returns their folder. Without an
 /// installer, they are built for this machine's C library.
 fn build_for_packages(workspace: &Workspace) -> Result<PathBuf> {
-    set_up::libtorch(workspace, Libtorch::Cpu)?;
+    set_up::libtorch(workspace, Variant::Cpu)?;
     let mut cargo = workspace.cargo(&format!("build --locked --profile {DIST} {PROGRAMS}"));
 
     let Some(installer) = set_up::installer() else {

@@ -1,26 +1,23 @@
-//! Installs the packages of `deploy/requirements/` into the clone. Idempotent, and instant once done.
-//!
-//! pip fetches even libtorch and the gate's tools: most machines have it, it verifies what it fetches, and it honours
-//! their mirrors and proxies. A folder is renamed into place, so an interrupted set-up leaves none that looks complete.
+//! Installs the packages of `deploy/requirements/` into the clone, through `m2t-set-up`. Idempotent, and instant once done.
 
 use std::env::consts::ARCH;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use m2t_set_up::{Console, Installer, Variant, Wheels, is_complete};
 
 use crate::workspace::{self, Workspace, quoted};
 
 pub(crate) const INSTALLERS: [&str; 3] = ["micromamba", "mamba", "conda"];
 
-/// Lists the packages that a folder holds.
-const STAMP: &str = "versions.txt";
-const PIP: &str = "-m pip install --no-input --no-compile --disable-pip-version-check --only-binary :all:";
-/// Older pips, such as 23, do not know that the newest of these versions of manylinux includes the others.
-const PLATFORMS: &str = "_2_28 _2_27 _2_25 _2_18 _2_17 2014 _2_12 2010 _2_5 1";
+const CONSOLE: Console = Console {
+    say: |line| eprintln!("{line}"),
+    stream: || std::io::stderr().into(),
+};
 /// Python runs it at each start. Collecting garbage takes a fifth of the time of importing torch, and more at the exit.
 /// Benchmarks, which nextest does not run, keep Python's defaults.
 const SITE: &str = "import atexit, gc, os\nif 'NEXTEST' in os.environ:\n    gc.set_threshold(500_000)\n    atexit.register(gc.freeze)\n";
@@ -32,12 +29,6 @@ const FIRST_BUILD: &str = "build -pm2t-features -pserde_json -ptokio -pring -pbl
 const SBOM_TOOL: &str = "cargo-cyclonedx@0.5.10";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Libtorch {
-    Cpu,
-    Cuda,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Python {
     Tests,
     /// With the peers that no test needs.
@@ -45,8 +36,9 @@ pub(crate) enum Python {
 }
 
 /// Checks for a C++ compiler, and installs libtorch unless the user has one.
-pub(crate) fn libtorch(workspace: &Workspace, wanted: Libtorch) -> Result<()> {
+pub(crate) fn libtorch(workspace: &Workspace, wanted: Variant) -> Result<()> {
     // Cargo would find out only after minutes.
+    ensure!(cfg!(target_os = "linux"), "m2t runs only on Linux");
     ensure!(
         Command::new("sh")
             .args(["-c", "${CXX:-c++} --version"])
@@ -70,15 +62,13 @@ pub(crate) fn libtorch(workspace: &Workspace, wanted: Libtorch) -> Result<()> {
         return Ok(());
     }
 
-    let packages = libtorch_packages(workspace, wanted)?;
-    provide(&workspace.root.join(".libtorch"), &packages, |folder| {
-        pip_native(&packages, ARCH, folder)
-    })
-    .context("cannot install libtorch (to use your own, set LIBTORCH=/path or LIBTORCH_USE_PYTORCH=1)")
+    let folder = workspace.root.join(".libtorch");
+    provide_libtorch(&folder, serving(&folder, wanted), ARCH)
+        .context("cannot install libtorch (to use your own, set LIBTORCH=/path or LIBTORCH_USE_PYTORCH=1)")
 }
 
 /// Like [`libtorch`], and compiles the first dependencies in `profile` during a download.
-pub(crate) fn libtorch_while_compiling(workspace: &Workspace, wanted: Libtorch, profile: &str) -> Result<()> {
+pub(crate) fn libtorch_while_compiling(workspace: &Workspace, wanted: Variant, profile: &str) -> Result<()> {
     let (done, result) = mpsc::channel();
     std::thread::scope(|scope| {
         scope.spawn(move || done.send(libtorch(workspace, wanted)));
@@ -92,9 +82,16 @@ pub(crate) fn libtorch_while_compiling(workspace: &Workspace, wanted: Libtorch, 
 }
 
 /// Installs libtorch for ARM into `folder`, whatever this machine is.
-pub(crate) fn libtorch_for_arm(workspace: &Workspace, folder: &Path) -> Result<()> {
-    let packages = requirements(workspace, "libtorch")?;
-    provide(folder, &packages, |draft| pip_native(&packages, "aarch64", draft))
+pub(crate) fn libtorch_for_arm(folder: &Path) -> Result<()> {
+    provide_libtorch(folder, Variant::Cpu, "aarch64")
+}
+
+/// Returns the build for this machine's GPUs, or that for CUDA 13 on a machine that builds for others.
+pub(crate) fn variant_for_gpus() -> Result<Variant> {
+    Ok(match Variant::of_machine()? {
+        Variant::Cpu => Variant::Cuda13,
+        found => found,
+    })
 }
 
 /// Returns a program that installs packages of conda-forge, if the machine has one.
@@ -113,12 +110,18 @@ fn is_ours(given: &Path, root: &Path) -> bool {
 }
 
 /// An installation for GPUs serves CPUs too.
-fn libtorch_packages(workspace: &Workspace, wanted: Libtorch) -> Result<String> {
-    let with_cuda = requirements(workspace, "libtorch-cuda")?;
-    if wanted == Libtorch::Cuda || is_complete(&workspace.root.join(".libtorch"), &with_cuda) {
-        return Ok(with_cuda);
+fn serving(folder: &Path, wanted: Variant) -> Variant {
+    let is_installed = |variant: &Variant| is_complete(folder, &variant.packages());
+    match wanted {
+        Variant::Cpu => Variant::ALL.into_iter().find(is_installed).unwrap_or(wanted),
+        _ => wanted,
     }
-    requirements(workspace, "libtorch")
+}
+
+fn provide_libtorch(folder: &Path, variant: Variant, architecture: &str) -> Result<()> {
+    provide(folder, &variant.packages(), |draft| {
+        Ok(Installer::find(CONSOLE)?.install_libtorch(variant, architecture, Wheels::Index, draft)?)
+    })
 }
 
 /// Provides `.python/python`, which runs the machine's Python with the packages of the tests.
@@ -169,7 +172,7 @@ fn write_launcher(path: &Path, python: &str) -> Result<()> {
 pub(crate) fn gate_tools(workspace: &Workspace) -> Result<PathBuf> {
     let tools = workspace.target.join("tools");
     let packages = requirements(workspace, "gate")?;
-    provide(&tools, &packages, |folder| pip_native(&packages, ARCH, folder))?;
+    provide(&tools, &packages, |folder| pip_native(&packages, folder))?;
     Ok(tools.join("bin"))
 }
 
@@ -177,7 +180,7 @@ pub(crate) fn gate_tools(workspace: &Workspace) -> Result<PathBuf> {
 pub(crate) fn cuda_headers(workspace: &Workspace) -> Result<()> {
     let packages = requirements(workspace, "cuda-headers")?;
     provide(&workspace.target.join("cuda-headers"), &packages, |folder| {
-        pip_native(&packages, ARCH, folder)?;
+        pip_native(&packages, folder)?;
         for libraries in ["nvidia/cu13/lib", "nvidia/cudnn/lib"] {
             fs::remove_dir_all(folder.join(libraries))?;
         }
@@ -225,72 +228,16 @@ fn requirements(workspace: &Workspace, name: &str) -> Result<String> {
 }
 
 /// Installs packages for their programs and libraries alone, so the version of Python does not matter.
-fn pip_native(packages: &str, architecture: &str, folder: &Path) -> Result<()> {
-    ensure!(
-        cfg!(target_os = "linux") && matches!(architecture, "x86_64" | "aarch64"),
-        "the packages are only for Linux on x86-64 or 64-bit ARM"
-    );
-
-    let platforms: String = PLATFORMS
-        .split(' ')
-        .map(|age| format!("--platform manylinux{age}_{architecture} "))
-        .collect();
-    pip(
-        &format!("--no-deps --python-version 3.11 {platforms}{packages}"),
-        folder,
-    )
+fn pip_native(packages: &str, folder: &Path) -> Result<()> {
+    Ok(Installer::find(CONSOLE)?.install_native(packages, ARCH, folder)?)
 }
 
 fn pip(arguments: &str, folder: &Path) -> Result<()> {
-    // On the same disk, so that no small /tmp is filled, and moving is renaming.
-    let scratch = folder.join("tmp");
-    fs::create_dir_all(&scratch)?;
-
-    let mut pip = Command::new("python3");
-    pip.args(PIP.split(' '))
-        .args(arguments.split_whitespace())
-        .arg("--target")
-        .arg(folder);
-    // A user's setting of `user = true` cannot be combined with a target folder.
-    pip.envs([("PIP_USER", "0"), ("PIP_ROOT_USER_ACTION", "ignore")]);
-
-    ensure!(
-        pip.env("TMPDIR", &scratch)
-            .stdout(std::io::stderr())
-            .status()
-            .is_ok_and(|status| status.success()),
-        "`python3 -m pip` failed; it must be installed (Debian, Ubuntu: `apt install python3-pip`), reach its index, and find up to 8 GB free"
-    );
-    Ok(fs::remove_dir_all(scratch)?)
+    Ok(Installer::find(CONSOLE)?.install(arguments, folder)?)
 }
 
-fn is_complete(folder: &Path, stamp: &str) -> bool {
-    fs::read_to_string(folder.join(STAMP)).is_ok_and(|found| found == stamp)
-}
-
-/// Replaces `folder` with one that `fill` makes, unless it has this stamp.
 fn provide(folder: &Path, stamp: &str, fill: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
-    let lock = File::create(folder.with_extension("lock"))?;
-    lock.lock()?;
-    if is_complete(folder, stamp) {
-        return Ok(());
-    }
-
-    eprintln!("set-up: installing into {}, once", folder.display());
-    let drafts = folder.with_extension("partial");
-    // Removals fail if there is nothing to remove.
-    let _ = fs::remove_dir_all(&drafts);
-    // A pip that outlived an interrupted set-up must not write into this one's folder.
-    let draft = drafts.join(std::process::id().to_string());
-
-    let filled = fill(&draft).and_then(|()| {
-        fs::write(draft.join(STAMP), stamp)?;
-        let _ = fs::rename(folder, drafts.join("old"));
-        Ok(fs::rename(&draft, folder)?)
-    });
-
-    let _ = fs::remove_dir_all(drafts);
-    filled
+    m2t_set_up::provide(folder, stamp, CONSOLE, fill)
 }
 
 #[cfg(test)]

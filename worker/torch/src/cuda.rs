@@ -16,7 +16,9 @@ use std::path::PathBuf;
 use std::ptr;
 use std::sync::Arc;
 
+use m2t_common::protocol::gpu::Capability;
 use m2t_common::protocol::torch_message::gpu_error;
+use m2t_set_up::Variant;
 
 pub use arithmetic::{configure, configure_exact, configure_repeatable, with_tf32_products};
 pub use context::{Context, GpuMemory, MAX_USED_VARIABLE, PeakMemory, max_used_mib};
@@ -28,25 +30,17 @@ pub(crate) use stream::{CudaEvent, CudaStream, timed};
 
 use crate::library::{LibraryError, OpenLibrary, Scope, folder_of_libtorch};
 
-const OTHER_KERNELS: &str = if cfg!(target_arch = "aarch64") {
-    "on ARM, PyPI's torch serves the A100 and newer cards, but no Jetson Orin; for another GPU, build torch yourself"
-} else {
-    "for a V100 or an older card install torch's build for CUDA 12.6 (torch==2.11.0+cu126), and for a newer one its build for CUDA 13"
-};
-
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CudaError {
     #[error(
         "no NVIDIA driver on this machine: {0}; install the driver, or train on shares of the CPU (--devices cpu:2)"
     )]
     NoDriver(LibraryError),
-    #[error(
-        "libtorch was set up without CUDA: {0}; install the CUDA libraries that torch requires beside it (cargo xtask set-up --cuda), or set LIBTORCH to a libtorch that has them"
-    )]
+    #[error("libtorch was set up without CUDA: {}; for GPUs, run: {}", .0, command_for_gpus())]
     NoLibtorchCuda(LibraryError),
     #[error(
         "the NVIDIA driver supports CUDA {driver} and libtorch needs {needed}; update the driver{}",
-        if driver.major() == 12 { ", or install torch's build for CUDA 12.6 (torch==2.11.0+cu126)" } else { "" }
+        for_older_driver(*driver)
     )]
     DriverTooOld {
         driver: CudaRelease,
@@ -64,8 +58,12 @@ pub enum CudaError {
     InUse { ordinal: u32, used_mib: u64 },
     #[error("{MAX_USED_VARIABLE} is {0:?}; set it to a number of MiB, such as 4096")]
     MaxUsed(String),
-    #[error("this libtorch has no kernels for GPU {ordinal} ({name}); {OTHER_KERNELS}")]
-    NoKernels { ordinal: u32, name: String },
+    #[error("this libtorch has no kernels for GPU {ordinal} ({name}); {}", for_other_kernels(*capability))]
+    NoKernels {
+        ordinal: u32,
+        name: String,
+        capability: Capability,
+    },
     /// ATen says this after any error of cuDNN. Too little memory for a workspace is only one of them.
     #[error("cuDNN found no algorithm that runs a convolution")]
     NoEngine,
@@ -146,6 +144,40 @@ pub fn load() -> Result<Arc<Driver>, CudaError> {
 pub fn check_libtorch() -> Result<(), CudaError> {
     let opened = OpenLibrary::open(&places_of_libtorch(), Scope::Process);
     opened.map(drop).map_err(CudaError::NoLibtorchCuda)
+}
+
+/// Returns the command that installs libtorch for this machine's GPUs.
+pub fn command_for_gpus() -> String {
+    let variant = Variant::of_machine()
+        .ok()
+        .filter(|variant| *variant != Variant::Cpu);
+    command_for(variant.unwrap_or(Variant::Cuda13))
+}
+
+/// Returns the command that replaces the libtorch of this process, which depends on how that was installed.
+pub fn command_for(variant: Variant) -> String {
+    m2t_set_up::command_to_install(variant, folder_of_libtorch().as_deref())
+}
+
+fn for_older_driver(driver: CudaRelease) -> String {
+    if driver.major() != 12 || cfg!(target_arch = "aarch64") {
+        return String::new();
+    }
+    format!(
+        ", or install the build for CUDA 12.6: {}",
+        command_for(Variant::Cuda126)
+    )
+}
+
+fn for_other_kernels(capability: Capability) -> String {
+    if cfg!(target_arch = "aarch64") {
+        let served = "on ARM, PyPI's torch serves the A100 and newer cards, but no Jetson Orin";
+        return format!("{served}; for another GPU, build torch yourself");
+    }
+    format!(
+        "install the build for it: {}",
+        command_for(Variant::for_card(capability.0))
+    )
 }
 
 /// `M2T_TORCH_CUDA` names another library, such as the tests' stand-in.

@@ -4,6 +4,7 @@
 //! stopped reading, such as `less` or a terminal after Ctrl-S. None of this may stop a run.
 
 use std::io::{self, ErrorKind, Write};
+use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -19,6 +20,11 @@ static N_DROPPED: AtomicU64 = AtomicU64::new(0);
 /// Writes one line to standard error. Drops it if standard error is closed, full or not read.
 pub fn write_stderr(line: &str) {
     write_log(format!("{line}\n").as_bytes());
+}
+
+/// Returns standard error for a child whose output is only progress, so that it stays out of this program's results.
+pub fn stderr_for_child() -> Stdio {
+    io::stderr().into()
 }
 
 fn write_log(text: &[u8]) {

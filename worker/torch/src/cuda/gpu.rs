@@ -24,6 +24,7 @@ pub fn check_kernels(gpu: &GpuInfo) -> Result<(), CudaError> {
             Err(CudaError::NoKernels {
                 ordinal: gpu.number,
                 name: gpu.name.clone(),
+                capability: gpu.capability,
             })
         }
         _ => Ok(()),

@@ -81,8 +81,8 @@ fn a_driver_of_an_older_major_release_than_libtorch_needs_is_refused() {
             12_080,
             13_000,
             Some(
-                "the NVIDIA driver supports CUDA 12.8 and libtorch needs 13.0; update the driver, or install torch's \
-                 build for CUDA 12.6 (torch==2.11.0+cu126)",
+                "the NVIDIA driver supports CUDA 12.8 and libtorch needs 13.0; update the driver, or install the \
+                 build for CUDA 12.6: COMMAND",
             ),
         ),
         (
@@ -99,7 +99,8 @@ fn a_driver_of_an_older_major_release_than_libtorch_needs_is_refused() {
         );
         fake.tell(&[&driver, &runtime]);
         let said = fake.driver().map(drop).map_err(|error| error.to_string());
-        assert_eq!(said.err().as_deref(), refusal);
+        let command = cuda::command_for(m2t_set_up::Variant::Cuda126);
+        assert_eq!(said.err(), refusal.map(|text| text.replace("COMMAND", &command)));
     }
 }
 

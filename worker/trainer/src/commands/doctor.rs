@@ -15,7 +15,10 @@ pub fn torch_info() -> TorchInfo {
     if let CudaStatus::Absent(reason) = &mut cuda
         && cuda::check_libtorch().is_err()
     {
-        *reason += "; GPUs also need libtorch's CUDA libraries (cargo xtask set-up --cuda)";
+        *reason += &format!(
+            "; GPUs also need libtorch's CUDA libraries ({})",
+            cuda::command_for_gpus()
+        );
     }
 
     let libtorch = facts::libtorch();

@@ -1,0 +1,89 @@
+//! Fills a folder once, whatever other set-ups run or were interrupted.
+
+use std::fs::{self, File, TryLockError};
+use std::path::{Path, PathBuf};
+
+use crate::{Console, SetUpError};
+
+/// Lists the packages that a folder holds.
+pub(crate) const STAMP: &str = "versions.txt";
+
+pub fn is_complete(folder: &Path, stamp: &str) -> bool {
+    fs::read_to_string(folder.join(STAMP)).is_ok_and(|found| found == stamp)
+}
+
+/// Replaces `folder` with one that `fill` makes, unless it has this stamp. After a failure, it is as it was.
+pub fn provide<E: From<SetUpError>>(
+    folder: &Path,
+    stamp: &str,
+    console: Console,
+    fill: impl FnOnce(&Path) -> Result<(), E>,
+) -> Result<(), E> {
+    provide_unless(|| is_complete(folder, stamp), folder, stamp, console, fill)
+}
+
+/// Like [`provide`], with the caller's own test of the folder.
+pub(crate) fn provide_unless<E: From<SetUpError>>(
+    is_usable: impl Fn() -> bool,
+    folder: &Path,
+    stamp: &str,
+    console: Console,
+    fill: impl FnOnce(&Path) -> Result<(), E>,
+) -> Result<(), E> {
+    let _lock = lock(folder, console)?;
+    let drafts = with_suffix(folder, ".partial");
+    // Removals fail if there is nothing to remove.
+    let _ = fs::remove_dir_all(&drafts);
+    if is_usable() {
+        return Ok(());
+    }
+
+    (console.say)(&format!("set-up: installing into {}, once", folder.display()));
+    // An installer that outlived an interrupted set-up must not write into this one's folder.
+    let draft = drafts.join(std::process::id().to_string());
+    fs::create_dir_all(&draft).map_err(SetUpError::writing(&draft))?;
+
+    let filled = fill(&draft).and_then(|()| Ok(move_into_place(&draft, folder, stamp)?));
+    let _ = fs::remove_dir_all(drafts);
+    filled
+}
+
+fn lock(folder: &Path, console: Console) -> Result<File, SetUpError> {
+    if let Some(parent) = folder.parent() {
+        fs::create_dir_all(parent).map_err(SetUpError::writing(parent))?;
+    }
+
+    let path = with_suffix(folder, ".lock");
+    let file = File::options().create(true).append(true).open(&path);
+    let file = file.map_err(SetUpError::writing(&path))?;
+
+    let locked = match file.try_lock() {
+        Ok(()) => Ok(()),
+        Err(TryLockError::Error(cause)) => Err(cause),
+        Err(TryLockError::WouldBlock) => {
+            (console.say)(&format!(
+                "set-up: waiting for another set-up of {}",
+                folder.display()
+            ));
+            file.lock()
+        }
+    };
+    locked.map_err(|cause| SetUpError::Lock { path, cause })?;
+    Ok(file)
+}
+
+fn move_into_place(draft: &Path, folder: &Path, stamp: &str) -> Result<(), SetUpError> {
+    fs::write(draft.join(STAMP), stamp).map_err(SetUpError::writing(draft))?;
+
+    let _ = fs::rename(folder, draft.with_file_name("old"));
+    fs::rename(draft, folder).map_err(SetUpError::writing(folder))
+}
+
+pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,187 @@
+//! `m2t set-up` in a package. A script stands in for pip, except where pip's own check is the subject.
+
+use std::env::consts::ARCH;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use m2t_common::protocol::libtorch::release;
+use testbed::{Binaries, Process};
+
+use crate::release::Package;
+
+/// Unpacks a tiny torch into the target. It counts its calls in `calls`, and waits while `stall` exists.
+const PIP: &str = r#"#!/bin/sh
+set -eu
+case " $* " in *" --help "*) exit ;; *" --require-hashes "*) ;; *) exit 1 ;; esac
+package=$(dirname "$0")/..
+while [ "$1" != --target ]; do shift; done
+mkdir -p "$2/torch/lib" "$2/nvidia/cu13/lib"
+cd "$2"
+for file in torch/__init__.py torch/lib/libtorch_cpu.so torch/lib/libtorch_cuda.so torch/lib/libtorch_python.so \
+    nvidia/cu13/lib/libcudart.so.13 nvidia/cu13/lib/libnvperf_host.so; do echo content >"$file"; done
+echo "__version__ = 'RELEASE.0+cu130'" >torch/version.py
+echo call >>"$package/calls"
+echo unpacking
+for _ in $(seq 1200); do [ -e "$package/stall" ] || break; sleep 0.05; done
+"#;
+
+struct User(Package);
+
+impl User {
+    fn new() -> Self {
+        let user = Self(Package::new());
+        fs::copy(Binaries::get().path("m2t"), user.path("bin/m2t")).unwrap();
+        user.write_script("python3", &PIP.replace("RELEASE", release()));
+        // The machine may have GPUs.
+        user.write_script("nvidia-smi", "#!/bin/sh\n");
+        user
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.0.path().canonicalize().unwrap().join(name)
+    }
+
+    fn write_script(&self, name: &str, text: &str) {
+        let path = self.path("bin").join(name);
+        fs::write(&path, text).unwrap();
+        fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
+    }
+
+    fn copy(&self) -> PathBuf {
+        self.path(&format!("data/m2t/libtorch-{}-{ARCH}/cpu", release()))
+    }
+
+    fn command(&self, arguments: &str) -> Command {
+        let path = format!(
+            "{}:{}",
+            self.path("bin").display(),
+            std::env::var("PATH").unwrap()
+        );
+        let mut m2t = self.0.program("m2t");
+        m2t.args(arguments.split(' '))
+            .current_dir(self.path(""))
+            .env("PATH", path);
+        m2t
+    }
+
+    fn start(&self, arguments: &str) -> Process {
+        Process::start("m2t", &mut self.command(arguments))
+    }
+
+    fn run(&self, arguments: &str, code: i32) -> String {
+        let mut m2t = self.start(arguments);
+        m2t.expect_exit(code);
+        m2t.output()
+    }
+
+    fn n_downloads(&self) -> usize {
+        fs::read_to_string(self.path("calls")).map_or(0, |calls| calls.lines().count())
+    }
+
+    fn assert_trainer_uses(&self, copy: &Path) {
+        let (code, said) = self.0.start(&[]);
+        assert_eq!(code, Some(0), "{said}");
+        assert!(
+            said.starts_with(&format!("{}/torch/lib", copy.display())),
+            "{said}"
+        );
+        assert!(
+            !said.contains("/other"),
+            "the user's LD_LIBRARY_PATH is left out: {said}"
+        );
+    }
+}
+
+#[test]
+fn the_first_use_beside_another_torch_makes_a_small_copy_once() {
+    let user = User::new();
+    user.0.torch(".", "2.9.0");
+    let said = user.run("set-up --if-needed", 0);
+    assert!(
+        said.contains("downloading libtorch") && said.contains(" MB"),
+        "{said}"
+    );
+    user.assert_trainer_uses(&user.copy());
+
+    let listing = fs::read_to_string(user.copy().join("m2t-files.txt")).unwrap();
+    let mut kept = Vec::from_iter(listing.lines().filter_map(|line| line.rsplit('/').next()));
+    kept.sort_unstable();
+    assert_eq!(kept, ["libcudart.so.13", "libtorch_cpu.so", "version.py"]);
+    assert!(!user.copy().join("torch/lib/libtorch_cuda.so").exists());
+
+    assert_eq!(user.run("set-up --if-needed", 0), "");
+    user.run("set-up", 0);
+    assert_eq!(user.n_downloads(), 1);
+
+    fs::write(user.copy().join("torch/lib/libtorch_cpu.so"), "cut").unwrap();
+    user.run("set-up", 0);
+    assert_eq!(user.n_downloads(), 2);
+}
+
+#[test]
+fn an_environment_with_the_right_torch_downloads_nothing() {
+    let user = User::new();
+    user.0.torch(".", &format!("{}.0", release()));
+    assert_eq!(user.run("set-up --if-needed", 0), "");
+    assert!(user.run("set-up", 0).contains("nothing to do"));
+    assert!(!user.path("data").exists() && user.n_downloads() == 0);
+
+    let mut named = Process::start(
+        "m2t",
+        user.command("set-up --if-needed").env("M2T_TORCH", "/nowhere"),
+    );
+    named.expect_exit(2);
+    assert!(named.output().contains("M2T_TORCH=/nowhere") && user.n_downloads() == 0);
+}
+
+#[test]
+fn a_set_up_that_waits_for_a_killed_one_ends_with_a_working_copy() {
+    let user = User::new();
+    fs::write(user.path("stall"), "").unwrap();
+    let mut first = user.start("set-up");
+    first.wait_for_text("unpacking");
+    let mut second = user.start("set-up");
+    second.wait_for_text("waiting for another set-up");
+    assert_eq!(user.0.start(&[]).0, Some(2), "half a copy is not used");
+
+    first.kill();
+    fs::remove_file(user.path("stall")).unwrap();
+    second.expect_exit(0);
+    user.assert_trainer_uses(&user.copy());
+    assert!(!user.copy().with_extension("partial").exists());
+}
+
+#[test]
+fn only_a_new_folder_or_an_earlier_copy_is_replaced() {
+    let user = User::new();
+    user.run("set-up --to libtorch/", 0);
+    user.assert_trainer_uses(&user.path("libtorch"));
+    user.run("set-up --to libtorch", 0);
+
+    fs::write(user.path("libtorch/notes.txt"), "mine").unwrap();
+    for folder in ["libtorch", "bin", "libtorch/notes.txt"] {
+        let said = user.run(&format!("set-up --to {folder}"), 2);
+        assert!(said.contains("name a new folder"), "{said}");
+    }
+    assert!(user.path("libtorch/notes.txt").exists() && user.n_downloads() == 1);
+}
+
+#[test]
+fn pip_refuses_wheels_with_a_wrong_hash() {
+    let user = User::new();
+    fs::remove_file(user.path("bin/python3")).unwrap();
+    fs::create_dir(user.path("wheels")).unwrap();
+    for row in crate::read("requirements/wheels.sha256").lines() {
+        let (_, name) = row.split_once("  ").unwrap();
+        fs::write(user.path("wheels").join(name), "another file").unwrap();
+    }
+
+    let said = user.run("set-up --wheels wheels", 2);
+    assert!(
+        said.to_lowercase().contains("hash") && said.contains("nothing was changed"),
+        "{said}"
+    );
+    assert!(!user.copy().exists() && !user.copy().with_extension("partial").exists());
+}
