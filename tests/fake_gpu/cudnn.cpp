@@ -32,7 +32,7 @@ std::string injected() { return fake::injected(fake::selected()); }
 
 int64_t n_engines() {
   const std::string fault = injected();
-  return fault == "other-plan" || fault == "other-bits" || (fault == "other-plan-if-large" && n_images > kFewImages) ? 2 : 1;
+  return fault == "other-plan" || fault.rfind("other-bits", 0) == 0 || (fault == "other-plan-if-large" && n_images > kFewImages) ? 2 : 1;
 }
 
 int64_t workspace_bytes(int64_t engine) {
@@ -55,12 +55,20 @@ int64_t number_of(const Descriptor& descriptor, cudnnBackendAttributeName_t name
 bool fake::is_refused_workspace(size_t n_bytes) {
   if (n_bytes != kWorkspaceBytes || !has_trained) return false;
   const std::string fault = ::injected();
-  return fault.rfind("other-plan", 0) == 0 || (fault == "other-bits" && !current_operator().is_deterministic);
+  return fault.rfind("other-plan", 0) == 0 || (fault.rfind("other-bits", 0) == 0 && !current_operator().is_deterministic);
 }
 
 bool fake::lacks_memory_for_check() {
   const Operator& current = current_operator();
-  return has_trained && current.is_deterministic && current.name == "aten::convolution_backward" && ::injected() == "no-memory-for-checks";
+  if (!has_trained || current.name != "aten::convolution_backward") return false;
+
+  // The check of a step has twice its backward passes: of the device's own slice, and of another's. Any more are an inquiry.
+  static std::atomic<int64_t> n_left_for_checks;
+  n_left_for_checks += current.is_deterministic ? -1 : 2;
+  if (!current.is_deterministic) return false;
+
+  const std::string fault = ::injected();
+  return fault == "no-memory-for-checks" || (fault == "other-bits-and-no-memory" && n_left_for_checks < 0);
 }
 
 size_t cudnnGetVersion() { return CUDNN_VERSION; }

@@ -131,6 +131,23 @@ fn other_bits_after_a_failed_allocation_leave_a_gpu_unchecked_and_not_faulty() {
     assert!(!quarantines.iter().any(|line| line.contains("a:1")), "{said}");
 }
 
+#[test]
+fn a_gpu_without_memory_for_an_inquiry_answers_for_its_first_result() {
+    let machine = Machine::new();
+    let experiment = experiment("off", "steps = 2").replace("verify_every = 0", "verify_every = 1");
+    let mut cluster = machine.cluster(3, 3, &(experiment + "measured_images = 0\nfused_norms = false\n"));
+    cluster.gpus("a").fail(2, "other-bits-and-no-memory");
+    cluster.start_daemon("a", "gpu:3");
+    cluster
+        .daemon("a")
+        .wait_for_text("has no memory to verify step 1");
+    cluster.expect_exit(0);
+
+    let said = cluster.coordinator().output();
+    let is_blamed = |line: &str| line.contains("quarantine") && line.contains("a:2");
+    assert!(said.lines().any(is_blamed), "{said}");
+}
+
 /// Three GPUs compute slices of five or six images, and their trial steps have four.
 #[test]
 fn a_plan_that_was_replaced_for_a_large_slice_is_still_excused_after_a_regroup() {

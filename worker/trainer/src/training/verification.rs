@@ -57,6 +57,16 @@ struct Compared<'a> {
     of_checker: &'a Fingerprint,
 }
 
+impl Compared<'_> {
+    /// Returns `None` unless the device at this position is one of the pair.
+    fn result_of(&self, position: usize) -> Option<&Fingerprint> {
+        if position == self.pair.owner {
+            return Some(self.of_owner);
+        }
+        (position == self.pair.checker).then_some(self.of_checker)
+    }
+}
+
 impl TrainingLoop<'_> {
     /// Verifies the step if that is due, and ends the group if it must be discarded. All devices must call this.
     ///
@@ -206,19 +216,24 @@ impl TrainingLoop<'_> {
     /// Lets every device compute the disputed slice, and its trial step unless the files explain the difference.
     fn testimonies(&mut self, dispute: &Compared<'_>, check: &Check) -> Result<Vec<Testimony>, GroupExit> {
         let slice = self.context.slices[dispute.pair.slice];
+        let had_lacked_memory = self.past.arithmetic.may_have_other_plans(self.trial(), slice)?;
         let computed = unless_out_of_memory(|| self.load_and_compute(&[slice], check))?;
-        let is_skipped = self.skip_without_memory(computed.as_ref())?;
-        // Read before the trial step, whose own lack of memory excuses no earlier result.
-        let has_lacked_memory = self.past.arithmetic.may_have_other_plans(self.trial(), slice)?;
+
+        // A lack of memory excuses no earlier result. So one of the pair that cannot compute the slice again answers for its
+        // first result, and this is read before the trial step.
+        let (own, has_lacked_memory) = match &computed {
+            Some(computed) => (
+                computed.values().next(),
+                self.past.arithmetic.may_have_other_plans(self.trial(), slice)?,
+            ),
+            None => (dispute.result_of(self.trainer.group().index()), had_lacked_memory),
+        };
         let has_equal_files = dispute.of_owner.files == dispute.of_checker.files;
         let has_changed = has_equal_files && self.past.arithmetic.has_changed(self.trial())?;
 
         let group = self.trainer.group();
-        let own = computed
-            .unwrap_or_default()
-            .into_values()
-            .map(|fingerprint| (group.index(), fingerprint));
-        let fingerprints = self.exchange(&own.collect(), group.size(), check)?;
+        let own = ByRow::from_iter(own.map(|fingerprint| (group.index(), fingerprint.clone())));
+        let fingerprints = self.exchange(&own, group.size(), check)?;
         let state = hash_of_state(self.trainer.state());
         let has_size_of_trial = slice.n_images() == self.context.config.recipe.training.batch_per_rank;
         let model = if has_size_of_trial {
@@ -261,7 +276,9 @@ impl TrainingLoop<'_> {
         testimonies[dispute.pair.owner].earlier = Some(dispute.of_owner.clone());
         testimonies[dispute.pair.checker].earlier = Some(dispute.of_checker.clone());
 
-        let given = izip!(testimonies, is_skipped).filter(|(_, is_skipped)| !is_skipped);
+        let is_skipped = self.skip_without_memory(computed.as_ref())?;
+        let given = izip!(testimonies, is_skipped)
+            .filter(|(testimony, is_skipped)| !is_skipped || testimony.earlier.is_some());
         Ok(given.map(|(testimony, _)| testimony).collect())
     }
 
