@@ -55,7 +55,11 @@ pub fn run(options: &MetricsOptions, out: &mut impl Write) -> anyhow::Result<Exi
     }
 
     let names = m2t_run_files::names(&options.runs);
-    let mut csv = options.csv.as_deref().map(Csv::create).transpose()?;
+    let mut csv = options
+        .csv
+        .as_deref()
+        .map(|path| Csv::create(path, &options.runs))
+        .transpose()?;
     let mut exports = Vec::new();
     for (folder, name) in options.runs.iter().zip(names) {
         let logs = options.tensorboard.as_ref().map(|logs| logs.join(safe(&name)));

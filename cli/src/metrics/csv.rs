@@ -2,13 +2,13 @@
 //! in every version, and new ones come last. Unknown values stay empty.
 
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use csv::Writer;
 use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::refuse;
-use m2t_run_files::MetricsLine;
+use m2t_run_files::{MetricsLine, Warnings};
 
 use super::ExportFile;
 use crate::head_of_replaced;
@@ -22,22 +22,31 @@ const STEPS: &str = "run,step,epoch,generation,time,loss,learning_rate,parameter
 const EVALUATIONS: &str =
     "run,step,epoch,generation,time,encoder,method,top1,top5,n_correct,n_images,seconds";
 
+/// The last column of the evaluations, if a run is evaluated on masks.
+const MIOU: &str = ",miou";
+
 pub(super) struct Csv {
     steps: Writer<ExportFile>,
     evaluations: Writer<ExportFile>,
+    has_miou: bool,
 }
 
 impl Csv {
     /// Creates the file `path` and the file of evaluations beside it. Fails if it would replace a file that
     /// is not such an export.
-    pub(super) fn create(path: &Path) -> Result<Self> {
+    pub(super) fn create(path: &Path, runs: &[PathBuf]) -> Result<Self> {
         let beside = path.with_extension("evaluations.csv");
         require_replaceable(path, STEPS)?;
         require_replaceable(&beside, EVALUATIONS)?;
 
         let steps = begin(path, STEPS)?;
-        let evaluations = begin(&beside, EVALUATIONS)?;
-        Ok(Self { steps, evaluations })
+        let has_miou = runs.iter().any(|run| evaluates_masks(run));
+        let evaluations = begin(&beside, &[EVALUATIONS, if has_miou { MIOU } else { "" }].concat())?;
+        Ok(Self {
+            steps,
+            evaluations,
+            has_miou,
+        })
     }
 
     /// `at` is the time, or `None` if the run has no events.
@@ -68,7 +77,9 @@ impl Csv {
         let kind = [line.encoder.to_string(), line.method.to_string()];
         let [top1, top5, seconds] = [line.top1, line.top5, line.seconds].map(|value| value.to_string());
         let values = (top1, top5, line.n_correct, line.n_images, seconds);
-        self.evaluations.serialize((place, kind, values))
+        let miou = line.segmentation.as_ref().map(|masks| masks.miou.to_string());
+        let miou = Vec::from_iter(self.has_miou.then_some(miou));
+        self.evaluations.serialize((place, kind, values, miou))
     }
 
     pub(super) fn flush(&mut self) -> std::io::Result<()> {
@@ -79,6 +90,16 @@ impl Csv {
     pub(super) fn names(&self) -> [&str; 2] {
         [&self.steps.get_ref().name, &self.evaluations.get_ref().name]
     }
+}
+
+fn evaluates_masks(run: &Path) -> bool {
+    let recipe = m2t_run_files::recipe(run, &mut Warnings::default());
+    recipe.is_some_and(|recipe| {
+        recipe
+            .keys
+            .get("run.evaluate_masks")
+            .is_some_and(|value| value == "true")
+    })
 }
 
 fn begin(path: &Path, header: &str) -> Result<Writer<ExportFile>> {
@@ -95,7 +116,12 @@ fn moment(at: f64) -> String {
 fn require_replaceable(path: &Path, header: &str) -> Result<()> {
     let shown = path.display();
     let head = head_of_replaced("--csv", path)?;
-    if head.is_some_and(|head| head.lines().next().map(str::trim_end) != Some(header)) {
+    let is_own = |head: &str| {
+        head.lines()
+            .next()
+            .is_some_and(|first| first.trim_end().trim_end_matches(MIOU) == header)
+    };
+    if head.is_some_and(|head| !is_own(&head)) {
         refuse!(
             "{shown} exists and was not written by m2t metrics; name another file with --csv, or remove it"
         );

@@ -171,4 +171,12 @@ fn masks_turn_on_the_loss_and_a_verdict_on_patches() {
         "{lines:?}"
     );
     assert!(lines.iter().any(|line| line["encoder"] == "frozen"), "{lines:?}");
+
+    fixture.run("m2t metrics run --csv run.csv", 0);
+    let table = fs::read_to_string(fixture.path("run.evaluations.csv")).unwrap();
+    let mious = Vec::from_iter(table.lines().filter_map(|row| row.rsplit(',').next()));
+    assert_eq!(
+        mious[..2],
+        ["miou", &lines[0]["segmentation"]["miou"].to_string()]
+    );
 }

@@ -39,6 +39,8 @@ pub struct Annotations {
     pub training: Option<AnnotatedImages>,
     /// The first held-out split that has annotations, such as `val` before `test`.
     pub held_out: Option<AnnotatedImages>,
+    /// Whether a run on the data trains on some of the held-out images, because no folder keeps them apart.
+    pub pretrains_on_held_out: bool,
     /// The name of each class number.
     pub classes: Vec<String>,
     /// Whether all labels are boxes, which cover more than their objects.
@@ -126,8 +128,10 @@ impl Annotations {
             true => Ok(None),
             false => AnnotatedImages::new(items, &shared, cache).map(Some),
         };
-        let (training, held_out) = items.into_iter().partition(|item| item.split == Part::Training);
+        let (training, held_out): (Vec<_>, _) =
+            items.into_iter().partition(|item| item.split == Part::Training);
         Ok(Some(Self {
+            pretrains_on_held_out: held_out.iter().any(|item| item.is_pretrained_on),
             training: open(training)?,
             held_out: open(held_out)?,
             classes,

@@ -1,7 +1,8 @@
 //! Measures how plain a picture is, which tells a mask from a photograph.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
+use itertools::Itertools;
 use m2t_common::recipe::{Bands, ValueRange, ValueRanges};
 
 use super::decode::{DecodeRules, Decoder, Image, extent};
@@ -16,6 +17,8 @@ pub(crate) const FEW_COLORS: usize = 256;
 const FEW_VALUES: usize = 32;
 /// A photograph has at least so many times the detail of its mask.
 const CONTRAST: f64 = 3.0;
+/// The commonest colours that count as a picture's areas.
+const AREA_COLORS: usize = 16;
 
 /// What tells a mask from a photograph.
 #[derive(Clone, Copy)]
@@ -25,7 +28,8 @@ pub(crate) struct Look {
     pub(crate) detail: f64,
     /// Share of the pixels that are nearly black or white. Unlike `detail`, it survives JPEG.
     extremes: f64,
-    /// Counted up to one more than [`FEW_COLORS`].
+    /// Share of the pixels that have one of the [`AREA_COLORS`]. JPEG blurs the edges of an area, but not its inside.
+    areas: f64,
     pub(crate) n_colors: usize,
 }
 
@@ -53,6 +57,12 @@ impl Look {
         other.detail >= (CONTRAST * self.detail).max(0.15)
     }
 
+    /// Whether it may be a mask in JPEG. On street scenes and aerial photographs, the areas of such masks are 0.3 to 0.8, and
+    /// those of their images at most 0.2.
+    pub(crate) fn has_more_areas_than(self, other: Self) -> bool {
+        self.areas >= (2.0 * other.areas).max(0.3)
+    }
+
     pub(crate) fn has_few_values(self) -> bool {
         self.n_colors <= FEW_VALUES
     }
@@ -68,7 +78,7 @@ impl Look {
             .as_chunks::<3>()
             .0
             .chunks(image.width.max(1) as usize);
-        let mut colors = HashSet::new();
+        let mut colors = HashMap::<_, usize>::new();
         let mut n_pixels = 0usize;
         let mut n_changes = 0usize;
         let mut n_extreme = 0usize;
@@ -79,9 +89,7 @@ impl Look {
                 if run[0].iter().all(|level| !(24..232).contains(level)) {
                     n_extreme += run.len();
                 }
-                if colors.len() <= FEW_COLORS {
-                    colors.insert(run[0]);
-                }
+                *colors.entry(run[0]).or_default() += run.len();
             }
             // The first run of a row has no left neighbour.
             n_changes -= 1;
@@ -92,6 +100,7 @@ impl Look {
             size: (image.width, image.height),
             detail: share(n_changes),
             extremes: share(n_extreme),
+            areas: share(colors.values().k_largest(AREA_COLORS).sum()),
             n_colors: colors.len(),
         }
     }

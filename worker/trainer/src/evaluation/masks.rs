@@ -6,6 +6,8 @@
 //! ```
 //! One device computes each value and the others add zeros, so no result depends on the placement.
 
+mod photographs;
+
 use std::path::Path;
 
 use anyhow::{Context, anyhow, ensure};
@@ -14,14 +16,17 @@ use m2t_common::quality::evaluation::{ClassPixels, Segmentation};
 use m2t_common::recipe::sampler::{Permutation, Sample};
 use m2t_common::recipe::{Framing, RunConfig, USUAL_FOLDS};
 use m2t_data::annotated::{AnnotatedImages, Annotations, IGNORE};
+use m2t_data::duplicates::Sketch;
 use m2t_data::loader::CenterCrop;
 use m2t_data::{Cache, Index};
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Device, Kind, Tensor};
 
+use super::duplicates::Sketches;
 use super::logistic::Logistic;
 use crate::embedding::{Encoder, ImageSet, Pass, PassError};
 use crate::model::to_vec;
+use photographs::Photographs;
 
 /// Masks are compared at this size, whatever the encoder's is.
 pub const SIDE: usize = 224;
@@ -40,8 +45,10 @@ const LEAST_PATCHES: usize = 16;
 pub struct MaskEvaluator {
     training: Split,
     held_out: Split,
-    /// If not 0, both splits are the same, and image i is held out in fold i mod `n_folds`.
+    /// If not 0, both splits are the same, and each image is held out in one of the folds.
     n_folds: usize,
+    /// Whether m2t has split the images, and so has to keep duplicates together.
+    is_own_split: bool,
     is_within_data: bool,
     only_boxes: bool,
     pub classes: Vec<String>,
@@ -78,6 +85,22 @@ struct Split {
     all: AnnotatedImages,
     samples: Vec<Sample>,
     images: ImageSet,
+}
+
+/// What the probes learn from.
+struct Patches {
+    features: Tensor, // [images, patches, C]
+    /// The share of each patch that each class covers.
+    shares: Tensor, // [images, patches, K]
+    seen: Seen,
+}
+
+/// What a pass over a split leaves.
+struct Seen {
+    /// A hash of the masks of all devices.
+    hash: i64,
+    /// The sketches of this device's chunks, each with its number.
+    sketches: Vec<(u64, Vec<Option<Sketch>>)>,
 }
 
 struct Probe {
@@ -161,7 +184,11 @@ impl MaskEvaluator {
             n_folds: training.len().min(n_folds as usize),
             training: Split::of(first, training),
             held_out,
-            is_within_data: found.training.is_some() && second.is_none(),
+            is_own_split: second.is_none(),
+            is_within_data: match (&found.training, second) {
+                (Some(_), None) => true,
+                _ => found.pretrains_on_held_out,
+            },
             only_boxes: found.only_boxes,
             classes: found.classes.clone(),
             ignored: Vec::new(),
@@ -191,13 +218,21 @@ impl MaskEvaluator {
         pass: Pass<'_>,
         mut look: impl FnMut(&MappedImage, &[u16]),
     ) -> Result<MaskScore, PassError> {
-        let (probes, mut hashes) = self.fit(encoder, pass)?;
+        let patches = self.gather(encoder, pass)?;
+
+        let n_held_out = self.held_out.samples.len();
+        let mut photographs = Photographs::distinct(n_held_out);
+        if self.n_folds > 0 {
+            photographs = Photographs::among(&self.first_duplicates(&[&patches.seen], pass)?, 0);
+        }
+        let folds = photographs.folds(self.n_folds);
+        let probes = self.fit(&patches, &folds, pass)?;
 
         let n_classes = self.classes.len();
-        let mut counts = vec![[0i64; 3]; self.held_out.samples.len() * n_classes];
-        let mut n_correct5 = 0;
-        hashes += self.for_each_image(&self.held_out, encoder, pass, |image| {
-            let (predicted, n_among_five) = probes[image.number % probes.len()].predict(image);
+        let mut counts = vec![[0i64; 3]; n_held_out * n_classes];
+        let mut n_correct5 = vec![0i64; n_held_out];
+        let seen = self.for_each_image(&self.held_out, encoder, pass, |image| {
+            let (predicted, n_among_five) = probes[folds[image.number]].predict(image);
             let own = &mut counts[image.number * n_classes..];
             for (&label, &guess) in image
                 .mask
@@ -209,21 +244,34 @@ impl MaskEvaluator {
                 own[usize::from(guess)][1] += 1;
                 own[usize::from(label)][2] += i64::from(label == guess);
             }
-            n_correct5 += n_among_five;
+            n_correct5[image.number] = n_among_five;
             look(image, &predicted);
         })?;
 
+        if self.is_own_split && self.n_folds == 0 {
+            let firsts = self.first_duplicates(&[&patches.seen, &seen], pass)?;
+            photographs = Photographs::among(&firsts, self.training.samples.len());
+        }
+
         let counts = pass.group.combine(counts.as_flattened(), ReduceOp::Sum)?;
+        let n_correct5 = pass.group.combine(&n_correct5, ReduceOp::Sum)?;
         let of_class = |counts: &[i64]| ClassPixels {
             n_labelled: counts[0].cast_unsigned(),
             n_predicted: counts[1].cast_unsigned(),
             n_correct: counts[2].cast_unsigned(),
         };
-        let mut pixels: Vec<Vec<ClassPixels>> = counts
+        let of_images: Vec<Vec<ClassPixels>> = counts
             .chunks(3 * n_classes)
             .map(|image| image.chunks(3).map(of_class).collect())
             .collect();
-        pixels.retain(|image| image.iter().any(|class| class.n_labelled > 0));
+
+        // The duplicates of a photograph are one draw in the standard error.
+        let groups = photographs.groups(|image| of_images[image].iter().any(|class| class.n_labelled > 0));
+        let mut pixels = Vec::new();
+        for group in &groups {
+            let own = Vec::from_iter(group.iter().map(|image| of_images[*image].clone()));
+            pixels.push(ClassPixels::totals(&own));
+        }
         if pixels.is_empty() {
             return Err(without_pixels("held-out"));
         }
@@ -233,17 +281,24 @@ impl MaskEvaluator {
                 only_boxes: self.only_boxes,
                 is_cross_validated: self.n_folds > 0,
                 is_within_data: self.is_within_data,
-                ..Segmentation::of(format!("{:016x}", self.fingerprint() ^ hashes), &pixels)
+                ..Segmentation::of(
+                    format!("{:016x}", self.fingerprint() ^ (patches.seen.hash + seen.hash)),
+                    &pixels,
+                )
             },
             classes: ClassPixels::totals(&pixels),
-            n_correct5: pass.group.combine(&[n_correct5], ReduceOp::Sum)?[0].cast_unsigned(),
-            n_images: pixels.len() as u64,
+            n_correct5: groups
+                .iter()
+                .flatten()
+                .map(|image| n_correct5[*image].cast_unsigned())
+                .sum(),
+            n_images: groups.iter().flatten().count() as u64,
             n_training: self.training.images.n_images(),
         })
     }
 
-    /// Returns the probe of each fold, and a hash of the training masks.
-    fn fit(&self, encoder: &Encoder, pass: Pass<'_>) -> Result<(Vec<Probe>, i64), PassError> {
+    /// Gives all devices the patches of the training images.
+    fn gather(&self, encoder: &Encoder, pass: Pass<'_>) -> Result<Patches, PassError> {
         let [width, side] = encoder
             .map_shape()
             .ok_or_else(|| PassError::Failed(anyhow!(NO_MAP)))?;
@@ -260,7 +315,7 @@ impl MaskEvaluator {
         };
         let mut features = zeros(width);
         let mut shares = zeros(n_classes);
-        let hash = self.for_each_image(&self.training, encoder, pass, |image| {
+        let seen = self.for_each_image(&self.training, encoder, pass, |image| {
             let order = Permutation::new((side * side) as u64, 0, image.number as u64);
             let taken = Tensor::from_slice(&Vec::from_iter(
                 (0..n_patches as u64).map(|place| order.at(place).cast_signed()),
@@ -274,14 +329,22 @@ impl MaskEvaluator {
         })?;
         pass.group.all_reduce_blocking(&mut features, ReduceOp::Sum)?;
         pass.group.all_reduce_blocking(&mut shares, ReduceOp::Sum)?;
+        Ok(Patches {
+            features,
+            shares,
+            seen,
+        })
+    }
 
-        let [features, shares] = [features, shares].map(|all| all.flatten(0, 1));
+    /// Returns the probe of each fold. `folds` has the fold of each image, if it cross-validates.
+    fn fit(&self, patches: &Patches, folds: &[usize], pass: Pass<'_>) -> Result<Vec<Probe>, PassError> {
+        let n_patches = patches.features.size()[1] as usize;
+        let [features, shares] = [&patches.features, &patches.shares].map(|all| all.flatten(0, 1));
         let weights = to_vec::<f32>(&shares.sum_dim_intlist(1, false, Kind::Float));
         let mut probes = Vec::new();
         for fold in 0..self.n_folds.max(1) {
-            let is_known = |row: &usize| {
-                weights[*row] > 0.0 && (row / n_patches).checked_rem(self.n_folds) != Some(fold)
-            };
+            let is_known =
+                |row: &usize| weights[*row] > 0.0 && (self.n_folds == 0 || folds[row / n_patches] != fold);
             let rows = Vec::from_iter((0..weights.len()).filter(is_known).map(|row| row as i64));
             if rows.is_empty() {
                 return Err(without_pixels("training"));
@@ -295,24 +358,43 @@ impl MaskEvaluator {
             // A fast device then waits for one fit at most.
             pass.group.combine(&[0i64], ReduceOp::Max)?;
         }
-        Ok((probes, hash))
+        Ok(probes)
     }
 
-    /// Calls `look` for each of this device's images that can be decoded. Returns a hash of the masks of all devices.
+    /// Returns the first duplicate of each image. `passes` are that over the training split, and perhaps the held-out one's.
+    fn first_duplicates(&self, passes: &[&Seen], pass: Pass<'_>) -> Result<Vec<usize>, PassError> {
+        let sets = [&self.training.images, &self.held_out.images];
+        let mut sketches = Sketches::new(&sets[..passes.len()]);
+        for (set, seen) in passes.iter().enumerate() {
+            for (chunk, own) in &seen.sketches {
+                sketches.add(set, *chunk, own.clone());
+            }
+        }
+        Ok(sketches.search(pass.group)?.groups.firsts())
+    }
+
+    /// Calls `look` for each of this device's images that can be decoded.
     fn for_each_image(
         &self,
         split: &Split,
         encoder: &Encoder,
         pass: Pass<'_>,
         mut look: impl FnMut(&MappedImage),
-    ) -> Result<i64, PassError> {
+    ) -> Result<Seen, PassError> {
         let view = CenterCrop {
             framing: Framing::WHOLE,
             ..encoder.view
         };
 
         let mut hashes = 0;
-        pass.for_each_chunk(&[&split.images], view, |_, chunk, loaded| {
+        let mut sketches = Vec::new();
+        let images = if self.is_own_split {
+            &split.images.sketched()
+        } else {
+            &split.images
+        };
+        pass.for_each_chunk(&[images], view, |_, chunk, loaded| {
+            sketches.push((chunk.number, loaded.sketches));
             let (images, _) = loaded.labels.known(&loaded.images);
             let decoded = Vec::from_iter(loaded.labels.decoded(chunk.number));
             for (batch, images) in decoded.chunks(BATCH).zip(images.split(BATCH as i64, 0)) {
@@ -339,7 +421,8 @@ impl MaskEvaluator {
             }
             Ok(())
         })?;
-        Ok(pass.group.combine(&[hashes], ReduceOp::Sum)?[0])
+        let hash = pass.group.combine(&[hashes], ReduceOp::Sum)?[0];
+        Ok(Seen { hash, sketches })
     }
 
     fn mask(&self, split: &Split, number: usize) -> anyhow::Result<Vec<u16>> {

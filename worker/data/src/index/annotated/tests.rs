@@ -294,6 +294,35 @@ fn a_class_called_mask_keeps_its_images() {
 }
 
 #[test]
+fn colour_masks_in_jpeg_are_never_trained_on_in_silence() {
+    let jpeg = |color: &dyn Fn(u32, u32) -> [u8; 3]| {
+        let pixels = (0..96).cartesian_product(0..128).flat_map(|(y, x)| color(x, y));
+        let mut file = Vec::new();
+        let encoder = jpeg_encoder::Encoder::new(&mut file, 90);
+        encoder
+            .encode(&pixels.collect_vec(), 128, 96, jpeg_encoder::ColorType::Rgb)
+            .unwrap();
+        file
+    };
+    let photograph = jpeg(&|x, y| [x as u8, 2 * y as u8, (x * y % 7 * 9) as u8]);
+    let class_of = |x: u32, y: u32, side: u32| COLORS[((x + y / 3) / side + y / 45) as usize % 3];
+
+    for (side, n_images) in [(27, 1), (3, 2)] {
+        let set = Set::of("images/2.png")
+            .with("images/1.jpg", &photograph)
+            .with("masks/1.jpg", jpeg(&|x, y| class_of(x, y, side)));
+        let index = Index::read(&set.path()).unwrap();
+        assert_eq!(index.n_samples(), 1 + n_images);
+
+        let is_warned = index
+            .notes()
+            .iter()
+            .any(|note| note.to_string().contains("named like masks"));
+        assert_eq!(is_warned, n_images == 2);
+    }
+}
+
+#[test]
 fn a_run_keeps_the_images_that_it_began_with() {
     let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &[], None).unwrap();
     let cache = Cache::none();

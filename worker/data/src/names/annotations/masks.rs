@@ -21,6 +21,7 @@ use crate::pictures::look::{LOOKED_AT, Look};
 
 /// The beginning of the note on masks. Cached indices know of them only by this note.
 pub(crate) const MASKS_NOTE: &str = "masks are labels, not images: leaving out ";
+const DOUBT_NOTE: &str = "some files are named like masks, but look like photographs and count as images";
 /// Masks with these words number objects, not classes.
 const OF_INSTANCES: [&str; 3] = ["instance", "object", "panoptic"];
 /// Masks with these words are used only if there are no others.
@@ -43,9 +44,15 @@ struct Pattern<'a> {
 
 /// Gives the masks among the images of `tree` the kind [`Kind::Mask`].
 pub(crate) fn mark(tree: &mut Tree) -> Result<(), IndexError> {
-    for entry in find(tree)? {
+    let (masks, doubts) = find(tree)?;
+    for entry in masks {
         tree.entries[entry].kind = Kind::Mask;
     }
+
+    // A tree is marked again after each round of archives.
+    tree.notes
+        .retain(|note| !matches!(note, Note::Warning(text) if text.starts_with(DOUBT_NOTE)));
+    tree.notes.extend(doubts);
     Ok(())
 }
 
@@ -86,7 +93,8 @@ pub(super) fn read(tree: &Tree) -> Option<Found> {
     (!found.annotations.is_empty() || !found.unmatched.is_empty()).then_some(found)
 }
 
-fn find(tree: &Tree) -> Result<Vec<usize>, IndexError> {
+/// Returns the entries of the masks, and a warning for each group that only its names make masks.
+fn find(tree: &Tree) -> Result<(Vec<usize>, Vec<Note>), IndexError> {
     let files = candidates(tree);
     let pairing = Pairing::new(tree, &files);
 
@@ -106,9 +114,16 @@ fn find(tree: &Tree) -> Result<Vec<usize>, IndexError> {
     }
 
     let mut pairs = Vec::new();
+    let mut doubts = Vec::new();
     for group in groups.into_values() {
         if are_masks(tree, &group)? {
             pairs.extend(group);
+        } else if !group[0].may_be_classes() {
+            doubts.push(Note::Warning(format!(
+                "{DOUBT_NOTE}: {}, such as {}; if they are masks, save them as PNG, or move them out of the data",
+                counted(group.len() as u64, "file"),
+                group[0].mask.path.display()
+            )));
         }
     }
 
@@ -127,7 +142,7 @@ fn find(tree: &Tree) -> Result<Vec<usize>, IndexError> {
             masks.extend(files.iter().map(|file| file.entry));
         }
     }
-    Ok(masks)
+    Ok((masks, doubts))
 }
 
 /// Returns the images with a mark in their path, sorted, so that a folder and its archive give the same result.
@@ -162,7 +177,8 @@ fn are_masks(tree: &Tree, group: &[Pair<'_>]) -> Result<bool, IndexError> {
         }
 
         // Smoothed edges and JPEG add many colours.
-        let is_blurred_mask = mask.is_plainer_than(image) && (has_same_size || mask.is_flat());
+        let is_blurred_mask = mask.is_plainer_than(image) && (has_same_size || mask.is_flat())
+            || mask.has_more_areas_than(image) && has_same_size;
         Ok(Some(
             mask.has_few_values() || mask.is_mask_beside(image) || is_blurred_mask,
         ))
