@@ -32,8 +32,8 @@ def probe(
     `masks`. Both come with a `standard_error`. The pixels of `ignore_classes` count for nothing.
 
     `against` is another encoder. The field of that name then has a paired comparison on the same images, whose
-    `change` is "better", "worse" or "not_measurable". `val` names the held-out images, and `folds` asks for a
-    cross-validation. The other arguments are those of `embed`.
+    `change` is "better", "worse", "not_measurable" or "unknown". `val` names the held-out images, and `folds` asks
+    for a cross-validation. The other arguments are those of `embed`.
     """
     exported_file(run, best=best, side=side)  # refuses the choices that only a run has
     ignored = [ignore_classes] if isinstance(ignore_classes, str) else ignore_classes

@@ -54,7 +54,7 @@ pub struct EvalOptions {
     /// Output folder of a run, for its newest checkpoint, or folder of one checkpoint [default: the folder in
     /// outputs/ that --experiment-name names]
     run: Option<PathBuf>,
-    /// Take the run's best evaluated checkpoint, by the teacher's k-NN accuracy, instead of its newest
+    /// Take the run's best evaluated checkpoint, by its mIoU or else its k-NN accuracy, instead of its newest
     #[arg(long)]
     best: bool,
     /// Output folder of the evaluation [default: outputs/RUN-RECIPE-SIDE]

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::builder::ArgPredicate;
-use clap::{Args, Parser};
+use clap::{Arg, Args, Parser};
 use m2t_common::recipe::presets::{DEFAULT_FILE, USUAL_DATA};
 use m2t_common::recipe::{Base, Request, automatic};
 use m2t_common::{MachineName, UsageError, refuse, usage};
@@ -15,6 +15,16 @@ use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress};
 use m2t_worker::network::NetworkArgs;
 
 use crate::launch::{MACHINES, RECIPE, RunArgs};
+
+/// The options that `-h` lists, beside DATA.
+const USUAL_OPTIONS: &str = "output devices init distill epochs time set world elastic";
+
+const SHORT_EXAMPLES: &str = "\
+Examples:
+  m2t train photos/ --epochs 20 --output runs/try
+  m2t train photos/ --init timm/mobilenetv3_large_100.ra_in1k --distill facebook/dinov2-small
+
+m2t train --help has all options, more examples and the exit codes.";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -44,20 +54,23 @@ Exit codes: 0 the run finished; 2 invalid options or input; 3 the run failed and
 cannot continue; 4 the run was stopped by hand.";
 
 #[derive(Parser, Clone, Debug, Default)]
-#[command(after_help = EXAMPLES, args_override_self = true)]
+#[command(after_help = SHORT_EXAMPLES, after_long_help = EXAMPLES, args_override_self = true, mut_args(hide_if_rare))]
 pub struct TrainOptions {
     /// Training images, in a folder, a pack, archives or a list. m2t chooses a recipe for them, unless -f names one
     #[arg(value_name = "DATA", conflicts_with = "data")]
     pub(super) images: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) held_out: HeldOutArgs,
-    /// Begin with pretrained weights: a file, a folder, a run, or a model's name on the Hugging Face hub. Network and
-    /// rates follow the weights, unless an experiment file or --set names them. Options of m2t import go behind them, as in
+    /// Begin with pretrained weights: a file, a folder, a run, or a model's name on the Hugging Face hub
+    ///
+    /// Network and rates follow the weights, unless an experiment file or --set names them. Options of m2t import go behind them, as in
     /// old.pth#key=student#input=caffe. A backbone file brings any other network; write FILE#random if its weights are not pretrained.
     /// RUN#continue also keeps the heads, the method and the teacher of a run
     #[arg(long, value_name = "WEIGHTS", help_heading = RECIPE)]
     pub(crate) init: Option<String>,
-    /// Distil a frozen model instead of training with Momentum² Teacher: a ViT, DINOv2, DINOv3, ConvNeXt, ResNet or MobileNetV3, as a file, a
+    /// Distil a frozen model instead of training with Momentum² Teacher
+    ///
+    /// It may be a ViT, DINOv2, DINOv3, ConvNeXt, ResNet or MobileNetV3, as a file, a
     /// folder, a run, or owner/name on the Hugging Face hub; or any model's features of the images, as a file
     #[arg(long, value_name = "MODEL", help_heading = RECIPE)]
     pub(crate) distill: Option<String>,
@@ -197,4 +210,9 @@ pub(super) fn folder_in_outputs(name: &str) -> Result<PathBuf, UsageError> {
         );
     }
     Ok(Path::new("outputs").join(name))
+}
+
+fn hide_if_rare(option: Arg) -> Arg {
+    let is_usual = option.is_positional() || USUAL_OPTIONS.split(' ').any(|usual| option.get_id() == usual);
+    option.hide_short_help(!is_usual)
 }

@@ -13,7 +13,7 @@ use super::toml_reader::{ReadError, TomlReader};
 use super::{RecipeError, duration, presets};
 
 /// What other programs call some keys.
-const SYNONYMS: [(&str, &[&str]); 4] = [
+const SYNONYMS: [(&str, &[&str]); 5] = [
     (
         "pixels",
         &[
@@ -26,6 +26,10 @@ const SYNONYMS: [(&str, &[&str]); 4] = [
         ],
     ),
     ("arch", &["model", "backbone", "encoder", "architecture"]),
+    (
+        "augment.quarter_turn_p",
+        &["rotation", "rotate", "rotation_p", "rotate_p"],
+    ),
     ("lr256", &["learning_rate", "base_lr"]),
     ("run.loader_threads", &["num_workers", "workers"]),
 ];
@@ -124,6 +128,7 @@ fn remove(table: &mut toml::Table, key: &str) -> bool {
 }
 
 fn synonym(name: &str) -> Option<&'static str> {
+    let name = name.strip_prefix("augment.").unwrap_or(name);
     let (key, _) = SYNONYMS.iter().find(|(_, others)| others.contains(&name))?;
     Some(key)
 }

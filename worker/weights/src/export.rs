@@ -81,7 +81,7 @@ pub struct Export {
     /// transformers, a folder
     #[arg(short = 'o', long, visible_alias = "output", value_name = "FILE")]
     pub to: PathBuf,
-    /// Take the run's best evaluated checkpoint, by the teacher's k-NN accuracy, instead of its newest
+    /// Take the run's best evaluated checkpoint, by its mIoU or else its k-NN accuracy, instead of its newest
     #[arg(long)]
     pub best: bool,
     /// Format, overriding the file's extension

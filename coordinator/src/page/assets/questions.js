@@ -74,12 +74,13 @@ function progressOfEncoder(status) {
   const mood = { better: "good", closer: "good", worse: "warn", further: "warn" }[change] ?? "idle";
 
   if (status.verdicts.some(({ kind }) => kind === "collapsed")) return ["bad", "The encoder has collapsed"];
+  const when = ({ step }) => (step === 0 ? " before training" : "");
   if (status.miou_evaluation) {
     const [start] = status.miou_comparison?.baselines ?? [];
-    return [mood, `mIoU ${percent(status.miou_evaluation.segmentation.miou)}${start ? `, from ${percent(start.miou)}` : ""}`];
+    return [mood, `mIoU ${percent(status.miou_evaluation.segmentation.miou)}${start ? `, from ${percent(start.miou)}` : when(status.miou_evaluation)}`];
   }
   if (baseline) return [mood, `k-NN ${percent(status.comparison.result.top1)}, from ${percent(baseline.top1)}`];
-  if (accuracy) return [mood, `${accuracy.method === "knn" ? "k-NN" : capital(accuracy.method)} ${percent(accuracy.top1)}`];
+  if (accuracy) return [mood, `${accuracy.method === "knn" ? "k-NN" : capital(accuracy.method)} ${percent(accuracy.top1)}${when(accuracy)}`];
   return [mood, undefined];
 }
 
