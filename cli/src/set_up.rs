@@ -1,18 +1,16 @@
 //! `m2t set-up`: downloads a private copy of libtorch for packaged programs, unless their environment has one.
-//!
-//! The launcher `deploy/release/m2t-trainer.sh` owns the search for libtorch, so this asks it.
 
 use std::env::consts::ARCH;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
-use anyhow::Context;
 use clap::Args;
 use m2t_common::{UsageError, refuse};
 use m2t_program::log::{stderr_for_child, write_stderr};
 use m2t_set_up::{Console, Installer, PrivateCopy, SetUpError, Variant, Wheels};
+use m2t_trainer_client::{TorchSearch, Trainer};
 
-use crate::{help, sibling_program};
+use crate::help;
 
 const CONSOLE: Console = Console {
     say: write_stderr,
@@ -39,16 +37,6 @@ pub struct SetUpOptions {
     if_needed: bool,
 }
 
-/// Which libtorch the trainer would load.
-enum Found {
-    /// The programs are no package, and use the one that they were built with.
-    BuiltIn,
-    /// The folder `torch`.
-    At(PathBuf),
-    /// The launcher's reason.
-    Missing(String),
-}
-
 pub fn run(options: &SetUpOptions) -> anyhow::Result<ExitCode> {
     if options.if_needed {
         if_needed()?;
@@ -62,7 +50,7 @@ pub fn run(options: &SetUpOptions) -> anyhow::Result<ExitCode> {
 
 /// Makes a private copy if the trainer has no libtorch. A wrong `M2T_TORCH` is refused instead.
 pub(crate) fn if_needed() -> anyhow::Result<()> {
-    let Found::Missing(reason) = find()? else {
+    let TorchSearch::Missing(reason) = find()? else {
         return Ok(());
     };
     if is_named_by_user() {
@@ -87,19 +75,19 @@ fn install(options: &SetUpOptions) -> anyhow::Result<()> {
     let mut to = options.to.clone();
     let is_explicit = options.variant.is_some() || to.is_some();
     match find()? {
-        Found::BuiltIn if !is_explicit => {
+        TorchSearch::BuiltIn if !is_explicit => {
             write_stderr("set-up: nothing to do; these programs use the libtorch that they were built with");
             return Ok(());
         }
-        Found::At(torch) if !is_explicit && !PrivateCopy::holds(&torch) => {
+        TorchSearch::Found(torch) if !is_explicit && !PrivateCopy::holds(&torch) => {
             write_stderr(&format!(
                 "set-up: nothing to do; the trainer uses {}",
                 torch.display()
             ));
             return Ok(());
         }
-        Found::Missing(reason) if !is_explicit && is_named_by_user() => refuse!("{reason}"),
-        Found::At(torch) if !is_explicit && !PrivateCopy::is_in_data_folder(&torch) => {
+        TorchSearch::Missing(reason) if !is_explicit && is_named_by_user() => refuse!("{reason}"),
+        TorchSearch::Found(torch) if !is_explicit && !PrivateCopy::is_in_data_folder(&torch) => {
             to = torch.parent().map(Path::to_owned);
         }
         _ => {}
@@ -152,31 +140,20 @@ fn report_if_unused(copy: &PrivateCopy) -> anyhow::Result<()> {
     let remedy = format!("to use this copy, set M2T_TORCH={}", copy.folder.display());
 
     match find()? {
-        Found::At(torch) if torch == own => {}
-        Found::At(torch) => write_stderr(&format!("note: the trainer uses {}; {remedy}", torch.display())),
-        Found::Missing(_) => write_stderr(&format!("note: the trainer does not look there; {remedy}")),
-        Found::BuiltIn => write_stderr(
+        TorchSearch::Found(torch) if torch == own => {}
+        TorchSearch::Found(torch) => {
+            write_stderr(&format!("note: the trainer uses {}; {remedy}", torch.display()))
+        }
+        TorchSearch::Missing(_) => write_stderr(&format!("note: the trainer does not look there; {remedy}")),
+        TorchSearch::BuiltIn => write_stderr(
             "note: these programs use the libtorch that they were built with; in a clone, cargo xtask set-up replaces it",
         ),
     }
     Ok(())
 }
 
-fn find() -> anyhow::Result<Found> {
-    let launcher = sibling_program("m2t-trainer")?;
-    if !launcher.with_file_name("../libexec/m2t/m2t-trainer").is_file() {
-        return Ok(Found::BuiltIn);
-    }
-
-    let answer = Command::new(&launcher).arg("__torch").output();
-    let answer = answer.with_context(|| format!("cannot run {}", launcher.display()))?;
-    let line = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();
-
-    Ok(if answer.status.success() {
-        Found::At(line(&answer.stdout).into())
-    } else {
-        Found::Missing(line(&answer.stderr).replacen("m2t-trainer: ", "", 1))
-    })
+fn find() -> anyhow::Result<TorchSearch> {
+    Ok(Trainer::installed()?.search_torch()?)
 }
 
 fn is_named_by_user() -> bool {

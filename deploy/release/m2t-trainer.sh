@@ -44,6 +44,8 @@ start_with() {
             exec "$root/libexec/m2t/m2t-trainer" "$@"
             ;;
         esac
+        # lib64 is often a link to lib.
+        torch=$(readlink -f "$torch")
         case $found in *" in $torch)"*) ;; *) found="$found (release ${release:-unknown} is in $torch)" ;; esac
     done
 }

@@ -137,6 +137,22 @@ fn an_environment_with_the_right_torch_downloads_nothing() {
 }
 
 #[test]
+fn a_worker_prints_the_command_and_joins_no_run() {
+    let user = User::new();
+    fs::copy(Binaries::get().path("m2t-worker"), user.path("bin/m2t-worker")).unwrap();
+    let mut command = user.0.program("m2t-worker");
+    let mut worker = Process::start("m2t-worker", command.args(["--coordinator", "127.0.0.1:1"]));
+
+    worker.expect_exit(2);
+    let said = worker.output();
+    assert!(
+        said.ends_with("m2t set-up") && said.lines().count() == 1,
+        "{said}"
+    );
+    assert_eq!(user.n_downloads(), 0);
+}
+
+#[test]
 fn a_set_up_that_waits_for_a_killed_one_ends_with_a_working_copy() {
     let user = User::new();
     fs::write(user.path("stall"), "").unwrap();

@@ -10,7 +10,7 @@ use m2t_common::MachineName;
 use m2t_common::protocol::machine::RunOutcome;
 use m2t_data::Cache;
 use m2t_program::log::{Audience, LogOptions};
-use m2t_trainer_client::Trainer;
+use m2t_trainer_client::{TorchSearch, Trainer};
 use m2t_worker::daemon::{self, DaemonEnding, DaemonSettings, Tenure};
 use m2t_worker::devices::Devices;
 use m2t_worker::endpoint::{AccessArgs, CoordinatorAddress, CoordinatorEndpoint};
@@ -118,6 +118,9 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         Some(trainer) => trainer,
         None => m2t_worker::child::sibling_program("m2t-trainer")?,
     };
+    if let TorchSearch::Missing(reason) = Trainer::at(&trainer).search_torch()? {
+        anyhow::bail!(reason);
+    }
 
     let count_hint = options.devices.as_ref().and_then(Devices::count_hint);
     let devices = options.devices.unwrap_or_else(|| default_devices(&trainer));

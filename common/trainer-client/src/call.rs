@@ -12,7 +12,7 @@ pub(crate) const PROGRAM: &str = "m2t-trainer";
 
 #[derive(Clone, Debug)]
 pub struct Trainer {
-    program: PathBuf,
+    pub(crate) program: PathBuf,
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -10,5 +10,6 @@ mod teacher;
 mod weights;
 
 pub use call::{Trainer, TrainerError};
+pub use libtorch::TorchSearch;
 pub use teacher::NewImages;
 pub use weights::{KnnAccuracy, is_on_disk, weights_source};

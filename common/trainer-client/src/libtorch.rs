@@ -1,10 +1,10 @@
-//! The name of the trainer's build of libtorch, which a daemon needs at each start.
+//! Where the trainer finds libtorch, and the name of its build, which a daemon needs at each start.
 //!
-//! The trainer must load libtorch to tell it. So a file keeps the last few answers, with the libraries that gave them.
+//! The trainer must load libtorch to tell the name. So a file keeps the last few answers, with the libraries that gave them.
 
 use std::fs;
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::libtorch;
 
@@ -17,6 +17,16 @@ const FILE: &str = "libtorch.json";
 /// Several installations may share a cache, and so may daemons that preload different libraries.
 const N_KEPT: usize = 16;
 
+/// What the launcher of a package, `deploy/release/m2t-trainer.sh`, finds.
+pub enum TorchSearch {
+    /// The trainer is not from a package, and uses the libtorch that it was built with.
+    BuiltIn,
+    /// The folder `torch`.
+    Found(PathBuf),
+    /// The launcher's message, which ends with the remedy.
+    Missing(String),
+}
+
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Answer {
     libraries: String,
@@ -24,6 +34,22 @@ struct Answer {
 }
 
 impl Trainer {
+    pub fn search_torch(&self) -> Result<TorchSearch, TrainerError> {
+        if !self
+            .program
+            .with_file_name("../libexec/m2t/m2t-trainer")
+            .is_file()
+        {
+            return Ok(TorchSearch::BuiltIn);
+        }
+
+        match self.text(&mut self.command(["__torch"])) {
+            Ok(folder) => Ok(TorchSearch::Found(folder.into())),
+            Err(TrainerError::Failed(reason)) => Ok(TorchSearch::Missing(reason)),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Returns the name of the build of its libtorch. A `cache` folder that cannot be used only costs time.
     pub fn libtorch_build(&self, cache: Option<&Path>) -> Result<String, TrainerError> {
         let Some((cache, libraries)) = cache.and_then(|cache| Some((cache, self.libraries()?))) else {
