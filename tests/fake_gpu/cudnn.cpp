@@ -162,7 +162,7 @@ cudnnStatus_t cudnnBackendExecute(cudnnHandle_t, cudnnBackendDescriptor_t plan, 
   const bool is_second = descriptor_of(plan).engine > 0;
   // ATen's search ranks the plans by their times.
   if (is_second) usleep(100);
-  current.has_other_rounding = is_second || (has_trained && injected() == "other-bits");
+  current.has_other_rounding = is_second || (has_trained && injected().rfind("other-bits", 0) == 0);
 
   fake::has_cached_memory = true;
   fake::launch_empty("cudnnBackendExecute");

@@ -135,9 +135,9 @@ fn other_bits_after_a_failed_allocation_leave_a_gpu_unchecked_and_not_faulty() {
 fn a_gpu_without_memory_for_an_inquiry_answers_for_its_first_result() {
     let machine = Machine::new();
     let experiment = experiment("off", "steps = 2").replace("verify_every = 0", "verify_every = 1");
-    let mut cluster = machine.cluster(3, 3, &(experiment + "measured_images = 0\nfused_norms = false\n"));
+    let mut cluster = machine.cluster(4, 4, &(experiment + "measured_images = 0\nfused_norms = false\n"));
     cluster.gpus("a").fail(2, "other-bits-and-no-memory");
-    cluster.start_daemon("a", "gpu:3");
+    cluster.start_daemon("a", "gpu:4");
     cluster
         .daemon("a")
         .wait_for_text("has no memory to verify step 1");
