@@ -102,8 +102,16 @@ def _restore_container(container: Any, content: Any) -> None:
 @contextlib.contextmanager
 def _without_activation_checkpoints() -> Iterator[None]:
     """They only save memory. Models import `checkpoint` by name, so its two implementations are replaced instead."""
-    with (
-        mock.patch.object(checkpoint.CheckpointFunction, "apply", lambda function, _, *args: function(*args)),
-        mock.patch.object(checkpoint, "_checkpoint_without_reentrant_generator", lambda *_, **__: iter([None])),
-    ):
+
+    def around_nothing(*_: object, **__: object) -> Iterator[None]:
+        yield
+
+    # Newer releases of torch call a second function, whose name ends in `_impl`.
+    names = [name for name in vars(checkpoint) if name.startswith("_checkpoint_without_reentrant_generator")]
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(
+            mock.patch.object(checkpoint.CheckpointFunction, "apply", lambda function, _, *args: function(*args))
+        )
+        for name in names:
+            stack.enter_context(mock.patch.object(checkpoint, name, around_nothing))
         yield

@@ -107,7 +107,8 @@ def every_export_equals_its_run():
     keys["threads_per_device"] = 1
     run = m2t.train("images", init="small.pth#input=imagenet", distill="large", output="run", set=keys, progress=False)
     expected, projected = m2t.embed(run, "images"), m2t.embed(run, "images", projector=True)
-    assert_close(torch.jit.script(run.encoder())(images), expected, "the run in TorchScript")
+    if hasattr(torch.jit, "script"):  # torch 2.16 has none.
+        assert_close(torch.jit.script(run.encoder())(images), expected, "the run in TorchScript")
     command("export", "run", "--to", "own.onnx", "--labels", "images")
     [logits] = onnxruntime.InferenceSession("own.onnx").run(["logits"], {"images": images.numpy()})
     for name, options in [

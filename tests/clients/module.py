@@ -134,7 +134,8 @@ def an_encoder_comes_with_its_preprocessing(run: m2t.Run) -> None:
         for image in ("turned.png", Image.open("turned.png")):
             found = encoder(encoder.preprocessing(image)[None]).detach()
             numpy.testing.assert_allclose(found, expected, rtol=1e-3, atol=1e-3)
-    torch.jit.script(encoder)
+    if hasattr(torch.jit, "script"):  # torch 2.16 has none.
+        torch.jit.script(encoder)
     torch.save(encoder.state_dict(), "saved.pth")
     with raises(AttributeError, "preprocessing is not known"):
         print(m2t.load_encoder("saved.pth").preprocessing)

@@ -18,6 +18,8 @@ import hatchling
 PROGRAMS = ["m2t", "m2t-coordinator", "m2t-trainer", "m2t-worker"]
 CARGO = f"""#!/bin/sh
 set -eu
+# Beside another release of torch, the build asks `cargo xtask set-up` for its own.
+[ "$1" != run ] || exit 0
 test -d "$LIBTORCH/lib"
 mkdir -p "$CARGO_TARGET_DIR/dist"
 for word in "$@"; do
