@@ -20,6 +20,7 @@ const MIN_STD: f64 = 0.01;
 pub(super) fn write(report: &DatasetReport, index: &Index, out: &mut impl Write) -> io::Result<()> {
     let classes = match report.n_classes {
         0 => "without classes".to_owned(),
+        1 => "of 1 class".to_owned(),
         n => format!("of {} classes", HumanCount(n as u64)),
     };
     let n = HumanCount(report.n_samples);

@@ -264,7 +264,7 @@ fn patches(situation: &Situation, recipe: &Recipe) -> Option<String> {
         return match recipe.model.feature_map() {
             None => Some("the module has no feature map, so only its pooled features are trained".to_owned()),
             Some(map) if data.n_annotated > 0 => Some(format!(
-                "no loss is on {map}; a distillation of a model with a feature map can have one"
+                "the loss ignores the feature map ({map}); a loss on patches needs a teacher model with such a map"
             )),
             Some(_) => None,
         };

@@ -246,6 +246,7 @@ fn folders_without_images(tree: &Tree, selection: &Selection) -> Result<Option<N
     let mut folders = BTreeSet::new();
     let mut with_files = BTreeSet::new();
     let mut with_images = BTreeSet::new();
+    let mut with_masks = BTreeSet::new();
     for entry in &tree.entries {
         let Some((class, _)) = selection.classify(&entry.path) else {
             continue;
@@ -254,6 +255,7 @@ fn folders_without_images(tree: &Tree, selection: &Selection) -> Result<Option<N
             Kind::Folder if entry.folder() == selection.folder => folders.insert(entry.name()),
             Kind::Folder => false,
             Kind::Image | Kind::Labelled(_) => with_images.insert(class),
+            Kind::Mask => with_masks.insert(class),
             _ => with_files.insert(class),
         };
     }
@@ -263,6 +265,8 @@ fn folders_without_images(tree: &Tree, selection: &Selection) -> Result<Option<N
         return Ok(None);
     }
 
+    // The masks have a note of their own.
+    folders.retain(|name| !with_masks.contains(name));
     let without_images = folders.difference(&with_images).collect_vec();
     if let Some(empty) = without_images.iter().find(|name| !with_files.contains(**name)) {
         return Err(IndexError::EmptyClass(below(&selection.path(), empty.as_ref())));
@@ -273,7 +277,7 @@ fn folders_without_images(tree: &Tree, selection: &Selection) -> Result<Option<N
 
     let names = some_of(without_images.iter().map(|name| name.display()));
     let note = Note::Info(format!(
-        "these folders hold no images, so they are no classes: {names}"
+        "these folders hold no images, so they are not classes: {names}"
     ));
     Ok(Some(note))
 }

@@ -240,7 +240,7 @@ fn folders_of_systems_are_left_out_wherever_they_are() {
             ".thumbnails",
             "dcm (2)",
             "leaving out 2 images: DICOM",
-            "no classes: annotations",
+            "not classes: annotations",
         ] {
             assert!(notes.contains(expected), "{expected}: {notes}");
         }
