@@ -45,7 +45,9 @@ automatic | 3409 apart laptop init | arch=resnet34 low_dim=128 epochs=1 warmup_e
 automatic steps=70 lr256=0.2 | 3409 laptop init | frozen_steps=10 lr256=0.2 optimizer=lars augment.crop_area=[0.5,1.0]
 automatic | 3409 laptop init teacher | pixels=128
 automatic arch=mobilenet_v3_large | 3409 laptop init teacher | pixels=160
-automatic arch=mobilenet_v3_large | 3409 gpus init teacher | pixels=224
+automatic arch=mobilenet_v3_large | 3409 gpus init teacher | pixels=224 dtype=bfloat16
+automatic arch=mobilenet_v3_large | 3409 server init teacher | dtype=float32
+automatic arch=resnet50 | 3409 server | dtype=bfloat16
 automatic | 3409 laptop | augment.crop_window=true augment.fixed_windows=none
 automatic | 3409 laptop init teacher | augment.fixed_windows=tiles
 automatic | 3409 laptop init teacher file | augment.fixed_windows=whole

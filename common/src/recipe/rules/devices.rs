@@ -1,8 +1,13 @@
 //! `dtype`, `cpu_kernels`, `reduction`, `run.narrow_gpu_sums`, `run.mixed_arithmetic`, `run.elastic`, and the
 //! threads of trainers and loaders.
 
+use super::budget::model;
 use crate::recipe::draft::Draft;
+use crate::recipe::facts::Processor;
 use crate::recipe::{Dtype, Reduction, TeacherStatistics};
+
+/// Multiply-adds per activation below which a convnet is bound by memory. A MobileNetV3 has about 50, and a ResNet-50 370.
+const LEAST_INTENSITY: f64 = 100.0;
 
 pub(super) fn apply(draft: &mut Draft<'_>) {
     choose_reduction(draft);
@@ -17,6 +22,9 @@ pub(super) fn choose_arithmetic(draft: &mut Draft<'_>) -> Option<()> {
     let processor = draft.automatic()?.devices.processor;
     if draft.facts.overflows_float16 {
         draft.choose("dtype", "float32", "the pretrained weights overflow in float16");
+    }
+    if processor == Processor::CpuWithBfloat16 && is_bound_by_memory(draft) == Some(true) {
+        draft.choose("dtype", "float32", "on CPUs, bfloat16 is slower for this network");
     }
     draft.choose(
         "dtype",
@@ -34,6 +42,16 @@ pub(super) fn choose_arithmetic(draft: &mut Draft<'_>) -> Option<()> {
         "so that the run continues on other hardware",
     );
     Some(())
+}
+
+/// Such a convnet gains little from bfloat16's matrix products, and loses m2t's kernels, which need float32.
+fn is_bound_by_memory(draft: &Draft<'_>) -> Option<bool> {
+    let model = model(draft)?;
+    let pixels = draft.get("pixels")?;
+    Some(
+        !model.has_layer_norm()
+            && model.multiply_adds(pixels) < LEAST_INTENSITY * model.n_activations(pixels),
+    )
 }
 
 fn choose_reduction(draft: &mut Draft<'_>) -> Option<()> {
