@@ -72,7 +72,7 @@ def environment() -> dict[str, str]:
 
 @functools.cache
 def set_up() -> None:
-    """Has `m2t set-up` download libtorch if the trainer has none. Its progress is passed on, so that a notebook shows it."""
+    """Downloads libtorch if the trainer has none. The progress goes through `sys.stderr`, which a notebook shows."""
     lines = []
     with subprocess.Popen(
         [program(), "set-up", "--if-needed"],

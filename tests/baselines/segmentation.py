@@ -122,6 +122,7 @@ def main():
     parser.add_argument("data", type=Path)
     parser.add_argument("encoder")
     parser.add_argument("--fine-tune", type=int, default=0, metavar="STEPS", help="also fine-tune on twenty masks")
+    parser.add_argument("--draw", type=int, default=0, choices=range(3), help="which twenty masks to fine-tune on")
     given = parser.parse_args()
 
     torch.manual_seed(0)
@@ -141,7 +142,7 @@ def main():
     }
 
     if given.fine_tune:
-        model = fine_tune(encoder, images[:20], masks[:20], n_classes, given.fine_tune)
+        model = fine_tune(encoder, images[draws[given.draw]], masks[draws[given.draw]], n_classes, given.fine_tune)
         line["fine_tuned_20"] = mean_iou(apply(model, held_out), truth)
     print(json.dumps(line))
 
