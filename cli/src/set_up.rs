@@ -142,7 +142,7 @@ fn report_if_unused(copy: &PrivateCopy) -> anyhow::Result<()> {
     match find()? {
         TorchSearch::Found(torch) if torch == own => {}
         TorchSearch::Found(torch) => {
-            write_stderr(&format!("note: the trainer uses {}; {remedy}", torch.display()))
+            write_stderr(&format!("note: the trainer uses {}; {remedy}", torch.display()));
         }
         TorchSearch::Missing(_) => write_stderr(&format!("note: the trainer does not look there; {remedy}")),
         TorchSearch::BuiltIn => write_stderr(
