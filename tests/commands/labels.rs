@@ -224,6 +224,7 @@ fn a_person_labels_on_the_page_by_keys_and_by_touch_and_predict_reads_what_it_sa
             }
         }
     }
+    browser.wait_for("#count", |text| text == "5 of 8 labelled");
     browser.screenshot("labels-laptop");
 
     browser.resize(PHONE);

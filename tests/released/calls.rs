@@ -49,7 +49,8 @@ const CALLS: [&str; 30] = [
 ];
 /// The other commands of `m2t`. They write no file, or those of `m2t train`, or one for each command.
 const WITHOUT_CALL: &str = "audit, begin, checkpoint, checkpoint digest, checkpoint path, completions, data, data check, deadline, demo, \
-                            dismiss, doctor, drain, elastic, knn, launch, man, pause, probe, readmit, recipe, recipe diff, resume, status, stop";
+                            dismiss, doctor, drain, elastic, knn, launch, man, pause, probe, readmit, recipe, recipe diff, resume, \
+                            set-up, status, stop";
 
 #[test]
 fn each_call_does_what_it_did_or_is_listed_as_an_exception() {

@@ -235,7 +235,12 @@ fn doctor(command: &mut Command) -> String {
 fn a_gpu_without_kernels_is_refused_with_the_build_to_install() {
     let machine = Machine::new();
     let gpus = machine.gpus("a");
-    let program = |name| gpus.command(&Binaries::get().path(name));
+    let program = |name| {
+        let mut command = gpus.command(&Binaries::get().path(name));
+        // A V100.
+        command.env("FAKE_GPU_CAPABILITY", "70");
+        command
+    };
     assert!(doctor(&mut program("m2t")).contains("NCCL uses TCP between machines"));
     gpus.fail(0, "no-kernels");
     // A worker that was not told its devices must not fall back to the CPU without a word.
