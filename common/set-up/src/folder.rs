@@ -7,6 +7,9 @@ use crate::{Console, SetUpError};
 
 /// Lists the packages that a folder holds.
 pub(crate) const STAMP: &str = "versions.txt";
+/// Suffixes of the folder's name, for its drafts and for its lock.
+const DRAFTS: &str = ".partial";
+const LOCK: &str = ".lock";
 
 pub fn is_complete(folder: &Path, stamp: &str) -> bool {
     fs::read_to_string(folder.join(STAMP)).is_ok_and(|found| found == stamp)
@@ -31,7 +34,7 @@ pub(crate) fn provide_unless<E: From<SetUpError>>(
     fill: impl FnOnce(&Path) -> Result<(), E>,
 ) -> Result<(), E> {
     let _lock = lock(folder, console)?;
-    let drafts = with_suffix(folder, ".partial");
+    let drafts = with_suffix(folder, DRAFTS);
     // Removals fail if there is nothing to remove.
     let _ = fs::remove_dir_all(&drafts);
     if is_usable() {
@@ -48,12 +51,18 @@ pub(crate) fn provide_unless<E: From<SetUpError>>(
     filled
 }
 
+/// Returns the place of the drafts if something is there that no set-up made. A set-up makes its lock first, and leaves it.
+pub(crate) fn foreign_drafts(folder: &Path) -> Option<PathBuf> {
+    let drafts = with_suffix(folder, DRAFTS);
+    (drafts.exists() && !with_suffix(folder, LOCK).exists()).then_some(drafts)
+}
+
 fn lock(folder: &Path, console: Console) -> Result<File, SetUpError> {
     if let Some(parent) = folder.parent() {
         fs::create_dir_all(parent).map_err(SetUpError::writing(parent))?;
     }
 
-    let path = with_suffix(folder, ".lock");
+    let path = with_suffix(folder, LOCK);
     let file = File::options().create(true).append(true).open(&path);
     let file = file.map_err(SetUpError::writing(&path))?;
 

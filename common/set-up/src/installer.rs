@@ -120,7 +120,7 @@ impl Installer {
         Ok(())
     }
 
-    /// Returns the packages with pinned hashes, and then the one that only PyTorch's index has, if there is one.
+    /// Returns the package that only PyTorch's index has, if there is one, and then those with pinned hashes.
     fn batches(
         &self,
         variant: Variant,
@@ -156,7 +156,7 @@ impl Installer {
             });
         }
 
-        // The index that is more likely out of reach comes first.
+        // PyTorch's index comes first, so that a user who cannot reach it does not download gigabytes in vain.
         unpinned.push(pinned);
         Ok(unpinned)
     }

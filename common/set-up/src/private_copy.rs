@@ -11,7 +11,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::folder::{STAMP, is_complete, provide_unless, with_suffix};
+use crate::folder::{STAMP, foreign_drafts, is_complete, provide_unless, with_suffix};
 use crate::installer::index_of;
 use crate::variant::torch_version;
 use crate::{Console, Installer, SetUpError, Variant, Wheels};
@@ -43,14 +43,17 @@ impl PrivateCopy {
         // Without a slash at its end, because suffixes are added to the name.
         let folder = PathBuf::from_iter(absolute.map_err(SetUpError::writing(folder))?.components());
 
-        if folder.exists() && !holds_only_a_copy(&folder) {
-            return Err(SetUpError::ForeignFolder(folder));
+        if let Some(drafts) = foreign_drafts(&folder) {
+            return Err(SetUpError::ForeignFolder(drafts));
         }
-        Ok(Self {
+
+        let copy = Self {
             variant,
             folder,
             link: None,
-        })
+        };
+        copy.require_replaceable()?;
+        Ok(copy)
     }
 
     /// Returns the variant of the copy in `folder`, or else of the current one in the user's data folder.
@@ -87,6 +90,8 @@ impl PrivateCopy {
     }
 
     fn fill(&self, draft: &Path, wheels: Wheels<'_>, console: Console) -> Result<(), SetUpError> {
+        // A path such as `new/../data` leads to a folder only now that its parents exist.
+        self.require_replaceable()?;
         self.variant.require_build_for(ARCH)?;
         self.require_space(draft)?;
         let installer = Installer::find(console)?;
@@ -103,7 +108,18 @@ impl PrivateCopy {
 
         let mut listing = String::new();
         prune(draft, Path::new(""), self.variant, &mut listing).map_err(SetUpError::writing(draft))?;
-        fs::write(draft.join(FILES), listing).map_err(SetUpError::writing(draft))
+        fs::write(draft.join(FILES), listing).map_err(SetUpError::writing(draft))?;
+
+        // Files may have arrived during the download.
+        self.require_replaceable()
+    }
+
+    /// A folder that the user has named must be missing or empty, or hold only an earlier copy.
+    fn require_replaceable(&self) -> Result<(), SetUpError> {
+        if self.link.is_none() && self.folder.exists() && !holds_only_a_copy(&self.folder) {
+            return Err(SetUpError::ForeignFolder(self.folder.clone()));
+        }
+        Ok(())
     }
 
     fn require_space(&self, draft: &Path) -> Result<(), SetUpError> {
@@ -232,4 +248,28 @@ fn is_needed(path: &str, variant: Variant) -> bool {
         return variant != Variant::Cpu || has_any(&["libcudart.", "libcupti."]);
     }
     path == "torch/version.py"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::SILENT;
+
+    #[test]
+    fn no_spelling_of_a_folder_lets_a_set_up_delete_the_users_files() {
+        for (named, own) in [("new/../data", "data"), ("libtorch", "libtorch.partial")] {
+            let root = tempfile::tempdir().unwrap();
+            let file = root.path().join(own).join("notes.txt");
+            fs::create_dir(root.path().join(own)).unwrap();
+            fs::write(&file, "mine").unwrap();
+
+            let copy = PrivateCopy::at(&root.path().join(named), Variant::Cpu);
+            let result = copy.and_then(|copy| copy.provide(Wheels::Folder(root.path()), SILENT));
+            assert!(
+                matches!(result, Err(SetUpError::ForeignFolder(_))),
+                "{named}: {result:?}"
+            );
+            assert!(file.exists(), "{named}");
+        }
+    }
 }
