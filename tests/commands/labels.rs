@@ -228,9 +228,13 @@ fn a_person_labels_on_the_page_by_keys_and_by_touch_and_predict_reads_what_it_sa
     browser.screenshot("labels-laptop");
 
     browser.resize(PHONE);
-    browser.evaluate("document.getElementById('count').textContent = 'before the reload'");
-    browser.open(&page);
-    browser.wait_for("#count", |text| text == "5 of 8 labelled");
+    // Chromium gives about one load in ten an empty storage if the page asks for it too early.
+    for _ in 0..40 {
+        browser.evaluate("document.getElementById('count').textContent = ''");
+        browser.open(&page);
+        let count = browser.wait_for("#count", |text| !text.is_empty());
+        assert_eq!(count, "5 of 8 labelled");
+    }
     assert_eq!(browser.text("#tiles span"), ODD);
     assert_eq!(
         browser.evaluate("document.documentElement.scrollWidth <= innerWidth"),

@@ -4,14 +4,28 @@ const data = JSON.parse(document.getElementById("data").textContent);
 const byId = (id) => document.getElementById(id);
 
 const SHORTCUTS = "1234567890";
+const STORAGE_PATIENCE_MS = 5000;
 const ORDER_KEY = `m2t-classes-${data.dataSet}`;
 const labelKey = (image) => `m2t-label-${image.key}`;
+
+await storageIsReady();
 
 let isStored = true;
 const labels = data.images.map((image) => recall(labelKey(image)));
 // The class of each number key. All pages of a data set share it, and a class in use never moves.
 const order = recall(ORDER_KEY).split("\n");
 let current = Math.max(labels.indexOf(""), 0);
+
+// A page that touches localStorage before Chromium has registered it gets an empty one, which silently drops every write.
+// IndexedDB answers only after that registration.
+async function storageIsReady() {
+  const patience = new Promise((resolve) => setTimeout(resolve, STORAGE_PATIENCE_MS));
+  try {
+    await Promise.race([indexedDB.databases(), patience]);
+  } catch {
+    // localStorage may work without IndexedDB, and `store` notices if it does not.
+  }
+}
 
 function recall(key) {
   try {
