@@ -205,10 +205,17 @@ impl OutputFolder {
     /// Writes the seal of a finished run, and returns its digest.
     pub(crate) fn seal(&mut self) -> Result<String, DiskError> {
         self.files().try_for_each(|file| file.sync())?;
+
+        // A daemon may be deleting superseded checkpoints, until it sees a seal. So only the second one is final.
+        self.write_seal()?;
+        Ok(self.write_seal()?.digest())
+    }
+
+    fn write_seal(&self) -> Result<Seal, DiskError> {
         let seal = Seal::compute(&self.folder).map_err(failed("read", &self.folder))?;
         replace(&self.folder.join(SEAL), seal.0.as_bytes())?;
         m2t_system::sync_folder(&self.folder).map_err(failed("write", &self.folder))?;
-        Ok(seal.digest())
+        Ok(seal)
     }
 
     pub(crate) fn remove_seal(&self) -> Result<(), DiskError> {

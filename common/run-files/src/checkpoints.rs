@@ -116,7 +116,8 @@ impl CheckpointFolder {
         }
     }
 
-    /// Deletes each of the checkpoints for which a newer one of the same run is whole.
+    /// Deletes each of the checkpoints for which a newer one of the same run is whole. Stops if the run is sealed
+    /// meanwhile, because the seal lists the checkpoints.
     pub fn delete_if_superseded(&self, names: &[CheckpointName]) -> io::Result<()> {
         let own = self.list()?.own_and_undone();
         let mut newer = own
@@ -127,8 +128,13 @@ impl CheckpointFolder {
             return Ok(());
         };
 
-        let mut superseded = names.iter().filter(|name| *name < whole);
-        superseded.try_for_each(|name| self.delete(name))
+        for name in names.iter().filter(|name| *name < whole) {
+            if self.is_sealed() {
+                break;
+            }
+            self.delete(name)?;
+        }
+        Ok(())
     }
 
     /// Renames a damaged checkpoint to `NAME.damaged`, which replaces an earlier one.

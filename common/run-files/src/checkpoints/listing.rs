@@ -82,6 +82,10 @@ impl CheckpointFolder {
         Ok(Listing(all))
     }
 
+    pub(super) fn is_sealed(&self) -> bool {
+        self.run().is_some_and(|run| run.join(SEAL).exists())
+    }
+
     fn run(&self) -> Option<PathBuf> {
         let folder = std::path::absolute(&self.folder).ok()?;
         let run = folder.parent().filter(|_| folder.ends_with(CHECKPOINTS));
@@ -99,7 +103,7 @@ impl CheckpointFolder {
         RunRecords {
             id: fs::read_to_string(run.join(PROBE)).unwrap_or_default(),
             recipe: recipe.map(|recipe| recipe.digest()),
-            is_finished: ledger.is_some() && run.join(SEAL).exists(),
+            is_finished: ledger.is_some() && self.is_sealed(),
             ledger: ledger.unwrap_or_default(),
             journal: None,
         }

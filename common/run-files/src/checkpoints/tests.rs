@@ -7,6 +7,7 @@ use m2t_common::protocol::manifest::{FORMAT, FileEntry};
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 
 use super::*;
+use crate::seal::Seal;
 
 fn state(step: u64) -> Vec<u8> {
     (0..2 * PIECE_BYTES as u64 + 7)
@@ -102,6 +103,18 @@ fn a_checkpoint_is_not_deleted_in_favour_of_a_damaged_one() {
         .delete_if_superseded(std::slice::from_ref(&older))
         .unwrap();
     assert_eq!(checkpoints.list_by_ledger().unwrap().of_any_owner(), [newer]);
+}
+
+#[test]
+fn a_late_deletion_spares_the_checkpoints_of_a_sealed_run() {
+    let output = tempfile::tempdir().unwrap();
+    let checkpoints = CheckpointFolder::of(output.path());
+    let [older, _] = [1, 2].map(|step| CheckpointName::new(write(&checkpoints, step).step));
+    let seal = Seal::compute(output.path()).unwrap();
+    fs::write(output.path().join(crate::SEAL), &seal.0).unwrap();
+
+    checkpoints.delete_if_superseded(&[older]).unwrap();
+    assert_eq!(seal.difference(&Seal::compute(output.path()).unwrap()), None);
 }
 
 #[test]
