@@ -20,6 +20,8 @@ pub(crate) const AUTOMATIC_RUN: &str = "data-encoder.safetensors";
 
 pub(crate) struct Folder {
     root: TempDir,
+    /// Of the release that stored its files.
+    pub(crate) version: Option<String>,
     /// For all commands.
     pub(crate) variables: Vec<(&'static str, String)>,
 }
@@ -27,7 +29,8 @@ pub(crate) struct Folder {
 impl Folder {
     pub(crate) fn of(release: &Release) -> Self {
         eprintln!("the files of release {}", release.version);
-        let folder = Self::empty();
+        let mut folder = Self::empty();
+        folder.version = Some(release.version.clone());
         let mut tar = Command::new("tar");
         tar.arg("-xf").arg(release.tar());
         Process::start("tar", tar.current_dir(folder.root.path())).expect_exit(0);
@@ -42,6 +45,7 @@ impl Folder {
     pub(crate) fn empty() -> Self {
         Self {
             root: tempfile::tempdir().unwrap(),
+            version: None,
             variables: Vec::new(),
         }
     }

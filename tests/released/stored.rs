@@ -160,7 +160,8 @@ fn a_mirror_restores_and_continues_with_or_without_its_folder() {
                 folder.run(&format!("m2t-coordinator restore {mirror} --output {stopped}"));
                 assert_eq!(folder.digest(AUTOMATIC_RUN), digest);
             }
-            let line = format!("{} --mirror {mirror}", automatic_in(&folder, AUTOMATIC_RUN));
+            // Here the initial weights are still there, and so they are compared with the run's record of them.
+            let line = format!("{AUTOMATIC} --init encoder.safetensors --mirror {mirror}");
             assert_continues(&folder, &line, AUTOMATIC_RUN, "finished-automatic");
             folder.run(&format!("m2t-coordinator restore {mirror} --output outputs/copy"));
             assert_eq!(folder.digest("copy"), folder.digest(AUTOMATIC_RUN));
@@ -278,7 +279,7 @@ pub(crate) fn assert_continues(folder: &Folder, line: &str, stopped: &str, twin:
     } else {
         stopped
     };
-    let has_same_bits = has_same_processor(folder, bound);
+    let has_same_bits = has_same_processor(folder, bound) && has_same_cache(folder, stopped);
     let mixed = if has_same_bits {
         ""
     } else {
@@ -346,6 +347,17 @@ fn has_same_processor(folder: &Folder, run: &str) -> bool {
         _ => false,
     };
     has_vendor && has_set
+}
+
+/// oneDNN cuts some convolutions to fit the L1 cache, whose size no run records. Of the stored runs, only the automatic
+/// one of 0.3.0 has such a convolution. Its bits are those of a cache of 32 KB.
+fn has_same_cache(folder: &Folder, run: &str) -> bool {
+    if folder.version.as_deref() != Some("0.3.0") || run != AUTOMATIC_RUN {
+        return true;
+    }
+
+    let size = fs::read_to_string("/sys/devices/system/cpu/cpu0/cache/index0/size");
+    size.is_ok_and(|size| size.trim() == "32K")
 }
 
 fn assert_near(found: &[f64], expected: &[f64], what: &str) {
