@@ -39,7 +39,7 @@ pub struct SetUpOptions {
 
 pub fn run(options: &SetUpOptions) -> anyhow::Result<ExitCode> {
     if options.if_needed {
-        if_needed()?;
+        if_needed(|| Ok(()))?;
     } else if let Some(folder) = &options.download_to {
         download(options, folder).map_err(UsageError::of)?;
     } else {
@@ -48,14 +48,16 @@ pub fn run(options: &SetUpOptions) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Makes a private copy if the trainer has no libtorch. A wrong `M2T_TORCH` is refused instead.
-pub(crate) fn if_needed() -> anyhow::Result<()> {
+/// Makes a private copy if the trainer has no libtorch. A wrong `M2T_TORCH` is refused instead. `check` can refuse the
+/// command before its user waits for a download.
+pub(crate) fn if_needed(check: impl FnOnce() -> Result<(), UsageError>) -> anyhow::Result<()> {
     let TorchSearch::Missing(reason) = find()? else {
         return Ok(());
     };
     if is_named_by_user() {
         refuse!("{reason}");
     }
+    check()?;
 
     let provide = || PrivateCopy::in_data_folder(choose(None)?)?.provide(Wheels::Index, CONSOLE);
     if let Err(error) = provide() {

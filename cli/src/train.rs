@@ -108,7 +108,10 @@ pub(crate) fn run_programs(options: &TrainOptions) -> anyhow::Result<Outcome> {
     }
 
     require_programs(position)?;
-    crate::set_up::if_needed()?;
+    crate::set_up::if_needed(|| match position.machine {
+        0 => invocation::require_data(options),
+        _ => Ok(()),
+    })?;
     let invocation = Invocation::on_this_machine(options, position)?;
     let run = |task: Option<&Task>| {
         options.shared.network.check(&invocation.devices(None))?;

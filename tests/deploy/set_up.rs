@@ -185,6 +185,32 @@ fn only_a_new_folder_or_an_earlier_copy_is_replaced() {
 }
 
 #[test]
+fn a_file_that_arrives_during_the_download_is_kept() {
+    let user = User::new();
+    fs::write(user.path("stall"), "").unwrap();
+    let mut set_up = user.start("set-up --to libtorch");
+    set_up.wait_for_text("unpacking");
+
+    fs::create_dir(user.path("libtorch")).unwrap();
+    fs::write(user.path("libtorch/notes.txt"), "mine").unwrap();
+    fs::remove_file(user.path("stall")).unwrap();
+    set_up.expect_exit(2);
+    assert!(user.path("libtorch/notes.txt").exists());
+}
+
+#[test]
+fn missing_data_is_refused_before_the_download() {
+    let user = User::new();
+    for program in ["m2t-coordinator", "m2t-worker"] {
+        user.write_script(program, "#!/bin/sh\n");
+    }
+
+    let said = user.run("train misspelt", 2);
+    assert!(said.contains("misspelt does not exist"), "{said}");
+    assert_eq!(user.n_downloads(), 0);
+}
+
+#[test]
 fn pip_refuses_wheels_with_a_wrong_hash() {
     let user = User::new();
     fs::remove_file(user.path("bin/python3")).unwrap();

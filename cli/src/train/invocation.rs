@@ -86,34 +86,7 @@ impl<'a> Invocation<'a> {
             );
         }
 
-        let data = self.options.data();
-        data_paths::refuse_malformed(&data)?;
-        if data.as_os_str().len() > LONGEST_DATA {
-            refuse!(
-                "{} paths are too many for one command; name their folder, or a .txt file with one path on each line",
-                self.options.data_paths().len()
-            );
-        }
-        if Index::exists(&data) {
-            return Ok(());
-        }
-
-        if let Some(Some(logs)) = &self.options.live.tensorboard
-            && data == Path::new(USUAL_DATA)
-        {
-            let logs = logs.display();
-            refuse!(
-                "--tensorboard took {logs} for the folder of its logs, so no data is named; put DATA before --tensorboard"
-            );
-        }
-        let remedy = if !self.options.images.is_empty() {
-            "check the path that you gave as DATA"
-        } else if data == Path::new(USUAL_DATA) {
-            "name your images, as in m2t train photos/, or those of a published recipe with --data"
-        } else {
-            "put the training images there, or name another folder with --data"
-        };
-        refuse!("the data folder {} does not exist; {remedy}", data.display())
+        require_data(self.options)
     }
 
     pub(super) fn request(&self, stored: &StoredRun) -> Result<Request, UsageError> {
@@ -141,6 +114,38 @@ impl<'a> Invocation<'a> {
         let n_shares = n_cores() / training.threads_per_device.max(1);
         Devices::Cpu(n_shares.min(training.world).max(1))
     }
+}
+
+/// Refuses data that is missing or wrongly named.
+pub(super) fn require_data(options: &TrainOptions) -> Result<(), UsageError> {
+    let data = options.data();
+    data_paths::refuse_malformed(&data)?;
+    if data.as_os_str().len() > LONGEST_DATA {
+        refuse!(
+            "{} paths are too many for one command; name their folder, or a .txt file with one path on each line",
+            options.data_paths().len()
+        );
+    }
+    if Index::exists(&data) {
+        return Ok(());
+    }
+
+    if let Some(Some(logs)) = &options.live.tensorboard
+        && data == Path::new(USUAL_DATA)
+    {
+        let logs = logs.display();
+        refuse!(
+            "--tensorboard took {logs} for the folder of its logs, so no data is named; put DATA before --tensorboard"
+        );
+    }
+    let remedy = if !options.images.is_empty() {
+        "check the path that you gave as DATA"
+    } else if data == Path::new(USUAL_DATA) {
+        "name your images, as in m2t train photos/, or those of a published recipe with --data"
+    } else {
+        "put the training images there, or name another folder with --data"
+    };
+    refuse!("the data folder {} does not exist; {remedy}", data.display())
 }
 
 /// Says on standard error which run a published file is taken for, if `n_devices` leaves that open.

@@ -3,6 +3,8 @@
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{FlockOperation, fcntl_lock};
+
 use crate::{Console, SetUpError};
 
 /// Lists the packages that a folder holds.
@@ -68,7 +70,8 @@ fn lock(folder: &Path, console: Console) -> Result<File, SetUpError> {
 
     let locked = match file.try_lock() {
         Ok(()) => Ok(()),
-        Err(TryLockError::Error(cause)) => Err(cause),
+        // Some network file systems have only the locks of fcntl.
+        Err(TryLockError::Error(_)) => fcntl_lock(&file, FlockOperation::LockExclusive).map_err(Into::into),
         Err(TryLockError::WouldBlock) => {
             (console.say)(&format!(
                 "set-up: waiting for another set-up of {}",

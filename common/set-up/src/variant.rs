@@ -48,6 +48,14 @@ impl Variant {
         }
     }
 
+    /// Returns the build for this machine's GPUs, or that for CUDA 13 on a machine without any.
+    pub fn for_gpus() -> Result<Self, SetUpError> {
+        Ok(match Self::of_machine()? {
+            Self::Cpu => Self::Cuda13,
+            found => found,
+        })
+    }
+
     /// Returns the newest build with kernels for a compute capability, such as 70 for a V100.
     pub fn for_card(capability: u32) -> Self {
         if capability < TURING {

@@ -136,7 +136,7 @@ fn run(task: Task) -> Result<ExitCode> {
             compile,
         } => {
             let wanted = if cuda {
-                set_up::variant_for_gpus()?
+                Variant::for_gpus()?
             } else {
                 variant.unwrap_or(Variant::Cpu)
             };

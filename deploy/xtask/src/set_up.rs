@@ -86,14 +86,6 @@ pub(crate) fn libtorch_for_arm(folder: &Path) -> Result<()> {
     provide_libtorch(folder, Variant::Cpu, "aarch64")
 }
 
-/// Returns the build for this machine's GPUs, or that for CUDA 13 on a machine that builds for others.
-pub(crate) fn variant_for_gpus() -> Result<Variant> {
-    Ok(match Variant::of_machine()? {
-        Variant::Cpu => Variant::Cuda13,
-        found => found,
-    })
-}
-
 /// Returns a program that installs packages of conda-forge, if the machine has one.
 pub(crate) fn installer() -> Option<&'static str> {
     let runs = |program: &&str| Command::new(program).arg("--version").output().is_ok();

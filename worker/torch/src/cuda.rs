@@ -148,10 +148,7 @@ pub fn check_libtorch() -> Result<(), CudaError> {
 
 /// Returns the command that installs libtorch for this machine's GPUs.
 pub fn command_for_gpus() -> String {
-    let variant = Variant::of_machine()
-        .ok()
-        .filter(|variant| *variant != Variant::Cpu);
-    command_for(variant.unwrap_or(Variant::Cuda13))
+    command_for(Variant::for_gpus().unwrap_or(Variant::Cuda13))
 }
 
 /// Returns the command that replaces the libtorch of this process, which depends on how that was installed.
