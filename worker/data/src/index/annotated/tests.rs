@@ -443,7 +443,9 @@ fn lists_and_the_names_of_files_give_splits() {
             )
             .with("few.txt", "/elsewhere/images/2.png"),
     ] {
-        assert_eq!(set.splits(set.open()), ["images/1.png", "images/2.png"]);
+        let found = set.open();
+        assert!(found.pretrains_on_held_out);
+        assert_eq!(set.splits(found), ["images/1.png", "images/2.png"]);
     }
 }
 
@@ -459,6 +461,7 @@ fn held_out_images_may_be_named_or_lie_beside_the_data() {
     ] {
         let named = named.map(|name| set.path().join(name));
         let found = open(&set.path().join(data), named.as_deref()).unwrap().unwrap();
+        assert!(!found.pretrains_on_held_out, "{data}");
         assert_eq!(set.splits(found), ["train/1.png", expected]);
     }
 }
