@@ -70,8 +70,8 @@ def embed(
 ) -> Features | tuple[Features, list[str]]:
     """Returns the features [N, d] that an encoder gives the images.
 
-    `run` is a run, a checkpoint, an export, or a pretrained ResNet, MobileNetV3, ViT, DINOv2 or DINOv3: a file, a
-    folder, or its name on the Hugging Face hub.
+    `run` is a run, a checkpoint, an export, or a pretrained ResNet, MobileNetV3, ConvNeXt, ViT, DINOv2 or DINOv3: a
+    file, a folder, or its name on the Hugging Face hub.
 
     `images` is one of these:
 

@@ -52,7 +52,7 @@ pub(super) fn lost_machines(status: &Status) -> Vec<String> {
     }
     if let Some(first) = listed.first() {
         lines.push(format!(
-            "start the worker again, or give the machine up with m2t dismiss {}",
+            "restart its worker, or if it will not return, run: m2t dismiss {}",
             first.name
         ));
     }

@@ -292,7 +292,7 @@ fn a_lost_machine_is_in_the_first_lines_with_its_cost() {
 run           my_run, generation 2  ✗ 2 of 3 machines, at about 50 % of full speed
 phase         ● training: 4 of 4 devices
 lost          ✗ node2, 1 h 1 min ago (1970-01-01 00:01 UTC): silent for 3000 ms
-lost          start the worker again, or give the machine up with m2t dismiss node2
+lost          restart its worker, or if it will not return, run: m2t dismiss node2
 ";
     assert!(render(&status).starts_with(expected), "{}", render(&status));
 

@@ -85,7 +85,7 @@ impl Screen {
         let (name, text) = match (line.level.as_str(), line.kind.as_str()) {
             // Status and ending have the verdicts.
             (_, "below_start" | "collapsed") => return,
-            ("error", _) => ("error", line.message.as_str()),
+            ("error", _) => return self.show("error", &line.message.replace("; hint: ", "\nhint: ")),
             ("warn", _) => ("warning", line.message.as_str()),
             (_, "stopping") => (
                 "stopping",

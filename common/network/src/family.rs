@@ -1,5 +1,5 @@
 //! The families of networks that m2t builds itself. A new one is a module below this one that implements [`Family`], and a row in the
-//! table here. ResNet and MobileNetV3 are lists of [layers] instead, which the keys of a recipe describe.
+//! table here. ResNet and MobileNetV3 are lists of layers instead, which the keys of a recipe describe.
 
 pub(crate) mod convnext;
 pub(crate) mod layers;

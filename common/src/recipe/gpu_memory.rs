@@ -25,7 +25,7 @@ pub struct GpuStep {
     pub dtype: Dtype,
     /// Whether GPUs check each other. A check needs no more than a step, but the trial step before it does.
     pub is_verified: bool,
-    /// See [`teacher_bytes`].
+    /// The float32 weights of a frozen teacher, which stay on the GPU.
     pub teacher_bytes: u64,
 }
 

@@ -90,7 +90,7 @@ pub(super) fn refusal(settings: &CoreSettings) -> impl Fn(ResumeError) -> UsageE
             if !differences.iter().any(|(key, ..)| key == "training.world")
                 && let Some(advice) = advice_for_other_recipe(&settings.output, &settings.recipe) =>
         {
-            usage!("{error}; {advice}")
+            usage!("{error}; hint: {advice}")
         }
         _ => UsageError::of(error),
     }

@@ -10,7 +10,7 @@ use crate::{DiskState, JournalRecord};
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ResumeError {
     #[error(
-        "the run in the output folder was started with another recipe, which differs in {}; {}",
+        "the run in the output folder was started with another recipe, which differs in {}; hint: {}",
         describe(differences),
         remedy(differences)
     )]
@@ -50,7 +50,7 @@ fn remedy(differences: &[(String, String, String)]) -> String {
     let world = differences.iter().find(|(key, ..)| key == "training.world");
     match world {
         Some((_, _, then)) => format!(
-            "a run keeps its number of ranks: continue with --world {then} on any number of devices, or use another output folder"
+            "a run keeps its number of ranks, so continue with --world {then} on any number of devices, or use another output folder"
         ),
         None if differences.iter().all(is_of_schedule) => {
             "use the same schedule, train a finished run longer with --extend, or use another output folder"

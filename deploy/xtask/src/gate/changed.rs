@@ -17,7 +17,7 @@ use crate::workspace::{self, Workspace};
 /// The crate with the tests of whole programs.
 const END_TO_END: &str = "m2t-tests";
 const EVERYTHING: &str = "all()";
-/// The checks of the structure, and of the manual's links and generated pages.
+/// The checks of the structure, and of the manual's generated pages.
 const ALWAYS: &str = "binary(=dependencies) | test(/^reference::/)";
 const OF_COMMANDS: &str =
     "binary(=cluster) | test(/^(automatic|calls|first_hour|names|refusals|snapshots|terminal|wrong)::/)";
