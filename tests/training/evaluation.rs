@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 use m2t_common::Step;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::recipe::EncoderKind;
-use rustix::process::Signal;
 use testbed::{Binaries, Cluster, ClusterSettings, Variants};
 
-use super::course;
+use super::{course, kill_all};
 
 /// Creates 240 training and 186 held-out pictures. They make 7 chunks, some incomplete, which 2 or 3 devices
 /// cannot share evenly.
@@ -176,10 +175,7 @@ fn killed_at_step_35(data: &Path, experiment: String, meanwhile: impl FnOnce(&Cl
             .as_ref()
             .is_some_and(|progress| progress.step >= Step(35))
     });
-    killed.daemon("a").signal(Signal::KILL);
-    killed.coordinator().signal(Signal::KILL);
-    killed.daemon("a").wait();
-    killed.coordinator().wait();
+    kill_all(&mut killed, &["a"]);
     meanwhile(&killed);
     killed.start_coordinator();
     killed.start_daemon("a", "cpu:2");

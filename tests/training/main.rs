@@ -110,6 +110,28 @@ fn assert_same_bits_in_every_placement(data: PathBuf, four_devices: &Course) {
     );
 }
 
+/// Kills the daemons and the coordinator. Deletes a checkpoint that is ahead of the metrics, because the run would continue
+/// from it without the lines that died with the programs, and [`course`] needs every line.
+fn kill_all(cluster: &mut Cluster, daemons: &[&str]) {
+    for daemon in daemons {
+        cluster.daemon(daemon).signal(Signal::KILL);
+    }
+    cluster.coordinator().signal(Signal::KILL);
+    for daemon in daemons {
+        cluster.daemon(daemon).wait();
+    }
+    cluster.coordinator().wait();
+
+    let metrics = std::fs::read_to_string(cluster.output().join("metrics.jsonl")).unwrap();
+    let n_lines = metrics.matches('\n').count() as u64;
+    let checkpoints = m2t_run_files::checkpoints::CheckpointFolder::of(&cluster.output());
+    for name in checkpoints.list_by_ledger().unwrap().of_any_owner() {
+        if name.step().0 > n_lines {
+            checkpoints.delete(&name).unwrap();
+        }
+    }
+}
+
 #[test]
 fn a_run_killed_in_mid_epoch_goes_on_to_the_same_bits() {
     let data = photographs();
@@ -119,14 +141,7 @@ fn a_run_killed_in_mid_epoch_goes_on_to_the_same_bits() {
     cluster.start_daemon("b", "cpu:2");
     // Between the checkpoints of steps 5 and 10, so that steps are lost and taken again.
     cluster.wait_for_step(7);
-    for daemon in ["a", "b"] {
-        cluster.daemon(daemon).signal(Signal::KILL);
-    }
-    cluster.coordinator().signal(Signal::KILL);
-    for daemon in ["a", "b"] {
-        cluster.daemon(daemon).wait();
-    }
-    cluster.coordinator().wait();
+    kill_all(&mut cluster, &["a", "b"]);
     cluster.start_coordinator();
     cluster.start_daemon("a", "cpu:2");
     cluster.start_daemon("b", "cpu:2");
