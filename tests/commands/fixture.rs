@@ -120,6 +120,7 @@ impl CommandFixture {
         let programs = Binaries::get().path("m2t").with_file_name("");
         let others = std::env::var("PATH").unwrap_or_default();
         let mut command = Command::new(words.next().unwrap());
+        testbed::remove_arithmetic_variables(&mut command);
         command
             .env("PATH", format!("{}:{others}", programs.display()))
             .args(words)
@@ -149,6 +150,7 @@ impl CommandFixture {
     /// Returns the command for a script in the folder, with the module and the programs; `None` without Python.
     pub(crate) fn python(&self, script: &str) -> Option<Command> {
         let mut python = testbed::python(&self.path(script))?;
+        testbed::remove_arithmetic_variables(&mut python);
         self.install_module();
         let programs = self.command("m2t");
         let variables = programs

@@ -28,6 +28,7 @@ mod steps;
 mod terminal;
 mod variants;
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 pub use bad_disk::{BadDisk, DiskFault};
@@ -67,6 +68,16 @@ pub fn wait_for<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
         }
         assert!(Instant::now() < deadline, "never saw {what}");
         std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Keeps this machine's settings of numerical libraries from a command, because a daemon warns of them.
+pub fn remove_arithmetic_variables(command: &mut Command) {
+    for name in m2t_worker::daemon::arithmetic_variables() {
+        let is_given = command.get_envs().any(|(given, _)| *given == *name);
+        if !is_given {
+            command.env_remove(name);
+        }
     }
 }
 

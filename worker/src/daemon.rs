@@ -49,6 +49,7 @@ use local_copy::LocalCopy;
 use spool::Spool;
 use surveyor::Surveyor;
 use trainers::Trainers;
+pub use trainers::arithmetic_variables;
 
 use crate::endpoint::CoordinatorEndpoint;
 use crate::network::is_own;

@@ -36,7 +36,8 @@ use super::lines::{LineError, read_message, write_line};
 use super::output::{LastWords, forward_output};
 use crate::nccl;
 use crate::supervisor::{ExitKind, Input, TrainerEvent, TrainerKey};
-use command::{arithmetic_variables, command};
+pub use command::arithmetic_variables;
+use command::command;
 
 /// How long the daemon waits for the last output of a process that has exited. This output is already in the
 /// kernel's buffers; only a grandchild that keeps the pipe open can use up the time.

@@ -35,7 +35,7 @@ const HARMLESS: [&str; 4] = ["CUBLAS_LOG", "CUDNN_LOG", "GOMP_SPINCOUNT", "OMP_W
 const SPIN_COUNT: &str = "20000";
 
 /// Returns the names of the variables in this environment that trainers must not get.
-pub(super) fn arithmetic_variables() -> impl Iterator<Item = String> {
+pub fn arithmetic_variables() -> impl Iterator<Item = String> {
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     names.filter(|name| changes_arithmetic(name))
 }
