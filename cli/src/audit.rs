@@ -80,7 +80,7 @@ fn prove(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<String> {
     let RunAudit { account, plan, .. } = audited;
     let ledger = audit(&account.ledger, &plan.sampler).context(LEDGER_FILE)?;
     let mut digests = Digests::read(audited.run, options.state.as_deref())?;
-    audited.check(&mut digests)?;
+    let gaps = audited.check(&mut digests)?;
     let samples = audited.compare_samples()?;
     digests.finish(audited.run)?;
     if let Some(open) = account.mismatches.iter().find(|mismatch| mismatch.is_open) {
@@ -90,7 +90,7 @@ fn prove(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<String> {
     if options.json {
         let line = json!({
             "clean": true, "audit": ledger, "samples": samples, "replaced": account.replaced, "digests": digests,
-            "mismatches": account.mismatches
+            "mismatches": account.mismatches, "unlogged": gaps
         });
         return Ok(line.to_string());
     }
@@ -117,6 +117,9 @@ fn prove(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<String> {
     }
     for step in &account.skipped {
         text += &format!("skipped: step {step}, which was not finite\n");
+    }
+    for gap in &gaps {
+        text += &format!("not logged: {gap}; the metrics were lost, but the training was not\n");
     }
     for file in &account.replaced {
         let path = &file.path;

@@ -95,6 +95,8 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
         .retain(|step| is_current && !known.skipped.contains(step));
     let skipped = ledger.skipped.into_iter();
     missing.extend(skipped.map(|step| JournalRecord::Skipped { step }));
+    let gaps = ledger.unlogged.0.difference(&known.unlogged.0);
+    missing.extend(gaps.copied().map(JournalRecord::Unlogged));
 
     if !missing.is_empty() {
         missing.push(JournalRecord::Rebuilt {

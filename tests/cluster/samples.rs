@@ -22,7 +22,7 @@ pub(crate) fn full() -> Cluster {
     cluster
 }
 
-fn audit(cluster: &Cluster, code: i32) -> String {
+pub(crate) fn audit(cluster: &Cluster, code: i32) -> String {
     let mut command = Command::new(Binaries::get().path("m2t"));
     let mut audit = Process::start("m2t audit", command.arg("audit").arg(cluster.output()));
     audit.expect_exit(code);

@@ -467,11 +467,15 @@ impl Cluster {
         }
     }
 
+    /// Audits a run that has lost none of its metrics.
     pub fn audit(&self) -> String {
         let mut command = Command::new(Binaries::get().path("m2t"));
         let mut audit = Process::start("m2t audit", command.arg("audit").arg(self.output()));
         audit.expect_exit(0);
-        audit.output()
+
+        let said = audit.output();
+        assert!(!said.contains("not logged"), "{said}");
+        said
     }
 
     pub fn trainer_output(&self, arguments: &[&str]) -> String {

@@ -8,7 +8,9 @@ use anyhow::{Context, Result, bail};
 use itertools::Itertools;
 use m2t_common::protocol::manifest::MANIFEST_FILE;
 use m2t_common::recipe::TrainingPlan;
-use m2t_common::records::ledger::{LedgerSpan, RunLedger, SAMPLES_FILE, SampleAuditReport, SampleCheck};
+use m2t_common::records::ledger::{
+    LedgerSpan, MetricsGap, RunLedger, SAMPLES_FILE, SampleAuditReport, SampleCheck,
+};
 use m2t_common::records::ownership::Ownership;
 use m2t_common::{Recipe, Step};
 use m2t_run_files::checkpoints::{CheckpointFolder, Listed, VerifyDepth};
@@ -30,8 +32,8 @@ pub(super) struct RunAudit<'a> {
 }
 
 impl RunAudit<'_> {
-    /// Returns the first difference. The spans of the ledger must be in order.
-    pub(super) fn check(&self, digests: &mut Digests) -> Result<()> {
+    /// Returns the steps without metrics, or fails with the first difference. The spans of the ledger must be in order.
+    pub(super) fn check(&self, digests: &mut Digests) -> Result<Vec<MetricsGap>> {
         let n_samples = self.account.n_samples;
         if n_samples > MAX_SAMPLES {
             bail!("the ledger names {n_samples} images, more than any data set has");
@@ -85,35 +87,50 @@ impl RunAudit<'_> {
     }
 
     /// Checks that metrics and log have one line for each step of the ledger, in order, and tell the same.
-    fn check_steps(&self, digests: &mut Digests) -> Result<()> {
+    /// Returns the gaps for which the ledger accounts.
+    fn check_steps(&self, digests: &mut Digests) -> Result<Vec<MetricsGap>> {
         let metrics = lines(&self.run.join(METRICS))?;
         let mut log = lines(&self.run.join(TRAIN_LOG))?;
         let end = self.account.ledger.end();
         let mut last = self.account.ledger.imported().0;
+        let mut gaps = Vec::new();
 
         for parsed in parse_ahead(metrics) {
             let number = last.saturating_add(1);
             let (line, text) = parsed?;
             let logged = log.next().transpose()?;
-            let place = || format!("{METRICS}, step {number}");
-            let line = line.with_context(place)?;
-            if line.step != number {
-                bail!("{}: it is of step {} instead of {number}", place(), line.step);
+            let line = line.with_context(|| format!("{METRICS}, step {number}"))?;
+            if let Some(gap) = self.recorded_gap(Step(last), Step(line.step.saturating_sub(1))) {
+                gaps.push(gap);
+            } else if line.step != number {
+                bail!(
+                    "{METRICS}, step {number}: it is of step {} instead of {number}",
+                    line.step
+                );
             }
+            let place = || format!("{METRICS}, step {}", line.step);
 
             // Later lines are not final.
             if line.step <= end.0 {
                 self.check_line(&line).with_context(place)?;
                 check_log(&line, logged.as_deref().unwrap_or_default())?;
             }
-            digests.follow(Step(number), &text).with_context(place)?;
+            digests.follow(Step(line.step), &text).with_context(place)?;
             last = line.step;
         }
 
-        if Step(last) < end {
+        if let Some(gap) = self.recorded_gap(Step(last), end) {
+            gaps.push(gap);
+        } else if Step(last) < end {
             bail!("{METRICS} ends at step {last}, and the ledger at {end}");
         }
-        Ok(())
+        Ok(gaps)
+    }
+
+    /// Returns the gap between two steps, if there is one and the coordinator recorded all of it.
+    fn recorded_gap(&self, after: Step, upto: Step) -> Option<MetricsGap> {
+        let is_recorded = after < upto && upto <= self.account.unlogged.end_after(after);
+        is_recorded.then_some(MetricsGap { after, upto })
     }
 
     fn check_line(&self, line: &MetricsLine) -> Result<()> {

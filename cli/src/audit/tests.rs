@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use m2t_common::recipe::load;
-use m2t_common::records::ledger::Ledger;
+use m2t_common::records::ledger::{Ledger, MetricsGap};
 use m2t_common::{DeviceId, DeviceIndex, DevicePlacement, Generation, Placement, Rank, Step};
 use m2t_run_files::{METRICS, MetricsLine, TRAIN_LOG};
 
@@ -143,9 +143,28 @@ fn each_edit_of_a_runs_files_is_found_and_named() {
     assert!(untouched.starts_with("clean: 12 steps"), "{untouched}");
     let metrics = |edit: fn(&mut Vec<MetricsLine>)| after(|_, _, lines| edit(lines));
     let ledger = |edit: fn(&mut RunLedger)| after(|_, account, _| edit(account));
+    let beside_gap = |edit: fn(&mut Vec<MetricsLine>)| {
+        after(|_, account, lines| {
+            account.unlogged.0.insert(MetricsGap {
+                after: Step(6),
+                upto: Step(8),
+            });
+            edit(lines);
+        })
+    };
+    assert_eq!(beside_gap(|_| {}), untouched, "the steps were repeated");
     for (found, expected) in [
         (metrics(|lines| drop(lines.remove(6))), "of step 8 instead of 7"),
         (metrics(|lines| lines.truncate(1)), "ends at step 1"),
+        (
+            beside_gap(|lines| drop(lines.drain(5..8))),
+            "of step 9 instead of 6",
+        ),
+        (
+            beside_gap(|lines| drop(lines.drain(6..9))),
+            "of step 10 instead of 7",
+        ),
+        (beside_gap(|lines| lines.truncate(6)), "ends at step 6"),
         (metrics(|lines| lines.swap(3, 4)), "of step 5 instead of 4"),
         (
             metrics(|lines| lines[2].loss = Some(1.0)),

@@ -85,6 +85,10 @@ impl RunReport {
         let batch = run.number("batch").unwrap_or(0);
         MetricsLine::each(folder, &mut warnings, |line| run.add_step(line, batch))
             .with_context(|| of(METRICS))?;
+        if let Some(account) = &run.account {
+            run.last_step = account.step_reached(Step(run.last_step)).0;
+        }
+
         if let n @ 1.. = run.n_not_finite {
             warnings.add(format!(
                 "{METRICS}: the loss of {n} steps is not finite and is not drawn."

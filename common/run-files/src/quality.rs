@@ -208,11 +208,12 @@ impl Ending {
     pub fn read(folder: &Path, typed: &str) -> io::Result<Self> {
         let mut warnings = Warnings::default();
         let mut measures = MeasureSeries::default();
-        let mut last_step = 0;
+        let mut logged = Step(0);
         MetricsLine::each(folder, &mut warnings, |line| {
             measures.add(line);
-            last_step = line.step;
+            logged = Step(line.step);
         })?;
+        let account = crate::account(folder, &mut warnings).unwrap_or_default();
 
         let recorded = crate::recipe(folder, &mut warnings).and_then(|record| record.recipe);
         let recipe = recorded.or_else(|| crate::checkpoint_recipe(folder));
@@ -220,7 +221,7 @@ impl Ending {
             evaluations: &crate::evaluations(folder, &mut warnings)?,
             measures: &measures,
             recipe: recipe.as_ref(),
-            last_step: Step(last_step),
+            last_step: account.step_reached(logged),
         };
 
         let miou = quality.accuracy(Method::Segmentation);

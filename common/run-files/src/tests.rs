@@ -3,6 +3,8 @@
 use std::fs;
 
 use m2t_common::recipe::load;
+use m2t_common::records::ledger::MetricsGap;
+use m2t_common::{Generation, Placement, Step};
 
 use super::*;
 
@@ -228,4 +230,23 @@ fn runs_are_called_by_their_folders_and_by_their_paths_where_these_are_equal() {
         names[0].ends_with("a/run") && names[1].ends_with("b/run"),
         "{names:?}"
     );
+}
+
+#[test]
+fn the_ending_does_not_take_the_last_logged_step_for_the_last() {
+    let mut account = RunLedger::default();
+    account
+        .ledger
+        .extend(Generation(1), &Placement::default(), Step(5));
+    account.unlogged.0.insert(MetricsGap {
+        after: Step(1),
+        upto: Step(5),
+    });
+    let folder = folder(&[
+        (METRICS, "{\"step\":1,\"measures\":{\"feature_spread\":0.5}}\n"),
+        (LEDGER_FILE, &serde_json::to_string(&account).unwrap()),
+    ]);
+
+    let ending = quality::Ending::read(folder.path(), "run").unwrap().to_string();
+    assert!(ending.contains("last measured at step 1 of 5"), "{ending}");
 }

@@ -19,7 +19,7 @@ use crate::protocol::report::{CheckpointReport, ReplacedFile};
 use crate::protocol::status::{LostMachine, PauseCause};
 use crate::recipe::sampler::Sample;
 use crate::recipe::schedule::Stretch;
-use crate::records::ledger::{Deadline, InitialWeights, Ledger, LedgerSpan, RunLedger};
+use crate::records::ledger::{Deadline, InitialWeights, Ledger, LedgerSpan, RunLedger, UnloggedSteps};
 use crate::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
 pub use checks::{Checks, FaultyDevice, FinalRuling, Ruling, RulingKind};
 use copies::PastStates;
@@ -51,6 +51,7 @@ pub struct JournalState {
     damaged_after: BTreeMap<Sample, Step>,
     /// Steps that changed nothing, because they were not finite.
     pub skipped: BTreeSet<Step>,
+    pub unlogged: UnloggedSteps,
     pub preferred_ranks: PreferredRanks,
     pub slowdowns: Slowdowns,
     /// Whether the newest generation was placed by speed on one machine, although the run has had others.
@@ -124,6 +125,7 @@ impl JournalState {
             instruction_set: self.instruction_set.clone(),
             libtorch: self.libtorch.clone(),
             skipped: self.skipped.iter().copied().collect(),
+            unlogged: self.unlogged.clone(),
             begun: self.generation_without_steps(),
             initial_weights: self.initial_weights.clone(),
             random_init: self.random_init(),
@@ -158,11 +160,7 @@ impl JournalState {
 
     pub fn apply(&mut self, record: &JournalRecord) {
         match record {
-            JournalRecord::Run { recipe } => {
-                self.recipe = Some((**recipe).clone());
-                self.is_elastic = false;
-                self.forget_deadline();
-            }
+            JournalRecord::Run { recipe } => self.begin_run(recipe),
             JournalRecord::InitialWeights(weights) => self.initial_weights = Some(weights.clone()),
             JournalRecord::StartCopied => self.first_state.change_to(FirstState::Replaced),
             JournalRecord::Rebuilt { random_init, states } => self.recall_weights(*random_init, states),
@@ -202,6 +200,9 @@ impl JournalState {
             }
             JournalRecord::Skipped { step } => {
                 self.skipped.insert(*step);
+            }
+            JournalRecord::Unlogged(gap) => {
+                self.unlogged.0.insert(*gap);
             }
             JournalRecord::Roster(change) => self.roster.apply(change),
             JournalRecord::SetAside { machine, reason } => {
@@ -257,6 +258,12 @@ impl JournalState {
             }
             JournalRecord::Sealed { digest } => self.seal = Some(digest.clone()),
         }
+    }
+
+    fn begin_run(&mut self, recipe: &Recipe) {
+        self.recipe = Some(recipe.clone());
+        self.is_elastic = false;
+        self.forget_deadline();
     }
 
     fn recall_weights(&mut self, random_init: Option<bool>, states: &[(CheckpointName, String)]) {

@@ -11,6 +11,7 @@
 //! steps in between are removed. They are done again, and count once.
 
 mod samples;
+mod unlogged;
 
 use std::fmt;
 use std::time::Duration;
@@ -30,6 +31,7 @@ use crate::recipe::schedule::Stretch;
 use crate::recipe::{PlanError, Recipe, TrainingPlan};
 use crate::records::undone::UndoneStates;
 pub use samples::{SAMPLES_FILE, SampleAuditReport, SampleCheck, SampleLine};
+pub use unlogged::{MetricsGap, UnloggedSteps};
 
 /// Steps that one generation committed. They took the state from step `from` to step `upto`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +121,9 @@ pub struct RunLedger {
     /// Steps that changed nothing, because their loss, gradient or statistics were not finite.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<Step>,
+    /// Steps whose reports were lost before the coordinator could write their metrics.
+    #[serde(default, skip_serializing_if = "UnloggedSteps::is_empty")]
+    pub unlogged: UnloggedSteps,
     /// The newest generation as an empty span, until it has committed a step. A coordinator that lost its journal
     /// must know it, because daemons refuse older generations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -201,6 +206,12 @@ impl RunLedger {
     pub fn state_digest_at(&self, step: Step) -> Option<&str> {
         let (_, digest) = self.states.iter().find(|(name, _)| name.step() == step)?;
         Some(digest)
+    }
+
+    /// Returns the step that a run has reached whose metrics end at `logged`. Its last steps may have no line.
+    pub fn step_reached(&self, logged: Step) -> Step {
+        let unlogged = self.unlogged.end_after(logged).min(self.ledger.end());
+        logged.max(unlogged)
     }
 
     /// Returns the plan of the run, with the length that its deadlines have given it.

@@ -10,6 +10,7 @@ use m2t_common::protocol::report::{CheckpointCost, ReplacedFile};
 use m2t_common::quality::evaluation::Evaluation;
 use m2t_common::quality::verdict::{Outset, Verdict};
 use m2t_common::records::journal::{Ruling, RulingKind};
+use m2t_common::records::ledger::MetricsGap;
 use m2t_common::{DeviceId, Generation, MachineName, Step, counted, some_of, span};
 
 use crate::reason::{DrainReason, EndCause, FailedLink, JoinRefusal, LossCause, RunFailure, list, start_of};
@@ -175,6 +176,8 @@ pub enum Notice {
     },
     #[error("checkpoint {name} was not used, because its steps were undone")]
     UndoneCheckpoint { name: CheckpointName },
+    #[error("the metrics of {0} were lost, but the training was not")]
+    Unlogged(MetricsGap),
     #[error("machine {machine} reconnected")]
     Reconnected { machine: MachineName },
     #[error("machine {machine} is ready to train")]

@@ -133,6 +133,7 @@ pub(crate) fn changes_ledger(effect: &Effect) -> bool {
         JournalRecord::Committed { .. }
         | JournalRecord::Generation { .. }
         | JournalRecord::Replaced(_)
+        | JournalRecord::Unlogged(_)
         | JournalRecord::Ruled(_)
         | JournalRecord::WentBack { .. }
         | JournalRecord::Restored { .. } => true,

@@ -97,7 +97,8 @@ const PARTS: [Part; 4] = [
     (
         "`metrics.jsonl`",
         "One line per committed step, in the output folder. If a run resumes from a checkpoint, the lines of later \
-         steps are removed, and written again when the steps are repeated.",
+         steps are removed, and written again when the steps are repeated. A step has no line if its \
+         [report was lost](operating.md#what-an-audit-proves).",
         &[
             ("common/run-files/src/metrics.rs", "MetricsLine"),
             ("common/run-files/src/metrics.rs", "RegroupPhases"),

@@ -11,7 +11,7 @@ use crate::protocol::placement::Slowdowns;
 use crate::protocol::report::{CheckpointReport, ReplacedFile};
 use crate::protocol::status::{LostMachine, PauseCause};
 use crate::protocol::verification::PassedCheck;
-use crate::records::ledger::{Deadline, InitialWeights};
+use crate::records::ledger::{Deadline, InitialWeights, MetricsGap};
 use crate::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
 
 /// One line of the journal.
@@ -75,6 +75,8 @@ pub enum JournalRecord {
     Skipped {
         step: Step,
     },
+    /// The reports of these steps are lost, so metrics and log go on without them.
+    Unlogged(MetricsGap),
     Roster(RosterChange),
     SetAside {
         machine: MachineName,

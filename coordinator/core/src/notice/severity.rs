@@ -113,6 +113,7 @@ impl Notice {
             Self::Accepted { .. } => ("steps_accepted", Info),
             Self::StepNeeded { .. } => ("step_needed", Warning),
             Self::Suspect { .. } | Self::UndoneCheckpoint { .. } => ("checkpoint_suspect", Warning),
+            Self::Unlogged(_) => ("metrics_lost", Warning),
             Self::DiskFailed { .. } | Self::FolderAwaited { .. } => ("disk_failed", Warning),
             Self::FolderGivenUp { .. } => ("output_lost", Fatal),
             Self::DiskRecovered { .. } => ("disk_recovered", Info),

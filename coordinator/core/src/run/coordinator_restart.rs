@@ -59,6 +59,9 @@ impl Core {
 
         self.phase.gather(self.out.now);
         self.await_generation(disk.metrics);
+        // Only a generation that may still be training can report the steps up to the checkpoint.
+        self.journal
+            .record_gap(disk.metrics, self.progress.published, &mut self.out);
         self.begin_roll_call();
 
         self.pacing = Pacing::resume(disk.goodput, &self.view());

@@ -4,10 +4,11 @@ use std::ops::Deref;
 
 use m2t_common::Step;
 use m2t_common::records::journal::{JournalRecord, JournalState};
+use m2t_common::records::ledger::MetricsGap;
 
-use crate::Effect;
 use crate::output::Output;
 use crate::run::durability::Durability;
+use crate::{Effect, Notice};
 
 /// What the run has journalled. It can be read as a [`JournalState`], and only records change it.
 #[derive(Debug, Default)]
@@ -35,6 +36,20 @@ impl Journal {
     pub(crate) fn count_steps_up_to(&mut self, upto: Step, out: &mut Output) {
         if upto > self.ledger.end() {
             self.persist(JournalRecord::Committed { upto }, out);
+        }
+    }
+
+    /// Records that the steps after `logged`, up to `upto`, will get no line in the metrics. Lines that were once written
+    /// are not excused, so that an audit still finds their removal.
+    pub(crate) fn record_gap(&mut self, logged: Step, upto: Step, out: &mut Output) {
+        let chained = self.heads.keys().next_back().copied().unwrap_or_default();
+        let logged = logged.max(chained).max(self.ledger.imported());
+        let after = self.unlogged.end_after(logged);
+
+        if after < upto {
+            let gap = MetricsGap { after, upto };
+            self.persist(JournalRecord::Unlogged(gap), out);
+            out.notify(Notice::Unlogged(gap));
         }
     }
 }

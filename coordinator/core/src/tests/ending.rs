@@ -142,6 +142,7 @@ fn a_stop_drains_then_dismisses() {
     );
     let disk = DiskState {
         found: vec![found(1)],
+        metrics: Step(1),
         ..DiskState::default()
     };
     let mut resumed = Story::resumed(4, story.journal, disk);

@@ -68,6 +68,7 @@ pub(super) fn show_record(record: &JournalRecord) -> String {
         JournalRecord::Ended => "ended".into(),
         JournalRecord::Committed { upto } => format!("committed {upto}"),
         JournalRecord::Skipped { step } => format!("skipped {step}"),
+        JournalRecord::Unlogged(gap) => format!("unlogged {gap}"),
         JournalRecord::Replaced(file) => format!("replaced {}", file.sample.0),
         JournalRecord::Roster(change) => format!("{change:?}"),
         JournalRecord::SetAside { machine, .. } => format!("set aside {machine}"),

@@ -17,7 +17,7 @@
 //! | `given_weights` | a run that was given weights never starts from random ones |
 //! | `journalled_first` | a placement is in the journal before it is sent |
 //! | `ledger` | the ledger has no gap and no overlap |
-//! | `metrics` | metrics ascend by step, without duplicates |
+//! | `metrics` | metrics ascend by step, without duplicates, and the journal names their gaps |
 //! | `newest_state` | a generation starts from the newest checkpoint, or from a state that is no older |
 //! | `no_step_lost` | no step is discarded that a device still keeps |
 //! | `one_cycle` | unasked, a mismatch undoes at most one cycle, and no accepted step |

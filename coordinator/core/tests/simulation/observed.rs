@@ -15,7 +15,7 @@ use m2t_common::protocol::status::Status;
 use m2t_common::recipe::TrainingPlan;
 use m2t_common::recipe::sampler::DistributedSampler;
 use m2t_common::records::journal::RulingKind;
-use m2t_common::records::ledger::RunLedger;
+use m2t_common::records::ledger::{RunLedger, UnloggedSteps};
 use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName, Placement, Step, Timestamp};
 use m2t_coordinator_core::{Effect, Input, JournalRecord, Notice, RequestId, StreamId};
 
@@ -97,6 +97,7 @@ pub(crate) struct Observed {
     pub(crate) counted: Step,
     /// Last step in the metrics.
     pub(crate) metrics: Step,
+    pub(crate) unlogged: UnloggedSteps,
     /// The newest generation when steps were last undone or restored.
     pub(crate) rolled_back: Generation,
     /// Whether the run is elastic, or its schedule was stretched.
@@ -147,6 +148,7 @@ impl Observed {
             suspects: Suspects::default(),
             counted: Step(0),
             metrics: Step(0),
+            unlogged: UnloggedSteps::default(),
             rolled_back: Generation(0),
             may_repeat_differently: false,
             paused: false,
@@ -488,6 +490,7 @@ impl Observed {
                 self.suspects.outdated.insert(device.clone());
                 self.survivors.remove(device);
             }
+            JournalRecord::Unlogged(gap) => drop(self.unlogged.0.insert(*gap)),
             JournalRecord::Elastic => self.may_repeat_differently = true,
             JournalRecord::Renewed => self.suspects.renew(self.placements.values().next_back()),
             JournalRecord::Run { .. }

@@ -178,10 +178,11 @@ impl Repair<'_> {
             chained.unwrap_or_default()
         };
 
-        let mut in_metrics = mirrored;
+        let unlogged = &self.journalled.unlogged;
+        let mut in_metrics = unlogged.end_after(mirrored);
         for found in steps_in(&self.changes.source_of(METRICS)) {
-            if found.step.0 == in_metrics.0 + 1 {
-                in_metrics = found.step;
+            if found.step == in_metrics.next() {
+                in_metrics = unlogged.end_after(found.step);
             }
         }
 
@@ -191,7 +192,7 @@ impl Repair<'_> {
             .rev()
             .find_map(|line| Some(LogLine::parse(line)?.step));
 
-        in_metrics >= needed && in_log.unwrap_or(mirrored) >= needed
+        in_metrics >= needed && unlogged.end_after(in_log.unwrap_or(mirrored)) >= needed
     }
 
     fn is_mirror_whole(&self) -> anyhow::Result<bool> {

@@ -18,7 +18,7 @@ pub(crate) struct Progress {
     pub(crate) plan: Option<TrainingPlan>,
     /// The newest committed step; after a restart, that of the newest checkpoint.
     pub(crate) committed: Step,
-    /// The newest step whose metrics were written.
+    /// The newest step whose metrics were written, or are known to be lost.
     pub(crate) published: Step,
     /// The newest step that the daemons know to be recorded.
     announced: Step,

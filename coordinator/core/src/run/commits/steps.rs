@@ -46,6 +46,13 @@ impl Core {
             out: &mut self.out,
         })
     }
+
+    /// Stops waiting for the reports of the steps up to `upto`, because their generation is over.
+    pub(crate) fn give_up_reports(&mut self, upto: Step) {
+        let published = self.progress.published;
+        self.journal.record_gap(published, upto, &mut self.out);
+        self.progress.published = published.max(upto);
+    }
 }
 
 impl StepHandler<'_> {
@@ -125,10 +132,13 @@ impl StepHandler<'_> {
         let seconds_per_step = self.pacing.history().seconds_per_step().unwrap_or_default();
         let regroup = reports.first().and_then(|report| self.end_regroup(report.step));
         let generation = self.group.generation;
+        let logged = self.progress.published;
         if let Some(committed) = self
             .progress
             .publish(reports, generation, regroup, seconds_per_step)
         {
+            let before = Step(committed.report.step.0 - 1);
+            self.journal.record_gap(logged, before, self.out);
             self.evaluations
                 .measured(&committed.report, self.recipe, self.out);
             self.out.push(Effect::WriteMetrics(Box::new(committed)));

@@ -171,6 +171,9 @@ impl Core {
     pub(crate) fn finish(&mut self, step: Step, state_digest: String) {
         // A device that has finished wrote the last checkpoint, even if the report of it was lost.
         self.journal.count_steps_up_to(step, &mut self.out);
+        if self.journal.finished.is_none() {
+            self.give_up_reports(step);
+        }
         self.persist(JournalRecord::Finished {
             step,
             state_digest: state_digest.clone(),
@@ -190,6 +193,7 @@ impl Core {
         }
 
         let resume_from = self.journal.start_step();
+        self.give_up_reports(resume_from);
         self.phase.stop(resume_from);
         self.end(Notice::Stopped {
             resume_from,

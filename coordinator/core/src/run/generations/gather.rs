@@ -246,6 +246,7 @@ impl Core {
             reopens: stretch.is_some_and(|stretch| stretch.reopens),
         });
 
+        self.give_up_reports(start);
         self.rewind(start);
         self.regroup.lost.clear();
         if let Some(timer) = &mut self.regroup.timer {

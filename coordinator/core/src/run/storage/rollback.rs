@@ -98,6 +98,7 @@ impl Core {
         for name in self.journal.checkpoints.keys().filter(|name| name.step() > to) {
             self.checkpoints.loading.excuse(name);
         }
+        self.give_up_reports(saved);
         self.samples.close(committed, &self.progress, &mut self.out);
         // The files go first, so that the record proves that they are gone.
         self.out.push(Effect::UndoAfter { after: to });

@@ -1,14 +1,30 @@
-//! Metrics ascend by step, without duplicates, until they are truncated.
+//! Metrics ascend by step, without duplicates, until they are truncated. The journal names each step that they lack, and
+//! no step that they have.
 
-use m2t_coordinator_core::Effect;
+use m2t_coordinator_core::{Effect, JournalRecord};
 
 use super::holds;
 use crate::observed::{Event, Observed};
 
 pub(super) fn check(seen: &Observed, event: &Event<'_>) -> Result<(), String> {
-    let Event::Effect(Effect::WriteMetrics(step)) = event else {
-        return Ok(());
-    };
-    let (step, before) = (step.report.step, seen.metrics);
-    holds(step > before, || format!("metrics of {step} after {before}"))
+    let before = seen.metrics;
+    let explained = seen.unlogged.end_after(before);
+    match event {
+        Event::Effect(Effect::WriteMetrics(step)) => {
+            let step = step.report.step;
+            holds(before < step && step <= explained.next(), || {
+                format!("metrics of {step} after {before}")
+            })
+        }
+        Event::Effect(Effect::Persist(JournalRecord::Unlogged(gap))) => holds(gap.after >= before, || {
+            format!("the metrics reach step {before}, but are said to lack {gap}")
+        }),
+        Event::Over(over) => {
+            let end = over.account.ledger.end();
+            holds(end <= explained, || {
+                format!("the metrics end at step {before}, and the ledger at {end}")
+            })
+        }
+        _ => Ok(()),
+    }
 }
