@@ -12,6 +12,7 @@ use m2t_common::quality::verdict::{
     MiouComparison, Stage, Verdict,
 };
 use m2t_common::recipe::automatic;
+use m2t_common::records::ledger::RunLedger;
 use m2t_common::{Recipe, Step};
 
 use crate::checkpoints::CheckpointFolder;
@@ -174,9 +175,8 @@ pub fn best_checkpoint(folder: &Path) -> io::Result<Option<(CheckpointName, Eval
     Ok(best.map(|line| (CheckpointName::new(line.step), line.clone())))
 }
 
-/// Returns a warning if the deadline of the finished run in `folder` left far too little time for its schedule.
-fn cut_short(folder: &Path, recipe: Option<&Recipe>) -> Option<String> {
-    let ledger = crate::account(folder, &mut Warnings::default())?;
+/// Returns a warning if the deadline of a finished run left far too little time for its schedule.
+fn cut_short(ledger: &RunLedger, recipe: Option<&Recipe>) -> Option<String> {
     let at = ledger.deadline.as_ref()?.cut_short_at?;
     let schedule = ledger.plan(recipe?).ok()?.schedule;
 
@@ -268,7 +268,7 @@ impl Ending {
         }
         rows.push((
             "warning",
-            cut_short(folder, recipe.as_ref()).as_deref().map(in_lines),
+            cut_short(&account, recipe.as_ref()).as_deref().map(in_lines),
         ));
         rows.push(("warning", quality.copies()));
         rows.push(("warning", quality.unmeasured()));
