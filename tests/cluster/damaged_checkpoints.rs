@@ -4,7 +4,7 @@ use std::path::Path;
 
 use testbed::{Cluster, ClusterSettings, Sharing};
 
-use crate::{assert_finished, wait_for_checkpoint, wait_held_at};
+use crate::{assert_finished, wait_for_checkpoint, wait_for_head, wait_held_at};
 
 fn flip_a_bit(checkpoint: &Path) {
     let state = checkpoint.join("state.safetensors");
@@ -31,11 +31,7 @@ fn finish_after(sharing: Sharing, harm: fn(&Path), steps: &[u64]) -> String {
     wait_held_at(&cluster, 13);
     cluster.order(&["pause"]).unwrap();
     cluster.coordinator().wait_for_text("paused at step 13");
-    testbed::wait_for("the hash chain in the manifest", || {
-        let manifest =
-            std::fs::read_to_string(cluster.output().join("checkpoints/step-000000013/manifest.json"));
-        manifest.ok()?.contains("\"chain\"").then_some(())
-    });
+    wait_for_head(&cluster, 13);
     for step in steps {
         harm(&cluster.output().join(format!("checkpoints/step-{step:09}")));
     }

@@ -69,6 +69,17 @@ fn wait_held_at(cluster: &Cluster, step: u64) -> Status {
     })
 }
 
+/// Waits until the checkpoint of `step` has the head of the hash chain.
+fn wait_for_head(cluster: &Cluster, step: u64) {
+    let path = cluster
+        .output()
+        .join(format!("checkpoints/step-{step:09}/manifest.json"));
+    testbed::wait_for(&format!("the head of step {step}"), || {
+        let manifest = std::fs::read_to_string(&path).ok()?;
+        manifest.contains("\"chain\"").then_some(())
+    });
+}
+
 /// Waits until the run has finished, and checks that no step was lost or repeated.
 fn assert_finished(cluster: &mut Cluster) {
     cluster.expect_exit(0);

@@ -1,9 +1,7 @@
 //! The full ledger, which lists the samples of every step. An audit finds lines that were changed or removed.
 
-use std::process::Command;
-
 use testbed::fake::Fault;
-use testbed::{Binaries, Cluster, ClusterSettings, Process};
+use testbed::{Cluster, ClusterSettings};
 
 use crate::{N_STEPS, assert_finished, wait_held_at};
 
@@ -22,13 +20,6 @@ pub(crate) fn full() -> Cluster {
     cluster
 }
 
-pub(crate) fn audit(cluster: &Cluster, code: i32) -> String {
-    let mut command = Command::new(Binaries::get().path("m2t"));
-    let mut audit = Process::start("m2t audit", command.arg("audit").arg(cluster.output()));
-    audit.expect_exit(code);
-    audit.output()
-}
-
 #[test]
 fn every_sample_is_told_once_through_faults_and_a_tampered_line_is_named() {
     let mut cluster = full();
@@ -37,7 +28,7 @@ fn every_sample_is_told_once_through_faults_and_a_tampered_line_is_named() {
     cluster.start_coordinator();
     cluster.control.release();
     assert_finished(&mut cluster);
-    let said = audit(&cluster, 0);
+    let said = cluster.audit_with_exit(0);
     assert!(
         said.contains(&format!(
             "samples of {N_STEPS} steps: each rank consumed the planned ones"
@@ -66,7 +57,7 @@ fn every_sample_is_told_once_through_faults_and_a_tampered_line_is_named() {
         (without(59), "the samples of step 60 are missing"),
     ] {
         std::fs::write(&path, content).unwrap();
-        let said = audit(&cluster, 1);
+        let said = cluster.audit_with_exit(1);
         assert!(
             said.contains("NOT CLEAN") && said.contains(fault),
             "{fault:?} is missing in: {said}"

@@ -1,5 +1,5 @@
-//! Daemons that die before a coordinator has their reports. The run goes on from their checkpoint, and accounts for the
-//! lines that are lost.
+//! Daemons that die before they send their metrics. The run continues from their checkpoint, and records which steps
+//! have no metrics.
 
 use std::fs;
 
@@ -8,8 +8,7 @@ use rustix::process::Signal;
 use testbed::fake::State;
 use testbed::{Cluster, ClusterSettings, Process, S3, StoreFault};
 
-use crate::samples::audit;
-use crate::{N_STEPS, wait_held_at};
+use crate::{N_STEPS, wait_for_head, wait_held_at};
 
 /// Returns a run whose coordinator was killed at step 13, and whose daemons were killed at the checkpoint of `step`.
 fn killed_with_checkpoint(step: u64, mirror: Option<&S3>) -> Cluster {
@@ -64,17 +63,6 @@ fn wait_for_lines(cluster: &Cluster, n_lines: usize) {
     }
 }
 
-/// Waits until the checkpoint of `step` has the head of the hash chain.
-fn wait_for_head(cluster: &Cluster, step: u64) {
-    let path = cluster
-        .output()
-        .join(format!("checkpoints/step-{step:09}/manifest.json"));
-    testbed::wait_for(&format!("the head of step {step}"), || {
-        let manifest = fs::read_to_string(&path).ok()?;
-        manifest.contains("\"chain\"").then_some(())
-    });
-}
-
 fn assert_finished_without(cluster: &Cluster, lost: &str) {
     let digest = State::at(&cluster.recipe(), N_STEPS).digest();
     assert!(cluster.events("run_finished")[0].contains(&digest));
@@ -82,7 +70,7 @@ fn assert_finished_without(cluster: &Cluster, lost: &str) {
     let events = cluster.events("metrics_lost");
     assert!(events.len() == 1 && events[0].contains(lost), "{events:?}");
 
-    let said = audit(cluster, 0);
+    let said = cluster.audit_with_exit(0);
     assert!(said.contains(&format!("not logged: {lost};")), "{said}");
     assert!(said.contains(&format!("samples of {N_STEPS} steps")), "{said}");
 }
@@ -162,6 +150,6 @@ fn a_restart_does_not_excuse_lines_that_somebody_removed() {
     cluster.expect_exit(0);
 
     assert_eq!(cluster.events("metrics_lost").len(), 0);
-    let said = audit(&cluster, 1);
+    let said = cluster.audit_with_exit(1);
     assert!(said.contains("it is of step 17 instead of 11"), "{said}");
 }

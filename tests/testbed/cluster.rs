@@ -469,13 +469,17 @@ impl Cluster {
 
     /// Audits a run that has lost none of its metrics.
     pub fn audit(&self) -> String {
-        let mut command = Command::new(Binaries::get().path("m2t"));
-        let mut audit = Process::start("m2t audit", command.arg("audit").arg(self.output()));
-        audit.expect_exit(0);
-
-        let said = audit.output();
+        let said = self.audit_with_exit(0);
         assert!(!said.contains("not logged"), "{said}");
         said
+    }
+
+    /// Runs `m2t audit`, expects the exit code `code`, and returns the output.
+    pub fn audit_with_exit(&self, code: i32) -> String {
+        let mut command = Command::new(Binaries::get().path("m2t"));
+        let mut audit = Process::start("m2t audit", command.arg("audit").arg(self.output()));
+        audit.expect_exit(code);
+        audit.output()
     }
 
     pub fn trainer_output(&self, arguments: &[&str]) -> String {
