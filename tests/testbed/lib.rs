@@ -71,7 +71,7 @@ pub fn wait_for<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Keeps this machine's settings of numerical libraries from a command, because a daemon warns of them.
+/// Removes inherited variables such as `OPENBLAS_CORETYPE` from a command, because a daemon warns about them.
 pub fn remove_arithmetic_variables(command: &mut Command) {
     for name in m2t_worker::daemon::arithmetic_variables() {
         let is_given = command.get_envs().any(|(given, _)| *given == *name);

@@ -87,7 +87,7 @@ impl RunAudit<'_> {
     }
 
     /// Checks that metrics and log have one line for each step of the ledger, in order, and tell the same.
-    /// Returns the gaps for which the ledger accounts.
+    /// Returns the gaps in the metrics, all of which the ledger must list.
     fn check_steps(&self, digests: &mut Digests) -> Result<Vec<MetricsGap>> {
         let metrics = lines(&self.run.join(METRICS))?;
         let mut log = lines(&self.run.join(TRAIN_LOG))?;

@@ -208,7 +208,7 @@ impl RunLedger {
         Some(digest)
     }
 
-    /// Returns the step that a run has reached whose metrics end at `logged`. Its last steps may have no line.
+    /// Returns the run's last step. It is later than `logged`, the last step in the metrics, if the final metrics were lost.
     pub fn step_reached(&self, logged: Step) -> Step {
         let unlogged = self.unlogged.end_after(logged).min(self.ledger.end());
         logged.max(unlogged)

@@ -1,5 +1,5 @@
-//! Steps that count, but have no line in metrics and log. A checkpoint proves its steps, even if their reports were lost
-//! together with the programs that held them.
+//! Steps that were trained, but have no line in the metrics or the log. Workers can save a checkpoint and then die before
+//! they report the steps that led to it.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -26,8 +26,8 @@ impl fmt::Display for MetricsGap {
     }
 }
 
-/// All gaps that a run has had. They stay when steps are undone, because an operator can restore those.
-/// A step that was repeated may therefore have a line although it lies in a gap.
+/// All gaps of a run. A rollback keeps them, because an operator can restore the undone steps.
+/// A gap can therefore include steps that the run later repeated and logged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct UnloggedSteps(pub BTreeSet<MetricsGap>);

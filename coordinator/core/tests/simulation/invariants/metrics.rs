@@ -1,5 +1,5 @@
-//! Metrics ascend by step, without duplicates, until they are truncated. The journal names each step that they lack, and
-//! no step that they have.
+//! Metrics ascend by step, without duplicates, until they are truncated. The journal lists every step without metrics, and
+//! records no gap for steps that have them.
 
 use m2t_coordinator_core::{Effect, JournalRecord};
 
