@@ -20,6 +20,7 @@ use crate::series::{self, Series, paired};
 const BATCH: u32 = 32;
 /// What all rows share. It does not follow the automatic recipe, so that the table can be repeated.
 const RECIPE: &str = include_str!("claim.toml");
+const N_PUBLISHED_ROWS: usize = 3;
 const ROWS: [Row; 4] = [
     Row {
         name: "synchronised",
@@ -59,6 +60,9 @@ pub(crate) struct Options {
     world: u32,
     #[arg(long, value_delimiter = ',', default_value = "1,2,3,4,5")]
     seeds: Vec<u32>,
+    /// Leaves out the row `long_history`, which the paper does not have
+    #[arg(long)]
+    published_rows: bool,
     /// Folder for runs and results [default: claim in cargo's target/tmp]
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
@@ -85,11 +89,17 @@ struct Claim<'a> {
 
 pub(crate) fn run(options: &Options) -> Result<()> {
     let claim = Claim::open(options)?;
+    let rows = if options.published_rows {
+        &ROWS[..N_PUBLISHED_ROWS]
+    } else {
+        &ROWS[..]
+    };
+
     // A seed's rows follow each other, so that a series that was cut short has whole pairs. The quick row is the last.
     let jobs = options
         .seeds
         .iter()
-        .flat_map(|&seed| ROWS.iter().rev().map(move |row| (row.name, seed)));
+        .flat_map(|&seed| rows.iter().rev().map(move |row| (row.name, seed)));
     claim
         .series
         .measure(jobs, |name, seed| claim.measure(name, seed))?;
@@ -97,7 +107,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let synchronised = results(&ROWS[0])?;
     let per_rank = results(&ROWS[1])?;
     let random = claim.random_encoder()?;
-    for row in &ROWS {
+    for row in rows {
         let results = results(row)?;
         let mut knn = paired(&results, &synchronised, "knn");
         let gain = paired(&results, &per_rank, "knn");
