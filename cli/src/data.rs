@@ -27,6 +27,7 @@ use m2t_data::labels::TableOptions;
 use m2t_data::run_lists::BoundData;
 use m2t_data::{Cache, Index, IndexError, Note, Opener, Progress, check, classes, data_paths, masks};
 use m2t_decision::StoredRun;
+use m2t_program::annotations::AnnotationArgs;
 pub use packs::{PackOptions, UnpackOptions, pack, unpack};
 pub use pictures::{PicturesOptions, pictures};
 use serde::Serialize;
@@ -34,8 +35,8 @@ use serde::Serialize;
 #[derive(Args)]
 #[command(
     after_help = "For a pack, every file is also compared with the original's checksum.\n\n\
-                  Exit codes: 0 all images decode; 1 some do not, or a link has no target; 2 the folder is\n\
-                  not a data set, or its masks or boxes are invalid."
+                  Exit codes: 0 all images decode; 1 some do not, a link has no target, or some masks or\n\
+                  boxes are invalid; 2 the folder is not a data set, or more than half of them are."
 )]
 pub struct CheckOptions {
     /// Images, as for m2t train: folders, packs, archives, lists, or the files themselves
@@ -60,6 +61,8 @@ pub struct CheckOptions {
     json: bool,
     #[command(flatten)]
     search: DuplicateOptions,
+    #[command(flatten)]
+    annotated: AnnotationArgs,
 }
 
 /// The line of `--json`.
@@ -138,12 +141,13 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
     let index = with_archive_bar(|progress| {
         Opener::new(&cache)
             .anew()
+            .without(&options.annotated.annotations)
             .with_progress(progress)
             .open(&data_paths::join(&options.dir))
     });
     let index = index.map_err(UsageError::of)?;
     tell(index.notes());
-    let held_out = search.held_out(&index, &cache)?;
+    let held_out = search.held_out(&index, &options.annotated.annotations, &cache)?;
     let splits = Vec::from_iter([&index].into_iter().chain(&held_out));
 
     let bar = bar("reading");
@@ -191,6 +195,13 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
     // Invalid annotations must not cost the report on the images.
     let checked = check_annotations(options, &images, &cache, threads);
     let annotations = checked.as_ref().ok().and_then(Option::as_ref);
+    for (report, split) in [&mut report].into_iter().chain(&mut of_held_out).zip(&splits) {
+        let roots = Vec::from_iter(split.parts().iter().chain([*split]).map(Index::root));
+        let is_read = |file: &Path| annotations.is_some_and(|found| found.files.contains(file));
+        report
+            .ignored
+            .retain(|file| !roots.iter().any(|root| is_read(&root.join(file))));
+    }
 
     if options.json {
         let line = Checked {
@@ -209,14 +220,18 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
         if let Some(annotations) = annotations {
             summary::write_annotations(annotations, out)?;
         }
+        if let Err(IndexError::InvalidAnnotations { files, .. }) = &checked {
+            summary::write_invalid(files, out)?;
+        }
         if let Some(listing) = &duplicates {
             search.print(listing, out)?;
         }
     }
-    checked.map_err(UsageError::of)?;
+    let annotations = checked.map_err(UsageError::of)?;
 
     let mut reports = of_held_out.iter().chain([&report]);
-    let is_sound = reports.all(|report| report.damaged.is_empty() && report.broken_links.is_empty());
+    let is_sound = reports.all(|report| report.damaged.is_empty() && report.broken_links.is_empty())
+        && annotations.is_none_or(|report| report.invalid.is_empty());
     Ok(ExitCode::from(u8::from(!is_sound)))
 }
 
@@ -228,8 +243,14 @@ fn check_annotations(
 ) -> Result<Option<AnnotationReport>, IndexError> {
     let data = data_paths::join(&options.dir);
     let held_out = data_paths::join_any(&options.search.val);
-    let Some(annotations) = Annotations::open(&data, held_out.as_deref(), images, cache)? else {
-        return Ok(None);
+    let given = options.annotated.options();
+    let annotations = match Annotations::open(&data, held_out.as_deref(), images, &given, cache) {
+        Ok(Some(annotations)) => annotations,
+        Err(unread @ IndexError::UnreadAnnotations { .. }) if !given.are_given() => {
+            tell(&[Note::Warning(unread.to_string())]);
+            return Ok(None);
+        }
+        other => return other.map(|_| None),
     };
 
     tell(&annotations.notes);

@@ -72,7 +72,7 @@ pub use request::{Base, Request};
 pub use resolve::{load, resolve, resolve_with_origins};
 pub use resolved::{Choice, ResolvedEntry, ResolvedRecipe, ValueOrigin};
 pub use rules::method::{MOST_OF_ADAMW, suits_self_distillation};
-pub use run_config::{EncoderKind, KnnSettings};
+pub use run_config::{AnnotationOptions, EncoderKind, KnnSettings};
 pub use run_config::{
     EvaluationMode, LEAST_COMPARED, LedgerDetail, MAX_SKIPPED_STEPS, MixedArithmetic, OnNotFinite,
     REPLACED_LIMIT, RunConfig, USUAL_FOLDS,

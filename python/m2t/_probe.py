@@ -19,7 +19,10 @@ def probe(
     val: AnyPath | None = None,
     against: AnyPath | None = None,
     masks: bool = False,
+    annotations: AnyPath | Sequence[AnyPath] | None = None,
     ignore_classes: Sequence[int | str] = (),
+    instance_masks: bool = False,
+    skip_empty: bool = False,
     folds: int | None = None,
     best: bool = False,
     side: Side | None = None,
@@ -29,16 +32,16 @@ def probe(
     """Fits a linear probe to a frozen encoder, and returns the fields that `m2t probe` prints.
 
     Images with classes give `top1`. Images with masks or boxes give `miou`; if they have classes too, only with
-    `masks`. Both come with a `standard_error`. The pixels of `ignore_classes` count for nothing.
+    `masks`. Both come with a `standard_error`. `annotations`, `ignore_classes`, `instance_masks` and `skip_empty` say
+    what the masks are, as for `train`.
 
     `against` is another encoder. The field of that name then has a paired comparison on the same images, whose
     `change` is "better", "worse", "not_measurable" or "unknown". `val` names the held-out images, and `folds` asks
     for a cross-validation. The other arguments are those of `embed`.
     """
     exported_file(run, best=best, side=side)  # refuses the choices that only a run has
-    ignored = [ignore_classes] if isinstance(ignore_classes, str) else ignore_classes
     options = [f"--data={path}" for path in _programs.paths(data)]
-    options += [f"--ignore-class={name}" for name in ignored]
+    options += _programs.of_masks(annotations, ignore_classes, instance_masks=instance_masks, skip_empty=skip_empty)
     options += _programs.options(val=val, against=against, masks=masks, folds=folds)
     options += _programs.options(best=best, side=side, pixels=pixels, gpu=gpu, threads="all")
 

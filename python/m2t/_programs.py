@@ -117,6 +117,15 @@ def paths(data: AnyPath | Sequence[AnyPath]) -> list[str]:
     return words
 
 
+def of_masks(
+    places: AnyPath | Sequence[AnyPath] | None, ignore_classes: int | str | Sequence[int | str] = (), **flags: bool
+) -> list[str]:
+    """Returns the options that say what the masks or boxes are."""
+    ignored = [ignore_classes] if isinstance(ignore_classes, int | str) else ignore_classes
+    words = [f"--annotations={path}" for path in paths(places)] if places else []
+    return [*words, *(f"--ignore-class={name}" for name in ignored), *options(**flags)]
+
+
 def sets(keys: Mapping[str, Any]) -> list[str]:
     """Returns an option `--set` for each recipe key. JSON's numbers, texts and lists are TOML's."""
     words = []

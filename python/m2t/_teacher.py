@@ -21,7 +21,7 @@ from ._programs import AnyPath, Line
 
 _BATCH = 32
 # The words of `m2t train` that decide which images there are, and how they are decoded.
-_OF_IMAGES = re.compile(r"--experiment=|--run=|--val=|--set=\s*(images\.|run\.evaluate_on)")
+_OF_IMAGES = re.compile(r"--experiment=|--run=|--val=|--annotations=|--set=\s*(images\.|run\.(evaluate_on|annotations))")
 
 Pictures = Iterator[tuple[str, Image.Image | None]]
 
@@ -131,7 +131,7 @@ def _batches(pictures: Pictures) -> Iterator[dict[str, Image.Image]]:
 def _pictures(words: Sequence[str]) -> Iterator[tuple[int, Pictures]]:
     """Yields the number of a run's images, and each with its name as m2t decodes it; None if it cannot."""
     end = words.index("--")
-    joined = re.sub(r"(^|\0)(--set|--experiment|--val)\0", r"\1\2=", "\0".join(words[:end])).split("\0")
+    joined = re.sub(r"(^|\0)(--set|--experiment|--val|--annotations)\0", r"\1\2=", "\0".join(words[:end])).split("\0")
     command = [_programs.program(), "data", "pictures", *filter(_OF_IMAGES.match, joined), *words[end:]]
     with (
         tempfile.TemporaryFile() as log,

@@ -27,6 +27,10 @@ def train(
     data: AnyPath | Sequence[AnyPath],
     *,
     val: AnyPath | Sequence[AnyPath] | None = None,
+    annotations: AnyPath | Sequence[AnyPath] | None = None,
+    ignore_classes: Sequence[int | str] = (),
+    instance_masks: bool = False,
+    skip_empty: bool = False,
     init: AnyPath | nn.Module | None = None,
     random_weights: bool = False,
     features: str | Callable[..., Any] | None = None,
@@ -87,6 +91,7 @@ def train(
         tensorboard=tensorboard,
     )
     options += deadline_options(time, until)
+    options += _programs.of_masks(annotations, ignore_classes, instance_masks=instance_masks, skip_empty=skip_empty)
     options += [] if val is None else [f"--val={path}" for path in _programs.paths(val)]
     words = [*options, *_programs.sets(set or {}), *arguments, "--", *_programs.paths(data)]
     if isinstance(distill, tuple) and preprocess is None:

@@ -114,8 +114,13 @@ impl DuplicateOptions {
     }
 
     /// Opens the other splits, if they are named or duplicates are asked for.
-    pub(super) fn held_out(&self, train: &Index, cache: &Cache) -> Result<Vec<Index>, UsageError> {
-        let opener = || Opener::new(cache).anew().held_out();
+    pub(super) fn held_out(
+        &self,
+        train: &Index,
+        annotations: &[PathBuf],
+        cache: &Cache,
+    ) -> Result<Vec<Index>, UsageError> {
+        let opener = || Opener::new(cache).anew().held_out().without(annotations);
         if !self.duplicates || !self.val.is_empty() {
             return self
                 .val

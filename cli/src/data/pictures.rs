@@ -24,6 +24,8 @@ pub struct PicturesOptions {
     data: Vec<PathBuf>,
     #[arg(long)]
     val: Vec<PathBuf>,
+    #[command(flatten)]
+    annotated: m2t_program::annotations::AnnotationArgs,
     #[arg(long)]
     experiment: Option<String>,
     #[arg(long = "set")]
@@ -68,6 +70,7 @@ fn recipe(options: &PicturesOptions, stored: &StoredRun) -> Result<Recipe, Usage
     let run = RunRequest {
         experiment: options.experiment.clone().or(Some(automatic::NAME.to_owned())),
         val: options.val.clone(),
+        annotated: options.annotated.clone(),
         set: options.sets.clone(),
         ..RunRequest::default()
     };

@@ -8,7 +8,7 @@ use itertools::Itertools;
 use m2t_data::Index;
 use m2t_data::annotated::{AnnotationReport, Format};
 use m2t_data::arrange::Arranged;
-use m2t_data::check::{ColorStatistics, DatasetReport, REPLACED_LIMIT};
+use m2t_data::check::{ColorStatistics, DamagedFile, DatasetReport, REPLACED_LIMIT};
 use m2t_data::decode::ImageKind;
 
 /// Number of names shown of a long list.
@@ -65,6 +65,14 @@ pub(super) fn write_annotations(report: &AnnotationReport, out: &mut impl Write)
             writeln!(out, "{label:12} {names}")?;
         }
     }
+    write_invalid(&report.invalid, out)
+}
+
+pub(super) fn write_invalid(annotations: &[DamagedFile], out: &mut impl Write) -> io::Result<()> {
+    for file in annotations {
+        let text = format!("{}: {}", file.path.display(), file.reason);
+        writeln!(out, "{:12} {}", "invalid", text.replace(char::is_control, " "))?;
+    }
     Ok(())
 }
 
@@ -118,9 +126,15 @@ fn rows(report: &DatasetReport) -> Vec<(&'static str, String)> {
         rows.push(("broken link", text));
     }
     for file in &report.damaged {
-        rows.push(("damaged", format!("{}: {}", file.path.display(), file.reason)));
+        let label = if lacks_bands(file) { "bands" } else { "damaged" };
+        rows.push((label, format!("{}: {}", file.path.display(), file.reason)));
     }
     rows
+}
+
+/// Whether a file is healthy, but its bands have not been chosen, or chosen wrongly.
+fn lacks_bands(file: &DamagedFile) -> bool {
+    file.reason.contains("images.bands")
 }
 
 /// Returns the options that normalise these colours, unless a channel hardly varies: its noise would be all that is left.
@@ -145,6 +159,12 @@ fn verdict(report: &DatasetReport) -> String {
             HumanCount(0) => "every image decodes".to_owned(),
             unused => format!("all {all} images decode, but m2t does not use {unused} other files"),
         };
+    }
+
+    if report.damaged.iter().all(lacks_bands) {
+        return format!(
+            "{n} of {all} images need a choice of bands; check them with --bands, such as --bands 1,2,3"
+        );
     }
 
     let share = 100.0 * report.damaged_share();

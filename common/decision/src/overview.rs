@@ -264,6 +264,11 @@ fn patches(situation: &Situation, recipe: &Recipe) -> Option<String> {
     let Some(distill) = recipe.training.distill.as_ref().filter(|own| own.has_patches()) else {
         return match recipe.model.feature_map() {
             None => Some("the module has no feature map, so only its pooled features are trained".to_owned()),
+            Some(map) if data.n_annotated > 0 && recipe.origin() == WeightsOrigin::EarlierRun => {
+                Some(format!(
+                    "the loss ignores the feature map ({map}), because the run continues the earlier run's method"
+                ))
+            }
             Some(map) if data.n_annotated > 0 => Some(format!(
                 "the loss ignores the feature map ({map}); a loss on patches needs a teacher model with such a map"
             )),

@@ -11,6 +11,7 @@ use m2t_bucket::data_paths;
 use m2t_common::recipe::presets::{self, USUAL_DATA};
 use m2t_common::recipe::{Base, EvaluationMode, Facts, Request, automatic, decide};
 use m2t_common::{UsageError, refuse, usage};
+use m2t_program::annotations::AnnotationArgs;
 use m2t_program::time::TimeBudget;
 use m2t_run_files::WeightsSource;
 
@@ -37,6 +38,8 @@ pub struct RunRequest {
     /// split such as val or test beside the training images]
     #[arg(long, value_name = "DIR")]
     pub val: Vec<PathBuf>,
+    #[command(flatten)]
+    pub annotated: AnnotationArgs,
     /// Output folder. Machines that do not see it send their checkpoints over the network
     #[arg(short, long, value_name = "DIR", conflicts_with = "experiment_name")]
     pub output: Option<PathBuf>,
@@ -134,7 +137,10 @@ impl RunRequest {
         ];
 
         let pairs = |(name, values): (_, Vec<_>)| values.into_iter().map(move |value| (name, value));
-        rows.into_iter().flat_map(pairs).collect()
+        rows.into_iter()
+            .chain(self.annotated.rows())
+            .flat_map(pairs)
+            .collect()
     }
 
     /// Returns the same request for a program with another working directory. `output` is its output folder.
@@ -240,6 +246,8 @@ impl RunRequest {
         sets.extend(self.lr.map(|lr| format!("lr256={lr:?}")));
         sets.extend(self.seed.map(|seed| format!("seed={seed}")));
         sets.extend(self.elastic.then(|| "run.elastic=true".to_owned()));
+        let data = std::path::absolute(self.data()).unwrap_or_default();
+        sets.extend(self.annotated.sets(&data));
 
         let world = self.world;
         let mut request = Request { base, sets, world };

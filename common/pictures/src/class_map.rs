@@ -3,6 +3,8 @@
 //! A cell takes the class of the pixel under its centre, like PyTorch's `nearest-exact`. A shape covers the pixels whose
 //! centres lie inside it. So a shape and the mask that was painted from it give the same map at every size.
 
+use std::collections::HashSet;
+
 use itertools::Itertools;
 
 use super::decode::mask::{Geometry, Mask, MaskValue};
@@ -142,6 +144,50 @@ impl Shape {
                 .sum(),
         }
     }
+}
+
+/// Whether the classes of these maps, each `width` cells wide, look like numbers of objects.
+///
+/// Most are then one blob. And as the numbers are given in order, a map has all those of the maps with fewer. Objects that occur in
+/// every map, such as organs, are classes.
+pub fn numbers_objects(maps: impl Iterator<Item = Vec<u16>>, width: usize) -> bool {
+    let mut sets = Vec::new();
+    let mut n_whole = 0;
+    for map in maps {
+        let blobs = blobs(map, width).into_iter().counts();
+        n_whole += blobs.values().filter(|n| **n == 1).count();
+        sets.extend((!blobs.is_empty()).then(|| HashSet::<u16>::from_iter(blobs.into_keys())));
+    }
+
+    sets.sort_by_key(HashSet::len);
+    let n_nested = sets
+        .iter()
+        .tuple_windows()
+        .filter(|(a, b)| a.is_subset(b))
+        .count();
+    let n_objects: usize = sets.iter().map(HashSet::len).sum();
+    !sets.iter().map(HashSet::len).all_equal()
+        && 10 * n_nested >= 9 * (sets.len() - 1)
+        && 2 * n_whole > n_objects
+}
+
+/// Returns the class of each connected area, except for the background.
+fn blobs(mut map: Vec<u16>, width: usize) -> Vec<u16> {
+    let mut found = Vec::new();
+    for start in 0..map.len() {
+        let class = map[start];
+        let mut open = Vec::from_iter((class != BACKGROUND && class != IGNORE).then_some(start));
+        found.extend(open.first().map(|_| class));
+        while let Some(cell) = open.pop() {
+            if map.get(cell) == Some(&class) {
+                map[cell] = BACKGROUND;
+                let columns = (cell % width).saturating_sub(1)..width.min(cell % width + 2);
+                let rows = (cell / width).saturating_sub(1)..cell / width + 2;
+                open.extend(rows.cartesian_product(columns).map(|(y, x)| y * width + x));
+            }
+        }
+    }
+    found
 }
 
 /// The shoelace formula.

@@ -3,6 +3,7 @@
 //! One mask cannot tell: 255 is the object beside 0, but void beside 0, 1 and 2, and the palettes of two files may give one
 //! colour different indices. So the values of all masks are counted first.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use itertools::Itertools;
@@ -93,6 +94,27 @@ impl Histogram {
             .try_for_each(|(value, count)| add(&mut self.counts, value, count))
     }
 
+    /// Whether the masks show no object.
+    pub fn is_blank(&self) -> bool {
+        self.counts.keys().all(|value| is_background(by_index(*value)))
+    }
+
+    /// Returns "class numbers" or "colours", unless the values fit both.
+    pub fn form(&self) -> Option<&'static str> {
+        self.counts.keys().find_map(|value| match value {
+            Number(1..SMALL) => Some("class numbers"),
+            Color(color) if !color.iter().all_equal() => Some("colours"),
+            _ => None,
+        })
+    }
+
+    /// Returns the form that fewer of these masks have, if they have both.
+    pub fn rarer_form<'a>(masks: impl Iterator<Item = &'a Self>) -> Option<&'static str> {
+        let counts = masks.filter_map(Self::form).counts();
+        let rarer = counts.iter().min_by_key(|(form, n)| (**n, Reverse(**form)))?;
+        (counts.len() > 1).then_some(*rarer.0)
+    }
+
     /// Whether the indices of palettes are class numbers. Otherwise, their colours count.
     fn has_one_palette(&self) -> bool {
         let mut palette = BTreeMap::new();
@@ -175,7 +197,7 @@ impl Legend {
         if !rare.is_empty() {
             let values = rare.iter().take(MAX_LISTED).map(cite).join(", ");
             legend.notes.push(Note::Warning(format!(
-                "some numbers are very rare or thin in the masks, but count as classes, such as {values}"
+                "some numbers are very rare or thin in the masks, but count as classes, such as {values}; --ignore-class leaves one out"
             )));
         }
         if classes == [Number(0), Number(1)]
@@ -188,6 +210,29 @@ impl Legend {
             )));
         }
         Ok(legend)
+    }
+
+    /// Returns the legend of masks whose values number objects. Void stays ignored, as in Pascal VOC's `SegmentationObject`.
+    pub fn of_objects(histogram: &Histogram) -> Self {
+        let meaning = if histogram.has_one_palette() {
+            by_index
+        } else {
+            by_color
+        };
+        let values = BTreeSet::from_iter(histogram.counts.keys().map(|value| meaning(*value)));
+        let is_counted_up_to = values.contains(&Number(254));
+
+        let mut classes = BTreeMap::new();
+        for value in histogram.counts.keys().filter(|value| **value != Blurred) {
+            if is_counted_up_to || !is_void(meaning(*value), &values) {
+                classes.insert(*value, u16::from(!is_background(meaning(*value))));
+            }
+        }
+        Self {
+            classes,
+            names: vec!["background".to_owned(), "object".to_owned()],
+            notes: Vec::new(),
+        }
     }
 
     pub fn class_of(&self, value: MaskValue) -> u16 {
@@ -230,14 +275,17 @@ fn by_color(value: MaskValue) -> MaskValue {
     }
 }
 
+fn is_background(value: MaskValue) -> bool {
+    matches!(by_color(value), Number(0) | Transparent)
+}
+
 /// Returns the values that cover areas. The two with the most solid pixels always count, because cracks and vessels are thin.
 fn evident_classes(counts: &Counts) -> BTreeSet<MaskValue> {
     let total = total(counts);
     let sharp = counts.iter().filter(|(value, _)| **value != Blurred);
 
     let mut classes = BTreeSet::new();
-    for (value, count) in sharp.sorted_by_key(|(_, count)| std::cmp::Reverse((count.n_solid, count.n_pixels)))
-    {
+    for (value, count) in sharp.sorted_by_key(|(_, count)| Reverse((count.n_solid, count.n_pixels))) {
         let share = count.n_pixels as f64 / total;
         // Among many values, a frequent one may still be noise around a class.
         let is_common = share >= COMMON && counts.len() < SMALL as usize / 4;

@@ -1,5 +1,6 @@
 //! What every program needs: log and output, and a description of its command line.
 
+pub mod annotations;
 pub mod describe;
 pub mod log;
 pub mod rows;

@@ -133,6 +133,14 @@ pub struct RunConfig {
     pub keep_duplicates: bool,
     /// Whether the feature map is evaluated on masks or boxes, whatever `evaluate` says.
     pub evaluate_masks: bool,
+    /// This key and the next three are the [`AnnotationOptions`].
+    pub annotations: Vec<PathBuf>,
+    pub ignore_classes: Vec<String>,
+    pub instance_masks: bool,
+    pub skip_empty: bool,
+    /// Training images that look like masks, as counted before the run began. Its verdict mentions them.
+    #[serde(default, skip_serializing_if = "super::warm_start::is_default")]
+    pub(crate) images_like_masks: u64,
     /// Version of the rules that choose the images of an evaluation.
     pub evaluation_rules: super::RulesVersion,
     /// Whether the student is evaluated beside the teacher.
@@ -179,6 +187,30 @@ pub struct RunConfig {
     pub heartbeat_timeout: Duration,
 }
 
+/// What the user has said about the masks or boxes of a data set, where m2t would otherwise guess.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AnnotationOptions {
+    /// Folders, archives, files, or patterns with `*`. Absolute, or relative to the data. If there are none, names decide.
+    pub paths: Vec<PathBuf>,
+    /// The names of the classes whose pixels count for nothing.
+    pub ignore_classes: Vec<String>,
+    /// Whether the values of masks number objects.
+    pub instance_masks: bool,
+    /// Whether an image whose annotation has no object is unlabelled.
+    pub skip_empty: bool,
+}
+
+impl AnnotationOptions {
+    pub fn are_given(&self) -> bool {
+        *self != Self::default()
+    }
+
+    /// Returns the paths of the annotations that belong to `data`.
+    pub fn paths_at(&self, data: &std::path::Path) -> Vec<PathBuf> {
+        self.paths.iter().map(|path| resolve(data, path)).collect()
+    }
+}
+
 impl RunConfig {
     /// The most masks to which a probe is fitted, and the most on which a run evaluates it.
     pub const MOST_MASKS: [u64; 2] = [100, 250];
@@ -203,11 +235,16 @@ impl RunConfig {
         {
             return None;
         }
-        Some(if named.contains("://") {
-            self.evaluate_on.clone()
-        } else {
-            root.join(&self.evaluate_on)
-        })
+        Some(resolve(root, &self.evaluate_on))
+    }
+
+    pub fn annotation_options(&self) -> AnnotationOptions {
+        AnnotationOptions {
+            paths: self.annotations.clone(),
+            ignore_classes: self.ignore_classes.clone(),
+            instance_masks: self.instance_masks,
+            skip_empty: self.skip_empty,
+        }
     }
 
     /// The keys that can change the result although a resumed run may change them: by its rounding, its BatchNorm groups, or
@@ -244,6 +281,14 @@ impl RunConfig {
             k: self.knn_k,
             temperature: self.knn_temperature,
         }
+    }
+}
+
+/// The address of a bucket is absolute, although it does not begin with a slash.
+fn resolve(root: &std::path::Path, path: &std::path::Path) -> PathBuf {
+    match path.to_string_lossy().contains("://") {
+        true => path.to_owned(),
+        false => root.join(path),
     }
 }
 

@@ -35,6 +35,7 @@ message!(
         side,
         n_tiles,
         n_annotated,
+        n_like_masks,
         held_out
     }
 );
@@ -86,6 +87,7 @@ mod tests {
                     side: Some(96),
                     n_tiles: Some(2656),
                     n_annotated: 20,
+                    n_like_masks: 4,
                     held_out,
                 },
                 fingerprint: "f".into(),

@@ -596,6 +596,7 @@ fn evaluation(method: Method) -> Evaluation {
             is_within_data: true,
             images: "0123".into(),
             influences: vec![-5, 3],
+            caveats: vec!["a".into()],
         }),
         n_memory: 3409,
         duration: Duration::from_millis(1234),

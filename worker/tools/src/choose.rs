@@ -72,7 +72,7 @@ pub struct ChooseOptions {
 /// Writes each file completely or not at all, and returns a summary.
 pub fn write(options: &ChooseOptions) -> anyhow::Result<String> {
     check_writable(options)?;
-    let images = data_notes::open_given(&options.images)?;
+    let images = data_notes::open_given(&options.images, &options.encoder.annotated.annotations)?;
     let labels = options.labels.open(Some(&images))?;
     if let Some(labels) = labels.as_ref().filter(|labels| !labels.images.has_table) {
         labels.require_two_classes()?;

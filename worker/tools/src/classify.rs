@@ -216,6 +216,10 @@ impl ClassifyOptions {
         self.encoder.open(run.context("name a run")?, side, false)
     }
 
+    fn open_labelled(&self) -> anyhow::Result<Index> {
+        Ok(data_notes::open(&self.data, &self.encoder.annotated.annotations)?.labelled())
+    }
+
     /// Opens the encoder of `--against` for these images.
     fn open_other(&self, name: &Path, indexes: &[&Index]) -> anyhow::Result<CommandEncoder> {
         let as_it_is = EncoderOptions {
@@ -238,16 +242,18 @@ pub enum Probed {
 /// Takes masks or boxes if `masks` asks for them, or if the images have no classes.
 pub fn probe(options: &ClassifyOptions, ridge: Option<f64>, masks: &MaskOptions) -> anyhow::Result<Probed> {
     let own = options.open_own()?;
-    if masks.are_wanted() {
+    if masks.masks || options.encoder.annotated.options().are_given() {
+        anyhow::ensure!(
+            ridge.is_none(),
+            m2t_common::usage!("--ridge does not apply to masks or boxes; leave it out")
+        );
         let Some(found) = masks::find(options, &own)? else {
-            m2t_common::refuse!(
-                "--data has no masks or boxes; name the folder that holds both images and annotations"
-            );
+            m2t_common::refuse!("--data has no masks or boxes; name them with --annotations");
         };
         return masks.evaluate(options, own, &found).map(Probed::Masks);
     }
 
-    let train = data_notes::open(&options.data)?.labelled();
+    let train = options.open_labelled()?;
     if !train.has_labels()
         && ridge.is_none()
         && let Some(found) = masks::find(options, &own)?
@@ -259,7 +265,7 @@ pub fn probe(options: &ClassifyOptions, ridge: Option<f64>, masks: &MaskOptions)
 
 pub fn classify(options: &ClassifyOptions, by: FeatureClassifier) -> anyhow::Result<KnnResult> {
     let own = options.open_own()?;
-    classify_with(options, by, own, &data_notes::open(&options.data)?.labelled())
+    classify_with(options, by, own, &options.open_labelled()?)
 }
 
 fn classify_with(

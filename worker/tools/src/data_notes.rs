@@ -1,4 +1,5 @@
-//! Opens the data of a command that people type, and tells them what was guessed and left out.
+//! Opens the data of a command that people type, and tells them what was guessed and left out. The files at the paths
+//! of `annotations` are not images.
 
 use std::path::{Path, PathBuf};
 
@@ -9,18 +10,24 @@ use m2t_data::{Cache, Index, IndexError, Note, Opener, classes, data_paths, few_
 const ALL_IMAGES: &str = "--all-images, or all_images=True in Python, gives each image a row";
 
 /// Opens the training images that have a class, or all if none has. A folder `unlabelled` is no class.
-pub(crate) fn open(data: &[PathBuf]) -> Result<Index, IndexError> {
+pub(crate) fn open(data: &[PathBuf], annotations: &[PathBuf]) -> Result<Index, IndexError> {
     let cache = Cache::usual();
-    let labelled = few_labels::within(&Index::open(&data_paths::join(data), &cache)?, &cache)?;
+    let all = Opener::new(&cache)
+        .without(annotations)
+        .open(&data_paths::join(data))?;
+    let labelled = few_labels::within(&all, &cache)?;
     tell(&labelled);
     tell_classes(&labelled);
     Ok(labelled)
 }
 
 /// Opens the training images that have a class for a table of features, and warns of all that get no row in it.
-pub(crate) fn open_for_rows(data: &[PathBuf]) -> Result<Index, IndexError> {
+pub(crate) fn open_for_rows(data: &[PathBuf], annotations: &[PathBuf]) -> Result<Index, IndexError> {
     let data = data_paths::join(data);
-    let index = Opener::new(&Cache::usual()).all_lists().open(&data)?;
+    let index = Opener::new(&Cache::usual())
+        .all_lists()
+        .without(annotations)
+        .open(&data)?;
     tell(&index);
     tell_classes(&index);
     if let Some(part) = index.held_out_part() {
@@ -38,17 +45,18 @@ pub(crate) fn open_for_rows(data: &[PathBuf]) -> Result<Index, IndexError> {
 }
 
 /// Opens every image, whatever its part and class.
-pub(crate) fn open_all(data: &[PathBuf]) -> Result<Index, IndexError> {
+pub(crate) fn open_all(data: &[PathBuf], annotations: &[PathBuf]) -> Result<Index, IndexError> {
     let index = Opener::new(&Cache::usual())
         .all_parts()
+        .without(annotations)
         .open(&data_paths::join(data))?;
     tell(&index);
     Ok(index)
 }
 
 /// Opens folders, archives, single files and lists of files.
-pub(crate) fn open_given(paths: &[PathBuf]) -> Result<GivenImages, IndexError> {
-    let images = GivenImages::open(paths, &Cache::usual())?;
+pub(crate) fn open_given(paths: &[PathBuf], annotations: &[PathBuf]) -> Result<GivenImages, IndexError> {
+    let images = GivenImages::open(paths, annotations, &Cache::usual())?;
     tell(&images.index);
     Ok(images)
 }

@@ -10,6 +10,7 @@ use m2t_common::recipe::{Bands, EncoderKind, RangeSetting, ValueRanges};
 use m2t_data::{Index, survey};
 use m2t_encoder::embedding::{Choice, Encoder, Opened};
 use m2t_encoder::hardware::{GpuSharing, Hardware};
+use m2t_program::annotations::AnnotationArgs;
 use m2t_system::n_cores;
 use m2t_weights::export::ExportEncoder;
 
@@ -35,6 +36,8 @@ pub struct EncoderOptions {
     /// Compute on this GPU instead of the CPU; a number or UUID
     #[arg(long, value_name = "NAME")]
     pub gpu: Option<GpuName>,
+    #[command(flatten)]
+    pub annotated: AnnotationArgs,
 }
 
 /// An encoder, with the hardware that must stay open while it computes.

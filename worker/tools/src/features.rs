@@ -76,9 +76,10 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
     let mut own = options
         .encoder
         .open(&options.run, Some(options.side.into()), options.projector)?;
+    let annotations = &options.encoder.annotated.annotations;
     let index = match options.all_images {
-        true => data_notes::open_all(&options.data)?,
-        false => data_notes::open_for_rows(&options.data)?,
+        true => data_notes::open_all(&options.data, annotations)?,
+        false => data_notes::open_for_rows(&options.data, annotations)?,
     };
     options.encoder.settle(&mut own.opened, &[&index])?;
 

@@ -92,7 +92,7 @@ impl LabelOptions {
         }
         let pool = match self.pool.is_empty() {
             true => None,
-            false => Some(data_notes::open_given(&self.pool)?),
+            false => Some(data_notes::open_given(&self.pool, &[])?),
         };
 
         let table = &TableOptions {

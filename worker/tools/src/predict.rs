@@ -90,7 +90,7 @@ type Guesses = Vec<Option<[Guess; 2]>>;
 /// Writes the table completely or not at all.
 pub fn write(options: &PredictOptions) -> anyhow::Result<Predicted> {
     check_writable(&options.to)?;
-    let images = data_notes::open_given(&options.images)?;
+    let images = data_notes::open_given(&options.images, &options.encoder.annotated.annotations)?;
     let labels = options.labels.open(Some(&images))?;
 
     let (guesses, mut summary) = match &labels {

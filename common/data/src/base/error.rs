@@ -88,6 +88,12 @@ pub enum IndexError {
     /// `problem` ends with the remedy.
     #[error("the annotations in {path} cannot be used: {problem}")]
     Annotations { path: PathBuf, problem: String },
+    /// `files` has more than half of all annotations.
+    #[error("{} of {n_all} annotations are invalid, which is more than half, such as {}: {}", .files.len(), .files[0].path.display(), .files[0].reason)]
+    InvalidAnnotations { files: Vec<DamagedFile>, n_all: usize },
+    /// The data may be healthy. `problem` ends with the remedy.
+    #[error("m2t does not read the annotations in {path}: {problem}")]
+    UnreadAnnotations { path: PathBuf, problem: String },
     #[error("the pack {0} is not finished; run m2t data pack with the same two folders again to complete it")]
     UnfinishedPack(PathBuf),
     #[error("the pack's file {path} cannot be read; restore it, or make the pack again with m2t data pack")]

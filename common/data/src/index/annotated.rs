@@ -2,28 +2,30 @@
 //!
 //! Nothing here is cached or recorded with a run: [`Annotations::open`] lists the data again, and reads every annotation.
 
+mod inspection;
 mod split;
 mod survey;
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use itertools::Itertools;
 use m2t_common::counted;
 use m2t_common::note::Note;
-use m2t_common::recipe::ImageRules;
 use m2t_common::recipe::sampler::Sample;
-use m2t_pictures::class_map::{Object, Shape};
+use m2t_common::recipe::{AnnotationOptions, ImageRules};
+use m2t_pictures::class_map::{Object, Shape, numbers_objects};
 use m2t_pictures::legend::{Histogram, Legend};
-use m2t_system::parallel::{self, lock};
+use m2t_system::parallel;
 use serde::Serialize;
 
 use crate::base::cache::Cache;
-use crate::base::error::IndexError;
-use crate::names::annotations::{Content, refusal};
+use crate::base::error::{DamagedFile, IndexError};
+use crate::names::annotations::Content;
+use crate::names::layout::some_of;
 use crate::names::part_name::Part;
-use split::{Shared, read_mask};
+use split::Shared;
 use survey::{Item, Site, Survey};
 
 pub use crate::names::annotations::Format;
@@ -32,6 +34,8 @@ pub use split::AnnotatedImages;
 
 /// The shares of the classes are counted on at most so many rows and columns of an image.
 const COUNTED_SIDE: u32 = 256;
+/// So many masks show whether their values number objects.
+const SAMPLED_MASKS: u64 = 40;
 
 /// The annotated images of a data set.
 #[derive(Clone)]
@@ -48,6 +52,10 @@ pub struct Annotations {
     pub only_boxes: bool,
     /// What was guessed or left out.
     pub notes: Vec<Note>,
+    /// The warnings among the notes that a verdict repeats, because the annotations may not mean what they are taken for.
+    pub doubts: Vec<String>,
+    files: HashSet<PathBuf>,
+    invalid: Vec<DamagedFile>,
     format: Format,
     without_image: Vec<PathBuf>,
     without_annotation: Vec<PathBuf>,
@@ -65,6 +73,12 @@ pub struct AnnotationReport {
     /// Annotations that fit no image, or several.
     pub without_image: Vec<String>,
     pub without_annotation: Vec<String>,
+    /// Annotations that cannot be used. Their images are unlabelled.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub invalid: Vec<DamagedFile>,
+    /// The files that were read. Unlike the other paths, these begin with that of the data.
+    #[serde(skip)]
+    pub files: HashSet<PathBuf>,
 }
 
 #[derive(Debug, Serialize)]
@@ -82,38 +96,34 @@ impl Annotations {
         data: &Path,
         held_out: Option<&Path>,
         rules: &ImageRules,
+        options: &AnnotationOptions,
         cache: &Cache,
     ) -> Result<Option<Self>, IndexError> {
-        let Survey {
-            sites,
-            mut items,
-            classes,
-            unmatched,
-        } = Survey::of(data, held_out, cache)?;
-        let Some(format) = sites.first().map(|site| site.format) else {
+        let mut survey = Survey::of(data, held_out, options, cache)?;
+        let Some(format) = survey.sites.first().map(|site| site.format) else {
             return Ok(None);
         };
 
-        let without_annotation = images_without_annotation(&sites, &items);
-        let mut notes = keep_one_held_out_split(&sites, &mut items);
-        if let Some(first) = unmatched.first() {
-            notes.push(Note::Warning(format!(
-                "leaving out {} with no image or with several, such as {}; an annotation needs the name of its image",
-                counted(unmatched.len() as u64, "annotation"), first.display()
-            )));
+        survey.inspect(rules, options)?;
+        let mut notes = describe_left_out(&survey);
+        if options.skip_empty {
+            survey.items.retain(|item| !item.has_no_object());
         }
+        let mut classes = survey
+            .classes
+            .sort(objects(&mut survey.items).collect(), &mut notes);
+        let without_annotation = images_without_annotation(&survey.sites, &survey.items);
+        notes.extend(keep_one_held_out_split(&survey.sites, &mut survey.items));
+        let mut doubts = Vec::from_iter(doubt_empty(&survey.items));
 
-        let legend = match format {
-            Format::Masks => read_legend(&sites, &items)?,
-            _ => Legend::default(),
-        };
-        let classes = match format {
-            Format::Masks => legend.names.clone(),
-            _ => classes.sort(objects(&mut items)),
-        };
+        let mut legend = Legend::default();
+        if format == Format::Masks {
+            legend = read_legend(&mut survey, options).map_err(|problem| survey.not_read(problem))?;
+            classes.clone_from(&legend.names);
+            notes.extend_from_slice(&legend.notes);
+        }
         let only_boxes = format != Format::Masks
-            && objects(&mut items).all(|object| matches!(object.shape, Shape::Box(_)));
-        notes.extend_from_slice(&legend.notes);
+            && objects(&mut survey.items).all(|object| matches!(object.shape, Shape::Box(_)));
         if let [only] = &classes[..] {
             notes.push(Note::Warning(format!(
                 "the annotations have only the class {only}, so they tell no pixels apart"
@@ -121,7 +131,11 @@ impl Annotations {
         }
 
         let shared = Arc::new(Shared {
-            sites,
+            ignored: ignored_classes(&classes, options).map_err(|problem| IndexError::Annotations {
+                path: data.to_owned(),
+                problem,
+            })?,
+            sites: survey.sites,
             legend,
             rules: *rules,
         });
@@ -129,22 +143,38 @@ impl Annotations {
             true => Ok(None),
             false => AnnotatedImages::new(items, &shared, cache).map(Some),
         };
-        let (training, held_out): (Vec<_>, _) =
-            items.into_iter().partition(|item| item.split == Part::Training);
+        let (training, held_out): (Vec<_>, _) = survey
+            .items
+            .into_iter()
+            .partition(|item| item.split == Part::Training);
+        let pretrains_on_held_out = held_out.iter().any(|item| item.is_pretrained_on);
+        let training = open(training)?;
+        let held_out = open(held_out)?;
+
+        if let Some(images) = training.as_ref().or(held_out.as_ref())
+            && format == Format::Masks
+            && classes.len() > 2
+        {
+            doubts.extend(doubt_blobs(images));
+        }
+        notes.extend(doubts.iter().cloned().map(Note::Warning));
         Ok(Some(Self {
-            pretrains_on_held_out: held_out.iter().any(|item| item.is_pretrained_on),
-            training: open(training)?,
-            held_out: open(held_out)?,
+            pretrains_on_held_out,
+            training,
+            held_out,
             classes,
             only_boxes,
             notes,
+            doubts,
+            files: survey.files,
+            invalid: survey.invalid,
             format,
-            without_image: unmatched,
+            without_image: survey.unmatched,
             without_annotation,
         }))
     }
 
-    /// Makes the class map of every image, and counts its pixels. Fails on an annotation that does not fit its image.
+    /// Makes the class map of every image, and counts its pixels.
     pub fn check(&self, n_threads: usize) -> Result<AnnotationReport, IndexError> {
         // The last count is that of the ignored pixels.
         let mut n_pixels = vec![0.0; self.classes.len() + 1];
@@ -179,8 +209,57 @@ impl Annotations {
             ignored_share: n_pixels[self.classes.len()] / total,
             without_image: texts(&self.without_image),
             without_annotation: texts(&self.without_annotation),
+            invalid: self.invalid.clone(),
+            files: self.files.clone(),
         })
     }
+}
+
+fn describe_left_out(survey: &Survey) -> Vec<Note> {
+    let mut notes = Vec::new();
+    if let Some(first) = survey.unmatched.first() {
+        notes.push(Note::Warning(format!(
+            "leaving out {} with no image or with several, such as {}; an annotation needs the name of its image",
+            counted(survey.unmatched.len() as u64, "annotation"), first.display()
+        )));
+    }
+    if let Some(DamagedFile { path, reason }) = survey.invalid.first() {
+        notes.push(Note::Warning(format!(
+            "leaving out {}, which m2t data check lists, such as {}: {reason}",
+            counted(survey.invalid.len() as u64, "invalid annotation"),
+            path.display()
+        )));
+    }
+    notes
+}
+
+/// Labelling tools also export the images that nobody has annotated yet.
+fn doubt_empty(items: &[Item]) -> Option<String> {
+    let n_empty = items.iter().filter(|item| item.has_no_object()).count();
+    (2 * n_empty > items.len()).then(|| format!(
+        "{n_empty} of {} annotated images have no object and count as background, so add --skip-empty if nobody has annotated them",
+        items.len()
+    ))
+}
+
+fn doubt_blobs(images: &AnnotatedImages) -> Option<String> {
+    let samples = images.index.some(SAMPLED_MASKS).into_iter();
+    let maps = samples.filter_map(|sample| images.class_map(sample, COUNTED_SIDE, COUNTED_SIDE).ok());
+    let doubt = "each value of the masks is one blob and counts as a class, so add --instance-masks if the values number objects";
+    numbers_objects(maps, COUNTED_SIDE as usize).then(|| doubt.to_owned())
+}
+
+fn ignored_classes(classes: &[String], options: &AnnotationOptions) -> Result<Vec<u16>, String> {
+    let number = |name: &String| {
+        let place = classes.iter().position(|class| class == name);
+        place.map(|place| place as u16).ok_or_else(|| {
+            format!(
+                "they have no class {name}; give --ignore-class one of {}",
+                some_of(classes.iter())
+            )
+        })
+    };
+    options.ignore_classes.iter().map(number).collect()
 }
 
 fn images_without_annotation(sites: &[Site], items: &[Item]) -> Vec<PathBuf> {
@@ -234,40 +313,31 @@ fn keep_one_held_out_split(sites: &[Site], items: &mut Vec<Item>) -> Vec<Note> {
     notes
 }
 
-fn read_legend(sites: &[Site], items: &[Item]) -> Result<Legend, IndexError> {
-    let refuse_all = |problem| IndexError::Annotations {
-        path: sites[0].location.path(),
-        problem,
-    };
-    let all = Mutex::new(Histogram::default());
-    let count = |(): &mut (), (number, item): (usize, &Item)| {
-        let tree = &sites[item.site].tree;
-        let file = item.annotation.file;
-        let own = Histogram::of(&read_mask(tree, file)?, number).map_err(refusal(tree, file))?;
-        lock(&all).merge(own).map_err(refuse_all)
-    };
-    parallel::try_map(
-        m2t_system::n_cores() as usize,
-        items.iter().enumerate(),
-        || (),
-        count,
-    )?;
+fn read_legend(survey: &mut Survey, options: &AnnotationOptions) -> Result<Legend, String> {
+    let mut all = Histogram::default();
+    for item in &mut survey.items {
+        all.merge(std::mem::take(&mut item.values))?;
+    }
 
+    // The inspection numbers a mask by its site and its file.
+    let sites = &survey.sites;
     let file = |number: usize| {
-        let Item { site, annotation, .. } = &items[number];
-        sites[*site].tree.entries[annotation.file]
+        sites[number % sites.len()].tree.entries[number / sites.len()]
             .path
             .display()
             .to_string()
     };
-    Legend::of(&lock(&all), &file).map_err(refuse_all)
+    match options.instance_masks {
+        true => Ok(Legend::of_objects(&all)),
+        false => Legend::of(&all, &file),
+    }
 }
 
 fn objects(items: &mut [Item]) -> impl Iterator<Item = &mut Object> {
     items
         .iter_mut()
         .flat_map(|item| match &mut item.annotation.content {
-            Content::Mask => &mut [],
+            Content::Mask | Content::Invalid(_) => &mut [],
             Content::Objects(objects, _) => &mut objects[..],
         })
 }

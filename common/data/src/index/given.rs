@@ -27,13 +27,14 @@ pub struct GivenImages {
 }
 
 impl GivenImages {
-    pub fn open(paths: &[PathBuf], cache: &Cache) -> Result<Self, IndexError> {
+    /// Leaves out the files at the paths of `annotations`.
+    pub fn open(paths: &[PathBuf], annotations: &[PathBuf], cache: &Cache) -> Result<Self, IndexError> {
         let mut parts = Vec::new();
         let mut files = Vec::new();
         for path in paths {
             match lists::files_of(path)? {
                 Some(named) => files.extend(named),
-                None => parts.push(Opener::new(cache).all_parts().open(path)?),
+                None => parts.push(Opener::new(cache).all_parts().without(annotations).open(path)?),
             }
         }
 

@@ -125,6 +125,15 @@ impl Judges {
         opener: Opener<'_>,
         place: Option<PathBuf>,
     ) -> Result<Option<Index>, HeldOutError> {
+        let data = train
+            .about
+            .locations
+            .first()
+            .map(Location::path)
+            .unwrap_or_default();
+        let annotations = recipe.run.annotation_options().paths_at(&data);
+        let opener = opener.without(&annotations);
+
         let evaluate_on = &recipe.run.evaluate_on;
         let with_others = |first| match recipe.run.evaluation_rules {
             RulesVersion::V1 => first,

@@ -36,6 +36,8 @@ pub struct Opener<'a> {
     is_anew: bool,
     /// For each location, the only paths that count. Empty if all do.
     known: &'a [PathSet],
+    /// Where the user says that the annotations are.
+    annotations: &'a [PathBuf],
     /// Whether a list such as `val.txt` counts like the other paths.
     takes_all_lists: bool,
     request: Request<'a>,
@@ -54,6 +56,7 @@ impl<'a> Opener<'a> {
             cache,
             is_anew: false,
             known: &[],
+            annotations: &[],
             takes_all_lists: false,
             request,
         }
@@ -85,6 +88,11 @@ impl<'a> Opener<'a> {
             takes_all_lists: true,
             ..self
         }
+    }
+
+    /// Leaves out the masks at these paths, which are absolute.
+    pub fn without(self, annotations: &'a [PathBuf]) -> Self {
+        Self { annotations, ..self }
     }
 
     pub fn with_progress(mut self, progress: Progress<'a>) -> Self {
@@ -129,7 +137,7 @@ impl<'a> Opener<'a> {
 
         let parts: Vec<Index> = locations
             .into_iter()
-            .map(|location| self.open_one(location))
+            .map(|location| self.open_one(location.with_annotations(self.annotations)))
             .try_collect()?;
         let mut index = parts
             .into_iter()
@@ -182,7 +190,8 @@ impl<'a> Opener<'a> {
         bound: Option<&DatasetInfo>,
     ) -> Result<Index, IndexError> {
         let rules = LayoutRules::of(recipe.images.listing).min(self.request.rules);
-        let opened = self.with_rules(rules).open(data);
+        let annotations = recipe.run.annotation_options().paths_at(data);
+        let opened = self.with_rules(rules).without(&annotations).open(data);
 
         let is_bound = |index: &Index| bound.is_none_or(|bound| *bound == index.facts());
         if rules == LayoutRules::Second

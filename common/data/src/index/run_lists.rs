@@ -85,6 +85,11 @@ impl Opener<'_> {
 }
 
 impl Index {
+    /// Whether these are the images of a run that has begun.
+    pub fn is_bound(&self) -> bool {
+        self.about.lists.is_some()
+    }
+
     /// Returns these training images, whose held-out images follow the lists in `folder`.
     pub fn with_lists(mut self, folder: &Path) -> Self {
         Arc::make_mut(&mut self.about).lists = Some(folder.to_owned());

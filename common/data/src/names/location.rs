@@ -54,6 +54,8 @@ pub(crate) struct Location {
     pub(crate) inner: PathBuf,
     /// If present, any other file or folder arrived after the run began, and is left out.
     pub(crate) known: Option<PathSet>,
+    /// The [named](super::annotations::named) annotations within it, relative to the top.
+    pub(crate) annotations: Vec<PathBuf>,
 }
 
 impl Location {
@@ -174,6 +176,7 @@ impl Location {
             top,
             inner: PathBuf::new(),
             known: None,
+            annotations: Vec::new(),
             files: Arc::default(),
             labels: Arc::default(),
             list: None,
@@ -190,6 +193,7 @@ impl Location {
                 top: path.to_owned(),
                 inner: PathBuf::new(),
                 known: None,
+                annotations: Vec::new(),
                 files: Arc::default(),
                 labels: Arc::default(),
                 list: None,
@@ -226,6 +230,7 @@ impl Location {
             top: top.to_owned(),
             inner: path.strip_prefix(top).map_err(|_| missing())?.to_owned(),
             known: None,
+            annotations: Vec::new(),
             files: Arc::default(),
             labels: Arc::default(),
             list: None,

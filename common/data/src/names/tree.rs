@@ -66,6 +66,10 @@ pub(crate) struct Tree {
     pub(crate) paths: Vec<PathHash>,
     /// The images and archives that are not known.
     pub(crate) late: Vec<PathBuf>,
+    /// See [`Location::annotations`]. Those of grafted files are absolute.
+    pub(crate) annotations: Vec<PathBuf>,
+    /// The absolute path of the top, if files from elsewhere were grafted and paths must be compared with theirs. Otherwise empty.
+    pub(crate) absolute_top: PathBuf,
 }
 
 #[derive(Clone, Debug)]
@@ -90,6 +94,7 @@ impl Tree {
     pub(crate) fn list(location: &Location, rules: LayoutRules) -> Result<Self, IndexError> {
         let mut tree = Self::empty(&location.volume, &location.folder, rules);
         tree.known.clone_from(&location.known);
+        tree.annotations.clone_from(&location.annotations);
 
         if location.archives.is_empty() && location.files.is_empty() {
             tree.walk()?;
@@ -210,6 +215,8 @@ impl Tree {
             known: None,
             paths: Vec::new(),
             late: Vec::new(),
+            annotations: Vec::new(),
+            absolute_top: PathBuf::new(),
         }
     }
 
@@ -227,7 +234,7 @@ impl Tree {
     }
 
     /// Reads one byte more of a file that exceeds `limit`, and nothing of a member that does.
-    fn read_up_to(&self, entry: &Entry, limit: u64) -> io::Result<Vec<u8>> {
+    pub(crate) fn read_up_to(&self, entry: &Entry, limit: u64) -> io::Result<Vec<u8>> {
         let mut file = self.volume.open(&self.file_of(entry), Reading::InOrder)?;
         let mut bytes = Vec::new();
         if entry.place.framing == Framing::File {
@@ -316,7 +323,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// The kind of a file. Archives are [`Self::Other`] here.
-    fn of_file(path: &Path, rules: LayoutRules) -> Self {
+    pub(crate) fn of_file(path: &Path, rules: LayoutRules) -> Self {
         if rules.is_image(path) {
             return Self::Image;
         }

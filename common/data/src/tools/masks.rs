@@ -6,6 +6,8 @@
 
 mod groups;
 
+use std::path::Path;
+
 use itertools::Itertools;
 use m2t_common::recipe::sampler::Sample;
 use m2t_pictures::decode::{DecodeRules, Decoder};
@@ -24,9 +26,13 @@ struct Viewer<'a> {
 
 /// Names the masks and the way to leave them out, if there are any. A store that is away is left to other readers.
 pub fn warning(index: &Index, rules: DecodeRules) -> Option<String> {
-    let masks = find(index, rules).ok()?;
+    describe(index, &find(index, rules).ok()?)
+}
+
+/// Returns the warning about the `masks` that were [found](find).
+pub fn describe(index: &Index, masks: &[Sample]) -> Option<String> {
     let first = index.entry(*masks.first()?).path();
-    let cure = match class_of_photographs(index, &masks) {
+    let cure = match class_of_photographs(index, masks) {
         Some(class) => format!(
             "name only the photographs: {}",
             index.root().join(class).display()
@@ -39,15 +45,30 @@ pub fn warning(index: &Index, rules: DecodeRules) -> Option<String> {
 
     Some(format!(
         "{} of {} images, such as {}, look like masks or depth maps, but count as photographs in training and in every \
-         accuracy; to leave them out, {cure}",
+         accuracy; name the masks with --annotations, or to leave them out, {cure}",
         masks.len(),
         index.n_samples(),
         first.display()
     ))
 }
 
+/// Returns one of several paths of `index` if most of its images are among these `masks`.
+pub fn path_of_masks<'a>(index: &'a Index, masks: &[Sample]) -> Option<&'a Path> {
+    let sizes = masks
+        .iter()
+        .filter_map(|mask| groups::part_of(index, *mask))
+        .counts();
+    let mut parts = index.parts().iter().enumerate();
+    let is_of_masks = |(number, part): &(usize, &Index)| {
+        sizes
+            .get(number)
+            .is_some_and(|n| 2 * *n as u64 > part.n_samples())
+    };
+    parts.find(is_of_masks).map(|(_, part)| part.root())
+}
+
 /// Returns the masks in the order of the index. They are never all of its images.
-pub(crate) fn find(index: &Index, rules: DecodeRules) -> Result<Vec<Sample>, IndexError> {
+pub fn find(index: &Index, rules: DecodeRules) -> Result<Vec<Sample>, IndexError> {
     let mut viewer = Viewer {
         index,
         decoder: Decoder::new(rules),
@@ -115,9 +136,7 @@ impl Viewer<'_> {
         Ok(match clue {
             Clue::Word => own.is_mask_beside(other),
             Clue::Depth => is_plainer || other.n_colors > FEW_COLORS,
-            Clue::Partner => {
-                is_plainer && own.size == other.size && own.detail <= 0.1 && (2..=64).contains(&own.n_colors)
-            }
+            Clue::Partner => is_plainer && own.size == other.size && own.detail <= 0.1 && own.n_colors <= 64,
         })
     }
 

@@ -10,7 +10,9 @@ use m2t_common::{Recipe, UsageError, error_chain, refuse, usage};
 use m2t_data::annotated::Annotations;
 use m2t_data::decode::DecodeRules;
 use m2t_data::held_out::{self, HeldOutError, Judges};
-use m2t_data::{Cache, Index, IndexError, Note, Versions, classes, few_labels, listing, run_lists, survey};
+use m2t_data::{
+    Cache, Index, IndexError, Note, Versions, classes, few_labels, listing, masks, run_lists, survey,
+};
 
 pub struct Images {
     index: Index,
@@ -52,6 +54,9 @@ impl Images {
         if evaluates && held_out == HeldOut::None {
             held_out = self.find_held_out(recipe).map_err(UsageError::of)?;
         }
+        if recipe.run.evaluate_masks && !self.index.is_bound() {
+            self.find_annotations(recipe)?;
+        }
 
         Ok(DataFacts {
             n_samples: self.index.n_samples(),
@@ -59,6 +64,7 @@ impl Images {
             side: None,
             n_tiles: None,
             n_annotated: 0,
+            n_like_masks: 0,
             held_out,
         })
     }
@@ -83,6 +89,7 @@ impl Images {
             held_out = HeldOut::PartOfData(n_labelled);
         }
         self.find_annotations(recipe)?;
+        let n_like_masks = self.find_images_like_masks(recipe)?;
 
         Ok(DataFacts {
             n_samples: self.index.n_samples(),
@@ -90,6 +97,7 @@ impl Images {
             side: Some(sizes.side),
             n_tiles: Some(sizes.n_tiles),
             n_annotated: self.n_annotated,
+            n_like_masks,
             held_out,
         })
     }
@@ -108,22 +116,27 @@ impl Images {
         }
     }
 
-    /// Pretraining can do without annotations, so this fails only if the storage is away.
+    /// Pretraining can do without annotations. So this fails only if the storage is away, or if the user has described
+    /// annotations to a new run that it cannot use.
     fn find_annotations(&mut self, recipe: &Recipe) -> Result<(), UsageError> {
+        let options = recipe.run.annotation_options();
+        let are_needed = options.are_given() && !self.index.is_bound() && recipe.training.linear.is_none();
+        let open =
+            |held_out| Annotations::open(&self.data, held_out, &recipe.images, &options, &Cache::usual());
         let named = recipe.run.named_held_out(self.index.root());
-        let found = match Annotations::open(&self.data, named.as_deref(), &recipe.images, &Cache::usual()) {
+        let found = match open(named.as_deref()) {
             Ok(Some(found)) => found,
+            Ok(None) if are_needed => refuse!(
+                "{} has no masks or boxes; name them with --annotations",
+                self.data.display()
+            ),
             Ok(None) => return Ok(()),
-            Err(error @ IndexError::Store(_)) => return Err(UsageError::of(error)),
+            Err(error) if are_needed || matches!(error, IndexError::Store(_)) => {
+                return Err(UsageError::of(error));
+            }
             Err(error) => {
                 // Data without annotations may have a fault in its held-out images, which is reported with those.
-                let is_annotated = || {
-                    !matches!(
-                        Annotations::open(&self.data, None, &recipe.images, &Cache::usual()),
-                        Ok(None)
-                    )
-                };
-                if named.is_none() || is_annotated() {
+                if named.is_none() || !matches!(open(None), Ok(None)) {
                     self.annotation_warnings =
                         vec![format!("no masks or boxes are used: {}", error_chain(&error))];
                 }
@@ -141,6 +154,21 @@ impl Images {
             self.unused = None;
         }
         Ok(())
+    }
+
+    /// Counts the training images that look like masks. Refuses a new run if one of several paths has little else.
+    fn find_images_like_masks(&mut self, recipe: &Recipe) -> Result<u64, UsageError> {
+        let found = masks::find(&self.index, DecodeRules::of(recipe)).map_err(UsageError::of)?;
+        if let Some(path) = masks::path_of_masks(&self.index, &found).filter(|_| !self.index.is_bound()) {
+            refuse!(
+                "{} holds masks, not images; name it with --annotations instead",
+                path.display()
+            );
+        }
+
+        self.annotation_warnings
+            .extend(masks::describe(&self.index, &found));
+        Ok(found.len() as u64)
     }
 
     /// Fails if a bucket is at fault, and not the images.
@@ -219,6 +247,7 @@ impl Images {
             );
         }
 
+        warnings.retain(|warning| !self.annotation_warnings.contains(warning));
         DataNotes {
             classes: self.judged(recipe).and_then(classes::describe),
             caveats: self.caveats(recipe),

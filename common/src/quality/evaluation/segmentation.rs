@@ -44,6 +44,9 @@ pub struct Segmentation {
     /// What each held-out image adds to the mIoU of the others, in millionths. Only in `evaluations.jsonl`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub influences: Vec<i32>,
+    /// Why the annotations may not mean what they were taken for. Each is a clause of the verdict.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub caveats: Vec<String>,
 }
 
 impl ClassPixels {
@@ -95,6 +98,7 @@ impl Segmentation {
             is_cross_validated: false,
             is_within_data: false,
             images,
+            caveats: Vec::new(),
             influences: influences
                 .iter()
                 .map(|one| (one * MILLION).round() as i32)

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::sentence::{LABELS_NEEDED, prospect, so_far_of, start_name, with_hint};
+use super::sentence::{LABELS_NEEDED, images_like_masks, prospect, so_far_of, start_name, with_hint};
 use super::{Circumstances, Stage};
 use crate::Recipe;
 use crate::quality::evaluation::{Difference, shown_error};
@@ -92,7 +92,8 @@ impl Closeness {
             standard_error: difference.standard_error,
         };
 
-        let statement = closeness.statement(recipe);
+        let mut statement = closeness.statement(recipe).to_vec();
+        statement.extend(images_like_masks(recipe));
         closeness.text = match circumstances.stage {
             Stage::Ongoing => so_far_of(&statement),
             Stage::Ended => with_hint(&statement, &closeness.advice(recipe, circumstances)),

@@ -53,7 +53,14 @@ pub fn without_evaluations(recipe: &Recipe, last_step: Step) -> String {
 
     let mut clauses = vec![CANNOT_TELL.to_owned(), cause.to_owned()];
     clauses.extend(prospect(recipe, last_step));
+    clauses.extend(images_like_masks(recipe));
     with_hint(&clauses, hint)
+}
+
+pub(super) fn images_like_masks(recipe: &Recipe) -> Option<String> {
+    let n = recipe.run.images_like_masks;
+    (n > 0)
+        .then(|| format!("{n} of the training images look like masks, which --annotations would leave out"))
 }
 
 pub(super) fn with_hint(clauses: &[String], hint: &str) -> String {
@@ -164,7 +171,9 @@ fn statement(weighing: &Weighing<'_>, recipe: &Recipe) -> Vec<String> {
             ));
         }
         clauses.extend(masks.only_boxes.then(|| NOT_MAP.to_owned()));
+        clauses.extend_from_slice(&masks.caveats);
     }
+    clauses.extend(images_like_masks(recipe));
 
     let are_unseen = end.context.is_some_and(|context| context.n_also_trained == 0);
     if recipe.training.kept_out > 0 && recipe.run.evaluates_within_data() && are_unseen {

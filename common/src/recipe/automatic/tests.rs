@@ -45,6 +45,7 @@ fn choose(situation: &Situation, sets: &[String]) -> Result<ResolvedRecipe, Reci
             side: Some(situation.side),
             n_tiles: None,
             n_annotated: 0,
+            n_like_masks: 0,
             held_out: situation.held_out,
         }),
         devices: Some(DeviceFacts {

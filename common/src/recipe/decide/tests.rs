@@ -167,6 +167,7 @@ fn facts(words: &str) -> Facts {
                     side: Some(400),
                     n_tiles: None,
                     n_annotated: 0,
+                    n_like_masks: 0,
                     held_out: HeldOut::None,
                 });
             }

@@ -9,7 +9,7 @@ use super::length::{n_steps, steps_of_near_deadline, usual_steps};
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::HeldOut;
 use crate::recipe::judging_cost::{Judged, JudgingCost};
-use crate::recipe::{EvaluationMode, RulesVersion, USUAL_FOLDS};
+use crate::recipe::{Base, EvaluationMode, RulesVersion, USUAL_FOLDS};
 
 /// The value of `run.evaluate_on` for a fifth of the training images.
 const WITHIN_DATA: &str = ".";
@@ -42,6 +42,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
         }
     }
     follow_data(draft);
+    follow_annotations(draft);
 
     let begun = draft.facts.begun.as_ref();
     if begun.is_some_and(|begun| !begun.run.stratified) {
@@ -193,6 +194,41 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<u64> {
         pass
     };
     Some(work.interval((budget / n_images - start) / later))
+}
+
+/// A run keeps what its user has said about the annotations. Whoever says so wants a named recipe to be evaluated on them.
+fn follow_annotations(draft: &mut Draft<'_>) {
+    let begun = draft.facts.begun.as_ref().map(|begun| &begun.run);
+    if let Some(run) = begun.filter(|run| run.annotation_options().are_given()) {
+        let reason = "as the run has it";
+        draft.follow("run.annotations", &run.annotations, reason);
+        draft.follow("run.ignore_classes", &run.ignore_classes, reason);
+        draft.follow("run.instance_masks", run.instance_masks, reason);
+        draft.follow("run.skip_empty", run.skip_empty, reason);
+    }
+
+    let has_items = |key| {
+        draft
+            .get::<Vec<String>>(key)
+            .is_some_and(|items| !items.is_empty())
+    };
+    let are_given = ["run.annotations", "run.ignore_classes"]
+        .into_iter()
+        .any(has_items)
+        || ["run.instance_masks", "run.skip_empty"]
+            .iter()
+            .any(|key| draft.get(key) == Some(true));
+    if are_given && *draft.base != Base::Automatic && draft.get::<toml::Table>("linear").is_none() {
+        draft.follow(
+            "run.evaluate_masks",
+            true,
+            "an option describes the masks or boxes",
+        );
+    }
+
+    if let Some(n @ 1..) = draft.automatic().map(|situation| situation.data.n_like_masks) {
+        draft.choose("run.images_like_masks", n, "the verdict mentions them");
+    }
 }
 
 /// Pretraining goes on without held-out images. A linear evaluation would be worthless.

@@ -84,6 +84,7 @@ fn batch_and_warm_up_give_way_to_the_data() {
                 side: None,
                 n_tiles: None,
                 n_annotated: 0,
+                n_like_masks: 0,
                 held_out: HeldOut::None,
             }),
             ..Facts::default()

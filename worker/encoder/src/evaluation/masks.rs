@@ -122,7 +122,8 @@ impl MaskEvaluator {
     /// Creates the evaluation of a run on `train`, which are the training images at `data`.
     pub fn of_run(recipe: &Recipe, data: &Path, train: &Index) -> anyhow::Result<Self> {
         let named = recipe.run.named_held_out(train.root());
-        let found = Annotations::open(data, named.as_deref(), &recipe.images, &Cache::usual())?;
+        let options = recipe.run.annotation_options();
+        let found = Annotations::open(data, named.as_deref(), &recipe.images, &options, &Cache::usual())?;
         let found = found.with_context(|| {
             format!(
                 "{} has no masks or boxes; set run.evaluate_masks=false",

@@ -25,10 +25,7 @@ const N_PICTURED: u64 = 6;
 pub struct MaskOptions {
     /// Measure the mIoU on masks or boxes, even if the images have classes too
     #[arg(long, conflicts_with = "ridge")]
-    masks: bool,
-    /// Leave the pixels of this class out of the mIoU, such as 11 for CamVid's void. May be given several times
-    #[arg(long, value_name = "NAME", conflicts_with = "ridge")]
-    ignore_class: Vec<String>,
+    pub(super) masks: bool,
     /// Predict only a few masks, and add their pictures, for `m2t report`
     #[arg(long, hide = true, requires = "masks")]
     pictures: bool,
@@ -77,7 +74,9 @@ pub(super) fn find(
     let data = data_paths::join(&options.data);
     let val = data_paths::join_any(&options.val);
     let rules = own.opened.view.images.corrected();
-    let found = Annotations::open(&data, val.as_deref(), &rules, &Cache::usual()).map_err(UsageError::of)?;
+    let given = options.encoder.annotated.options();
+    let found = Annotations::open(&data, val.as_deref(), &rules, &given, &Cache::usual());
+    let found = found.map_err(UsageError::of)?;
 
     for note in found.iter().flat_map(|found| &found.notes) {
         data_notes::tell_note(&data, note);
@@ -86,10 +85,6 @@ pub(super) fn find(
 }
 
 impl MaskOptions {
-    pub(super) fn are_wanted(&self) -> bool {
-        self.masks || !self.ignore_class.is_empty()
-    }
-
     pub(super) fn evaluate(
         &self,
         options: &ClassifyOptions,
@@ -99,7 +94,8 @@ impl MaskOptions {
         if own.opened.encoder.map_shape().is_none() {
             refuse!("{NO_MAP}");
         }
-        let evaluator = self.evaluator(found, options.folds)?;
+        let most = if self.pictures { N_PICTURED } else { MOST_HELD_OUT };
+        let evaluator = MaskEvaluator::new(found, most, options.folds).map_err(|error| usage!("{error}"))?;
         let indexes = Vec::from_iter(
             found
                 .training
@@ -152,21 +148,6 @@ impl MaskOptions {
             against,
             pictures,
         })
-    }
-
-    fn evaluator(&self, found: &Annotations, n_folds: u32) -> Result<MaskEvaluator, UsageError> {
-        let most = if self.pictures { N_PICTURED } else { MOST_HELD_OUT };
-        let mut evaluator = MaskEvaluator::new(found, most, n_folds).map_err(|error| usage!("{error}"))?;
-
-        for name in &self.ignore_class {
-            let Some(class) = found.classes.iter().position(|class| class == name) else {
-                refuse!(
-                    "--ignore-class: the annotations have no class {name}; m2t data check lists their classes"
-                );
-            };
-            evaluator.ignored.push(class as u16);
-        }
-        Ok(evaluator)
     }
 }
 

@@ -18,7 +18,7 @@ use super::survey::{Item, Site};
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
 use crate::base::limits::MAX_IMAGE;
-use crate::names::annotations::{Content, Coordinates, refusal};
+use crate::names::annotations::{Annotation, Content, Coordinates, refusal};
 use crate::names::tree::Tree;
 
 /// Annotated images. Clones share the data.
@@ -36,6 +36,8 @@ pub(super) struct Shared {
     pub(super) sites: Vec<Site>,
     pub(super) legend: Legend,
     pub(super) rules: ImageRules,
+    /// Classes whose pixels count for nothing.
+    pub(super) ignored: Vec<u16>,
 }
 
 impl AnnotatedImages {
@@ -119,38 +121,46 @@ impl AnnotatedImages {
     ) -> Result<Vec<u16>, IndexError> {
         let Item { site, annotation, .. } = &self.items[sample.0 as usize];
         let tree = &self.shared.sites[*site].tree;
-        let grid = |size: [u32; 2], orientations: &[Orientation]| {
-            let fitting = align(size, orientations, image).ok_or_else(|| {
-                let [own, other] = [size, image.upright_size()].map(|size| size.iter().join(" × "));
-                let path = tree.entries[annotation.image].path.display();
-                format!("they cover {own} pixels, but {path} has {other}; give both the same size")
-            });
-            fitting
-                .map(|geometry| Grid::new(geometry, cells))
-                .map_err(refusal(tree, annotation.file))
+        let mut map = if let Content::Objects(objects, coordinates) = &annotation.content {
+            let unit = match coordinates {
+                Coordinates::Relative => image.upright_size().map(f64::from),
+                Coordinates::Pixels(_) => [1.0; 2],
+            };
+            Grid::new(fit(tree, annotation, None, image)?, cells).paint(objects, unit)
+        } else {
+            let mask = read_mask(tree, annotation.file)?;
+            let grid = Grid::new(fit(tree, annotation, Some(&mask), image)?, cells);
+            grid.sample(&mask, |value| self.shared.legend.class_of(value))
         };
 
-        match &annotation.content {
-            Content::Mask => {
-                let mask = read_mask(tree, annotation.file)?;
-                let grid = match mask.geometry.orientation {
-                    Orientation::UPRIGHT => {
-                        grid(mask.geometry.size, &[image.orientation, Orientation::UPRIGHT])?
-                    }
-                    own => grid(mask.geometry.size, &[own])?,
-                };
-                Ok(grid.sample(&mask, |value| self.shared.legend.class_of(value)))
-            }
-            Content::Objects(objects, coordinates) => {
-                let upright = image.upright_size();
-                let (size, unit) = match coordinates {
-                    Coordinates::Relative => (upright, upright.map(f64::from)),
-                    Coordinates::Pixels(size) => (size.unwrap_or(upright), [1.0; 2]),
-                };
-                Ok(grid(size, &[Orientation::UPRIGHT, image.orientation])?.paint(objects, unit))
-            }
+        for class in map.iter_mut().filter(|class| self.shared.ignored.contains(class)) {
+            *class = IGNORE;
         }
+        Ok(map)
     }
+}
+
+/// Returns how an annotation lies on its image. Fails if their proportions differ.
+pub(super) fn fit(
+    tree: &Tree,
+    annotation: &Annotation,
+    mask: Option<&Mask>,
+    image: Geometry,
+) -> Result<Geometry, IndexError> {
+    let upright = Orientation::UPRIGHT;
+    let (size, orientations) = match (mask.map(|mask| mask.geometry), &annotation.content) {
+        (Some(own), _) if own.orientation == upright => (own.size, [image.orientation, upright]),
+        (Some(own), _) => (own.size, [own.orientation; 2]),
+        (None, Content::Objects(_, Coordinates::Pixels(Some(size)))) => (*size, [upright, image.orientation]),
+        (None, _) => (image.upright_size(), [upright, image.orientation]),
+    };
+
+    let fitting = align(size, &orientations, image).ok_or_else(|| {
+        let [own, other] = [size, image.upright_size()].map(|size| size.iter().join(" × "));
+        let path = tree.entries[annotation.image].path.display();
+        format!("it covers {own} pixels, but {path} has {other}; give both the same size")
+    });
+    fitting.map_err(refusal(tree, annotation.file))
 }
 
 pub(super) fn read_mask(tree: &Tree, file: usize) -> Result<Mask, IndexError> {

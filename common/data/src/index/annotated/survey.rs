@@ -3,15 +3,21 @@
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
+use itertools::Itertools;
+use m2t_bucket::BucketUrl;
+use m2t_common::recipe::AnnotationOptions;
+use m2t_pictures::legend::Histogram;
+
 use super::super::held_out::named_beside;
 use super::super::scan::whole_tree;
 use crate::base::cache::Cache;
-use crate::base::error::IndexError;
-use crate::names::annotations::{self, Annotation, Format, ObjectClasses, split_of};
+use crate::base::error::{DamagedFile, IndexError};
+use crate::names::annotations::{self, Annotation, Content, Format, ObjectClasses, named, split_of};
+use crate::names::archive_name::ArchiveName;
 use crate::names::layout::{Purpose, Selection};
 use crate::names::location::Location;
 use crate::names::part_name::{Part, PartName};
-use crate::names::tree::Tree;
+use crate::names::tree::{Entry, Kind, Tree};
 
 /// The split of the held-out images that the user has named. Those found by their names then follow it.
 const NAMED: Part = Part::HeldOut(0);
@@ -23,6 +29,13 @@ pub(super) struct Survey {
     pub(super) items: Vec<Item>,
     pub(super) classes: ObjectClasses,
     pub(super) unmatched: Vec<PathBuf>,
+    pub(super) invalid: Vec<DamagedFile>,
+    /// All files that were read as annotations or as their settings.
+    pub(super) files: HashSet<PathBuf>,
+    /// With absolute paths.
+    options: AnnotationOptions,
+    /// Why a location gives no labels although it seems to have some.
+    unread: Option<&'static str>,
 }
 
 pub(super) struct Site {
@@ -38,13 +51,31 @@ pub(super) struct Item {
     pub(super) split: Part,
     /// Whether a run on the data trains on the image, without its labels.
     pub(super) is_pretrained_on: bool,
+    /// The values of a mask, from its inspection until the legend is made.
+    pub(super) values: Histogram,
+}
+
+impl Item {
+    pub(super) fn has_no_object(&self) -> bool {
+        match &self.annotation.content {
+            Content::Objects(objects, _) => objects.is_empty(),
+            _ => self.values.is_blank(),
+        }
+    }
 }
 
 impl Survey {
-    pub(super) fn of(data: &Path, held_out: Option<&Path>, cache: &Cache) -> Result<Self, IndexError> {
+    pub(super) fn of(
+        data: &Path,
+        held_out: Option<&Path>,
+        options: &AnnotationOptions,
+        cache: &Cache,
+    ) -> Result<Self, IndexError> {
         let mut survey = Self::default();
+        survey.options = options.clone();
+        survey.options.paths = options.paths_at(data);
         for location in Location::resolve(data, cache)? {
-            survey.add(location)?;
+            survey.add(location, cache)?;
         }
 
         let held_out = match held_out {
@@ -52,12 +83,40 @@ impl Survey {
             None => survey.held_out_beside()?,
         };
         if let Some(path) = held_out {
-            survey.hold_out(Location::resolve(&path, cache)?)?;
+            survey.hold_out(Location::resolve(&path, cache)?, cache)?;
         }
+
+        if survey.items.is_empty() && survey.invalid.is_empty() {
+            if let Some(problem) = survey.unread {
+                return Err(IndexError::UnreadAnnotations {
+                    path: data.to_owned(),
+                    problem: problem.to_owned(),
+                });
+            }
+            if let Some(path) = survey.options.paths.first() {
+                let problem = "no mask and no file of COCO, YOLO or Pascal VOC there fits an image; an annotation needs the name of its image";
+                return Err(IndexError::Annotations {
+                    path: path.clone(),
+                    problem: problem.to_owned(),
+                });
+            }
+        }
+
+        // Each site has tried the files that lie outside it.
+        let n_tries = survey.unmatched.iter().cloned().counts();
+        let n_sites = survey.sites.len();
+        survey
+            .unmatched
+            .retain(|path| path.is_relative() || n_tries[path] == n_sites);
         Ok(survey)
     }
 
-    fn add(&mut self, location: Location) -> Result<(), IndexError> {
+    pub(super) fn not_read(&self, problem: String) -> IndexError {
+        let path = self.sites[0].location.path();
+        IndexError::UnreadAnnotations { path, problem }
+    }
+
+    fn add(&mut self, location: Location, cache: &Cache) -> Result<(), IndexError> {
         let path = canonical(&location, &location.inner);
         if self
             .sites
@@ -67,8 +126,23 @@ impl Survey {
             return Ok(());
         }
 
-        let tree = whole_tree(&location)?;
-        let Some(found) = annotations::find(&tree, &mut self.classes)? else {
+        let location = location.with_annotations(&self.options.paths);
+        let mut tree = whole_tree(&location)?;
+        for path in self.options.paths.iter().filter(|path| **path != location.path()) {
+            let within = location.relative(path);
+            let is_listed = |pattern: PathBuf| {
+                tree.entries
+                    .iter()
+                    .any(|entry| named::matches(&pattern, &entry.path))
+            };
+            if !within.is_some_and(is_listed) {
+                graft(&mut tree, &location, path, cache)?;
+            }
+        }
+        tree.mark_named_masks();
+
+        let Some(found) = annotations::find(&tree, &self.options, &mut self.classes)? else {
+            self.unread = self.unread.or(annotations::why_unread(&tree)?);
             return Ok(());
         };
         if self
@@ -76,23 +150,27 @@ impl Survey {
             .iter()
             .any(|site| (site.format == Format::Masks) != (found.format == Format::Masks))
         {
-            let problem =
-                "one path has masks and another has shapes, whose classes cannot be matched; use one format";
-            return Err(IndexError::Annotations {
-                path: location.path(),
-                problem: problem.to_owned(),
-            });
+            let problem = "one path has masks and another has shapes, whose classes cannot be matched; use one format, or choose with --annotations";
+            return Err(self.not_read(problem.to_owned()));
         }
+
+        let files = found.annotations.iter().map(|annotation| annotation.file);
+        self.files.extend(
+            files
+                .chain(found.settings)
+                .map(|file| location.top.join(&tree.entries[file].path)),
+        );
 
         // The layout knows whether a folder called `test` is a split or a class.
         let mut selection = Selection::all_of(&location, Purpose::Training);
         let is_clear = selection.narrow(&tree.outline()).is_ok();
         for annotation in found.annotations {
             let image = &tree.entries[annotation.image];
+            let file = &tree.entries[annotation.file];
             let is_pretrained_on = is_clear && selection.contains(&image.path);
             let of_folders = match split_of(image.folder()) {
                 Some(_) if is_pretrained_on => None,
-                None => split_of(tree.entries[annotation.file].folder()),
+                None if file.path.is_relative() => split_of(file.folder()),
                 split => split,
             };
             let split = annotation
@@ -104,10 +182,12 @@ impl Survey {
                 split: split.unwrap_or(Part::Training),
                 annotation,
                 is_pretrained_on,
+                values: Histogram::default(),
             });
         }
 
         self.unmatched.extend(found.unmatched);
+        self.invalid.extend(found.invalid);
         self.sites.push(Site {
             location,
             tree,
@@ -130,7 +210,7 @@ impl Survey {
     }
 
     /// Holds out the images at these locations, which may lie within the data, as `images/test` does.
-    fn hold_out(&mut self, locations: Vec<Location>) -> Result<(), IndexError> {
+    fn hold_out(&mut self, locations: Vec<Location>, cache: &Cache) -> Result<(), IndexError> {
         for item in &mut self.items {
             if let Part::HeldOut(rank) = &mut item.split {
                 *rank += 1;
@@ -146,7 +226,7 @@ impl Survey {
             }
 
             let n_known = self.sites.len();
-            self.add(location)?;
+            self.add(location, cache)?;
             let tops = Vec::from_iter(
                 self.sites
                     .iter()
@@ -163,6 +243,41 @@ impl Survey {
         }
         Ok(())
     }
+}
+
+/// Adds the files that `pattern` names outside the `tree` of `location`.
+fn graft(tree: &mut Tree, location: &Location, pattern: &Path, cache: &Cache) -> Result<(), IndexError> {
+    if BucketUrl::is_meant(pattern) {
+        return Err(IndexError::Annotations {
+            path: pattern.to_owned(),
+            problem:
+                "they are not among the data; in a bucket, name a folder that has both images and annotations"
+                    .to_owned(),
+        });
+    }
+
+    let mut folders = pattern.ancestors();
+    let base = folders
+        .find(|path| !path.to_string_lossy().contains('*'))
+        .unwrap_or(pattern);
+    let own_top = canonical(location, "".as_ref());
+    if base.is_file() && base.file_name().and_then(ArchiveName::parse).is_none() {
+        let file = base.canonicalize().map_err(IndexError::unreadable(base))?;
+        tree.entries
+            .push(Entry::on_disk(file.clone(), Kind::of_file(base, tree.rules)));
+        tree.annotations.push(file);
+    } else {
+        for other in Location::resolve(base, cache)? {
+            let named = canonical(&other, &other.inner).join(pattern.strip_prefix(base).unwrap_or(pattern));
+            let is_own = |path: &Path| location.files.is_empty() && path.starts_with(&own_top);
+            let is_wanted = |path: &Path| named::matches(&named, path) && !is_own(path);
+            tree.graft(whole_tree(&other)?, &canonical(&other, "".as_ref()), is_wanted);
+            tree.annotations.push(named);
+        }
+    }
+
+    tree.absolute_top = own_top;
+    Ok(())
 }
 
 /// Returns a path in the tree of `location` without links, so that two spellings are equal.

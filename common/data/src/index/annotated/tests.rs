@@ -58,7 +58,13 @@ impl Set {
 }
 
 fn open(data: &Path, held_out: Option<&Path>) -> Result<Option<Annotations>, IndexError> {
-    Annotations::open(data, held_out, &ImageRules::default(), &Cache::none())
+    Annotations::open(
+        data,
+        held_out,
+        &ImageRules::default(),
+        &AnnotationOptions::default(),
+        &Cache::none(),
+    )
 }
 
 fn map(found: &Annotations, sample: u64, (width, height): (u32, u32)) -> Vec<u16> {

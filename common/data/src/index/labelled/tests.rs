@@ -20,7 +20,7 @@ fn files(names: &[&str]) -> TempDir {
 
 fn given(root: &TempDir, paths: &[&str]) -> Result<GivenImages, IndexError> {
     let paths = paths.iter().map(|path| root.path().join(path)).collect_vec();
-    GivenImages::open(&paths, &Cache::none())
+    GivenImages::open(&paths, &[], &Cache::none())
 }
 
 /// `labels` are names below `root`, and `pool` is left out if it is empty.

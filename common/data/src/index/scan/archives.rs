@@ -30,6 +30,7 @@ pub(super) fn select_and_read(
 
     let mut read = Vec::new();
     loop {
+        tree.mark_named_masks();
         if request.rules == LayoutRules::Current && request.purpose != Purpose::All {
             masks::mark(tree)?;
         }

@@ -1,19 +1,23 @@
 //! Reads the objects in COCO's JSON files: polygons, run-length encodings (RLE) and boxes, as pycocotools defines them.
+//!
+//! An object that cannot be read costs only the label of its image, so no field of an object may fail to deserialize.
 
+use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
 use m2t_pictures::class_map::{IGNORE, Object, Shape};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::found::{
-    Annotation, Content, Coordinates, Format, Found, ObjectClasses, files_with, read_if_possible, refusal,
-    split_of, stated_size,
+    Annotation, Content, Coordinates, Format, Found, ObjectClasses, files_with, problem_of, read_if_possible,
+    refusal, split_of, stated_size,
 };
 use super::words::may_have_mark;
-use crate::base::error::IndexError;
+use crate::base::error::{DamagedFile, IndexError};
 use crate::base::limits::MAX_COCO;
 use crate::names::labels::text_of;
 use crate::names::part_name::Part;
@@ -33,39 +37,44 @@ struct Document {
 #[derive(Deserialize)]
 struct CocoImage {
     id: Value,
-    file_name: String,
-    width: Option<f64>,
-    height: Option<f64>,
+    file_name: Option<String>,
+    /// LVIS has only this.
+    coco_url: Option<String>,
+    width: Option<Number>,
+    height: Option<Number>,
 }
 
 #[derive(Deserialize)]
 struct Category {
     id: Value,
-    name: String,
+    name: Value,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct CocoObject {
     image_id: Value,
     category_id: Value,
     /// Left, top, width and height.
-    bbox: Option<Vec<f64>>,
+    bbox: Value,
     segmentation: Option<Segmentation>,
-    #[serde(default)]
     iscrowd: Value,
 }
 
 /// A `size` is a height and a width.
 #[derive(Deserialize)]
-#[serde(
-    untagged,
-    expecting = "a segmentation is neither a list of polygons nor an RLE"
-)]
+#[serde(untagged)]
 enum Segmentation {
-    Polygons(Vec<Vec<f64>>),
+    Polygons(Vec<Vec<Number>>),
     Runs { size: [u32; 2], counts: Vec<u32> },
     Compressed { size: [u32; 2], counts: String },
+    Other(IgnoredAny),
 }
+
+/// Some tools write numbers as text. Any other value is NaN.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(from = "Value")]
+struct Number(f64);
 
 /// Finds images by the end of their paths.
 struct Images<'a> {
@@ -81,19 +90,28 @@ pub(super) fn read(tree: &Tree, classes: &mut ObjectClasses) -> Result<Option<Fo
     let mut ranks = HashMap::new();
     let mut n_others = 0;
     for file in candidates(tree) {
-        let Some(document) = read_document(tree, file)? else {
-            n_others += 1;
-            if n_others == MAX_OTHER_FILES {
-                break;
+        let path = &tree.entries[file].path;
+        let document = match read_document(tree, file) {
+            Ok(Some(document)) => document,
+            Ok(None) if n_others + 1 == MAX_OTHER_FILES => break,
+            Ok(None) => {
+                n_others += 1;
+                continue;
             }
-            continue;
+            Err(error) => {
+                let reason = problem_of(error)?;
+                found.invalid.push(DamagedFile {
+                    path: path.clone(),
+                    reason,
+                });
+                continue;
+            }
         };
 
-        let path = &tree.entries[file].path;
         let split = split_of(path);
         let rank = rank(path);
         let images = images.get_or_insert_with(|| Images::of(tree));
-        for (name, content) in document.contents(classes).map_err(refusal(tree, file))? {
+        for (name, content) in document.contents(classes) {
             let Some(image) = images.find(&name, path, split) else {
                 found
                     .unmatched
@@ -111,12 +129,13 @@ pub(super) fn read(tree: &Tree, classes: &mut ObjectClasses) -> Result<Option<Fo
             }
         }
     }
-    Ok(images.map(|_| found))
+    Ok((images.is_some() || !found.invalid.is_empty()).then_some(found))
 }
 
 /// Returns the JSON files that are not called after an image, the likeliest first.
 fn candidates(tree: &Tree) -> Vec<usize> {
     let mut files = files_with(tree, &["json"]);
+    files.retain(|file| tree.may_annotate(*file));
     if files.is_empty() {
         return files;
     }
@@ -171,7 +190,7 @@ fn read_document(tree: &Tree, file: usize) -> Result<Option<Document>, IndexErro
         return Ok(None);
     }
 
-    let document: Document = serde_json::from_str(text.trim_start_matches('\u{feff}'))
+    let document: Document = serde_json::from_str(&without_nan(text.trim_start_matches('\u{feff}')))
         .map_err(|error| {
             format!("the file is not in the format of COCO ({error}); correct it, or export it again")
         })
@@ -183,47 +202,86 @@ fn read_document(tree: &Tree, file: usize) -> Result<Option<Document>, IndexErro
         .then_some(document))
 }
 
-impl Document {
-    /// Returns the name and the objects of each image.
-    fn contents(self, classes: &mut ObjectClasses) -> Result<Vec<(PathBuf, Content)>, String> {
-        let of_images = self.images.iter().map(|image| key(&image.id)).duplicates();
-        let of_categories = self
-            .categories
-            .iter()
-            .map(|category| key(&category.id))
-            .duplicates();
-        if let Some(id) = of_images.chain(of_categories).next() {
-            return Err(format!(
-                "two images or two categories have the id {id}; give each its own"
-            ));
-        }
+/// Python writes NaN and Infinity, which JSON lacks. Replaces them by null.
+fn without_nan(text: &str) -> Cow<'_, str> {
+    if !text.contains("NaN") && !text.contains("Infinity") {
+        return text.into();
+    }
 
-        let names: HashMap<_, _> = self
-            .categories
-            .iter()
-            .map(|category| (key(&category.id), &*category.name))
+    let mut is_in_string = false;
+    let pieces = text.split_inclusive('"').map(|piece| {
+        let n_escapes = piece
+            .bytes()
+            .rev()
+            .skip(1)
+            .take_while(|byte| *byte == b'\\')
+            .count();
+        let was_in_string = is_in_string;
+        is_in_string ^= n_escapes % 2 == 0;
+        match was_in_string {
+            true => piece.to_owned(),
+            false => piece
+                .replace("-Infinity", "NaN")
+                .replace("Infinity", "NaN")
+                .replace("NaN", "null"),
+        }
+    });
+    pieces.collect()
+}
+
+impl Document {
+    /// Returns the name and the objects of each image. As in pycocotools, objects whose image is not listed do not count.
+    fn contents(&self, classes: &mut ObjectClasses) -> Vec<(PathBuf, Content)> {
+        let categories = self.categories.iter();
+        let names: HashMap<_, _> = categories
+            .map(|category| (key(&category.id), key(&category.name)))
             .collect();
         let mut by_image = self
             .annotations
-            .into_iter()
+            .iter()
             .into_group_map_by(|object| key(&object.image_id));
-        let mut contents = Vec::new();
-        for image in self.images {
-            let objects = by_image.remove(&key(&image.id)).unwrap_or_default();
-            // An object without a shape lies somewhere in the image, so the background is not known.
-            if objects.is_empty() || objects.iter().any(CocoObject::has_shape) {
-                let content = image.content(objects, &names, classes);
-                let content = content.map_err(|problem| format!("for {:?}, {problem}", image.file_name))?;
-                contents.push((image.file_name.replace('\\', "/").into(), content));
-            }
+
+        // A few unknown categories are mistakes. With more, the list was cut to the categories that matter.
+        let is_known = |object: &&CocoObject| names.contains_key(&key(&object.category_id));
+        let n_with_unknown = by_image
+            .values()
+            .filter(|objects| !objects.iter().all(is_known))
+            .count();
+        if n_with_unknown > (by_image.len() / 5).max(1)
+            && self.annotations.iter().any(|object| is_known(&object))
+        {
+            by_image.values_mut().for_each(|objects| objects.retain(is_known));
         }
 
-        match by_image.keys().min() {
-            Some(id) => Err(format!(
-                "no image has the image_id {id}; add the image, or remove its annotations"
-            )),
-            None => Ok(contents),
+        let images = Vec::from_iter(
+            self.images
+                .iter()
+                .unique_by(|image| (key(&image.id), image.name())),
+        );
+        let n_with_id = images.iter().counts_by(|image| key(&image.id));
+        let by_name = images.into_iter().into_group_map_by(|image| image.name());
+        let mut contents = Vec::new();
+        for (name, entries) in by_name.into_iter().sorted_by(|a, b| a.0.cmp(&b.0)) {
+            let ids = Vec::from_iter(entries.iter().map(|image| key(&image.id)));
+            let objects = Vec::from_iter(ids.iter().filter_map(|id| by_image.get(id)).flatten().copied());
+            let content = match ids.iter().find(|id| n_with_id[*id] > 1) {
+                Some(id) => Err(format!("another image has the id {id} too; give each its own")),
+                // An object without a shape lies somewhere in the image, so the background is not known.
+                None if !objects.is_empty() && !objects.iter().any(|object| object.has_shape()) => continue,
+                None => entries[0].content(&objects, &names, classes),
+            };
+            let content =
+                content.unwrap_or_else(|problem| Content::Invalid(format!("for {name:?}, {problem}")));
+            contents.push((name.into(), content));
         }
+        contents
+    }
+}
+
+impl From<Value> for Number {
+    fn from(value: Value) -> Self {
+        let number = value.as_f64().or_else(|| value.as_str()?.trim().parse().ok());
+        Self(number.filter(|number| number.is_finite()).unwrap_or(f64::NAN))
     }
 }
 
@@ -234,16 +292,22 @@ fn key(id: &Value) -> String {
 }
 
 impl CocoImage {
+    fn name(&self) -> String {
+        let name = self.file_name.as_ref().or(self.coco_url.as_ref());
+        name.map(|name| name.replace('\\', "/")).unwrap_or_default()
+    }
+
     fn content(
         &self,
-        written: Vec<CocoObject>,
-        names: &HashMap<String, &str>,
+        written: &[&CocoObject],
+        names: &HashMap<String, String>,
         classes: &mut ObjectClasses,
     ) -> Result<Content, String> {
-        let size = stated_size(self.width.unwrap_or(0.0), self.height.unwrap_or(0.0))?;
+        let [width, height] = [self.width, self.height].map(|side| side.map_or(0.0, |side| side.0));
+        let size = stated_size(width, height)?;
 
         let mut objects = Vec::new();
-        for object in written.into_iter().filter(CocoObject::has_shape) {
+        for object in written.iter().filter(|object| object.has_shape()) {
             let id = key(&object.category_id);
             let name = names
                 .get(&id)
@@ -263,7 +327,7 @@ impl CocoImage {
 
 impl CocoObject {
     fn has_shape(&self) -> bool {
-        self.outline().is_some() || self.bbox.as_ref().is_some_and(|values| !values.is_empty())
+        self.outline().is_some() || !self.bbox.as_array().map_or(self.bbox.is_null(), Vec::is_empty)
     }
 
     fn outline(&self) -> Option<&Segmentation> {
@@ -276,19 +340,28 @@ impl CocoObject {
     }
 
     fn shape(&self, image: Option<[u32; 2]>) -> Result<Shape, String> {
-        match (self.outline(), self.bbox.as_deref()) {
+        let bbox = Vec::<Number>::deserialize(&self.bbox).unwrap_or_default();
+        match (
+            self.outline(),
+            &Vec::from_iter(bbox.iter().map(|number| number.0))[..],
+        ) {
             (Some(Segmentation::Polygons(polygons)), _) => {
                 let corners = polygons.iter().map(|polygon| match polygon.as_chunks() {
-                    (corners, []) => Ok(corners.to_vec()),
-                    _ => Err("a polygon has an odd number of coordinates; write x and y for each corner"),
+                    (corners, []) if polygon.iter().all(|number| number.0.is_finite()) => {
+                        Ok(corners.iter().map(|[x, y]| [x.0, y.0]).collect())
+                    }
+                    _ => Err("a polygon does not consist of pairs of numbers; write x and y for each corner"),
                 });
                 Ok(Shape::Polygons(corners.try_collect()?))
+            }
+            (Some(Segmentation::Other(_)), _) => {
+                Err("a segmentation is neither a list of polygons nor an RLE; export it again".to_owned())
             }
             (Some(Segmentation::Runs { size, counts }), _) => runs(counts, *size, image),
             (Some(Segmentation::Compressed { size, counts }), _) => {
                 runs(&decompress(counts).unwrap_or_default(), *size, image)
             }
-            (None, Some(&[x, y, width, height])) if width >= 0.0 && height >= 0.0 => {
+            (None, &[x, y, width, height]) if width >= 0.0 && height >= 0.0 && (x + y).is_finite() => {
                 Ok(Shape::Box([x, y, x + width, y + height]))
             }
             (None, _) => Err("a bbox is invalid; write left, top, width and height in pixels".to_owned()),

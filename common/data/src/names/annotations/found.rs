@@ -1,9 +1,12 @@
 //! What the readers of all formats return, and how they read files.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
+use encoding_rs::{BIG5, EUC_KR, GBK, SHIFT_JIS, WINDOWS_1251, WINDOWS_1252};
 use itertools::Itertools;
+use m2t_common::error_chain;
+use m2t_common::note::Note;
 use m2t_pictures::class_map::{BACKGROUND, MAX_CLASSES, Object};
 use m2t_pictures::decode::MAX_PIXELS;
 use m2t_pictures::formats::is_among;
@@ -11,7 +14,7 @@ use serde::Serialize;
 
 use super::pairing::{Named, Pairing};
 use super::words::Words;
-use crate::base::error::IndexError;
+use crate::base::error::{DamagedFile, IndexError};
 use crate::base::limits::MAX_TABLE;
 use crate::base::spread;
 use crate::names::labels::text_of;
@@ -39,6 +42,10 @@ pub(crate) struct Found {
     pub(crate) annotations: Vec<Annotation>,
     /// Annotations that fit no image, or several.
     pub(crate) unmatched: Vec<PathBuf>,
+    /// Files that are so damaged that their images are unknown.
+    pub(crate) invalid: Vec<DamagedFile>,
+    /// The other files that were read, for their classes or splits.
+    pub(crate) settings: Vec<usize>,
 }
 
 /// Files are given by their position among the entries of the tree.
@@ -53,6 +60,8 @@ pub(crate) struct Annotation {
 pub(crate) enum Content {
     Mask,
     Objects(Vec<Object>, Coordinates),
+    /// Why it cannot be used, and the remedy.
+    Invalid(String),
 }
 
 #[derive(Clone, Copy)]
@@ -80,6 +89,8 @@ impl Found {
         Self {
             format,
             annotations: Vec::new(),
+            invalid: Vec::new(),
+            settings: Vec::new(),
             unmatched: Vec::new(),
         }
     }
@@ -93,6 +104,25 @@ impl Annotation {
             content,
             split: None,
         }
+    }
+}
+
+impl Content {
+    /// Reads and parses a file that annotates one image.
+    pub(super) fn of_file(
+        tree: &Tree,
+        file: usize,
+        parse: impl FnOnce(&str) -> Result<Self, String>,
+    ) -> Result<Self, IndexError> {
+        match read_text(tree, file) {
+            Ok(text) => Ok(parse(&text).unwrap_or_else(Self::Invalid)),
+            Err(error) => problem_of(error).map(Self::Invalid),
+        }
+    }
+
+    /// Whether it was made for a size, which may differ from its image's.
+    pub(crate) fn has_size(&self) -> bool {
+        matches!(self, Self::Mask | Self::Objects(_, Coordinates::Pixels(Some(_))))
     }
 }
 
@@ -112,23 +142,49 @@ impl ObjectClasses {
         Ok(number)
     }
 
-    /// Numbers the classes of `objects` alphabetically, after the background, so that all formats agree. Returns the names.
-    pub(crate) fn sort<'a>(self, objects: impl Iterator<Item = &'a mut Object>) -> Vec<String> {
+    /// Numbers the classes that `objects` have alphabetically, after the background, so that all formats agree. Returns the names.
+    pub(crate) fn sort(&self, objects: Vec<&mut Object>, notes: &mut Vec<Note>) -> Vec<String> {
+        let used: HashSet<u16> = objects.iter().map(|object| object.class).collect();
+        let named = self.0.iter().filter(|(_, number)| used.contains(number));
+        let by_name = named
+            .map(|(name, number)| (self.in_utf8(name), *number))
+            .into_group_map();
+
         let mut names = vec![BACKGROUND_NAME.to_owned()];
         let mut numbers = HashMap::new();
-        for (name, number) in self
-            .0
+        for (name, old) in by_name
             .into_iter()
-            .sorted_by_key(|(name, _)| (name.parse::<u32>().ok(), name.clone()))
+            .sorted_by_key(|(name, _)| (name.parse::<u32>().ok(), *name))
         {
-            numbers.insert(number, names.len() as u16);
-            names.push(name);
+            numbers.extend(old.into_iter().map(|number| (number, names.len() as u16)));
+            names.push(name.to_owned());
         }
-
         for object in objects {
             object.class = numbers.get(&object.class).copied().unwrap_or(object.class);
         }
+
+        let is_garbled = |name: &&String| {
+            let (_, _, is_beyond) = WINDOWS_1252.encode(name);
+            !is_beyond && !name.is_ascii() && !name.contains(|letter: char| letter.is_ascii_alphabetic())
+        };
+        notes.extend(names.iter().find(is_garbled).map(|name| {
+            Note::Warning(format!(
+                "class names such as {name} are in an unknown encoding; save the annotations in UTF-8"
+            ))
+        }));
         names
+    }
+
+    /// Files that are not UTF-8 were read as Windows-1252. If the bytes of `name` spell another class in an older encoding, returns
+    /// that class.
+    fn in_utf8<'a>(&'a self, name: &'a str) -> &'a str {
+        let (bytes, ..) = WINDOWS_1252.encode(name);
+        let readings = [GBK, SHIFT_JIS, EUC_KR, BIG5, WINDOWS_1251].into_iter();
+        // Some short names in GBK are also valid UTF-8.
+        let readings = readings.cartesian_product([&bytes[..], name.as_bytes()]);
+        let mut known =
+            readings.filter_map(|(encoding, bytes)| self.0.get_key_value(&*encoding.decode(bytes).0));
+        known.next().map_or(name, |(other, _)| other)
     }
 }
 
@@ -139,8 +195,9 @@ impl Sidecars {
         extension: &str,
         has_format: impl Fn(&str) -> bool,
     ) -> Result<Option<Self>, IndexError> {
-        let files = Named::each(tree, files_with(tree, &[extension]).into_iter()).collect_vec();
-        let pairing = Pairing::new(tree, &files);
+        let files = files_with(tree, &[extension]).into_iter();
+        let mut files = Named::each(tree, files.filter(|file| tree.may_annotate(*file))).collect_vec();
+        let pairing = Pairing::new(tree, &mut files);
 
         let mut found = Self {
             pairs: Vec::new(),
@@ -154,7 +211,7 @@ impl Sidecars {
             let mut pairs = Vec::new();
             let mut others = Vec::new();
             for file in kind {
-                match pairing.images_of(file, usize::MAX)[..] {
+                match pairing.images_of(file)[..] {
                     [image] => pairs.push((file.entry, image.entry)),
                     _ => others.push(file),
                 }
@@ -225,6 +282,15 @@ pub(crate) fn refusal(tree: &Tree, file: usize) -> impl Fn(String) -> IndexError
     }
 }
 
+/// Returns what is wrong with a file. The failure of a bucket says nothing about it, and stays an error.
+pub(crate) fn problem_of(error: IndexError) -> Result<String, IndexError> {
+    match error {
+        IndexError::Annotations { problem, .. } => Ok(problem),
+        IndexError::Bucket(_) | IndexError::Store(_) => Err(error),
+        other => Ok(error_chain(&other)),
+    }
+}
+
 pub(super) fn read_text(tree: &Tree, file: usize) -> Result<String, IndexError> {
     let bytes = tree.read_small(&tree.entries[file], MAX_TABLE)?;
     text_of(&bytes).ok_or_else(|| refusal(tree, file)("the file is not text; save it in UTF-8".to_owned()))
@@ -236,8 +302,6 @@ pub(super) fn text_if_possible(tree: &Tree, file: usize) -> Result<Option<String
 
 /// Reads a file that may have nothing to do with annotations, so only the failure of a bucket is an error.
 pub(super) fn read_if_possible(tree: &Tree, file: usize, limit: u64) -> Result<Option<Vec<u8>>, IndexError> {
-    match tree.read_small(&tree.entries[file], limit) {
-        Err(error @ (IndexError::Bucket(_) | IndexError::Store(_))) => Err(error),
-        read => Ok(read.ok()),
-    }
+    let read = tree.read_small(&tree.entries[file], limit);
+    read.map(Some).or_else(|error| problem_of(error).map(|_| None))
 }

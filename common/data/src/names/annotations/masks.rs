@@ -9,6 +9,7 @@ use std::ffi::OsStr;
 use itertools::Itertools;
 use m2t_common::counted;
 use m2t_common::note::Note;
+use m2t_common::recipe::AnnotationOptions;
 use m2t_pictures::look::{LOOKED_AT, Look};
 
 use super::found::{Annotation, Content, Format, Found, read_if_possible};
@@ -63,29 +64,33 @@ pub(crate) fn describe(tree: &Tree) -> Option<Note> {
     Some(Note::Info(format!("{MASKS_NOTE}{files}, such as {first}")))
 }
 
-/// Pairs the marked masks with their images. Of several kinds of masks, takes the one with classes.
-pub(super) fn read(tree: &Tree) -> Option<Found> {
-    let masks = Named::each(
-        tree,
-        tree.entries.iter().positions(|entry| entry.kind == Kind::Mask),
-    )
-    .collect_vec();
-    let pairing = Pairing::new(tree, &masks);
+/// Pairs the marked masks with their images. Of several kinds of masks, takes the one with classes, unless `options` ask for objects.
+pub(super) fn read(tree: &Tree, options: &AnnotationOptions) -> Option<Found> {
+    let masks = tree.entries.iter().positions(|entry| entry.kind == Kind::Mask);
+    let mut masks = Named::each(tree, masks.filter(|mask| tree.may_annotate(*mask))).collect_vec();
+    let pairing = Pairing::new(tree, &mut masks);
 
     let mut found = Found::new(Format::Masks);
     let mut pairs = Vec::new();
     for mask in &masks {
-        match pairing.images_of(mask, mask.n_marks() - 1)[..] {
+        match pairing.images_of(mask)[..] {
             [image] => pairs.push(Pair { mask, image }),
             _ => found.unmatched.push(mask.path.to_owned()),
         }
     }
 
-    pairs.retain(|pair| !pair.has_any(&OF_INSTANCES));
-    for pair in pairs
-        .iter()
-        .min_set_by_key(|pair| (pair.has_any(&SECOND_CHOICE), !pair.has_any(&["trainid"])))
-    {
+    if !options.instance_masks && tree.annotations.is_empty() {
+        pairs.retain(|pair| !pair.has_any(&OF_INSTANCES));
+    }
+    let rank = |pair: &&Pair<'_>| {
+        let is_other_kind = pair.has_any(&OF_INSTANCES) != options.instance_masks;
+        (
+            is_other_kind,
+            pair.has_any(&SECOND_CHOICE),
+            !pair.has_any(&["trainid"]),
+        )
+    };
+    for pair in pairs.iter().min_set_by_key(rank) {
         found
             .annotations
             .push(Annotation::new(pair.image.entry, pair.mask.entry, Content::Mask));
@@ -95,13 +100,13 @@ pub(super) fn read(tree: &Tree) -> Option<Found> {
 
 /// Returns the entries of the masks, and a warning for each group that only its names make masks.
 fn find(tree: &Tree) -> Result<(Vec<usize>, Vec<Note>), IndexError> {
-    let files = candidates(tree);
-    let pairing = Pairing::new(tree, &files);
+    let mut files = candidates(tree);
+    let pairing = Pairing::new(tree, &mut files);
 
     let mut groups: BTreeMap<_, Vec<Pair<'_>>> = BTreeMap::new();
     let mut unpaired = Vec::new();
     for mask in &files {
-        let images = pairing.images_of(mask, mask.n_marks() - 1);
+        let images = pairing.images_of(mask);
         match images.first().map(|image| Pair { mask, image }) {
             Some(pair) if images.len() == 1 || !pair.may_be_classes() => {
                 groups
@@ -120,7 +125,7 @@ fn find(tree: &Tree) -> Result<(Vec<usize>, Vec<Note>), IndexError> {
             pairs.extend(group);
         } else if !group[0].may_be_classes() {
             doubts.push(Note::Warning(format!(
-                "{DOUBT_NOTE}: {}, such as {}; if they are masks, save them as PNG, or move them out of the data",
+                "{DOUBT_NOTE}: {}, such as {}; if they are masks, name them with --annotations",
                 counted(group.len() as u64, "file"),
                 group[0].mask.path.display()
             )));

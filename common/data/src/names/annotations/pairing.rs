@@ -2,7 +2,11 @@
 //!
 //! Without the [words for roles](super::words), both have the same name and lie in the same folders. So the order of
 //! `train` and `images` does not matter, and scenes may repeat each other's names. If no image lies in such folders, one
-//! path may have more words than the other, as with `aerial/1.jpg` and `masks/1.png`.
+//! path may have more words than the other, as with `aerial/1.jpg` and `masks/1.png`. If that pairs no file at all,
+//! the folders may differ in anything but their split.
+//!
+//! Files that the user has named need not know the words for roles. If none has the name of an image, the words that all names
+//! in a folder share are dropped: `21_manual1.gif` annotates `21_training.tif`, and `case_1.png` annotates `case_1_0000.png`.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -11,7 +15,8 @@ use std::rc::Rc;
 use itertools::Itertools;
 
 use super::words::Words;
-use crate::names::tree::Tree;
+use crate::names::part_name::PartName;
+use crate::names::tree::{Kind, Tree};
 
 /// Among more images of one name, only equal folders make a pair.
 const MAX_NAMESAKES: usize = 64;
@@ -19,20 +24,33 @@ const MAX_NAMESAKES: usize = 64;
 const SUFFIXES: [&str; 2] = ["l", "p"];
 
 /// A file with the words of its path.
+#[derive(Clone)]
 pub(super) struct Named<'a> {
     /// Its position among the entries of the tree.
     pub(super) entry: usize,
     pub(super) path: &'a Path,
     pub(super) folder: Rc<Words>,
     pub(super) stem: Words,
+    /// Whether it is an annotation whatever its words are. Otherwise it needs more marks than its image.
+    is_certain: bool,
 }
 
 /// The images that some files may annotate.
+#[derive(Default)]
 pub(super) struct Pairing<'a> {
     /// By the identity of the name, and sorted by that of the folder.
     images: HashMap<Vec<String>, Vec<Named<'a>>>,
     /// For the identity of each folder, the fewest marks that an image in it has.
     fewest_marks: HashMap<Vec<String>, usize>,
+    /// Whether folders only need the same split.
+    is_loose: bool,
+}
+
+/// An end of a name.
+#[derive(Clone, Copy)]
+enum End {
+    First,
+    Last,
 }
 
 impl<'a> Named<'a> {
@@ -42,12 +60,13 @@ impl<'a> Named<'a> {
             let file = &tree.entries[entry];
             let folder = folders
                 .entry(file.folder().as_os_str())
-                .or_insert_with_key(|name| Rc::new(Words::of(name)));
+                .or_insert_with_key(|name| Rc::new(Words::of(tree.absolute_top.join(name).as_os_str())));
             Self {
                 entry,
                 path: &file.path,
                 folder: Rc::clone(folder),
                 stem: Words::of(file.path.file_stem().unwrap_or_default()),
+                is_certain: file.kind == Kind::Other || tree.is_named(&file.path),
             }
         })
     }
@@ -71,17 +90,41 @@ impl<'a> Named<'a> {
 }
 
 impl<'a> Pairing<'a> {
-    pub(super) fn new(tree: &'a Tree, files: &[Named<'_>]) -> Self {
-        let mut pairing = Self {
-            images: HashMap::new(),
-            fewest_marks: HashMap::new(),
+    /// May reorder named `files`, and shorten their identities.
+    pub(super) fn new(tree: &'a Tree, files: &mut [Named<'_>]) -> Self {
+        let Some(first) = files.first() else {
+            return Self::default();
         };
-        if files.is_empty() {
+        let images = || Named::each(tree, tree.entries.iter().positions(|entry| entry.kind.is_image()));
+        let mut pairing = Self::of(images(), files);
+        if pairing.pairs_any(files) || !tree.is_named(first.path) {
             return pairing;
         }
 
+        let mut images = images().collect_vec();
+        for (of_images, of_files) in [
+            (Some(End::Last), None),
+            (None, Some(End::Last)),
+            (Some(End::First), Some(End::First)),
+        ] {
+            of_images.inspect(|end| end.trim(&mut images));
+            of_files.inspect(|end| end.trim(files));
+            pairing = Self::of(images.iter().cloned(), files);
+            if pairing.pairs_any(files) {
+                break;
+            }
+        }
+        pairing
+    }
+
+    fn pairs_any(&self, files: &[Named<'_>]) -> bool {
+        files.iter().any(|file| !self.images_of(file).is_empty())
+    }
+
+    fn of(images: impl Iterator<Item = Named<'a>>, files: &[Named<'_>]) -> Self {
+        let mut pairing = Self::default();
         let wanted: HashSet<_> = files.iter().flat_map(Named::identities).collect();
-        for image in Named::each(tree, tree.entries.iter().positions(|entry| entry.kind.is_image())) {
+        for image in images {
             let fewest = pairing
                 .fewest_marks
                 .entry(image.folder.identity.clone())
@@ -99,11 +142,18 @@ impl<'a> Pairing<'a> {
         for namesakes in pairing.images.values_mut() {
             namesakes.sort_by(|a, b| (&a.folder.identity, a.path).cmp(&(&b.folder.identity, b.path)));
         }
+        pairing.is_loose = !pairing.pairs_any(files);
         pairing
     }
 
-    /// Returns the images that fit `file` best, among those with at most `max_marks`. More than one is ambiguous.
-    pub(super) fn images_of(&self, file: &Named<'_>, max_marks: usize) -> Vec<&Named<'a>> {
+    /// Returns the images that fit `file` best. More than one is ambiguous.
+    pub(super) fn images_of(&self, file: &Named<'_>) -> Vec<&Named<'a>> {
+        let max_marks = if file.is_certain {
+            usize::MAX
+        } else {
+            file.n_marks().saturating_sub(1)
+        };
+        let are_near = if self.is_loose { have_one_split } else { are_nested };
         let folder = &file.folder.identity;
         let has_own_folder = self
             .fewest_marks
@@ -122,14 +172,49 @@ impl<'a> Pairing<'a> {
 
             let fitting = near
                 .iter()
-                .filter(|image| image.n_marks() <= max_marks && are_nested(folder, &image.folder.identity));
-            let best = fitting.min_set_by_key(|image| (image.n_marks(), !has_name_of(file.path, image.path)));
+                .filter(|image| image.n_marks() <= max_marks && are_near(folder, &image.folder.identity));
+            let best = fitting.min_set_by_key(|image| {
+                let is_exact = file.is_certain && file.path.file_stem() == image.path.file_stem();
+                (!is_exact, image.n_marks(), !has_name_of(file.path, image.path))
+            });
             if !best.is_empty() {
                 return best;
             }
         }
         Vec::new()
     }
+}
+
+impl End {
+    /// Drops the words at this end that all names in a folder share. Each name keeps at least one.
+    fn trim(self, names: &mut [Named<'_>]) {
+        let place = |name: &Named<'_>| match self {
+            Self::First => 0,
+            Self::Last => name.stem.identity.len() - 1,
+        };
+
+        names.sort_by_key(|name| name.path.parent());
+        for folder in names.chunk_by_mut(|a, b| a.path.parent() == b.path.parent()) {
+            while folder.len() > 1
+                && folder.iter().all(|name| name.stem.identity.len() > 1)
+                && folder
+                    .iter()
+                    .map(|name| &name.stem.identity[place(name)])
+                    .all_equal()
+            {
+                for name in &mut *folder {
+                    name.stem.identity.remove(place(name));
+                }
+            }
+        }
+    }
+}
+
+/// Whether two folders name no different splits, below the folders that they share.
+fn have_one_split(one: &[String], other: &[String]) -> bool {
+    let n_shared = one.iter().zip(other).take_while(|(a, b)| a == b).count();
+    let names = [one, other].map(|words| words[n_shared..].iter().rev().find_map(PartName::parse));
+    names.into_iter().flatten().map(|name| name.part).all_equal()
 }
 
 /// Whether one list has all words of the other, in their order.

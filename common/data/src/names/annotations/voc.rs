@@ -8,7 +8,7 @@ use quick_xml::events::Event;
 use serde::Deserialize;
 
 use super::found::{
-    Annotation, Content, Coordinates, Format, Found, ObjectClasses, Sidecars, files_with, read_text, refusal,
+    Annotation, Content, Coordinates, Format, Found, ObjectClasses, Sidecars, files_with, read_text,
     stated_size,
 };
 use crate::base::error::IndexError;
@@ -43,7 +43,7 @@ pub(super) fn read(tree: &Tree, classes: &mut ObjectClasses) -> Result<Option<Fo
     let mut found = Found::new(Format::Voc);
     found.unmatched = files.unmatched;
     for (file, image) in files.pairs {
-        let content = parse(&read_text(tree, file)?, classes).map_err(refusal(tree, file))?;
+        let content = Content::of_file(tree, file, |text| parse(text, classes))?;
         found.annotations.push(Annotation::new(image, file, content));
     }
     Ok(Some(found))
@@ -84,6 +84,7 @@ pub(super) fn apply_image_sets(tree: &Tree, found: &mut Found) -> Result<(), Ind
             .ancestors()
             .nth(folder.iter().count())
             .unwrap_or("".as_ref());
+        found.settings.push(*file);
         let text = read_text(tree, *file)?;
         let listed: HashSet<_> = text
             .lines()

@@ -64,7 +64,7 @@ const SPLITS: [&str; 4] = ["train", "valid", "val", "test"];
 /// A longer word is no compound of roles.
 const MAX_LETTERS: usize = 32;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Words {
     pub(super) roles: Vec<&'static str>,
     /// The other words and the numbers, in lower case.

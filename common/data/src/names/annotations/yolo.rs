@@ -59,7 +59,7 @@ pub(super) fn read(tree: &Tree, classes: &mut ObjectClasses) -> Result<Option<Fo
     found.unmatched.retain(|path| !is_class_list(path));
 
     // Merged data sets number their classes differently, so the nearest settings apply.
-    let all_settings = read_settings(tree)?;
+    let all_settings = read_settings(tree, &mut found.settings)?;
     let nearest = |(file, _): &(usize, usize)| {
         let is_around = |settings: &Settings| tree.entries[*file].path.starts_with(&settings.folder);
         all_settings.iter().position(is_around).unwrap_or(0)
@@ -72,19 +72,16 @@ pub(super) fn read(tree: &Tree, classes: &mut ObjectClasses) -> Result<Option<Fo
         .sorted()
     {
         let settings = &all_settings[number];
+        let keypoints = settings.kpt_shape.or_else(|| keypoints_above(tree, pairs[0].0));
         let mut parser = Parser {
             names: settings.class_names(),
-            n_keypoint_values: settings
-                .kpt_shape
-                .map_or(0, |[n, each]| usize::from(n) * usize::from(each)),
+            n_keypoint_values: keypoints.map_or(0, |[n, each]| usize::from(n) * usize::from(each)),
             classes,
         };
 
         let mut annotations = Vec::new();
         for (file, image) in pairs {
-            let content = parser
-                .file(&read_text(tree, file)?)
-                .map_err(refusal(tree, file))?;
+            let content = Content::of_file(tree, file, |text| parser.file(text))?;
             annotations.push(Annotation::new(image, file, content));
         }
         settings.apply_splits(tree, &mut annotations)?;
@@ -115,8 +112,17 @@ fn is_class_list(path: &Path) -> bool {
     CLASS_LISTS.iter().any(|name| path.ends_with(name))
 }
 
-/// Returns at least one, and those of inner folders first.
-fn read_settings(tree: &Tree) -> Result<Vec<Settings>, IndexError> {
+/// Keypoints cannot be told from the corners of a polygon, so this looks for their `data.yaml` even above the data. The user
+/// may have named only `train`.
+fn keypoints_above(tree: &Tree, file: usize) -> Option<[u16; 2]> {
+    let file = std::path::absolute(tree.describe(&tree.entries[file])).ok()?;
+    let mut folders = file.ancestors().skip(1).take(3);
+    let text = folders.find_map(|folder| std::fs::read_to_string(folder.join("data.yaml")).ok())?;
+    parse_settings(&text).ok()?.kpt_shape
+}
+
+/// Returns at least one, and those of inner folders first. Adds their files to `files`.
+fn read_settings(tree: &Tree, files: &mut Vec<usize>) -> Result<Vec<Settings>, IndexError> {
     let mut all = Vec::new();
     let yaml = files_with(tree, &["yaml", "yml"]).into_iter();
     for file in yaml.sorted_by_key(|file| tree.entries[*file].name() != "data.yaml") {
@@ -124,6 +130,7 @@ fn read_settings(tree: &Tree) -> Result<Vec<Settings>, IndexError> {
         let mut keys = text.lines().filter_map(|line| line.split_once(':'));
         if keys.any(|(key, _)| ["names", "nc"].contains(&key.trim_matches([' ', '"', '\'']))) {
             let settings = parse_settings(&text).map_err(refusal(tree, file))?;
+            files.push(file);
             all.push(Settings {
                 folder: tree.entries[file].folder().to_owned(),
                 ..settings
@@ -133,6 +140,7 @@ fn read_settings(tree: &Tree) -> Result<Vec<Settings>, IndexError> {
 
     if all.is_empty() {
         for file in tree.entries.iter().positions(|entry| is_class_list(&entry.path)) {
+            files.push(file);
             all.push(Settings {
                 names: read_text(tree, file)?.trim().lines().map(str::trim).collect(),
                 folder: tree.entries[file].folder().to_owned(),

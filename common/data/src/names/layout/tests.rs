@@ -13,6 +13,7 @@ fn select(paths: &[String], purpose: Purpose) -> Result<Selection, IndexError> {
     }
     let location = Location {
         known: None,
+        annotations: Vec::new(),
         list: None,
         files: [].into(),
         labels: Default::default(),

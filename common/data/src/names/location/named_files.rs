@@ -57,6 +57,7 @@ pub(super) fn location(named: List, list: Option<PathBuf>, known: Option<&PathSe
         top: folder.to_owned(),
         inner: PathBuf::new(),
         known: None,
+        annotations: Vec::new(),
     })
 }
 

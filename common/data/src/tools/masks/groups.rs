@@ -120,7 +120,7 @@ impl<'a> Groups<'a> {
                 let entry = index.entry(sample);
                 let role = has_roles.then_some(folder_name(entry));
                 by_role
-                    .entry((role, rest, extension(entry)))
+                    .entry((part_of(index, sample), role, rest, extension(entry)))
                     .or_default()
                     .push(sample);
             }
@@ -159,6 +159,12 @@ impl<'a> Groups<'a> {
     }
 }
 
+/// Returns the number of the path that a sample comes from, if there are several.
+pub(super) fn part_of(index: &Index, sample: Sample) -> Option<usize> {
+    let mut parts = index.parts().iter();
+    parts.position(|part| index.locate(sample).starts_with(part.root()))
+}
+
 fn has_few_folder_names(index: &Index) -> bool {
     let mut names = BTreeSet::new();
     for entry in index.entries() {
@@ -170,12 +176,14 @@ fn has_few_folder_names(index: &Index) -> bool {
     true
 }
 
+/// Leaves out the `~2` that tells the namesakes of several paths apart.
 fn stem(entry: EntryRef<'_>) -> &str {
-    entry
+    let stem = entry
         .below
         .file_stem()
         .and_then(OsStr::to_str)
-        .unwrap_or_default()
+        .unwrap_or_default();
+    stem.split('~').next().unwrap_or(stem)
 }
 
 fn extension(entry: EntryRef<'_>) -> &OsStr {

@@ -78,6 +78,7 @@ pub(crate) fn answer_on(topic: SurveyTopic) -> SurveyAnswer {
                 side: Some(64),
                 n_tiles: None,
                 n_annotated: 0,
+                n_like_masks: 0,
                 held_out: HeldOut::None,
             },
             fingerprint: "first".into(),

@@ -26,9 +26,15 @@ fn cross_validated_miou_does_not_depend_on_the_number_of_devices() {
     }
 
     let recipe = &recipe("");
-    let found = Annotations::open(&data, None, &recipe.images, &Cache::none())
-        .unwrap()
-        .unwrap();
+    let found = Annotations::open(
+        &data,
+        None,
+        &recipe.images,
+        &recipe.run.annotation_options(),
+        &Cache::none(),
+    )
+    .unwrap()
+    .unwrap();
     let evaluator = &MaskEvaluator::new(&found, 250, 2);
     let [alone, together] = [1, 3].map(|n_devices| {
         let mut all = by_devices(n_devices, |_, group| {
