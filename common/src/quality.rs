@@ -19,6 +19,11 @@ pub const FEATURE_SPREAD: &str = "feature_spread";
 /// RankMe (arXiv 2210.02885) of the teacher's features: the exponential of the entropy of their singular values,
 /// divided by their sum. It lies between 1 and the number of features or images.
 pub const EFFECTIVE_RANK: &str = "effective_rank";
+/// The effective rank of a random encoder with the BatchNorm statistics that it is initialised with. Only step 0 has it, and
+/// its other measures are then taken with statistics of the images.
+pub const UNCALIBRATED_RANK: &str = "uncalibrated_rank";
+/// The share of the images whose features are not finite. If there are any, it is the only measure of its step.
+pub const NOT_FINITE: &str = "not_finite_features";
 /// Of a distillation: the share of the frozen teacher's nearest neighbours that the encoder finds too, among images that it
 /// does not train on. An image's neighbours are the nearest tenth of these images.
 pub const TEACHER_NEIGHBOURS: &str = "teacher_neighbours";
@@ -32,7 +37,8 @@ pub fn teacher_neighbours_at(pixels: u32) -> String {
 
 /// Whether a measure has a course that is worth showing. The others only serve a verdict.
 pub fn is_shown(name: &str) -> bool {
-    name == TEACHER_NEIGHBOURS || !name.starts_with(TEACHER_NEIGHBOURS)
+    let is_hidden = name.starts_with(TEACHER_NEIGHBOURS) || [UNCALIBRATED_RANK, NOT_FINITE].contains(&name);
+    name == TEACHER_NEIGHBOURS || !is_hidden
 }
 
 /// Returns a measure for people: `feature spread 0.612`.

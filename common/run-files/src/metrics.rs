@@ -129,6 +129,14 @@ impl MetricsLine {
 
     /// Replays the measures of all steps, so that a restarted coordinator also knows of a past collapse.
     pub fn measure_history(folder: &Path, recipe: &Recipe) -> io::Result<MeasureHistory> {
+        Self::measure_history_upto(folder, recipe, Step(u64::MAX))
+    }
+
+    pub(crate) fn measure_history_upto(
+        folder: &Path,
+        recipe: &Recipe,
+        last: Step,
+    ) -> io::Result<MeasureHistory> {
         let Some(file) = crate::if_found(File::open(folder.join(METRICS)))? else {
             return Ok(MeasureHistory::default());
         };
@@ -143,6 +151,7 @@ impl MetricsLine {
             if let Ok(line) = str::from_utf8(&line)
                 && line.contains("\"measures\"")
                 && let Ok(line) = Self::parse(line)
+                && line.step <= last.0
             {
                 history.add(Step(line.step), line.measures, recipe);
             }
@@ -296,6 +305,7 @@ mod tests {
             newest: measures(0.6),
             newest_step: Step(3),
             first_collapse: Some(Step(2)),
+            healthy_ranks: [(Step(2), None), (Step(3), Some(400.0))].into(),
         };
         assert_eq!(
             MetricsLine::measure_history(folder.path(), &recipe).unwrap(),

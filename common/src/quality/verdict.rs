@@ -7,11 +7,13 @@ mod finding;
 mod sentence;
 mod weighing;
 
+use std::collections::BTreeMap;
+
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::quality::evaluation::{EvaluationLine, Method};
-use crate::quality::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
+use crate::quality::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures, NOT_FINITE, UNCALIBRATED_RANK};
 use crate::recipe::{EncoderKind, EncoderStatistics};
 use crate::{Recipe, Step};
 pub use closeness::{Approach, Closeness};
@@ -27,6 +29,12 @@ const LEAST_RANK: f64 = 3.0;
 /// And those whose entropy, the logarithm of the rank, is less than this share of that at step 0. Healthy training
 /// raises the rank of a random encoder.
 const LEAST_ENTROPY_SHARE: f64 = 0.85;
+/// With its initial BatchNorm statistics, a deep random encoder has a rank near 1, because its residual sums grow in one
+/// direction. With statistics of the images it has a high rank, of which healthy runs have kept at least 0.74 of the entropy.
+const LEAST_ENTROPY_SHARE_OF_CALIBRATED: f64 = 0.5;
+/// Running statistics have settled once their initial values have less weight. A MobileNetV3 that trains well has a rank of 1
+/// at a weight of 0.03, and a third of its later rank at 0.001.
+const SETTLED_WEIGHT: f64 = 1e-6;
 /// A pretrained encoder rightly drops the directions that a narrow domain does not need. Sound runs have kept as little as
 /// 0.85 of the entropy, and collapsed ones 0.6 at most: on blood cells, a rank of 79 from 174, and of 16 from 138.
 const LEAST_ENTROPY_SHARE_OF_WEIGHTS: f64 = 0.72;
@@ -39,7 +47,7 @@ const LEAST_ENTROPY_SHARE_WITH_LAYER_NORM: f64 = 0.5;
 #[display(rename_all = "snake_case")]
 #[serde(rename_all = "snake_case")]
 pub enum VerdictKind {
-    /// The encoder gives all images nearly the same features.
+    /// The encoder gives all images nearly the same features, or features that are not finite.
     Collapsed,
     /// The encoder is measurably less accurate than at step 0, or in the end than the pretrained weights at their best size.
     BelowStart,
@@ -96,6 +104,8 @@ pub struct MeasureHistory {
     pub newest_step: Step,
     /// The first step whose measures showed a collapse.
     pub first_collapse: Option<Step>,
+    /// The effective rank of each measured step after 0; `None` if it was collapsed or had diverged.
+    pub healthy_ranks: BTreeMap<Step, Option<f64>>,
 }
 
 impl MeasureHistory {
@@ -105,16 +115,82 @@ impl MeasureHistory {
             return;
         }
 
+        self.newest.remove(NOT_FINITE);
         self.newest.extend(measures);
         self.newest_step = step;
+
         if self.collapse(recipe).is_some() {
             self.first_collapse.get_or_insert(step);
         }
+
+        let is_healthy = collapse(&self.newest, &self.initial, recipe).is_none();
+        let rank = self.newest.get(EFFECTIVE_RANK).filter(|_| is_healthy);
+        self.healthy_ranks.insert(step, rank.copied());
+    }
+
+    /// Forgets which of the steps after `after` were healthy, because they will be computed again.
+    pub fn truncate_after(&mut self, after: Step) {
+        self.first_collapse = self.first_collapse.filter(|step| *step <= after);
+        self.healthy_ranks.retain(|step, _| *step <= after);
+        if self.newest_step > after {
+            self.newest.remove(NOT_FINITE);
+        }
+    }
+
+    /// Whether the state of `step` is known to have neither collapsed nor diverged. Unless it was measured itself, the
+    /// measures before and after it must both be healthy.
+    pub fn is_healthy(&self, step: Step) -> bool {
+        let before = self.healthy_ranks.range(..=step).next_back();
+        let after = self.healthy_ranks.range(step..).next();
+        before.is_none_or(|(_, rank)| rank.is_some()) && after.is_some_and(|(_, rank)| rank.is_some())
+    }
+
+    /// Whether the newest measurement found features that are not finite.
+    pub fn has_diverged(&self) -> bool {
+        self.newest.contains_key(NOT_FINITE)
+    }
+
+    /// Returns the step of a collapse that has passed, if the run has not made up for it. From random weights, the features
+    /// often shrink before they spread; the run has recovered once their rank is higher than ever before the collapse.
+    fn lasting_collapse(&self, recipe: &Recipe) -> Option<Step> {
+        let step = self.first_collapse?;
+        let initial = [UNCALIBRATED_RANK, EFFECTIVE_RANK].map(|name| self.initial.get(name));
+        let earlier = self.healthy_ranks.range(..step).map(|(_, rank)| rank.as_ref());
+        let ranks = earlier.chain([initial[0].or(initial[1])]).flatten();
+        let highest = ranks.copied().fold(2.0 * LEAST_RANK, f64::max);
+
+        let is_higher = self
+            .newest
+            .get(EFFECTIVE_RANK)
+            .is_some_and(|rank| *rank > highest);
+        (recipe.is_from_weights() || !is_higher).then_some(step)
     }
 
     /// Returns a verdict if the newest measures show a collapse.
     pub fn collapse(&self, recipe: &Recipe) -> Option<Verdict> {
-        collapse(&self.newest, &self.initial, recipe)
+        collapse(&self.newest, &self.initial, recipe).filter(|_| !self.is_settling(recipe))
+    }
+
+    /// Whether the BatchNorm statistics of a random encoder may still hide its features, as they do at step 0.
+    fn is_settling(&self, recipe: &Recipe) -> bool {
+        let initial_weight = (1.0 - recipe.statistics_rate()).powf(self.newest_step.0 as f64);
+        self.initial.contains_key(UNCALIBRATED_RANK)
+            && initial_weight > SETTLED_WEIGHT
+            && !self.has_diverged()
+            && self.healthy_ranks.values().all(Option::is_none)
+    }
+
+    /// Returns the verdict on a last state that looks collapsed before its statistics have settled.
+    fn unsettled(&self, recipe: &Recipe) -> Option<Verdict> {
+        let finding = same_features(&self.newest, recipe).filter(|_| self.is_settling(recipe))?;
+        Some(Verdict {
+            kind: VerdictKind::Collapsed,
+            text: format!(
+                "the encoder has collapsed, or its BatchNorm statistics have not settled in {}; {finding}; hint: train for \
+                 at least 150 steps",
+                crate::counted(self.newest_step.0, "step")
+            ),
+        })
     }
 }
 
@@ -141,11 +217,15 @@ pub fn judge(
     mut circumstances: Circumstances,
 ) -> Judgement {
     let mut verdicts = Vec::from_iter(measures.collapse(recipe));
+    if circumstances.stage == Stage::Ended {
+        verdicts.extend(measures.unsettled(recipe));
+    }
     circumstances.is_collapsed = !verdicts.is_empty();
 
     // A collapse that has passed is told only in the end, so that the alerts of a run that recovers fall silent.
     if !circumstances.is_collapsed && circumstances.stage == Stage::Ended {
-        verdicts.extend(measures.first_collapse.map(|step| passed_collapse(step, recipe)));
+        let lasting = measures.lasting_collapse(recipe);
+        verdicts.extend(lasting.map(|step| passed_collapse(step, recipe)));
     }
     verdicts.extend(below_start(evaluations, recipe, circumstances));
     let comparison = compare(evaluations, recipe, circumstances);
@@ -175,6 +255,12 @@ fn collapse(measures: &Measures, initial: &Measures, recipe: &Recipe) -> Option<
              normalisation; hint: start again with --init WEIGHTS#input=caffe, #input=0..1, or their augment.mean and \
              augment.std; hint: m2t report --pictures shows whether the images are misread instead"
         ),
+        None if measures.contains_key(NOT_FINITE) => {
+            format!(
+                "the encoder has diverged; its features are not finite; {}",
+                cure(recipe)
+            )
+        }
         None => {
             let finding =
                 same_features(measures, recipe).or_else(|| fewer_directions(measures, initial, recipe))?;
@@ -212,8 +298,15 @@ fn fewer_directions(measures: &Measures, initial: &Measures, recipe: &Recipe) ->
     } else {
         LEAST_ENTROPY_SHARE
     };
+    let least_rank = match initial.get(UNCALIBRATED_RANK) {
+        Some(uncalibrated) => {
+            let of_calibrated = initial_rank.powf(LEAST_ENTROPY_SHARE_OF_CALIBRATED);
+            of_calibrated.max(uncalibrated.min(initial_rank).powf(share))
+        }
+        None => initial_rank.powf(share),
+    };
 
-    (rank < initial_rank.powf(share)).then(|| {
+    (rank < least_rank).then(|| {
         format!(
             "its features vary in far fewer directions than at the start (effective rank {rank:.1}, from {initial_rank:.1})"
         )

@@ -1,6 +1,6 @@
 //! The image sizes at which pretrained weights are good. A run trains at such a size, and is compared with them there.
 
-use super::{EncoderStatistics, InitialBlocks, InitialFilters, Recipe, WeightsOrigin};
+use super::{EncoderStatistics, InitialBlocks, InitialFilters, Recipe, TeacherNormKind, WeightsOrigin};
 use crate::network::Stem;
 
 /// The size for which nearly all published ResNets were made.
@@ -17,6 +17,8 @@ const MOST_ENLARGEMENT: u32 = 4;
 impl Recipe {
     /// Training images from which a randomly initialised encoder gets its statistics.
     pub const CALIBRATION_IMAGES: u64 = 2048;
+    /// Weight of a batch in the running statistics of a BatchNorm, as in PyTorch.
+    pub const RUNNING_MOMENTUM: f64 = 0.1;
 
     /// Whether the run began with pretrained weights. Runs of earlier releases show that only by their statistics.
     pub fn is_from_weights(&self) -> bool {
@@ -34,6 +36,16 @@ impl Recipe {
             && training.linear.is_none()
             && !self.is_from_weights()
             && self.model.has_batch_norm()
+    }
+
+    /// Returns the weight of an early step's batch in the running statistics of the run's result.
+    pub fn statistics_rate(&self) -> f64 {
+        match self.training.teacher_norm {
+            TeacherNormKind::Momentum if self.method().has_momentum_teacher() => {
+                self.training.statistics_momentum
+            }
+            _ => Self::RUNNING_MOMENTUM,
+        }
     }
 
     /// Returns the sizes at which the pretrained weights are evaluated beside the run's own.

@@ -7,6 +7,8 @@ const MOST_WORK: usize = 500_000;
 const ERRORS_OF_CHANCE: f64 = 2.0;
 /// Nor is one that chance gives more often than this.
 const RARE: f64 = 0.025;
+/// Nor is one of less than half a point. Nearly equal encoders can differ very consistently, by less than the figures show.
+const LEAST_DIFFERENCE: f64 = 0.005;
 /// Fewer images or folders that change sides, all in one direction, are not that rare.
 const FEWEST_CHANGES: f64 = 6.0;
 
@@ -25,14 +27,14 @@ pub struct Difference {
 impl Difference {
     /// Whether chance does not explain it, although it had `n_tries` to do so.
     pub fn is_measurable(self, n_tries: usize) -> bool {
-        self.gain.abs() > ERRORS_OF_CHANCE * self.standard_error
+        self.gain.abs() > self.least_gain()
             && self.chance.is_none_or(|chance| chance <= RARE / n_tries as f64)
     }
 
     /// Returns the smallest difference that these images can reveal.
     pub fn resolution(self) -> f64 {
         let by_count = FEWEST_CHANGES / self.n_draws.max(1) as f64;
-        by_count.max(ERRORS_OF_CHANCE * self.standard_error)
+        by_count.max(self.least_gain())
     }
 
     /// Like [`Self::resolution`], for a score to which an image may add any amount.
@@ -40,7 +42,11 @@ impl Difference {
         if (self.n_draws as f64) < FEWEST_CHANGES {
             return 1.0;
         }
-        ERRORS_OF_CHANCE * self.standard_error
+        self.least_gain()
+    }
+
+    fn least_gain(self) -> f64 {
+        LEAST_DIFFERENCE.max(ERRORS_OF_CHANCE * self.standard_error)
     }
 }
 
@@ -119,6 +125,19 @@ mod tests {
             let differences = [vec![1; wins], vec![0; 7], vec![-1; losses]].concat();
             let found = one_sided(&differences);
             assert!((found - expected).abs() < 1e-4, "{wins} {losses}: {found}");
+        }
+    }
+
+    #[test]
+    fn a_tiny_difference_is_no_change_however_consistent_it_is() {
+        for (gain, is_measurable) in [(-0.0003, false), (0.004, false), (-0.006, true), (0.006, true)] {
+            let difference = Difference {
+                gain,
+                standard_error: 1e-5,
+                chance: Some(1e-9),
+                n_draws: 200,
+            };
+            assert_eq!(difference.is_measurable(1), is_measurable, "{gain}");
         }
     }
 

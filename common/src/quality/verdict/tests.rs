@@ -162,6 +162,106 @@ fn a_collapse_that_has_passed_is_told_only_in_the_end() {
     assert_eq!(verdicts(Stage::Ended), [passed_collapse(Step(2), &recipe)]);
 }
 
+/// Has the `ranks` at the steps 10, 20 and so on. NaN stands for features that are not finite.
+fn history_of(ranks: &[f64], recipe: &Recipe) -> MeasureHistory {
+    let mut history = MeasureHistory::default();
+    for (step, rank) in (1..).zip(ranks) {
+        let measures = match rank.is_nan() {
+            true => Measures::from([(NOT_FINITE.into(), 1.0)]),
+            false => Measures::from([(FEATURE_SPREAD.into(), 0.5), (EFFECTIVE_RANK.into(), *rank)]),
+        };
+        history.add(Step(10 * step), measures, recipe);
+    }
+    history
+}
+
+#[test]
+fn a_state_is_healthy_only_between_healthy_measures() {
+    let recipe = recipe(64, "");
+    let healthy = |history: &MeasureHistory| {
+        Vec::from_iter((0..=70).step_by(5).filter(|step| history.is_healthy(Step(*step))))
+    };
+
+    let mut history = history_of(&[40.0, 40.0, 1.0, 40.0, f64::NAN, 40.0], &recipe);
+    assert_eq!(healthy(&history), [0, 5, 10, 15, 20, 40, 60]);
+    assert!(!history.has_diverged());
+
+    history.truncate_after(Step(15));
+    assert_eq!(healthy(&history), [0, 5, 10]);
+    assert_eq!(history.first_collapse, None);
+}
+
+#[test]
+fn features_that_are_not_finite_are_a_divergence() {
+    let recipe = recipe(64, "");
+    let history = history_of(&[40.0, f64::NAN], &recipe);
+    assert!(history.has_diverged());
+    let text = history.collapse(&recipe).unwrap().text;
+    assert!(text.starts_with("the encoder has diverged"), "{text}");
+}
+
+#[test]
+fn a_run_from_random_weights_recovers_once_its_rank_is_higher_than_ever() {
+    for (keys, ranks, is_collapsed) in [
+        ("", [9.0, 2.0, 60.0], false),
+        ("", [90.0, 2.0, 60.0], true),
+        ("", [2.0, 2.0, 3.1], true),
+        (WEIGHTS, [9.0, 2.0, 60.0], true),
+    ] {
+        let recipe = recipe(64, keys);
+        let verdicts = judge(&[], &history_of(&ranks, &recipe), &recipe, Stage::Ended.into()).verdicts;
+        assert_eq!(!verdicts.is_empty(), is_collapsed, "{keys} {ranks:?}");
+    }
+}
+
+fn measures_of(rank: f64, uncalibrated: Option<f64>) -> Measures {
+    let mut measures = Measures::from([(FEATURE_SPREAD.into(), 0.5), (EFFECTIVE_RANK.into(), rank)]);
+    measures.extend(uncalibrated.map(|rank| (UNCALIBRATED_RANK.into(), rank)));
+    measures
+}
+
+#[test]
+fn a_deep_random_encoder_is_compared_with_its_calibrated_rank() {
+    // The healthy ones are the lowest of runs on blood cells.
+    for (uncalibrated, initial, rank, is_collapsed) in [
+        (2.3, 400.0, 12.0, true),
+        (16.4, 48.0, 7.4, true),
+        (13.8, 51.1, 18.3, false),
+        (1.7, 58.2, 22.9, false),
+    ] {
+        let initial = measures_of(initial, Some(uncalibrated));
+        let verdict = collapse(&measures_of(rank, None), &initial, &recipe(64, ""));
+        assert_eq!(verdict.is_some(), is_collapsed, "{initial:?} {rank}");
+    }
+}
+
+#[test]
+fn statistics_that_have_not_settled_raise_no_alarm_while_the_run_trains() {
+    let contrastive = "loss = 'infonce_student'\nparameter_momentum = 0";
+    // The first ranks are those of a MobileNetV3 on blood cells.
+    for (keys, ranks, first_collapse, is_told_in_the_end) in [
+        (contrastive, &[1.0, 1.1, 4.1, 43.1, 99.0][..], None, false),
+        (contrastive, &[1.0, 1.1], None, true),
+        (contrastive, &[1.0; 9], Some(Step(144)), true),
+        (contrastive, &[99.0, 1.0], Some(Step(32)), true),
+        ("", &[1.0], Some(Step(16)), true),
+    ] {
+        let recipe = recipe(64, keys);
+        let mut history = MeasureHistory {
+            initial: measures_of(149.4, Some(39.2)),
+            ..MeasureHistory::default()
+        };
+        for (epoch, rank) in (1..).zip(ranks) {
+            history.add(Step(16 * epoch), measures_of(*rank, None), &recipe);
+        }
+
+        assert_eq!(history.first_collapse, first_collapse, "{ranks:?}");
+        assert_eq!(history.is_healthy(Step(16)), ranks[0] > 1.0, "{ranks:?}");
+        let verdicts = judge(&[], &history, &recipe, Stage::Ended.into()).verdicts;
+        assert_eq!(!verdicts.is_empty(), is_told_in_the_end, "{ranks:?}");
+    }
+}
+
 #[test]
 fn a_difference_that_chance_explains_is_neither_better_nor_worse() {
     let start = paired(0, EncoderKind::Teacher, 224, 100..300);

@@ -99,12 +99,16 @@ impl Encoder {
 
     /// Gives a randomly initialised network the statistics of the images of `train`. Every device must call this.
     pub fn calibrate(&mut self, train: &Index, pass: Pass<'_>) -> Result<(), PassError> {
+        // Neighbouring files have the same class, so the images are sampled from the whole set.
+        self.calibrate_on(&ImageSet::sampled(train, Recipe::CALIBRATION_IMAGES), pass)
+    }
+
+    /// Like [`Self::calibrate`], with these images.
+    pub fn calibrate_on(&mut self, some: &ImageSet, pass: Pass<'_>) -> Result<(), PassError> {
         let Some(frozen) = &mut self.frozen else {
             return Ok(());
         };
 
-        // Neighbouring files have the same class, so the images are sampled from the whole set.
-        let some = ImageSet::sampled(train, Recipe::CALIBRATION_IMAGES);
         // A partial chunk may be too small to have a variance.
         let n_used = (some.n_images() / CHUNK * CHUNK).max(some.n_images().min(CHUNK));
         let used = some.pick((0..n_used).map(Sample)).quiet();

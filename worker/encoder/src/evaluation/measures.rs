@@ -5,7 +5,7 @@
 //! device computes the features of a chunk, and they travel as a sum with zeros.
 
 use anyhow::anyhow;
-use m2t_common::quality::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
+use m2t_common::quality::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures, NOT_FINITE};
 use tch::{Kind, Tensor};
 
 use super::neighbours::{ChunkFeatures, on_every_device};
@@ -62,10 +62,10 @@ pub fn of_features(features: &Tensor) -> Result<Measures, PassError> {
     if features.size()[0] < 2 {
         return Err(PassError::Failed(anyhow!("fewer than two images can be decoded")));
     }
-    if features.isfinite().all().int64_value(&[]) == 0 {
-        return Err(PassError::Failed(anyhow!(
-            "the encoder's features are not finite"
-        )));
+    let is_finite = features.isfinite().all_dim(1, false); // [n]
+    let not_finite = is_finite.logical_not().mean(Kind::Double).double_value(&[]);
+    if not_finite > 0.0 {
+        return Ok(Measures::from([(NOT_FINITE.to_owned(), not_finite)]));
     }
 
     let rank = effective_rank(&features).map_err(|error| PassError::Failed(error.into()))?;
@@ -75,7 +75,8 @@ pub fn of_features(features: &Tensor) -> Result<Measures, PassError> {
     ]))
 }
 
-fn spread(features: &Tensor) -> f64 {
+/// Returns the measure [`FEATURE_SPREAD`] of `features` [n, d].
+pub fn spread(features: &Tensor) -> f64 {
     let variances = unit(features).var_dim([0].as_slice(), false, false); // [d]
     variances.sum(Kind::Double).double_value(&[]).sqrt()
 }
@@ -153,13 +154,9 @@ mod tests {
     }
 
     #[test]
-    fn features_that_are_not_finite_have_no_measures() {
+    fn features_that_are_not_finite_have_only_that_measure() {
         let features = Tensor::from_slice(&[1.0, f32::NAN, 0.0, 1.0]).view([2, 2]);
-        assert!(
-            of_features(&features)
-                .unwrap_err()
-                .to_string()
-                .contains("not finite")
-        );
+        let expected = Measures::from([(NOT_FINITE.to_owned(), 0.5)]);
+        assert_eq!(of_features(&features).unwrap(), expected);
     }
 }

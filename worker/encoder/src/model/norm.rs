@@ -10,7 +10,7 @@ use m2t_torch::norm::{self, Affine, Blend, Epilogue};
 use tch::{Device, Kind, Tensor};
 
 /// Momentum of the running statistics of a [`BatchNorm`].
-pub const RUNNING_MOMENTUM: f64 = 0.1;
+pub const RUNNING_MOMENTUM: f64 = m2t_common::Recipe::RUNNING_MOMENTUM;
 
 pub trait Normalise {
     /// `x` is `[B, C]` or `[B, C, H, W]`, the affine parameters are `[C]`. Applies the epilogue, too.

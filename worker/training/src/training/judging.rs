@@ -6,7 +6,10 @@ use std::time::{Duration, Instant};
 use m2t_common::Step;
 use m2t_common::protocol::machine::StopRequest;
 use m2t_common::protocol::report::DeviceEvent;
-use m2t_common::quality::{Measures, TEACHER_NEIGHBOURS, TEACHER_NEIGHBOURS_ERROR, teacher_neighbours_at};
+use m2t_common::quality::{
+    EFFECTIVE_RANK, Measures, NOT_FINITE, TEACHER_NEIGHBOURS, TEACHER_NEIGHBOURS_ERROR, UNCALIBRATED_RANK,
+    teacher_neighbours_at,
+};
 use m2t_common::recipe::{EncoderKind, LEAST_COMPARED};
 use m2t_data::LoadError;
 use m2t_data::loader::CenterCrop;
@@ -191,6 +194,20 @@ impl TrainingLoop<'_> {
         let observer = &Impatient(self.context);
         let pass = Pass { group, observer };
         let mut all = measures::of_features(&measures::features(&teacher, &images, pass)?)?;
+        if all.contains_key(NOT_FINITE) {
+            return Ok(all);
+        }
+
+        // A random encoder has no BatchNorm statistics yet, which every later state has.
+        if self.step() == Step(0) && recipe.model.has_batch_norm() && !recipe.is_from_weights() {
+            let mut calibrated = Encoder::of_state(recipe, state, EncoderKind::Teacher, &statistics);
+            calibrated.calibrate_on(&images, pass)?;
+
+            let uncalibrated_rank = all[EFFECTIVE_RANK];
+            all = measures::of_features(&measures::features(&calibrated, &images, pass)?)?;
+            all.insert(UNCALIBRATED_RANK.to_owned(), uncalibrated_rank);
+        }
+
         all.extend(self.compare_with_frozen_teacher(teacher, pass)?);
         Ok(all)
     }

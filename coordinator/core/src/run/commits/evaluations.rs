@@ -77,7 +77,7 @@ impl Evaluations {
         self.running = None;
         self.teacher_pass = None;
         self.lines.retain(|line| line.step <= after);
-        self.measures.first_collapse = self.measures.first_collapse.filter(|step| *step <= after);
+        self.measures.truncate_after(after);
     }
 
     /// Takes the measures of a committed step, and warns when they begin to show a collapse.
