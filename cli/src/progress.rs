@@ -131,9 +131,10 @@ fn headline(status: &Status, least_wait: f64) -> String {
     };
 
     let loss = format!("loss {loss:.3}, ");
+    let leading = status.miou_evaluation.as_ref().or(status.evaluations.first());
     let quality = match (
         status.verdicts.first(),
-        status.miou_evaluation.as_ref().or(status.evaluations.first()),
+        leading.or(status.online_evaluation.as_ref()),
     ) {
         (Some(verdict), _) => format!("{}, ", verdict.kind.to_string().replace('_', " ")),
         (None, Some(result)) => match &result.segmentation {

@@ -146,7 +146,8 @@ fn facts(status: &Status) -> Vec<(&'static str, String)> {
     }
     rows.extend(mismatches(status).into_iter().map(|text| ("mismatch", text)));
 
-    for lines in [&status.evaluations[..], status.miou_evaluation.as_slice()] {
+    let others = [&status.miou_evaluation, &status.online_evaluation].map(Option::as_slice);
+    for lines in [&status.evaluations[..]].into_iter().chain(others) {
         rows.extend(evaluation(lines).map(|text| ("evaluation", text)));
     }
     let mut features = status

@@ -13,6 +13,7 @@ pub mod cadence;
 pub mod facts;
 pub mod gpu_memory;
 pub mod presets;
+pub mod published;
 pub mod random;
 pub mod resolve;
 pub mod sampler;
@@ -375,7 +376,13 @@ impl Recipe {
     /// head has nothing to show before its first step.
     pub fn is_evaluation(&self, step: Step, plan: &TrainingPlan) -> bool {
         let has_result = step.0 > 0 || self.training.linear.is_none();
-        self.run.evaluates() && has_result && cadence::Cadence::of_evaluations(self, plan).is_due(step)
+        let is_wanted = self.run.evaluates() || self.has_online_probe();
+        is_wanted && has_result && cadence::Cadence::of_evaluations(self, plan).is_due(step)
+    }
+
+    /// Whether the run trains an online probe if it finds labelled held-out images. A linear evaluation needs none.
+    pub fn has_online_probe(&self) -> bool {
+        self.run.online_probe && self.training.linear.is_none()
     }
 
     /// Returns whether the teacher's features are measured at `step`: first, last and every `run.measure_every` epochs.

@@ -33,7 +33,7 @@ Examples:
     m2t-worker --coordinator HOST:7117    # on each machine
 
   ImageNet on 32 GPUs, with the published recipe:
-    m2t-coordinator --world 32 --elastic
+    m2t-coordinator -f 32x_v100_100e --data /data/imagenet
 
   With fixed ranks, 8 devices are enough to start, and give the result of 32:
     m2t-coordinator --world 32 --start-devices 8 \\

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Instant, UNIX_EPOCH};
 
-use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::manifest::{CheckpointName, STATE_FILE};
 use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::protocol::status::{MirrorStatus, least_missed};
 use m2t_common::quality::evaluation::EvaluationLine;
@@ -79,7 +79,7 @@ struct PastFiles {
 pub(crate) struct CheckpointEntry {
     pub(crate) step: Step,
     pub(crate) state_digest: String,
-    /// Time of verification. For a checkpoint from before this start, the time when its manifest was written.
+    /// Time of verification. For a checkpoint from before this start, the time when its state was written.
     pub(crate) at: Option<Timestamp>,
     /// Time that training paused for it.
     pub(crate) stall_seconds: f64,
@@ -171,7 +171,7 @@ impl RunHistory {
                 if let Notice::Checkpoint { name, .. } = notice
                     && let Some(checkpoint) = state.checkpoints.get_mut(name)
                 {
-                    checkpoint.at = Some(*at);
+                    checkpoint.at.get_or_insert(*at);
                 }
             }
             Effect::Persist(JournalRecord::Checkpoint(report)) => state.add_checkpoint(report, None),
@@ -248,10 +248,13 @@ impl RunHistory {
 
 impl HistoryState {
     fn add_checkpoint(&mut self, report: &CheckpointReport, at: Option<Timestamp>) {
+        // After a restart, the core registers again what it finds on the disk, and what the machines repeat.
+        let known = self.checkpoints.get(&report.name);
+        let same = known.filter(|known| known.state_digest == report.state_digest);
         let entry = CheckpointEntry {
             step: report.step,
             state_digest: report.state_digest.clone(),
-            at,
+            at: at.or(same.and_then(|known| known.at)),
             stall_seconds: report.cost.stall.as_secs_f64(),
             write_seconds: report.cost.writing.as_secs_f64(),
             bytes: report.cost.n_bytes,
@@ -319,9 +322,10 @@ fn warn_of_unread_history(error: &io::Error) {
     );
 }
 
-/// Returns when a checkpoint was completed: its manifest is written last.
+/// Returns when a checkpoint was written. Its manifest may be newer, because a restart adds a missing hash chain to it.
 fn completed(output: &Path, name: &CheckpointName) -> Option<Timestamp> {
-    let modified = CheckpointFolder::of(output).written_at(name).ok()?;
+    let state = CheckpointFolder::of(output).path(name).join(STATE_FILE);
+    let modified = std::fs::metadata(state).ok()?.modified().ok()?;
     let since = modified.duration_since(UNIX_EPOCH).ok()?;
     Some(Timestamp(0).after(since))
 }

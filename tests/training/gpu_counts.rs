@@ -9,7 +9,7 @@ use testbed::{Binaries, FakeGpus, GpuCounts, Process, PublishedCard, Variants, a
 use crate::gpu::{Machine, SMALL};
 
 /// A narrow ResNet-50. `cargo xtask bench gpu-counts` counts the full width.
-const NARROW: &str = "-b 8 --set pixels=32 --set channels=8 --set hidden_dim=32 --set run.verify_every=0";
+const NARROW: &str = "-b 8 --set pixels=32 --set channels=8 --set hidden_dim=32 --set run.verify_every=0 --set run.online_probe=false";
 const ONE_GPU: &str = "-d gpu:1 --world 2";
 
 /// Fails if a step waits more than once, or launches a tenth more or less than `n_launches`.
@@ -56,6 +56,24 @@ fn a_step_reads_back_once_and_copies_only_its_images() {
             "{sets}: {counts:?}"
         );
     }
+}
+
+#[test]
+fn the_online_probe_adds_at_most_thirty_launches_and_no_wait() {
+    let machine = Machine::new();
+    let gpus = machine.gpus("a").dry();
+    let [without, with] = [false, true].map(|has_probe| {
+        let options =
+            format!("{NARROW} -d gpu:2 --world 2 --set arch=resnet18 --set run.online_probe={has_probe}");
+        gpus.count_step(|| gpus.train("run", &machine.data, &options))
+    });
+
+    eprintln!("{without:?}\n{with:?}");
+    assert!(
+        (10..=30).contains(&(with.kernels - without.kernels)),
+        "{without:?} {with:?}"
+    );
+    assert_eq!((with.waits, with.blocking_copies), (1, 0), "{with:?}");
 }
 
 #[test]

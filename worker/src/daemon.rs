@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use m2t_common::protocol::machine::{FromMachine, Probe, ToMachine, Work};
+use m2t_common::protocol::machine::{FromMachine, ListingProgress, Probe, ToMachine, Work};
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::{DeviceIndex, GpuName, Timestamp, error_chain};
 use m2t_coordinator_client::CoordinatorEndpoint;
@@ -171,6 +171,7 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<DaemonEnding> {
         clock: Clock::start(),
         events,
         outbox: None,
+        listing: ListingProgress::default(),
         kept: KeptSteps::new(trainers.sockets.path().to_owned()),
         deletions: Arc::default(),
         probe_port,
@@ -225,6 +226,8 @@ struct DaemonShell {
     clock: Clock,
     events: Events,
     outbox: Option<mpsc::UnboundedSender<Outgoing>>,
+    /// As the last heartbeat reported it.
+    listing: ListingProgress,
     kept: KeptSteps,
     deletions: Arc<Deletions>,
     probe_port: u16,
@@ -277,6 +280,17 @@ impl DaemonShell {
         }
     }
 
+    /// Reports the progress of a listing instead, if there has been any.
+    fn send_heartbeat(&mut self) {
+        let progress = ListingProgress::now();
+        let message = if std::mem::replace(&mut self.listing, progress) == progress {
+            FromMachine::Heartbeat
+        } else {
+            FromMachine::Listing(progress)
+        };
+        self.send(std::iter::once(message));
+    }
+
     fn start_preflight(&mut self, folders: RunFolders) {
         let of_spool = self.chosen_spool.as_mut().map_or(Ok(()), SocketFolder::restore);
         if let Err(error) = self.trainers.sockets.restore().and(of_spool) {
@@ -306,6 +320,7 @@ impl DaemonShell {
 
     fn execute(&mut self, effect: Effect) -> Option<ExitReason> {
         match effect {
+            Effect::Send(FromMachine::Heartbeat) => self.send_heartbeat(),
             Effect::Send(message) => self.send(std::iter::once(message)),
             Effect::Keep(device, report) => self.kept.add(device, &report),
             Effect::SendKept(device) => match self.kept.read(device) {

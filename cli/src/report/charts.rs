@@ -95,8 +95,15 @@ pub(super) fn of(runs: &[RunReport], medium: Medium) -> Vec<Chart> {
 }
 
 /// Returns a chart for each method, with the encoders that the runs yield.
-fn by_method(accuracy: &Chart, runs: &[RunReport]) -> [Chart; 4] {
-    [Method::Knn, Method::Probe, Method::Linear, Method::Segmentation].map(|method| Chart {
+fn by_method(accuracy: &Chart, runs: &[RunReport]) -> [Chart; 5] {
+    let methods = [
+        Method::Knn,
+        Method::Probe,
+        Method::Linear,
+        Method::Segmentation,
+        Method::Online,
+    ];
+    methods.map(|method| Chart {
         title: ranking::title(method).to_owned(),
         ..accuracy.with(runs, |run| {
             let (x, y) = run

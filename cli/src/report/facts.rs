@@ -42,7 +42,7 @@ const SETTINGS: [(&str, Fact); 4] = [
     }),
 ];
 
-const FACTS: [(&str, Fact); 31] = [
+const FACTS: [(&str, Fact); 32] = [
     ("Segmentation mIoU", |run| {
         run.quality().accuracy(Method::Segmentation)
     }),
@@ -51,6 +51,9 @@ const FACTS: [(&str, Fact); 31] = [
     ("Frozen teacher", |run| compared(run, "teacher")),
     ("k-NN accuracy", |run| run.quality().accuracy(Method::Knn)),
     ("Probe accuracy", |run| run.quality().accuracy(Method::Probe)),
+    ("Online linear probe", |run| {
+        run.quality().accuracy(Method::Online)
+    }),
     ("Linear evaluation", |run| {
         let all = run.linear.iter().map(|evaluation| linear(run, evaluation));
         (!run.linear.is_empty()).then(|| all.format(" · ").to_string())

@@ -50,7 +50,13 @@ struct Entry<'a> {
 
 /// Returns the methods by which any run was evaluated.
 pub(super) fn of(runs: &[RunReport]) -> Vec<Ranking> {
-    let methods = [Method::Segmentation, Method::Knn, Method::Probe, Method::Linear];
+    let methods = [
+        Method::Segmentation,
+        Method::Knn,
+        Method::Probe,
+        Method::Linear,
+        Method::Online,
+    ];
     let mut rankings = Vec::from(methods.map(|method| Ranking::by(method, runs)));
     rankings.retain(|ranking| ranking.cells.iter().any(Option::is_some));
     if let Some((first, text)) = rankings.first_mut().zip(different_methods(runs)) {
@@ -89,6 +95,7 @@ pub(super) fn title(method: Method) -> &'static str {
         Method::Probe => "linear probe",
         Method::Linear => "linear evaluation",
         Method::Segmentation => "segmentation mIoU",
+        Method::Online => "online linear probe",
     }
 }
 

@@ -130,6 +130,7 @@ pub(crate) fn status() -> Status {
         verdicts: Vec::new(),
         comparison: None,
         closeness: None,
+        online_evaluation: None,
         miou_evaluation: None,
         miou_comparison: None,
         evaluated_share: None,

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
+use m2t_common::protocol::machine::ListingProgress;
 use m2t_common::recipe::facts::{DeviceFacts, Processor};
 use m2t_common::recipe::{Base, EvaluationMode, ResolvedRecipe, TrainingPlan};
 use m2t_common::{Recipe, UsageError, refuse, usage};
@@ -237,12 +238,14 @@ fn surplus_of_evaluation(index: &Index, data: &Path, recipe: &Recipe, stored: &S
     has_more.then(|| "it has more held-out images than the head was tested on".to_owned())
 }
 
-/// Reading a folder of many files takes minutes on a file server. Says so after a while, until the value is dropped.
+/// Reading a folder of many files takes minutes on a file server. Reports its progress after a while, until the value is dropped.
 fn announce_if_slow(folder: String) -> Sender<()> {
     let (until_dropped, dropped) = channel();
     std::thread::spawn(move || {
-        if dropped.recv_timeout(Duration::from_secs(2)) == Err(RecvTimeoutError::Timeout) {
-            write_stderr(&format!("reading the list of images in {folder}"));
+        let mut wait = Duration::from_secs(2);
+        while dropped.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
+            write_stderr(&ListingProgress::now().after(&format!("reading the list of images in {folder}")));
+            wait = Duration::from_secs(15);
         }
     });
     until_dropped

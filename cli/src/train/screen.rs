@@ -172,6 +172,7 @@ fn figure(line: &EvaluationLine) -> String {
         Method::Probe => "linear probe",
         Method::Linear => "top-1 accuracy",
         Method::Segmentation => "mIoU",
+        Method::Online => "online top-1 accuracy",
     };
     format!("{method} {:.1} %", 100.0 * line.score())
 }

@@ -12,6 +12,7 @@ use std::{panic, thread};
 use crate::address::is_path;
 use crate::error::Failure;
 use crate::{Bucket, BucketError, Folder, Object};
+use m2t_common::protocol::machine::ListingProgress;
 use page::{Page, Question};
 
 const LISTINGS_AT_ONCE: usize = 64;
@@ -166,6 +167,7 @@ impl<'a> Listing<'a> {
             return Err(Failure::damaged("repeats a page of the listing"));
         }
 
+        ListingProgress::add_found(page.objects.len());
         // Consoles mark a folder with an empty object of its name.
         let objects = page.objects.into_iter().filter(|object| object.name != top);
         self.objects.extend(objects.map(|object| Object {

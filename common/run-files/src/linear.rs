@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use m2t_common::Recipe;
 use m2t_common::protocol::manifest::{MANIFEST_FILE, Manifest, STATE_FILE};
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
+use m2t_common::recipe::published::LinearResult;
 
 use crate::checkpoints::{self, VerifyDepth};
 use crate::{Warnings, evaluations};
@@ -50,15 +51,41 @@ fn manifest_of_copy(output: &Path, recipe: &Recipe) -> Option<Manifest> {
     (manifest.state_digest == recipe.training.linear.as_ref()?.digest).then_some(manifest)
 }
 
-/// Formats the last and the best result of the linear evaluation. Returns `None` before the first.
+/// Formats the last and the best result of the linear evaluation, and then any published one. Returns `None` before the first.
 pub fn accuracy_summary(folder: &Path) -> Option<String> {
     let mut lines = evaluations(folder, &mut Warnings::default()).ok()?;
     lines.retain(|line| line.method == Method::Linear);
 
     // The earliest of equal results.
     let best = lines.iter().rev().max_by_key(|line| line.n_correct)?;
-    let [last, best] = [lines.last()?, best].map(accuracy);
-    Some(format!("last  {last}\nbest  {best}\n"))
+    let last = lines.last()?;
+    let mut text = format!("last  {}\nbest  {}\n", accuracy(last), accuracy(best));
+    if let Some(comparison) = beside_published(folder, last) {
+        text += &format!("paper {comparison}\n");
+    }
+    Some(text)
+}
+
+/// Compares the `last` result with the published one, if encoder and head have both had their whole schedule.
+fn beside_published(folder: &Path, last: &EvaluationLine) -> Option<String> {
+    let head = checkpoints::read_manifest(&checkpoints::find(folder)).ok()?;
+    let pretraining = checkpoints::read_manifest(&encoder(folder, &head.recipe)).ok()?;
+    let is_final = |manifest: &Manifest| {
+        let plan = manifest.recipe.plan(manifest.n_samples);
+        plan.is_ok_and(|plan| plan.schedule.total_steps == manifest.step.0)
+    };
+    if last.step != head.step || !is_final(&head) || !is_final(&pretraining) {
+        return None;
+    }
+
+    let result = LinearResult {
+        pretraining: &pretraining.recipe,
+        head: &head.recipe,
+        n_samples: [pretraining.n_samples, head.n_samples],
+        n_held_out: last.n_images,
+        top1: last.top1,
+    };
+    result.comparison()
 }
 
 pub fn accuracy(line: &EvaluationLine) -> String {

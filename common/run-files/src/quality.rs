@@ -225,10 +225,12 @@ impl Ending {
         };
 
         let miou = quality.accuracy(Method::Segmentation);
-        let unknown = miou.is_none().then(|| "unknown".to_owned());
+        let online = quality.accuracy(Method::Online);
+        let unknown = (miou.is_none() && online.is_none()).then(|| "unknown".to_owned());
         let mut rows = vec![
             ("k-NN", quality.accuracy(Method::Knn).or(unknown)),
             ("probe", quality.accuracy(Method::Probe)),
+            ("online", online),
             ("mIoU", miou),
             ("held out", quality.context()),
             ("features", quality.features()),

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -37,6 +38,8 @@ pub enum FromMachine {
     CannotTrain { reason: String },
     /// Sent when the daemon has sent nothing else for a third of the heartbeat timeout.
     Heartbeat,
+    /// Takes the place of a heartbeat while the machine lists its data.
+    Listing(ListingProgress),
     DeviceEvent {
         /// The trainer's generation. The coordinator drops events of older ones.
         generation: Generation,
@@ -63,6 +66,52 @@ pub enum FromMachine {
     Surveyed(SurveyAnswer),
     /// The machine has taken the address of [`ToMachine::ReachedAt`].
     Moved { address: IpAddr },
+}
+
+/// How far the listing of a data set has come. On a file server, ImageNet takes minutes.
+///
+/// Folders, archives and buckets are listed by many threads, so a process has one pair of counters for them all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ListingProgress {
+    /// Names in folders, archives and buckets.
+    pub n_found: u64,
+    /// Files whose sizes were read after that.
+    pub n_examined: u64,
+}
+
+static N_FOUND: AtomicU64 = AtomicU64::new(0);
+static N_EXAMINED: AtomicU64 = AtomicU64::new(0);
+
+impl ListingProgress {
+    /// Returns the counts of this process's newest listing.
+    pub fn now() -> Self {
+        Self {
+            n_found: N_FOUND.load(Ordering::Relaxed),
+            n_examined: N_EXAMINED.load(Ordering::Relaxed),
+        }
+    }
+
+    pub fn begin() {
+        N_FOUND.store(0, Ordering::Relaxed);
+        N_EXAMINED.store(0, Ordering::Relaxed);
+    }
+
+    pub fn add_found(n: usize) {
+        N_FOUND.fetch_add(n as u64, Ordering::Relaxed);
+    }
+
+    pub fn add_examined(n: usize) {
+        N_EXAMINED.fetch_add(n as u64, Ordering::Relaxed);
+    }
+
+    /// Appends the counts to the name of the `activity`.
+    pub fn after(self, activity: &str) -> String {
+        match (self.n_found, self.n_examined) {
+            (0, _) => activity.to_owned(),
+            (n_found, 0) => format!("{activity}: {n_found} files found"),
+            (n_found, n_examined) => format!("{activity}: {n_found} files found, {n_examined} sizes read"),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

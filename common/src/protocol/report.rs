@@ -258,6 +258,10 @@ pub enum DeviceEvent {
         step: Step,
         reason: String,
     },
+    /// The recipe asks for an online probe, but no device has images to test it on.
+    NoOnlineProbe {
+        reason: String,
+    },
     /// The device left its group, keeps its state in memory and waits for the next generation.
     #[serde(rename = "held")]
     Quiesced {

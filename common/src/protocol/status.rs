@@ -108,6 +108,9 @@ pub struct Status {
     /// Whether the encoder is better than what the run began with; absent until a later state is evaluated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparison: Option<Comparison>,
+    /// The newest test of the online probe; absent unless `run.online_probe` is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub online_evaluation: Option<EvaluationLine>,
     /// The newest evaluation of the teacher on masks or boxes; absent unless `run.evaluate_masks` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub miou_evaluation: Option<EvaluationLine>,

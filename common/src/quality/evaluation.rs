@@ -35,6 +35,8 @@ pub enum Method {
     Linear,
     /// Logistic regression from the patches of the feature map to masks. Its accuracies and `n_correct` count pixels.
     Segmentation,
+    /// The online probe: a linear head that has learnt from the features of the training steps.
+    Online,
 }
 
 impl Method {
@@ -59,6 +61,7 @@ impl Method {
             Self::Probe => "probe",
             Self::Linear => "top-1",
             Self::Segmentation => "mIoU",
+            Self::Online => "online top-1",
         }
     }
 }

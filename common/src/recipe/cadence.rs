@@ -21,7 +21,13 @@ pub struct Cadence<'a> {
 
 impl<'a> Cadence<'a> {
     pub fn of_evaluations(recipe: &Recipe, plan: &'a TrainingPlan) -> Self {
-        Self::new(recipe, plan, recipe.run.evaluate_every, EVALUATED_PARTS)
+        let run = &recipe.run;
+        let n_epochs = if recipe.has_online_probe() && !run.evaluates() {
+            run.online_probe_every
+        } else {
+            run.evaluate_every
+        };
+        Self::new(recipe, plan, n_epochs, EVALUATED_PARTS)
     }
 
     pub fn of_measures(recipe: &Recipe, plan: &'a TrainingPlan) -> Self {

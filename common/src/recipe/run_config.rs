@@ -123,6 +123,10 @@ pub struct RunConfig {
     pub evaluate: EvaluationMode,
     /// Epochs between evaluations. The last step is always followed by one.
     pub evaluate_every: u64,
+    /// Whether a linear head learns from the features of each step. See [`crate::Recipe::has_online_probe`].
+    pub online_probe: bool,
+    /// Epochs between its tests, unless the run has other evaluations.
+    pub online_probe_every: u64,
     /// Held-out images, a folder per class. Relative to each machine's data folder.
     pub evaluate_on: PathBuf,
     /// Folds of a cross-validation over all labelled images; 0 for none.

@@ -49,7 +49,17 @@ impl Counts {
 }
 
 impl Recipe {
-    /// Returns an upper bound on the size of `state.safetensors`. It exceeds the size by a part of the header, and by
+    /// The largest online probe, as classes times features.
+    pub const MOST_PROBE_WEIGHTS: u64 = 1 << 24;
+
+    /// Like [`Self::most_state_bytes`], with room for the largest online probe. Its size depends on the data.
+    pub fn most_checkpoint_bytes(&self) -> u64 {
+        // Four copies cover the weights, Adam's two moments, and the biases and statistics.
+        let of_probe = 4 * Self::MOST_PROBE_WEIGHTS * self.training.dtype.parameter_bytes() as u64;
+        self.most_state_bytes().saturating_add(of_probe)
+    }
+
+    /// Returns an upper bound on the size of `state.safetensors` without an online probe. It exceeds the size by a part of the header, and by
     /// what `omit_frozen_state` saves.
     pub fn most_state_bytes(&self) -> u64 {
         let [student, teacher] = self.student_and_teacher();

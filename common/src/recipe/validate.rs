@@ -15,6 +15,7 @@ const RANGES: [&str; 3] = ["augment.crop_area", "augment.crop_ratio", "augment.b
 fn bounds(key: &str) -> Option<[f64; 2]> {
     Some(match key {
         "epochs" | "run.evaluate_every" | "run.measure_every" | "run.keep_checkpoints" => [1.0, 1e6],
+        "run.online_probe_every" => [1.0, 1e6],
         "steps" => [1.0, 1e9],
         "channels" => [1.0, 1024.0],
         "hidden_dim" | "low_dim" | "world" => [1.0, 65_536.0],

@@ -6,6 +6,8 @@ use m2t_common::Step;
 pub use m2t_common::network::tensors::{NamedBytes, TensorRef};
 use safetensors::Dtype;
 
+use crate::tensor_table::ONLINE_PROBE;
+
 #[derive(Clone, Debug, PartialEq)]
 pub struct Snapshot {
     pub step: Step,
@@ -50,7 +52,7 @@ impl TensorRefs<'_> {
     /// Equals [`Snapshot::digest`] for the same tensors.
     pub fn digest(&self) -> String {
         let mut digest = StateDigest::of(self.step);
-        for tensor in &self.tensors {
+        for tensor in self.tensors.iter().filter(|tensor| tensor.name != ONLINE_PROBE) {
             digest.begin(tensor.name, tensor.dtype, tensor.shape);
             digest.add(tensor.bytes);
         }

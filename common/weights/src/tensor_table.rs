@@ -15,6 +15,9 @@ use crate::state_spec::StateSpec;
 /// Name of the factor on the next step's loss, a vector of one number.
 pub const LOSS_SCALE: &str = "float16.loss_scale";
 
+/// Name of the online probe's matrix. It is stored with a state, but no digest and no snapshot has it.
+pub const ONLINE_PROBE: &str = "online_probe";
+
 /// Statistics by the prefix of their names, "" if shared, otherwise "rank3.": mean and variance of the
 /// student, then of the teacher.
 pub type StatisticsVectors<V> = BTreeMap<String, [V; 4]>;
@@ -38,6 +41,18 @@ enum Holds {
     Channels(usize, &'static str),
     /// One number, whose whole name is the prefix.
     Number,
+    /// The same for a matrix of this shape.
+    Matrix([i64; 2]),
+}
+
+impl<V> TensorRow<V> {
+    pub fn of_online_probe(shape: [i64; 2], vector: V) -> Self {
+        Self {
+            prefix: ONLINE_PROBE.to_owned(),
+            holds: Holds::Matrix(shape),
+            vector,
+        }
+    }
 }
 
 /// Returns the table. The order of its rows is that of peer recovery; it affects no digest and no file.
@@ -123,6 +138,10 @@ pub fn entries<V>(layout: &ParameterLayout, rows: &[TensorRow<V>]) -> Vec<Tensor
             offset,
             shape: shape.to_vec(),
         };
+        let whole = |shape: &[i64]| TensorEntry {
+            name: prefix.clone(),
+            ..entry("", 0, shape)
+        };
         match *holds {
             Holds::Parameters(n) => {
                 let parameters = layout.parameters[..n].iter();
@@ -138,12 +157,8 @@ pub fn entries<V>(layout: &ParameterLayout, rows: &[TensorRow<V>]) -> Vec<Tensor
                     entries.push(entry(&name, layer.offset, &[layer.channels]));
                 }
             }
-            Holds::Number => entries.push(TensorEntry {
-                name: prefix.clone(),
-                row,
-                offset: 0,
-                shape: vec![1],
-            }),
+            Holds::Number => entries.push(whole(&[1])),
+            Holds::Matrix(shape) => entries.push(whole(&shape)),
         }
     }
 

@@ -132,6 +132,11 @@ pub enum Notice {
         /// Cause and remedy, as a sentence.
         reason: String,
     },
+    #[error(
+        "the online probe measures no accuracy, because {reason}; hint: it needs training images in a folder per class, and held-out \
+         images of these classes in --val DIR; --set run.evaluate=light computes k-NN accuracies without held-out images"
+    )]
+    NoOnlineProbe { reason: String },
     #[error("machine {machine} attached with {}", counted(*.n_devices as u64, "device"))]
     Attached { machine: MachineName, n_devices: usize },
     #[error("on machine {machine}, {warning}")]

@@ -15,7 +15,7 @@ mod status;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use m2t_common::protocol::machine::{FromMachine, Hello, RunOutcome, ToMachine, Welcome};
+use m2t_common::protocol::machine::{FromMachine, Hello, ListingProgress, RunOutcome, ToMachine, Welcome};
 use m2t_common::protocol::operator_command::{
     CommandAccepted, CommandRefused, CommandReply, OperatorCommand,
 };
@@ -79,7 +79,7 @@ struct Respondent {
 
 #[derive(Debug)]
 enum Answer {
-    Awaited,
+    Awaited(ListingProgress),
     Facts(MachineFacts),
     /// `retry_at` is `None` while the machine is asked again.
     Failed {
@@ -223,6 +223,15 @@ impl Survey {
         match message {
             FromMachine::Hello(hello) => self.hello(stream, hello),
             FromMachine::Surveyed(answer) => self.answered(stream, answer),
+            FromMachine::Listing(progress) => {
+                let sender = self
+                    .machines
+                    .values_mut()
+                    .find(|machine| machine.stream == stream);
+                if let Some(Answer::Awaited(known)) = sender.map(|machine| &mut machine.answer) {
+                    *known = progress;
+                }
+            }
             // A daemon may still report on the run of an earlier coordinator.
             _ => {}
         }
@@ -244,7 +253,7 @@ impl Survey {
             None => self.last_joined = self.out.now,
         }
 
-        let answer = Answer::Awaited;
+        let answer = Answer::Awaited(ListingProgress::default());
         self.machines.insert(
             name,
             Respondent {
@@ -337,7 +346,7 @@ impl Survey {
     }
 
     fn settle_gathering(&mut self) {
-        let is_listing = |machine: &Respondent| matches!(machine.answer, Answer::Awaited);
+        let is_listing = |machine: &Respondent| matches!(machine.answer, Answer::Awaited(_));
         if self.out.now >= self.quiet_at() && !self.machines.values().any(is_listing) {
             if self.settings.quorum.is_met_by(self.able()) {
                 self.conclude();

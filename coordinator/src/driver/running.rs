@@ -5,6 +5,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::recipe::presets;
+use m2t_common::recipe::published::PublishedRun;
 use m2t_common::records::ledger::InitialWeights;
 use m2t_coordinator_core::{Core, CoreSettings, Effect, Input, JournalRecord};
 use m2t_program::log::set_context;
@@ -27,6 +28,7 @@ pub(super) struct Running {
     probation: Option<Probation>,
     /// Whether the user may have to be told that the recipe is ImageNet's.
     assumes_imagenet: bool,
+    is_data_compared: bool,
     /// For the results of threads.
     handle: DriverHandle,
 }
@@ -62,6 +64,7 @@ impl Running {
             probation: disk.savepoint.is_open().then(Probation::default),
             disk: disk.start().context("could not start a thread")?,
             assumes_imagenet: opened.assumes_imagenet,
+            is_data_compared: false,
             handle,
         };
         Ok((running, Input::Started(opened.disk)))
@@ -86,11 +89,19 @@ impl Running {
     }
 
     pub(super) fn warn_unless_imagenet(&mut self, n_samples: u64) {
+        if std::mem::replace(&mut self.is_data_compared, true) || n_samples == presets::IMAGENET_IMAGES {
+            return;
+        }
+
         if self.assumes_imagenet && presets::is_far_from_imagenet(n_samples) {
-            self.assumes_imagenet = false;
             tracing::warn!(
                 "the data set has {n_samples} images, but the recipe is the published one for ImageNet's {}; \
                  for one that suits your images, start a new run with -f automatic in place of --world",
+                presets::IMAGENET_IMAGES
+            );
+        } else if PublishedRun::of(&self.settings.recipe).is_some() {
+            tracing::info!(
+                "the published accuracy does not apply, because the data set has {n_samples} images and ImageNet has {}",
                 presets::IMAGENET_IMAGES
             );
         }

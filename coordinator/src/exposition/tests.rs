@@ -112,6 +112,7 @@ fn status() -> Status {
         verdicts: Vec::new(),
         comparison: None,
         closeness: None,
+        online_evaluation: None,
         miou_evaluation: None,
         miou_comparison: None,
         evaluated_share: None,

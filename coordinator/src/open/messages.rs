@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::access::Role;
+use m2t_common::recipe::published::PublishedRun;
 use m2t_common::recipe::{automatic, presets};
 use m2t_coordinator_core::CoreSettings;
 use m2t_decision::RunSetup;
@@ -72,6 +73,7 @@ impl Greeting<'_> {
         let watch = self.access_option(Role::Operator);
 
         let mut lines = self.describe_recipe(args);
+        lines.extend(self.describe_accuracy());
         lines.extend([
             format!("data {}", self.data.display()),
             format!("output {}", self.output.display()),
@@ -125,7 +127,13 @@ impl Greeting<'_> {
                 .map(tokio::net::TcpListener::local_addr)
                 .transpose()?;
             let row = page.map(|page| format!("page      {}\n", self.page_address(page)));
-            return Ok(format!("{}listening on {address}", row.unwrap_or_default()));
+            let rows = Vec::from_iter(
+                self.describe_accuracy()
+                    .into_iter()
+                    .map(|line| line + "\n")
+                    .chain(row),
+            );
+            return Ok(format!("{}listening on {address}", rows.concat()));
         }
 
         let output = shell_word(self.output);
@@ -140,6 +148,7 @@ impl Greeting<'_> {
             .settings
             .filter(|settings| settings.recipe.name != automatic::NAME);
         let mut lines = Vec::from_iter(named.map(describe_world));
+        lines.extend(self.describe_accuracy());
         lines.push(format!("watch with: m2t status {output}{access} --watch"));
         if let Some(page) = &listeners.page {
             lines.push(format!("page at {}", self.page_address(page.local_addr()?)));
@@ -171,6 +180,31 @@ impl Greeting<'_> {
             describe_world(settings),
             format!("devices {start} to begin, at least {min} to continue"),
         ]
+    }
+
+    /// Returns the published figure that the run aims at, and how it measures its own on the way.
+    fn describe_accuracy(&self) -> Vec<String> {
+        let Some(recipe) = self.settings.map(|settings| &settings.recipe) else {
+            return Vec::new();
+        };
+
+        let published = PublishedRun::of(recipe);
+        let mut lines = Vec::from_iter(published.iter().map(|run| format!("published {run}")));
+        if recipe.run.evaluates() {
+            return lines;
+        }
+
+        if recipe.has_online_probe() {
+            lines.push(format!(
+                "accuracy  by an online linear probe, every {}, on the held-out images beside the data or in --val",
+                m2t_common::counted(recipe.run.online_probe_every, "epoch")
+            ));
+        } else if published.is_some() {
+            lines.push(
+                "accuracy  is not measured; --set run.online_probe=true or --set run.evaluate=light turns it on".to_owned(),
+            );
+        }
+        lines
     }
 
     fn describe_page(&self, page: SocketAddr) -> String {

@@ -154,7 +154,7 @@ impl Incoming {
 
 /// Returns the manifest to store: of the machine's, only what describes the state.
 fn accepted(sent: Manifest, recipe: &Recipe, probe: &str) -> Result<Manifest, Status> {
-    let most = recipe.most_state_bytes();
+    let most = recipe.most_checkpoint_bytes();
     let problem = if sent.recipe_digest != recipe.digest() {
         "it was made with another recipe".to_owned()
     } else if sent.origin.as_ref().is_some_and(|origin| origin.run != probe) {

@@ -85,7 +85,7 @@ async fn a_machine_writes_nothing_but_a_state_of_the_recipes_size() {
         (|m| and_file(m, "../more.safetensors"), STATE, refused),
         (|m| and_file(m, "more.safetensors"), STATE, refused),
         (
-            |m| m.files[0].size = m.recipe.most_state_bytes() + 1,
+            |m| m.files[0].size = m.recipe.most_checkpoint_bytes() + 1,
             STATE,
             refused,
         ),

@@ -1,8 +1,8 @@
 //! Converts `machine.proto` to and from `m2t_common::protocol::machine`.
 
 use m2t_common::protocol::machine::{
-    Assignment, DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, ObjectVersions, Peer, Probe,
-    RunOutcome, StopRequest, ToMachine, UnreachablePeer, Welcome, Work,
+    Assignment, DatasetInfo, DeviceInfo, FromMachine, GroupSpec, Hello, ListingProgress, ObjectVersions,
+    Peer, Probe, RunOutcome, StopRequest, ToMachine, UnreachablePeer, Welcome, Work,
 };
 use m2t_common::protocol::sockets::ConnectionFailure;
 use m2t_common::recipe::schedule::Stretch;
@@ -27,7 +27,10 @@ one_of!(FromMachine = from_machine::Message {
     LocalData { path } = LocalData: LocalData,
     Surveyed(answer) = Surveyed,
     Moved[address] = Moved,
+    Listing(progress) = Listing,
 });
+
+message!(ListingProgress = ListingProgress { n_found, n_examined });
 
 message!(
     Hello = Hello {

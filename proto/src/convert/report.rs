@@ -57,6 +57,7 @@ one_of!(DeviceEvent = news::News {
     ArithmeticDiffers(difference) = ArithmeticDiffers,
     Evaluated(evaluation) = Evaluated,
     EvaluationFailed { step, reason } = EvaluationFailed: EvaluationFailed,
+    NoOnlineProbe { reason } = NoOnlineProbe: NoOnlineProbe,
 });
 
 message!(
@@ -227,7 +228,8 @@ enumeration!(
         Knn,
         Probe,
         Linear,
-        Segmentation
+        Segmentation,
+        Online
     }
 );
 
@@ -304,7 +306,7 @@ message!(Status = RunStatus {
     experiment, phase, reason, generation, world, batch_per_rank, min_devices, waits, machines, progress, checkpoint,
     events, evaluations, name, measures, verdicts, paused_by, is_evaluating, mirror, comparison, teacher_pass,
     closeness, evaluated_share, verification, mismatches, lost_machines, speed_share, is_elastic, elastic_gain, goodput,
-    traffic, at_risk, miou_evaluation, miou_comparison;
+    traffic, at_risk, miou_evaluation, miou_comparison, online_evaluation;
     at = at_unix_ms, deadline = deadline_unix_ms, ends_at = ends_at_unix_ms
 });
 

@@ -206,6 +206,9 @@ fn all_news() -> Vec<DeviceEvent> {
             of: 7,
         },
         DeviceEvent::Evaluated(evaluation(Method::Probe)),
+        DeviceEvent::NoOnlineProbe {
+            reason: "no such folder".into(),
+        },
         DeviceEvent::EvaluationFailed {
             step: Step(6),
             reason: "no such folder".into(),
@@ -279,6 +282,10 @@ fn every_message_of_a_daemon_survives_the_wire() {
             reason: "no such folder".into(),
         },
         FromMachine::Heartbeat,
+        FromMachine::Listing(m2t_common::protocol::machine::ListingProgress {
+            n_found: 7,
+            n_examined: 3,
+        }),
         FromMachine::Leaving,
         FromMachine::LocalData {
             path: "/scratch".into(),
@@ -541,6 +548,7 @@ fn status(phase: PhaseName) -> Status {
             baseline_pixels: 224,
             standard_error: 0.01,
         }),
+        online_evaluation: Some(figure(Method::Online)),
         miou_evaluation: Some(figure(Method::Segmentation)),
         miou_comparison: Some(miou_comparison()),
         comparison: Some(Comparison {

@@ -69,30 +69,35 @@ impl Networks {
 
     /// Returns the projection [B, z], of unit length, in the kind of the state.
     pub fn project(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
-        unit(
-            &self
-                .projection(images, weights, norm)
-                .to_kind(self.state_kind(weights)),
-        )
+        let features = self.features(images, weights, norm); // [B, d]
+        self.project_features(&features, weights, norm)
     }
 
-    /// Returns the projection [B, z] and a prediction for each patch [B·s·s, p], both of unit length, in the kind of the state.
+    /// Like [`Self::project`], from the encoder's features [B, d].
+    pub fn project_features(
+        &self,
+        features: &Tensor,
+        weights: &[Tensor],
+        norm: &mut impl Normalise,
+    ) -> Tensor {
+        let projection = head::forward(self.heads.projector, features, weights, norm);
+        unit(&projection.to_kind(self.state_kind(weights)))
+    }
+
+    /// Returns the features [B, d], the projection [B, z] and a prediction for each patch [B·s·s, p]. The last two have unit length
+    /// and the kind of the state.
     pub fn project_with_patches(
         &self,
         images: &Tensor,
         weights: &[Tensor],
         norm: &mut impl Normalise,
-    ) -> [Tensor; 2] {
+    ) -> [Tensor; 3] {
         let encoded = self.encoder.encode(images, weights, norm);
         let projection = head::forward(self.heads.projector, &encoded.features, weights, norm);
         let patches = head::predict_patches(&self.heads.patches, &encoded.map, weights, norm);
-        [projection, patches.flatten(0, 2)].map(|rows| unit(&rows.to_kind(self.state_kind(weights))))
-    }
-
-    /// Returns the projector's output [B, z].
-    pub fn projection(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
-        let features = self.features(images, weights, norm); // [B, d]
-        head::forward(self.heads.projector, &features, weights, norm)
+        let [projection, patches] =
+            [projection, patches.flatten(0, 2)].map(|rows| unit(&rows.to_kind(self.state_kind(weights))));
+        [encoded.features, projection, patches]
     }
 
     /// Returns the encoder's features [B, d].

@@ -8,6 +8,7 @@
 pub mod checkpoint;
 pub mod frozen;
 mod matched;
+mod online_probe;
 pub mod parameters;
 pub mod running_statistics;
 
@@ -27,6 +28,7 @@ use tch::{Device, Kind, Tensor};
 use crate::model::{initial, view};
 
 pub use frozen::{BufferPool, FrozenState};
+pub use online_probe::OnlineProbe;
 pub use parameters::Parameters;
 pub use running_statistics::{RunningStatistics, StatisticsSet};
 
@@ -42,6 +44,8 @@ pub struct State {
     pub statistics: RunningStatistics,
     /// In float16, the factor on the next step's loss, `[1]`.
     pub loss_scale: Option<Tensor>,
+    /// Outside the digest and the snapshots.
+    pub online_probe: Option<OnlineProbe>,
     pub spec: Arc<StateSpec>,
 }
 
@@ -99,8 +103,23 @@ impl State {
             loss_scale: spec
                 .has_loss_scale
                 .then(|| Tensor::full([1], initial_scale, options)),
+            online_probe: None,
             spec: Arc::clone(spec),
         }
+    }
+
+    pub fn add_online_probe(&mut self, recipe: &Recipe, n_classes: u32) {
+        let n_features = recipe.model.feature_width();
+        self.online_probe = Some(OnlineProbe::new(n_classes, n_features, self.options()));
+    }
+
+    /// Makes room for the online probe of a checkpoint or another device, if that has one.
+    pub fn blank_online_probe(&mut self, shape: Option<[i64; 2]>) {
+        self.online_probe = shape.map(|shape| OnlineProbe::blank(shape, self.options()));
+    }
+
+    fn options(&self) -> (Kind, Device) {
+        (self.student.flat.kind(), self.device())
     }
 
     /// Moves the state to a device. Copies nothing if it is there already.
@@ -121,7 +140,10 @@ impl State {
             teacher: Parameters::new(layout, self.spec.teacher, change(&self.teacher.flat)),
             buffers: buffers.collect(),
             statistics: self.statistics.map(&change),
-            loss_scale: self.loss_scale.as_ref().map(change),
+            loss_scale: self.loss_scale.as_ref().map(&change),
+            online_probe: self.online_probe.as_ref().map(|probe| OnlineProbe {
+                table: change(&probe.table),
+            }),
             spec: Arc::clone(&self.spec),
         }
     }
@@ -166,6 +188,14 @@ impl State {
 
     /// Returns the table of the state's tensors with these statistics. It shares the memory.
     pub fn rows(&self, statistics: StatisticsVectors<Tensor>) -> Vec<TensorRow<Tensor>> {
+        let mut rows = self.rows_of_digest(statistics);
+        if let Some(probe) = &self.online_probe {
+            rows.push(TensorRow::of_online_probe(probe.shape(), probe.table.view([-1])));
+        }
+        rows
+    }
+
+    fn rows_of_digest(&self, statistics: StatisticsVectors<Tensor>) -> Vec<TensorRow<Tensor>> {
         let parameters = [&self.student, &self.teacher].map(|side| side.flat.shallow_clone());
         let buffers = self.buffers.iter();
         let buffers = buffers.map(|(name, buffer)| (*name, buffer.shallow_clone()));
@@ -183,7 +213,7 @@ impl State {
 
     /// Returns every tensor with its name.
     fn bytes(&self, statistics: StatisticsVectors<Tensor>) -> impl Iterator<Item = (String, NamedBytes)> {
-        let rows = self.rows(statistics);
+        let rows = self.rows_of_digest(statistics);
         let vectors: Vec<Tensor> = rows.iter().map(|row| download(&row.vector)).collect();
         let tensors = entries(&self.spec.layout, &rows).into_iter().map(move |entry| {
             let dtype = self.dtype();

@@ -143,13 +143,30 @@ fn open_held_out(
     lists: &Lists,
     cache: &Cache,
 ) -> anyhow::Result<Option<Index>> {
-    if recipe.run.evaluate == EvaluationMode::Off {
-        return Ok(None);
+    if recipe.run.evaluate != EvaluationMode::Off {
+        return agree_on_held_out(recipe, train, lists, || {
+            Ok(held_out::of_run(recipe, train, cache)?)
+        });
     }
 
+    // A run trains without the images of its online probe, and its trainers report why they lack them.
+    if recipe.has_online_probe() {
+        let find = || Ok(held_out::of_online_probe(recipe, train, cache).ok().flatten());
+        agree_on_held_out(recipe, train, lists, find)?;
+    }
+    Ok(None)
+}
+
+/// Returns the held-out images as the run first listed them.
+fn agree_on_held_out(
+    recipe: &Recipe,
+    train: &Index,
+    lists: &Lists,
+    find: impl Fn() -> anyhow::Result<Option<Index>>,
+) -> anyhow::Result<Option<Index>> {
     let name = run_lists::held_out_inventory_name(&train.facts(), recipe);
     lists.fetch(&name);
-    let Some(found) = held_out::of_run(recipe, train, cache)? else {
+    let Some(found) = find()? else {
         return Ok(None);
     };
     let Some(of_run) = lists.offer(&name, &run_lists::inventory(&found, train)) else {
@@ -158,7 +175,7 @@ fn open_held_out(
 
     // Another machine may have been first, and have seen other files.
     lists.keep(&name, &of_run);
-    let agreed = held_out::of_run(recipe, train, cache)?.unwrap_or(found);
+    let agreed = find()?.unwrap_or(found);
     lists.keep(&name, &run_lists::inventory(&agreed, train));
     Ok(Some(agreed))
 }

@@ -55,6 +55,9 @@ pub struct StepBenchOptions {
     pub steps: u32,
     #[command(flatten)]
     pub group: GroupOptions,
+    /// Include an online probe for N classes in the step
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(2..=8000))]
+    pub probe_classes: Option<u32>,
     /// Pin this process to core N
     #[arg(long, value_name = "N")]
     pub core: Option<u32>,
@@ -174,9 +177,14 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
     let group = options.group.meeting()?.join(&hardware, announce)?;
 
     let mut state = State::initial(&recipe, &spec, &[rank], hardware.device());
+    if let Some(n_classes) = options.probe_classes {
+        state.add_online_probe(&recipe, n_classes);
+    }
+
     let objective = objective::pretraining(&recipe, &spec);
     let schedule = recipe.plan(N_IMAGES)?.schedule;
     let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group);
+    trainer.classes = vec![vec![1.0; options.batch as usize]];
     let mut inputs = generated_views(&recipe, rank, hardware.device());
     if recipe.has_patch_loss() {
         inputs = objective.generated_inputs(&recipe, hardware.device());

@@ -12,6 +12,7 @@ mod judging;
 mod matching;
 mod memory;
 pub mod objective;
+pub mod online_probe;
 pub mod optimizer;
 pub mod reduction;
 pub mod slice_images;
@@ -49,6 +50,7 @@ use crate::training::slice_images::SliceImages;
 use crate::training::step::{Attempt, Committed, Trainer};
 use arithmetic::{Arithmetic, RepeatableDevice};
 use memory::within_memory;
+use online_probe::ProbeEvaluator;
 use verification::OwnStep;
 use writer::{CheckpointClock, CheckpointJob, CheckpointWriter, WritePolicy};
 
@@ -81,6 +83,8 @@ pub struct TrainingLoop<'a> {
     pub evaluator: Option<&'a Evaluator>,
     /// `None` unless the recipe evaluates on masks. An error fails each evaluation, but not the run.
     pub mask_evaluator: Option<&'a anyhow::Result<MaskEvaluator>>,
+    /// `None` unless the recipe has an online probe.
+    pub probe_evaluator: Option<&'a ProbeEvaluator>,
     /// `None` unless the run distils.
     pub teacher: Option<&'a Teacher>,
     pub device: &'a RepeatableDevice,
@@ -250,6 +254,10 @@ impl TrainingLoop<'_> {
     fn train_on(&mut self, loaded: &DeviceBatch) -> Result<Option<Committed>, GroupExit> {
         let DeviceBatch { batch, uploaded } = loaded;
         let inputs = within_memory(self.context, &[], || self.inputs(batch, uploaded))?;
+        if self.trainer.state().online_probe.is_some() {
+            self.trainer.classes = self.of_each_slice(batch, uploaded, online_probe::classes);
+        }
+
         let schedule = &self.context.plan.schedule;
         let stop_request = self.context.membership.stop_request_in(self.step().next());
         let Attempt {

@@ -179,6 +179,17 @@ pub fn of_run(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<In
     }
 }
 
+/// Opens the images on which an online probe is tested. It learns the labels of `train`, so no part of that can serve.
+pub fn of_online_probe(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<Index>, HeldOutError> {
+    if recipe.run.evaluates_within_data() {
+        return Err(HeldOutError::TrainedOn(train.root().to_owned()));
+    }
+    if !few_labels::has_classes(train) {
+        return Ok(None);
+    }
+    Judges::Apart.open(recipe, train, cache)
+}
+
 /// Whether the recipe leaves it to m2t to find the held-out images.
 pub fn is_default(recipe: &Recipe) -> bool {
     recipe.run.evaluate_on == Path::new(DEFAULT)

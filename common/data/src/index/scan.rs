@@ -17,6 +17,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use itertools::Itertools;
 use m2t_common::note::Note;
+use m2t_common::protocol::machine::ListingProgress;
 use m2t_system::parallel;
 
 use super::IndexDraft;
@@ -290,6 +291,7 @@ fn read_sizes(tree: &mut Tree) -> Result<(), IndexError> {
         for entry in entries {
             if entry.place.framing == Framing::File {
                 entry.size = volume.size(&folder.join(&entry.path))?;
+                ListingProgress::add_examined(1);
             }
         }
         Ok::<_, IndexError>(())

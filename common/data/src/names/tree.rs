@@ -14,6 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use m2t_common::note::Note;
+use m2t_common::protocol::machine::ListingProgress;
 
 use super::archive_name::ArchiveName;
 use super::layout::{LayoutRules, Outline};
@@ -92,6 +93,7 @@ pub(crate) struct Archive {
 
 impl Tree {
     pub(crate) fn list(location: &Location, rules: LayoutRules) -> Result<Self, IndexError> {
+        ListingProgress::begin();
         let mut tree = Self::empty(&location.volume, &location.folder, rules);
         tree.known.clone_from(&location.known);
         tree.annotations.clone_from(&location.annotations);

@@ -45,6 +45,11 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     follow_annotations(draft);
 
     let begun = draft.facts.begun.as_ref();
+    if let Some(has_probe) = begun.map(|begun| begun.run.online_probe)
+        && draft.get("run.online_probe") != Some(has_probe)
+    {
+        draft.follow("run.online_probe", has_probe, "as the run has it");
+    }
     if begun.is_some_and(|begun| !begun.run.stratified) {
         draft.choose("run.stratified", false, "as the run began");
     }

@@ -67,6 +67,23 @@ fn a_run_that_has_begun_keeps_its_warm_up() {
 }
 
 #[test]
+fn only_new_runs_of_published_presets_get_an_online_probe() {
+    let has_probe = |sets, begun| {
+        let facts = Facts {
+            begun,
+            ..Facts::default()
+        };
+        decided("8x_v100_100e", sets, &facts).recipe.has_online_probe()
+    };
+    let without = resolved("8x_v100_100e", "run.online_probe=false").recipe;
+
+    assert!(has_probe("", None));
+    assert!(!has_probe("", Some(without.clone())));
+    assert!(has_probe("run.online_probe=true", Some(without)));
+    assert!(!resolved("clothing_demo", "").recipe.has_online_probe());
+}
+
+#[test]
 fn batch_and_warm_up_give_way_to_the_data() {
     for (sets, n_samples, expected) in [
         ("", 50, "batch=48"),

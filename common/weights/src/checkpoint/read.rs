@@ -12,6 +12,7 @@ use safetensors::tensor::TensorView;
 use super::CheckpointError;
 use crate::safetensors_file::SafetensorsFile;
 use crate::snapshot::{NamedBytes, Snapshot};
+use crate::tensor_table::ONLINE_PROBE;
 use m2t_common::network::{DEFINITION, Network};
 
 const NO_PANIC: &str = "reading and hashing do not panic";
@@ -70,9 +71,13 @@ fn require_backbone(
 fn parse(folder: &Path, manifest: &Manifest, bytes: &[u8]) -> Result<Snapshot, CheckpointError> {
     let file = SafeTensors::deserialize(bytes).map_err(|e| damaged(folder, format!("{STATE_FILE}: {e}")))?;
     let named = |(name, view): (String, TensorView<'_>)| (name, NamedBytes::from(view));
+    let of_state = file
+        .tensors()
+        .into_iter()
+        .filter(|(name, _)| name != ONLINE_PROBE);
     Ok(Snapshot {
         step: manifest.step,
-        tensors: file.tensors().into_iter().map(named).collect(),
+        tensors: of_state.map(named).collect(),
     })
 }
 

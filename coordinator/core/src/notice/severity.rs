@@ -69,6 +69,7 @@ impl Notice {
             Self::TeacherCompared { outset } if outset.is_teacher_ahead() => ("teacher_ahead", Info),
             Self::TeacherCompared { .. } => ("teacher_not_ahead", Warning),
             Self::EvaluationFailed { .. } => ("evaluation_failed", Warning),
+            Self::NoOnlineProbe { .. } => ("no_online_probe", Warning),
             Self::Attached { .. } => ("machine_attached", Info),
             Self::LocalData { .. } => ("local_data", Info),
             Self::Rebalanced { .. } => ("rebalanced", Info),

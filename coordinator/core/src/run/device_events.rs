@@ -106,6 +106,7 @@ impl Core {
                 self.evaluations.running = None;
                 self.notify(Notice::EvaluationFailed { step, reason });
             }
+            DeviceEvent::NoOnlineProbe { reason } => self.lacks_online_probe(reason),
             DeviceEvent::Stopped { step } => {
                 self.member_reached(device, MemberStage::Stopped, step);
                 self.train_when_ready();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use m2t_common::protocol::machine::{DatasetInfo, Hello, ObjectVersions};
+use m2t_common::protocol::machine::{DatasetInfo, Hello, ListingProgress, ObjectVersions};
 use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName, Step, Timestamp};
 
 #[derive(Debug)]
@@ -15,6 +15,8 @@ pub(crate) struct Machine {
     pub(crate) state: MachineState,
     /// The data set that the last `Welcome` named, with which the machine compares its own.
     pub(crate) compared_with: Option<DatasetInfo>,
+    /// How far it has come while it is checking its data.
+    pub(crate) listing: ListingProgress,
     /// Of the objects that it reads from buckets.
     pub(crate) versions: Vec<ObjectVersions>,
     /// Trainers that are in no group. A device without an entry is starting its trainer or training.

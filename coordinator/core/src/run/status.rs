@@ -71,6 +71,7 @@ impl Core {
             measures: self.evaluations.shown_measures(),
             verdicts: judgement.verdicts,
             comparison: judgement.comparison,
+            online_evaluation: self.evaluations.newest_of(EncoderKind::Teacher, Method::Online),
             miou_evaluation: self
                 .evaluations
                 .newest_of(EncoderKind::Teacher, Method::Segmentation),
@@ -281,7 +282,10 @@ impl Core {
                     format!("connection lost; {left:.1} s left to reconnect"),
                 )
             }
-            (MachineState::Checking, _) => (MachineActivity::CheckingData, "checking data".to_owned()),
+            (MachineState::Checking, _) => (
+                MachineActivity::CheckingData,
+                machine.listing.after("checking data"),
+            ),
             (MachineState::Unable { reason }, _) => {
                 (MachineActivity::CannotTrain, format!("cannot train: {reason}"))
             }

@@ -59,6 +59,7 @@ impl Survey {
             measures: Measures::default(),
             verdicts: Vec::new(),
             comparison: None,
+            online_evaluation: None,
             miou_evaluation: None,
             miou_comparison: None,
             closeness: None,
@@ -138,7 +139,7 @@ impl Respondent {
     fn status(&self, survey: &Survey) -> MachineStatus {
         let contact = survey.connections.contact(&self.hello.machine);
         let (activity, state) = match &self.answer {
-            Answer::Awaited => (MachineActivity::CheckingData, "checking data".to_owned()),
+            Answer::Awaited(listing) => (MachineActivity::CheckingData, listing.after("checking data")),
             Answer::Failed { reason, .. } => {
                 (MachineActivity::CannotTrain, format!("cannot train: {reason}"))
             }

@@ -85,6 +85,16 @@ fn equal_numbers_of_devices_are_decided_by_name() {
     assert_eq!(story.core.status().phase, PhaseName::Forming);
     assert!(story.journal.contains(&JournalRecord::Data(facts())));
     assert_eq!(story.core.status().machines[1].state, "checking data");
+
+    let progress = m2t_common::protocol::machine::ListingProgress {
+        n_found: 900,
+        n_examined: 0,
+    };
+    story.say(1, FromMachine::Listing(progress));
+    assert_eq!(
+        story.core.status().machines[1].state,
+        "checking data: 900 files found"
+    );
 }
 
 #[test]

@@ -31,7 +31,14 @@ const nothing = () => Object.fromEntries(columns.map((name) => [name, []]));
 
 let history = { stride: 0, ...nothing() };
 let isAsking = false;
-let latest = 0;
+let progress;
+
+/** Draws lines whose x are steps. The axis counts epochs, unless the run has no more than one. */
+function plot(chart, lines) {
+  const perEpoch = progress?.steps_per_epoch;
+  if (!(progress?.total_steps > perEpoch)) return chart.show(lines);
+  chart.show(lines.map((line) => ({ ...line, x: line.x.map((step) => step / perEpoch) })), [], "epoch");
+}
 
 /** Adds buckets to the history. They replace the known ones from their first step on. */
 function take(more, from) {
@@ -60,22 +67,23 @@ function showMeasures(curves) {
       measures.set(name, new Chart({ title: titleOf(name), floor: 0, height: MINOR }));
       rate.figure.before(measures.get(name).figure);
     }
-    measures.get(name).show([{ x: steps, y: values }]);
+    plot(measures.get(name), [{ x: steps, y: values }]);
   }
 }
 
 function draw() {
   const x = history.last;
   for (const id of ["charts", "minor-charts"]) byId(id).hidden = x.length === 0;
-  loss.show([{ x, y: history.loss, low: history.lowest_loss, high: history.highest_loss }]);
-  rate.show([{ x, y: history.learning_rate }]);
-  speed.show([{ x, y: history.images_per_second }]);
-  wait.show([{ x, y: history.data_wait }]);
+  plot(loss, [{ x, y: history.loss, low: history.lowest_loss, high: history.highest_loss }]);
+  plot(rate, [{ x, y: history.learning_rate }]);
+  plot(speed, [{ x, y: history.images_per_second }]);
+  plot(wait, [{ x, y: history.data_wait }]);
 }
 
-/** Fetches and draws the history up to `step`, at most once a second. */
-export async function advance(step) {
-  latest = step;
+/** Fetches and draws the history up to the step of the status's progress, at most once a second. */
+export async function advance(newest) {
+  progress = newest;
+  const { step } = progress;
   if (isAsking || step === (history.last.at(-1) ?? 0)) return;
   // The run went back to an earlier checkpoint.
   if (step < (history.last.at(-1) ?? 0)) history = { stride: 0, ...nothing() };
@@ -88,7 +96,7 @@ export async function advance(step) {
   }
   setTimeout(() => {
     isAsking = false;
-    if (latest !== (history.last.at(-1) ?? 0)) advance(latest);
+    if (progress.step !== (history.last.at(-1) ?? 0)) advance(progress);
   }, EVERY);
 }
 
@@ -120,5 +128,5 @@ export function showEvaluations(evaluations, result) {
   evaluation ??= listed("accuracy", { height: MAJOR, ...(leading === "knn" ? {} : { title }) });
   evaluation.figure.classList.add("major");
   if (!evaluation.figure.isConnected) loss.figure.after(evaluation.figure);
-  evaluation.show([...lines.values()]);
+  plot(evaluation, [...lines.values()]);
 }

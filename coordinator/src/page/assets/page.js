@@ -83,7 +83,7 @@ function show(status) {
   showNumbers(status);
   showFleet(status);
   passTime(status);
-  if (status.progress) advance(status.progress.step).then(() => connection !== "gone" && showAnswers(shown));
+  if (status.progress) advance(status.progress).then(() => connection !== "gone" && showAnswers(shown));
   const last = status.events.at(-1);
   // The epoch is part of the key because evaluations, which follow epochs, may come without an event.
   const key = `${last?.at} ${last?.text} ${status.progress?.epoch}`;

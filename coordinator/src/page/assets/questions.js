@@ -68,7 +68,7 @@ function showHealth(status) {
 
 /** A falling loss alone does not show that the encoder gets better, so only a comparison gives the answer a colour. */
 function progressOfEncoder(status) {
-  const accuracy = status.evaluations[0];
+  const accuracy = status.evaluations[0] ?? status.online_evaluation;
   const [baseline] = status.comparison?.baselines ?? [];
   const change = (status.miou_comparison ?? status.comparison ?? status.closeness)?.change;
   const mood = { better: "good", closer: "good", worse: "warn", further: "warn" }[change] ?? "idle";

@@ -37,6 +37,8 @@ export function showNumbers(status) {
   if (teacher) tile("Frozen teacher, k-NN", percent(teacher.top1), sizeAndCost(teacher), "prepend");
   const [baseline] = status.comparison?.baselines ?? [];
   if (baseline) tile("Baseline, k-NN", percent(baseline.top1), sizeAndCost(baseline), "prepend");
+  const online = status.online_evaluation;
+  if (online) tile("Accuracy, online probe", percent(online.top1), `top-5 ${percent(online.top5)}; after epoch ${online.epoch}`, "prepend");
   const accuracy = status.evaluations[0];
   if (accuracy) {
     const { standard_error: error, largest_class_share: guess } = accuracy.context ?? {};

@@ -3,13 +3,13 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use itertools::Itertools;
 use m2t_common::recipe::sampler::{Permutation, Sample};
 use m2t_common::recipe::{EvaluationMode, Recipe, RulesVersion, RunConfig, USUAL_FOLDS};
-use m2t_data::Index;
 use m2t_data::duplicates::Duplicates;
-use m2t_data::held_out::{Judges, require_known_classes};
+use m2t_data::held_out::{self, HeldOutError, Judges, require_known_classes};
+use m2t_data::{Cache, Index};
 
 use super::grouping::{Folders, Grouping, Member};
 use super::{Evaluator, FeatureClassifier};
@@ -152,6 +152,32 @@ impl Evaluator {
                 }
                 Ok(evaluator)
             }
+        }
+    }
+
+    /// Creates the test of a run's online probe on all held-out images. The error is a clause that says why there is none.
+    pub fn of_online_probe(recipe: &Recipe, train: &Index) -> anyhow::Result<Self> {
+        let n_weights =
+            u64::from(train.n_class_folders()) * (recipe.model.feature_width().unsigned_abs() + 1);
+        ensure!(
+            n_weights <= Recipe::MOST_PROBE_WEIGHTS,
+            "its {} classes would take too much memory",
+            train.n_class_folders()
+        );
+        ensure!(recipe.global_batch() > 1, "the batch has only one image");
+
+        let settings = EvaluationSettings {
+            limits: None,
+            n_folds: 0,
+            ..EvaluationSettings::of(&recipe.run)
+        };
+        match held_out::of_online_probe(recipe, train, &Cache::usual()) {
+            Ok(Some(held_out)) => Self::new(settings, train, &held_out),
+            Ok(None) => bail!("the training images have no classes"),
+            Err(HeldOutError::Missing(_) | HeldOutError::TrainedOn(_)) => {
+                bail!("no held-out images were found for {}", train.root().display())
+            }
+            Err(error) => Err(error.into()),
         }
     }
 

@@ -5,7 +5,8 @@
 //! one hashes the file if necessary. No second copy of the state is made.
 //!
 //! The digest of the state covers the step, and each tensor's name, type, shape and bytes. If the file's
-//! header is exactly the one that m2t writes for these, this digest verifies the whole file, too.
+//! header is exactly the one that m2t writes for these, this digest verifies the whole file, too, unless that
+//! has an online probe.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
+use m2t_common::Recipe;
 use m2t_common::protocol::manifest::{Manifest, STATE_FILE};
 use m2t_common::protocol::report::CheckpointReport;
 use m2t_torch::put_bytes;
@@ -21,7 +23,7 @@ use m2t_weights::checkpoint::file;
 use m2t_weights::checkpoint::read::{damaged, require_file, require_state, unreadable, verify_others};
 pub use m2t_weights::checkpoint::{CheckpointError, CheckpointMetadata, find, manifest, read};
 use m2t_weights::snapshot::{SnapshotError, StateDigest, TensorRefs, TensorType};
-use m2t_weights::tensor_table::{TensorEntry, TensorRow};
+use m2t_weights::tensor_table::{ONLINE_PROBE, TensorEntry, TensorRow};
 use safetensors::tensor::{Metadata, TensorInfo};
 use tch::Tensor;
 
@@ -59,13 +61,17 @@ pub fn load(folder: &Path, manifest: &Manifest, mut state: State) -> Result<Stat
     let header = header(&mut state_file).map_err(unreadable(folder))?;
     let tensors = tensors(&header).map_err(|problem| damaged(folder, format!("{STATE_FILE}: {problem}")))?;
 
+    let probe = online_probe_shape(&tensors);
+    state.blank_online_probe(probe);
     let rows = state.rows(state.statistics.local_vectors());
     let (targets, misfit) = match targets(&state, &tensors) {
         Ok(targets) => (targets, None),
         // Reported only if the checkpoint is undamaged, because damage can look like another network.
         Err(misfit) => (vec![None; tensors.len()], Some(misfit)),
     };
-    let canonical = file::header(manifest.step, tensors.clone()).is_ok_and(|canonical| canonical == header);
+    let is_covered = tensors.iter().all(|(name, _)| name != ONLINE_PROBE);
+    let canonical =
+        is_covered && file::header(manifest.step, tensors.clone()).is_ok_and(|canonical| canonical == header);
     let plan = ReadPlan { tensors, targets };
 
     thread::scope(|scope| {
@@ -163,8 +169,12 @@ impl ReadPlan {
 
     fn hash_state(&self, mut digest: StateDigest, blocks: Receiver<Arc<ReadBlock>>) -> String {
         for block in blocks {
+            let (name, info) = &self.tensors[block.tensor];
+            if name == ONLINE_PROBE {
+                continue;
+            }
+
             if block.begin == 0 {
-                let (name, info) = &self.tensors[block.tensor];
                 digest.begin(name, info.dtype, &info.shape);
             }
             digest.add(&block.bytes);
@@ -210,6 +220,14 @@ fn tensors(header: &[u8]) -> Result<Vec<(String, TensorInfo)>, String> {
     let metadata: Metadata = serde_json::from_slice(json).map_err(|e| e.to_string())?;
     let info = |name: String| metadata.info(&name).map(|info| (name, info.clone()));
     Ok(metadata.offset_keys().into_iter().filter_map(info).collect())
+}
+
+/// The header is not verified yet, so a shape that no run writes gets no memory.
+fn online_probe_shape(tensors: &[(String, TensorInfo)]) -> Option<[i64; 2]> {
+    let (_, info) = tensors.iter().find(|(name, _)| name == ONLINE_PROBE)?;
+    let [n_rows, n_columns] = info.shape[..].try_into().ok()?;
+    let is_possible = usize::saturating_mul(n_rows, n_columns) as u64 <= 4 * Recipe::MOST_PROBE_WEIGHTS;
+    is_possible.then_some([n_rows as i64, n_columns as i64])
 }
 
 /// Returns where each tensor goes. Fails if one that the state needs is missing or has another shape.

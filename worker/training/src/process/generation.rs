@@ -36,6 +36,7 @@ use crate::training::context::GenerationContext;
 use crate::training::feed::Feed;
 use crate::training::group_exit::GroupExit;
 use crate::training::objective::{self, Objective};
+use crate::training::online_probe::{self, ProbeEvaluator};
 use crate::training::step::Trainer;
 use crate::training::writer::CheckpointWriter;
 use crate::training::{GenerationEnd, TrainingLoop};
@@ -59,6 +60,7 @@ pub fn run(
     }
     let evaluator = open_evaluator(context, kept, device)?;
     let mask_evaluator = open_masks(context, kept)?;
+    let probe_evaluator = open_online_probe(context, kept)?;
     let start_feed =
         |objective: &dyn Objective| Feed::start(context, objective.loading(config, &context.index), device);
     let feed = kept.objective.as_deref().map(start_feed).transpose()?;
@@ -74,6 +76,7 @@ pub fn run(
         agree_on_ranges(config, kept, &*group)?;
         let state = kept.state.as_mut().context("the state is missing")?;
         process::warn_once(context, &state.spec);
+        online_probe::settle(context, state, probe_evaluator.as_ref(), &*group)?;
 
         // A device that has just received its backbone has neither yet.
         let objective = &**kept
@@ -97,6 +100,7 @@ pub fn run(
             writer,
             evaluator: evaluator.as_ref(),
             mask_evaluator: mask_evaluator.as_ref(),
+            probe_evaluator: probe_evaluator.as_ref(),
             teacher: kept.teacher.as_ref(),
             device: repeatable,
             model: hardware.model(),
@@ -175,6 +179,20 @@ fn open_masks(
             .membership
             .run_detached(move || data.mask_evaluator(&recipe))?,
     ))
+}
+
+fn open_online_probe(
+    context: &GenerationContext<'_>,
+    kept: &RunCache,
+) -> Result<Option<ProbeEvaluator>, GroupExit> {
+    let recipe = context.config.recipe.clone();
+    if !recipe.has_online_probe() {
+        return Ok(None);
+    }
+
+    let data = Arc::clone(&kept.data);
+    let open = move || data.probe_evaluator(&recipe);
+    Ok(Some(context.membership.run_detached(open)?))
 }
 
 /// Creates the evaluator, and the objective and the teacher if the process has none yet.

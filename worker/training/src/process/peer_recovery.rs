@@ -12,7 +12,7 @@ use m2t_common::protocol::machine::StateSource;
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::TeacherStatistics;
 use m2t_common::{DeviceId, Recipe, Step};
-use m2t_encoder::state::State;
+use m2t_encoder::state::{OnlineProbe, State};
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, Handle};
 use tch::{Device, Kind, Tensor};
@@ -115,17 +115,22 @@ impl StateTransfer {
         blank: impl FnOnce() -> State,
         group: &dyn Collective,
     ) -> Result<(), TorchError> {
-        let has_it = |state: &State| state.step == self.step;
-        let needs = !kept.as_ref().is_some_and(has_it);
-        let lacks = Vec::from_iter(group.gather(&[needs.into()])?.iter().map(|row| row[0] != 0));
+        // A state is the source's if it has its step and the shape of its online probe.
+        let probe = kept.as_ref().and_then(|state| state.online_probe.as_ref());
+        let [n_rows, n_columns] = probe.map_or([0, 0], OnlineProbe::shape);
+        let has_step = kept.as_ref().is_some_and(|state| state.step == self.step);
+        let all = group.gather(&[has_step.into(), n_rows, n_columns])?;
+        let source = &all[self.root];
+        let lacks = Vec::from_iter(all.iter().map(|row| row != source));
         if !lacks.contains(&true) {
             return Ok(());
         }
 
         match kept {
-            Some(state) if has_it(state) => deliver(state, self.root, &lacks, group),
+            Some(state) if !lacks[group.index()] => deliver(state, self.root, &lacks, group),
             _ => {
                 let mut state = kept.take().unwrap_or_else(blank);
+                state.blank_online_probe(Some([source[1], source[2]]).filter(|shape| shape[0] > 0));
                 deliver(&state, self.root, &lacks, group)?;
                 state.step = self.step;
                 *kept = Some(state);

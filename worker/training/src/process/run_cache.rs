@@ -98,6 +98,8 @@ pub struct RunData {
     /// With the keys for which it was made. It remembers what it has found out about the images.
     evaluator: Mutex<Option<(RunConfig, Option<Evaluator>)>>,
     mask_evaluator: Mutex<Option<MaskEvaluator>>,
+    /// With the value of `run.evaluate_on` for which it was made.
+    probe_evaluator: Mutex<Option<(PathBuf, Evaluator)>>,
     versions: Mutex<Option<Arc<Versions>>>,
 }
 
@@ -111,6 +113,7 @@ impl RunData {
             held_out: Mutex::default(),
             evaluator: Mutex::default(),
             mask_evaluator: Mutex::default(),
+            probe_evaluator: Mutex::default(),
             versions: Mutex::default(),
         })
     }
@@ -166,6 +169,20 @@ impl RunData {
         once(&self.mask_evaluator, || {
             MaskEvaluator::of_run(recipe, &self.source.folder, &train)
         })
+    }
+
+    /// Training does not wait for the images of an online probe. After a failure, the next generation looks again.
+    pub fn probe_evaluator(&self, recipe: &Recipe) -> anyhow::Result<Evaluator> {
+        let place = &recipe.run.evaluate_on;
+        if let Some((known, evaluator)) = &*self.probe_evaluator.lock()
+            && known == place
+        {
+            return Ok(evaluator.clone());
+        }
+
+        let evaluator = Evaluator::of_online_probe(recipe, &*self.index()?)?;
+        *self.probe_evaluator.lock() = Some((place.clone(), evaluator.clone()));
+        Ok(evaluator)
     }
 
     /// Returns the evaluator, if the recipe evaluates during training.

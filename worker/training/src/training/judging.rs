@@ -23,6 +23,7 @@ use super::TrainingLoop;
 use super::context::GenerationContext;
 use super::evaluating::{MaskEvaluation, StateEvaluation};
 use super::group_exit::GroupExit;
+use super::online_probe::ProbeEvaluation;
 use crate::link::input_error::BACKOFF;
 
 /// Interval between progress events during an evaluation.
@@ -36,7 +37,8 @@ impl TrainingLoop<'_> {
         let recipe = &self.context.config.recipe;
         let is_known = step == Step(0) && self.context.config.is_start_evaluated;
         let is_due = recipe.is_evaluation(step, &self.context.plan) && !is_known;
-        if !is_due || (self.evaluator.is_none() && self.mask_evaluator.is_none()) {
+        let of_probe = self.probe_evaluation();
+        if !is_due || (self.evaluator.is_none() && self.mask_evaluator.is_none() && of_probe.is_none()) {
             return Ok(StopRequest::Continue);
         }
 
@@ -62,13 +64,14 @@ impl TrainingLoop<'_> {
         });
         let n_passes =
             of_classes.map_or(0, |_| n_passes) + of_masks.as_ref().map_or(0, MaskEvaluation::n_passes);
-        let observer = &ProgressReporter::new(self, n_passes);
+        let observer = &ProgressReporter::new(self, n_passes + u64::from(of_probe.is_some()));
         let pass = Pass { group, observer };
 
         // Masks come first, because the verdict follows k-NN whenever that is the newer result.
         let results = of_masks.iter().map(|masks| masks.run(pass));
+        let results = results.chain(of_classes.iter().map(|classes| classes.run(pass)));
         let mut events = Vec::new();
-        for result in results.chain(of_classes.iter().map(|classes| classes.run(pass))) {
+        for result in results.chain(of_probe.iter().map(|probe| probe.run(pass))) {
             match result {
                 Ok(figures) => events.extend(figures.into_iter().map(DeviceEvent::Evaluated)),
                 Err(PassError::Failed(error)) => events.push(DeviceEvent::EvaluationFailed {
@@ -86,6 +89,17 @@ impl TrainingLoop<'_> {
             events.into_iter().for_each(|event| self.context.send(event));
         }
         Ok(StopRequest::Continue)
+    }
+
+    /// The online probe has nothing to show before its first step.
+    fn probe_evaluation(&self) -> Option<ProbeEvaluation<'_>> {
+        let state = self.trainer.state();
+        Some(ProbeEvaluation {
+            evaluator: self.probe_evaluator?,
+            recipe: &self.context.config.recipe,
+            probe: state.online_probe.as_ref().filter(|_| state.step > Step(0))?,
+            state,
+        })
     }
 
     /// Lets the evaluator look for its labelled images among those that the run trains on. Returns the stop request that

@@ -141,6 +141,9 @@ pub struct StepModel<'a> {
 pub struct SliceOutput {
     pub loss: SliceLoss,
     pub statistics: StatisticsChanges,
+    /// The encoder's detached features [B, d] of the last view, for the online probe. The published recipe blurs every first view,
+    /// so the second is more like a held-out image.
+    pub features: Option<Tensor>,
 }
 
 /// A slice's loss, the mean over its images. Only [`Backward::last`] creates it, so that no objective omits

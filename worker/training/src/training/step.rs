@@ -23,13 +23,14 @@ use m2t_common::recipe::{Recipe, WarmStart};
 use m2t_common::{Rank, Slice};
 use m2t_encoder::progress;
 use m2t_encoder::state::{Parameters, State, StatisticsSet, activations, trained_part};
-use m2t_torch::collective::Collective;
+use m2t_torch::collective::{Collective, Handle};
 use m2t_torch::stream::{Moment, upload_tensor};
 use m2t_torch::{TorchError, autograd};
 use tch::{Kind, Tensor};
 
 use crate::training::objective::batch_statistics::{self, StatisticsChanges};
 use crate::training::objective::{Backward, Objective, SliceOutput, StepModel};
+use crate::training::online_probe::Examples;
 use crate::training::optimizer::{self, Optimizer, Update};
 use crate::training::reduction::buckets::{BucketReadiness, Buckets, GradientReducer};
 use crate::training::reduction::statistics::{ReducedValues, Requests, SliceValues, StepValues};
@@ -47,6 +48,9 @@ pub struct Trainer<'a> {
     pub objective: &'a dyn Objective,
     /// Whether this device, the first of its group, asks for a checkpoint after the next step.
     pub wants_checkpoint: bool,
+    /// For the online probe, the [`super::online_probe::classes`] of each hosted slice in the next step.
+    pub classes: Vec<Vec<f32>>,
+    n_images: u64,
     slices: Vec<Slice>,
     activations: Kind,
     loss_scale: Option<LossScale>,
@@ -77,6 +81,7 @@ pub struct PendingStep {
     student: Vec<Tensor>,
     teacher: Vec<Tensor>,
     outputs: Vec<(Slice, SliceOutput)>,
+    examples: Option<Examples>,
     /// The reduction, and when it started.
     reducer: Option<(GradientReducer, Result<Moment, TorchError>)>,
     readiness: Arc<BucketReadiness>,
@@ -107,6 +112,7 @@ pub struct ReducedStep {
     timing: ReductionTiming,
     values: ReducedValues,
     changes: Vec<(Slice, StatisticsChanges)>,
+    examples: Option<Examples>,
 }
 
 /// Time for the reduction of gradients.
@@ -209,6 +215,8 @@ impl<'a> Trainer<'a> {
             state,
             prepared: None,
             wants_checkpoint: false,
+            classes: Vec::new(),
+            n_images: recipe.global_batch(),
             objective,
         }
     }
@@ -286,6 +294,7 @@ impl<'a> Trainer<'a> {
                 Vec::new()
             },
             outputs: Vec::new(),
+            examples: None,
             reducer: None,
             readiness: Arc::clone(&self.buckets().readiness),
         }
@@ -313,13 +322,22 @@ impl<'a> Trainer<'a> {
 
         // The last pass of the last slice fills the buckets.
         let is_last = local_index + 1 == self.slices.len();
-        let output = self.run_pass(&pass, at, || {
+        let mut output = self.run_pass(&pass, at, || {
             if is_last {
                 let terms = self.gradients.terms(&self.summation);
                 let reducer = GradientReducer::start(self.buckets(), terms, &self.summation);
                 pending.reducer = Some((reducer, Moment::record(self.state.device())));
             }
         })?;
+
+        if let Some(features) = output.features.take()
+            && let Some(probe) = &self.start().online_probe
+        {
+            let examples = pending
+                .examples
+                .get_or_insert_with(|| Examples::blank(probe, self.n_images));
+            examples.fill(slice, &features, &self.classes[local_index]);
+        }
 
         pending.outputs.push((slice, output));
         Ok(())
@@ -423,16 +441,19 @@ impl<'a> Trainer<'a> {
         };
         let own = StepValues::of(&values.collect::<Vec<_>>(), requests, self.summation.world);
 
-        // Both sums share their round trips.
+        // All sums share their round trips.
         let last_bucket = reducer.begin_last(&self.summation)?;
         let tail_began = Instant::now();
         let statistics = own.begin_sum(&self.summation)?;
         let last_bucket = last_bucket.send()?;
         let statistics = statistics.send()?;
+        let examples = pending.examples.take();
+        let shared = examples.as_ref().map(|own| own.share(self.group())).transpose()?;
 
         let (mut gradient, effort) = reducer.finish(last_bucket)?;
-        let n_bytes = effort.n_bytes + statistics.n_bytes();
+        let n_bytes = effort.n_bytes + statistics.n_bytes() + examples.as_ref().map_or(0, Examples::n_bytes);
         let sum = statistics.finish()?;
+        shared.map(Handle::wait).transpose()?;
         let mut timing = ReductionTiming {
             busy: effort.busy + tail_began.elapsed(),
             exposed: began.elapsed(),
@@ -479,6 +500,7 @@ impl<'a> Trainer<'a> {
             gradient,
             timing,
             values,
+            examples,
             changes: Vec::from_iter(outputs.into_iter().map(|(slice, of)| (slice, of.statistics))),
         })
     }
@@ -506,6 +528,9 @@ impl<'a> Trainer<'a> {
             state
                 .teacher
                 .ema_update(&state.student, at.teacher_momentum(step));
+            if let Some((probe, examples)) = state.online_probe.as_mut().zip(reduced.examples) {
+                probe.learn(&examples.rows, at.share_after(step));
+            }
         });
         state.step = step.next();
 

@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use m2t_common::protocol::machine::ListingProgress;
 use m2t_system::parallel;
 
 use super::{Archive, Entry, Kind, MARK_OF_RUNS, Tree, is_skipped_folder};
@@ -104,6 +105,7 @@ impl Tree {
         let listed = fs::read_dir(&at).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let mut listed = listed.map_err(IndexError::unreadable(&at))?;
         listed.sort_by_cached_key(DirEntry::file_name);
+        ListingProgress::add_found(listed.len());
 
         let mark = listed
             .iter()

@@ -3,6 +3,7 @@
 //! The `tar` crate reads the fields of a header. Its own iterator is not used, because it loads extended headers of
 //! any size and takes a file that was cut between two members for complete.
 
+use m2t_common::protocol::machine::ListingProgress;
 use tar::{EntryType, Header, PaxExtensions};
 
 use super::members::{Content, Member, link_target, long_name, member_path};
@@ -77,6 +78,7 @@ pub(crate) fn list_into(
                 let member = std::mem::take(&mut extended).member(&header, position, size)?;
                 archive.require(position, size)?;
                 members.extend(member);
+                ListingProgress::add_found(1);
             }
         }
 

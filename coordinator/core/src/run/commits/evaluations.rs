@@ -24,6 +24,8 @@ pub(crate) struct Evaluations {
     pub(crate) measures: MeasureHistory,
     /// Whether this process has warned of the present collapse.
     is_collapse_told: bool,
+    /// Whether it has reported that the online probe has no held-out images.
+    is_lack_told: bool,
 }
 
 /// Progress of the current evaluation, in rounds.
@@ -93,7 +95,7 @@ impl Evaluations {
     }
 
     /// Returns the newest result of each encoder and method. Clients of earlier releases cannot read those of the untouched
-    /// weights, which are in the comparison, nor those on masks.
+    /// weights, which are in the comparison, nor those on masks or of the online probe.
     pub(crate) fn newest(&self) -> Vec<EvaluationLine> {
         let mut newest = Vec::new();
         for encoder in [EncoderKind::Teacher, EncoderKind::Student, EncoderKind::Random] {
@@ -153,6 +155,13 @@ impl Core {
         self.out.push(Effect::WriteEvaluation(Box::new(line)));
         if !was_below && let Some(verdict) = self.below_start() {
             self.notify(Notice::Judged { verdict });
+        }
+    }
+
+    /// Warns once, although every generation finds the lack again.
+    pub(crate) fn lacks_online_probe(&mut self, reason: String) {
+        if !std::mem::replace(&mut self.evaluations.is_lack_told, true) {
+            self.notify(Notice::NoOnlineProbe { reason });
         }
     }
 

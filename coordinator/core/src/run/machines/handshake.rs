@@ -29,6 +29,10 @@ impl Core {
             }
             FromMachine::CannotTrain { reason } => self.machine_cannot_train(&name, reason),
             FromMachine::Heartbeat => self.assign(&name),
+            FromMachine::Listing(progress) => {
+                self.members.update(&name, |machine| machine.listing = progress);
+                self.assign(&name);
+            }
             FromMachine::DeviceEvent {
                 generation,
                 device,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use m2t_common::protocol::machine::Hello;
+use m2t_common::protocol::machine::{Hello, ListingProgress};
 use m2t_common::{DeviceId, Generation, MachineName, Timestamp};
 
 use crate::run::machine::{DataOutage, IdleTrainer, Machine, MachineState, devices_of};
@@ -97,6 +97,7 @@ impl Members {
             is_connected: true,
             state: MachineState::Checking,
             compared_with: None,
+            listing: ListingProgress::default(),
             versions: Vec::new(),
             idle: BTreeMap::new(),
             quarantined: BTreeMap::new(),

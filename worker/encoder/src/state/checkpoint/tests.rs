@@ -107,6 +107,43 @@ fn a_frozen_state_holds_what_a_snapshot_holds_and_its_file_is_what_the_formats_o
 }
 
 #[test]
+fn an_online_probe_is_stored_outside_the_digest_and_its_damage_is_found() {
+    let (recipe, mut state) = state(KINDS[0], 7);
+    let digest = state.digest();
+    state.add_online_probe(&recipe, 3);
+    let table = state
+        .online_probe
+        .as_ref()
+        .unwrap()
+        .table
+        .shallow_clone()
+        .fill_(1234.5);
+    assert_eq!(state.digest(), digest);
+
+    let frozen = state.freeze(2, &SingleDevice::default(), &BufferPool::default());
+    let ordered = frozen.unwrap().into_file_order();
+    let folder = tempfile::tempdir().unwrap();
+    let report = write(folder.path(), &ordered.tensor_refs(), &metadata()).unwrap();
+    let checkpoint = folder.path().join(report.name.as_str());
+    let (found, snapshot) = read(&checkpoint).unwrap();
+    assert_eq!(
+        [Some(report.state_digest), Some(snapshot.digest())],
+        [digest.clone(), digest]
+    );
+
+    let blank = || State::blank(&recipe, &state.spec, &[Rank(0)], Device::Cpu);
+    let loaded = load(&checkpoint, &found, blank()).unwrap();
+    assert_eq!(loaded.online_probe.unwrap().table, table);
+
+    let file = checkpoint.join(STATE_FILE);
+    let mut bytes = fs::read(&file).unwrap();
+    let place = bytes.windows(4).position(|word| word == 1234.5f32.to_le_bytes());
+    bytes[place.unwrap()] ^= 1;
+    fs::write(&file, bytes).unwrap();
+    assert!(load(&checkpoint, &found, blank()).is_err() && read(&checkpoint).is_err());
+}
+
+#[test]
 fn a_state_comes_back_whole_with_the_padding_of_its_vectors() {
     for kind in KINDS {
         let (recipe, state) = state(kind, 7);

@@ -82,8 +82,14 @@ impl Collective for Played {
     }
 
     fn all_reduce(&self, tensor: &Tensor, op: ReduceOp) -> Result<Handle, TorchError> {
-        if self.others_need {
-            let _ = tensor.get(1).fill_(1.0);
+        // The other devices have the step and no online probe, except for the second if it needs the state.
+        for other in (0..3).filter(|other| *other != self.index) {
+            let has_step = !(self.others_need && other == 1);
+            let _ = tensor
+                .view([3, -1])
+                .get(other as i64)
+                .get(0)
+                .fill_(i64::from(has_step));
         }
         SingleDevice::default().all_reduce(tensor, op)
     }
@@ -148,6 +154,15 @@ fn whoever_is_new_or_behind_gets_all_of_it() {
         assert_eq!(state.step, Step(5));
         assert!(values(&state).iter().all(|v| *v == 7.0), "{:?}", values(&state));
     }
+}
+
+#[test]
+fn a_device_whose_online_probe_the_source_lacks_takes_the_state_without_it() {
+    let mut own = state(3.0, 5);
+    own.add_online_probe(&recipe(), 2);
+    let mut kept = Some(own);
+    share(&mut kept, &played(1, false)).unwrap();
+    assert!(kept.unwrap().online_probe.is_none());
 }
 
 #[test]

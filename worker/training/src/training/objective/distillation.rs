@@ -93,21 +93,24 @@ impl Objective for Distillation {
             rest: BatchNorm { running: &running },
         };
 
-        let losses = if self.n_patches.is_some() {
-            let [projection, patches] =
+        let (features, losses) = if self.n_patches.is_some() {
+            let [features, projection, patches] =
                 self.network
                     .project_with_patches(&inputs[0], model.student, &mut norm);
             let targets = inputs[1].tensor_split_indices([projection.size()[1]], 1);
             let of_patches = distance(&patches, &targets[1].reshape_as(&patches));
-            with_patches(distance(&projection, &targets[0]), of_patches, self.patch_share)
+            let losses = with_patches(distance(&projection, &targets[0]), of_patches, self.patch_share);
+            (features, losses)
         } else {
-            let projection = self.network.project(&inputs[0], model.student, &mut norm); // [B, z], unit length
-            distance(&projection, &inputs[1])
+            let features = self.network.features(&inputs[0], model.student, &mut norm); // [B, d]
+            let projection = self.network.project_features(&features, model.student, &mut norm); // [B, z], unit length
+            (features, distance(&projection, &inputs[1]))
         };
 
         SliceOutput {
             loss: backward.last(&losses),
             statistics: StatisticsChanges::of_student(running, self.fixed.n_channels),
+            features: Some(features.detach()),
         }
     }
 }

@@ -174,6 +174,7 @@ impl Objective for LinearProbe {
                 teacher: StatisticsChange::Replace(model.statistics.teacher.map(Tensor::copy)),
                 n_fixed: 0,
             },
+            features: None,
         }
     }
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use m2t_common::network::Network;
 use m2t_common::network::layout::LayoutPrefix;
 use m2t_common::recipe::{Loss, Recipe, TeacherNormKind};
-use m2t_encoder::model::Networks;
 use m2t_encoder::model::norm::{BatchNorm, PartlyFixedNorm, Statistics, TeacherNorm};
+use m2t_encoder::model::{Networks, Normalise};
 use m2t_weights::state_spec::StateSpec;
 use tch::Tensor;
 
@@ -25,6 +25,14 @@ pub struct Momentum2Teacher {
     temperature: f64,
 }
 
+/// What the teacher makes of a view.
+struct Target {
+    /// [B, d].
+    features: Tensor,
+    /// [B, z], of unit length.
+    projection: Tensor,
+}
+
 impl Momentum2Teacher {
     pub fn new(recipe: &Recipe, spec: &StateSpec) -> Self {
         let network = Networks::new(recipe, spec);
@@ -37,16 +45,15 @@ impl Momentum2Teacher {
         }
     }
 
-    /// Returns the teacher's projections of both views, [B, z] each and of unit length, and how they change its
-    /// statistics.
-    fn targets(&self, model: &StepModel<'_>, views: [&Tensor; 2]) -> ([Tensor; 2], StatisticsChange) {
+    /// Runs the teacher on both views, and returns how they change its statistics.
+    fn targets(&self, model: &StepModel<'_>, views: [&Tensor; 2]) -> ([Target; 2], StatisticsChange) {
         let history = &model.statistics.teacher;
         match self.teacher_norm {
             TeacherNormKind::Momentum => {
                 let weight = model.rates.statistics_momentum;
                 let [(k1, moments1), (k2, moments2)] = views.map(|view| {
                     let mut norm = self.partly_fixed(history, TeacherNorm::new(history, weight));
-                    let k = self.network.project(view, model.teacher, &mut norm);
+                    let k = self.target(model, view, &mut norm);
                     (k, norm.rest.into_moments())
                 });
                 let views = [moments1, moments2];
@@ -55,10 +62,16 @@ impl Momentum2Teacher {
             TeacherNormKind::Batch => {
                 let running = history.map(Tensor::copy);
                 let mut norm = self.partly_fixed(history, BatchNorm { running: &running });
-                let k = views.map(|view| self.network.project(view, model.teacher, &mut norm));
+                let k = views.map(|view| self.target(model, view, &mut norm));
                 (k, StatisticsChange::Replace(running))
             }
         }
+    }
+
+    fn target(&self, model: &StepModel<'_>, view: &Tensor, norm: &mut impl Normalise) -> Target {
+        let features = self.network.features(view, model.teacher, norm);
+        let projection = self.network.project_features(&features, model.teacher, norm);
+        Target { features, projection }
     }
 
     /// `targets` are the teacher's projections of this view and of the other one.
@@ -95,7 +108,8 @@ impl Objective for Momentum2Teacher {
         inputs: &[Tensor],
         mut backward: Backward<'_>,
     ) -> SliceOutput {
-        let ([k1, k2], teacher) = tch::no_grad(|| self.targets(model, [&inputs[0], &inputs[1]]));
+        let ([first, second], teacher) = tch::no_grad(|| self.targets(model, [&inputs[0], &inputs[1]]));
+        let [k1, k2] = [first.projection, second.projection];
         let running = model.statistics.student.map(Tensor::copy);
 
         // Each view has its own backward pass, so that only one view's activations are in memory.
@@ -109,6 +123,7 @@ impl Objective for Momentum2Teacher {
                 teacher,
                 n_fixed: self.fixed.n_channels,
             },
+            features: Some(second.features),
         }
     }
 }

@@ -54,13 +54,18 @@ impl Objective for StudentContrast {
 
         // As one batch, the views read the weights once, and a small rank has twice the images for its statistics.
         let views = Tensor::cat(inputs, 0);
-        let z = self.network.project(&views, model.student, &mut norm).chunk(2, 0); // [B, z] each
+        let features = self.network.features(&views, model.student, &mut norm); // [2·B, d]
+        let z = self
+            .network
+            .project_features(&features, model.student, &mut norm)
+            .chunk(2, 0); // [B, z] each
 
         let first = info_nce(&z[0], [&z[0], &z[1]], self.temperature);
         let second = info_nce(&z[1], [&z[1], &z[0]], self.temperature);
         SliceOutput {
             loss: backward.last(&(first + second)),
             statistics: StatisticsChanges::of_student(running, self.fixed.n_channels),
+            features: features.detach().chunk(2, 0).pop(),
         }
     }
 }

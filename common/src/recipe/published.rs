@@ -1,0 +1,272 @@
+//! The published accuracies, and how a recipe differs from the run that reached one of them.
+
+use itertools::Itertools;
+
+use super::presets::IMAGENET_IMAGES;
+use super::resolve::{RecipeSource, resolve};
+use super::{EncoderKind, Recipe, automatic};
+
+/// Top-1 accuracies on ImageNet in %, by linear evaluation, after 100, 200 and 300 epochs (arXiv 2101.07525).
+const ACCURACIES: [(&str, [f64; 3]); 4] = [
+    ("8x_v100", [70.7, 72.7, 73.8]),
+    ("8x_2080ti", [70.4, 72.3, 72.9]),
+    ("32x_v100", [70.3, 72.5, 73.7]),
+    ("128x_2080ti", [69.0, 71.5, 72.3]),
+];
+const EPOCHS: [u32; 3] = [100, 200, 300];
+/// The linear evaluation of all these figures.
+const HEAD: &str = "linear_byol";
+const IMAGENET_CLASSES: u32 = 1000;
+const IMAGENET_HELD_OUT: u64 = 50_000;
+
+/// An experiment file that differs from every published run in more keys is another experiment.
+const MOST_DIFFERENCES: usize = 3;
+/// These change only rounding and random numbers, or identify what a linear evaluation is given.
+const IGNORED: [&str; 10] = [
+    "seed",
+    "reduction",
+    "cpu_kernels",
+    "threads_per_device",
+    "augment_on",
+    "teacher_statistics",
+    "images.listing",
+    "images.decoding",
+    "linear.digest",
+    "linear.classes",
+];
+/// These change how the method is computed, but not the method. A result may still stand beside the published one.
+const OF_HARDWARE: [&str; 2] = ["dtype", "run.elastic"];
+
+/// The published run that is nearest to a recipe.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PublishedRun {
+    preset: String,
+    top1: f64,
+    differences: Vec<Difference>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct Difference {
+    key: String,
+    own: String,
+    published: String,
+}
+
+/// A finished linear evaluation of the last checkpoint of a run.
+#[derive(Clone, Copy, Debug)]
+pub struct LinearResult<'a> {
+    pub pretraining: &'a Recipe,
+    pub head: &'a Recipe,
+    /// The training images of the encoder and of the head.
+    pub n_samples: [u64; 2],
+    pub n_held_out: u64,
+    /// 0 to 1.
+    pub top1: f64,
+}
+
+impl PublishedRun {
+    /// Returns `None` for a recipe that neither has the name of a published run nor is close to one.
+    pub fn of(recipe: &Recipe) -> Option<Self> {
+        if recipe.name == automatic::NAME || recipe.training.linear.is_some() {
+            return None;
+        }
+
+        let mut runs = Vec::new();
+        for (machines, accuracies) in ACCURACIES {
+            for (n_epochs, top1) in EPOCHS.into_iter().zip(accuracies) {
+                let preset = format!("{machines}_{n_epochs}e");
+                let differences = differences(recipe, &preset, &[]);
+                runs.push(Self {
+                    preset,
+                    top1,
+                    differences,
+                });
+            }
+        }
+
+        // `--set epochs=200` turns one published run into another.
+        runs.retain(|run| run.preset == recipe.name || run.differences.len() <= MOST_DIFFERENCES);
+        let rank = |run: &Self| {
+            (
+                !run.is_same_method(),
+                run.preset != recipe.name,
+                run.differences.len(),
+            )
+        };
+        runs.into_iter().min_by_key(rank)
+    }
+
+    fn is_same_method(&self) -> bool {
+        let mut keys = self.differences.iter().map(|difference| &*difference.key);
+        keys.all(|key| OF_HARDWARE.contains(&key))
+    }
+}
+
+impl std::fmt::Display for PublishedRun {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { preset, top1, .. } = self;
+        write!(f, "{top1:.1} % top-1 on ImageNet for {preset}; ")?;
+        if self.differences.is_empty() {
+            f.write_str("this run has the same recipe")
+        } else {
+            write!(f, "this run has {}", self.differences.iter().format(", "))
+        }
+    }
+}
+
+impl std::fmt::Display for Difference {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { key, own, published } = self;
+        // A recipe leaves out the newer keys while they have their defaults.
+        if published == "unset" {
+            write!(f, "{key} {own}")
+        } else {
+            write!(f, "{key} {own} instead of {published}")
+        }
+    }
+}
+
+impl LinearResult<'_> {
+    /// Sets the result beside the published one. Returns `None` unless both recipes are the published ones, and the data have
+    /// ImageNet's size.
+    pub fn comparison(&self) -> Option<String> {
+        let published = PublishedRun::of(self.pretraining).filter(PublishedRun::is_same_method)?;
+        let linear = self.head.training.linear.as_ref()?;
+        let is_imagenet = self.n_samples == [IMAGENET_IMAGES; 2]
+            && self.n_held_out == IMAGENET_HELD_OUT
+            && linear.classes == IMAGENET_CLASSES;
+        if !is_imagenet || linear.side != EncoderKind::Teacher {
+            return None;
+        }
+
+        // More ranks share the same batch.
+        let world = format!("world={}", self.head.training.world);
+        let of_head = differences(self.head, HEAD, &[world]);
+        if of_head.iter().any(|own| !OF_HARDWARE.contains(&&*own.key)) {
+            return None;
+        }
+
+        let own = 100.0 * self.top1;
+        let PublishedRun { preset, top1, .. } = &published;
+        let mut text = format!(
+            "{own:.2} % top-1 against the published {top1:.1} % for {preset} ({:+.2})",
+            own - top1
+        );
+        for difference in &published.differences {
+            text += &format!("; pretrained with {difference}");
+        }
+        for difference in differences(self.head, HEAD, &[]) {
+            if difference.key != "batch_per_rank" {
+                text += &format!("; the head has {difference}");
+            }
+        }
+        Some(text)
+    }
+}
+
+fn differences(recipe: &Recipe, preset: &str, sets: &[String]) -> Vec<Difference> {
+    let difference = |key: &str, own: &str, published: &str| Difference {
+        key: key.to_owned(),
+        own: own.replace('"', ""),
+        published: published.replace('"', ""),
+    };
+    let Ok(published) = resolve(RecipeSource::Preset(preset), sets, None) else {
+        return vec![difference("world", &recipe.training.world.to_string(), "8")];
+    };
+
+    let mut all = Vec::new();
+    for (key, own, theirs) in recipe.differences(&published) {
+        let key = key.trim_start_matches("model.").trim_start_matches("training.");
+        if !IGNORED.contains(&key) {
+            all.push(difference(key.trim_start_matches("length."), &own, &theirs));
+        }
+    }
+
+    if recipe.run.elastic {
+        all.push(difference("run.elastic", "true", "false"));
+    }
+    if recipe.is_from_weights() && recipe.training.linear.is_none() {
+        all.push(difference("weights", "from --init", "random ones"));
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::recipe::presets;
+
+    fn recipe(preset: &str, sets: &[&str]) -> Recipe {
+        let sets = Vec::from_iter(sets.iter().map(ToString::to_string));
+        resolve(RecipeSource::Preset(preset), &sets, None).unwrap()
+    }
+
+    fn described(recipe: &Recipe) -> String {
+        PublishedRun::of(recipe).map_or_else(String::new, |run| run.to_string())
+    }
+
+    #[test]
+    fn every_published_preset_is_its_own_row() {
+        for name in presets::names() {
+            let text = described(&recipe(&name, &["seed=3", "teacher_statistics=local"]));
+            assert!(
+                text.ends_with(&format!("for {name}; this run has the same recipe")),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_start_lists_what_differs_from_the_row() {
+        assert_eq!(
+            described(&recipe(
+                "128x_2080ti_100e",
+                &["dtype=bfloat16", "epochs=50", "run.elastic=true"]
+            )),
+            "69.0 % top-1 on ImageNet for 128x_2080ti_100e; this run has dtype bfloat16 instead of float32, \
+             epochs 50 instead of 100, run.elastic true instead of false"
+        );
+        assert!(described(&recipe("32x_v100_100e", &["epochs=200"])).starts_with("72.5 %"));
+
+        let of_file = |toml| resolve(RecipeSource::Experiment { name: "mine", toml }, &[], None).unwrap();
+        assert!(described(&of_file("base = \"32x_v100_100e\"\nlr256 = 0.4")).starts_with("70.3 %"));
+        assert_eq!(
+            described(&of_file(
+                "arch = \"resnet18\"\npixels = 32\nepochs = 20\nworld = 1"
+            )),
+            ""
+        );
+    }
+
+    #[test]
+    fn only_the_published_recipes_on_imagenet_are_compared() {
+        let compare = |pretraining: &[&str], head: &[&str], n_samples, n_held_out| {
+            let result = LinearResult {
+                pretraining: &recipe("32x_v100_100e", pretraining),
+                head: &recipe(HEAD, &[&["linear.classes=1000"], head].concat()),
+                n_samples,
+                n_held_out,
+                top1: 0.7012,
+            };
+            result.comparison()
+        };
+        let all = [IMAGENET_IMAGES; 2];
+        let plain = "70.12 % top-1 against the published 70.3 % for 32x_v100_100e (-0.18)";
+
+        assert_eq!(compare(&[], &[], all, 50_000).unwrap(), plain);
+        assert_eq!(
+            compare(&["dtype=bfloat16"], &["world=32"], all, 50_000).unwrap(),
+            format!(
+                "{plain}; pretrained with dtype bfloat16 instead of float32; the head has world 32 instead of 8"
+            )
+        );
+        assert_eq!(compare(&["lr256=0.4"], &[], all, 50_000), None);
+        assert_eq!(compare(&["channels=4"], &["channels=4"], all, 50_000), None);
+        assert_eq!(compare(&[], &["epochs=10"], all, 50_000), None);
+        assert_eq!(compare(&[], &["batch=512"], all, 50_000), None);
+        assert_eq!(compare(&[], &["linear.side=student"], all, 50_000), None);
+        assert_eq!(compare(&[], &[], [IMAGENET_IMAGES, 12_811], 50_000), None);
+        assert_eq!(compare(&[], &[], [126_689, IMAGENET_IMAGES], 50_000), None);
+        assert_eq!(compare(&[], &[], all, 10_000), None);
+    }
+}
