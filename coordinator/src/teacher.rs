@@ -5,10 +5,12 @@
 
 use std::path::Path;
 
+use m2t_common::recipe::EncoderKind;
 use m2t_common::recipe::WeightsOrigin;
 use m2t_common::{Recipe, refuse, usage};
 use m2t_decision::{EncoderCheckpoint, RunSetup};
 use m2t_program::log::warn_user;
+use m2t_run_files::health::Defect;
 use m2t_run_files::{WeightsSource, linear};
 use m2t_trainer_client::{Trainer, WeightsReader};
 
@@ -60,6 +62,15 @@ pub(crate) fn provide_encoder(recipe: &Recipe, folder: &Path) -> anyhow::Result<
     if copy.is_none() {
         let original = EncoderCheckpoint::open(&WeightsSource::parse(&source))
             .map_err(|error| usage!("{shown} has no valid copy of its encoder: {error}"))?;
+        let is_used = recipe
+            .training
+            .linear
+            .as_ref()
+            .is_some_and(|head| head.side != EncoderKind::Random);
+        if is_used && let Some(defect) = Defect::of_checkpoint(&original.folder, &original.manifest, None) {
+            warn_user(&defect.warning(&recipe.run.encoder));
+        }
+
         linear::copy_encoder(&original.folder, folder)
             .map_err(|error| usage!("cannot copy the encoder {source} to {shown}: {error}"))?;
         copy = linear::whole_copy(folder, recipe);

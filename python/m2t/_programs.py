@@ -138,7 +138,10 @@ def sets(keys: Mapping[str, Any]) -> list[str]:
 
 
 def call(arguments: Sequence[str], reword: Callable[[str], str] = str, /, **variables: str) -> str:
-    """Runs m2t to its end, and returns its standard output. Its warnings become those of Python, after `reword`."""
+    """Runs m2t to its end, and returns its standard output. Its warnings become those of Python, after `reword`.
+
+    A warning that `reword` leaves empty is dropped.
+    """
     if arguments[0] in _WITH_LIBTORCH:
         set_up()
 
@@ -152,11 +155,12 @@ def call(arguments: Sequence[str], reword: Callable[[str], str] = str, /, **vari
         check=False,
     )
     lines = [Line.parse(line) for line in done.stderr.split("\n")]
+    for line in [*lines, *(Line("", text) for text in done.stdout.split("\n"))]:
+        if sentence := line.warning and reword(line.warning):
+            # A warning often explains the error, and must not take its place.
+            warn(sentence, may_raise=done.returncode == 0)
     if done.returncode != 0:
         raise error(done.returncode, lines)
-    for line in [*lines, *(Line("", text) for text in done.stdout.split("\n"))]:
-        if line.warning:
-            warn(reword(line.warning))
     return done.stdout
 
 

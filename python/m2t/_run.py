@@ -135,22 +135,35 @@ class Run:
             _programs.call(["export", *options, *label_options(labels, Path(scratch)), "--", str(self.path)])
         return Path(to)
 
-    def follow(self) -> Iterator[dict[str, Any]]:
-        """Yields the metrics of every step once, from the first on and as they are written, until the run ends.
+    def follow(self, *, start: int = 1, wait: float | datetime.timedelta = 0) -> Iterator[dict[str, Any]]:
+        """Yields the metrics of every step once, from step `start` on and as they are written, until the run ends.
 
-        Raises Error if the run fails or its coordinator goes away.
+        `wait` is how many seconds the run may be away, such as a job that waits in its queue; `math.inf` has no bound.
+        With it, a run that was stopped is expected to continue within that time.
+
+        Raises Error if the run fails, or if its coordinator stays away for longer.
         """
-        reader, has_ended = _NewSteps(self.path / "metrics.jsonl"), False
+        patience = wait.total_seconds() if isinstance(wait, datetime.timedelta) else wait
+        reader, has_ended = _NewSteps(self.path / "metrics.jsonl", start), False
+        absence = _Absence(patience)
         while True:
             yield from reader.read()
             if has_ended:
                 return self._raise_if_failed()
-            has_ended = self._ends_soon()
+            has_ended = self._ends_soon(absence)
 
-    def _ends_soon(self) -> bool:
+    def _ends_soon(self, absence: _Absence) -> bool:
         """Returns whether the run has ended, after a pause if it has not."""
-        if self.status()["phase"] in _PHASE_AFTER.values():
-            return True
+        try:
+            phase = self.status()["phase"]
+        except Error:
+            if absence.is_too_long():
+                raise
+        else:
+            if phase not in _PHASE_AFTER.values():
+                absence.end()
+            elif phase != "stopped" or absence.is_too_long():
+                return True
         time.sleep(1)
         return False
 
@@ -198,12 +211,28 @@ def _parsed(lines: list[bytes]) -> Iterator[dict[str, Any]]:
             continue
 
 
+class _Absence:
+    """Times how long a run has been away."""
+
+    def __init__(self, patience: float) -> None:
+        self._patience = patience
+        self._since: float | None = None
+
+    def is_too_long(self) -> bool:
+        if self._since is None:
+            self._since = time.monotonic()
+        return time.monotonic() - self._since >= self._patience
+
+    def end(self) -> None:
+        self._since = None
+
+
 class _NewSteps:
     """Reads a growing file of metrics. A run that returns to a checkpoint writes it anew, and repeats steps."""
 
-    def __init__(self, file: Path) -> None:
+    def __init__(self, file: Path, start: int) -> None:
         self._file = file
-        self._step = 0
+        self._step = start - 1
         # The last line that was read, and where it begins.
         self._line, self._offset = b"", 0
 

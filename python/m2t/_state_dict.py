@@ -9,7 +9,7 @@ import safetensors.torch
 import torch
 from torch import nn
 
-from . import _metadata
+from . import _metadata, _programs
 from ._errors import InputError
 
 
@@ -26,6 +26,16 @@ def read(file: Path) -> Any:
         raise
     except Exception as error:  # torch raises almost anything for a file of another format
         raise no_encoder(file) from error
+
+
+def warn_if_not_finite(weights: Mapping[str, torch.Tensor], file: Path) -> None:
+    """For files that state no defect, such as those of other programs. Other tensors than these may be masks."""
+    if "defect" in _metadata.read(file):
+        return
+    for name, tensor in weights.items():
+        if name.endswith(("weight", "bias", "running_mean", "running_var")) and not tensor.isfinite().all():
+            _programs.warn(f"{file}: the encoder has diverged; {name} is not finite; hint: use an earlier checkpoint")
+            return
 
 
 def load(module: nn.Module, weights: Any, source: str) -> None:

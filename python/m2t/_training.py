@@ -199,7 +199,7 @@ class Training(Run):
         self._halt()
         self._raise_if_failed()
 
-    def _ends_soon(self) -> bool:
+    def _ends_soon(self, absence: object) -> bool:
         return self._until(lambda: True)
 
     def _until(self, is_done: Callable[[], bool]) -> bool:

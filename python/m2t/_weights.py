@@ -44,7 +44,7 @@ def load_encoder(path: _programs.AnyPath, *, best: bool = False, side: Side | No
 
     # The file has its source's names, which may be those of no library. A run is loaded for its own image size.
     pixels = about["pixels" if exported_file(path, best=best, side=side) else "trained_pixels"]
-    with _new_export(path, best=best, side=side, pixels=int(pixels)) as file:
+    with _new_export(path, best=best, side=side, pixels=int(pixels), told=about.get("warning")) as file:
         return _network.read(file)
 
 
@@ -59,13 +59,16 @@ def load_weights(module: Module, path: _programs.AnyPath, *, best: bool = False,
     from . import _state_dict
 
     with _exported(path, best=best, side=side) as file:
-        _state_dict.load(module, _state_dict.read(file), os.fspath(path))
+        weights = _state_dict.read(file)
+        _state_dict.load(module, weights, os.fspath(path))
+        _state_dict.warn_if_not_finite(weights, file)
     return module
 
 
 @contextlib.contextmanager
 def _exported(path: _programs.AnyPath, *, best: bool, side: Side | None) -> Iterator[Path]:
     if file := exported_file(path, best=best, side=side):
+        _warn_of_defect(file, path)
         yield file
         return
 
@@ -74,12 +77,22 @@ def _exported(path: _programs.AnyPath, *, best: bool, side: Side | None) -> Iter
 
 
 @contextlib.contextmanager
-def _new_export(path: _programs.AnyPath, *, best: bool, side: Side | None, pixels: int | None) -> Iterator[Path]:
+def _new_export(
+    path: _programs.AnyPath, *, best: bool, side: Side | None, pixels: int | None, told: str | None = None
+) -> Iterator[Path]:
+    """Does not repeat the warning that was `told`."""
     with tempfile.TemporaryDirectory(prefix="m2t-") as folder:
         file = Path(folder, "encoder.safetensors")
         options = _programs.options(to=file, best=best, side=side, pixels=pixels, no_card=True)
-        _programs.call(["export", *options, "--", os.fspath(path)])
+        _programs.call(["export", *options, "--", os.fspath(path)], lambda said: "" if told and told in said else said)
         yield file
+
+
+def _warn_of_defect(file: Path, path: _programs.AnyPath) -> None:
+    """An export states what is wrong with its encoder."""
+    about = _metadata.read(file)
+    if "defect" in about and "warning" in about:
+        _programs.warn(f"{os.fspath(path)}: {about['warning']}")
 
 
 def load_classifier(path: _programs.AnyPath) -> Classifier:
@@ -94,6 +107,7 @@ def load_classifier(path: _programs.AnyPath) -> Classifier:
     file = _metadata.weights_file(Path(path))
     if file is None:
         raise InputError(f"{os.fspath(path)} is no export; write one with: m2t export RUN --labels DIR --to FILE.pth")
+    _warn_of_defect(file, path)
     return _network.Classifier(file).eval()
 
 

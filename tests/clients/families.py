@@ -7,6 +7,7 @@ Works in the current folder, which has photographs in set/; see tests/commands/p
 import re
 import subprocess
 import sys
+import warnings
 from pathlib import Path
 
 import m2t
@@ -108,7 +109,10 @@ def source_form_agrees(run, library, out):
     export(run, f"{out}.safetensors")
     export(run, out, "--format", library)
     expected = m2t.embed(run, LOSSLESS, pixels=48)
-    assert_equal(m2t.embed(out, LOSSLESS), expected, f"{out} in m2t")
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        assert_equal(m2t.embed(out, LOSSLESS), expected, f"{out} in m2t")
+    assert any("at its source's 48 pixels" in str(each.message) for each in caught), caught
 
     card = run_card(f"{out}.md")
     preprocess = m2t.Preprocessing.of_metadata(safe_open(f"{out}.safetensors", "pt").metadata())

@@ -16,6 +16,7 @@ import time
 import warnings
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from unittest import mock
 
 import m2t
 import numpy
@@ -179,6 +180,22 @@ def a_continued_run_is_followed_live() -> None:
     assert_stopped_with_checkpoint()
 
 
+def following_begins_at_a_step_and_waits_for_a_run_that_is_away() -> None:
+    run, before = m2t.Run("endless"), steps("endless")[-1]
+    assert [line["step"] for line in run.follow(start=before)] == [before]
+
+    # The run is stopped, then has no coordinator, and then finishes.
+    finished = {"phase": "finished"}
+    statuses = mock.Mock(side_effect=[{"phase": "stopped"}, m2t.Error("away"), finished, finished])
+    with mock.patch.object(run, "status", statuses), mock.patch("time.sleep"):
+        assert not list(run.follow(start=before + 1, wait=PATIENCE))
+        assert statuses.call_count == 4
+        statuses.side_effect = m2t.Error("away")
+        for wait in (0, 0.01):
+            with raises(m2t.Error, "away"):
+                list(run.follow(wait=wait))
+
+
 def a_run_does_not_outlive_python() -> None:
     before = steps("endless")[-1]
     script = f"""if True:
@@ -200,4 +217,5 @@ if __name__ == "__main__":
     an_encoder_comes_with_its_preprocessing(finished)
     an_interrupt_stops_the_run_with_a_checkpoint()
     a_continued_run_is_followed_live()
+    following_begins_at_a_step_and_waits_for_a_run_that_is_away()
     a_run_does_not_outlive_python()

@@ -29,6 +29,13 @@ fn pretrained_models_are_judged_and_used_without_a_run() {
 }
 
 #[test]
+fn every_use_of_an_encoder_reports_what_is_wrong_with_it() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    client(&fixture, "states.py", &[]);
+}
+
+#[test]
 fn vits_in_every_layout_equal_their_libraries() {
     client(&CommandFixture::new(), "vits.py", &[]);
 }

@@ -1,8 +1,9 @@
 //! Records in a run's folder from which file it was imported, so that model cards and reports can name the origin.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use m2t_common::recipe::WeightsOrigin;
 use m2t_common::recipe::facts::Pretrained;
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +43,9 @@ pub struct ImportRecord {
     /// Where an export finds the same for a ResNet or a MobileNet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original: Option<OriginalWeights>,
+    /// What was wrong with the weights, since release 0.16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub defect: Option<Defect>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +53,30 @@ pub struct OriginalWeights {
     /// As for `--init`, with its options.
     pub source: String,
     pub blake3: String,
+}
+
+/// The states of an encoder that is not healthy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DefectKind {
+    /// It has random weights.
+    Untrained,
+    Collapsed,
+    /// Its features are not finite, or its weights are out of range.
+    Diverged,
+    /// It is measurably less accurate than what its run began with.
+    BelowStart,
+}
+
+/// What is wrong with an encoder.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Defect {
+    pub kind: DefectKind,
+    /// With a hint. It has no path, so it holds on other machines.
+    pub text: String,
+    /// The checkpoint that the hint recommends.
+    #[serde(skip)]
+    pub(crate) better: Option<PathBuf>,
 }
 
 impl ImportRecord {
@@ -66,6 +94,11 @@ impl ImportRecord {
     /// Whether the `given` backbone file has the features of the imported one, whatever its other tensors are.
     pub fn has_features_of(&self, given: &Pretrained) -> bool {
         self.used_blake3.is_some() && self.used_blake3 == given.used_blake3
+    }
+
+    /// Whether the user said that the weights are random.
+    pub fn is_random(&self) -> bool {
+        WeightsOrigin::of_sets(&self.sets) == WeightsOrigin::Untrained
     }
 
     /// Names the weights for people on other machines.

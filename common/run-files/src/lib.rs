@@ -13,6 +13,7 @@ pub mod checkpoints;
 pub mod data_lists;
 mod evaluations;
 mod events;
+pub mod health;
 pub mod imported;
 mod init;
 pub mod journal;

@@ -46,6 +46,17 @@ pub fn copy_encoder(checkpoint: &Path, output: &Path) -> io::Result<()> {
     m2t_system::sync_folder(output)
 }
 
+/// Returns the run that trained the encoder, if `folder` is an evaluation's copy of it and that run is still there.
+pub(crate) fn run_of_copy(folder: &Path, manifest: &Manifest) -> Option<PathBuf> {
+    let evaluation = folder.parent().filter(|_| folder.ends_with(ENCODER))?;
+    let original = crate::recipe(evaluation, &mut Warnings::default())?
+        .recipe?
+        .run
+        .encoder;
+    let run = checkpoints::run_of(&original)?;
+    (crate::checkpoint_recipe(run)?.digest() == manifest.recipe_digest).then(|| run.to_owned())
+}
+
 fn manifest_of_copy(output: &Path, recipe: &Recipe) -> Option<Manifest> {
     let manifest = checkpoints::read_manifest(&output.join(ENCODER)).ok()?;
     (manifest.state_digest == recipe.training.linear.as_ref()?.digest).then_some(manifest)

@@ -33,7 +33,8 @@ use m2t_run_files::imported::model_name;
 use m2t_run_files::quality;
 use safetensors::Dtype;
 
-use crate::checkpoint::{self, CheckpointError};
+use crate::checkpoint::CheckpointError;
+use crate::health::{self, Defect, OpenedCheckpoint};
 use crate::import::pretrained::{ModelView, Pretrained};
 use crate::output_path::{self, OutputPathError};
 use crate::snapshot::{NamedBytes, Snapshot, SnapshotError};
@@ -120,6 +121,7 @@ pub struct Exported {
     pub summary: String,
     /// Reason, if no class of the library can load the file.
     pub misfit: Option<String>,
+    pub defect: Option<Defect>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -227,6 +229,7 @@ struct Subject<'a> {
     head: Option<&'a Head>,
     /// Present if the export has the image size and all positions of the run's source.
     source: Option<&'a SourceForm>,
+    defect: Option<&'a Defect>,
 }
 
 type NamedTensor = (String, NamedBytes);
@@ -314,7 +317,11 @@ fn write(
     Places { format, card, folder }: Places,
     head: Option<&Head>,
 ) -> Result<Exported, ExportError> {
-    let (manifest, snapshot) = checkpoint::read(&folder)?;
+    let OpenedCheckpoint {
+        manifest,
+        snapshot,
+        defect,
+    } = health::open(&folder, export.side().into())?;
     let recipe = &manifest.recipe;
     let foreign = |source| ExportError::Foreign {
         folder: folder.clone(),
@@ -337,6 +344,7 @@ fn write(
         model: Some(&recipe.model),
         head,
         source: None,
+        defect: defect.as_ref(),
     };
 
     let form = like_source::form(subject, &folder)?;
@@ -378,6 +386,7 @@ fn write_model(
         model: (!model.origin.is_published_vit).then_some(&model.network.model),
         head: head.as_ref(),
         source: None,
+        defect: model.origin.defect.as_ref(),
     };
     let name = model_name(&export.run.to_string_lossy());
     let about = about::of_model(subject, &name, &model.origin.blake3);
@@ -512,6 +521,7 @@ impl<'a> Subject<'a> {
         Exported {
             summary,
             misfit: self.misfit(),
+            defect: self.defect.cloned(),
         }
     }
 }

@@ -402,6 +402,7 @@ fn record(
         licence: location.licence().unwrap_or_default(),
         form: kept.form.map(|form| form.write(to)).transpose()?,
         original: kept.original,
+        defect: source.defect.clone(),
     };
     Ok(write_json(&to.join(m2t_run_files::IMPORTED), &record)?)
 }

@@ -4,6 +4,7 @@ pub mod checkpoint;
 pub mod export;
 pub mod features;
 mod head;
+pub mod health;
 pub mod hub;
 pub mod import;
 pub mod initial;

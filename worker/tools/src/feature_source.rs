@@ -89,7 +89,7 @@ impl FeatureSource {
         let mut check = |places: &[Sample], features: Tensor| {
             ensure!(
                 features.isfinite().all().int64_value(&[]) == 1,
-                "the encoder's features of some images are not finite; check them with m2t data check"
+                "the encoder has diverged; its features are not finite; hint: use an earlier checkpoint"
             );
             let samples = places.iter().map(|place| samples[place.0 as usize]).collect();
             take(Rows { samples, features });

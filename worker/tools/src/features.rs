@@ -16,6 +16,8 @@ use anyhow::{Context, ensure};
 use m2t_common::recipe::sampler::Sample;
 use m2t_data::Index;
 use m2t_encoder::embedding::{CHUNK, Encoder, ImageSet, Origin, Pass};
+use m2t_encoder::evaluation::measures::spread;
+use m2t_program::log::warn_user;
 use m2t_torch::bytes_of;
 use m2t_weights::export::ExportEncoder;
 use m2t_weights::features::{FeaturesFormat, FeaturesOutput};
@@ -28,9 +30,20 @@ use super::encoder_options::EncoderOptions;
 pub use help::FEATURES as HELP;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
+/// Features with less spread are collapsed in any network, if they are those of at least so many images.
+const LEAST_SPREAD: f64 = 0.01;
+const FEWEST_FOR_SPREAD: usize = 8;
 
 /// The metadata of the file.
 type About = BTreeMap<&'static str, String>;
+
+/// What the written rows show of an encoder, even of one that has no run.
+#[derive(Default)]
+struct RowCheck {
+    n_not_finite: i64,
+    /// The largest of any chunk.
+    spread: Option<f64>,
+}
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct FeaturesOptions {
@@ -88,10 +101,26 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
     about.extend(own.opened.view.about());
     let width = encoder.shape().0.unsigned_abs() as usize;
     let output = FeaturesOutput { format, about, width };
-    let decoded = output.write(&options.to, &index, |file| fill(file, encoder, &index))?;
+    let mut check = RowCheck::default();
+    let decoded = output.write(&options.to, &index, |file| {
+        fill(file, encoder, &index, &mut check)
+    })?;
 
     let n_all = index.n_samples();
     let n_rows = decoded.n_samples();
+    let source = options.run.display();
+    if let n @ 1.. = check.n_not_finite {
+        warn_user(&format!(
+            "{source}: the encoder has diverged; {n} of {n_rows} rows of its features are not finite"
+        ));
+    } else if own.opened.defect.is_none()
+        && let Some(spread) = check.spread.filter(|spread| *spread < LEAST_SPREAD)
+    {
+        warn_user(&format!(
+            "{source}: the encoder gives these images nearly the same features (spread {spread:.3}); unless they are alike, it has collapsed"
+        ));
+    }
+
     let left_out = match n_all - n_rows {
         0 => String::new(),
         n => format!("; left out {n} of {n_all} images, which cannot be decoded"),
@@ -131,10 +160,20 @@ fn describe(options: &FeaturesOptions, origin: &Origin) -> (String, About) {
 }
 
 /// Writes the features of all images that decode, and returns these images.
-fn fill(file: &mut File, encoder: &Encoder, index: &Index) -> anyhow::Result<Vec<Sample>> {
+fn fill(
+    file: &mut File,
+    encoder: &Encoder,
+    index: &Index,
+    check: &mut RowCheck,
+) -> anyhow::Result<Vec<Sample>> {
     let mut decoded = Vec::new();
     for_each_rows(encoder, index, |samples, rows| {
         decoded.extend_from_slice(samples);
+        let is_finite = rows.isfinite().all_dim(1, false); // [n]
+        check.n_not_finite += is_finite.logical_not().sum(Kind::Int64).int64_value(&[]);
+        if samples.len() >= FEWEST_FOR_SPREAD {
+            check.spread = Some(spread(&rows).max(check.spread.unwrap_or(0.0)));
+        }
         Ok(file.write_all(&bytes_of(&rows))?)
     })?;
 

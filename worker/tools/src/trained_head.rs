@@ -62,6 +62,11 @@ impl TrainedHead {
             "the data listing in {shown} has other classes than the head; restore it from a copy of the run"
         );
 
+        ensure!(
+            weight.iter().chain(&bias).all(|value| value.is_finite()),
+            "the head in {shown} has diverged; its weights are not finite; hint: evaluate again with a lower learning rate"
+        );
+
         let head = Head {
             classes,
             weight,

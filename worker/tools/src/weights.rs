@@ -38,7 +38,12 @@ impl ExportOptions {
             return m2t_weights::export::export_model(&self.export, || self.prepare());
         }
         if self.labels.labels.is_empty() {
-            return self.write_run();
+            // A model and a fit have warned when they opened the encoder.
+            let exported = self.write_run()?;
+            if let Some(defect) = &exported.defect {
+                m2t_program::log::warn_user(&defect.warning(&self.export.run));
+            }
+            return Ok(exported);
         }
         m2t_weights::export::export_classifier(&self.export, |checkpoint| Ok(self.fit(checkpoint)?.0))
     }

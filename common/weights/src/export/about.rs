@@ -8,6 +8,7 @@ use m2t_common::protocol::manifest::Manifest;
 use m2t_common::recipe::Method;
 
 use super::{ExportFormat, ExportScope, Head, NamingScheme, Subject};
+use crate::health;
 use crate::import::pretrained::ModelView;
 use crate::source_form::FILES_KEY;
 
@@ -102,9 +103,11 @@ fn metadata(subject: Subject<'_>) -> About {
     } = subject;
     let [mean, std] = view.mean_and_std();
     let mut about = view.about();
+    let defect = subject.defect.into_iter().flat_map(health::metadata);
     // m2t reads such a file as it read the source.
     if export.like_source && subject.in_source().is_some() {
         about.retain(|key, _| ["format", VERSION_KEY].contains(key));
+        about.extend(defect);
         return about;
     }
 
@@ -120,6 +123,7 @@ fn metadata(subject: Subject<'_>) -> About {
         ("background", format!("{:?}", view.images.background)),
     ]);
     about.extend(head.map(Head::about));
+    about.extend(defect);
 
     for (key, is_set) in [
         ("squeezed", view.framing.is_squeezed),

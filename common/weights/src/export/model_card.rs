@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::quality::verdict::{self, Circumstances, Leading, Stage};
-use m2t_common::recipe::{EncoderKind, Length, WeightsOrigin};
+use m2t_common::recipe::{EncoderKind, Length};
 use m2t_common::{Step, counted};
 use m2t_run_files::imported::{ImportRecord, model_name};
 use m2t_run_files::{MeasureSeries, MetricsLine, Warnings, evaluations};
@@ -16,6 +16,7 @@ use super::about::{card_beginning, card_body};
 use super::folder::CARD;
 use super::format::ENDINGS;
 use super::{Export, ExportFormat, ExportScope, Subject, like_source, usage};
+use crate::health::Defect;
 use crate::output_path::{self, OutputPathError};
 
 /// Returns the path of a file's card: the file with the extension `.md`, or with `.md` after its own
@@ -61,9 +62,10 @@ fn card_owner(card: &Path) -> Result<Option<String>, OutputPathError> {
 pub(super) fn of_model(subject: Subject<'_>, name: &str, blake3: &str) -> String {
     let file = file_name(subject.export);
     format!(
-        "{}\n# {file}\n\nThis is the encoder of `{name}` (BLAKE3 `{blake3}`), as m2t {} read it. m2t has not trained it, and \
+        "{}\n# {file}\n\n{}This is the encoder of `{name}` (BLAKE3 `{blake3}`), as m2t {} read it. m2t has not trained it, and \
          the licence of that model covers it.\n\n{}",
         card_beginning(None),
+        warning(subject),
         env!("CARGO_PKG_VERSION"),
         usage::section(subject, &file, "")
     )
@@ -91,8 +93,8 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Pat
     let is_trained = imported.is_none() || manifest.step > Step(0);
     let made = match &imported {
         None => trained,
-        Some(from) if is_random(from) && is_trained => format!("{trained}, from random weights"),
-        Some(from) if is_random(from) => "with random weights".to_owned(),
+        Some(from) if from.is_random() && is_trained => format!("{trained}, from random weights"),
+        Some(from) if from.is_random() => "with random weights".to_owned(),
         Some(from) if is_trained => format!("{trained}, {}", began(from)),
         Some(from) => began(from),
     };
@@ -107,7 +109,7 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Pat
 
     let file = file_name(export);
     let origin = origin_rows(manifest, imported.as_ref());
-    let results = run.and_then(|run| results(run, manifest, export.best));
+    let results = run.and_then(|run| results(run, manifest, subject));
     let results = results.unwrap_or_else(|| "The run's metrics were not beside the checkpoint.\n".to_owned());
     let mut remark = subject
         .head
@@ -119,11 +121,12 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Pat
     let usage = usage::section(subject, &file, &remark);
 
     format!(
-        "{}\n# {file}\n\nThis is {what}, {made}.\n\n\
+        "{}\n# {file}\n\n{}This is {what}, {made}.\n\n\
          ## Origin\n\n| | |\n| --- | --- |\n{training}{origin}\n\
          ## Results\n\n{results}\n\
          {usage}{recipe}",
-        card_beginning(Some((manifest.recipe.model.arch, method)))
+        card_beginning(Some((manifest.recipe.model.arch, method))),
+        warning(subject)
     )
 }
 
@@ -133,8 +136,10 @@ fn file_name(export: &Export) -> String {
     to.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-fn is_random(from: &ImportRecord) -> bool {
-    WeightsOrigin::of_sets(&from.sets) == WeightsOrigin::Untrained
+/// Returns a paragraph on what is wrong with the encoder; nothing for a healthy one.
+fn warning(subject: Subject<'_>) -> String {
+    let paragraph = |defect: &Defect| format!("**Warning:** {}.\n\n", defect.text);
+    subject.defect.map(paragraph).unwrap_or_default()
 }
 
 fn began(from: &ImportRecord) -> String {
@@ -237,7 +242,7 @@ fn origin_rows(manifest: &Manifest, imported: Option<&ImportRecord>) -> String {
     for origin in imported.iter().flat_map(|from| &from.lineage) {
         row("continues from", &format!("`{}`", model_name(origin)));
     }
-    if let Some(from) = imported.filter(|from| from.lineage.is_empty() && !is_random(from)) {
+    if let Some(from) = imported.filter(|from| from.lineage.is_empty() && !from.is_random()) {
         row("initial weights", &format!("`{}`", from.name()));
         row("licence of those weights", &licence(&from.licence));
     }
@@ -248,8 +253,8 @@ fn origin_rows(manifest: &Manifest, imported: Option<&ImportRecord>) -> String {
 }
 
 /// Returns the verdict on the checkpoint, and a table of the run's newest metrics and evaluations up to its step; `None`
-/// if there are none. `is_picked` says that the checkpoint was chosen for its accuracy.
-fn results(run: &Path, manifest: &Manifest, is_picked: bool) -> Option<String> {
+/// if there are none.
+fn results(run: &Path, manifest: &Manifest, subject: Subject<'_>) -> Option<String> {
     let upto = manifest.step;
     let recipe = &manifest.recipe;
     let mut metrics = None;
@@ -271,7 +276,7 @@ fn results(run: &Path, manifest: &Manifest, is_picked: bool) -> Option<String> {
     let mut lines = evaluations(run, &mut skipped).unwrap_or_default();
     let leading = Method::leading(&lines);
     let is_choice = |line: &&EvaluationLine| {
-        is_picked && line.step > Step(0) && line.is_same_series(EncoderKind::Teacher, leading)
+        subject.export.best && line.step > Step(0) && line.is_same_series(EncoderKind::Teacher, leading)
     };
     let circumstances = Circumstances {
         n_choices: lines.iter().filter(is_choice).count(),
@@ -289,6 +294,9 @@ fn results(run: &Path, manifest: &Manifest, is_picked: bool) -> Option<String> {
     compared.retain(|line| [Step(0), upto].contains(&line.step));
     let judgement = verdict::judge(&compared, &measures.history(recipe), recipe, circumstances);
 
+    if lines.is_empty() && subject.defect.is_some() {
+        return metrics.map(|_| format!("{rows}\nThe loss does not show whether an encoder is healthy.\n"));
+    }
     if lines.is_empty() {
         let lack = "The run has no evaluations, so it is not known whether it made the encoder better; `m2t knn` \
                     evaluates a checkpoint.";

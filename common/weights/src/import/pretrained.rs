@@ -17,6 +17,7 @@ use super::source::ImportSource;
 use super::tensor_mapping::{self, TensorMapping};
 use super::{ImportError, Request, recipe, warnings};
 use crate::head::Head;
+use crate::health::Defect;
 use crate::hub::HubSettings;
 use crate::initial;
 use crate::snapshot::NamedBytes;
@@ -46,6 +47,10 @@ pub struct Origin {
     pub blake3: String,
     /// What may give the user other features than they expect.
     pub warnings: Vec<String>,
+    /// What is wrong with the encoder. It is among the warnings.
+    pub defect: Option<Defect>,
+    /// The size that the run of an export trained at, if the export has its source's.
+    pub trained_pixels: Option<u32>,
     /// Whether the source states the image size.
     pub states_pixels: bool,
     /// Whether it is a ViT in its library's files, and not the state of a run. Stored teachers and exports tell the two apart.
@@ -224,6 +229,8 @@ pub(super) fn read_at(request: &Request, location: &Location) -> Result<Pretrain
         origin: Origin {
             blake3: source.blake3,
             warnings,
+            defect: source.defect,
+            trained_pixels: source.trained_pixels,
             states_pixels: source.pixels.is_some(),
             is_published_vit: source.is_published_vit,
         },

@@ -10,7 +10,9 @@ use m2t_common::network::family::{CONFIG_KEY, Described};
 use m2t_common::network::{Arch, BackboneError, DEFINITION, Model, Network, PREFIX, module};
 use m2t_common::protocol::manifest::STATE_FILE;
 use m2t_common::recipe::facts::EarlierRun;
-use m2t_common::recipe::{Framing, ImageRules, Recipe, USUAL_PIXELS, ValueRanges, WeightsOrigin};
+use m2t_common::recipe::{
+    EncoderKind, Framing, ImageRules, Recipe, USUAL_PIXELS, ValueRanges, WeightsOrigin,
+};
 use m2t_run_files::checkpoints::run_of;
 use m2t_run_files::imported::{ImportRecord, OriginalWeights};
 
@@ -23,7 +25,7 @@ use super::processor::{Normalisation, StatedView, side};
 use super::selection::{self, OWN, PUBLISHED, Selection, SourceKind};
 use super::state_dicts::{self, StateDict, USUAL_KEYS};
 use super::{ImportError, InputKind, Request, continuation, names, recognition};
-use crate::checkpoint;
+use crate::health::{self, Defect, DefectKind, OpenedCheckpoint};
 use crate::pth::Archive;
 use crate::source_form::{FILES_KEY, Original, SourceFiles, SourceForm};
 use crate::source_tensors::{self, SourceTensors, take_prefix, traced};
@@ -64,6 +66,10 @@ pub(super) struct ImportSource {
     is_bgr: bool,
     /// Side of these images, if the source states it.
     pub(super) pixels: Option<u32>,
+    /// The size that the run of an export trained at, if the export has its source's.
+    pub(super) trained_pixels: Option<u32>,
+    /// What is wrong with the encoder. It is among the warnings.
+    pub(super) defect: Option<Defect>,
     /// Digest of the file.
     pub(super) blake3: String,
     /// Digest of the tensors that decide the features of a backbone file.
@@ -89,6 +95,30 @@ pub(super) struct ImportSource {
 
 impl ImportSource {
     pub(super) fn read(request: &Request, location: &Location) -> Result<Self, ImportError> {
+        let mut source = Self::read_tensors(request, location)?;
+
+        // A tensor that cannot be read is reported when it is needed.
+        if source.defect.is_none() && source.kind == SourceKind::Encoder {
+            let mut tensors = source.tensors.iter();
+            source.defect =
+                tensors.find_map(|(name, tensor)| health::of_tensor(name, &(tensor.read)().ok()?));
+        }
+
+        if request.is_random
+            && source
+                .defect
+                .as_ref()
+                .is_some_and(|own| own.kind == DefectKind::Untrained)
+        {
+            source.defect = None;
+        }
+        source
+            .warnings
+            .extend(source.defect.iter().map(|defect| defect.warning(&request.file)));
+        Ok(source)
+    }
+
+    fn read_tensors(request: &Request, location: &Location) -> Result<Self, ImportError> {
         if request.continues && (request.is_random || !matches!(location.holder, Holder::Checkpoint(_))) {
             return Err(request
                 .refuse("is not a trained run of m2t; give a run's output folder, or leave out #continue"));
@@ -268,7 +298,12 @@ impl ImportSource {
     }
 
     fn add_checkpoint(&mut self, request: &Request, folder: &Path) -> Result<Selection, ImportError> {
-        let (manifest, snapshot) = checkpoint::read(folder)?;
+        let OpenedCheckpoint {
+            manifest,
+            snapshot,
+            defect,
+        } = health::open(folder, EncoderKind::Teacher)?;
+        self.defect = defect;
         if manifest.recipe.training.linear.is_some() {
             return Err(
                 request.refuse("has a linear head and no encoder; give the run whose encoder it evaluates")
@@ -487,6 +522,8 @@ impl ImportSource {
             let stated = json(about, "mean").zip(json(about, "std"));
             self.normalisation = stated.map(|(mean, std)| Normalisation { mean, std });
             self.pixels = json(about, "pixels").as_ref().and_then(side);
+            self.trained_pixels = json(about, "trained_pixels");
+            self.defect = health::of_metadata(about);
             self.framing = framing(about);
             let set = |key| Some(format!("images.{key}={}", about.get(key)?));
             self.image_sets = ["background", "bands"].into_iter().filter_map(set).collect();

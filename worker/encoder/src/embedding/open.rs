@@ -9,6 +9,7 @@ use m2t_common::{Rank, Recipe};
 use m2t_data::loader::CenterCrop;
 use m2t_program::log::warn_user;
 use m2t_run_files::quality::best_folder;
+use m2t_weights::health::{self, Defect, OpenedCheckpoint};
 use m2t_weights::import::pretrained::{self, ModelView};
 use m2t_weights::import::teacher;
 use m2t_weights::snapshot::Snapshot;
@@ -39,6 +40,8 @@ pub struct Opened {
     /// What the encoder's view follows from.
     pub view: ModelView,
     pub origin: Origin,
+    /// `None` for a healthy encoder.
+    pub defect: Option<Defect>,
 }
 
 pub enum Origin {
@@ -64,19 +67,29 @@ impl Default for Choice {
 }
 
 impl Encoder {
-    /// Opens whatever the command line names. Tells the user the warnings about a model.
+    /// Opens whatever the command line names. Warns of an encoder that is not healthy, and of what m2t assumes of a model.
     pub fn open(source: &Path, choice: Choice) -> anyhow::Result<Opened> {
-        match pretrained::is_model(source) {
-            true => Self::open_model(source, choice),
-            false => Self::open_run(source, choice),
+        if pretrained::is_model(source) {
+            return Self::open_model(source, choice);
         }
+
+        let opened = Self::open_run(source, choice)?;
+        if let Some(defect) = &opened.defect {
+            warn_user(&defect.warning(source));
+        }
+        Ok(opened)
     }
 
-    /// Opens a run or a checkpoint. With per-rank statistics the encoder has those of rank 0, as in every evaluation.
+    /// Opens a run or a checkpoint, without a warning. With per-rank statistics the encoder has those of rank 0, as in every evaluation.
     pub fn open_run(run: &Path, choice: Choice) -> anyhow::Result<Opened> {
         let best = choice.best.then(|| best_folder(run)).transpose()?;
         let folder = checkpoint::find(best.as_deref().unwrap_or(run));
-        let (manifest, snapshot) = checkpoint::read(&folder)?;
+        let side = choice.side.unwrap_or(EncoderKind::Random);
+        let OpenedCheckpoint {
+            manifest,
+            snapshot,
+            defect,
+        } = health::open(&folder, side)?;
 
         let recipe = &manifest.recipe;
         let shown = folder.display();
@@ -88,13 +101,12 @@ impl Encoder {
 
         let view = ModelView::of(recipe);
         let threads = recipe.training.threads_per_device;
-        Ok(Opened::new(
-            network,
-            view,
-            Origin::Checkpoint(Box::new(manifest)),
-            choice,
-            threads,
-        ))
+        let origin = Origin::Checkpoint(Box::new(manifest));
+        Ok(Opened {
+            // The pixels and a random encoder use none of the weights.
+            defect: defect.filter(|_| side != EncoderKind::Random),
+            ..Opened::new(network, view, origin, choice, threads)
+        })
     }
 
     fn open_model(path: &Path, choice: Choice) -> anyhow::Result<Opened> {
@@ -130,10 +142,20 @@ impl Encoder {
             .warnings
             .iter()
             .for_each(|warning| warn_user(warning));
+
+        let pixels = model.view.pixels;
         if choice.pixels.is_none() && !model.origin.states_pixels {
-            let pixels = model.view.pixels;
             warn_user(&format!(
                 "{shown} does not state its image size, so m2t assumes {pixels} pixels; --pixels gives another"
+            ));
+        }
+
+        if choice.pixels.is_none()
+            && let Some(trained) = model.origin.trained_pixels.filter(|trained| *trained != pixels)
+        {
+            warn_user(&format!(
+                "{shown} is used at its source's {pixels} pixels, but its run trained and was evaluated at {trained}; \
+                 hint: --pixels {trained} gives the run's features, and --pixels {pixels} confirms this size"
             ));
         }
 
@@ -141,13 +163,10 @@ impl Encoder {
             arch,
             blake3: model.origin.blake3,
         };
-        Ok(Opened::new(
-            network,
-            model.view,
-            origin,
-            choice,
-            m2t_system::n_cores(),
-        ))
+        Ok(Opened {
+            defect: model.origin.defect,
+            ..Opened::new(network, model.view, origin, choice, m2t_system::n_cores())
+        })
     }
 
     /// Opens the run's copy of a teacher that is a network, to compute on `device` in the type of the run's state.
@@ -195,6 +214,7 @@ impl Opened {
             encoder,
             view,
             origin,
+            defect: None,
         }
     }
 }

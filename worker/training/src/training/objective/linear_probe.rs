@@ -20,6 +20,7 @@ use m2t_encoder::model::norm::{BatchNorm, FrozenNorm, Statistics};
 use m2t_encoder::model::{head, labels};
 use m2t_encoder::state::{State, StatisticsSet, activations, kind};
 use m2t_torch::stream::start_download;
+use m2t_weights::health::{Defect, DefectKind};
 use parking_lot::Mutex;
 use tch::{Device, Kind, Tensor};
 
@@ -201,6 +202,7 @@ fn open_encoder(
     let Opened {
         mut encoder,
         origin: Origin::Checkpoint(manifest),
+        defect,
         ..
     } = Encoder::open_run(&folder, choice).context("cannot read the encoder to evaluate")?
     else {
@@ -230,6 +232,16 @@ fn open_encoder(
             result => result?,
         }
     }
+
+    // No step would be finite, and the run would pause.
+    let pixels = recipe.training.pixels.into();
+    let image = Tensor::ones([1, 3, pixels, pixels], tch::kind::FLOAT_CPU);
+    if encoder.features(&image).isfinite().all().int64_value(&[]) == 0 {
+        let text = "the encoder has diverged; its features are not finite; hint: use an earlier checkpoint";
+        let defect = defect.unwrap_or_else(|| Defect::new(DefectKind::Diverged, text.to_owned()));
+        m2t_common::refuse!("{}", defect.warning(&recipe.run.encoder));
+    }
+
     // With activations of 16 bits, normalisation stays in float32.
     Ok(encoder.cast(activations(recipe), kind(recipe), device))
 }

@@ -1,0 +1,141 @@
+//! What a run's records say is wrong with one of its checkpoints, and which checkpoint is better.
+//!
+//! The run judges itself while it trains, but its encoder is used later, and often by somebody who has not read the log. So
+//! the same [verdict](verdict::judge) is repeated wherever a checkpoint is opened, and an export carries it in its metadata.
+
+use std::path::{Path, PathBuf};
+
+use m2t_common::protocol::manifest::{CheckpointName, Manifest};
+use m2t_common::quality::evaluation::EvaluationLine;
+use m2t_common::quality::verdict::{self, Change, Circumstances, MeasureHistory, Stage, VerdictKind};
+use m2t_common::{Recipe, Step};
+
+use crate::checkpoints::{CheckpointFolder, run_of};
+use crate::imported::ImportRecord;
+pub use crate::imported::{Defect, DefectKind};
+use crate::{MetricsLine, Warnings, linear, quality};
+
+/// The run that a checkpoint belongs to.
+struct Records<'a> {
+    run: PathBuf,
+    recipe: &'a Recipe,
+    evaluations: Vec<EvaluationLine>,
+}
+
+impl Defect {
+    pub fn new(kind: DefectKind, text: String) -> Self {
+        Self {
+            kind,
+            text,
+            better: None,
+        }
+    }
+
+    /// Returns the defect of the checkpoint in `folder`. `of_weights` is what its tensors have shown, if they were read.
+    pub fn of_checkpoint(folder: &Path, manifest: &Manifest, of_weights: Option<Self>) -> Option<Self> {
+        if manifest.recipe.training.linear.is_some() {
+            return None;
+        }
+        let Some(records) = Records::of(folder, manifest) else {
+            return of_weights;
+        };
+
+        let mut defect = of_weights.or_else(|| records.defect(manifest.step))?;
+        if let Some(step) = records.better_than(manifest.step, defect.kind) {
+            let finding = defect.text.split("; hint: ").next().unwrap_or_default();
+            defect.text = format!("{finding}; hint: use the run's healthy checkpoint of step {step}");
+            defect.better = Some(CheckpointFolder::of(&records.run).path(&CheckpointName::new(step)));
+        }
+        Some(defect)
+    }
+
+    /// Returns the warning for the user who named the encoder as `source`.
+    pub fn warning(&self, source: &Path) -> String {
+        let mut warning = format!("{}: {}", source.display(), self.text);
+        warning.extend(self.better.iter().map(|path| format!(", {}", path.display())));
+        warning
+    }
+}
+
+impl<'a> Records<'a> {
+    /// Returns `None` if the checkpoint was copied away from its run.
+    fn of(folder: &Path, manifest: &'a Manifest) -> Option<Self> {
+        let run = match run_of(folder) {
+            Some(run) => run.to_owned(),
+            // Such as `.`, or a link to a checkpoint.
+            None if let Some(run) = run_of(&folder.canonicalize().ok()?) => run.to_owned(),
+            None => linear::run_of_copy(folder, manifest)?,
+        };
+
+        Some(Self {
+            evaluations: crate::evaluations(&run, &mut Warnings::default()).unwrap_or_default(),
+            recipe: &manifest.recipe,
+            run,
+        })
+    }
+
+    fn defect(&self, step: Step) -> Option<Defect> {
+        let import = ImportRecord::of(&self.run);
+        let is_random = import
+            .as_ref()
+            .map_or(!self.recipe.is_from_weights(), ImportRecord::is_random);
+        if step == Step(0) && is_random {
+            let text =
+                "the encoder is untrained; it has the random weights of step 0; hint: train the run first";
+            return Some(Defect::new(DefectKind::Untrained, text.to_owned()));
+        }
+
+        // Imported weights stay what they were until the run trains them.
+        let inherited = import.and_then(|import| import.defect);
+        if inherited.is_some() && (step == Step(0) || !self.run.join(crate::METRICS).exists()) {
+            return inherited;
+        }
+
+        // The evaluations of other states say nothing about this one.
+        let mut lines = self.evaluations.clone();
+        lines.retain(|line| [Step(0), step].contains(&line.step));
+        let circumstances = Circumstances {
+            last_step: step,
+            ..Stage::Ended.into()
+        };
+        let measures = self.measures(step);
+        let judgement = verdict::judge(&lines, &measures, self.recipe, circumstances);
+
+        // An encoder that is better than its start has made up for an earlier collapse.
+        if judgement
+            .leading()
+            .is_some_and(|leading| leading.change == Change::Better)
+        {
+            return None;
+        }
+
+        let verdict = judgement.verdicts.into_iter().next()?;
+        let kind = match verdict.kind {
+            VerdictKind::Collapsed if measures.has_diverged() => DefectKind::Diverged,
+            VerdictKind::Collapsed => DefectKind::Collapsed,
+            VerdictKind::BelowStart => DefectKind::BelowStart,
+        };
+        Some(Defect::new(kind, verdict.text))
+    }
+
+    /// Returns the step of the best evaluated checkpoint, or else of the newest that was measured as healthy.
+    fn better_than(&self, step: Step, kind: DefectKind) -> Option<Step> {
+        let best = quality::best_checkpoint(&self.run).ok().flatten();
+        let mut candidates = Vec::from_iter(best.map(|(name, _)| name.step()));
+
+        // Only an evaluation can show that another state is more accurate.
+        if kind != DefectKind::BelowStart {
+            let measures = self.measures(Step(u64::MAX));
+            let own = CheckpointFolder::of(&self.run).list().unwrap_or_default().own();
+            let steps = own.iter().rev().map(CheckpointName::step);
+            candidates.extend(steps.filter(|step| *step == Step(0) || measures.is_healthy(*step)));
+        }
+
+        let is_better = |other: &Step| *other != step && self.defect(*other).is_none();
+        candidates.into_iter().find(is_better)
+    }
+
+    fn measures(&self, last: Step) -> MeasureHistory {
+        MetricsLine::measure_history_upto(&self.run, self.recipe, last).unwrap_or_default()
+    }
+}

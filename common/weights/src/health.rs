@@ -1,0 +1,78 @@
+//! Opens a checkpoint for use, and finds what is wrong with weights that have no run.
+//!
+//! A run's records know of a collapse and of lost accuracy. A divergence often ends a run before its state is measured, and foreign
+//! weights have no records, so the tensors are checked too.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use m2t_common::network::tensors::floats;
+use m2t_common::protocol::manifest::Manifest;
+use m2t_common::recipe::EncoderKind;
+pub use m2t_run_files::health::{Defect, DefectKind};
+
+use crate::checkpoint::{self, CheckpointError};
+use crate::snapshot::{NamedBytes, Snapshot};
+
+/// The largest number of float16. Working networks stay far below it, and those that diverge pass it within a few steps.
+const LARGEST_WEIGHT: f64 = 65_504.0;
+/// Keys of an export's metadata. That of a healthy encoder has neither.
+const KIND_KEY: &str = "defect";
+const TEXT_KEY: &str = "warning";
+
+pub struct OpenedCheckpoint {
+    pub manifest: Manifest,
+    pub snapshot: Snapshot,
+    /// `None` for a healthy encoder. Whoever uses another one must show its warning.
+    pub defect: Option<Defect>,
+}
+
+/// Reads the checkpoint in `folder`, and finds the state of its encoder `side`. Measures and evaluations are the teacher's.
+pub fn open(folder: &Path, side: EncoderKind) -> Result<OpenedCheckpoint, CheckpointError> {
+    let (manifest, snapshot) = checkpoint::read(folder)?;
+
+    let prefix = format!("{side}.");
+    let of_weights = snapshot.tensors.iter().find_map(|(name, tensor)| {
+        let name = name.strip_prefix("rank0.").unwrap_or(name);
+        of_tensor(name.strip_prefix(&prefix)?, tensor)
+    });
+
+    Ok(OpenedCheckpoint {
+        defect: Defect::of_checkpoint(folder, &manifest, of_weights),
+        manifest,
+        snapshot,
+    })
+}
+
+/// Returns a defect if the tensor has a value that no working network has.
+pub(crate) fn of_tensor(name: &str, tensor: &NamedBytes) -> Option<Defect> {
+    // Other tensors may be counters, or masks with −∞.
+    let range = match name.rsplit('.').next()? {
+        "weight" | "bias" => -LARGEST_WEIGHT..=LARGEST_WEIGHT,
+        "running_mean" => f64::MIN..=f64::MAX,
+        "running_var" => 0.0..=f64::MAX,
+        _ => return None,
+    };
+    let value = floats(tensor)?.into_iter().find(|value| !range.contains(value))?;
+
+    let text = format!(
+        "the encoder has diverged; {name} has the value {value:.1e}, so its features are useless or not finite; \
+         hint: use an earlier checkpoint, or train again with a lower learning rate"
+    );
+    Some(Defect::new(DefectKind::Diverged, text))
+}
+
+pub(crate) fn metadata(defect: &Defect) -> [(&'static str, String); 2] {
+    let kind = serde_json::to_value(defect.kind).expect("it is plain data");
+    let kind = kind.as_str().unwrap_or_default().to_owned();
+    [(KIND_KEY, kind), (TEXT_KEY, defect.text.clone())]
+}
+
+/// Returns the defect that an export states.
+pub(crate) fn of_metadata(about: &HashMap<String, String>) -> Option<Defect> {
+    let kind = serde_json::from_value(about.get(KIND_KEY)?.as_str().into()).ok()?;
+    Some(Defect::new(
+        kind,
+        about.get(TEXT_KEY)?.replace(char::is_control, " "),
+    ))
+}

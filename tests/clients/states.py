@@ -1,0 +1,170 @@
+"""Crosses the states of an encoder with everything that opens one. The Python calls run the commands of their names.
+
+Works in the current folder, which has photographs in set/ and tiny.toml; see tests/commands/python.rs.
+"""
+
+import json
+import math
+import shutil
+import subprocess
+import warnings
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import m2t
+import numpy
+import safetensors.torch
+
+HERE = "-d cpu:1 --listen 127.0.0.1:0 --set run.heartbeat_timeout=30s"
+# An epoch is one step, and the first one has no learning rate.
+TINY = f"-f tiny.toml --data set/train {HERE} --world 1 -b 48 --set channels=4 --set pixels=16 --set warmup_epochs=1"
+WORDS = {
+    "healthy": "",
+    "untrained": "the encoder is untrained",
+    "collapsed": "the encoder has collapsed",
+    "diverged": "the encoder has diverged",
+    "below_start": "the encoder is worse than at the start",
+}
+
+
+def command(line: str, codes: tuple[int, ...] = (0,)) -> None:
+    """Turns the warnings of m2t into those of Python, and its failure into an exception."""
+    done = subprocess.run(["m2t", *line.split()], capture_output=True, text=True, timeout=300, check=False)
+    for said in (done.stderr + done.stdout).splitlines():
+        if said.startswith("warning") or " WARN " in said:
+            warnings.warn(said, stacklevel=1)
+    if done.returncode not in codes:
+        raise m2t.Error(done.stderr)
+
+
+def warnings_of(call: Callable[[], object], *, fails: bool = False) -> list[str]:
+    """Returns the warnings about the encoder, and the error if the call must fail."""
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        try:
+            call()
+        except m2t.Error as error:
+            assert fails, error
+            warnings.warn(str(error), stacklevel=1)
+        else:
+            assert not fails
+    return [str(each.message) for each in caught if "the encoder " in str(each.message)]
+
+
+def rewrite(file: str, change: Callable[[dict[str, Any]], None]) -> None:
+    lines = [json.loads(line) for line in Path(file).read_text().splitlines()]
+    for line in lines:
+        change(line)
+    Path(file).write_text("".join(json.dumps(line) + "\n" for line in lines))
+
+
+def collapse(line: dict[str, Any]) -> None:
+    if line["step"] == 2:
+        line["measures"] = {"feature_spread": 0.001, "effective_rank": 1.1}
+
+
+def lose_accuracy(line: dict[str, Any]) -> None:
+    n_correct = [500, 700, 300][line["step"]]
+    line.update(n_images=1000, n_correct=n_correct, top1=n_correct / 1000, outcomes=None)
+
+
+def make_runs() -> None:
+    """The last checkpoint of each run has the state of its name. That of step 1 is healthy."""
+    command(f"train {TINY} --set steps=2 --set run.evaluate=light -o healthy")
+    command(f"train {TINY} --set steps=4 --lr 1e12 --set run.on_not_finite=stop -o diverged", (0, 1, 3))
+    shutil.copytree("healthy", "collapsed")
+    rewrite("collapsed/metrics.jsonl", collapse)
+    Path("collapsed/evaluations.jsonl").unlink()
+    shutil.copytree("healthy", "below_start")
+    rewrite("below_start/evaluations.jsonl", lose_accuracy)
+    command("export healthy --to initial.safetensors")
+    command("import initial.safetensors#random --to untrained")
+
+
+def every_use_reports_the_state(state: str) -> None:
+    run, file, labels = m2t.Run(state), f"{state}.pth", "set/train"
+    module = m2t.load_encoder("initial.safetensors")
+    once = f"{TINY} --set steps=1 --set run.measured_images=0"
+    # A diverged encoder has no features to learn from.
+    refusing = {
+        "knn": lambda: command(f"knn {state} --data set/train"),
+        "probe": lambda: m2t.probe(run, "set/train"),
+        "predict": lambda: m2t.predict(run, "set/val", labels=labels),
+        "choose": lambda: m2t.choose(run, "set/val", f"{state}.csv", count=2),
+        "export --labels": lambda: run.export(f"{state}-classifier.pth", labels=labels),
+        "eval": lambda: command(f"eval {state} --data set/train {HERE} --world 1 -b 48 --epochs 1 -o {state}-linear"),
+    }
+    uses = refusing | {
+        "export": lambda: run.export(file),
+        "embed": lambda: m2t.embed(run, "set/val"),
+        "encoder": run.encoder,
+        "load_into": lambda: run.load_into(module),
+        "import": lambda: command(f"import {state} --to {state}-imported"),
+        "embed of the import": lambda: m2t.embed(f"{state}-imported", "set/val"),
+        "embed of the file": lambda: m2t.embed(file, "set/val"),
+        "load_encoder of the file": lambda: m2t.load_encoder(file),
+        "load_weights of the file": lambda: m2t.load_weights(module, file),
+    }
+    # Their first step would not be finite, which is not the subject here.
+    if state != "diverged":
+        uses |= {
+            "--init": lambda: command(f"train {once} --init {state} -o {state}-init"),
+            "--distill": lambda: command(f"train {once} --distill {state} -o {state}-distill"),
+            "load_classifier": lambda: m2t.load_classifier(f"{state}-classifier.pth"),
+            "export of the evaluation": lambda: m2t.Run(f"{state}-linear").export(f"{state}-linear.onnx"),
+        }
+
+    for name, use in uses.items():
+        said = warnings_of(use, fails=state == "diverged" and name in refusing)
+        if state == "healthy":
+            assert not said, (name, said)
+            continue
+        assert said and WORDS[state] in said[0], (state, name, said)
+        assert state == "untrained" or "healthy checkpoint of step 1" in said[0], (state, name, said)
+        assert state == "diverged" or len(said) == 1, (state, name, said)
+
+    card = Path(f"{state}.md").read_text()
+    assert ("**Warning:**" in card) == (state != "healthy") and WORDS[state] in card, card
+
+
+def the_recommended_checkpoint_is_healthy() -> None:
+    [said] = warnings_of(lambda: m2t.Run("diverged").export("last.pth"))
+    better = said.rpartition(", ")[2]
+    assert not warnings_of(lambda: m2t.embed(better, "set/val"))
+    assert numpy.isfinite(m2t.embed(better, "set/val")).all()
+
+
+def weights_without_a_run_are_checked_too() -> None:
+    shutil.copytree(max(Path("diverged/checkpoints").glob("step-*")), "copied")
+    assert WORDS["diverged"] in warnings_of(lambda: command("export copied --to copied.pth"))[0]
+
+    # Each weight of the second is in range, but their product is not.
+    for ending, factor, words in [
+        ("conv1.weight", 1e9, "has the value"),
+        ("weight", 1e3, "16 of 16 rows of its features are not finite"),
+        ("conv1.weight", 0, "nearly the same features"),
+    ]:
+        weights = safetensors.torch.load_file("initial.safetensors")
+        changed = {name: tensor * factor for name, tensor in weights.items() if name.endswith(ending)}
+        safetensors.torch.save_file(weights | changed, "foreign.safetensors")
+        said = warnings_of(lambda: m2t.embed("foreign.safetensors", "set/val", pixels=16))
+        assert said and words in said[0], (words, said)
+
+    safetensors.torch.save_file(weights | {"bn1.bias": weights["bn1.bias"] * math.nan}, "foreign.safetensors")
+    assert "bn1.bias is not finite" in warnings_of(lambda: m2t.load_encoder("foreign.safetensors"))[0]
+
+
+def step_0_is_measured_with_statistics_of_the_images() -> None:
+    initial = m2t.read_metrics("healthy")["initial_measures"][0]
+    assert initial["effective_rank"] > 1.5 * initial["uncalibrated_rank"], initial
+
+
+if __name__ == "__main__":
+    with warnings.catch_warnings(record=True):
+        make_runs()
+    for each in WORDS:
+        every_use_reports_the_state(each)
+    the_recommended_checkpoint_is_healthy()
+    weights_without_a_run_are_checked_too()
+    step_0_is_measured_with_statistics_of_the_images()
