@@ -1,6 +1,7 @@
 """Stops runs, lets something happen, and repeats the call. Each must end with the digest of an undisturbed run.
 
-The cases have every pair of values of source, teacher, data and event. The arguments are their numbers, or `advice`.
+The cases have every pair of values of source, teacher, data and event. Further ones have data with annotations, and
+must also end with the undisturbed mIoU and verdict. The arguments are their numbers, or `advice`.
 Works in the current folder, which has photographs in set/; see tests/commands/python.rs.
 """
 
@@ -8,6 +9,7 @@ import ast
 import contextlib
 import gc
 import itertools
+import json
 import os
 import re
 import shutil
@@ -15,11 +17,13 @@ import subprocess
 import sys
 import tarfile
 import time
+import warnings
 from pathlib import Path
 
 import m2t
 import numpy
 import torch
+from PIL import Image
 from torch import nn
 
 SOURCES = ["module", "random", "file", "hub", "earlier run"]
@@ -31,6 +35,14 @@ CASES = [
     for row, source in enumerate(SOURCES)
     for column, event in enumerate(EVENTS)
 ]
+ANNOTATED = ["masks", "coco"]
+LABEL_EVENTS = ["label added", "label half written", "label edited", "label deleted"]
+CASES += [
+    (SOURCES[1 + number % 4], TEACHERS[number // 2 % 4], form, event)
+    for number, (form, event) in enumerate(
+        [*itertools.product(ANNOTATED, LABEL_EVENTS), *itertools.product(["masks"], EVENTS)]
+    )
+]
 
 KEYS = {"pixels": 16, "hidden_dim": 16, "threads_per_device": 1, "run.evaluate": "off", "run.measured_images": 0}
 TRAIN = {"devices": "cpu:1", "batch_size": 8, "progress": False, "arguments": ["--listen=127.0.0.1:0"]}
@@ -39,6 +51,7 @@ IMAGES = sorted((TOP / "set/train").glob("*/*"))
 # It comes first in the index, among the images by which a teacher in Python is recognised.
 LATE = min((TOP / "set/val").glob("*/*"))
 STEPS = 60
+WIDTHS = {number: 10 + number for number in range(10)}
 
 
 class Adapted(nn.Module):
@@ -74,7 +87,49 @@ def write_shard(name, images):
             shard.add(image, f"{image.parent.name}/{image.name}")
 
 
+def annotate(form: str, widths: dict[int, int]) -> None:
+    """Gives the left part of each of these images a class."""
+    if form == "masks":
+        for number, width in widths.items():
+            mask = Image.new("L", (40, 40))
+            mask.paste(1, (0, 0, width, 40))
+            mask.save(f"one/masks/{number}.png")
+        return
+
+    coco = {
+        "images": [{"id": number, "file_name": f"{number}.jpg", "width": 40, "height": 40} for number in widths],
+        "annotations": [{"image_id": n, "category_id": 1, "bbox": [0, 0, width, 40]} for n, width in widths.items()],
+        "categories": [{"id": 1, "name": "left"}],
+    }
+    Path("one/instances.json").write_text(json.dumps(coco))
+
+
+def change_label(form: str, event: str) -> None:
+    file = Path("one/masks/3.png" if form == "masks" else "one/instances.json")
+    if event == "label half written":
+        file.write_bytes(file.read_bytes()[: file.stat().st_size // 2])
+    elif event == "label deleted":
+        file.unlink()
+    else:
+        annotate(form, WIDTHS | {3 if event == "label edited" else len(WIDTHS): 33})
+
+
+def outcome(run: m2t.Run) -> tuple[object, ...]:
+    """Returns what no event may change."""
+    mious = [(line["step"], line["encoder"], line["segmentation"]) for line in run.evaluations()]
+    verdict = run.status().get("miou_comparison")
+    return digest(run), mious, verdict and verdict["text"]
+
+
 def make_data(form):
+    if form in ANNOTATED:
+        for folder in ["images", "masks"] if form == "masks" else ["images"]:
+            Path("one", folder).mkdir(parents=True)
+        for number, image in enumerate(IMAGES):
+            Image.open(image).resize((40, 40)).save(f"one/images/{number}.jpg")
+        annotate(form, WIDTHS)
+        return "one"
+
     shutil.copytree(TOP / "set/train", "one")
     if form == "two folders":
         shutil.copytree(TOP / "set/val", "two")
@@ -91,6 +146,9 @@ def make_data(form):
 
 
 def grow_data(form):
+    if form in ANNOTATED:
+        shutil.copy(LATE, "one/images/0-late.jpg")
+        return
     shutil.copy(LATE, f"one/{LATE.parent.name}/0-late.jpg")
     if form == "list":
         with open("train.txt", "a") as lines:
@@ -106,6 +164,8 @@ class Script:
         self.source = source
         self.data = make_data(form)
         self.keys = KEYS | ({} if source == "module" else {"channels": 4})
+        if form in ANNOTATED:
+            self.keys |= {"run.evaluate_masks": True, "run.evaluate_every": 1000}
 
         shutil.copytree(TOP / "published", "sources")
         shutil.copytree("sources/folder", f"sources/models--lab--tiny/snapshots/{'0' * 40}")
@@ -147,11 +207,11 @@ def resumes(source, teacher, form, event):
     if event == "extension":
         script.train("run", 3)
         shutil.copytree("run", "undisturbed")
-        expected = digest(script.train("undisturbed", 6, extend=True, init=None, distill=None))
-        return expected == digest(script.train("run", 6, extend=True, draw=1))
+        expected = outcome(script.train("undisturbed", 6, extend=True, init=None, distill=None))
+        return expected == outcome(script.train("run", 6, extend=True, draw=1))
 
     steps = script.stop_early()
-    expected = digest(script.train("undisturbed", steps))
+    expected = outcome(script.train("undisturbed", steps))
     # That removes the temporary files of the earlier calls.
     gc.collect()
 
@@ -164,10 +224,19 @@ def resumes(source, teacher, form, event):
         os.chdir(folder.rename(f"{folder}-moved"))
     elif event == "checkpoints lost":
         shutil.rmtree("run/checkpoints")
+    elif event in LABEL_EVENTS:
+        change_label(form, event)
 
     is_left_out = event == "source deleted" and source == "module"
     options = {"init": None, "distill": None} if is_left_out else {}
-    return expected == digest(script.train("run", steps, draw=int(event == "run again"), **options))
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        found = outcome(script.train("run", steps, draw=int(event == "run again"), **options))
+
+    is_told = any("ignoring the masks or boxes" in str(warning.message) for warning in caught)
+    assert is_told == (event in LABEL_EVENTS), [str(warning.message) for warning in caught]
+    assert (found[2] is not None) == (form in ANNOTATED), found
+    return expected == found
 
 
 def follow_advice(script, **options):
@@ -200,7 +269,8 @@ def refusals_name_calls_that_keep_the_work():
 def main(arguments):
     columns = [SOURCES, TEACHERS, DATA, EVENTS]
     for one, other in itertools.combinations(range(4), 2):
-        assert len({(case[one], case[other]) for case in CASES}) == len(columns[one]) * len(columns[other])
+        pairs = {(case[one], case[other]) for case in CASES if case[2] in DATA}
+        assert len(pairs) == len(columns[one]) * len(columns[other])
 
     Path("published/folder").mkdir(parents=True)
     run = m2t.train("set", output="pretrained", set=KEYS | {"channels": 4, "steps": 2}, **TRAIN)

@@ -3,11 +3,12 @@
 use std::fs;
 use std::time::Duration;
 
+use m2t_common::recipe::random::RandomStream;
 use rustix::process::Signal;
 use serde_json::Value;
 use testbed::{Process, wait_for};
 
-use crate::fixture::{CommandFixture, listening_on};
+use crate::fixture::{BRIEF, CommandFixture, NARROW, listening_on};
 
 const TRAIN: &str = "m2t train -f tiny.toml --data set --listen 127.0.0.1:0";
 /// Six steps per epoch, and no other checkpoints.
@@ -105,6 +106,118 @@ fn growing_data_change_neither_the_result_nor_its_evaluations() {
     });
     assert!(calm.len() >= 4);
     assert_eq!(disturbed, calm);
+}
+
+/// Writes an image whose left part is reddish, or its mask with a border that is `shift` pixels off.
+fn write_street(fixture: &CommandFixture, kind: &str, number: u64, shift: u64) {
+    let mut random = RandomStream::new("street", &[number]);
+    let is_left = |pixel: u64| (pixel % 32 < 6 + number % 20 + shift) == number.is_multiple_of(2);
+    let (name, mut file) = match kind {
+        "images" => (format!("{number}.ppm"), b"P6 32 32 255 ".to_vec()),
+        _ => (format!("{number}.pgm"), b"P5 32 32 255 ".to_vec()),
+    };
+    for class in (0..32 * 32).map(|pixel| u8::from(is_left(pixel))) {
+        match kind {
+            "images" => file.extend([class, 0, 1 - class].map(|is_on| 50 * is_on + random.below(200) as u8)),
+            _ => file.push(class),
+        }
+    }
+
+    let folder = fixture.path("streets").join(kind);
+    fs::create_dir_all(&folder).unwrap();
+    fs::write(folder.join(name), file).unwrap();
+}
+
+fn streets() -> CommandFixture {
+    let fixture = CommandFixture::new();
+    (0..48).for_each(|number| write_street(&fixture, "images", number, 0));
+    (0..12).for_each(|number| write_street(&fixture, "masks", number, 0));
+    fixture
+}
+
+#[test]
+fn changing_masks_change_neither_the_miou_nor_the_best_checkpoint() {
+    let fixture = streets();
+    let recipe = format!(
+        "-f tiny.toml --data streets --listen 127.0.0.1:0 {RECIPE} --set run.evaluate_masks=true --set pixels=32 \
+         --set run.evaluate_every=4 --set run.keep_checkpoints=1"
+    );
+    let first = format!("{recipe} --set steps=72");
+    let extension = format!("m2t train {recipe} --set steps=78 --extend -d cpu:1");
+    fixture.run(&format!("m2t train {first} -d cpu:1 -o calm"), 0);
+    let calm = fixture.run(&format!("{extension} -o calm"), 0);
+
+    let mut coordinator = fixture.start(&format!(
+        "m2t-coordinator {first} --output out --start-devices 2 --min-devices 2"
+    ));
+    let address = listening_on(&coordinator);
+    // Neither shares the output folder or a cache.
+    let [mut a, mut b] = ["a", "b"].map(|name| {
+        let options = format!("--coordinator {address} --devices cpu:1 --name {name} --spool {name}-spool");
+        fixture.start(&format!("M2T_CACHE={name}-cache m2t-worker {options}"))
+    });
+    await_steps(&fixture, 1);
+
+    write_street(&fixture, "masks", 12, 0);
+    write_street(&fixture, "masks", 1, 5);
+    testbed::signal(b.children()[0], Signal::KILL);
+    coordinator.wait_for_text("generation 2 trains");
+    for process in [&mut coordinator, &mut a, &mut b] {
+        process.expect_exit(0);
+    }
+    assert_eq!(b.output().matches("ignoring the masks or boxes").count(), 1);
+
+    fixture.write("streets/masks/2.pgm", "P5 32");
+    fs::remove_file(fixture.path("streets/masks/3.pgm")).unwrap();
+    let said = fixture.run(&format!("{extension} -o out"), 0);
+    assert!(
+        said.contains("ignoring the masks or boxes") && !calm.contains("ignoring"),
+        "{said}"
+    );
+
+    let [disturbed, calm] = ["out", "calm"].map(|run| {
+        let lines = fixture.json(&format!("{run}/evaluations.jsonl"));
+        let results = Vec::from_iter(lines.iter().map(|line| line["segmentation"].clone()));
+        let best = m2t_run_files::quality::best_checkpoint(&fixture.path(run))
+            .unwrap()
+            .unwrap();
+        (results, best.1.step.0, digest(&fixture, run))
+    });
+    assert_eq!(disturbed, calm);
+    assert_eq!(calm.0.len(), 5);
+    assert!(
+        calm.1 > 0 && calm.0[4]["miou"].as_f64() > calm.0[0]["miou"].as_f64(),
+        "{calm:?}"
+    );
+}
+
+#[test]
+fn copies_among_the_held_out_masks_and_a_best_without_training_are_reported() {
+    let fixture = streets();
+    fixture.run("mkdir set/", 0);
+    for split in ["train", "val"] {
+        fixture.run(&format!("cp -r streets set/{split}"), 0);
+    }
+
+    let warning = "the mIoU is too high: 12 of the 12 held-out images are copies";
+    fixture.expect(&format!("m2t recipe set -d cpu:1 {NARROW}"), 0, warning);
+    let said = fixture.run(
+        &format!("m2t train set {BRIEF} {NARROW} --set initial_filters=random -o out"),
+        0,
+    );
+    assert!(said.matches(warning).count() >= 2, "{said}");
+
+    // Only the start remains evaluated, and has a checkpoint.
+    fixture.run("m2t export out --to weights.safetensors", 0);
+    fixture.run(&format!("m2t train set {BRIEF} --init weights.safetensors --set pixels=32 --set hidden_dim=32 --set run.keep_checkpoints=9 -o second"), 0);
+    let lines = fixture.json("second/evaluations.jsonl");
+    let of_start = lines.iter().filter(|line| line["step"] == 0);
+    fixture.write(
+        "second/evaluations.jsonl",
+        &String::from_iter(of_start.map(|line| format!("{line}\n"))),
+    );
+    let why = "takes the initial weights, because no later step was evaluated";
+    fixture.expect("m2t export second --best --to best.safetensors", 0, why);
 }
 
 #[test]

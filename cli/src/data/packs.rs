@@ -10,6 +10,7 @@ use m2t_common::UsageError;
 use m2t_data::IndexError;
 use m2t_data::pack::unpack::{self, UnpackError};
 use m2t_data::pack::{self, Choice, Pack, PackError};
+use m2t_program::annotations::AnnotationArgs;
 
 use super::{tell, with_archive_bar, with_progress_bar};
 
@@ -18,6 +19,8 @@ use super::{tell, with_archive_bar, with_progress_bar};
     after_help = "OUT can replace DIR in every command, with the same samples, the same fingerprint\n\
                   and the same training result. If packing is interrupted, repeat the command to\n\
                   continue.\n\n\
+                  If DIR has masks or boxes, OUT keeps them, with their held-out images and the\n\
+                  options for annotations.\n\n\
                   Compressed tar files and parquet files are converted, which needs twice the\n\
                   space of the images for a while. If they have held-out images, OUT gets the\n\
                   packs train and val.\n\n\
@@ -45,6 +48,8 @@ pub struct PackOptions {
     /// Leave out damaged archives, and of a plain tar file only what follows the damage. Held-out images are packed too
     #[arg(long)]
     skip_damaged: bool,
+    #[command(flatten)]
+    annotations: AnnotationArgs,
 }
 
 #[derive(Args)]
@@ -56,7 +61,7 @@ pub struct PackOptions {
 pub struct UnpackOptions {
     /// Pack to read
     pack: PathBuf,
-    /// Folder for the class folders
+    /// Folder for the images, and for their annotations
     dir: PathBuf,
 }
 
@@ -70,6 +75,7 @@ pub fn pack(options: PackOptions, out: &mut impl Write) -> anyhow::Result<ExitCo
         image_column: options.image_column.as_deref(),
         leaves_out_masks: options.without_masks,
         skips_damaged: options.skip_damaged,
+        annotations: Some(&options.annotations.options()),
     };
     let packed = with_archive_bar(|reading| {
         with_progress_bar("packing", |packing| {

@@ -19,6 +19,7 @@ pub mod labelled;
 pub mod listing;
 mod merge;
 mod open;
+pub(crate) mod pack_annotations;
 pub(crate) mod reduced;
 pub mod run_lists;
 mod scan;

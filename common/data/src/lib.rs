@@ -39,6 +39,7 @@
 //! | listing | an index without a source, stored with a run so that machines can compare their data |
 //! | inventory | the files and folders that an index was made of, stored with a run so that later ones are left out |
 //! | annotation | the mask, polygons or boxes of an image |
+//! | record | the class maps on which a run is evaluated, stored with it so that later changes do not count |
 //! | class map | the class of each cell of a grid over an image, made from its annotation |
 //! | cache | a machine's folder for indices and for the blocks of objects in buckets |
 //!

@@ -1,4 +1,5 @@
-//! `data-*.inventory` and `data-*.listing.gz`, which all machines of a run share. Their content belongs to m2t-data.
+//! `data-*.inventory`, `data-*.annotations` and `data-*.listing.gz`, which all machines of a run share.
+//! Their content belongs to m2t-data.
 
 use std::fs;
 use std::io::{self, Write};
@@ -22,7 +23,7 @@ pub fn share(output: &Path, name: &str, offer: Option<&[u8]>) -> io::Result<Opti
     if_found(fs::read(path))
 }
 
-/// Lets a run that has not trained take its images as they are now.
+/// Lets a run that has not trained take its images and their annotations as they are now.
 pub fn forget_inventories(output: &Path) -> io::Result<()> {
     for name in record_names(output)?.iter().filter(|name| is_inventory(name)) {
         fs::remove_file(output.join(name))?;
@@ -31,7 +32,7 @@ pub fn forget_inventories(output: &Path) -> io::Result<()> {
 }
 
 fn is_inventory(name: &str) -> bool {
-    name.ends_with(".inventory")
+    name.ends_with(".inventory") || name.ends_with(".annotations")
 }
 
 // `data-location.json`: where the run's images were when it last trained, so that reports find them.

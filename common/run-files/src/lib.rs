@@ -95,8 +95,7 @@ pub const IMPORTED: &str = "imported.json";
 pub fn is_record(name: &str) -> bool {
     let is_hash = |text: &str| text.bytes().all(|digit| digit.is_ascii_hexdigit());
     let of_data = name.strip_prefix("data-").and_then(|rest| rest.split_once('.'));
-    let is_listing =
-        matches!(of_data, Some((hash, "inventory" | "listing.gz" | "versions")) if is_hash(hash));
+    let is_listing = matches!(of_data, Some((hash, "inventory" | "annotations" | "listing.gz" | "versions")) if is_hash(hash));
     let is_recipe = name.strip_suffix(".toml") == Some(m2t_common::recipe::automatic::NAME);
     let is_teacher = m2t_common::recipe::Distillation::digest_of_file(name).is_some();
 

@@ -84,8 +84,9 @@ impl Quality<'_> {
 
     /// Returns a warning if many held-out images are copies of training images, or are in several classes.
     pub fn copies(&self) -> Option<String> {
-        let end = Course::of(self.evaluations, Method::Knn)?.end;
-        Some(end.context?.warnings(end.n_images).join("; ")).filter(|text| !text.is_empty())
+        let courses = [Method::Segmentation, Method::Knn].map(|method| Course::of(self.evaluations, method));
+        let warnings = Vec::from_iter(courses.iter().flatten().flat_map(|course| course.end.warnings()));
+        Some(warnings.join("; ")).filter(|text| !text.is_empty())
     }
 
     pub fn judgement(&self, stage: Stage) -> Judgement {
@@ -150,10 +151,22 @@ impl Quality<'_> {
 #[error("{} has no evaluated checkpoint; give a run's output folder whose recipe has run.evaluate, or leave out --best", .0.display())]
 pub struct NoBest(PathBuf);
 
-/// Returns the folder of the checkpoint that `--best` means.
+/// Returns the folder of the checkpoint that `--best` means. Warns if that has the initial weights.
 pub fn best_folder(run: &Path) -> Result<PathBuf, NoBest> {
     let found = best_checkpoint(run).ok().flatten();
-    let (name, _) = found.ok_or_else(|| NoBest(run.to_owned()))?;
+    let (name, best) = found.ok_or_else(|| NoBest(run.to_owned()))?;
+
+    if best.step == Step(0) {
+        let evaluations = crate::evaluations(run, &mut Warnings::default()).unwrap_or_default();
+        let is_later = |line: &EvaluationLine| line.step > best.step && line.method == best.method;
+        let why = match evaluations.iter().any(is_later) {
+            true => format!("no later checkpoint has a higher {}", best.method.label()),
+            false => "no later step was evaluated".to_owned(),
+        };
+        tracing::warn!(
+            "--best takes the initial weights, because {why}; hint: leave it out for the last checkpoint"
+        );
+    }
     Ok(CheckpointFolder::of(run).path(&name))
 }
 
@@ -333,6 +346,7 @@ fn what_to_use(quality: &Quality<'_>, folder: &Path, typed: &str) -> io::Result<
         Some(_) => None,
         None => judgement
             .closeness
+            .as_ref()
             .filter(|closeness| closeness.change == Approach::Further)
             .map(|closeness| closeness.baseline_pixels),
     };
@@ -348,7 +362,8 @@ fn what_to_use(quality: &Quality<'_>, folder: &Path, typed: &str) -> io::Result<
         return Ok(("instead", instead));
     }
 
-    let best = if best.is_some() { " --best" } else { "" };
+    let is_ranked = best.is_some_and(|best| best.step > Step(0) || judgement.leading().is_some());
+    let best = if is_ranked { " --best" } else { "" };
     Ok((
         EXPORT,
         format!("m2t export {typed}{best} --to encoder.safetensors"),

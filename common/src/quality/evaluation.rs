@@ -140,13 +140,19 @@ impl AccuracyContext {
     /// Returns a sentence if so many of the `n_images` held-out images are copies that their accuracy means little.
     pub fn warning(&self, n_images: u64) -> Option<String> {
         let n_counted = self.n_copies.saturating_sub(self.n_left_out);
-        (share(n_counted, n_images) >= MANY_COPIES).then(|| {
-            format!(
-                "the accuracy is too high: {n_counted} of the {n_images} held-out images are copies of training images; list them \
-                 with m2t data check --duplicates, or give the frames of each clip a folder below their class"
-            )
-        })
+        let warning = too_high("accuracy", n_counted, n_images)?;
+        Some(warning + ", or give the frames of each clip a folder below their class")
     }
+}
+
+/// Returns a warning if so many of the `n_images` held-out images are copies that the `figure` means little.
+pub fn too_high(figure: &str, n_copies: u64, n_images: u64) -> Option<String> {
+    (share(n_copies, n_images) >= MANY_COPIES).then(|| {
+        format!(
+            "the {figure} is too high: {n_copies} of the {n_images} held-out images are copies of training images; list them \
+             with m2t data check --duplicates"
+        )
+    })
 }
 
 impl std::fmt::Display for AccuracyContext {
@@ -324,6 +330,16 @@ impl EvaluationLine {
     /// Returns the figure by which its method ranks encoders: the mIoU, or else the top-1 accuracy.
     pub fn score(&self) -> f64 {
         self.segmentation.as_ref().map_or(self.top1, |masks| masks.miou)
+    }
+
+    /// Returns what duplicates among the images do to [`Self::score`].
+    pub fn warnings(&self) -> Vec<String> {
+        match &self.segmentation {
+            Some(masks) => Vec::from_iter(masks.warning(self.n_images)),
+            None => self
+                .context
+                .map_or_else(Vec::new, |context| context.warnings(self.n_images)),
+        }
     }
 
     /// Whether both come from the same images and settings. No others may be ranked or subtracted.

@@ -446,6 +446,22 @@ pub fn best(
     most_accurate(kept.into_iter().filter(|line| line.is_comparable(newest)))
 }
 
+/// Returns the step of the [`best`] state, and of the one that was the best whenever the masks changed. No later state has been
+/// compared with such a one, so a run keeps them all.
+pub fn best_steps(evaluations: &[EvaluationLine], has_checkpoint: impl Fn(Step) -> bool) -> Vec<Step> {
+    let mut bests = Vec::from_iter(best(evaluations, &has_checkpoint));
+    let mut previous = None;
+    for (number, line) in evaluations.iter().enumerate() {
+        if line.is_same_series(EncoderKind::Teacher, Method::Segmentation) {
+            if previous.is_none_or(|previous| !line.is_comparable(previous)) {
+                bests.extend(best(&evaluations[..number], &has_checkpoint));
+            }
+            previous = Some(line);
+        }
+    }
+    bests.iter().map(|line| line.step).collect()
+}
+
 fn of_teacher(evaluations: &[EvaluationLine], method: Method) -> impl Iterator<Item = &EvaluationLine> {
     let is_own = move |line: &&EvaluationLine| line.is_same_series(EncoderKind::Teacher, method);
     evaluations.iter().filter(is_own)

@@ -209,6 +209,15 @@ impl AnnotationOptions {
         *self != Self::default()
     }
 
+    /// Takes from `other` what the user has not said. Its paths do not count.
+    pub fn complete(&mut self, other: &Self) {
+        if self.ignore_classes.is_empty() {
+            self.ignore_classes.clone_from(&other.ignore_classes);
+        }
+        self.instance_masks |= other.instance_masks;
+        self.skip_empty |= other.skip_empty;
+    }
+
     /// Returns the paths of the annotations that belong to `data`.
     pub fn paths_at(&self, data: &std::path::Path) -> Vec<PathBuf> {
         self.paths.iter().map(|path| resolve(data, path)).collect()

@@ -251,7 +251,7 @@ message!(AccuracyContext = AccuracyContext {
 } check_shares);
 
 message!(Segmentation = Segmentation {
-    miou, standard_error, n_pixels, only_boxes, is_cross_validated, is_within_data, images, influences, caveats
+    miou, standard_error, n_pixels, only_boxes, is_cross_validated, is_within_data, images, influences, caveats, n_copies
 } check_miou);
 
 fn check_miou(sent: &wire::Segmentation) -> Result<(), WireError> {

@@ -602,6 +602,7 @@ fn evaluation(method: Method) -> Evaluation {
             only_boxes: true,
             is_cross_validated: false,
             is_within_data: true,
+            n_copies: 4,
             images: "0123".into(),
             influences: vec![-5, 3],
             caveats: vec!["a".into()],

@@ -2,7 +2,7 @@
 //!
 //! Each machine that shares the output folder writes a listing of its data there, so that another such machine with
 //! other data can report *where* the two differ. The listing is named after the data's fingerprint, so equal data are
-//! listed only once. Every machine offers the run its inventories (see `lists`).
+//! listed only once. Every machine offers the run its inventories and its annotations (see `lists`).
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use m2t_common::Recipe;
 use m2t_common::recipe::{EvaluationMode, RulesVersion};
+use m2t_data::annotated::{Record, Sampled};
 use m2t_data::decode::DecodeRules;
 use m2t_data::index::IndexOrigin;
 use m2t_data::run_lists::{self, BoundData};
-use m2t_data::{Cache, Index, Note, Opener, SharedListings, Versions, held_out, listing, survey};
+use m2t_data::{Cache, Index, IndexError, Note, Opener, SharedListings, Versions, held_out, listing, survey};
 use m2t_machine::survey::difference;
 
 use super::lists::Lists;
@@ -126,6 +127,7 @@ fn open(
             &run_lists::inventory_name(&index.facts()),
             &run_lists::inventory(&index, &index),
         );
+        record_annotations(&folders.recipe, &path, &index, lists)?;
         open_held_out(&folders.recipe, &index, lists, cache)?
     } else {
         held_out::of_run(&folders.recipe, &index, cache)?
@@ -178,6 +180,33 @@ fn agree_on_held_out(
     let agreed = find()?.unwrap_or(found);
     lists.keep(&name, &run_lists::inventory(&agreed, train));
     Ok(Some(agreed))
+}
+
+/// Gives the trainers the run's record of its annotations. If it has none, offers those at `data`.
+fn record_annotations(recipe: &Recipe, data: &Path, train: &Index, lists: &Lists) -> Result<(), IndexError> {
+    if !recipe.run.evaluate_masks {
+        return Ok(());
+    }
+    let name = run_lists::annotations_name(&train.facts(), recipe);
+    lists.fetch(&name);
+    if Record::read(&lists.folder.join(&name)).is_some() {
+        return Ok(());
+    }
+
+    let own = match Sampled::of_data(data, recipe, train) {
+        Ok(Some(own)) => own.record.encode(),
+        Err(error @ IndexError::Store(_)) => return Err(error),
+        // Training can do without them, and each evaluation reports why it fails.
+        Ok(None) | Err(_) => return Ok(()),
+    };
+    match lists.offer(&name, &own) {
+        Some(of_run) if Record::decode(&of_run).is_some() => lists.keep(&name, &of_run),
+        Some(_) => tracing::warn!(
+            "{name} in the output folder is damaged, so the run evaluates on the present annotations; hint: restore or delete it"
+        ),
+        None => {}
+    }
+    Ok(())
 }
 
 /// Logs what people should know about the data folder.

@@ -1,8 +1,9 @@
 //! The images of a data set that have masks, polygons or boxes, and the class of each of their pixels.
 //!
-//! Nothing here is cached or recorded with a run: [`Annotations::open`] lists the data again, and reads every annotation.
+//! Nothing here is cached: [`Annotations::open`] lists the data again, and reads every annotation. A run follows its [`Record`].
 
 mod inspection;
+mod record;
 mod split;
 mod survey;
 
@@ -30,7 +31,9 @@ use survey::{Item, Site, Survey};
 
 pub use crate::names::annotations::Format;
 pub use m2t_pictures::class_map::IGNORE;
+pub use record::{Label, Record, SIDE, Sampled};
 pub use split::AnnotatedImages;
+pub(crate) use survey::annotated_tree;
 
 /// The shares of the classes are counted on at most so many rows and columns of an image.
 const COUNTED_SIDE: u32 = 256;
@@ -99,7 +102,21 @@ impl Annotations {
         options: &AnnotationOptions,
         cache: &Cache,
     ) -> Result<Option<Self>, IndexError> {
-        let mut survey = Survey::of(data, held_out, options, cache)?;
+        Self::of(
+            Survey::of(data, &[], held_out, options, cache)?,
+            data,
+            rules,
+            cache,
+        )
+    }
+
+    fn of(
+        mut survey: Survey,
+        data: &Path,
+        rules: &ImageRules,
+        cache: &Cache,
+    ) -> Result<Option<Self>, IndexError> {
+        let options = &survey.options.clone();
         let Some(format) = survey.sites.first().map(|site| site.format) else {
             return Ok(None);
         };

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `data-FINGERPRINT.inventory` | the files and folders of the training images |
 //! | `data-KEY.inventory` | those of the held-out images, for one value of `run.evaluate_on` |
+//! | `data-KEY.annotations` | the [labels](super::annotated::Record) of evaluations on masks, for that value and the options of annotations |
 //! | `data-FINGERPRINT.listing.gz` | the samples, which also fit a copy in another form, and a run without an inventory |
 //!
 //! If a list does not lead to the recorded fingerprint, a listed image is missing or has changed. Training images are then
@@ -113,6 +114,12 @@ pub fn held_out_inventory_name(train: &DatasetInfo, recipe: &Recipe) -> String {
     file_name(&blake3::hash(&key.concat()).to_hex(), "inventory")
 }
 
+pub fn annotations_name(train: &DatasetInfo, recipe: &Recipe) -> String {
+    let options = serde_json::to_string(&recipe.run.annotation_options()).unwrap_or_default();
+    let key = held_out_inventory_name(train, recipe) + &options;
+    file_name(&blake3::hash(key.as_bytes()).to_hex(), "annotations")
+}
+
 /// Returns the content of the inventory of `index`, which is `train` or its held-out images.
 pub fn inventory(index: &Index, train: &Index) -> Vec<u8> {
     let locations = index.about.locations.iter();
@@ -137,12 +144,15 @@ fn relative_place(found: PathBuf, train: &Index) -> PathBuf {
 pub fn claim_notes<'a>(index: &'a Index, lists: &Path) -> Vec<&'a Note> {
     let notes = Vec::from_iter(index.notes_on_late_files());
     let mark = lists.join(file_name(&index.facts().fingerprint, "noted"));
-    if notes.is_empty()
-        || File::create_new(mark).is_err_and(|error| error.kind() == std::io::ErrorKind::AlreadyExists)
-    {
+    if notes.is_empty() || !claim(&mark) {
         return Vec::new();
     }
     notes
+}
+
+/// Whether this process is the first that asks.
+pub(super) fn claim(mark: &Path) -> bool {
+    !File::create_new(mark).is_err_and(|error| error.kind() == std::io::ErrorKind::AlreadyExists)
 }
 
 fn file_name(hash: &str, extension: &str) -> String {

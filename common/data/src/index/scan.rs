@@ -20,11 +20,12 @@ use m2t_common::note::Note;
 use m2t_common::protocol::machine::ListingProgress;
 use m2t_system::parallel;
 
-use super::IndexDraft;
+use super::{IndexDraft, pack_annotations};
 use crate::base::error::IndexError;
 use crate::base::file_names::ARROW;
 use crate::names::PathSet;
 use crate::names::annotations::masks;
+use crate::names::archive_name::Format;
 use crate::names::bundled_labels::{self, LABELS_NOTE};
 use crate::names::layout::{LayoutRules, Purpose, Selection, some_of, training_part_of_second_rules};
 use crate::names::left_out::LeftOut;
@@ -124,15 +125,20 @@ pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned,
     Ok(Scanned::Files(Box::new(draft), left_out))
 }
 
-/// Lists all splits of a location, and marks their masks.
-pub(super) fn whole_tree(location: &Location) -> Result<Tree, IndexError> {
+/// Lists all splits of a location, and marks their masks. With a `spool`, it also reads compressed archives.
+pub(super) fn whole_tree(location: &Location, spool: Option<Spool<'_>>) -> Result<Tree, IndexError> {
+    let mut tree = Tree::list(location, LayoutRules::Current)?;
+    // A conversion takes only the images of a table.
+    let has_tables = tree
+        .archives
+        .iter()
+        .any(|archive| archive.name.format == Format::Parquet);
     let request = Request {
-        rules: LayoutRules::Current,
+        rules: tree.rules,
         purpose: Purpose::All,
-        spool: None,
+        spool: spool.filter(|_| !has_tables),
         progress: &|_, _| {},
     };
-    let mut tree = Tree::list(location, request.rules)?;
     let mut selection = Selection::all_of(location, request.purpose);
 
     if tree.archives.len() <= MAX_ANNOTATED_ARCHIVES {
@@ -144,6 +150,7 @@ pub(super) fn whole_tree(location: &Location) -> Result<Tree, IndexError> {
     }
 
     tree.entries.retain(|entry| selection.contains(&entry.path));
+    pack_annotations::expand(&mut tree)?;
     masks::mark(&mut tree)?;
     Ok(tree)
 }

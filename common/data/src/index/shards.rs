@@ -3,6 +3,7 @@
 //! ```text
 //! OUT/index.m2t         the index, with the first sample of each shard; written last, marks a complete pack
 //! OUT/shard-00000.m2t   images, BLAKE3 of each image, and a seal that binds these hashes to the shard
+//! OUT/annotations.m2t/  a second pack, only if the data have masks or boxes; see `pack_annotations`
 //! OUT/unfinished.m2t    the future index.m2t, while the pack is being made
 //! ```
 //! A pack has the fingerprint and the sample numbers of its folder, so it can replace the folder anywhere.

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::note::Note;
 use m2t_common::protocol::machine::ListingProgress;
+use m2t_common::recipe::AnnotationOptions;
 
 use super::archive_name::ArchiveName;
 use super::layout::{LayoutRules, Outline};
@@ -71,6 +72,8 @@ pub(crate) struct Tree {
     pub(crate) annotations: Vec<PathBuf>,
     /// The absolute path of the top, if files from elsewhere were grafted and paths must be compared with theirs. Otherwise empty.
     pub(crate) absolute_top: PathBuf,
+    /// What the packs among the data were made with, apart from the paths.
+    pub(crate) packed_options: Vec<AnnotationOptions>,
 }
 
 #[derive(Clone, Debug)]
@@ -219,6 +222,7 @@ impl Tree {
             late: Vec::new(),
             annotations: Vec::new(),
             absolute_top: PathBuf::new(),
+            packed_options: Vec::new(),
         }
     }
 

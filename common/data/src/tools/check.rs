@@ -1,7 +1,7 @@
 //! Reads and decodes every file of a data folder, to find all damaged files before a run does.
 
 use std::collections::{BTreeMap, HashMap};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use m2t_common::error_chain;
@@ -16,13 +16,14 @@ use serde::Serialize;
 use super::survey;
 use crate::base::error::IndexError;
 use crate::base::spread;
-use crate::index::Index;
+use crate::index::{Index, pack_annotations};
 use crate::loader::LoadError;
 
 pub use m2t_common::recipe::REPLACED_LIMIT;
 
 pub use crate::base::error::DamagedFile;
 
+const CHANGED: &str = "it changed since it was packed";
 const IMAGENET_CLASSES: usize = 1_000;
 /// Number of images in ImageNet 2012's training and validation set.
 const IMAGENET: [(&str, u64); 2] = [("training", 1_281_167), ("validation", 50_000)];
@@ -161,6 +162,9 @@ pub fn check_by(
         }
     }
 
+    let mut report = report_of_files(index, looked);
+    report.damaged.extend(damaged_annotations(index)?);
+
     Ok(DatasetReport {
         sketches,
         n_classes: index.n_class_folders() as usize,
@@ -171,8 +175,26 @@ pub fn check_by(
         ignored_folders: Vec::from_iter(left_out.folders),
         imagenet: imagenet(index.classes(), index.n_samples()),
         ranges: rules.ranges,
-        ..report_of_files(index, looked)
+        ..report
     })
+}
+
+/// Returns the files that a pack keeps besides its samples, and that have changed since.
+fn damaged_annotations(pack: &Index) -> Result<Vec<DamagedFile>, IndexError> {
+    let Some(files) = pack_annotations::open(pack)? else {
+        return Ok(Vec::new());
+    };
+
+    let mut damaged = Vec::new();
+    let mut bytes = Vec::new();
+    for (sample, hash) in (0..).map(Sample).zip(files.packed_hashes()?) {
+        if files.try_read_file(sample, &mut bytes)?.is_err() || blake3::hash(&bytes) != hash {
+            let path = Path::new(pack_annotations::FOLDER).join(files.entry(sample).path());
+            let reason = CHANGED.to_owned();
+            damaged.push(DamagedFile { path, reason });
+        }
+    }
+    Ok(damaged)
 }
 
 /// `packed` is the hash that the file had when it was packed, if it comes from a pack.
@@ -180,7 +202,7 @@ fn look(bytes: &[u8], rules: DecodeRules, sketching: Sketching, packed: Option<&
     let content = blake3::hash(bytes);
     let mut decoder = Decoder::new(rules);
     let image = match packed {
-        Some(packed) if content != *packed => Err("it changed since it was packed".to_owned()),
+        Some(packed) if content != *packed => Err(CHANGED.to_owned()),
         _ => decoder.picture(bytes).map_err(|error| error_chain(&error)),
     };
 

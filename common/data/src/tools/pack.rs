@@ -1,5 +1,7 @@
-//! Makes packs, and restores their folders. A pack holds the unchanged images of a data set in a few large files.
+//! Makes packs, and restores their folders. A pack holds the unchanged images of a data set in a few large files,
+//! and its annotations.
 
+mod annotations;
 mod convert;
 mod job;
 pub mod unpack;
@@ -8,10 +10,13 @@ mod writer;
 use std::io;
 use std::path::Path;
 
+use m2t_common::recipe::AnnotationOptions;
+
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
 use crate::index::{Index, IndexOrigin, Opener};
 use crate::names::tree::Progress;
+use annotations::KeptFiles;
 use convert::convert;
 use writer::{Output, plan, write};
 
@@ -34,7 +39,8 @@ pub fn pack_reading(
     IndexError::refuse_bucket(&what.to)?;
 
     let cache = Cache::none();
-    let opener = Opener::new(&cache).with_progress(reading);
+    let options = &choice.annotations.cloned().unwrap_or_default();
+    let opener = Opener::new(&cache).with_progress(reading).without(&options.paths);
     match opener.open(&what.from) {
         Err(IndexError::NeedsPack { .. }) => convert(what, choice, opener, progress),
         Ok(_) | Err(IndexError::DamagedArchive { .. } | IndexError::DamagedArchives(_))
@@ -44,7 +50,7 @@ pub fn pack_reading(
         }
         // The held-out images have masks too.
         Ok(_) if choice.leaves_out_masks => convert(what, choice, opener, progress),
-        index => pack_index(&index?, what, progress, &|_| Ok(())),
+        index => pack_index(&index?, what, options, progress, &|_| Ok(())),
     }
 }
 
@@ -52,6 +58,7 @@ pub fn pack_reading(
 pub(crate) fn pack_index(
     index: &Index,
     what: &Pack,
+    options: &AnnotationOptions,
     progress: &dyn Fn(u64, u64),
     before: &dyn Fn(&Path) -> io::Result<()>,
 ) -> Result<Packed, PackError> {
@@ -60,9 +67,10 @@ pub(crate) fn pack_index(
     }
 
     let plan = plan(&index.columns, what.shard_size)?;
+    let kept = KeptFiles::of(index, options, None)?;
     let out = Output { to: &what.to, before };
     let _lock = out.enter(&what.from)?;
-    write(index, &plan, &out, progress)
+    write(index, kept.as_ref(), &plan, &out, progress)
 }
 
 #[cfg(test)]

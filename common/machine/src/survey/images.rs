@@ -4,11 +4,13 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::protocol::survey::DataNotes;
+use m2t_common::quality::evaluation::too_high;
 use m2t_common::recipe::facts::{DataFacts, HeldOut};
-use m2t_common::recipe::{EvaluationMode, TrainingPlan};
+use m2t_common::recipe::{EvaluationMode, RunConfig, TrainingPlan};
 use m2t_common::{Recipe, UsageError, error_chain, refuse, usage};
 use m2t_data::annotated::Annotations;
 use m2t_data::decode::DecodeRules;
+use m2t_data::duplicates::{Duplicates, sketches};
 use m2t_data::held_out::{self, HeldOutError, Judges};
 use m2t_data::{
     Cache, Index, IndexError, Note, Versions, classes, few_labels, listing, masks, run_lists, survey,
@@ -146,6 +148,8 @@ impl Images {
 
         let warnings = found.notes.iter().filter(|note| matches!(note, Note::Warning(_)));
         self.annotation_warnings = warnings.map(Note::to_string).collect();
+        self.annotation_warnings
+            .extend(copies(&found, recipe).map_err(UsageError::of)?);
         if found.classes.len() > 1 {
             let splits = found.training.iter().chain(&found.held_out);
             self.n_annotated = splits.map(|split| split.index.n_samples()).sum();
@@ -224,7 +228,10 @@ impl Images {
             ));
         }
 
-        caveats.extend_from_slice(&self.annotation_warnings);
+        // A run that has begun follows its record, even if the files have become unusable.
+        if self.n_annotated > 0 || !(self.index.is_bound() && recipe.run.evaluate_masks) {
+            caveats.extend_from_slice(&self.annotation_warnings);
+        }
         if self.n_annotated > 0 && recipe.model.feature_map().is_none() {
             caveats.push(
                 "the network has no feature map, so it is not evaluated on the masks or boxes".to_owned(),
@@ -322,6 +329,29 @@ impl Images {
             usage!("none of a sample of the images in {root} can be decoded; m2t data check says why")
         })
     }
+}
+
+/// Warns if the held-out images of an mIoU are copies of those that its probe learns from.
+fn copies(found: &Annotations, recipe: &Recipe) -> Result<Option<String>, IndexError> {
+    let (Some(training), Some(held_out)) = (&found.training, &found.held_out) else {
+        return Ok(None);
+    };
+
+    let n_threads = m2t_system::n_cores() as usize;
+    let mut splits = Vec::new();
+    let mut all = Vec::new();
+    for (split, most) in [training, held_out].into_iter().zip(RunConfig::MOST_MASKS) {
+        let index = split.index.pick(split.index.some(most).into_iter());
+        all.extend(sketches(&index, DecodeRules::of(recipe), n_threads, &|| {})?);
+        splits.push(index);
+    }
+
+    let firsts = Duplicates::among(&[&splits[0], &splits[1]], &all, n_threads)
+        .groups
+        .firsts();
+    let n_known = splits[0].n_samples() as usize;
+    let n_copies = firsts[n_known..].iter().filter(|first| **first < n_known).count();
+    Ok(too_high("mIoU", n_copies as u64, splits[1].n_samples()))
 }
 
 fn warnings_about(index: &Index, remarks: survey::Remarks) -> impl Iterator<Item = String> {

@@ -39,6 +39,9 @@ pub struct Segmentation {
     pub is_cross_validated: bool,
     /// Whether the held-out images come from the training split, so that pretraining may have seen them.
     pub is_within_data: bool,
+    /// Held-out images that are duplicates of images on which the probe is fitted.
+    #[serde(default)]
+    pub n_copies: u64,
     /// A hash of the images and their masks. Only results with equal hashes are compared.
     pub images: String,
     /// What each held-out image adds to the mIoU of the others, in millionths. Only in `evaluations.jsonl`.
@@ -97,6 +100,7 @@ impl Segmentation {
             only_boxes: false,
             is_cross_validated: false,
             is_within_data: false,
+            n_copies: 0,
             images,
             caveats: Vec::new(),
             influences: influences
@@ -134,6 +138,11 @@ impl Segmentation {
             chance: Some(chance::one_sided(&levels.collect_vec())),
             n_draws: n_images as u64,
         })
+    }
+
+    /// Returns a sentence if so many of the `n_images` held-out images are copies that the mIoU means little.
+    pub fn warning(&self, n_images: u64) -> Option<String> {
+        super::too_high("mIoU", self.n_copies, n_images)
     }
 
     /// Returns what is needed to judge the mIoU, as the end of a sentence.

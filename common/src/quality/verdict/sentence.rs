@@ -326,7 +326,8 @@ fn advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
         },
         (Change::Better, ..) if has(Doubt::Collapsed) => "do not use it".to_owned(),
         (Change::Better, ..) if has(Doubt::Copies) || has(Doubt::TrainedOn) => {
-            "compare both with m2t knn --val on new images".to_owned()
+            let command = if is_of_masks { "probe" } else { "knn" };
+            format!("compare both with m2t {command} --val on new images")
         }
         (Change::Better, ..) if !weighing.doubts.is_empty() => {
             "label more images of the rare classes".to_owned()

@@ -80,6 +80,9 @@ impl<'a> Weighing<'a> {
         };
 
         let mut doubts = Vec::from_iter(circumstances.is_collapsed.then_some(Doubt::Collapsed));
+        if let Some(masks) = &main.end.segmentation {
+            doubts.extend(masks.warning(main.end.n_images).map(|_| Doubt::Copies));
+        }
         if let Some(context) = main.end.context {
             let n_images = main.end.n_images;
             let is_learnt = recipe.training.distill.is_some() && context.is_mostly_trained_on(n_images);

@@ -63,14 +63,12 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
 
 /// Whether a run with an automatic recipe is evaluated on masks or boxes.
 pub(super) fn evaluates_masks(draft: &Draft<'_>) -> bool {
-    let is_wanted = draft.users_value("run.evaluate") != Some(EvaluationMode::Off)
-        && draft
-            .facts
-            .begun
-            .as_ref()
-            .is_none_or(|begun| begun.run.evaluate_masks);
+    let begun = draft.facts.begun.as_ref().map(|begun| begun.run.evaluate_masks);
+    let is_wanted = draft.users_value("run.evaluate") != Some(EvaluationMode::Off) && begun != Some(false);
+    // A run that has begun has a record of its labels.
+    let has_labels = begun == Some(true) || draft.facts.data.is_some_and(|data| data.n_annotated >= 2);
     draft.users_value("run.evaluate_masks").unwrap_or(is_wanted)
-        && draft.facts.data.is_some_and(|data| data.n_annotated >= 2)
+        && has_labels
         && model(draft).is_none_or(|model| model.feature_map().is_some())
 }
 

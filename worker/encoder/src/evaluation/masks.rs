@@ -6,6 +6,8 @@
 //! ```
 //! One device computes each value and the others add zeros, so no result depends on the placement.
 
+mod probe;
+
 use std::path::Path;
 
 use anyhow::{Context, anyhow, ensure};
@@ -14,21 +16,22 @@ use m2t_common::Recipe;
 use m2t_common::quality::evaluation::{ClassPixels, Segmentation};
 use m2t_common::recipe::sampler::{Permutation, Sample};
 use m2t_common::recipe::{Framing, RunConfig, USUAL_FOLDS};
-use m2t_data::annotated::{AnnotatedImages, Annotations, IGNORE};
+use m2t_data::Index;
+use m2t_data::annotated::{IGNORE, Label, Sampled};
 use m2t_data::duplicates::Sketch;
 use m2t_data::loader::CenterCrop;
-use m2t_data::{Cache, Index};
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Device, Kind, Tensor};
 
 use super::duplicates::Sketches;
-use super::logistic::Logistic;
 use crate::embedding::{Encoder, ImageSet, Pass, PassError};
 use crate::evaluation::grouping::{Grouping, Member};
 use crate::model::to_vec;
+use probe::Probe;
 
-/// Masks are compared at this size, whatever the encoder's is.
-pub const SIDE: usize = 224;
+pub use m2t_data::annotated::SIDE;
+pub use probe::MappedImage;
+
 pub const NO_MAP: &str = "the encoder has no feature map, so it cannot be evaluated on masks or boxes";
 /// Images per forward pass. The maps of a whole chunk could take gigabytes.
 const BATCH: usize = 8;
@@ -51,8 +54,7 @@ pub struct MaskEvaluator {
     is_within_data: bool,
     only_boxes: bool,
     pub classes: Vec<String>,
-    /// Classes whose pixels count for nothing.
-    pub ignored: Vec<u16>,
+    doubts: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -67,22 +69,10 @@ pub struct MaskScore {
     pub n_training: u64,
 }
 
-/// An annotated image as an encoder sees it.
-pub struct MappedImage {
-    /// Its place in its split.
-    pub number: usize,
-    pub image: Tensor,   // [3, H, W]
-    pub patches: Tensor, // [side², C]
-    pub side: usize,
-    /// The classes of [`SIDE`]² pixels.
-    pub mask: Vec<u16>,
-}
-
 /// A sample of annotated images.
 #[derive(Clone)]
 struct Split {
-    all: AnnotatedImages,
-    samples: Vec<Sample>,
+    labels: Vec<Label>,
     images: ImageSet,
 }
 
@@ -102,18 +92,13 @@ struct Seen {
     sketches: Vec<(u64, Vec<Option<Sketch>>)>,
 }
 
-struct Probe {
-    regression: Logistic,
-    /// The classes that its training masks have, in the order of its logits.
-    classes: Vec<i64>,
-}
-
 impl Split {
-    fn of(all: &AnnotatedImages, samples: Vec<Sample>) -> Self {
+    /// Returns at most `n` images, from the one at `first` on.
+    fn part(&self, first: usize, n: u64) -> Self {
+        let end = self.labels.len().min(first + n as usize);
         Self {
-            images: ImageSet::all(&all.index).pick(samples.iter().copied()),
-            all: all.clone(),
-            samples,
+            labels: self.labels[first..end].to_vec(),
+            images: self.images.pick((first as u64..end as u64).map(Sample)),
         }
     }
 }
@@ -121,37 +106,35 @@ impl Split {
 impl MaskEvaluator {
     /// Creates the evaluation of a run on `train`, which are the training images at `data`.
     pub fn of_run(recipe: &Recipe, data: &Path, train: &Index) -> anyhow::Result<Self> {
-        let named = recipe.run.named_held_out(train.root());
-        let options = recipe.run.annotation_options();
-        let found = Annotations::open(data, named.as_deref(), &recipe.images, &options, &Cache::usual())?;
-        let found = found.with_context(|| {
+        let found = Sampled::of_run(data, recipe, train)?.with_context(|| {
             format!(
                 "{} has no masks or boxes; set run.evaluate_masks=false",
                 data.display()
             )
         })?;
         Self::new(
-            &found,
+            found,
             RunConfig::MOST_MASKS[1].min(recipe.run.light_held_out_images),
             0,
         )
     }
 
     /// Unless `n_folds` is 0, it cross-validates within the training split, even if there is another.
-    pub fn new(found: &Annotations, most_held_out: u64, mut n_folds: u32) -> anyhow::Result<Self> {
-        let first = found
-            .training
-            .as_ref()
-            .or(found.held_out.as_ref())
-            .context("no image has a mask or a box")?;
-        let second = found
-            .training
-            .as_ref()
-            .and(found.held_out.as_ref())
-            .filter(|_| n_folds == 0);
-        let n = first.index.n_samples();
+    pub fn new(found: Sampled, most_held_out: u64, mut n_folds: u32) -> anyhow::Result<Self> {
+        let Sampled { record, images } = found;
+        let mut splits = record
+            .splits
+            .into_iter()
+            .zip(&images)
+            .filter_map(|(labels, index)| {
+                let images = ImageSet::all(index.as_ref()?);
+                Some(Split { labels, images })
+            });
+        let first = splits.next().context("no image has a mask or a box")?;
+        let second = splits.next().filter(|_| n_folds == 0);
+        let n = first.images.n_images();
         ensure!(
-            found.classes.len() > 1,
+            record.classes.len() > 1,
             "the annotations have only one class; an mIoU needs two"
         );
         ensure!(
@@ -164,34 +147,28 @@ impl MaskEvaluator {
         );
 
         let most = RunConfig::MOST_MASKS[0];
-        let mut training = first.index.some(most);
-        let held_out = match second {
-            Some(second) => Split::of(second, second.index.some(most_held_out)),
-            None if n_folds == 0 && n >= most + ENOUGH_HELD_OUT => Split::of(
-                first,
-                first.index.some(most + most_held_out).split_off(training.len()),
-            ),
+        let mut training = first.part(0, most);
+        let held_out = match &second {
+            Some(second) => second.part(0, most_held_out),
+            None if n_folds == 0 && n >= most + ENOUGH_HELD_OUT => first.part(most as usize, most_held_out),
             None => {
                 if n_folds == 0 {
                     n_folds = USUAL_FOLDS;
                 }
-                training = first.index.some(most + most / u64::from(n_folds - 1));
-                Split::of(first, training.clone())
+                training = first.part(0, most + most / u64::from(n_folds - 1));
+                training.clone()
             }
         };
 
         Ok(Self {
-            n_folds: training.len().min(n_folds as usize),
-            training: Split::of(first, training),
+            n_folds: training.labels.len().min(n_folds as usize),
+            training,
             held_out,
             is_own_split: second.is_none(),
-            is_within_data: match (&found.training, second) {
-                (Some(_), None) => true,
-                _ => found.pretrains_on_held_out,
-            },
-            only_boxes: found.only_boxes,
-            classes: found.classes.clone(),
-            ignored: Vec::new(),
+            is_within_data: (images[0].is_some() && second.is_none()) || record.pretrains_on_held_out,
+            only_boxes: record.only_boxes,
+            classes: record.classes,
+            doubts: record.doubts,
         })
     }
 
@@ -220,7 +197,7 @@ impl MaskEvaluator {
     ) -> Result<MaskScore, PassError> {
         let patches = self.gather(encoder, pass)?;
 
-        let n_held_out = self.held_out.samples.len();
+        let n_held_out = self.held_out.labels.len();
         let mut photographs = Photographs::distinct(n_held_out);
         if self.n_folds > 0 {
             photographs = Photographs::among(&self.first_duplicates(&[&patches.seen], pass)?, 0);
@@ -248,9 +225,14 @@ impl MaskEvaluator {
             look(image, &predicted);
         })?;
 
-        if self.is_own_split && self.n_folds == 0 {
+        let n_known = self.training.labels.len();
+        let mut is_copy = vec![false; n_held_out];
+        if self.n_folds == 0 {
             let firsts = self.first_duplicates(&[&patches.seen, &seen], pass)?;
-            photographs = Photographs::among(&firsts, self.training.samples.len());
+            is_copy = firsts[n_known..].iter().map(|first| *first < n_known).collect();
+            if self.is_own_split {
+                photographs = Photographs::among(&firsts, n_known);
+            }
         }
 
         let counts = pass.group.combine(counts.as_flattened(), ReduceOp::Sum)?;
@@ -281,6 +263,8 @@ impl MaskEvaluator {
                 only_boxes: self.only_boxes,
                 is_cross_validated: self.n_folds > 0,
                 is_within_data: self.is_within_data,
+                n_copies: groups.iter().flatten().filter(|image| is_copy[**image]).count() as u64,
+                caveats: self.doubts.clone(),
                 ..Segmentation::of(
                     format!("{:016x}", self.fingerprint() ^ (patches.seen.hash + seen.hash)),
                     &pixels,
@@ -302,7 +286,7 @@ impl MaskEvaluator {
         let [width, side] = encoder
             .map_shape()
             .ok_or_else(|| PassError::Failed(anyhow!(NO_MAP)))?;
-        let n_images = self.training.samples.len();
+        let n_images = self.training.labels.len();
         let n_classes = self.classes.len();
         let affordable = MOST_WORK / (n_images * width * n_classes.max(LEAST_CLASSES));
         let n_patches = affordable.max(LEAST_PATCHES).min(side * side);
@@ -388,12 +372,7 @@ impl MaskEvaluator {
 
         let mut hashes = 0;
         let mut sketches = Vec::new();
-        let images = if self.is_own_split {
-            &split.images.sketched()
-        } else {
-            &split.images
-        };
-        pass.for_each_chunk(&[images], view, |_, chunk, loaded| {
+        pass.for_each_chunk(&[&split.images.sketched()], view, |_, chunk, loaded| {
             sketches.push((chunk.number, loaded.sketches));
             let (images, _) = loaded.labels.known(&loaded.images);
             let decoded = Vec::from_iter(loaded.labels.decoded(chunk.number));
@@ -407,7 +386,7 @@ impl MaskEvaluator {
 
                 for (row, image) in (0..).zip(batch) {
                     let number = image.0 as usize;
-                    let mask = self.mask(split, number)?;
+                    let mask = split.labels[number].class_map();
                     hashes += hash_of(number, &mask);
                     look(&MappedImage {
                         number,
@@ -425,78 +404,9 @@ impl MaskEvaluator {
         Ok(Seen { hash, sketches })
     }
 
-    fn mask(&self, split: &Split, number: usize) -> anyhow::Result<Vec<u16>> {
-        let mut mask = split
-            .all
-            .class_map(split.samples[number], SIDE as u32, SIDE as u32)?;
-        for class in mask.iter_mut().filter(|class| self.ignored.contains(class)) {
-            *class = IGNORE;
-        }
-        Ok(mask)
-    }
-
     fn fingerprint(&self) -> i64 {
         let settings = (self.classes.len() << 16 | self.n_folds) as i64;
         self.training.images.fingerprint() ^ (self.held_out.images.fingerprint() >> 1) ^ settings
-    }
-}
-
-impl MappedImage {
-    /// Returns the share of each patch that each class covers, [side², K].
-    fn shares(&self, n_classes: usize) -> Tensor {
-        let side = self.side;
-        let patch = |pixel: usize| (2 * pixel + 1) * side / (2 * SIDE);
-
-        let mut counts = vec![0f32; side * side * n_classes];
-        for (pixel, class) in self
-            .mask
-            .iter()
-            .enumerate()
-            .filter(|(_, class)| **class != IGNORE)
-        {
-            counts[(patch(pixel / SIDE) * side + patch(pixel % SIDE)) * n_classes + usize::from(*class)] +=
-                1.0;
-        }
-        Tensor::from_slice(&counts).view([-1, n_classes as i64]) * (side as f64 / SIDE as f64).powi(2)
-    }
-}
-
-impl Probe {
-    fn fit(features: Tensor, shares: &Tensor) -> Self {
-        let present = shares
-            .sum_dim_intlist(0, false, Kind::Float)
-            .nonzero()
-            .flatten(0, 1);
-        Self {
-            regression: Logistic::fit(features, &shares.index_select(1, &present)),
-            classes: to_vec::<i64>(&present),
-        }
-    }
-
-    /// Returns the class of each pixel, and the number of pixels whose label is among the five most likely.
-    fn predict(&self, image: &MappedImage) -> (Vec<u16>, i64) {
-        let side = image.side as i64;
-        let logits = self
-            .regression
-            .logits(&image.patches)
-            .reshape([1, side, side, -1])
-            .permute([0, 3, 1, 2]);
-        let logits = logits.upsample_bilinear2d([SIDE as i64; 2], false, None, None);
-        let logits = to_vec::<f32>(&logits.permute([0, 2, 3, 1]).reshape([-1]));
-
-        let mut predicted = Vec::with_capacity(image.mask.len());
-        let mut n_among_five = 0;
-        for (logits, label) in logits.chunks(self.classes.len()).zip(&image.mask) {
-            let best = (1..logits.len()).fold(
-                0,
-                |best, place| if logits[place] > logits[best] { place } else { best },
-            );
-            predicted.push(self.classes[best] as u16);
-            if let Ok(own) = self.classes.binary_search(&i64::from(*label)) {
-                n_among_five += i64::from(logits.iter().filter(|logit| **logit > logits[own]).count() < 5);
-            }
-        }
-        (predicted, n_among_five)
     }
 }
 

@@ -7,7 +7,7 @@ use anyhow::Context;
 use m2t_common::quality::evaluation::{Method, NOT_MAP, Segmentation};
 use m2t_common::quality::verdict::Change;
 use m2t_common::{UsageError, counted, refuse, usage};
-use m2t_data::annotated::Annotations;
+use m2t_data::annotated::{Annotations, Sampled};
 use m2t_data::{Cache, data_paths};
 use m2t_encoder::embedding::Pass;
 use m2t_encoder::evaluation::masks::{MaskEvaluator, NO_MAP};
@@ -95,7 +95,9 @@ impl MaskOptions {
             refuse!("{NO_MAP}");
         }
         let most = if self.pictures { N_PICTURED } else { MOST_HELD_OUT };
-        let evaluator = MaskEvaluator::new(found, most, options.folds).map_err(|error| usage!("{error}"))?;
+        let sampled = Sampled::of(found, most).map_err(UsageError::of)?;
+        let evaluator =
+            MaskEvaluator::new(sampled, most, options.folds).map_err(|error| usage!("{error}"))?;
         let indexes = Vec::from_iter(
             found
                 .training
@@ -125,6 +127,9 @@ impl MaskOptions {
             let theirs = theirs.with_context(|| format!("cannot evaluate {}", name.display()))?;
             let compared = against.insert(Against::of(&score.segmentation, &theirs.segmentation, name)?);
             tracing::info!("{}", compared.text);
+        }
+        if let Some(warning) = score.segmentation.warning(score.n_images) {
+            tracing::warn!("{warning}");
         }
         if found.only_boxes {
             tracing::info!("{NOT_MAP}");

@@ -97,7 +97,7 @@ pub struct RunData {
     held_out: Mutex<Option<Option<Index>>>,
     /// With the keys for which it was made. It remembers what it has found out about the images.
     evaluator: Mutex<Option<(RunConfig, Option<Evaluator>)>>,
-    mask_evaluator: Mutex<Option<MaskEvaluator>>,
+    mask_evaluator: Mutex<Option<(RunConfig, MaskEvaluator)>>,
     /// With the value of `run.evaluate_on` for which it was made.
     probe_evaluator: Mutex<Option<(PathBuf, Evaluator)>>,
     versions: Mutex<Option<Arc<Versions>>>,
@@ -166,9 +166,15 @@ impl RunData {
 
     pub fn mask_evaluator(&self, recipe: &Recipe) -> anyhow::Result<MaskEvaluator> {
         let train = self.index()?;
-        once(&self.mask_evaluator, || {
-            MaskEvaluator::of_run(recipe, &self.source.folder, &train)
-        })
+        let open = || {
+            let evaluator = MaskEvaluator::of_run(recipe, &self.source.folder, &train)?;
+            Ok((recipe.run.clone(), evaluator))
+        };
+
+        if matches!(&*self.mask_evaluator.lock(), Some((run, _)) if *run != recipe.run) {
+            *self.mask_evaluator.lock() = None;
+        }
+        Ok(once(&self.mask_evaluator, open)?.1)
     }
 
     /// Training does not wait for the images of an online probe. After a failure, the next generation looks again.

@@ -19,6 +19,7 @@ use crate::base::cache::Cache;
 use crate::base::error::IndexError;
 use crate::base::limits::MAX_IMAGE;
 use crate::names::annotations::{Annotation, Content, Coordinates, refusal};
+use crate::names::location::Location;
 use crate::names::tree::Tree;
 
 /// Annotated images. Clones share the data.
@@ -68,16 +69,12 @@ impl AnnotatedImages {
         let mut members = Vec::new();
         for items in items.chunk_by(|a, b| a.site == b.site) {
             let Site { location, tree, .. } = &sites[items[0].site];
-            let draft = scan::draft_of(
+            let part = index_of(
                 location,
-                tree.with_images(items.iter().map(|item| item.annotation.image)),
+                tree,
+                items.iter().map(|item| item.annotation.image),
+                cache,
             )?;
-            let part = Opener::new(cache).of_columns(
-                location.clone(),
-                draft.finish(),
-                IndexOrigin::Walked { not_kept: None },
-            );
-
             let samples: HashMap<PathBuf, u64> = part
                 .entries()
                 .map(|entry| location.inner.join(entry.path()))
@@ -168,6 +165,18 @@ pub(super) fn read_mask(tree: &Tree, file: usize) -> Result<Mask, IndexError> {
     Mask::decode(&bytes)
         .map_err(|error| format!("the mask does not decode ({error}); replace or remove it"))
         .map_err(refusal(tree, file))
+}
+
+/// Returns an index of the images at these positions of `tree`. There must be at least one.
+pub(super) fn index_of(
+    location: &Location,
+    tree: &Tree,
+    images: impl Iterator<Item = usize>,
+    cache: &Cache,
+) -> Result<Index, IndexError> {
+    let columns = scan::draft_of(location, tree.with_images(images))?.finish();
+    let origin = IndexOrigin::Walked { not_kept: None };
+    Ok(Opener::new(cache).of_columns(location.clone(), columns, origin))
 }
 
 /// Returns the orientation in which an annotation of this size has the proportions of the image; the first, if several do.

@@ -17,7 +17,7 @@ use crate::names::archive_name::ArchiveName;
 use crate::names::layout::{Purpose, Selection};
 use crate::names::location::Location;
 use crate::names::part_name::{Part, PartName};
-use crate::names::tree::{Entry, Kind, Tree};
+use crate::names::tree::{Entry, Kind, Spool, Tree};
 
 /// The split of the held-out images that the user has named. Those found by their names then follow it.
 const NAMED: Part = Part::HeldOut(0);
@@ -32,8 +32,8 @@ pub(super) struct Survey {
     pub(super) invalid: Vec<DamagedFile>,
     /// All files that were read as annotations or as their settings.
     pub(super) files: HashSet<PathBuf>,
-    /// With absolute paths.
-    options: AnnotationOptions,
+    /// With absolute paths, and with what packs were made with.
+    pub(super) options: AnnotationOptions,
     /// Why a location gives no labels although it seems to have some.
     unread: Option<&'static str>,
 }
@@ -65,8 +65,10 @@ impl Item {
 }
 
 impl Survey {
+    /// Leaves out the files that arrived after a run began at one of the `begun` locations.
     pub(super) fn of(
         data: &Path,
+        begun: &[Location],
         held_out: Option<&Path>,
         options: &AnnotationOptions,
         cache: &Cache,
@@ -74,7 +76,9 @@ impl Survey {
         let mut survey = Self::default();
         survey.options = options.clone();
         survey.options.paths = options.paths_at(data);
-        for location in Location::resolve(data, cache)? {
+        for mut location in Location::resolve(data, cache)? {
+            let same = begun.iter().find(|begun| begun.path() == location.path());
+            location.known = same.and_then(|same| same.known.clone());
             survey.add(location, cache)?;
         }
 
@@ -127,19 +131,10 @@ impl Survey {
         }
 
         let location = location.with_annotations(&self.options.paths);
-        let mut tree = whole_tree(&location)?;
-        for path in self.options.paths.iter().filter(|path| **path != location.path()) {
-            let within = location.relative(path);
-            let is_listed = |pattern: PathBuf| {
-                tree.entries
-                    .iter()
-                    .any(|entry| named::matches(&pattern, &entry.path))
-            };
-            if !within.is_some_and(is_listed) {
-                graft(&mut tree, &location, path, cache)?;
-            }
+        let tree = tree_of(&location, &self.options, None, cache)?;
+        for packed in &tree.packed_options {
+            self.options.complete(packed);
         }
-        tree.mark_named_masks();
 
         let Some(found) = annotations::find(&tree, &self.options, &mut self.classes)? else {
             self.unread = self.unread.or(annotations::why_unread(&tree)?);
@@ -245,6 +240,47 @@ impl Survey {
     }
 }
 
+/// Returns all files of `location` and those that the `options` name, unless nothing there seems to be an annotation.
+pub(crate) fn annotated_tree(
+    location: &Location,
+    options: &AnnotationOptions,
+    spool: Option<Spool<'_>>,
+) -> Result<Option<Tree>, IndexError> {
+    let tree = tree_of(location, options, spool, &Cache::none())?;
+    match annotations::find(&tree, options, &mut ObjectClasses::default()) {
+        Err(error @ IndexError::Store(_)) => Err(error),
+        Ok(None) if annotations::why_unread(&tree)?.is_none() => Ok(None),
+        _ => Ok(Some(tree)),
+    }
+}
+
+/// The paths of the `options` are absolute, and `location` has those that lie within it.
+fn tree_of(
+    location: &Location,
+    options: &AnnotationOptions,
+    spool: Option<Spool<'_>>,
+    cache: &Cache,
+) -> Result<Tree, IndexError> {
+    let mut tree = whole_tree(location, spool)?;
+    if !options.paths.is_empty() {
+        // They replace those that a pack was made with.
+        tree.annotations.clone_from(&location.annotations);
+    }
+    for path in options.paths.iter().filter(|path| **path != location.path()) {
+        let within = location.relative(path);
+        let is_listed = |pattern: PathBuf| {
+            tree.entries
+                .iter()
+                .any(|entry| named::matches(&pattern, &entry.path))
+        };
+        if !within.is_some_and(is_listed) {
+            graft(&mut tree, location, path, cache)?;
+        }
+    }
+    tree.mark_named_masks();
+    Ok(tree)
+}
+
 /// Adds the files that `pattern` names outside the `tree` of `location`.
 fn graft(tree: &mut Tree, location: &Location, pattern: &Path, cache: &Cache) -> Result<(), IndexError> {
     if BucketUrl::is_meant(pattern) {
@@ -271,7 +307,11 @@ fn graft(tree: &mut Tree, location: &Location, pattern: &Path, cache: &Cache) ->
             let named = canonical(&other, &other.inner).join(pattern.strip_prefix(base).unwrap_or(pattern));
             let is_own = |path: &Path| location.files.is_empty() && path.starts_with(&own_top);
             let is_wanted = |path: &Path| named::matches(&named, path) && !is_own(path);
-            tree.graft(whole_tree(&other)?, &canonical(&other, "".as_ref()), is_wanted);
+            tree.graft(
+                whole_tree(&other, None)?,
+                &canonical(&other, "".as_ref()),
+                is_wanted,
+            );
             tree.annotations.push(named);
         }
     }

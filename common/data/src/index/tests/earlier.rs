@@ -76,7 +76,7 @@ fn a_pack_of_the_first_rules_is_unpacked_whole() {
         to: room.path().join("pack"),
         shard_size: None,
     };
-    pack_index(&index, &what, &|_, _| {}, &|_| Ok(())).unwrap();
+    pack_index(&index, &what, &Default::default(), &|_, _| {}, &|_| Ok(())).unwrap();
     let to = room.path().join("unpacked");
     assert_eq!(unpack(&what.to, &to, &|_, _| {}).unwrap().n_new, 3);
     assert!(to.join("a/@eaDir/3.jpg").is_file());

@@ -12,6 +12,7 @@ use m2t_common::note::Note;
 use m2t_common::recipe::ImageRules;
 use m2t_pictures::decode::DecodeRules;
 
+use super::annotations::KeptFiles;
 use super::job::{Choice, Pack, PackError, Packed};
 use super::writer::{Output, SPOOL, plan, unwritable, write};
 use crate::index::{Index, Opener, held_out};
@@ -35,17 +36,19 @@ pub(super) fn convert(
     refuse_other_files(&what.to)?;
 
     let spool = Spool::create(&what.to)?;
-    let opener = opener.with_spool(tree::Spool {
+    let spool = tree::Spool {
         folder: &spool.0,
         image_column: choice.image_column,
         skips_damaged: choice.skips_damaged,
-    });
+    };
+    let opener = opener.with_spool(spool);
 
-    let pack_into = |to: &Path, index: &Index| {
+    let pack_into = |to: &Path, index: &Index, kept: Option<&KeptFiles>| {
         let index = &chosen(index, choice)?;
         fs::create_dir_all(to).map_err(|source| unwritable(to, source))?;
         write(
             index,
+            kept,
             &plan(&index.columns, what.shard_size)?,
             &Output { to, before },
             progress,
@@ -53,15 +56,23 @@ pub(super) fn convert(
     };
 
     let train = opener.open(&what.from)?;
+    let kept = match choice.leaves_out_masks {
+        true => None,
+        false => KeptFiles::of(
+            &train,
+            &choice.annotations.cloned().unwrap_or_default(),
+            Some(spool),
+        )?,
+    };
     let held_out = match held_out::usual_path(&train)? {
         Some(held_out) if !train.about.locations[0].is_held_out() => held_out,
-        _ => return pack_into(&what.to, &train),
+        _ => return pack_into(&what.to, &train, kept.as_ref()),
     };
 
     // First, so that the folder is refused as unfinished until both are complete.
     let val = what.to.join(VAL);
-    let of_val = pack_into(&val, &opener.held_out().open(&held_out)?)?;
-    let mut packed = pack_into(&what.to.join(TRAIN), &train)?;
+    let of_val = pack_into(&val, &opener.held_out().open(&held_out)?, None)?;
+    let mut packed = pack_into(&what.to.join(TRAIN), &train, kept.as_ref())?;
 
     let images = m2t_common::counted(of_val.n_samples, "held-out image");
     packed.notes.push(Note::Info(format!(

@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use m2t_common::note::Note;
+use m2t_common::recipe::AnnotationOptions;
 
 use crate::base::error::IndexError;
 
@@ -28,6 +29,7 @@ pub struct Choice<'a> {
     pub image_column: Option<&'a str>,
     pub leaves_out_masks: bool,
     pub skips_damaged: bool,
+    pub annotations: Option<&'a AnnotationOptions>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,7 +65,7 @@ pub enum PackError {
     #[error("another m2t data pack process is writing {0}; wait until it has finished")]
     Busy(PathBuf),
     #[error(
-        "the image {path} cannot be packed; make sure that it can be read and that nothing changes the data \
+        "the file {path} cannot be packed; make sure that it can be read and that nothing changes the data \
          folder, then run the command again"
     )]
     Read { path: PathBuf, source: io::Error },

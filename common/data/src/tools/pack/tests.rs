@@ -32,7 +32,13 @@ fn pack_unless(
     progress: &dyn Fn(u64, u64),
     before: &dyn Fn(&Path) -> io::Result<()>,
 ) -> Result<Packed, PackError> {
-    pack_index(&Index::read(&what.from)?, what, progress, before)
+    pack_index(
+        &Index::read(&what.from)?,
+        what,
+        &Default::default(),
+        progress,
+        before,
+    )
 }
 
 impl Desk {

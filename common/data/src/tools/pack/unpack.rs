@@ -12,7 +12,7 @@ use m2t_system::parallel;
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
 use crate::index::shards::Hash;
-use crate::index::{Index, IndexOrigin};
+use crate::index::{Index, IndexOrigin, pack_annotations};
 use crate::names::layout::LayoutRules;
 use crate::names::location::Location;
 use crate::names::tree::Tree;
@@ -50,7 +50,8 @@ pub enum UnpackError {
     Access { path: PathBuf, source: io::Error },
 }
 
-/// Creates the class folders in `to`. Calls `progress` with the number of finished images and their total.
+/// Creates the class folders in `to`, or the whole data set if the pack has annotations. Calls `progress` with the number of
+/// finished files and their total.
 pub fn unpack(from: &Path, to: &Path, progress: &(dyn Fn(u64, u64) + Sync)) -> Result<Unpacked, UnpackError> {
     IndexError::refuse_bucket(to)?;
     let index = Index::read(from)?;
@@ -58,31 +59,64 @@ pub fn unpack(from: &Path, to: &Path, progress: &(dyn Fn(u64, u64) + Sync)) -> R
         return Err(UnpackError::NoPack(from.to_owned()));
     }
 
+    let mut images = Vec::from_iter(index.entries().map(|entry| entry.path()));
+    let annotations = pack_annotations::open(&index)?;
+    let mut files = Vec::new();
+    if let Some(annotations) = &annotations {
+        for (sample, hash) in (0..).map(Sample).zip(annotations.packed_hashes()?) {
+            let path = annotations.entry(sample).path();
+            if path == *pack_annotations::IMAGES {
+                let paths = read(annotations, sample, hash)?;
+                for (image, path) in images.iter_mut().zip(pack_annotations::image_paths(&paths)) {
+                    *image = path.unwrap_or(image.clone());
+                }
+            } else if path != *pack_annotations::OPTIONS {
+                files.push((annotations, sample, hash, path));
+            }
+        }
+    }
+    let n_others = files.len();
+    for ((sample, hash), path) in (0..).map(Sample).zip(index.packed_hashes()?).zip(images) {
+        files.push((&index, sample, hash, path));
+    }
+
     let n_done = AtomicU64::new(0);
-    let are_new = parallel::io((0..).zip(index.packed_hashes()?), |(sample, hash)| {
-        place(&index, Sample(sample), hash, to)
-            .inspect(|_| progress(n_done.fetch_add(1, Ordering::Relaxed) + 1, index.n_samples()))
+    let are_new = parallel::io(files.iter(), |(pack, sample, hash, path)| {
+        place(pack, &read(pack, *sample, *hash)?, path.clone(), to)
+            .inspect(|_| progress(n_done.fetch_add(1, Ordering::Relaxed) + 1, files.len() as u64))
     })?;
-    if has_other_images(to, &index)? {
+    if has_other_images(to, &files.into_iter().map(|(.., path)| path).collect())? {
         return Err(UnpackError::Others(to.to_owned()));
     }
 
-    let n_new = are_new.into_iter().map(u64::from).sum();
+    let n_new = are_new.into_iter().skip(n_others).map(u64::from).sum();
     let n_there = index.n_samples() - n_new;
     Ok(Unpacked { n_new, n_there })
 }
 
 /// Compares names only. The rules of the layout may have changed since the pack was made.
-fn has_other_images(to: &Path, index: &Index) -> Result<bool, IndexError> {
-    let packed: HashSet<PathBuf> = index.entries().map(|entry| entry.path()).collect();
+fn has_other_images(to: &Path, packed: &HashSet<PathBuf>) -> Result<bool, IndexError> {
     let tree = Tree::list(&Location::resolve(to, &Cache::none())?[0], LayoutRules::Current)?;
     let mut images = tree.entries.iter().filter(|entry| entry.kind.is_image());
     Ok(images.any(|entry| !packed.contains(&entry.path)))
 }
 
-/// Writes one image. Returns `false` if it already existed with equal bytes.
-fn place(index: &Index, sample: Sample, hash: Hash, to: &Path) -> Result<bool, UnpackError> {
-    let image = index.entry(sample).path();
+fn read(index: &Index, sample: Sample, hash: Hash) -> Result<Vec<u8>, UnpackError> {
+    let mut bytes = Vec::new();
+    let path = index.locate(sample);
+    let read = index.read_file(sample, &mut bytes);
+    read.map_err(|source| UnpackError::Access { path, source })?;
+
+    if blake3::hash(&bytes) != hash {
+        let image = index.entry(sample).path();
+        let pack = index.root().to_owned();
+        return Err(UnpackError::Damaged { image, pack });
+    }
+    Ok(bytes)
+}
+
+/// Writes one file. Returns `false` if it already existed with equal bytes.
+fn place(index: &Index, bytes: &[u8], image: PathBuf, to: &Path) -> Result<bool, UnpackError> {
     let pack = index.root().to_owned();
     let is_name = |part| matches!(part, Component::Normal(_));
     if !image.components().all(is_name) || image == *"" {
@@ -96,17 +130,11 @@ fn place(index: &Index, sample: Sample, hash: Hash, to: &Path) -> Result<bool, U
     }
 
     let there = to.join(&image);
-    let mut bytes = Vec::new();
     let failed = |source| UnpackError::Access {
         path: there.clone(),
         source,
     };
-    index.read_file(sample, &mut bytes).map_err(failed)?;
-    if blake3::hash(&bytes) != hash {
-        return Err(UnpackError::Damaged { image, pack });
-    }
-
-    match write_new(&there, &bytes) {
+    match write_new(&there, bytes) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(failed(error)),
         Err(_) if fs::read(&there).map_err(failed)? == bytes => Ok(false),

@@ -12,14 +12,17 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use m2t_bucket::BucketUrl;
+use m2t_common::counted;
+use m2t_common::note::Note;
 use m2t_common::recipe::sampler::Sample;
 use m2t_system::parallel;
 
+use super::annotations::KeptFiles;
 use super::job::{MAX_SHARDS, PackError, Packed, SHARD_SIZE};
 use crate::base::cache::Cache;
 use crate::base::file_names::{PACK_INDEX, UNFINISHED_PACK};
 use crate::index::shards::{self, Hash, Shard};
-use crate::index::{DraftFile, Index, IndexColumns, IndexDraft};
+use crate::index::{DraftFile, Index, IndexColumns, IndexDraft, pack_annotations};
 use crate::names::location::Location;
 use crate::storage::volume::Volume;
 
@@ -29,38 +32,41 @@ pub(super) const SPOOL: &str = ".converting";
 const FILES_AT_ONCE: u64 = 256;
 const BYTES_AT_ONCE: u64 = 64 << 20;
 
+type Read<'a> = &'a (dyn Fn(Sample) -> Result<Vec<u8>, PackError> + Sync);
+
 pub(super) fn write(
     index: &Index,
+    kept: Option<&KeptFiles>,
     plan: &IndexColumns,
     out: &Output<'_>,
     progress: &dyn Fn(u64, u64),
 ) -> Result<Packed, PackError> {
+    let mut notes = index.notes().to_vec();
+    if let Some(kept) = kept {
+        // The pack is unfinished until it has its annotations.
+        out.begin(plan)?;
+        out.change(pack_annotations::FOLDER, |folder| fs::create_dir_all(folder))?;
+        let to = &out.to.join(pack_annotations::FOLDER);
+        Output { to, ..*out }.fill(
+            &self::plan(&kept.columns, None)?,
+            &|row| kept.read(row),
+            &|_, _| {},
+        )?;
+
+        let files = counted(kept.columns.n_samples() - 2, "file");
+        notes.push(Note::Info(format!(
+            "the pack keeps the annotations and their held-out images: {files}"
+        )));
+    }
+
     let n_samples = plan.n_samples();
-    let index_name = out.begin(plan)?;
-
-    let mut n_there = 0;
-    for shard in 0..plan.n_shards() {
-        // Size and checksums suffice, because a shard gets its name once it is on the disk.
-        if Shard::open(&Volume::default(), out.to, plan, shard).is_ok_and(|there| there.hashes(plan).is_ok())
-        {
-            n_there += 1;
-        } else {
-            out.write_shard(index, plan, shard, &|sample| progress(sample, n_samples))?;
-        }
-        progress(plan.shard(shard).end, n_samples);
-    }
-
-    if index_name == UNFINISHED_PACK {
-        out.rename(UNFINISHED_PACK, PACK_INDEX)?;
-    }
-
     Ok(Packed {
+        n_there: out.fill(plan, &|sample| read(index, sample), progress)?,
         n_samples,
         bytes: plan.n_bytes(0..n_samples),
         n_shards: plan.n_shards(),
-        n_there,
         fingerprint: plan.facts().fingerprint,
-        notes: index.notes().to_vec(),
+        notes,
     })
 }
 
@@ -118,6 +124,35 @@ impl Output<'_> {
         Ok(lock)
     }
 
+    /// Writes all that the pack still lacks. Returns the number of shards that were there.
+    fn fill(
+        &self,
+        plan: &IndexColumns,
+        read: Read<'_>,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<usize, PackError> {
+        let n_samples = plan.n_samples();
+        let index_name = self.begin(plan)?;
+
+        let mut n_there = 0;
+        for shard in 0..plan.n_shards() {
+            // Size and checksums suffice, because a shard gets its name once it is on the disk.
+            if Shard::open(&Volume::default(), self.to, plan, shard)
+                .is_ok_and(|there| there.hashes(plan).is_ok())
+            {
+                n_there += 1;
+            } else {
+                self.write_shard(read, plan, shard, &|sample| progress(sample, n_samples))?;
+            }
+            progress(plan.shard(shard).end, n_samples);
+        }
+
+        if index_name == UNFINISHED_PACK {
+            self.rename(UNFINISHED_PACK, PACK_INDEX)?;
+        }
+        Ok(n_there)
+    }
+
     /// Writes the index, unless an earlier call wrote the same one. Returns its present name.
     fn begin(&self, plan: &IndexColumns) -> Result<&'static str, PackError> {
         if let Some(name) = shards::index_name(self.to) {
@@ -146,7 +181,7 @@ impl Output<'_> {
 
     fn write_shard(
         &self,
-        index: &Index,
+        read: Read<'_>,
         plan: &IndexColumns,
         shard: usize,
         progress: &dyn Fn(u64),
@@ -161,7 +196,8 @@ impl Output<'_> {
             let most = left.end.min(left.start + FILES_AT_ONCE);
             let is_too_much = |last: &u64| plan.n_bytes(left.start..last + 1) > BYTES_AT_ONCE;
             let end = (left.start + 1..most).find(is_too_much).unwrap_or(most);
-            for (hash, bytes) in parallel::io(left.start..end, |sample| read(index, Sample(sample)))? {
+            let hashed = |sample| read(Sample(sample)).map(|bytes| (Hash::from(blake3::hash(&bytes)), bytes));
+            for (hash, bytes) in parallel::io(left.start..end, hashed)? {
                 self.change(&part, |_| file.write_all(&bytes))?;
                 hashes.push(hash);
             }
@@ -187,11 +223,11 @@ impl Output<'_> {
     }
 }
 
-fn read(index: &Index, sample: Sample) -> Result<(Hash, Vec<u8>), PackError> {
+fn read(index: &Index, sample: Sample) -> Result<Vec<u8>, PackError> {
     let path = index.locate(sample);
     let mut bytes = Vec::new();
     match index.read_file(sample, &mut bytes) {
-        Ok(()) => Ok((blake3::hash(&bytes).into(), bytes)),
+        Ok(()) => Ok(bytes),
         Err(source) => Err(PackError::Read { path, source }),
     }
 }

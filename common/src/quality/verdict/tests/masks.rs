@@ -85,3 +85,35 @@ fn changed_masks_are_not_compared() {
         Change::Unknown
     );
 }
+
+#[test]
+fn the_best_state_on_earlier_masks_is_kept_beside_the_best_on_the_present_ones() {
+    let mut lines = vec![
+        masks(0, |_| 0),
+        masks(1, |_| 9),
+        masks(2, |_| 4),
+        masks(3, |_| 2),
+        masks(4, |_| 1),
+    ];
+    assert_eq!(best_steps(&lines, |_| true), [Step(1)]);
+
+    for line in &mut lines[3..] {
+        line.segmentation.as_mut().unwrap().images = "others".to_owned();
+    }
+    assert_eq!(best_steps(&lines, |_| true), [Step(3), Step(1)]);
+}
+
+#[test]
+fn a_gain_on_copies_of_training_images_is_not_called_better() {
+    let mut end = masks(9, |i| 3 + i % 2);
+    end.segmentation.as_mut().unwrap().n_copies = end.n_images;
+    assert!(end.warnings()[0].starts_with("the mIoU is too high"));
+
+    let comparison = judged(&[masks(0, |_| 0), end]).miou_comparison.unwrap();
+    assert_eq!(comparison.change, Change::Unknown);
+    assert!(
+        comparison.text.contains("duplicates among"),
+        "{}",
+        comparison.text
+    );
+}

@@ -242,7 +242,7 @@ impl CheckpointHandler<'_> {
         spared.extend(self.kept_epochs());
         spared.extend(regular.rev().find(|step| *step <= self.journal.last_agreed));
         spared.extend(self.before_unchecked_steps(whole).map(CheckpointName::step));
-        spared.extend(verdict::best(self.evaluations, is_candidate).map(|line| line.step));
+        spared.extend(verdict::best_steps(self.evaluations, is_candidate));
 
         let surplus = all.keys().filter(|name| !spared.contains(&name.step()));
         for name in surplus.cloned().collect::<Vec<_>>() {

@@ -1,6 +1,6 @@
 //! Evaluations on boxes.
 
-use m2t_data::annotated::Annotations;
+use m2t_data::annotated::{Annotations, Sampled};
 use m2t_encoder::evaluation::masks::MaskEvaluator;
 
 use super::*;
@@ -35,7 +35,7 @@ fn cross_validated_miou_does_not_depend_on_the_number_of_devices() {
     )
     .unwrap()
     .unwrap();
-    let evaluator = &MaskEvaluator::new(&found, 250, 2);
+    let evaluator = &MaskEvaluator::new(Sampled::of(&found, 250).unwrap(), 250, 2);
     let [alone, together] = [1, 3].map(|n_devices| {
         let mut all = by_devices(n_devices, |_, group| {
             let state = &State::initial(
