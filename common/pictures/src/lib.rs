@@ -7,6 +7,7 @@ pub mod findings;
 pub mod formats;
 pub mod legend;
 pub mod look;
+pub mod scene;
 pub mod simd;
 pub mod sketch;
 pub mod thumbnail;

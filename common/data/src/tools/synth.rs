@@ -4,10 +4,6 @@
 //! independently of the class, so neighbours in raw pixels or colours say little about it. Every picture
 //! depends only on (seed, split, class, number): any number of threads writes the same bytes.
 
-mod light;
-mod material;
-mod noise;
-mod scene;
 #[cfg(test)]
 mod tests;
 
@@ -16,10 +12,8 @@ use std::{fs, io};
 
 use jpeg_encoder::{ColorType, Encoder, EncodingError, SamplingFactor};
 use m2t_common::recipe::random::RandomStream;
+use m2t_pictures::scene::{MATERIALS, photograph};
 use m2t_system::parallel;
-
-use material::MATERIALS;
-use scene::photograph;
 
 pub const MAX_CLASSES: u32 = MATERIALS.len() as u32;
 const QUALITY: u8 = 90;

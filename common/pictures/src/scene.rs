@@ -6,20 +6,26 @@
 //! but not the material, so pretraining can learn it within minutes. With free rotation, scale, contrast and
 //! exchanged tones, which no augmentation changes, a small encoder stayed as accurate as an untrained one.
 
+mod light;
+mod material;
+mod noise;
+
 use std::f32::consts::PI;
 
 use m2t_common::recipe::random::RandomStream;
 
-use super::light::{Rgb, anywhere, between, light, palette};
-use super::material::{Material, Piece};
-use super::noise::{Point, noise};
+use light::{Rgb, anywhere, between, light, palette};
+use material::Piece;
+use noise::{Point, noise};
+
+pub use material::{MATERIALS, Material};
 
 /// Surface samples per pixel along each axis.
 const FINE: usize = 2;
 
 /// Photographs a piece of `material` under random conditions. `pixels` is the side of the picture.
 /// Returns 8-bit RGB, row by row from the top.
-pub(super) fn photograph(material: Material, pixels: usize, stream: &mut RandomStream) -> Vec<u8> {
+pub fn photograph(material: Material, pixels: usize, stream: &mut RandomStream) -> Vec<u8> {
     let seed = stream.bits() as u32;
     let habit = stream.unit() as f32;
     let (span, project) = camera(stream, seed);

@@ -4,7 +4,7 @@ use std::f32::consts::TAU;
 
 /// A point of a texture's plane. One unit is about one element of the texture, such as a brick.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Point {
+pub struct Point {
     pub(super) x: f32,
     pub(super) y: f32,
 }

@@ -4,11 +4,11 @@
 use super::noise::{Cell, Point, cell, floor, fractal, fraction, hash, noise, smoothstep, wave};
 
 /// Returns the surface of a piece at a point.
-pub(super) type Material = fn(Point, Piece) -> Surface;
+pub type Material = fn(Point, Piece) -> Surface;
 
 /// A material at one point. Both values are about 0 to 1.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Surface {
+pub struct Surface {
     /// Height in units of the plane. Its slope determines the shading.
     pub(super) height: f32,
     /// Position between the scene's two colours.
@@ -17,14 +17,14 @@ pub(super) struct Surface {
 
 /// Properties that differ between two pieces of one material.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Piece {
+pub struct Piece {
     pub(super) seed: u32,
     /// One visible property, from 0 to 1, such as the width of joints or the size of berries.
     pub(super) habit: f32,
 }
 
 /// Each material with the name of its class, in the order in which classes are used.
-pub(super) const MATERIALS: [(&str, Material); 10] = [
+pub const MATERIALS: [(&str, Material); 10] = [
     ("berries", berries),
     ("bricks", bricks),
     ("cracks", cracks),
