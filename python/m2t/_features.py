@@ -36,6 +36,7 @@ def embed(
     side: Side | None = ...,
     pixels: int | None = ...,
     bands: Sequence[int] | None = ...,
+    annotations: AnyPath | Sequence[AnyPath] | None = ...,
     all_images: bool = ...,
     projector: bool = ...,
     gpu: int | str | None = ...,
@@ -50,6 +51,7 @@ def embed(
     side: Side | None = ...,
     pixels: int | None = ...,
     bands: Sequence[int] | None = ...,
+    annotations: AnyPath | Sequence[AnyPath] | None = ...,
     all_images: bool = ...,
     projector: bool = ...,
     gpu: int | str | None = ...,
@@ -63,6 +65,7 @@ def embed(
     side: Side | None = None,
     pixels: int | None = None,
     bands: Sequence[int] | None = None,
+    annotations: AnyPath | Sequence[AnyPath] | None = None,
     all_images: bool = False,
     projector: bool = False,
     gpu: int | str | None = None,
@@ -83,7 +86,7 @@ def embed(
 
     Of a run it takes the teacher of the newest checkpoint, unless `best` or `side` say otherwise. `pixels` and
     `bands` replace the size and the channels with which the encoder was trained. `projector` returns the outputs of a
-    run's projector. `gpu` is the number or UUID of a GPU to compute on.
+    run's projector. `gpu` is the number or UUID of a GPU to compute on. The masks at `annotations` get no row.
     """
     from safetensors.numpy import load_file
 
@@ -99,6 +102,7 @@ def embed(
         options = _programs.options(data=data, to=table, best=best, side=side, threads="all")
         numbers = None if bands is None else ",".join(map(str, bands))
         options += _programs.options(pixels=pixels, bands=numbers, all_images=all_images, projector=projector, gpu=gpu)
+        options += _programs.of_masks(annotations)
 
         def reword(sentence: str) -> str:
             return sentence if given is None else _with_given_names(sentence, data, given)

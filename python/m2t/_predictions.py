@@ -58,6 +58,7 @@ def predict(
     pool: AnyPath | None = None,
     class_column: str | None = None,
     skip_multilabel: bool = False,
+    annotations: AnyPath | Sequence[AnyPath] | None = None,
     best: bool = False,
     side: Side | None = None,
     pixels: int | None = None,
@@ -81,7 +82,7 @@ def predict(
         source, listed = _source(images, scratch)
 
         options = _programs.options(to=table, spread=spread, pool=pool, details=True, json=True, threads="all")
-        options += _programs.options(best=best, side=side, pixels=pixels, gpu=gpu)
+        options += _programs.options(best=best, side=side, pixels=pixels, gpu=gpu) + _programs.of_masks(annotations)
         options += _programs.options(class_column=class_column, skip_multilabel=skip_multilabel)
         options += label_options(labels, scratch, [file for file, _ in listed], None if pool else source)
         summary = json.loads(_programs.call(["predict", *options, "--", os.fspath(encoder), source]))
@@ -113,6 +114,7 @@ def choose(
     class_column: str | None = None,
     skip_multilabel: bool = False,
     page: AnyPath | None = None,
+    annotations: AnyPath | Sequence[AnyPath] | None = None,
     best: bool = False,
     side: Side | None = None,
     pixels: int | None = None,
@@ -125,7 +127,7 @@ def choose(
     """
     with tempfile.TemporaryDirectory(prefix="m2t-") as scratch:
         options = _programs.options(to=to, count=count, random=random, page=page, threads="all")
-        options += _programs.options(best=best, side=side, pixels=pixels, gpu=gpu)
+        options += _programs.options(best=best, side=side, pixels=pixels, gpu=gpu) + _programs.of_masks(annotations)
         options += _programs.options(pool=pool, class_column=class_column, skip_multilabel=skip_multilabel)
         options += label_options(labels, Path(scratch), folder=None if pool else images)
         _programs.call(["choose", *options, "--", os.fspath(encoder), os.fspath(images)])

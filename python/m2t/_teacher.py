@@ -21,7 +21,7 @@ from ._programs import AnyPath, Line
 
 _BATCH = 32
 # The words of `m2t train` that decide which images there are, and how they are decoded.
-_OF_IMAGES = re.compile(r"--experiment=|--run=|--val=|--annotations=|--set=\s*(images\.|run\.(evaluate_on|annotations))")
+_OF_IMAGES = re.compile(r"--(experiment|run|val|annotations)=|--set=\s*(images\.|run\.(evaluate_on|annotations))")
 
 Pictures = Iterator[tuple[str, Image.Image | None]]
 

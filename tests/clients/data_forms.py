@@ -7,6 +7,7 @@ name the checks.
 import io
 import json
 import os
+import random
 import re
 import shutil
 import subprocess
@@ -88,7 +89,11 @@ def masks() -> None:
         assert [found["name"] for found in report["annotations"]["classes"]] == ["0", "255"], (data, report)
     assert not warned("m2t data pack pair pair-pack --without-masks")
     Path("pair/masks/3.png").write_text("damaged")
-    assert "masks/3.png cannot be used" in run("m2t data check pair", 2)
+    said = run("m2t data check pair", 1)
+    assert "masks for 23 training" in said and re.search(r"^invalid +masks/3.png", said, re.M), said
+    put("pair/masks/again/{n}.png", mask)
+    assert "--annotations" in warned("m2t data check pair")
+    assert "masks for 24 training" in run("m2t data check pair --annotations pair/masks/again")
 
     for data in ["unnamed", "foreign", "rgbd"]:
         said = warned(f"m2t data check {data}")
@@ -102,6 +107,89 @@ def masks() -> None:
 
     _, said = caught(m2t.train, "foreign", output="of masks", set={"run.evaluate": "off"}, **TINY)
     assert said.count("look like masks") == 1, said
+
+
+def described_masks() -> None:
+    """Each doubt is in the plan and in the verdict, and the option that it names settles it."""
+
+    def numbered(n: int) -> Image.Image:
+        picture = Image.new("L", PHOTOGRAPHS[0].size)
+        for value in range(1, 2 + n % 3) if n < 9 else []:
+            ImageDraw.Draw(picture).rectangle([12 * value - 10, n, 12 * value - 2, n + 20], fill=value)
+        return picture
+
+    def train(data: str, output: str, **options: Any) -> tuple[str, str]:
+        keys = {"channels": 2, "pixels": 32, "hidden_dim": 8, "low_dim": 4, "steps": 1, "run.heartbeat_timeout": "30s"}
+        small: dict[str, Any] = {"devices": "cpu:1", "set": keys, "arguments": ["--listen=127.0.0.1:0"]}
+        _, said = caught(m2t.train, data, output=output, **small, **options)
+        return said, json.loads(run(f"m2t status {output} --json").splitlines()[-1])["miou_comparison"]["text"]
+
+    put("nn/imagesTr/case_{n}_0000.png")
+    put("nn/labelsTr/case_{n}.png", numbered)
+    put("nn/imagesTr/more/part{n}.jpg")
+    put("nn/imagesTr/more/part{n}.png", mask)
+    for text in train("nn/imagesTr", "doubted", annotations="nn/labelsTr"):
+        assert all(words in text for words in ["15 of 24", "--skip-empty", "--instance-masks", "like masks"]), text
+
+    run("rm -r nn/imagesTr/more")
+    options: dict[str, Any] = {"annotations": "nn/labelsTr", "instance_masks": True, "skip_empty": True}
+    said, verdict = train("nn", "settled", **options)
+    assert "mIoU" in verdict and "9 images" in verdict and "so add" not in said + verdict, (said, verdict)
+    assert train("nn", "settled")[1] == verdict
+    probed = m2t.probe("settled", "nn", ignore_classes=["background"], **options)
+    assert [found["iou"] for found in probed["classes"]] == [None, 1.0], probed
+
+    assert re.search(r"evaluate_masks += true", run("m2t recipe tiny.toml --skip-empty"))
+    assert "no class 7" in run("m2t recipe nn -d cpu:1 --annotations nn/labelsTr --ignore-class 7", 2)
+    put("apart/images/{n}.png")
+    put("apart/masks/{n}.png", mask)
+    assert "name it with --annotations" in run("m2t recipe apart/images apart/masks -d cpu:1", 2)
+
+
+def damaged_annotations() -> None:
+    """The mIoU with a tenth of the annotations damaged is that without them. M2T_TEST_TURN is the seed."""
+    seed = int(os.environ.get("M2T_TEST_TURN", "0"))
+    chance = random.Random(seed)
+    m2t.train("set", output="encoder", set={"run.evaluate": "off"}, progress=False, **TINY)
+    width, height = PHOTOGRAPHS[0].size
+    box = "<bndbox><xmin>{}</xmin><ymin>5</ymin><xmax>30</xmax><ymax>30</ymax></bndbox>"
+
+    def annotation(kind: str, n: int) -> bytes:
+        if kind == "png":
+            mask(n).save(file := io.BytesIO(), "png")
+            return file.getvalue()
+        if kind == "txt":
+            return f"{n % 2} 0.5 0.5 0.{n + 30} 0.5".encode()
+        if kind == "xml":
+            return f"<annotation><object><name>a</name>{box.format(n)}</object></annotation>".encode()
+        return json.dumps([n, 5, 30, 5, 30, 30, n, 30]).encode()
+
+    def cut(kind: str, content: bytes) -> bytes:
+        if kind == "json":
+            return json.dumps(json.loads(content)[: chance.choice([5, 7])]).encode()
+        return content[: chance.randrange(1, len(content) // 2)]
+
+    for kind in ["png", "txt", "xml", "json"]:
+        hit = chance.sample(range(24), chance.randint(1, 2))
+        healthy = {n: annotation(kind, n) for n in range(24) if n not in hit}
+        results = []
+        for name, files in [("without", healthy), ("with", healthy | {n: cut(kind, annotation(kind, n)) for n in hit})]:
+            put(f"{name}-{kind}/images/{{n}}.jpg")
+            (folder := Path(f"{name}-{kind}/labels")).mkdir()
+            if kind == "json":
+                images = [{"id": n, "file_name": f"{n}.jpg", "width": width, "height": height} for n in files]
+                objects = [{"image_id": n, "category_id": 1, "segmentation": [json.loads(files[n])]} for n in files]
+                document = {"images": images, "annotations": objects, "categories": [{"id": 1, "name": "a"}]}
+                (folder / "all.json").write_text(json.dumps(document))
+            else:
+                for n, content in files.items():
+                    (folder / f"{n}.{kind}").write_bytes(content)
+            results.append(run(f"m2t probe encoder --data {folder.parent} --masks --folds 2 --threads 1 --pixels 16"))
+
+        said = results[1]
+        without, damaged = (json.loads(result.splitlines()[-1]) for result in results)
+        assert damaged == without and damaged["n"] == len(healthy), (seed, kind, results)
+        assert f"{len(hit)} invalid annotation" in said, (seed, kind, said)
 
 
 def ordinary_classes() -> None:
@@ -171,7 +259,8 @@ def bands() -> None:
         said = warned(f"m2t data check {data}")
         assert "images.bands" in said and "range" not in said, said
         assert not warned(f"m2t data check {data} --bands 1,2,3")
-    assert "--bands 1,2,3" in run("m2t data check five", 1)
+    said = run("m2t data check five", 1)
+    assert "--bands 1,2,3" in said and "damaged" not in said, said
     assert "no band 6" in run("m2t data check five --bands 6", 1)
     put("cut/{n}.png", lambda n: Image.composite(PHOTOGRAPHS[n].convert("RGBA"), Image.new("RGBA", (40, 40)), mask(n)))
     assert not warned("m2t data check cut")

@@ -146,6 +146,16 @@ fn masks_are_labels_or_are_named_with_a_cure_that_works() {
 }
 
 #[test]
+fn doubts_about_masks_reach_plan_and_verdict_and_options_settle_them() {
+    data_forms("described_masks");
+}
+
+#[test]
+fn damaged_annotations_give_the_miou_of_the_data_without_them() {
+    data_forms("damaged_annotations");
+}
+
+#[test]
 fn ordinary_classes_get_no_warning() {
     data_forms("ordinary_classes");
 }

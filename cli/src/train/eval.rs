@@ -238,6 +238,9 @@ fn take_data(location: Option<DataLocation>, recipe: &Recipe, request: &mut RunR
         "m2t: evaluating on the run's data, {}",
         location.path.display()
     ));
+    if request.annotated.annotations.is_empty() {
+        request.annotated.annotations = recipe.run.annotation_options().paths_at(&location.path);
+    }
     request.data = vec![location.path];
 
     if request.val.is_empty()

@@ -77,6 +77,8 @@ pub(crate) struct About {
     paths: Vec<PathSet>,
     /// The folder with the [lists](run_lists) of the run that these images were opened for.
     lists: Option<PathBuf>,
+    /// Where the user says that the annotations are. Held-out images are opened without them, too.
+    annotations: Vec<PathBuf>,
     pub(crate) cache: Cache,
     pub(crate) rules: LayoutRules,
     purpose: Purpose,

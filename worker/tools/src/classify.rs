@@ -16,7 +16,7 @@ use m2t_common::quality::evaluation::{AccuracyContext, Difference, Method};
 use m2t_common::quality::verdict::Change;
 use m2t_common::recipe::EncoderKind;
 use m2t_data::held_out::{self, HeldOutError};
-use m2t_data::{Cache, Index};
+use m2t_data::{Cache, Index, Opener};
 use m2t_encoder::embedding::{Encoder, Pass};
 use m2t_encoder::evaluation::{EvaluationSettings, Evaluator, FeatureClassifier, Score};
 use serde::Serialize;
@@ -275,8 +275,9 @@ fn classify_with(
     train: &Index,
 ) -> anyhow::Result<KnnResult> {
     let cache = Cache::usual();
+    let opener = Opener::new(&cache).without(&options.encoder.annotated.annotations);
     let val = match m2t_data::data_paths::join_any(&options.val) {
-        Some(val) => Some(held_out::open(&val, &cache)?),
+        Some(val) => Some(opener.held_out().open(&val)?.labelled()),
         None => match held_out::beside(train, &cache) {
             Err(HeldOutError::Missing(_) | HeldOutError::TrainedOn(_)) if options.folds > 0 => None,
             Err(HeldOutError::Missing(folder)) => m2t_common::refuse!(

@@ -233,7 +233,7 @@ impl Annotations {
 }
 
 fn describe_left_out(survey: &Survey) -> Vec<Note> {
-    let mut notes = Vec::new();
+    let mut notes = survey.notes.clone();
     if let Some(first) = survey.unmatched.first() {
         notes.push(Note::Warning(format!(
             "leaving out {} with no image or with several, such as {}; an annotation needs the name of its image",

@@ -23,7 +23,7 @@ pub fn has_classes(index: &Index) -> bool {
 
 /// Returns the labelled images among those of `train`. A single folder beside `unlabelled` holds the classes.
 pub fn within(train: &Index, cache: &Cache) -> Result<Index, IndexError> {
-    open_within(train, Opener::new(cache))
+    open_within(train, Opener::new(cache).without(&train.about.annotations))
 }
 
 pub(super) fn open_within(train: &Index, opener: Opener<'_>) -> Result<Index, IndexError> {

@@ -138,6 +138,7 @@ pub(super) fn of_files(files: &[PathBuf]) -> Result<Index, IndexError> {
     let about = About {
         paths: Vec::new(),
         lists: None,
+        annotations: Vec::new(),
         parts: Vec::new(),
         root: ".".into(),
         origin: IndexOrigin::Walked { not_kept: None },

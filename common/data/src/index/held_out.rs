@@ -125,15 +125,7 @@ impl Judges {
         opener: Opener<'_>,
         place: Option<PathBuf>,
     ) -> Result<Option<Index>, HeldOutError> {
-        let data = train
-            .about
-            .locations
-            .first()
-            .map(Location::path)
-            .unwrap_or_default();
-        let annotations = recipe.run.annotation_options().paths_at(&data);
-        let opener = opener.without(&annotations);
-
+        let opener = opener.without(&train.about.annotations);
         let evaluate_on = &recipe.run.evaluate_on;
         let with_others = |first| match recipe.run.evaluation_rules {
             RulesVersion::V1 => first,
@@ -226,8 +218,9 @@ pub fn is_named_in_bucket(recipe: &Recipe) -> bool {
 pub fn beside(train: &Index, cache: &Cache) -> Result<Index, HeldOutError> {
     require_labels(train)?;
     let usual = Path::new(DEFAULT);
-    let place = of_all_paths(folder(train, usual), train, usual, Opener::new(cache))?;
-    Ok(open(&place, cache)?)
+    let opener = Opener::new(cache).without(&train.about.annotations);
+    let place = of_all_paths(folder(train, usual), train, usual, opener)?;
+    Ok(opener.held_out().open(&place)?.labelled())
 }
 
 /// Adds the held-out images of each path of `train` to the `first` ones, and returns them as one path.
@@ -304,11 +297,6 @@ fn as_named(folder: PathBuf, train: &Index) -> Vec<PathBuf> {
         }
         _ => vec![folder],
     }
-}
-
-/// Opens the labelled images at `data`; of the parts of a data set, the held-out one.
-pub fn open(data: &Path, cache: &Cache) -> Result<Index, IndexError> {
-    Ok(Opener::new(cache).held_out().open(data)?.labelled())
 }
 
 /// Returns where the images are that runs on `train` hold out by default. They are never among those of `train`.

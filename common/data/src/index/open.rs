@@ -339,6 +339,7 @@ impl<'a> Opener<'a> {
             locations: vec![location],
             paths: Vec::new(),
             lists: None,
+            annotations: self.annotations.to_vec(),
             parts: Vec::new(),
             cache: self.cache.clone(),
             rules: self.request.rules,

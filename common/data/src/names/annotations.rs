@@ -34,7 +34,6 @@ pub(crate) fn find(
     }
     let Some(mut found) = found else { return Ok(None) };
 
-    found.unmatched.sort();
     keep_one_per_image(tree, &mut found.annotations)?;
     voc::apply_image_sets(tree, &mut found)?;
     Ok(Some(found))
@@ -42,7 +41,7 @@ pub(crate) fn find(
 
 /// Explains why a tree in which [`find`] found nothing gives no labels, if it seems to have some.
 pub(crate) fn why_unread(tree: &Tree) -> Result<Option<&'static str>, IndexError> {
-    if tree.entries.iter().any(|entry| entry.kind == Kind::Mask) {
+    if tree.annotations.is_empty() && tree.entries.iter().any(|entry| entry.kind == Kind::Mask) {
         return Ok(Some(
             "by their names, the masks number objects; --instance-masks reads them as object against background",
         ));

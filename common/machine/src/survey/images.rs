@@ -154,6 +154,11 @@ impl Images {
             let splits = found.training.iter().chain(&found.held_out);
             self.n_annotated = splits.map(|split| split.index.n_samples()).sum();
         }
+        if are_needed && self.n_annotated < 2 {
+            refuse!(
+                "an mIoU needs two annotated images and two classes; m2t data check shows what the annotations hold"
+            );
+        }
         if found.held_out.is_some() && !few_labels::has_classes(&self.index) {
             self.unused = None;
         }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
 use m2t_bucket::BucketUrl;
+use m2t_common::note::Note;
 use m2t_common::recipe::AnnotationOptions;
 use m2t_pictures::legend::Histogram;
 
@@ -30,6 +31,7 @@ pub(super) struct Survey {
     pub(super) classes: ObjectClasses,
     pub(super) unmatched: Vec<PathBuf>,
     pub(super) invalid: Vec<DamagedFile>,
+    pub(super) notes: Vec<Note>,
     /// All files that were read as annotations or as their settings.
     pub(super) files: HashSet<PathBuf>,
     /// With absolute paths, and with what packs were made with.
@@ -112,6 +114,8 @@ impl Survey {
         survey
             .unmatched
             .retain(|path| path.is_relative() || n_tries[path] == n_sites);
+        survey.unmatched.sort();
+        survey.unmatched.dedup_by(|a, b| a == b && a.is_absolute());
         Ok(survey)
     }
 
@@ -183,6 +187,7 @@ impl Survey {
 
         self.unmatched.extend(found.unmatched);
         self.invalid.extend(found.invalid);
+        self.notes.extend(found.notes);
         self.sites.push(Site {
             location,
             tree,
@@ -283,13 +288,10 @@ fn tree_of(
 
 /// Adds the files that `pattern` names outside the `tree` of `location`.
 fn graft(tree: &mut Tree, location: &Location, pattern: &Path, cache: &Cache) -> Result<(), IndexError> {
+    // A tree reads only its own part of a bucket, so nothing in it is named.
     if BucketUrl::is_meant(pattern) {
-        return Err(IndexError::Annotations {
-            path: pattern.to_owned(),
-            problem:
-                "they are not among the data; in a bucket, name a folder that has both images and annotations"
-                    .to_owned(),
-        });
+        tree.annotations.push(pattern.to_owned());
+        return Ok(());
     }
 
     let mut folders = pattern.ancestors();

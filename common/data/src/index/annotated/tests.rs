@@ -1,5 +1,8 @@
 //! Layouts, formats and values of annotations, on pictures of 16 × 12 pixels.
 
+mod damage;
+mod options;
+
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use png::{BitDepth, ColorType};
 use serde_json::{Value, json};
@@ -38,9 +41,12 @@ impl Set {
         open(&self.path(), None).unwrap().unwrap()
     }
 
-    fn refusal(&self) -> String {
-        let checked = open(&self.path(), None).and_then(|found| found.unwrap().check(1));
-        checked.unwrap_err().to_string()
+    /// Returns the first invalid file with the cause, whether or not the others are used.
+    fn objection(&self) -> String {
+        match open(&self.path(), None) {
+            Ok(found) => format!("{:?}", found.unwrap().invalid[0]).replace("\\\"", "\""),
+            Err(error) => error.to_string(),
+        }
     }
 
     /// Returns the paths of the training images and of the held-out ones.
@@ -494,18 +500,22 @@ fn an_archive_gives_the_images_and_maps_of_its_folder() {
 }
 
 #[test]
-fn invalid_annotations_are_refused_with_the_file_and_the_cause() {
+fn invalid_annotations_are_reported_with_the_file_and_the_cause() {
     let narrow = png((4, 12), ColorType::Grayscale, BitDepth::Eight, &[0; 48]);
     let yolo = |line: &str| format!("0 .5 .5 .5 .5\n{line}").into_bytes();
     for (file, content, cause) in [
         (
             "masks/2.png",
             narrow,
-            "cover 4 × 12 pixels, but images/2.png has 16 × 12",
+            "covers 4 × 12 pixels, but images/2.png has 16 × 12",
         ),
         ("masks/2.png", mask()[..50].to_vec(), "does not decode"),
-        ("masks/2.png", rgb(COLORS), "mix class numbers"),
-        ("masks/1_mask.png", mask(), "already annotates images/1.png"),
+        ("masks/2.png", rgb(COLORS), "colours, unlike most masks"),
+        (
+            "masks/1_mask.png",
+            mask(),
+            "annotate images/1.png; choose with --annotations",
+        ),
         (
             "labels/1.txt",
             yolo("0 8 6 4 4"),
@@ -546,7 +556,10 @@ fn invalid_annotations_are_refused_with_the_file_and_the_cause() {
         if file.starts_with("masks") {
             set = set.with("masks/1.png", mask());
         }
-        let refusal = set.refusal();
-        assert!(refusal.contains(file) && refusal.contains(cause), "{refusal}");
+        let objection = set.objection();
+        assert!(
+            objection.contains(file) && objection.contains(cause),
+            "{objection}"
+        );
     }
 }

@@ -7,6 +7,8 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
+use m2t_common::counted;
+use m2t_common::note::Note;
 use m2t_pictures::class_map::{IGNORE, Object, Shape};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -111,7 +113,15 @@ pub(super) fn read(tree: &Tree, classes: &mut ObjectClasses) -> Result<Option<Fo
         let split = split_of(path);
         let rank = rank(path);
         let images = images.get_or_insert_with(|| Images::of(tree));
-        for (name, content) in document.contents(classes) {
+        let (contents, n_unlisted) = document.contents(classes);
+        if n_unlisted > 0 {
+            let objects = counted(n_unlisted as u64, "object");
+            let file = path.display();
+            found.notes.push(Note::Warning(format!(
+                "ignoring {objects} whose image or category {file} does not list"
+            )));
+        }
+        for (name, content) in contents {
             let Some(image) = images.find(&name, path, split) else {
                 found
                     .unmatched
@@ -230,8 +240,8 @@ fn without_nan(text: &str) -> Cow<'_, str> {
 }
 
 impl Document {
-    /// Returns the name and the objects of each image. As in pycocotools, objects whose image is not listed do not count.
-    fn contents(&self, classes: &mut ObjectClasses) -> Vec<(PathBuf, Content)> {
+    /// Returns the name and the objects of each image, and the number of objects that are ignored, as pycocotools ignores them.
+    fn contents(&self, classes: &mut ObjectClasses) -> (Vec<(PathBuf, Content)>, usize) {
         let categories = self.categories.iter();
         let names: HashMap<_, _> = categories
             .map(|category| (key(&category.id), key(&category.name)))
@@ -274,7 +284,13 @@ impl Document {
                 content.unwrap_or_else(|problem| Content::Invalid(format!("for {name:?}, {problem}")));
             contents.push((name.into(), content));
         }
-        contents
+
+        let n_listed: usize = n_with_id
+            .keys()
+            .filter_map(|id| by_image.get(id))
+            .map(Vec::len)
+            .sum();
+        (contents, self.annotations.len() - n_listed)
     }
 }
 
@@ -317,7 +333,7 @@ impl CocoImage {
             let is_crowd = matches!(key(&object.iscrowd).as_str(), "1" | "true");
             let class = match shape {
                 Shape::Box(_) if is_crowd => IGNORE,
-                _ => classes.number(name)?,
+                _ => classes.number(name.trim())?,
             };
             objects.push(Object { class, shape });
         }

@@ -46,6 +46,7 @@ pub(crate) struct Found {
     pub(crate) invalid: Vec<DamagedFile>,
     /// The other files that were read, for their classes or splits.
     pub(crate) settings: Vec<usize>,
+    pub(crate) notes: Vec<Note>,
 }
 
 /// Files are given by their position among the entries of the tree.
@@ -91,6 +92,7 @@ impl Found {
             annotations: Vec::new(),
             invalid: Vec::new(),
             settings: Vec::new(),
+            notes: Vec::new(),
             unmatched: Vec::new(),
         }
     }

@@ -3,11 +3,12 @@
 //! Without the [words for roles](super::words), both have the same name and lie in the same folders. So the order of
 //! `train` and `images` does not matter, and scenes may repeat each other's names. If no image lies in such folders, one
 //! path may have more words than the other, as with `aerial/1.jpg` and `masks/1.png`. If that pairs no file at all,
-//! the folders may differ in anything but their split.
+//! the folders may differ in anything but their split, and those with the most words in common win.
 //!
 //! Files that the user has named need not know the words for roles. If none has the name of an image, the words that all names
 //! in a folder share are dropped: `21_manual1.gif` annotates `21_training.tif`, and `case_1.png` annotates `case_1_0000.png`.
 
+use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::rc::Rc;
@@ -175,7 +176,17 @@ impl<'a> Pairing<'a> {
                 .filter(|image| image.n_marks() <= max_marks && are_near(folder, &image.folder.identity));
             let best = fitting.min_set_by_key(|image| {
                 let is_exact = file.is_certain && file.path.file_stem() == image.path.file_stem();
-                (!is_exact, image.n_marks(), !has_name_of(file.path, image.path))
+                let shared = image
+                    .folder
+                    .identity
+                    .iter()
+                    .filter(|word| self.is_loose && folder.contains(word));
+                (
+                    Reverse(shared.count()),
+                    !is_exact,
+                    image.n_marks(),
+                    !has_name_of(file.path, image.path),
+                )
             });
             if !best.is_empty() {
                 return best;
