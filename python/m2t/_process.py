@@ -54,11 +54,11 @@ class TrainProcess:
             self._bar.close()
         return self._child.returncode
 
-    def interrupt(self) -> None:
-        """The first call stops the run with a checkpoint, the second at once."""
+    def stop(self, cause: BaseException | None) -> None:
+        """Stops the run with a checkpoint. Only the second KeyboardInterrupt stops it at once."""
         self._started.wait()
         if self._child is not None:
-            self._child.send_signal(signal.SIGINT)
+            self._child.send_signal(signal.SIGINT if isinstance(cause, KeyboardInterrupt) else signal.SIGTERM)
 
     def _run(self) -> None:
         try:

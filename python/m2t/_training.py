@@ -182,11 +182,11 @@ class Training(Run):
     def __enter__(self) -> Training:
         return self
 
-    def __exit__(self, kind: object, error: object, trace: object) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         if error is None:
             self.wait()
         else:
-            self._halt()
+            self._halt(error)
 
     def wait(self) -> Training:
         """Shows the progress until the run has ended. Raises what `train` raises."""
@@ -208,21 +208,21 @@ class Training(Run):
             while self._process.poll() is None:
                 if is_done():
                     return False
-        except BaseException:
-            self._halt()
+        except BaseException as error:
+            self._halt(error)
             raise
         return True
 
-    def _halt(self) -> None:
+    def _halt(self, cause: BaseException | None = None) -> None:
         if not self._is_stop_wanted:
             self._is_stop_wanted = True
-            self._process.interrupt()
+            self._process.stop(cause)
         while True:
             try:
                 if self._process.poll() is not None:
                     return
-            except KeyboardInterrupt:
-                self._process.interrupt()
+            except KeyboardInterrupt as error:
+                self._process.stop(error)
 
     def _raise_if_failed(self) -> None:
         code = self._process.poll()

@@ -162,6 +162,16 @@ def an_interrupt_stops_the_run_with_a_checkpoint() -> None:
     assert_stopped_with_checkpoint()
 
 
+def only_a_second_keyboard_interrupt_is_a_second_interrupt() -> None:
+    run, sent = m2t.train("set", wait=False, **ENDLESS), []
+    child = run._process._child
+    send = child.send_signal
+    child.send_signal = lambda number: (sent.append(number), send(number))
+    with raises(SystemExit), run:
+        sys.exit(255)
+    assert sent == [signal.SIGTERM], "a person's first Ctrl-C would have been the second SIGINT"
+
+
 def a_continued_run_is_followed_live() -> None:
     before = steps("endless")[-1]
     run, followed = m2t.train("set", wait=False, **ENDLESS), []
@@ -219,3 +229,4 @@ if __name__ == "__main__":
     a_continued_run_is_followed_live()
     following_begins_at_a_step_and_waits_for_a_run_that_is_away()
     a_run_does_not_outlive_python()
+    only_a_second_keyboard_interrupt_is_a_second_interrupt()

@@ -85,24 +85,24 @@ fn a_daemon_that_is_stopped_leaves_after_a_drain_and_the_rest_goes_on() {
 }
 
 #[test]
-fn a_second_signal_ends_a_daemon_at_once() {
+fn a_second_interrupt_ends_a_daemon_at_once() {
     let mut cluster = two_daemons_of_two();
     cluster.control.hold(5);
     wait_held_at(&cluster, 5);
     let trainers = ["a:0", "a:1"].map(|device| cluster.control.pid(device).unwrap());
     // A suspended coordinator cannot drain the group.
     cluster.coordinator().signal(Signal::STOP);
-    cluster.daemon("a").signal(Signal::TERM);
+    cluster.daemon("a").signal(Signal::INT);
     cluster
         .daemon("a")
         .wait_for_text("leaving: waiting for the group");
 
     // Signals within a second count as one.
     std::thread::sleep(std::time::Duration::from_secs(1));
-    cluster.daemon("a").signal(Signal::TERM);
+    cluster.daemon("a").signal(Signal::INT);
     cluster
         .daemon("a")
-        .wait_for_text("a second signal kills the trainers");
+        .wait_for_text("a second interrupt kills the trainers");
     cluster.daemon("a").expect_exit(4);
     for trainer in trainers {
         wait_until_gone(trainer);

@@ -95,7 +95,7 @@ async fn run(program: &Program, mut commands: Commands, mut log: File) -> anyhow
             () = until(deadline) => return Ok(child.kill().await.map(|()| STOPPED)?),
             Some(command) = commands.recv() => {
                 is_stopped = true;
-                // Not SIGTERM: the program may have received one already, and a second one ends it at once.
+                // Not SIGINT: the program may have received one already, and a second one ends it at once.
                 send_signal(&child, Signal::USR1);
                 if command == HostCommand::Kill {
                     send_signal(&child, ABORT);

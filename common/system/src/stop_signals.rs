@@ -8,6 +8,9 @@
 //! | SIGUSR1 | the kernel, when the parent dies (see [`follow_parent`]) |
 //! | SIGALRM | `m2t`, to end one of its programs at once (see [`ABORT`]) |
 //!
+//! Only a person's second interrupt stops a program without its checkpoint: SIGINT after SIGINT. Schedulers repeat the other
+//! signals, and send them in any order.
+//!
 //! SIGHUP, SIGUSR1 and SIGUSR2 stay ignored if they were when the program started, for example by `nohup`.
 //! SIGINT counts even then, because shells ignore it for every background command of a script.
 
@@ -24,7 +27,7 @@ pub const PARENT_ENV_VAR: &str = "M2T_FOLLOW_PARENT";
 /// Counts as a first and a second request, however soon it follows another signal.
 pub const ABORT: Signal = Signal::ALARM;
 
-/// Signals within this time of the first are one request. `timeout` and `uv run` deliver a signal twice.
+/// Interrupts within this time of the first are one request. `timeout` and `uv run` deliver a signal twice.
 const REPETITION_WINDOW: Duration = Duration::from_secs(1);
 /// The `si_code` of a signal that no process sent, as in `asm-generic/siginfo.h`. For SIGINT that is a press of Ctrl-C.
 const SI_KERNEL: i32 = 0x80;
@@ -47,8 +50,8 @@ fn is_ignored(status: &str, signal: Signal) -> bool {
     mask.is_some_and(|mask| mask >> (signal.as_raw() - 1) & 1 == 1)
 }
 
-/// Calls `stop` on a new thread: for the first signal that asks to stop, and for each later SIGINT or
-/// SIGTERM, which ask to stop at once.
+/// Calls `stop` on a new thread: for the first signal that asks to stop, and for each SIGINT after the first,
+/// which asks to stop at once.
 pub fn on_stop_request(mut stop: impl FnMut(Signal) + Send + 'static) -> io::Result<()> {
     let handled = stop_signals().into_iter().chain([ABORT]);
     let mut signals = SignalsInfo::<WithRawSiginfo>::new(handled.map(Signal::as_raw))?;
@@ -76,9 +79,6 @@ pub fn on_stop_request(mut stop: impl FnMut(Signal) + Send + 'static) -> io::Res
 
 /// Has the kernel send SIGUSR1 to this process when its parent dies, so that a run stops with a checkpoint.
 ///
-/// The signal is not SIGTERM because the kernel may send it once for each thread of the parent, and a second
-/// SIGTERM ends a program at once.
-///
 /// Does nothing without [`PARENT_ENV_VAR`]. Must be called from the main thread. Fails if the parent is gone.
 pub fn follow_parent() -> io::Result<()> {
     let Some(parent) = std::env::var_os(PARENT_ENV_VAR) else {
@@ -101,8 +101,8 @@ pub fn follow_parent() -> io::Result<()> {
 #[derive(Debug, Default)]
 struct StopRequests {
     has_begun: bool,
-    /// When the first SIGINT or SIGTERM came.
-    requested_at: Option<Instant>,
+    /// When the first SIGINT came.
+    interrupted_at: Option<Instant>,
     was_typed: bool,
 }
 
@@ -121,9 +121,9 @@ impl StopRequests {
         let mut is_further = arrival.signal == ABORT || (arrival.is_typed && self.was_typed);
         self.was_typed |= arrival.is_typed;
 
-        if REQUESTS.contains(&arrival.signal) {
-            let requested_at = *self.requested_at.get_or_insert(arrival.at);
-            is_further |= arrival.at - requested_at >= REPETITION_WINDOW;
+        if arrival.signal == Signal::INT {
+            let interrupted_at = *self.interrupted_at.get_or_insert(arrival.at);
+            is_further |= arrival.at - interrupted_at >= REPETITION_WINDOW;
         }
         usize::from(is_first) + usize::from(is_further)
     }
@@ -154,17 +154,18 @@ mod tests {
     }
 
     #[test]
-    fn only_a_second_sigint_or_sigterm_is_a_second_request() {
+    fn only_a_second_interrupt_is_a_second_request() {
         assert_eq!(counts("INT INT", 1000), [1, 1]);
-        assert_eq!(counts("TERM INT TERM", 1000), [1, 1, 1]);
+        assert_eq!(counts("INT TERM TERM", 1000), [1, 0, 0]);
+        assert_eq!(counts("TERM INT TERM INT", 1000), [1, 0, 0, 1]);
         assert_eq!(counts("HUP HUP HUP", 1000), [1, 0, 0]);
-        assert_eq!(counts("USR1 TERM TERM", 1000), [1, 0, 1]);
-        assert_eq!(counts("TERM HUP INT", 1000), [1, 0, 1]);
+        assert_eq!(counts("USR1 TERM TERM", 1000), [1, 0, 0]);
+        assert_eq!(counts("TERM HUP ^C ^C", 1000), [1, 0, 0, 1]);
     }
 
     #[test]
     fn signals_within_a_second_are_one_request() {
-        assert_eq!(counts("TERM TERM", 10), [1, 0]);
+        assert_eq!(counts("INT INT", 10), [1, 0]);
         assert_eq!(counts("^C INT", 200), [1, 0]);
         assert_eq!(counts("INT INT INT", 600), [1, 0, 1]);
     }
