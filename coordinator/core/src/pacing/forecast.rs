@@ -7,6 +7,7 @@ use m2t_common::recipe::schedule::Schedule;
 use m2t_common::records::ledger::Deadline;
 use m2t_common::{Placement, Step};
 
+use super::history::newest_first;
 use super::{RunView, StepHistory, lower_median};
 
 /// No step takes more of the schedule than one of so many, even if the run then ends late.
@@ -154,14 +155,13 @@ pub(super) fn earliest_end(schedule: &Schedule, from: Step, run: &RunView<'_>) -
 
 /// Returns what the newest evaluations would take with `placement`: as long as they did, or longer on fewer devices.
 fn evaluation_seconds(placement: &Placement, history: &StepHistory, run: &RunView<'_>) -> Vec<f64> {
-    let by_step = run.evaluations.chunk_by(|one, next| one.step == next.step);
-    let newest = by_step.rev().take(N_COSTS).filter_map(<[_]>::last);
+    let newest = newest_first(run.evaluations).take(N_COSTS);
 
-    Vec::from_iter(newest.map(|line| {
+    Vec::from_iter(newest.map(|lines| {
         let mut spans = run.journal.ledger.spans.iter();
-        let span = spans.rfind(|span| span.generation == line.generation);
+        let span = spans.rfind(|span| span.generation == lines[0].generation);
         let then = span.map_or(&run.journal.placement, |span| &span.placement);
-        history.seconds_of(line)
+        history.seconds_of(lines)
             * (then.devices.len() as f64 / placement.devices.len().max(1) as f64).max(1.0)
     }))
 }

@@ -7,6 +7,7 @@ use m2t_common::protocol::placement::Slowdowns;
 use m2t_common::protocol::status::PauseCause;
 use m2t_common::{Generation, Step, Timestamp};
 
+use super::history::newest_first;
 use super::stalls::{StallSeconds, stalled};
 use super::{RunView, StepHistory};
 
@@ -48,9 +49,11 @@ impl GoodputCounter {
 
         // A stall shows while it lasts.
         if let Some(last) = self.last.filter(|last| last.generation == run.journal.generation) {
-            let evaluation = run.evaluations.last().filter(|line| line.step == run.committed);
+            let evaluation = newest_first(run.evaluations)
+                .next()
+                .filter(|lines| lines[0].step == run.committed);
             let waited = run.now.since(last.at).as_secs_f64()
-                - evaluation.map_or(0.0, |line| history.seconds_of(line));
+                - evaluation.map_or(0.0, |lines| history.seconds_of(lines));
             let n_images = stalled(waited, history.usual_seconds()) * last.full_rate;
             if run.cluster.lacks_data() {
                 add(&mut goodput.data_stalls, n_images);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use m2t_common::protocol::pace::StepTimes;
 use m2t_common::protocol::report::StepReport;
-use m2t_common::quality::evaluation::EvaluationLine;
+use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::{Placement, Step, Timestamp};
 
 use super::speeds::SpeedWindow;
@@ -41,8 +41,8 @@ pub(crate) struct StepContext<'a> {
     pub(crate) now: Timestamp,
     pub(crate) placement: &'a Placement,
     pub(crate) batch_per_rank: u32,
-    /// The newest one.
-    pub(crate) evaluation: Option<&'a EvaluationLine>,
+    /// Oldest first.
+    pub(crate) evaluations: &'a [EvaluationLine],
 }
 
 #[derive(Debug)]
@@ -126,10 +126,10 @@ impl StepHistory {
             return;
         };
 
-        let evaluation = context
-            .evaluation
-            .filter(|line| (before.step..timed.step).contains(&line.step));
-        let evaluating = evaluation.map_or(0.0, |line| self.seconds_of(line));
+        let evaluation = newest_first(context.evaluations)
+            .next()
+            .filter(|lines| (before.step..timed.step).contains(&lines[0].step));
+        let evaluating = evaluation.map_or(0.0, |lines| self.seconds_of(lines));
         let n_steps = timed.step.0.saturating_sub(before.step.0);
         let reported = (first.duration.as_secs_f64() - evaluating).max(0.0);
         let observed = (timed.at.since(before.at).as_secs_f64() - evaluating).max(0.0);
@@ -168,13 +168,24 @@ impl StepHistory {
         self.typical().max(newest.unwrap_or_default()).as_secs_f64()
     }
 
-    /// Returns what an evaluation took, without the wait for images that were away.
-    pub(super) fn seconds_of(&self, line: &EvaluationLine) -> f64 {
-        let outage = self.stalls.outage_at(line.step);
-        if outage <= line.seconds {
-            line.seconds - outage
+    /// Returns what the evaluation with these `lines` took, without the wait for images that were away. Each result on masks
+    /// has its own time, and all others share one.
+    pub(super) fn seconds_of(&self, lines: &[EvaluationLine]) -> f64 {
+        let mut on_masks = 0.0;
+        let mut on_classes = 0.0;
+        for line in lines {
+            match line.method {
+                Method::Segmentation => on_masks += line.seconds,
+                _ => on_classes = line.seconds.max(on_classes),
+            }
+        }
+
+        let seconds = on_masks + on_classes;
+        let outage = self.stalls.outage_at(lines[0].step);
+        if outage <= seconds {
+            seconds - outage
         } else {
-            line.seconds
+            seconds
         }
     }
 
@@ -268,4 +279,9 @@ impl StepHistory {
             .iter()
             .filter_map(move |step| step.devices.get(position))
     }
+}
+
+/// Returns the lines of each evaluation. None of the slices is empty.
+pub(super) fn newest_first(lines: &[EvaluationLine]) -> impl Iterator<Item = &[EvaluationLine]> {
+    lines.chunk_by(|one, next| one.step == next.step).rev()
 }

@@ -99,7 +99,7 @@ impl Run {
                 now: self.now,
                 placement,
                 batch_per_rank: 8,
-                evaluation: None,
+                evaluations: &[],
             };
             pacing.record(
                 &[StepReport {

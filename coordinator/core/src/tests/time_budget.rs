@@ -27,6 +27,8 @@ struct TimedRun {
     /// Milliseconds for a rank, and for an evaluation of one rank's share.
     rank_time: u64,
     evaluation_time: u64,
+    /// Milliseconds that an evaluation spends on masks before that.
+    mask_time: u64,
     /// Standard deviation of a step's time, as a share of it.
     jitter: f64,
     noise: RandomStream,
@@ -65,6 +67,7 @@ impl TimedRun {
             jitter: 0.0,
             stall: 0,
             evaluation_stall: 0,
+            mask_time: 0,
             noise: RandomStream::new("jitter", &[0]),
             rates: Vec::new(),
         };
@@ -164,6 +167,13 @@ impl TimedRun {
     }
 
     fn evaluate(&mut self, step: Step) {
+        if self.mask_time > 0 {
+            let mut result = evaluation(step.0, Method::Segmentation, 5);
+            result.duration = Duration::from_millis(self.mask_time);
+            self.story.now += self.mask_time;
+            self.tell(&DeviceEvent::Evaluated(result));
+        }
+
         let time = self.evaluation_time * self.n_ranks_each() + std::mem::take(&mut self.evaluation_stall);
         let mut result = evaluation(step.0, Method::Knn, 5);
         result.duration = Duration::from_millis(time);
@@ -284,6 +294,13 @@ fn long_evaluations_count() {
     run.evaluation_time = 3 * MINUTE;
     run.finishes_between(54 * MINUTE, HOUR);
     assert!(run.stretches().len() <= 3, "{:?}", run.stretches());
+}
+
+#[test]
+fn evaluations_on_masks_count_beside_those_on_classes() {
+    let mut run = TimedRun::new(1_000, Some(HOUR), 500);
+    run.mask_time = 3 * MINUTE;
+    run.finishes_between(54 * MINUTE, HOUR);
 }
 
 #[test]

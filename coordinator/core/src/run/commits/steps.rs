@@ -123,7 +123,7 @@ impl StepHandler<'_> {
             now: self.out.now,
             placement: &self.group.placement,
             batch_per_rank: self.recipe.training.batch_per_rank,
-            evaluation: self.evaluations.lines.last(),
+            evaluations: &self.evaluations.lines,
         };
         for notice in self.pacing.record(&reports, &context) {
             self.out.notify(notice);
