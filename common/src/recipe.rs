@@ -75,8 +75,8 @@ pub use resolved::{Choice, ResolvedEntry, ResolvedRecipe, ValueOrigin};
 pub use rules::method::{MOST_OF_ADAMW, suits_self_distillation};
 pub use run_config::{AnnotationOptions, EncoderKind, KnnSettings};
 pub use run_config::{
-    EvaluationMode, LEAST_COMPARED, LedgerDetail, MAX_SKIPPED_STEPS, MixedArithmetic, OnNotFinite,
-    REPLACED_LIMIT, RunConfig, USUAL_FOLDS,
+    EvaluationMode, LEAST_COMPARED, LedgerDetail, MAX_SKIPPED_STEPS, MixedArithmetic, OnCollapse,
+    OnNotFinite, REPLACED_LIMIT, RunConfig, USUAL_FOLDS,
 };
 pub use warm_start::{EncoderStatistics, WarmStart};
 
@@ -421,6 +421,12 @@ impl Recipe {
     /// Returns B, the images of a step over all ranks.
     pub fn global_batch(&self) -> u64 {
         u64::from(self.training.world) * u64::from(self.training.batch_per_rank)
+    }
+
+    /// Returns the `lr256` to try after a collapse or a divergence: a third, with two digits.
+    pub fn lower_rate(&self) -> f64 {
+        let third = self.training.lr256 / 3.0;
+        format!("{third:.1e}").parse().unwrap_or(third)
     }
 
     /// Returns L = lr256 · B / 256, the learning rate at the end of the warm-up.

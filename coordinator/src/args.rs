@@ -24,7 +24,8 @@ Exit codes:
   2  arguments, recipe, data or output folder were refused; nothing was lost
   3  the run failed or was lost; the last lines of the log say why
   4  stopped by a person or a signal; the same command continues it
-  5  with --service: stopped by a signal; the workers wait for the same command";
+  5  with --service: stopped by a signal; the workers wait for the same command
+  6  with --service, in place of 3: the run collapsed or paused for too long; a restart would not help";
 
 const EXAMPLES: &str = "\
 Examples:

@@ -53,7 +53,12 @@ impl Checkpoints {
                     continue;
                 }
                 // The recipe comes first: a folder of another run is refused, not reported as damaged.
-                (Ownership::Own, Some(manifest)) => ResumeError::check(recipe, &manifest.recipe)?,
+                (Ownership::Own, Some(manifest)) => {
+                    ResumeError::check(recipe, &manifest.recipe)?;
+                    if manifest.chain.is_some() {
+                        facts.chained = facts.chained.max(name.step());
+                    }
+                }
                 _ => {}
             }
 

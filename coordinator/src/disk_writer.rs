@@ -154,13 +154,13 @@ impl DiskWriter {
         // The order of these arms matters: the two with wildcards apply only if no arm above them does.
         let announcement = match (self.outcome, self.failure) {
             (Some(RunOutcome::Finished), None) => Some(&CoordinatorFile::Finished),
-            (Some(RunOutcome::Stopped), None) => Some(&CoordinatorFile::Stopped),
+            (Some(RunOutcome::Stopped | RunOutcome::Halted), None) => Some(&CoordinatorFile::Stopped),
             // Daemons wait for the next coordinator unless the folder says that the run has ended.
             (Some(RunOutcome::Interrupted), None) => None,
             // The folder may be another run's by now.
             _ if self.has_given_up => return self.outcome,
             // A run that failed does not wait for its last lines.
-            (Some(RunOutcome::Failed | RunOutcome::Refused), _) => None,
+            (Some(RunOutcome::Failed | RunOutcome::Halted | RunOutcome::Refused), _) => None,
             _ => return None,
         };
         self.output.announce(announcement);
@@ -211,6 +211,9 @@ impl DiskWriter {
                     mirror.rewind();
                 }
                 let restored = self.output.restore_undone(after, &checkpoints);
+                if let Some(measures) = self.output.measure_history() {
+                    self.driver.report(Input::MeasuresRead(measures));
+                }
                 self.driver
                     .report(Input::Restored(restored.map_err(|error| format!("{error:#}"))));
             }

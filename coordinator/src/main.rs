@@ -41,7 +41,10 @@ fn main() -> ExitCode {
     if matches!(outcome, RunOutcome::Refused | RunOutcome::Stopped) {
         savepoint.restore();
     }
-    ExitCode::from(outcome.exit_code())
+    if args.service {
+        return ExitCode::from(outcome.exit_code());
+    }
+    ExitCode::from(outcome.without_service().exit_code())
 }
 
 fn run(args: &Args, savepoint: &Savepoint) -> anyhow::Result<RunOutcome> {
@@ -99,7 +102,7 @@ fn raise_limit() {
     }
 }
 
-/// Turns the first signal that asks to stop into a stop request. The second one ends this process at once.
+/// Turns the first signal that asks to stop into a stop request. A second interrupt ends this process at once.
 fn stop_on_signal(args: &Args) -> anyhow::Result<mpsc::Receiver<()>> {
     let outcome = if args.service {
         RunOutcome::Interrupted
@@ -111,14 +114,14 @@ fn stop_on_signal(args: &Args) -> anyhow::Result<mpsc::Receiver<()>> {
     let mut is_stopping = false;
     let handle = move |_| {
         if is_stopping {
-            let reason = "a second signal abandoned the checkpoint; the same command repeats the steps since the last one";
-            m2t_program::log::log_exit_reason(PROGRAM, reason);
+            let loss = "a second interrupt abandoned the checkpoint; the same command repeats the steps since the last one";
+            m2t_program::log::warn_user(loss);
             std::process::exit(i32::from(outcome.exit_code()));
         }
         is_stopping = true;
         tracing::info!(
             kind = "stopping",
-            "stopping: the devices finish their step and write a checkpoint; a second signal ends this process at once"
+            "stopping: the devices finish their step and write a checkpoint; a second Ctrl-C ends this process at once"
         );
         // The receiver is gone if the run has ended.
         let _ = stop.blocking_send(());

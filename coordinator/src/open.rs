@@ -168,6 +168,7 @@ impl Site {
             replace_wait: args.replace_wait,
             deadline: args.run.deadline.budget().map(|budget| budget.deadline.clone()),
             job_stop: m2t_program::time::job_stop(),
+            continuation: m2t_decision::continuation_command(&args.run, &setup.recipe, &output.folder),
             data: self.data,
             output: output.folder.clone(),
             probe: output.probe.clone(),

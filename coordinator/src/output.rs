@@ -10,6 +10,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use m2t_common::quality::verdict::MeasureHistory;
 use m2t_common::recipe::LedgerDetail;
 use m2t_common::records::ledger::{LEDGER_FILE, RunLedger, SampleLine};
 use m2t_common::records::{COORDINATOR_FILE, CoordinatorFile};
@@ -121,6 +122,12 @@ impl OutputFolder {
         remove(&path)?;
         self.evaluations = AppendFile::open(&path, step_of)?;
         Ok(())
+    }
+
+    /// Returns the measures of all written steps; `None` if they cannot be read.
+    pub(crate) fn measure_history(&self) -> Option<MeasureHistory> {
+        let recipe = serde_json::from_str(&self.recipe).ok()?;
+        MetricsLine::measure_history(&self.folder, &recipe).ok()
     }
 
     /// Returns the last step that metrics and log both contain, and removes what a crash left after it. If

@@ -6,6 +6,10 @@ metadata:
   labels: {app.kubernetes.io/name: m2t, app.kubernetes.io/component: evaluation}
 spec:
   backoffLimit: 6 # a new pod continues from the evaluation's checkpoint
+  podFailurePolicy:
+    rules:
+      - action: FailJob # 2: refused; 3: failed, for example after a pause of run.pause_limit
+        onExitCodes: {containerName: evaluation, operator: In, values: [2, 3]}
   template:
     metadata:
       labels: {app.kubernetes.io/name: m2t, app.kubernetes.io/component: evaluation}
@@ -24,7 +28,7 @@ spec:
           command: [sh, -ec]
           args:
             - |
-              m2t eval /runs/resnet50 --output /runs/resnet50-linear
+              m2t eval /runs/resnet50 --output /runs/resnet50-linear --set run.pause_limit=10m
               m2t export /runs/resnet50 --to /runs/resnet50/encoder.safetensors
           env:
             - {name: M2T_CACHE, value: /tmp/cache}

@@ -26,8 +26,8 @@ spec:
         onPodConditions: [{type: DisruptionTarget, status: "True"}]
       - action: Ignore # 5: stopped by a signal, as by `kubectl delete pod`
         onExitCodes: {containerName: worker, operator: In, values: [5]}
-      - action: FailIndex # 2: refused; 4: drained or stopped by an operator
-        onExitCodes: {containerName: worker, operator: In, values: [2, 4]}
+      - action: FailIndex # 2: refused; 4: drained or stopped by an operator; 6: the run collapsed, or paused for too long
+        onExitCodes: {containerName: worker, operator: In, values: [2, 4, 6]}
   template:
     metadata:
       labels: {app.kubernetes.io/name: m2t, app.kubernetes.io/component: worker}

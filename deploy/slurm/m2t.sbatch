@@ -28,6 +28,7 @@ read -ra options <<<"${M2T_OPTIONS:-}"  # more options of the coordinator, separ
 read -ra worker_options <<<"${M2T_WORKER_OPTIONS:-}"
 read -ra security <<<"${M2T_SECURITY:-}"    # empty: TLS and tokens
 device_wait=${M2T_DEVICE_WAIT:-300}     # seconds for which the run may have too few devices
+[[ ${options[*]} == *run.pause_limit=* ]] || options+=(--set run.pause_limit=10m)
 [[ " ${options[*]}" == *" --http"* ]] || options+=(--http "${M2T_HTTP:-off}")
 if [[ $M2T_EXPERIMENT =~ ^(automatic|linear_byol|linear_moco)$ && ! " ${options[*]}" =~ " --"(machines|start-devices) ]]; then
     options+=(--machines "$SLURM_JOB_NUM_NODES")
@@ -48,8 +49,8 @@ as_operator() {
     timeout 20 "$bin/m2t" "$@" "${access[@]}" --coordinator "$address"
 }
 
-# Stops the run at a checkpoint, by `m2t stop`: Slurm already sends SIGTERM to all programs, and a second SIGTERM would end the
-# coordinator at once. Exit code 2 means that the run is ending anyway. If the coordinator does not answer, the job tries again.
+# Stops the run at a checkpoint. Exit code 2 means that the run is ending anyway. If the coordinator does not answer, the job
+# tries again.
 is_stopping=
 stop() {
     local code=0
@@ -98,8 +99,7 @@ goes_on() { is_running "$coordinator" && [ -z "$is_signalled$is_out_of_time" ]; 
 # A coordinator that listens has made the tokens, which the daemons need.
 while goes_on && ! grep -qs ":$port\"" "$M2T_OUTPUT/coordinator.json"; do sleep 0.2 || true; done
 
-# With these options a failed node ends only its own daemon, and the others continue training. A preemption sends SIGTERM
-# twice, which would end a daemon without --service before the checkpoint.
+# With these options a failed node ends only its own daemon, and the others continue training.
 daemons=
 if goes_on; then
     as worker
@@ -118,7 +118,7 @@ while goes_on; do
     if ! is_running "$daemons"; then
         wait "$daemons" && daemons_code=0 || daemons_code=$?
         case $daemons_code in
-            0) is_stopping=1 ;;
+            0 | 6) is_stopping=1 ;;
             4 | 5) echo "m2t: all workers were stopped or drained" ;;
             2) failure=2; echo "m2t: the workers cannot start (exit code 2); their lines above give the reason" ;;
             *) failure=3; echo "m2t: no worker is left (exit code $daemons_code); the lines above give the reason" ;;
@@ -169,6 +169,11 @@ for signal in TERM KILL; do
     ends_within "$daemons" 10 || kill -$signal "$daemons" 2>/dev/null || true
 done
 echo "m2t: the coordinator exited with code $code"
+# A run that stopped itself and failed has collapsed, or has paused for run.pause_limit.
+if [ "$code" = 3 ] && grep -qs '^"stopped"' "$M2T_OUTPUT/coordinator.json"; then
+    echo "m2t: not requeued, because the run needs a person; the lines above say what to do"
+    exit 3
+fi
 [ "$code" != 4 ] || code=${failure:-4}
 
 requeue() {

@@ -150,6 +150,37 @@ fn kept_epochs_outlive_a_restart_without_the_key_a_rollback_an_extension_and_the
 }
 
 #[test]
+fn the_last_healthy_checkpoint_outlives_a_killed_coordinator_and_the_folder() {
+    let Some(s3) = S3::start() else { return };
+    let mut cluster = mirrored(&s3);
+    cluster.sharing = Sharing::Shared;
+    cluster.control.collapse_after(8);
+    cluster.control.hold(41);
+    start(&mut cluster);
+    cluster
+        .coordinator()
+        .wait_for_text("mirrored the run up to checkpoint step-000000040");
+    cluster.coordinator().kill();
+    cluster.start_coordinator();
+    wait_held_at(&cluster, 41);
+    rollbacks::stop(&mut cluster);
+    cluster.forget_daemon("a");
+    cluster.control.release();
+
+    std::fs::remove_dir_all(cluster.output()).unwrap();
+    start(&mut cluster);
+    cluster.expect_exit(0);
+
+    let restore = format!("restore {} --output copy", s3.url("run"));
+    coordinator(&cluster, &s3, &restore).expect_exit(0);
+    for folder in [cluster.output(), cluster.path("copy")] {
+        let listing = CheckpointFolder::of(&folder).list_by_ledger().unwrap();
+        let steps = Vec::from_iter(listing.of_any_owner().iter().map(|name| name.step().0));
+        assert_eq!(steps, [8, 56, 60]);
+    }
+}
+
+#[test]
 fn a_coordinator_that_was_replaced_while_it_stood_still_cannot_write_the_mirror() {
     let Some(s3) = S3::start() else { return };
     let mut first = held(&s3);

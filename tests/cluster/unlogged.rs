@@ -133,6 +133,15 @@ fn a_gap_does_not_send_a_run_back_to_its_mirror() {
 
 #[test]
 fn a_restart_does_not_excuse_lines_that_somebody_removed() {
+    remove_lines_and_resume(|_| {});
+}
+
+#[test]
+fn a_copy_without_its_journal_does_not_excuse_removed_lines() {
+    remove_lines_and_resume(|cluster| fs::remove_dir_all(cluster.output().join("state")).unwrap());
+}
+
+fn remove_lines_and_resume(also: impl Fn(&Cluster)) {
     let mut cluster = Cluster::new(ClusterSettings::fake());
     cluster.control.hold(19);
     start(&mut cluster);
@@ -140,6 +149,7 @@ fn a_restart_does_not_excuse_lines_that_somebody_removed() {
     cluster.coordinator().kill();
     kill_daemons(&mut cluster);
 
+    also(&cluster);
     for name in [METRICS, TRAIN_LOG] {
         let path = cluster.output().join(name);
         let text = fs::read_to_string(&path).unwrap();

@@ -32,7 +32,7 @@ fn a_step_that_is_not_finite_pauses_the_run_and_can_be_skipped() {
         .find(|line| line.contains("was dropped by all devices"));
     let why = why.expect("it says why");
     assert!(
-        why.contains("is not finite for ") && why.contains(".jpg"),
+        why.contains("training has diverged") && !why.contains(".jpg"),
         "{why}"
     );
     for blame in ["set aside", "is excluded", "failed", "generation 2 formed"] {

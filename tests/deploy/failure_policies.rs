@@ -78,3 +78,23 @@ fn a_pod_is_replaced_after_a_signal_but_not_after_a_stop_or_a_refusal() {
     let mut refused = Process::start("coordinator", command.args(coordinator.options()));
     assert_eq!(coordinator.action_after(&mut refused), "FailJob");
 }
+
+#[test]
+fn no_pod_is_replaced_after_a_pause_that_nobody_ends() {
+    let coordinator = Job::of("kubernetes/coordinator.yaml");
+    let worker = Job::of("kubernetes/worker.yaml");
+    assert!(read("kubernetes/coordinator.yaml").contains("--set=run.pause_limit="));
+
+    let mut cluster = Cluster::new(ClusterSettings::fake());
+    cluster.control.diverge(3);
+    cluster.coordinator_options = vec!["--set=run.pause_limit=100ms".to_owned()];
+    cluster.options = coordinator.options();
+    cluster.start_coordinator();
+    cluster.options = worker.options();
+    cluster.start_daemon("a", "cpu:4");
+
+    assert_eq!(coordinator.action_after(cluster.coordinator()), "FailJob");
+    assert_eq!(worker.action_after(cluster.daemon("a")), "FailIndex");
+    cluster.coordinator().expect_exit(6);
+    assert!(cluster.output().join("checkpoints/step-000000002").is_dir());
+}

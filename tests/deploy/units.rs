@@ -74,7 +74,7 @@ fn a_unit_is_started_again_after_a_signal_but_not_after_an_end_that_was_meant() 
         let lines: Vec<_> = text.lines().collect();
         for line in [
             "Restart=on-failure",
-            "RestartPreventExitStatus=2 4",
+            "RestartPreventExitStatus=2 4 6",
             "SuccessExitStatus=4 5",
             "RestartForceExitStatus=5",
             "KillMode=mixed",

@@ -192,6 +192,10 @@ echo "workers that cannot start: the job ended after $((SECONDS - began)) s"
 job=$(M2T_DEVICE_WAIT=1 M2T_OPTIONS="--world 4" submit --time=60)
 ends_with 3 'not requeued'
 
+# A run that diverges has written a checkpoint, but frees its nodes and is not requeued.
+job=$(LD_PRELOAD='' M2T_OUTPUT=$scratch/diverged M2T_OPTIONS="--start-devices 1 --lr 1000000 --set weight_decay=0.01 --set run.pause_limit=1s" submit --time=60)
+ends_with 3 'not requeued, because the run needs a person'
+
 # srun fails while the coordinator is still starting. The folder has the address of an earlier one on the same port.
 mkdir "$scratch/slow"
 printf '#!/bin/sh\nsleep 3\nexec "%s/m2t-coordinator" "$@"\n' "$bin" >"$scratch/slow/m2t-coordinator"

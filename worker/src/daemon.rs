@@ -39,7 +39,6 @@ use m2t_machine::survey::Hardware;
 use m2t_program::log::set_context;
 use m2t_program::time::Clock;
 use m2t_run_files::checkpoints::CheckpointFolder;
-use rustix::process::Signal;
 use tokio::sync::mpsc;
 
 use crate::supervisor::{
@@ -70,8 +69,6 @@ pub struct DaemonSettings {
     pub data: Option<PathBuf>,
     /// Value of `--spool`.
     pub spool: Option<PathBuf>,
-    /// Whether a service manager or scheduler runs this daemon. Those may repeat SIGTERM, and end with SIGKILL.
-    pub is_service: bool,
     pub tenure: Tenure,
 }
 
@@ -129,13 +126,7 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<DaemonEnding> {
     let (sender, mut inbox) = mpsc::unbounded_channel();
     let events = Events(sender.clone());
     let signals = Events(sender);
-    let mut is_leaving = false;
-    let request_stop = move |signal| {
-        if !(settings.is_service && is_leaving && signal == Signal::TERM) {
-            signals.send(Input::StopRequested);
-        }
-        is_leaving = true;
-    };
+    let request_stop = move |_| signals.send(Input::StopRequested);
     m2t_system::on_stop_request(request_stop).context("cannot listen for signals")?;
 
     let ports = settings.identity.ports;

@@ -29,7 +29,8 @@ Exit codes:
   2  refused: invalid option, recipe or data, another version, or machine name already in use
   3  the run failed and cannot continue; the coordinator's log gives the reason
   4  stopped by a person or a signal
-  5  with --service: stopped by a signal; the same command joins the run again";
+  5  with --service: stopped by a signal; the same command joins the run again
+  6  with --service: the run collapsed or paused for too long; a restart would not help";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -73,7 +74,7 @@ struct Cli {
     #[arg(long, value_name = "PATH")]
     trainer: Option<PathBuf>,
     /// Run under systemd, Kubernetes or Slurm: exit with 5 after a signal, so that 4 means `m2t stop` or `m2t drain`,
-    /// and finish the step even if SIGTERM is repeated
+    /// and with 6 after a failure that needs a person
     #[arg(long)]
     service: bool,
     /// Serve one run after another: when a run ends or refuses this machine, wait for the next coordinator at the same address,
@@ -182,7 +183,6 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         hardware,
         data,
         spool: options.spool,
-        is_service: options.service,
         tenure: if options.stay {
             Tenure::RunAfterRun
         } else {
@@ -211,8 +211,8 @@ fn start_anew() -> anyhow::Error {
 
 fn tell_outcome(reason: ExitReason, is_service: bool) -> anyhow::Result<RunOutcome> {
     let outcome = match reason {
-        ExitReason::Run(RunOutcome::Interrupted) if !is_service => RunOutcome::Stopped,
         ExitReason::Run(RunOutcome::Drained) => RunOutcome::Stopped,
+        ExitReason::Run(outcome) if !is_service => outcome.without_service(),
         ExitReason::Run(outcome) => outcome,
         ExitReason::Refused { reason } => anyhow::bail!(reason),
     };

@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::Recipe;
 use m2t_run_files::checkpoint_recipe;
+use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_system::shell_word;
 
+use crate::request::{DeadlineArgs, RunRequest};
 use crate::start::{OtherData, Refusal};
 use crate::stored::{Progress, StoredRun};
 
@@ -63,6 +65,39 @@ pub fn advice_for_other_recipe(folder: &Path, recipe: &Recipe) -> Option<String>
 
     let keeps_heads = own.model == recipe.model && own.method() == recipe.method();
     Some(new_run_from(folder, if keeps_heads { "#continue" } else { "" }))
+}
+
+/// Returns the command that continues the run in `folder` at a lower learning rate, up to the name of a checkpoint.
+/// `None` for a linear evaluation, which can only start again.
+pub fn continuation_command(run: &RunRequest, recipe: &Recipe, folder: &Path) -> Option<String> {
+    if recipe.training.linear.is_some() {
+        return None;
+    }
+
+    // The checkpoint brings the weights and the teacher. A mirror holds one run, and the time of `--until` may have passed.
+    let next = RunRequest {
+        output: Some(unused_folder(folder)),
+        experiment_name: None,
+        init: None,
+        distill: None,
+        lr: Some(recipe.lower_rate()),
+        deadline: DeadlineArgs {
+            time: run.deadline.time.clone(),
+            until: None,
+        },
+        extend: false,
+        start_devices: None,
+        mirror: None,
+        ..run.clone()
+    };
+
+    let mut command = "m2t train".to_owned();
+    for (option, value) in next.options() {
+        command += &format!(" {option}");
+        command.extend(value.map(|value| format!(" {}", shell_word(value))));
+    }
+    let checkpoints = CheckpointFolder::of(folder);
+    Some(format!("{command} --init {}/", shell_word(checkpoints.folder())))
 }
 
 fn new_run_from(folder: &Path, option: &str) -> String {

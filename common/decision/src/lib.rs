@@ -29,7 +29,7 @@ use m2t_run_files::{InitRecord, WeightsSource};
 use m2t_trainer_client::Trainer;
 use serde::{Deserialize, Serialize};
 
-pub use advice::advice_for_other_recipe;
+pub use advice::{advice_for_other_recipe, continuation_command};
 pub use linear::{EncoderCheckpoint, Fit, LinearEvaluation};
 pub use overview::{Observations, Overview, checkpoints, module_rows, optimizer};
 pub use request::RunRequest;

@@ -401,9 +401,21 @@ pub enum RunOutcome {
     Interrupted,
     /// The run goes on without this machine. Only a daemon ends so.
     Drained,
+    /// A failure after which a restart would only hold the machines again: a collapse, or a pause that nobody ended.
+    Halted,
 }
 
 impl RunOutcome {
+    /// Returns the outcome for a program without `--service`, whose exit codes need not guide a service manager.
+    #[must_use]
+    pub const fn without_service(self) -> Self {
+        match self {
+            Self::Interrupted => Self::Stopped,
+            Self::Halted => Self::Failed,
+            other => other,
+        }
+    }
+
     /// Returns the code with which all programs of a run exit. clap uses that of `Refused`, too.
     pub const fn exit_code(self) -> u8 {
         match self {
@@ -412,6 +424,7 @@ impl RunOutcome {
             Self::Failed => 3,
             Self::Stopped | Self::Drained => 4,
             Self::Interrupted => 5,
+            Self::Halted => 6,
         }
     }
 }

@@ -49,6 +49,16 @@ pub enum OnNotFinite {
     Stop,
 }
 
+/// What follows measures that show a collapse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum OnCollapse {
+    /// Training continues, because the encoder may recover.
+    Warn,
+    /// The run ends as a failure, with a checkpoint.
+    Fail,
+}
+
 /// The most loader threads that m2t chooses by itself.
 const MOST_LOADER_THREADS: usize = 32;
 
@@ -102,6 +112,10 @@ pub struct RunConfig {
     pub narrow_gpu_sums: bool,
     /// What follows a step that is not finite. Only `skip` can change the result.
     pub on_not_finite: OnNotFinite,
+    pub on_collapse: OnCollapse,
+    /// How long a pause lasts that no operator asked for, before the run fails; 0 for no limit.
+    #[serde(with = "duration")]
+    pub pause_limit: Duration,
     /// Share of the data set's files that may be damaged and replaced, 0 to 1. Above it, the run stops.
     pub replaced_limit: f64,
     /// Trainer failures of a device within `restart_window`. After more, its machine is excluded.

@@ -137,6 +137,8 @@ fn a_manifest_from_before_some_keys_of_the_run_means_the_defaults() {
         "data_wait",
         "deterministic",
         "on_not_finite",
+        "on_collapse",
+        "pause_limit",
         "mixed_arithmetic",
         "replaced_limit",
         "restarts",

@@ -243,7 +243,10 @@ impl JournalState {
             JournalRecord::Deadline { deadline } => self.deadline.clone_from(deadline),
             JournalRecord::Elastic => self.is_elastic = true,
             JournalRecord::Speeds { slowdowns } => self.slowdowns.clone_from(slowdowns),
-            JournalRecord::Paused => self.paused = true,
+            JournalRecord::Paused => {
+                self.paused = true;
+                self.paused_by = None;
+            }
             JournalRecord::PausedBy { cause } => {
                 self.paused = true;
                 self.paused_by = Some(*cause);

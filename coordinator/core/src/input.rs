@@ -66,6 +66,8 @@ pub enum Input {
     WeightsImported(Result<CheckpointReport, String>),
     /// Answers [`Effect::Restore`](crate::Effect::Restore) with all evaluations that the run now has, or with the obstacle.
     Restored(Result<Vec<EvaluationLine>, String>),
+    /// The measures in the metrics. Precedes [`Input::Restored`], so that it is known which restored checkpoints are healthy.
+    MeasuresRead(MeasureHistory),
     /// The steps whose undone checkpoints are still on disk. Precedes each [`OperatorCommand::ResumeFrom`], because users
     /// may delete them.
     UndoneFound(Vec<Step>),
@@ -114,6 +116,8 @@ pub struct DiskState {
     pub damaged: Vec<(CheckpointName, String)>,
     /// Last step of the metrics file.
     pub metrics: Step,
+    /// Last step whose checkpoint has the head of the hash chain.
+    pub chained: Step,
     /// Last step of the full ledger. Without that file, the last step of the metrics.
     pub samples: Step,
     /// Results, oldest first.

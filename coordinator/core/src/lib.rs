@@ -82,7 +82,9 @@ pub use input::{Backlog, DiskState, FoundCheckpoint, Input, RequestId, StreamEnd
 pub use m2t_common::records::journal::{DropReason, JournalRecord};
 pub use notice::{Notice, Severity};
 pub use rare::{Marks, Rare};
-pub use reason::{DrainReason, EndCause, FailedLink, JoinRefusal, LinkCause, LossCause, RunFailure};
+pub use reason::{
+    DrainReason, EndCause, FailedLink, HaltCause, JoinRefusal, LinkCause, LossCause, RunFailure,
+};
 pub use regroup_timing::RegroupTiming;
 pub use run::Core;
 pub use run::resume::{ResumeError, check_extension, check_position, check_repetition, extend};
@@ -105,6 +107,8 @@ pub struct CoreSettings {
     pub deadline: Option<Deadline>,
     /// When a scheduler may stop this coordinator.
     pub job_stop: Option<Timestamp>,
+    /// The command that continues the run at a lower learning rate, up to the name of a checkpoint; `None` if there is none.
+    pub continuation: Option<String>,
     /// The data folder, at the same path on every machine.
     pub data: PathBuf,
     pub output: PathBuf,

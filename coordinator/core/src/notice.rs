@@ -90,6 +90,11 @@ pub enum Notice {
         reason: String,
         then: &'static str,
     },
+    /// After a collapse, or a step that was not finite.
+    #[error("{advice}")]
+    LastHealthy { advice: String },
+    #[error("step {reached} has no checkpoint, so the run repeats the steps after {kept}")]
+    Unsaved { reached: Step, kept: Step },
     /// After `run.data_wait`.
     #[error("machine {machine} could not read its data for {} s, so the run pauses", .after.as_secs())]
     DataGivenUp { machine: MachineName, after: Duration },
@@ -102,7 +107,7 @@ pub enum Notice {
     /// A group that stops writes its last checkpoint, and tries again until it succeeds.
     #[error(
         "waiting for the checkpoint of step {step}, which cannot be written yet: {reason}; \
-         a second signal stops at once, and the run then continues from step {resume_from}"
+         a second Ctrl-C stops at once, and the run then continues from step {resume_from}"
     )]
     CheckpointAwaited {
         step: Step,

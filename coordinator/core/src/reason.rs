@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use m2t_common::protocol::machine::{Hello, Peer, RunOutcome, StateSource};
 use m2t_common::protocol::sockets::ConnectionFailure;
+use m2t_common::protocol::status::PauseCause;
 use m2t_common::{DeviceId, Generation, MachineName, Step, some_of, span};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -252,6 +253,25 @@ pub enum RunFailure {
         span(*needed), span(*given)
     )]
     TooLittleTime { given: Duration, needed: Duration },
+    #[error("{cause}; {advice}")]
+    Halted { cause: HaltCause, advice: String },
+}
+
+/// Why a run ends that could hold its machines for longer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HaltCause {
+    #[error("{}, and nobody resumed it within {} (run.pause_limit)", describe_pause(*.cause), span(*.limit))]
+    Paused { cause: PauseCause, limit: Duration },
+    #[error("its encoder has collapsed or diverged (run.on_collapse)")]
+    Collapsed,
+}
+
+fn describe_pause(cause: PauseCause) -> &'static str {
+    match cause {
+        PauseCause::NotFinite => "a step was not finite",
+        PauseCause::NoMajority => "its devices disagreed",
+        PauseCause::DataUnreadable => "its data could not be read",
+    }
 }
 
 impl RunFailure {
@@ -263,6 +283,7 @@ impl RunFailure {
             | Self::TooLittleTime { .. }
             | Self::ExtensionLost { .. } => RunOutcome::Refused,
             Self::AllSetAside { .. } | Self::TooDamaged { .. } => RunOutcome::Failed,
+            Self::Halted { .. } => RunOutcome::Halted,
         }
     }
 }

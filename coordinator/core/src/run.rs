@@ -19,6 +19,7 @@ pub(crate) mod stop_requests;
 pub(crate) mod storage;
 pub(crate) mod survivors;
 pub(crate) mod timeouts;
+pub(crate) mod unattended;
 
 use std::time::Duration;
 
@@ -45,6 +46,7 @@ use crate::run::stop_requests::RequestedStop;
 use crate::run::storage::checkpoints::Checkpoints;
 use crate::run::storage::risk::Risk;
 use crate::run::storage::rollback::RollbackStage;
+use crate::run::unattended::Unattended;
 use crate::{Backlog, CoreSettings, Effect, Input, JournalRecord, Marks, Notice, ResumeError, Survey};
 use machines::Majority;
 
@@ -76,6 +78,7 @@ pub struct Core {
     /// What the disk did not take, and since when.
     pub(crate) backlog: Option<(Timestamp, Backlog)>,
     pub(crate) requested_stop: Option<RequestedStop>,
+    pub(crate) unattended: Unattended,
     pub(crate) out: Output,
 }
 
@@ -114,6 +117,7 @@ impl Core {
             samples: PendingSamples::new(&settings.recipe),
             backlog: None,
             requested_stop: None,
+            unattended: Unattended::default(),
             out: Output::default(),
             settings,
         };
@@ -174,6 +178,7 @@ impl Core {
             Input::CheckpointBroken { name, problem } => self.checkpoint_handler().broken(name, problem),
             Input::WeightsImported(imported) => self.weights_imported(imported),
             Input::Restored(result) => self.restored(result),
+            Input::MeasuresRead(measures) => self.evaluations.measures = measures,
             Input::UndoneFound(steps) => self.checkpoints.undone_on_disk = Some(steps),
             Input::Stop => self.request_stop(RunOutcome::Stopped),
             Input::Interrupt => self.request_stop(RunOutcome::Interrupted),
@@ -205,6 +210,8 @@ impl Core {
     /// It runs after each input, so that no handler has to check these conditions.
     fn settle(&mut self) {
         self.pace(Pacing::account);
+        self.settle_health();
+        self.settle_halt();
         self.settle_roll_call();
         self.settle_links();
         self.settle_run();

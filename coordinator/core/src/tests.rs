@@ -26,6 +26,7 @@ mod survey;
 mod text;
 mod time_budget;
 mod training;
+mod unattended;
 mod verification;
 mod versions;
 mod writers;
@@ -61,6 +62,7 @@ fn settings(min_devices: u32) -> CoreSettings {
         replace_wait: Duration::ZERO,
         deadline: None,
         job_stop: None,
+        continuation: Some("m2t train --init ".into()),
         data: "/data".into(),
         output: "/output".into(),
         probe: "probe".into(),

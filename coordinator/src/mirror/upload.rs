@@ -1,5 +1,6 @@
-//! Brings the mirror up to date, in passes. Each uploads what changed in the records and one checkpoint at most, and
-//! ends with a whole copy. A slow link therefore leaves checkpoints out, and always works on the newest.
+//! Brings the mirror up to date, in passes. Each uploads what changed in the records and one recent checkpoint at most, and
+//! ends with a whole copy. A slow link therefore leaves checkpoints out, and always works on the newest. A pass also takes one
+//! that the run keeps for longer, such as the last healthy one, whose turn would otherwise never come.
 //!
 //! A pass also replaces what the bucket has lost or damaged. It never commits a snapshot whose newest checkpoint is
 //! older than the mirror's: if the run has lost checkpoints, the mirror waits for it. Undone ones leave the mirror.
@@ -163,7 +164,14 @@ impl Uploader {
         }
 
         let mut progress = Pass::Complete;
+        let n_recent = journalled
+            .recipe
+            .as_ref()
+            .map(|recipe| recipe.run.keep_checkpoints as usize);
         for (i, checkpoint) in wanted.iter().rev().enumerate() {
+            if Some(i) == n_recent && !view.is_last {
+                pass.has_uploaded = false;
+            }
             match self.place(checkpoint, &mut pass)? {
                 Placed::Whole(manifest) => self.put_manifest(&manifest, &mut snapshot)?,
                 Placed::Later => progress = Pass::Partial,

@@ -53,6 +53,7 @@ impl Run {
             replace_wait: Duration::ZERO,
             deadline: None,
             job_stop: None,
+            continuation: Some("m2t train --init ".into()),
             data: "/data".into(),
             output: "/output".into(),
             probe: "42".to_owned(),

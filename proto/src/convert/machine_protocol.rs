@@ -117,7 +117,8 @@ enumeration!(
         Interrupted,
         Drained,
         Refused,
-        Failed
+        Failed,
+        Halted
     }
 );
 

@@ -416,6 +416,7 @@ fn every_message_to_a_daemon_survives_the_wire() {
         ToMachine::Dismiss(RunOutcome::Drained),
         ToMachine::Dismiss(RunOutcome::Refused),
         ToMachine::Dismiss(RunOutcome::Failed),
+        ToMachine::Dismiss(RunOutcome::Halted),
     ];
     for message in &messages {
         there_and_back::<_, wire::ToMachine>(message);

@@ -6,6 +6,7 @@
 //! - `pace-MACHINE:DEVICE`: the same for one device. Trainers report this time as their own, whatever the clock says.
 //! - `starved`: while the file exists, devices report half of each step as a wait for data.
 //! - `collapsed`: while the file exists, devices report the measures of a collapsed encoder.
+//! - `healthy-until`: a step. Devices report healthy measures up to it, and collapsed ones after it.
 //! - `not-finite`: a step, which all devices drop.
 //! - `fault-MACHINE:DEVICE`: "STEP die", "STEP exit CODE", "STEP hang" or "STEP wedge". Happens once, before
 //!   that step or the next one taken.
@@ -113,6 +114,10 @@ impl Control {
         self.write("collapsed", "");
     }
 
+    pub fn collapse_after(&self, step: u64) {
+        self.write("healthy-until", &step.to_string());
+    }
+
     /// Makes the loss of `step` not finite.
     pub fn diverge(&self, step: u64) {
         self.write("not-finite", &step.to_string());
@@ -122,11 +127,13 @@ impl Control {
         self.0.join("starved").exists()
     }
 
-    pub(super) fn measures(&self) -> Measures {
-        if !self.0.join("collapsed").exists() {
-            return Measures::new();
-        }
-        Measures::from([(FEATURE_SPREAD.into(), 0.0), (EFFECTIVE_RANK.into(), 1.0)])
+    pub(super) fn measures(&self, step: Step) -> Measures {
+        let [spread, rank] = match self.number("healthy-until") {
+            Some(last) if step.0 <= last => [0.5, 50.0],
+            None if !self.0.join("collapsed").exists() => return Measures::new(),
+            _ => [0.0, 1.0],
+        };
+        Measures::from([(FEATURE_SPREAD.into(), spread), (EFFECTIVE_RANK.into(), rank)])
     }
 
     pub(super) fn diverges(&self, step: Step) -> bool {

@@ -301,7 +301,7 @@ impl FakeGroup<'_> {
             duration,
             data_wait: duration / if control.is_starved() { 2 } else { 10 },
             peer_wait: duration.checked_sub(self.own_time()),
-            measures: control.measures(),
+            measures: control.measures(step.next()),
             state_digest: self
                 .config
                 .recipe

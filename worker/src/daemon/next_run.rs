@@ -33,7 +33,7 @@ pub(super) async fn wait(
         ExitReason::Run(RunOutcome::Stopped) => {
             tracing::info!("the run was stopped; waiting for the next one");
         }
-        ExitReason::Run(RunOutcome::Failed | RunOutcome::Refused) => {
+        ExitReason::Run(RunOutcome::Failed | RunOutcome::Halted | RunOutcome::Refused) => {
             tracing::warn!("the run failed, and the coordinator's log says why; waiting for the next one");
         }
         ExitReason::Refused { reason } => {

@@ -36,7 +36,7 @@ impl Supervisor {
         self.reconcile();
     }
 
-    /// Leaves the run at the next step boundary upon the first signal, and exits at once upon the second.
+    /// Leaves the run at the next step boundary upon the first request, and exits at once upon the second.
     pub(super) fn stop_requested(&mut self) {
         self.was_signalled |= matches!(self.lifecycle, Lifecycle::Running);
         let is_training = self.slots.values().any(DeviceSlot::keeps_state);
@@ -45,13 +45,13 @@ impl Supervisor {
                 self.end(ExitReason::Run(RunOutcome::Stopped));
             }
             Lifecycle::Running => {
-                let text = "leaving: waiting for the group to stop at a step boundary; a second signal exits at once";
+                let text = "leaving: waiting for the group to stop at a step boundary; a second Ctrl-C exits at once";
                 self.out.log(Level::Info, text);
                 self.request_leave();
             }
             Lifecycle::Leaving { .. } | Lifecycle::Ending(_) => {
                 if is_training {
-                    let text = "a second signal kills the trainers without waiting for a checkpoint";
+                    let text = "a second interrupt kills the trainers without waiting for a checkpoint";
                     self.out.log(Level::Warning, text);
                 }
                 let keys = self.slots.values().filter_map(DeviceSlot::key);

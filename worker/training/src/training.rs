@@ -37,8 +37,8 @@ use m2t_encoder::embedding::teacher::Teacher;
 use m2t_encoder::evaluation::Evaluator;
 use m2t_encoder::evaluation::masks::MaskEvaluator;
 use m2t_encoder::state::checkpoint::CheckpointMetadata;
-use m2t_torch::TorchError;
 use m2t_torch::collective::ReduceOp;
+use m2t_torch::{TorchError, flat};
 use tch::Tensor;
 
 use crate::link::input_error::InputError;
@@ -53,6 +53,10 @@ use memory::within_memory;
 use online_probe::ProbeEvaluator;
 use verification::OwnStep;
 use writer::{CheckpointClock, CheckpointJob, CheckpointWriter, WritePolicy};
+
+/// With a weight this large, a step that is not finite shows a divergence, and not a bad batch. Those of trained networks
+/// stay below a few hundred.
+const DIVERGED_WEIGHT: f64 = 1e3;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GenerationEnd {
@@ -281,7 +285,14 @@ impl TrainingLoop<'_> {
         self.n_skipped += 1;
         let skips = self.context.config.recipe.run.on_not_finite == OnNotFinite::Skip;
         let is_skipped = skips && self.n_skipped <= MAX_SKIPPED_STEPS;
-        let mut reason = describe(&error, batch, &self.context.index);
+        let largest = flat::largest(&self.trainer.state().student.flat)?.double_value(&[0]);
+        let mut reason = describe(&error, batch, &self.context.index, largest);
+        if let Some(reason) = &mut reason
+            && largest < DIVERGED_WEIGHT
+            && !skips
+        {
+            *reason += "; the weights look normal, so check these images, or leave them out with --set run.on_not_finite=skip";
+        }
         if let Some(reason) = &mut reason
             && self.context.config.recipe.training.dtype == Dtype::Float16
         {
@@ -497,8 +508,9 @@ impl TrainingLoop<'_> {
     }
 }
 
-/// Describes what is not finite, with losses and images; `None` if other devices host the slices.
-fn describe(error: &StepError, batch: &Batch, index: &Index) -> Option<String> {
+/// Describes what is not finite, with losses and images; `None` if other devices host the slices. If the `largest` weight shows
+/// a divergence, the images are not to blame.
+fn describe(error: &StepError, batch: &Batch, index: &Index, largest: f64) -> Option<String> {
     const N_NAMED: usize = 3;
     let StepError::NotFinite {
         what, own, losses, ..
@@ -506,6 +518,13 @@ fn describe(error: &StepError, batch: &Batch, index: &Index) -> Option<String> {
     else {
         return None;
     };
+
+    if largest >= DIVERGED_WEIGHT || largest.is_nan() {
+        return Some(format!(
+            "{what} is not finite, because training has diverged: the weights have grown to {largest:.1e}, \
+             so the learning rate is too high"
+        ));
+    }
 
     let mut described = Vec::new();
     for loaded in batch.slices.iter().filter(|loaded| own.contains(&loaded.slice)) {

@@ -1,4 +1,4 @@
-//! `run.checkpoint_interval` and `run.keep_every`.
+//! `run.checkpoint_interval`, `run.pause_limit` and `run.keep_every`.
 
 use crate::recipe::draft::Draft;
 
@@ -9,6 +9,11 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
             "run.checkpoint_interval",
             "15m",
             "so that a power failure costs little",
+        );
+        draft.choose(
+            "run.pause_limit",
+            "10m",
+            "so that a fault at night frees the machines",
         );
     }
 

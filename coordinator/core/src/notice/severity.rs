@@ -59,6 +59,8 @@ impl Notice {
             Self::BackInReach { .. } => ("machine_back_in_reach", Info),
             Self::DataAway { .. } | Self::DataGivenUp { .. } => ("data_unreadable", Warning),
             Self::NotFinite { .. } => ("not_finite", Warning),
+            Self::LastHealthy { .. } => ("healthy_checkpoint", Warning),
+            Self::Unsaved { .. } => ("steps_lost", Warning),
             Self::DataBack { .. } => ("data_readable", Info),
             Self::CheckpointFailed { .. } | Self::CheckpointAwaited { .. } => ("checkpoint_failed", Warning),
             Self::Evaluated { .. } => ("evaluated", Info),

@@ -30,7 +30,10 @@ impl Core {
 
         let reply = Effect::Reply { request, reply };
         match command.clone() {
-            OperatorCommand::Pause if !self.journal.paused => self.reply_after(JournalRecord::Paused, reply),
+            // An operator's pause has no limit.
+            OperatorCommand::Pause if !self.journal.paused || self.is_pause_limited() => {
+                self.reply_after(JournalRecord::Paused, reply);
+            }
             OperatorCommand::Elastic if !self.journal.is_elastic => {
                 self.reply_after(JournalRecord::Elastic, reply);
             }
@@ -166,6 +169,7 @@ impl Core {
     fn resume(&mut self) {
         // Devices that cannot read their data get the whole time again.
         self.members.outages.clear();
+        self.unattended.paused_at = None;
         if matches!(self.phase, Phase::Paused) {
             self.phase.gather(Timestamp(0));
             self.assign_all();
@@ -178,9 +182,12 @@ impl Core {
             self.phase.pause();
             // The pause does not count as part of a regroup.
             self.regroup.timer = None;
+            if self.journal.paused_by.is_some() {
+                self.unattended.paused_at.get_or_insert(self.out.now);
+            }
 
             let step = self.journal.start_step();
-            let ways = self.ways_to_resume();
+            let ways = self.ways_to_resume() + &self.end_of_pause();
             self.notify(Notice::Paused { step, ways });
             self.assign_all();
         }

@@ -36,6 +36,7 @@ impl Core {
         self.samples.written = disk.samples;
         self.evaluations.lines = disk.evaluations;
         self.evaluations.measures = disk.measures;
+        self.journal.chained_on_disk = disk.chained;
 
         let fresh = self.journal.recipe.is_none();
         let differs = |then: &Recipe| !self.settings.recipe.differences(then).is_empty();

@@ -142,6 +142,9 @@ impl Core {
                 self.persist(JournalRecord::PausedBy { cause });
             }
         }
+        if is_new && !is_skipped {
+            self.evaluations.unadvised = Some(Step(step.0.saturating_sub(1)));
+        }
 
         if let Some(reason) = reason.filter(|_| is_told) {
             let device = device.clone();
@@ -149,8 +152,7 @@ impl Core {
                 (true, _) => "training continues without them",
                 (false, true) => "the run stops",
                 (false, false) => {
-                    "the run pauses; m2t resume repeats the step; to leave out such images, first start the coordinator \
-                     again with --set run.on_not_finite=skip"
+                    "the run pauses; hint: --set run.on_not_finite=stop ends such a run at once"
                 }
             };
             self.notify(Notice::NotFinite {

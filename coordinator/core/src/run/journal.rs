@@ -15,14 +15,18 @@ use crate::{Effect, Notice};
 pub(crate) struct Journal {
     state: JournalState,
     pub(crate) durability: Durability,
+    /// The last step whose line of the metrics a manifest vouches for. It outlasts a lost journal.
+    pub(crate) chained_on_disk: Step,
 }
 
 impl Journal {
     pub(crate) fn replay(records: impl IntoIterator<Item = JournalRecord>) -> Self {
         let mut state = JournalState::default();
         records.into_iter().for_each(|record| state.apply(&record));
-        let durability = Durability::default();
-        Self { state, durability }
+        Self {
+            state,
+            ..Self::default()
+        }
     }
 
     /// Writes a record and applies it with the code that also replays the journal after a restart.
@@ -43,6 +47,7 @@ impl Journal {
     /// are not excused, so that an audit still finds their removal.
     pub(crate) fn record_gap(&mut self, logged: Step, upto: Step, out: &mut Output) {
         let chained = self.heads.keys().next_back().copied().unwrap_or_default();
+        let chained = chained.max(self.chained_on_disk);
         let logged = logged.max(chained).max(self.ledger.imported());
         let after = self.unlogged.end_after(logged);
 

@@ -142,8 +142,9 @@ impl Core {
                 };
 
                 format!(
-                    "paused at step {at}, with {n} devices ready{why}{disputed}; {}",
-                    self.ways_to_resume()
+                    "paused at step {at}, with {n} devices ready{why}{disputed}; {}{}",
+                    self.ways_to_resume(),
+                    self.end_of_pause()
                 )
             }
             Phase::Finished { step } => format!("all {step} steps are done"),

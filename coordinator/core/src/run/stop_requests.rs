@@ -96,7 +96,7 @@ impl Core {
 
     fn give_up_folder(&mut self, outcome: RunOutcome) {
         let outcome = match self.phase.outcome() {
-            Some(RunOutcome::Failed | RunOutcome::Refused) => return,
+            Some(RunOutcome::Failed | RunOutcome::Halted | RunOutcome::Refused) => return,
             // Nothing is left to start again.
             Some(RunOutcome::Finished) => RunOutcome::Stopped,
             Some(_) => outcome,

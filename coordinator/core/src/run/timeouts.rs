@@ -54,8 +54,9 @@ impl Core {
         let roll_call = self.roll_call.map(|call| call.until);
         let better_data = self.unsuitable.as_ref().map(|data| data.until);
         let better_data = better_data.filter(|until| goes_on && is_ahead(until));
+        let halt = self.pause_deadline();
 
-        let all = [loss, phase, pause, probes, awaited, roll_call, better_data];
+        let all = [loss, phase, pause, probes, awaited, roll_call, better_data, halt];
         Some(self.out.wall_time(all.into_iter().flatten().min()?))
     }
 

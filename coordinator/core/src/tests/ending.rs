@@ -172,7 +172,7 @@ fn a_stop_that_waits_for_a_full_disk_says_so_each_time_it_is_asked_for() {
     };
     story.news(1, 0, failed.clone());
     let expected = "waiting for the checkpoint of step 1, which cannot be written yet: no space left; make room there; \
-                    a second signal stops at once, and the run then continues from step 0";
+                    a second Ctrl-C stops at once, and the run then continues from step 0";
     let newest = |story: &Story| story.core.status().events.pop().unwrap().text;
     assert_eq!(newest(&story), expected);
     story.news(1, 0, failed);

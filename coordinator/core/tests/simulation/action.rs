@@ -37,6 +37,10 @@ pub(crate) enum Action {
     GoWrong(u8),
     /// The same for all devices of a machine, which agree with each other.
     MachineGoesWrong(u8),
+    /// Lets the encoder collapse, or recover.
+    ToggleCollapse,
+    /// Makes the next step not finite, or finite again.
+    ToggleDivergence,
     /// Asks the run to continue from this step.
     ResumeFrom(u64),
     /// Delivers all packets in order, and lets every trainer take one action.
@@ -170,6 +174,23 @@ const TIMED: [(u64, Make); 14] = [
     (1, |index, _| Action::BreakStream(index)),
     (1, |_, _| Action::Begin),
 ];
+
+/// What happens to a run that nobody watches, and what its owner does in the morning.
+const UNATTENDED: [(u64, Make); 9] = [
+    (4, |_, _| Action::ToggleCollapse),
+    (2, |_, _| Action::ToggleDivergence),
+    (4, |_, draw| Action::Advance(draw.below(2_500))),
+    (3, |index, _| Action::Order(index)),
+    (3, |_, draw| Action::ResumeFrom(draw.below(10) * 3)),
+    (2, |_, draw| Action::CrashCoordinator(draw.below(20) as usize)),
+    (1, |_, draw| Action::CoordinatorAway(draw.below(20))),
+    (1, |index, _| Action::StopAndWait(index)),
+    (1, |index, _| Action::KillDaemon(index)),
+];
+
+pub(crate) fn unattended(draw: &mut RandomStream) -> Action {
+    pick(&UNATTENDED, draw)
+}
 
 pub(crate) fn timed(draw: &mut RandomStream) -> Action {
     pick(&TIMED, draw)

@@ -25,6 +25,11 @@ pub(crate) struct Setting {
     pub(crate) restarts: u32,
     pub(crate) verify_every: u64,
     pub(crate) keep_every: u64,
+    /// Steps between measures; 0 for none.
+    pub(crate) measure_every: u64,
+    /// In seconds.
+    pub(crate) pause_limit: u64,
+    pub(crate) on_collapse: &'static str,
     /// Steps of the run.
     pub(crate) total: u64,
     /// Whether steps take seconds, and no epoch ends with a checkpoint.
@@ -49,6 +54,8 @@ pub(crate) enum Kind {
     Uneven,
     /// A run with a deadline, from before its recipe on.
     Timed,
+    /// A run that collapses, diverges or has a faulty machine, with some chaos.
+    Unattended,
 }
 
 #[derive(Clone, Debug)]
@@ -74,6 +81,9 @@ impl History {
                     restarts: [0, 1, 3][draw.below(3) as usize],
                     verify_every: [5, 1, 4, 100][seed as usize % 4],
                     keep_every: [0, 0, 0, 1, 2][seed as usize / 4 % 5],
+                    measure_every: 0,
+                    pause_limit: 0,
+                    on_collapse: "warn",
                     total: 12,
                     is_large: false,
                     time: None,
@@ -93,6 +103,7 @@ impl History {
             }
             Kind::Operated => operated(seed, spooling, draw),
             Kind::Timed => timed(draw),
+            Kind::Unattended => unattended(spooling, draw),
             Kind::Uneven => uneven(spooling, draw),
             Kind::Gentle => {
                 let setting = Setting {
@@ -104,6 +115,9 @@ impl History {
                     restarts: 3,
                     verify_every: 10,
                     keep_every: [0, 5][seed as usize % 2],
+                    measure_every: 0,
+                    pause_limit: 0,
+                    on_collapse: "warn",
                     total: 70,
                     is_large: false,
                     time: None,
@@ -201,6 +215,9 @@ fn operated(seed: u64, spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<A
         restarts: 3,
         verify_every: [6, 100][seed as usize % 2],
         keep_every: [0, 2][seed as usize / 2 % 2],
+        measure_every: 0,
+        pause_limit: 0,
+        on_collapse: "warn",
         // A measurement of the speeds takes 30 steps.
         total: if seed.is_multiple_of(5) { 90 } else { 24 },
         is_large: false,
@@ -231,6 +248,9 @@ fn uneven(spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<Action>) {
         restarts: 3,
         verify_every: 500,
         keep_every: 4,
+        measure_every: 0,
+        pause_limit: 0,
+        on_collapse: "warn",
         total: 150,
         is_large: true,
         time: None,
@@ -257,6 +277,9 @@ fn timed(draw: &mut RandomStream) -> (Setting, Vec<Action>) {
         restarts: 3,
         verify_every: 500,
         keep_every: 4,
+        measure_every: 0,
+        pause_limit: 0,
+        on_collapse: "warn",
         total: [40, 400][draw.below(2) as usize],
         is_large: false,
         time: Some(10 + draw.below(150)),
@@ -268,6 +291,37 @@ fn timed(draw: &mut RandomStream) -> (Setting, Vec<Action>) {
         actions.extend((0..draw.below(most_rounds)).map(|_| Action::Round));
         actions.push(action::timed(draw));
         actions.extend((draw.below(4) == 0).then_some(Action::CoordinatorAway(0)));
+    }
+    (setting, actions)
+}
+
+fn unattended(spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<Action>) {
+    let setting = Setting {
+        n_machines: 2,
+        spooling,
+        has_weights: draw.below(3) == 0,
+        min_devices: 1,
+        replace_wait: Duration::ZERO,
+        restarts: 3,
+        verify_every: [5, 100][draw.below(2) as usize],
+        keep_every: 0,
+        measure_every: [3, 3, 4, 12][draw.below(4) as usize],
+        pause_limit: [0, 3, 3][draw.below(3) as usize],
+        on_collapse: ["warn", "warn", "fail"][draw.below(3) as usize],
+        total: 36,
+        is_large: false,
+        time: None,
+    };
+
+    let mut actions = Vec::new();
+    for _ in 0..draw.below(20) {
+        actions.extend((0..draw.below(14)).map(|_| Action::Round));
+        actions.extend((0..draw.below(3)).map(|_| action::chaos(draw)));
+        actions.push(action::unattended(draw));
+    }
+    if draw.below(4) == 0 {
+        let at = draw.below(actions.len() as u64 + 1) as usize;
+        actions.insert(at, Action::MachineGoesWrong(draw.below(256) as u8));
     }
     (setting, actions)
 }
@@ -296,6 +350,7 @@ impl fmt::Display for History {
             Kind::Operated => "operated",
             Kind::Uneven => "uneven",
             Kind::Timed => "timed",
+            Kind::Unattended => "unattended",
         };
         write!(f, "{kind}:{}", self.seed)
     }
@@ -315,13 +370,14 @@ impl std::str::FromStr for History {
                 "operated" => Kind::Operated,
                 "uneven" => Kind::Uneven,
                 "timed" => Kind::Timed,
+                "unattended" => Kind::Unattended,
                 _ => return None,
             };
             Some(Self::new(kind, seed.parse().ok()?))
         };
         parse().ok_or_else(|| {
             format!(
-                "M2T_SEED is chaos, gentle, faulty, disputed, operated, uneven or timed with :NUMBER, not {text}"
+                "M2T_SEED is chaos, gentle, faulty, disputed, operated, uneven, timed or unattended with :NUMBER, not {text}"
             )
         })
     }

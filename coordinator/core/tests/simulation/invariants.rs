@@ -16,6 +16,7 @@
 //! | `finished` | a finished run has its last step and a checkpoint of it |
 //! | `generations` | generations increase by one |
 //! | `given_weights` | a run that was given weights never starts from random ones |
+//! | `healthy_kept` | a healthy checkpoint gives way only to a healthy one, and the last before a collapse to none |
 //! | `journalled_first` | a placement is in the journal before it is sent |
 //! | `ledger` | the ledger has no gap and no overlap |
 //! | `metrics` | metrics ascend by step, without duplicates, and the journal names their gaps |
@@ -24,6 +25,7 @@
 //! | `one_cycle` | unasked, a mismatch undoes at most one cycle, and no accepted step |
 //! | `orders` | a command gets one reply, once its record is durable |
 //! | `own_state` | no trainer or checkpoint of another run, or of other data, passes for this run's |
+//! | `pause_bounded` | a pause that no operator asked for ends the run after `run.pause_limit`, and no other does |
 //! | `paused` | a paused run trains only to save a state in memory |
 //! | `quarantine` | a device that has computed wrongly joins no generation until it is readmitted |
 //! | `ranks` | a placement hosts each rank once |
@@ -56,6 +58,7 @@ mod exit;
 mod finished;
 mod generations;
 mod given_weights;
+mod healthy_kept;
 mod journalled_first;
 mod ledger;
 mod metrics;
@@ -64,6 +67,7 @@ mod no_step_lost;
 mod one_cycle;
 mod orders;
 mod own_state;
+mod pause_bounded;
 mod paused;
 mod quarantine;
 mod ranks;
@@ -85,7 +89,7 @@ use crate::observed::{Event, Observed};
 /// Checks an event before it is added to what was observed.
 type Check = fn(&Observed, &Event<'_>) -> Result<(), String>;
 
-pub(crate) const ALL: [(&str, Check); 36] = [
+pub(crate) const ALL: [(&str, Check); 38] = [
     ("assignments", assignments::check),
     ("checkpoint_kept", checkpoint_kept::check),
     ("checkpoint_verified", checkpoint_verified::check),
@@ -100,6 +104,7 @@ pub(crate) const ALL: [(&str, Check); 36] = [
     ("finished", finished::check),
     ("generations", generations::check),
     ("given_weights", given_weights::check),
+    ("healthy_kept", healthy_kept::check),
     ("journalled_first", journalled_first::check),
     ("ledger", ledger::check),
     ("metrics", metrics::check),
@@ -108,6 +113,7 @@ pub(crate) const ALL: [(&str, Check); 36] = [
     ("one_cycle", one_cycle::check),
     ("orders", orders::check),
     ("own_state", own_state::check),
+    ("pause_bounded", pause_bounded::check),
     ("paused", paused::check),
     ("quarantine", quarantine::check),
     ("ranks", ranks::check),

@@ -51,6 +51,8 @@ const OPERATED: u64 = 1_500;
 const UNEVEN: u64 = 200;
 /// Number of histories with deadlines.
 const TIMED: u64 = 750;
+/// Number of histories in which the training itself goes wrong.
+const UNATTENDED: u64 = 1_000;
 /// Chaotic histories are split into parallel tests, each with every fourth seed.
 const PARTS: u64 = 4;
 
@@ -202,6 +204,16 @@ fn deadlines_hold_through_stalls_suspends_and_extensions() {
     for branch in Rare::ALL {
         assert!(seen.rare[branch as usize] > 0, "no history reaches {branch:?}");
     }
+}
+
+#[test]
+fn a_run_that_goes_wrong_keeps_a_healthy_checkpoint_and_frees_its_machines() {
+    let seeds = seeds(UNATTENDED);
+    let n = seeds.len() as u64;
+    let seen = live_through(Kind::Unattended, seeds);
+    assert!(seen.pauses_ended > n / 10, "{seen:?}");
+    assert!(seen.collapses_ended > n / 10, "{seen:?}");
+    assert!(seen.healthy_named > n / 10, "{seen:?}");
 }
 
 #[test]

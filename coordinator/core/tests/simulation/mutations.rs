@@ -1,6 +1,7 @@
 //! Deliberate bugs, which show that each invariant catches one. They change the effects, deadlines and status
 //! that the core returns; the core itself has no test code.
 
+mod health;
 mod operations;
 mod storage;
 mod timing;
@@ -16,6 +17,7 @@ use m2t_coordinator_core::{Effect, Input, JournalRecord, Notice, RunFailure};
 use crate::history::{History, Kind};
 use crate::observed::{Observed, is_order};
 use crate::variants::Variants;
+pub(crate) use health::HealthBug;
 use operations::OperationBug;
 pub(crate) use storage::StorageBug;
 use timing::TimingBug;
@@ -70,6 +72,7 @@ pub(crate) enum Mutation {
     ClosesTooEarly,
     /// Never sends the rendezvous.
     KeepsTheMeetingPoint,
+    Health(HealthBug),
     Operation(OperationBug),
     Storage(StorageBug),
     Timing(TimingBug),
@@ -77,7 +80,11 @@ pub(crate) enum Mutation {
 }
 
 /// Every mutation, and the invariant that must catch it.
-const CAUGHT_BY: [(Mutation, &str); 45] = [
+const CAUGHT_BY: [(Mutation, &str); 49] = [
+    (Mutation::Health(HealthBug::OverlooksTheCollapse), "healthy_kept"),
+    (Mutation::Health(HealthBug::ForgetsTheMeasures), "healthy_kept"),
+    (Mutation::Health(HealthBug::PausesForEver), "pause_bounded"),
+    (Mutation::Health(HealthBug::EndsEveryPause), "pause_bounded"),
     (Mutation::Operation(OperationBug::LeavesOneCopy), "work_at_risk"),
     (Mutation::HidesTheRisk, "work_at_risk"),
     (Mutation::Operation(OperationBug::ReportsPlannedRates), "schedule"),
@@ -192,7 +199,11 @@ impl Mutation {
             Self::Storage(bug) => bug.tamper(seen, effects),
             Self::Verification(bug) => bug.tamper(seen, effects),
             Self::Operation(bug) => bug.tamper(seen, effects),
-            Self::ShowsTooFew | Self::HidesAnOutage | Self::HidesTheRisk | Self::TellsDeadlinesLate => {}
+            Self::Health(_)
+            | Self::ShowsTooFew
+            | Self::HidesAnOutage
+            | Self::HidesTheRisk
+            | Self::TellsDeadlinesLate => {}
         }
     }
 
@@ -207,6 +218,7 @@ impl Mutation {
         match self {
             Self::Verification(bug) => bug.distort(&mut heard),
             Self::Timing(bug) => bug.distort(&mut heard),
+            Self::Health(bug) => bug.distort(&mut heard),
             Self::Operation(bug) => bug.distort(&mut heard),
             _ => {}
         }
@@ -442,6 +454,7 @@ fn each_bug_is_caught_by_its_invariant_and_by_no_other() {
             Mutation::Verification(_) => Kind::Faulty,
             Mutation::Operation(OperationBug::LeavesOneCopy) => Kind::Uneven,
             Mutation::Operation(_) => Kind::Operated,
+            Mutation::Health(_) => Kind::Unattended,
             _ => Kind::Chaos,
         };
 

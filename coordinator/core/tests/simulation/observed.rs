@@ -1,5 +1,6 @@
 //! Observations from inputs and effects, independent of the core, so that the invariants need not trust it.
 
+mod health;
 mod schedule;
 mod stored;
 mod suspects;
@@ -20,6 +21,7 @@ use m2t_common::{DeviceId, DeviceIndex, Generation, MachineName, Placement, Step
 use m2t_coordinator_core::{Effect, Input, JournalRecord, Notice, RequestId, StreamId};
 
 use crate::machine::DEVICES;
+use health::Health;
 use schedule::Schedules;
 use stored::Stored;
 use suspects::Suspects;
@@ -66,6 +68,8 @@ pub(crate) struct Handled<'a> {
 pub(crate) struct Settled<'a> {
     pub(crate) status: &'a Status,
     pub(crate) reloaded: &'a Status,
+    /// When the next tick is due.
+    pub(crate) deadline: Option<Timestamp>,
     /// Ledger of the rebuilt core; `None` if the journal has not grown.
     pub(crate) account: Option<&'a RunLedger>,
     /// Steps of the checkpoints on disk.
@@ -92,6 +96,7 @@ pub(crate) struct Observed {
     /// Checkpoints in the journal.
     pub(crate) checkpoints: BTreeSet<CheckpointName>,
     pub(crate) stored: Stored,
+    pub(crate) health: Health,
     pub(crate) suspects: Suspects,
     /// Last step that counts, according to the journal.
     pub(crate) counted: Step,
@@ -145,6 +150,7 @@ impl Observed {
             durable: Generation(0),
             checkpoints: BTreeSet::new(),
             stored: Stored::default(),
+            health: Health::default(),
             suspects: Suspects::default(),
             counted: Step(0),
             metrics: Step(0),
@@ -225,6 +231,7 @@ impl Observed {
     pub(crate) fn fold(&mut self, event: &Event<'_>) {
         self.stored.fold(event, &self.streams);
         self.fold_risk(event);
+        self.health.fold(event);
         match event {
             Event::Started { journal, metrics } => {
                 let plan = TrainingPlan {
@@ -233,6 +240,7 @@ impl Observed {
                 };
                 let mut known = Self::new(plan, self.min_devices);
                 known.schedules.sent = std::mem::take(&mut self.schedules.sent);
+                known.health.pause_limit = self.health.pause_limit;
                 known.suspects.verify_every = self.suspects.verify_every;
                 known.suspects.ever_wrong = std::mem::take(&mut self.suspects.ever_wrong);
                 *self = Self {

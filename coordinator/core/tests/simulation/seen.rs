@@ -39,6 +39,10 @@ pub(crate) struct Seen {
     pub(crate) rebalanced: u64,
     /// Generations whose last step a deadline changed.
     pub(crate) retimed: u64,
+    /// Runs that ended themselves, and messages with the command that continues from a healthy checkpoint.
+    pub(crate) pauses_ended: u64,
+    pub(crate) collapses_ended: u64,
+    pub(crate) healthy_named: u64,
     /// Histories that took each rare branch.
     pub(crate) rare: [u64; Rare::ALL.len()],
 }
@@ -68,6 +72,9 @@ impl Seen {
         self.sliced += more.sliced;
         self.rebalanced += more.rebalanced;
         self.retimed += more.retimed;
+        self.pauses_ended += more.pauses_ended;
+        self.collapses_ended += more.collapses_ended;
+        self.healthy_named += more.healthy_named;
         for (all, more) in self.rare.iter_mut().zip(more.rare) {
             *all += more;
         }

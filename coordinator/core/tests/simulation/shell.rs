@@ -2,20 +2,26 @@
 
 mod survey;
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use m2t_common::protocol::machine::{RunOutcome, StateSource};
 use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::protocol::status::Status;
+use m2t_common::quality::Measures;
+use m2t_common::quality::verdict::MeasureHistory;
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::records::ledger::{Deadline, RunLedger};
 use m2t_common::{DeviceId, Generation, Step, Timestamp};
 use m2t_coordinator_core::{
-    Core, CoreSettings, DiskState, Effect, EndCause, Input, JournalRecord, Notice, Survey, extend,
+    Core, CoreSettings, DiskState, Effect, EndCause, HaltCause, Input, JournalRecord, Notice, RunFailure,
+    Survey, extend,
 };
 
 use crate::history::Setting;
 use crate::invariants::{Violation, violated};
-use crate::mutations::{Mutation, StorageBug};
+use crate::mutations::{HealthBug, Mutation, StorageBug};
 use crate::network::{Network, Packet};
 use crate::observed::{Event, Handled, Observed, Over, Settled};
 use crate::seen::Seen;
@@ -59,6 +65,8 @@ pub(crate) struct Shell {
     pub(crate) disk: Disk,
     /// Last step of the metrics file.
     metrics: Step,
+    /// Of the steps that the metrics file has, or had before they were undone.
+    measures: BTreeMap<Step, Measures>,
     observed: Observed,
     /// Length of the journal when it was last reloaded, and the status of the core that was rebuilt from it.
     reloaded: (usize, Status),
@@ -85,8 +93,15 @@ impl Shell {
             Some(Mutation::Storage(StorageBug::KeepsNoEpoch)) => 0,
             _ => setting.keep_every,
         };
+        let pause_limit = match mutation {
+            Some(Mutation::Health(HealthBug::PausesForEver)) => 0,
+            Some(Mutation::Health(HealthBug::EndsEveryPause)) => 1,
+            _ => setting.pause_limit,
+        };
+        let on_collapse = setting.on_collapse;
         let toml = format!(
-            "{NETWORK}world = 4\nbatch = 16\nsteps = {total}\nwarmup_epochs = 1\n[run]\nkeep_checkpoints = 2\nrestarts = {restarts}\nverify_every = {every}\nkeep_every = {keep_every}"
+            "{NETWORK}world = 4\nbatch = 16\nsteps = {total}\nwarmup_epochs = 1\n[run]\nkeep_checkpoints = 2\nrestarts = {restarts}\nverify_every = {every}\nkeep_every = {keep_every}\n\
+             pause_limit = \"{pause_limit}s\"\non_collapse = \"{on_collapse}\""
         );
         let toml = toml.as_str();
         let settings = CoreSettings {
@@ -97,6 +112,7 @@ impl Shell {
             replace_wait: setting.replace_wait,
             deadline: None,
             job_stop: None,
+            continuation: Some("m2t train --init ".into()),
             data: "/data".into(),
             output: "/output".into(),
             probe: run.into(),
@@ -107,6 +123,7 @@ impl Shell {
         let mut observed = Observed::new(plan, setting.min_devices as usize);
         observed.suspects.verify_every = every;
         observed.stored.keep_every = setting.keep_every;
+        observed.health.pause_limit = Duration::from_secs(setting.pause_limit);
 
         let mut timing = Timing::default();
         timing.is_timed = setting.time.is_some();
@@ -123,6 +140,7 @@ impl Shell {
             n_durable: 0,
             disk: Disk::AtOnce,
             metrics: Step(0),
+            measures: BTreeMap::new(),
             mutation,
             fuse: None,
             verifying: Vec::new(),
@@ -186,6 +204,7 @@ impl Shell {
         let disk = DiskState {
             samples: self.metrics,
             metrics: self.metrics,
+            measures: self.measures_up_to(self.metrics),
             ..cluster.storage.open(self.has_weights.then(storage::weights))
         };
         self.input(now, &Input::Started(disk), network, cluster);
@@ -193,6 +212,14 @@ impl Shell {
         if lag_ms != 0 {
             self.input(now, &Input::ClockMoved { lag_ms }, network, cluster);
         }
+    }
+
+    pub(crate) fn measures_up_to(&self, upto: Step) -> MeasureHistory {
+        let mut history = MeasureHistory::default();
+        for (step, measures) in self.measures.range(..=upto) {
+            history.add(*step, measures.clone(), &self.settings.recipe);
+        }
+        history
     }
 
     /// Passes an input to the core and carries out its effects, unless the process crashes in between.
@@ -359,6 +386,7 @@ impl Shell {
         self.look(&Event::Settled(Settled {
             status: &status,
             reloaded: &reloaded,
+            deadline: self.core.next_deadline(),
             account: account.as_ref(),
             disk: &cluster.storage.disk,
         }));
@@ -386,7 +414,10 @@ impl Shell {
             }
             Effect::Send { stream, message } => network.send(Packet::Down(stream, message)),
             Effect::Close { stream } => network.send(Packet::DownEnded(stream)),
-            Effect::WriteMetrics(_) => self.seen.steps += 1,
+            Effect::WriteMetrics(line) => {
+                self.seen.steps += 1;
+                self.measures.insert(line.report.step, line.report.measures);
+            }
             Effect::VerifyCheckpoint(report) => self.verifying.push(report),
             Effect::ImportWeights(_) => self.is_importing = true,
             Effect::SetAsideLate { name, generation }
@@ -426,6 +457,13 @@ impl Shell {
                 self.seen.undecided += u64::from(notice.kind() == "results_without_majority");
             }
             Notice::Rebalanced { .. } => self.seen.rebalanced += 1,
+            Notice::LastHealthy { advice } => {
+                self.seen.healthy_named += u64::from(advice.contains("#continue"))
+            }
+            Notice::Failed(RunFailure::Halted { cause, .. }) => match cause {
+                HaltCause::Paused { .. } => self.seen.pauses_ended += 1,
+                HaltCause::Collapsed => self.seen.collapses_ended += 1,
+            },
             Notice::Retimed { .. } => self.seen.retimed += 1,
             Notice::WentBack { .. } => self.seen.went_back += 1,
             Notice::CutOff { .. } => self.seen.cut_off += 1,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use m2t_common::protocol::machine::{GroupSpec, StateSource, StopRequest};
 use m2t_common::protocol::report::{DeviceEvent, Rendezvous, StepReport};
 use m2t_common::protocol::status::ALONE_INTERVAL;
+use m2t_common::quality::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
 use m2t_common::recipe::schedule::Stretch;
 use m2t_common::{DeviceId, Generation, MachineName, Step};
 
@@ -20,6 +21,8 @@ use crate::timing::STEP_TIME;
 const CHECKPOINT_EVERY: u64 = 3;
 /// Milliseconds between two attempts to write the last checkpoint of a group.
 const RETRY_DELAY: u64 = 2_000;
+
+pub(crate) const HEALTHY_RANK: f64 = 50.0;
 
 /// State shared by the trainers of one generation, in place of Gloo's collectives.
 #[derive(Debug, Default)]
@@ -55,6 +58,12 @@ pub(crate) struct Cluster {
     pub(crate) small: BTreeSet<DeviceId>,
     /// Pairs of machines of which the first cannot connect to the second.
     pub(crate) cut: BTreeSet<(MachineName, MachineName)>,
+    /// Whether steps that are measured for the first time show a collapse, and whether the next step is not finite.
+    pub(crate) is_collapsed: bool,
+    pub(crate) is_diverged: bool,
+    /// Steps between measures; 0 for none.
+    measure_every: u64,
+    ranks: BTreeMap<u64, f64>,
     pub(crate) storage: Storage,
     pub(crate) arithmetic: Arithmetic,
     /// The time in milliseconds.
@@ -107,6 +116,7 @@ impl Cluster {
             total: setting.total,
             is_large: setting.is_large,
             is_timed: setting.time.is_some(),
+            measure_every: setting.measure_every,
             now: 1_000,
             ..Self::default()
         };
@@ -144,6 +154,20 @@ impl Cluster {
             peer_wait: duration.checked_sub(own),
             ..report(step)
         }
+    }
+
+    /// A step that is repeated has the same measures.
+    fn measure(&mut self, step: u64) -> Measures {
+        if !step.is_multiple_of(self.measure_every) {
+            return Measures::new();
+        }
+
+        let rank = if self.is_collapsed { 1.0 } else { HEALTHY_RANK };
+        let rank = *self.ranks.entry(step).or_insert(rank);
+        Measures::from([
+            (EFFECTIVE_RANK.to_owned(), rank),
+            (FEATURE_SPREAD.to_owned(), 0.5),
+        ])
     }
 
     fn last_step(&self, group: &GroupSpec) -> u64 {
@@ -414,6 +438,16 @@ impl Process {
     fn commit(&mut self, group: GroupSpec, at: u64, cluster: &mut Cluster) -> Vec<DeviceEvent> {
         let last = cluster.last_step(&group);
         let shared = cluster.groups.entry(self.generation).or_default();
+        if cluster.is_diverged && !shared.outcomes.contains_key(&at) {
+            shared.agreed = Some((at, StopRequest::Stop));
+            self.stage = Stage::Stepping { group };
+            return vec![DeviceEvent::NotFinite {
+                step: Step(at + 1),
+                reason: Some("the loss is not finite".to_owned()),
+                is_skipped: false,
+            }];
+        }
+
         let compute = || {
             cluster
                 .arithmetic
@@ -435,6 +469,7 @@ impl Process {
         let needs_fallback = outcome.check.is_some() && cluster.arithmetic.verify_every > 1;
         let mut report = StepReport {
             check: outcome.check,
+            measures: cluster.measure(at + 1),
             ..cluster.timed_report(&group, &self.device, at + 1)
         };
         if cluster.is_timed {

@@ -156,6 +156,8 @@ impl World {
                         .break_device(&self.machines[pick(index)].device(device), &mut self.cluster);
                 }
             }
+            Action::ToggleCollapse => self.cluster.is_collapsed ^= true,
+            Action::ToggleDivergence => self.cluster.is_diverged ^= true,
             Action::ResumeFrom(step) => self.resume_from(Step(step)),
             Action::Elastic => self.ask(OperatorCommand::Elastic),
             Action::Deadline(seconds) => self.set_deadline(seconds),
@@ -198,6 +200,7 @@ impl World {
         self.powered_off.clear();
         self.shell.fuse = None;
         self.cluster.without_data.clear();
+        self.cluster.is_diverged = false;
         self.set_disk(Disk::AtOnce);
         self.cluster.cut.clear();
         let full = &mut self.cluster.storage.full;
@@ -407,6 +410,9 @@ impl World {
             self.input(&Input::WeightsImported(Ok(checkpoint(0))));
         } else if let Some((after, checkpoints)) = self.shell.restoring.take() {
             let restored = self.cluster.storage.restore(after, &checkpoints);
+            if let (Ok(()), Some(last)) = (&restored, checkpoints.last()) {
+                self.input(&Input::MeasuresRead(self.shell.measures_up_to(last.step)));
+            }
             self.input(&Input::Restored(restored.map(|()| Vec::new())));
         }
     }

@@ -23,9 +23,11 @@ pub(crate) struct Evaluations {
     pub(crate) teacher_pass: Option<TeacherPass>,
     pub(crate) measures: MeasureHistory,
     /// Whether this process has warned of the present collapse.
-    is_collapse_told: bool,
+    pub(crate) is_collapse_told: bool,
     /// Whether it has reported that the online probe has no held-out images.
     is_lack_told: bool,
+    /// The step of a collapsed or diverged state, until the last healthy checkpoint is named.
+    pub(crate) unadvised: Option<Step>,
 }
 
 /// Progress of the current evaluation, in rounds.
@@ -80,6 +82,7 @@ impl Evaluations {
         self.teacher_pass = None;
         self.lines.retain(|line| line.step <= after);
         self.measures.truncate_after(after);
+        self.unadvised = self.unadvised.filter(|step| *step <= after);
     }
 
     /// Takes the measures of a committed step, and warns when they begin to show a collapse.
@@ -91,6 +94,7 @@ impl Evaluations {
         let was_told = std::mem::replace(&mut self.is_collapse_told, collapse.is_some());
         if !was_told && let Some(verdict) = collapse {
             out.notify(Notice::Judged { verdict });
+            self.unadvised = Some(report.step);
         }
     }
 

@@ -194,11 +194,24 @@ impl Core {
 
         let resume_from = self.journal.start_step();
         self.give_up_reports(resume_from);
+        self.report_unsaved_steps(resume_from);
+        if let Some(failure) = self.conclude_halt() {
+            return self.fail(failure);
+        }
+
         self.phase.stop(resume_from);
         self.end(Notice::Stopped {
             resume_from,
             is_paused: self.journal.paused,
         });
+    }
+
+    /// Warns if the run continues from `kept` although it has committed later steps.
+    pub(crate) fn report_unsaved_steps(&mut self, kept: Step) {
+        let reached = self.progress.committed;
+        if kept < reached {
+            self.notify(Notice::Unsaved { reached, kept });
+        }
     }
 
     pub(crate) fn fail(&mut self, failure: RunFailure) {

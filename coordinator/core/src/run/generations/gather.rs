@@ -247,6 +247,7 @@ impl Core {
         });
 
         self.give_up_reports(start);
+        self.report_unsaved_steps(start);
         self.rewind(start);
         self.regroup.lost.clear();
         if let Some(timer) = &mut self.regroup.timer {

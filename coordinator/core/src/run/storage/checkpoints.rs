@@ -7,7 +7,7 @@ use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::protocol::status::PhaseName;
 use m2t_common::quality::evaluation::EvaluationLine;
-use m2t_common::quality::verdict;
+use m2t_common::quality::verdict::{self, MeasureHistory};
 use m2t_common::records::ownership::{Ownership, RunRecords};
 use m2t_common::{DeviceId, Generation, Recipe, Step};
 
@@ -41,6 +41,7 @@ pub(crate) struct CheckpointHandler<'a> {
     journal: &'a mut Journal,
     out: &'a mut Output,
     evaluations: &'a [EvaluationLine],
+    measures: &'a MeasureHistory,
     probe: &'a str,
     recipe: &'a Recipe,
     last_step: Option<Step>,
@@ -211,9 +212,20 @@ impl CheckpointHandler<'_> {
         Vec::from_iter(steps.filter(|step| self.recipe.run.keeps_epoch_at(*step, per_epoch)))
     }
 
+    /// Returns the step of the newest checkpoint that is known to be healthy, because the next measures may show a collapse.
+    /// Also returns the last such step before the first collapse, because an encoder that recovers has lost what it had learnt.
+    fn last_healthy(&self) -> impl Iterator<Item = Step> {
+        let steps = self.journal.checkpoints.keys().map(CheckpointName::step);
+        let mut healthy = steps.filter(|step| self.measures.is_healthy(*step));
+
+        let newest = healthy.clone().next_back();
+        let unharmed = healthy.rfind(|step| Some(*step) < self.measures.first_collapse);
+        newest.into_iter().chain(unharmed)
+    }
+
     /// Deletes all checkpoints but the newest `run.keep_checkpoints`. Also keeps the newest one up to the
     /// last agreement of all devices, because it is known to be good (see `desync`), the one before unchecked steps,
-    /// the best evaluated one, and those of `run.keep_every`.
+    /// the best evaluated one, the last healthy ones, and those of `run.keep_every`.
     /// An evaluation arrives before the next checkpoint does, so the newest is always there to be the best.
     /// `whole` is the step of the checkpoint that was just verified.
     fn keep_newest(&mut self, whole: Step) {
@@ -240,6 +252,7 @@ impl CheckpointHandler<'_> {
         let mut spared = BTreeSet::from([self.journal.start_step()]);
         spared.extend(regular.clone().rev().take(n_newest));
         spared.extend(self.kept_epochs());
+        spared.extend(self.last_healthy());
         spared.extend(regular.rev().find(|step| *step <= self.journal.last_agreed));
         spared.extend(self.before_unchecked_steps(whole).map(CheckpointName::step));
         spared.extend(verdict::best_steps(self.evaluations, is_candidate));
@@ -286,6 +299,7 @@ impl Core {
             journal: &mut self.journal,
             out: &mut self.out,
             evaluations: &self.evaluations.lines,
+            measures: &self.evaluations.measures,
             probe: &self.settings.probe,
         }
     }

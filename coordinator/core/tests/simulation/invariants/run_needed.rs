@@ -1,6 +1,6 @@
 //! No run fails while enough healthy devices are connected: those without a failure since the last committed step.
 
-use m2t_coordinator_core::{Effect, Notice};
+use m2t_coordinator_core::{Effect, Notice, RunFailure};
 
 use super::holds;
 use crate::observed::{Event, Observed};
@@ -13,7 +13,10 @@ pub(super) fn check(seen: &Observed, event: &Event<'_>) -> Result<(), String> {
     else {
         return Ok(());
     };
-    if matches!(failure, m2t_coordinator_core::RunFailure::TooLittleTime { .. }) {
+    if matches!(
+        failure,
+        RunFailure::TooLittleTime { .. } | RunFailure::Halted { .. }
+    ) {
         return Ok(());
     }
 

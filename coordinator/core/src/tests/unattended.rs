@@ -1,0 +1,182 @@
+//! Runs that go wrong while nobody watches: the checkpoint that stays, and the pause that ends.
+
+use std::time::Duration;
+
+use m2t_common::Step;
+use m2t_common::protocol::machine::RunOutcome;
+use m2t_common::protocol::operator_command::OperatorCommand;
+use m2t_common::protocol::report::{DeviceEvent, StepReport};
+use m2t_common::protocol::status::PhaseName;
+use m2t_common::quality::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
+use m2t_common::recipe::OnCollapse;
+
+use super::{Story, checkpoint, report};
+use crate::{DiskState, Effect, Input, RequestId};
+
+const LIMIT: u64 = 600_000;
+
+impl Story {
+    fn measured_step(&mut self, rank: f64) {
+        let next = self.core.status().progress.unwrap().step.next();
+        let measures = [
+            (EFFECTIVE_RANK.to_owned(), rank),
+            (FEATURE_SPREAD.to_owned(), 0.5),
+        ];
+        self.news_of_all(&DeviceEvent::Stepped(StepReport {
+            measures: Measures::from(measures),
+            ..report(next.0)
+        }));
+    }
+
+    fn stop_with_checkpoint(&mut self) {
+        let step = self.core.status().progress.unwrap().step;
+        self.checkpoint();
+        self.news_of_all(&DeviceEvent::Stopped { step });
+    }
+
+    fn kept(&self) -> Vec<u64> {
+        Vec::from_iter(self.core.journal.checkpoints.keys().map(|name| name.step().0))
+    }
+
+    fn last_event(&self, kind: &str) -> String {
+        let events = self.core.status().events;
+        events.into_iter().rfind(|event| event.kind == kind).unwrap().text
+    }
+
+    fn command(&mut self, command: OperatorCommand) {
+        let request = RequestId(1);
+        self.input(Input::Command { request, command });
+    }
+}
+
+/// Returns a run that has paused at step 2, after a healthy step 1.
+fn diverged(limit: u64) -> Story {
+    let mut story = Story::training(4);
+    story.core.settings.recipe.run.pause_limit = Duration::from_millis(limit);
+    story.measured_step(50.0);
+    story.checkpoint();
+    story.step();
+    story.news_of_all(&DeviceEvent::NotFinite {
+        step: Step(3),
+        reason: Some("the loss is not finite".to_owned()),
+        is_skipped: false,
+    });
+    story.stop_with_checkpoint();
+    assert_eq!(story.core.phase(), PhaseName::Paused);
+    story
+}
+
+#[test]
+fn the_last_healthy_checkpoint_stays_only_after_a_collapse() {
+    for (ranks, kept) in [
+        (&[50.0, 50.0, 50.0, 50.0, 50.0][..], &[4, 5][..]),
+        (&[50.0, 50.0, 1.0, 1.0, 1.0], &[2, 4, 5]),
+        (&[50.0, 1.0, 9.0, 9.0, 1.0, 1.0, 1.0], &[1, 4, 6, 7]),
+        (&[1.0, 1.0, 1.0], &[2, 3]),
+    ] {
+        let mut story = Story::training(4);
+        for rank in ranks {
+            story.measured_step(*rank);
+            story.checkpoint();
+        }
+        assert_eq!(story.kept(), kept, "{ranks:?}");
+        assert_eq!(story.core.phase(), PhaseName::Training);
+    }
+}
+
+#[test]
+fn the_named_checkpoint_is_not_replaced_by_one_that_was_still_being_verified() {
+    let mut story = Story::training(4);
+    story.measured_step(50.0);
+    story.checkpoint();
+    story.measured_step(50.0);
+    story.news(1, 0, DeviceEvent::Checkpointed(checkpoint(2)));
+    story.measured_step(1.0);
+    story.checkpoint();
+    assert_eq!(story.notices(), ["checkpoint_complete"]);
+
+    story.input(Input::CheckpointVerified(checkpoint(2)));
+    let advice = story.last_event("healthy_checkpoint");
+    assert!(
+        advice.ends_with("m2t train --init step-000000002#continue"),
+        "{advice}"
+    );
+    assert!(advice.contains("run.on_collapse=fail"), "{advice}");
+}
+
+#[test]
+fn a_collapse_ends_the_run_with_a_checkpoint_on_request() {
+    let mut story = Story::training(4);
+    story.core.settings.recipe.run.on_collapse = OnCollapse::Fail;
+    story.measured_step(50.0);
+    story.checkpoint();
+    assert_eq!(story.core.phase(), PhaseName::Training);
+
+    story.measured_step(1.0);
+    assert_eq!(story.core.phase(), PhaseName::Draining);
+    story.stop_with_checkpoint();
+    assert_eq!(story.last.last(), Some(&Effect::Exit(RunOutcome::Halted)));
+    assert_eq!(story.kept(), [1, 2]);
+    assert!(
+        story
+            .last_event("run_failed")
+            .ends_with("step-000000001#continue")
+    );
+}
+
+#[test]
+fn a_pause_after_a_fault_ends_the_run_at_its_limit_and_the_next_start_tries_again() {
+    let mut story = diverged(LIMIT);
+    assert!(story.last_event("paused").contains("the run ends in 10 min"));
+    story.wait(LIMIT - 1, &[1, 2]);
+    assert_eq!(story.core.phase(), PhaseName::Paused);
+    assert_eq!(story.core.next_deadline(), Some(story.now_after(1)));
+
+    story.now += 1;
+    story.input(Input::Tick);
+    assert_eq!(story.last.last(), Some(&Effect::Exit(RunOutcome::Halted)));
+    assert!(
+        story
+            .last_event("run_failed")
+            .ends_with("step-000000001#continue")
+    );
+
+    let again = Story::resumed(4, story.journal, DiskState::default());
+    assert_eq!(again.core.phase(), PhaseName::Gathering);
+}
+
+#[test]
+fn a_pause_without_a_limit_lasts_and_names_the_keys() {
+    let mut story = diverged(0);
+    assert!(story.last_event("not_finite").contains("run.on_not_finite=stop"));
+    assert!(story.last_event("paused").contains("--set run.pause_limit="));
+    story.wait(1_000 * LIMIT, &[1, 2]);
+    assert_eq!(story.core.phase(), PhaseName::Paused);
+}
+
+#[test]
+fn an_operator_holds_or_ends_a_limited_pause() {
+    for command in [OperatorCommand::Pause, OperatorCommand::Resume] {
+        let mut story = diverged(LIMIT);
+        story.command(command);
+        story.wait(2 * LIMIT, &[1, 2]);
+        assert!(!story.core.phase().is_over(), "{}", story.phase_and_reason());
+    }
+}
+
+#[test]
+fn a_stop_without_its_checkpoint_says_what_is_lost() {
+    let mut story = Story::training(4);
+    story.step();
+    story.checkpoint();
+    story.step();
+    story.input(Input::Stop);
+    story.wait(4_000, &[]);
+    story.wait(4_000, &[]);
+
+    assert_eq!(story.core.phase(), PhaseName::Stopped);
+    assert_eq!(
+        story.last_event("steps_lost"),
+        "step 2 has no checkpoint, so the run repeats the steps after 1"
+    );
+}
