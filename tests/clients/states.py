@@ -3,6 +3,7 @@
 Works in the current folder, which has photographs in set/ and tiny.toml; see tests/commands/python.rs.
 """
 
+import contextlib
 import json
 import math
 import shutil
@@ -28,13 +29,13 @@ WORDS = {
 }
 
 
-def command(line: str, codes: tuple[int, ...] = (0,)) -> None:
+def command(line: str) -> None:
     """Turns the warnings of m2t into those of Python, and its failure into an exception."""
     done = subprocess.run(["m2t", *line.split()], capture_output=True, text=True, timeout=300, check=False)
     for said in (done.stderr + done.stdout).splitlines():
         if said.startswith("warning") or " WARN " in said:
             warnings.warn(said, stacklevel=1)
-    if done.returncode not in codes:
+    if done.returncode != 0:
         raise m2t.Error(done.stderr)
 
 
@@ -72,7 +73,9 @@ def lose_accuracy(line: dict[str, Any]) -> None:
 def make_runs() -> None:
     """The last checkpoint of each run has the state of its name. That of step 1 is healthy."""
     command(f"train {TINY} --set steps=2 --set run.evaluate=light -o healthy")
-    command(f"train {TINY} --set steps=4 --lr 1e12 --set run.on_not_finite=stop -o diverged", (0, 1, 3))
+    diverging = "--lr 1e6 --set weight_decay=0.5 --set run.on_not_finite=stop"
+    with contextlib.suppress(m2t.Error):
+        command(f"train {TINY} --set steps=4 {diverging} -o diverged")
     shutil.copytree("healthy", "collapsed")
     rewrite("collapsed/metrics.jsonl", collapse)
     Path("collapsed/evaluations.jsonl").unlink()
@@ -85,7 +88,7 @@ def make_runs() -> None:
 def every_use_reports_the_state(state: str) -> None:
     run, file, labels = m2t.Run(state), f"{state}.pth", "set/train"
     module = m2t.load_encoder("initial.safetensors")
-    once = f"{TINY} --set steps=1 --set run.measured_images=0"
+    once = f"{TINY} --set steps=1 --set run.measured_images=0 --set low_dim=32 --set run.on_not_finite=stop"
     # A diverged encoder has no features to learn from.
     refusing = {
         "knn": lambda: command(f"knn {state} --data set/train"),
@@ -94,6 +97,8 @@ def every_use_reports_the_state(state: str) -> None:
         "choose": lambda: m2t.choose(run, "set/val", f"{state}.csv", count=2),
         "export --labels": lambda: run.export(f"{state}-classifier.pth", labels=labels),
         "eval": lambda: command(f"eval {state} --data set/train {HERE} --world 1 -b 48 --epochs 1 -o {state}-linear"),
+        "--init": lambda: command(f"train {once} --init {state} -o {state}-init"),
+        "--distill": lambda: command(f"train {once} --distill {state} -o {state}-distill"),
     }
     uses = refusing | {
         "export": lambda: run.export(file),
@@ -106,11 +111,9 @@ def every_use_reports_the_state(state: str) -> None:
         "load_encoder of the file": lambda: m2t.load_encoder(file),
         "load_weights of the file": lambda: m2t.load_weights(module, file),
     }
-    # Their first step would not be finite, which is not the subject here.
+    # These need the results of uses that were refused.
     if state != "diverged":
         uses |= {
-            "--init": lambda: command(f"train {once} --init {state} -o {state}-init"),
-            "--distill": lambda: command(f"train {once} --distill {state} -o {state}-distill"),
             "load_classifier": lambda: m2t.load_classifier(f"{state}-classifier.pth"),
             "export of the evaluation": lambda: m2t.Run(f"{state}-linear").export(f"{state}-linear.onnx"),
         }
@@ -121,7 +124,9 @@ def every_use_reports_the_state(state: str) -> None:
             assert not said, (name, said)
             continue
         assert said and WORDS[state] in said[0], (state, name, said)
-        assert state == "untrained" or "healthy checkpoint of step 1" in said[0], (state, name, said)
+        # An imported run has no other checkpoint.
+        is_alone = state == "untrained" or name == "embed of the import"
+        assert is_alone or "healthy checkpoint of step 1" in said[0], (state, name, said)
         assert state == "diverged" or len(said) == 1, (state, name, said)
 
     card = Path(f"{state}.md").read_text()
