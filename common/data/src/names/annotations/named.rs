@@ -11,8 +11,25 @@ use crate::names::tree::{Kind, Tree};
 impl Location {
     /// Takes those of the `paths` that lie within this location.
     pub(crate) fn with_annotations(mut self, paths: &[PathBuf]) -> Self {
-        self.annotations = paths.iter().filter_map(|path| self.relative(path)).collect();
+        let mut within = Vec::from_iter(paths.iter().filter_map(|path| self.relative(path)));
+        for rest in paths.iter().filter_map(|path| self.after_star(path)) {
+            within.push(format!("*{rest}").into());
+            within.extend(rest.strip_prefix('/').map(PathBuf::from));
+        }
+
+        self.annotations = within;
         self
+    }
+
+    /// Returns what follows the first `*` of a pattern, if that also stands for folders around this location.
+    fn after_star<'a>(&self, pattern: &'a Path) -> Option<&'a str> {
+        let (before, rest) = pattern.to_str()?.split_once('*')?;
+        let (folder, start) = before.rsplit_once('/')?;
+        let own = self.volume.canonical(&self.folder).ok()?;
+        let between = own
+            .strip_prefix(self.volume.canonical(folder.as_ref()).ok()?)
+            .ok()?;
+        (between != "" && between.to_str()?.starts_with(start)).then_some(rest)
     }
 
     /// Returns `path` as the tree of this location spells it, if it lies within. Both may lead through links.

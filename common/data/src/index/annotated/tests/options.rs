@@ -62,6 +62,8 @@ fn named_masks_pair_in_any_layout_and_are_never_trained_on() {
         ),
         ("bilder/foto_N.png", "umrisse/rand_N.png", "umrisse", ""),
         ("a/N.jpg", "a/N.png", "*.png", ""),
+        ("a/N.jpg", "a/N.png", "*.png", "a"),
+        ("a/scans/N.png", "a/drawn/N.png", "*/drawn", "a"),
         ("scans/N/a.png", "drawn/N/a.png", "drawn", "scans"),
     ] {
         let nth = |pattern: &str, n: &str| pattern.replace('N', n);
