@@ -270,7 +270,12 @@ fn folders_without_images(tree: &Tree, selection: &Selection) -> Result<Option<N
     }
 
     let are_classes = !with_images.contains(OsStr::new("")) && tree.classes.is_empty();
-    if !are_classes || tree.rules < LayoutRules::Third || selection.purpose == Purpose::All {
+    // A run that has begun notices lost images by its fingerprint, and can do without the masks that a folder had.
+    if !are_classes
+        || tree.known.is_some()
+        || tree.rules < LayoutRules::Third
+        || selection.purpose == Purpose::All
+    {
         return Ok(None);
     }
 

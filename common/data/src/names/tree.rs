@@ -63,7 +63,7 @@ pub(crate) struct Tree {
     pub(crate) stamps: Vec<(PathBuf, Times)>,
     pub(crate) notes: Vec<Note>,
     /// See [`Location::known`].
-    known: Option<PathSet>,
+    pub(crate) known: Option<PathSet>,
     /// The files and folders on the volume that the tree is made of.
     pub(crate) paths: Vec<PathHash>,
     /// The images and archives that are not known.

@@ -39,7 +39,7 @@ impl Run {
             form,
             recipe: resolve(RecipeSource::Preset("8x_v100_100e"), &[], None).unwrap(),
         };
-        for (split, n_images, n_labels, shade) in [("train", 6, 4, 0), ("val", 3, 3, 50)] {
+        for (split, n_images, n_labels, shade) in [("train", 6u8, 4, 0), ("val", 3, 3, 50)] {
             for number in 0..n_images {
                 let image = png(
                     (16, 12),
@@ -153,7 +153,9 @@ fn labels_that_are_added_half_written_edited_or_deleted_change_nothing() {
         |run| fs::remove_file(run.path(&run.file_of("train", 2))).unwrap(),
         |run| {
             for split in ["train", "val"] {
-                fs::remove_dir_all(run.path(&run.file_of(split, 0)).parent().unwrap()).unwrap();
+                let folder = run.path(&run.file_of(split, 0)).with_file_name("");
+                fs::remove_dir_all(&folder).unwrap();
+                fs::create_dir(folder).unwrap();
             }
         },
     ];
