@@ -193,7 +193,7 @@ class Script:
         for steps in [STEPS, 4 * STEPS, 16 * STEPS]:
             run = self.train("run", steps, wait=False)
             metrics = Path("run/metrics.jsonl")
-            while not (metrics.exists() and metrics.stat().st_size) and not run._ends_soon():
+            while not (metrics.exists() and metrics.stat().st_size) and not run._ends_soon(None):
                 time.sleep(0.01)
             run.stop()
             if len(run.metrics()["loss"]) < steps:
