@@ -24,6 +24,7 @@ fn a_reload_knows_what_was_journalled_and_the_next_generation_is_higher() {
         found: vec![found(1)],
         damaged: vec![],
         metrics: Step(0),
+        chained: Step(0),
         samples: Step(0),
         goodput: Default::default(),
     };
@@ -103,6 +104,7 @@ fn a_damaged_newest_checkpoint_gives_way_to_the_one_before() {
         found: vec![found(1)],
         damaged: vec![(CheckpointName::new(Step(2)), "cut".into())],
         metrics: Step(0),
+        chained: Step(0),
         samples: Step(0),
         goodput: Default::default(),
     };
@@ -127,6 +129,7 @@ fn the_registry_follows_the_disk() {
         found: vec![found(2), found(3), found(4)],
         damaged: vec![],
         metrics: Step(0),
+        chained: Step(0),
         samples: Step(0),
         goodput: Default::default(),
     };
@@ -155,6 +158,7 @@ fn a_lost_journal_is_replaced_by_the_checkpoints_and_their_data_set_binds() {
         found: vec![found(3)],
         damaged: vec![],
         metrics: Step(0),
+        chained: Step(0),
         samples: Step(0),
         goodput: Default::default(),
     };
@@ -281,6 +285,7 @@ fn a_run_whose_last_checkpoint_is_of_the_last_step_is_finished() {
         found: vec![found(12)],
         damaged: vec![],
         metrics: Step(0),
+        chained: Step(0),
         samples: Step(0),
         goodput: Default::default(),
     };

@@ -259,7 +259,7 @@ fn without_a_whole_checkpoint_within_one_cycle_the_operator_chooses() {
         assert!(
             story
                 .phase_and_reason()
-                .ends_with("--from 0 repeats them from there; m2t resume --from 6 accepts them")
+                .contains("--from 0 repeats them from there; m2t resume --from 6 accepts them; hint: ")
         );
         assert!(order(&mut story, OperatorCommand::Resume).contains("choose one with m2t resume --from"));
 

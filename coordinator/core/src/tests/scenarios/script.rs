@@ -205,6 +205,7 @@ impl Script {
             initial_weights: None,
             found,
             damaged: vec![],
+            chained: Step(0),
             samples: Step(0),
             metrics: self.metrics,
             goodput: Default::default(),
