@@ -221,7 +221,7 @@ fn a_partial_collapse_is_told_by_the_rank_of_the_start_also_after_a_restart() {
     let rank = &fixture.json("run/metrics.jsonl")[0]["initial_measures"]["effective_rank"];
     let raised = std::fs::read_to_string(&metrics)
         .unwrap()
-        .replacen(&rank.to_string(), "500.0", 1);
+        .replacen(&rank.to_string(), "2048.0", 1);
     std::fs::write(&metrics, raised).unwrap();
     let said = fixture.run(&format!("{train} --set steps=6 --extend"), 0);
     for (place, separator) in [("WARN ", "; "), ("warning   ", "\n          ")] {
