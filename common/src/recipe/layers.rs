@@ -62,6 +62,8 @@ impl Layers {
                 format!("base = {base} must be the name of a preset, as in base = \"8x_v100_100e\"");
             let base = base.as_str().ok_or_else(|| refuse(problem))?;
             self.preset(base).map_err(|error| refuse(error.to_string()))?;
+            // A file that is older than the online probe writes what it always has.
+            self.put("run.online_probe", false.into(), &ValueOrigin::Default);
         }
 
         check_length(own.get("steps").zip(own.get("epochs")), origin("steps"))?;

@@ -81,6 +81,11 @@ fn only_new_runs_of_published_presets_get_an_online_probe() {
     assert!(!has_probe("", Some(without.clone())));
     assert!(has_probe("run.online_probe=true", Some(without)));
     assert!(!resolved("clothing_demo", "").recipe.has_online_probe());
+    assert!(
+        !super::meant("base = \"8x_v100_100e\"", &[])
+            .unwrap()
+            .has_online_probe()
+    );
 }
 
 #[test]
