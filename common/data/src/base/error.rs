@@ -143,6 +143,12 @@ impl IndexError {
         }
     }
 
+    pub(crate) fn of_annotations(path: &Path, problem: impl Into<String>) -> Self {
+        let path = path.to_owned();
+        let problem = problem.into();
+        Self::Annotations { path, problem }
+    }
+
     pub(crate) fn missing(path: &Path) -> Self {
         match BucketUrl::is_meant(path) {
             true => Self::NoObject(path.to_owned()),

@@ -148,10 +148,8 @@ impl Annotations {
         }
 
         let shared = Arc::new(Shared {
-            ignored: ignored_classes(&classes, options).map_err(|problem| IndexError::Annotations {
-                path: data.to_owned(),
-                problem,
-            })?,
+            ignored: ignored_classes(&classes, options)
+                .map_err(|problem| IndexError::of_annotations(data, problem))?,
             sites: survey.sites,
             legend,
             rules: *rules,

@@ -101,10 +101,7 @@ impl Survey {
             }
             if let Some(path) = survey.options.paths.first() {
                 let problem = "no mask and no file of COCO, YOLO or Pascal VOC there fits an image; an annotation needs the name of its image";
-                return Err(IndexError::Annotations {
-                    path: path.clone(),
-                    problem: problem.to_owned(),
-                });
+                return Err(IndexError::of_annotations(path, problem));
             }
         }
 
@@ -298,6 +295,11 @@ fn graft(tree: &mut Tree, location: &Location, pattern: &Path, cache: &Cache) ->
     let base = folders
         .find(|path| !path.to_string_lossy().contains('*'))
         .unwrap_or(pattern);
+    if !Location::exists(base, cache)? {
+        let problem = "the path does not exist; correct --annotations";
+        return Err(IndexError::of_annotations(base, problem));
+    }
+
     let own_top = canonical(location, "".as_ref());
     if base.is_file() && base.file_name().and_then(ArchiveName::parse).is_none() {
         let file = base.canonicalize().map_err(IndexError::unreadable(base))?;
@@ -309,11 +311,8 @@ fn graft(tree: &mut Tree, location: &Location, pattern: &Path, cache: &Cache) ->
             let named = canonical(&other, &other.inner).join(pattern.strip_prefix(base).unwrap_or(pattern));
             let is_own = |path: &Path| location.files.is_empty() && path.starts_with(&own_top);
             let is_wanted = |path: &Path| named::matches(&named, path) && !is_own(path);
-            tree.graft(
-                whole_tree(&other, None)?,
-                &canonical(&other, "".as_ref()),
-                is_wanted,
-            );
+            let top = canonical(&other, "".as_ref());
+            tree.graft(whole_tree(&other, None)?, &top, is_wanted);
             tree.annotations.push(named);
         }
     }

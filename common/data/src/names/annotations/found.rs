@@ -278,10 +278,7 @@ pub(super) fn stated_size(width: f64, height: f64) -> Result<Option<[u32; 2]>, S
 
 /// Returns the error for a problem of a file. The problem ends with its remedy.
 pub(crate) fn refusal(tree: &Tree, file: usize) -> impl Fn(String) -> IndexError {
-    move |problem| IndexError::Annotations {
-        path: tree.describe(&tree.entries[file]),
-        problem,
-    }
+    move |problem| IndexError::of_annotations(&tree.describe(&tree.entries[file]), problem)
 }
 
 /// Returns what is wrong with a file. The failure of a bucket says nothing about it, and stays an error.

@@ -13,7 +13,7 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::rc::Rc;
 
-use itertools::Itertools;
+use itertools::{EitherOrBoth, Itertools, merge_join_by};
 
 use super::words::Words;
 use crate::names::part_name::PartName;
@@ -176,13 +176,11 @@ impl<'a> Pairing<'a> {
                 .filter(|image| image.n_marks() <= max_marks && are_near(folder, &image.folder.identity));
             let best = fitting.min_set_by_key(|image| {
                 let is_exact = file.is_certain && file.path.file_stem() == image.path.file_stem();
-                let shared = image
-                    .folder
-                    .identity
-                    .iter()
-                    .filter(|word| self.is_loose && folder.contains(word));
+                let closeness = self
+                    .is_loose
+                    .then(|| n_common_words(folder, &image.folder.identity));
                 (
-                    Reverse(shared.count()),
+                    Reverse(closeness),
                     !is_exact,
                     image.n_marks(),
                     !has_name_of(file.path, image.path),
@@ -226,6 +224,12 @@ fn have_one_split(one: &[String], other: &[String]) -> bool {
     let n_shared = one.iter().zip(other).take_while(|(a, b)| a == b).count();
     let names = [one, other].map(|words| words[n_shared..].iter().rev().find_map(PartName::parse));
     names.into_iter().flatten().map(|name| name.part).all_equal()
+}
+
+/// A word that occurs twice, as in `v1/scans/1`, counts twice only if both have it twice.
+fn n_common_words(one: &[String], other: &[String]) -> usize {
+    let pairs = merge_join_by(one.iter().sorted(), other.iter().sorted(), |a, b| a.cmp(b));
+    pairs.filter(EitherOrBoth::is_both).count()
 }
 
 /// Whether one list has all words of the other, in their order.

@@ -64,7 +64,7 @@ fn named_masks_pair_in_any_layout_and_are_never_trained_on() {
         ("a/N.jpg", "a/N.png", "*.png", ""),
         ("a/N.jpg", "a/N.png", "*.png", "a"),
         ("a/scans/N.png", "a/drawn/N.png", "*/drawn", "a"),
-        ("scans/N/a.png", "drawn/N/a.png", "drawn", "scans"),
+        ("v1/scans/N/a.png", "v1/drawn/N/a.png", "v1/drawn", "v1/scans"),
     ] {
         let nth = |pattern: &str, n: &str| pattern.replace('N', n);
         let images = ["1", "2"].map(|n| nth(image, n)).join(" ");
@@ -104,7 +104,10 @@ fn a_named_path_chooses_among_folders_and_formats() {
     }
 
     let set = set.with("other/9.png", mask());
-    for (named, cause) in [("missing", "does not exist"), ("other", "fits an image")] {
+    for (named, cause) in [
+        ("missing", "does not exist; correct --annotations"),
+        ("other", "fits an image"),
+    ] {
         let error = set
             .open_with("", None, &set.naming(named))
             .err()
