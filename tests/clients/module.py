@@ -228,5 +228,5 @@ if __name__ == "__main__":
     an_interrupt_stops_the_run_with_a_checkpoint()
     a_continued_run_is_followed_live()
     following_begins_at_a_step_and_waits_for_a_run_that_is_away()
-    a_run_does_not_outlive_python()
     only_a_second_keyboard_interrupt_is_a_second_interrupt()
+    a_run_does_not_outlive_python()

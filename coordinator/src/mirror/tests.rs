@@ -86,3 +86,23 @@ fn a_line_of_metrics_that_is_damaged_before_the_mirror_has_it_is_mended() {
     coordinator.complete_mirror().unwrap();
     world.check_result(&coordinator.digest().unwrap()).unwrap();
 }
+
+#[test]
+fn a_slow_link_does_not_leave_out_a_checkpoint_that_the_run_keeps_for_longer() {
+    let mut seen = Seen::default();
+    let mut world = World::new(0, &mut seen);
+    let Ok(Opened::Running(mut coordinator)) = world.start(Trouble::None) else {
+        panic!("the run does not start");
+    };
+    for _ in 0..20 {
+        if coordinator.newest_checkpoint() < Some(m2t_common::Step(6)) {
+            coordinator.step();
+            coordinator.deliver();
+            coordinator.write_all();
+        }
+    }
+
+    coordinator.mirror.as_mut().unwrap().pass().unwrap();
+    let mirrored = world.snapshot().unwrap().checkpoints;
+    assert_eq!(Vec::from_iter(mirrored.iter().map(|name| name.step().0)), [2, 6]);
+}

@@ -154,7 +154,7 @@ impl<'a> World<'a> {
         self.snapshot()?.checkpoints.last().map(CheckpointName::step)
     }
 
-    fn snapshot(&self) -> Option<Snapshot> {
+    pub(super) fn snapshot(&self) -> Option<Snapshot> {
         match StoredHead::read(&self.bucket.connect_to_read()).ok()? {
             StoredHead::Whole(head, _) => head.content().snapshot,
             _ => None,
