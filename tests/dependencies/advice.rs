@@ -37,7 +37,7 @@ const PRINTERS: &[(&str, &[&str])] = &[
         "common/data/src/index/labelled",
         &["m2t choose", "m2t export", "m2t predict"],
     ),
-    ("common/data/src/names/labels", &["m2t data arrange"]),
+    ("common/labels", &["m2t data arrange"]),
     ("common/data/src/storage/archive", &["m2t data pack"]),
     ("common/data/src/tools/arrange", &["m2t data arrange"]),
     ("common/data/src/tools/masks", &["m2t data pack"]),
@@ -66,6 +66,8 @@ const PRINTERS: &[(&str, &[&str])] = &[
     ("common/machine", &[WORKER]),
     ("common/machine/src/devices.rs", &[WORKER, TRAIN, "m2t doctor"]),
     ("common/coordinator-client", &[WORKER, TRAIN, "m2t status"]),
+    // A worker sends these refusals to its coordinator.
+    ("common/machine/src/survey/images.rs", RUNS),
     (
         "common/machine/src/survey/loader_speed.rs",
         &[TRAIN, "m2t doctor"],

@@ -35,7 +35,13 @@ const WITHIN: &[(&str, &[&str])] = &[
     ),
     (
         "m2t-data",
-        &["m2t-bucket", "m2t-common", "m2t-pictures", "m2t-system"],
+        &[
+            "m2t-bucket",
+            "m2t-common",
+            "m2t-labels",
+            "m2t-pictures",
+            "m2t-system",
+        ],
     ),
     (
         "m2t-decision",
@@ -53,6 +59,7 @@ const WITHIN: &[(&str, &[&str])] = &[
         &["m2t-common", "m2t-data", "m2t-system", "m2t-trainer-client"],
     ),
     ("m2t-network", &[]),
+    ("m2t-labels", &["m2t-common", "m2t-pictures"]),
     ("m2t-pictures", &["m2t-common", "m2t-system"]),
     ("m2t-program", &["m2t-common"]),
     ("m2t-run-files", &["m2t-common", "m2t-system"]),

@@ -163,7 +163,7 @@ fn verdict(report: &DatasetReport) -> String {
 
     if report.damaged.iter().all(lacks_bands) {
         return format!(
-            "{n} of {all} images need a choice of bands; check them with --bands, such as --bands 1,2,3"
+            "{n} of {all} images need a choice of bands; check them with m2t data check --bands, such as --bands 1,2,3"
         );
     }
 

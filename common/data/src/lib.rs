@@ -89,10 +89,10 @@ pub use index::{
 pub use loader::{Batch, ElementType, LoadError, Loader, LoaderSettings, Stopper, is_storage_away};
 pub use m2t_bucket::data_paths;
 pub use m2t_common::note::Note;
+pub use m2t_labels as labels;
 pub use m2t_pictures::augment::{self, Canvas, ViewKey, ViewParameters};
 pub use m2t_pictures::decode::{self, DecodeError, Decoder, Image, decode};
 pub use m2t_pictures::{findings, formats, thumbnail};
-pub use names::labels;
 pub use names::left_out::LeftOut;
 pub use names::tree::Progress;
 pub use storage::bucket::{bytes_of_buckets, give_up_room};

@@ -112,6 +112,7 @@ pub struct RunConfig {
     pub narrow_gpu_sums: bool,
     /// What follows a step that is not finite. Only `skip` can change the result.
     pub on_not_finite: OnNotFinite,
+    /// What follows measures that show a collapse or a divergence.
     pub on_collapse: OnCollapse,
     /// How long a pause lasts that no operator asked for, before the run fails; 0 for no limit.
     #[serde(with = "duration")]

@@ -6,7 +6,8 @@ use m2t_common::Step;
 pub use m2t_common::network::tensors::{NamedBytes, TensorRef};
 use safetensors::Dtype;
 
-use crate::tensor_table::ONLINE_PROBE;
+/// Name of the online probe's matrix. It is stored with a state, but no digest and no snapshot has it.
+pub const ONLINE_PROBE: &str = "online_probe";
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Snapshot {

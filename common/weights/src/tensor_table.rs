@@ -10,13 +10,11 @@ use itertools::iproduct;
 use m2t_common::network::layout::{LayoutPrefix, ParameterLayout, STATISTICS, sides};
 use m2t_common::recipe::{Recipe, TeacherStatistics};
 
+use crate::snapshot::ONLINE_PROBE;
 use crate::state_spec::StateSpec;
 
 /// Name of the factor on the next step's loss, a vector of one number.
 pub const LOSS_SCALE: &str = "float16.loss_scale";
-
-/// Name of the online probe's matrix. It is stored with a state, but no digest and no snapshot has it.
-pub const ONLINE_PROBE: &str = "online_probe";
 
 /// Statistics by the prefix of their names, "" if shared, otherwise "rank3.": mean and variance of the
 /// student, then of the teacher.

@@ -245,7 +245,7 @@ pub fn probe(options: &ClassifyOptions, ridge: Option<f64>, masks: &MaskOptions)
     if masks.masks || options.encoder.annotated.options().are_given() {
         anyhow::ensure!(
             ridge.is_none(),
-            m2t_common::usage!("--ridge does not apply to masks or boxes; leave it out")
+            m2t_common::usage!("m2t probe --ridge does not apply to masks or boxes; leave it out")
         );
         let Some(found) = masks::find(options, &own)? else {
             m2t_common::refuse!("--data has no masks or boxes; name them with --annotations");

@@ -16,6 +16,7 @@ use m2t_common::counted;
 use m2t_common::note::Note;
 use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::{AnnotationOptions, ImageRules};
+use m2t_labels::part_name::Part;
 use m2t_pictures::class_map::{Object, Shape, numbers_objects};
 use m2t_pictures::legend::{Histogram, Legend};
 use m2t_system::parallel;
@@ -25,7 +26,6 @@ use crate::base::cache::Cache;
 use crate::base::error::{DamagedFile, IndexError};
 use crate::names::annotations::Content;
 use crate::names::layout::some_of;
-use crate::names::part_name::Part;
 use split::Shared;
 use survey::{Item, Site, Survey};
 

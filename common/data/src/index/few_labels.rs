@@ -2,11 +2,11 @@
 
 use m2t_common::note::Note;
 use m2t_common::recipe::sampler::Sample;
+use m2t_labels::means_unlabelled;
 
 use super::{Index, Opener};
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
-use crate::names::labels::means_unlabelled;
 
 /// What people call the folder of the images that they have labelled, beside that of the others.
 pub(super) const LABELLED: [&str; 2] = ["labelled", "labeled"];

@@ -13,6 +13,7 @@ use m2t_bucket::data_paths;
 use m2t_common::note::Note;
 use m2t_common::recipe::sampler::Sample;
 use m2t_common::{counted, some_of};
+use m2t_labels::{self as labels, Draw, LabelFile, TableOptions};
 
 use super::given::{GivenImages, files_meant, identity, of_files};
 use super::merge::{Member, regroup};
@@ -20,7 +21,6 @@ use super::{Index, few_labels};
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
 use crate::names::archive_name::ArchiveName;
-use crate::names::labels::{self, Draw, LabelFile, TableOptions};
 
 pub struct LabelRequest<'a> {
     /// Folders or archives of class folders, and tables.

@@ -318,7 +318,7 @@ impl<'a> Opener<'a> {
         if part != location.inner {
             let is_part = part
                 .iter()
-                .any(|name| crate::names::part_name::PartName::parse(name).is_some());
+                .any(|name| m2t_labels::part_name::PartName::parse(name).is_some());
             let holds = if is_part {
                 "the parts of a data set"
             } else {

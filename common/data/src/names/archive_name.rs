@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 
-use super::part_name::PartName;
+use m2t_labels::part_name::PartName;
 
 /// In the order of preference among archives with one stem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

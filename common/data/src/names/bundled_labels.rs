@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use itertools::Itertools;
 use m2t_common::counted;
 use m2t_common::note::Note;
+use m2t_labels::{LabelFile, TableOptions, parse};
 use m2t_system::parallel;
 
-use super::labels::{LabelFile, TableOptions, parse};
 use super::layout::{LayoutRules, Selection};
 use super::tree::{DEVKIT, Entry, GROUND_TRUTH, KAGGLE_TABLE, Kind, META, TINY_TABLE, Tree};
 use crate::base::FileKind;

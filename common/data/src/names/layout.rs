@@ -19,9 +19,9 @@ use std::path::{Path, PathBuf};
 use itertools::Itertools;
 use m2t_common::counted;
 use m2t_common::note::Note;
+use m2t_labels::part_name::held_out_among;
 
 use super::location::{Location, below};
-use super::part_name::held_out_among;
 use crate::base::error::IndexError;
 use parts::Parts;
 

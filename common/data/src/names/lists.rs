@@ -4,10 +4,10 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use m2t_common::recipe::RulesVersion;
+use m2t_labels as labels;
+use m2t_labels::part_name::{Part, PartName, held_out_among};
 use m2t_pictures::formats::is_image;
 
-use super::labels;
-use super::part_name::{Part, PartName, held_out_among};
 use crate::base::error::IndexError;
 use crate::storage::archive::members::class_name;
 

@@ -22,12 +22,12 @@ use std::sync::Arc;
 use itertools::Itertools;
 use m2t_bucket::BucketUrl;
 use m2t_common::recipe::RulesVersion;
+use m2t_labels::part_name::PartName;
 use m2t_pictures::formats::is_image;
 
 use super::PathSet;
 use super::archive_name::ArchiveName;
 use super::lists::{self, List};
-use super::part_name::PartName;
 use crate::base::FileKind;
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;

@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use m2t_common::recipe::RulesVersion;
+use m2t_labels::part_name::PartName;
+use m2t_labels::{self as labels, Draw, LabelFile, Labels, TableOptions};
 use m2t_pictures::formats::{READABLE, is_image};
-
-use crate::names::labels::{self, Draw, LabelFile, Labels, TableOptions};
-use crate::names::part_name::PartName;
 
 /// How an image gets into its class folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

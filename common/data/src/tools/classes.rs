@@ -8,10 +8,10 @@ mod folder_names;
 use std::collections::{BTreeMap, BTreeSet};
 
 use m2t_common::note::Note;
+use m2t_labels::part_name::{Part, PartName};
 
 use crate::index::{Index, IndexOrigin};
 use crate::names::layout::some_of;
-use crate::names::part_name::{Part, PartName};
 use folder_names::{is_like_class, kind_of_folders};
 
 const CONSEQUENCE: &str = "an accuracy then only says how well these folders are told apart; for one that means more, \

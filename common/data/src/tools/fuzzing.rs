@@ -5,8 +5,9 @@
 use std::collections::BTreeSet;
 use std::path::{Component, Path};
 
+use m2t_labels::{self as labels, LabelFile, TableOptions};
+
 use crate::names::bundled_labels;
-use crate::names::labels::{self, LabelFile, TableOptions};
 use crate::names::tree::as_unpacked;
 use crate::storage::archive::members::{Content, Member};
 use crate::storage::archive::{tar, zip};

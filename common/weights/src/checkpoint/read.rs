@@ -11,8 +11,7 @@ use safetensors::tensor::TensorView;
 
 use super::CheckpointError;
 use crate::safetensors_file::SafetensorsFile;
-use crate::snapshot::{NamedBytes, Snapshot};
-use crate::tensor_table::ONLINE_PROBE;
+use crate::snapshot::{NamedBytes, ONLINE_PROBE, Snapshot};
 use m2t_common::network::{DEFINITION, Network};
 
 const NO_PANIC: &str = "reading and hashing do not panic";

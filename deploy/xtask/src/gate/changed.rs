@@ -34,6 +34,7 @@ const NEAREST: &[(&str, &str)] = &[
     ("common/network/", OF_NETWORKS),
     ("common/coordinator-client/", OF_CLUSTERS),
     ("common/data/", OF_IMAGES),
+    ("common/labels/", OF_IMAGES),
     ("common/pictures/", OF_IMAGES),
     ("common/weights/", OF_NETWORKS),
     ("common/", OF_COMMANDS),

@@ -22,8 +22,8 @@ use m2t_torch::put_bytes;
 use m2t_weights::checkpoint::file;
 use m2t_weights::checkpoint::read::{damaged, require_file, require_state, unreadable, verify_others};
 pub use m2t_weights::checkpoint::{CheckpointError, CheckpointMetadata, find, manifest, read};
-use m2t_weights::snapshot::{SnapshotError, StateDigest, TensorRefs, TensorType};
-use m2t_weights::tensor_table::{ONLINE_PROBE, TensorEntry, TensorRow};
+use m2t_weights::snapshot::{ONLINE_PROBE, SnapshotError, StateDigest, TensorRefs, TensorType};
+use m2t_weights::tensor_table::{TensorEntry, TensorRow};
 use safetensors::tensor::{Metadata, TensorInfo};
 use tch::Tensor;
 

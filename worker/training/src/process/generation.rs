@@ -22,7 +22,7 @@ use m2t_encoder::evaluation::masks::MaskEvaluator;
 use m2t_encoder::hardware::Hardware;
 use m2t_encoder::state::{State, checkpoint};
 use m2t_run_files::checkpoints::CheckpointFolder;
-use m2t_torch::collective::Collective;
+use m2t_torch::collective::{Collective, ReduceOp};
 use m2t_weights::state_spec::StateSpec;
 use tch::Device;
 
@@ -36,7 +36,7 @@ use crate::training::context::GenerationContext;
 use crate::training::feed::Feed;
 use crate::training::group_exit::GroupExit;
 use crate::training::objective::{self, Objective};
-use crate::training::online_probe::{self, ProbeEvaluator};
+use crate::training::online_probe::ProbeEvaluator;
 use crate::training::step::Trainer;
 use crate::training::writer::CheckpointWriter;
 use crate::training::{GenerationEnd, TrainingLoop};
@@ -76,7 +76,7 @@ pub fn run(
         agree_on_ranges(config, kept, &*group)?;
         let state = kept.state.as_mut().context("the state is missing")?;
         process::warn_once(context, &state.spec);
-        online_probe::settle(context, state, probe_evaluator.as_ref(), &*group)?;
+        settle_online_probe(context, state, probe_evaluator.as_ref(), &*group)?;
 
         // A device that has just received its backbone has neither yet.
         let objective = &**kept
@@ -193,6 +193,34 @@ fn open_online_probe(
     let data = Arc::clone(&kept.data);
     let open = move || data.probe_evaluator(&recipe);
     Ok(Some(context.membership.run_detached(open)?))
+}
+
+/// Gives the state an online probe if the recipe wants one and any device has held-out images for it. Otherwise the run reports that it
+/// has none. A probe that exists keeps learning while the held-out images are away. All devices must call this.
+fn settle_online_probe(
+    context: &GenerationContext<'_>,
+    state: &mut State,
+    evaluator: Option<&ProbeEvaluator>,
+    group: &dyn Collective,
+) -> Result<(), GroupExit> {
+    let Some(evaluator) = evaluator else {
+        state.online_probe = None;
+        return Ok(());
+    };
+
+    let is_testable = group.combine(&[i64::from(evaluator.is_ok())], ReduceOp::Max)? == [1];
+    if is_testable && state.online_probe.is_none() {
+        state.add_online_probe(&context.config.recipe, context.index.n_class_folders());
+    }
+
+    if let Err(error) = evaluator
+        && !is_testable
+        && group.index() == 0
+    {
+        let reason = format!("{error:#}");
+        context.send(DeviceEvent::NoOnlineProbe { reason });
+    }
+    Ok(())
 }
 
 /// Creates the evaluator, and the objective and the teacher if the process has none yet.

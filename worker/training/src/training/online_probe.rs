@@ -8,7 +8,6 @@ use std::time::Instant;
 
 use anyhow::anyhow;
 use m2t_common::Slice;
-use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::quality::evaluation::{Evaluation, Method};
 use m2t_common::recipe::{EncoderKind, Recipe};
 use m2t_encoder::embedding::{Encoder, Pass, PassError};
@@ -19,7 +18,6 @@ use m2t_torch::collective::{Collective, Handle, ReduceOp};
 use m2t_torch::stream::upload;
 use tch::Tensor;
 
-use super::context::GenerationContext;
 use super::slice_images::SliceImages;
 
 /// The probe learns from at most so many images of a batch, which bounds its traffic and its cost on each device.
@@ -77,34 +75,6 @@ pub fn classes(images: &SliceImages<'_>) -> Vec<f32> {
     // If there are images without a class, the index has given them the number 0.
     let first = u32::from(images.index.n_class_folders() == images.index.n_classes());
     Vec::from_iter(images.classes().into_iter().map(|class| (class + first) as f32))
-}
-
-/// Gives the state a probe if the recipe wants one and any device has held-out images for it. Otherwise the run reports that it
-/// has none. A probe that exists keeps learning while the held-out images are away. All devices must call this.
-pub fn settle(
-    context: &GenerationContext<'_>,
-    state: &mut State,
-    evaluator: Option<&ProbeEvaluator>,
-    group: &dyn Collective,
-) -> Result<(), TorchError> {
-    let Some(evaluator) = evaluator else {
-        state.online_probe = None;
-        return Ok(());
-    };
-
-    let is_testable = group.combine(&[i64::from(evaluator.is_ok())], ReduceOp::Max)? == [1];
-    if is_testable && state.online_probe.is_none() {
-        state.add_online_probe(&context.config.recipe, context.index.n_class_folders());
-    }
-
-    if let Err(error) = evaluator
-        && !is_testable
-        && group.index() == 0
-    {
-        let reason = format!("{error:#}");
-        context.send(DeviceEvent::NoOnlineProbe { reason });
-    }
-    Ok(())
 }
 
 /// Tests the probe on the teacher's features of all held-out images. All devices must call this with the same state.

@@ -7,6 +7,7 @@ use itertools::Itertools;
 use m2t_bucket::BucketUrl;
 use m2t_common::note::Note;
 use m2t_common::recipe::AnnotationOptions;
+use m2t_labels::part_name::{Part, PartName};
 use m2t_pictures::legend::Histogram;
 
 use super::super::held_out::named_beside;
@@ -17,7 +18,6 @@ use crate::names::annotations::{self, Annotation, Content, Format, ObjectClasses
 use crate::names::archive_name::ArchiveName;
 use crate::names::layout::{Purpose, Selection};
 use crate::names::location::Location;
-use crate::names::part_name::{Part, PartName};
 use crate::names::tree::{Entry, Kind, Spool, Tree};
 
 /// The split of the held-out images that the user has named. Those found by their names then follow it.

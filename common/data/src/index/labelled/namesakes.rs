@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
 use m2t_common::recipe::sampler::Sample;
+use m2t_labels as labels;
 
 use crate::base::error::IndexError;
 use crate::index::given::{GivenImages, files_meant, identity};
-use crate::names::labels;
 
 /// Number of labelled images that are looked for in other folders.
 const N_PROBED: usize = 16;

@@ -7,13 +7,13 @@ use std::path::Path;
 use itertools::Itertools;
 use m2t_common::counted;
 use m2t_common::note::Note;
+use m2t_labels::part_name::PartName;
 
 use super::Request;
 use crate::base::error::IndexError;
 use crate::names::annotations::masks;
 use crate::names::archive_name::Format;
 use crate::names::layout::{LayoutRules, Purpose, Selection, some_of};
-use crate::names::part_name::PartName;
 use crate::names::tree::{Entry, Kind, Tree};
 use crate::storage::place::Framing;
 

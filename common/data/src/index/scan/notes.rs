@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use itertools::Itertools;
 use m2t_common::counted;
 use m2t_common::note::Note;
+use m2t_labels::part_name::PartName;
 use m2t_pictures::formats::{PNG, TIFF, is_among};
 
 use super::super::IndexDraft;
 use crate::names::layout::some_of;
-use crate::names::part_name::PartName;
 
 /// Among so few classes, any with a part's word in its name may be a part.
 const FEW_CLASSES: usize = 4;

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use itertools::Itertools;
 use m2t_common::counted;
 use m2t_common::note::Note;
+use m2t_labels::part_name::Part;
+use m2t_labels::text_of;
 use m2t_pictures::class_map::{IGNORE, Object, Shape};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -21,8 +23,6 @@ use super::found::{
 use super::words::may_have_mark;
 use crate::base::error::{DamagedFile, IndexError};
 use crate::base::limits::MAX_COCO;
-use crate::names::labels::text_of;
-use crate::names::part_name::Part;
 use crate::names::tree::Tree;
 
 /// The search ends after so many JSON files with other content.

@@ -7,6 +7,8 @@ use encoding_rs::{BIG5, EUC_KR, GBK, SHIFT_JIS, WINDOWS_1251, WINDOWS_1252};
 use itertools::Itertools;
 use m2t_common::error_chain;
 use m2t_common::note::Note;
+use m2t_labels::part_name::{Part, PartName};
+use m2t_labels::text_of;
 use m2t_pictures::class_map::{BACKGROUND, MAX_CLASSES, Object};
 use m2t_pictures::decode::MAX_PIXELS;
 use m2t_pictures::formats::is_among;
@@ -17,8 +19,6 @@ use super::words::Words;
 use crate::base::error::{DamagedFile, IndexError};
 use crate::base::limits::MAX_TABLE;
 use crate::base::spread;
-use crate::names::labels::text_of;
-use crate::names::part_name::{Part, PartName};
 use crate::names::tree::{Kind, Tree};
 
 /// Files that are read to recognise a format. Many may be empty, because their images show no object.

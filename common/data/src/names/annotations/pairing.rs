@@ -14,9 +14,9 @@ use std::path::Path;
 use std::rc::Rc;
 
 use itertools::{EitherOrBoth, Itertools, merge_join_by};
+use m2t_labels::part_name::PartName;
 
 use super::words::Words;
-use crate::names::part_name::PartName;
 use crate::names::tree::{Kind, Tree};
 
 /// Among more images of one name, only equal folders make a pair.

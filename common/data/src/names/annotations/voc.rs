@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::path::Path;
 
+use m2t_labels::part_name::{Part, PartName};
 use m2t_pictures::class_map::{Object, Shape};
 use quick_xml::events::Event;
 use serde::Deserialize;
@@ -12,7 +13,6 @@ use super::found::{
     stated_size,
 };
 use crate::base::error::IndexError;
-use crate::names::part_name::{Part, PartName};
 use crate::names::tree::Tree;
 
 #[derive(Deserialize)]

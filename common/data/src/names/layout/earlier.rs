@@ -7,9 +7,8 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 use m2t_common::recipe::RulesVersion;
+use m2t_labels::part_name::{Part, PartName};
 use m2t_pictures::formats::{is_among, is_image};
-
-use crate::names::part_name::{Part, PartName};
 
 /// The second rules know this many of the words for held-out parts.
 const N_HELD_OUT_WORDS: usize = 7;

@@ -5,9 +5,9 @@
 use std::ffi::OsStr;
 
 use itertools::Itertools;
+use m2t_labels::part_name::{Part, PartName};
 
 use super::Outline;
-use crate::names::part_name::{Part, PartName};
 
 /// From this number of other folders on, a part's name alone does not make a part.
 const MANY_CLASSES: usize = 5;

@@ -24,7 +24,7 @@ const UNLABELLED: [&str; 3] = ["unlabeled", "unlabelled", "unsupervised"];
 const PART: &str = "*";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Part {
+pub enum Part {
     Training,
     /// The position in [`HELD_OUT`].
     HeldOut(usize),
@@ -34,15 +34,15 @@ pub(crate) enum Part {
 
 /// A folder's name, split into the part and the words around it, which all parts of a data set share.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PartName {
-    pub(crate) part: Part,
-    pub(crate) data_set: Vec<String>,
+pub struct PartName {
+    pub part: Part,
+    pub data_set: Vec<String>,
     /// The digits of the name, such as the year in `train2017`.
-    pub(crate) digits: String,
+    pub digits: String,
 }
 
 impl PartName {
-    pub(crate) fn parse(name: impl AsRef<OsStr>) -> Option<Self> {
+    pub fn parse(name: impl AsRef<OsStr>) -> Option<Self> {
         let mut name = name.as_ref().to_string_lossy().to_lowercase();
         for spelling in ["held_out", "held-out", "held out", "hold_out", "hold-out"] {
             name = name.replace(spelling, "heldout");
@@ -64,16 +64,16 @@ impl PartName {
     }
 
     /// Whether the name has no other word, unlike the classes `bullet train` and `test tube`.
-    pub(crate) fn is_plain(&self) -> bool {
+    pub fn is_plain(&self) -> bool {
         self.data_set == [PART]
     }
 
-    pub(crate) fn is_held_out(&self) -> bool {
+    pub fn is_held_out(&self) -> bool {
         matches!(self.part, Part::HeldOut(_))
     }
 
     /// Orders held-out parts by how well they fit the training part `train`; the best is the smallest.
-    pub(crate) fn distance(&self, train: Option<&Self>) -> impl Ord + use<> {
+    pub fn distance(&self, train: Option<&Self>) -> impl Ord + use<> {
         let is_alike = train.is_some_and(|train| train.data_set == self.data_set);
         let has_same_digits = train.is_some_and(|train| train.digits == self.digits);
         (!is_alike, self.part, !has_same_digits)
@@ -93,10 +93,7 @@ impl Part {
 }
 
 /// Returns the one of `names` with the held-out images that belong to the training images called `train`.
-pub(crate) fn held_out_among<T: AsRef<OsStr> + Ord>(
-    names: impl Iterator<Item = T>,
-    train: &OsStr,
-) -> Option<T> {
+pub fn held_out_among<T: AsRef<OsStr> + Ord>(names: impl Iterator<Item = T>, train: &OsStr) -> Option<T> {
     let own = PartName::parse(train);
     let mut fitting = Vec::new();
     for name in names {

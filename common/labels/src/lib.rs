@@ -18,6 +18,7 @@ mod cvat;
 mod images;
 mod in_order;
 mod json;
+pub mod part_name;
 mod parts;
 mod records;
 mod table;
@@ -33,10 +34,10 @@ use columns::Columns;
 use images::{ImageNames, Match, folder_of, path_of, stem, tidy};
 use table::{Row, Table};
 
-pub(crate) use classes::means_unlabelled;
+pub use classes::means_unlabelled;
 pub use images::spellings;
-pub(crate) use parts::{other_split, split_in};
-pub(crate) use table::text_of;
+pub use parts::{other_split, split_in};
+pub use table::text_of;
 
 /// A spreadsheet takes a cell that begins with one of these for a formula, unless an apostrophe stands before it. The
 /// apostrophe itself is among them, so that programs can always remove a leading one.
@@ -128,7 +129,7 @@ pub fn lines(name: &str, bytes: &[u8]) -> Result<Vec<String>, String> {
 }
 
 /// Returns the cells of a table that look like the paths of images.
-pub(crate) fn paths_in(file: LabelFile<'_>) -> Result<BTreeSet<String>, String> {
+pub fn paths_in(file: LabelFile<'_>) -> Result<BTreeSet<String>, String> {
     let text = table::decode(file, &mut Vec::new())?;
     let mut cells: BTreeSet<String> = match entries(file, &text)? {
         Some(entries) => entries.into_iter().flat_map(|entry| entry.cells).collect(),
@@ -139,7 +140,7 @@ pub(crate) fn paths_in(file: LabelFile<'_>) -> Result<BTreeSet<String>, String> 
 }
 
 /// Whether the table has the header that `m2t choose` writes.
-pub(crate) fn is_of_choose(file: LabelFile<'_>) -> bool {
+pub fn is_of_choose(file: LabelFile<'_>) -> bool {
     let text = table::decode(file, &mut Vec::new()).unwrap_or_default();
     let header = text.lines().next().unwrap_or_default();
     let words = header

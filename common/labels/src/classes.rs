@@ -132,7 +132,7 @@ impl ClassNames {
 }
 
 /// Whether a folder or a one-hot column holds the images without a class, as CVAT's `no_label` and Roboflow's `Unlabeled` do.
-pub(crate) fn means_unlabelled(name: &str) -> bool {
+pub fn means_unlabelled(name: &str) -> bool {
     ["unlabelled", "unlabeled", "no_label"]
         .iter()
         .any(|word| name.eq_ignore_ascii_case(word))

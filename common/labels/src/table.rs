@@ -31,7 +31,7 @@ pub(super) struct Row<'a> {
 }
 
 /// Like [`decode`], for a file that no option describes. Returns `None` if it is not text.
-pub(crate) fn text_of(bytes: &[u8]) -> Option<String> {
+pub fn text_of(bytes: &[u8]) -> Option<String> {
     let options = &super::TableOptions::default();
     decode(
         LabelFile {

@@ -5,7 +5,7 @@ use std::path::Path;
 use itertools::Itertools;
 
 use super::table::Row;
-use crate::names::part_name::PartName;
+use crate::part_name::PartName;
 
 /// Headers of such columns, in lower case.
 const TITLES: [&str; 10] = [
@@ -82,7 +82,7 @@ pub(super) fn flag(cell: &str) -> Option<bool> {
 }
 
 /// Returns the split that the path in a row suggests, or else the name of its `table`, if `folder` holds another split.
-pub(crate) fn other_split(table: &Path, written: &str, folder: &Path) -> Option<&'static str> {
+pub fn other_split(table: &Path, written: &str, folder: &Path) -> Option<&'static str> {
     let of_path = written.rsplit('/').skip(1).take(2).find_map(split_in);
     let stated = of_path.or_else(|| split_in(&table.file_stem()?.to_string_lossy()))?;
 
@@ -92,7 +92,7 @@ pub(crate) fn other_split(table: &Path, written: &str, folder: &Path) -> Option<
 }
 
 /// Returns the split that the name of a file or folder mentions, if that is just one.
-pub(crate) fn split_in(name: &str) -> Option<&'static str> {
+pub fn split_in(name: &str) -> Option<&'static str> {
     let name = name.to_lowercase();
     let splits = name.split(|c: char| !c.is_alphabetic()).filter_map(|word| {
         match word.trim_end_matches("labels").trim_end_matches("set") {
