@@ -152,10 +152,13 @@ pub struct RunConfig {
     pub keep_duplicates: bool,
     /// Whether the feature map is evaluated on masks or boxes, whatever `evaluate` says.
     pub evaluate_masks: bool,
-    /// This key and the next three are the [`AnnotationOptions`].
+    /// Where the masks or boxes are; empty if their names show it.
     pub annotations: Vec<PathBuf>,
+    /// Classes whose pixels count for nothing.
     pub ignore_classes: Vec<String>,
+    /// Whether the values of masks number objects.
     pub instance_masks: bool,
+    /// Whether an image whose annotation has no object is unlabelled.
     pub skip_empty: bool,
     /// Training images that look like masks, as counted before the run began. Its verdict mentions them.
     #[serde(default, skip_serializing_if = "super::warm_start::is_default")]

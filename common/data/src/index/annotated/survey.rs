@@ -75,8 +75,10 @@ impl Survey {
         options: &AnnotationOptions,
         cache: &Cache,
     ) -> Result<Self, IndexError> {
-        let mut survey = Self::default();
-        survey.options = options.clone();
+        let mut survey = Self {
+            options: options.clone(),
+            ..Self::default()
+        };
         survey.options.paths = options.paths_at(data);
         for mut location in Location::resolve(data, cache)? {
             let same = begun.iter().find(|begun| begun.path() == location.path());

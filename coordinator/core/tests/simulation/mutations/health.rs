@@ -38,7 +38,7 @@ impl HealthBug {
             }
             (Self::ForgetsTheMeasures, Input::Started(disk)) => disk.measures = MeasureHistory::default(),
             (Self::ForgetsTheMeasures, Input::MeasuresRead(measures)) => {
-                *measures = MeasureHistory::default()
+                *measures = MeasureHistory::default();
             }
             _ => {}
         }
