@@ -69,6 +69,9 @@ fn diagnose<T: DeserializeOwned>(layers: &Layers, key: &str, error: &ReadError) 
             };
         }
         _ if is_duration => wrong_duration(key, &written),
+        ReadError::Type if matches!(key, "run.annotations" | "run.ignore_classes") => {
+            format!("{key} = {written} must be a list of texts in quotes, such as [\"11\"]")
+        }
         ReadError::Type => format!("{key} = {written} must be {}", expected(default, &written)),
         ReadError::Other(message) => format!("{key}: {message}"),
     };

@@ -37,7 +37,9 @@ The keys of `[run]` may change when a run is resumed. All other keys must stay t
 ";
 
 /// Valid values of the keys whose range depends on other keys, or is no interval.
-const BESIDE_OTHERS: [(&str, &str); 8] = [
+const BESIDE_OTHERS: [(&str, &str); 10] = [
+    ("run.annotations", "a list of paths"),
+    ("run.ignore_classes", "a list of names"),
     ("images.bands", "none, one or three numbers of channels"),
     ("images.listing", "1, 2"),
     ("run.evaluation_rules", "1, 2"),

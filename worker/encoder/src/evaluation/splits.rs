@@ -164,7 +164,6 @@ impl Evaluator {
             "its {} classes would take too much memory",
             train.n_class_folders()
         );
-        ensure!(recipe.global_batch() > 1, "the batch has only one image");
 
         let settings = EvaluationSettings {
             limits: None,

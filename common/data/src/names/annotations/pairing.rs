@@ -228,7 +228,7 @@ fn have_one_split(one: &[String], other: &[String]) -> bool {
 
 /// A word that occurs twice, as in `v1/scans/1`, counts twice only if both have it twice.
 fn n_common_words(one: &[String], other: &[String]) -> usize {
-    let pairs = merge_join_by(one.iter().sorted(), other.iter().sorted(), |a, b| a.cmp(b));
+    let pairs = merge_join_by(one.iter().sorted(), other.iter().sorted(), Ord::cmp);
     pairs.filter(EitherOrBoth::is_both).count()
 }
 
