@@ -172,7 +172,7 @@ fn keys_of_operation_that_can_change_the_result_are_not_called_harmless() {
         "mixed_arithmetic = \"allow\"",
         "on_not_finite = \"skip\"",
     ] {
-        let text = format!("base = \"8x_v100_100e\"\n[run]\n{setting}\n");
+        let text = format!("base = \"8x_v100_100e\"\n[run]\nonline_probe = true\n{setting}\n");
         let (code, said) = printed(&["diff", "8x_v100_100e", &file(&folder, "other.toml", &text)]);
         assert_eq!(code, ExitCode::SUCCESS);
         assert!(said.contains("(can change the result)"), "{said}");

@@ -80,14 +80,14 @@ fn checkpoints_come_and_go_with_the_journal() {
 }
 
 #[test]
-fn a_checkpoint_of_before_this_start_is_as_old_as_its_manifest() {
+fn a_checkpoint_of_before_this_start_is_as_old_as_its_state_although_it_is_registered_again() {
     let folder = tempfile::tempdir().unwrap();
     let name = CheckpointName::new(Step(8));
     let path = folder.path().join("checkpoints").join(name.as_str());
     std::fs::create_dir_all(&path).unwrap();
-    let manifest = std::fs::File::create(path.join(m2t_common::protocol::manifest::MANIFEST_FILE)).unwrap();
+    let state = std::fs::File::create(path.join(STATE_FILE)).unwrap();
     let written = UNIX_EPOCH + std::time::Duration::from_millis(1_700_000_000_250);
-    manifest.set_modified(written).unwrap();
+    state.set_modified(written).unwrap();
     let report = CheckpointReport {
         name,
         step: Step(8),
@@ -96,7 +96,7 @@ fn a_checkpoint_of_before_this_start_is_as_old_as_its_manifest() {
         cost: CheckpointCost::default(),
     };
     let found = m2t_coordinator_core::FoundCheckpoint {
-        report,
+        report: report.clone(),
         n_samples: 9,
         origin: None,
     };
@@ -104,7 +104,18 @@ fn a_checkpoint_of_before_this_start_is_as_old_as_its_manifest() {
         found: vec![found],
         ..DiskState::default()
     };
-    let newest = RunHistory::new(folder.path(), &disk).newest_checkpoint().unwrap();
+    let history = RunHistory::new(folder.path(), &disk);
+
+    let notice = Notice::Checkpoint {
+        name: report.name.clone(),
+        cost: report.cost,
+    };
+    history.observe(&Effect::Persist(JournalRecord::Checkpoint(report)));
+    history.observe(&Effect::Notify {
+        at: Timestamp(1_800_000_000_000),
+        notice,
+    });
+    let newest = history.newest_checkpoint().unwrap();
     assert_eq!(newest.at, Some(Timestamp(1_700_000_000_250)));
 }
 

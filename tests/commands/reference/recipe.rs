@@ -219,7 +219,7 @@ fn of_any(default: &str) -> Result<&'static str> {
 }
 
 fn published() -> Result<String> {
-    let mut text = "\n## Published runs\n\nEach run sets these keys on top of the defaults:\n\n".to_owned();
+    let mut text = "\n## Published runs\n\nEach run turns on `run.online_probe`, and sets these keys on top of the defaults:\n\n".to_owned();
     let columns = ["world", "batch", "optimizer", "lr256", "weight_decay", "epochs"];
     let _ = writeln!(
         text,
@@ -228,7 +228,13 @@ fn published() -> Result<String> {
     );
     let _ = writeln!(text, "| --- |{}", " --- |".repeat(columns.len()));
     for name in names() {
-        let table = find(&name).context("a name that is listed is known")?;
+        let mut table = find(&name).context("a name that is listed is known")?;
+        let run = table.remove("run").map(|run| run.to_string());
+        anyhow::ensure!(
+            run.as_deref() == Some("{ online_probe = true }"),
+            "the published run {name} has [run] {run:?}"
+        );
+
         let own: Vec<&String> = table
             .keys()
             .filter(|key| !columns.contains(&key.as_str()))
