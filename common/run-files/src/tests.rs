@@ -183,11 +183,11 @@ fn the_later_of_two_evaluations_counts_and_impossible_ones_do_not() {
 
 #[test]
 fn a_recipe_differs_from_the_defaults_in_what_was_written() {
-    let sets = ["lr256=0.3".to_owned(), "run.keep_checkpoints=5".to_owned()];
+    let sets = ["run.online_probe=false", "lr256=0.3", "run.keep_checkpoints=5"].map(str::to_owned);
     let changed = load("8x_v100_200e", &sets, None, |_| unreachable!())
         .unwrap()
         .recipe;
-    let plain = load("8x_v100_100e", &[], None, |_| unreachable!())
+    let plain = load("8x_v100_100e", &sets[..1], None, |_| unreachable!())
         .unwrap()
         .recipe;
     let record = |recipe| RecipeRecord::parse(&serde_json::to_vec(recipe).unwrap()).unwrap();

@@ -140,7 +140,7 @@ mod tests {
         let weights = weights.set_requires_grad(true);
         let inputs = OnlineProbe::new(3, 2, CPU).standardise(&examples(), Mode::Training);
         let logits = inputs.narrow(0, 0, 3).matmul(&weights.tr());
-        (logits.cross_entropy_for_logits(&Tensor::from_slice(&[0i64, 1, 2])) * 3.0).backward();
+        (-logits.log_softmax(1, None).trace()).backward();
 
         probe.learn(&examples(), 1.0);
         let expected = before.lerp(&weights.grad(), 1.0 - BETAS[0]);
