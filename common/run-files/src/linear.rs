@@ -110,6 +110,8 @@ pub fn accuracy(line: &EvaluationLine) -> String {
 #[cfg(test)]
 mod tests {
     use m2t_common::recipe::EncoderKind;
+    use m2t_common::recipe::presets::IMAGENET_IMAGES;
+    use m2t_common::recipe::resolve::{RecipeSource, resolve};
     use m2t_common::{Generation, Step};
 
     use super::*;
@@ -136,6 +138,46 @@ mod tests {
             outcomes: None,
         };
         serde_json::to_string(&line).unwrap()
+    }
+
+    /// Writes the manifest of ImageNet's last step, less `n_missing`.
+    fn write_manifest(folder: &Path, preset: &str, sets: &[&str], n_missing: u64) {
+        let sets = Vec::from_iter(sets.iter().map(ToString::to_string));
+        let recipe = resolve(RecipeSource::Preset(preset), &sets, None).unwrap();
+        let step = recipe.plan(IMAGENET_IMAGES).unwrap().schedule.total_steps - n_missing;
+        let manifest = serde_json::json!({
+            "format": 1, "step": step, "n_samples": IMAGENET_IMAGES, "recipe_digest": recipe.digest(), "recipe": recipe,
+            "state_digest": "d", "files": [{"name": STATE_FILE, "size": 0, "blake3": ""}],
+        });
+        fs::create_dir_all(folder).unwrap();
+        fs::write(folder.join(MANIFEST_FILE), manifest.to_string()).unwrap();
+        fs::write(folder.join(STATE_FILE), "").unwrap();
+    }
+
+    #[test]
+    fn the_published_accuracy_ends_the_evaluation_of_a_finished_published_run() {
+        let folder = tempfile::tempdir().unwrap();
+        let run = folder.path();
+        let head = ["linear.classes=1000", "linear.digest=\"d\""];
+        write_manifest(&run.join("checkpoints/step-000400320"), "linear_byol", &head, 0);
+        let result = EvaluationLine {
+            step: Step(400_320),
+            n_images: 50_000,
+            ..serde_json::from_str(&line(80, Method::Linear, 140)).unwrap()
+        };
+        fs::write(
+            run.join(EVALUATIONS),
+            serde_json::to_string(&result).unwrap() + "\n",
+        )
+        .unwrap();
+
+        write_manifest(&run.join(ENCODER), "32x_v100_100e", &[], 0);
+        let summary = accuracy_summary(run).unwrap();
+        let paper = "paper 70.00 % top-1 against the published 70.3 % for 32x_v100_100e (-0.30)\n";
+        assert!(summary.ends_with(paper), "{summary}");
+
+        write_manifest(&run.join(ENCODER), "32x_v100_100e", &[], 312);
+        assert!(!accuracy_summary(run).unwrap().contains("paper"));
     }
 
     #[test]

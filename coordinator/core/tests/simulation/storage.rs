@@ -112,10 +112,7 @@ impl Storage {
     }
 
     pub(crate) fn restore(&mut self, after: Step, checkpoints: &[CheckpointReport]) -> Result<(), String> {
-        if checkpoints
-            .iter()
-            .any(|report| !self.undone.contains_key(&report.step.0))
-        {
+        if !self.can_restore(checkpoints) {
             return Err("they were deleted".to_owned());
         }
 
@@ -124,6 +121,12 @@ impl Storage {
             self.put(report, self.undone[&report.step.0].clone());
         }
         Ok(())
+    }
+
+    pub(crate) fn can_restore(&self, checkpoints: &[CheckpointReport]) -> bool {
+        checkpoints
+            .iter()
+            .all(|report| self.undone.contains_key(&report.step.0))
     }
 
     /// Returns the generation of this run that wrote the checkpoint of `step`, if that is whole.

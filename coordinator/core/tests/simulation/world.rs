@@ -408,11 +408,22 @@ impl World {
         } else if std::mem::take(&mut self.shell.is_importing) {
             self.cluster.storage.store(&checkpoint(0), None);
             self.input(&Input::WeightsImported(Ok(checkpoint(0))));
-        } else if let Some((after, checkpoints)) = self.shell.restoring.take() {
+        } else {
+            self.restore_undone();
+        }
+    }
+
+    /// The model's disk changes together with the answer that lets the journal follow it, so the measures go first.
+    fn restore_undone(&mut self) {
+        if let Some((_, checkpoints)) = &self.shell.restoring
+            && let Some(last) = checkpoints.last()
+            && self.cluster.storage.can_restore(checkpoints)
+        {
+            self.input(&Input::MeasuresRead(self.shell.measures_up_to(last.step)));
+        }
+
+        if let Some((after, checkpoints)) = self.shell.restoring.take() {
             let restored = self.cluster.storage.restore(after, &checkpoints);
-            if let (Ok(()), Some(last)) = (&restored, checkpoints.last()) {
-                self.input(&Input::MeasuresRead(self.shell.measures_up_to(last.step)));
-            }
             self.input(&Input::Restored(restored.map(|()| Vec::new())));
         }
     }
