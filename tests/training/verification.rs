@@ -252,7 +252,7 @@ fn devices_that_differ_without_a_majority_pause_the_run_and_nothing_is_undone_be
     assert!(
         paused
             .reason
-            .ends_with("m2t resume repeats them from step 8; m2t resume --from 15 accepts them"),
+            .contains("m2t resume repeats them from step 8; m2t resume --from 15 accepts them; hint:"),
         "{paused:?}"
     );
     assert!(!has_quarantined(&paused) && checkpoint(&cluster, 15).exists());

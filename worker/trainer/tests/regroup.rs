@@ -208,7 +208,9 @@ fn peer(store: RendezvousStore, generation: u64, index: usize) -> Gloo {
 
 /// Returns for each device whether it needs the state.
 fn needs(group: &dyn Collective, own: i64) -> Vec<i64> {
-    group.gather(&[own]).unwrap().concat()
+    // A device says whether it has the step, and gives the shape of its online probe.
+    let rows = group.gather(&[1 - own, 0, 0]).unwrap();
+    rows.iter().map(|row| 1 - row[0]).collect()
 }
 
 #[test]
