@@ -76,7 +76,7 @@ async fn show(options: &StatusOptions, out: &mut impl Write) -> anyhow::Result<E
 }
 
 /// The fields of a status that outlast the coordinator.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct StatusAtRest {
     phase: PhaseName,
     reason: String,
@@ -105,13 +105,10 @@ fn at_rest(run: &Path, outcome: RunOutcome, as_json: bool) -> anyhow::Result<Str
             "the run in {shown} is stopped; the command that began it continues it from step {step}"
         ),
         step,
-        comparison: None,
-        miou_comparison: None,
-        closeness: None,
-        verdicts: Vec::new(),
         mismatches: m2t_run_files::account(run, &mut Warnings::default())
             .map(|ledger| ledger.mismatches)
             .unwrap_or_default(),
+        ..StatusAtRest::default()
     };
 
     let mut rows = String::new();

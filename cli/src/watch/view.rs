@@ -29,6 +29,7 @@ const OF_REGROUPS: [&str; 6] = [
     "device_failed",
 ];
 
+#[derive(Default)]
 pub(super) struct View {
     /// With all events since the view was opened.
     pub(super) status: Status,
@@ -47,8 +48,9 @@ pub(super) struct View {
     pub(super) prompt: String,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Page {
+    #[default]
     Status,
     Log,
     Regroups,
@@ -64,14 +66,8 @@ impl View {
     pub(super) fn new(status: Status) -> Self {
         Self {
             status,
-            losses: LossChart::default(),
-            lost: None,
-            page: Page::Status,
-            cursor: 0,
-            top: 0,
-            selected: None,
-            asked: None,
             prompt: KEYS.to_owned(),
+            ..Self::default()
         }
     }
 

@@ -16,7 +16,7 @@ use crate::quality::verdict::{Closeness, Comparison, MiouComparison, Verdict};
 use crate::recipe::timeouts::RunTimeouts;
 
 /// The status of a run at one moment.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Status {
     /// Name of the recipe.
     pub experiment: String,
@@ -173,10 +173,11 @@ pub struct VerificationStatus {
 }
 
 /// The phases of a run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PhaseName {
     /// Waiting for devices.
+    #[default]
     Gathering,
     /// Ranks are placed on devices; trainers load the state and connect.
     Forming,

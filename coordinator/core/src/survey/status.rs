@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use m2t_common::protocol::machine::{DeviceInfo, RunOutcome};
 use m2t_common::protocol::status::{DeviceStatus, MachineActivity, MachineStatus, PhaseName, Status};
-use m2t_common::quality::Measures;
 use m2t_common::recipe::timeouts::RunTimeouts;
-use m2t_common::{Generation, counted, some_of};
+use m2t_common::{counted, some_of};
 
 use super::{Answer, Respondent, Stage, Survey};
 
@@ -27,13 +26,6 @@ impl Survey {
                 _ => PhaseName::Gathering,
             },
             reason: self.reason(),
-            paused_by: None,
-            is_evaluating: false,
-            evaluated_share: None,
-            teacher_pass: None,
-            generation: Generation(0),
-            world: 0,
-            batch_per_rank: 0,
             min_devices: self.n_needed(),
             waits: timeouts.map(|(name, wait)| (name.to_owned(), wait)).into(),
             machines: self
@@ -41,29 +33,9 @@ impl Survey {
                 .values()
                 .map(|machine| machine.status(self))
                 .collect(),
-            lost_machines: Vec::new(),
-            speed_share: None,
             is_elastic: run.recipe.run.elastic,
-            elastic_gain: None,
-            at_risk: None,
-            deadline: None,
-            ends_at: None,
-            goodput: None,
-            traffic: None,
-            progress: None,
-            checkpoint: None,
-            mirror: None,
-            verification: None,
-            mismatches: Vec::new(),
-            evaluations: Vec::new(),
-            measures: Measures::default(),
-            verdicts: Vec::new(),
-            comparison: None,
-            online_evaluation: None,
-            miou_evaluation: None,
-            miou_comparison: None,
-            closeness: None,
             events: self.out.events.clone().into(),
+            ..Status::default()
         }
     }
 
