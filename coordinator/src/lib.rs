@@ -54,7 +54,7 @@ use crate::security::Security;
 pub use args::{Args, Command, PageAddress};
 pub use listeners::Listeners;
 pub use mirror::RestoreCommand;
-pub use open::{Ending, OpenedRun, PreparedRun, UndecidedRun, open, prepare};
+pub use open::{Ending, OpenedRun, PreparedRun, UndecidedRun, prepare};
 pub use savepoint::Savepoint;
 pub use security::{TlsArgs, TokenCommand};
 pub use server::serve;

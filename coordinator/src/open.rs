@@ -89,11 +89,6 @@ pub fn prepare(args: &Args, savepoint: Option<&Savepoint>) -> anyhow::Result<Pre
     prepare_with(args, store, savepoint)
 }
 
-/// Like [`prepare`], for a run whose recipe needs no survey.
-pub fn open(args: &Args) -> anyhow::Result<OpenedRun> {
-    prepare(args, None)?.opened()
-}
-
 /// `store` is that of the mirror.
 pub(crate) fn prepare_with(
     args: &Args,
@@ -139,10 +134,10 @@ pub(crate) fn prepare_with(
             if let Some(savepoint) = savepoint {
                 savepoint.take(&site.folder, &state)?;
             }
-            PreparedRun::from(OpenedRun {
+            PreparedRun::Opened(Box::new(OpenedRun {
                 savepoint: savepoint.cloned().unwrap_or_default(),
                 ..site.open(args, *setup)?
-            })
+            }))
         }
         Decision::AwaitsWorkers(undecided) => PreparedRun::Undecided(Box::new(UndecidedRun {
             args: args.clone(),
@@ -412,13 +407,6 @@ impl OpenedRun {
 }
 
 impl PreparedRun {
-    pub(crate) fn opened(self) -> anyhow::Result<OpenedRun> {
-        match self {
-            Self::Opened(opened) => Ok(*opened),
-            Self::Undecided(_) => bail!("the recipe is not decided yet"),
-        }
-    }
-
     /// Writes the coordinator's addresses to the output folder, and then returns the message that it listens. Whoever has
     /// read the message can therefore reach it through the folder.
     pub fn announce(&self, args: &Args, listeners: &crate::Listeners) -> std::io::Result<String> {
@@ -469,12 +457,6 @@ impl PreparedRun {
             Self::Opened(opened) => opened.security.as_ref(),
             Self::Undecided(run) => run.security.as_ref(),
         }
-    }
-}
-
-impl From<OpenedRun> for PreparedRun {
-    fn from(opened: OpenedRun) -> Self {
-        Self::Opened(Box::new(opened))
     }
 }
 

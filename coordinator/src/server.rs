@@ -40,11 +40,10 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Serves a run until it ends and everything is written. A message on `stop` is a stop request.
 pub async fn serve(
-    prepared: impl Into<PreparedRun>,
+    prepared: PreparedRun,
     listeners: Listeners,
     mut stop: mpsc::Receiver<()>,
 ) -> anyhow::Result<RunOutcome> {
-    let prepared = prepared.into();
     let address = listeners.grpc.local_addr();
     let address = address.context("could not read the listening address")?;
 

@@ -19,6 +19,14 @@ fn args(output: &Path, more: &[&str]) -> Args {
     Args::parse_from(typed.chain(more.iter().copied()))
 }
 
+/// Prepares a run whose recipe needs no survey.
+fn open(args: &Args) -> anyhow::Result<OpenedRun> {
+    match prepare(args, None)? {
+        PreparedRun::Opened(opened) => Ok(*opened),
+        PreparedRun::Undecided(_) => anyhow::bail!("the recipe is not decided yet"),
+    }
+}
+
 fn recipe_of(args: &Args) -> Recipe {
     RecipeOrigin::of(args).unwrap().provisional().clone()
 }

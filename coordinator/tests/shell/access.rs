@@ -9,7 +9,7 @@ use clap::Parser;
 use hyper_util::rt::TokioIo;
 use m2t_common::protocol::access::{ChannelBinding, Credential, Token};
 use m2t_common::protocol::status::Status;
-use m2t_coordinator::{Args, Listeners, open, serve};
+use m2t_coordinator::{Args, Listeners, prepare, serve};
 use m2t_proto::wire;
 use m2t_proto::wire::control_client::ControlClient;
 use m2t_proto::wire::status_client::StatusClient;
@@ -40,7 +40,7 @@ async fn guarded(output: &Path) -> Running {
 }
 
 async fn serve_with(args: &Args) -> Running {
-    let opened = open(args).unwrap();
+    let opened = prepare(args, None).unwrap();
     let listeners = Listeners::bind(args).await.unwrap();
     let address = listeners.grpc.local_addr().unwrap();
     let page = listeners.page.as_ref().unwrap().local_addr().unwrap();

@@ -21,7 +21,7 @@ use m2t_common::protocol::manifest::{CheckpointName, STATE_FILE};
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::protocol::status::PhaseName;
 use m2t_common::{Generation, Step, UsageError};
-use m2t_coordinator::open;
+use m2t_coordinator::prepare;
 use m2t_proto::wire;
 use support::{Daemon, Pair, args, committed, facts, folder, lines, metric_steps, start, wait_until};
 use tokio_stream::StreamExt;
@@ -100,7 +100,12 @@ async fn a_loss_costs_the_steps_since_the_newest_whole_checkpoint() {
     let newest = pair.welcome.output.join("checkpoints/step-000000004");
     drop(pair);
     // A second coordinator cannot open the folder.
-    assert!(open(&args(&output, &[])).err().unwrap().is::<UsageError>());
+    assert!(
+        prepare(&args(&output, &[]), None)
+            .err()
+            .unwrap()
+            .is::<UsageError>()
+    );
     running.stop.send(()).await.unwrap();
     assert_eq!(running.outcome().await, RunOutcome::Stopped);
     fs::write(newest.join(STATE_FILE), "STATE 4").unwrap();
@@ -224,12 +229,14 @@ async fn another_recipe_on_the_same_output_is_refused() {
     drop(pair);
     running.stop.send(()).await.unwrap();
     assert_eq!(running.outcome().await, RunOutcome::Stopped);
-    let error = open(&args(&output, &["--set", "lr256=0.5"])).err().unwrap();
+    let error = prepare(&args(&output, &["--set", "lr256=0.5"]), None)
+        .err()
+        .unwrap();
     assert!(
         error.is::<UsageError>() && error.to_string().contains("lr256 (now 0.5, was 0.05)"),
         "{error}"
     );
-    open(&args(&output, &["--set", "run.checkpoint_every=5"])).unwrap();
+    prepare(&args(&output, &["--set", "run.checkpoint_every=5"]), None).unwrap();
 }
 
 #[test]
@@ -240,7 +247,7 @@ fn arguments_that_mean_nothing_are_refused() {
         (vec!["--set", "batch=7"], "batch = 7 is not a multiple of world"),
         (vec!["--set", "learning=7"], "learning"),
     ] {
-        let error = open(&args(&output, &more)).err().unwrap();
+        let error = prepare(&args(&output, &more), None).err().unwrap();
         assert!(
             error.is::<UsageError>() && error.to_string().contains(expected),
             "{error}"

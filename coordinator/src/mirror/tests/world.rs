@@ -22,7 +22,7 @@ use crate::mirror::Store;
 use crate::mirror::copy::MirrorCopy;
 use crate::mirror::head::{Snapshot, StoredHead};
 use crate::mirror::restore::{FolderRun, prepare};
-use crate::open::prepare_with;
+use crate::open::{PreparedRun, prepare_with};
 
 const DATA: &str = "photographs";
 const N_STEPS: u64 = 8;
@@ -186,7 +186,10 @@ impl<'a> World<'a> {
         let store = trouble.map(|_| Arc::clone(&connection) as Arc<dyn Store>);
         let opened =
             prepare_with(&Args::parse_from(line.split_whitespace()), store, None).and_then(|prepared| {
-                let opened = prepared.opened()?;
+                let PreparedRun::Opened(opened) = prepared else {
+                    bail!("the recipe is not decided yet");
+                };
+                let opened = *opened;
                 if let Some(digest) = opened.core.finished().map(|(_, digest)| digest.to_owned()) {
                     opened.close()?;
                     return Ok(Opened::Finished { digest });
