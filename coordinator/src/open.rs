@@ -8,10 +8,9 @@ mod result;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::bail;
 use m2t_common::recipe::timeouts::RunTimeouts;
 use m2t_common::records::CoordinatorFile;
-use m2t_common::{Recipe, UsageError, usage};
+use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord};
 use m2t_decision::{RunSetup, Undecided};
 use m2t_run_files::journal::{JOURNAL, OUTDATED, STATE};
@@ -246,10 +245,7 @@ fn check(recipe: &Recipe) -> anyhow::Result<()> {
 fn data_location(args: &Args) -> anyhow::Result<PathBuf> {
     let data = m2t_bucket::data_paths::absolute(&args.run.data())?;
     if data.to_str().is_none() {
-        bail!(usage!(
-            "--data {} is not UTF-8; choose another path",
-            data.display()
-        ));
+        refuse!("--data {} is not UTF-8; choose another path", data.display());
     }
     Ok(data)
 }
@@ -286,9 +282,7 @@ fn device_limits(args: &Args, recipe: &Recipe, output: &Path) -> Result<DeviceLi
 /// Refuses more devices than the run has ranks.
 fn within_world(option: &str, n: u32, world: u32) -> Result<u32, UsageError> {
     if n > world {
-        return Err(usage!(
-            "{option} {n} is more than the world of {world} ranks; give at most {world}"
-        ));
+        refuse!("{option} {n} is more than the world of {world} ranks; give at most {world}");
     }
     Ok(n)
 }
@@ -373,7 +367,7 @@ fn absolute(flag: &str, path: &Path) -> anyhow::Result<PathBuf> {
     let shown = path.display();
     let absolute = std::path::absolute(path).map_err(|e| usage!("{flag} {shown} is not a path: {e}"))?;
     if absolute.to_str().is_none() {
-        bail!(usage!("{flag} {shown} is not UTF-8; choose another path"));
+        refuse!("{flag} {shown} is not UTF-8; choose another path");
     }
     Ok(absolute)
 }
