@@ -23,7 +23,7 @@ use crate::driver_handle::{DriverCommand, DriverHandle, ShuttingDown};
 const OUTBOX: usize = 256;
 const MIN_SEND_INTERVAL: Duration = Duration::from_millis(200);
 
-type Answer<T> = Result<Response<T>, Status>;
+pub(crate) type Answer<T> = Result<Response<T>, Status>;
 
 /// Numbers the streams of daemons.
 static N_STREAMS: AtomicU64 = AtomicU64::new(0);

@@ -19,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::driver_handle::DriverHandle;
+use crate::service::Answer;
 use incoming::Incoming;
 
 /// Pieces between the network and the disk.
@@ -69,7 +70,7 @@ impl Transfers {
     async fn stream(
         &self,
         send: impl FnOnce(&Outgoing) -> Result<(), Status> + Send + 'static,
-    ) -> Result<Response<PieceStream>, Status> {
+    ) -> Answer<PieceStream> {
         let place = Arc::clone(&self.fetches).acquire_owned().await;
         let place = place.expect("the semaphore is never closed");
 
@@ -111,18 +112,12 @@ impl wire::checkpoints_server::Checkpoints for Transfers {
     type FetchTeacherStream = PieceStream;
     type ShareListStream = PieceStream;
 
-    async fn deliver(
-        &self,
-        request: Request<Streaming<CheckpointPiece>>,
-    ) -> Result<Response<wire::DeliverResponse>, Status> {
+    async fn deliver(&self, request: Request<Streaming<CheckpointPiece>>) -> Answer<wire::DeliverResponse> {
         let is_stored = self.receive(request.into_inner()).await?;
         Ok(Response::new(wire::DeliverResponse { is_stored }))
     }
 
-    async fn fetch(
-        &self,
-        request: Request<wire::FetchRequest>,
-    ) -> Result<Response<Self::FetchStream>, Status> {
+    async fn fetch(&self, request: Request<wire::FetchRequest>) -> Answer<Self::FetchStream> {
         let wanted = self.wanted(request.into_inner())?;
         self.stream(move |outgoing| send(wanted, outgoing)).await
     }
@@ -130,14 +125,11 @@ impl wire::checkpoints_server::Checkpoints for Transfers {
     async fn share_list(
         &self,
         request: Request<Streaming<wire::ListPiece>>,
-    ) -> Result<Response<Self::ShareListStream>, Status> {
+    ) -> Answer<Self::ShareListStream> {
         self.share(request.into_inner()).await
     }
 
-    async fn fetch_teacher(
-        &self,
-        _request: Request<wire::FetchTeacherRequest>,
-    ) -> Result<Response<Self::FetchTeacherStream>, Status> {
+    async fn fetch_teacher(&self, _: Request<wire::FetchTeacherRequest>) -> Answer<Self::FetchTeacherStream> {
         let Some(distill) = &self.recipe()?.training.distill else {
             return Err(Status::invalid_argument("the run distils no teacher"));
         };
@@ -191,7 +183,7 @@ const MAX_OFFER_BYTES: usize = 1 << 30;
 
 impl Transfers {
     /// Shares the lists of a run's images, for machines that do not share the output folder.
-    async fn share(&self, mut pieces: Streaming<ListPiece>) -> Result<Response<PieceStream>, Status> {
+    async fn share(&self, mut pieces: Streaming<ListPiece>) -> Answer<PieceStream> {
         let ListPiece { name, mut content } = pieces.message().await?.unwrap_or_default();
         if !data_lists::is_list(&name) {
             return Err(Status::invalid_argument(
