@@ -54,9 +54,7 @@ impl wire::coordinator_server::Coordinator for ServedRun {
         let outgoing = ReceiverStream::new(messages).map(move |message| {
             // Dropped with the stream, which signals that the daemon or its connection is gone.
             let _held = &alive;
-            message
-                .map(Into::into)
-                .map_err(|error| Status::invalid_argument(error.to_string()))
+            message.map(Into::into).map_err(Status::from)
         });
         Ok(Response::new(Box::pin(outgoing)))
     }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use m2t_common::protocol::manifest::{CheckpointName, Manifest};
 use m2t_common::{Generation, Recipe, Step};
-use m2t_proto::WireError;
 use m2t_proto::wire::CheckpointPiece;
 use m2t_run_files::checkpoints::Draft;
 use m2t_system::disk_advice;
@@ -41,10 +40,7 @@ struct Received {
 impl Transfers {
     /// Returns whether the checkpoint is stored. If not, the run does not need it.
     pub(super) async fn receive(&self, mut pieces: Streaming<CheckpointPiece>) -> Result<bool, Status> {
-        let (manifest, generation) = next(&mut pieces)
-            .await?
-            .into_head()
-            .map_err(|error| invalid(&error))?;
+        let (manifest, generation) = next(&mut pieces).await?.into_head()?;
         let manifest = accepted(manifest, self.recipe()?, &self.probe)?;
 
         let step = manifest.step;
@@ -112,10 +108,7 @@ impl Transfers {
 
         let mut n_left = manifest.n_bytes();
         while n_left > 0 {
-            let content = next(&mut pieces)
-                .await?
-                .into_content()
-                .map_err(|error| invalid(&error))?;
+            let content = next(&mut pieces).await?.into_content()?;
             n_left = n_left.saturating_sub(content.len() as u64);
             if to_disk.send(content).await.is_err() {
                 break; // The disk has failed.
@@ -190,10 +183,6 @@ async fn next(pieces: &mut Streaming<CheckpointPiece>) -> Result<CheckpointPiece
     let piece = timeout(PIECE_TIMEOUT, pieces.message()).await;
     let piece = piece.map_err(|_| Status::unavailable("the next piece of the checkpoint took too long"))?;
     piece?.ok_or_else(|| Status::data_loss("the checkpoint ends too early"))
-}
-
-fn invalid(error: &WireError) -> Status {
-    Status::invalid_argument(error.to_string())
 }
 
 fn busy() -> Status {
