@@ -26,7 +26,7 @@ use m2t_system::disk_advice;
 use serde::Deserialize;
 
 use append_file::AppendFile;
-pub(crate) use locked::LockedFolder;
+pub(crate) use locked::{LockedFolder, unique_text};
 use samples::SamplesFile;
 pub(crate) use samples::is_retired as is_samples_file_retired;
 

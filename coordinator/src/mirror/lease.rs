@@ -7,14 +7,15 @@
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use m2t_bucket::{BucketError, BucketUrl, ETag};
 use m2t_common::{UsageError, refuse, usage};
 
-use super::head::{Content, HEAD, Head, Holder, StoredHead, hash};
+use super::head::{Content, HEAD, Head, Holder, StoredHead};
 use super::store::Store;
 use crate::lock;
+use crate::output::unique_text;
 
 /// Beats without a write after which the holder counts as dead.
 const N_MISSED_BEATS: u32 = 5;
@@ -246,10 +247,9 @@ fn in_use(url: &BucketUrl, which: &str) -> UsageError {
 }
 
 fn holder(folder: &str, beat: Duration) -> Holder {
-    let seed = format!("{folder} {} {:?}", std::process::id(), SystemTime::now());
     Holder {
         folder: folder.to_owned(),
-        instance: hash(seed.as_bytes()),
+        instance: unique_text(folder),
         host: m2t_system::host_name(),
         beat,
         n_writes: 0,

@@ -1,5 +1,6 @@
 //! The lock of an output folder, and the probe by which machines recognise the folder.
 
+use std::fmt::Display;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -50,7 +51,7 @@ impl LockedFolder {
         Ok(Self {
             path: folder.to_owned(),
             probe: provide_probe(folder).map_err(UsageError::of)?,
-            lock_id: lock_id.unwrap_or_else(|| unique_text(folder)),
+            lock_id: lock_id.unwrap_or_else(|| unique_text(folder.display())),
             lock: Arc::new(lock),
         })
     }
@@ -77,17 +78,12 @@ fn provide_probe(folder: &Path) -> Result<String, DiskError> {
         return Ok(probe);
     }
 
-    let probe = unique_text(folder);
+    let probe = unique_text(folder.display());
     replace(&folder.join(PROBE), probe.as_bytes())?;
     Ok(probe)
 }
 
-fn unique_text(folder: &Path) -> String {
-    let seed = format!(
-        "{} {} {:?}",
-        folder.display(),
-        std::process::id(),
-        SystemTime::now()
-    );
+pub(crate) fn unique_text(folder: impl Display) -> String {
+    let seed = format!("{folder} {} {:?}", std::process::id(), SystemTime::now());
     blake3::hash(seed.as_bytes()).to_hex().to_string()
 }
