@@ -48,21 +48,14 @@ impl TestCounts {
             match &case.status {
                 TestCaseStatus::NonSuccess { .. } => self.n_failed += 1,
                 TestCaseStatus::Skipped { .. } => {
-                    self.add_skipped(&test.program, &test.name, "nextest did not run it");
+                    self.skipped
+                        .push((test, vec!["nextest did not run it".to_owned()]));
                 }
                 TestCaseStatus::Success { .. } if lacks.is_empty() => self.n_passed += 1,
                 TestCaseStatus::Success { .. } => self.skipped.push((test, lacks)),
             }
         }
         Ok(())
-    }
-
-    pub(super) fn add_skipped(&mut self, program: &str, name: &str, lack: &str) {
-        let test = Test {
-            program: program.to_owned(),
-            name: name.to_owned(),
-        };
-        self.skipped.push((test, vec![lack.to_owned()]));
     }
 
     pub(super) fn is_empty(&self) -> bool {
