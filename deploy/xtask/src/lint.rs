@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
 
 use crate::set_up;
 use crate::workspace::{self, Workspace};
@@ -21,7 +22,7 @@ const WARNINGS: &str = "-Wall -Wextra -Werror";
 /// What `worker/torch/build.rs` gives the shim.
 const SHIM_FLAGS: &str = "-std=c++17 -Iworker/torch/cpp -DM2T_X86 -DUSE_C10D_GLOO -DM2T_KERNELS=kernels_plain -DM2T_CONVOLUTIONS=convolutions_plain";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Linter {
     Ruff,
     Mypy,
@@ -67,14 +68,9 @@ impl Linter {
     pub(crate) const ALL: [Self; 5] = [Self::Ruff, Self::Mypy, Self::Shellcheck, Self::Deno, Self::Cc];
 
     /// Returns its name in the gate's summary and in the list of exempt files.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Ruff => "ruff",
-            Self::Mypy => "mypy",
-            Self::Shellcheck => "shellcheck",
-            Self::Deno => "deno",
-            Self::Cc => "cc",
-        }
+    pub(crate) fn name(self) -> String {
+        let value = self.to_possible_value().expect("no variant is skipped");
+        value.get_name().to_owned()
     }
 }
 
