@@ -118,9 +118,7 @@ pub fn extend(
     };
 
     check_extension(recipe, then)?;
-    let total = recipe
-        .plan(data.n_samples)
-        .map_or(0, |plan| plan.schedule.total_steps);
+    let total = planned_steps(recipe, data.n_samples);
     if total <= done.0 && !(is_timed && total > 0) {
         return Err(ResumeError::NotLonger { done: *done, total });
     }
@@ -145,9 +143,7 @@ pub fn check_repetition(
         return Ok(());
     };
 
-    let total = recipe
-        .plan(data.n_samples)
-        .map_or(0, |plan| plan.schedule.total_steps);
+    let total = planned_steps(recipe, data.n_samples);
     let has_recipe = journal
         .recipe
         .as_ref()
@@ -196,11 +192,14 @@ pub fn check_position(journal: &JournalState, disk: &DiskState, recipe: &Recipe)
     };
 
     let step = newest.report.step;
-    let planned = recipe
-        .plan(newest.n_samples)
-        .map_or(0, |plan| plan.schedule.total_steps);
+    let planned = planned_steps(recipe, newest.n_samples);
     if step == Step(0) || step >= last.max(Step(planned)) {
         return Ok(());
     }
     Err(ResumeError::UnknownPosition { step })
+}
+
+/// Returns 0 if the recipe has no plan for so many samples.
+fn planned_steps(recipe: &Recipe, n_samples: u64) -> u64 {
+    recipe.plan(n_samples).map_or(0, |plan| plan.schedule.total_steps)
 }
