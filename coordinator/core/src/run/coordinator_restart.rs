@@ -95,11 +95,7 @@ impl Core {
 
         self.await_generation(self.progress.published);
         for other in self.members.names() {
-            if self
-                .members
-                .get(&other)
-                .is_some_and(|machine| machine.has_missed(newest))
-            {
+            if self.members.has_missed(&other, newest) {
                 self.check_trainers(&other, &Trainers::new());
             }
         }

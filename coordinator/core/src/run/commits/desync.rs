@@ -115,10 +115,7 @@ impl Core {
     /// Distrusts the state of `step` that a device keeps, if the run has computed that step again without it. With other
     /// slices or rates, or on GPUs, equal steps do not mean equal states.
     pub(crate) fn distrust_repeated(&mut self, device: &DeviceId, step: Step) {
-        let has_gpus = self
-            .members
-            .get(&device.machine)
-            .is_some_and(|machine| machine.hello.has_gpus());
+        let has_gpus = self.members.has_gpus(&device.machine);
         if (self.journal.may_repeat_differently() || has_gpus)
             && self.journal.is_repeated_without(device, step)
             && !self.journal.outdated.contains(device)

@@ -37,10 +37,7 @@ impl Core {
     }
 
     fn work_of(&mut self, name: &MachineName, stream: StreamId) -> Work {
-        let has_missed = self
-            .members
-            .get(name)
-            .is_some_and(|machine| machine.has_missed(self.journal.generation));
+        let has_missed = self.members.has_missed(name, self.journal.generation);
 
         // The first arm that fits counts: the members of a generation that has ended must not be told to train.
         match &self.phase {

@@ -55,6 +55,16 @@ impl Members {
         self.get(name).is_some_and(|machine| machine.is_connected)
     }
 
+    pub(crate) fn has_gpus(&self, name: &MachineName) -> bool {
+        self.get(name).is_some_and(|machine| machine.hello.has_gpus())
+    }
+
+    /// See [`Machine::has_missed`].
+    pub(crate) fn has_missed(&self, name: &MachineName, generation: Generation) -> bool {
+        self.get(name)
+            .is_some_and(|machine| machine.has_missed(generation))
+    }
+
     /// Returns all machines, ordered by name.
     pub(crate) fn machines(&self) -> impl Iterator<Item = &Machine> {
         self.machines.values()

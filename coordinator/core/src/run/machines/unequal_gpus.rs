@@ -32,11 +32,7 @@ impl Core {
     /// Notes that the newest generation hung or broke before its first step.
     pub(crate) fn suspect_unequal_gpus(&mut self) {
         let machines = by_machine(self.journal.placement.devices.iter().map(|placed| &placed.device));
-        let has_gpus = |name: &&MachineName| {
-            self.members
-                .get(name)
-                .is_some_and(|machine| machine.hello.has_gpus())
-        };
+        let has_gpus = |name: &&MachineName| self.members.has_gpus(name);
         let sizes = BTreeSet::from_iter(machines.values().map(Vec::len));
 
         self.regroup.unequal_gpus = UnequalGpus {
