@@ -219,16 +219,13 @@ impl Survey {
     }
 
     fn message(&mut self, stream: StreamId, message: FromMachine) {
-        self.connections.hear(stream, self.out.now);
+        let sender = self.connections.hear(stream, self.out.now);
         match message {
             FromMachine::Hello(hello) => self.hello(stream, hello),
-            FromMachine::Surveyed(answer) => self.answered(stream, answer),
-            FromMachine::Listing(progress) => {
-                let sender = self
-                    .machines
-                    .values_mut()
-                    .find(|machine| machine.stream == stream);
-                if let Some(Answer::Awaited(known)) = sender.map(|machine| &mut machine.answer) {
+            FromMachine::Surveyed(answer) if let Some(name) = &sender => self.answered(name, answer),
+            FromMachine::Listing(progress) if let Some(name) = &sender => {
+                let machine = self.machines.get_mut(name);
+                if let Some(Answer::Awaited(known)) = machine.map(|machine| &mut machine.answer) {
                     *known = progress;
                 }
             }
@@ -294,12 +291,8 @@ impl Survey {
         self.out.turn_away(machine, Some(stream), refusal);
     }
 
-    fn answered(&mut self, stream: StreamId, answer: SurveyAnswer) {
-        let Some(machine) = self
-            .machines
-            .values_mut()
-            .find(|machine| machine.stream == stream)
-        else {
+    fn answered(&mut self, name: &MachineName, answer: SurveyAnswer) {
+        let Some(machine) = self.machines.get_mut(name) else {
             return;
         };
 
