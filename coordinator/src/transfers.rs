@@ -26,6 +26,8 @@ use incoming::Incoming;
 const QUEUED_PIECES: usize = 4;
 /// Machines that fetch at one time. Others wait.
 const MAX_FETCHES: usize = 32;
+/// The inventory of 130 million files.
+const MAX_OFFER_BYTES: usize = 1 << 30;
 
 type PieceStream = ReceiverStream<Result<CheckpointPiece, Status>>;
 type Outgoing = mpsc::Sender<Result<CheckpointPiece, Status>>;
@@ -122,11 +124,46 @@ impl wire::checkpoints_server::Checkpoints for Transfers {
         self.stream(move |outgoing| send(wanted, outgoing)).await
     }
 
-    async fn share_list(
-        &self,
-        request: Request<Streaming<wire::ListPiece>>,
-    ) -> Answer<Self::ShareListStream> {
-        self.share(request.into_inner()).await
+    /// Shares the lists of a run's images, for machines that do not share the output folder.
+    async fn share_list(&self, request: Request<Streaming<ListPiece>>) -> Answer<Self::ShareListStream> {
+        let mut pieces = request.into_inner();
+        let ListPiece { name, mut content } = pieces.message().await?.unwrap_or_default();
+        if !data_lists::is_list(&name) {
+            return Err(Status::invalid_argument(
+                "ListPiece.name: name an inventory or a listing",
+            ));
+        }
+
+        // A cancelled call ends like a complete one, so an empty piece marks the end of an offer.
+        loop {
+            let piece = pieces.message().await?;
+            let piece = piece
+                .ok_or_else(|| Status::invalid_argument("ListPiece.content: the last piece must be empty"))?;
+            if piece.content.is_empty() {
+                break;
+            }
+            content.extend_from_slice(&piece.content);
+            if content.len() > MAX_OFFER_BYTES {
+                return Err(Status::invalid_argument(
+                    "ListPiece.content: the list is larger than 1 GiB",
+                ));
+            }
+        }
+
+        let output = self.output.clone();
+        let text = self.probe.clone();
+        self.stream(move |outgoing| {
+            let offer = Some(&content[..]).filter(|content| !content.is_empty());
+            let list = probe::require(&output, &text).and_then(|()| data_lists::share(&output, &name, offer));
+            let list =
+                list.map_err(|error| Status::data_loss(format!("cannot use {}: {error}", output.display())))?;
+
+            for piece in list.unwrap_or_default().chunks(PIECE_BYTES) {
+                put(CheckpointPiece::content(piece.to_vec()), outgoing)?;
+            }
+            Ok(())
+        })
+        .await
     }
 
     async fn fetch_teacher(&self, _: Request<wire::FetchTeacherRequest>) -> Answer<Self::FetchTeacherStream> {
@@ -176,50 +213,4 @@ fn send_content(pieces: Pieces, path: &Path, outgoing: &Outgoing) -> Result<(), 
 fn put(piece: CheckpointPiece, outgoing: &Outgoing) -> Result<(), Status> {
     let sent = outgoing.blocking_send(Ok(piece));
     sent.map_err(|_| Status::cancelled("the machine is gone"))
-}
-
-/// The inventory of 130 million files.
-const MAX_OFFER_BYTES: usize = 1 << 30;
-
-impl Transfers {
-    /// Shares the lists of a run's images, for machines that do not share the output folder.
-    async fn share(&self, mut pieces: Streaming<ListPiece>) -> Answer<PieceStream> {
-        let ListPiece { name, mut content } = pieces.message().await?.unwrap_or_default();
-        if !data_lists::is_list(&name) {
-            return Err(Status::invalid_argument(
-                "ListPiece.name: name an inventory or a listing",
-            ));
-        }
-
-        // A cancelled call ends like a complete one, so an empty piece marks the end of an offer.
-        loop {
-            let piece = pieces.message().await?;
-            let piece = piece
-                .ok_or_else(|| Status::invalid_argument("ListPiece.content: the last piece must be empty"))?;
-            if piece.content.is_empty() {
-                break;
-            }
-            content.extend_from_slice(&piece.content);
-            if content.len() > MAX_OFFER_BYTES {
-                return Err(Status::invalid_argument(
-                    "ListPiece.content: the list is larger than 1 GiB",
-                ));
-            }
-        }
-
-        let output = self.output.clone();
-        let text = self.probe.clone();
-        self.stream(move |outgoing| {
-            let offer = Some(&content[..]).filter(|content| !content.is_empty());
-            let list = probe::require(&output, &text).and_then(|()| data_lists::share(&output, &name, offer));
-            let list =
-                list.map_err(|error| Status::data_loss(format!("cannot use {}: {error}", output.display())))?;
-
-            for piece in list.unwrap_or_default().chunks(PIECE_BYTES) {
-                put(CheckpointPiece::content(piece.to_vec()), outgoing)?;
-            }
-            Ok(())
-        })
-        .await
-    }
 }
