@@ -16,7 +16,7 @@ use m2t_common::{Generation, MachineName, Timestamp};
 use crate::tally::Tally;
 use crate::{JoinRefusal, LossCause, StreamEnds, StreamId};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Connections {
     /// Daemons of any other version are refused.
     version: String,
@@ -45,10 +45,7 @@ impl Connections {
         Self {
             version,
             timeout,
-            streams: Streams::default(),
-            contacts: BTreeMap::new(),
-            by_stream: BTreeMap::new(),
-            losses: Tally::default(),
+            ..Self::default()
         }
     }
 

@@ -33,7 +33,7 @@ struct FeedState {
 }
 
 /// A journal with which the files agree, until they are rewound.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct View {
     pub(super) records: Vec<JournalRecord>,
     /// Differs between views that differ.
@@ -92,10 +92,8 @@ impl Feed {
         let mut view = View {
             records: state.records.clone(),
             version: last.map_or(0, |last| last.version + 1),
-            newest: None,
-            is_last: false,
             awaited,
-            n_rewinds: 0,
+            ..View::default()
         };
 
         let before = last.and_then(|last| Some(last.newest.as_ref()?.name.clone()));

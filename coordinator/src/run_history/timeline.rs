@@ -8,7 +8,7 @@ use serde::Serialize;
 
 const MAX_GENERATIONS: usize = 200;
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct GenerationSpan {
     generation: Generation,
     formed: Timestamp,
@@ -82,11 +82,7 @@ impl Timeline {
             generation,
             formed: event.at,
             text: event.text.clone(),
-            trains: None,
-            regroup: None,
-            ended: None,
-            why: None,
-            weight: Severity::Usual,
+            ..GenerationSpan::default()
         });
     }
 }
