@@ -1,11 +1,9 @@
 //! `journal.redb`: the coordinator's records, and what other programs read of them.
 
-use std::cell::Cell;
-use std::panic::{self, UnwindSafe};
 use std::path::Path;
-use std::sync::Once;
 
 use m2t_common::records::journal::JournalState;
+use m2t_system::parallel::catch_panic_quietly;
 use redb::backends::InMemoryBackend;
 use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 use serde::de::DeserializeOwned;
@@ -63,26 +61,8 @@ pub fn read_whole<T: DeserializeOwned>(path: &Path) -> Result<Vec<T>, JournalErr
 /// Reads a copy of the journal, so that a running coordinator keeps its lock and the file stays unchanged.
 fn with_copy<T>(path: &Path, read: fn(&mut Database) -> Result<T, JournalError>) -> Result<T, JournalError> {
     let bytes = std::fs::read(path)?;
-    without_panic(|| read(&mut open_copy(&bytes)?)).ok_or(JournalError::Damaged)?
-}
-
-/// redb panics on some damaged files, which is no message for users. The panics of other threads are still printed.
-fn without_panic<T>(work: impl FnOnce() -> T + UnwindSafe) -> Option<T> {
-    thread_local!(static IS_QUIET: Cell<bool> = const { Cell::new(false) });
-    static HOOK: Once = Once::new();
-    HOOK.call_once(|| {
-        let print = panic::take_hook();
-        panic::set_hook(Box::new(move |about| {
-            if !IS_QUIET.get() {
-                print(about);
-            }
-        }));
-    });
-
-    IS_QUIET.set(true);
-    let done = panic::catch_unwind(work);
-    IS_QUIET.set(false);
-    done.ok()
+    // redb panics on some damaged files, which is no message for users. The panics of other threads are still printed.
+    catch_panic_quietly(|| read(&mut open_copy(&bytes)?)).map_err(|_| JournalError::Damaged)?
 }
 
 /// Returns all records with their numbers, oldest first.
