@@ -19,7 +19,6 @@ mod keys;
 mod token;
 
 use std::ffi::OsString;
-use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -90,7 +89,8 @@ impl Proof {
 }
 
 /// A grant with a proof of its secret. Written as an `authorization` header: `M2T GRANT PROOF`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{SCHEME}{grant} {}", proof.0.to_hex())]
 pub struct Credential {
     pub grant: Grant,
     pub proof: Proof,
@@ -102,12 +102,6 @@ impl Credential {
             grant: token.grant,
             proof: Proof::of(&token.secret, binding),
         }
-    }
-}
-
-impl fmt::Display for Credential {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{SCHEME}{} {}", self.grant, self.proof.0.to_hex())
     }
 }
 

@@ -1,13 +1,15 @@
 //! Grants: the public part of a token, which says who may do what until when, and the reasons to refuse a client.
 
-use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
 use crate::Timestamp;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
+)]
+#[display("{}", self.name())]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
     /// A machine, which joins the run and trains.
@@ -18,10 +20,13 @@ pub enum Role {
     Viewer,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Permission {
+    #[display("join a run")]
     Join,
+    #[display("see the status")]
     Watch,
+    #[display("steer a run")]
     Control,
 }
 
@@ -93,12 +98,6 @@ impl Role {
     }
 }
 
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
 impl FromStr for Role {
     type Err = BadGrant;
 
@@ -108,26 +107,13 @@ impl FromStr for Role {
     }
 }
 
-impl fmt::Display for Permission {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Join => "join a run",
-            Self::Watch => "see the status",
-            Self::Control => "steer a run",
-        })
-    }
-}
-
 /// Number of a token, by which it can be revoked. Written as 16 hexadecimal digits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
+)]
+#[display("{_0:016x}")]
 #[serde(into = "String", try_from = "String")]
 pub struct TokenId(pub u64);
-
-impl fmt::Display for TokenId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
 
 impl FromStr for TokenId {
     type Err = BadGrant;
@@ -154,7 +140,8 @@ impl TryFrom<String> for TokenId {
 }
 
 /// The public part of a token, written `ROLE.KEY.ID.EXPIRES`, such as `worker.1.00f3a6c2d4e5b697.1798761600`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{role}.{key}.{id}.{expires}")]
 pub struct Grant {
     pub role: Role,
     /// Number of the key from which the token's secret is derived.
@@ -192,12 +179,6 @@ impl Grant {
 
     pub fn expires(&self) -> Timestamp {
         Timestamp(self.expires.saturating_mul(1000))
-    }
-}
-
-impl fmt::Display for Grant {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}.{}.{}", self.role, self.key, self.id, self.expires)
     }
 }
 

@@ -1,6 +1,5 @@
 //! Tokens: a grant with its secret and the fingerprint of the coordinator that issued it.
 
-use std::fmt;
 use std::str::FromStr;
 
 use blake3::Hash;
@@ -11,7 +10,7 @@ const TOKEN_PREFIX: &str = "m2t.";
 
 /// BLAKE3 of what identifies a coordinator: the root certificate with which it signs its own, or the public key
 /// of a certificate that its user gave it (both DER).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub struct Fingerprint(Hash);
 
 impl Fingerprint {
@@ -25,14 +24,9 @@ impl Fingerprint {
     }
 }
 
-impl fmt::Display for Fingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.to_hex())
-    }
-}
-
 /// The secret part of a token, or a key. It compares in constant time, and `Debug` does not print it.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, derive_more::Debug)]
+#[debug("Secret(…)")]
 pub struct Secret(pub(super) Hash);
 
 impl Secret {
@@ -40,12 +34,6 @@ impl Secret {
     pub(super) fn sign(&self, context: &[u8], message: &[u8]) -> Hash {
         let mut hasher = blake3::Hasher::new_keyed(self.0.as_bytes());
         hasher.update(context).update(message).finalize()
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(…)")
     }
 }
 
