@@ -1,12 +1,12 @@
 //! Where the time of a device's steps goes.
 
-use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 /// Mean times of a device in its last 30 steps. Together they are the duration of a step.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("compute {} ms, data {} ms, peers {} ms", compute.as_millis(), data.as_millis(), peers.as_millis())]
 pub struct StepTimes {
     /// Computing its ranks, and all else that it does alone.
     #[serde(with = "crate::seconds")]
@@ -17,13 +17,6 @@ pub struct StepTimes {
     /// Waiting for the sums over all devices: for slower devices, and for the network.
     #[serde(with = "crate::seconds")]
     pub peers: Duration,
-}
-
-impl fmt::Display for StepTimes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [compute, data, peers] = [self.compute, self.data, self.peers].map(|time| time.as_millis());
-        write!(f, "compute {compute} ms, data {data} ms, peers {peers} ms")
-    }
 }
 
 /// The sums of the last 30 steps on the network between the machines. Times are medians.

@@ -3,8 +3,6 @@
 //! An mIoU is no mean over images, so its error is the jackknife's: it follows from the mIoU without each image. Two encoders
 //! are compared by the differences of these values, which pairs the images.
 
-use std::fmt;
-
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +23,8 @@ pub struct ClassPixels {
 }
 
 /// How well a linear probe on the feature map predicts masks.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, derive_more::Display)]
+#[display("mIoU {:.1} %", 100.0 * miou)]
 pub struct Segmentation {
     /// Mean intersection over union of the classes that the held-out images have, 0 to 1.
     pub miou: f64,
@@ -156,12 +155,6 @@ impl Segmentation {
             text += &format!("; {NOT_MAP}");
         }
         text
-    }
-}
-
-impl fmt::Display for Segmentation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "mIoU {:.1} %", 100.0 * self.miou)
     }
 }
 

@@ -254,27 +254,6 @@ fn figures(finding: &Finding<'_>, stage: Stage) -> String {
     text
 }
 
-impl fmt::Display for Doubt {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Collapsed => write!(f, "its features have collapsed"),
-            Self::Copies => write!(
-                f,
-                "duplicates among the held-out images make this comparison unreliable"
-            ),
-            Self::TrainedOn => write!(
-                f,
-                "it trained on the evaluation's images, which may explain the gain"
-            ),
-            Self::Guess(share) => write!(
-                f,
-                "k-NN does no better than always guessing the largest class ({:.1} %)",
-                100.0 * share
-            ),
-        }
-    }
-}
-
 impl fmt::Display for Outset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [teacher, baseline] = [self.teacher, self.baseline].map(|figure| 100.0 * figure.score);

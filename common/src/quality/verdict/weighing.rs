@@ -21,13 +21,17 @@ pub(super) struct Weighing<'a> {
 }
 
 /// A reason for which a higher accuracy does not show a better encoder.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, derive_more::Display)]
 pub(super) enum Doubt {
+    #[display("its features have collapsed")]
     Collapsed,
+    #[display("duplicates among the held-out images make this comparison unreliable")]
     Copies,
     /// A distillation can learn the teacher's features of its images by heart.
+    #[display("it trained on the evaluation's images, which may explain the gain")]
     TrainedOn,
     /// The largest class has this share of the images, which the accuracy does not exceed.
+    #[display("k-NN does no better than always guessing the largest class ({:.1} %)", 100.0 * _0)]
     Guess(f64),
 }
 

@@ -1,7 +1,5 @@
 //! Names of models and commits. They become parts of paths and addresses, so their characters are restricted.
 
-use std::fmt;
-
 use super::HubError;
 
 /// What marks a text as the name of a model. The second and third are timm's.
@@ -11,7 +9,8 @@ const USUAL_REVISION: &str = "main";
 const LONGEST: usize = 96;
 
 /// `owner/name`, with an optional `@revision`: a branch, tag or commit.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{owner}/{name}{}", revision.as_ref().map_or_else(String::new, |revision| format!("@{revision}")))]
 pub struct ModelName {
     pub owner: String,
     pub name: String,
@@ -52,16 +51,6 @@ impl ModelName {
 
     pub(super) fn revision(&self) -> &str {
         self.revision.as_deref().unwrap_or(USUAL_REVISION)
-    }
-}
-
-impl fmt::Display for ModelName {
-    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(to, "{}/{}", self.owner, self.name)?;
-        match &self.revision {
-            Some(revision) => write!(to, "@{revision}"),
-            None => Ok(()),
-        }
     }
 }
 
