@@ -108,14 +108,9 @@ impl Index {
         Opener::new(cache).open(data)
     }
 
-    /// Like [`Self::open`], but always walks folders.
-    pub fn open_anew(data: &Path, cache: &Cache) -> Result<Self, IndexError> {
-        Opener::new(cache).anew().open(data)
-    }
-
-    /// Like [`Self::open_anew`], but without a cache.
+    /// Like [`Self::open`], but always walks folders, and uses no cache.
     pub fn read(data: &Path) -> Result<Self, IndexError> {
-        Self::open_anew(data, &Cache::none())
+        Opener::new(&Cache::none()).anew().open(data)
     }
 
     /// Returns an index of these samples only, renumbered in this order. For inspection, not for training.

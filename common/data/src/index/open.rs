@@ -8,7 +8,6 @@ use m2t_bucket::BucketUrl;
 use m2t_common::Recipe;
 use m2t_common::note::Note;
 use m2t_common::protocol::machine::DatasetInfo;
-use m2t_common::recipe::RulesVersion;
 
 use super::cache::Key;
 use super::reduced::ReducedCopies;
@@ -98,10 +97,6 @@ impl<'a> Opener<'a> {
     pub fn with_progress(mut self, progress: Progress<'a>) -> Self {
         self.request.progress = progress;
         self
-    }
-
-    pub fn with_listing(self, version: RulesVersion) -> Self {
-        self.with_rules(LayoutRules::of(version))
     }
 
     pub(crate) fn with_rules(mut self, rules: LayoutRules) -> Self {

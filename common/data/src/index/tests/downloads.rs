@@ -238,7 +238,7 @@ fn an_archive_is_listed_once_until_it_changes() {
         &tar(&named(&["train/a/1.jpg", "val/a/2.jpg"])),
     );
     let first = Index::open(&archive, &cache).unwrap();
-    let again = Index::open_anew(&archive, &cache).unwrap();
+    let again = Opener::new(&cache).anew().open(&archive).unwrap();
     assert_eq!(
         (again.origin(), again.root(), again.notes()),
         (&IndexOrigin::Kept, first.root(), first.notes())

@@ -213,7 +213,7 @@ fn many_at_once_harm_nobody() {
             scope.spawn(|| {
                 for _ in 0..20 {
                     let cache = Cache::exact(place.kept.path());
-                    let anew = Index::open_anew(place.data.path(), &cache).unwrap();
+                    let anew = Opener::new(&cache).anew().open(place.data.path()).unwrap();
                     let opened = place.open();
                     // A mapped index remains valid when another process replaces its file.
                     for index in [anew, opened] {
