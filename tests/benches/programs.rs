@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
+use m2t_common::protocol::manifest::MANIFEST_FILE;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use testbed::Binaries;
@@ -84,7 +85,7 @@ pub(crate) fn checkpoints(run: &Path) -> Result<Vec<Checkpoint>> {
     let checkpoint = |name| {
         Ok(Checkpoint {
             folder: all.path(&name),
-            written_at: all.written_at(&name)?,
+            written_at: all.path(&name).join(MANIFEST_FILE).metadata()?.modified()?,
         })
     };
     all.list_by_ledger()?

@@ -151,8 +151,10 @@ impl S3 {
                 self.upload(&entry.path(), &format!("{name}/{}", entry.file_name().display()));
             }
         } else {
+            let mut file = std::fs::File::open(path).expect("the file can be read");
+            let size = file.metadata().expect("the file can be read").len();
             self.direct
-                .put_file(name, path)
+                .put_stream(name, &mut file, size)
                 .expect("the server stores a file");
         }
         self.url(name)

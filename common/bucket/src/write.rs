@@ -1,6 +1,5 @@
 //! Writes and deletes objects. An object appears whole or not at all.
 
-use std::fs::File;
 use std::io::{self, Read};
 
 use bytes::Bytes;
@@ -59,14 +58,8 @@ impl Bucket {
         }
     }
 
-    /// Like [`Self::put`] for a file of any size. Holds one part in memory: 8 MiB for files up to 80 GB.
-    pub fn put_file(&self, name: &str, path: &std::path::Path) -> Result<ETag, BucketError> {
-        let mut file = File::open(path).map_err(|source| self.local(name, source))?;
-        let size = file.metadata().map_err(|source| self.local(name, source))?.len();
-        self.put_stream(name, &mut file, size)
-    }
-
-    /// Like [`Self::put_file`] for the next `size` bytes of `content`. It is an error if there are fewer.
+    /// Like [`Self::put`] for the next `size` bytes of `content`. It is an error if there are fewer. Holds one part in
+    /// memory: 8 MiB for objects up to 80 GB.
     pub fn put_stream(&self, name: &str, content: &mut dyn Read, size: u64) -> Result<ETag, BucketError> {
         if size <= PART {
             return self.put(name, &self.read_part(name, content, size)?);

@@ -35,7 +35,9 @@ fn objects_are_written_listed_read_and_deleted() {
     let large = pattern((8 << 20) + 5);
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, &large).unwrap();
-    let etag = bucket.put_file("large", file.path()).unwrap();
+    let etag = bucket
+        .put_stream("large", &mut file.reopen().unwrap(), large.len() as u64)
+        .unwrap();
     assert!(etag.to_string().ends_with("-2"), "{etag} is not of two parts");
     let listed = bucket.list("").unwrap();
     assert_eq!(listed, [bucket.find(odd).unwrap(), bucket.find("large").unwrap()]);

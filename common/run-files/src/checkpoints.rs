@@ -11,7 +11,6 @@ mod verify;
 use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, Manifest, STATE_FILE};
@@ -56,11 +55,6 @@ impl CheckpointFolder {
     /// Reads the manifest. It is written last, so a checkpoint without one was never complete.
     pub fn manifest(&self, name: &CheckpointName) -> Result<Manifest, CheckpointDamage> {
         read_manifest(&self.path(name))
-    }
-
-    /// Returns when the manifest was last written.
-    pub fn written_at(&self, name: &CheckpointName) -> io::Result<SystemTime> {
-        fs::metadata(self.path(name).join(MANIFEST_FILE))?.modified()
     }
 
     /// Returns the manifest of a checkpoint that is complete, whatever its recipe.

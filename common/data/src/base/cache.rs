@@ -60,14 +60,6 @@ impl Cache {
         Self::new(Some(folder.to_owned()))
     }
 
-    /// Limits the data of buckets to `size` bytes, whatever `M2T_CACHE_SIZE` says.
-    pub fn with_size(self, size: u64) -> Self {
-        Self {
-            size: Some(size),
-            ..self
-        }
-    }
-
     /// Reaches buckets with `access`, whatever the environment says.
     pub fn with_access(self, access: Access) -> Self {
         Self {
@@ -113,5 +105,20 @@ impl Cache {
 
     pub(crate) fn access(&self) -> Result<Access, IndexError> {
         Ok(self.access.clone().map_or_else(Access::from_environment, Ok)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Cache;
+
+    impl Cache {
+        /// Limits the data of buckets to `size` bytes, whatever `M2T_CACHE_SIZE` says.
+        pub(crate) fn with_size(self, size: u64) -> Self {
+            Self {
+                size: Some(size),
+                ..self
+            }
+        }
     }
 }

@@ -218,13 +218,6 @@ impl Testimony {
     }
 }
 
-impl Mismatch {
-    /// Returns the devices that are wrong, or may be.
-    pub fn suspects(&self) -> impl Iterator<Item = &DeviceId> {
-        self.culprits.iter().chain(&self.undecided)
-    }
-}
-
 impl fmt::Display for InputDifference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let input = &self.input;

@@ -31,7 +31,7 @@ pub(crate) struct Suspects {
 impl Suspects {
     pub(super) fn hear(&mut self, mismatch: &Mismatch) {
         let cycle_start = (mismatch.step.0 - 1) / self.verify_every * self.verify_every;
-        for device in mismatch.suspects() {
+        for device in mismatch.culprits.iter().chain(&mismatch.undecided) {
             self.named.entry(device.to_string()).or_insert(cycle_start);
         }
     }
