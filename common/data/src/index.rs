@@ -348,7 +348,7 @@ impl Index {
 }
 
 impl Content {
-    fn of(bytes: &[u8]) -> Self {
+    pub fn of(bytes: &[u8]) -> Self {
         let hash = blake3::hash(bytes);
         let first = std::array::from_fn(|i| hash.as_bytes()[i]);
         Self((u64::from_le_bytes(first) >> 1 | 1).cast_signed())

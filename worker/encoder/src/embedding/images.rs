@@ -9,7 +9,8 @@ use m2t_common::recipe::sampler::Sample;
 use m2t_data::augment::Tiles;
 use m2t_data::duplicates::Sketch;
 use m2t_data::loader::{CenterCrop, CenterViews, center_views, sketched_views, tile_views};
-use m2t_data::{Index, LoadError};
+use m2t_data::{Content, Index, LoadError};
+use m2t_torch::bytes_of;
 use parking_lot::Mutex;
 use tch::Tensor;
 
@@ -236,7 +237,7 @@ impl ImageSet {
         let side = i64::from(pixels);
         let images = Tensor::from_slice(&loaded.views).view([n, 3, side, side]);
         let views = (0..).zip(&labels);
-        let hashes = views.map(|(i, label)| label.map(|_| hash_of(&images.get(i))));
+        let hashes = views.map(|(i, label)| label.map(|_| Content::of(&bytes_of(&images.get(i))).0));
         ChunkImages {
             hashes: hashes.collect(),
             sketches: loaded.sketches,
@@ -265,10 +266,4 @@ impl ImageSet {
         hasher.finalize_xof().fill(&mut first);
         i64::from_le_bytes(first) >> 1
     }
-}
-
-fn hash_of(view: &Tensor) -> i64 {
-    let hash = blake3::hash(&m2t_torch::bytes_of(view));
-    let first = hash.as_bytes().first_chunk().expect("a hash has 32 bytes");
-    (u64::from_le_bytes(*first) >> 1 | 1).cast_signed()
 }
