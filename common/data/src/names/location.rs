@@ -170,34 +170,16 @@ impl Location {
         };
 
         Ok(vec![Self {
-            volume: volume.clone(),
-            folder,
             archives,
             top,
-            inner: PathBuf::new(),
-            known: None,
-            annotations: Vec::new(),
-            files: Arc::default(),
-            labels: Arc::default(),
-            list: None,
+            ..Self::of_folder(volume, &folder)
         }])
     }
 
     fn of(volume: &Volume, path: &Path) -> Result<Self, IndexError> {
         let missing = || IndexError::missing(path);
         if volume.kind(path)? == Some(FileKind::Folder) {
-            return Ok(Self {
-                volume: volume.clone(),
-                folder: path.to_owned(),
-                archives: Vec::new(),
-                top: path.to_owned(),
-                inner: PathBuf::new(),
-                known: None,
-                annotations: Vec::new(),
-                files: Arc::default(),
-                labels: Arc::default(),
-                list: None,
-            });
+            return Ok(Self::of_folder(volume, path));
         }
 
         let mut top = path;
@@ -224,17 +206,27 @@ impl Location {
         }
 
         Ok(Self {
-            volume: volume.clone(),
-            folder: folder.to_owned(),
             archives,
             top: top.to_owned(),
             inner: path.strip_prefix(top).map_err(|_| missing())?.to_owned(),
+            ..Self::of_folder(volume, folder)
+        })
+    }
+
+    /// Returns the location of a whole folder.
+    fn of_folder(volume: &Volume, folder: &Path) -> Self {
+        Self {
+            volume: volume.clone(),
+            folder: folder.to_owned(),
+            archives: Vec::new(),
+            top: folder.to_owned(),
+            inner: PathBuf::new(),
             known: None,
             annotations: Vec::new(),
             files: Arc::default(),
             labels: Arc::default(),
             list: None,
-        })
+        }
     }
 }
 

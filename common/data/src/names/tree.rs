@@ -44,6 +44,7 @@ pub(crate) struct Spool<'a> {
     pub(crate) skips_damaged: bool,
 }
 
+#[derive(Default)]
 pub(crate) struct Tree {
     pub(crate) volume: Volume,
     /// The folder on the volume to which paths are relative.
@@ -209,20 +210,7 @@ impl Tree {
             volume: volume.clone(),
             folder: folder.to_owned(),
             rules,
-            entries: Vec::new(),
-            archives: Vec::new(),
-            holders: Vec::new(),
-            classes: Vec::new(),
-            class_numbers: HashMap::new(),
-            errors: Vec::new(),
-            stamps: Vec::new(),
-            notes: Vec::new(),
-            known: None,
-            paths: Vec::new(),
-            late: Vec::new(),
-            annotations: Vec::new(),
-            absolute_top: PathBuf::new(),
-            packed_options: Vec::new(),
+            ..Self::default()
         }
     }
 

@@ -13,7 +13,7 @@ use m2t_pictures::formats::{is_among, is_image};
 /// The second rules know this many of the words for held-out parts.
 const N_HELD_OUT_WORDS: usize = 7;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LayoutRules {
     /// Those of commit 29c85ad.
     First,
@@ -21,6 +21,7 @@ pub(crate) enum LayoutRules {
     Second,
     /// Those of releases up to 0.14.0.
     Third,
+    #[default]
     Current,
 }
 

@@ -42,9 +42,6 @@ pub(super) fn location(named: List, list: Option<PathBuf>, known: Option<&PathSe
         .filter_map(|(file, class)| Some((below(file), class.clone()?)));
 
     Some(Location {
-        volume: Volume::default(),
-        folder: folder.to_owned(),
-        archives: Vec::new(),
         files: files
             .iter()
             .map(|file| below(file))
@@ -54,10 +51,7 @@ pub(super) fn location(named: List, list: Option<PathBuf>, known: Option<&PathSe
             .collect(),
         labels: Arc::new(labels.collect()),
         list,
-        top: folder.to_owned(),
-        inner: PathBuf::new(),
-        known: None,
-        annotations: Vec::new(),
+        ..Location::of_folder(&Volume::default(), folder)
     })
 }
 
