@@ -71,9 +71,6 @@ fn known_folder<'a>(files: &[&'a Path], common: &'a Path, known: &PathSet) -> Op
             .take_while(|folder| folder.starts_with(common));
         found.extend(folders.filter(|folder| is_known(file, folder)));
     }
-    let mut counts = BTreeMap::new();
-    for folder in &found {
-        *counts.entry(*folder).or_insert(0) += 1;
-    }
+    let counts = found.iter().copied().counts();
     found.iter().copied().rev().max_by_key(|folder| counts[folder])
 }

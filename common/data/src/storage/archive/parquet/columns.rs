@@ -1,7 +1,5 @@
 //! Which columns of a parquet file hold the images and their labels.
 
-use std::collections::HashMap;
-
 use itertools::Itertools;
 use m2t_common::note::Note;
 use parquet::basic::{ConvertedType, Type};
@@ -123,14 +121,9 @@ fn choose_images(names: &[&str], wanted: Option<&str>) -> Result<(usize, Option<
 }
 
 fn choose<'a>(columns: &[usize], usual: &[&str], field: impl Fn(usize) -> &'a str) -> Option<usize> {
-    for name in usual {
-        for &column in columns {
-            if field(column).eq_ignore_ascii_case(name) {
-                return Some(column);
-            }
-        }
-    }
-    None
+    let mut pairs = usual.iter().cartesian_product(columns);
+    let (_, column) = pairs.find(|(name, column)| field(**column).eq_ignore_ascii_case(name))?;
+    Some(*column)
 }
 
 fn is_binary(column: &ColumnDescPtr) -> bool {
@@ -156,10 +149,7 @@ fn features(file: &FileMetaData) -> serde_json::Value {
 
 /// Adds its number to each class whose name another one has, too. ImageNet has two called `crane`.
 fn distinct(names: &[String]) -> Vec<String> {
-    let mut counts: HashMap<&String, usize> = HashMap::new();
-    for name in names {
-        *counts.entry(name).or_default() += 1;
-    }
+    let counts = names.iter().counts();
 
     let name = |(number, name): (usize, &String)| match counts[name] {
         1 => name.clone(),
