@@ -122,8 +122,7 @@ impl Draw {
 
 /// Returns the lines of a list of names, in any encoding of a table. Leaves out empty lines, and spaces at their ends.
 pub fn lines(name: &str, bytes: &[u8]) -> Result<Vec<String>, String> {
-    let options = &TableOptions::default();
-    let text = table::decode(LabelFile { name, bytes, options }, &mut Vec::new())?;
+    let text = table::decode_without_options(name, bytes)?;
     let lines = text.lines().map(str::trim_end).filter(|line| !line.is_empty());
     Ok(lines.map(str::to_owned).collect())
 }

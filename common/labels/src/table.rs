@@ -32,16 +32,12 @@ pub(super) struct Row<'a> {
 
 /// Like [`decode`], for a file that no option describes. Returns `None` if it is not text.
 pub fn text_of(bytes: &[u8]) -> Option<String> {
+    decode_without_options("", bytes).ok()
+}
+
+pub(super) fn decode_without_options(name: &str, bytes: &[u8]) -> Result<String, String> {
     let options = &super::TableOptions::default();
-    decode(
-        LabelFile {
-            name: "",
-            bytes,
-            options,
-        },
-        &mut Vec::new(),
-    )
-    .ok()
+    decode(LabelFile { name, bytes, options }, &mut Vec::new())
 }
 
 /// Returns the text of a table, with "\n" at the ends of its lines.
