@@ -28,7 +28,7 @@ impl Module {
         let mut raw = ptr::null_mut();
         let driver = context.enter()?;
         // SAFETY: `raw` is a live local, and the image is a whole one from NVRTC.
-        unsafe { driver.module_load(&raw mut raw, compiled.image().as_ptr().cast()) }?;
+        unsafe { driver.module_load(&raw mut raw, compiled.image.as_ptr().cast()) }?;
 
         let context = context.clone();
         Ok(Self { context, raw })

@@ -50,7 +50,7 @@ pub struct Header<'a> {
 /// Machine code for one architecture.
 #[derive(Clone, Debug)]
 pub struct Compiled {
-    image: Vec<u8>,
+    pub(super) image: Vec<u8>,
     /// Has the registers and spills of each kernel.
     pub log: String,
 }
@@ -188,12 +188,6 @@ impl Nvrtc {
         let message = unsafe { CStr::from_ptr((self.functions.error_string)(code)) };
         let message = message.to_string_lossy().into_owned();
         Err(NvrtcError::Call { call, message })
-    }
-}
-
-impl Compiled {
-    pub(super) fn image(&self) -> &[u8] {
-        &self.image
     }
 }
 
