@@ -2,13 +2,12 @@
 
 use std::str::FromStr;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::Timestamp;
 
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[display("{}", self.name())]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
@@ -20,7 +19,7 @@ pub enum Role {
     Viewer,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 pub enum Permission {
     #[display("join a run")]
     Join,
@@ -108,9 +107,7 @@ impl FromStr for Role {
 }
 
 /// Number of a token, by which it can be revoked. Written as 16 hexadecimal digits.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[display("{_0:016x}")]
 #[serde(into = "String", try_from = "String")]
 pub struct TokenId(pub u64);
@@ -140,7 +137,7 @@ impl TryFrom<String> for TokenId {
 }
 
 /// The public part of a token, written `ROLE.KEY.ID.EXPIRES`, such as `worker.1.00f3a6c2d4e5b697.1798761600`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 #[display("{role}.{key}.{id}.{expires}")]
 pub struct Grant {
     pub role: Role,
