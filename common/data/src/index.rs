@@ -230,9 +230,7 @@ impl Index {
 
     /// Returns the notes that count the files which arrived after the run began.
     pub fn notes_on_late_files(&self) -> impl Iterator<Item = &Note> {
-        self.notes()
-            .iter()
-            .filter(|note| note.text().starts_with(scan::LATE_NOTE))
+        self.notes_starting_with(scan::LATE_NOTE)
     }
 
     /// Returns the held-out part that the data hold beside these images.
@@ -242,15 +240,16 @@ impl Index {
 
     /// Returns the note that names the labels, unless the classes are folders or come from a pack.
     pub(crate) fn labels_note(&self) -> Option<&Note> {
-        self.notes()
-            .iter()
-            .find(|note| note.text().starts_with(LABELS_NOTE))
+        self.notes_starting_with(LABELS_NOTE).next()
     }
 
     pub(crate) fn leaves_out_masks(&self) -> bool {
-        self.notes()
-            .iter()
-            .any(|note| note.text().starts_with(MASKS_NOTE))
+        self.notes_starting_with(MASKS_NOTE).next().is_some()
+    }
+
+    fn notes_starting_with(&self, words: &'static str) -> impl Iterator<Item = &Note> {
+        let notes = self.notes().iter();
+        notes.filter(move |note| note.text().starts_with(words))
     }
 
     /// Returns where people find a sample. In a pack or an archive, no file exists at this path.
