@@ -41,9 +41,8 @@ pub fn instruction_set() -> String {
 /// Names the processor's model, such as `AMD EPYC 7543 32-Core Processor`.
 pub fn processor_model() -> String {
     let cpuinfo = cpuinfo();
-    let named = cpuinfo.lines().find(|line| line.starts_with("model name"));
-    let name = named.and_then(|line| line.split_once(':'));
-    name.map_or_else(instruction_set, |(_, name)| name.trim().to_owned())
+    let name = values(&cpuinfo, "model name").next();
+    name.map_or_else(instruction_set, str::to_owned)
 }
 
 /// Whether m2t computes in bfloat16 with instructions for that. On ARM it does not.
