@@ -231,9 +231,9 @@ struct Estimate {
 impl Estimate {
     fn of(recipe: &Recipe) -> Self {
         let training = &recipe.training;
-        let images = recipe.method().n_views_at_once() * f64::from(training.batch_per_rank);
-        let per_image = recipe.model.n_activations(training.pixels) * training.dtype.activation_bytes();
-        let activations = images * per_image * KEPT;
+        let per_view = |side| recipe.model.n_activations(side) * training.dtype.activation_bytes();
+        let per_image = training.views.at_once(recipe.method(), training.pixels, per_view);
+        let activations = f64::from(training.batch_per_rank) * per_image * KEPT;
 
         let checkpoint = recipe.most_state_bytes();
         let student = recipe.n_parameters() as f64 * training.dtype.parameter_bytes();

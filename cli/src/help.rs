@@ -204,7 +204,7 @@ phone, in dark mode and in print. If parts of a run cannot be read, because they
 are being written or were cut off, the end of the page and standard error say so.
 The page needs JavaScript.
 
-With --pictures or --data, the page shows some training images beside the two views
+With --pictures or --data, the page shows some training images beside the views
 that the network gets, and some with their nearest neighbours among at most 500, at
 the start and at the end. If images, checkpoints or pretrained weights are gone, it
 says so. Without these options, it has no images, and names only damaged files.

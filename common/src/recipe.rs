@@ -43,6 +43,7 @@ mod run_config;
 mod state_size;
 mod toml_reader;
 mod validate;
+mod views;
 mod warm_start;
 mod written;
 
@@ -78,6 +79,7 @@ pub use run_config::{
     EvaluationMode, LEAST_COMPARED, LedgerDetail, MAX_SKIPPED_STEPS, MixedArithmetic, OnCollapse,
     OnNotFinite, REPLACED_LIMIT, RunConfig, USUAL_FOLDS,
 };
+pub use views::{View, ViewGroup, ViewKind, ViewKinds};
 pub use warm_start::{EncoderStatistics, WarmStart};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -154,6 +156,18 @@ pub enum WeightDecayOn {
     All,
     /// The weights of convolutions and linear layers, but not norms, biases, tokens and positions.
     Weights,
+    /// All parameters with more than one dimension. LARS follows only this value.
+    Matrices,
+}
+
+/// Returns the default of `adam_beta2`, which is PyTorch's. Stored recipes leave it out.
+fn usual_beta2() -> f64 {
+    0.999
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
+fn is_usual_beta2(beta2: &f64) -> bool {
+    beta2.to_bits() == usual_beta2().to_bits()
 }
 
 /// The images that the teacher's running statistics cover.
@@ -216,8 +230,14 @@ pub struct Training {
     pub world: u32,
     /// b = B / world, the images of a rank in a step. Also the size of a BatchNorm group.
     pub batch_per_rank: u32,
-    /// Side length of a view in pixels.
+    /// Side length of a large view in pixels.
     pub pixels: u32,
+    /// The kinds of views; absent for two large ones.
+    #[serde(default, skip_serializing_if = "ViewKinds::are_two")]
+    pub views: ViewKinds,
+    /// The probability that the student drops a residual branch of its last block.
+    #[serde(default, skip_serializing_if = "warm_start::is_default")]
+    pub drop_path: f64,
     /// Type of parameters and activations.
     pub dtype: Dtype,
     /// The factor on the loss of a float16 run's first step.
@@ -249,9 +269,12 @@ pub struct Training {
     pub optimizer: OptimizerKind,
     /// Momentum of the optimizer.
     pub momentum: f64,
+    /// β₂ of AdamW.
+    #[serde(default = "usual_beta2", skip_serializing_if = "is_usual_beta2")]
+    pub adam_beta2: f64,
     /// Weight decay of the optimizer.
     pub weight_decay: f64,
-    /// The parameters that AdamW decays.
+    /// The parameters that the optimizer decays.
     #[serde(default, skip_serializing_if = "warm_start::is_default")]
     pub weight_decay_on: WeightDecayOn,
     /// The largest L2 norm of the whole gradient; 0 for no limit.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
 import struct
@@ -11,7 +12,7 @@ from typing import Any
 
 import m2t_backbone
 from m2t_backbone._earlier import save_as_begun
-from m2t_backbone._file import KEY, require_module
+from m2t_backbone._file import KEY, USUAL_SIZES, require_module
 from m2t_backbone._libraries import name_of, native_size
 from safetensors import SafetensorError, safe_open
 from torch import nn
@@ -34,7 +35,7 @@ def file_name(module: nn.Module) -> str:
 
 def save(module: nn.Module, file: Path, words: Sequence[str], options: Mapping[str, Any], *, is_random: bool) -> None:
     """`words` are those of `m2t train`, and `options` are for `m2t_backbone.save`."""
-    pixels = [int(size) for size in re.findall(r"--set[= ]pixels=(\d+)", " ".join(words))[-1:]]
+    pixels = _sizes_in(words, "pixels")
 
     # The verdict needs the size that the weights were made for, if the module takes both.
     native = native_size(module)
@@ -53,6 +54,22 @@ def save(module: nn.Module, file: Path, words: Sequence[str], options: Mapping[s
 
     if problem:
         _programs.warn(f"the verdict cannot compare with the pretrained weights at {native} pixels: {problem}")
+
+
+def further_sizes(words: Sequence[str], output: Path, *, is_random: bool) -> list[int]:
+    """Returns the sizes that small and cutout views may need. A run that has begun would refuse a file with others."""
+    with contextlib.suppress(OSError, ValueError, KeyError, TypeError):
+        if (output / "metrics.jsonl").stat().st_size > 0:
+            return list(json.loads((output / "recipe.json").read_bytes())["model"]["backbone"]["pixels"])
+
+    given = _sizes_in(words, "views.small_pixels") + _sizes_in(words, "views.cutout_pixels")
+    if not is_random and not any("views." in word or word.startswith("--experiment") for word in words):
+        return given
+    return given + [size for large in _sizes_in(words, "pixels") for size in USUAL_SIZES if 2 * size <= large]
+
+
+def _sizes_in(words: Sequence[str], key: str) -> list[int]:
+    return [int(size) for size in re.findall(rf"--set[= ]{key}=(\d+)", " ".join(words))[-1:]]
 
 
 def save_for_earlier_run(module: nn.Module, file: Path, output: Path) -> bool:

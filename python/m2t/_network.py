@@ -107,7 +107,11 @@ def _projector(weights: Weights) -> nn.Module:
     if "fc.3.weight" not in weights:
         return nn.Identity()
     (hidden, n_features), n_outputs = weights["fc.0.weight"].shape, len(weights["fc.3.weight"])
-    return nn.Sequential(nn.Linear(n_features, hidden), nn.BatchNorm1d(hidden), nn.ReLU(), nn.Linear(hidden, n_outputs))
+    layers = nn.Sequential(nn.Linear(n_features, hidden), nn.BatchNorm1d(hidden), nn.ReLU())
+    if "fc.middle.0.weight" in weights:
+        layers.add_module("middle", nn.Sequential(nn.Linear(hidden, hidden), nn.BatchNorm1d(hidden), nn.ReLU()))
+    layers.add_module("3", nn.Linear(hidden, n_outputs))
+    return layers
 
 
 class Classifier(nn.Module):

@@ -56,6 +56,7 @@ def save(
     std: Sequence[float] | None = None,
     features: Features | str | None = None,
     feature_map: str | Sequence[str] | None = None,
+    more_pixels: Sequence[int] = (),
 ) -> Path:
     """Writes `module` to the safetensors file `to`, after comparing its graph with it. The module stays as it is.
 
@@ -68,8 +69,10 @@ def save(
     row-major order. An empty list stores no map.
 
     m2t uses the module only at the sizes in `pixels`, of which the first is the one that its weights were made for. The
-    default is the size that the model states, and those from 32 to 224 that it accepts. `mean` and `std` normalise
-    values between 0 and 1; the default is timm's configuration, or else ImageNet's.
+    default is the size that the model states, and those from 32 to 224 that it accepts. `more_pixels` adds sizes
+    for small views, as far as the module accepts them.
+
+    `mean` and `std` normalise values between 0 and 1; the default is timm's configuration, or else ImageNet's.
 
     Raises UnsupportedModule, which names the layer, if m2t cannot compute exactly this module.
     """
@@ -86,7 +89,7 @@ def save(
             normalisation = normalisation or _normalisation(mean, std, search.normalisation())
         with borrowed(module):
             copy = WorkingCopy(module, search.features, map_layers or ())
-            graphs = _graphs(copy, wanted)
+            graphs = _graphs(copy, wanted, more_pixels)
         with borrowed(module):
             compare_with_original(copy, graphs[min(graphs)], min(graphs))
         inert = inert_parameters(module, list(copy.trained()), graphs[min(graphs)], min(graphs))
@@ -167,8 +170,9 @@ def _normalisation(
     return {"mean_and_std": [each.expand(3).tolist() for each in both]}
 
 
-def _graphs(copy: WorkingCopy, wanted: Sequence[int] | None) -> dict[int, Graph]:
+def _graphs(copy: WorkingCopy, wanted: Sequence[int] | None, more: Sequence[int] = ()) -> dict[int, Graph]:
     sizes = _checked_sizes(copy, wanted) if wanted else _usual_sizes(copy)
+    sizes += [pixels for pixels in more if pixels not in sizes and _width(copy, pixels) == _width(copy, sizes[0])]
     copy.prepare(noise(2, min(sizes)))
     graphs = {pixels: traced(copy, pixels) for pixels in sizes}
     _require_same_parameters(copy, graphs)

@@ -16,6 +16,10 @@ use crate::{json_lines, largest, numbers, script};
 /// Images per step, over all devices.
 const BATCH: u32 = 16;
 const TWO_DEVICES: &str = "two_devices";
+const FIVE_VIEWS: &str = "five_views";
+/// What `mulan_resnet50` changes in a step.
+pub(crate) const OF_FIVE_VIEWS: &str =
+    "--set=views.small=2 --set=views.cutout=1 --set=optimizer=lars --set=weight_decay_on=matrices";
 const N_THREADS: &str = "2";
 const PRECISIONS: [Precision; 2] = [
     Precision {
@@ -63,7 +67,10 @@ pub(crate) struct Options {
 
 fn case_names() -> Vec<&'static str> {
     let cases = PRECISIONS.iter().flat_map(|precision| precision.cases);
-    cases.map(|(name, _)| *name).chain([TWO_DEVICES]).collect()
+    cases
+        .map(|(name, _)| *name)
+        .chain([FIVE_VIEWS, TWO_DEVICES])
+        .collect()
 }
 
 struct Precision {
@@ -106,6 +113,9 @@ pub(crate) fn run(runs: u32, options: &Options) -> Result<()> {
             runs,
         )?;
     }
+    if is_wanted(FIVE_VIEWS) {
+        race_five_views(options, runs)?;
+    }
     if !is_wanted(TWO_DEVICES) {
         return Ok(());
     }
@@ -146,6 +156,25 @@ fn race(dtype: &str, cases: &[(&str, &str)], mut rivals: Vec<Rival>, runs: u32) 
                 .with("of_peak", rounded(reached / peak));
             println!("{line}");
         }
+    }
+    Ok(())
+}
+
+fn race_five_views(options: &Options, runs: u32) -> Result<()> {
+    let sets = format!("{OF_FIVE_VIEWS} --set=cpu_kernels=m2t2 --set=threads_per_device={N_THREADS}");
+    let mut rivals = options.rivals(&PRECISIONS[0], runs, &["--five-views"])?;
+    let mut ours = Vec::new();
+    for _ in 0..runs {
+        ours.extend(json_lines(measure(1, BATCH).args(sets.split(' ')))?);
+        rivals.iter_mut().try_for_each(Rival::step)?;
+    }
+
+    if rivals.is_empty() {
+        println!("{}", step_line(FIVE_VIEWS, &ours, &[]));
+    }
+    for rival in &rivals {
+        let line = step_line(FIVE_VIEWS, &ours, &rival.steps);
+        println!("{}", line.against(rival.name, &speeds(&rival.steps)));
     }
     Ok(())
 }
@@ -217,9 +246,7 @@ impl Peer {
 /// Counts the encoder's convolutions. The images need no gradient, but that and the heads are about 1 % each.
 fn multiply_adds_a_step() -> Result<f64> {
     let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &[], None)?;
-    Ok(f64::from(BATCH)
-        * recipe.method().passes_an_image()
-        * recipe.model.multiply_adds(recipe.training.pixels))
+    Ok(f64::from(BATCH) * recipe.work())
 }
 
 fn measure(runs: u32, batch: u32) -> Command {

@@ -24,6 +24,7 @@ mod launch;
 mod libtorch;
 mod linear;
 mod metrics;
+mod more_views;
 mod numbers;
 mod online_probe;
 mod other_data;

@@ -21,7 +21,7 @@ fn experiment(evaluate: &str, keys: &str) -> String {
 }
 
 /// Trains four ranks of 4 images in slices of 6, 5 and 5.
-fn on_three_devices(machine: &Machine, experiment: String, teacher: Option<PathBuf>) -> Cluster {
+pub(crate) fn on_three_devices(machine: &Machine, experiment: String, teacher: Option<PathBuf>) -> Cluster {
     let mut cluster = Cluster::new(ClusterSettings {
         world: 4,
         min_devices: Some(3),
@@ -49,7 +49,7 @@ fn assert_all_checks_passed(cluster: &Cluster) {
     assert_nothing_lost(cluster);
 }
 
-fn assert_one_process_agrees(cluster: &Cluster) {
+pub(crate) fn assert_one_process_agrees(cluster: &Cluster) {
     assert_all_checks_passed(cluster);
 
     let replayed = Replayed::of_cluster(cluster).unwrap();

@@ -11,6 +11,7 @@ mod gpu;
 mod gpu_counts;
 mod gpu_faults;
 mod libraries;
+mod more_views;
 mod regroup;
 mod survival;
 mod transformers;

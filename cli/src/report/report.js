@@ -145,7 +145,7 @@ function featureMap({ name, points, labels, classes }) {
 
 const caption = (text) => element("figcaption", { title: text }, text);
 
-function viewSection({ name, pixels, are_own: areOwn, distils, rows }) {
+function viewSection({ name, pixels, are_own: areOwn, distils, further, rows }) {
   const [views, lesson] = distils ? ["view", "the teacher's features of the image from it"] : ["two views", "to ignore what differs between the views"];
   const triple = ({ file, images }) => {
     const shown = images.Ok?.map((src, i) => element("img", { src, alt: i === 0 ? file : `View ${i}` })) ?? [element("small", {}, images.Err)];
@@ -153,7 +153,7 @@ function viewSection({ name, pixels, are_own: areOwn, distils, rows }) {
   };
   return section(
     several ? `What ${name} sees` : "What the network sees",
-    note(`${areOwn ? "Training images" : "Images"} as m2t reads them, each with its ${views} of ${pixels} × ${pixels} pixels. The encoder learns ${lesson}.`),
+    note(`${areOwn ? "Training images" : "Images"} as m2t reads them, each with its ${views} of ${pixels} × ${pixels} pixels${further.map((kind) => `, and ${kind}`).join("")}. The encoder learns ${lesson}.`),
     element("div", { class: "views" }, ...rows.map(triple)),
   );
 }

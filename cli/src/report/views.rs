@@ -19,6 +19,8 @@ pub(super) struct ViewRows {
     /// Whether the run has trained on these images.
     are_own: bool,
     distils: bool,
+    /// Names the small and cutout views.
+    further: Vec<String>,
     rows: Vec<Value>,
 }
 
@@ -33,6 +35,7 @@ impl ViewRows {
             pixels: images.recipe.training.pixels,
             are_own: images.are_own,
             distils: images.recipe.training.distill.is_some(),
+            further: images.recipe.further_views(),
             rows: images.some(ROWS).into_iter().map(row).collect(),
         }
     }
@@ -41,17 +44,17 @@ impl ViewRows {
 fn addresses(images: &RunImages, sample: Sample) -> anyhow::Result<Vec<String>> {
     let picture = images.picture(sample)?;
     let recipe = &images.recipe;
-    let n_views = if recipe.training.distill.is_some() { 1 } else { 2 };
 
     let mut addresses = vec![thumbnail::address_of_whole(&picture, thumbnail::SIDE)];
-    for view in 0..n_views {
+    for view in 0..recipe.views().len() {
         addresses.push(thumbnail::address(&render(recipe, &picture, sample, view)));
     }
     Ok(addresses)
 }
 
 fn render(recipe: &Recipe, picture: &Image, sample: Sample, view: usize) -> Image {
-    let side = recipe.training.pixels;
+    let drawn = &recipe.views()[view];
+    let side = drawn.pixels;
     let key = ViewKey {
         seed: recipe.training.seed,
         epoch: 0,
@@ -59,7 +62,7 @@ fn render(recipe: &Recipe, picture: &Image, sample: Sample, view: usize) -> Imag
         view,
     };
     let mut canvas = Canvas::new(side, Normalization::of(&recipe.augment));
-    ViewParameters::draw(&recipe.augment, (picture.width, picture.height), key).render(picture, &mut canvas);
+    ViewParameters::of_view(drawn, (picture.width, picture.height), key).render(picture, &mut canvas);
 
     // A canvas has a plane for each channel, but an image has the channels of a pixel side by side.
     let planes = canvas.planes();

@@ -56,6 +56,7 @@ fn main() {
             let runs = number(rest.get(1), RUNS);
             let mut result = measure(&files, runs);
             result["sources"] = measure_sources(&files, runs);
+            result["by_views"] = camera::two_and_five_views(Path::new(dir), runs);
             println!("{result}");
         }
         // `cargo test` and `cargo bench` pass no arguments, and only check that the benchmark builds.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use m2t_common::recipe::sampler::{DistributedSampler, ViewCycle};
-use m2t_common::recipe::{Augment, AugmentOn};
+use m2t_common::recipe::{Augment, AugmentOn, View};
 use m2t_common::{Rank, Slice, Step};
 use m2t_data::decode::DecodeRules;
 use m2t_data::loader::PrecomputedFeatures;
@@ -35,14 +35,12 @@ fn load(folder: &Path, threads: u32, seed: u64) -> f64 {
         },
         index,
         decoding: DecodeRules::default(),
-        augment: Augment::published(),
         slices: vec![Slice::of_rank(Rank(0), BATCH)],
-        pixels: 224,
         element: ElementType::F32,
         augment_on: AugmentOn::Cpu,
         cycle: ViewCycle::default(),
         precomputed: PrecomputedFeatures::default(),
-        n_views: 2,
+        views: vec![View::large(&Augment::published(), 224); 2],
         first_step: Step(0),
         last_step: u64::MAX,
         threads,

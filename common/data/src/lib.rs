@@ -1,4 +1,4 @@
-//! Data loading: indexes folders and archives of images, decodes them, and augments them into batches of two views.
+//! Data loading: indexes folders and archives of images, decodes them, and augments them into batches of views.
 //!
 //! Every result is a pure function of the files' bytes, the recipe and the seed, so any device, thread or
 //! restarted process makes bit-identical views. Nothing here depends on a neural network or on tensors.
@@ -62,7 +62,7 @@
 //!    decode by another sample, but waits for storage that is away, so that the result never depends on chance
 //!    (`loader/files.rs`). A large image is reduced, and its copy in the same cache then replaces reading and decoding
 //!    (`index/reduced.rs`).
-//! 6. It draws two views and writes them into the batch (`common/pictures/src/augment.rs`). The views come from one *window* of the image,
+//! 6. It draws the views and writes them into the batch (`common/pictures/src/augment.rs`). The views come from one *window* of the image,
 //!    which a frozen teacher sees too.
 //!
 //! Evaluations, folds and `m2t data check` find duplicates by one search (`tools/duplicates.rs`) over *sketches*, which are small grey

@@ -1,7 +1,7 @@
-//! Loads batches of two views ahead of time, in order, and bit-identical for any number of threads.
+//! Loads batches of views ahead of time, in order, and bit-identical for any number of threads.
 //!
 //! ```text
-//!  sampler ──► window of batches ◄── claim an image ── threads: read → decode → two views → write in place
+//!  sampler ──► window of batches ◄── claim an image ── threads: read → decode → all views → write in place
 //!               │ at most `ahead`
 //!               └──► next(): waits until the oldest batch is complete; a dropped batch returns its memory
 //! ```
@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use m2t_common::protocol::report::LoaderStage;
 use m2t_common::recipe::sampler::{DistributedSampler, Sample, ViewCycle};
-use m2t_common::recipe::{Augment, AugmentOn};
+use m2t_common::recipe::{AugmentOn, View};
 use m2t_common::{Slice, Step};
 use m2t_pictures::augment::ViewWindow;
 use m2t_pictures::decode::DecodeRules;
@@ -47,16 +47,14 @@ pub use views::{ElementType, Views};
 pub struct LoaderSettings {
     pub index: Arc<Index>,
     pub decoding: DecodeRules,
-    pub augment: Augment,
     pub shards: DistributedSampler,
     /// Slices to load for, in the order of a batch.
     pub slices: Vec<Slice>,
     /// Lets later epochs repeat the random views of earlier ones.
     pub cycle: ViewCycle,
     pub precomputed: PrecomputedFeatures,
-    /// 1 or 2. With 1, the content of the second view is undefined.
-    pub n_views: usize,
-    pub pixels: u32,
+    /// At least one. They share their window and their normalisation.
+    pub views: Vec<View>,
     pub element: ElementType,
     pub first_step: Step,
     /// The step after that of the last batch.
@@ -88,7 +86,7 @@ pub struct SliceViews {
     pub slice: Slice,
     /// In batch order, including the samples of replaced files.
     pub samples: Vec<Sample>,
-    pub views: [Views; 2],
+    pub views: Vec<Views>,
     /// Of the bytes from which each image was decoded; empty if the features are precomputed.
     pub checksums: Vec<u32>,
     /// The part of each image that its views come from; empty if the features are precomputed.

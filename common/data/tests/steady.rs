@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use jpeg_encoder::{ColorType, Encoder, SamplingFactor};
 use m2t_common::recipe::sampler::{DistributedSampler, Sample, ViewCycle};
-use m2t_common::recipe::{Augment, AugmentOn};
+use m2t_common::recipe::{Augment, AugmentOn, View};
 use m2t_common::{Rank, Slice, Step};
 use m2t_data::augment::Normalization;
 use m2t_data::decode::DecodeRules;
@@ -74,7 +74,6 @@ fn settings(index: &Arc<Index>, batch: u32) -> LoaderSettings {
     LoaderSettings {
         index: Arc::clone(index),
         decoding: DecodeRules::default(),
-        augment: Augment::published(),
         shards: DistributedSampler {
             n_kept_out: 0,
             seed: 3,
@@ -83,12 +82,11 @@ fn settings(index: &Arc<Index>, batch: u32) -> LoaderSettings {
             batch_per_rank: batch,
         },
         slices: vec![Slice::of_rank(Rank(0), batch)],
-        pixels: PIXELS,
         element: ElementType::F32,
         augment_on: AugmentOn::Cpu,
         cycle: ViewCycle::default(),
         precomputed: PrecomputedFeatures::default(),
-        n_views: 2,
+        views: vec![View::large(&Augment::published(), PIXELS); 2],
         first_step: Step(0),
         last_step: u64::MAX,
         threads: 2,
@@ -131,7 +129,7 @@ fn of_the_loader(index: &Arc<Index>, batch: u32) -> usize {
 fn by_hand(index: &Index, batch: u32) -> [usize; 2] {
     let LoaderSettings {
         shards: sampler,
-        augment,
+        views,
         ..
     } = settings(&Arc::new(index.clone()), batch);
     let files: Vec<_> = index
@@ -149,7 +147,7 @@ fn by_hand(index: &Index, batch: u32) -> [usize; 2] {
             decoder.decode(&files[sample.0 as usize], &mut image).unwrap();
             let decoding = allocations() - before;
             before = allocations();
-            draw(&image, (epoch, sample), &augment, &mut canvases);
+            draw(&image, (epoch, sample), &views[0].augment, &mut canvases);
             if step.0 >= WARM_UP {
                 counts[0] += decoding;
                 counts[1] += allocations() - before;

@@ -342,6 +342,7 @@ fn views(situation: &Situation, recipe: &Recipe) -> String {
         None => "an image",
     };
     let crops = format!("crops of {least:.0} to {most:.0} % of {whole}");
+    let crops = [vec![crops], recipe.further_views()].concat().join(", and ");
     let cure = colour_cure(recipe);
     if cure.is_empty() {
         return crops;

@@ -224,6 +224,26 @@ pub struct Pool {
 }
 
 impl Graph {
+    /// Finds the residual connections: sums of two hidden values, of which one has passed more layers. Returns each sum's node, and
+    /// which of its operands is the branch.
+    pub fn residual_branches(&self) -> Vec<(usize, usize)> {
+        let mut depths: Vec<usize> = Vec::new();
+        let mut branches = Vec::new();
+        for (number, node) in self.nodes.iter().enumerate() {
+            let of_inputs = Vec::from_iter(node.inputs.iter().map(|&input| depths[input]));
+            if let (Op::Binary(Binary::Add), &[one, other]) = (&node.op, &of_inputs[..])
+                && one != other
+                && one.min(other) > 0
+            {
+                branches.push((number, usize::from(other > one)));
+            }
+
+            let is_layer = matches!(node.op, Op::Linear | Op::Conv2d(_));
+            depths.push(of_inputs.into_iter().max().unwrap_or(0) + usize::from(is_layer));
+        }
+        branches
+    }
+
     /// Returns for each node the nodes that take it as an input, once per use.
     pub fn users(&self) -> Vec<Vec<usize>> {
         let mut users = vec![Vec::new(); self.nodes.len()];

@@ -6,6 +6,10 @@ use crate::layout::{LayoutPrefix, NormId, ParameterId, ParameterLayout, Paramete
 
 /// Precedes the names of the head on the feature map.
 pub const PATCH_HEAD: &str = "fc.patches.";
+/// Precedes the names of the predictors for further kinds of views.
+pub const FURTHER_PREDICTOR: &str = "fc.predictors.";
+/// The layers that a projector of three layers has between `fc.1` and `fc.3`: Linear and BatchNorm.
+pub const MIDDLE: [&str; 2] = ["fc.middle.0", "fc.middle.1"];
 
 /// An encoder with the heads that pretrain it.
 #[derive(Clone, Debug)]
@@ -17,7 +21,8 @@ pub struct Heads {
     /// The layout of a student without a predictor.
     pub without_predictor: ParameterLayout,
     pub projector: Head,
-    pub predictor: Head,
+    /// One for each kind of view.
+    pub predictors: Vec<Head>,
     /// One for each part of the feature map, in a distillation with a loss on patches.
     pub patches: Vec<PatchHead>,
 }
@@ -27,6 +32,8 @@ pub struct Heads {
 pub struct Head {
     pub first: Linear,
     pub norm: Norm,
+    /// A second hidden layer, with a ReLU of its own.
+    pub middle: Option<(Linear, Norm)>,
     pub last: Linear,
 }
 
@@ -67,49 +74,62 @@ impl Heads {
     /// Adds heads that give `width` channels for the parts of a feature map.
     pub fn with_patches(model: &Model, mut layout: ParameterLayout, map: &[MapShape], width: i64) -> Self {
         let encoder = layout.prefix();
-        let [hidden, low] = [model.hidden_dim, model.low_dim].map(i64::from);
-        let projector = Head::new(&mut layout, [0, 1, 3], [model.feature_width(), hidden, low]);
+        let projector = Head::projector(&mut layout, model);
 
         let mut patches = Vec::new();
         for (number, part) in map.iter().enumerate() {
-            let roles = [
-                ParameterRole::Linear,
-                ParameterRole::LinearBias { fan_in: part.width },
-            ];
             patches.push(PatchHead {
                 norm: Norm::new(&mut layout, &format!("{PATCH_HEAD}{number}.norm"), part.width),
-                linear: Linear::new(
+                linear: Linear::of_head(
                     &mut layout,
                     &format!("{PATCH_HEAD}{number}.linear"),
                     [part.width, width],
-                    roles,
                 ),
             });
         }
         let without_predictor = layout.clone();
 
-        let predictor = Head::new(&mut layout, [4, 5, 7], [low, hidden, low]);
+        let predictor = Head::predictor(&mut layout, model, "fc.");
         Self {
             layout,
             encoder,
             teacher: without_predictor.prefix(),
             without_predictor,
             projector,
-            predictor,
+            predictors: vec![predictor],
             patches,
         }
     }
+
+    pub fn add_predictor(&mut self, model: &Model, kind_of_view: &str) {
+        let prefix = format!("{FURTHER_PREDICTOR}{kind_of_view}.");
+        self.predictors
+            .push(Head::predictor(&mut self.layout, model, &prefix));
+    }
 }
 
+/// The layers have their numbers in published checkpoints.
 impl Head {
-    /// `places` are the layers' numbers below `fc` in published checkpoints. `widths` are in, hidden and out.
-    fn new(layout: &mut ParameterLayout, places: [u32; 3], widths: [i64; 3]) -> Self {
-        let name = |i: usize| format!("fc.{}", places[i]);
-        let roles = |fan_in| [ParameterRole::Linear, ParameterRole::LinearBias { fan_in }];
+    fn projector(layout: &mut ParameterLayout, model: &Model) -> Self {
+        let [hidden, low] = [model.hidden_dim, model.low_dim].map(i64::from);
         Self {
-            first: Linear::new(layout, &name(0), [widths[0], widths[1]], roles(widths[0])),
-            norm: Norm::new(layout, &name(1), widths[1]),
-            last: Linear::new(layout, &name(2), [widths[1], widths[2]], roles(widths[1])),
+            first: Linear::of_head(layout, "fc.0", [model.feature_width(), hidden]),
+            norm: Norm::new(layout, "fc.1", hidden),
+            middle: (model.projector_layers == 3).then(|| {
+                let linear = Linear::of_head(layout, MIDDLE[0], [hidden, hidden]);
+                (linear, Norm::new(layout, MIDDLE[1], hidden))
+            }),
+            last: Linear::of_head(layout, "fc.3", [hidden, low]),
+        }
+    }
+
+    fn predictor(layout: &mut ParameterLayout, model: &Model, prefix: &str) -> Self {
+        let [hidden, low] = [model.hidden_dim, model.low_dim].map(i64::from);
+        Self {
+            first: Linear::of_head(layout, &format!("{prefix}4"), [low, hidden]),
+            norm: Norm::new(layout, &format!("{prefix}5"), hidden),
+            middle: None,
+            last: Linear::of_head(layout, &format!("{prefix}7"), [hidden, low]),
         }
     }
 }
@@ -128,6 +148,11 @@ impl Classifier {
 }
 
 impl Linear {
+    fn of_head(layout: &mut ParameterLayout, name: &str, widths: [i64; 2]) -> Self {
+        let bias = ParameterRole::LinearBias { fan_in: widths[0] };
+        Self::new(layout, name, widths, [ParameterRole::Linear, bias])
+    }
+
     /// `roles` are those of weight and bias.
     fn new(
         layout: &mut ParameterLayout,

@@ -21,9 +21,21 @@ pub struct Model {
     pub hidden_dim: u32,
     /// z, the output width of projector and predictor.
     pub low_dim: u32,
+    /// 2 or 3. Stored recipes leave 2 out, so that the digests of earlier recipes stay the same.
+    #[serde(default = "two", skip_serializing_if = "is_two")]
+    pub projector_layers: u32,
     /// Present if `arch` is [`Arch::Backbone`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backbone: Option<Box<BackboneSummary>>,
+}
+
+fn two() -> u32 {
+    2
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
+fn is_two(n: &u32) -> bool {
+    *n == 2
 }
 
 impl Model {
@@ -35,6 +47,7 @@ impl Model {
             stem,
             hidden_dim: 0,
             low_dim: 0,
+            projector_layers: 2,
             backbone: None,
         }
     }
@@ -65,6 +78,7 @@ impl Model {
 
         let mut sets = self.encoder_sets();
         sets.extend(present.map(|(key, width)| format!("{key}={width}")));
+        sets.extend((self.projector_layers == 3).then(|| "projector_layers=3".to_owned()));
         sets
     }
 

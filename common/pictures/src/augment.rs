@@ -1,4 +1,4 @@
-//! The two augmented views of a picture: [`ViewParameters::draw`] draws the random parameters, and
+//! The augmented views of a picture: [`ViewParameters::draw`] draws the random parameters, and
 //! [`ViewParameters::apply`] applies them. The operations are those of the published pipeline
 //! (mathematics.md, "Two views"), in 8 bits like Pillow and torchvision.
 //!
@@ -16,13 +16,16 @@ mod window;
 use arrayvec::ArrayVec;
 use m2t_common::recipe::random::RandomStream;
 use m2t_common::recipe::sampler::Sample;
-use m2t_common::recipe::{Augment, Framing};
+use m2t_common::recipe::{Augment, Framing, View};
 
 use super::decode::Image;
 pub use blur::BoxFilter;
 pub use canvas::{Canvas, ChannelScale, Normalization};
 pub use crop::CropBox;
 pub use window::{Tiles, ViewWindow, WindowKey};
+
+/// Width / height of a hole: minimum and maximum.
+const HOLE_RATIO: [f64; 2] = [3.0 / 4.0, 4.0 / 3.0];
 
 /// Everything that determines the randomness of a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +34,7 @@ pub struct ViewKey {
     pub epoch: u64,
     /// The sample at this position of the batch, even if another picture replaces its file.
     pub sample: Sample,
-    /// 0 for the first view, 1 for the second.
+    /// Its number among the views of the image, from 0.
     pub view: usize,
 }
 
@@ -52,6 +55,8 @@ pub enum Jitter {
 #[derive(Clone, Debug, PartialEq)]
 pub struct ViewParameters {
     pub crop: CropBox,
+    /// The part of the resized crop that is covered with the mean colour.
+    pub hole: Option<CropBox>,
     /// Operations in random order; empty without jitter.
     pub jitter: ArrayVec<Jitter, 4>,
     /// σ of the Gaussian blur, in pixels of the view.
@@ -81,6 +86,23 @@ impl ViewParameters {
         Self::draw_within(augment, ViewWindow::of(augment, size, key.window()), key)
     }
 
+    /// Like [`Self::draw`], for a view of any kind.
+    pub fn of_view(view: &View, size: (u32, u32), key: ViewKey) -> Self {
+        let hole = view.hole_area.map(|crop_area| {
+            let mut stream = RandomStream::new("hole", &[key.seed, key.epoch, key.sample.0, key.view as u64]);
+            let shape = Augment {
+                crop_area,
+                crop_ratio: HOLE_RATIO,
+                ..view.augment
+            };
+            CropBox::draw(&shape, (view.pixels, view.pixels), &mut stream)
+        });
+        Self {
+            hole,
+            ..Self::draw(&view.augment, size, key)
+        }
+    }
+
     pub fn draw_within(augment: &Augment, window: ViewWindow, key: ViewKey) -> Self {
         let view = key.view;
         let numbers = [key.seed, key.epoch, key.sample.0, view as u64];
@@ -88,7 +110,7 @@ impl ViewParameters {
 
         let mut stream = RandomStream::new("augment", &numbers);
         let jitter = draw_jitter(augment, &mut stream);
-        let blur = stream.chance(augment.blur_p[view]);
+        let blur = stream.chance(augment.blur_p[view % 2]);
         let sigma = stream.uniform(augment.blur_sigma[0], augment.blur_sigma[1]);
         // The fields draw from the stream in the order in which they are written.
         Self {
@@ -98,8 +120,9 @@ impl ViewParameters {
             flip: stream.chance(augment.flip_p),
             vertical_flip,
             quarter_turns,
-            solarize: stream.chance(augment.solarize_p[view]),
+            solarize: stream.chance(augment.solarize_p[view % 2]),
             crop: window.draw_crop(augment, &mut stream),
+            hole: None,
         }
     }
 
@@ -135,9 +158,12 @@ impl ViewParameters {
         self.render_watched(image, canvas, |_| ());
     }
 
-    /// Renders only the crop, resized to the canvas.
+    /// Renders only the crop, resized to the canvas, and its hole.
     pub fn crop(&self, image: &Image, canvas: &mut Canvas) {
         canvas.resized_crop(image, self.crop);
+        if let Some(hole) = self.hole {
+            canvas.cover(hole);
+        }
     }
 
     /// Like [`render`](Self::render), but calls `after` with the name of each stage that ends.

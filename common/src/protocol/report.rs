@@ -113,7 +113,7 @@ pub enum LoaderStage {
     Read,
     /// Decodes the image.
     Decode,
-    /// Makes two views of the image.
+    /// Makes the views of the image.
     Augment,
 }
 

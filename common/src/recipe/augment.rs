@@ -1,4 +1,4 @@
-//! How the two views of an image are drawn, and where they are computed.
+//! How the views of an image are drawn, and where they are computed.
 
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +45,7 @@ impl FixedWindows {
     }
 }
 
-/// The two views: RandomResizedCrop → jitter → blur → greyscale → flips → turn → solarize → normalise.
+/// A view: RandomResizedCrop → jitter → blur → greyscale → flips → turn → solarize → normalise.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Augment {

@@ -13,7 +13,7 @@ use super::layers::{Layers, leaves, parse_set};
 use super::request::Base;
 use super::resolved::{Choice, ResolvedRecipe, ValueOrigin};
 use super::validate::{self, Checked, Validator};
-use super::{Framing, Method, Recipe, written};
+use super::{Framing, Method, Recipe, ViewKinds, written};
 
 pub(super) struct Draft<'a> {
     pub(super) base: &'a Base,
@@ -75,6 +75,12 @@ impl<'a> Draft<'a> {
             return Some(Method::Distillation);
         }
         Some(Method::of(self.get("loss")?, self.get("teacher_norm")?))
+    }
+
+    pub(super) fn views(&self) -> Option<ViewKinds> {
+        let mut keys = self.layers.value("views")?.as_table()?.iter();
+        let is_valid = keys.all(|(key, value)| validate::violation(&format!("views.{key}"), value).is_none());
+        self.get("views").filter(|_| is_valid)
     }
 
     pub(super) fn origin(&self, key: &str) -> ValueOrigin {

@@ -5,7 +5,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::{Distillation, Dtype, Method, Model, Recipe, TeacherFacts};
+use super::{Distillation, Dtype, Method, Model, Recipe, TeacherFacts, ViewKinds};
 
 /// For what libtorch's allocator does not count: the CUDA context, NCCL's buffers and cuDNN's workspace. It is not measured.
 pub const ALLOWANCE: u64 = 1536 << 20;
@@ -18,8 +18,8 @@ const PARAMETER_COPIES: f64 = 7.0;
 const KEPT_PER_ACTIVATION: f64 = 2.0;
 /// For the views, and the temporary tensors of the first layers.
 const BYTES_PER_PIXEL: f64 = 130.0;
-/// For an image of a slice that waits: two views in float32, and the bytes of these and of the next step's.
-const WAITING_BYTES_PER_PIXEL: f64 = 36.0;
+/// For a view that waits: its values in float32, and the bytes of this step and of the next.
+const WAITING_BYTES_PER_PIXEL: f64 = 18.0;
 /// The float32 weights of a ViT-L. They stand in for a frozen teacher, whose size a recipe does not record.
 const LARGE_TEACHER_BYTES: u64 = 1160 << 20;
 
@@ -43,15 +43,24 @@ impl GpuStep {
     pub const N_SLICES_AFTER_LOSS: u64 = 2;
 
     /// Returns a step of one slice.
-    pub fn new(model: &Model, method: Method, pixels: u32, dtype: Dtype) -> Self {
-        let area = f64::from(pixels).powi(2);
-        let activations = model.n_activations(pixels) * dtype.activation_bytes();
-        let per_view = KEPT_PER_ACTIVATION * activations + BYTES_PER_PIXEL * area;
+    pub fn new(model: &Model, method: Method, views: &ViewKinds, pixels: u32, dtype: Dtype) -> Self {
+        let area = |side| f64::from(side).powi(2);
+        let per_view = |side| {
+            KEPT_PER_ACTIVATION * model.n_activations(side) * dtype.activation_bytes()
+                + BYTES_PER_PIXEL * area(side)
+        };
+        let groups = views.groups(pixels).into_iter();
+        let n_pixels: f64 = groups
+            .map(|group| group.numbers.len() as f64 * area(group.pixels))
+            .sum();
+        // `BYTES_PER_PIXEL` covers two views.
+        let of_further_views = WAITING_BYTES_PER_PIXEL * (n_pixels - 2.0 * area(pixels));
 
         Self {
-            parameter_bytes: super::state_size::n_parameters(model, method) as f64 * dtype.parameter_bytes(),
-            image_bytes: per_view * method.n_views_at_once(),
-            waiting_image_bytes: WAITING_BYTES_PER_PIXEL * area,
+            parameter_bytes: super::state_size::n_parameters(model, method, views) as f64
+                * dtype.parameter_bytes(),
+            image_bytes: views.at_once(method, pixels, per_view) + of_further_views,
+            waiting_image_bytes: WAITING_BYTES_PER_PIXEL * n_pixels,
             n_slices: 1,
             is_deterministic: false,
             teacher_bytes: 0,
@@ -75,7 +84,13 @@ impl GpuStep {
             } else {
                 0
             },
-            ..Self::new(&recipe.model, recipe.method(), training.pixels, training.dtype)
+            ..Self::new(
+                &recipe.model,
+                recipe.method(),
+                &training.views,
+                training.pixels,
+                training.dtype,
+            )
         }
     }
 

@@ -1,7 +1,6 @@
 //! What evaluations, measures and a frozen teacher cost, in units of the time that training on one image takes.
 
 use super::facts::Situation;
-use super::method::Method;
 use super::{EvaluationMode, Model, Recipe, TrainingPlan, baseline};
 
 /// A pass without gradients takes about this share of the time of the average pass in training.
@@ -17,8 +16,8 @@ const PROBING_A_MASK: f64 = 6e8;
 /// What decides the costs.
 pub(super) struct Judged<'a> {
     pub(super) model: &'a Model,
-    pub(super) method: Method,
-    pub(super) frozen_share: f64,
+    /// Of training on one image.
+    pub(super) work: f64,
     pub(super) pixels: u32,
     /// The value of `run.weights_pixels`.
     pub(super) weights_pixels: u32,
@@ -107,8 +106,7 @@ impl Recipe {
         let slowness = if self.training.dtype.is_mixed() { 2.0 } else { 1.0 };
         JudgingCost::of(&Judged {
             model: &self.model,
-            method: self.method(),
-            frozen_share: self.training.warm_start.frozen_share,
+            work: self.work(),
             pixels: self.training.pixels,
             weights_pixels: self.run.weights_pixels,
             teacher: self
@@ -135,7 +133,7 @@ impl JudgingCost {
         let Judged { model, pixels, .. } = *judged;
         let side = judged.side / super::ImageRules::reduction_factor(judged.reduce_to, judged.side);
         let decoding = DECODING_A_PIXEL * f64::from(side).powi(2);
-        let training = judged.method.passes_with_frozen(judged.frozen_share) * model.work(pixels) + decoding;
+        let training = judged.work + decoding;
         let pass_at = |size| (INFERENCE_SHARE * model.work(size) + decoding) / training;
         let of_teacher = |multiply_adds| (TEACHER_SHARE * multiply_adds + decoding) / training;
 

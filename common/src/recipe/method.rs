@@ -40,17 +40,6 @@ impl Method {
         }
     }
 
-    /// Like [`Self::passes_an_image`], if this share of the encoder has no backward pass.
-    pub(super) fn passes_with_frozen(self, share: f64) -> f64 {
-        let n_views = if self == Self::Distillation { 1.0 } else { 2.0 };
-        self.passes_an_image() - 2.0 * n_views * share
-    }
-
-    /// Returns how many views of an image wait for one backward pass.
-    pub fn n_views_at_once(self) -> f64 {
-        if self == Self::StudentContrast { 2.0 } else { 1.0 }
-    }
-
     /// Returns the method of a recipe that does not distil.
     pub(super) fn of(loss: Loss, teacher_norm: TeacherNormKind) -> Self {
         match (loss, teacher_norm) {
@@ -65,16 +54,6 @@ impl Method {
     /// the student has no predictor.
     pub fn has_momentum_teacher(self) -> bool {
         !matches!(self, Self::StudentContrast | Self::Distillation)
-    }
-
-    /// Returns the forward passes that a training image costs. A view passes thrice through the student, and once through
-    /// a momentum teacher.
-    pub fn passes_an_image(self) -> f64 {
-        match self {
-            Self::Distillation => 3.0,
-            Self::StudentContrast => 6.0,
-            Self::Momentum2Teacher | Self::Byol | Self::TeacherContrast => 8.0,
-        }
     }
 }
 

@@ -1,5 +1,5 @@
 //! Built-in presets, as tables on top of the defaults: the twelve runs of the published tables, the other
-//! published experiment files, runs for trying m2t, and the settings of peers.
+//! published experiment files, runs with more views, runs for trying m2t, and the settings of peers.
 
 use std::path::Path;
 use std::sync::LazyLock;
@@ -14,6 +14,7 @@ pub const DEFAULTS: &str = include_str!("defaults.toml");
 const PRESETS: &str = include_str!("presets.toml");
 const OTHER_FILES: &str = include_str!("other_files.toml");
 const DEMONSTRATIONS: &str = include_str!("demonstrations.toml");
+const MORE_VIEWS: &str = include_str!("more_views.toml");
 const PEERS: &str = include_str!("peers.toml");
 
 /// Returns the names of the published runs, in the order of the published tables.
@@ -25,17 +26,21 @@ pub fn demonstrations() -> Vec<String> {
     parsed(DEMONSTRATIONS).keys().cloned().collect()
 }
 
+pub fn with_more_views() -> Vec<String> {
+    parsed(MORE_VIEWS).keys().cloned().collect()
+}
+
 pub fn of_peers() -> Vec<String> {
     parsed(PEERS).keys().cloned().collect()
 }
 
 pub fn complete_recipes() -> Vec<String> {
-    [names(), demonstrations(), of_peers()].concat()
+    [names(), with_more_views(), demonstrations(), of_peers()].concat()
 }
 
 /// Returns the keys that a preset sets on top of the defaults.
 pub fn find(name: &str) -> Option<Table> {
-    let mut tables = [PRESETS, OTHER_FILES, DEMONSTRATIONS, PEERS]
+    let mut tables = [PRESETS, OTHER_FILES, MORE_VIEWS, DEMONSTRATIONS, PEERS]
         .map(parsed)
         .into_iter();
     let found = tables.find_map(|mut table| table.remove(name));

@@ -1,6 +1,6 @@
 //! The most bytes that a checkpoint of a recipe can have. The coordinator takes no more from a machine.
 
-use super::{Distillation, Dtype, Method, Model, Recipe, TeacherStatistics};
+use super::{Distillation, Dtype, Method, Model, Recipe, TeacherStatistics, ViewKinds};
 
 /// More than the name, shape and position of a tensor take in the file's header.
 const HEADER_BYTES_A_TENSOR: u64 = 160;
@@ -105,7 +105,7 @@ impl Recipe {
             ];
         }
 
-        let both = student_and_teacher(model, self.method());
+        let both = student_and_teacher(model, self.method(), &self.training.views);
         if self.has_patch_loss() {
             both.map(|counts| counts.and_patch_head(model))
         } else {
@@ -115,11 +115,11 @@ impl Recipe {
 }
 
 /// Returns the number of parameters that `method` trains, with those of the heads.
-pub(super) fn n_parameters(model: &Model, method: Method) -> u64 {
-    student_and_teacher(model, method)[0].n_parameters
+pub(super) fn n_parameters(model: &Model, method: Method, views: &ViewKinds) -> u64 {
+    student_and_teacher(model, method, views)[0].n_parameters
 }
 
-fn student_and_teacher(model: &Model, method: Method) -> [Counts; 2] {
+fn student_and_teacher(model: &Model, method: Method, views: &ViewKinds) -> [Counts; 2] {
     let mut encoder = Counts::default();
     if let Some(backbone) = model.summary() {
         encoder = Counts {
@@ -137,12 +137,19 @@ fn student_and_teacher(model: &Model, method: Method) -> [Counts; 2] {
         };
     }
 
-    let teacher = encoder.and_head(model.feature_width().unsigned_abs(), model);
-    if method.has_momentum_teacher() {
-        [teacher.and_head(model.low_dim.into(), model), teacher]
-    } else {
-        [teacher, teacher]
+    let mut teacher = encoder.and_head(model.feature_width().unsigned_abs(), model);
+    if model.projector_layers == 3 {
+        let hidden = u64::from(model.hidden_dim);
+        teacher = teacher.and_normalised((hidden + 1) * hidden, hidden);
     }
+
+    let n_predictors = if method.has_momentum_teacher() {
+        views.groups(0).len()
+    } else {
+        0
+    };
+    let student = (0..n_predictors).fold(teacher, |counts, _| counts.and_head(model.low_dim.into(), model));
+    [student, teacher]
 }
 
 impl Dtype {

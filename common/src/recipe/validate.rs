@@ -4,12 +4,12 @@ use toml::Value;
 
 use super::layers::Layers;
 use super::resolved::ResolvedEntry;
-use super::{Recipe, RecipeError};
+use super::{Recipe, RecipeError, ViewKinds};
 
 pub(super) type Checked = Result<(), RecipeError>;
 
-/// Keys whose values are a minimum and a maximum.
-const RANGES: [&str; 3] = ["augment.crop_area", "augment.crop_ratio", "augment.blur_sigma"];
+/// The endings of keys whose values are a minimum and a maximum.
+const RANGES: [&str; 3] = ["_area", "crop_ratio", "blur_sigma"];
 
 /// Returns the lowest and the highest number that a key may hold.
 fn bounds(key: &str) -> Option<[f64; 2]> {
@@ -20,6 +20,13 @@ fn bounds(key: &str) -> Option<[f64; 2]> {
         "channels" => [1.0, 1024.0],
         "hidden_dim" | "low_dim" | "world" => [1.0, 65_536.0],
         "pixels" | "distill.pixels" | "backbone.pixels" => [8.0, 4096.0],
+        "views.small_pixels" | "views.cutout_pixels" => [8.0, 4096.0],
+        "views.large" => [2.0, ViewKinds::MOST_OF_A_KIND as f64],
+        "views.small" | "views.cutout" => [0.0, ViewKinds::MOST_OF_A_KIND as f64],
+        "views.small_crop_area" | "views.cutout_crop_area" | "views.hole_area" => [1e-3, 1.0],
+        "projector_layers" => [2.0, 3.0],
+        "drop_path" => [0.0, 0.9],
+        "adam_beta2" => [0.0, 0.999_999],
         "backbone.width" | "backbone.n_tensors" | "backbone.longest_name" => [1.0, 1e5],
         "backbone.n_parameters" | "backbone.n_channels" | "backbone.n_bytes" => [0.0, 1e11],
         "distill.crop" | "augment.evaluation_crop" => [0.1, 1.0],
@@ -30,7 +37,7 @@ fn bounds(key: &str) -> Option<[f64; 2]> {
             [0.0, 1.0]
         }
         "frozen_steps" | "kept_out" => [0.0, 1e9],
-        "encoder_lr_share" | "projector_lr_share" => [0.0, 100.0],
+        "encoder_lr_share" | "projector_lr_share" | "views.small_weight" => [0.0, 100.0],
         "linear.classes" => [2.0, 1_048_576.0],
         "linear.draws" => [0.0, 1_048_576.0],
         "augment.brightness" | "augment.contrast" | "augment.saturation" | "augment.mean" => [0.0, 1.0],
@@ -67,12 +74,10 @@ impl Recipe {
             }
         }
 
-        if let Some(backbone) = self.model.summary() {
-            let pixels = self.training.pixels;
-            backbone
-                .admit(pixels)
-                .map_err(|problem| format!("pixels = {pixels} {problem}"))?;
-        } else if self.model.arch == crate::network::Arch::Backbone {
+        if let Some((key, problem)) = self.training.views.misfit(&self.model, self.training.pixels) {
+            return Err(format!("the value of {key} {problem}"));
+        }
+        if self.model.summary().is_none() && self.model.arch == crate::network::Arch::Backbone {
             return Err("arch = \"backbone\" lacks the table of its backbone".to_owned());
         }
 
@@ -103,7 +108,7 @@ pub(super) fn violation(key: &str, value: &Value) -> Option<String> {
         return Some(format!("{must} between {low} and {high}"));
     }
     match numbers[..] {
-        [from, to] if from > to && RANGES.contains(&key) => Some(format!(
+        [from, to] if from > to && RANGES.iter().any(|end| key.ends_with(end)) => Some(format!(
             "runs backwards; write the smaller number first, as in [{to}, {from}]"
         )),
         _ => None,

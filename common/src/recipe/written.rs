@@ -12,7 +12,7 @@ use super::validate::{Checked, Validator};
 use super::{
     Augment, AugmentOn, CpuKernels, Distillation, Dtype, EncoderStatistics, FixedWindows, ImageRules,
     InitialBlocks, InitialFilters, Length, LinearHead, Loss, Model, OptimizerKind, Recipe, Reduction,
-    RulesVersion, RunConfig, TeacherNormKind, TeacherStatistics, Training, ValueRanges, WarmStart,
+    RulesVersion, RunConfig, TeacherNormKind, TeacherStatistics, Training, ValueRanges, ViewKinds, WarmStart,
     WeightDecayOn, diagnostics, presets,
 };
 use crate::network::{Arch, BackboneSummary, PUBLISHED_CHANNELS, Stem};
@@ -39,6 +39,8 @@ struct RawRecipe {
     stem: Stem,
     hidden_dim: u32,
     low_dim: u32,
+    projector_layers: u32,
+    drop_path: f64,
     world: u32,
     batch: u32,
     pixels: u32,
@@ -55,6 +57,7 @@ struct RawRecipe {
     temperature: f64,
     optimizer: OptimizerKind,
     momentum: f64,
+    adam_beta2: f64,
     weight_decay: f64,
     weight_decay_on: WeightDecayOn,
     clip_grad_norm: f64,
@@ -83,6 +86,7 @@ struct RawRecipe {
     distill: Option<Distillation>,
     #[serde(skip_serializing_if = "Option::is_none")]
     backbone: Option<Box<BackboneSummary>>,
+    views: ViewKinds,
     augment: Augment,
     images: ImageRules,
     run: RunConfig,
@@ -123,6 +127,7 @@ impl RawRecipe {
             stem: self.stem,
             hidden_dim: self.hidden_dim,
             low_dim: self.low_dim,
+            projector_layers: self.projector_layers,
             backbone: self.backbone.clone(),
         }
     }
@@ -136,6 +141,10 @@ impl RawRecipe {
                 world: self.world,
                 batch_per_rank: self.batch / self.world,
                 pixels: self.pixels,
+                views: Some(self.views)
+                    .filter(|views| !views.are_two())
+                    .unwrap_or_default(),
+                drop_path: self.drop_path,
                 dtype: self.dtype,
                 initial_loss_scale: self.initial_loss_scale,
                 length: self.epochs.map_or(steps, Length::Epochs),
@@ -148,6 +157,7 @@ impl RawRecipe {
                 temperature: self.temperature,
                 optimizer: self.optimizer,
                 momentum: self.momentum,
+                adam_beta2: self.adam_beta2,
                 weight_decay: self.weight_decay,
                 weight_decay_on: self.weight_decay_on,
                 clip_grad_norm: self.clip_grad_norm,
@@ -247,9 +257,8 @@ impl RawRecipe {
                 );
             }
         }
-        backbone
-            .admit(self.pixels)
-            .or_else(|problem| check.refuse("pixels", &[], problem))
+        let misfit = self.views.misfit(&self.model(), self.pixels);
+        misfit.map_or(Ok(()), |(key, problem)| check.refuse(&key, &[], problem))
     }
 
     fn check_network(&self, check: &Validator<'_>) -> Checked {
@@ -263,16 +272,32 @@ impl RawRecipe {
             let problem =
                 format!("does not exist for a {arch}; write \"imagenet\", and raise pixels instead");
             check.refuse("stem", &["arch"], problem)
+        } else if self.drop_path > 0.0 && (self.model().has_batch_norm() || self.model().module().is_some()) {
+            check.refuse("drop_path", &["arch"], "needs a ViT or a ConvNeXt; set it to 0")
         } else {
             Ok(())
         }
     }
 
     fn check_method(&self, check: &Validator<'_>) -> Checked {
-        if self.loss != Loss::Distance && (self.distill.is_some() || self.linear.is_some()) {
-            let problem =
-                "compares two views, which a distillation or a linear evaluation does not; leave out the key";
-            check.refuse("loss", &[], problem)
+        let has_one_view = self.distill.is_some() || self.linear.is_some();
+        let of_several_views = [
+            ("loss", self.loss != Loss::Distance),
+            ("views.large", self.views.large > 2),
+            ("views.small", self.views.small > 0),
+            ("views.cutout", self.views.cutout > 0),
+            ("drop_path", self.drop_path > 0.0),
+        ];
+
+        if has_one_view && let Some((key, _)) = of_several_views.into_iter().find(|(_, is_set)| *is_set) {
+            let problem = "needs a method that compares two views, which a distillation or a linear evaluation does not; leave out the key";
+            check.refuse(key, &[], problem)
+        } else if self.optimizer == OptimizerKind::Sgd && self.weight_decay_on == WeightDecayOn::Matrices {
+            check.refuse(
+                "weight_decay_on",
+                &["optimizer"],
+                "needs AdamW or LARS; write \"all\"",
+            )
         } else if self.optimizer == OptimizerKind::AdamW && self.momentum >= 1.0 {
             check.refuse("momentum", &["optimizer"], "must be below 1 for AdamW; write 0.9")
         } else if self.run.elastic && self.teacher_statistics == TeacherStatistics::Local {

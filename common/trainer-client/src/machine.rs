@@ -112,9 +112,13 @@ impl Trainer {
         if model.backbone.take().is_some() {
             command.args(init.map(|file| format!("--backbone={file}")));
         }
-        for keys in [json!(model), others] {
+        for (table, keys) in [
+            ("", json!(model)),
+            ("", others),
+            ("views.", json!(training.views)),
+        ] {
             let keys = keys.as_object().into_iter().flatten();
-            command.args(keys.map(|(key, value)| format!("--set={key}={value}")));
+            command.args(keys.map(|(key, value)| format!("--set={table}{key}={value}")));
         }
         if let Some(distill) = &training.distill {
             command.arg(format!("--set=distill.pixels={}", distill.pixels));

@@ -101,10 +101,11 @@ pub fn heads_of(recipe: &Recipe, network: &Network) -> Heads {
     } else {
         Vec::new()
     };
-    Heads::with_patches(
-        &recipe.model,
-        network.layout.clone(),
-        &map,
-        Distillation::PATCH_WIDTH,
-    )
+    let layout = network.layout.clone();
+    let mut heads = Heads::with_patches(&recipe.model, layout, &map, Distillation::PATCH_WIDTH);
+
+    for group in &recipe.view_groups()[1..] {
+        heads.add_predictor(&recipe.model, &group.kind.to_string());
+    }
+    heads
 }

@@ -13,7 +13,7 @@ mod product;
 use std::sync::Arc;
 
 use m2t_common::network::Network;
-use m2t_common::network::heads::Heads;
+use m2t_common::network::heads::{Head, Heads};
 use m2t_common::network::layout::{LayoutPrefix, Parameter, ParameterLayout};
 use m2t_common::recipe::{EncoderStatistics, Recipe};
 use m2t_torch::stream::upload;
@@ -59,11 +59,16 @@ impl Networks {
         }
     }
 
-    /// Returns the student's prediction [B, z], of unit length, in the kind of the state.
-    pub fn predict(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
-        let features = self.features(images, weights, norm); // [B, d]
-        let projection = head::forward(self.heads.projector, &features, weights, norm); // [B, z]
-        let output = head::forward(self.heads.predictor, &projection, weights, norm); // [B, z]
+    /// Returns the student's prediction [B, z] from its features [B, d], of unit length, in the kind of the state.
+    pub fn predict(
+        &self,
+        features: &Tensor,
+        predictor: Head,
+        weights: &[Tensor],
+        norm: &mut impl Normalise,
+    ) -> Tensor {
+        let projection = head::forward(self.heads.projector, features, weights, norm); // [B, z]
+        let output = head::forward(predictor, &projection, weights, norm); // [B, z]
         unit(&output.to_kind(self.state_kind(weights)))
     }
 
@@ -103,6 +108,19 @@ impl Networks {
     /// Returns the encoder's features [B, d].
     pub fn features(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
         self.encoder.forward(images, weights, norm)
+    }
+
+    /// Like [`Self::features`], with the `factors` [B, branches] of stochastic depth.
+    pub fn features_dropping(
+        &self,
+        images: &Tensor,
+        factors: Option<&Tensor>,
+        weights: &[Tensor],
+        norm: &mut impl Normalise,
+    ) -> Tensor {
+        self.encoder
+            .encode_dropping(images, factors, weights, norm)
+            .features
     }
 
     /// Returns the type of the state, which the weights of a norm keep.
@@ -200,6 +218,7 @@ mod tests {
             stem: Stem::Imagenet,
             hidden_dim: 4096,
             low_dim: 256,
+            projector_layers: 2,
             backbone: None,
         }
     }
@@ -280,6 +299,49 @@ mod tests {
             "fc.7.bias",
         ] {
             assert!(names.contains(&name), "{name}");
+        }
+    }
+
+    /// A factor on a branch equals that factor on the branch's last linear layer.
+    #[test]
+    fn stochastic_depth_scales_each_residual_branch_of_each_image() {
+        use m2t_common::recipe::CpuKernels;
+
+        for (arch, last_layers, n_branches) in [
+            (Arch::VitTiny, &["output.dense.", "fc2."][..], 24),
+            (Arch::ConvnextAtto, &["fc2.", "pwconv2."], 12),
+        ] {
+            let network = Network::built_in(&model(arch)).unwrap();
+            let layout = &network.layout;
+            let flat = initial::parameters(layout, 0, tch::kind::DOUBLE_CPU);
+            let weights = Vec::from_iter(layout.parameters.iter().map(|own| view_of_parameter(&flat, own)));
+            let graph = network.graph(32);
+            assert_eq!(graph.residual_branches().len(), n_branches, "{arch}");
+
+            let factors = Tensor::rand([2, n_branches as i64], tch::kind::DOUBLE_CPU) * 2.0;
+            let mut scaled = Vec::from_iter(weights.iter().map(Tensor::copy));
+            let names = graph.nodes.iter().filter_map(|node| node.tensor_name());
+            let names = names.filter(|name| last_layers.iter().any(|layer| name.contains(layer)));
+            for (number, name) in names.enumerate() {
+                let place = layout.parameters.iter().position(|own| own.name.ends_with(name));
+                scaled[place.unwrap()] *= factors.double_value(&[1, number as i64 / 2]);
+            }
+
+            let images = Tensor::randn([2, 3, 32, 32], tch::kind::DOUBLE_CPU);
+            let statistics = norm::Statistics::new(layout, layout.prefix(), tch::kind::DOUBLE_CPU);
+            let mut norm = norm::FrozenNorm {
+                statistics: &statistics,
+            };
+            for kernels in [CpuKernels::Libtorch, CpuKernels::M2t2] {
+                let encoder = GraphEncoder::new(Arc::clone(&network), kernels);
+                let found = encoder
+                    .encode_dropping(&images, Some(&factors), &weights, &mut norm)
+                    .features;
+                let expected = encoder.forward(&images, &scaled, &mut norm);
+                let is_equal =
+                    [0, 1].map(|image| found.get(image).allclose(&expected.get(image), 0.0, 1e-10, false));
+                assert_eq!(is_equal, [false, true], "{arch} {kernels:?}");
+            }
         }
     }
 

@@ -186,7 +186,7 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
     let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group);
     trainer.classes = vec![vec![1.0; options.batch as usize]];
     let mut inputs = generated_views(&recipe, rank, hardware.device());
-    if recipe.has_patch_loss() {
+    if recipe.has_patch_loss() || recipe.training.drop_path > 0.0 {
         inputs = objective.generated_inputs(&recipe, hardware.device());
     }
     let batch = [inputs];

@@ -4,8 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::recipe::sampler::{DistributedSampler, ViewCycle};
-use m2t_common::recipe::{Augment, AugmentOn};
+use m2t_common::recipe::{Augment, AugmentOn, View};
 use m2t_common::{Rank, Slice, Step};
 use m2t_data::decode::DecodeRules;
 use m2t_data::loader::PrecomputedFeatures;
@@ -33,6 +34,7 @@ pub(super) fn measure(photographs: &Path, out: &Path) -> Value {
     std::thread::sleep(Duration::from_secs(3));
 
     let cache = Cache::at(&out.join("cache"));
+    let two = vec![View::large(&Augment::published(), crate::PIXELS); 2];
     let cases = [
         ("camera_first_epoch", &large, REDUCE_TO),
         ("camera_later_epoch", &large, REDUCE_TO),
@@ -41,14 +43,26 @@ pub(super) fn measure(photographs: &Path, out: &Path) -> Value {
         ("camera_unreduced", &large, 0),
     ];
     Value::from_iter(cases.map(|(case, data, reduce_to)| {
-        json!({ "case": case, "images_per_second": epoch(data, &cache, reduce_to), "peak_mib": peak_mib() })
+        json!({ "case": case, "images_per_second": epoch(data, &cache, reduce_to, two.clone()), "peak_mib": peak_mib() })
     }))
 }
 
-fn epoch(data: &Path, cache: &Cache, reduce_to: u32) -> f64 {
+/// Returns the speeds with the views of two presets, which take turns.
+pub(super) fn two_and_five_views(data: &Path, runs: u64) -> Value {
+    let room = tempfile::tempdir().expect("there is a temporary folder");
+    let speed = |preset| {
+        let recipe = resolve(RecipeSource::Preset(preset), &[], None).expect("a preset resolves");
+        epoch(data, &Cache::at(room.path()), 0, recipe.views())
+    };
+    Value::from_iter(
+        (0..runs).map(|_| json!({ "two": speed("8x_v100_100e"), "five": speed("mulan_resnet50") })),
+    )
+}
+
+fn epoch(data: &Path, cache: &Cache, reduce_to: u32, views: Vec<View>) -> f64 {
     let index = Opener::new(cache).open(data).expect("the mosaics open");
     let n_samples = index.n_samples();
-    let last_step = n_samples / u64::from(BATCH);
+    let last_step = n_samples.min(crate::LIMIT) / u64::from(BATCH);
     let settings = LoaderSettings {
         index: Arc::new(index),
         shards: DistributedSampler {
@@ -62,14 +76,12 @@ fn epoch(data: &Path, cache: &Cache, reduce_to: u32) -> f64 {
             reduce_to,
             ..DecodeRules::default()
         },
-        augment: Augment::published(),
         slices: vec![Slice::of_rank(Rank(0), BATCH)],
-        pixels: crate::PIXELS,
         element: ElementType::F32,
         augment_on: AugmentOn::Cpu,
         cycle: ViewCycle::default(),
         precomputed: PrecomputedFeatures::default(),
-        n_views: 2,
+        views,
         first_step: Step(0),
         last_step,
         threads: 1,
@@ -83,7 +95,7 @@ fn epoch(data: &Path, cache: &Cache, reduce_to: u32) -> f64 {
         loader.next().expect("the mosaics load");
     }
     let spent = clock_gettime(ClockId::ProcessCPUTime) - start;
-    n_samples as f64 / Duration::try_from(spent).expect("time passes").as_secs_f64()
+    (last_step * u64::from(BATCH)) as f64 / Duration::try_from(spent).expect("time passes").as_secs_f64()
 }
 
 /// Of this process so far.

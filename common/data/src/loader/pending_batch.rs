@@ -9,16 +9,18 @@
 
 use std::time::Duration;
 
+use arrayvec::ArrayVec;
 use bytes::BytesMut;
 use m2t_common::Step;
+use m2t_common::recipe::ViewKinds;
 use m2t_common::recipe::sampler::Sample;
 use m2t_pictures::augment::ViewWindow;
 
 use super::views::ViewPool;
 use super::{Batch, LoadError, LoaderSettings, Lookup, Replacement, SliceViews, StageTimes};
 
-/// Memory for the two views of an image.
-type Parts = [BytesMut; 2];
+/// Memory for the views of an image.
+type Parts = ArrayVec<BytesMut, { ViewKinds::MOST }>;
 
 /// The images without precomputed features have a place each: slice by slice, in batch order.
 pub(super) struct PendingBatch {
@@ -70,7 +72,12 @@ impl PendingBatch {
     ) -> Self {
         let sampler = &settings.shards;
         let look = settings.precomputed.0.as_ref();
-        let view_size = settings.element.view_size(settings.pixels);
+        let sizes = Vec::from_iter(
+            settings
+                .views
+                .iter()
+                .map(|view| settings.element.view_size(view.pixels)),
+        );
         let epoch = settings.cycle.source_epoch(sampler.epoch(step));
         let n: usize = settings
             .slices
@@ -92,11 +99,14 @@ impl PendingBatch {
                 Lookup::IfUnchanged(_) | Lookup::Unknown => None,
             };
 
-            let mut views = [(); 2].map(|()| pool.take(samples.len() * view_size));
+            let mut views = Vec::from_iter(sizes.iter().map(|size| pool.take(samples.len() * size)));
             if precomputed.is_none() {
                 for &sample in &samples {
-                    let parts = views.each_mut().map(|view| view.bytes.split_to(view_size));
-                    images.push((sample, parts));
+                    let parts = views
+                        .iter_mut()
+                        .zip(&sizes)
+                        .map(|(view, size)| view.bytes.split_to(*size));
+                    images.push((sample, parts.collect()));
                 }
             }
             slices.push(SliceViews {

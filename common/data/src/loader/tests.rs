@@ -13,6 +13,7 @@ use std::sync::Mutex;
 use std::thread::{self, ThreadId};
 
 use m2t_common::Rank;
+use m2t_common::recipe::{Augment, ViewKinds};
 use m2t_pictures::augment::{Canvas, Normalization, ViewKey, ViewParameters};
 
 use super::*;
@@ -32,14 +33,12 @@ fn settings(index: Index) -> LoaderSettings {
         },
         index: Arc::new(index),
         decoding: DecodeRules::default(),
-        augment: Augment::published(),
         slices: vec![Slice::of_rank(Rank(1), 3), Slice::of_rank(Rank(2), 3)],
-        pixels: PIXELS,
         element: ElementType::F32,
         augment_on: AugmentOn::Cpu,
         cycle: ViewCycle::default(),
         precomputed: PrecomputedFeatures::default(),
-        n_views: 2,
+        views: vec![View::large(&Augment::published(), PIXELS); 2],
         first_step: Step(0),
         last_step: 10,
         threads: 2,
@@ -178,7 +177,7 @@ fn a_damaged_file_is_replaced_and_its_augmentation_kept() {
             sample: damaged,
             view,
         };
-        ViewParameters::draw(&settings.augment, (image.width, image.height), key).apply(
+        ViewParameters::draw(&settings.views[view].augment, (image.width, image.height), key).apply(
             &image,
             &mut Canvas::new(PIXELS, Normalization::default()),
             &mut expected,
@@ -186,6 +185,41 @@ fn a_damaged_file_is_replaced_and_its_augmentation_kept() {
         let size = expected.len();
         let channels_last: Vec<_> = (0..size).map(|i| expected[i % 3 * size / 3 + i / 3]).collect();
         assert_eq!(batch.slices[1].views[view].f32s()[size..2 * size], channels_last);
+    }
+}
+
+#[test]
+fn further_views_change_no_bit_of_the_first_two_and_read_no_file_again() {
+    let (_dir, index) = data_set(61);
+    let two = settings(index);
+    let kinds = ViewKinds {
+        small: 2,
+        small_pixels: 8,
+        cutout: 1,
+        cutout_pixels: 24,
+        ..ViewKinds::default()
+    };
+    let five = LoaderSettings {
+        views: kinds.each(&two.views[0]),
+        last_step: 1,
+        ..two.clone()
+    };
+
+    let n_reads = Arc::new(Mutex::new(0));
+    let counter = Arc::clone(&n_reads);
+    let reader = FileReader::read_by(move |path, bytes| {
+        *counter.lock().unwrap() += 1;
+        *bytes = std::fs::read(path)?;
+        Ok(())
+    });
+    let batch = Loader::start_on(five, reader).unwrap().next().unwrap();
+    assert_eq!(*n_reads.lock().unwrap(), 6);
+
+    for (of_five, of_two) in batch.slices.iter().zip(&all(two)[0].slices) {
+        assert_eq!(of_five.views[..2], of_two.views);
+        assert_ne!(of_five.views[2], of_five.views[3]);
+        let sizes = Vec::from_iter(of_five.views.iter().map(|view| view.f32s().len()));
+        assert_eq!(sizes, [16, 16, 8, 8, 24].map(|side| 3 * 3 * side * side));
     }
 }
 

@@ -162,8 +162,8 @@ impl Window {
     }
 
     fn work(&self, mut scratch: DecodeScratch) {
-        let normalization = Normalization::of(&self.settings.augment);
-        let mut canvas = Canvas::new(self.settings.pixels, normalization);
+        let first = &self.settings.views[0];
+        let mut canvas = Canvas::new(first.pixels, Normalization::of(&first.augment));
 
         let mut state = self.lock();
         while let Some(claim) = self.claim(state) {
@@ -234,7 +234,7 @@ impl Window {
 
         let image = &scratch.image;
         let has_views = result.is_ok() && claim.purpose == ClaimPurpose::Views;
-        let n_views = if has_views { settings.n_views } else { 0 };
+        let n_views = if has_views { parts.len() } else { 0 };
         let size = (image.width, image.height);
         let key = |view| ViewKey {
             seed: settings.shards.seed,
@@ -243,7 +243,8 @@ impl Window {
             view,
         };
         for (view, part) in parts.iter_mut().enumerate().take(n_views) {
-            let draw = || ViewParameters::draw(&settings.augment, size, key(view));
+            canvas.set_side(settings.views[view].pixels);
+            let draw = || ViewParameters::of_view(&settings.views[view], size, key(view));
             timed(&mut times.augment, || match settings.augment_on {
                 AugmentOn::Cpu => draw().render(image, canvas),
                 AugmentOn::Device => draw().crop(image, canvas),
@@ -256,7 +257,7 @@ impl Window {
             parts,
             result,
             checksum,
-            window: has_views.then(|| ViewWindow::of(&settings.augment, size, key(0).window())),
+            window: has_views.then(|| ViewWindow::of(&settings.views[0].augment, size, key(0).window())),
             times,
         })
     }

@@ -67,12 +67,10 @@ fn measure(index: &Index, recipe: &Recipe, n_devices: u32, most_batches: u64) ->
     let n_samples = index.n_samples();
     let batch_per_rank = n_samples.min(4 * u64::from(n_threads)) as u32;
 
-    let has_one_view = recipe.training.linear.is_some() || recipe.training.distill.is_some();
     let began = Instant::now();
     let mut loader = Loader::start(LoaderSettings {
         index: Arc::new(index.clone()),
         decoding: DecodeRules::of(&recipe),
-        augment: recipe.augment.clone(),
         shards: DistributedSampler {
             n_kept_out: 0,
             seed: recipe.training.seed,
@@ -83,8 +81,7 @@ fn measure(index: &Index, recipe: &Recipe, n_devices: u32, most_batches: u64) ->
         slices: vec![Slice::of_rank(Rank(0), batch_per_rank)],
         cycle: recipe.view_cycle(),
         precomputed: PrecomputedFeatures::default(),
-        n_views: if has_one_view { 1 } else { 2 },
-        pixels: recipe.training.pixels,
+        views: recipe.views(),
         element: ElementType::U8,
         first_step: Step(0),
         last_step: most_batches,

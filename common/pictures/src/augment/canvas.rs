@@ -8,7 +8,7 @@ use super::{BoxFilter, CropBox, Jitter, blur, color, hue};
 use crate::decode::Image;
 use crate::simd::{SimdLevel, kernel};
 
-/// A square RGB picture of fixed size. Operations change it in place, in 8 bits.
+/// A square RGB picture. Operations change it in place, in 8 bits.
 pub struct Canvas {
     side: u32,
     pub normalization: Normalization,
@@ -29,6 +29,12 @@ impl Canvas {
             blur: blur::Buffers::default(),
             resizer: Resizer::default(),
         }
+    }
+
+    /// Changes the size of the next picture.
+    pub fn set_side(&mut self, pixels: u32) {
+        self.side = pixels;
+        self.planes.resize(3 * (pixels as usize).pow(2), 0);
     }
 
     /// Returns the red, green and blue plane, each row by row.
@@ -89,6 +95,16 @@ impl Canvas {
     fn resize(&mut self, image: &Image, columns: &AxisResize, rows: &AxisResize) {
         let planes = split(&mut self.planes);
         self.resizer.resize(self.level, image, [columns, rows], planes);
+    }
+
+    /// Fills a part with the colour that normalisation subtracts.
+    pub(super) fn cover(&mut self, part: CropBox) {
+        for (plane, scale) in split(&mut self.planes).into_iter().zip(self.normalization.0) {
+            for row in part.top..part.top + part.height {
+                let start = (row * self.side + part.left) as usize;
+                plane[start..][..part.width as usize].fill(scale.mean.round() as u8);
+            }
+        }
     }
 
     pub(super) fn jitter(&mut self, operation: Jitter) {

@@ -367,3 +367,37 @@ fn both_views_come_from_one_window() {
             .all(|(a, b)| a.crop.left.abs_diff(b.crop.left) < 134)
     );
 }
+
+#[test]
+fn each_kind_of_view_has_its_crop_and_only_a_cutout_has_a_hole_of_the_mean_colour() {
+    let kinds = m2t_common::recipe::ViewKinds {
+        small: 1,
+        cutout: 1,
+        cutout_pixels: 100,
+        ..Default::default()
+    };
+    let views = kinds.each(&View::large(&Augment::published(), 224));
+    let black = Image {
+        width: 200,
+        height: 200,
+        pixels: vec![0; 3 * 200 * 200],
+    };
+
+    let mut canvas = Canvas::new(8, Normalization::default());
+    for sample in 0..50 {
+        for (view, crop_area, hole_area) in [(2, 0.07..0.26, 0.0..0.001), (3, 0.24..1.01, 0.19..0.41)] {
+            let drawn = ViewParameters::of_view(&views[view], (200, 200), key(sample, view));
+            assert!(crop_area.contains(&(f64::from(drawn.crop.width * drawn.crop.height) / 4e4)));
+            assert!(!drawn.solarize);
+
+            canvas.set_side(views[view].pixels);
+            drawn.crop(&black, &mut canvas);
+            let n_pixels = canvas.planes().len() / 3;
+            for (plane, mean) in canvas.planes().chunks(n_pixels).zip([124, 116, 104]) {
+                let covered = Vec::from_iter(plane.iter().filter(|level| **level != 0));
+                assert!(covered.iter().all(|level| **level == mean));
+                assert!(hole_area.contains(&(covered.len() as f64 / n_pixels as f64)));
+            }
+        }
+    }
+}

@@ -2,6 +2,7 @@
 
 use super::budget::model;
 use super::method::may_contrast;
+use super::view_kinds;
 use crate::recipe::Method;
 use crate::recipe::draft::Draft;
 use crate::recipe::gpu_memory::{GpuStep, teacher_bytes};
@@ -82,7 +83,14 @@ fn fitting_a_gpu(draft: &Draft<'_>) -> Option<u64> {
 }
 
 fn gpu_step(draft: &Draft<'_>, method: Method) -> Option<GpuStep> {
-    let mut step = GpuStep::new(&model(draft)?, method, draft.get("pixels")?, draft.get("dtype")?);
+    let views = view_kinds::for_method(draft, method)?;
+    let mut step = GpuStep::new(
+        &model(draft)?,
+        method,
+        &views,
+        draft.get("pixels")?,
+        draft.get("dtype")?,
+    );
     step.n_slices = GpuStep::N_SLICES_AFTER_LOSS.min(draft.automatic()?.devices.n_devices.into());
     step.is_deterministic = draft.get("run.deterministic")?;
     step.teacher_bytes = draft.facts.teacher.as_ref().map_or(0, teacher_bytes);

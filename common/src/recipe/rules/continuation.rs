@@ -30,6 +30,8 @@ const KEPT: [&str; 18] = [
     "frozen_share",
     "augment_on",
 ];
+/// These are recorded only if they differ from their defaults, like the keys of `[views]`.
+const KEPT_IF_SET: [&str; 2] = ["drop_path", "adam_beta2"];
 /// Those of them that were chosen for the optimizer. Like the rate, they could ruin a run with another one.
 const OF_OPTIMIZER: [&str; 4] = [
     "momentum",
@@ -62,6 +64,14 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
         .filter(|key| keeps_optimizer || !OF_OPTIMIZER.contains(key))
     {
         draft.choose_for_weights(key, stored["training"].get(key).unwrap_or(&defaults[key]), REASON);
+    }
+    for key in KEPT_IF_SET {
+        if let Some(value) = stored["training"].get(key) {
+            draft.choose_for_weights(key, value, REASON);
+        }
+    }
+    for (key, value) in stored["training"]["views"].as_object().into_iter().flatten() {
+        draft.choose_for_weights(&format!("views.{key}"), value, REASON);
     }
     for table in ["augment", "images"] {
         for (key, default) in defaults[table]

@@ -4,7 +4,7 @@
 //! start with its baselines and the end are always evaluated, and never on fewer images, which would overstate the gain.
 //! A run that the user shortened is evaluated like one of the usual length, unless it has a deadline.
 
-use super::budget::model;
+use super::budget::{model, work};
 use super::length::{n_steps, steps_of_near_deadline, usual_steps};
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::HeldOut;
@@ -84,8 +84,7 @@ impl Work {
         Some(Self {
             cost: JudgingCost::of(&Judged {
                 model: &model(draft)?,
-                method: draft.method()?,
-                frozen_share: draft.get("frozen_share")?,
+                work: work(draft, draft.get("pixels")?)?,
                 pixels: draft.get("pixels")?,
                 weights_pixels: draft.get("run.weights_pixels")?,
                 teacher: draft.distils().then_some(teacher),

@@ -13,7 +13,9 @@ const TUNED_BATCH: f64 = 64.0;
 const ADAMW_RATE: f64 = 7.5e-4;
 /// The same from Dirac blocks, whose structure a higher rate destroys.
 const DIRAC_RATE: f64 = 3.75e-4;
-/// The length for which the settings of pretrained weights are tuned.
+/// With small views, that rate grows with the length of the run from `TUNED_STEPS` on, up to this one.
+const SMALL_VIEWS_RATE: f64 = 1e-3;
+/// The length for which the settings of pretrained weights, and the rate from Dirac blocks, are tuned.
 const TUNED_STEPS: f64 = 200.0;
 /// The same for a run whose targets come from no momentum teacher.
 pub(super) const UNHELD_STEPS: f64 = 600.0;
@@ -30,7 +32,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     }
     choose_initialisation(draft);
     for_contrast(draft);
-    for_adamw(draft, batch);
+    for_adamw(draft, batch, n_steps);
 
     if draft.has_new_weights() {
         for_pretrained_weights(draft, batch, n_steps);
@@ -77,6 +79,9 @@ fn choose_initialisation(draft: &mut Draft<'_>) -> Option<()> {
     draft.choose("initial_blocks", "dirac", "a short run learns faster");
     if starts_from_dirac(draft) {
         draft.choose("initial_filters", "cosine", "for Dirac blocks");
+        if draft.count("views.small").is_some() {
+            draft.choose("temperature", 0.07, "for Dirac blocks and small views");
+        }
         draft.choose("temperature", 0.1, "for Dirac blocks");
     }
     Some(())
@@ -107,15 +112,17 @@ fn for_contrast(draft: &mut Draft<'_>) -> Option<()> {
 }
 
 /// The rates of SGD and LARS would ruin the run.
-fn for_adamw(draft: &mut Draft<'_>, batch: u64) -> Option<()> {
+fn for_adamw(draft: &mut Draft<'_>, batch: u64, n_steps: u64) -> Option<()> {
     if draft.get::<OptimizerKind>("optimizer")? != OptimizerKind::AdamW || draft.automatic()?.is_pretrained {
         return None;
     }
 
-    let peak = if starts_from_dirac(draft) {
-        DIRAC_RATE
-    } else {
+    let peak = if !starts_from_dirac(draft) {
         ADAMW_RATE
+    } else if draft.count("views.small").is_some() {
+        (DIRAC_RATE * n_steps as f64 / TUNED_STEPS).clamp(DIRAC_RATE, SMALL_VIEWS_RATE)
+    } else {
+        DIRAC_RATE
     };
     draft.choose(
         "lr256",

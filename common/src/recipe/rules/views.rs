@@ -3,7 +3,7 @@
 use super::method::contrasts;
 use crate::recipe::draft::Draft;
 use crate::recipe::images::ViewSizes;
-use crate::recipe::{Augment, Base, Framing};
+use crate::recipe::{Augment, Base, Framing, View};
 
 /// Below so many images, colour and brightness alone tell one from the others.
 const FEW_IMAGES: u64 = 10_000;
@@ -19,9 +19,18 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     if draft.distils() {
         choose_for_teacher(draft);
     } else {
-        choose_small_views(draft);
+        choose_for_low_resolution(draft);
     }
+    choose_further_blur(draft);
     choose_reduction(draft);
+}
+
+fn choose_further_blur(draft: &mut Draft<'_>) -> Option<()> {
+    draft.automatic()?;
+    if !draft.views()?.are_two() && draft.get("augment.blur_p") == Some([0.0; 2]) {
+        draft.choose("views.blur_p", 0.0, "as in the large views");
+    }
+    Some(())
 }
 
 /// This does not change the views of small images.
@@ -30,11 +39,10 @@ fn choose_reduction(draft: &mut Draft<'_>) -> Option<()> {
 
     let of_teacher =
         draft.get("distill.pixels").unwrap_or(0.0) / draft.get("distill.crop").unwrap_or(Framing::USUAL.crop);
+    let large = View::large(&draft.get("augment")?, draft.get("pixels")?);
     let sizes = ViewSizes {
-        pixels: draft.get("pixels")?,
+        views: draft.views()?.each(&large),
         weights_pixels: draft.get("run.weights_pixels")?,
-        crop_area: draft.get("augment.crop_area")?,
-        crop_ratio: draft.get("augment.crop_ratio")?,
         of_teacher,
     };
     draft.choose(
@@ -89,7 +97,7 @@ fn keep(draft: &mut Draft<'_>, begun: &Augment) {
 }
 
 /// Views from 128 pixels on are the published ones.
-fn choose_small_views(draft: &mut Draft<'_>) -> Option<()> {
+fn choose_for_low_resolution(draft: &mut Draft<'_>) -> Option<()> {
     let situation = draft.automatic()?;
     if draft.count("pixels")? >= 128 {
         return None;

@@ -35,7 +35,7 @@ fn unknown_keys_and_keys_in_the_wrong_table_are_refused_with_the_right_one() {
         [augment] ⏎ hu = 0.1 |  | test.toml, line 2: | `augment.hu` & `augment.hue`
          | augment.heu=0.1 | --set augment.heu=0.1: | `augment.hue`
          | step=40 | --set step=40: | `steps`
-        dropout = 0.5 |  | test.toml, line 1: | `dropout` & m2t recipe
+        mixup = 0.5 |  | test.toml, line 1: | `mixup` & m2t recipe
         [augmnet] ⏎ hue = 0.1 |  | test.toml, line 1: | `augmnet` & `augment`
         [model] |  | test.toml, line 1: | `model` & m2t recipe
         hue = 0.3 |  | test.toml, line 1: | `hue` & [augment] & augment.hue
@@ -132,6 +132,14 @@ fn impossible_values_are_refused_with_the_bounds() {
          | augment.hue=0.7 | --set augment.hue=0.7: | augment.hue = 0.7 & 0.5
          | augment.blur_p=[1.0, 1.1] | --set | [1.0, 1.1] must hold numbers between 0 and 1
          | augment.crop_area=[0.5, 0.2] | --set | [0.5, 0.2] runs backwards & [0.2, 0.5]
+         | views.large=1 | --set | views.large = 1 & between 2 and 8
+         | views.small=1000000000000 | --set | views.small & between 0 and 8
+         | views.hole_area=[0.4, 0.2] | --set | [0.4, 0.2] runs backwards
+        arch = "vit_tiny" ⏎ views.small = 2 | views.small_pixels=8 | --set | views.small_pixels = 8 & give at least 16
+         | drop_path=0.1 | --set | drop_path = 0.1 & a ViT or a ConvNeXt
+         | weight_decay_on=matrices | --set | "matrices" needs AdamW or LARS
+         | projector_layers=4 | --set | projector_layers = 4 & between 2 and 3
+        base = "linear_byol" | views.small=2 | --set | views.small = 2 & compares two views
          | augment.blur_sigma=[2.0, nan] | --set | augment.blur_sigma & between 0 and 100
          | run.keep_checkpoints=0 | --set | run.keep_checkpoints = 0 & between 1 and
          | run.data_wait=0s | --set | run.data_wait = "0s" & at least "1s"

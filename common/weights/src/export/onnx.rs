@@ -8,6 +8,7 @@ mod operators;
 mod preprocessing;
 
 use m2t_common::network::EPSILON;
+use m2t_common::network::heads::MIDDLE;
 use prost::Message;
 use safetensors::Dtype;
 
@@ -48,10 +49,15 @@ pub(super) fn file(
     let images = nodes.input(subject);
     let x = operators::add_encoder(&mut nodes, subject, &images);
     let width = if let Some(model) = subject.model.filter(|_| subject.export.projector) {
-        let x = nodes.add("Flatten", "flatten", &[&x], Vec::new());
-        let x = nodes.linear(&x, "fc.0", "fc.0");
-        let x = nodes.norm(&x, "fc.1");
-        let x = nodes.add("Relu", "fc.1.relu", &[&x], Vec::new());
+        let mut x = nodes.add("Flatten", "flatten", &[&x], Vec::new());
+        for [linear, norm] in [["fc.0", "fc.1"], MIDDLE]
+            .into_iter()
+            .take(model.projector_layers as usize - 1)
+        {
+            x = nodes.linear(&x, linear, linear);
+            x = nodes.norm(&x, norm);
+            x = nodes.add("Relu", &format!("{norm}.relu"), &[&x], Vec::new());
+        }
         nodes.linear(&x, "fc.3", OUTPUT);
         i64::from(model.low_dim)
     } else {

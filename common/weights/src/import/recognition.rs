@@ -38,6 +38,7 @@ pub(super) fn network(
     Ok(Model {
         hidden_dim: width("fc.0.weight"),
         low_dim: width("fc.3.weight"),
+        projector_layers: if width("fc.middle.0.weight") > 0 { 3 } else { 2 },
         ..encoder
     })
 }

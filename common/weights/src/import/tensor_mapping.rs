@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use m2t_common::network::heads::PATCH_HEAD;
+use m2t_common::network::heads::{FURTHER_PREDICTOR, PATCH_HEAD};
 use m2t_common::network::layout::ParameterRole;
 use m2t_common::network::tensors::{converted, floats};
 use m2t_common::recipe::{OptimizerKind, Recipe};
@@ -94,8 +94,8 @@ impl TensorMapping {
             match left.remove(from) {
                 // A state of another precision keeps the recipe's initial scale.
                 None if from == LOSS_SCALE => {}
-                // A run may continue another with or without a loss on patches.
-                None if from.contains(PATCH_HEAD) && request.continues => {}
+                // A run may continue another with or without a loss on patches, and with other kinds of views.
+                None if is_of_optional_head(from) && request.continues => {}
                 None => mapping.missing.push(format!("{from} {shape:?}")),
                 Some(found) if found.shape == *shape => mapping.taken.push(target),
                 Some(found) => shapes.push(format!("{from} {:?} instead of {shape:?}", found.shape)),
@@ -107,7 +107,7 @@ impl TensorMapping {
             let named = format!("{name} {:?}", tensor.shape);
             match source.kind {
                 _ if name.ends_with(".num_batches_tracked") => n_counts += 1,
-                _ if name == LOSS_SCALE || name.contains(PATCH_HEAD) => mapping.aside.push(named),
+                _ if name == LOSS_SCALE || is_of_optional_head(name) => mapping.aside.push(named),
                 // The classifier of an encoder that was trained with labels.
                 SourceKind::Encoder if CLASSIFIERS.iter().any(|head| name.starts_with(head)) => {
                     mapping.aside.push(named);
@@ -149,6 +149,10 @@ impl TensorMapping {
         }
         Ok(())
     }
+}
+
+fn is_of_optional_head(name: &str) -> bool {
+    name.contains(PATCH_HEAD) || name.contains(FURTHER_PREDICTOR)
 }
 
 /// Refuses the source, with the cure that works for this request.

@@ -92,6 +92,17 @@ impl GraphEncoder {
     }
 
     pub fn encode(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Encoded {
+        self.encode_dropping(images, None, weights, norm)
+    }
+
+    /// Multiplies the [`Graph::residual_branches`] of each image by its `factors`, [B, branches].
+    pub fn encode_dropping(
+        &self,
+        images: &Tensor,
+        factors: Option<&Tensor>,
+        weights: &[Tensor],
+        norm: &mut impl Normalise,
+    ) -> Encoded {
         let size = images.size();
         let kernels = kernels_on(images.device(), self.kernels);
         let plan = self.plan(size[2] as u32, images.device());
@@ -108,6 +119,8 @@ impl GraphEncoder {
         let arithmetic = Arithmetic::new(images, kernels);
         let _first = progress::first_time(images.device(), ("encoder", size, images.kind()));
         let mut values = Vec::from_iter(graph.nodes.iter().map(|_| None));
+        let dropping = factors.map(|all| graph.residual_branches().into_iter().zip(all.unbind(1)));
+        let mut dropping = dropping.into_iter().flatten().peekable();
 
         for step in &plan.steps {
             let op = &graph.nodes[step.node].op;
@@ -120,6 +133,12 @@ impl GraphEncoder {
                 .expect("a value lives until its last use");
             for &node in &step.last_uses {
                 values[node] = None;
+            }
+
+            if let Some(((_, place), factors)) = dropping.next_if(|((sum, _), _)| *sum == step.node) {
+                let mut shape = vec![1; inputs[place].dim()];
+                shape[0] = -1;
+                inputs[place] = &inputs[place] * factors.reshape(shape);
             }
 
             values[step.node] = Some(match &step.action {

@@ -10,8 +10,16 @@ use crate::progress;
 
 /// Maps [B, in] to [B, out].
 pub fn forward(head: Head, x: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
-    let hidden = linear(head.first, x, weights);
-    let hidden = normalise(head.norm, hidden, weights, norm, Epilogue::Relu); // [B, h]
+    let mut hidden = x.shallow_clone();
+    for (layer, its_norm) in std::iter::once((head.first, head.norm)).chain(head.middle) {
+        hidden = normalise(
+            its_norm,
+            linear(layer, &hidden, weights),
+            weights,
+            norm,
+            Epilogue::Relu,
+        ); // [B, h]
+    }
     linear(head.last, &hidden, weights)
 }
 

@@ -3,7 +3,7 @@
 //! u(name, i) = top 24 bits of splitmix64 at index i of the stream that starts at fnv1a64(name) + seed,
 //! divided by 2²⁴, minus 0.5: exact in float32. A tensor = f32(shift) + f32(scale)·u, in float32, then
 //! widened; row-major. A case with `warm_start` also gives the encoder statistics by this formula; `warm_start.py` writes
-//! these cases.
+//! these cases, and `more_views.py` those with further views.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -80,6 +80,11 @@ struct Settings {
     projector_lr_share: Option<f64>,
     final_parameter_momentum: Option<f64>,
     statistics_momentum: Option<f64>,
+    /// Keys of `[views]`.
+    #[serde(default)]
+    views: BTreeMap<String, serde_json::Number>,
+    projector_layers: Option<u32>,
+    adam_beta2: Option<f64>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -142,7 +147,15 @@ impl Case {
 
     pub(crate) fn recipe(&self, dtype: Dtype, reduction: Reduction) -> Recipe {
         let case = &self.case;
-        let mut recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &[], None).expect("a preset resolves");
+        let sets = Vec::from_iter(
+            case.views
+                .iter()
+                .map(|(key, value)| format!("views.{key}={value}")),
+        );
+        let mut recipe =
+            resolve(RecipeSource::Preset("8x_v100_100e"), &sets, None).expect("a preset resolves");
+        recipe.model.projector_layers = case.projector_layers.unwrap_or(2);
+        recipe.training.adam_beta2 = case.adam_beta2.unwrap_or(recipe.training.adam_beta2);
         recipe.model.arch = case.arch;
         recipe.model.channels = case.channels;
         recipe.model.stem = case.stem;
@@ -212,11 +225,10 @@ impl Case {
     }
 
     pub(crate) fn views(&self, step: usize, slice: usize, kind: Kind) -> Vec<Tensor> {
-        let (batch, side) = (
-            i64::from(self.slices()[slice].n_images()),
-            i64::from(self.case.pixels),
-        );
+        let batch = i64::from(self.slices()[slice].n_images());
+        let views = self.recipe(Dtype::Float64, Reduction::Exact).views();
         let view = |v: usize| {
+            let side = i64::from(views[v].pixels);
             formula(
                 &format!("image/{step}/{slice}/{}", v + 1),
                 self.case.seed,
@@ -226,7 +238,7 @@ impl Case {
             )
             .to_kind(kind)
         };
-        vec![view(0), view(1)]
+        (0..views.len()).map(view).collect()
     }
 
     pub(crate) fn error_of_losses(&self, step: usize, committed: &Committed) -> f64 {

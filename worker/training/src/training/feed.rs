@@ -35,7 +35,6 @@ pub struct Feed {
     /// Whether the data cannot be read, as last reported.
     is_away: bool,
     device: Device,
-    n_views: usize,
     /// On a GPU: the next batch, if the loader had it a step early.
     ahead: Option<Result<Upload, LoadError>>,
 }
@@ -74,10 +73,9 @@ impl Feed {
         let loader = Loader::start(LoaderSettings {
             index: Arc::clone(&context.index),
             decoding: DecodeRules::of(recipe),
-            augment: recipe.augment.clone(),
             shards: plan.sampler,
             slices,
-            pixels: recipe.training.pixels,
+            views: recipe.views()[..loading.n_views].to_vec(),
             first_step: Step(steps.start),
             last_step: steps.end,
             threads: recipe.run.loader_threads,
@@ -92,7 +90,6 @@ impl Feed {
             read_timeout: recipe.run.read_timeout,
             cycle: recipe.view_cycle(),
             precomputed: loading.precomputed,
-            n_views: loading.n_views,
         })?;
 
         let stopper = loader.stopper();
@@ -102,7 +99,6 @@ impl Feed {
             slow: Vec::new(),
             is_away: false,
             device,
-            n_views: loading.n_views,
             ahead: None,
         };
         context.membership.on_quiesce(move || stopper.stop())?;
@@ -113,7 +109,6 @@ impl Feed {
     /// read, and data that cannot be read. Such data may take any time; a stop request ends the wait for them.
     pub fn batch(&mut self, report: impl Fn(DeviceEvent)) -> Result<DeviceBatch, GroupExit> {
         let device = self.device;
-        let n_views = self.n_views;
         if !device.is_cuda() {
             return Ok(DeviceBatch {
                 batch: self.load(report)?,
@@ -121,7 +116,7 @@ impl Feed {
             });
         }
 
-        let start_upload = |batch| Upload::start(batch, n_views, device);
+        let start_upload = |batch| Upload::start(batch, device);
         let current = match self.ahead.take() {
             None | Some(Err(LoadError::Ended)) => start_upload(self.load(report)?),
             Some(ahead) => {
@@ -213,11 +208,11 @@ impl Drop for Feed {
 }
 
 impl Upload {
-    fn start(batch: Batch, n_views: usize, device: Device) -> Self {
+    fn start(batch: Batch, device: Device) -> Self {
         Self(std::thread::spawn(move || {
             let _stream = SideStream::Upload.enter(device)?;
             let slices = batch.slices.iter();
-            let uploaded = slices.map(|slice| upload_views(slice, n_views, device)).collect();
+            let uploaded = slices.map(|slice| upload_views(slice, device)).collect();
             Ok((DeviceBatch { batch, uploaded }, Event::record(device)?))
         }))
     }
@@ -231,11 +226,11 @@ impl Upload {
     }
 }
 
-fn upload_views(slice: &SliceViews, n_views: usize, device: Device) -> Vec<Tensor> {
+fn upload_views(slice: &SliceViews, device: Device) -> Vec<Tensor> {
     if slice.precomputed.is_some() {
         return Vec::new();
     }
 
-    let views = slice.views[..n_views].iter();
+    let views = slice.views.iter();
     views.map(|view| upload(view.bytes(), device)).collect()
 }

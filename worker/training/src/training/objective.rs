@@ -10,23 +10,25 @@ pub mod linear_probe;
 mod loss;
 pub mod momentum2_teacher;
 pub mod student_contrast;
+mod views;
 
 use std::fmt::Debug;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use m2t_common::Slice;
 use m2t_common::network::Network;
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::schedule::Rates;
 use m2t_common::recipe::{EncoderKind, Method, Recipe};
-use m2t_common::{Rank, Slice};
 use m2t_data::Index;
 use m2t_data::loader::PrecomputedFeatures;
 use m2t_encoder::state::{State, StatisticsSet};
 use m2t_weights::state_spec::StateSpec;
 use tch::{Device, Kind, Tensor};
 
-use crate::training::slice_images::{SliceImages, generated_views};
+use crate::training::slice_images::SliceImages;
 use batch_statistics::StatisticsChanges;
 use distillation::Distillation;
 use linear_probe::LinearProbe;
@@ -39,20 +41,20 @@ pub trait Objective: Debug + Send {
     /// Returns the encoder that it trains or evaluates; `None` for the pixels themselves.
     fn encoder(&self) -> Option<&Arc<Network>>;
 
-    /// Returns what the loader prepares for a generation: two views of every image by default.
-    fn loading(&self, _config: &GenerationConfig, _index: &Index) -> Loading {
-        Loading::of_views(2)
+    /// Returns what the loader prepares for a generation: by default all views of every image.
+    fn loading(&self, config: &GenerationConfig, _index: &Index) -> Loading {
+        Loading::of_views(config.recipe.views().len())
     }
 
-    /// Returns what [`Objective::forward_backward`] reads of a slice's images: by default both views,
-    /// [B, 3, H, W] each.
-    fn inputs(&self, images: &SliceImages<'_>) -> Vec<Tensor> {
-        images.both_views()
-    }
+    /// Returns what [`Objective::forward_backward`] reads of a slice's images.
+    fn inputs(&self, images: &SliceImages<'_>) -> Vec<Tensor>;
 
     /// Returns the same for images of noise, with a teacher's targets.
-    fn generated_inputs(&self, recipe: &Recipe, device: Device) -> Vec<Tensor> {
-        generated_views(recipe, Rank(0), device)
+    fn generated_inputs(&self, recipe: &Recipe, device: Device) -> Vec<Tensor>;
+
+    /// Returns the parameters of the layout that a slice's last backward pass does not reach.
+    fn done_before_last_pass(&self) -> Range<usize> {
+        0..0
     }
 
     /// Returns the patches along a side of a view, if each needs a target from a frozen teacher.
@@ -110,7 +112,7 @@ pub fn pretraining(recipe: &Recipe, spec: &StateSpec) -> Box<dyn Objective> {
 
 #[derive(Clone, Debug)]
 pub struct Loading {
-    /// Views of each image, 1 or 2.
+    /// So many of the recipe's views are made.
     pub n_views: usize,
     /// Images that need not be read again.
     pub precomputed: PrecomputedFeatures,
@@ -141,7 +143,7 @@ pub struct StepModel<'a> {
 pub struct SliceOutput {
     pub loss: SliceLoss,
     pub statistics: StatisticsChanges,
-    /// The encoder's detached features [B, d] of the last view, for the online probe. The published recipe blurs every first view,
+    /// The encoder's detached features [B, d] of the second view, for the online probe. The published recipe blurs every first view,
     /// so the second is more like a held-out image.
     pub features: Option<Tensor>,
 }

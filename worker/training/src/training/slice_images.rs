@@ -3,7 +3,7 @@
 use m2t_common::Rank;
 use m2t_common::recipe::random::RandomStream;
 use m2t_common::recipe::sampler::{DistributedSampler, Sample};
-use m2t_common::recipe::{AugmentOn, Recipe};
+use m2t_common::recipe::{AugmentOn, Recipe, ViewGroup};
 use m2t_data::augment::Normalization;
 use m2t_data::loader::SliceViews;
 use m2t_data::{Batch, Index, ViewKey, ViewParameters};
@@ -31,7 +31,7 @@ impl SliceImages<'_> {
         self.recipe.view_cycle().source_epoch(epoch)
     }
 
-    /// Returns view 0 or 1, [B, 3, H, W]. Finishes the augmentation if the loader left it to the device.
+    /// Returns a view, [B, 3, H, W]. Finishes the augmentation if the loader left it to the device.
     pub fn view(&self, view: usize) -> Tensor {
         let loaded = self.loaded_view(view);
         let normalization = Normalization::of(&self.recipe.augment);
@@ -42,21 +42,25 @@ impl SliceImages<'_> {
         }
     }
 
-    /// A GPU augments both views as one batch, which takes half the launches.
-    pub fn both_views(&self) -> Vec<Tensor> {
+    /// A GPU augments the views of a kind as one batch, which takes fewer launches.
+    pub fn all_views(&self) -> Vec<Tensor> {
         if self.uploaded.is_empty() || self.recipe.training.augment_on == AugmentOn::Cpu {
-            return vec![self.view(0), self.view(1)];
+            return Vec::from_iter((0..self.loaded.views.len()).map(|view| self.view(view)));
         }
 
-        let levels = Tensor::cat(&[self.loaded_view(0), self.loaded_view(1)], 0);
-        let parameters = [self.parameters(0), self.parameters(1)].concat();
-        augment::finish_views(&levels, &parameters, Normalization::of(&self.recipe.augment)).chunk(2, 0)
+        let finish = |ViewGroup { numbers, .. }| {
+            let levels = Vec::from_iter(numbers.clone().map(|view| self.loaded_view(view)));
+            let parameters = Vec::from_iter(numbers.flat_map(|view| self.parameters(view)));
+            let normalization = Normalization::of(&self.recipe.augment);
+            augment::finish_views(&Tensor::cat(&levels, 0), &parameters, normalization)
+                .chunk(levels.len() as i64, 0)
+        };
+        self.recipe.view_groups().into_iter().flat_map(finish).collect()
     }
 
     fn loaded_view(&self, view: usize) -> Tensor {
-        let training = &self.recipe.training;
         let b = i64::from(self.loaded.slice.n_images());
-        let side = i64::from(training.pixels);
+        let side = i64::from(self.recipe.views()[view].pixels);
         let size = [b, side, side, 3];
         let loaded = match self.uploaded.get(view) {
             Some(levels) => levels.view(size),
@@ -65,8 +69,9 @@ impl SliceImages<'_> {
         loaded.permute([0, 3, 1, 2]) // [B, 3, H, W]
     }
 
-    /// Returns the parameters that the loader drew.
+    /// Returns the parameters that the loader drew, except for a hole, which it has cut already.
     fn parameters(&self, view: usize) -> Vec<ViewParameters> {
+        let augment = &self.recipe.views()[view].augment;
         let drawn = self
             .loaded
             .samples
@@ -79,7 +84,7 @@ impl SliceImages<'_> {
                     sample,
                     view,
                 };
-                ViewParameters::draw_within(&self.recipe.augment, window, key)
+                ViewParameters::draw_within(augment, window, key)
             });
         drawn.collect()
     }
@@ -127,15 +132,16 @@ fn loaded(recipe: &Recipe) -> Kind {
     }
 }
 
-/// Returns two views of noise, with channels last like those of the loader; for a distillation, one view and targets.
+/// Returns views of noise, with channels last like those of the loader; for a distillation also targets.
 pub fn generated_views(recipe: &Recipe, rank: Rank, device: Device) -> Vec<Tensor> {
-    let view = |view| generated_view(recipe, rank, view, device);
-    if recipe.training.distill.is_none() {
-        return vec![view(0), view(1)];
-    }
+    let views = 0..recipe.views().len();
+    let mut inputs = Vec::from_iter(views.map(|view| generated_view(recipe, rank, view, device)));
 
-    let shape = [recipe.training.batch_per_rank, recipe.model.low_dim].map(i64::from);
-    vec![view(0), generated_targets(shape, rank, device)]
+    if recipe.training.distill.is_some() {
+        let shape = [recipe.training.batch_per_rank, recipe.model.low_dim].map(i64::from);
+        inputs.push(generated_targets(shape, rank, device));
+    }
+    inputs
 }
 
 /// Returns random rows of unit length.
@@ -145,9 +151,9 @@ pub fn generated_targets([n, width]: [i64; 2], rank: Rank, device: Device) -> Te
     unit(&Tensor::from_slice(&targets).view([n, width])).to_device(device)
 }
 
-fn generated_view(recipe: &Recipe, rank: Rank, view: u64, device: Device) -> Tensor {
-    let [b, side] = [recipe.training.batch_per_rank, recipe.training.pixels].map(i64::from);
-    let mut stream = RandomStream::new("measure", &[u64::from(rank.0), view]);
+fn generated_view(recipe: &Recipe, rank: Rank, view: usize, device: Device) -> Tensor {
+    let [b, side] = [recipe.training.batch_per_rank, recipe.views()[view].pixels].map(i64::from);
+    let mut stream = RandomStream::new("measure", &[u64::from(rank.0), view as u64]);
     let values: Vec<f32> = (0..b * side * side * 3).map(|_| stream.normal() as f32).collect();
 
     Tensor::from_slice(&values)

@@ -326,6 +326,10 @@ impl<'a> Trainer<'a> {
             if is_last {
                 let terms = self.gradients.terms(&self.summation);
                 let reducer = GradientReducer::start(self.buckets(), terms, &self.summation);
+                for parameter in self.objective.done_before_last_pass() {
+                    let trained = parameter - self.state.spec.omitted.n_parameters;
+                    pending.readiness.mark_ready(trained, self.state.device());
+                }
                 pending.reducer = Some((reducer, Moment::record(self.state.device())));
             }
         })?;

@@ -52,10 +52,16 @@ fn a_pack_and_its_folder_make_equal_batches_on_any_number_of_threads() {
         }
     }
     let other = LoaderSettings {
-        augment: m2t_common::recipe::Augment {
-            flip_p: 0.0,
-            ..Augment::published()
-        },
+        views: vec![
+            View::large(
+                &Augment {
+                    flip_p: 0.0,
+                    ..Augment::published()
+                },
+                PIXELS
+            );
+            2
+        ],
         ..settings(Index::read(&what.to).unwrap())
     };
     assert_ne!(digest(other), expected, "the digest sees a flip");

@@ -93,6 +93,7 @@ impl From<Chain> for ViewParameters {
             vertical_flip: false,
             quarter_turns: 0,
             solarize: false,
+            hole: None,
         }
     }
 }

@@ -29,9 +29,9 @@ pub struct StatisticsChanges {
 pub enum StatisticsChange {
     /// Replaces them by these, or by the mean over all slices, weighted by their images.
     Replace(Statistics),
-    /// Blends them with the moments of both views, where α is `weight`: μ ← α·(m₁+m₂)/2 + (1−α)·μ and
+    /// Blends them with the mean moments of the views, where α is `weight`. For two: μ ← α·(m₁+m₂)/2 + (1−α)·μ and
     /// σ² ← α·(v₁+v₂)/2 + (1−α)·σ². The variance v is unbiased, times n/(n−1), as published.
-    Blend { views: [BatchMoments; 2], weight: f64 },
+    Blend { views: Vec<BatchMoments>, weight: f64 },
 }
 
 type Sums = std::vec::IntoIter<Tensor>;
@@ -145,7 +145,7 @@ impl StatisticsChange {
             }
             Self::Blend { views, weight } => {
                 let pooled = |view| pooled(sums, &(counts(view, slice.weight()) * world), statistics);
-                let views = views.each_ref().map(pooled);
+                let views = Vec::from_iter(views.iter().map(pooled));
                 blend(statistics, &views, *weight);
             }
         }
@@ -155,7 +155,9 @@ impl StatisticsChange {
         match self {
             Self::Replace(running) => *statistics = running,
             // Pooling over one rank is the same mathematics, but would round differently.
-            Self::Blend { views, weight } => blend(statistics, &views.map(|view| own_moments(&view)), weight),
+            Self::Blend { views, weight } => {
+                blend(statistics, &Vec::from_iter(views.iter().map(own_moments)), weight);
+            }
         }
     }
 }
@@ -197,12 +199,15 @@ fn own_moments(view: &BatchMoments) -> Statistics {
     view.batch.with_values(mean, var * bessel_correction.square())
 }
 
-fn blend(statistics: &mut Statistics, views: &[Statistics; 2], weight: f64) {
-    let blend = |old: &mut Tensor, both: Tensor| {
-        old.copy_(&(both * (weight / 2.0) + old.to_kind(Kind::Double) * (1.0 - weight)));
+fn blend(statistics: &mut Statistics, views: &[Statistics], weight: f64) {
+    let blend = |old: &mut Tensor, of: fn(&Statistics) -> &Tensor| {
+        let sum = views[2..]
+            .iter()
+            .fold(of(&views[0]) + of(&views[1]), |sum, view| sum + of(view));
+        old.copy_(&(sum * (weight / views.len() as f64) + old.to_kind(Kind::Double) * (1.0 - weight)));
     };
-    blend(&mut statistics.mean, &views[0].mean + &views[1].mean);
-    blend(&mut statistics.var, &views[0].var + &views[1].var);
+    blend(&mut statistics.mean, |view| &view.mean);
+    blend(&mut statistics.var, |view| &view.var);
 }
 
 fn next(sums: &mut Sums) -> Tensor {

@@ -1,28 +1,33 @@
 //! Momentum² Teacher (arXiv 2101.07525): the student predicts the teacher's projection of the other view. With a
 //! teacher that normalises by its batch, this is BYOL (arXiv 2006.07733). With InfoNCE as its loss, it resembles MoCo v3
 //! (arXiv 2104.02057).
+//!
+//! With further kinds of views, each kind has its own predictor, and the teacher sees only the large views (arXiv 2602.05845).
 
+use std::cell::LazyCell;
+use std::ops::Range;
 use std::sync::Arc;
 
 use m2t_common::network::Network;
+use m2t_common::network::heads::Head;
 use m2t_common::network::layout::LayoutPrefix;
-use m2t_common::recipe::{Loss, Recipe, TeacherNormKind};
+use m2t_common::recipe::{Recipe, TeacherNormKind};
 use m2t_encoder::model::norm::{BatchNorm, PartlyFixedNorm, Statistics, TeacherNorm};
 use m2t_encoder::model::{Networks, Normalise};
 use m2t_weights::state_spec::StateSpec;
-use tch::Tensor;
+use tch::{Device, Tensor};
 
 use super::batch_statistics::{StatisticsChange, StatisticsChanges};
-use super::loss::{ImageLosses, distance, info_nce};
+use super::views::ComparedViews;
 use super::{Backward, Objective, SliceOutput, StepModel};
+use crate::training::slice_images::SliceImages;
 
 #[derive(Debug)]
 pub struct Momentum2Teacher {
     network: Networks,
     teacher_norm: TeacherNormKind,
     fixed: LayoutPrefix,
-    loss: Loss,
-    temperature: f64,
+    views: ComparedViews,
 }
 
 /// What the teacher makes of a view.
@@ -38,31 +43,30 @@ impl Momentum2Teacher {
         let network = Networks::new(recipe, spec);
         Self {
             fixed: network.with_fixed_statistics(recipe),
+            views: ComparedViews::new(recipe, network.encoder()),
             network,
             teacher_norm: recipe.training.teacher_norm,
-            loss: recipe.training.loss,
-            temperature: recipe.training.temperature,
         }
     }
 
-    /// Runs the teacher on both views, and returns how they change its statistics.
-    fn targets(&self, model: &StepModel<'_>, views: [&Tensor; 2]) -> ([Target; 2], StatisticsChange) {
+    /// Runs the teacher on the large views, and returns how they change its statistics.
+    fn targets(&self, model: &StepModel<'_>, views: &[Tensor]) -> (Vec<Target>, StatisticsChange) {
         let history = &model.statistics.teacher;
         match self.teacher_norm {
             TeacherNormKind::Momentum => {
                 let weight = model.rates.statistics_momentum;
-                let [(k1, moments1), (k2, moments2)] = views.map(|view| {
+                let passes = views.iter().map(|view| {
                     let mut norm = self.partly_fixed(history, TeacherNorm::new(history, weight));
                     let k = self.target(model, view, &mut norm);
                     (k, norm.rest.into_moments())
                 });
-                let views = [moments1, moments2];
-                ([k1, k2], StatisticsChange::Blend { views, weight })
+                let (k, views) = passes.unzip();
+                (k, StatisticsChange::Blend { views, weight })
             }
             TeacherNormKind::Batch => {
                 let running = history.map(Tensor::copy);
                 let mut norm = self.partly_fixed(history, BatchNorm { running: &running });
-                let k = views.map(|view| self.target(model, view, &mut norm));
+                let k = Vec::from_iter(views.iter().map(|view| self.target(model, view, &mut norm)));
                 (k, StatisticsChange::Replace(running))
             }
         }
@@ -72,23 +76,6 @@ impl Momentum2Teacher {
         let features = self.network.features(view, model.teacher, norm);
         let projection = self.network.project_features(&features, model.teacher, norm);
         Target { features, projection }
-    }
-
-    /// `targets` are the teacher's projections of this view and of the other one.
-    fn loss_of_view(
-        &self,
-        model: &StepModel<'_>,
-        running: &Statistics,
-        view: &Tensor,
-        targets: [&Tensor; 2],
-    ) -> ImageLosses {
-        let mut norm = self.partly_fixed(&model.statistics.student, BatchNorm { running });
-        let q = self.network.predict(view, model.student, &mut norm); // [B, z], unit length
-
-        match self.loss {
-            Loss::Distance => distance(&q, targets[1]),
-            Loss::Infonce | Loss::InfonceStudent => info_nce(&q, targets, self.temperature),
-        }
     }
 
     fn partly_fixed<'a, N>(&self, fixed: &'a Statistics, rest: N) -> PartlyFixedNorm<'a, N> {
@@ -102,19 +89,59 @@ impl Objective for Momentum2Teacher {
         Some(self.network.encoder())
     }
 
+    fn inputs(&self, images: &SliceImages<'_>) -> Vec<Tensor> {
+        self.views.inputs(images)
+    }
+
+    fn generated_inputs(&self, recipe: &Recipe, device: Device) -> Vec<Tensor> {
+        self.views.generated_inputs(recipe, device)
+    }
+
+    /// All predictors but the last.
+    fn done_before_last_pass(&self) -> Range<usize> {
+        let heads = &self.network.heads;
+        let last = heads.predictors.last().expect("large views have a predictor");
+        heads.teacher.n_parameters..last.first.weight.0
+    }
+
     fn forward_backward(
         &self,
         model: &StepModel<'_>,
         inputs: &[Tensor],
         mut backward: Backward<'_>,
     ) -> SliceOutput {
-        let ([first, second], teacher) = tch::no_grad(|| self.targets(model, [&inputs[0], &inputs[1]]));
-        let [k1, k2] = [first.projection, second.projection];
+        let large = self.views.groups[0].numbers.clone();
+        let (mut targets, teacher) = tch::no_grad(|| self.targets(model, &inputs[large.clone()]));
+        let k = Vec::from_iter(targets.iter().map(|target| target.projection.shallow_clone()));
+
+        // Only large views count in the running statistics, because only they resemble the images of an evaluation.
         let running = model.statistics.student.map(Tensor::copy);
+        let discarded = LazyCell::new(|| running.map(Tensor::copy));
+        let loss_of_view = |(view, predictor): (usize, Head)| {
+            let running = if large.contains(&view) {
+                &running
+            } else {
+                &*discarded
+            };
+            let mut norm = self.partly_fixed(&model.statistics.student, BatchNorm { running });
+            let factors = self.views.factors(inputs, view..view + 1);
+            let features =
+                self.network
+                    .features_dropping(&inputs[view], factors.as_ref(), model.student, &mut norm);
+            let q = self
+                .network
+                .predict(&features, predictor, model.student, &mut norm); // [B, z], unit length
+            self.views.loss(view, &q, &k)
+        };
 
         // Each view has its own backward pass, so that only one view's activations are in memory.
-        backward.part(&self.loss_of_view(model, &running, &inputs[0], [&k1, &k2]));
-        let loss = backward.last(&self.loss_of_view(model, &running, &inputs[1], [&k2, &k1]));
+        let kinds = self.views.groups.iter().zip(&self.network.heads.predictors);
+        let mut passes = kinds.flat_map(|(group, head)| group.numbers.clone().map(|view| (view, *head)));
+        let last = passes.next_back().expect("a recipe has views");
+        for pass in passes {
+            backward.part(&loss_of_view(pass));
+        }
+        let loss = backward.last(&loss_of_view(last));
 
         SliceOutput {
             loss,
@@ -123,7 +150,7 @@ impl Objective for Momentum2Teacher {
                 teacher,
                 n_fixed: self.fixed.n_channels,
             },
-            features: Some(second.features),
+            features: Some(targets.swap_remove(1).features),
         }
     }
 }

@@ -1,26 +1,30 @@
-//! InfoNCE between the student's projections of two views, as in SimCLR (arXiv 2002.05709).
+//! InfoNCE between the student's projections of two views, as in SimCLR (arXiv 2002.05709). Each further view must find the large
+//! ones of its image.
 //!
-//! The teacher makes no forward pass. Both views share one backward pass, so their activations are in memory together.
+//! The teacher makes no forward pass. All views share one backward pass, so their activations are in memory together.
 
+use std::cell::LazyCell;
+use std::ops::Add;
 use std::sync::Arc;
 
 use m2t_common::network::Network;
 use m2t_common::network::layout::LayoutPrefix;
-use m2t_common::recipe::Recipe;
+use m2t_common::recipe::{Recipe, ViewKind};
 use m2t_encoder::model::Networks;
 use m2t_encoder::model::norm::{BatchNorm, PartlyFixedNorm};
 use m2t_weights::state_spec::StateSpec;
-use tch::Tensor;
+use tch::{Device, Tensor};
 
 use super::batch_statistics::StatisticsChanges;
-use super::loss::info_nce;
+use super::views::ComparedViews;
 use super::{Backward, Objective, SliceOutput, StepModel};
+use crate::training::slice_images::SliceImages;
 
 #[derive(Debug)]
 pub struct StudentContrast {
     network: Networks,
     fixed: LayoutPrefix,
-    temperature: f64,
+    views: ComparedViews,
 }
 
 impl StudentContrast {
@@ -28,8 +32,8 @@ impl StudentContrast {
         let network = Networks::new(recipe, spec);
         Self {
             fixed: network.with_fixed_statistics(recipe),
+            views: ComparedViews::new(recipe, network.encoder()),
             network,
-            temperature: recipe.training.temperature,
         }
     }
 }
@@ -39,33 +43,59 @@ impl Objective for StudentContrast {
         Some(self.network.encoder())
     }
 
+    fn inputs(&self, images: &SliceImages<'_>) -> Vec<Tensor> {
+        self.views.inputs(images)
+    }
+
+    fn generated_inputs(&self, recipe: &Recipe, device: Device) -> Vec<Tensor> {
+        self.views.generated_inputs(recipe, device)
+    }
+
     fn forward_backward(
         &self,
         model: &StepModel<'_>,
         inputs: &[Tensor],
         backward: Backward<'_>,
     ) -> SliceOutput {
+        // Only large views count in the running statistics, because only they resemble the images of an evaluation.
         let running = model.statistics.student.map(Tensor::copy);
-        let mut norm = PartlyFixedNorm {
-            n_fixed: self.fixed.n_norms,
-            fixed: &model.statistics.student,
-            rest: BatchNorm { running: &running },
-        };
+        let discarded = LazyCell::new(|| running.map(Tensor::copy));
 
-        // As one batch, the views read the weights once, and a small rank has twice the images for its statistics.
-        let views = Tensor::cat(inputs, 0);
-        let features = self.network.features(&views, model.student, &mut norm); // [2·B, d]
-        let z = self
-            .network
-            .project_features(&features, model.student, &mut norm)
-            .chunk(2, 0); // [B, z] each
+        let mut of_views = Vec::new(); // [B, d] each
+        let mut z = Vec::new(); // [B, z] each
+        for group in &self.views.groups {
+            let running = if group.kind == ViewKind::Large {
+                &running
+            } else {
+                &*discarded
+            };
+            let mut norm = PartlyFixedNorm {
+                n_fixed: self.fixed.n_norms,
+                fixed: &model.statistics.student,
+                rest: BatchNorm { running },
+            };
 
-        let first = info_nce(&z[0], [&z[0], &z[1]], self.temperature);
-        let second = info_nce(&z[1], [&z[1], &z[0]], self.temperature);
+            // As one batch, the views of a kind read the weights once, and a small rank has more images for its statistics.
+            let n = group.numbers.len() as i64;
+            let views = Tensor::cat(&inputs[group.numbers.clone()], 0);
+            let factors = self.views.factors(inputs, group.numbers.clone());
+            let features = self
+                .network
+                .features_dropping(&views, factors.as_ref(), model.student, &mut norm); // [n·B, d]
+            z.extend(
+                self.network
+                    .project_features(&features, model.student, &mut norm)
+                    .chunk(n, 0),
+            );
+            of_views.extend(features.detach().chunk(n, 0));
+        }
+
+        let targets = &z[self.views.groups[0].numbers.clone()];
+        let losses = (0..z.len()).map(|view| self.views.loss(view, &z[view], targets));
         SliceOutput {
-            loss: backward.last(&(first + second)),
+            loss: backward.last(&losses.reduce(Add::add).expect("a recipe has views")),
             statistics: StatisticsChanges::of_student(running, self.fixed.n_channels),
-            features: features.detach().chunk(2, 0).pop(),
+            features: Some(of_views.swap_remove(1)),
         }
     }
 }

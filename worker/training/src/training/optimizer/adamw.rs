@@ -1,4 +1,4 @@
-//! AdamW (arXiv 1711.05101) with PyTorch's β₂ and ε.
+//! AdamW (arXiv 1711.05101) with PyTorch's ε.
 
 use std::ops::Range;
 
@@ -8,13 +8,13 @@ use m2t_torch::flat::{self, AdamUpdate};
 
 use super::{Optimizer, Update, n_rows};
 
-const BETA2: f64 = 0.999;
 const EPSILON: f64 = 1e-8;
 
 /// p ← (1 − lr·wd)·p − lr·m̂ / (√v̂ + ε), where m̂ and v̂ are unbiased averages of the gradient and of its square.
 #[derive(Debug)]
 pub struct AdamW {
     beta1: f64,
+    beta2: f64,
     weight_decay: f64,
     weight_decay_on: WeightDecayOn,
 }
@@ -23,6 +23,7 @@ impl AdamW {
     pub fn new(training: &Training) -> Self {
         Self {
             beta1: training.momentum,
+            beta2: training.adam_beta2,
             weight_decay: training.weight_decay,
             weight_decay_on: training.weight_decay_on,
         }
@@ -30,11 +31,15 @@ impl AdamW {
 
     /// Returns the elements of `parameters` that decay, and the others.
     fn split_by_decay(&self, parameters: &[Parameter]) -> [Vec<Range<i64>>; 2] {
-        let exempts_some = self.weight_decay_on == WeightDecayOn::Weights && self.weight_decay > 0.0;
+        let is_exempt = |parameter: &Parameter| match self.weight_decay_on {
+            WeightDecayOn::All => false,
+            WeightDecayOn::Weights => !is_weight(parameter),
+            WeightDecayOn::Matrices => parameter.shape.len() < 2,
+        };
 
         let mut groups: [Vec<Range<i64>>; 2] = Default::default();
         for parameter in parameters {
-            let ranges = &mut groups[usize::from(exempts_some && !is_weight(parameter))];
+            let ranges = &mut groups[usize::from(self.weight_decay > 0.0 && is_exempt(parameter))];
             let end = parameter.offset + n_rows(parameter) * ALIGNMENT;
             match ranges.last_mut() {
                 Some(last) if last.end == parameter.offset => last.end = end,
@@ -49,11 +54,11 @@ impl AdamW {
         // Unlike `powf`, `powi` does not depend on a machine's C library.
         let number = i32::try_from(number).unwrap_or(i32::MAX);
         let of_mean = 1.0 - self.beta1.powi(number);
-        let of_root = (1.0 - BETA2.powi(number)).sqrt();
+        let of_root = (1.0 - self.beta2.powi(number)).sqrt();
 
         AdamUpdate {
             beta1: self.beta1,
-            beta2: BETA2,
+            beta2: self.beta2,
             epsilon: EPSILON * of_root,
             rate: learning_rate * of_root / of_mean,
             retained: 1.0 - learning_rate * self.weight_decay,

@@ -1,9 +1,9 @@
-//! LARS as published (arXiv 1708.03888), with weight decay on every parameter.
+//! LARS as published (arXiv 1708.03888), with weight decay on every parameter unless the recipe exempts vectors.
 
 use std::cell::OnceCell;
 
 use m2t_common::network::layout::{Parameter, ParameterRole};
-use m2t_common::recipe::Training;
+use m2t_common::recipe::{Training, WeightDecayOn};
 use m2t_encoder::model::to_vec;
 use m2t_torch::flat::{self, SgdUpdate};
 use m2t_torch::stream::upload;
@@ -16,6 +16,7 @@ use super::{Optimizer, Update, n_rows, row_norms, rows};
 pub struct Lars {
     momentum: f64,
     weight_decay: f64,
+    exempts_vectors: bool,
     trust_coefficient: f64,
     /// On a GPU: the parameter to which each of the [`rows`] belongs.
     owners: OnceCell<Tensor>,
@@ -28,6 +29,7 @@ impl Lars {
         Self {
             momentum: training.momentum,
             weight_decay: training.weight_decay,
+            exempts_vectors: training.weight_decay_on == WeightDecayOn::Matrices,
             trust_coefficient: training.trust_coefficient,
             owners: OnceCell::new(),
         }
@@ -66,7 +68,7 @@ impl Lars {
 
         let [mut p, mut buffer, g] = [&*update.parameters, &*update.buffers[0], update.gradient].map(split);
         for (i, rate) in to_vec(&self.rates(update, norms)).into_iter().enumerate() {
-            let factors = self.factors(rate, self.weight_decay);
+            let factors = self.factors(rate, self.decay(&update.layout.parameters[i]));
             flat::sgd_update([&mut p[i], &mut buffer[i]], &g[i], factors).expect(FLAT);
         }
     }
@@ -89,10 +91,25 @@ impl Lars {
             .to_kind(update.gradient.kind())
             .index_select(0, owners);
 
-        let scaled =
-            rows(&(&*update.gradient + &*update.parameters * self.weight_decay)) * rates.unsqueeze(1);
+        let mut decay = rows(update.parameters) * self.weight_decay;
+        if self.exempts_vectors {
+            let decays = Vec::from_iter(update.layout.parameters.iter().map(|own| self.decay(own) > 0.0));
+            decay *= upload(&decays, decay.device())
+                .index_select(0, owners)
+                .unsqueeze(1);
+        }
+
+        let scaled = (rows(update.gradient) + decay) * rates.unsqueeze(1);
         let factors = self.factors(1.0, 0.0);
         flat::sgd_update([update.parameters, update.buffers[0]], &scaled.view(-1), factors).expect(FLAT);
+    }
+
+    fn decay(&self, parameter: &Parameter) -> f64 {
+        if self.exempts_vectors && parameter.shape.len() < 2 {
+            0.0
+        } else {
+            self.weight_decay
+        }
     }
 
     fn factors(&self, inner: f64, decay: f64) -> SgdUpdate {

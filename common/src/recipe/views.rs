@@ -1,0 +1,201 @@
+//! The kinds of views that a recipe makes of each image, and what they cost (arXiv 2602.05845).
+//!
+//! Views are numbered kind by kind, the large ones first. A view's number selects its random streams, so further views
+//! change no bit of the first two.
+
+use std::ops::Range;
+
+use derive_more::Display;
+use serde::{Deserialize, Serialize};
+
+use super::{Augment, Method, Model, Recipe, presets};
+
+/// The keys of `[views]`. The size and the crop of large views are `pixels` and `augment.crop_area`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ViewKinds {
+    pub large: usize,
+    pub small: usize,
+    pub small_pixels: u32,
+    pub small_crop_area: [f64; 2],
+    pub small_weight: f64,
+    pub cutout: usize,
+    pub cutout_pixels: u32,
+    pub cutout_crop_area: [f64; 2],
+    /// Share of a cutout view that is covered: minimum and maximum.
+    pub hole_area: [f64; 2],
+    /// Probability of Gaussian blur in small and cutout views.
+    pub blur_p: f64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
+#[display(rename_all = "lowercase")]
+pub enum ViewKind {
+    /// The targets of all other views.
+    Large,
+    Small,
+    /// With a rectangle covered.
+    Cutout,
+}
+
+/// The views of one kind.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ViewGroup {
+    pub kind: ViewKind,
+    pub numbers: Range<usize>,
+    pub pixels: u32,
+}
+
+/// How one view is drawn.
+#[derive(Clone, Debug, PartialEq)]
+pub struct View {
+    pub pixels: u32,
+    pub augment: Augment,
+    pub hole_area: Option<[f64; 2]>,
+}
+
+impl Default for ViewKinds {
+    fn default() -> Self {
+        let kinds = presets::defaults()["views"].clone().try_into();
+        kinds.expect("the built-in defaults have every key of the views")
+    }
+}
+
+impl ViewKinds {
+    pub const MOST_OF_A_KIND: usize = 8;
+    pub const MOST: usize = 3 * Self::MOST_OF_A_KIND;
+
+    /// Stored recipes leave such views out, so that the digests of earlier recipes stay the same.
+    pub fn are_two(&self) -> bool {
+        (self.large, self.small, self.cutout) == (2, 0, 0)
+    }
+
+    /// Returns the kinds that have views. `pixels` is the size of the large ones.
+    pub fn groups(&self, pixels: u32) -> Vec<ViewGroup> {
+        let mut groups: Vec<ViewGroup> = Vec::new();
+        for (kind, count, pixels) in [
+            (ViewKind::Large, self.large, pixels),
+            (ViewKind::Small, self.small, self.small_pixels),
+            (ViewKind::Cutout, self.cutout, self.cutout_pixels),
+        ] {
+            let first = groups.last().map_or(0, |last| last.numbers.end);
+            let numbers = first..first + count;
+            groups.extend((count > 0).then_some(ViewGroup {
+                kind,
+                numbers,
+                pixels,
+            }));
+        }
+        groups
+    }
+
+    /// Returns every view of an image, given the first.
+    pub fn each(&self, large: &View) -> Vec<View> {
+        let mut views = Vec::new();
+        for group in self.groups(large.pixels) {
+            let mut view = View::large(&large.augment, group.pixels);
+            if group.kind != ViewKind::Large {
+                view.augment.crop_area = self.small_crop_area;
+                view.augment.blur_p = [self.blur_p; 2];
+                view.augment.solarize_p = [0.0; 2];
+            }
+            if group.kind == ViewKind::Cutout {
+                view.augment.crop_area = self.cutout_crop_area;
+                view.hole_area = Some(self.hole_area);
+            }
+            views.resize(group.numbers.end, view);
+        }
+        views
+    }
+
+    /// Returns the [`Model::work`] of training on one image, if `frozen_share` of the encoder has no backward pass. A view passes
+    /// thrice through the student, and a large one also through a momentum teacher.
+    pub fn work(&self, model: &Model, method: Method, pixels: u32, frozen_share: f64) -> f64 {
+        let of_group = |group: ViewGroup| {
+            let is_target = group.kind == ViewKind::Large && method.has_momentum_teacher();
+            let n_passes = 3.0 + f64::from(is_target) - 2.0 * frozen_share;
+            let n_views = if method == Method::Distillation {
+                1
+            } else {
+                group.numbers.len()
+            };
+            n_views as f64 * n_passes * model.work(group.pixels)
+        };
+        self.groups(pixels).into_iter().map(of_group).sum()
+    }
+
+    /// Returns the `bytes` of those views of an image that wait for one backward pass, given the size of each.
+    pub fn at_once(&self, method: Method, pixels: u32, bytes: impl Fn(u32) -> f64) -> f64 {
+        let groups = self.groups(pixels).into_iter();
+        if method == Method::StudentContrast {
+            groups
+                .map(|group| group.numbers.len() as f64 * bytes(group.pixels))
+                .sum()
+        } else {
+            groups.map(|group| bytes(group.pixels)).fold(0.0, f64::max)
+        }
+    }
+
+    /// Returns the key of a size that the encoder does not take, and a clause with the reason.
+    pub(super) fn misfit(&self, model: &Model, pixels: u32) -> Option<(String, String)> {
+        let backbone = model.summary()?;
+        self.groups(pixels).into_iter().find_map(|group| {
+            let key = match group.kind {
+                ViewKind::Large => "pixels".to_owned(),
+                kind => format!("views.{kind}_pixels"),
+            };
+            Some((key, backbone.admit(group.pixels).err()?))
+        })
+    }
+}
+
+impl View {
+    pub fn large(augment: &Augment, pixels: u32) -> Self {
+        Self {
+            pixels,
+            augment: augment.clone(),
+            hole_area: None,
+        }
+    }
+}
+
+impl Recipe {
+    /// Returns the views of an image. A distillation and a linear evaluation have one.
+    pub fn views(&self) -> Vec<View> {
+        let training = &self.training;
+        let first = View::large(&self.augment, training.pixels);
+        if training.distill.is_some() || training.linear.is_some() {
+            return vec![first];
+        }
+        training.views.each(&first)
+    }
+
+    /// See [`ViewKinds::work`].
+    pub fn work(&self) -> f64 {
+        let training = &self.training;
+        let frozen_share = training.warm_start.frozen_share;
+        training
+            .views
+            .work(&self.model, self.method(), training.pixels, frozen_share)
+    }
+
+    /// Describes each kind of view beyond the first two views, for people.
+    pub fn further_views(&self) -> Vec<String> {
+        let described = |group: ViewGroup| {
+            let views = format!("{} view", group.kind);
+            let n_views = group.numbers.end - group.numbers.start.max(2);
+            (n_views > 0).then(|| {
+                format!(
+                    "{} of {} pixels",
+                    crate::counted(n_views as u64, &views),
+                    group.pixels
+                )
+            })
+        };
+        self.view_groups().into_iter().filter_map(described).collect()
+    }
+
+    pub fn view_groups(&self) -> Vec<ViewGroup> {
+        self.training.views.groups(self.training.pixels)
+    }
+}
