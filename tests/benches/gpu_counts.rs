@@ -55,7 +55,7 @@ pub(crate) struct Options {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "resnet,timm,presets,automatic,loss"
+        default_value = "resnet,views,timm,presets,automatic,loss"
     )]
     parts: Vec<Part>,
 }
@@ -63,6 +63,7 @@ pub(crate) struct Options {
 #[derive(Clone, Copy, clap::ValueEnum)]
 enum Part {
     Resnet,
+    Views,
     Timm,
     Presets,
     Automatic,
@@ -78,6 +79,7 @@ pub(super) fn run(folder: &Path, options: &Options) -> Result<()> {
     for part in &options.parts {
         match part {
             Part::Resnet => resnet(&gpus, &data)?,
+            Part::Views => five_views(&gpus, &data)?,
             Part::Timm => against_timm(&gpus, &data)?,
             Part::Presets => presets(folder),
             Part::Automatic => automatic(&gpus, &data),
@@ -97,6 +99,27 @@ fn resnet(gpus: &FakeGpus, data: &Path) -> Result<()> {
     for (case, theirs) in OF_PYTORCH {
         let options = format!("{BATCH} --device cuda --backward-per-view --case {theirs} --steps");
         println!("{}", of_pytorch(gpus, case, "pytorch_step", &options)?);
+    }
+    Ok(())
+}
+
+fn five_views(gpus: &FakeGpus, data: &Path) -> Result<()> {
+    for (dtype, theirs) in [("float32", "best_float32"), ("bfloat16", "best")] {
+        for (views, sets) in [
+            ("two", "--set=optimizer=lars"),
+            ("five", crate::step::OF_FIVE_VIEWS),
+        ] {
+            let options =
+                format!("-d gpu:1 --world 1 -b {BATCH} --set reduction=float --set dtype={dtype} {sets}");
+            let counts = gpus.count_step(|| gpus.train("run", data, &options));
+            println!("{}", of_step(&format!("{views}_views_{dtype}"), counts));
+        }
+
+        let options = format!("{BATCH} --device cuda --five-views --case {theirs} --steps");
+        println!(
+            "{}",
+            of_pytorch(gpus, &format!("five_views_{dtype}"), "pytorch_step", &options)?
+        );
     }
     Ok(())
 }

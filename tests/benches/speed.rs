@@ -70,6 +70,16 @@ pub(super) fn loader(folder: &Path, runs: u32, options: &LoaderOptions) -> Resul
     let views = line("two_views", &numbers(&ours, "images_per_second"))
         .against("pillow", &numbers(&pillow, "median"));
     println!("{}", views.with("baseline_runs", largest(&pillow, "runs")));
+    let by_views = ours[0]["by_views"]
+        .as_array()
+        .context("five views were not measured")?;
+    let five = Measurement::new(
+        "loader",
+        "five_views",
+        "images/s of CPU time",
+        &numbers(by_views, "five"),
+    );
+    println!("{}", five.against("two views", &numbers(by_views, "two")));
     let decode = ours[0]["milliseconds_per_image"]["decode"]
         .as_f64()
         .context("decoding was not measured")?;
