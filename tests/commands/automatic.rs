@@ -15,7 +15,7 @@ fn the_recipe_is_chosen_told_recorded_and_kept_on_other_hardware() {
         "batch     16 images in 2 ranks",
         "length    2 epochs, 6 steps: about ",
         "method    InfoNCE between two views, as in SimCLR; --set loss=distance gives Momentum² Teacher",
-        "views     crops of 20 to 100 % of an image\n",
+        "views     crops of 20 to 100 % of an image, and 4 small views of 16 pixels\n",
         "optimizer AdamW, peak learning rate 0.00019",
         "metric    accuracy on the 16 held-out images",
         "% at the start, ",

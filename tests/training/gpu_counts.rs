@@ -209,8 +209,12 @@ fn memory_of_the_card_limits_the_automatic_batch_and_doctor_warns() {
     let output =
         |mut command: Command, mib: &str| Process::start("m2t", command.env("FAKE_GPU_MIB", mib)).output();
 
-    let sets = "--set arch=resnet50 --set pixels=224";
-    for (mib, batch) in [("16384", 64), ("6144", 32)] {
+    for (mib, views, batch) in [
+        ("16384", "", 64),
+        ("6144", "", 16),
+        ("6144", "--set views.small=0", 32),
+    ] {
+        let sets = format!("--set arch=resnet50 --set pixels=224 {views}");
         let recipe = output(
             gpus.m2t(&format!("recipe {} -d gpu:1 {sets}", machine.data.display())),
             mib,

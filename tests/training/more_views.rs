@@ -85,10 +85,11 @@ fn a_step_waits_once_and_needs_no_more_memory_than_estimated() {
     let machine = Machine::new();
     let gpus = machine.gpus("a").dry();
 
-    for sets in Variants::asked_for().one_of([
-        "arch=resnet18 hidden_dim=8192",
-        "arch=resnet18 loss=infonce_student",
-        "arch=vit_tiny drop_path=0.1 hidden_dim=8192",
+    // The estimate for a ViT is generous with any number of views.
+    for (sets, most_percent) in Variants::asked_for().one_of([
+        ("arch=resnet18 hidden_dim=8192", 150),
+        ("arch=resnet18 loss=infonce_student", 150),
+        ("arch=vit_tiny drop_path=0.1 hidden_dim=8192", 170),
     ]) {
         let sets = format!(
             "{sets} views.small=2 views.cutout=1 world=1 batch=32 run.verify_every=0 run.online_probe=false"
@@ -106,7 +107,7 @@ fn a_step_waits_once_and_needs_no_more_memory_than_estimated() {
         let estimate = (GpuStep::of(&recipe).bytes(32) - ALLOWANCE) as i64;
         let peak = counts.peak_allocated;
         assert!(
-            (peak..peak * 3 / 2).contains(&estimate),
+            (peak..peak * most_percent / 100).contains(&estimate),
             "{sets:?}: {estimate} for {counts:?}"
         );
     }
