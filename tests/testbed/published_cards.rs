@@ -81,10 +81,18 @@ impl PublishedCard {
             "--set=warmup_epochs=0",
             "--set=run.measured_images=64",
         ]);
-        let step = gpus.count(train.arg("--data").arg(data));
+        let step = gpus.count(train.arg("--data").arg(&data));
         assert_verified(&gpus.output("run"));
 
-        let linear = gpus.count(gpus.evaluate(&gpus.output("run"), &options).arg("--set=steps=1"));
+        // The weights of a dry GPU mean nothing, and an evaluation refuses them as diverged.
+        let on_cpu = "-d cpu:1 --world 1 -b 2 --set steps=1 --set hidden_dim=16 --set run.verify_every=0 \
+                      --set run.measured_images=0 --set run.online_probe=false";
+        gpus.count(&mut gpus.train("encoder", &data, on_cpu));
+
+        let linear = gpus.count(
+            gpus.evaluate(&gpus.output("encoder"), &options)
+                .arg("--set=steps=1"),
+        );
         assert_verified(&gpus.output("linear"));
         [step, linear]
     }
