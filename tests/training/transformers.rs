@@ -11,7 +11,7 @@ use crate::gpu::Machine;
 
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
 const VERIFIED: &str = "--set hidden_dim=32 --set frozen_share=0 --set frozen_steps=0 --set initial_loss_scale=1 --set run.verify_every=1 \
-                        --set run.fused_norms=false --set run.measured_images=0 --set run.evaluate=off";
+                        --set run.fused_norms=false --set run.measured_images=0 --set run.evaluate=off --set run.online_probe=false";
 
 #[test]
 fn each_family_takes_a_verified_step_with_the_attention_of_its_card() {
