@@ -26,7 +26,7 @@ const PART: &str = "*";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
     Training,
-    /// The position in [`HELD_OUT`].
+    /// The position in `HELD_OUT`.
     HeldOut(usize),
     /// More images for pretraining, as in STL-10 and COCO.
     Unlabelled,

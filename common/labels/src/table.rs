@@ -30,7 +30,7 @@ pub(super) struct Row<'a> {
     pub(super) fields: Vec<String>,
 }
 
-/// Like [`decode`], for a file that no option describes. Returns `None` if it is not text.
+/// Like `decode`, for a file that no option describes. Returns `None` if it is not text.
 pub fn text_of(bytes: &[u8]) -> Option<String> {
     decode_without_options("", bytes).ok()
 }
