@@ -224,6 +224,12 @@ inline void input_back_as(const T* dy, const T* x, T* dx, int64_t rows, int64_t 
     const T* from = dy + r * channels;
     const T* beside = x + r * channels;
     T* to = dx + r * channels;
+    // The processor is slow to fetch ahead by itself here.
+    for (int64_t c = 0; c < channels; c += 64 / sizeof(T)) {
+      __builtin_prefetch(from + c + 2048 / sizeof(T));
+      __builtin_prefetch(beside + c + 2048 / sizeof(T));
+    }
+
     M2T_INDEPENDENT
     for (int64_t c = 0; c < channels; ++c) {
       const A value = widen(beside[c]);

@@ -112,14 +112,25 @@ template <typename T, typename Rows>
 void multiply_pixels(Team& team, int64_t n_pixels, int64_t n_scratch, const Rows& rows, const Packed<T>& right, T* result, const T* bias = nullptr) {
   const Parts blocks(n_pixels, block_pixels(right.n_terms), kBlockRows);
   const Parts groups(right.panels.n, n_parts(right.panels.n, n_parts(kItems, blocks.n)));
+  // An item has consecutive blocks, so that each can fetch the next one's memory.
+  const Parts runs(blocks.n, blocks.n / (2 * kItems));
   const int64_t n_columns = right.panels.total;
-  each<T>(team, blocks.n * groups.n, blocks.size * n_scratch, [&](int64_t item, T* scratch) {
-    const Range pixels = blocks[item % blocks.n], group = groups[item / blocks.n];
-    const Factor<T> left = rows(pixels, scratch);
-    for (int64_t panel = group.first; panel < group.end(); ++panel) {
-      const Range columns = right.panels[panel];
-      const Result<T> to{result + pixels.first * n_columns + columns.first, n_columns, pixels.n, columns.n, false, bias ? bias + columns.first : nullptr};
-      multiply<T>(left, right[panel], right.n_terms, to);
+
+  each<T>(team, runs.n * groups.n, blocks.size * n_scratch, [&](int64_t item, T* scratch) {
+    const Range run = runs[item % runs.n], group = groups[item / runs.n];
+    for (int64_t block = run.first; block < run.end(); ++block) {
+      const Range pixels = blocks[block];
+      const Factor<T> left = rows(pixels, scratch);
+      const int64_t n_next = block + 1 < run.end() ? blocks[block + 1].n : 0;
+      const int64_t n_products = n_parts(pixels.n, kBlockRows) * group.n * n_parts(right.n_terms, kDepth);
+      Upcoming<T> next[] = {{left.at + pixels.n * left.row_stride, left.row_stride, left.at == scratch ? 0 : n_next, right.n_terms, n_products},
+                            {result + pixels.end() * n_columns, n_columns, n_next, n_columns, n_products}};
+
+      for (int64_t panel = group.first; panel < group.end(); ++panel) {
+        const Range columns = right.panels[panel];
+        T* const at = result + pixels.first * n_columns + columns.first;
+        multiply<T>(left, right[panel], right.n_terms, {at, n_columns, pixels.n, columns.n, false, bias ? bias + columns.first : nullptr, next});
+      }
     }
   });
 }
@@ -196,8 +207,13 @@ void weight_gradient(Team& team, const ConvShape& shape, const T* x, const T* dy
         for (int64_t pixel = 0; pixel < pixels.n; ++pixel) copy(left.at + pixel * shape.to, to.n, of_dy + pixel * dy_stride);
         left = {of_dy, 1, dy_stride};
       }
+
+      const int64_t n_next = least(kGradientPixels, slab.end() - pixels.end()), n_products = n_parts(to.n, kBlockRows) * n_parts(terms.n, kPanel<T>);
+      Upcoming<T> next[] = {{dy + pixels.end() * shape.to + to.first, shape.to, n_next, to.n, n_products},
+                            {x + pixels.end() * shape.from + terms.first, shape.from, windows.are_input() ? n_next : 0, terms.n, n_products}};
       for (int64_t c = 0; c < terms.n; c += kPanel<T>) {
-        multiply<T>(left, {right.at + c, right.stride}, pixels.n, {block + c, windows.n_terms, to.n, least(kPanel<T>, terms.n - c), first > slab.first});
+        const Result<T> part{block + c, windows.n_terms, to.n, least(kPanel<T>, terms.n - c), first > slab.first, nullptr, next};
+        multiply<T>(left, {right.at + c, right.stride}, pixels.n, part);
       }
     }
   });

@@ -28,6 +28,22 @@ struct Panel {
   int64_t stride;
 };
 
+// A part of a matrix that later products need. The `n_blocks` blocks before them each fetch a few of its lines into the L2 cache.
+template <typename T>
+struct Upcoming {
+  const T* row;
+  int64_t stride, n_rows, n_columns, n_blocks, column = 0;
+  static constexpr int64_t kLine = 64 / sizeof(T);
+  int64_t lines_per_block = n_parts(n_rows * n_parts(n_columns, kLine), n_blocks);
+
+  M2T_INLINE void fetch_some() {
+    for (int64_t line = 0; line < lines_per_block && n_rows > 0; ++line) {
+      __builtin_prefetch(row + column, 0, 2);
+      if ((column += kLine) >= n_columns) column = 0, row += stride, --n_rows;
+    }
+  }
+};
+
 template <typename T>
 struct Result {
   T* at;
@@ -36,6 +52,8 @@ struct Result {
   bool adds;
   // Unless it is null, a value for each column with which the sums begin.
   const T* bias = nullptr;
+  // Null, or two matrices.
+  Upcoming<T>* upcoming = nullptr;
 };
 
 // Fetches a line from `ahead` on with each term.
@@ -83,6 +101,7 @@ __attribute__((noinline)) void multiply_as(Factor<T> a, Panel<T> b, int64_t n_te
       const Factor<T> rows{a.at + row * a.row_stride + term * a.term_stride, a.row_stride, a.term_stride};
       const Result<T> to{c.at + row * c.stride, c.stride, n_left, c.n_columns, c.adds, c.bias};
       const char* ahead = next + least(block, kPanelVectors - 1) * n * kVectorBytes;
+      for (int i = 0; c.upcoming && i < 2; ++i) c.upcoming[i].fetch_some();
       // Two short blocks waste less than a whole one and a remainder.
       if (n_left <= 4 || n_left == 7 || n_left == 8) {
         multiply_block<T, 4, kVectors>(rows, some, n, to, ahead);
