@@ -196,8 +196,11 @@ Exit codes: 0 no check is bad; 1 at least one is; 2 invalid options or input.";
 pub const REPORT: &str = "\
 With several runs, the page opens with their accuracies, times and differing
 settings, and says which run is measurably better if they were evaluated on the
-same images. Results of m2t eval are included if their folders lie beside a run,
-or in outputs/.
+same images.
+
+The table of results has a row for each recipe and a column for each data set and
+protocol. It includes what m2t eval, m2t knn and m2t probe have measured. Runs that
+differ only in their seed give a mean and its standard error.
 
 The page contains its plots, tables and styles. It opens without a network, on a
 phone, in dark mode and in print. If parts of a run cannot be read, because they

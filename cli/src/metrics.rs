@@ -21,6 +21,7 @@ use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::{Step, counted};
 use m2t_run_files::{
     EventSummary, JsonlReader, METRICS, MetricsLine, StepClock, StepOrder, Warnings, evaluations, kind,
+    results,
 };
 
 use csv::Csv;
@@ -40,6 +41,9 @@ pub struct MetricsOptions {
     /// Write one line per step to FILE.csv, and one line per evaluation to FILE.evaluations.csv
     #[arg(long, group = "to", value_name = "FILE.csv")]
     csv: Option<PathBuf>,
+    /// Print each run's results as lines of JSON: its own, and those of m2t eval, m2t knn and m2t probe
+    #[arg(long, group = "to", conflicts_with_all = ["tensorboard", "csv", "follow"])]
+    results: bool,
     /// Continue the export until all runs have finished or failed; a stopped run may continue. Ctrl-C ends it
     #[arg(long)]
     follow: bool,
@@ -52,6 +56,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub fn run(options: &MetricsOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     for folder in &options.runs {
         m2t_run_files::require_run(folder)?;
+    }
+
+    if options.results {
+        return print_results(&options.runs, out);
     }
 
     let names = m2t_run_files::names(&options.runs);
@@ -94,6 +102,16 @@ pub fn run(options: &MetricsOptions, out: &mut impl Write) -> anyhow::Result<Exi
     }
     if let Some(csv) = &csv {
         writeln!(out, "wrote {}", csv.names().join(" and "))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn print_results(runs: &[PathBuf], out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    for folder in runs {
+        for mut record in results::read(folder, &mut Warnings::default())? {
+            record.evaluation = record.evaluation.brief();
+            writeln!(out, "{}", serde_json::to_string(&record)?)?;
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

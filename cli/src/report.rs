@@ -1,4 +1,4 @@
-//! `m2t report`: an HTML page about one or more runs.
+//! `m2t report`: an HTML page about one or more runs, or the table of their results.
 //!
 //! The command only reads output folders, so it works during and after a run. The page holds its data as JSON, and
 //! `report/report.js` draws them with the charts of the coordinator's page.
@@ -10,31 +10,33 @@ mod facts;
 mod feature_map;
 mod features;
 mod images;
-mod linear;
 mod page;
 mod pca;
 mod pictures;
 mod plots;
 mod ranking;
 mod run;
+mod table;
 mod views;
 
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Context;
 use clap::Args;
 use itertools::Itertools;
-use m2t_common::refuse;
+use m2t_common::{UsageError, refuse};
+use m2t_system::OutputKind;
 
-use crate::head_of_replaced;
 use axes::Axis;
 use pictures::Pictures;
 use run::RunReport;
+use table::{ResultTable, TableFormat};
 
 /// Number of runs whose lines can still be distinguished.
 const MAX_RUNS: usize = 12;
+const PAGE: OutputKind = OutputKind("a report");
+const TABLE: OutputKind = OutputKind("a table of results");
 
 #[derive(Args, Clone, Debug)]
 #[command(after_long_help = super::help::REPORT)]
@@ -42,12 +44,12 @@ pub struct ReportOptions {
     /// Output folders of the runs; several are compared side by side
     #[arg(value_name = "RUN", required = true)]
     runs: Vec<PathBuf>,
-    /// File for the page; replaces an older report of that name
+    /// File for the page. A name that ends in .md or .csv gets only the table of results
     #[arg(
         short = 'o',
         long,
         visible_alias = "output",
-        value_name = "FILE.html",
+        value_name = "FILE",
         default_value = "report.html"
     )]
     to: PathBuf,
@@ -72,19 +74,23 @@ pub struct ReportOptions {
 }
 
 pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    if let Some(format) = TableFormat::of(&options.to) {
+        return write_table(options, format, out);
+    }
+
     let n = options.runs.len();
     let to = options.to.display();
     if n > MAX_RUNS {
-        refuse!("{n} runs are too many to tell apart in a plot; give at most {MAX_RUNS}");
+        refuse!(
+            "{n} runs are too many to tell apart in a plot; give at most {MAX_RUNS}, or write only the table with --to table.md"
+        );
     }
     if options.features.is_some() && n > 1 {
         refuse!(
             "--features belongs to one run, but {n} runs are given; give one run, or leave out --features and give --data"
         );
     }
-    if head_of_replaced("--to", &options.to)?.is_some_and(|head| !head.contains(page::GENERATOR)) {
-        refuse!("--to {to} exists and is not a report; name another file, or delete it");
-    }
+    PAGE.check(&options.to).map_err(UsageError::of)?;
     if let Some(plots) = &options.plots
         && plots.ancestors().any(|place| place.exists() && !place.is_dir())
     {
@@ -94,11 +100,7 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
         );
     }
 
-    let named = options.runs.iter().zip(m2t_run_files::names(&options.runs));
-    let mut runs: Vec<_> = named
-        .map(|(run, name)| RunReport::read(run, name))
-        .try_collect()?;
-    linear::attach(&mut runs);
+    let mut runs = read(&options.runs)?;
     let Some(scale) = options.by.unwrap_or(Axis::Steps).scale(&runs) else {
         refuse!("a run lacks the records for the axis of --by; use --by steps");
     };
@@ -115,8 +117,7 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
     }
 
     let page = page::page(&runs, &pictures, options.by.unwrap_or_else(|| Axis::usual(&runs)));
-    m2t_system::replace_file(&options.to, |file| file.write_all(page.as_bytes()))
-        .with_context(|| format!("could not write {to}"))?;
+    PAGE.write(&options.to, |file| file.write_all(page.as_bytes()))?;
     writeln!(out, "wrote {to}, {} kB", page.len().div_ceil(1000))?;
     if !pictures.views.is_empty() {
         writeln!(
@@ -131,12 +132,47 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
         }
     }
 
-    for run in &runs {
+    warn(&runs);
+    Ok(ExitCode::SUCCESS)
+}
+
+fn write_table(
+    options: &ReportOptions,
+    format: TableFormat,
+    out: &mut impl Write,
+) -> anyhow::Result<ExitCode> {
+    if options.pictures || !options.data.is_empty() || options.features.is_some() || options.plots.is_some() {
+        refuse!("a table has no pictures and no plots; leave out their options, or end the name in .html");
+    }
+    TABLE.check(&options.to).map_err(UsageError::of)?;
+
+    let runs = read(&options.runs)?;
+    let table = ResultTable::of(&runs);
+    if table.is_empty() {
+        refuse!("no run has a result yet; hint: m2t eval, m2t knn and m2t probe measure one");
+    }
+    let text = table.text(format)?;
+    TABLE.write(&options.to, |file| file.write_all(&text))?;
+
+    writeln!(out, "wrote {}", options.to.display())?;
+    for run in runs.iter().filter(|run| run.final_results().next().is_none()) {
+        writeln!(out, "{} has no result, so the table leaves it out", run.name)?;
+    }
+    warn(&runs);
+    Ok(ExitCode::SUCCESS)
+}
+
+fn read(folders: &[PathBuf]) -> anyhow::Result<Vec<RunReport>> {
+    let named = folders.iter().zip(m2t_run_files::names(folders));
+    named.map(|(run, name)| RunReport::read(run, name)).try_collect()
+}
+
+fn warn(runs: &[RunReport]) {
+    for run in runs {
         for sentence in run.warnings.sentences() {
             m2t_program::log::write_stderr(&format!("m2t: {}: {sentence}", run.name));
         }
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 #[cfg(test)]

@@ -59,9 +59,12 @@ fn run(args: &Args, savepoint: &Savepoint) -> anyhow::Result<RunOutcome> {
     m2t_system::follow_parent()?;
     raise_limit();
 
-    let prepared = match m2t_coordinator::prepare(args, Some(savepoint))? {
+    let prepared = m2t_coordinator::prepare(args, Some(savepoint))?;
+    let folder = prepared.folder().to_owned();
+    let prepared = match prepared {
         PreparedRun::Opened(opened) if let Some(message) = opened.finished_message() => {
             opened.close()?;
+            m2t_run_files::results::pass_on(&folder);
             let _ = writeln!(m2t_program::log::Results, "{message}");
             return Ok(RunOutcome::Finished);
         }
@@ -72,10 +75,11 @@ fn run(args: &Args, savepoint: &Savepoint) -> anyhow::Result<RunOutcome> {
     let runtime = tokio::runtime::Runtime::new().context("could not start the runtime")?;
     let outcome = runtime.block_on(listen(prepared, args))?;
 
-    if outcome == RunOutcome::Finished
-        && let Some(text) = ending.text(args)
-    {
-        writeln!(m2t_program::log::Messages, "{text}")?;
+    if outcome == RunOutcome::Finished {
+        m2t_run_files::results::pass_on(&folder);
+        if let Some(text) = ending.text(args) {
+            writeln!(m2t_program::log::Messages, "{text}")?;
+        }
     }
     Ok(outcome)
 }

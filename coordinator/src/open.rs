@@ -430,7 +430,7 @@ impl PreparedRun {
         Ending(is_wanted.then(|| self.folder().to_owned()))
     }
 
-    pub(crate) fn folder(&self) -> &Path {
+    pub fn folder(&self) -> &Path {
         match self {
             Self::Opened(opened) => &opened.settings.output,
             Self::Undecided(run) => &run.site.folder.path,

@@ -7,10 +7,11 @@ use std::path::Path;
 
 use m2t_common::recipe::EncoderKind;
 use m2t_common::recipe::WeightsOrigin;
-use m2t_common::{Recipe, refuse, usage};
+use m2t_common::{Recipe, Step, refuse, usage};
 use m2t_decision::{EncoderCheckpoint, RunSetup};
 use m2t_program::log::warn_user;
 use m2t_run_files::health::Defect;
+use m2t_run_files::imported::ImportRecord;
 use m2t_run_files::{WeightsSource, linear};
 use m2t_trainer_client::{Trainer, WeightsReader};
 
@@ -69,6 +70,14 @@ pub(crate) fn provide_encoder(recipe: &Recipe, folder: &Path) -> anyhow::Result<
             .is_some_and(|head| head.side != EncoderKind::Random);
         if is_used && let Some(defect) = Defect::of_checkpoint(&original.folder, &original.manifest, None) {
             warn_user(&defect.warning(&recipe.run.encoder));
+        }
+
+        if original.manifest.step == Step(0) {
+            let import = ImportRecord::of_checkpoint(&original.folder);
+            import
+                .iter()
+                .flat_map(|import| &import.warnings)
+                .for_each(|warning| warn_user(warning));
         }
 
         linear::copy_encoder(&original.folder, folder)

@@ -15,7 +15,7 @@ from ._images import image_options, is_image, load_image
 from ._predictions import Predictions, choose, predict
 from ._preprocessing import Preprocessing
 from ._probe import probe
-from ._run import Run, read_metrics
+from ._run import Run, read_metrics, report
 from ._teacher import save_features
 from ._training import Training, train
 from ._weights import load_classifier, load_encoder, load_weights
@@ -40,6 +40,7 @@ __all__ = [
     "predict",
     "probe",
     "read_metrics",
+    "report",
     "save_features",
     "train",
 ]

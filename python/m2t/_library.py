@@ -3,6 +3,7 @@
 import importlib
 import json
 from collections.abc import Mapping
+from typing import Any
 
 import torch
 from torch import nn
@@ -38,3 +39,12 @@ def features(model: nn.Module, images: torch.Tensor) -> torch.Tensor:
     tokens: torch.Tensor = output.last_hidden_state
     pooled: torch.Tensor = tokens[:, 0] if tokens.dim() == 3 else output.pooler_output
     return pooled
+
+
+def features_with_patches(model: Any, images: torch.Tensor) -> torch.Tensor:
+    """Returns the class token of a ViT, followed by the mean of its patch tokens."""
+    if hasattr(model, "forward_features"):
+        tokens, n_skipped = model.forward_features(images), model.num_prefix_tokens
+    else:
+        tokens, n_skipped = model(images).last_hidden_state, 1 + getattr(model.config, "num_register_tokens", 0)
+    return torch.cat([tokens[:, 0], tokens[:, n_skipped:].mean(1)], dim=1)

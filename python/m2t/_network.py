@@ -128,13 +128,16 @@ class Classifier(nn.Module):
         weights = _state_dict.read(file)
         layers = ("fc", "classifier", "classifier.3", "head", "head.fc")
         layer = next(layer for layer in layers if f"{layer}.bias" in weights)
-        # The classifier of transformers' DINOv2 has further inputs, whose weights are zero.
+        # The classifier of transformers' DINOv2 has further inputs, whose weights may be zero.
         weight = weights[f"{layer}.weight"]
         weight = weight[:, : int(_metadata.read(file).get("num_features", weight.shape[1]))]
         self.head = nn.Linear(weight.shape[1], len(self.classes))
         self.head.load_state_dict({"weight": weight, "bias": weights[f"{layer}.bias"]})
+        self._has_patches = "classifier_patches" in _metadata.read(file)
 
     def forward(self, images: torch.Tensor) -> torch.Tensor:
+        if self._has_patches and isinstance(self.encoder, LibraryEncoder):
+            return self.head(_library.features_with_patches(self.encoder.model, images))
         return self.head(self.encoder(images))
 
 

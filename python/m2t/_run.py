@@ -7,7 +7,7 @@ import json
 import os
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -50,9 +50,18 @@ class Run:
         Rows whose `encoder` is "untouched" or "frozen" are what the run is compared with, and no states of it.
         """
         self._require_run()
-        lines = _lines(self.path / "evaluations.jsonl")
+        lines = [line for line in _lines(self.path / "evaluations.jsonl") if not _is_further(line.get("test", {}))]
         newest = {(line["step"], line["encoder"], line.get("pixels"), line["method"]): line for line in lines}
         return sorted(newest.values(), key=lambda line: line["step"])
+
+    def results(self) -> list[dict[str, Any]]:
+        """Returns every result of the run's encoders, by step, as a ResultRecord.
+
+        They include those of `m2t eval`, `m2t knn` and `m2t probe`. Each has its `data`, its `protocol` and, in
+        `evaluation`, the encoder's `step` and the figures. `pandas.json_normalize` makes a table of them.
+        """
+        lines = _programs.call(["metrics", "--results", "--", str(self.path)]).splitlines()
+        return [json.loads(line) for line in lines]
 
     def status(self) -> dict[str, Any]:
         """Returns the fields of `m2t status --json`. Of a run that has ended, `phase` and `reason` remain, and of a
@@ -92,8 +101,7 @@ class Run:
 
     def report(self, to: AnyPath = "report.html", *, pictures: bool = False) -> Path:
         """Writes the page of `m2t report`, and returns `to`."""
-        _programs.call(["report", *_programs.options(to=to, pictures=pictures), "--", str(self.path)])
-        return Path(to)
+        return report([self], to, pictures=pictures)
 
     def encoder(self, *, best: bool = False, side: Side | None = None) -> AnyEncoder:
         """Returns the encoder with its preprocessing; see `load_encoder`."""
@@ -177,6 +185,13 @@ class Run:
             raise InputError(f"{self.path} is not the output folder of a run")
 
 
+def report(runs: Sequence[AnyPath], to: AnyPath = "report.html", *, pictures: bool = False) -> Path:
+    """Compares runs as `m2t report` does, and returns `to`. A name that ends in .md or .csv gets their table."""
+    folders = [os.fspath(run) for run in _programs.paths(runs)]
+    _programs.call(["report", *_programs.options(to=to, pictures=pictures), "--", *folders])
+    return Path(to)
+
+
 def deadline_options(
     time: str | datetime.timedelta | None, until: str | datetime.datetime | datetime.time | None
 ) -> list[str]:
@@ -196,6 +211,10 @@ def read_metrics(run: AnyPath) -> dict[str, list[Any]]:
     steps = [json.loads(line) for line in lines if line.endswith("\n")]  # the last line may be incomplete
     names = dict.fromkeys(name for step in steps for name in step)
     return {name: [step.get(name) for step in steps] for name in names}
+
+
+def _is_further(test: dict[str, Any]) -> bool:
+    return bool(test.get("set")) or "n_classes" in test
 
 
 def _lines(file: Path) -> list[dict[str, Any]]:

@@ -106,10 +106,7 @@ fn by_method(accuracy: &Chart, runs: &[RunReport]) -> [Chart; 5] {
     methods.map(|method| Chart {
         title: ranking::title(method).to_owned(),
         ..accuracy.with(runs, |run| {
-            let (x, y) = run
-                .results(method)
-                .map(|line| (line.step.0, line.score()))
-                .unzip();
+            let (x, y) = run.curve(method).map(|line| (line.step.0, line.score())).unzip();
             let mut lines = vec![Line::new(String::new(), x, y)];
             lines.extend(baseline(run).filter(|_| method == Method::leading(&run.evaluations)));
             lines
@@ -171,9 +168,16 @@ fn accuracies(run: &RunReport) -> Vec<Line> {
         lines[at].y.push(evaluation.score());
     }
 
-    if let Some(linear) = run.linear_result() {
-        let kind = ranking::title(Method::Linear).to_owned();
-        lines.push(Line::new(kind, vec![linear.step.0], vec![linear.result.top1]));
+    for record in run
+        .linear_results()
+        .filter(|record| !record.evaluation.is_further())
+    {
+        let kind = format!("{}: {}", record.data, record.protocol);
+        lines.push(Line::new(
+            kind,
+            vec![record.step().0],
+            vec![record.evaluation.top1],
+        ));
     }
     lines.extend(baseline(run));
     lines

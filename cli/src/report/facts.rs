@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use itertools::Itertools;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
-use m2t_common::quality::verdict::Stage;
+use m2t_common::recipe::EncoderKind;
 use m2t_common::{counted, some_of, span};
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::imported::{ImportRecord, model_name};
+use m2t_run_files::results::ResultRecord;
 
-use super::run::{LinearEvaluation, RunReport};
+use super::run::RunReport;
 use crate::table::{shares, short, utc};
 
 /// Computes one fact of a run. `None` if unknown.
@@ -55,8 +56,7 @@ const FACTS: [(&str, Fact); 32] = [
         run.quality().accuracy(Method::Online)
     }),
     ("Linear evaluation", |run| {
-        let all = run.linear.iter().map(|evaluation| linear(run, evaluation));
-        (!run.linear.is_empty()).then(|| all.format(" · ").to_string())
+        Some(run.linear_results().map(linear).join(" · ")).filter(|all| !all.is_empty())
     }),
     ("Held out", |run| run.quality().context()),
     ("Features", |run| run.quality().features()),
@@ -131,9 +131,18 @@ pub(super) fn summary(run: &RunReport) -> String {
         .find(|mismatch| mismatch.is_open)
         .map(|open| open.ruling.clone());
 
-    let linear = run
-        .linear_result()
-        .map(|linear| format!("linear evaluation {:.1} %", 100.0 * linear.result.top1));
+    // Of several, none is the run's.
+    let of_teacher = run
+        .linear_results()
+        .filter(|record| record.evaluation.encoder == EncoderKind::Teacher);
+    let linear = of_teacher.exactly_one().ok();
+    let linear = linear.map(|record| {
+        format!(
+            "linear evaluation {:.1} % on {}",
+            100.0 * record.evaluation.top1,
+            record.data
+        )
+    });
 
     [doubt, quality, linear, steps(run), state(run), loss]
         .iter()
@@ -148,20 +157,18 @@ fn compared(run: &RunReport, row: &str) -> Option<String> {
         .find_map(|(name, text)| (name == row).then_some(text))
 }
 
-fn linear(run: &RunReport, evaluation: &LinearEvaluation) -> String {
-    let result = &evaluation.result;
-    let so_far = match evaluation.head.stage() {
-        Stage::Ended => "",
-        Stage::Ongoing => ", unfinished",
-    };
+fn linear(record: &ResultRecord) -> String {
+    let ResultRecord {
+        data,
+        protocol,
+        evaluation,
+        ..
+    } = record;
     format!(
-        "{:.1} % on {} images for the {} at step {} ({}, epoch {}{so_far})",
-        100.0 * result.top1,
-        result.n_images,
-        run.side_name(evaluation.side),
-        evaluation.step,
-        evaluation.head.name,
-        result.epoch
+        "{:.1} % on {} images at step {} ({data}: {protocol})",
+        100.0 * evaluation.top1,
+        evaluation.n_images,
+        evaluation.step
     )
 }
 

@@ -8,10 +8,9 @@ use super::axes::Axis;
 use super::charts::Medium;
 use super::pictures::Pictures;
 use super::run::RunReport;
+use super::table::ResultTable;
 use super::{charts, facts, ranking};
 
-/// Marks a page as a report, which `m2t report` may replace.
-pub(super) const GENERATOR: &str = r#"<meta name="generator" content="m2t report">"#;
 const SCRIPTS: [&str; 4] = [ELEMENTS, WORDS, CHART, include_str!("report.js")];
 
 pub(super) fn page(runs: &[RunReport], pictures: &Pictures, axis: Axis) -> String {
@@ -25,6 +24,7 @@ pub(super) fn page(runs: &[RunReport], pictures: &Pictures, axis: Axis) -> Strin
         "axis": axis,
         "scales": Axis::scales(runs),
         "rankings": ranking::of(runs),
+        "results": ResultTable::of(runs).cells(),
         "overview": facts::overview(runs),
         "facts": facts::rows(runs),
         "recipes": { "names": names, "differences": RecipeRecord::differences(&recipes) },
@@ -38,7 +38,6 @@ pub(super) fn page(runs: &[RunReport], pictures: &Pictures, axis: Axis) -> Strin
     let lines = SCRIPTS.iter().flat_map(|script| script.split_inclusive('\n'));
     let script: String = lines.filter(|line| !line.starts_with("import ")).collect();
     include_str!("report.html")
-        .replace("{{generator}}", GENERATOR)
         .replace("{{style}}", STYLE)
         .replace("{{script}}", &script)
         // No text of a run can end the element.

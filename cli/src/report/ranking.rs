@@ -1,27 +1,17 @@
-//! Which of several runs is measurably better, by each method of evaluation. Only accuracies on the same images are ranked.
+//! Which of several runs is measurably better, for each data set and protocol. Only results that share both are ranked.
 
 use itertools::Itertools;
-use m2t_common::Step;
 use m2t_common::quality::evaluation::{Difference, EvaluationLine, Method};
 use serde::Serialize;
 
 use super::run::RunReport;
+use super::table::Column;
 
-/// The keys of a linear head that two evaluations must share.
-const HEAD_KEYS: [&str; 6] = [
-    "epochs",
-    "steps",
-    "batch",
-    "lr256",
-    "weight_decay",
-    "linear.draws",
-];
-
-/// All runs by one method.
+/// All runs on one data set by one protocol.
 #[derive(Serialize)]
 pub(super) struct Ranking {
-    pub(super) title: &'static str,
-    /// For each run, its accuracy and its distance from the best comparable one.
+    pub(super) title: String,
+    /// For each run, its accuracy and its distance from the best one.
     pub(super) cells: Vec<Option<String>>,
     /// The runs that are measurably better than all that they can be compared with.
     pub(super) winners: Vec<usize>,
@@ -35,20 +25,16 @@ pub(super) struct Finding {
     is_decided: bool,
 }
 
-/// The last accuracy of a run by one method.
+/// The newest result of a run in one column.
 #[derive(Clone, Copy)]
 struct Entry<'a> {
     /// Among the report's runs.
     place: usize,
     run: &'a RunReport,
-    /// The run that has `line`, which may be a linear evaluation of `run`.
-    holder: &'a RunReport,
     line: &'a EvaluationLine,
-    /// Of the evaluated state.
-    step: Step,
 }
 
-/// Returns the methods by which any run was evaluated.
+/// Returns a ranking for each column of the table, by method.
 pub(super) fn of(runs: &[RunReport]) -> Vec<Ranking> {
     let methods = [
         Method::Segmentation,
@@ -57,8 +43,10 @@ pub(super) fn of(runs: &[RunReport]) -> Vec<Ranking> {
         Method::Linear,
         Method::Online,
     ];
-    let mut rankings = Vec::from(methods.map(|method| Ranking::by(method, runs)));
-    rankings.retain(|ranking| ranking.cells.iter().any(Option::is_some));
+    let mut rankings = methods
+        .into_iter()
+        .flat_map(|method| Ranking::by(method, runs))
+        .collect_vec();
     if let Some((first, text)) = rankings.first_mut().zip(different_methods(runs)) {
         first.findings.insert(
             0,
@@ -100,29 +88,40 @@ pub(super) fn title(method: Method) -> &'static str {
 }
 
 impl Ranking {
-    fn by(method: Method, runs: &[RunReport]) -> Self {
-        let mut ranking = Self {
-            title: title(method),
-            cells: vec![None; runs.len()],
-            winners: Vec::new(),
-            findings: Vec::new(),
-        };
+    fn by(method: Method, runs: &[RunReport]) -> Vec<Self> {
+        let results = runs.iter().flat_map(RunReport::final_results);
+        let columns = Column::all(results.filter(|record| record.evaluation.method == method));
+        let groups = columns.iter().map(|column| entries(column, runs)).collect_vec();
 
-        let groups = comparable_groups(method, runs);
-        for group in &groups {
+        let mut rankings = Vec::new();
+        for (column, group) in columns.iter().zip(&groups) {
+            let mut ranking = Self {
+                title: title(method).to_owned(),
+                cells: vec![None; runs.len()],
+                winners: Vec::new(),
+                findings: Vec::new(),
+            };
+            if columns.len() > 1 || method == Method::Linear {
+                ranking.title += &format!(" ({}: {})", column.data, column.protocol);
+            }
             ranking.add(group);
+            rankings.push(ranking);
         }
 
-        if groups.len() > 1 {
-            let names = groups.iter().map(|group| names(group)).join(" / ");
-            ranking.findings.push(Finding {
+        let n_evaluated = groups.iter().flatten().map(|entry| entry.place).unique().count();
+        if let Some(first) = rankings
+            .first_mut()
+            .filter(|_| groups.iter().all(|group| group.len() < n_evaluated))
+        {
+            let names = groups.iter().map(|group| names(group)).unique().join(" / ");
+            first.findings.push(Finding {
                 text: format!(
                     "not comparable, because the images or the evaluation's settings differ: {names}"
                 ),
                 is_decided: false,
             });
         }
-        ranking
+        rankings
     }
 
     /// `group` begins with its most accurate run.
@@ -140,7 +139,7 @@ impl Ranking {
         let mut beaten = Vec::new();
         let mut close = Vec::new();
         for other in others {
-            let difference = other.difference_from(leader);
+            let difference = other.line.difference_from(leader.line);
             self.cells[other.place] = Some(other.cell(difference));
             if difference.is_some_and(|difference| difference.is_measurable(n_pairs)) {
                 beaten.push(*other);
@@ -170,20 +169,20 @@ impl Ranking {
     }
 }
 
-/// Returns the runs that were evaluated alike, each group with its most accurate run first.
-fn comparable_groups(method: Method, runs: &[RunReport]) -> Vec<Vec<Entry<'_>>> {
-    let entries = runs.iter().enumerate();
-    let entries = entries.filter_map(|(place, run)| Entry::of(place, run, method));
-
-    let mut groups: Vec<Vec<Entry<'_>>> = Vec::new();
-    for entry in entries.sorted_by(|one, other| other.line.score().total_cmp(&one.line.score())) {
-        let mut known = groups.iter_mut();
-        match known.find(|group| entry.difference_from(&group[0]).is_some()) {
-            Some(group) => group.push(entry),
-            None => groups.push(vec![entry]),
-        }
-    }
-    groups
+/// Returns the runs that have a result in `column`, the most accurate first.
+fn entries<'a>(column: &Column, runs: &'a [RunReport]) -> Vec<Entry<'a>> {
+    let entry = |(place, run): (usize, &'a RunReport)| {
+        let line = &run
+            .final_results()
+            .filter(|record| column.has(record))
+            .last()?
+            .evaluation;
+        Some(Entry { place, run, line })
+    };
+    let entries = runs.iter().enumerate().filter_map(entry);
+    entries
+        .sorted_by(|one, other| other.line.score().total_cmp(&one.line.score()))
+        .collect()
 }
 
 fn names(entries: &[Entry<'_>]) -> String {
@@ -194,52 +193,13 @@ fn names(entries: &[Entry<'_>]) -> String {
     }
 }
 
-impl<'a> Entry<'a> {
-    fn of(place: usize, run: &'a RunReport, method: Method) -> Option<Self> {
-        if let Some(line) = run.last(method) {
-            return Some(Self {
-                place,
-                run,
-                holder: run,
-                line,
-                step: line.step,
-            });
-        }
-
-        let linear = run.linear_result().filter(|_| method == Method::Linear)?;
-        Some(Self {
-            place,
-            run,
-            holder: &linear.head,
-            line: &linear.result,
-            step: linear.step,
-        })
-    }
-
-    /// Returns `None` unless both were evaluated on the same images, with the same settings.
-    fn difference_from(&self, other: &Self) -> Option<Difference> {
-        let is_same = |key: &str| self.holder.key(key) == other.holder.key(key);
-        if self.line.method == Method::Linear && !HEAD_KEYS.into_iter().all(is_same) {
-            return None;
-        }
-
-        // Only outcomes identify their images. Two data sets may well have equally many.
-        if self.line.segmentation.is_none() && (self.line.outcomes.is_none() || other.line.outcomes.is_none())
-        {
-            let is_same_data = self.holder.fingerprint()? == other.holder.fingerprint()?;
-            if !is_same_data || !is_same("run.evaluate_on") {
-                return None;
-            }
-        }
-        self.line.difference_from(other.line)
-    }
-
+impl Entry<'_> {
     /// Returns another explanation of a lead than a better encoder.
     fn caveat(&self) -> Option<&'static str> {
         let context = self.line.context?;
         if context.warning(self.line.n_images).is_some() {
             Some("many of the held-out images are duplicates of training images")
-        } else if self.holder.distils() && context.is_mostly_trained_on(self.line.n_images) {
+        } else if self.run.distils() && context.is_mostly_trained_on(self.line.n_images) {
             Some("it was distilled on the held-out images")
         } else {
             None
@@ -251,8 +211,8 @@ impl<'a> Entry<'a> {
         if let Some(difference) = difference {
             text += &format!(" ({difference})");
         }
-        if self.step.0 < self.run.last_step {
-            text += &format!(" at step {}", self.step);
+        if self.line.step.0 < self.run.last_step && self.run.frozen.is_none() {
+            text += &format!(" at step {}", self.line.step);
         }
         text
     }

@@ -4,7 +4,7 @@ import { Chart, kindOf, ticks } from "./chart.js";
 import { byId, element, fillTable, shape } from "./elements.js";
 import { capital, clauses, percent, short, span, whole } from "./words.js";
 
-const { runs, charts, axis, scales, rankings, overview, facts, recipes, features, views, masks, version } = JSON.parse(byId("data").textContent);
+const { runs, charts, axis, scales, rankings, results, overview, facts, recipes, features, views, masks, version } = JSON.parse(byId("data").textContent);
 const several = runs.length > 1;
 
 const logarithm = (value) => (value > 0 ? Math.log10(value) : null);
@@ -63,7 +63,7 @@ function plot({ name: id, title: subject, unit, floor, ceiling, is_logarithmic: 
   if (lines.length === 0) return [];
 
   const title = capital(subject) + (isLogarithmic ? " (logarithmic)" : "");
-  const chart = new Chart({ title, unit, floor, ceiling, ...(isLogarithmic && LOGARITHMIC) });
+  const chart = new Chart({ title, unit, floor, ceiling, restsOnMedian: id === "images_per_second", ...(isLogarithmic && LOGARITHMIC) });
   chart.figure.append(saveButtons(chart.plot, title, id));
 
   const drawn = [...new Set(lines.map(({ run }) => run))];
@@ -268,6 +268,7 @@ document.body.append(
     "main",
     {},
     ...(several ? [comparisonSection(), ...runs.flatMap(problemBanners)] : []),
+    results.rows.length > 0 ? section("Results", table(results.titles, results.rows), note("In %, with the standard error of the mean over seeds.")) : null,
     plots.length > 0 ? axisButtons(plots) : null,
     element("section", { class: "charts" }, ...plots.map(({ figure }) => figure)),
     note(plots.length > 0 ? "Lines are running means; bands reach to the extremes. Vertical lines mark regroups. Time counts only the training steps." : "There is no step to draw yet."),

@@ -4,14 +4,17 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use m2t_common::Step;
+use m2t_common::protocol::manifest::Manifest;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::quality::verdict::Stage;
 use m2t_common::recipe::EncoderKind;
 use m2t_common::records::ledger::RunLedger;
 use m2t_run_files::quality::Quality;
+use m2t_run_files::results::{self, RESULTS, ResultRecord};
 use m2t_run_files::series::Series;
 use m2t_run_files::{
-    EVALUATIONS, EVENTS, EventSummary, MAX_BUCKETS, METRICS, MetricsLine, RecipeRecord, Warnings, evaluations,
+    EVALUATIONS, EVENTS, EventSummary, MAX_BUCKETS, METRICS, MetricsLine, RecipeRecord, Warnings,
+    evaluations, linear,
 };
 
 /// The start of a new generation after another one.
@@ -25,17 +28,6 @@ pub(super) struct Regroup {
     pub(super) seconds: Option<f64>,
 }
 
-/// The result of `m2t eval` for a state of a run.
-pub(super) struct LinearEvaluation {
-    /// Of the evaluated state.
-    pub(super) step: Step,
-    pub(super) side: EncoderKind,
-    /// The head's last accuracy.
-    pub(super) result: EvaluationLine,
-    /// The run that trained the head.
-    pub(super) head: RunReport,
-}
-
 #[derive(Default)]
 pub(super) struct RunReport {
     pub(super) name: String,
@@ -44,8 +36,9 @@ pub(super) struct RunReport {
     pub(super) account: Option<RunLedger>,
     pub(super) events: EventSummary,
     pub(super) evaluations: Vec<EvaluationLine>,
-    /// Those of `m2t eval`, by their steps.
-    pub(super) linear: Vec<LinearEvaluation>,
+    pub(super) results: Vec<ResultRecord>,
+    /// The checkpoint that a linear evaluation evaluates.
+    pub(super) frozen: Option<(PathBuf, Manifest)>,
     pub(super) series: Series,
     pub(super) regroups: Vec<Regroup>,
     pub(super) first_loss: Option<f64>,
@@ -79,8 +72,15 @@ impl RunReport {
             account: m2t_run_files::account(folder, &mut warnings),
             events: EventSummary::read(folder, &mut warnings).with_context(|| of(EVENTS))?,
             evaluations: evaluations(folder, &mut warnings).with_context(|| of(EVALUATIONS))?,
+            results: results::read(folder, &mut warnings).with_context(|| of(RESULTS))?,
             ..Self::default()
         };
+        run.frozen = run.full_recipe().and_then(|recipe| {
+            Some((
+                linear::encoder(folder, recipe),
+                linear::encoder_manifest(folder, recipe)?,
+            ))
+        });
 
         let batch = run.number("batch").unwrap_or(0);
         MetricsLine::each(folder, &mut warnings, |line| run.add_step(line, batch))
@@ -100,6 +100,7 @@ impl RunReport {
     pub(super) fn quality(&self) -> Quality<'_> {
         Quality {
             evaluations: &self.evaluations,
+            results: &self.results,
             measures: &self.series.measures,
             recipe: self.recipe.as_ref().and_then(|record| record.recipe.as_ref()),
             last_step: Step(self.last_step),
@@ -123,20 +124,39 @@ impl RunReport {
     }
 
     /// Returns the evaluations of the encoder that the run yields, or of its linear head.
-    pub(super) fn results(&self, method: Method) -> impl DoubleEndedIterator<Item = &EvaluationLine> {
+    pub(super) fn curve(&self, method: Method) -> impl DoubleEndedIterator<Item = &EvaluationLine> {
         self.evaluations.iter().filter(move |line| {
             line.method == method && (method == Method::Linear || line.encoder == EncoderKind::Teacher)
         })
     }
 
     pub(super) fn last(&self, method: Method) -> Option<&EvaluationLine> {
-        self.results(method).next_back()
+        self.curve(method).next_back()
     }
 
-    /// Returns the newest finished linear evaluation of the encoder that the run yields.
-    pub(super) fn linear_result(&self) -> Option<&LinearEvaluation> {
-        let mut all = self.linear.iter();
-        all.rfind(|linear| linear.side == EncoderKind::Teacher && linear.head.stage() == Stage::Ended)
+    /// Returns what commands have measured, and what the run has last measured of the encoder that it yields.
+    pub(super) fn final_results(&self) -> impl Iterator<Item = &ResultRecord> {
+        self.results.iter().filter(|record| {
+            let line = &record.evaluation;
+            let is_last = self.last(line.method).is_some_and(|last| last.step == line.step);
+            record.state_digest.is_some() || (is_last && line.encoder == EncoderKind::Teacher)
+        })
+    }
+
+    /// Returns the results of `m2t eval` for the states of this run.
+    pub(super) fn linear_results(&self) -> impl DoubleEndedIterator<Item = &ResultRecord> {
+        let is_head = self
+            .full_recipe()
+            .is_some_and(|recipe| recipe.training.linear.is_some());
+        self.results
+            .iter()
+            .filter(move |record| record.evaluation.method == Method::Linear && !is_head)
+    }
+
+    /// Returns the recipe of the encoder that the results are about.
+    pub(super) fn encoder_recipe(&self) -> Option<&m2t_common::Recipe> {
+        let frozen = self.frozen.as_ref().map(|(_, manifest)| &manifest.recipe);
+        frozen.or(self.full_recipe())
     }
 
     /// Without one, the state's "teacher" is only an average of the trained encoder.
@@ -174,15 +194,6 @@ impl RunReport {
             self.full_recipe()
                 .map_or("teacher", m2t_common::Recipe::result_name),
         )
-    }
-
-    /// Names the encoder of one of the run's linear evaluations.
-    pub(super) fn side_name(&self, side: EncoderKind) -> String {
-        match self.full_recipe() {
-            Some(recipe) if side == EncoderKind::Teacher => recipe.result_name().to_owned(),
-            _ if side == EncoderKind::Random => "random initialisation".to_owned(),
-            _ => side.to_string(),
-        }
     }
 
     /// Returns the best score of the pretrained weights, with its name, unless the run's curve begins with it.

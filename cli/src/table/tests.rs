@@ -112,6 +112,7 @@ pub(crate) fn status() -> Status {
             n_correct: 225,
             n_correct5: 360,
             segmentation: None,
+            test: None,
             n_images: 400,
             n_memory: 4000,
             seconds: 1.5,

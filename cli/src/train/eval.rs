@@ -1,18 +1,21 @@
-//! `m2t eval`: the published linear evaluation, as a run of `m2t train` with another recipe.
+//! `m2t eval`: a linear evaluation, as a run of `m2t train` with another recipe.
 //!
 //! It therefore works on several machines, survives failures and can be resumed. This module finds the encoder, the images and the
 //! output folder. [`LinearEvaluation`] has the recipe keys that depend on them.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::builder::Resettable;
-use clap::{ArgAction, Args, ValueEnum};
+use clap::{Args, ValueEnum};
 use m2t_common::recipe::presets::USUAL_DATA;
 use m2t_common::{Recipe, Step, UsageError, refuse};
 use m2t_data::{Index, held_out};
 use m2t_decision::request::{RECIPE, folder_in_outputs, with_default};
 use m2t_decision::{EncoderCheckpoint, Fit, LinearEvaluation, RunRequest};
+use m2t_machine::devices::Devices;
+use m2t_machine::gpus::ChosenDevices;
 use m2t_program::log::write_stderr;
 use m2t_run_files::{DataLocation, Warnings, account, checkpoints};
 
@@ -20,11 +23,13 @@ use super::options::{SharedTrainOptions, TrainOptions};
 use super::train;
 use crate::value_name;
 
-const HELD_OUT: &str = "Held-out images with classes, in a folder, a pack or archives [default: a folder such as val or test beside the data folder]";
+const HELD_OUT: &str = "Held-out images with classes, in a folder, a pack or archives. May be given several times, for an accuracy on each [default: a folder such as val or test beside the data folder]";
 
 const EXAMPLES: &str = "\
 Examples:
   m2t eval outputs/8x_v100_100e
+  m2t eval outputs/try --head grid --val imagenet/val --val imagenet-r -o head
+  m2t eval head --val imagenet-a
   m2t eval outputs/try -d cpu:2 -b 64 --data photographs/train --head moco
   m2t eval outputs/try -d cpu:2 --data photographs/train --side random \\
       --experiment-name baseline
@@ -33,7 +38,8 @@ Examples:
 
 As published, --experiment-name my_run without RUN evaluates outputs/my_run. The
 result is in a folder of its own, outputs/my_run-linear_byol-teacher.
-That keeps a copy of the encoder, so RUN may train on meanwhile.
+That keeps a copy of the encoder, so RUN may train on meanwhile. If RUN is such a
+folder, its finished head is tested on the sets of --val, on one device.
 
 Without --data, and without a folder data/imagenet_train, the images are those of
 the run. By default, the held-out images are those of a folder such as val or test
@@ -49,7 +55,7 @@ failed and cannot continue; 4 the run was stopped by hand.";
 #[command(
     mut_arg("experiment", |arg| arg.help("Recipe of the linear head, instead of --head: a published file, or your own ending in .toml")),
     mut_arg("output", |arg| with_default("outputs/RUN-RECIPE-SIDE")(arg).conflicts_with(Resettable::Reset)),
-    mut_arg("val", |arg| arg.action(ArgAction::Set).help(HELD_OUT)),
+    mut_arg("val", |arg| arg.help(HELD_OUT)),
     mut_arg("init", |arg| arg.hide(true)),
     mut_arg("distill", |arg| arg.hide(true))
 )]
@@ -63,9 +69,9 @@ pub struct EvalOptions {
     /// Encoder to evaluate
     #[arg(long, default_value = "teacher")]
     side: EvalEncoder,
-    /// Published head, with its schedule
+    /// Linear head, with its schedule
     #[arg(long, default_value = "byol", help_heading = RECIPE)]
-    head: PublishedHead,
+    head: HeadPreset,
     /// Keep the features of the first EPOCHS epochs [without a value: 1] in the output folder, and train all
     /// later epochs on them. Much faster, but not as published, where every epoch draws new views. Takes 4
     /// bytes per feature, image and epoch: 10.5 GB per epoch for ImageNet and ResNet-50
@@ -88,11 +94,13 @@ enum EvalEncoder {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum PublishedHead {
+enum HeadPreset {
     /// 80 epochs, learning rate 0.2 per 256 images with a cosine schedule
     Byol,
     /// 100 epochs, learning rate 30 per 256 images, divided by 10 after epochs 60 and 80
     Moco,
+    /// Twelve learning rates at once, in about ten epochs; held-out training images choose the best head
+    Grid,
 }
 
 /// Runs the evaluation, and writes the last and the best accuracy to `out`.
@@ -101,6 +109,13 @@ pub fn eval(options: &EvalOptions, out: &mut impl std::io::Write) -> anyhow::Res
         refuse!(
             "m2t eval takes no weights as m2t train --init and --distill do; name the encoder as RUN, or give other weights to m2t train -f linear_byol --init"
         );
+    }
+
+    if let Some(head) = &options.run
+        && begun_with(head).is_some_and(|recipe| recipe.training.linear.is_some())
+        && !options.request.val.is_empty()
+    {
+        return options.test_again(head);
     }
 
     let linear = options.evaluation()?;
@@ -134,6 +149,52 @@ pub fn eval(options: &EvalOptions, out: &mut impl std::io::Write) -> anyhow::Res
 }
 
 impl EvalOptions {
+    /// Passes a trained head and its test sets on to the trainer.
+    fn test_again(&self, head: &Path) -> anyhow::Result<ExitCode> {
+        const KEEP_DUPLICATES: &str = "run.keep_duplicates=true";
+        let request = &self.request;
+        let others = RunRequest {
+            val: Vec::new(),
+            data: Vec::new(),
+            set: request
+                .set
+                .iter()
+                .filter(|set| *set != KEEP_DUPLICATES && !set.starts_with("threads_per_device="))
+                .cloned()
+                .collect(),
+            ..request.clone()
+        };
+        if !others.options().is_empty()
+            || self.best
+            || self.side != EvalEncoder::Teacher
+            || self.cache_features.is_some()
+        {
+            refuse!(
+                "{} has a trained head, which is only tested; leave out all options but --val, --data and --devices, or name the run that \
+                 trained its encoder",
+                head.display()
+            );
+        }
+
+        let mut arguments: Vec<OsString> = vec!["test-head".into()];
+        for (option, paths) in [("--val", &request.val), ("--data", &request.data)] {
+            arguments.extend(paths.iter().flat_map(|path| [option.into(), path.into()]));
+        }
+        if request.set.iter().any(|set| set == KEEP_DUPLICATES) {
+            arguments.push("--keep-duplicates".into());
+        }
+        let devices = match &self.shared.devices {
+            Some(devices) => devices.clone(),
+            None => ChosenDevices::by_default(&crate::sibling_program("m2t-trainer")?).devices,
+        };
+        if let Devices::Gpus(gpus) = devices {
+            arguments.extend(gpus.first().map(|gpu| format!("--gpu={gpu}").into()));
+        }
+
+        arguments.extend(["--".into(), head.into()]);
+        crate::run_trainer(&arguments)
+    }
+
     fn evaluation(&self) -> Result<LinearEvaluation, UsageError> {
         // As published, --experiment-name names the run if nothing else does.
         let run = match (&self.run, &self.request.experiment_name) {
@@ -143,10 +204,10 @@ impl EvalOptions {
                 "name the run to evaluate: m2t eval RUN, as in m2t eval outputs/my_run, or --experiment-name my_run; see m2t eval --help"
             ),
         };
-        // A recipe that the user has named keeps its batch.
+        // A recipe that the user has named keeps its batch, and a grid has rules for it.
         let fit = match self.request.experiment {
-            Some(_) => Fit::Nothing,
-            None => Fit::Batch,
+            None if self.head != HeadPreset::Grid => Fit::Batch,
+            _ => Fit::Nothing,
         };
 
         crate::start_log();

@@ -17,6 +17,7 @@ pub mod held_out;
 mod inventory;
 pub mod labelled;
 pub mod listing;
+pub mod matching;
 mod merge;
 mod open;
 pub(crate) mod pack_annotations;
@@ -25,6 +26,7 @@ pub mod run_lists;
 mod scan;
 pub(crate) mod shards;
 mod source;
+mod subset;
 pub(crate) mod versions;
 
 use std::io;
@@ -35,6 +37,7 @@ use std::sync::{Arc, OnceLock};
 use m2t_common::note::Note;
 use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::recipe::sampler::{Permutation, Sample};
+use m2t_labels::class_list::ClassList;
 
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
@@ -114,7 +117,7 @@ impl Index {
         Opener::new(&Cache::none()).anew().open(data)
     }
 
-    /// Returns an index of these samples only, renumbered in this order. For inspection, not for training.
+    /// Returns an index of these samples only, renumbered in this order. Its facts remain those of all samples.
     pub fn pick(&self, samples: impl Iterator<Item = Sample>) -> Self {
         Self {
             picked: Some(samples.map(|sample| self.row(sample)).collect()),
@@ -208,6 +211,19 @@ impl Index {
     /// Names of the classes, sorted. The first is empty if there are images without a class.
     pub fn classes(&self) -> impl Iterator<Item = &str> {
         self.columns.classes()
+    }
+
+    /// Returns the number and the name of each class.
+    pub fn class_list(&self) -> ClassList {
+        ClassList::new(&Vec::from_iter(self.classes()), &self.columns.legend())
+    }
+
+    /// Returns the samples in the order of their labels, which is the same for folders, shards and tables.
+    pub fn in_label_order(&self) -> Self {
+        let classes = self.class_list();
+        let mut samples = Vec::from_iter((0..self.n_samples()).map(Sample));
+        samples.sort_by_cached_key(|sample| classes.label(self.entry(*sample).class));
+        self.pick(samples.into_iter())
     }
 
     pub fn entry(&self, sample: Sample) -> EntryRef<'_> {

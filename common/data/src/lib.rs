@@ -84,7 +84,8 @@ pub use base::file_names;
 pub use base::shared_listings::SharedListings;
 pub use index::versions::{Versions, VersionsError};
 pub use index::{
-    Content, EntryRef, Index, Opener, annotated, few_labels, given, held_out, labelled, listing, run_lists,
+    Content, EntryRef, Index, Opener, annotated, few_labels, given, held_out, labelled, listing, matching,
+    run_lists,
 };
 pub use loader::{Batch, ElementType, LoadError, Loader, LoaderSettings, Stopper, is_storage_away};
 pub use m2t_bucket::data_paths;

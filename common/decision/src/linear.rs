@@ -158,7 +158,10 @@ impl LinearEvaluation {
             (Err(_), Some(own)) if is_named => Ok(own),
             (Err(error), _) => Err(error),
             (Ok(given), Some(own))
-                if is_named && !stored.is_finished() && given.manifest.step > own.manifest.step =>
+                if is_named
+                    && !stored.is_finished()
+                    && given.manifest.is_of_same_run(&own.manifest)
+                    && given.manifest.step > own.manifest.step =>
             {
                 Ok(own)
             }

@@ -12,6 +12,7 @@
 //! table is refused. A list of class *numbers* (`ILSVRC2012_validation_ground_truth.txt`) is refused too: another
 //! file explains them.
 
+pub mod class_list;
 mod classes;
 mod columns;
 mod cvat;

@@ -52,6 +52,16 @@ pub struct Classifier {
     pub norm: Norm,
 }
 
+/// Linear layers side by side on standardised features, which are [B, d], or [B, 2d] with the mean of the patches.
+#[derive(Debug)]
+pub struct ClassifierGrid {
+    pub layout: ParameterLayout,
+    /// The statistics of the features.
+    pub norm: NormId,
+    /// Each with the layout up to its end.
+    pub heads: Vec<(Linear, LayoutPrefix)>,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct Linear {
     pub weight: ParameterId,
@@ -144,6 +154,28 @@ impl Classifier {
         let linear = Linear::new(&mut layout, "fc", [width, classes], roles);
         let norm = Norm::new(&mut layout, "bn", classes);
         Self { layout, linear, norm }
+    }
+}
+
+impl ClassifierGrid {
+    /// Each head takes as many of the first features as `widths` says.
+    pub fn new(widths: &[i64], classes: u32) -> Self {
+        let roles = [ParameterRole::ClassifierWeight, ParameterRole::ClassifierBias];
+        let mut layout = ParameterLayout::default();
+        let n_features = widths.iter().copied().max().unwrap_or(0);
+        let norm = layout.norm("features".to_owned(), n_features, 0.0, None);
+
+        let mut heads = Vec::new();
+        for (number, &width) in widths.iter().enumerate() {
+            let linear = Linear::new(
+                &mut layout,
+                &format!("heads.{number}"),
+                [width, classes.into()],
+                roles,
+            );
+            heads.push((linear, layout.prefix()));
+        }
+        Self { layout, norm, heads }
     }
 }
 

@@ -102,6 +102,11 @@ impl Model {
             .map_or(Some(LAST_STAGES.to_owned()), |summary| summary.feature_map())
     }
 
+    /// Whether the features are a class token, and the feature map its patch tokens.
+    pub fn is_vit(&self) -> bool {
+        self.summary().is_some_and(|summary| summary.is_vit())
+    }
+
     pub fn has_batch_norm(&self) -> bool {
         self.summary().is_none_or(|summary| summary.n_channels > 0)
     }

@@ -103,9 +103,13 @@ impl BackboneSummary {
     pub fn feature_map(&self) -> Option<String> {
         match self.stride {
             None => self.map.clone(),
-            Some(_) if self.name.contains("convnext") => Some(LAST_STAGES.to_owned()),
-            Some(_) => Some("the patch tokens".to_owned()),
+            Some(_) if self.is_vit() => Some("the patch tokens".to_owned()),
+            Some(_) => Some(LAST_STAGES.to_owned()),
         }
+    }
+
+    pub(crate) fn is_vit(&self) -> bool {
+        self.stride.is_some() && !self.name.contains("convnext")
     }
 
     /// Whether the text can stand in messages, pages and cards as it is.

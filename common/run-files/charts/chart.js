@@ -35,8 +35,8 @@ export const kindOf = (i) => `colour-${i % 6}${i % 12 >= 6 ? " dashed" : ""}`;
 
 export class Chart {
   /** `levels` chooses the ticks, and `format` applies to ticks and readings; values with a `unit` are shares. The axis always includes `floor` and `ceiling`. Without a `height`, the width decides. */
-  constructor({ title, unit, levels = ticks, format = unit ? percent : short, floor, ceiling, height }) {
-    this.options = { title, levels, format, floor, ceiling, height };
+  constructor({ title, unit, levels = ticks, format = unit ? percent : short, floor, ceiling, height, restsOnMedian }) {
+    this.options = { title, levels, format, floor, ceiling, height, restsOnMedian };
     this.reading = element("output", { "aria-hidden": "true" });
     this.plot = shape("svg", { role: "img", height: heightOf(0) });
     this.figure = element("figure", {}, element("figcaption", {}, element("span", {}, title), this.reading), this.plot);
@@ -130,13 +130,15 @@ export class Chart {
     return ends.map(({ name, kind, x, y }) => shape("text", { class: `name ${kind}`, x, y }, name));
   }
 
-  /** Shows the newest values, also as the chart's description for screen readers. */
+  /** Shows the newest values or the medians, also as the chart's description for screen readers. */
   rest() {
     if (this.cross) this.cross.setAttribute("visibility", "hidden");
-    const newest = this.lines.map((line) => this.told(line, line.x.length - 1)).join(" · ");
-    say(this.reading, newest);
+    const { restsOnMedian } = this.options;
+    const median = ({ y }) => y.indexOf(y.filter(Number.isFinite).sort((a, b) => a - b).at(y.filter(Number.isFinite).length >> 1));
+    const values = this.lines.map((line) => this.told(line, restsOnMedian ? median(line) : line.x.length - 1)).join(" · ");
+    say(this.reading, restsOnMedian ? `median: ${values}` : values);
     const { left, right } = this.range;
-    this.plot.setAttribute("aria-label", `${this.options.title} from ${this.unit} ${this.formatX(left)} to ${this.formatX(right)}; latest: ${newest}`);
+    this.plot.setAttribute("aria-label", `${this.options.title} from ${this.unit} ${this.formatX(left)} to ${this.formatX(right)}; ${restsOnMedian ? "median" : "latest"}: ${values}`);
   }
 
   point(event) {

@@ -12,8 +12,14 @@ use super::jsonl::JsonlReader;
 pub const EVALUATIONS: &str = "evaluations.jsonl";
 
 /// Reads a run's evaluations, sorted by step. Of two with the same step and kind, the later one counts. A missing
-/// file means that there are none.
+/// file means that there are none. Leaves out the further figures of a linear head, which [`crate::results`] has.
 pub fn evaluations(folder: &Path, warnings: &mut Warnings) -> io::Result<Vec<EvaluationLine>> {
+    let mut lines = all_evaluations(folder, warnings)?;
+    lines.retain(|line| !line.is_further());
+    Ok(lines)
+}
+
+pub(crate) fn all_evaluations(folder: &Path, warnings: &mut Warnings) -> io::Result<Vec<EvaluationLine>> {
     let Some(mut lines) = JsonlReader::<EvaluationLine>::open(&folder.join(EVALUATIONS))? else {
         return Ok(Vec::new());
     };
@@ -22,7 +28,7 @@ pub fn evaluations(folder: &Path, warnings: &mut Warnings) -> io::Result<Vec<Eva
     let mut n_impossible = 0;
     while let Some(line) = lines.read()? {
         if (0.0..=1.0).contains(&line.score()) {
-            all.retain(|other| (other.step, kind(other)) != (line.step, kind(&line)));
+            all.retain(|other| other.step != line.step || !other.measures_the_same(&line));
             all.push(line);
         } else {
             n_impossible += 1;

@@ -83,7 +83,7 @@ impl<'a> Records<'a> {
             Some(run) => run.to_owned(),
             // Such as `.`, or a link to a checkpoint.
             None if let Some(run) = run_of(&folder.canonicalize().ok()?) => run.to_owned(),
-            None => linear::run_of_copy(folder, manifest)?,
+            None => linear::run_behind(folder)?,
         };
 
         Some(Self {

@@ -85,6 +85,11 @@ impl ImportRecord {
         serde_json::from_slice(&fs::read(run.join(IMPORTED)).ok()?).ok()
     }
 
+    /// Reads the record of the run that a checkpoint belongs to, or the one that a linear evaluation has copied with it.
+    pub fn of_checkpoint(checkpoint: &Path) -> Option<Self> {
+        Self::of(checkpoint).or_else(|| Self::of(&crate::linear::run_behind(checkpoint)?))
+    }
+
     /// Returns the name of that file in the output folder.
     pub fn form_file(&self) -> Option<String> {
         let name = form_file(self.form.as_ref()?);

@@ -25,6 +25,7 @@ mod metrics;
 pub mod probe;
 pub mod quality;
 mod recipe;
+pub mod results;
 pub mod seal;
 pub mod series;
 pub mod teacher;

@@ -7,18 +7,24 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use m2t_bucket::data_paths;
 use m2t_common::Recipe;
 use m2t_common::protocol::manifest::{MANIFEST_FILE, Manifest, STATE_FILE};
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::recipe::published::LinearResult;
 
 use crate::checkpoints::{self, VerifyDepth};
-use crate::{Warnings, evaluations};
+use crate::evaluations::all_evaluations;
+use crate::{IMPORTED, Warnings};
 
 pub const ENCODER: &str = "frozen-encoder";
 /// Paths in the output folder.
 pub const ENCODER_STATE: &str = "frozen-encoder/state.safetensors";
-pub(crate) const ENCODER_FILES: [&str; 2] = [ENCODER_STATE, "frozen-encoder/manifest.json"];
+pub(crate) const ENCODER_FILES: [&str; 3] = [
+    ENCODER_STATE,
+    "frozen-encoder/manifest.json",
+    "frozen-encoder/imported.json",
+];
 
 /// Returns the checkpoint that the evaluation in `output` reads. That is `run.encoder` if it has no copy.
 pub fn encoder(output: &Path, recipe: &Recipe) -> PathBuf {
@@ -35,26 +41,48 @@ pub fn whole_copy(output: &Path, recipe: &Recipe) -> Option<Manifest> {
     Some(manifest)
 }
 
-/// Copies a checkpoint into `output`, its manifest last.
+/// Copies a checkpoint into `output`, with the record of the weights that its run began with. The manifest comes last.
 pub fn copy_encoder(checkpoint: &Path, output: &Path) -> io::Result<()> {
     let copy = output.join(ENCODER);
     fs::create_dir_all(&copy)?;
-    for name in [STATE_FILE, MANIFEST_FILE] {
-        let mut original = File::open(checkpoint.join(name))?;
-        m2t_system::replace_own_file(&copy.join(name), |file| io::copy(&mut original, file).map(drop))?;
+
+    let import = checkpoints::run_of(checkpoint)
+        .map(|run| run.join(IMPORTED))
+        .filter(|file| file.exists());
+    for file in import
+        .into_iter()
+        .chain([STATE_FILE, MANIFEST_FILE].map(|name| checkpoint.join(name)))
+    {
+        let mut original = File::open(&file)?;
+        let to = copy.join(file.file_name().unwrap_or_default());
+        m2t_system::replace_own_file(&to, |file| io::copy(&mut original, file).map(drop))?;
     }
     m2t_system::sync_folder(output)
 }
 
-/// Returns the run that trained the encoder, if `folder` is an evaluation's copy of it and that run is still there.
-pub(crate) fn run_of_copy(folder: &Path, manifest: &Manifest) -> Option<PathBuf> {
-    let evaluation = folder.parent().filter(|_| folder.ends_with(ENCODER))?;
-    let original = crate::recipe(evaluation, &mut Warnings::default())?
-        .recipe?
-        .run
-        .encoder;
-    let run = checkpoints::run_of(&original)?;
-    (crate::checkpoint_recipe(run)?.digest() == manifest.recipe_digest).then(|| run.to_owned())
+/// Returns the manifest of the encoder that the linear evaluation in `output` evaluates.
+pub fn encoder_manifest(output: &Path, recipe: &Recipe) -> Option<Manifest> {
+    let digest = &recipe.training.linear.as_ref()?.digest;
+    let manifest = checkpoints::read_manifest(&encoder(output, recipe)).ok()?;
+    (manifest.state_digest == *digest).then_some(manifest)
+}
+
+/// Returns the run that trained the encoder of the linear evaluation in `output`, if it is still there.
+pub fn source_run(output: &Path) -> Option<PathBuf> {
+    let recipe = crate::recipe(output, &mut Warnings::default())?.recipe?;
+    let run = checkpoints::run_of(&recipe.run.encoder)?;
+    let newest = checkpoints::read_manifest(&checkpoints::find(run)).ok()?;
+    newest
+        .is_of_same_run(&encoder_manifest(output, &recipe)?)
+        .then(|| run.to_owned())
+}
+
+/// Returns the run that a checkpoint belongs to, also for a linear evaluation's copy.
+pub fn run_behind(checkpoint: &Path) -> Option<PathBuf> {
+    match checkpoint.parent().filter(|_| checkpoint.ends_with(ENCODER)) {
+        Some(evaluation) => source_run(evaluation),
+        None => checkpoints::run_of(checkpoint).map(Path::to_owned),
+    }
 }
 
 fn manifest_of_copy(output: &Path, recipe: &Recipe) -> Option<Manifest> {
@@ -62,19 +90,66 @@ fn manifest_of_copy(output: &Path, recipe: &Recipe) -> Option<Manifest> {
     (manifest.state_digest == recipe.training.linear.as_ref()?.digest).then_some(manifest)
 }
 
-/// Formats the last and the best result of the linear evaluation, and then any published one. Returns `None` before the first.
+/// Formats the last result of the linear evaluation on each set, the best one or the chosen head, and any published figure. Returns
+/// `None` before the first.
 pub fn accuracy_summary(folder: &Path) -> Option<String> {
-    let mut lines = evaluations(folder, &mut Warnings::default()).ok()?;
+    let mut lines = all_evaluations(folder, &mut Warnings::default()).ok()?;
     lines.retain(|line| line.method == Method::Linear);
+    let (further, lines): (Vec<_>, Vec<_>) = lines.into_iter().partition(EvaluationLine::is_further);
 
-    // The earliest of equal results.
-    let best = lines.iter().rev().max_by_key(|line| line.n_correct)?;
     let last = lines.last()?;
-    let mut text = format!("last  {}\nbest  {}\n", accuracy(last), accuracy(best));
+    let recipe = crate::begun_recipe(folder);
+    let sets = recipe
+        .as_ref()
+        .map(|recipe| data_paths::split(&recipe.run.evaluate_on));
+    let mut text = format!("last  {}\n", accuracy(last));
+    for line in further.iter().filter(|line| line.step == last.step) {
+        let set = line
+            .test
+            .as_ref()
+            .and_then(|test| sets.as_ref()?.get(test.set as usize));
+        text += &format!(
+            "      {}\n",
+            accuracy_on(line, set.map_or("".as_ref(), PathBuf::as_path))
+        );
+    }
+
+    let grid = recipe
+        .as_ref()
+        .and_then(|recipe| Some((recipe.training.linear.as_ref()?, recipe.training.lr256)));
+    if let Some((choice, (grid, lr256))) = last.test.as_ref().and_then(|test| test.choice.as_ref()).zip(grid)
+    {
+        text += &format!(
+            "head  {}\n",
+            choice.describe(grid, lr256).replace('\n', "\n      ")
+        );
+    } else {
+        // The earliest of equal results.
+        let best = lines.iter().rev().max_by_key(|line| line.n_correct)?;
+        text += &format!("best  {}\n", accuracy(best));
+    }
+
     if let Some(comparison) = beside_published(folder, last) {
         text += &format!("paper {comparison}\n");
     }
+    let at_the_end = [last]
+        .into_iter()
+        .chain(further.iter().filter(|line| line.step == last.step));
+    for warning in at_the_end.flat_map(warnings) {
+        text += &format!("note  {warning}\n");
+    }
     Some(text)
+}
+
+/// Returns what makes the accuracy of a head doubtful.
+pub fn warnings(line: &EvaluationLine) -> Vec<String> {
+    if line.test.as_ref().is_some_and(|test| test.n_classes.is_some()) {
+        return Vec::new();
+    }
+
+    let mut warnings = line.warnings();
+    warnings.extend(line.context.and_then(|context| context.below_chance(line.top1)));
+    warnings
 }
 
 /// Compares the `last` result with the published one, if encoder and head have both had their whole schedule.
@@ -93,10 +168,28 @@ fn beside_published(folder: &Path, last: &EvaluationLine) -> Option<String> {
         pretraining: &pretraining.recipe,
         head: &head.recipe,
         n_samples: [pretraining.n_samples, head.n_samples],
-        n_held_out: last.n_images,
-        top1: last.top1,
+        // The published figure counts duplicates.
+        n_held_out: last.n_images + last.context.map_or(0, |context| context.n_left_out),
+        top1: last
+            .test
+            .as_ref()
+            .and_then(|test| test.top1_with_duplicates)
+            .unwrap_or(last.top1),
     };
     result.comparison()
+}
+
+/// Like [`accuracy`], for the test `set` at this path.
+pub fn accuracy_on(line: &EvaluationLine, set: &Path) -> String {
+    let name = set.file_name().unwrap_or_default().display();
+    let n_classes = line.test.as_ref().and_then(|test| test.n_classes);
+    let among = n_classes.map_or_else(String::new, |n| format!(", among its {n} classes"));
+    format!(
+        "{:.2} % top-1, {:.2} % top-5 of {} images in {name}{among}",
+        100.0 * line.top1,
+        100.0 * line.top5,
+        line.n_images
+    )
 }
 
 pub fn accuracy(line: &EvaluationLine) -> String {
@@ -129,6 +222,7 @@ mod tests {
             n_correct,
             n_correct5: 190,
             segmentation: None,
+            test: None,
             n_images: 200,
             n_memory: 1000,
             seconds: 1.0,

@@ -11,11 +11,12 @@ use m2t_common::quality::verdict::{
     self, Approach, Change, Circumstances, Closeness, Comparison, Course, Figure, Judgement, Leading,
     MiouComparison, Stage, Verdict,
 };
-use m2t_common::recipe::automatic;
+use m2t_common::recipe::{EncoderKind, automatic};
 use m2t_common::records::ledger::RunLedger;
 use m2t_common::{Recipe, Step};
 
 use crate::checkpoints::CheckpointFolder;
+use crate::results::{self, ResultRecord};
 use crate::{InitRecord, MeasureCurve, MeasureSeries, MetricsLine, Warnings};
 
 /// Name of the row that holds the command to export the encoder.
@@ -39,6 +40,8 @@ pub struct Ending {
 #[derive(Clone, Copy, Debug)]
 pub struct Quality<'a> {
     pub evaluations: &'a [EvaluationLine],
+    /// These include what commands have measured.
+    pub results: &'a [ResultRecord],
     pub measures: &'a MeasureSeries,
     /// Without it there are no verdicts.
     pub recipe: Option<&'a Recipe>,
@@ -117,6 +120,17 @@ impl Quality<'_> {
         }
 
         let recipe = self.recipe.filter(|recipe| recipe.training.linear.is_none())?;
+        let mut own = self
+            .results
+            .iter()
+            .filter(|record| record.evaluation.encoder == EncoderKind::Teacher);
+        if let Some(record) =
+            own.rfind(|record| record.step() == self.last_step && !record.evaluation.is_further())
+        {
+            let text = verdict::without_baseline(recipe, &record.evaluation, &record.protocol);
+            return (stage == Stage::Ended).then_some(text);
+        }
+
         let is_unjudged = !recipe.run.evaluates() && recipe.run.compared_images == 0;
         match stage {
             Stage::Ended => Some(verdict::without_evaluations(recipe, self.last_step)),
@@ -232,6 +246,7 @@ impl Ending {
         let recipe = recorded.or_else(|| crate::checkpoint_recipe(folder));
         let quality = Quality {
             evaluations: &crate::evaluations(folder, &mut warnings)?,
+            results: &results::read(folder, &mut warnings)?,
             measures: &measures,
             recipe: recipe.as_ref(),
             last_step: account.step_reached(logged),

@@ -85,6 +85,15 @@ impl Manifest {
         Ok(manifest)
     }
 
+    /// Whether one run has written both. Its folder's name does not show that, because another run may have taken it.
+    pub fn is_of_same_run(&self, other: &Self) -> bool {
+        match (&self.origin, &other.origin) {
+            (Some(own), Some(others)) => own.run == others.run,
+            _ if self.step == other.step => self.state_digest == other.state_digest,
+            _ => self.recipe_digest == other.recipe_digest,
+        }
+    }
+
     /// Returns the size of all other files.
     pub fn n_bytes(&self) -> u64 {
         self.files

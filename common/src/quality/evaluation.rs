@@ -3,6 +3,7 @@
 //! An evaluation never changes the training state, so a run has the same digest with and without it.
 
 mod chance;
+mod head_test;
 mod outcomes;
 mod segmentation;
 
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{Generation, Step};
 use crate::recipe::{EncoderKind, KnnSettings};
 pub use chance::{Difference, shown_error};
+pub use head_test::{HeadChoice, HeadTest};
 pub use outcomes::Outcomes;
 pub use segmentation::{ClassPixels, NOT_MAP, Segmentation};
 
@@ -31,7 +33,7 @@ pub enum Method {
     Knn,
     /// Linear probe: ridge regression from features to classes, solved in closed form.
     Probe,
-    /// A linear head, trained as published.
+    /// A linear head that `m2t eval` has trained.
     Linear,
     /// Logistic regression from the patches of the feature map to masks. Its accuracies and `n_correct` count pixels.
     Segmentation,
@@ -87,6 +89,9 @@ pub struct Evaluation {
     /// The mIoU, for the method `segmentation` only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub segmentation: Option<Segmentation>,
+    /// For the method `linear` only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub test: Option<HeadTest>,
 }
 
 /// What is needed to judge a top-1 accuracy.
@@ -130,6 +135,17 @@ impl AccuracyContext {
             ));
         }
         warnings
+    }
+
+    /// Returns a sentence if a blind guess would be measurably more accurate than `top1`.
+    pub fn below_chance(&self, top1: f64) -> Option<String> {
+        (top1 + 2.0 * self.standard_error < self.largest_class_share).then(|| {
+            format!(
+                "the accuracy is below the {:.1} % of always guessing the largest class; hint: check that both sets label their \
+                 images alike",
+                100.0 * self.largest_class_share
+            )
+        })
     }
 
     /// Whether pretraining has seen most of the `n_images` held-out images.
@@ -207,9 +223,10 @@ impl Evaluation {
         match &self.segmentation {
             Some(masks) => format!("{masks} on {n} held-out images{}", masks.context_clause()),
             None => format!(
-                "{} {:.2} % of {n} held-out images{}",
+                "{} {:.2} % of {n} held-out images{}{}",
                 self.method,
                 100.0 * self.top1(),
+                self.test.as_ref().map_or_else(String::new, HeadTest::clause),
                 context_clause(self.context)
             ),
         }
@@ -284,6 +301,9 @@ pub struct EvaluationLine {
     /// The mIoU, for the method `segmentation` only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub segmentation: Option<Segmentation>,
+    /// For the method `linear` only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub test: Option<HeadTest>,
 }
 
 impl EvaluationLine {
@@ -310,6 +330,7 @@ impl EvaluationLine {
             pixels: evaluation.pixels,
             outcomes: evaluation.outcomes.clone(),
             segmentation: evaluation.segmentation.clone(),
+            test: evaluation.test.clone(),
         }
     }
 
@@ -377,7 +398,27 @@ impl EvaluationLine {
     }
 
     pub fn is_same_series(&self, encoder: EncoderKind, method: Method) -> bool {
-        (self.encoder, self.method) == (encoder, method)
+        (self.encoder, self.method) == (encoder, method) && !self.is_further()
+    }
+
+    /// See [`HeadTest::is_further`].
+    pub fn is_further(&self) -> bool {
+        self.test.as_ref().is_some_and(HeadTest::is_further)
+    }
+
+    /// Whether both are results of one encoder by one method on the same images, whatever their steps.
+    pub fn measures_the_same(&self, other: &Self) -> bool {
+        let subject = |line: &Self| {
+            let size = line.pixels.filter(|_| line.encoder == EncoderKind::Untouched);
+            let test = line.test.as_ref().filter(|test| test.is_further());
+            (
+                line.encoder,
+                line.method,
+                size,
+                test.map(|test| (test.set, test.n_classes)),
+            )
+        };
+        subject(self) == subject(other)
     }
 }
 
@@ -400,6 +441,7 @@ mod tests {
             pixels: None,
             outcomes: None,
             segmentation: None,
+            test: None,
         };
         let settings = KnnSettings {
             k: 20,

@@ -19,7 +19,9 @@ use crate::recipe::{EncoderKind, EncoderStatistics};
 use crate::{Recipe, Step};
 pub use closeness::{Approach, Closeness};
 pub use comparison::{Change, Comparison, Figure, Leading, MiouComparison, MiouFigure};
-pub use sentence::{GAINFUL_STEPS, LABELS_NEEDED, clauses, is_too_small, start_name, without_evaluations};
+pub use sentence::{
+    GAINFUL_STEPS, LABELS_NEEDED, clauses, is_too_small, start_name, without_baseline, without_evaluations,
+};
 pub use weighing::Outset;
 use weighing::Weighing;
 

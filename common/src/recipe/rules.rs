@@ -8,6 +8,7 @@ mod budget;
 mod continuation;
 mod devices;
 mod evaluation;
+mod head_grid;
 mod kept_out;
 mod layer_norm;
 mod length;
@@ -25,6 +26,7 @@ use super::draft::Draft;
 
 /// Each file sees the keys of those before it.
 pub(super) fn apply(draft: &mut Draft<'_>) {
+    head_grid::apply(draft);
     patches::apply(draft);
     continuation::apply(draft);
     windows::apply(draft);

@@ -352,3 +352,11 @@ pub struct KnnSettings {
     /// T: a neighbour's weight is exp(cosine / T).
     pub temperature: f64,
 }
+
+impl KnnSettings {
+    /// Those of DINO, and the defaults.
+    pub const USUAL: Self = Self {
+        k: 20,
+        temperature: 0.07,
+    };
+}

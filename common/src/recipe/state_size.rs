@@ -98,11 +98,17 @@ impl Recipe {
         let model = &self.model;
         let width = model.feature_width().unsigned_abs();
         if let Some(linear) = &self.training.linear {
-            let head = Counts::default().and_normalised(0, width);
-            return [
-                head.and_plain((width + 1) * u64::from(linear.classes)),
-                Counts::default(),
-            ];
+            let n_weights =
+                |has_patches: bool| (width * (1 + u64::from(has_patches)) + 1) * u64::from(linear.classes);
+            let norm = Counts::default().and_normalised(0, width * (1 + u64::from(linear.patches)));
+            let heads = if linear.is_grid() {
+                linear
+                    .heads()
+                    .fold(norm, |all, head| all.and_plain(n_weights(head.has_patches)))
+            } else {
+                norm.and_plain(n_weights(false))
+            };
+            return [heads, Counts::default()];
         }
 
         let both = student_and_teacher(model, self.method(), &self.training.views);

@@ -54,6 +54,13 @@ impl Recipe {
         flat(json!(self))
     }
 
+    /// Returns the keys that decide the result, with their values.
+    pub fn result_keys(&self) -> BTreeMap<String, Value> {
+        let mut keys = self.keys();
+        keys.retain(|key, _| self.decides_result(key));
+        keys
+    }
+
     pub fn digest(&self) -> RecipeDigest {
         self.digest_of(|_| true)
     }
@@ -67,8 +74,8 @@ impl Recipe {
     }
 
     fn digest_of(&self, is_covered: impl Fn(&str) -> bool) -> RecipeDigest {
-        let mut keys = self.keys();
-        keys.retain(|key, _| self.decides_result(key) && is_covered(key));
+        let mut keys = self.result_keys();
+        keys.retain(|key, _| is_covered(key));
         let json = serde_json::to_vec(&keys).expect("a recipe is plain data");
         RecipeDigest(blake3::hash(&json).to_hex().to_string())
     }

@@ -39,6 +39,7 @@ fn bounds(key: &str) -> Option<[f64; 2]> {
         "frozen_steps" | "kept_out" => [0.0, 1e9],
         "encoder_lr_share" | "projector_lr_share" | "views.small_weight" => [0.0, 100.0],
         "linear.classes" => [2.0, 1_048_576.0],
+        "linear.rates" => [1e-9, 1e6],
         "linear.draws" => [0.0, 1_048_576.0],
         "augment.brightness" | "augment.contrast" | "augment.saturation" | "augment.mean" => [0.0, 1.0],
         "images.background" => [0.0, 1.0],

@@ -130,7 +130,7 @@ impl Recipe {
         training
             .linear
             .iter()
-            .try_for_each(|linear| linear.check(check))?;
+            .try_for_each(|linear| linear.check(self, check))?;
         training
             .distill
             .iter()

@@ -4,6 +4,7 @@
 mod disk;
 mod listen_address;
 mod memory;
+mod outputs;
 pub mod parallel;
 mod privacy;
 mod processor;
@@ -17,6 +18,7 @@ pub use listen_address::{
     listen_on_both_families, local_address_to, means_loopback_here,
 };
 pub use memory::peak_memory;
+pub use outputs::{OutputError, OutputKind};
 pub use privacy::{Privacy, make_private_folder, privacy};
 pub use processor::{core_pool, has_bfloat16, instruction_set, n_cores, processor_model};
 pub use replace_file::{create_file, draft_in, folder_of, replace_file, replace_own_file, sync_folder};

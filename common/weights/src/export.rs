@@ -170,6 +170,10 @@ pub enum ExportError {
     OwnLibrary(ExportFormat),
     #[error("transformers has no classifier for {0}; end the name in .onnx, or leave out --labels")]
     NoClassifier(&'static str),
+    #[error(
+        "{0} has no classifier that takes the mean of the patches; end the name in .onnx or .safetensors, or evaluate with --set linear.patches=false"
+    )]
+    NoPatchClassifier(ExportFormat),
     #[error("{0}")]
     Pixels(String),
     #[error("the format {0} has its own names; leave out --names")]
@@ -503,7 +507,29 @@ impl<'a> Subject<'a> {
         self.network().model.feature_width()
     }
 
+    /// Whether the classifier takes the mean of the patches too.
+    fn has_patches(self) -> bool {
+        self.head.is_some_and(|head| head.width() as i64 > self.width())
+    }
+
+    /// Only transformers' DINOv2 has such a classifier.
+    fn misfit_of_head(self) -> Option<String> {
+        let library = self
+            .library()
+            .filter(|_| self.has_patches() && self.format != ExportFormat::Onnx)?;
+        (!matches!(library, Library::Transformers { n_classifier_inputs: 2, .. })).then(|| {
+            format!(
+                "{}'s classifier cannot take this file, whose head also has the mean of the patches; load it with m2t.load_classifier in Python",
+                named::format_of(&library)
+            )
+        })
+    }
+
     fn misfit(self) -> Option<String> {
+        if let Some(misfit) = self.misfit_of_head() {
+            return Some(misfit);
+        }
+
         match (self.export.what, self.format) {
             (ExportScope::Encoder, ExportFormat::Safetensors | ExportFormat::Pth)
                 if self.source.is_none() =>

@@ -1,5 +1,6 @@
 //! A linear classifier after the encoder, which an export holds as the last layer of its library's network.
 
+use m2t_data::labels::class_list::ClassList;
 use safetensors::Dtype;
 use serde_json::json;
 
@@ -9,7 +10,7 @@ use crate::snapshot::NamedBytes;
 pub struct Head {
     /// In the order of the logits.
     pub classes: Vec<String>,
-    /// A row of the encoder's width for each class.
+    /// A row for each class, of the encoder's width. After a ViT it may be twice that, for the mean of the patches.
     pub weight: Vec<f32>,
     pub bias: Vec<f32>,
     /// A sentence on the accuracy that users may expect.
@@ -21,12 +22,40 @@ impl Head {
     pub(crate) const KEY: &str = "classes";
     /// Of the number of features in the metadata. A stored classifier may be [wider](Self::widened).
     pub(crate) const WIDTH_KEY: &str = "num_features";
+    /// Of the metadata of a classifier that takes the mean of the patches too.
+    pub(crate) const PATCHES_KEY: &str = "classifier_patches";
+    /// The logit of a label that no training image has.
+    const NEVER: f32 = -1e4;
 
-    /// Returns a classifier that takes `factor` times the inputs, and ignores the added ones.
-    pub(crate) fn widened(&self, factor: usize) -> Self {
-        let rows = self.weight.chunks(self.weight.len() / self.classes.len());
+    /// Takes a `weight` and a `bias` in the order of an index's classes, and gives output i to label i.
+    pub fn of_classes(classes: &ClassList, weight: &[f32], bias: &[f32], expectation: String) -> Self {
+        let width = weight.len() / bias.len();
+        let n_outputs = classes.outputs().len();
+        let mut head = Self {
+            classes: classes.outputs().to_vec(),
+            weight: vec![0.0; n_outputs * width],
+            bias: vec![Self::NEVER; n_outputs],
+            expectation,
+        };
+
+        for (class, (row, bias)) in (0..).zip(weight.chunks(width).zip(bias)) {
+            let label = classes.label(class) as usize;
+            head.weight[label * width..][..width].copy_from_slice(row);
+            head.bias[label] = *bias;
+        }
+        head
+    }
+
+    /// Returns the number of its inputs.
+    pub fn width(&self) -> usize {
+        self.weight.len() / self.classes.len()
+    }
+
+    /// Returns a classifier that takes `width` inputs, and ignores the added ones.
+    pub(crate) fn widened(&self, width: usize) -> Self {
+        let rows = self.weight.chunks(self.width());
         let weight = rows
-            .flat_map(|row| [row, &vec![0.0; (factor - 1) * row.len()]].concat())
+            .flat_map(|row| [row, &vec![0.0; width.saturating_sub(row.len())]].concat())
             .collect();
         Self {
             weight,

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use m2t_common::network::heads::{Classifier, Heads};
+use m2t_common::network::heads::{Classifier, ClassifierGrid, Heads};
 use m2t_common::network::layout::{LayoutPrefix, ParameterLayout};
 use m2t_common::network::{DEFINITION, Network};
-use m2t_common::recipe::{Distillation, Dtype, Recipe, WarmStart};
+use m2t_common::recipe::{Distillation, Dtype, GridHead, LinearHead, Recipe, WarmStart};
 
 use crate::snapshot::{NamedBytes, Snapshot, SnapshotError};
 
@@ -21,6 +21,8 @@ pub struct StateSpec {
     pub omitted: LayoutPrefix,
     /// The layout of gradients and of the optimizer's buffers.
     pub trained: ParameterLayout,
+    /// The end of each head of a grid, and its share of the learning rate.
+    pub grid: Vec<(LayoutPrefix, f64)>,
     /// Names of the optimizer's buffers.
     pub buffers: &'static [&'static str],
     /// Whether the state has a loss scale, as that of a run in float16 does.
@@ -43,12 +45,20 @@ impl StateSpec {
             encoder: nothing,
             omitted: nothing,
             trained: ParameterLayout::default(),
+            grid: Vec::new(),
             buffers: recipe.training.optimizer.buffers(),
             has_loss_scale: recipe.training.dtype == Dtype::Float16,
             network: None,
         };
         if let Some(linear) = &recipe.training.linear {
-            spec.layout = Classifier::new(&recipe.model, linear.classes).layout;
+            if linear.is_grid() {
+                let grid = grid_of(recipe, linear);
+                let heads = grid.heads.iter().zip(linear.heads());
+                spec.grid = heads.map(|((_, end), head)| (*end, head.rate)).collect();
+                spec.layout = grid.layout;
+            } else {
+                spec.layout = Classifier::new(&recipe.model, linear.classes).layout;
+            }
             spec.trained = spec.layout.clone();
             return Ok(Arc::new(spec));
         }
@@ -108,4 +118,9 @@ pub fn heads_of(recipe: &Recipe, network: &Network) -> Heads {
         heads.add_predictor(&recipe.model, &group.kind.to_string());
     }
     heads
+}
+
+pub fn grid_of(recipe: &Recipe, linear: &LinearHead) -> ClassifierGrid {
+    let width = |head: GridHead| recipe.model.feature_width() * (1 + i64::from(head.has_patches));
+    ClassifierGrid::new(&Vec::from_iter(linear.heads().map(width)), linear.classes)
 }

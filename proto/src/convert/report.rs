@@ -19,7 +19,7 @@ use m2t_common::protocol::verification::{
     ArithmeticDifference, InputCause, InputDifference, Mismatch, MismatchReport, Party, PassedCheck,
 };
 use m2t_common::quality::evaluation::{
-    AccuracyContext, Evaluation, EvaluationLine, Method, Outcomes, Segmentation,
+    AccuracyContext, Evaluation, EvaluationLine, HeadChoice, HeadTest, Method, Outcomes, Segmentation,
 };
 use m2t_common::quality::verdict::{
     Approach, Change, Closeness, Comparison, Figure, MiouComparison, MiouFigure, Verdict, VerdictKind,
@@ -227,8 +227,26 @@ enumeration!(
 );
 
 message!(Evaluation = Evaluation {
-    step, encoder, method, n_images, n_correct, n_correct5, n_memory, duration, context, pixels, outcomes, segmentation
+    step, encoder, method, n_images, n_correct, n_correct5, n_memory, duration, context, pixels, outcomes, segmentation,
+    test
 } check_counts);
+
+message!(
+    HeadTest = HeadTest {
+        set,
+        n_classes,
+        top1_with_duplicates,
+        choice
+    }
+);
+
+message!(
+    HeadChoice = HeadChoice {
+        head,
+        n_correct,
+        n_images
+    }
+);
 
 message!(
     Outcomes = Outcomes {
@@ -286,7 +304,7 @@ fn check_counts(sent: &wire::Evaluation) -> Result<(), WireError> {
 
 message!(EvaluationLine = EvaluationFigure {
     step, epoch, generation, encoder, method, top1, top5, n_correct, n_correct5, n_images, n_memory, seconds, context,
-    pixels, outcomes, segmentation
+    pixels, outcomes, segmentation, test
     | settings = (k, temperature)
 });
 

@@ -20,7 +20,7 @@ use m2t_common::protocol::verification::{
 };
 use m2t_common::quality::Measures;
 use m2t_common::quality::evaluation::{
-    AccuracyContext, Evaluation, EvaluationLine, Method, Outcomes, Segmentation,
+    AccuracyContext, Evaluation, EvaluationLine, HeadChoice, HeadTest, Method, Outcomes, Segmentation,
 };
 use m2t_common::quality::verdict::{
     Change, Comparison, Figure, MiouComparison, MiouFigure, Verdict, VerdictKind,
@@ -595,6 +595,16 @@ fn evaluation(method: Method) -> Evaluation {
             images: "0123".into(),
             influences: vec![-5, 3],
             caveats: vec!["a".into()],
+        }),
+        test: (method == Method::Linear).then(|| HeadTest {
+            set: 1,
+            n_classes: Some(200),
+            top1_with_duplicates: Some(0.3),
+            choice: Some(HeadChoice {
+                head: 1,
+                n_correct: vec![3, 5],
+                n_images: 9,
+            }),
         }),
         n_memory: 3409,
         duration: Duration::from_millis(1234),

@@ -222,6 +222,7 @@ fn news() -> Vec<DeviceEvent> {
             n_correct: 100,
             n_correct5: 300,
             segmentation: None,
+            test: None,
             n_memory: 3409,
             duration: Duration::from_millis(1234),
             context: None,

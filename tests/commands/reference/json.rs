@@ -80,6 +80,8 @@ const PARTS: [Part; 4] = [
             ("common/src/quality/evaluation.rs", "Method"),
             ("common/src/recipe/run_config.rs", "KnnSettings"),
             ("common/src/quality/evaluation.rs", "AccuracyContext"),
+            ("common/src/quality/evaluation/head_test.rs", "HeadTest"),
+            ("common/src/quality/evaluation/head_test.rs", "HeadChoice"),
             ("common/src/quality/evaluation/outcomes.rs", "Outcomes"),
             ("common/src/quality/evaluation/segmentation.rs", "Segmentation"),
             ("common/src/quality/verdict.rs", "Verdict"),

@@ -15,6 +15,7 @@ mod classifiers;
 pub mod duplicates;
 pub mod folds;
 pub mod grouping;
+pub mod heads;
 mod logistic;
 pub mod masks;
 pub mod measures;
@@ -24,15 +25,17 @@ mod splits;
 
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use anyhow::anyhow;
-use m2t_common::quality::evaluation::{AccuracyContext, Method, Outcomes};
+use m2t_common::Step;
+use m2t_common::quality::evaluation::{AccuracyContext, Evaluation, HeadTest, Method, Outcomes};
+use m2t_common::recipe::EncoderKind;
 use m2t_common::recipe::sampler::Sample;
 use m2t_data::loader::CenterCrop;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use parking_lot::Mutex;
-use tch::Tensor;
 
 use crate::embedding::{CHUNK, Embedder, ImageSet, Pass, PassError};
 use crate::model::unit;
@@ -46,6 +49,8 @@ pub use splits::EvaluationSettings;
 
 /// Duplicates are left out only if at least this share of the held-out images remains.
 const MIN_REMAINING: f64 = 0.1;
+/// The outcomes of more images would not fit into a message.
+const MOST_OUTCOMES: u64 = 200_000;
 
 #[derive(Clone, Debug)]
 pub struct Evaluator {
@@ -67,6 +72,8 @@ pub struct Evaluator {
     n_folds: usize,
     n_classes: u32,
     classifiers: Vec<FeatureClassifier>,
+    /// Further sets on which a linear head is tested. They have the same `memory`.
+    further: Vec<Self>,
 }
 
 /// For each image with a known class and then each held-out one, the first image that shows the same photograph.
@@ -81,6 +88,34 @@ pub struct Score {
     pub outcomes: Outcomes,
     /// The top-1 accuracy of each fold of a cross-validation.
     pub folds: Vec<f64>,
+    pub n_memory: u64,
+    pub test: Option<HeadTest>,
+}
+
+impl Score {
+    pub fn into_evaluation(
+        self,
+        step: Step,
+        encoder: EncoderKind,
+        pixels: Option<u32>,
+        duration: Duration,
+    ) -> Evaluation {
+        Evaluation {
+            step,
+            encoder,
+            method: self.method,
+            n_images: self.counts.n_images,
+            n_correct: self.counts.n_correct,
+            n_correct5: self.counts.n_correct5,
+            n_memory: self.n_memory,
+            duration,
+            context: Some(self.context),
+            pixels,
+            outcomes: (self.counts.n_images <= MOST_OUTCOMES).then_some(self.outcomes),
+            segmentation: None,
+            test: self.test,
+        }
+    }
 }
 
 /// What one device has classified.
@@ -140,28 +175,6 @@ impl Evaluator {
         Ok(scores)
     }
 
-    /// Evaluates a linear head; `judge` returns the logits of images in this `view`.
-    pub fn evaluate_head(
-        &self,
-        judge: &dyn Fn(&Tensor) -> Tensor,
-        view: CenterCrop,
-        pass: Pass<'_>,
-    ) -> Result<Score, PassError> {
-        let mut own = Counted {
-            accuracy: Accuracy::none(self.n_classes),
-            images: Vec::new(),
-        };
-        pass.for_each_chunk(&[&self.held_out], view, |_, chunk, loaded| {
-            let (logits, labels) = loaded.labels.known(&judge(&loaded.images));
-            own.accuracy.add(&logits, &labels);
-            own.images.extend(loaded.labels.decoded(chunk.number));
-            Ok(())
-        })?;
-
-        // A head's evaluation reads no training image.
-        Ok(self.score(Method::Linear, own, None, pass.group)?)
-    }
-
     fn embed(&self, encoders: &[&dyn Embedder], pass: Pass<'_>) -> Result<Embedded, PassError> {
         // A device that has just joined does not know the duplicates, and then all search again.
         let known = self.photographs.lock().clone();
@@ -189,20 +202,9 @@ impl Evaluator {
         };
         *self.photographs.lock() = Some(Arc::clone(&photographs));
 
-        let leaks = self.leaks(&photographs);
-        let n_near = leaks.len() as u64;
-        let are_too_many = n_near as f64 > (1.0 - MIN_REMAINING) * self.held_out.n_images() as f64;
-        let left_out = if self.keeps_duplicates || are_too_many {
-            HashSet::new()
-        } else {
-            leaks
-        };
+        let (left_out, n_near) = self.left_out(&photographs);
         for chunk in features.iter_mut().flat_map(|[_, held_out]| held_out) {
-            for (image, label) in ((chunk.chunk * CHUNK) as usize..).zip(&mut chunk.labels.0) {
-                if left_out.contains(&image) {
-                    *label = None;
-                }
-            }
+            chunk.labels.leave_out((chunk.chunk * CHUNK) as usize, &left_out);
         }
 
         let mut copies = overlap.count(&left_out, pass.group)?;
@@ -217,6 +219,17 @@ impl Evaluator {
             features: features.into_iter().map(of_chunks).collect::<Result<_, _>>()?,
             copies,
         })
+    }
+
+    /// Returns the held-out images that do not count, and the number of those that have a duplicate among the others.
+    fn left_out(&self, photographs: &[usize]) -> (HashSet<usize>, u64) {
+        let leaks = self.leaks(photographs);
+        let n_near = leaks.len() as u64;
+        let are_too_many = n_near as f64 > (1.0 - MIN_REMAINING) * self.held_out.n_images() as f64;
+        if self.keeps_duplicates || are_too_many {
+            return (HashSet::new(), n_near);
+        }
+        (leaks, n_near)
     }
 
     /// Returns the held-out images with a duplicate among the others. Folds avoid these instead.
@@ -282,6 +295,8 @@ impl Evaluator {
             context: accuracy.context(&outcomes, copies),
             outcomes,
             folds: Vec::new(),
+            n_memory: self.n_known(),
+            test: None,
         })
     }
 

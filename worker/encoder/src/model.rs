@@ -7,6 +7,7 @@
 pub mod encoder;
 pub mod head;
 pub mod initial;
+pub mod linear_heads;
 pub mod norm;
 mod product;
 

@@ -54,7 +54,12 @@ impl State {
     /// the CPU, so that they are equal on every device.
     pub fn initial(recipe: &Recipe, spec: &Arc<StateSpec>, ranks: &[Rank], device: Device) -> Self {
         let options = (kind(recipe), Device::Cpu);
-        let flat = initial::parameters(&spec.layout, recipe.training.seed, options);
+        // The heads of a grid differ only in their learning rates.
+        let flat = if spec.grid.is_empty() {
+            initial::parameters(&spec.layout, recipe.training.seed, options)
+        } else {
+            Tensor::zeros([spec.layout.prefix().n_elements], options)
+        };
         initial::structure_encoder(recipe, spec, &flat);
         Self::from_parameters(recipe, spec, ranks, &flat.to_device(device))
     }

@@ -10,15 +10,20 @@ mod masks;
 use std::collections::HashSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use anyhow::Context;
-use m2t_common::quality::evaluation::{AccuracyContext, Difference, Method};
+use m2t_common::Step;
+use m2t_common::quality::evaluation::{AccuracyContext, Difference, Evaluation, Method};
 use m2t_common::quality::verdict::Change;
-use m2t_common::recipe::EncoderKind;
+use m2t_common::recipe::{EncoderKind, KnnSettings};
 use m2t_data::held_out::{self, HeldOutError};
-use m2t_data::{Cache, Index, Opener};
-use m2t_encoder::embedding::{Encoder, Pass};
+use m2t_data::matching::Matching;
+use m2t_data::{Cache, Index, Opener, data_paths};
+use m2t_encoder::embedding::{Opened, Origin, Pass};
 use m2t_encoder::evaluation::{EvaluationSettings, Evaluator, FeatureClassifier, Score};
+use m2t_run_files::checkpoints;
+use m2t_run_files::results::{self, ResultRecord, data_name, protocol_of};
 use serde::Serialize;
 
 use super::data_notes;
@@ -202,13 +207,51 @@ fn relation(difference: Difference) -> (Change, &'static str) {
 
 impl ClassifyOptions {
     fn open_own(&self) -> anyhow::Result<CommandEncoder> {
-        let side = match self.features {
+        self.encoder.open(&self.run, self.side(), false)
+    }
+
+    /// Records a result with the run at `source`, unless that is a model, or the features are no encoder's.
+    fn record(
+        &self,
+        source: &Path,
+        opened: &Opened,
+        by: Option<FeatureClassifier>,
+        result: impl FnOnce(Step) -> Evaluation,
+    ) {
+        let checkpoint = checkpoints::find(source);
+        let (Origin::Checkpoint(manifest), Some(run)) = (&opened.origin, checkpoints::run_of(&checkpoint))
+        else {
+            return;
+        };
+        if opened.encoder.network().is_none() {
+            return;
+        }
+
+        let mut settings = KnnSettings::USUAL;
+        let mut words = Vec::new();
+        match by {
+            Some(FeatureClassifier::Knn(given)) => settings = given,
+            Some(FeatureClassifier::Probe { ridge: Some(ridge) }) => words.push(format!("ridge {ridge}")),
+            _ => {}
+        }
+        words.extend(self.encoder.bands.map(|bands| format!("bands {bands}")));
+        words.extend(self.encoder.range.map(|_| "its own range".to_owned()));
+
+        let [train, test] =
+            [&self.data, &self.val].map(|paths| data_paths::absolute(&data_paths::join_any(paths)?).ok());
+        let data = data_name(train.as_deref(), test.as_deref());
+        let protocol = |line: &_| protocol_of(line, &manifest.recipe, words);
+        let record = ResultRecord::of_command(manifest, &result(manifest.step), settings, data, protocol);
+        results::add(run, &[record]);
+    }
+
+    fn side(&self) -> Option<EncoderKind> {
+        match self.features {
             FeatureSource::Pixels => None,
             FeatureSource::Student => Some(EncoderKind::Student),
             FeatureSource::Teacher => Some(EncoderKind::Teacher),
             FeatureSource::Random => Some(EncoderKind::Random),
-        };
-        self.encoder.open(&self.run, side, false)
+        }
     }
 
     fn open_labelled(&self) -> anyhow::Result<Index> {
@@ -271,7 +314,7 @@ fn classify_with(
 ) -> anyhow::Result<KnnResult> {
     let cache = Cache::usual();
     let opener = Opener::new(&cache).without(&options.encoder.annotated.annotations);
-    let val = match m2t_data::data_paths::join_any(&options.val) {
+    let val = match data_paths::join_any(&options.val) {
         Some(val) => Some(opener.held_out().open(&val)?.labelled()),
         None => match held_out::beside(train, &cache) {
             Err(HeldOutError::Missing(_) | HeldOutError::TrainedOn(_)) if options.folds > 0 => None,
@@ -282,6 +325,7 @@ fn classify_with(
             found => Some(found?),
         },
     };
+    let val = val.map(|val| Matching::new(train, &val).checked()).transpose()?;
     val.iter().for_each(data_notes::tell);
     let indexes: Vec<_> = std::iter::once(train).chain(&val).collect();
     options.encoder.settle_for_evaluation(&mut own.opened, &indexes)?;
@@ -307,9 +351,22 @@ fn classify_with(
     if options.features == FeatureSource::Random {
         encoder.calibrate(train, Pass::alone())?;
     }
-    let judge =
-        |encoder: &Encoder| anyhow::Ok(evaluator.evaluate(&[encoder], Pass::alone())?.concat().remove(0));
-    let score = judge(encoder)?;
+    let judge = |source: &Path, opened: &Opened, side: EncoderKind| {
+        let began = Instant::now();
+        let score = evaluator
+            .evaluate(&[&opened.encoder], Pass::alone())?
+            .concat()
+            .remove(0);
+        let pixels = Some(opened.encoder.view.pixels);
+        let result = |step| score.clone().into_evaluation(step, side, pixels, began.elapsed());
+        options.record(source, opened, Some(by), result);
+        anyhow::Ok(score)
+    };
+    let score = judge(
+        &options.run,
+        &own.opened,
+        options.side().unwrap_or(EncoderKind::Random),
+    )?;
     if score.folds.len() < n_folds as usize {
         tracing::warn!(
             "only {} of the {n_folds} folds have images, because each folder below a class stays in one fold, as do duplicates",
@@ -321,11 +378,21 @@ fn classify_with(
     let mut against = None;
     if let Some(name) = &options.against {
         let other = options.open_other(name, &indexes)?;
-        let compared = against.insert(Against::of(&score, &judge(&other.opened.encoder)?, name)?);
+        let compared = against.insert(Against::of(
+            &score,
+            &judge(name, &other.opened, EncoderKind::Teacher)?,
+            name,
+        )?);
         tracing::info!("{}", compared.text);
     }
 
-    for warning in score.context.warnings(score.counts.n_images) {
+    let below_chance = score.context.below_chance(score.counts.top1());
+    for warning in score
+        .context
+        .warnings(score.counts.n_images)
+        .into_iter()
+        .chain(below_chance)
+    {
         tracing::warn!("{warning}");
     }
 

@@ -15,5 +15,6 @@ mod labels;
 pub mod predict;
 pub mod sample_features;
 mod table;
+pub mod test_head;
 mod trained_head;
 pub mod weights;

@@ -188,7 +188,7 @@ fn by_labels(
 
 /// Takes the head of a linear evaluation, or the classifier that `m2t export` wrote behind the encoder.
 fn by_own_head(options: &PredictOptions, images: &GivenImages) -> anyhow::Result<(Guesses, Summary)> {
-    let (source, head) = match TrainedHead::open(&options.source)? {
+    let (mut source, head) = match TrainedHead::open(&options.source)? {
         Some(trained) => {
             ensure!(
                 !options.encoder.best && [ExportEncoder::Teacher, trained.side].contains(&options.side),
@@ -196,15 +196,18 @@ fn by_own_head(options: &PredictOptions, images: &GivenImages) -> anyhow::Result
                 options.source.display()
             );
             let encoder = EncoderOptions {
-                pixels: options.encoder.pixels.or(Some(trained.pixels)),
+                pixels: options.encoder.pixels.or(Some(trained.pixels())),
                 ..options.encoder.clone()
             };
             let source = FeatureSource::open(&trained.encoder, trained.side, &encoder, &[&images.index])?;
-            (source, trained.head)
+            (source, trained.head())
         }
         None => open_export(options, images)?,
     };
 
+    if let FeatureSource::Encoder(own) = &mut source {
+        own.opened.encoder.widen_to(head.width() as i64);
+    }
     let classifier = Classifier {
         weight: Tensor::from_slice(&head.weight).view([head.classes.len() as i64, -1]),
         bias: Tensor::from_slice(&head.bias),

@@ -1,17 +1,17 @@
-//! The head of a linear evaluation as a classifier after its encoder, for `m2t export` and `m2t predict`.
+//! The head of a linear evaluation as a classifier after its encoder, for `m2t export`, `m2t predict` and further tests.
 //!
-//! Outside training its BatchNorm is affine, so the head is a single linear layer.
+//! Outside training its normalisation is affine, so the head is a single linear layer.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use m2t_common::Rank;
-use m2t_common::network::heads::Classifier;
 use m2t_common::protocol::manifest::Manifest;
-use m2t_common::recipe::EncoderKind;
-use m2t_data::{listing, run_lists};
-use m2t_encoder::model::norm::FrozenNorm;
-use m2t_encoder::model::{head, to_vec};
+use m2t_common::quality::evaluation::EvaluationLine;
+use m2t_common::recipe::{EncoderKind, LinearHead};
+use m2t_data::{Index, listing, run_lists};
+use m2t_encoder::model::linear_heads::LinearHeads;
+use m2t_encoder::model::to_vec;
 use m2t_encoder::state::State;
 use m2t_run_files::{Warnings, checkpoints, evaluations, linear, trained_data};
 use m2t_weights::checkpoint;
@@ -19,11 +19,17 @@ use m2t_weights::export::{ExportEncoder, Head};
 use tch::{Device, Kind, Tensor};
 
 pub(super) struct TrainedHead {
-    pub(super) head: Head,
+    /// [classes, inputs] and `[classes]`, in the order of the classes of `train`.
+    pub(super) layer: [Tensor; 2],
+    /// The names and classes of its training images.
+    pub(super) train: Index,
+    /// Of the head's checkpoint.
+    pub(super) manifest: Manifest,
+    /// The head's accuracy, if that step was evaluated.
+    pub(super) accuracy: Option<EvaluationLine>,
     /// The checkpoint of its encoder.
     pub(super) encoder: PathBuf,
     pub(super) side: ExportEncoder,
-    pub(super) pixels: u32,
 }
 
 impl TrainedHead {
@@ -53,53 +59,68 @@ impl TrainedHead {
         );
 
         let data = trained_data(run).with_context(|| format!("{shown} has no trained head yet"))?;
-        let classes = listing::classes(&run.join(run_lists::listing_name(&data)))?;
-        let classifier = Classifier::new(&recipe.model, linear.classes);
-        let width = recipe.model.feature_width();
-        let [weight, bias] = as_one_layer(&classifier, &State::restored(recipe, &snapshot)?, width);
+        let train = listing::index(&run.join(run_lists::listing_name(&data)))?;
         ensure!(
-            bias.len() == classes.len(),
+            train.n_classes() == linear.classes,
             "the data listing in {shown} has other classes than the head; restore it from a copy of the run"
         );
 
+        let lines = evaluations(run, &mut Warnings::default()).unwrap_or_default();
+        let accuracy = lines.into_iter().find(|line| line.step == manifest.step);
+        let choice = accuracy
+            .as_ref()
+            .and_then(|line| line.test.as_ref()?.choice.as_ref());
+        let number = choice.map_or(0, |choice| choice.head as usize);
         ensure!(
-            weight.iter().chain(&bias).all(|value| value.is_finite()),
-            "the head in {shown} has diverged; its weights are not finite; hint: evaluate again with a lower learning rate"
+            !linear.is_grid() || (choice.is_some() && number < linear.heads().count()),
+            "{shown} has chosen no head at step {}; repeat its command to finish it",
+            manifest.step
         );
 
-        let head = Head {
-            classes,
-            weight,
-            bias,
-            expectation: expectation(run, &manifest),
-        };
+        let layer = as_one_layer(&linear, number, &manifest, &State::restored(recipe, &snapshot)?);
+        ensure!(
+            layer
+                .iter()
+                .all(|values| values.isfinite().all().int64_value(&[]) == 1),
+            "the head in {shown} has diverged; its weights are not finite; hint: evaluate again with a lower learning rate"
+        );
         Ok(Some(Self {
-            head,
+            layer,
+            train,
+            manifest,
+            accuracy,
             encoder,
             side,
-            pixels: recipe.training.pixels,
         }))
+    }
+
+    pub(super) fn pixels(&self) -> u32 {
+        self.manifest.recipe.training.pixels
+    }
+
+    /// Returns the classifier whose output i is the label i.
+    pub(super) fn head(&self) -> Head {
+        let [weight, bias] = self.layer.each_ref().map(|values| to_vec(&values.flatten(0, -1)));
+        let expectation = match &self.accuracy {
+            Some(line) => linear::accuracy(line),
+            None => format!("its accuracy at step {} was not measured", self.manifest.step),
+        };
+        Head::of_classes(&self.train.class_list(), &weight, &bias, expectation)
     }
 }
 
-/// Returns the weight [classes, `width`] and the bias, from the logits of zero and of the unit vectors.
-fn as_one_layer(classifier: &Classifier, state: &State, width: i64) -> [Vec<f32>; 2] {
+/// Returns the weight and the bias of the head with this `number`, from the logits of zero and of the unit vectors.
+fn as_one_layer(linear: &LinearHead, number: usize, manifest: &Manifest, state: &State) -> [Tensor; 2] {
     let double = |tensor: &Tensor| tensor.detach().to_kind(Kind::Double);
     let weights = Vec::from_iter(state.student.views.iter().map(double));
     let statistics = &state.statistics.for_rank(Rank(0)).student.map(double);
-    let logits =
-        |features: &Tensor| head::classify(classifier, features, &weights, &mut FrozenNorm { statistics });
+    let heads = LinearHeads::of(&manifest.recipe, linear);
+    let logits = |features: &Tensor| heads.logits(features, &weights, statistics).swap_remove(number);
 
-    let unit_vectors = Tensor::eye(width, (Kind::Double, Device::Cpu));
-    let bias = logits(&unit_vectors.zeros_like()).get(0); // [classes]
-    let weight = (logits(&unit_vectors) - &bias).tr(); // [classes, width]
-    [weight, bias].map(|tensor| to_vec(&tensor.to_kind(Kind::Float).flatten(0, -1)))
-}
-
-fn expectation(run: &Path, manifest: &Manifest) -> String {
-    let lines = evaluations(run, &mut Warnings::default()).unwrap_or_default();
-    match lines.iter().find(|line| line.step == manifest.step) {
-        Some(line) => linear::accuracy(line),
-        None => format!("its accuracy at step {} was not measured", manifest.step),
-    }
+    let width = |has_patches: bool| manifest.recipe.model.feature_width() * (1 + i64::from(has_patches));
+    let own = linear.heads().nth(number).is_some_and(|head| head.has_patches);
+    let unit_vectors = Tensor::eye_m(width(own), width(linear.patches), (Kind::Double, Device::Cpu));
+    let bias = logits(&unit_vectors.narrow(0, 0, 1).zeros_like()).get(0); // [classes]
+    let weight = (logits(&unit_vectors) - &bias).tr(); // [classes, inputs]
+    [weight, bias].map(|tensor| tensor.to_kind(Kind::Float).contiguous())
 }

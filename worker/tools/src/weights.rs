@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use m2t_data::labels::class_list::ClassList;
 use m2t_encoder::model::to_vec;
 use m2t_encoder::state;
 use m2t_weights::export::{Export, ExportScope, Exported, Head, PreparedModel, export};
@@ -64,12 +65,12 @@ impl ExportOptions {
             self.export.run.display()
         );
         let of_encoder = Export {
-            run: trained.encoder,
+            run: trained.encoder.clone(),
             side: Some(trained.side),
-            pixels: self.export.pixels.or(Some(trained.pixels)),
+            pixels: self.export.pixels.or(Some(trained.pixels())),
             ..self.export.clone()
         };
-        m2t_weights::export::export_classifier(&of_encoder, |_| Ok(trained.head))
+        m2t_weights::export::export_classifier(&of_encoder, |_| Ok(trained.head()))
     }
 
     fn prepare(&self) -> anyhow::Result<PreparedModel> {
@@ -113,12 +114,15 @@ impl ExportOptions {
         let unlabelled = pool.map(|pool| labels.unlabelled(&source, pool)).transpose()?;
         let (classifier, summary) = labels.fit(&source, unlabelled.as_ref())?;
 
-        let head = Head {
-            weight: to_vec(&classifier.weight.flatten(0, -1)),
-            bias: to_vec(&classifier.bias),
-            expectation: summary.sentence(),
-            classes: summary.classes,
+        let [weight, bias] =
+            [&classifier.weight, &classifier.bias].map(|values| to_vec(&values.flatten(0, -1)));
+        let index = &labels.images.index;
+        let classes = if index.classes().eq(&summary.classes) {
+            index.class_list()
+        } else {
+            ClassList::new(&Vec::from_iter(summary.classes.iter().map(String::as_str)), &[])
         };
+        let head = Head::of_classes(&classes, &weight, &bias, summary.sentence());
         Ok((
             head,
             source

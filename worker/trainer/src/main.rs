@@ -135,10 +135,10 @@ enum Command {
         #[command(flatten)]
         of: ClassifyOptions,
         /// Number of neighbours that vote
-        #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+        #[arg(long, default_value_t = KnnSettings::USUAL.k, value_parser = clap::value_parser!(u32).range(1..=10_000))]
         k: u32,
         /// Temperature T: a neighbour's vote has the weight exp(cosine / T)
-        #[arg(long, default_value_t = 0.07, value_parser = positive)]
+        #[arg(long, default_value_t = KnnSettings::USUAL.temperature, value_parser = positive)]
         temperature: f64,
     },
     /// Classify held-out images by ridge regression from features to classes, or measure the mIoU on masks; prints a line of JSON
@@ -182,6 +182,9 @@ enum Command {
     /// Print the features of some images as a line of JSON, for `m2t report`
     #[command(hide = true)]
     SampleFeatures { request: String },
+    /// Test the head of a linear evaluation on further sets, for `m2t eval`
+    #[command(hide = true)]
+    TestHead(m2t_tools::test_head::TestHeadOptions),
     /// Print whether pretrained weights give finite features in float16
     #[command(hide = true)]
     FitsFloat16 { source: PathBuf, pixels: u32 },
@@ -210,6 +213,7 @@ fn main() -> ExitCode {
             | Command::Features(_)
             | Command::Choose(_)
             | Command::Predict(_)
+            | Command::TestHead(_)
     );
     let is_passed_on = is_typed || matches!(arguments.command, Command::Digest { .. });
     let name = match m2t_program::log::format() {
@@ -284,6 +288,11 @@ fn run(command: Command) -> anyhow::Result<()> {
             predicted if options.json => print_json(&predicted),
             predicted => Ok(writeln!(Messages, "{predicted}")?),
         },
+        Command::TestHead(options) => Ok(writeln!(
+            Results,
+            "{}",
+            m2t_tools::test_head::test(&options)?.join("\n")
+        )?),
         Command::FitsFloat16 { source, pixels } => print_json(&precision::fits_float16(&source, pixels)?),
         Command::SampleFeatures { request } => {
             print_json(&sample_features::compute(&serde_json::from_str(&request)?)?)

@@ -1,4 +1,4 @@
-//! Compares the published linear heads with PyTorch's own layers, on the same features of a frozen encoder.
+//! Compares the published linear heads and a grid of heads with PyTorch's own layers, on the same features of a frozen encoder.
 //!
 //! The trainer trains each head on generated images with two ranks, up to its last published epoch. A Python
 //! client (`clients/linear_head.py`) trains it on the same features, and classifies the same held-out images.
@@ -58,6 +58,77 @@ fn both_published_heads_come_out_as_in_pytorch() {
     println!("{said}{}", String::from_utf8_lossy(&ended.stderr));
     assert!(ended.status.success(), "the client disagrees");
     assert_eq!(said.matches("top-1").count(), 2, "{said}");
+}
+
+#[test]
+fn each_head_of_a_grid_agrees_with_pytorch_in_float64() {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients/head_grid.py");
+    let Some(mut client) = python::python(&script) else {
+        return;
+    };
+    let sets = [
+        "arch=vit_tiny",
+        "pixels=32",
+        "dtype=float64",
+        "batch=32",
+        "steps=3",
+        "kept_out=1",
+        "linear.classes=8",
+        "linear.digest=made",
+    ];
+    let recipe = resolve(
+        RecipeSource::Preset("linear_grid"),
+        &sets.map(str::to_owned),
+        Some(WORLD),
+    )
+    .unwrap();
+    let grid = recipe.training.linear.as_ref().unwrap();
+    let ranks: Vec<Rank> = (0..WORLD).map(Rank).collect();
+    let mut state = State::initial(
+        &recipe,
+        &StateSpec::of(&recipe, None).unwrap(),
+        &ranks,
+        Device::Cpu,
+    );
+
+    // The features are given, so any encoder serves.
+    let probe = LinearProbe::new(&recipe, grid, encoder().1);
+    let mut trainer = Trainer::new(
+        &recipe,
+        &ranks,
+        &mut state,
+        &probe,
+        Arc::new(SingleDevice::default()),
+    );
+    let schedule = recipe.plan(N_SAMPLES).unwrap().schedule;
+    let shape = [3, i64::from(WORLD), BATCH_PER_RANK];
+    let options = (Kind::Double, Device::Cpu);
+    tch::manual_seed(0);
+    let features = Tensor::randn([&shape[..], &[384]].concat(), options) * Tensor::rand([384], options) + 2.0;
+    let right = Tensor::randint(CLASSES.into(), shape, (Kind::Int64, Device::Cpu));
+    for step in 0..3 {
+        let of_rank =
+            |rank: &Rank| Vec::from([&features, &right].map(|all| all.get(step).get(rank.0.into())));
+        let batch = Vec::from_iter(ranks.iter().map(of_rank));
+        trainer.step(&batch, &schedule, StopRequest::Continue).unwrap();
+    }
+
+    let statistics = &state.statistics.for_rank(Rank(0)).student;
+    let logits = Tensor::stack(&probe.logits(&state, statistics, &features.get(0).get(0)), 0);
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("grid.safetensors");
+    write(
+        &file,
+        &[("features", features), ("labels", right), ("logits", logits)],
+    );
+
+    let ended = client.arg(file).output().expect("Python runs");
+    let said = String::from_utf8_lossy(&ended.stdout);
+    assert!(
+        said.contains("24 heads agree"),
+        "{said}{}",
+        String::from_utf8_lossy(&ended.stderr)
+    );
 }
 
 fn encoder() -> (Recipe, Encoder) {
@@ -147,7 +218,7 @@ fn train(folder: &Path, head: &str) -> PathBuf {
     let (images, held_out_classes) = images(N_HELD_OUT, &mut stream);
     let held_out = probe.encoder.features(&images);
     let statistics = &state.statistics.for_rank(Rank(0)).student;
-    let logits = probe.logits(&state, statistics, &held_out);
+    let logits = probe.logits(&state, statistics, &held_out).remove(0);
     let mut accuracy = Accuracy::none(logits.size()[1] as u32);
     accuracy.add(&logits, &held_out_classes);
     let accuracy = accuracy.total();
@@ -184,6 +255,7 @@ fn write(file: &Path, tensors: &[(&str, Tensor)]) {
         let shape = tensor.size().iter().map(|&side| side as usize).collect();
         let dtype = match tensor.kind() {
             Kind::Int64 => Dtype::I64,
+            Kind::Double => Dtype::F64,
             _ => Dtype::F32,
         };
         (*name, TensorView::new(dtype, shape, bytes).unwrap())

@@ -31,7 +31,7 @@ use crate::storage::volume::Volume;
 /// Number of files whose sizes are compared, evenly spread over the index.
 const SAMPLED: u64 = 4096;
 /// Changes whenever a new version finds other images in a folder. Older indices are then not used.
-const RULES: &[u8] = b"7";
+const RULES: &[u8] = b"8";
 /// Age after which an unused index is removed.
 const UNUSED: Duration = Duration::from_secs(90 * 24 * 3600);
 /// Age after which a partial file of a killed process is removed.

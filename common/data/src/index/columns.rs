@@ -8,6 +8,8 @@
 //!   paths                             relative to the class folder
 //!   folders, stamps                   cached index: each folder or archive that was read, and its times then
 //!   shards                            pack: the first sample of each shard
+//! unless it is that of a pack without one:
+//!   legend                            the name of each label, if the data states its labels' numbers
 //! unless it is a pack's, also:
 //!   names                             the selected folder, the held-out one, and two paths for each holder
 //!   places                            where each sample lies, if it is not the file CLASS/PATH
@@ -39,12 +41,13 @@ use section::{Numbers, Texts, take};
 
 pub(crate) use draft::{DraftFile, IndexDraft};
 
-/// Each ends with the version of the layout. Packs have version 1, which must stay readable. Version 3 is only cached.
+/// Each ends with the version of the layout. Packs have version 1, or 2 with a legend, which must stay readable. Version 4 is only cached.
 const MAGIC_OF_PACKS: [u8; 16] = *b"m2tindex\x01\0\0\0\0\0\0\0";
-const MAGIC: [u8; 16] = *b"m2tindex\x03\0\0\0\0\0\0\0";
+const MAGIC_OF_PACKS_WITH_LEGEND: [u8; 16] = *b"m2tindex\x02\0\0\0\0\0\0\0";
+const MAGIC: [u8; 16] = *b"m2tindex\x04\0\0\0\0\0\0\0";
 const CHECKSUM: Range<usize> = 16..48;
 const SECTIONS_OF_PACKS: usize = 8;
-const SECTIONS: usize = 11;
+const SECTIONS: usize = 12;
 /// The header up to the lengths of the sections.
 const HEADER: usize = CHECKSUM.end + 32 + 8;
 /// The texts in `names` before those of the holders.
@@ -65,6 +68,7 @@ pub(crate) struct IndexColumns {
     folders: Texts,
     stamps: Bytes,
     shards: Numbers,
+    legend: Texts,
     names: Texts,
     places: Bytes,
     pub(super) known: PathSet,
@@ -98,6 +102,7 @@ impl IndexColumns {
         let header = take(&mut rest, HEADER as u64).ok_or("it ends within its header")?;
         let n_sections = match header.first_chunk() {
             Some(&MAGIC_OF_PACKS) => SECTIONS_OF_PACKS,
+            Some(&MAGIC_OF_PACKS_WITH_LEGEND) => SECTIONS_OF_PACKS + 1,
             Some(&MAGIC) => SECTIONS,
             _ => return Err("it is not an index of this version of m2t"),
         };
@@ -129,6 +134,7 @@ impl IndexColumns {
             folders,
             stamps,
             shards,
+            legend,
             names,
             places,
             known,
@@ -146,11 +152,8 @@ impl IndexColumns {
             folders: Texts::parse(folders)?,
             stamps,
             shards: Numbers::parse(shards)?,
-            names: if names.is_empty() {
-                Texts::default()
-            } else {
-                Texts::parse(names)?
-            },
+            legend: Texts::parse_optional(legend)?,
+            names: Texts::parse_optional(names)?,
             places,
             known: PathSet(known),
             bytes,
@@ -240,6 +243,12 @@ impl IndexColumns {
 
     pub(crate) fn classes(&self) -> impl ExactSizeIterator<Item = &str> {
         (0..self.classes.len()).map(|class| str::from_utf8(self.classes.get(class)).expect("as parsed"))
+    }
+
+    /// Returns the name of each label; none unless the data states the numbers of its classes.
+    pub(crate) fn legend(&self) -> Vec<String> {
+        let name = |label| String::from_utf8_lossy(self.legend.get(label)).into_owned();
+        (0..self.legend.len()).map(name).collect()
     }
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = EntryRef<'_>> {

@@ -1,7 +1,6 @@
 //! The held-out images of evaluations: where they are, and whether their classes are those of the training
 //! images.
 
-use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
@@ -11,6 +10,7 @@ use m2t_common::recipe::{EvaluationMode, Recipe};
 use m2t_labels::part_name::held_out_among;
 
 use super::inventory::Inventory;
+use super::matching::Matching;
 use super::{About, Index, Opener, few_labels, run_lists};
 use crate::base::FileKind;
 use crate::base::cache::Cache;
@@ -48,6 +48,16 @@ pub enum HeldOutError {
         class: String,
         with: PathBuf,
         without: PathBuf,
+    },
+    #[error(
+        "{train} has {} classes and {held_out} has {}, so their numbers may mean different classes; hint: name the labels \
+         of shards in a classnames.txt beside them, or give both sets class folders with the same names",
+        counts[0], counts[1]
+    )]
+    OtherNumbers {
+        train: PathBuf,
+        held_out: PathBuf,
+        counts: [u32; 2],
     },
     #[error("the held-out images cannot be used")]
     Index(#[from] IndexError),
@@ -123,7 +133,7 @@ impl Judges {
         place: Option<PathBuf>,
     ) -> Result<Option<Index>, HeldOutError> {
         let opener = opener.without(&train.about.annotations);
-        let evaluate_on = &recipe.run.evaluate_on;
+        let evaluate_on = &test_sets(recipe)[0];
         let with_others = |first| of_all_paths(first, train, evaluate_on, opener);
         let is_pretraining = recipe.training.linear.is_none();
 
@@ -143,10 +153,10 @@ impl Judges {
             Self::Apart => {
                 let place = place.map_or_else(|| with_others(folder(train, evaluate_on)), Ok)?;
                 let held_out = opener.held_out().with_masks_like(train).open(&place)?.labelled();
-                if !is_benchmark(recipe, train, &held_out) {
-                    require_known_classes(train, &held_out)?;
+                if is_benchmark(recipe, train, &held_out) {
+                    return Ok(Some(held_out));
                 }
-                Ok(Some(held_out))
+                Matching::new(train, &held_out).checked().map(Some)
             }
         }
     }
@@ -159,6 +169,28 @@ pub fn of_run(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<In
         EvaluationMode::Off => Ok(None),
         _ => Judges::of(recipe, train).open(recipe, train, cache),
     }
+}
+
+/// Returns the places of the sets that get an accuracy each. Only a linear evaluation can have several.
+pub fn test_sets(recipe: &Recipe) -> Vec<PathBuf> {
+    match recipe.training.linear {
+        Some(_) => Location::paths_of(&recipe.run.evaluate_on),
+        None => vec![recipe.run.evaluate_on.clone()],
+    }
+}
+
+/// Opens the [`test_sets`] after the first, which [`of_run`] opens.
+pub fn further(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Vec<Index>, HeldOutError> {
+    let places = test_sets(recipe).into_iter().skip(1);
+    places
+        .map(|place| test_set(&folder(train, &place)?, train, cache))
+        .collect()
+}
+
+/// Opens labelled images on which a classifier of the classes of `train` is tested.
+pub fn test_set(place: &Path, train: &Index, cache: &Cache) -> Result<Index, HeldOutError> {
+    let held_out = Opener::new(cache).held_out().open(place)?.labelled();
+    Matching::new(train, &held_out).checked()
 }
 
 /// Opens the images on which an online probe is tested. It learns the labels of `train`, so no part of that can serve.
@@ -180,8 +212,7 @@ pub fn is_default(recipe: &Recipe) -> bool {
 /// Whether a pretraining names labelled images that share no class with `train`, whose folders may only be its sources.
 fn is_benchmark(recipe: &Recipe, train: &Index, labelled: &Index) -> bool {
     let is_named = recipe.training.linear.is_none() && !is_default(recipe);
-    let known = BTreeSet::from_iter(train.classes().filter(|class| !class.is_empty()));
-    is_named && labelled.has_labels() && !labelled.classes().any(|class| known.contains(class))
+    is_named && labelled.has_labels() && !Matching::new(train, labelled).shares_a_class()
 }
 
 /// Like [`folder`], for a `train` without labels. By default it also finds a folder that is called `labelled`.
@@ -259,14 +290,10 @@ fn of_all_paths(
 
 /// Warns of held-out images that would make the others unusable.
 fn can_join(path: &Path, train: &Index, opener: Opener<'_>) -> Result<bool, IndexError> {
-    let known = BTreeSet::from_iter(train.classes());
     let problem = match opener.held_out().open(path) {
         Err(error @ (IndexError::Bucket(_) | IndexError::Store(_))) => return Err(error),
         Err(error) => error.to_string(),
-        Ok(images) => match images
-            .classes()
-            .find(|class| !class.is_empty() && !known.contains(class))
-        {
+        Ok(images) => match Matching::new(train, &images).unknown().first() {
             Some(class) if train.has_labels() => format!("no training image has the class {class}"),
             _ => return Ok(true),
         },
@@ -389,30 +416,6 @@ pub fn require_labels(index: &Index) -> Result<(), HeldOutError> {
     } else {
         Err(HeldOutError::NoLabels(index.root().to_owned()))
     }
-}
-
-/// The held-out images may lack rare classes, as long as they have two.
-pub fn require_known_classes(train: &Index, held_out: &Index) -> Result<(), HeldOutError> {
-    require_labels(train)?;
-    if held_out.n_class_folders() == 0 {
-        return Err(HeldOutError::NoLabels(held_out.root().to_owned()));
-    }
-
-    let lacking = (!held_out.has_labels()).then_some((train, held_out));
-    for (with, without) in lacking.into_iter().chain([(held_out, train)]) {
-        let known: BTreeSet<&str> = without.classes().collect();
-        if let Some(class) = with
-            .classes()
-            .find(|class| !class.is_empty() && !known.contains(class))
-        {
-            return Err(HeldOutError::OtherClasses {
-                class: class.to_owned(),
-                with: with.root().to_owned(),
-                without: without.root().to_owned(),
-            });
-        }
-    }
-    Ok(())
 }
 
 /// Finds the folder or archive `evaluate_on`, which is relative to the images of `train`.

@@ -8,6 +8,8 @@
 //! class n01440764
 //! 13697 n01440764_10026.JPEG
 //! ```
+//! Version 2 begins with a line `label NAME` for each label, and is written only if the data states these.
+//!
 //! The file is gzip-compressed text in the order of the index: sizes in bytes, and paths relative to the
 //! class folder. A backslash, a control character or a byte that is not UTF-8 is written `\xHH`. Contents are
 //! not compared: folders with equal listings number the same samples and have equal [`Index::facts`].
@@ -24,9 +26,13 @@ use flate2::write::GzEncoder;
 use itertools::EitherOrBoth::{Both, Left, Right};
 use itertools::{Itertools, merge_join_by};
 
-use super::{DraftFile, Index, IndexColumns, IndexDraft};
+use super::{DraftFile, Index, IndexColumns, IndexDraft, IndexOrigin, Opener};
+use crate::base::cache::Cache;
+use crate::names::location::Location;
+use crate::storage::volume::Volume;
 
 const HEADER: &str = "m2t data listing 1";
+const HEADER_WITH_LEGEND: &str = "m2t data listing 2";
 
 #[derive(Debug, thiserror::Error)]
 pub enum ListingError {
@@ -51,7 +57,19 @@ pub fn encode(index: &Index) -> Vec<u8> {
 
 fn compress(index: &Index) -> io::Result<Vec<u8>> {
     let mut out = BufWriter::new(GzEncoder::new(Vec::new(), Compression::fast()));
-    writeln!(out, "{HEADER}")?;
+    let legend = index.columns.legend();
+    writeln!(
+        out,
+        "{}",
+        if legend.is_empty() {
+            HEADER
+        } else {
+            HEADER_WITH_LEGEND
+        }
+    )?;
+    for name in legend {
+        writeln!(out, "label {}", escape(name))?;
+    }
 
     let mut files = index.entries().peekable();
     for (number, class) in (0u32..).zip(index.classes()) {
@@ -64,9 +82,10 @@ fn compress(index: &Index) -> io::Result<Vec<u8>> {
     out.into_inner()?.finish()
 }
 
-/// Returns the names of a listing's classes, in the order of their numbers.
-pub fn classes(listing: &Path) -> Result<Vec<String>, ListingError> {
-    Ok(read(listing)?.classes().map(str::to_owned).collect())
+/// Returns the samples of a listing for their names and classes. Their files cannot be read.
+pub fn index(listing: &Path) -> Result<Index, ListingError> {
+    let folder = Location::of_folder(&Volume::default(), listing);
+    Ok(Opener::new(&Cache::none()).of_columns(folder, read(listing)?, IndexOrigin::Kept))
 }
 
 /// Describes in one sentence how `index` ("here") differs from a listing ("there"); `None` if they are equal.
@@ -115,7 +134,8 @@ pub(crate) fn read(path: &Path) -> Result<IndexColumns, ListingError> {
     let mut lines = BufReader::new(GzDecoder::new(BufReader::new(file))).split(b'\n');
 
     // Data that are not gzip at all belong to another kind of file, too.
-    if !matches!(lines.next(), Some(Ok(header)) if header == HEADER.as_bytes()) {
+    let headers = [HEADER, HEADER_WITH_LEGEND].map(str::as_bytes);
+    if !matches!(lines.next(), Some(Ok(header)) if headers.contains(&&*header)) {
         return Err(ListingError::Header(path.to_owned()));
     }
 
@@ -131,6 +151,12 @@ pub(crate) fn read(path: &Path) -> Result<IndexColumns, ListingError> {
 
 /// Parses a line after the header. The error is the reason for [`ListingError::Line`].
 fn take(draft: &mut IndexDraft, line: &[u8]) -> Result<(), &'static str> {
+    if let Some(name) = line.strip_prefix(b"label ") {
+        let name = unescape(name).and_then(|name| name.into_string().ok());
+        draft.legend.push(name.ok_or("the label's name is invalid")?);
+        return Ok(());
+    }
+
     let class = draft.classes.last_entry();
     if let Some(name) = line.strip_prefix(b"class ") {
         let name = unescape(name).and_then(|name| name.into_string().ok());

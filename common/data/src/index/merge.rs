@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use itertools::Itertools;
 use m2t_common::counted;
 use m2t_common::note::Note;
 use m2t_common::recipe::sampler::Sample;
@@ -38,22 +39,6 @@ impl Index {
             self.columns.entry(0).below.display()
         ));
         self.only(all.filter(has_class), note)
-    }
-
-    /// Returns these images with the numbers that `all` gives its classes, which must include theirs.
-    pub fn with_classes_of(&self, all: &Self) -> Self {
-        if self.classes().eq(all.classes()) {
-            return self.clone();
-        }
-
-        let mut rows = Rows::default();
-        for class in all.classes() {
-            rows.class(class);
-        }
-        for sample in (0..self.n_samples()).map(Sample) {
-            add(&mut rows, self, 0, sample);
-        }
-        assemble(rows, std::slice::from_ref(self), About::clone(&self.about))
     }
 
     /// Returns the index that these samples alone would have. `why` tells of the others.
@@ -103,6 +88,29 @@ pub(super) fn all(parts: &[Index]) -> Index {
 /// Returns an index of some samples of the `parts`, with other classes and names. It has the notes of all parts.
 pub(super) fn regroup(parts: &[Index], members: Vec<Member<'_>>) -> Index {
     let mut rows = Rows::default();
+    add_members(&mut rows, parts, members);
+
+    let mut about = joined(parts);
+    about.root = ".".into();
+    assemble(rows, parts, about)
+}
+
+/// Returns the `members` of the `parts` of `whole` with all classes of `known`, and so with their numbers.
+pub(super) fn in_classes_of(
+    known: &Index,
+    whole: &Index,
+    parts: &[Index],
+    members: Vec<Member<'_>>,
+) -> Index {
+    let mut rows = Rows::default();
+    for class in known.classes() {
+        rows.class(class);
+    }
+    add_members(&mut rows, parts, members);
+    assemble(rows, parts, About::clone(&whole.about))
+}
+
+fn add_members(rows: &mut Rows, parts: &[Index], members: Vec<Member<'_>>) {
     for member in members {
         let part = &parts[member.part];
         let row = Row {
@@ -113,10 +121,6 @@ pub(super) fn regroup(parts: &[Index], members: Vec<Member<'_>>) -> Index {
         };
         rows.rows.push(row);
     }
-
-    let mut about = joined(parts);
-    about.root = ".".into();
-    assemble(rows, parts, about)
 }
 
 fn joined(parts: &[Index]) -> About {
@@ -154,6 +158,11 @@ fn add(rows: &mut Rows, part: &Index, number: u32, sample: Sample) {
 
 fn assemble(rows: Rows, parts: &[Index], mut about: About) -> Index {
     let mut draft = rows.into_draft();
+    let legends = parts.iter().map(|part| part.columns.legend());
+    draft.legend = legends
+        .filter(|legend| !legend.is_empty())
+        .all_equal_value()
+        .unwrap_or_default();
     let places = std::mem::take(&mut draft.places);
     about.notes.append(&mut draft.notes);
 

@@ -132,14 +132,25 @@ impl<'a> Opener<'a> {
         let held_out = self.take_held_out_lists(&mut paths);
         let locations = Location::resolve_paths(paths, self.cache, self.known)?;
 
-        let parts: Vec<Index> = locations
+        let subsets = locations
+            .first()
+            .map(|first| first.subsets.clone())
+            .unwrap_or_default();
+        let parts = locations
             .into_iter()
-            .map(|location| self.open_one(location.with_annotations(self.annotations)))
-            .try_collect()?;
+            .map(|location| self.open_one(location.with_annotations(self.annotations)));
+        let parts: Vec<Index> = parts.try_collect().map_err(|error| match subsets.first() {
+            Some(subset) => subset.without_images(error),
+            None => error,
+        })?;
         let mut index = parts
             .into_iter()
             .exactly_one()
             .unwrap_or_else(|parts| merge::all(&parts.collect_vec()));
+
+        for subset in &subsets {
+            index = index.selected_by(subset)?;
+        }
 
         if let Some(joined) = m2t_bucket::data_paths::join_any(&held_out) {
             let about = Arc::make_mut(&mut index.about);

@@ -18,6 +18,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use itertools::Itertools;
 use m2t_common::note::Note;
 use m2t_common::protocol::machine::ListingProgress;
+use m2t_labels::class_list::ClassList;
 use m2t_system::parallel;
 
 use super::{IndexDraft, pack_annotations};
@@ -164,6 +165,12 @@ fn take_images(tree: &mut Tree, selection: &Selection) -> Result<IndexDraft, Ind
         draft.places = Vec::new();
     }
     draft.part.clone_from(&selection.folder);
+
+    draft.legend = std::mem::take(&mut tree.legend);
+    if draft.legend.is_empty() && !tree.classes.is_empty() {
+        let labels = draft.classes.keys().filter(|class| !class.is_empty());
+        draft.legend = ClassList::legend_of_numbers(labels.map(String::as_str));
+    }
     Ok(draft)
 }
 

@@ -14,7 +14,7 @@ use m2t_labels::{LabelFile, TableOptions, parse};
 use m2t_system::parallel;
 
 use super::layout::Selection;
-use super::tree::{DEVKIT, Entry, GROUND_TRUTH, KAGGLE_TABLE, Kind, META, TINY_TABLE, Tree};
+use super::tree::{CLASS_NAMES, DEVKIT, Entry, GROUND_TRUTH, KAGGLE_TABLE, Kind, META, TINY_TABLE, Tree};
 use crate::base::FileKind;
 use crate::base::error::IndexError;
 use crate::base::limits::MAX_TABLE;
@@ -29,6 +29,7 @@ pub(crate) const LABELS_NOTE: &str = "the classes ";
 const MAX_LABEL: u64 = 64;
 /// Tables are looked for in so many folders from the images' upwards. Kaggle has its table in the fifth.
 const SEARCHED_LEVELS: usize = 5;
+const LEVELS_OF_NAMES: usize = 2;
 const IMAGENET_PREFIX: &str = "ILSVRC2012_val_";
 const TINY_PREFIX: &str = "val_";
 
@@ -54,6 +55,7 @@ pub(crate) fn apply(tree: &mut Tree, selection: &Selection) -> Result<(), IndexE
         tree.notes.push(Note::Info(format!(
             "{LABELS_NOTE}of {n_labelled} are the numbers in their .cls files"
         )));
+        tree.legend = class_names(tree, &labels)?;
         for (image, class) in labels {
             tree.entries[image].kind = tree.labelled(&class.to_string());
         }
@@ -103,6 +105,22 @@ fn labels_beside(tree: &Tree, images: &[usize]) -> Result<Vec<(usize, u64)>, Ind
     Ok(read.into_iter().flatten().collect())
 }
 
+/// Returns the name of each of the numbers in `labels`; none without a file of names beside the shards or above their folder.
+fn class_names(tree: &mut Tree, labels: &[(usize, u64)]) -> Result<Vec<String>, IndexError> {
+    let Some(entry) = find_file(tree, labels[0].0, &[CLASS_NAMES.into()], LEVELS_OF_NAMES)? else {
+        return Ok(Vec::new());
+    };
+
+    let path = tree.describe(&entry);
+    let bytes = tree.read_small(&entry, MAX_TABLE)?;
+    let names = m2t_labels::lines(&path.display().to_string(), &bytes).map_err(IndexError::Table)?;
+    if let Some((_, label)) = labels.iter().find(|(_, label)| *label >= names.len() as u64) {
+        let problem = format!("they have no name for the label {label}");
+        return Err(IndexError::Labels { path, problem });
+    }
+    Ok(names)
+}
+
 fn find_table(tree: &mut Tree, images: &[usize]) -> Result<Option<Table>, IndexError> {
     let are_called = |prefix| {
         !images.is_empty()
@@ -111,14 +129,14 @@ fn find_table(tree: &mut Tree, images: &[usize]) -> Result<Option<Table>, IndexE
                 .all(|i| stem(&tree.entries[*i].path).starts_with(prefix))
     };
     if are_called(TINY_PREFIX) {
-        let table = find_file(tree, images[0], &[TINY_TABLE.into()])?;
+        let table = find_file(tree, images[0], &[TINY_TABLE.into()], SEARCHED_LEVELS)?;
         return table.map(|entry| read_table(tree, &entry, images)).transpose();
     }
     if !are_called(IMAGENET_PREFIX) {
         return Ok(None);
     }
 
-    let mut find = |names: &[PathBuf]| find_file(tree, images[0], names);
+    let mut find = |names: &[PathBuf]| find_file(tree, images[0], names, SEARCHED_LEVELS);
     let archive = find(&["tar.gz", "tar", "tgz"].map(|ending| Path::new(DEVKIT).with_extension(ending)))?;
     let files = find(&unpacked_paths(GROUND_TRUTH))?.zip(find(&unpacked_paths(META))?);
     let kaggle = find(&[KAGGLE_TABLE.into()])?;
@@ -157,8 +175,13 @@ fn unpacked_paths(name: &str) -> [PathBuf; 3] {
     ]
 }
 
-/// Finds the file with one of `names` that is nearest to an image: in the listing, or else above it on the disk.
-fn find_file(tree: &mut Tree, image: usize, names: &[PathBuf]) -> Result<Option<Entry>, IndexError> {
+/// Finds the file with one of `names` that is nearest to an image: in the listing, or else in `n_levels` folders on the disk.
+fn find_file(
+    tree: &mut Tree,
+    image: usize,
+    names: &[PathBuf],
+    n_levels: usize,
+) -> Result<Option<Entry>, IndexError> {
     let folder = tree.entries[image].folder();
     let tables = tree.entries.iter().filter(|entry| entry.kind == Kind::Table);
     let listed = tables.filter(|entry| names.iter().any(|name| entry.path.ends_with(name)));
@@ -168,7 +191,7 @@ fn find_file(tree: &mut Tree, image: usize, names: &[PathBuf]) -> Result<Option<
         return Ok(Some(entry));
     }
 
-    let folders = folders_upwards(tree);
+    let folders = folders_upwards(tree, n_levels);
     let paths = folders
         .iter()
         .flat_map(|folder| names.iter().map(move |name| folder.join(name)));
@@ -187,16 +210,14 @@ fn find_file(tree: &mut Tree, image: usize, names: &[PathBuf]) -> Result<Option<
 }
 
 /// Returns the tree's folder and those above it, as paths that may be joined to it.
-fn folders_upwards(tree: &Tree) -> Vec<PathBuf> {
+fn folders_upwards(tree: &Tree, n_levels: usize) -> Vec<PathBuf> {
     if tree.volume.remote(&tree.folder).is_some() {
-        return (0..SEARCHED_LEVELS)
-            .map(|level| "../".repeat(level).into())
-            .collect();
+        return (0..n_levels).map(|level| "../".repeat(level).into()).collect();
     }
 
     let top = std::path::absolute(tree.folder.join(".")).ok();
     let folders = top.iter().flat_map(|top| top.ancestors());
-    folders.take(SEARCHED_LEVELS).map(Path::to_owned).collect()
+    folders.take(n_levels).map(Path::to_owned).collect()
 }
 
 /// Reads a table as `m2t data arrange` does.

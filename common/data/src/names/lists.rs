@@ -24,6 +24,44 @@ pub(crate) struct List {
     pub(crate) faults: Vec<(String, &'static str)>,
 }
 
+/// A list whose lines are no files, and so select images of a data set by their names.
+#[derive(Debug)]
+pub(crate) struct Subset {
+    pub(crate) list: PathBuf,
+    pub(crate) names: Vec<PathBuf>,
+}
+
+impl Subset {
+    /// Returns `None` unless each line is only the name of an image, and none is a file.
+    pub(crate) fn of(list: &List, file: &Path) -> Option<Self> {
+        let names = Vec::from_iter(
+            list.faults
+                .iter()
+                .map(|(line, _)| PathBuf::from(line.replace('\\', "/"))),
+        );
+        let are_names = list.images.is_empty()
+            && !names.is_empty()
+            && names.iter().all(|name| is_image(name) && name.is_relative());
+        are_names.then(|| Self {
+            list: file.to_owned(),
+            names,
+        })
+    }
+
+    /// Names the list's own fault if there is nothing to select from.
+    pub(crate) fn without_images(&self, error: IndexError) -> IndexError {
+        match error {
+            IndexError::NoImage { .. } | IndexError::Ambiguous { .. } => IndexError::Table(format!(
+                "the list {} names {:?}, which is no file of an image; write the path of one on each line, or give the \
+                 data set with another --data",
+                self.list.display(),
+                self.names[0]
+            )),
+            other => other,
+        }
+    }
+}
+
 impl List {
     pub(crate) fn read(file: &Path) -> Result<Self, IndexError> {
         let bytes = std::fs::read(file).map_err(IndexError::unreadable(file))?;

@@ -7,6 +7,7 @@
 //! shards/train                    the archives shards/train.tar or shards/train-0000.tar, shards/train-0001.tar, …
 //! shards/train-{0000..0145}.tar   a pattern
 //! list.txt, 1.jpg                 images, as if they were alone in the deepest folder that has them all
+//! 1percent.txt                    names of images in the other paths, or else in the data set beside the list
 //! s3://bucket/shards/train        any of these in a bucket
 //! /a + /b                         several of these; see `m2t_bucket::data_paths`
 //! ```
@@ -26,7 +27,7 @@ use m2t_pictures::formats::is_image;
 
 use super::PathSet;
 use super::archive_name::ArchiveName;
-use super::lists::{self, List};
+use super::lists::{self, List, Subset};
 use crate::base::FileKind;
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
@@ -47,6 +48,8 @@ pub(crate) struct Location {
     pub(crate) labels: Arc<BTreeMap<PathBuf, String>>,
     /// The list that names them.
     pub(crate) list: Option<PathBuf>,
+    /// The lists that select among the images of all locations.
+    pub(crate) subsets: Vec<Arc<Subset>>,
     /// The path under which people know the top of the listing.
     pub(crate) top: PathBuf,
     /// The folder below the top that is meant.
@@ -79,10 +82,16 @@ impl Location {
     ) -> Result<Vec<Self>, IndexError> {
         let mut locations = Vec::new();
         let mut single = List::default();
+        let mut subsets = Vec::new();
         for path in paths {
             let is_file = !BucketUrl::is_meant(&path) && path.is_file();
             if is_file && lists::is_list(&path) {
                 let list = List::read(&path)?;
+                if let Some(subset) = Subset::of(&list, &path) {
+                    subsets.push(Arc::new(subset));
+                    continue;
+                }
+
                 let known = known.get(locations.len());
                 if known.is_none() || list.images.is_empty() {
                     list.check(&path)?;
@@ -96,6 +105,13 @@ impl Location {
         }
         locations.extend(named_files::location(single, None, known.get(locations.len())));
 
+        if let Some(first) = subsets.first() {
+            if locations.is_empty() {
+                let beside = m2t_system::folder_of(&first.list);
+                locations.push(Self::of_folder(&Volume::default(), beside));
+            }
+            locations[0].subsets = subsets;
+        }
         for (location, known) in locations.iter_mut().zip(known) {
             location.known = Some(known.clone());
         }
@@ -213,7 +229,7 @@ impl Location {
     }
 
     /// Returns the location of a whole folder.
-    fn of_folder(volume: &Volume, folder: &Path) -> Self {
+    pub(crate) fn of_folder(volume: &Volume, folder: &Path) -> Self {
         Self {
             volume: volume.clone(),
             folder: folder.to_owned(),
@@ -225,6 +241,7 @@ impl Location {
             files: Arc::default(),
             labels: Arc::default(),
             list: None,
+            subsets: Vec::new(),
         }
     }
 }

@@ -58,6 +58,8 @@ pub(crate) struct Tree {
     /// By the number in [`Kind::Labelled`].
     pub(crate) classes: Vec<String>,
     class_numbers: HashMap<String, u32>,
+    /// The name of each label, if the data states them.
+    pub(crate) legend: Vec<String>,
     /// By the number in [`Kind::Unreadable`].
     pub(crate) errors: Vec<IndexError>,
     /// The folders and files that the listing depends on, each with its times before it was read.
@@ -284,6 +286,8 @@ pub(crate) const KAGGLE_TABLE: &str = "LOC_val_solution.csv";
 pub(crate) const DEVKIT: &str = "ILSVRC2012_devkit_t12";
 pub(crate) const GROUND_TRUTH: &str = "ILSVRC2012_validation_ground_truth.txt";
 pub(crate) const META: &str = "meta.mat";
+/// Line N names the label N − 1 of WebDataset's shards, as CLIP Benchmark stores them.
+pub(crate) const CLASS_NAMES: &str = "classnames.txt";
 
 /// File in the output folder of each run. With `--data .`, that folder lies among the images.
 const MARK_OF_RUNS: &str = ".probe";
@@ -322,7 +326,9 @@ impl Kind {
         }
 
         let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
-        if [TINY_TABLE, KAGGLE_TABLE, GROUND_TRUTH, META].contains(&name) || name.starts_with(DEVKIT) {
+        if [TINY_TABLE, KAGGLE_TABLE, GROUND_TRUTH, META, CLASS_NAMES].contains(&name)
+            || name.starts_with(DEVKIT)
+        {
             Self::Table
         } else if name.ends_with(".cls") {
             Self::Label

@@ -108,7 +108,9 @@ impl Images {
     pub fn require_labels(&self, recipe: &Recipe) -> Result<(), UsageError> {
         held_out::require_labels(&self.index).map_err(|error| usage!("{error}"))?;
         match held_out::of_run(recipe, &self.index, &Cache::usual()) {
-            Ok(Some(_)) => Ok(()),
+            Ok(Some(_)) => held_out::further(recipe, &self.index, &Cache::usual())
+                .map(drop)
+                .map_err(UsageError::of),
             Ok(None) => refuse!("run.evaluate = \"off\" leaves nothing to evaluate; leave it out"),
             Err(HeldOutError::Missing(folder)) => refuse!(
                 "there are no held-out images: {} does not exist; name their folder, as in m2t eval --val DIR",

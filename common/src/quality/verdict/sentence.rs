@@ -8,7 +8,7 @@ use super::Stage;
 use super::comparison::{Change, Figure};
 use super::finding::Finding;
 use super::weighing::{Doubt, Outset, Weighing};
-use crate::quality::evaluation::{Method, NOT_MAP};
+use crate::quality::evaluation::{EvaluationLine, Method, NOT_MAP};
 use crate::recipe::{EncoderStatistics, EvaluationMode, WeightsOrigin, automatic};
 use crate::{Recipe, Step, counted};
 
@@ -55,6 +55,28 @@ pub fn without_evaluations(recipe: &Recipe, last_step: Step) -> String {
     clauses.extend(prospect(recipe, last_step));
     clauses.extend(images_like_masks(recipe));
     with_hint(&clauses, hint)
+}
+
+/// Returns the verdict on a run whose last step has this `result` by a `protocol` that did not measure its start.
+pub fn without_baseline(recipe: &Recipe, result: &EvaluationLine, protocol: &str) -> String {
+    let mut reached = format!(
+        "the {} reaches {:.1} % on {} held-out images ({protocol})",
+        recipe.result_name(),
+        100.0 * result.score(),
+        result.n_images
+    );
+    if let Some(context) = result.context {
+        reached += &format!(
+            ", where guessing gets {:.1} %",
+            100.0 * context.largest_class_share
+        );
+    }
+
+    let hint = format!(
+        "to compare it with {}, set run.evaluate in the next run",
+        start_name(recipe)
+    );
+    with_hint(&[reached], &hint)
 }
 
 pub(super) fn images_like_masks(recipe: &Recipe) -> Option<String> {

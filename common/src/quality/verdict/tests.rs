@@ -37,6 +37,7 @@ fn line(step: u64, encoder: EncoderKind, method: Method, n_correct: u64) -> Eval
         n_correct,
         n_correct5: 400,
         segmentation: None,
+        test: None,
         n_memory: 1000,
         duration: Duration::ZERO,
         context: None,

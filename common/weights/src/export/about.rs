@@ -128,6 +128,7 @@ fn metadata(subject: Subject<'_>) -> About {
     for (key, is_set) in [
         ("squeezed", view.framing.is_squeezed),
         ("preprocess", export.preprocess),
+        (Head::PATCHES_KEY, subject.has_patches()),
     ] {
         if is_set {
             about.insert(key, "true".to_owned());
@@ -149,7 +150,10 @@ fn metadata(subject: Subject<'_>) -> About {
     if let Some((library, config)) = subject.library_config() {
         about.extend([
             (family::CONFIG_KEY, config.to_string()),
-            (Head::WIDTH_KEY, subject.width().to_string()),
+            (
+                Head::WIDTH_KEY,
+                head.map_or(subject.width() as usize, Head::width).to_string(),
+            ),
         ]);
         own_names = Some(library.to_string());
         if let Some(form) = subject.in_source() {

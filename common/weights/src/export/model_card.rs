@@ -10,7 +10,8 @@ use m2t_common::quality::verdict::{self, Circumstances, Leading, Stage};
 use m2t_common::recipe::{EncoderKind, Length};
 use m2t_common::{Step, counted};
 use m2t_run_files::imported::{ImportRecord, model_name};
-use m2t_run_files::{MeasureSeries, MetricsLine, Warnings, evaluations};
+use m2t_run_files::results::{self, ResultRecord};
+use m2t_run_files::{MeasureSeries, MetricsLine, Warnings, evaluations, linear};
 
 use super::about::{card_beginning, card_body};
 use super::folder::CARD;
@@ -74,8 +75,8 @@ pub(super) fn of_model(subject: Subject<'_>, name: &str, blake3: &str) -> String
 /// Returns the card of a checkpoint. The run's files may be missing, because it may have been copied away from them.
 pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Path) -> String {
     let export = subject.export;
-    let run = m2t_run_files::checkpoints::run_of(checkpoint);
-    let imported = run.and_then(ImportRecord::of);
+    let run = linear::run_behind(checkpoint);
+    let imported = ImportRecord::of_checkpoint(checkpoint);
     let arch = manifest.recipe.model.name();
     let what = match export.what {
         ExportScope::Encoder => format!("the {} encoder, a {arch}", export.side().adjective(manifest)),
@@ -90,9 +91,10 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Pat
         "pretrained without labels by {method} with m2t {}",
         env!("CARGO_PKG_VERSION")
     );
-    let is_trained = imported.is_none() || manifest.step > Step(0);
+    let is_trained = manifest.step > Step(0) || (imported.is_none() && manifest.origin.is_some());
     let made = match &imported {
-        None => trained,
+        None if is_trained => trained,
+        None => "with imported weights that m2t has not trained".to_owned(),
         Some(from) if from.is_random() && is_trained => format!("{trained}, from random weights"),
         Some(from) if from.is_random() => "with random weights".to_owned(),
         Some(from) if is_trained => format!("{trained}, {}", began(from)),
@@ -109,7 +111,7 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Pat
 
     let file = file_name(export);
     let origin = origin_rows(manifest, imported.as_ref());
-    let results = run.and_then(|run| results(run, manifest, subject));
+    let results = run.and_then(|run| results(&run, manifest, subject));
     let results = results.unwrap_or_else(|| "The run's metrics were not beside the checkpoint.\n".to_owned());
     let mut remark = subject
         .head
@@ -283,21 +285,22 @@ fn results(run: &Path, manifest: &Manifest, subject: Subject<'_>) -> Option<Stri
         last_step: upto,
         ..Stage::Ended.into()
     };
-    lines.retain(|line| line.step <= upto);
+    let mut records = results::read(run, &mut skipped).unwrap_or_default();
+    records.retain(|record| record.step() <= upto);
     if upto == Step(0) && recipe.calibrates_baseline() {
-        // These weights were evaluated with other BatchNorm statistics.
+        // The run has evaluated these weights with other BatchNorm statistics.
         lines.clear();
+        records.retain(|record| record.state_digest.is_some());
     }
 
     // The evaluations of other states say nothing about this one.
-    let mut compared = lines.clone();
-    compared.retain(|line| [Step(0), upto].contains(&line.step));
-    let judgement = verdict::judge(&compared, &measures.history(recipe), recipe, circumstances);
+    lines.retain(|line| [Step(0), upto].contains(&line.step));
+    let judgement = verdict::judge(&lines, &measures.history(recipe), recipe, circumstances);
 
-    if lines.is_empty() && subject.defect.is_some() {
+    if records.is_empty() && subject.defect.is_some() {
         return metrics.map(|_| format!("{rows}\nThe loss does not show whether an encoder is healthy.\n"));
     }
-    if lines.is_empty() {
+    if records.is_empty() {
         let lack = "The run has no evaluations, so it is not known whether it made the encoder better; `m2t knn` \
                     evaluates a checkpoint.";
         let closeness = judgement
@@ -306,32 +309,45 @@ fn results(run: &Path, manifest: &Manifest, subject: Subject<'_>) -> Option<Stri
         return metrics.map(|_| format!("{}{rows}\n{lack}\n", closeness.unwrap_or_default()));
     }
 
-    let key = |line: &EvaluationLine| (line.encoder, line.encoder_name(recipe.result_name()), line.method);
-    let newest: BTreeMap<_, _> = lines.iter().map(|line| (key(line), line)).collect();
-    for ((_, encoder, method), line) in newest {
+    // A card names no folder, so the sizes tell the data sets apart.
+    let newest = records
+        .iter()
+        .map(|record| ((&record.protocol, &record.images), record));
+    for ResultRecord {
+        protocol,
+        evaluation: line,
+        ..
+    } in BTreeMap::from_iter(newest).into_values()
+    {
         let shares = match &line.segmentation {
             Some(masks) => vec![("mIoU", masks.miou)],
             None => vec![("top-1", line.top1), ("top-5", line.top5)],
         };
+        let method = line.method;
+        let encoder = line.encoder_name(recipe.result_name());
         for (name, share) in shares {
             let value = format!("{:.2} % of {} images", 100.0 * share, line.n_images);
-            rows += &format!("| {encoder}, {method}, {name} | {} | {value} |\n", line.step);
+            let how = format!("{}; {} training images", model_name(protocol), line.n_memory);
+            rows += &format!(
+                "| {encoder}, {method}, {name} | {} | {value} ({how}) |\n",
+                line.step
+            );
         }
     }
-    Some(worth(judgement.leading().as_ref(), manifest) + &rows)
+
+    let introduction = match judgement.leading() {
+        Some(comparison) => worth(&comparison, manifest),
+        None if upto == Step(0) => {
+            "This is the state before the first step: training has not changed it.\n\n".to_owned()
+        }
+        None if records.iter().any(|record| record.step() == upto) => String::new(),
+        None => format!("The state of step {upto} was not evaluated; `m2t knn` evaluates a checkpoint.\n\n"),
+    };
+    Some(introduction + &rows)
 }
 
 /// Returns a list that compares the checkpoint's teacher with what the run began with.
-fn worth(comparison: Option<&Leading>, manifest: &Manifest) -> String {
-    let Some(comparison) = comparison else {
-        return match manifest.step {
-            Step(0) => "This is the state before the first step: training has not changed it.\n\n".to_owned(),
-            step => {
-                format!("The state of step {step} was not evaluated; `m2t knn` evaluates a checkpoint.\n\n")
-            }
-        };
-    };
-
+fn worth(comparison: &Leading, manifest: &Manifest) -> String {
     let row = |(name, text): (&str, String)| format!("- {} {name}: {text}\n", comparison.method.label());
     let figures: String = comparison.rows().into_iter().map(row).collect();
     let judged = manifest.recipe.result_name();

@@ -27,6 +27,10 @@ pub(super) fn state_dict(
         return Ok(tensors);
     };
 
+    if subject.format.is_folder() && subject.misfit_of_head().is_some() {
+        return Err(ExportError::NoPatchClassifier(own));
+    }
+
     match library {
         Library::Timm { classifier, .. } => tensors.extend(head.tensors(classifier)),
         Library::Transformers {
@@ -42,7 +46,10 @@ pub(super) fn state_dict(
             for (name, _) in &mut tensors {
                 *name = format!("{}.{name}", config["model_type"].as_str().unwrap_or_default());
             }
-            tensors.extend(head.widened(n_classifier_inputs).tensors("classifier"));
+            tensors.extend(
+                head.widened(n_classifier_inputs * subject.width() as usize)
+                    .tensors("classifier"),
+            );
         }
     }
     Ok(tensors)

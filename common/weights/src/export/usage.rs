@@ -100,7 +100,9 @@ fn of_classifier(subject: Subject<'_>, head: &Head, file: &str) -> String {
     let logits = match subject.format {
         ExportFormat::Onnx => "session.run([\"logits\"], {\"images\": read(path)})[0]",
         ExportFormat::Transformers => "model.model(torch.from_numpy(read(path))).logits",
-        _ if matches!(subject.library(), Some(Library::Transformers { .. })) => {
+        _ if matches!(subject.library(), Some(Library::Transformers { .. }))
+            && subject.misfit().is_none() =>
+        {
             "model(torch.from_numpy(read(path))).logits"
         }
         _ => "model(torch.from_numpy(read(path)))",

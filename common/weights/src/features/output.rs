@@ -108,7 +108,7 @@ impl FeaturesOutput {
         }
 
         let mut about = self.about.clone();
-        about.insert("classes", Value::from_iter(index.classes()).to_string());
+        about.insert("classes", Value::from(index.class_list().outputs()).to_string());
         about.insert(FILES, Value::from_iter(files(index)).to_string());
         about.insert(SIZES, Value::from_iter(sizes(index)).to_string());
 
@@ -126,7 +126,10 @@ fn put_beside(format: FeaturesFormat, to: &Path, index: &Index) -> Result<(), Ou
 
     let header = numpy::header("<i8", &[index.n_samples() as usize]);
     put("labels.npy", &[header, labels(index)].concat())?;
-    put("classes.txt", (index.classes().join("\n") + "\n").as_bytes())?;
+    put(
+        "classes.txt",
+        (index.class_list().outputs().join("\n") + "\n").as_bytes(),
+    )?;
     if format == FeaturesFormat::NpyWithSizes {
         put(SIZES_BESIDE, (sizes(index).join("\n") + "\n").as_bytes())?;
     }
@@ -145,6 +148,7 @@ fn sizes(index: &Index) -> impl Iterator<Item = u64> {
 }
 
 fn labels(index: &Index) -> Vec<u8> {
-    let labels = index.entries().map(|entry| i64::from(entry.class));
+    let classes = index.class_list();
+    let labels = index.entries().map(|entry| i64::from(classes.label(entry.class)));
     labels.flat_map(i64::to_le_bytes).collect()
 }

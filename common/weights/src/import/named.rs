@@ -77,6 +77,10 @@ pub(super) fn undescribed(
     };
     let own = dicts.iter_mut().rfind(|(key, _)| *key == selection.taken.key);
     let all = own.map(|(_, all)| std::mem::take(all)).unwrap_or_default();
+    let request = &Request {
+        heads: request.heads.or(heads_of_moco(&all, &selection.taken.prefix)),
+        ..request.clone()
+    };
     let original = Original::selected(all, &selection);
 
     let mut found = read(
@@ -88,6 +92,15 @@ pub(super) fn undescribed(
     )?;
     found.warnings.extend(selection.warning(request));
     Ok(Some((found, blake3)))
+}
+
+/// MoCo v3 gives its ViT-S the twelve heads of a ViT-B.
+fn heads_of_moco(tensors: &SourceTensors, prefix: &str) -> Option<u32> {
+    let is_of_moco = ["base_encoder.", "momentum_encoder."]
+        .iter()
+        .any(|name| prefix.ends_with(name));
+    let width = tensors.get(&format!("{prefix}cls_token"))?.side(2);
+    (is_of_moco && [384, 768].contains(&width)).then_some(12)
 }
 
 /// `config` is null for a file without one.

@@ -14,9 +14,11 @@ use m2t_common::network::family::vit::TimmVit;
 pub(super) const PUBLISHED: [&str; 2] = ["student_encoder.", "teacher_encoder."];
 /// Prefixes in a state of m2t: both networks, and the optimizer's buffer.
 pub(super) const OWN: [&str; 3] = ["student.", "teacher.", "momentum."];
-/// Words in the names of the encoders that methods with two of them deliver, the strongest first: the teacher of DINO,
-/// and the network that BYOL and MoCo train.
-const DELIVERED: [&[&str]; 2] = [&["teacher"], &["online", "q", "query", "base"]];
+/// Words in the names of the encoders that methods with two of them deliver: the teacher of DINO, and the network that BYOL and MoCo
+/// train. A predictor tells these methods apart.
+const TEACHER: &[&str] = &["teacher"];
+const TRAINED: &[&str] = &["online", "q", "query", "base"];
+const PREDICTOR: &[&str] = &["predictor", "prediction"];
 /// Words in the names of the other encoder.
 const AUXILIARY: [&str; 9] = [
     "momentum", "target", "k", "key", "m", "ema", "moving", "average", "swa",
@@ -46,6 +48,8 @@ pub(super) struct Candidate {
     pub(super) kind: SourceKind,
     /// Blocks without a first convolution may be a decoder.
     has_stem: bool,
+    /// Whether its state dict has the predictor of BYOL.
+    has_predictor: bool,
 }
 
 #[derive(Default)]
@@ -65,6 +69,7 @@ pub(super) fn candidates(tensors: &SourceTensors, key: Option<&str>, request: &R
         prefix: prefix.to_owned(),
         kind,
         has_stem: kind != SourceKind::Encoder || names::has_stem(tensors, prefix),
+        has_predictor: has_predictor(tensors),
     };
 
     let mut found = Vec::new();
@@ -100,6 +105,7 @@ pub(super) fn vit_candidates(
     let candidate = |prefix: &str| Candidate {
         key: key.map(str::to_owned),
         prefix: prefix.to_owned(),
+        has_predictor: has_predictor(tensors),
         ..Candidate::default()
     };
     prefixes.map(candidate).collect()
@@ -119,9 +125,8 @@ pub(super) fn select(all: &[Candidate], request: &Request) -> Result<Option<Sele
     });
     prefer(&mut best, |one| one.key.is_none());
     if request.encoder_only {
-        for words in DELIVERED {
-            prefer(&mut best, |one| one.is_called(words));
-        }
+        prefer(&mut best, |one| one.is_called(TEACHER) != one.has_predictor);
+        prefer(&mut best, |one| one.is_called(TRAINED));
         prefer(&mut best, |one| !one.is_called(&AUXILIARY));
     }
 
@@ -137,6 +142,15 @@ pub(super) fn select(all: &[Candidate], request: &Request) -> Result<Option<Sele
             options_of(fitting.iter().copied(), request)
         ))),
     }
+}
+
+fn has_predictor(tensors: &SourceTensors) -> bool {
+    tensors.keys().any(|name| has_word(name, PREDICTOR))
+}
+
+fn has_word(name: &str, any: &[&str]) -> bool {
+    let mut words = name.split(|c: char| !c.is_alphanumeric());
+    words.any(|word| any.iter().any(|wanted| word.eq_ignore_ascii_case(wanted)))
 }
 
 /// Keeps the preferred candidates, if there are any.
@@ -186,9 +200,10 @@ impl Candidate {
     }
 
     fn is_called(&self, any: &[&str]) -> bool {
-        let names = self.key.iter().chain([&self.prefix]);
-        let mut words = names.flat_map(|name| name.split(|c: char| !c.is_alphanumeric()));
-        words.any(|word| any.contains(&word.to_lowercase().as_str()))
+        self.key
+            .iter()
+            .chain([&self.prefix])
+            .any(|name| has_word(name, any))
     }
 }
 

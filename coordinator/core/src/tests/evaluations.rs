@@ -21,6 +21,7 @@ pub(super) fn evaluation(step: u64, method: Method, n_correct: u64) -> Evaluatio
         n_correct,
         n_correct5: 9,
         segmentation: None,
+        test: None,
         n_memory: 24,
         duration: Duration::from_secs(1),
         context: None,

@@ -153,6 +153,7 @@ impl Machine {
                 n_correct: 1,
                 n_correct5: 2,
                 segmentation: None,
+                test: None,
                 n_memory: 2,
                 duration: Duration::ZERO,
                 context: None,

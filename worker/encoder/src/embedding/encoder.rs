@@ -46,6 +46,14 @@ impl Encoder {
         self.frozen.as_ref().map(FrozenEncoder::network)
     }
 
+    /// Appends the mean of a ViT's patch tokens to its features, if a head with `n_inputs` takes both.
+    pub fn widen_to(&mut self, n_inputs: i64) {
+        if let Some(frozen) = &mut self.frozen {
+            let model = &frozen.network().model;
+            frozen.has_patch_mean = model.is_vit() && n_inputs == 2 * model.feature_width();
+        }
+    }
+
     /// Returns the channels and the side of the feature map, if there is one.
     pub fn map_shape(&self) -> Option<[usize; 2]> {
         let parts = self.network()?.map_shapes(self.view.pixels);

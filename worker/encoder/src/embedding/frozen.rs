@@ -28,6 +28,8 @@ pub struct FrozenEncoder {
     activations: Kind,
     device: Device,
     projector: Option<Head>,
+    /// Whether the mean of the feature map follows the features.
+    pub(super) has_patch_mean: bool,
     /// How many images it computes at a time, if no bit of one depends on the others then.
     pub(super) exact_batch: Option<i64>,
 }
@@ -55,6 +57,7 @@ impl FrozenEncoder {
             device: state.device(),
             with_map: OnceLock::new(),
             projector: None,
+            has_patch_mean: false,
             exact_batch: None,
         }
     }
@@ -101,6 +104,7 @@ impl FrozenEncoder {
             device,
             with_map: OnceLock::new(),
             projector: None,
+            has_patch_mean: false,
             // So many share the time that it takes to rearrange the weights.
             exact_batch: is_published_vit.then_some(if kernels == CpuKernels::Libtorch { 1 } else { 8 }),
         })
@@ -156,13 +160,18 @@ impl FrozenEncoder {
     pub fn shape(&self) -> (i64, Kind) {
         let width = match self.projector {
             Some(head) => self.weights[head.last.bias.0].size()[0],
-            None => self.network().model.feature_width(),
+            None => self.network().model.feature_width() * (1 + i64::from(self.has_patch_mean)),
         };
         (width, self.activations)
     }
 
     /// Computes features [n, d] from images [n, 3, H, W] of any type on any device.
     pub fn features(&self, images: &Tensor) -> Tensor {
+        if self.has_patch_mean {
+            let [features, map] = self.features_and_map(images).expect("a ViT has a feature map");
+            return Tensor::cat(&[features, map.mean_dim([2, 3].as_slice(), false, None)], 1);
+        }
+
         let statistics = &self.statistics;
         let forward = |images: Tensor| self.forward(&images, &mut FrozenNorm { statistics });
         Tensor::cat(&Vec::from_iter(self.batches(images).into_iter().map(forward)), 0)

@@ -101,6 +101,8 @@ impl Evaluator {
             context: accuracy.context(&outcomes, copies),
             outcomes,
             folds: by_fold,
+            n_memory: self.n_known(),
+            test: None,
         })
     }
 

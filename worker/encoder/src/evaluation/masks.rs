@@ -9,13 +9,14 @@
 mod probe;
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use itertools::Itertools;
-use m2t_common::Recipe;
-use m2t_common::quality::evaluation::{ClassPixels, Segmentation};
+use m2t_common::quality::evaluation::{ClassPixels, Evaluation, Method, Segmentation};
 use m2t_common::recipe::sampler::{Permutation, Sample};
-use m2t_common::recipe::{Framing, RunConfig, USUAL_FOLDS};
+use m2t_common::recipe::{EncoderKind, Framing, RunConfig, USUAL_FOLDS};
+use m2t_common::{Recipe, Step};
 use m2t_data::Index;
 use m2t_data::annotated::{IGNORE, Label, Sampled};
 use m2t_data::duplicates::Sketch;
@@ -67,6 +68,32 @@ pub struct MaskScore {
     /// Held-out images with a pixel that counts.
     pub n_images: u64,
     pub n_training: u64,
+}
+
+impl MaskScore {
+    pub fn to_evaluation(
+        &self,
+        step: Step,
+        encoder: EncoderKind,
+        pixels: u32,
+        duration: Duration,
+    ) -> Evaluation {
+        Evaluation {
+            step,
+            encoder,
+            method: Method::Segmentation,
+            n_images: self.n_images,
+            n_correct: self.classes.iter().map(|class| class.n_correct).sum(),
+            n_correct5: self.n_correct5,
+            n_memory: self.n_training,
+            duration,
+            context: None,
+            pixels: Some(pixels),
+            outcomes: None,
+            segmentation: Some(self.segmentation.clone()),
+            test: None,
+        }
+    }
 }
 
 /// A sample of annotated images.

@@ -8,7 +8,8 @@ use itertools::Itertools;
 use m2t_common::recipe::sampler::{Permutation, Sample};
 use m2t_common::recipe::{EvaluationMode, Recipe, RunConfig, USUAL_FOLDS};
 use m2t_data::duplicates::Duplicates;
-use m2t_data::held_out::{self, HeldOutError, Judges, require_known_classes};
+use m2t_data::held_out::{self, HeldOutError, Judges};
+use m2t_data::matching::Matching;
 use m2t_data::{Cache, Index};
 
 use super::grouping::{Folders, Grouping, Member};
@@ -104,11 +105,12 @@ impl EvaluationSettings {
 impl Evaluator {
     /// Creates the evaluation of a run on `train`. `labelled` is what [`m2t_data::held_out::of_run`] has found.
     pub fn of_run(recipe: &Recipe, train: &Index, labelled: &Index) -> anyhow::Result<Self> {
-        let mut settings = EvaluationSettings::of(&recipe.run);
         if recipe.training.linear.is_some() {
-            settings.n_folds = 0;
+            let further = held_out::further(recipe, train, &Cache::usual())?;
+            return Self::of_head(&recipe.run, train, &[vec![labelled.clone()], further].concat());
         }
 
+        let mut settings = EvaluationSettings::of(&recipe.run);
         match Judges::of(recipe, train).with(recipe, train, labelled) {
             Judges::Apart => Self::new(settings, train, labelled),
             Judges::Within => {
@@ -133,6 +135,22 @@ impl Evaluator {
                 Ok(evaluator)
             }
         }
+    }
+
+    /// Creates the test of a linear head on one or more sets.
+    pub fn of_head(run: &RunConfig, train: &Index, test_sets: &[Index]) -> anyhow::Result<Self> {
+        let settings = EvaluationSettings {
+            n_folds: 0,
+            ..EvaluationSettings::of(run)
+        };
+        let mut each = test_sets
+            .iter()
+            .map(|set| Self::new(settings.clone(), train, set));
+        let first = each.next().context("a head needs a test set")??;
+        Ok(Self {
+            further: each.try_collect()?,
+            ..first
+        })
     }
 
     /// Creates the test of a run's online probe on all held-out images. The error is a clause that says why there is none.
@@ -160,11 +178,10 @@ impl Evaluator {
         }
     }
 
-    /// Fails if the held-out images have a class that the others lack.
+    /// Fails if the classes of the held-out images are not those of the others.
     pub fn new(settings: EvaluationSettings, train: &Index, held_out: &Index) -> anyhow::Result<Self> {
         let mut parts = [train.labelled(), held_out.labelled()];
-        require_known_classes(&parts[0], &parts[1])?;
-        parts[1] = parts[1].with_classes_of(&parts[0]);
+        parts[1] = Matching::new(&parts[0], &parts[1]).renumbered()?;
         let parts = settings.with_affordable_classes(parts);
 
         let [memory, mut held_out] =
@@ -189,6 +206,7 @@ impl Evaluator {
             n_folds: u64::from(n_folds).min(n) as usize,
             memory,
             held_out,
+            further: Vec::new(),
         })
     }
 

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::Path;
+use std::time::Instant;
 
 use anyhow::Context;
 use m2t_common::quality::evaluation::{Method, NOT_MAP, Segmentation};
@@ -112,12 +113,17 @@ impl MaskOptions {
             encoder.calibrate(indexes[0], Pass::alone())?;
         }
         let pixels = encoder.view.pixels;
+        let began = Instant::now();
         let mut pictures = Vec::new();
         let mut score = evaluator.evaluate(encoder, Pass::alone(), |image, predicted| {
             if self.pictures && (pictures.len() as u64) < N_PICTURED {
                 pictures.push(MaskPictures::of(image, predicted));
             }
         })?;
+        if let Some(side) = options.side().filter(|_| !self.pictures) {
+            let result = |step| score.to_evaluation(step, side, pixels, began.elapsed());
+            options.record(&options.run, &own.opened, None, result);
+        }
         drop(own);
 
         let mut against = None;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use m2t_common::network::Network;
 use m2t_common::protocol::machine::{DatasetInfo, ObjectVersions};
-use m2t_common::recipe::{EvaluationMode, Recipe, RecipeDigest, RunConfig, ValueRanges};
+use m2t_common::recipe::{EvaluationMode, LinearHead, Recipe, RecipeDigest, RunConfig, ValueRanges};
 use m2t_data::run_lists::{self, BoundData};
 use m2t_data::{Cache, Index, Opener, Versions, held_out, survey};
 use m2t_encoder::embedding::teacher::Teacher;
@@ -128,7 +128,15 @@ impl RunData {
             for note in run_lists::claim_notes(&index, lists) {
                 tracing::warn!("data folder {}: {note}", folder.display());
             }
-            Ok(Arc::new(index))
+
+            // A grid then trains alike on every form of a data set.
+            let is_grid = self
+                .recipe
+                .training
+                .linear
+                .as_ref()
+                .is_some_and(LinearHead::is_grid);
+            Ok(Arc::new(if is_grid { index.in_label_order() } else { index }))
         })
     }
 

@@ -9,15 +9,12 @@ use m2t_common::recipe::{EncoderKind, Recipe, WeightsOrigin};
 use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
 use m2t_encoder::embedding::teacher::Teacher;
-use m2t_encoder::embedding::{Embedder, Encoder, Pass, PassError};
+use m2t_encoder::embedding::{Embedder, Encoder, ImageSet, Pass, PassError};
 use m2t_encoder::evaluation::masks::MaskEvaluator;
-use m2t_encoder::evaluation::{Evaluator, Score};
+use m2t_encoder::evaluation::{Evaluator, Score, heads};
 use m2t_encoder::state::{State, StatisticsSet};
 
-use super::objective::{Candidates, Objective};
-
-/// The outcomes of more images would not fit into a message.
-const MOST_OUTCOMES: u64 = 200_000;
+use super::objective::{Candidates, Logits, Objective};
 
 /// The scores of one encoder at one size.
 struct Scored {
@@ -94,20 +91,7 @@ impl MaskEvaluation<'_> {
     fn figure(&self, kind: EncoderKind, encoder: &Encoder, pass: Pass<'_>) -> Result<Evaluation, PassError> {
         let began = Instant::now();
         let score = MaskEvaluator::agreed(self.evaluator, pass.group)?.evaluate(encoder, pass, |_, _| {})?;
-        Ok(Evaluation {
-            step: self.state.step,
-            encoder: kind,
-            method: Method::Segmentation,
-            n_images: score.n_images,
-            n_correct: score.classes.iter().map(|class| class.n_correct).sum(),
-            n_correct5: score.n_correct5,
-            n_memory: score.n_training,
-            duration: began.elapsed(),
-            context: None,
-            pixels: Some(encoder.view.pixels),
-            outcomes: None,
-            segmentation: Some(score.segmentation),
-        })
+        Ok(score.to_evaluation(self.state.step, kind, encoder.view.pixels, began.elapsed()))
     }
 }
 
@@ -134,10 +118,10 @@ impl StateEvaluation<'_> {
                 }
                 all
             }
-            Candidates::Classifier(encoder, judge) => vec![Scored {
+            Candidates::Classifiers(encoder, logits) => vec![Scored {
                 encoder,
                 pixels: Some(recipe.training.pixels),
-                scores: vec![evaluator.evaluate_head(&*judge, CenterCrop::of(recipe), pass)?],
+                scores: self.best_head(&*logits, pass)?,
             }],
         };
 
@@ -146,6 +130,35 @@ impl StateEvaluation<'_> {
             .into_iter()
             .flat_map(|scored| self.figures(scored, duration))
             .collect())
+    }
+
+    /// Tests the only head, or the one of a grid that is best on the training images that were kept out.
+    fn best_head(&self, logits: &Logits<'_>, pass: Pass<'_>) -> Result<Vec<Score>, PassError> {
+        let view = CenterCrop::of(self.recipe);
+        let mut choice = None;
+        if let Some(grid) = self
+            .recipe
+            .training
+            .linear
+            .as_ref()
+            .filter(|linear| linear.is_grid())
+        {
+            let plan = self
+                .recipe
+                .plan(self.train.n_samples())
+                .map_err(|error| PassError::Failed(error.into()))?;
+            let kept_out = ImageSet::all(self.train).pick(plan.sampler.kept_out());
+            choice = Some(heads::choose(grid, logits, &kept_out, view, pass)?);
+        }
+
+        let number = choice.as_ref().map_or(0, |choice| choice.head as usize);
+        let mut scores =
+            self.evaluator
+                .test_head(&|images| logits(images).swap_remove(number), view, pass)?;
+        for test in scores.iter_mut().flat_map(|score| &mut score.test) {
+            test.choice.clone_from(&choice);
+        }
+        Ok(scores)
     }
 
     fn own_encoders(
@@ -236,22 +249,14 @@ impl StateEvaluation<'_> {
     }
 
     fn figures(&self, scored: Scored, duration: Duration) -> impl Iterator<Item = Evaluation> {
-        // No verdict compares students.
-        let has_outcomes =
-            scored.encoder != EncoderKind::Student && self.evaluator.held_out.n_images() <= MOST_OUTCOMES;
-        scored.scores.into_iter().map(move |score| Evaluation {
-            step: self.state.step,
-            encoder: scored.encoder,
-            method: score.method,
-            n_images: score.counts.n_images,
-            n_correct: score.counts.n_correct,
-            n_correct5: score.counts.n_correct5,
-            n_memory: self.evaluator.n_known(),
-            duration,
-            context: Some(score.context),
-            pixels: scored.pixels,
-            outcomes: has_outcomes.then_some(score.outcomes),
-            segmentation: None,
+        scored.scores.into_iter().map(move |score| {
+            let mut evaluation =
+                score.into_evaluation(self.state.step, scored.encoder, scored.pixels, duration);
+            // No verdict compares students.
+            if scored.encoder == EncoderKind::Student && evaluation.method != Method::Linear {
+                evaluation.outcomes = None;
+            }
+            evaluation
         })
     }
 }

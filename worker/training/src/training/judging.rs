@@ -46,7 +46,11 @@ impl TrainingLoop<'_> {
         let n_references = recipe.baseline_sizes().len()
             + usize::from(self.teacher.is_some())
             + usize::from(recipe.calibrates_baseline());
-        let n_passes = 1 + if step == Step(0) { n_references as u64 } else { 0 };
+        let n_passes = match (&recipe.training.linear, self.evaluator) {
+            (Some(linear), Some(evaluator)) => evaluator.n_passes_of_head() + u64::from(linear.is_grid()),
+            _ if step == Step(0) => 1 + n_references as u64,
+            _ => 1,
+        };
         let of_classes = self.evaluator.map(|evaluator| StateEvaluation {
             evaluator,
             recipe,
@@ -64,7 +68,10 @@ impl TrainingLoop<'_> {
         });
         let n_passes =
             of_classes.map_or(0, |_| n_passes) + of_masks.as_ref().map_or(0, MaskEvaluation::n_passes);
-        let observer = &ProgressReporter::new(self, n_passes + u64::from(of_probe.is_some()));
+        let observer = &ProgressReporter::new(
+            self,
+            n_passes + of_probe.as_ref().map_or(0, ProbeEvaluation::n_passes),
+        );
         let pass = Pass { group, observer };
 
         // Masks come first, because the verdict follows k-NN whenever that is the newer result.

@@ -17,11 +17,11 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use m2t_common::Slice;
 use m2t_common::network::Network;
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::schedule::Rates;
 use m2t_common::recipe::{EncoderKind, Method, Recipe};
+use m2t_common::{Slice, Step};
 use m2t_data::Index;
 use m2t_data::loader::PrecomputedFeatures;
 use m2t_encoder::state::{State, StatisticsSet};
@@ -135,6 +135,7 @@ pub struct StepModel<'a> {
     pub student: &'a [Tensor],
     pub teacher: &'a [Tensor],
     pub statistics: &'a StatisticsSet,
+    pub step: Step,
     pub rates: Rates,
 }
 
@@ -231,6 +232,8 @@ fn scaled(x: &Tensor, factor: f64) -> Tensor {
 pub enum Candidates<'a> {
     /// Encoders of the state, by nearest neighbours and a linear probe.
     Encoders(&'static [EncoderKind]),
-    /// A classifier on such an encoder. It returns logits [n, classes] for images [n, 3, H, W].
-    Classifier(EncoderKind, Box<dyn Fn(&Tensor) -> Tensor + 'a>),
+    /// Classifiers on such an encoder. Each returns logits [n, classes] for images [n, 3, H, W].
+    Classifiers(EncoderKind, Box<Logits<'a>>),
 }
+
+pub type Logits<'a> = dyn Fn(&Tensor) -> Vec<Tensor> + 'a;

@@ -11,7 +11,7 @@ use m2t_common::Slice;
 use m2t_common::quality::evaluation::{Evaluation, Method};
 use m2t_common::recipe::{EncoderKind, Recipe};
 use m2t_encoder::embedding::{Encoder, Pass, PassError};
-use m2t_encoder::evaluation::Evaluator;
+use m2t_encoder::evaluation::{Evaluator, Score};
 use m2t_encoder::state::{OnlineProbe, State};
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, Handle, ReduceOp};
@@ -86,6 +86,10 @@ pub struct ProbeEvaluation<'a> {
 }
 
 impl ProbeEvaluation<'_> {
+    pub fn n_passes(&self) -> u64 {
+        self.evaluator.as_ref().map_or(1, Evaluator::n_passes_of_head)
+    }
+
     pub fn run(&self, pass: Pass<'_>) -> Result<Vec<Evaluation>, PassError> {
         let Self { recipe, state, .. } = *self;
         let began = Instant::now();
@@ -106,22 +110,19 @@ impl ProbeEvaluation<'_> {
         let statistics = state.statistics.of_rank_0(recipe.training.world, pass.group)?;
         let teacher = Encoder::of_state(recipe, state, EncoderKind::Teacher, &statistics);
         let logits = |images: &Tensor| self.probe.logits(&teacher.features(images));
-        let score = evaluator.evaluate_head(&logits, teacher.view, pass)?;
-
-        Ok(vec![Evaluation {
-            step: state.step,
-            encoder: EncoderKind::Teacher,
+        let score = Score {
             method: Method::Online,
-            n_images: score.counts.n_images,
-            n_correct: score.counts.n_correct,
-            n_correct5: score.counts.n_correct5,
-            n_memory: evaluator.n_known(),
-            duration: began.elapsed(),
-            context: Some(score.context),
-            pixels: Some(recipe.training.pixels),
-            outcomes: None,
-            segmentation: None,
-        }])
+            test: None,
+            ..evaluator.test_head(&logits, teacher.view, pass)?.swap_remove(0)
+        };
+
+        let pixels = Some(recipe.training.pixels);
+        Ok(vec![score.into_evaluation(
+            state.step,
+            EncoderKind::Teacher,
+            pixels,
+            began.elapsed(),
+        )])
     }
 }
 

@@ -52,16 +52,17 @@ impl Part {
     }
 }
 
-/// Returns the frozen layers, the encoder, the projector and the rest, for the step that begins at `step`. Neighbours that are updated alike are one
+/// Returns the frozen layers, the encoder, the projector the heads of a grid and the rest, for the step that begins at `step`. Neighbours that are updated alike are one
 /// part, which needs fewer kernels. The positions are those of [`StateSpec::trained`].
 pub fn parts(spec: &StateSpec, warm_start: &WarmStart, projector_share: f64, step: Step) -> Vec<Part> {
     let n_unfrozen = step.0.saturating_sub(warm_start.frozen_steps);
-    let ends = [
+    let mut ends = vec![
         (spec.first_layers(warm_start), None, n_unfrozen),
         (spec.encoder, warm_start.share_at(step), n_unfrozen),
         (spec.teacher, Some(projector_share), step.0),
-        (spec.layout.prefix(), Some(1.0), step.0),
     ];
+    ends.extend(spec.grid.iter().map(|&(end, rate)| (end, Some(rate), step.0)));
+    ends.push((spec.layout.prefix(), Some(1.0), step.0));
 
     let mut parts: Vec<Part> = Vec::new();
     for (end, share, n_earlier_updates) in ends {

@@ -367,6 +367,7 @@ impl<'a> Trainer<'a> {
             student: &student,
             teacher: pass.teacher,
             statistics: pass.statistics,
+            step: self.state.step,
             rates: at.at(self.state.step),
         };
 

@@ -9,7 +9,9 @@ use std::path::PathBuf;
 use m2t_common::note::Note;
 
 use super::section::{Numbers, Texts, starts};
-use super::{CHECKSUM, IndexColumns, MAGIC, MAGIC_OF_PACKS, SECTIONS, SECTIONS_OF_PACKS};
+use super::{
+    CHECKSUM, IndexColumns, MAGIC, MAGIC_OF_PACKS, MAGIC_OF_PACKS_WITH_LEGEND, SECTIONS, SECTIONS_OF_PACKS,
+};
 use crate::base::Times;
 use crate::names::PathSet;
 use crate::storage::place::{Holder, Place};
@@ -25,6 +27,8 @@ pub(crate) struct IndexDraft {
     pub(crate) notes: Vec<Note>,
     /// The sorted files of each class. Images without class folders belong to one class without a name.
     pub(crate) classes: BTreeMap<String, Vec<DraftFile>>,
+    /// See [`IndexColumns::legend`]. The fingerprint does not cover it.
+    pub(crate) legend: Vec<String>,
     /// Each folder, relative to the root, with its times before it was read.
     pub(crate) folders: Vec<(PathBuf, Times)>,
     /// First sample of each shard.
@@ -50,7 +54,8 @@ impl IndexDraft {
         let fingerprint = self.fingerprint().expect("a hasher accepts all bytes");
         let (magic, n_sections) = match self.shards.is_empty() {
             true => (MAGIC, SECTIONS),
-            false => (MAGIC_OF_PACKS, SECTIONS_OF_PACKS),
+            false if self.legend.is_empty() => (MAGIC_OF_PACKS, SECTIONS_OF_PACKS),
+            false => (MAGIC_OF_PACKS_WITH_LEGEND, SECTIONS_OF_PACKS + 1),
         };
 
         let mut out = [&magic[..], &[0; 32], &fingerprint, &self.walked_at.to_le_bytes()].concat();
@@ -116,6 +121,7 @@ impl IndexDraft {
             Texts::encode(self.folders.iter().map(|(path, _)| path.as_os_str().as_bytes())),
             stamps.flat_map(i64::to_le_bytes).collect(),
             Numbers::encode(self.shards),
+            Texts::encode(self.legend.iter().map(String::as_bytes)),
             Texts::encode(names.map(|name| name.as_os_str().as_bytes())),
             places,
             self.known.0.into(),

@@ -52,6 +52,14 @@ impl Texts {
         section
     }
 
+    /// Takes a missing section for an empty table.
+    pub(super) fn parse_optional(blob: Bytes) -> Option<Self> {
+        if blob.is_empty() {
+            return Some(Self::default());
+        }
+        Self::parse(blob)
+    }
+
     pub(super) fn parse(mut blob: Bytes) -> Option<Self> {
         let n_bytes = blob.try_get_u64_le().ok()?.checked_mul(8)?;
         let ends = Numbers::parse(take(&mut blob, n_bytes)?)?;

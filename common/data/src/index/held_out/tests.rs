@@ -171,14 +171,16 @@ fn a_class_that_one_folder_lacks_is_named() {
             "the class emu has a folder in",
         ),
     ] {
-        let error = require_known_classes(&train, &held_out).unwrap_err().to_string();
+        let error = Matching::new(&train, &held_out)
+            .checked()
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(expected), "{error}");
     }
 
     let all = folder("all", &["ant", "cat", "dog"]);
     let some = folder("some", &["cat", "dog"]);
-    require_known_classes(&all, &some).unwrap();
-    let numbered = some.with_classes_of(&all);
+    let numbered = Matching::new(&all, &some).renumbered().unwrap();
     assert!(
         numbered
             .entries()

@@ -15,6 +15,7 @@ fn select(paths: &[String], purpose: Purpose) -> Result<Selection, IndexError> {
         known: None,
         annotations: Vec::new(),
         list: None,
+        subsets: Vec::new(),
         files: [].into(),
         labels: Default::default(),
         volume: crate::storage::volume::Volume::default(),

@@ -161,6 +161,9 @@ impl Tree {
             )));
         }
         // The shards of a table have the same columns.
+        if self.legend.is_empty() {
+            self.legend = listed.legend;
+        }
         if let Some(note) = listed.note.filter(|note| !self.notes.contains(note)) {
             self.notes.push(note);
         }

@@ -26,6 +26,8 @@ pub(super) struct Listed {
     /// Images that a later member of their name replaces.
     pub(super) replaced: Vec<PathBuf>,
     pub(super) note: Option<Note>,
+    /// The name of each label, if a table states them.
+    pub(super) legend: Vec<String>,
 }
 
 /// One archive while it is listed.
@@ -77,6 +79,7 @@ impl Reader<'_> {
             members,
             replaced,
             note,
+            legend: Vec::new(),
             file: self.file,
             start: self.range.start,
         })
@@ -107,11 +110,12 @@ impl Reader<'_> {
         let column = self.spool.and_then(|spool| spool.image_column);
         let stem = &self.archive.name.stem;
         let extracted = out.and_then(|out| parquet::extract(&self.range, stem, column, out, reached));
-        let (members, note) = extracted.map_err(|flaw| self.refuse(flaw))?;
+        let (members, columns) = extracted.map_err(|flaw| self.refuse(flaw))?;
 
         Ok(Listed {
             members,
-            note,
+            note: columns.note,
+            legend: columns.classes,
             replaced: Vec::new(),
             file,
             start: 0,

@@ -8,7 +8,6 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use m2t_common::note::Note;
 use m2t_pictures::formats::is_image;
 use m2t_system::parallel::catch_panic_quietly;
 use parquet::column::reader::ColumnReader;
@@ -36,14 +35,14 @@ enum Value {
 }
 
 /// Writes the images one after another to `out`, and returns them as members of that file. An image without a name
-/// is called after `stem` and its row. The note names other columns of images.
+/// is called after `stem` and its row.
 pub(crate) fn extract(
     table: &FileRange,
     stem: &str,
     image_column: Option<&str>,
     out: File,
     reached: &mut dyn FnMut(u64),
-) -> Result<(Vec<Member>, Option<Note>), Flaw> {
+) -> Result<(Vec<Member>, Columns), Flaw> {
     // The crate panics on some damaged files.
     let extracted = catch_panic_quietly(|| extract_rows(table, stem, image_column, out, reached));
     extracted.map_err(|panic| Flaw::damaged(format!("it is no valid parquet file ({panic})")))?
@@ -55,7 +54,7 @@ fn extract_rows(
     image_column: Option<&str>,
     out: File,
     reached: &mut dyn FnMut(u64),
-) -> Result<(Vec<Member>, Option<Note>), Flaw> {
+) -> Result<(Vec<Member>, Columns), Flaw> {
     let reader = SerializedFileReader::new(Guarded(table.clone()))?;
     let columns = Columns::of(reader.metadata().file_metadata(), image_column)?;
 
@@ -103,7 +102,7 @@ fn extract_rows(
     }
 
     out.flush().map_err(Flaw::Spool)?;
-    Ok((members, columns.note))
+    Ok((members, columns))
 }
 
 /// Reads the value of the next row.

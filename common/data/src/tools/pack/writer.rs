@@ -75,7 +75,10 @@ pub(super) fn plan(columns: &IndexColumns, shard_size: Option<u64>) -> Result<In
     let total = columns.n_bytes(0..columns.n_samples());
     let size = shard_size.unwrap_or_else(|| SHARD_SIZE.max(total.div_ceil(MAX_SHARDS / 2)));
 
-    let mut draft = IndexDraft::default();
+    let mut draft = IndexDraft {
+        legend: columns.legend(),
+        ..IndexDraft::default()
+    };
     for (sample, entry) in (0..).zip(columns.entries()) {
         let is_full = |first: &u64| columns.n_bytes(*first..sample + 1) > size;
         if draft.shards.last().is_none_or(is_full) {

@@ -19,7 +19,11 @@ struct Writer<'a> {
 
 /// Returns the features of the normalised `images`, which `Flatten` makes [N, d]. `nodes` has the trained tensors.
 pub(super) fn add_encoder(nodes: &mut Nodes, subject: Subject<'_>, images: &str) -> String {
-    let mut graph = subject.network().graph(subject.view.pixels);
+    let mut graph = if subject.has_patches() {
+        subject.network().graph_with_map(subject.view.pixels)
+    } else {
+        subject.network().graph(subject.view.pixels)
+    };
     let is_list_of_layers = subject.network().is_list_of_layers();
     if is_list_of_layers {
         graph.nodes.pop();
@@ -43,7 +47,16 @@ pub(super) fn add_encoder(nodes: &mut Nodes, subject: Subject<'_>, images: &str)
             result
         });
     }
-    results.pop().expect("a graph has nodes")
+
+    let features = results.pop().expect("a graph has nodes");
+    if !subject.has_patches() {
+        return features;
+    }
+    let mean = writer.reduce("ReduceMean", &results[graph.map[0].node], &[1, 2]);
+    let mean = writer.nodes.plain("Flatten", &[&mean]);
+    writer
+        .nodes
+        .apply("Concat", &[&features, &mean], vec![Attribute::integer("axis", 1)])
 }
 
 impl Writer<'_> {

@@ -132,10 +132,7 @@ impl Core {
         let epoch = step.0 / plan.sampler.steps_per_epoch();
         let knn = self.settings.recipe.run.knn_settings();
         let line = EvaluationLine::new(&evaluation, (epoch, self.journal.generation), knn);
-        let repeats = |known: &EvaluationLine| {
-            let is_same_size = line.encoder != EncoderKind::Untouched || known.pixels == line.pixels;
-            known.is_same_series(line.encoder, line.method) && is_same_size && known.step >= line.step
-        };
+        let repeats = |known: &EvaluationLine| known.measures_the_same(&line) && known.step >= line.step;
         if self.evaluations.lines.iter().any(repeats) {
             return;
         }

@@ -1,6 +1,4 @@
-//! The published linear evaluation: a linear layer and BatchNorm on frozen features, with cross entropy.
-//!
-//! The head's BatchNorm uses a slice's own images in training, and the mean running statistics in evaluations.
+//! The linear evaluation: one or several [`LinearHeads`] on frozen features, with cross entropy.
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -8,7 +6,6 @@ use std::sync::{Arc, OnceLock};
 use anyhow::{Context, bail, ensure};
 use m2t_common::Rank;
 use m2t_common::network::Network;
-use m2t_common::network::heads::Classifier;
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::sampler::{Sample, ViewCycle};
 use m2t_common::recipe::{EncoderKind, LinearHead, Recipe};
@@ -16,8 +13,9 @@ use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
 use m2t_encoder::embedding::cache::{CacheSettings, FeatureCache};
 use m2t_encoder::embedding::{Choice, Encoder, Opened, Origin, Pass, PassError};
-use m2t_encoder::model::norm::{BatchNorm, FrozenNorm, Statistics};
-use m2t_encoder::model::{head, labels};
+use m2t_encoder::model::labels;
+use m2t_encoder::model::linear_heads::LinearHeads;
+use m2t_encoder::model::norm::Statistics;
 use m2t_encoder::state::{State, StatisticsSet, activations, kind};
 use m2t_torch::stream::start_download;
 use m2t_weights::health::{Defect, DefectKind};
@@ -30,7 +28,7 @@ use crate::training::slice_images::{SliceImages, generated_views};
 
 #[derive(Debug)]
 pub struct LinearProbe {
-    classifier: Classifier,
+    heads: LinearHeads,
     pub encoder: Encoder,
     side: EncoderKind,
     /// Features of earlier epochs, if the recipe repeats views.
@@ -50,7 +48,7 @@ struct NewFeatures {
 impl LinearProbe {
     pub fn new(recipe: &Recipe, linear: &LinearHead, encoder: Encoder) -> Self {
         Self {
-            classifier: Classifier::new(&recipe.model, linear.classes),
+            heads: LinearHeads::of(recipe, linear),
             encoder,
             side: linear.side,
             cache: OnceLock::new(),
@@ -78,10 +76,9 @@ impl LinearProbe {
         Ok(Self::new(recipe, linear, encoder))
     }
 
-    /// Returns the logits [n, classes] of features [n, d], normalised with the given running statistics.
-    pub fn logits(&self, state: &State, statistics: &Statistics, features: &Tensor) -> Tensor {
-        let mut norm = FrozenNorm { statistics };
-        tch::no_grad(|| head::classify(&self.classifier, features, &state.student.views, &mut norm))
+    /// Returns each head's logits [n, classes] of features [n, d], normalised with the given running statistics.
+    pub fn logits(&self, state: &State, statistics: &Statistics, features: &Tensor) -> Vec<Tensor> {
+        tch::no_grad(|| self.heads.logits(features, &state.student.views, statistics))
     }
 
     /// Kernels round by the size of a batch. Where bits repeat, features for the cache are therefore computed in batches of a
@@ -163,12 +160,15 @@ impl Objective for LinearProbe {
         inputs: &[Tensor],
         backward: Backward<'_>,
     ) -> SliceOutput {
-        let running = model.statistics.student.map(Tensor::copy);
-        let mut norm = BatchNorm { running: &running };
-        let logits = head::classify(&self.classifier, &inputs[0], model.student, &mut norm); // [B, classes]
+        let before = &model.statistics.student;
+        let (logits, running) = self.heads.train(&inputs[0], model.student, before, model.step);
+        let loss = match &logits[..] {
+            [only] => cross_entropy(only, &inputs[1]),
+            several => sum_of_heads(several, &inputs[1]),
+        };
 
         SliceOutput {
-            loss: backward.last(&cross_entropy(&logits, &inputs[1])),
+            loss: backward.last(&loss),
             statistics: StatisticsChanges {
                 student: StatisticsChange::Replace(running),
                 // A linear head has no teacher, so these are empty.
@@ -182,7 +182,7 @@ impl Objective for LinearProbe {
     fn candidates<'a>(&'a self, state: &'a State, statistics: &'a StatisticsSet) -> Candidates<'a> {
         let logits =
             move |images: &Tensor| self.logits(state, &statistics.student, &self.encoder.features(images));
-        Candidates::Classifier(self.side, Box::new(logits))
+        Candidates::Classifiers(self.side, Box::new(logits))
     }
 }
 
@@ -242,6 +242,7 @@ fn open_encoder(
         m2t_common::refuse!("{}", defect.warning(&recipe.run.encoder));
     }
 
+    encoder.widen_to(ours.feature_width() * (1 + i64::from(linear.patches)));
     // With activations of 16 bits, normalisation stays in float32.
     Ok(encoder.cast(activations(recipe), kind(recipe), device))
 }
@@ -257,12 +258,32 @@ fn features_in_batches(encoder: &Encoder, images: &Tensor, b: i64) -> Tensor {
     Tensor::cat(&features, 0).narrow(0, 0, n)
 }
 
-/// Returns the losses in float32 at least.
-fn cross_entropy(logits: &Tensor, labels: &Tensor) -> ImageLosses {
-    let logits = match logits.kind() {
+/// Gives each head the gradient of its own loss. The value is the lowest loss, because the highest learning rates are meant to fail.
+fn sum_of_heads(logits: &[Tensor], labels: &Tensor) -> ImageLosses {
+    let all = widened(&Tensor::stack(logits, 0)).log_softmax(2, None); // [heads, B, classes]
+    let places = labels
+        .view([1, -1, 1])
+        .expand([logits.len() as i64, -1, 1], false);
+    let by_image = -all.gather(2, &places, false).squeeze_dim(2); // [heads, B]
+
+    let by_head = by_image.mean_dim(1, false, None);
+    let (lowest, best) = by_head.detach().min_dim(0, true);
+    ImageLosses {
+        mean: (&by_head - by_head.detach()).sum(None) + lowest.squeeze(),
+        by_image: by_image.detach().index_select(0, &best).squeeze_dim(0),
+    }
+}
+
+/// Losses are computed in float32 at least.
+fn widened(logits: &Tensor) -> Tensor {
+    match logits.kind() {
         Kind::BFloat16 | Kind::Half => logits.to_kind(Kind::Float),
         _ => logits.shallow_clone(),
-    };
+    }
+}
+
+fn cross_entropy(logits: &Tensor, labels: &Tensor) -> ImageLosses {
+    let logits = widened(logits);
     let log_probabilities = logits.detach().log_softmax(1, None);
     ImageLosses {
         mean: logits.cross_entropy_for_logits(labels),

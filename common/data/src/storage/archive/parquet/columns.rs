@@ -15,14 +15,14 @@ use crate::storage::archive::region::Flaw;
 const IMAGES: [&str; 6] = ["image", "img", "jpg", "png", "webp", "pixel_values"];
 const LABELS: [&str; 5] = ["label", "labels", "fine_label", "class", "cls"];
 
-pub(super) struct Columns {
+pub(crate) struct Columns {
     pub(super) image: usize,
     pub(super) name: Option<usize>,
     pub(super) label: Option<usize>,
     /// By the number in the column of labels; empty if the file does not name them.
-    classes: Vec<String>,
+    pub(crate) classes: Vec<String>,
     /// Names the columns of images that are left out.
-    pub(super) note: Option<Note>,
+    pub(crate) note: Option<Note>,
 }
 
 impl Columns {

@@ -1,0 +1,236 @@
+//! The results of a run. Each belongs to a step of its encoder, a data set and a protocol.
+//!
+//! What the run has measured itself is in `evaluations.jsonl`, which its seal covers. Commands add theirs to `results.jsonl`. A linear
+//! evaluation is a run too: its results are those of its frozen encoder, and it passes them on to the run that trained that.
+
+mod protocol;
+
+use std::fs::OpenOptions;
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use m2t_common::protocol::manifest::{CheckpointName, Manifest};
+use m2t_common::quality::evaluation::{Evaluation, EvaluationLine, Method};
+use m2t_common::recipe::{KnnSettings, Recipe};
+use m2t_common::{Generation, Step};
+use serde::{Deserialize, Serialize};
+
+use crate::checkpoints::CheckpointFolder;
+use crate::evaluations::all_evaluations;
+use crate::{DataLocation, JsonlReader, SEAL, Warnings, linear};
+
+pub use protocol::{data_name, protocol_of, protocol_of_head};
+
+pub const RESULTS: &str = "results.jsonl";
+const FORMAT: u32 = 1;
+
+/// A line of `results.jsonl`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ResultRecord {
+    /// Version of this record, 1.
+    pub format: u32,
+    /// Digest of the state that has the encoder; absent if the run measured the result itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state_digest: Option<String>,
+    /// Names the training images of the classifier and any other test set, by the last parts of their paths.
+    pub data: String,
+    /// A hash of these images. Results are comparable if they have the same hash and the same protocol.
+    pub images: String,
+    /// The method, and whatever differed from its defaults.
+    pub protocol: String,
+    /// The figures. Their `step` is the encoder's.
+    pub evaluation: EvaluationLine,
+}
+
+impl ResultRecord {
+    /// Makes the record of a command that has evaluated the `encoder` of a checkpoint. The `protocol` follows from the figures.
+    pub fn of_command(
+        encoder: &Manifest,
+        evaluation: &Evaluation,
+        settings: KnnSettings,
+        data: String,
+        protocol: impl FnOnce(&EvaluationLine) -> String,
+    ) -> Self {
+        let plan = encoder.recipe.plan(encoder.n_samples).ok();
+        let epoch = plan.map_or(0, |plan| plan.sampler.epoch(encoder.step));
+        let line = EvaluationLine::new(evaluation, (epoch, Generation(0)), settings);
+        Self {
+            format: FORMAT,
+            state_digest: Some(encoder.state_digest.clone()),
+            images: images_of(&line, &data),
+            protocol: protocol(&line),
+            evaluation: line,
+            data,
+        }
+    }
+
+    /// Whether the figures of both may be compared.
+    pub fn is_comparable(&self, other: &Self) -> bool {
+        (&self.images, &self.protocol) == (&other.images, &other.protocol)
+    }
+
+    pub fn step(&self) -> Step {
+        self.evaluation.step
+    }
+}
+
+/// Reads all results of the run in `folder`, by step. Of two for the same step, images and protocol, the later counts.
+pub fn read(folder: &Path, warnings: &mut Warnings) -> io::Result<Vec<ResultRecord>> {
+    let mut all: Vec<ResultRecord> = Vec::new();
+    for record in [measured_by_run(folder)?, recorded(folder, warnings)?].concat() {
+        all.retain(|known| known.step() != record.step() || !known.is_comparable(&record));
+        all.push(record);
+    }
+
+    all.sort_by_key(ResultRecord::step);
+    Ok(all)
+}
+
+/// Adds the `records` that the run lacks. A failure is only a warning, because the command has printed them.
+pub fn add(run: &Path, records: &[ResultRecord]) {
+    if let Err(error) = append(run, records) {
+        tracing::warn!(
+            "the result is not recorded in {}: {error}",
+            run.join(RESULTS).display()
+        );
+    }
+}
+
+/// Gives the results of the finished linear evaluation in `folder` to the run that trained its encoder, if that is still there.
+pub fn pass_on(folder: &Path) {
+    if let Some(run) = linear::source_run(folder) {
+        add(&run, &read(folder, &mut Warnings::default()).unwrap_or_default());
+    }
+}
+
+fn append(run: &Path, records: &[ResultRecord]) -> io::Result<()> {
+    let known = recorded(run, &mut Warnings::default())?;
+    let mut text = Vec::new();
+    for record in records.iter().filter(|record| !known.contains(record)) {
+        serde_json::to_writer(&mut text, record)?;
+        text.push(b'\n');
+    }
+    if text.is_empty() {
+        return Ok(());
+    }
+
+    let mut file = OpenOptions::new()
+        .read(true)
+        .append(true)
+        .create(true)
+        .open(run.join(RESULTS))?;
+    let mut last = [b'\n'];
+    if let Some(end) = file.metadata()?.len().checked_sub(1) {
+        file.read_exact_at(&mut last, end)?;
+    }
+    // A power failure may have cut the last line.
+    if last != *b"\n" {
+        text.insert(0, b'\n');
+    }
+
+    // One write, because several evaluations may finish at once.
+    file.write_all(&text)?;
+    file.sync_all()
+}
+
+/// Leaves out the results of a state that the run has since computed again, with another outcome.
+fn recorded(folder: &Path, warnings: &mut Warnings) -> io::Result<Vec<ResultRecord>> {
+    let Some(mut lines) = JsonlReader::<ResultRecord>::open(&folder.join(RESULTS))? else {
+        return Ok(Vec::new());
+    };
+
+    let checkpoints = CheckpointFolder::of(folder);
+    let mut all = Vec::new();
+    while let Some(record) = lines.read()? {
+        let now = checkpoints.manifest(&CheckpointName::new(record.step())).ok();
+        let now = now.filter(|manifest| manifest.recipe.training.linear.is_none());
+        if record.format != FORMAT || !(0.0..=1.0).contains(&record.evaluation.score()) {
+            warnings.add(format_args!(
+                "{RESULTS}: a result was skipped, because it is damaged or of a newer m2t."
+            ));
+        } else if now.is_none_or(|manifest| Some(manifest.state_digest) == record.state_digest) {
+            all.push(record);
+        }
+    }
+
+    warnings.add_line_stats(RESULTS, &lines.stats);
+    Ok(all)
+}
+
+fn measured_by_run(folder: &Path) -> io::Result<Vec<ResultRecord>> {
+    // Whoever shows the warnings on these files reads them too.
+    let warnings = &mut Warnings::default();
+    let Some(recipe) = crate::recipe(folder, warnings).and_then(|record| record.recipe) else {
+        return Ok(Vec::new());
+    };
+
+    let ledger = crate::account(folder, warnings).filter(|ledger| !ledger.fingerprint.is_empty());
+    let n_samples = ledger.as_ref().map_or(0, |ledger| ledger.n_samples);
+    let fingerprint = ledger.map_or_else(|| recipe.digest().0, |ledger| ledger.fingerprint);
+    let train = DataLocation::of(folder).map(|location| location.path);
+    let encoder = linear::encoder_manifest(folder, &recipe);
+    let of_head = recipe
+        .training
+        .linear
+        .as_ref()
+        .map(|_| protocol_of_head(&recipe, n_samples));
+
+    let mut lines = all_evaluations(folder, warnings)?;
+    if let Some(last) = lines.last().map(|line| line.step).filter(|_| of_head.is_some()) {
+        lines.retain(|line| line.step == last && line.method == Method::Linear);
+    }
+
+    let record = |mut line: EvaluationLine| {
+        let test_set = test_set(&recipe, &line);
+        let mut words = Vec::from_iter(of_head.clone());
+        if of_head.is_some() && !folder.join(SEAL).exists() {
+            words.push(format!("unfinished after epoch {}", line.epoch));
+        }
+        if let Some(encoder) = &encoder {
+            line.step = encoder.step;
+        }
+
+        ResultRecord {
+            format: FORMAT,
+            state_digest: recipe
+                .training
+                .linear
+                .as_ref()
+                .map(|linear| linear.digest.clone()),
+            data: data_name(train.as_deref(), test_set.as_deref()),
+            images: images_of(&line, &format!("{fingerprint} {test_set:?}")),
+            protocol: protocol_of(
+                &line,
+                encoder.as_ref().map_or(&recipe, |encoder| &encoder.recipe),
+                words,
+            ),
+            evaluation: line,
+        }
+    };
+    Ok(lines.into_iter().map(record).collect())
+}
+
+/// Returns the held-out images of `line`, if the user has named them.
+fn test_set(recipe: &Recipe, line: &EvaluationLine) -> Option<PathBuf> {
+    recipe.run.named_held_out("".as_ref())?;
+    let named = recipe.run.evaluate_on.clone();
+    match &line.test {
+        Some(test) => m2t_bucket::data_paths::split(&named)
+            .into_iter()
+            .nth(test.set as usize),
+        None => Some(named),
+    }
+}
+
+/// A line without outcomes does not identify its images, so a description of them must do.
+fn images_of(line: &EvaluationLine, described: &str) -> String {
+    let of_masks = line.segmentation.as_ref().map(|masks| &masks.images);
+    match of_masks.or(line.outcomes.as_ref().map(|outcomes| &outcomes.images)) {
+        Some(hash) => hash.clone(),
+        None => {
+            let all = format!("{described} {} {}", line.n_images, line.n_memory);
+            format!("{:.16}", blake3::hash(all.as_bytes()).to_hex())
+        }
+    }
+}

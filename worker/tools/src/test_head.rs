@@ -1,0 +1,136 @@
+//! Tests the head of a linear evaluation on further sets, without training it again. `m2t eval HEAD --val DIR` runs this.
+
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use anyhow::Context;
+use itertools::Itertools;
+use m2t_common::protocol::gpu::GpuName;
+use m2t_common::recipe::KnnSettings;
+use m2t_common::refuse;
+use m2t_data::loader::CenterCrop;
+use m2t_data::run_lists::BoundData;
+use m2t_data::{Cache, Index, Opener, data_paths, held_out};
+use m2t_encoder::embedding::Pass;
+use m2t_encoder::evaluation::Evaluator;
+use m2t_run_files::results::{self, ResultRecord, data_name, protocol_of, protocol_of_head};
+use m2t_run_files::{DataLocation, SEAL, checkpoints, linear};
+use m2t_system::n_cores;
+use tch::{Kind, Tensor};
+
+use super::data_notes;
+use super::encoder_options::EncoderOptions;
+use super::trained_head::TrainedHead;
+
+#[derive(clap::Args)]
+pub struct TestHeadOptions {
+    /// Output folder of a finished linear evaluation
+    head: PathBuf,
+    /// A test set. May be given several times
+    #[arg(long, required = true)]
+    val: Vec<PathBuf>,
+    /// The head's training images, if they have moved
+    #[arg(long)]
+    data: Vec<PathBuf>,
+    /// Count duplicates of training images, which then need not be there
+    #[arg(long)]
+    keep_duplicates: bool,
+    /// Compute on this GPU instead of the CPU
+    #[arg(long)]
+    gpu: Option<GpuName>,
+}
+
+/// Records the results, and returns a line for each.
+pub fn test(options: &TestHeadOptions) -> anyhow::Result<Vec<String>> {
+    let folder = &options.head;
+    if !folder.join(SEAL).exists() {
+        refuse!(
+            "the linear evaluation in {} has not finished; repeat its command first",
+            folder.display()
+        );
+    }
+    let trained = TrainedHead::open(folder)?.context("it is no linear evaluation")?;
+    let mut recipe = trained.manifest.recipe.clone();
+    recipe.run.keep_duplicates |= options.keep_duplicates;
+
+    let place = DataLocation::of(folder).map(|location| location.path);
+    let train = if recipe.run.keep_duplicates {
+        trained.train.clone()
+    } else {
+        training_images(
+            data_paths::join_any(&options.data).or(place.clone()),
+            folder,
+            &trained,
+        )?
+    };
+    let open = |set: &PathBuf| held_out::test_set(set, &train, &Cache::usual());
+    let sets: Vec<Index> = options.val.iter().map(open).try_collect()?;
+    sets.iter().for_each(data_notes::tell);
+
+    let choice = EncoderOptions {
+        pixels: Some(trained.pixels()),
+        threads: Some(n_cores()),
+        gpu: options.gpu.clone(),
+        ..EncoderOptions::default()
+    };
+    let mut own = choice.open(&trained.encoder, Some(trained.side.into()), false)?;
+    let encoder = &mut own.opened.encoder;
+    encoder.widen_to(trained.layer[0].size()[1]);
+    let view = CenterCrop {
+        threads: encoder.view.threads,
+        ..CenterCrop::of(&recipe)
+    };
+
+    let began = Instant::now();
+    let [weight, bias] = &trained.layer;
+    let logits = |images: &Tensor| {
+        let features = encoder.features(images).to_kind(Kind::Float);
+        features.to_device(weight.device()).linear(weight, Some(bias))
+    };
+    let scores = Evaluator::of_head(&recipe.run, &train, &sets)?.test_head(&logits, view, Pass::alone())?;
+
+    let frozen = checkpoints::read_manifest(&trained.encoder)?;
+    let head = protocol_of_head(&recipe, trained.manifest.n_samples);
+    let mut lines = Vec::new();
+    let mut records = Vec::new();
+    for score in scores {
+        let set = &options.val[score.test.as_ref().map_or(0, |test| test.set as usize)];
+        let evaluation = score.into_evaluation(
+            frozen.step,
+            trained.side.into(),
+            Some(trained.pixels()),
+            began.elapsed(),
+        );
+        let data = data_name(place.as_deref(), Some(&data_paths::absolute(set)?));
+        let protocol = |line: &_| protocol_of(line, &frozen.recipe, vec![head.clone()]);
+        let record = ResultRecord::of_command(&frozen, &evaluation, KnnSettings::USUAL, data, protocol);
+
+        lines.push(format!("test  {}", linear::accuracy_on(&record.evaluation, set)));
+        lines.extend(
+            linear::warnings(&record.evaluation)
+                .iter()
+                .map(|warning| format!("note  {warning}")),
+        );
+        records.push(record);
+    }
+
+    results::add(folder, &records);
+    results::pass_on(folder);
+    Ok(lines)
+}
+
+/// Opens the images among which the search for duplicates looks.
+fn training_images(place: Option<PathBuf>, folder: &Path, trained: &TrainedHead) -> anyhow::Result<Index> {
+    let info = &trained.train.facts();
+    let bound = Some(BoundData { info, lists: folder });
+    let open =
+        |place: PathBuf| Opener::new(&Cache::usual()).open_for_run(&place, &trained.manifest.recipe, bound);
+
+    match place.map(open) {
+        Some(Ok(index)) if index.facts() == *info => Ok(index),
+        _ => refuse!(
+            "the head's training images are gone or have changed, so duplicates of them cannot be left out; hint: give their place \
+             with --data, or add --set run.keep_duplicates=true"
+        ),
+    }
+}
