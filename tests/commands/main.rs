@@ -36,6 +36,7 @@ mod reference;
 mod refusals;
 mod report;
 mod requests;
+mod results;
 mod resuming;
 mod snapshots;
 mod spools;

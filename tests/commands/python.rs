@@ -191,6 +191,26 @@ fn the_forms_of_hugging_face_are_read_or_have_a_cure() {
 }
 
 #[test]
+fn every_form_of_labelled_images_gives_one_accuracy_and_one_classifier() {
+    client(&CommandFixture::new(), "classes.py", &["forms"]);
+}
+
+#[test]
+fn the_classes_of_two_sets_match_by_name_or_by_numbers_that_fit() {
+    client(&CommandFixture::new(), "classes.py", &["two_sets"]);
+}
+
+#[test]
+fn a_head_on_the_patches_of_a_vit_predicts_alike_in_every_export() {
+    client(&CommandFixture::new(), "classes.py", &["patches"]);
+}
+
+#[test]
+fn a_linear_evaluation_takes_the_encoder_that_a_method_delivers_and_credits_it() {
+    client(&CommandFixture::new(), "classes.py", &["foreign"]);
+}
+
+#[test]
 fn the_progress_bar_is_drawn_every_other_second_at_most() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();

@@ -62,7 +62,7 @@ const WITHIN: &[(&str, &[&str])] = &[
     ("m2t-labels", &["m2t-common", "m2t-pictures"]),
     ("m2t-pictures", &["m2t-common", "m2t-system"]),
     ("m2t-program", &["m2t-common"]),
-    ("m2t-run-files", &["m2t-common", "m2t-system"]),
+    ("m2t-run-files", &["m2t-bucket", "m2t-common", "m2t-system"]),
     ("m2t-set-up", &["m2t-system"]),
     ("m2t-system", &[]),
     ("m2t-trainer-client", &["m2t-common", "m2t-program", "m2t-system"]),

@@ -50,7 +50,7 @@ type Part = (
     &'static [(&'static str, &'static str)],
 );
 
-const PARTS: [Part; 4] = [
+const PARTS: [Part; 5] = [
     (
         "The status",
         STATUS_TEXT,
@@ -118,6 +118,12 @@ const PARTS: [Part; 4] = [
         "`evaluations.jsonl`",
         "One line per evaluation result, in the output folder: an [`EvaluationLine`](#evaluationline).",
         &[],
+    ),
+    (
+        "`results.jsonl`",
+        "One line per [result](evaluation.md#the-table-of-results) that a command has measured, in the output folder of the encoder's run. \
+         `m2t metrics RUN --results` prints these and the run's own.",
+        &[("common/run-files/src/results.rs", "ResultRecord")],
     ),
 ];
 

@@ -78,8 +78,11 @@ fn names_the_better_run_only_if_chance_does_not_explain_its_lead_on_the_same_ima
 
     let (_, data) = report(&root, "low high elsewhere");
     assert_eq!(
-        data["rankings"][0]["cells"],
-        json!(["50.0 % (-25.0 ± 2.2 points)", "75.0 %", "100.0 %"])
+        [0, 1].map(|column| data["rankings"][column]["cells"].clone()),
+        [
+            json!(["50.0 % (-25.0 ± 2.2 points)", "75.0 %", null]),
+            json!([null, null, "100.0 %"])
+        ]
     );
 }
 
@@ -149,24 +152,41 @@ fn a_run_without_a_teacher_has_neither_teacher_nor_student_in_its_charts() {
 }
 
 #[test]
-fn a_linear_evaluation_appears_in_the_report_of_the_state_that_it_evaluated() {
-    let keys = |side, digest| format!("linear.side={side} linear.digest='{digest}' linear.classes=10");
-    let root = made_runs(&[
-        ("run", "lr256=0.3"),
-        ("own", &keys("teacher", "04ab")),
-        ("untrained", &keys("random", "04ab")),
-        ("foreign", &keys("teacher", "ffff")),
-    ]);
-    for (name, n_correct) in [("own", 300), ("untrained", 100), ("foreign", 400)] {
-        evaluate(&root.path().join(name), "linear", "these", 0..n_correct);
+fn a_further_evaluation_leaves_the_comparison_on_shared_images_as_it_is() {
+    let root = made_runs(&[("a", "lr256=0.3"), ("b", "lr256=0.1")]);
+    for (run, data, n_correct) in [("a", "own", 300), ("b", "own", 200), ("a", "=x|<y>", 100)] {
+        let folder = root.path().join(run);
+        evaluate(&folder, "linear", data, 0..n_correct);
+        let line: Value = fs::read_to_string(folder.join("evaluations.jsonl"))
+            .unwrap()
+            .parse()
+            .unwrap();
+        fs::remove_file(folder.join("evaluations.jsonl")).unwrap();
+
+        let record = json!({
+            "format": 1, "state_digest": "04ab", "data": data, "images": data, "protocol": "linear_grid", "evaluation": line,
+        });
+        m2t_run_files::results::add(&folder, &[serde_json::from_value(record).unwrap()]);
     }
 
-    let (_, data) = report(&root, "run");
-    let summary = data["runs"][0]["summary"].as_str().unwrap();
-    assert!(summary.contains("linear evaluation 75.0 %"), "{summary}");
-    let facts = data["facts"].to_string();
+    let (said, _) = report(&root, "a b");
     assert!(
-        facts.contains("25.0 % on 400 images for the random initialisation") && !facts.contains("foreign"),
-        "{facts}"
+        said.contains("(own: linear_grid): a is measurably better than b")
+            && !said.contains("not comparable"),
+        "{said}"
     );
+
+    let path = |name: &str| root.path().join(name).display().to_string();
+    for (file, expected) in [
+        ("table.md", "| =x\\|\\<y\\>: linear_grid | own: linear_grid |\n"),
+        (
+            "table.md",
+            "| 0.1 | 1 | – | 50.0 |\n| 8x_v100_100e | 0.3 | 1 | 25.0 | 75.0 |\n",
+        ),
+        ("table.csv", "seeds,'=x|<y>: linear_grid,"),
+    ] {
+        call(&[&path("a"), &path("b"), "--to", &path(file)]).unwrap();
+        let table = fs::read_to_string(path(file)).unwrap();
+        assert!(table.contains(expected), "{table}");
+    }
 }
