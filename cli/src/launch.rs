@@ -87,6 +87,9 @@ Exit codes: 0 the run finished; 1 the terminal was closed, but the run continues
 2 invalid options, or a host cannot take part; 3 the run failed and cannot
 continue; 4 the run was stopped by hand.";
 
+/// In bytes.
+const MAX_HOSTS_FILE: u64 = 1 << 20;
+
 #[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES, mut_args(|arg| match arg.get_id().as_str() {
     "experiment" | "data" | "output" => arg.required(true),
@@ -133,7 +136,7 @@ pub struct LaunchOptions {
 
 pub fn launch(options: &LaunchOptions) -> anyhow::Result<ExitCode> {
     let path = options.hosts.display();
-    let text = std::fs::read_to_string(&options.hosts)
+    let text = m2t_system::read_text_at_most(&options.hosts, MAX_HOSTS_FILE)
         .map_err(|error| usage!("cannot read the hosts in {path}: {error}"))?;
     let hosts = hosts::read(&text).map_err(|problem| usage!("{path}: {problem}"))?;
     if let Some(hint) = hosts.iter().find_map(|host| host.devices.as_ref()?.count_hint()) {

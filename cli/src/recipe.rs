@@ -84,6 +84,9 @@ recipe. It starts no run, so it refuses --extend, --mirror, --start-devices and
 
 Exit codes: 0 success; 2 the recipe, the data or the weights are invalid.";
 
+/// A longer value does not move the columns of the other lines.
+const MAX_ALIGNED: usize = 200;
+
 const DIFF_CODES: &str = "\
 Exit codes: 0 they differ at most in keys that a resumed run may change, or that
 have no effect; 1 they compute different results; 2 a recipe is invalid.";
@@ -272,7 +275,7 @@ fn read(path: &Path) -> std::io::Result<String> {
 fn as_toml(ResolvedRecipe { recipe, entries, .. }: &ResolvedRecipe) -> String {
     let lines = entries.iter().map(line).collect_vec();
     let name = &recipe.name;
-    let width = widest(lines.iter());
+    let width = widest(lines.iter()).min(MAX_ALIGNED);
     let mut text = format!("# {name}: every key, with the origin of its value\n\n");
 
     let mut table = "";
@@ -393,7 +396,8 @@ fn diff(names: [&str; 2], out: &mut impl Write) -> anyhow::Result<ExitCode> {
         rows.insert(0, ["key", names[0], names[1]].map(str::to_owned));
     }
 
-    let [first, second, third] = [0, 1, 2].map(|column| widest(rows.iter().map(|row| &row[column])));
+    let [first, second, third] =
+        [0, 1, 2].map(|column| widest(rows.iter().map(|row| &row[column])).min(MAX_ALIGNED));
     let can_change_result = |key: &str| RunConfig::AFFECTING_RESULT.contains(&key);
     for [key, mine, theirs] in &rows {
         let mut line = format!("{key:first$}  {mine:second$}  {theirs:third$}");

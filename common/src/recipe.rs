@@ -67,6 +67,7 @@ pub use distillation::{Distillation, Framing, TeacherCost, TeacherFacts, Teacher
 pub use error::RecipeError;
 pub use facts::Facts;
 pub use images::{Auto, Bands, ImageRules, RangeSetting, ValueRange, ValueRanges};
+pub use layers::MAX_FILE;
 pub use linear_head::{GridHead, LinearHead};
 pub use method::{Loss, Method, TeacherNormKind};
 pub use origin::WeightsOrigin;

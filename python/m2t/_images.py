@@ -79,6 +79,14 @@ def is_image(path: str | os.PathLike[str]) -> bool:
     return not file.name.startswith(".") and file.suffix[1:].lower() in _EXTENSIONS.split()
 
 
+def _is_band(n_by_alpha: list[int], file_format: str | None) -> bool:
+    """Whether an alpha channel with this histogram holds a measurement, such as near infrared."""
+    n_pixels, n_translucent, n_opaque = sum(n_by_alpha), sum(n_by_alpha[1:255]), n_by_alpha[255]
+    if file_format == "TIFF":
+        return n_opaque == 0 or (n_translucent >= 4 * n_opaque and 4 * n_translucent > n_pixels)
+    return 10 * n_translucent > 9 * n_pixels and max(n_by_alpha[:255]) < n_pixels - n_opaque
+
+
 def upright_rgb(
     stored: Image.Image, background: Sequence[float] = (1.0, 1.0, 1.0), bands: Sequence[float] = ()
 ) -> Image.Image:
@@ -92,6 +100,8 @@ def upright_rgb(
         if max(bands) > len(channels):
             raise InputError(f"an image of mode {stored.mode} has no band {max(bands)}; give its path")
         image = Image.merge("RGB", [channels[int(band) - 1] for band in bands])
+    elif image.mode == "RGBA" and _is_band(image.getchannel("A").histogram(), stored.format):
+        image = image.convert("RGB")
     elif image.mode == "RGBA":
         ground = Image.new("RGBA", image.size, (*(int(255 * share + 0.5) for share in background), 255))
         image = Image.alpha_composite(ground, image).convert("RGB")

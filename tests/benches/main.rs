@@ -17,6 +17,7 @@ mod elastic_accuracy;
 mod gpu_counts;
 mod index;
 mod initialisation;
+mod inputs;
 mod labels;
 mod network;
 mod noise;
@@ -80,6 +81,8 @@ enum Benchmark {
     Loader(speed::LoaderOptions),
     /// Indexing a tar of tars
     Index,
+    /// Growth of the time and memory for reading tables, lists and trees
+    Inputs,
     /// Fetching and listing data in a distant bucket
     Bucket,
     /// Recall and cost of the search for duplicates
@@ -158,6 +161,7 @@ fn run(options: Options) -> Result<()> {
         Benchmark::Scale(options) => scale::run(runs, &options),
         Benchmark::Loader(options) => speed::loader(folder, runs, &options),
         Benchmark::Index => index::run(folder, runs),
+        Benchmark::Inputs => inputs::run(folder, runs),
         Benchmark::Bucket => bucket::run(folder, runs),
         Benchmark::Duplicates(options) => duplicates::run(folder, &options),
         Benchmark::Step(options) => step::run(runs, &options),

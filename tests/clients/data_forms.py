@@ -143,7 +143,8 @@ def described_masks() -> None:
     assert "no class 7" in run("m2t recipe nn -d cpu:1 --annotations nn/labelsTr --ignore-class 7", 2)
     put("apart/images/{n}.png")
     put("apart/masks/{n}.png", mask)
-    assert "name it with --annotations" in run("m2t recipe apart/images apart/masks -d cpu:1", 2)
+    for recipe in ["", "-f tiny.toml"]:
+        assert "name it with --annotations" in run(f"m2t recipe apart/images apart/masks -d cpu:1 {recipe}", 2)
 
 
 def damaged_annotations() -> None:
@@ -238,7 +239,14 @@ def rows() -> None:
     assert numpy.array_equal(m2t.embed(trained, "set/val", pixels=32), usual)
     assert not numpy.allclose(m2t.embed(trained, "set/val", pixels=48), usual)
     PHOTOGRAPHS[0].resize((200, 40)).save("panorama.jpg")
-    assert "such as panorama.jpg: so long" in caught(m2t.embed, trained, "panorama.jpg")[1]
+    with Image.open("panorama.jpg") as strip:
+        strip.save("strip.png")
+        strip.paste("white", (0, 0, 60, 40))
+        strip.save("painted.png")
+    PHOTOGRAPHS[0].save("square.png")
+    rows = m2t.embed(trained, ["square.png", "strip.png", "painted.png"])
+    assert not numpy.array_equal(rows[1], rows[2])
+    assert numpy.allclose(rows[0], m2t.embed(trained, ["square.png"])[0], atol=1e-5)
 
 
 def bands() -> None:
@@ -264,13 +272,29 @@ def bands() -> None:
     assert "no band 6" in run("m2t data check five --bands 6", 1)
     put("cut/{n}.png", lambda n: Image.composite(PHOTOGRAPHS[n].convert("RGBA"), Image.new("RGBA", (40, 40)), mask(n)))
     assert not warned("m2t data check cut")
-    for kind, axes, words in [("imagej", "CYX", "channel"), ("ome", "CYX", "channel"), ("ome", "TYX", "frames")]:
+    for file in ["four/00.tif", "veiled/00.png"]:
+        run(f"m2t data decode {file} --to seen.{file[0]}.png")
+        assert Image.open(f"seen.{file[0]}.png").tobytes() == m2t.load_image(file).tobytes() == PHOTOGRAPHS[0].tobytes()
+
+    planes = numpy.asarray(PHOTOGRAPHS[0]).transpose(2, 0, 1)
+    stacks = [
+        ("imagej", "CYX", planes, 3),
+        ("ome", "CYX", planes[:2], 2),
+        ("ome", "CZYX", numpy.stack([planes, 255 - planes], 1), 3),
+        ("ome", "TYX", planes, 1),
+    ]
+    for kind, axes, stack, n_used in stacks:
         Path(kind + axes).mkdir()
-        planes = numpy.asarray(PHOTOGRAPHS[0]).transpose(2, 0, 1)
         options = {kind: True, "metadata": {"axes": axes}}
-        tifffile.imwrite(f"{kind}{axes}/0.tif", planes, photometric="minisblack", **options)
-        said = warned(f"m2t data check {kind}{axes}")
-        assert words in said and ("split" in said) == (words == "frames"), said
+        tifffile.imwrite(f"{kind}{axes}/0.tif", stack, photometric="minisblack", **options)
+        assert ("frames" in warned(f"m2t data check {kind}{axes}")) == (axes != "CYX")
+        run(f"m2t data decode {kind}{axes}/0.tif --to {kind}{axes}.png")
+        seen = numpy.asarray(Image.open(f"{kind}{axes}.png")).transpose(2, 0, 1)
+        assert numpy.array_equal(seen[:n_used], planes[:n_used])
+    Path("stains").mkdir()
+    tifffile.imwrite("stains/0.tif", planes[[0, 1, 2, 0]], imagej=True, metadata={"axes": "CYX"})
+    assert "--bands 1,2,3" in run("m2t data check stains", 1)
+    run("m2t data check stains --bands 2,3,4")
 
     trained = m2t.train("five", output="of bands", set={"images.bands": [4, 3, 2]}, progress=False, **TINY)
     expected = m2t.embed(trained, "plain", bands=[])

@@ -68,7 +68,7 @@ fn large_images_give_one_digest_with_any_cache_and_on_two_machines() {
 }
 
 #[test]
-fn wide_images_get_a_window_or_a_warning() {
+fn every_recipe_covers_strips_and_leaves_photographs_as_published() {
     let fixture = CommandFixture::new();
     images(&fixture, "streets", [200, 32], 24);
 
@@ -77,8 +77,45 @@ fn wide_images_get_a_window_or_a_warning() {
         automatic.contains("windows = \"random\"") && !automatic.contains("fall back"),
         "{automatic}"
     );
-    let preset = format!("m2t train -f tiny.toml --data streets {BRIEF} --set augment.crop_area=[0.5,1]");
-    fixture.expect(&preset, 0, "most training crops fall back to their centre");
+
+    images(&fixture, "photos", [48, 32], 39);
+    image(&fixture, "photos/panorama.ppm", [200, 32], 0, 0);
+    for (data, windows, is_squeezed) in [("streets", "random", true), ("photos", "none", false)] {
+        let named = fixture.run(&format!("m2t recipe -f tiny.toml --data {data}"), 0);
+        let keys = [
+            format!("windows = {windows:?}"),
+            format!("evaluation_squeezed = {is_squeezed}"),
+        ];
+        assert!(keys.iter().all(|key| named.contains(key)), "{named}");
+    }
+}
+
+#[test]
+fn a_worker_refuses_strips_that_its_coordinator_has_not_seen() {
+    let fixture = CommandFixture::with_four_ranks(12);
+    fs::remove_dir_all(fixture.path("data")).unwrap();
+    images(&fixture, "data", [640, 32], 32);
+    let (_coordinator, address) = fixture.coordinator("");
+    let worker = format!("m2t-worker --coordinator {address} --devices cpu:1");
+    fixture.expect(&worker, 2, "--set augment.windows=random");
+}
+
+#[test]
+fn recipes_that_are_empty_or_beyond_the_limits_are_refused() {
+    let fixture = CommandFixture::new();
+    let keys = (0..2_000).map(|n| format!("key{n} = 1\n"));
+    for (text, words) in [
+        ("# nothing\n".to_owned(), "has no keys"),
+        (keys.collect(), "limit of 1000"),
+        (
+            format!("milestones = {:?}", Vec::from_iter(0..20_000)),
+            "limit of 10000",
+        ),
+        ("#".repeat(2 << 20), "limit of 1.0 MiB"),
+    ] {
+        fixture.write("odd.toml", &text);
+        fixture.expect("m2t recipe odd.toml", 2, words);
+    }
 }
 
 #[test]

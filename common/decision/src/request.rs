@@ -263,13 +263,22 @@ impl RunRequest {
             Some(named) if Path::new(named).ends_with(m2t_run_files::RECIPE) => {
                 Ok(Base::of_recipe(&read_recipe(Path::new(named))?))
             }
-            Some(named) => Base::named(named, self.world, |path| std::fs::read_to_string(path))
-                .map_err(|error| usage!("{error}")),
+            Some(named) => {
+                let read = |path: &Path| m2t_system::read_text_at_most(path, m2t_common::recipe::MAX_FILE);
+                Base::named(named, self.world, read).map_err(|error| usage!("{error}"))
+            }
         }
     }
 
     /// Returns `base` with the recipe keys that the options set for the `stored` run. Options such as `--epochs` win over `--set`.
     pub fn keys_on(&self, base: Base, stored: &StoredRun) -> Result<Request, UsageError> {
+        if base.is_empty_file() && stored.resumed().is_none() {
+            refuse!(
+                "{}.toml has no keys; name the recipe that it builds on, as in base = \"8x_v100_100e\"",
+                base.name()
+            );
+        }
+
         let mut sets = self.set.clone();
         sets.extend(self.batch.map(|batch| format!("batch={batch}")));
         sets.extend(self.epochs.map(|epochs| format!("epochs={epochs}")));

@@ -1,6 +1,6 @@
 //! Makes the names of folders of the classes in a table, without merging two classes or splitting one unnoticed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::images::is_image;
 use super::table::Row;
@@ -85,8 +85,8 @@ impl ClassNames {
         notes
     }
 
-    /// Names the classes that may stand for no label, for several, or for a measurement.
-    pub(super) fn warnings(&self, n_images: usize) -> Vec<String> {
+    /// Names the classes that may stand for no label, or for several.
+    pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for class in self.of_folders.values().filter(|class| may_be_missing(class)) {
             warnings.push(format!(
@@ -99,18 +99,18 @@ impl ClassNames {
                 "\"{class}\" looks like several labels, but each combination is taken for a class of its own; to avoid that, add --skip-multilabel"
             ));
         }
-
-        let is_fraction = |class: &&String| class.parse::<f64>().is_ok_and(|number| number.fract() != 0.0);
-        if self.of_folders.values().filter(is_fraction).count() > (n_images / 2).max(2) {
-            warnings.push("the classes look like measurements, since most occur once; name another column with --class-column".to_owned());
-        }
         warnings
     }
 
+    pub(super) fn are_measurements(&self, n_images: usize) -> bool {
+        let is_fraction = |class: &&String| class.parse::<f64>().is_ok_and(|number| number.fract() != 0.0);
+        self.of_folders.values().filter(is_fraction).count() > (n_images / 2).max(2)
+    }
+
     /// Removes the classes that look like several labels, and returns their folders.
-    pub(super) fn remove_lists(&mut self) -> Vec<String> {
+    pub(super) fn remove_lists(&mut self) -> BTreeSet<String> {
         let lists = self.of_folders.iter().filter(|(_, class)| self.is_list(class));
-        let folders = Vec::from_iter(lists.map(|(folder, _)| folder.clone()));
+        let folders = BTreeSet::from_iter(lists.map(|(folder, _)| folder.clone()));
         self.of_folders.retain(|folder, _| !folders.contains(folder));
         folders
     }

@@ -3,7 +3,7 @@
 mod class_column;
 mod forms;
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use itertools::Itertools;
 
@@ -47,8 +47,6 @@ const OF_CLASSES: [&[&str]; 3] = [
     ],
     &["choice"],
 ];
-/// Columns beyond these are not looked at.
-const MAX_COLUMNS: usize = 1024;
 /// A header lies within so many rows.
 const MAX_TITLE_ROWS: usize = 64;
 
@@ -86,6 +84,8 @@ struct Merit {
 /// A table, divided at its header.
 struct Body<'a> {
     header: Option<&'a Row<'a>>,
+    /// The columns with each [`key`] in the header.
+    titles: HashMap<String, Vec<usize>>,
     rows: Vec<&'a Row<'a>>,
     n_columns: usize,
     split: Option<Split>,
@@ -132,7 +132,7 @@ impl<'a> Columns<'a> {
                 ));
             }
             if !options.ignores_split {
-                warnings.extend(body.unread_split(image, class));
+                warnings.extend(body.unread_split(image, class)?);
             }
         }
 
@@ -219,12 +219,12 @@ impl<'a> Body<'a> {
 
         let rows: Vec<_> = table.rows[at.map_or(0, |at| at + 1)..].iter().collect();
         let header = at.map(|at| &table.rows[at]);
-        let n_columns = table.rows.iter().map(|row| row.fields.len()).max().unwrap_or(0);
         Self {
             example: header.or(rows.first().copied()).expect("the table has a row"),
             header,
+            titles: header.map(titles_in).unwrap_or_default(),
             rows,
-            n_columns: n_columns.min(MAX_COLUMNS),
+            n_columns: table.size().n_columns,
             split: None,
         }
     }
@@ -288,7 +288,7 @@ impl<'a> Body<'a> {
                 .iter()
                 .filter(|found| matches!(found, Match::Exact(_)))
                 .count(),
-            is_titled: n_named > 0 && self.titled(&OF_IMAGES).contains(&column),
+            is_titled: n_named > 0 && OF_IMAGES.contains(&&*key(self.header_of(column))),
             n_named,
         }
     }
@@ -323,7 +323,9 @@ impl<'a> Body<'a> {
 
         if self.header.is_none() && n_above > 0 && skipped[n_above - 1].n_cells() > 1 {
             // A header in other words than the known ones.
-            self.header = Some(skipped.remove(n_above - 1));
+            let header = skipped.remove(n_above - 1);
+            self.header = Some(header);
+            self.titles = titles_in(header);
         }
         self.example = self.header.or(labels.first().copied()).unwrap_or(self.example);
         self.rows = labels;
@@ -352,8 +354,8 @@ impl<'a> Body<'a> {
     }
 
     fn titled(&self, titles: &[&str]) -> Vec<usize> {
-        let cells = self.header.iter().flat_map(|header| &header.fields);
-        cells.positions(|cell| titles.contains(&&*key(cell))).collect()
+        let columns = titles.iter().filter_map(|title| self.titles.get(*title));
+        columns.flatten().copied().sorted().collect()
     }
 
     fn title(&self, column: usize) -> String {
@@ -372,6 +374,15 @@ impl<'a> Body<'a> {
 /// Whether `cell` is the known header of a column of classes.
 pub(super) fn is_class_title(cell: &str) -> bool {
     OF_CLASSES.iter().any(|titles| titles.contains(&&*key(cell)))
+}
+
+fn titles_in(header: &Row<'_>) -> HashMap<String, Vec<usize>> {
+    header
+        .fields
+        .iter()
+        .map(|title| key(title))
+        .zip(0..)
+        .into_group_map()
 }
 
 fn key(title: &str) -> String {

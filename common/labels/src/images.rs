@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::Path;
+use std::rc::Rc;
 
 use itertools::Itertools;
 use m2t_pictures::formats;
@@ -18,14 +19,21 @@ const INVISIBLE: [char; 6] = [
 
 #[derive(Default)]
 pub(super) struct ImageNames<'a> {
-    /// By the file's name, by the stem, and by the stem without case and leading zeros.
-    by_key: [HashMap<String, Vec<&'a str>>; 3],
+    /// By the file's name, by the stem, and by the stem without case and leading zeros. Namesakes are sorted by their folders.
+    by_key: [HashMap<String, Vec<Image<'a>>>; 3],
     /// By the name that an upload to Label Studio leaves of the file's, if that is another one.
     as_uploaded: HashMap<String, Vec<&'a str>>,
     /// The name of the folder below which the images are named.
     root: String,
     /// The names of the folders that directly hold images.
     folders: HashSet<String>,
+}
+
+#[derive(Clone)]
+struct Image<'a> {
+    path: &'a str,
+    /// Tidy, from the innermost.
+    folders: Rc<[String]>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,23 +58,46 @@ impl<'a> ImageNames<'a> {
     /// `images` are paths below a folder that is called `root`.
     pub(super) fn of(root: &str, images: &BTreeSet<&'a String>) -> Self {
         let mut names = Self {
-            root: root.to_owned(),
+            root: tidy(root),
             ..Self::default()
         };
 
-        for image in images {
-            let name = tidy(image.rsplit('/').next().unwrap_or(image));
-            for (map, key) in names.by_key.iter_mut().zip(keys(&name)) {
-                map.entry(key).or_default().push(image);
-            }
+        let by_folder = images.iter().copied().into_group_map_by(|image| {
+            let (folders, _) = image.rsplit_once('/')?;
+            Some(folders)
+        });
+        let by_folder = by_folder.into_iter().map(|(folders, images)| {
+            let folders: Rc<[String]> = folders
+                .iter()
+                .flat_map(|path| path.rsplit('/'))
+                .map(tidy)
+                .collect();
+            (folders, images)
+        });
 
-            let uploaded = as_uploaded(&name);
-            if uploaded != name {
-                names.as_uploaded.entry(uploaded).or_default().push(image);
+        for (folders, images) in by_folder.sorted() {
+            names
+                .folders
+                .insert(folders.first().cloned().unwrap_or_else(|| tidy(root)));
+            for path in images {
+                let folders = Rc::clone(&folders);
+                names.add(&Image { path, folders });
             }
-            names.folders.insert(names.folder(image));
         }
         names
+    }
+
+    fn add(&mut self, image: &Image<'a>) {
+        let name = tidy(image.path.rsplit('/').next().unwrap_or(image.path));
+        for (map, key) in self.by_key.iter_mut().zip(keys(&name)) {
+            let namesakes = map.entry(key).or_insert_with(|| Vec::with_capacity(1));
+            namesakes.push(image.clone());
+        }
+
+        let uploaded = as_uploaded(&name);
+        if uploaded != name {
+            self.as_uploaded.entry(uploaded).or_default().push(image.path);
+        }
     }
 
     pub(super) fn has_folder(&self, name: &str) -> bool {
@@ -87,8 +118,13 @@ impl<'a> ImageNames<'a> {
         let Some(name) = without_upload_prefix(&path) else {
             return self.find_path(&path);
         };
-        let candidates = [&self.by_key[0], &self.as_uploaded].map(|map| map.get(name));
-        match candidates.into_iter().flatten().flatten().collect_vec()[..] {
+        let unchanged = self.by_key[0]
+            .get(name)
+            .into_iter()
+            .flatten()
+            .map(|image| image.path);
+        let renamed = self.as_uploaded.get(name).into_iter().flatten().copied();
+        match unchanged.chain(renamed).take(2).collect_vec()[..] {
             [] => Match::None,
             [image] => Match::Exact(image),
             [a, b, ..] => Match::Several(a, b),
@@ -105,36 +141,51 @@ impl<'a> ImageNames<'a> {
         // first/1.jpg is not second/1.jpg, even if the former is missing.
         let folder = folder_of(cell).filter(|folder| self.has_folder(folder));
         for (rank, (map, key)) in self.by_key.iter().zip(keys(name)).enumerate() {
-            let mut candidates = map.get(&key).cloned().unwrap_or_default();
-            candidates.retain(|image| folder.as_ref().is_none_or(|folder| self.folder(image) == *folder));
-
-            match candidates
-                .into_iter()
-                .max_set_by_key(|image| agreement(cell, image))[..]
-            {
+            let namesakes = map.get(&key).map_or(&[][..], Vec::as_slice);
+            match self.closest(namesakes, cell, folder.as_deref()) {
                 [] => {}
-                [image] if rank == 0 => return Match::Exact(image),
-                [image] => return Match::Similar(image),
-                [a, b, ..] => return Match::Several(a, b),
+                [image] if rank == 0 => return Match::Exact(image.path),
+                [image] => return Match::Similar(image.path),
+                [a, b, ..] => return Match::Several(a.path, b.path),
             }
         }
         Match::None
     }
 
-    fn folder(&self, image: &str) -> String {
-        tidy(image.rsplit('/').nth(1).unwrap_or(&self.root))
+    /// Returns the `namesakes` in `folder` that share most of their last folders with `cell`. Of these, it prefers those without
+    /// further folders.
+    fn closest<'b>(&self, namesakes: &'b [Image<'a>], cell: &str, folder: Option<&str>) -> &'b [Image<'a>] {
+        let mut closest = namesakes;
+        let mut n_shared = 0;
+        for named in cell.rsplit(['/', '\\']).skip(1) {
+            match with_folder(closest, n_shared, Some(named)) {
+                [] => break,
+                closer => closest = closer,
+            }
+            n_shared += 1;
+        }
+
+        // An address spells the folder in its own way, and the root is in no image's path.
+        if let Some(folder) = folder
+            && (n_shared == 0 || closest[0].folders[0] != folder)
+        {
+            return match with_folder(namesakes, 0, None) {
+                at_top @ [_, ..] if folder == self.root => at_top,
+                _ => with_folder(namesakes, 0, Some(folder)),
+            };
+        }
+        match with_folder(closest, n_shared, None) {
+            [] => closest,
+            complete => complete,
+        }
     }
 }
 
-/// Returns how many of its last folders `image` shares with `cell`, and whether these are all that it has.
-fn agreement(cell: &str, image: &str) -> (usize, bool) {
-    let named = cell.rsplit(['/', '\\']).skip(1);
-    let own = image.rsplit('/').skip(1);
-    let n_shared = named
-        .zip(own.clone())
-        .take_while(|(named, own)| *named == tidy(own))
-        .count();
-    (n_shared, n_shared == own.count())
+/// Returns the `images` whose folder at this `level` is `name`. They must have the same folders at the levels within it.
+fn with_folder<'a, 'b>(images: &'b [Image<'a>], level: usize, name: Option<&str>) -> &'b [Image<'a>] {
+    let order = |image: &Image<'_>| image.folders.get(level).map(String::as_str).cmp(&name);
+    let start = images.partition_point(|image| order(image).is_lt());
+    &images[start..images.partition_point(|image| order(image).is_le())]
 }
 
 /// Returns the path of an image in a URL, or in Label Studio's address of a local file.

@@ -22,6 +22,7 @@ mod json;
 pub mod part_name;
 mod parts;
 mod records;
+mod size;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -167,6 +168,7 @@ pub fn parse(file: LabelFile<'_>, folder: &str, images: &BTreeSet<&String>) -> R
     if table.rows.is_empty() {
         return Err(empty());
     }
+    table.size().check(name)?;
 
     let mut class_names;
     if table.is_list {
@@ -191,8 +193,13 @@ pub fn parse(file: LabelFile<'_>, folder: &str, images: &BTreeSet<&String>) -> R
         labels.settle_multilabel(file, &mut class_names)?;
     }
 
+    if file.options.class_column.is_none() && class_names.are_measurements(labels.classes.len()) {
+        return Err(format!(
+            "the classes in {name} look like measurements, since most occur once; name their column with --class-column"
+        ));
+    }
     labels.notes.extend(class_names.notes());
-    labels.warnings.extend(class_names.warnings(labels.classes.len()));
+    labels.warnings.extend(class_names.warnings());
     Ok(labels)
 }
 
@@ -202,7 +209,9 @@ fn entries(file: LabelFile<'_>, text: &str) -> Result<Option<Vec<records::Entry>
         Some(records) => Some(records),
         None => cvat::records(file.name, text)?,
     };
-    Ok(records.as_deref().map(records::entries))
+    records
+        .map(|records| records::entries(file.name, &records))
+        .transpose()
 }
 
 impl Labels {
@@ -313,7 +322,7 @@ impl Labels {
     fn settle_multilabel(&mut self, file: LabelFile<'_>, class_names: &mut ClassNames) -> Result<(), String> {
         if file.options.skips_multilabel {
             let lists = class_names.remove_lists();
-            for (image, class) in self.classes.iter().filter(|(_, class)| lists.contains(class)) {
+            for (image, class) in self.classes.iter().filter(|(_, class)| lists.contains(*class)) {
                 let problem = format!("{} gives {image:?} several classes, {class:?}", file.name);
                 self.multilabel.insert(image.clone(), problem);
             }

@@ -66,10 +66,13 @@ pub(super) fn may_split(column: usize, title: &str, rows: &[&Row<'_>]) -> bool {
         .any(|word| TITLES.contains(&word));
 
     let cells = || rows.iter().map(|row| row.field(column));
-    let is_part = |cell: &&str| PartName::parse(cell).is_some_and(|name| name.is_plain());
-    let is_named =
-        is_titled || PartName::parse(&title).is_some() || 2 * cells().filter(is_part).count() > rows.len();
+    let is_named = is_titled || PartName::parse(&title).is_some() || mostly_names_parts(column, rows);
     is_named && cells().min() != cells().max()
+}
+
+pub(super) fn mostly_names_parts(column: usize, rows: &[&Row<'_>]) -> bool {
+    let is_part = |row: &&&Row<'_>| PartName::parse(row.field(column)).is_some_and(|name| name.is_plain());
+    2 * rows.iter().filter(is_part).count() > rows.len()
 }
 
 /// Reads a cell that says yes or no.

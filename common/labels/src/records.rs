@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use itertools::Itertools;
 
+use super::size::Size;
+
 /// The cells of a row, by their headers.
 pub(super) type Record = BTreeMap<String, String>;
 
@@ -31,13 +33,19 @@ pub(super) struct Entry {
 }
 
 /// Returns the header and the rows.
-pub(super) fn entries(records: &[Record]) -> Vec<Entry> {
+pub(super) fn entries(file: &str, records: &[Record]) -> Result<Vec<Entry>, String> {
     let mut headers = records
         .iter()
         .flat_map(Record::keys)
         .unique()
         .cloned()
         .collect_vec();
+    let size = Size {
+        n_rows: records.len(),
+        n_columns: headers.len(),
+        n_written: records.iter().map(Record::len).sum(),
+    };
+    size.check(file)?;
     // Bookkeeping does not shift the numbers of the user's columns.
     headers.sort_by_key(|header| (header == ANNOTATION_ID, header.clone()));
 
@@ -48,7 +56,7 @@ pub(super) fn entries(records: &[Record]) -> Vec<Entry> {
             .map(|header| record.get(header).cloned().unwrap_or_default());
         entries.push(Entry::new(number, cells.collect()));
     }
-    entries
+    Ok(entries)
 }
 
 /// Takes the classes that each column gives the image.

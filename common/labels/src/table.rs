@@ -5,6 +5,7 @@ use encoding_rs::{Encoding, UTF_8};
 
 use super::images::{ImageNames, Match, tidy};
 use super::records::Entry;
+use super::size::Size;
 use super::{FORMULA_SIGNS, LabelFile};
 
 /// In the order in which they win a tie. A space separates only the first two cells.
@@ -60,7 +61,7 @@ pub(super) fn decode(file: LabelFile<'_>) -> Result<String, String> {
         let problem = format!("is not text in {}", encoding.name());
         (char::REPLACEMENT_CHARACTER, problem, "windows-1252")
     } else {
-        return Ok(text);
+        return check_cells(name, &text).map(|()| text);
     };
     let line = text.lines().take_while(|line| !line.contains(wrong)).count();
     Err(format!(
@@ -76,7 +77,34 @@ fn with_plain_line_ends(text: &str) -> String {
         .replace('\r', "\n")
 }
 
+/// Refuses a text with too many cells at any separator, before they take memory.
+fn check_cells(file: &str, text: &str) -> Result<(), String> {
+    let mut counts = [0; 256];
+    for byte in text.bytes() {
+        counts[usize::from(byte)] += 1;
+    }
+
+    let others = SEPARATORS.into_iter().filter(|byte| *byte != b' ');
+    let n_separators = others.map(|byte| counts[usize::from(byte)]).max().unwrap_or(0);
+    let n_cells = n_separators + counts[usize::from(b'\n')];
+    let size = Size {
+        n_rows: n_cells,
+        n_columns: 1,
+        n_written: n_cells,
+    };
+    size.check(file)
+}
+
 impl<'a> Table<'a> {
+    pub(super) fn size(&self) -> Size {
+        let lengths = self.rows.iter().map(|row| row.fields.len());
+        Size {
+            n_rows: self.rows.len(),
+            n_columns: lengths.clone().max().unwrap_or(0),
+            n_written: lengths.sum(),
+        }
+    }
+
     pub(super) fn of_entries(file: &'a str, entries: &'a [Entry]) -> Self {
         let row = |entry: &'a Entry| Row {
             file,

@@ -176,3 +176,69 @@ fn what_is_changed_or_doubtful_is_noted() {
         "{notes}"
     );
 }
+
+#[test]
+fn a_column_per_class_keeps_every_class() {
+    let n = 1_100;
+    let header = (0..n).map(|class| format!("species{class}")).join(",");
+    let row = |image, own| {
+        format!(
+            "{image},{}\n",
+            (0..n).map(|class| u8::from(class == own)).join(",")
+        )
+    };
+    let text = format!("file,{header}\n{}{}", row("0.jpg", 0), row("1.jpg", n - 1));
+    assert_eq!(classes(text, &["0.jpg", "1.jpg"]), ["species0", "species1099"]);
+}
+
+#[test]
+fn tables_beyond_the_limits_are_refused() {
+    let objects = (0..2_000)
+        .map(|n| format!("{{\"IMG_{n}.jpg\": \"cat\"}}"))
+        .join(",");
+    let one_long_row = format!(
+        "{}IMG_1.jpg{}",
+        "IMG_2.jpg,fox\n".repeat(2_000),
+        ",a".repeat(2_000)
+    );
+    for (text, words) in [
+        (format!("[{objects}]"), "2000 columns or keys"),
+        (one_long_row, "2001 columns or keys"),
+        (format!("IMG_1.jpg{}", ",a".repeat(1 << 16)), "limit of 65536"),
+    ] {
+        let said = refusal(&text, &IMAGES);
+        assert!(said.contains(words), "{said}");
+    }
+}
+
+#[test]
+fn namesakes_are_told_apart_by_their_last_folders() {
+    let images = ["0.jpg", "a/rgb/0.jpg", "b/rgb/0.jpg", "b/0.jpg", "c/b/0.jpg"].map(str::to_owned);
+    let names = ImageNames::of("flat", &images.iter().collect());
+    for (cell, expected) in [
+        ("0.jpg", Some("0.jpg")),
+        ("/data/flat/0.jpg", Some("0.jpg")),
+        ("/data/b/rgb/0.jpg", Some("b/rgb/0.jpg")),
+        ("a\\rgb\\0.png", Some("a/rgb/0.jpg")),
+        ("b/0.jpg", Some("b/0.jpg")),
+        ("c/b/0.jpg", Some("c/b/0.jpg")),
+        ("rgb/0.jpg", None),
+    ] {
+        assert_eq!(names.find(cell).image(), expected, "{cell}");
+    }
+}
+
+#[test]
+fn half_a_split_and_measurements_are_refused_until_an_option_settles_them() {
+    let split = "file,label,split\nIMG_1.jpg,a,train\nIMG_2.jpg,b,test\nIMG_3.jpg,a,\n";
+    let weights = "file,kg\nIMG_1.jpg,1.5\nIMG_2.jpg,2.5\nIMG_3.jpg,3.5\n";
+    let options = TableOptions {
+        class_column: Some("2".to_owned()),
+        ignores_split: true,
+        ..TableOptions::default()
+    };
+    for (text, option) in [(split, "--ignore-split"), (weights, "--class-column")] {
+        assert!(refusal(text, &IMAGES).contains(option));
+        assert_eq!(read(text, &IMAGES, &options).unwrap().classes.len(), 3);
+    }
+}

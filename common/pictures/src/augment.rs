@@ -22,7 +22,7 @@ use super::decode::Image;
 pub use blur::BoxFilter;
 pub use canvas::{Canvas, ChannelScale, Normalization};
 pub use crop::CropBox;
-pub use window::{Tiles, ViewWindow, WindowKey};
+pub use window::{Tiles, ViewWindow, WindowKey, is_strip};
 
 /// Width / height of a hole: minimum and maximum.
 const HOLE_RATIO: [f64; 2] = [3.0 / 4.0, 4.0 / 3.0];

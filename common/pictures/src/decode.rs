@@ -25,7 +25,7 @@ use m2t_common::Recipe;
 use m2t_common::recipe::{Bands, ImageRules, ValueRanges};
 use m2t_system::parallel::{catch_panic, lock};
 
-use raster::Raster;
+use raster::{Alpha, Raster};
 
 pub use error::DecodeError;
 pub use kind::{ImageKind, kind};
@@ -71,15 +71,13 @@ pub struct DecodeRules {
 pub struct Traits {
     pub is_turned: bool,
     pub is_transparent: bool,
-    /// Whether alpha hides much of a picture that the colours hold. The channel is then likely to be a measurement.
+    /// Whether alpha hides much of a picture that the colours hold. The channel may then be a measurement.
     pub is_veiled: bool,
     /// Set if the values were scaled by a range.
     pub values: Option<ValueKind>,
     /// Whether more than a tenth of the values lie outside that range.
     pub is_clipped: bool,
     pub has_more_pages: bool,
-    /// Whether those pages hold further channels of the picture, as ImageJ and OME save them.
-    pub has_channels_as_pages: bool,
     /// Whether a channel is neither a colour nor alpha, such as near infrared.
     pub has_other_channel: bool,
 }
@@ -205,6 +203,7 @@ impl Decoder {
             }
             Some(format) => {
                 let stored = read(bytes, format, bands, image)?;
+                let has_alpha = stored.raster.format.alpha != Alpha::Opaque;
                 image.pixels = stored
                     .raster
                     .select(bands)?
@@ -212,10 +211,8 @@ impl Decoder {
                 stored.orientation.apply(image);
 
                 self.traits.has_more_pages = stored.has_more_pages;
-                self.traits.has_channels_as_pages =
-                    stored.has_more_pages && tiff::has_channels_as_pages(bytes);
                 // Only in a TIFF is a channel beyond colours and alpha more than padding.
-                self.traits.has_other_channel &= format == ImageKind::Tiff;
+                self.traits.has_other_channel &= format == ImageKind::Tiff || has_alpha;
                 stored.orientation
             }
             None if bytes.is_empty() => return Err(DecodeError::Empty),

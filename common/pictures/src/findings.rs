@@ -5,16 +5,13 @@ use std::path::{Path, PathBuf};
 use m2t_common::recipe::ValueRanges;
 use serde::Serialize;
 
+use super::augment::is_strip;
 use super::decode::{Image, Traits, ValueKind};
 
 /// Levels by which the pixels of one colour may differ, after the rounding of a JPEG.
 const ONE_COLOR: u8 = 2;
 /// A scaled picture whose channels span fewer levels has lost most of its contrast.
 const FAINT: u8 = 16;
-/// Of a picture whose sides differ by more, the centre crop shows less than a third. Photographs of phones stay below.
-const ELONGATED: f64 = 2.5;
-/// Elongated pictures are told of if at least one in so many is. Most collections of photographs have a few.
-const NOTABLE: u64 = 20;
 /// How a run and the other commands select bands.
 const SELECT_BANDS: &str =
     "m2t train --set 'images.bands=[1,2,3]' or, for example, m2t features --bands 1,2,3";
@@ -33,11 +30,6 @@ pub struct Findings {
     pub float: Tally,
     /// With further pages or frames, which are left out.
     pub several_pages: Tally,
-    /// Those of them whose pages are channels.
-    pub channels_as_pages: Tally,
-    /// The others.
-    #[serde(skip)]
-    pub frames: Tally,
     /// With a channel that is neither a colour nor alpha, and is left out.
     pub other_channel: Tally,
     pub one_color: Tally,
@@ -84,11 +76,10 @@ impl Appearance {
             }
         }
 
-        let [short, long] = [image.width.min(image.height), image.width.max(image.height)].map(f64::from);
         Self {
             traits,
             span,
-            is_elongated: long > ELONGATED * short,
+            is_elongated: is_strip((image.width, image.height)),
         }
     }
 }
@@ -108,11 +99,6 @@ impl Findings {
             (&mut self.integer, traits.values == Some(ValueKind::Integer)),
             (&mut self.float, traits.values == Some(ValueKind::Float)),
             (&mut self.several_pages, traits.has_more_pages),
-            (&mut self.channels_as_pages, traits.has_channels_as_pages),
-            (
-                &mut self.frames,
-                traits.has_more_pages && !traits.has_channels_as_pages,
-            ),
             (&mut self.other_channel, traits.has_other_channel),
             (&mut self.one_color, span <= ONE_COLOR && !traits.is_veiled),
             (
@@ -179,11 +165,6 @@ impl Findings {
         let other_channel =
             format!("a band that is neither a colour nor alpha is left out; {SELECT_BANDS} select three");
 
-        let elongated = Some(&self.elongated).filter(|tally| NOTABLE * tally.n >= self.n_images);
-        let elongated = elongated.map(|tally| {
-            (tally, "so long or high that features and accuracies see less than a third, at the centre; cut them into tiles to use all")
-        });
-
         let warnings = [
             (&self.veiled, veiled.as_str()),
             (
@@ -193,17 +174,13 @@ impl Findings {
             (&self.faint, faint.as_str()),
             (&self.clipped, clipped.as_str()),
             (
-                &self.channels_as_pages,
-                "only the first channel is used, because each is saved as a page; save them as the channels of one page, in ImageJ after Image > Type > RGB Color",
-            ),
-            (
-                &self.frames,
+                &self.several_pages,
                 "only the first of several pages or frames is used; split them into files to use all",
             ),
             (&self.other_channel, other_channel.as_str()),
         ];
 
-        let each = warnings.into_iter().chain(elongated);
+        let each = warnings.into_iter();
         each.filter_map(|(tally, what)| self.sentence(tally, what))
             .collect()
     }

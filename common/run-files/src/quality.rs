@@ -162,7 +162,7 @@ impl Quality<'_> {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("{} has no evaluated checkpoint; give a run's output folder whose recipe has run.evaluate, or leave out --best", .0.display())]
+#[error("{} has no evaluated checkpoint, or only an mIoU that its verdict doubts; give a run's output folder whose recipe has run.evaluate, or leave out --best", .0.display())]
 pub struct NoBest(PathBuf);
 
 /// Returns the folder of the checkpoint that `--best` means. Warns if that has the initial weights.

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use m2t_common::recipe::MAX_FILE;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::recipe::stored_keys;
 use m2t_common::{Recipe, UsageError, usage};
@@ -84,7 +85,7 @@ fn defaults() -> BTreeMap<String, String> {
 
 /// Reads a `recipe.json` of any release.
 pub fn read_recipe(file: &Path) -> Result<Recipe, UsageError> {
-    let read = std::fs::read(file).and_then(|text| Ok(serde_json::from_slice(&text)?));
+    let read = m2t_system::read_at_most(file, MAX_FILE).and_then(|text| Ok(serde_json::from_slice(&text)?));
     read.map_err(|error| usage!("cannot read {}: {error}", file.display()))
 }
 

@@ -307,6 +307,14 @@ pub struct EvaluationLine {
 }
 
 impl EvaluationLine {
+    /// Whether the annotations may not mean what they were taken for, or many held-out images are copies of training images.
+    pub fn has_doubtful_masks(&self) -> bool {
+        let masks = self.segmentation.as_ref();
+        masks.is_some_and(|masks| {
+            !masks.caveats.is_empty() || share(masks.n_copies, self.n_images) >= MANY_COPIES
+        })
+    }
+
     pub fn new(
         evaluation: &Evaluation,
         (epoch, generation): (u64, Generation),

@@ -469,12 +469,17 @@ impl<'a> Course<'a> {
 }
 
 /// Returns the evaluation of the best state among those that `has_checkpoint`, by the teacher's mIoU or k-NN accuracy; in a
-/// linear evaluation, by that of the head. Only states that were evaluated like the newest of them count.
+/// linear evaluation, by that of the head. Only states that were evaluated like the newest of them count. A doubtful mIoU
+/// chooses nothing.
 pub fn best(
     evaluations: &[EvaluationLine],
     has_checkpoint: impl Fn(Step) -> bool,
 ) -> Option<&EvaluationLine> {
-    let leading = Method::leading(evaluations);
+    let of_masks = of_teacher(evaluations, Method::Segmentation).max_by_key(|line| line.step);
+    let leading = match of_masks.is_some_and(EvaluationLine::has_doubtful_masks) {
+        true => Method::Knn,
+        false => Method::leading(evaluations),
+    };
     let counts = |line: &&EvaluationLine| {
         line.method == Method::Linear || line.is_same_series(EncoderKind::Teacher, leading)
     };

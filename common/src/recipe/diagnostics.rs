@@ -35,6 +35,9 @@ const SYNONYMS: [(&str, &[&str]); 5] = [
 const OPTIONAL_TABLES: [&str; 3] = ["linear", "distill", "backbone"];
 const OPTIONAL_KEYS: [&str; 2] = ["steps", "stores_frozen_state"];
 
+/// Further unknown keys that a message lists.
+const MAX_NAMED: usize = 8;
+
 /// Returns a recipe without a name.
 pub(super) fn read(layers: &Layers) -> Result<Recipe, RecipeError> {
     parse(layers.table.clone()).map_err(|error| {
@@ -109,6 +112,7 @@ fn diagnose(layers: &Layers, key: &str, error: &ReadError, others: &[(String, Re
             for (other, _) in others
                 .iter()
                 .filter(|(_, error)| matches!(error, ReadError::UnknownKey))
+                .take(MAX_NAMED)
             {
                 text += &format!(
                     " (also {}: {})",

@@ -126,6 +126,17 @@ impl<'a> Draft<'a> {
         self.offer(Choice::new(key, value, reason), ValueOrigin::Followed);
     }
 
+    /// Replaces any value but the user's, also one of the pretrained weights.
+    pub(super) fn overrule(&mut self, key: &str, value: impl Serialize, reason: &str) {
+        let origin = match self.base {
+            Base::Automatic => ValueOrigin::Chosen,
+            _ => ValueOrigin::Followed,
+        };
+        if !self.is_users(key) {
+            self.put(Choice::new(key, value, reason), origin);
+        }
+    }
+
     /// Replaces a value that stands for several, whoever gave it.
     pub(super) fn refine(&mut self, key: &str, value: impl Serialize, reason: &str) {
         self.put(Choice::new(key, value, reason), ValueOrigin::Chosen);

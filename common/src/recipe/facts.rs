@@ -37,6 +37,8 @@ pub struct DataFacts {
     pub n_annotated: u64,
     /// Training images that look like masks. Likewise.
     pub n_like_masks: u64,
+    /// Whether more than a few images are so elongated that a centre crop shows less than a third.
+    pub has_strips: bool,
 }
 
 /// The images on which accuracy can be measured.

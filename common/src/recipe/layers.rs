@@ -13,6 +13,13 @@ use super::suggestion::choices;
 use super::{Base, RecipeError, Request, ValueOrigin, presets};
 use crate::upgrade;
 
+/// Bytes of an experiment file or a `recipe.json`.
+pub const MAX_FILE: u64 = 1 << 20;
+/// Keys of one layer. A recipe has about 200.
+const MAX_KEYS: usize = 1_000;
+/// Values of a list.
+const MAX_VALUES: usize = 10_000;
+
 #[derive(Clone, Default)]
 pub(super) struct Layers {
     /// Every key, with its value in the highest layer that has it.
@@ -85,6 +92,7 @@ impl Layers {
 
         let document = DeTable::parse(toml).map_err(refuse)?;
         let mut own: Table = toml.parse().map_err(refuse)?;
+        check_size(&own, at(0))?;
         self.has_generated_file = upgrade::recipe::experiment(&mut own, toml);
         let origin = |key: &str| at(position(document.get_ref(), key).unwrap_or(0));
 
@@ -111,6 +119,9 @@ impl Layers {
             let problem = "only an experiment file can have a base; name the preset itself, and set the keys that differ with --set";
             return Err(RecipeError::at(ValueOrigin::Set(text.to_owned()), problem));
         }
+
+        let (key, _) = text.split_once('=').unwrap_or_default();
+        check_size(&table, ValueOrigin::Set(key.to_owned()))?;
 
         let origin = ValueOrigin::Set(text.trim().to_owned());
         let was_set = |key| matches!(self.origin(key), ValueOrigin::Set(_));
@@ -157,6 +168,28 @@ impl Layers {
             self.origins.insert(key.to_owned(), origin(key));
         });
     }
+}
+
+fn check_size(layer: &Table, origin: ValueOrigin) -> Result<(), RecipeError> {
+    let is_long = |value: &Value| value.as_array().is_some_and(|list| list.len() > MAX_VALUES);
+    let problem = if n_keys(layer) > MAX_KEYS {
+        format!("it has more keys than the limit of {MAX_KEYS}; `m2t recipe 8x_v100_100e` prints all keys")
+    } else if let Some((key, _)) = leaves(layer).iter().find(|(_, value)| is_long(value)) {
+        format!("{key} has more values than the limit of {MAX_VALUES}; shorten it")
+    } else {
+        return Ok(());
+    };
+    Err(RecipeError::at(origin, problem))
+}
+
+/// Counts tables too.
+fn n_keys(table: &Table) -> usize {
+    table.len()
+        + table
+            .values()
+            .filter_map(Value::as_table)
+            .map(n_keys)
+            .sum::<usize>()
 }
 
 /// Refuses two lengths of a run in one layer. A length in a higher layer replaces that of a lower one.

@@ -75,6 +75,12 @@ impl Base {
         })
     }
 
+    /// Whether this is an experiment file with at most comments, as a command that failed leaves it.
+    pub fn is_empty_file(&self) -> bool {
+        let is_empty = |toml: &str| toml.parse::<toml::Table>().is_ok_and(|keys| keys.is_empty());
+        matches!(self, Self::Experiment { toml, .. } if is_empty(toml))
+    }
+
     /// Returns the name of the recipe.
     pub fn name(&self) -> &str {
         match self {

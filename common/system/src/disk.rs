@@ -1,7 +1,7 @@
 //! Disks: their room and their folders, sizes as people write them, their errors in plain words, and early write-back.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read};
 use std::num::NonZeroU64;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -48,6 +48,28 @@ pub fn is_same_disk(one: &Path, other: &Path) -> bool {
 pub fn paths_in(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     entries.map(|entry| entry.path())
+}
+
+/// Reads a file or a pipe that the user has named. More than `limit` bytes are an error of the kind [`ErrorKind::FileTooLarge`].
+pub fn read_at_most(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
+    let file = File::open(path)?;
+    let size = file.metadata()?.len();
+    let mut bytes = Vec::new();
+    if size <= limit {
+        bytes.reserve_exact(size as usize);
+        file.take(limit + 1).read_to_end(&mut bytes)?;
+    }
+
+    if size.max(bytes.len() as u64) > limit {
+        let problem = format!("it is larger than the limit of {}", ByteSize(limit));
+        return Err(io::Error::new(ErrorKind::FileTooLarge, problem));
+    }
+    Ok(bytes)
+}
+
+/// Like [`read_at_most`], for UTF-8.
+pub fn read_text_at_most(path: &Path, limit: u64) -> io::Result<String> {
+    String::from_utf8(read_at_most(path, limit)?).map_err(io::Error::other)
 }
 
 /// Parses a size such as "1.5GiB" or "1GB" into bytes. The error says how to write one.

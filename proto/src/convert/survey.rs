@@ -36,6 +36,7 @@ message!(
         n_tiles,
         n_annotated,
         n_like_masks,
+        has_strips,
         held_out
     }
 );
@@ -88,6 +89,7 @@ mod tests {
                     n_tiles: Some(2656),
                     n_annotated: 20,
                     n_like_masks: 4,
+                    has_strips: true,
                     held_out,
                 },
                 fingerprint: "f".into(),

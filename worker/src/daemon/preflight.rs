@@ -14,15 +14,19 @@ use m2t_data::annotated::{Record, Sampled};
 use m2t_data::decode::DecodeRules;
 use m2t_data::index::IndexOrigin;
 use m2t_data::run_lists::{self, BoundData};
-use m2t_data::{Cache, Index, IndexError, Note, Opener, SharedListings, Versions, held_out, listing, survey};
+use m2t_data::{
+    Cache, Index, IndexError, Note, Opener, SharedListings, Versions, held_out, listing, masks, survey,
+};
 use m2t_machine::survey::difference;
 
 use super::lists::Lists;
 use super::local_copy::LocalCopy;
 use crate::supervisor::{DataCopy, PreflightResult, RunFolders, SpoolFolders};
 
-/// How long the start waits for the survey of the images. A slow disk only makes its messages come later.
+/// How long a run that has begun waits for the survey of the images. A slow disk only makes its messages come later.
 const SURVEY_PATIENCE: Duration = Duration::from_secs(1);
+/// The same for a new run, which the survey may refuse. Only storage that hangs takes longer.
+const FIRST_SURVEY_PATIENCE: Duration = Duration::from_secs(10);
 
 /// What the last check has listed in buckets. Trainers use it, and do not list them again.
 static LISTINGS: Mutex<Option<SharedListings>> = Mutex::new(None);
@@ -69,7 +73,14 @@ pub(super) fn run_preflight(
             (None, None) => versions.record()?,
             (None, Some(_)) => versions.verify_and_extend()?,
         }
-        report_images(index, Recipe::clone(&folders.recipe));
+        let patience = folders
+            .bound
+            .as_ref()
+            .map_or(FIRST_SURVEY_PATIENCE, |_| SURVEY_PATIENCE);
+        let refusal = report_images(index, Recipe::clone(&folders.recipe), patience);
+        if let Some(refusal) = refusal.filter(|_| folders.bound.is_none()) {
+            anyhow::bail!(refusal);
+        }
     }
 
     Ok(PreflightResult {
@@ -223,32 +234,30 @@ fn report_index(index: &Index, data: &Path, lists: &Lists) {
     }
 }
 
-/// Tells people at the start of a run how its images are decoded, and which of them are of little use.
-fn report_images(index: Index, recipe: Recipe) {
-    let (done, is_done) = channel::<()>();
-    std::thread::spawn(move || {
-        log_survey(&index, &recipe);
-        drop(done);
-    });
-    let _ = is_done.recv_timeout(SURVEY_PATIENCE);
+/// Tells people at the start of a run how its images are decoded, and which of them are of little use. Returns why a new run must not
+/// train on them, because a coordinator with a named recipe has not seen them.
+fn report_images(index: Index, recipe: Recipe, patience: Duration) -> Option<String> {
+    let (done, refusal) = channel();
+    std::thread::spawn(move || done.send(log_survey(&index, &recipe)));
+    refusal.recv_timeout(patience).ok()?
 }
 
-fn log_survey(index: &Index, recipe: &Recipe) {
-    let images = &recipe.images;
+fn log_survey(index: &Index, recipe: &Recipe) -> Option<String> {
     // Trainers measure the same, and report a file that cannot be read.
-    let Ok(measured) = survey::measure_ranges(index, images) else {
-        return;
-    };
+    let measured = survey::measure_ranges(index, &recipe.images).ok()?;
+    let rules = DecodeRules::new(&recipe.images, measured);
 
-    let remarks =
-        survey::remarks(index, DecodeRules::new(images, measured), survey::RANGE_KEYS).for_training(recipe);
+    let remarks = survey::remarks(index, rules, survey::RANGE_KEYS).for_training(recipe);
     let data = index.root().display();
-    for note in remarks.notes {
+    for note in &remarks.notes {
         tracing::info!("data {data}: {note}");
     }
-    for warning in remarks.warnings {
+    for warning in &remarks.warnings {
         tracing::warn!("data {data}: {warning}");
     }
+
+    let of_masks = || masks::refusal(index, &masks::find(index, rules).ok()?);
+    remarks.refusal(recipe).or_else(of_masks)
 }
 
 #[cfg(test)]

@@ -5,7 +5,8 @@
 use std::path::Path;
 
 use m2t_common::protocol::gpu::GpuName;
-use m2t_common::recipe::{Bands, EncoderKind, RangeSetting, ValueRanges};
+use m2t_common::recipe::{Bands, EncoderKind, Framing, RangeSetting, ValueRanges};
+use m2t_data::survey::Remarks;
 use m2t_data::{Index, survey};
 use m2t_encoder::embedding::{Choice, Encoder, Opened};
 use m2t_encoder::hardware::{GpuSharing, Hardware};
@@ -109,9 +110,23 @@ impl EncoderOptions {
         for index in sets {
             view.measured = view.measured.or(survey::measure_ranges(index, &view.images)?);
         }
+        let rules = view.crop(encoder.view.threads).decoding;
+        let all = Vec::from_iter(sets.iter().map(|index| survey::remarks(index, rules, "--range")));
+
+        // The framing is part of the model, so an exported classifier keeps it. Among other images, it changes only for the strips.
+        let has_strips = view.framing != Framing::WHOLE && all.iter().any(Remarks::has_strips);
+        if has_strips {
+            tracing::info!(
+                "images more elongated than 5:2 are squeezed to a square, so that features cover all of them"
+            );
+            if all.iter().all(Remarks::has_only_strips) {
+                view.framing = Framing::WHOLE;
+            }
+        }
         encoder.view = view.crop(encoder.view.threads);
-        for index in sets {
-            let remarks = survey::remarks(index, encoder.view.decoding, "--range");
+        encoder.view.squeezes_strips = has_strips;
+
+        for (index, remarks) in sets.iter().zip(all) {
             let data = index.root().display();
             for note in remarks.notes {
                 tracing::info!("{data}: {note}");

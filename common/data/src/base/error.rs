@@ -38,6 +38,12 @@ pub enum IndexError {
         /// What it holds instead, as clauses that each begin with a semicolon.
         found: String,
     },
+    #[error(
+        "symbolic links lead to the folder {path} on more paths than the limit of {limit}; remove the links between the folders"
+    )]
+    Links { path: PathBuf, limit: usize },
+    #[error("the download is incomplete: {0}; download the rest, or name the files to use only those")]
+    MissingShards(String),
     #[error("the class folder {0} holds no .jpg or other image file; add images or remove the folder")]
     EmptyClass(PathBuf),
     #[error(

@@ -1,5 +1,10 @@
-//! Limits on what archives may declare and contain. They keep a damaged or crafted file from using up memory, disk
-//! or time. `docs/data.md` states them.
+//! Limits on what archives, tables and lists may declare and contain. They keep a damaged or crafted file from using up
+//! memory, disk or time. `docs/data.md` states them.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use super::error::IndexError;
 
 /// Levels of archives: ImageNet's tar of tars has two.
 pub(crate) const MAX_NESTING: u8 = 3;
@@ -11,7 +16,15 @@ pub(crate) const MAX_EXTENDED_HEADER: u64 = 1 << 20;
 pub(crate) const MAX_PADDING: u64 = 4 << 20;
 /// Bytes of an image in an archive.
 pub(crate) const MAX_IMAGE: u64 = 256 << 20;
-/// Bytes of a table of labels, or of the unpacked development kit.
+/// Bytes of a table or a list that the user names. A list of all of ImageNet-21k with classes has about 0.6 GB.
+const MAX_NAMED_TABLE: u64 = 3 << 29;
+/// Bytes of a line of a list.
+pub(crate) const MAX_LINE: usize = 2 * MAX_NAME;
+/// Paths through symbolic links that lead to one folder.
+pub(crate) const MAX_WAYS: usize = 64;
+/// Levels of groups in the schema of a parquet file.
+pub(crate) const MAX_SCHEMA_DEPTH: usize = 64;
+/// Bytes of a table that a data set brings along, or of the unpacked development kit.
 pub(crate) const MAX_TABLE: u64 = 64 << 20;
 /// Bytes of a JSON file in the format of COCO.
 pub(crate) const MAX_COCO: u64 = 1 << 30;
@@ -30,4 +43,14 @@ pub(crate) fn check_inflation(compressed: u64, inflated: u64) -> Result<(), Stri
     Err(format!(
         "{compressed} bytes in it inflate to {inflated}, more than the limit of {MAX_INFLATION} times"
     ))
+}
+
+/// Reads a table of labels or a list of images that the user has named.
+pub(crate) fn read_table(path: &Path) -> Result<Vec<u8>, IndexError> {
+    m2t_system::read_at_most(path, MAX_NAMED_TABLE).map_err(|error| match error.kind() {
+        ErrorKind::FileTooLarge => {
+            IndexError::Table(format!("{} cannot be used: {error}; split it", path.display()))
+        }
+        _ => IndexError::unreadable(path)(error),
+    })
 }

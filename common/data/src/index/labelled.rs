@@ -20,6 +20,7 @@ use super::merge::{Member, regroup};
 use super::{Index, few_labels};
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
+use crate::base::limits::read_table;
 use crate::names::archive_name::ArchiveName;
 
 pub struct LabelRequest<'a> {
@@ -95,7 +96,8 @@ impl LabelledImages {
         };
 
         let mut class_order = index.classes().map(str::to_owned).collect_vec();
-        class_order.sort_by_cached_key(|class| read.class_order.iter().position(|given| given == class));
+        let firsts: HashMap<&String, usize> = read.class_order.iter().unique().zip(0..).collect();
+        class_order.sort_by_cached_key(|class| firsts.get(class).copied());
 
         let images = (0..index.n_samples()).map(|sample| identity(&index.locate(Sample(sample))));
         Ok(Self {
@@ -157,7 +159,7 @@ fn without_multilabel(index: Index) -> Index {
 impl Tables {
     fn add(&mut self, table: &Path, request: &LabelRequest<'_>) -> Result<(), IndexError> {
         let name = &table.display().to_string();
-        let bytes = &std::fs::read(table).map_err(IndexError::unreadable(table))?;
+        let bytes = &read_table(table)?;
         let mut file = LabelFile {
             name,
             bytes,

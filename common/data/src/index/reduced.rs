@@ -104,7 +104,7 @@ impl Index {
             return None;
         }
 
-        let rules = format!("reduced 1 {rules:?}");
+        let rules = format!("reduced 2 {rules:?}");
         let name = blake3::hash(format!("{rules} {} {}", self.entry(sample).size, stamp.text).as_bytes());
         let object = *lock(&self.reduced.objects)
             .entry(rules)

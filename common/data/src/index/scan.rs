@@ -7,6 +7,7 @@
 //! ```
 
 mod archives;
+mod counts;
 mod notes;
 mod rows;
 
@@ -46,7 +47,7 @@ const MAX_ANNOTATED_ARCHIVES: usize = 8;
 /// How a location is listed.
 #[derive(Clone, Copy)]
 pub(crate) struct Request<'a> {
-    /// Whether masks count as images.
+    /// Whether masks count as images, and missing shards do not matter. Only a run that has begun asks for that.
     pub(crate) takes_masks: bool,
     pub(crate) purpose: Purpose,
     /// Without one, archives that cannot be read in place are refused.
@@ -86,6 +87,10 @@ pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned,
     }
 
     refuse_unreadable(&mut tree, &selection)?;
+    // A table of labels may name the images of a pool by any of their paths.
+    if request.purpose != Purpose::All {
+        tree.leave_out_aliases(&selection);
+    }
     match location.list.as_ref().filter(|_| !tree.classes.is_empty()) {
         Some(list) => tree.notes.push(Note::Info(format!(
             "{LABELS_NOTE}are those in {}",

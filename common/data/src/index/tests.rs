@@ -2,6 +2,7 @@
 
 mod downloads;
 mod kept;
+mod limits;
 mod scale;
 
 use std::fs::{self, File};
@@ -292,7 +293,8 @@ fn some_samples_are_numbered_anew() {
 #[test]
 fn links_are_followed_and_broken_ones_named() {
     let dir = folder(&["a/1.jpg"]);
-    std::os::unix::fs::symlink(dir.path().join("a"), dir.path().join("b")).unwrap();
+    let elsewhere = folder(&["1.jpg"]);
+    std::os::unix::fs::symlink(elsewhere.path(), dir.path().join("b")).unwrap();
     let index = Index::read(dir.path()).unwrap();
     assert_eq!(index.classes().collect::<Vec<_>>(), ["a", "b"]);
     for (target, link) in [
@@ -306,12 +308,9 @@ fn links_are_followed_and_broken_ones_named() {
     }
     let index = Index::read(dir.path()).unwrap();
     assert_eq!(index.n_samples(), 2);
-    // The folder b is a link to a.
-    let broken = [
-        "a/2.jpg", "a/3.jpg", "a/circle", "b/2.jpg", "b/3.jpg", "b/circle", "c", "d",
-    ];
+    let broken = ["a/2.jpg", "a/3.jpg", "a/circle", "c", "d"];
     assert_eq!(index.left_out().unwrap().links, broken.map(PathBuf::from).into());
-    assert!(notes(&index).contains("8 symbolic links"));
+    assert!(notes(&index).contains("5 symbolic links"));
 }
 
 #[test]

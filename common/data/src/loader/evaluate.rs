@@ -5,7 +5,7 @@ use std::ops::Range;
 use m2t_common::recipe::Framing;
 use m2t_common::recipe::sampler::Sample;
 use m2t_common::{Recipe, error_chain};
-use m2t_pictures::augment::{Canvas, Normalization, Tiles, center_view, center_view_of_part};
+use m2t_pictures::augment::{Canvas, Normalization, Tiles, center_view, center_view_of_part, is_strip};
 use m2t_pictures::decode::{DecodeRules, Image};
 use m2t_pictures::sketch::Sketch;
 use m2t_system::parallel::{catch_panic, try_map};
@@ -34,6 +34,8 @@ pub struct CenterCrop {
     pub decoding: DecodeRules,
     pub pixels: u32,
     pub framing: Framing,
+    /// Whether [strips](is_strip) are squeezed as a whole, whatever the framing of the other images is.
+    pub squeezes_strips: bool,
     pub normalization: Normalization,
     /// Number of threads that decode; 0 counts as 1.
     pub threads: u32,
@@ -54,6 +56,7 @@ impl CenterCrop {
             decoding: DecodeRules::of(recipe),
             pixels: recipe.training.pixels,
             framing: recipe.augment.framing(),
+            squeezes_strips: false,
             normalization: Normalization::of(&recipe.augment),
             threads: recipe.run.n_loader_threads(),
         }
@@ -110,6 +113,8 @@ fn load_views(
         if let Wanted::Tile(numbers) = wanted {
             let tile = tiles.get(numbers[(sample.0 - first) as usize]);
             center_view_of_part(image, tile.area, crop.framing, canvas, out);
+        } else if crop.squeezes_strips && is_strip((image.width, image.height)) {
+            center_view(image, Framing::WHOLE, canvas, out);
         } else {
             center_view(image, crop.framing, canvas, out);
         }

@@ -351,6 +351,7 @@ fn evaluation_takes_every_image_once_and_names_damaged_ones() {
     let (_dir, index) = data_set(20);
     let crop = |threads| CenterCrop {
         framing: m2t_common::recipe::Framing::USUAL,
+        squeezes_strips: false,
         decoding: DecodeRules::default(),
         pixels: PIXELS,
         normalization: Normalization::default(),

@@ -64,6 +64,14 @@ impl ArchiveName {
             folder: without_shard_number(stem).to_owned(),
         })
     }
+
+    /// Returns the number of the shard and their total, if the name has both, as `train-00001-of-00294` does.
+    pub(crate) fn shard(&self) -> Option<(u64, u64)> {
+        let is_other = |letter: char| !letter.is_ascii_digit();
+        let (before, after) = self.stem.rsplit_once("-of-")?;
+        let number = before.rsplit(is_other).next()?.parse().ok()?;
+        Some((number, after.split(is_other).next()?.parse().ok()?))
+    }
 }
 
 fn without_ending<'a>(name: &'a str, ending: &str) -> Option<&'a str> {

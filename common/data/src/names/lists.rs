@@ -1,19 +1,27 @@
 //! Images on a disk that are named one by one: on a command line, or in a list.
 
+use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use m2t_labels as labels;
+use m2t_labels::class_list::is_wordnet_id;
 use m2t_labels::part_name::{Part, PartName, held_out_among};
 use m2t_pictures::formats::is_image;
 
 use crate::base::error::IndexError;
+use crate::base::limits::{MAX_LINE, read_table};
 use crate::storage::archive::members::class_name;
 
 /// Endings of a file that has the path of an image on each line, and perhaps its class.
 const LISTS: [&str; 3] = ["txt", "lst", "list"];
 /// What may stand between the path of an image and its class.
 const SEPARATORS: [char; 4] = ['\t', ' ', ',', ';'];
+
+/// Bytes of a line that a message quotes.
+const MAX_QUOTED: usize = 200;
+const MORE_COLUMNS: &str =
+    "which has more than an image and its class; leave out the other columns, or put the class in quotes";
 
 /// The images of a list.
 #[derive(Default)]
@@ -22,6 +30,8 @@ pub(crate) struct List {
     pub(crate) images: Vec<(PathBuf, Option<String>)>,
     /// The lines that name no image, each with the reason.
     pub(crate) faults: Vec<(String, &'static str)>,
+    /// The first label that begins with each word that is a class on its own.
+    labels_by_word: HashMap<String, String>,
 }
 
 /// A list whose lines are no files, and so select images of a data set by their names.
@@ -64,7 +74,7 @@ impl Subset {
 
 impl List {
     pub(crate) fn read(file: &Path) -> Result<Self, IndexError> {
-        let bytes = std::fs::read(file).map_err(IndexError::unreadable(file))?;
+        let bytes = read_table(file)?;
         let roots = roots_of(file);
         let mut list = Self::default();
         for line in labels::lines(&file.display().to_string(), &bytes).map_err(IndexError::Table)? {
@@ -76,7 +86,7 @@ impl List {
     /// Refuses a list that is empty, or has a line that names no image.
     pub(crate) fn check(&self, file: &Path) -> Result<(), IndexError> {
         let problem = match self.faults.first() {
-            Some((line, fault)) => format!("names {line:?}, {fault}"),
+            Some((line, fault)) => format!("names {:?}, {fault}", shortened(line)),
             None if self.images.is_empty() => "is empty; write the path of an image on each line".to_owned(),
             None => return Ok(()),
         };
@@ -88,33 +98,67 @@ impl List {
 
     /// A path may contain separators too, so the whole line is tried first.
     fn add(&mut self, line: &str, within: &Path, roots: &[PathBuf]) {
-        let split = line
-            .match_indices(SEPARATORS)
-            .map(|(at, _)| (&line[..at], &line[at + 1..]));
+        if line.len() > MAX_LINE {
+            let fault = "which is longer than the limit for a line; write the path of one image on each line";
+            return self.faults.push((shortened(line), fault));
+        }
+
+        let split = line.match_indices(SEPARATORS).map(|(at, _)| line.split_at(at));
         let mut readings = std::iter::once((line, "")).chain(split);
         let found = readings.find_map(|(path, rest)| Some((images_meant(path, within, roots)?, rest)));
 
-        let mut refuse = |fault| self.faults.push((unquoted(line).to_owned(), fault));
         let Some((files, rest)) = found else {
-            return refuse("which is no file of an image; write the path of one on each line");
+            return self.refuse(
+                line,
+                "which is no file of an image; write the path of one on each line",
+            );
         };
         if files.len() > 1 {
-            refuse("which is both here and beside it; write whole paths");
+            self.refuse(line, "which is both here and beside it; write whole paths");
+        }
+        if self.has_more_columns(&files[0], rest) {
+            self.refuse(line, MORE_COLUMNS);
         }
 
         let label = unquoted(rest.trim_start_matches(SEPARATORS));
-        let n_numbers = label
-            .split(SEPARATORS)
-            .filter(|word| word.parse::<f64>().is_ok())
-            .count();
-        if n_numbers > 1 || is_image(label.as_ref()) {
-            refuse("which has more than an image and its class; leave out the other columns");
-        }
-
         let is_missing = ["", "-1"].contains(&label) || labels::means_unlabelled(label);
         let class = (!is_missing).then(|| class_name(label));
         self.images
             .extend(files.into_iter().map(|file| (file, class.clone())));
+    }
+
+    fn refuse(&mut self, line: &str, fault: &'static str) {
+        self.faults.push((unquoted(line).to_owned(), fault));
+    }
+
+    /// `rest` follows the path of `image`, and begins with the separator.
+    fn has_more_columns(&mut self, image: &Path, rest: &str) -> bool {
+        let written = rest.trim_start_matches(SEPARATORS);
+        let label = unquoted(written);
+        if written.starts_with('"') && written.ends_with('"') && !label.contains('"') {
+            return is_image(label.as_ref());
+        }
+
+        let is_number = |word: &&str| word.parse::<f64>().is_ok();
+        let gap = &rest[..rest.len() - written.len()];
+        let separates = |sign: char| sign == '\t' || (sign != ' ' && gap.contains(sign));
+        if label.split(SEPARATORS).filter(is_number).count() > 1
+            || is_image(label.as_ref())
+            || label.trim_end_matches(SEPARATORS).contains(separates)
+        {
+            return true;
+        }
+
+        // Names of classes have spaces too. A further column shows by dividing what a number or a folder calls one class.
+        let Some((word, _)) = label.split_once(' ').filter(|_| gap.trim_matches(' ').is_empty()) else {
+            return false;
+        };
+        let is_folder = image.parent().is_some_and(|folder| folder.ends_with(word));
+        if !(is_number(&word) || is_wordnet_id(word) || is_folder) {
+            return false;
+        }
+        let first = self.labels_by_word.entry(word.to_owned());
+        first.or_insert_with(|| label.to_owned()) != label
     }
 }
 
@@ -243,6 +287,11 @@ fn images_meant(written: &str, within: &Path, roots: &[PathBuf]) -> Option<Vec<P
         meant.extend(below_roots.find(|file| file.is_file()));
     }
     Some(meant).filter(|meant| !meant.is_empty())
+}
+
+fn shortened(line: &str) -> String {
+    let (start, rest) = line.split_at(line.floor_char_boundary(MAX_QUOTED));
+    format!("{start}{}", if rest.is_empty() { "" } else { "…" })
 }
 
 fn unquoted(text: &str) -> &str {

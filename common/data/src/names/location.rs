@@ -155,6 +155,12 @@ impl Location {
         self.top != self.folder
     }
 
+    /// Whether the user has named the archives one by one or by a pattern, and not by the folder that they stand for.
+    pub(crate) fn names_archives(&self) -> bool {
+        let first = self.archives.first().and_then(|name| ArchiveName::parse(name));
+        first.is_some_and(|first| !self.is_archive() || self.top.file_name() != Some(first.folder.as_ref()))
+    }
+
     fn of_pattern(volume: &Volume, pattern: &Path) -> Result<Vec<Self>, IndexError> {
         if volume.kind(pattern)?.is_some() {
             return Ok(vec![Self::of(volume, pattern)?]);
@@ -266,7 +272,7 @@ fn archives_called(volume: &Volume, folder: &Path, name: &Path) -> Result<Vec<Os
 // Brace patterns, as shells and WebDataset write them: `{0000..0145}` and `{a,b}`.
 
 /// Returns the paths that `pattern` stands for; itself if it is no pattern. The error is a clause.
-fn expand_braces(pattern: &Path) -> Result<Vec<PathBuf>, String> {
+pub(crate) fn expand_braces(pattern: &Path) -> Result<Vec<PathBuf>, String> {
     let Some(mut rest) = pattern.to_str().filter(|text| text.len() <= MAX_NAME) else {
         return Ok(vec![pattern.to_owned()]);
     };

@@ -71,6 +71,12 @@ pub(crate) struct Tree {
     pub(crate) paths: Vec<PathHash>,
     /// The images and archives that are not known.
     pub(crate) late: Vec<PathBuf>,
+    /// The paths with symbolic links that lead to each folder.
+    linked: HashMap<PathBuf, Vec<PathBuf>>,
+    /// Of each archive on the volume, with the archives in it.
+    inflations: HashMap<PathBuf, archives::Inflation>,
+    /// See [`Location::names_archives`].
+    pub(crate) names_archives: bool,
     /// See [`Location::annotations`]. Those of grafted files are absolute.
     pub(crate) annotations: Vec<PathBuf>,
     /// The absolute path of the top, if files from elsewhere were grafted and paths must be compared with theirs. Otherwise empty.
@@ -103,6 +109,7 @@ impl Tree {
         let mut tree = Self::empty(&location.volume, &location.folder);
         tree.known.clone_from(&location.known);
         tree.annotations.clone_from(&location.annotations);
+        tree.names_archives = location.names_archives();
 
         if location.archives.is_empty() && location.files.is_empty() {
             tree.walk()?;

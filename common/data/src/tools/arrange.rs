@@ -11,6 +11,9 @@ use m2t_labels::part_name::PartName;
 use m2t_labels::{self as labels, Draw, LabelFile, Labels, TableOptions};
 use m2t_pictures::formats::{READABLE, is_image};
 
+use crate::base::error::IndexError;
+use crate::base::limits::read_table;
+
 /// How an image gets into its class folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transfer {
@@ -149,8 +152,10 @@ pub fn arrange(what: &Arrange, progress: &dyn Fn(u64, u64)) -> Result<Arranged, 
 }
 
 fn read_labels(what: &Arrange, images: &BTreeSet<&String>) -> Result<Labels, ArrangeError> {
-    let path = what.labels.clone();
-    let bytes = fs::read(&path).map_err(|source| ArrangeError::ReadLabels { path, source })?;
+    let bytes = read_table(&what.labels).map_err(|error| match error {
+        IndexError::Read { path, source } => ArrangeError::ReadLabels { path, source },
+        other => ArrangeError::Labels(other.to_string()),
+    })?;
     let file = LabelFile {
         name: &what.labels.display().to_string(),
         bytes: &bytes,
@@ -159,15 +164,15 @@ fn read_labels(what: &Arrange, images: &BTreeSet<&String>) -> Result<Labels, Arr
 
     let from = std::path::absolute(&what.from).unwrap_or_default();
     let folder = from.file_name().unwrap_or_default().to_string_lossy();
-    let mut labels = labels::parse(file, &folder, images).map_err(ArrangeError::Labels)?;
+    let labels = labels::parse(file, &folder, images).map_err(ArrangeError::Labels)?;
 
     if let Some(written) = labels.written.values().next()
         && let Some(split) = labels::other_split(&what.labels, written, &from)
     {
-        labels.warnings.push(format!(
-            "{} seems to label the split {split:?}; check that it means the images in {folder}",
+        return Err(ArrangeError::Labels(format!(
+            "{} seems to label the split {split:?}; if it means the images in {folder}, rename that folder",
             file.name
-        ));
+        )));
     }
     Ok(labels)
 }

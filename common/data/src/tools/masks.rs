@@ -6,8 +6,6 @@
 
 mod groups;
 
-use std::path::Path;
-
 use itertools::Itertools;
 use m2t_common::recipe::sampler::Sample;
 use m2t_pictures::decode::{DecodeRules, Decoder};
@@ -52,8 +50,8 @@ pub fn describe(index: &Index, masks: &[Sample]) -> Option<String> {
     ))
 }
 
-/// Returns one of several paths of `index` if most of its images are among these `masks`.
-pub fn path_of_masks<'a>(index: &'a Index, masks: &[Sample]) -> Option<&'a Path> {
+/// Returns why no new run may train on `index`, if most images of one of its several paths are among these `masks`.
+pub fn refusal(index: &Index, masks: &[Sample]) -> Option<String> {
     let sizes = masks
         .iter()
         .filter_map(|mask| groups::part_of(index, *mask))
@@ -64,7 +62,11 @@ pub fn path_of_masks<'a>(index: &'a Index, masks: &[Sample]) -> Option<&'a Path>
             .get(number)
             .is_some_and(|n| 2 * *n as u64 > part.n_samples())
     };
-    parts.find(is_of_masks).map(|(_, part)| part.root())
+    let (_, part) = parts.find(is_of_masks)?;
+    Some(format!(
+        "{} holds masks, not images; name it with --annotations instead",
+        part.root().display()
+    ))
 }
 
 /// Returns the masks in the order of the index. They are never all of its images.

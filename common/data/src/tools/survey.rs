@@ -5,7 +5,7 @@
 use m2t_common::Recipe;
 use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::{ImageRules, ValueRange, ValueRanges, Windows};
-use m2t_pictures::augment::{CropBox, Tiles};
+use m2t_pictures::augment::{CropBox, Tiles, is_strip};
 use m2t_pictures::decode::{DecodeRules, Decoder, Extent, Image, ValueKind, extent};
 use m2t_pictures::findings::{Appearance, Findings};
 use m2t_pictures::formats::{PNG, PNM, TIFF, is_among};
@@ -34,6 +34,8 @@ const LOOKED_AT: SampleSize = SampleSize {
 const FEWEST_FILES: u64 = 8;
 /// One image in so many may reach beyond the range on each side, such as a mask or an overexposed one.
 const OUTLIER: usize = 50;
+/// A data set counts as elongated if more than one image in so many is a [strip](is_strip). Most collections of photographs have a few.
+const RARE_STRIPS: usize = 20;
 const THREADS: usize = 4;
 
 struct SampleSize {
@@ -57,6 +59,8 @@ pub struct TypicalSizes {
     pub side: u32,
     /// The estimated number of [`Tiles`] of all images.
     pub n_tiles: u64,
+    /// See [`Remarks::has_strips`].
+    pub has_strips: bool,
 }
 
 /// Returns the ranges that `images` leaves to the data. Reads only files whose names allow more than 8 bits.
@@ -135,25 +139,51 @@ pub fn remarks(index: &Index, rules: DecodeRules, range_option: &str) -> Remarks
 pub fn typical_sizes(index: &Index, rules: DecodeRules) -> Result<Option<TypicalSizes>, IndexError> {
     let all: Vec<Sample> = (0..index.n_samples()).map(Sample).collect();
     let mut bytes = Vec::new();
-    let mut sides = Vec::new();
-    let mut n_tiles = 0;
+    let mut sizes = Vec::new();
     for sample in LOOKED_AT.pick(index, &all) {
         if index.try_read_file(sample, &mut bytes)?.is_ok()
             && let Ok(image) = Decoder::new(rules).picture(&bytes)
         {
-            sides.push(image.width.min(image.height));
-            n_tiles += u64::from(Tiles::of((image.width, image.height)).count());
+            sizes.push((image.width, image.height));
         }
     }
 
+    let n_tiles: u64 = sizes.iter().map(|size| u64::from(Tiles::of(*size).count())).sum();
+    let mut sides = Vec::from_iter(sizes.iter().map(|(width, height)| *width.min(height)));
     sides.sort_unstable();
     Ok(sides.get(sides.len() / 2).map(|side| TypicalSizes {
         side: *side,
         n_tiles: n_tiles * index.n_samples() / sides.len() as u64,
+        has_strips: has_strips(&sizes),
     }))
 }
 
+fn has_strips(sizes: &[(u32, u32)]) -> bool {
+    RARE_STRIPS * sizes.iter().filter(|size| is_strip(**size)).count() > sizes.len()
+}
+
 impl Remarks {
+    /// Whether the data set has so many elongated images that centre crops would miss much of it.
+    pub fn has_strips(&self) -> bool {
+        has_strips(&self.sizes)
+    }
+
+    pub fn has_only_strips(&self) -> bool {
+        self.sizes.iter().all(|size| is_strip(*size))
+    }
+
+    /// Returns why a new run must not begin with a recipe that was not fitted to these images, and would see only their centres.
+    pub fn refusal(&self, recipe: &Recipe) -> Option<String> {
+        let is_missed =
+            |size: &&(u32, u32)| is_strip(**size) && CropBox::mostly_falls_back(&recipe.augment, **size);
+        let n_missed = self.sizes.iter().filter(is_missed).count();
+        let n_all = self.sizes.len();
+        (10 * n_missed > n_all && !recipe.augment.evaluation_squeezed).then(|| format!(
+            "{n_missed} of {n_all} sampled images are so elongated that the recipe would see only their centres; \
+             add --set augment.windows=random --set augment.evaluation_squeezed=true"
+        ))
+    }
+
     /// Adds a warning if a run with this recipe misses much of many training images.
     pub fn for_training(mut self, recipe: &Recipe) -> Self {
         let teacher = recipe.training.distill.as_ref();

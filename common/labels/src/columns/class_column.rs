@@ -86,7 +86,7 @@ impl Body<'_> {
     }
 
     fn annotation_column(&self) -> Option<usize> {
-        self.titled(&[&key(ANNOTATION_ID)]).first().copied()
+        self.titles.get(&key(ANNOTATION_ID))?.first().copied()
     }
 
     /// Whether `other` may be meant instead of `class`, and would give another result.

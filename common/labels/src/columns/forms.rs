@@ -2,7 +2,7 @@
 
 use itertools::Itertools;
 
-use super::super::parts::{Split, flag, may_split};
+use super::super::parts::{Split, flag, may_split, mostly_names_parts};
 use super::{Body, is_class_title};
 
 impl<'a> Body<'a> {
@@ -75,14 +75,26 @@ impl<'a> Body<'a> {
         ))
     }
 
-    pub(super) fn unread_split(&self, image: usize, class: usize) -> Option<String> {
+    /// Returns a warning about a column such as one of folds. Refuses one that holds out some images, but names no part for others.
+    pub(super) fn unread_split(&self, image: usize, class: usize) -> Result<Option<String>, String> {
         let mut others = self.others(image).into_iter().filter(|_| self.split.is_none());
-        let column = others
-            .find(|column| *column != class && may_split(*column, self.header_of(*column), &self.rows))?;
-        Some(format!(
-            "column {} may split the images, but all are arranged together; to keep the parts apart, write train, val or test into each of its cells",
-            self.title(column)
-        ))
+        let Some(column) =
+            others.find(|column| *column != class && may_split(*column, self.header_of(*column), &self.rows))
+        else {
+            return Ok(None);
+        };
+
+        let title = self.title(column);
+        let advice = "to keep the parts apart, write train, val or test into each of its cells";
+        if mostly_names_parts(column, &self.rows) {
+            let problem = format!("has the column {title}, which splits only some of the images");
+            return Err(self
+                .example
+                .refuse(&problem, &format!("{advice}, or add --ignore-split")));
+        }
+        Ok(Some(format!(
+            "column {title} may split the images, but all are arranged together; {advice}"
+        )))
     }
 
     pub(super) fn header_of(&self, column: usize) -> &'a str {

@@ -6,6 +6,7 @@ use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::protocol::survey::DataNotes;
 use m2t_common::quality::evaluation::too_high;
 use m2t_common::recipe::facts::{DataFacts, HeldOut};
+use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::{EvaluationMode, RunConfig, TrainingPlan};
 use m2t_common::{Recipe, UsageError, error_chain, refuse, usage};
 use m2t_data::annotated::Annotations;
@@ -60,6 +61,13 @@ impl Images {
             self.find_annotations(recipe)?;
         }
 
+        // A new run is refused for the same images whatever its recipe is.
+        let mut has_strips = false;
+        if !self.index.is_bound() {
+            has_strips = self.typical_sizes(recipe)?.has_strips;
+            find_masks(&self.index, recipe)?;
+        }
+
         Ok(DataFacts {
             n_samples: self.index.n_samples(),
             n_classes: self.index.n_class_folders(),
@@ -67,6 +75,7 @@ impl Images {
             n_tiles: None,
             n_annotated: 0,
             n_like_masks: 0,
+            has_strips,
             held_out,
         })
     }
@@ -100,6 +109,7 @@ impl Images {
             n_tiles: Some(sizes.n_tiles),
             n_annotated: self.n_annotated,
             n_like_masks,
+            has_strips: sizes.has_strips,
             held_out,
         })
     }
@@ -167,16 +177,9 @@ impl Images {
         Ok(())
     }
 
-    /// Counts the training images that look like masks. Refuses a new run if one of several paths has little else.
+    /// Counts the training images that look like masks.
     fn find_images_like_masks(&mut self, recipe: &Recipe) -> Result<u64, UsageError> {
-        let found = masks::find(&self.index, DecodeRules::of(recipe)).map_err(UsageError::of)?;
-        if let Some(path) = masks::path_of_masks(&self.index, &found).filter(|_| !self.index.is_bound()) {
-            refuse!(
-                "{} holds masks, not images; name it with --annotations instead",
-                path.display()
-            );
-        }
-
+        let found = find_masks(&self.index, recipe)?;
         self.annotation_warnings
             .extend(masks::describe(&self.index, &found));
         Ok(found.len() as u64)
@@ -335,6 +338,15 @@ impl Images {
         sizes.ok_or_else(|| {
             usage!("none of a sample of the images in {root} can be decoded; m2t data check says why")
         })
+    }
+}
+
+/// Returns the training images that look like masks. Refuses a new run if one of several paths has little else.
+fn find_masks(index: &Index, recipe: &Recipe) -> Result<Vec<Sample>, UsageError> {
+    let found = masks::find(index, DecodeRules::of(recipe)).map_err(UsageError::of)?;
+    match masks::refusal(index, &found).filter(|_| !index.is_bound()) {
+        Some(refusal) => Err(UsageError::new(refusal)),
+        None => Ok(found),
     }
 }
 

@@ -138,6 +138,12 @@ fn random_area(augment: &Augment, (width, height): (u32, u32), key: WindowKey) -
     }
 }
 
+/// Whether the sides differ by more than 5:2, so that a centre crop shows less than a third. Photographs of phones stay below.
+pub fn is_strip(size: (u32, u32)) -> bool {
+    let [short, long] = sides(size);
+    2 * long > 5 * short
+}
+
 /// Beyond 7:5, which lies between the 4:3 of most photographs and the 3:2 of the others.
 fn is_elongated(size: (u32, u32)) -> bool {
     let [short, long] = sides(size);

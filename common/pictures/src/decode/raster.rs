@@ -45,6 +45,8 @@ pub(super) enum Colors {
 pub(super) enum Alpha {
     Opaque,
     Straight,
+    /// Straight, but marked by programs that call any fourth band alpha, as GDAL and tifffile do.
+    Assumed,
     /// The colours are multiplied by it already.
     Premultiplied,
 }
@@ -56,7 +58,11 @@ struct Veil {
     n_transparent: usize,
     /// Those of them whose colour differs from the previous one's. Behind true transparency, few do.
     n_varying: usize,
+    /// Those of them that are not wholly transparent.
+    n_translucent: usize,
     previous: Option<[u8; 3]>,
+    first_alpha: Option<u32>,
+    has_other_alpha: bool,
 }
 
 /// The values that a picture uses, without the lowest and the highest thousandth, such as hot pixels.
@@ -146,14 +152,36 @@ impl PixelFormat {
             }
 
             veil.n_transparent += 1;
+            veil.n_translucent += usize::from(alpha > 0);
+            veil.has_other_alpha |= *veil.first_alpha.get_or_insert(alpha) != alpha;
             let previous = veil.previous.replace(*color);
             veil.n_varying += usize::from(previous.is_some_and(|previous| previous != *color));
-            let weight = if self.alpha == Alpha::Straight { alpha } else { 255 };
+            let weight = if self.alpha == Alpha::Premultiplied {
+                255
+            } else {
+                alpha
+            };
             for (level, behind) in color.iter_mut().zip(background) {
                 let sum = u32::from(*level) * weight + u32::from(behind) * (255 - alpha);
                 *level = ((sum + 127) / 255).min(255) as u8;
             }
         }
+    }
+}
+
+impl Veil {
+    fn hides_much(&self, n_pixels: usize) -> bool {
+        4 * self.n_varying > n_pixels || (self.n_transparent == n_pixels && self.n_varying > 0)
+    }
+
+    /// Whether the channel holds something like near infrared. True transparency is nearly all or nothing, or the same everywhere.
+    fn is_measurement(&self, alpha: Alpha, n_pixels: usize) -> bool {
+        let is_like_band = match alpha {
+            Alpha::Assumed => self.n_translucent >= 4 * (n_pixels - self.n_transparent),
+            Alpha::Straight => 10 * self.n_translucent > 9 * n_pixels && self.has_other_alpha,
+            Alpha::Opaque | Alpha::Premultiplied => false,
+        };
+        is_like_band && self.hides_much(n_pixels)
     }
 }
 
@@ -200,7 +228,7 @@ impl Raster {
 
     /// Returns the picture in RGB, and notes in `traits` what the conversion met.
     pub(super) fn into_rgb(self, rules: &DecodeRules, traits: &mut Traits) -> Vec<u8> {
-        let Self { bytes, format } = self;
+        let Self { bytes, mut format } = self;
         if format.colors == Colors::Rgb && format.value_type == ValueType::U8 && format.n_channels == 3 {
             return bytes;
         }
@@ -225,9 +253,14 @@ impl Raster {
             format.blend(levels, rules.background, &mut rgb, &mut veil);
         }
 
+        if veil.is_measurement(format.alpha, n_pixels) {
+            drop(rgb);
+            format.alpha = Alpha::Opaque;
+            return Self { bytes, format }.into_rgb(rules, traits);
+        }
+
         traits.is_transparent = veil.n_transparent > 0;
-        let is_nowhere_opaque = veil.n_transparent == n_pixels;
-        traits.is_veiled = 4 * veil.n_varying > n_pixels || (is_nowhere_opaque && veil.n_varying > 0);
+        traits.is_veiled = veil.hides_much(n_pixels);
         traits.values = format.kind();
         traits.is_clipped = 10 * n_clipped > n_pixels * format.n_colors();
         traits.has_other_channel = format.alpha == Alpha::Opaque && format.n_channels > format.n_colors();

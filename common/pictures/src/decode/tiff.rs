@@ -1,4 +1,4 @@
-//! Decodes the first page of a TIFF or BigTIFF file that is not a thumbnail.
+//! Decodes the first page of a TIFF or BigTIFF file that is not a thumbnail, or the pages that hold the channels of its first picture.
 //!
 //! `page` reads what the tags say, `compression` inflates a strip or tile, and this module puts the values in their
 //! places. The crate `tiff` does not serve: it lacks palettes and packed 12-bit values, ignores the fill order, and
@@ -12,18 +12,17 @@ use m2t_common::recipe::Bands;
 
 use super::directory::{ByteOrder, Directory};
 use super::orientation::Orientation;
-use super::raster::Raster;
+use super::raster::{Alpha, Colors, PixelFormat, Raster};
 use super::{DecodeError, Image, Stored};
 use compression::Inflater;
 use page::{Page, Predictor};
 
 const SUBFILE_TYPE: u16 = 254;
 const DESCRIPTION: u16 = 270;
-const SAMPLES_PER_PIXEL: u16 = 277;
 /// Bits of the subfile type: a reduced copy, and a mask.
 const NOT_A_PAGE: u64 = 0b101;
 /// Directories that are looked at. A damaged file may link them in a circle.
-const MAX_DIRECTORIES: usize = 64;
+const MAX_DIRECTORIES: usize = 4096;
 
 /// Whether the first page has values to which the range of a data set applies.
 pub(super) fn is_deep(bytes: &[u8], bands: Bands) -> bool {
@@ -35,40 +34,119 @@ pub(super) fn is_deep(bytes: &[u8], bands: Bands) -> bool {
 
 pub(super) fn read(bytes: &[u8], bands: Bands, image: &mut Image) -> Result<Stored, DecodeError> {
     Directory::first(bytes).ok_or(DecodeError::Truncated)?;
-    let mut pages = pages(bytes);
+    let all = Vec::from_iter(pages(bytes));
     let only_thumbnails =
         || DecodeError::UnsupportedTiff("nothing but a thumbnail on their pages".to_owned());
-    let fields = pages.next().ok_or_else(only_thumbnails)?;
+    let fields = *all.first().ok_or_else(only_thumbnails)?;
     let page = Page::read(fields, bands)?;
+    let channels = channel_pages(&page, &all, bands)?;
+    let n_used = channels.len().max(1);
 
     let size = image.set_size(page.width, page.height)?;
     let orientation = Orientation::of(&fields);
-    let needed = page
-        .memory()
+    let n_copies = if channels.is_empty() { 1 } else { n_used.max(3) + 1 };
+    let of_pages = channels.iter().map(Page::memory).fold(page.memory(), u64::max);
+    let needed = of_pages
+        .saturating_mul(n_copies as u64)
         .saturating_add(size as u64 + orientation.memory(size));
     let turn = image.afford(needed, bytes)?;
 
     Ok(Stored {
-        raster: raster(page)?,
+        raster: if channels.is_empty() {
+            raster(page)?
+        } else {
+            stack(channels)?
+        },
         orientation,
-        has_more_pages: pages.next().is_some(),
+        has_more_pages: all.len() > n_used,
         _turn: turn,
     })
 }
 
-/// Whether the description of ImageJ or OME names more channels than the first page has.
-pub(super) fn has_channels_as_pages(bytes: &[u8]) -> bool {
-    let Some(fields) = pages(bytes).next() else {
-        return false;
+/// Returns the pages with the channels of the first picture, if ImageJ or OME has saved each as a page. Otherwise returns none.
+fn channel_pages<'a>(
+    first: &Page<'a>,
+    all: &[Directory<'a>],
+    bands: Bands,
+) -> Result<Vec<Page<'a>>, DecodeError> {
+    let description = first
+        .fields
+        .field(DESCRIPTION)
+        .map(|field| String::from_utf8_lossy(field.bytes));
+    let layout = description.and_then(|description| channel_layout(&description));
+    let Some((n_channels @ 2.., distance)) = layout.filter(|_| first.format.n_channels == 1 && all.len() > 1)
+    else {
+        return Ok(Vec::new());
     };
-    n_described_channels(&fields).is_some_and(|n| n > fields.number(SAMPLES_PER_PIXEL).unwrap_or(1))
+    if n_channels > 3 && bands.is_empty() {
+        return Err(DecodeError::Channels(n_channels));
+    }
+
+    let shape = |page: &Page<'_>| {
+        (
+            page.width,
+            page.height,
+            page.format.n_channels,
+            page.format.value_type,
+        )
+    };
+    let mut pages = Vec::new();
+    for channel in 0..n_channels {
+        let fields = all.get(channel.saturating_mul(distance));
+        let page = Page::read(
+            *fields.ok_or(DecodeError::Tiff("the page of a channel is missing"))?,
+            bands,
+        )?;
+        if shape(&page) != shape(first) {
+            return Err(unsupported("channels of different sizes or types"));
+        }
+        pages.push(page);
+    }
+    Ok(pages)
 }
 
-fn n_described_channels(fields: &Directory<'_>) -> Option<u64> {
-    let description = String::from_utf8_lossy(fields.field(DESCRIPTION)?.bytes);
-    let of_imagej = description.split_once("\nchannels=");
-    let (_, rest) = of_imagej.or_else(|| description.split_once(" SizeC=\""))?;
-    rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
+/// Returns the number of channels in a description, and the pages from one to the next.
+fn channel_layout(description: &str) -> Option<(usize, usize)> {
+    let after = |key: &str| Some(description.split_once(key)?.1);
+    let number = |key: &str| {
+        after(key)?
+            .split(|c: char| !c.is_ascii_digit())
+            .next()?
+            .parse::<usize>()
+            .ok()
+    };
+    if let Some(n_channels) = number("\nchannels=") {
+        return Some((n_channels, 1));
+    }
+
+    // OME lists the axes from the fastest, such as XYZCT.
+    let order = after(" DimensionOrder=\"XY").unwrap_or_default();
+    let faster = order.chars().take(2).take_while(|axis| *axis != 'C');
+    let sizes = faster.filter_map(|axis| number(&format!(" Size{axis}=\"")));
+    Some((number(" SizeC=\"")?, sizes.fold(1, usize::saturating_mul).max(1)))
+}
+
+/// Joins pages of one channel each. Two become red and green.
+fn stack(pages: Vec<Page<'_>>) -> Result<Raster, DecodeError> {
+    let format = PixelFormat {
+        n_channels: pages.len().max(3),
+        colors: Colors::Rgb,
+        alpha: Alpha::Opaque,
+        ..pages[0].format.clone()
+    };
+    let value_size = format.value_type.size();
+
+    let mut bytes = vec![0; pages[0].width as usize * pages[0].height as usize * format.size()];
+    for (channel, page) in pages.into_iter().enumerate() {
+        let plane = raster(page)?.bytes;
+        for (pixel, value) in bytes
+            .chunks_exact_mut(format.size())
+            .zip(plane.chunks_exact(value_size))
+        {
+            pixel[channel * value_size..][..value_size].copy_from_slice(value);
+        }
+    }
+    Ok(Raster { bytes, format })
 }
 
 fn pages(bytes: &[u8]) -> impl Iterator<Item = Directory<'_>> {

@@ -46,6 +46,7 @@ fn choose(situation: &Situation, sets: &[String]) -> Result<ResolvedRecipe, Reci
             n_tiles: None,
             n_annotated: 0,
             n_like_masks: 0,
+            has_strips: false,
             held_out: situation.held_out,
         }),
         devices: Some(DeviceFacts {

@@ -180,6 +180,7 @@ fn facts(words: &str) -> Facts {
                     n_tiles: None,
                     n_annotated: 0,
                     n_like_masks: 0,
+                    has_strips: false,
                     held_out: HeldOut::None,
                 });
             }

@@ -111,6 +111,7 @@ impl ModelView {
             decoding: DecodeRules::new(&self.images, self.measured),
             pixels: self.pixels,
             framing: self.framing,
+            squeezes_strips: false,
             normalization: Normalization::of(&Augment {
                 mean,
                 std,

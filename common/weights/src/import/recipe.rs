@@ -79,6 +79,7 @@ fn for_source(
         held_out: HeldOut::None,
         n_annotated: 0,
         n_like_masks: 0,
+        has_strips: false,
     };
     let weights = Pretrained {
         sets: source.sets().unwrap_or_default(),

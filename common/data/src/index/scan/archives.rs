@@ -9,7 +9,7 @@ use m2t_common::counted;
 use m2t_common::note::Note;
 use m2t_labels::part_name::PartName;
 
-use super::Request;
+use super::{Request, counts};
 use crate::base::error::IndexError;
 use crate::names::annotations::masks;
 use crate::names::archive_name::Format;
@@ -46,6 +46,7 @@ pub(super) fn select_and_read(
 
         archives.sort_by(|a, b| tree.archive(a).path.cmp(&tree.archive(b).path));
         let archives = without_surplus(tree, selection, archives);
+        require_all_shards(tree, &archives, request)?;
         tree.notes
             .extend(numbered_like_shards(tree, selection, &archives));
         let on_disk = archives
@@ -65,6 +66,22 @@ pub(super) fn select_and_read(
     Ok(())
 }
 
+/// A run that has begun follows its listing instead.
+fn require_all_shards(tree: &mut Tree, archives: &[Entry], request: Request<'_>) -> Result<(), IndexError> {
+    if tree.known.is_some() || request.takes_masks {
+        return Ok(());
+    }
+
+    match counts::missing_shards(tree, archives)? {
+        Some(problem) if request.spool.is_some_and(|spool| spool.skips_damaged) => {
+            tree.notes.push(Note::Warning(problem));
+            Ok(())
+        }
+        Some(problem) => Err(IndexError::MissingShards(problem)),
+        None => Ok(()),
+    }
+}
+
 /// `7.tar` stands for the class 7, as in MNIST, but downloads also number their shards like that.
 fn numbered_like_shards(tree: &Tree, selection: &Selection, archives: &[Entry]) -> Option<Note> {
     let is_number = |name: &str| name.parse::<u8>().is_ok();
@@ -72,6 +89,9 @@ fn numbered_like_shards(tree: &Tree, selection: &Selection, archives: &[Entry]) 
         is_number(&tree.archive(entry).name.folder) && entry.folder().parent() == Some(&selection.folder)
     });
     numbered.clone().nth(1)?;
+    if tree.entries.iter().any(|entry| entry.name() == counts::N_SHARDS) {
+        return None;
+    }
 
     let names = some_of(numbered.map(|entry| tree.archive(entry).path.display()));
     Some(Note::Warning(format!(

@@ -18,6 +18,7 @@ use super::found::{
     split_of, text_if_possible,
 };
 use crate::base::error::IndexError;
+use crate::base::limits::MAX_TABLE;
 use crate::names::tree::Tree;
 
 /// Files of Darknet and of labelling tools, with one class per line.
@@ -117,7 +118,8 @@ fn is_class_list(path: &Path) -> bool {
 fn keypoints_above(tree: &Tree, file: usize) -> Option<[u16; 2]> {
     let file = std::path::absolute(tree.describe(&tree.entries[file])).ok()?;
     let mut folders = file.ancestors().skip(1).take(3);
-    let text = folders.find_map(|folder| std::fs::read_to_string(folder.join("data.yaml")).ok())?;
+    let text = folders
+        .find_map(|folder| m2t_system::read_text_at_most(&folder.join("data.yaml"), MAX_TABLE).ok())?;
     parse_settings(&text).ok()?.kpt_shape
 }
 

@@ -25,6 +25,12 @@ const CONVERSIONS_AT_ONCE: usize = 2;
 /// Bytes after which progress is reported.
 const REPORTED_STEP: u64 = 1 << 20;
 
+/// Nested archives and links within one multiply its ratio of compression, so the limit holds for the sum.
+pub(super) struct Inflation {
+    n_stored: u64,
+    n_inflated: u64,
+}
+
 impl Tree {
     /// Adds the members of `archives`. Converts those that cannot be read in place into files in `spool`, or refuses
     /// them if there is none.
@@ -39,7 +45,15 @@ impl Tree {
             let mut size = entry.place.stored;
             if entry.place.framing == Framing::File {
                 size = self.volume.size(&self.describe(entry))?;
-                self.stamp(&self.archive(entry).path.clone());
+                let path = self.archive(entry).path.clone();
+                self.stamp(&path);
+                self.inflations.insert(
+                    path,
+                    Inflation {
+                        n_stored: size,
+                        n_inflated: 0,
+                    },
+                );
             }
             sizes.push(size);
         }
@@ -174,6 +188,7 @@ impl Tree {
             name: name.clone(),
         });
 
+        let mut n_needed = 0u64;
         for mut member in listed.members {
             let within = match member.path.strip_prefix(&stem) {
                 Ok(within) if has_wrapper => within,
@@ -195,6 +210,7 @@ impl Tree {
             if kind == Kind::Other
                 && let Some(inner) = ArchiveName::parse(entry.name())
             {
+                n_needed = n_needed.saturating_add(entry.size);
                 let path = name.join(&member.path);
                 self.add_archive(
                     entry,
@@ -205,7 +221,20 @@ impl Tree {
                     },
                 );
             } else {
+                n_needed = n_needed.saturating_add(if kind.is_image() { entry.size } else { 0 });
                 self.entries.push(entry);
+            }
+        }
+        self.count_inflated(&name, n_needed.max(listed.size))
+    }
+
+    /// Adds bytes to the archive on the volume that is or contains `archive`. A run that has begun keeps its images.
+    fn count_inflated(&mut self, archive: &Path, n_bytes: u64) -> Result<(), IndexError> {
+        for outer in archive.ancestors().filter(|_| self.known.is_none()) {
+            if let Some(total) = self.inflations.get_mut(outer) {
+                total.n_inflated = total.n_inflated.saturating_add(n_bytes);
+                check_inflation(total.n_stored, total.n_inflated)
+                    .map_err(|problem| refusal(&self.folder.join(outer), Flaw::Unsupported(problem)))?;
             }
         }
         Ok(())

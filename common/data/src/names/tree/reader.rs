@@ -22,6 +22,8 @@ pub(super) struct Listed {
     pub(super) file: PathBuf,
     /// Where the archive begins in that file.
     pub(super) start: u64,
+    /// Its bytes, after any conversion.
+    pub(super) size: u64,
     pub(super) members: Vec<Member>,
     /// Images that a later member of their name replaces.
     pub(super) replaced: Vec<PathBuf>,
@@ -82,6 +84,7 @@ impl Reader<'_> {
             legend: Vec::new(),
             file: self.file,
             start: self.range.start,
+            size: self.range.size(),
         })
     }
 
@@ -119,6 +122,7 @@ impl Reader<'_> {
             replaced: Vec::new(),
             file,
             start: 0,
+            size: self.range.size(),
         })
     }
 

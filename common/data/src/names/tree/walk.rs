@@ -1,5 +1,6 @@
 //! Walks a folder in parallel: a network file system answers slowly, but many requests at once.
 
+use std::collections::HashSet;
 use std::convert::Infallible;
 use std::ffi::OsStr;
 use std::fs::{self, DirEntry};
@@ -7,14 +8,19 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use itertools::Itertools;
+use m2t_common::counted;
+use m2t_common::note::Note;
 use m2t_common::protocol::machine::ListingProgress;
 use m2t_system::parallel;
 
 use super::{Archive, Entry, Kind, MARK_OF_RUNS, Tree, is_skipped_folder};
 use crate::base::error::IndexError;
 use crate::base::file_names::{is_hidden, is_pack_index};
+use crate::base::limits::MAX_WAYS;
 use crate::base::{FileKind, Times, times};
 use crate::names::archive_name::ArchiveName;
+use crate::names::layout::Selection;
 use crate::storage::bucket::Remote;
 
 /// Number of folders whose entries are held twice at a time.
@@ -26,6 +32,7 @@ struct Pending {
     path: PathBuf,
     /// Device and inode of the folders above it, to detect links that lead in a circle.
     ancestors: Vec<(u64, u64)>,
+    is_below_link: bool,
 }
 
 #[derive(Default)]
@@ -36,6 +43,8 @@ struct Content {
     folders: Vec<Pending>,
     /// The file that makes the folder a pack or a run.
     mark: Option<PathBuf>,
+    /// Where the folder really is, if a symbolic link leads to it.
+    target: Option<PathBuf>,
 }
 
 impl Tree {
@@ -54,6 +63,9 @@ impl Tree {
             for (folder, content) in folders.into_iter().zip(contents) {
                 match content {
                     Ok(content) => {
+                        if let Some(target) = content.target {
+                            self.add_way(target, &folder.path)?;
+                        }
                         self.stamps.push((folder.path, content.times));
                         if let Some(mark) = &content.mark {
                             self.admit(mark);
@@ -75,6 +87,53 @@ impl Tree {
             }
         }
         Ok(())
+    }
+
+    /// Links between folders can multiply the paths beyond all bounds.
+    fn add_way(&mut self, target: PathBuf, path: &Path) -> Result<(), IndexError> {
+        let ways = self.linked.entry(target).or_default();
+        ways.push(path.to_owned());
+        if ways.len() > MAX_WAYS {
+            let path = self.folder.join(&ways[0]);
+            return Err(IndexError::Links {
+                path,
+                limit: MAX_WAYS,
+            });
+        }
+        Ok(())
+    }
+
+    /// Keeps one of the selected paths of each folder: the one without links, or else the shortest.
+    pub(crate) fn leave_out_aliases(&mut self, selection: &Selection) {
+        if self.linked.is_empty() {
+            return;
+        }
+
+        let top = self.folder.join(".").canonicalize().unwrap_or_default();
+        let folders = self.entries.iter().filter(|entry| entry.kind == Kind::Folder);
+        let listed: HashSet<&Path> = folders.map(|entry| entry.path.as_path()).collect();
+        let mut aliases = HashSet::new();
+        for (target, ways) in &self.linked {
+            let own = target.strip_prefix(&top).ok().filter(|own| listed.contains(own));
+            let ways = ways.iter().map(PathBuf::as_path);
+            let all = own
+                .into_iter()
+                .chain(ways.sorted_by_key(|way| (way.iter().count(), *way)));
+            aliases.extend(
+                all.filter(|way| selection.contains(way))
+                    .skip(1)
+                    .map(Path::to_owned),
+            );
+        }
+
+        let Some(first) = aliases.iter().min() else { return };
+        self.notes.push(Note::Info(format!(
+            "a folder counts once, however many links lead to it; leaving out {}, such as {}",
+            counted(aliases.len() as u64, "path"),
+            first.display()
+        )));
+        self.entries
+            .retain(|entry| !aliases.contains(&entry.path) && !aliases.contains(entry.folder()));
     }
 
     pub(super) fn add_found(&mut self, entry: Entry) {
@@ -113,6 +172,10 @@ impl Tree {
             return Ok(content);
         }
 
+        let is_linked = folder.is_below_link || at.is_symlink();
+        if is_linked {
+            content.target = Some(at.canonicalize().map_err(IndexError::unreadable(&at))?);
+        }
         for entry in listed {
             let path = folder.path.join(entry.file_name());
             match self.kind_of(&entry, &path, &ancestors) {
@@ -120,6 +183,9 @@ impl Tree {
                 Err(_) if !self.is_known(&path) => {}
                 Err(source) => return Err(IndexError::unreadable(&entry.path())(source)),
             }
+        }
+        for inner in &mut content.folders {
+            inner.is_below_link = is_linked;
         }
         Ok(content)
     }
@@ -217,6 +283,7 @@ impl Content {
         Self {
             mark,
             times,
+            target: None,
             entries: vec![Entry::on_disk(
                 folder.to_owned(),
                 own_kind.unwrap_or(Kind::Folder),
@@ -230,6 +297,7 @@ impl Content {
             Some(Kind::Folder) => self.folders.push(Pending {
                 path,
                 ancestors: ancestors.to_vec(),
+                is_below_link: false,
             }),
             Some(kind) => self.entries.push(Entry::on_disk(path, kind)),
             None => {}

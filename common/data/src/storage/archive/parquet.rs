@@ -3,6 +3,7 @@
 
 mod columns;
 mod guarded;
+mod schema;
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -55,6 +56,7 @@ fn extract_rows(
     out: File,
     reached: &mut dyn FnMut(u64),
 ) -> Result<(Vec<Member>, Columns), Flaw> {
+    schema::check_depth(table)?;
     let reader = SerializedFileReader::new(Guarded(table.clone()))?;
     let columns = Columns::of(reader.metadata().file_metadata(), image_column)?;
 

@@ -236,7 +236,7 @@ fn format(
         .and_then(|extra| extra.numbers().last());
     let alpha = match last_extra {
         Some(1) => Alpha::Premultiplied,
-        Some(2) | None => Alpha::Straight,
+        Some(2) | None => Alpha::Assumed,
         Some(_) => Alpha::Opaque,
     };
     let has_alpha = matches!(last_extra, Some(1 | 2));

@@ -117,3 +117,24 @@ fn a_gain_on_copies_of_training_images_is_not_called_better() {
         comparison.text
     );
 }
+
+#[test]
+fn a_doubtful_miou_chooses_no_checkpoint() {
+    let doubts: [fn(&mut Segmentation); 2] = [
+        |masks| masks.caveats.push("most are empty".to_owned()),
+        |masks| masks.n_copies = 1_000,
+    ];
+    for doubt in doubts {
+        let mut lines = vec![masks(10, |_| 5), masks(20, |_| 0)];
+        let step = |lines: &[EvaluationLine]| best(lines, |_| true).map(|line| line.step.0);
+        assert_eq!(step(&lines), Some(10));
+
+        lines
+            .iter_mut()
+            .flat_map(|line| &mut line.segmentation)
+            .for_each(doubt);
+        assert_eq!(step(&lines), None);
+        lines.extend(knn(&[(10, 100), (20, 300)]));
+        assert_eq!(step(&lines), Some(20));
+    }
+}

@@ -80,6 +80,7 @@ pub(crate) fn answer_on(topic: SurveyTopic) -> SurveyAnswer {
                 n_tiles: None,
                 n_annotated: 0,
                 n_like_masks: 0,
+                has_strips: false,
                 held_out: HeldOut::None,
             },
             fingerprint: "first".into(),

@@ -37,7 +37,7 @@ impl Columns {
             .collect_vec();
         let names = images.iter().map(|column| field(*column)).collect_vec();
         if names.is_empty() {
-            let names = (0..all.len()).map(field).dedup().join(", ");
+            let names = m2t_common::some_of((0..all.len()).map(field).dedup());
             return Err(Flaw::Unsupported(format!(
                 "none of its columns ({names}) holds one image in each row"
             )));

@@ -76,3 +76,20 @@ fn mutated_tables_are_read_or_refused() {
     let n_refused = mutated.filter(|table| members(table).is_err()).count();
     assert!((300..1000).contains(&n_refused), "{n_refused}");
 }
+
+#[test]
+fn a_deep_schema_is_refused_before_it_is_built() {
+    let nested = |depth| {
+        let groups = format!(
+            "{}optional binary name (STRING);{}",
+            "optional group g {".repeat(depth),
+            "}".repeat(depth)
+        );
+        let schema =
+            parse_message_type(&format!("message rows {{ {groups} required binary image; }}")).unwrap();
+        let writer = SerializedFileWriter::new(Vec::new(), Arc::new(schema), Arc::default()).unwrap();
+        members(&writer.into_inner().unwrap())
+    };
+    assert!(nested(62).is_ok());
+    assert!(matches!(nested(63), Err(Flaw::Unsupported(problem)) if problem.contains("limit of 64")));
+}
