@@ -82,6 +82,7 @@ fn prove(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<String> {
     let mut digests = Digests::read(audited.run, options.state.as_deref())?;
     let gaps = audited.check(&mut digests)?;
     let samples = audited.compare_samples()?;
+    let branch = audited.branch_point()?;
     digests.finish(audited.run)?;
     if let Some(open) = account.mismatches.iter().find(|mismatch| mismatch.is_open) {
         bail!("mismatch {open}; m2t resume repeats or accepts them");
@@ -90,7 +91,7 @@ fn prove(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<String> {
     if options.json {
         let line = json!({
             "clean": true, "audit": ledger, "samples": samples, "replaced": account.replaced, "digests": digests,
-            "mismatches": account.mismatches, "unlogged": gaps
+            "mismatches": account.mismatches, "unlogged": gaps, "branch": branch
         });
         return Ok(line.to_string());
     }
@@ -101,6 +102,9 @@ fn prove(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<String> {
         text += &format!("the run is not finished: its last step will be {last}\n");
     }
 
+    if let Some(point) = &branch {
+        text += &format!("branch: of {point}; the state there was {}\n", point.state_digest);
+    }
     for span in &account.ledger.spans {
         let devices = counted(span.placement.devices.len() as u64, "device");
         let generation = span.generation;

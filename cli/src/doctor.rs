@@ -109,7 +109,7 @@ impl Subject {
             options.devices.clone(),
         );
         let invocation = Invocation::on_this_machine(&training, MachinePosition::of_environment()?)?;
-        let stored = StoredRun::read(&invocation.output)?;
+        let stored = StoredRun::read(&invocation.output)?.or_parent(&invocation.request)?;
         let mut recipe = invocation.undecided(&stored)?.provisional;
 
         let choice = match Decision::make(&invocation, &stored) {
@@ -118,7 +118,7 @@ impl Subject {
                 for caveat in decision.caveats() {
                     m2t_program::log::write_stderr(&format!("warning: {caveat}"));
                 }
-                match decision.check(&invocation, &stored) {
+                match decision.check(&stored) {
                     Ok(plan) => Finding::ok("recipe", summary(&recipe, plan.schedule.total_steps)),
                     Err(error) => Finding::error("recipe", error),
                 }

@@ -63,6 +63,9 @@ enum Command {
     Report(report::ReportOptions),
     /// Export the metrics of runs to TensorBoard or CSV
     Metrics(metrics::MetricsOptions),
+    /// Export a run to TensorBoard until the input ends, for the coordinator
+    #[command(hide = true)]
+    ExportLive { run: PathBuf, logs: Option<PathBuf> },
     /// Prove from a run's output folder that every sample counted exactly once
     Audit(audit::AuditOptions),
     /// Print a completion script for a shell
@@ -195,6 +198,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Recipe(options) => recipe::run(&options, &mut Results),
         Command::Report(options) => report::run(&options, &mut Messages),
         Command::Metrics(options) => metrics::run(&options, &mut Messages),
+        Command::ExportLive { run, logs } => metrics::export_live(&run, logs.as_deref(), &mut Results),
         Command::Audit(options) => audit::run(&options, &mut Messages),
         Command::Completions(options) => describe::completions(&options, &mut Results),
         Command::Man(options) => describe::man(&options),

@@ -26,6 +26,7 @@ use m2t_run_files::{
 
 use csv::Csv;
 pub(crate) use live::LiveExport;
+pub use live::export_live;
 use tensorboard::EventFile;
 
 #[derive(Args, Clone, Debug)]

@@ -209,7 +209,7 @@ fn print_for_images(
     let invocation = Invocation::on_this_machine(training, MachinePosition::of_environment()?)?;
     let stored = stored_run(&invocation.request)?;
     let decision = Decision::preview(&invocation, &stored)?;
-    let plan = decision.check(&invocation, &stored)?;
+    let plan = decision.check(&stored)?;
     for caveat in decision.caveats() {
         write_stderr(&format!("warning: {caveat}"));
     }
@@ -231,8 +231,9 @@ fn print_for_images(
 }
 
 fn stored_run(run: &RunRequest) -> Result<StoredRun, UsageError> {
-    run.named_output()?
-        .map_or(Ok(StoredRun::default()), |output| StoredRun::read(&output))
+    run.named_output()?.map_or(Ok(StoredRun::default()), |output| {
+        StoredRun::read(&output)?.or_parent(run)
+    })
 }
 
 /// Loads a recipe by name, from an experiment file, or from the output folder of a run, and applies the options of `run`.

@@ -22,6 +22,7 @@ pub mod timeouts;
 
 mod augment;
 mod baseline;
+mod branch;
 mod decide;
 mod diagnostics;
 mod distillation;

@@ -1,5 +1,6 @@
 //! What a run writes down about itself: the coordinator's decisions, who did which steps, and where the coordinator listens.
 
+pub mod branch;
 pub mod journal;
 pub mod ledger;
 pub mod ownership;

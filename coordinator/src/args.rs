@@ -120,8 +120,8 @@ pub struct Args {
     /// Folder of the journal [default: OUTPUT/state]
     #[arg(long, value_name = "DIR")]
     pub state: Option<PathBuf>,
-    /// Only for its refusal, which names the command that does this
-    #[arg(long, hide = true, value_name = "DIR")]
+    /// Log the metrics for TensorBoard while the run trains, to DIR/NAME [default: to tensorboard/ in the output folder]
+    #[arg(long, value_name = "DIR")]
     pub tensorboard: Option<Option<PathBuf>>,
     #[command(flatten)]
     pub log: LogOptions,

@@ -13,11 +13,14 @@ use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::recipe::EncoderStatistics;
 use m2t_common::recipe::facts::Pretrained;
 use m2t_common::records::ledger::InitialWeights;
-use m2t_common::{Recipe, Step, UsageError, refuse};
+use m2t_common::{Recipe, Step, UsageError, refuse, usage};
+use m2t_decision::{NewBranch, RunSetup, Way};
 use m2t_program::log::warn_user;
 use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
 use m2t_run_files::imported::ImportRecord;
-use m2t_run_files::{IMPORTED, INIT, InitRecord, WeightsSource, begun_recipe, if_found, imported_weights};
+use m2t_run_files::{
+    IMPORTED, INIT, InitRecord, WeightsSource, begun_recipe, branch, if_found, imported_weights,
+};
 use m2t_trainer_client::{Trainer, TrainerError};
 
 use crate::checkpoints::found;
@@ -27,6 +30,32 @@ pub(crate) fn has_whole_checkpoint(folder: &Path) -> std::io::Result<bool> {
     let checkpoints = CheckpointFolder::of(folder);
     let is_whole = |name: &CheckpointName| checkpoints.whole(name, VerifyDepth::Bytes).is_ok();
     Ok(checkpoints.list()?.own_and_undone().iter().rev().any(is_whole))
+}
+
+/// Gives a new branch its first checkpoint. The caller has locked `folder`.
+pub(crate) fn branch(setup: &RunSetup, folder: &Path) -> anyhow::Result<()> {
+    if matches!(setup.start.way, Way::Begin(_)) {
+        branch::forget(folder)?;
+    }
+    let Some(NewBranch { checkpoint, point }) = &setup.branch else {
+        return Ok(());
+    };
+    if begun_recipe(folder).is_some() {
+        refuse!(
+            "another run has just begun in {}; use another output folder",
+            folder.display()
+        );
+    }
+
+    branch::begin(checkpoint, point, &setup.recipe, folder).map_err(|error| {
+        usage!(
+            "cannot copy {} to {}: {error}",
+            checkpoint.display(),
+            folder.display()
+        )
+    })?;
+    tracing::info!("the run branches from {point}");
+    Ok(())
 }
 
 /// Restores the record of a run that has a checkpoint.

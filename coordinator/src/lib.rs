@@ -38,6 +38,7 @@ mod security;
 mod server;
 mod service;
 mod teacher;
+mod tensorboard;
 mod transfers;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -58,6 +59,7 @@ pub use open::{Ending, OpenedRun, PreparedRun, UndecidedRun, prepare};
 pub use savepoint::Savepoint;
 pub use security::{TlsArgs, TokenCommand};
 pub use server::serve;
+pub use tensorboard::TensorBoardExport;
 
 /// Ignores a poisoned lock, because a panic while one client is served must not end the run.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -7,7 +7,7 @@ use anyhow::Context;
 use clap::{CommandFactory, Parser};
 use m2t_common::UsageError;
 use m2t_common::protocol::machine::RunOutcome;
-use m2t_coordinator::{Args, Command, Listeners, PreparedRun, Savepoint};
+use m2t_coordinator::{Args, Command, Listeners, PreparedRun, Savepoint, TensorBoardExport};
 use m2t_program::log::Audience;
 use tokio::sync::mpsc;
 
@@ -61,6 +61,10 @@ fn run(args: &Args, savepoint: &Savepoint) -> anyhow::Result<RunOutcome> {
 
     let prepared = m2t_coordinator::prepare(args, Some(savepoint))?;
     let folder = prepared.folder().to_owned();
+    let logs = args.tensorboard.as_ref();
+    let _export = logs
+        .map(|logs| TensorBoardExport::start(&folder, logs.as_deref()))
+        .transpose()?;
     let prepared = match prepared {
         PreparedRun::Opened(opened) if let Some(message) = opened.finished_message() => {
             opened.close()?;

@@ -155,6 +155,7 @@ impl Site {
     /// Compares the run with its journal, and only then writes to its folder.
     pub(crate) fn open(self, args: &Args, setup: RunSetup) -> anyhow::Result<OpenedRun> {
         tracing::debug!("the run {}", setup.start.way);
+        init::branch(&setup, &self.folder.path)?;
         let mut output = OutputFolder::open(self.folder)?;
         let limits = device_limits(args, &setup.recipe, &output.folder)?;
         init::check_without_weights(&setup.recipe, &output.folder, setup.init.as_ref())?;
@@ -349,13 +350,22 @@ fn open_journal(
     let (mut journal, mut records) = RedbJournal::open(state)
         .map_err(|e| usage!("{e:#}; choose another folder with m2t-coordinator --state"))?;
 
-    let missing = missing_records(&records, output);
+    let mut missing = missing_records(&records, output);
     if !missing.is_empty() {
         tracing::warn!(
             "the journal in {} lacks a part of the run, so it is completed from {}",
             state.display(),
             output.display()
         );
+    }
+    if let Some(point) = m2t_run_files::branch::point(output)?
+        && !records
+            .iter()
+            .any(|record| matches!(record, JournalRecord::Branched(_)))
+    {
+        missing.push(JournalRecord::Branched(Box::new(point.inherited)));
+    }
+    if !missing.is_empty() {
         journal.append(&missing)?;
         records.extend(missing);
     }

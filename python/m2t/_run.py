@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 import json
+import math
 import os
 import tempfile
 import time
@@ -22,6 +23,9 @@ if TYPE_CHECKING:
 
 Format = Literal["safetensors", "pth", "onnx", "timm", "transformers"]
 
+# Step, encoder, size and method.
+_EvaluationKey = tuple[int, str, "int | None", str]
+
 _PHASE_AFTER = {"run_finished": "finished", "run_stopped": "stopped", "run_failed": "failed"}
 
 
@@ -39,6 +43,15 @@ class Run:
     def __repr__(self) -> str:
         return f"m2t.Run({str(self.path)!r})"
 
+    @property
+    def recipe(self) -> dict[str, Any]:
+        """The run's recipe, with its keys as `set` takes them, such as `lr256` and `augment.hue`."""
+        self._require_run()
+        if not (self.path / "recipe.json").exists():
+            raise Error(f"the run in {self.path} has not chosen its recipe yet")
+        keys = json.loads(_programs.call(["recipe", "--json", "--", str(self.path)]))["keys"]
+        return {key: entry["value"] for key, entry in keys.items()}
+
     def metrics(self) -> dict[str, list[Any]]:
         """Returns the metrics by name, each with one value per step; see `read_metrics`."""
         self._require_run()
@@ -50,9 +63,7 @@ class Run:
         Rows whose `encoder` is "untouched" or "frozen" are what the run is compared with, and no states of it.
         """
         self._require_run()
-        lines = [line for line in _lines(self.path / "evaluations.jsonl") if not _is_further(line.get("test", {}))]
-        newest = {(line["step"], line["encoder"], line.get("pixels"), line["method"]): line for line in lines}
-        return sorted(newest.values(), key=lambda line: line["step"])
+        return list(_evaluations(self.path).values())
 
     def results(self) -> list[dict[str, Any]]:
         """Returns every result of the run's encoders, by step, as a ResultRecord.
@@ -143,8 +154,13 @@ class Run:
             _programs.call(["export", *options, *label_options(labels, Path(scratch)), "--", str(self.path)])
         return Path(to)
 
-    def follow(self, *, start: int = 1, wait: float | datetime.timedelta = 0) -> Iterator[dict[str, Any]]:
+    def follow(
+        self, *, start: int = 1, wait: float | datetime.timedelta = 0, evaluations: bool = False
+    ) -> Iterator[dict[str, Any]]:
         """Yields the metrics of every step once, from step `start` on and as they are written, until the run ends.
+
+        With `evaluations`, it also yields each row of `evaluations()` as it comes, never before the metrics of its
+        step. Only these rows have the key `method`. Those of step 0 come if `start` is at most 1.
 
         `wait` is how many seconds the run may be away, such as a job that waits in its queue; `math.inf` has no bound.
         With it, a run that was stopped is expected to continue within that time.
@@ -154,8 +170,15 @@ class Run:
         patience = wait.total_seconds() if isinstance(wait, datetime.timedelta) else wait
         reader, has_ended = _NewSteps(self.path / "metrics.jsonl", start), False
         absence = _Absence(patience)
+        seen: set[_EvaluationKey] = set()
         while True:
-            yield from reader.read()
+            rows = _evaluations(self.path) if evaluations else {}
+            first = start if start > 1 else 0
+            waiting = [(key, row) for key, row in rows.items() if key not in seen and row["step"] >= first]
+            for line in reader.read():
+                yield from _take(waiting, line["step"] - 1, seen)
+                yield line
+            yield from _take(waiting, math.inf if has_ended else reader.step, seen)
             if has_ended:
                 return self._raise_if_failed()
             has_ended = self._ends_soon(absence)
@@ -213,6 +236,22 @@ def read_metrics(run: AnyPath) -> dict[str, list[Any]]:
     return {name: [step.get(name) for step in steps] for name in names}
 
 
+def _evaluations(run: Path) -> dict[_EvaluationKey, dict[str, Any]]:
+    lines = [line for line in _lines(run / "evaluations.jsonl") if not _is_further(line.get("test", {}))]
+    lines.sort(key=lambda line: line["step"])
+    return {(line["step"], line["encoder"], line.get("pixels"), line["method"]): line for line in lines}
+
+
+def _take(
+    waiting: list[tuple[_EvaluationKey, dict[str, Any]]], upto: float, seen: set[_EvaluationKey]
+) -> Iterator[dict[str, Any]]:
+    """Removes and yields the first rows, up to a step."""
+    while waiting and waiting[0][1]["step"] <= upto:
+        key, row = waiting.pop(0)
+        seen.add(key)
+        yield row
+
+
 def _is_further(test: dict[str, Any]) -> bool:
     return bool(test.get("set")) or "n_classes" in test
 
@@ -251,7 +290,7 @@ class _NewSteps:
 
     def __init__(self, file: Path, start: int) -> None:
         self._file = file
-        self._step = start - 1
+        self.step = start - 1
         # The last line that was read, and where it begins.
         self._line, self._offset = b"", 0
 
@@ -267,6 +306,6 @@ class _NewSteps:
         for line in lines:
             self._line, self._offset = line, self._offset + len(self._line)
         for step in _parsed(lines):
-            if step["step"] > self._step:
-                self._step = step["step"]
+            if step["step"] > self.step:
+                self.step = step["step"]
                 yield step

@@ -77,6 +77,13 @@ def a_run_trains_and_tells_its_results() -> m2t.Run:
     assert run.path == Path("a run").absolute() and run.status()["phase"] == "finished"
     assert run.metrics()["step"] == [line["step"] for line in run.follow()] == logged("logs/a run") == [*range(1, 9)]
     assert {line["step"] for line in run.evaluations()} >= {0, 8}
+    both = list(run.follow(evaluations=True))
+    assert [line for line in both if "method" in line] == run.evaluations()
+    order = [(line["step"], "method" in line) for line in both]
+    assert order == sorted(order) and len(order) == 8 + len(run.evaluations())
+    assert {line["step"] for line in run.follow(start=8, evaluations=True)} == {8}
+    assert all(run.recipe[key] == value for key, value in KEYS.items() if isinstance(value, int))
+    assert run.recipe["steps"] == 8 and "augment.hue" in run.recipe
     assert m2t.train("set", output="a run", set=KEYS, progress=False, **TINY).metrics() == run.metrics()
     assert "torch" not in sys.modules
     return run

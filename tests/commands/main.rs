@@ -5,6 +5,7 @@
 mod archives;
 mod automatic;
 mod automatic_cluster;
+mod branches;
 mod buckets;
 mod continuation;
 mod disk;

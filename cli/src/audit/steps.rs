@@ -6,8 +6,9 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use itertools::Itertools;
-use m2t_common::protocol::manifest::MANIFEST_FILE;
+use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE};
 use m2t_common::recipe::TrainingPlan;
+use m2t_common::records::branch::{BRANCH_FILE, BranchPoint};
 use m2t_common::records::ledger::{
     LedgerSpan, MetricsGap, RunLedger, SAMPLES_FILE, SampleAuditReport, SampleCheck,
 };
@@ -55,6 +56,24 @@ impl RunAudit<'_> {
             check.check_line(&serde_json::from_str(&line?).with_context(place)?)?;
         }
         Ok(Some(check.finish(self.account.ledger.end())?))
+    }
+
+    /// Returns where the run has left its parent; `None` if it has none.
+    pub(super) fn branch_point(&self) -> Result<Option<BranchPoint>> {
+        let Some(point) = m2t_run_files::branch::point(self.run)? else {
+            return Ok(None);
+        };
+
+        let step = point.step;
+        let first = self.account.ledger.imported();
+        if self.account.ledger.end() > Step(0) && first != step {
+            bail!("{BRANCH_FILE} names step {step}, but the ledger begins after step {first}");
+        }
+        let kept = CheckpointFolder::of(self.run).manifest(&CheckpointName::new(step));
+        if kept.is_ok_and(|manifest| manifest.state_digest != point.state_digest) {
+            bail!("{BRANCH_FILE} names another state than the checkpoint of step {step}");
+        }
+        Ok(Some(point))
     }
 
     fn check_checkpoints(&self, digests: &mut Digests) -> Result<()> {

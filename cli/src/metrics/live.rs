@@ -1,6 +1,8 @@
-//! `m2t train --tensorboard`: a thread that exports the metrics while the run trains. Its failure ends no run.
+//! `--tensorboard`: a thread that exports the metrics while the run trains. Its failure ends no run.
 
+use std::io::Write;
 use std::path::Path;
+use std::process::ExitCode;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 
@@ -61,6 +63,16 @@ impl LiveExport {
         // A panic has printed its message.
         let _ = self.thread.join();
     }
+}
+
+/// Prints a line when it begins, and ends with its standard input.
+pub fn export_live(run: &Path, logs: Option<&Path>, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let export = LiveExport::prepare(run, logs)?;
+    writeln!(out)?;
+    export.begin();
+    std::io::copy(&mut std::io::stdin(), &mut std::io::sink())?;
+    export.finish();
+    Ok(ExitCode::SUCCESS)
 }
 
 fn follow(run: &Path, name: String, folder: &Path, orders: &Receiver<()>) -> anyhow::Result<()> {

@@ -26,8 +26,9 @@ const COSTS: [(&str, Fact); 2] = [
     ("Steps", steps),
 ];
 /// What it shows above the recipe keys, if the runs differ in it.
-const SETTINGS: [(&str, Fact); 4] = [
+const SETTINGS: [(&str, Fact); 5] = [
     ("Method", method),
+    ("Branch of", branch_of),
     ("Initial weights", |run| match ImportRecord::of(&run.folder) {
         Some(record) => Some(record.name()),
         None if run.full_recipe()?.is_from_weights() => Some("pretrained".to_owned()),
@@ -43,7 +44,7 @@ const SETTINGS: [(&str, Fact); 4] = [
     }),
 ];
 
-const FACTS: [(&str, Fact); 32] = [
+const FACTS: [(&str, Fact); 33] = [
     ("Segmentation mIoU", |run| {
         run.quality().accuracy(Method::Segmentation)
     }),
@@ -64,6 +65,7 @@ const FACTS: [(&str, Fact); 32] = [
     ("Recipe", |run| Some(run.recipe.as_ref()?.name.clone())),
     ("Recipe digest", |run| Some(short(&run.full_recipe()?.digest().0))),
     ("Encoder", encoder),
+    ("Branch of", branch_of),
     ("Initial weights", initial_weights),
     ("Distilled from", distilled_from),
     ("World", world),
@@ -191,6 +193,10 @@ fn encoder(run: &RunReport) -> Option<String> {
         "{}, {} channels, {} pixels, {}",
         arch?, channels?, pixels?, dtype?
     ))
+}
+
+fn branch_of(run: &RunReport) -> Option<String> {
+    Some(run.branch.as_ref()?.to_string())
 }
 
 fn initial_weights(run: &RunReport) -> Option<String> {

@@ -56,6 +56,7 @@ fn run(run: &RunReport) -> Value {
         "worth": quality.worth(run.stage()),
         "copies": quality.copies(),
         "regroups": run.regroups,
+        "branch": run.branch.as_ref().map(|point| json!({"step": point.step, "parent": point.parent})),
         "warnings": run.warnings.sentences(),
     })
 }

@@ -50,6 +50,7 @@ fn of_chart(chart: &Chart, runs: &[RunReport], scale: &Scale) -> Plot {
         curves.extend(drawn.map(|line| curve(chart, &run.name, line, place)));
         if !lines.is_empty() {
             marks.extend(run.regroups.iter().map(|regroup| place(regroup.step)));
+            marks.extend(run.branch.iter().map(|point| place(point.step.0)));
         }
     }
 

@@ -69,6 +69,10 @@ function plot({ name: id, title: subject, unit, floor, ceiling, is_logarithmic: 
   const drawn = [...new Set(lines.map(({ run }) => run))];
   const draw = (scale) => {
     const marks = drawn.flatMap((i) => runs[i].regroups.map(({ step, generation }) => ({ x: along(scale, i, step), name: `${runs[i].name}: generation ${generation}` })));
+    for (const i of drawn.filter((i) => runs[i].branch)) {
+      const { name, branch } = runs[i];
+      marks.push({ x: along(scale, i, branch.step), name: `${name} leaves ${branch.parent}` });
+    }
     chart.show(lines.map((line) => ({ ...line, x: line.x.map((step) => along(scale, line.run, step)) })), marks, scale.unit);
   };
   return [{ figure: chart.figure, draw }];
@@ -271,7 +275,7 @@ document.body.append(
     results.rows.length > 0 ? section("Results", table(results.titles, results.rows), note("In %, with the standard error of the mean over seeds.")) : null,
     plots.length > 0 ? axisButtons(plots) : null,
     element("section", { class: "charts" }, ...plots.map(({ figure }) => figure)),
-    note(plots.length > 0 ? "Lines are running means; bands reach to the extremes. Vertical lines mark regroups. Time counts only the training steps." : "There is no step to draw yet."),
+    note(plots.length > 0 ? "Lines are running means; bands reach to the extremes. Vertical lines mark regroups and branches. Time counts only the training steps." : "There is no step to draw yet."),
     several ? section("Each run against its start", ...runs.flatMap((run, i) => [summary(run, i), ...verdictBanners(run)])) : null,
     ...masks.map(maskSection),
     ...views.map(viewSection),

@@ -8,6 +8,7 @@ use m2t_common::protocol::manifest::Manifest;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::quality::verdict::Stage;
 use m2t_common::recipe::EncoderKind;
+use m2t_common::records::branch::BranchPoint;
 use m2t_common::records::ledger::RunLedger;
 use m2t_run_files::quality::Quality;
 use m2t_run_files::results::{self, RESULTS, ResultRecord};
@@ -34,6 +35,7 @@ pub(super) struct RunReport {
     pub(super) folder: PathBuf,
     pub(super) recipe: Option<RecipeRecord>,
     pub(super) account: Option<RunLedger>,
+    pub(super) branch: Option<BranchPoint>,
     pub(super) events: EventSummary,
     pub(super) evaluations: Vec<EvaluationLine>,
     pub(super) results: Vec<ResultRecord>,
@@ -70,6 +72,10 @@ impl RunReport {
             folder: folder.to_owned(),
             recipe: m2t_run_files::recipe(folder, &mut warnings),
             account: m2t_run_files::account(folder, &mut warnings),
+            branch: m2t_run_files::branch::point(folder).unwrap_or_else(|error| {
+                warnings.add(error);
+                None
+            }),
             events: EventSummary::read(folder, &mut warnings).with_context(|| of(EVENTS))?,
             evaluations: evaluations(folder, &mut warnings).with_context(|| of(EVALUATIONS))?,
             results: results::read(folder, &mut warnings).with_context(|| of(RESULTS))?,

@@ -86,13 +86,9 @@ impl Decision {
     }
 
     /// Refuses a recipe that cannot train on the images, or cannot be evaluated as it asks.
-    pub(crate) fn check(
-        &self,
-        invocation: &Invocation<'_>,
-        stored: &StoredRun,
-    ) -> Result<TrainingPlan, UsageError> {
+    pub(crate) fn check(&self, stored: &StoredRun) -> Result<TrainingPlan, UsageError> {
         let plan = self.images.plan(self.recipe())?;
-        let begun = stored.data.is_some().then_some(invocation.output.as_path());
+        let begun = stored.data.is_some().then_some(stored.folder.as_path());
         self.images.check_held_out(self.recipe(), begun)?;
         Ok(plan)
     }

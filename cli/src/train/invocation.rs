@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use m2t_common::recipe::Base;
 use m2t_common::recipe::automatic::NAME;
 use m2t_common::recipe::presets::{self, USUAL_DATA};
+use m2t_common::records::branch::BRANCH_FILE;
 use m2t_common::{Recipe, UsageError, refuse};
 use m2t_data::{Index, data_paths};
 use m2t_decision::request::folder_in_outputs;
@@ -105,6 +106,7 @@ impl<'a> Invocation<'a> {
     pub(super) fn experiment(&self) -> String {
         match &self.request.experiment {
             Some(named) if named != NAME => named.clone(),
+            _ if self.request.branch().is_some() || self.output.join(BRANCH_FILE).exists() => NAME.to_owned(),
             _ if begun_recipe(&self.output).is_some_and(|run| run.name != NAME) => NAME.to_owned(),
             _ => automatic_file(&self.output).display().to_string(),
         }
@@ -166,6 +168,10 @@ pub(super) fn require_data(options: &TrainOptions) -> Result<(), UsageError> {
         return Ok(());
     }
 
+    // A branch has its images from its parent, which may be what is missing.
+    if let Some(output) = request.named_output()? {
+        StoredRun::read(&output)?.or_parent(&request)?;
+    }
     if let Some(Some(logs)) = &options.live.tensorboard
         && data == Path::new(USUAL_DATA)
     {

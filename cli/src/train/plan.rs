@@ -21,6 +21,8 @@ pub(super) fn announce(invocation: &Invocation<'_>, decision: &Decision, plan: &
     let file = &invocation.experiment();
     if let Some(overview) = decision.overview(invocation, plan) {
         write_stderr(&overview.in_full(Path::new(file)));
+    } else if decision.decided.branch.is_some() {
+        // The coordinator's log names the parent.
     } else if decision.decided.is_resumed {
         write_stderr(&format!(
             "m2t: the run has begun, so it keeps the recipe in {}",
@@ -42,6 +44,8 @@ pub(super) fn brief(invocation: &Invocation<'_>, decision: &Decision, plan: &Tra
     if let Some(overview) = decision.overview(invocation, plan) {
         rows.push(("recipe", format!("automatic, saved in {file}")));
         rows.extend(overview.essentials(recipe));
+    } else if let Some(branch) = &decision.decided.branch {
+        rows.push(("recipe", format!("a branch of {}", branch.point)));
     } else if invocation.request.is_automatic() {
         let stored = invocation.output.join(RECIPE);
         rows.push((

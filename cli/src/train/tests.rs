@@ -49,6 +49,7 @@ impl TrainOptions {
         invocation.check_for_machine_0()?;
         let recipe = invocation.undecided(&StoredRun::default())?.provisional;
         let setup = RunSetup {
+            branch: None,
             owns_encoder: false,
             recipe,
             start: m2t_decision::Start::default(),

@@ -5,11 +5,11 @@
 use std::path::{Path, PathBuf};
 
 use m2t_common::Recipe;
-use m2t_run_files::checkpoint_recipe;
 use m2t_run_files::checkpoints::CheckpointFolder;
+use m2t_run_files::{SEAL, checkpoint_recipe};
 use m2t_system::shell_word;
 
-use crate::request::{DeadlineArgs, RunRequest};
+use crate::request::RunRequest;
 use crate::start::{OtherData, Refusal};
 use crate::stored::{Progress, StoredRun};
 
@@ -63,32 +63,28 @@ pub fn advice_for_other_recipe(folder: &Path, recipe: &Recipe) -> Option<String>
         return None;
     }
 
+    let goes_on = own.training.length == recipe.training.length && !folder.join(SEAL).exists();
+    if goes_on && own.forbids_branch(recipe).is_none() {
+        return Some(new_run_from(folder, "#branch"));
+    }
+
     let keeps_heads = own.model == recipe.model && own.method() == recipe.method();
     Some(new_run_from(folder, if keeps_heads { "#continue" } else { "" }))
 }
 
-/// Returns the command that continues the run in `folder` at a lower learning rate, up to the name of a checkpoint.
+/// Returns the command that branches the run in `folder` at a lower learning rate, up to the name of a checkpoint.
 /// `None` for a linear evaluation, which can only start again.
 pub fn continuation_command(run: &RunRequest, recipe: &Recipe, folder: &Path) -> Option<String> {
     if recipe.training.linear.is_some() {
         return None;
     }
 
-    // The checkpoint brings the weights and the teacher. A mirror holds one run, and the time of `--until` may have passed.
+    // The checkpoint brings the recipe.
     let next = RunRequest {
+        data: run.data.clone(),
         output: Some(unused_folder(folder)),
-        experiment_name: None,
-        init: None,
-        distill: None,
         lr: Some(recipe.lower_rate()),
-        deadline: DeadlineArgs {
-            time: run.deadline.time.clone(),
-            until: None,
-        },
-        extend: false,
-        start_devices: None,
-        mirror: None,
-        ..run.clone()
+        ..RunRequest::default()
     };
 
     let mut command = "m2t train".to_owned();

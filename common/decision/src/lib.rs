@@ -9,6 +9,7 @@
 //! anything, so that it refuses bad input without writing a file, and hands its coordinator the [`RunSetup`].
 
 mod advice;
+mod branch;
 mod linear;
 mod overview;
 pub mod request;
@@ -30,6 +31,7 @@ use m2t_trainer_client::Trainer;
 use serde::{Deserialize, Serialize};
 
 pub use advice::{advice_for_other_recipe, continuation_command};
+pub use branch::NewBranch;
 pub use linear::{EncoderCheckpoint, Fit, LinearEvaluation};
 pub use overview::{Observations, Overview, checkpoints, module_rows, optimizer};
 pub use request::RunRequest;
@@ -56,6 +58,7 @@ pub struct Decided {
     pub facts: Facts,
     /// Whether the recipe is the one that the run has stored.
     pub is_resumed: bool,
+    pub branch: Option<NewBranch>,
     init: Option<InitRecord>,
     start: Start,
     owns_encoder: bool,
@@ -67,6 +70,7 @@ pub struct RunSetup {
     pub recipe: Recipe,
     pub start: Start,
     pub init: Option<InitRecord>,
+    pub branch: Option<NewBranch>,
     /// The model of `--distill`, if it was read.
     pub teacher: Option<TeacherFacts>,
     /// Whether the run is a linear evaluation that keeps a copy of `run.encoder`.
@@ -96,6 +100,10 @@ impl Undecided {
 
     /// Like [`Self::new`]. With the recipe of a linear head, the weights of `--init` are the encoder to evaluate.
     pub fn of(run: &RunRequest, request: Request, stored: &StoredRun) -> Result<Self, UsageError> {
+        if run.branch().is_some() {
+            return Self::new(request, stored);
+        }
+
         let evaluation = |of: &StoredRun| {
             let plain = Self::new(request.clone(), of).ok()?;
             LinearEvaluation::of_request(run, &plain.provisional, stored)
@@ -270,7 +278,9 @@ impl Undecided {
         if let (Some(record), Some(Weights::New(_))) = (&mut init, &facts.weights) {
             record.sets.clone_from(&resolved.for_weights);
         }
+        let parent = self.stored.parent.as_ref();
         Ok(Decided {
+            branch: parent.map(|parent| parent.branch(&resolved.recipe)).transpose()?,
             init,
             resolved,
             facts,
@@ -287,6 +297,7 @@ impl Decided {
             recipe: self.resolved.recipe.clone(),
             start: self.start.clone(),
             init: self.init.clone(),
+            branch: self.branch.clone(),
             teacher: self.facts.teacher.clone(),
             owns_encoder: self.owns_encoder,
         }

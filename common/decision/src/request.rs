@@ -15,6 +15,7 @@ use m2t_program::annotations::AnnotationArgs;
 use m2t_program::time::TimeBudget;
 use m2t_run_files::{DataLocation, WeightsSource, begun_recipe, read_recipe};
 
+use crate::branch::{self, Parent};
 use crate::stored::StoredRun;
 
 /// Headings in the help.
@@ -52,7 +53,8 @@ pub struct RunRequest {
     ///
     /// Network and rates follow the weights, unless an experiment file or --set names them. Options of m2t import go behind them, as in
     /// old.pth#key=student#input=caffe. A backbone file brings any other network; write FILE#random if its weights are not pretrained.
-    /// RUN#continue also keeps the heads, the method and the teacher of a run. With -f linear_byol or linear_moco, the weights are the frozen
+    /// RUN#continue also keeps the heads, the method and the teacher of a run. CHECKPOINT#branch goes on from that step, with its
+    /// whole state, recipe and images, and with the keys that you change. With -f linear_byol or linear_moco, the weights are the frozen
     /// encoder of a linear evaluation
     #[arg(long, value_name = "WEIGHTS", help_heading = RECIPE)]
     pub init: Option<WeightsSource>,
@@ -181,14 +183,16 @@ impl RunRequest {
         if self.experiment.is_none() {
             let file = output.join(m2t_run_files::RECIPE);
             let names_inputs = !self.data.is_empty() || self.init.is_some() || self.distill.is_some();
-            if begun_recipe(&output).is_some() {
+            if begun_recipe(&output).is_some() || self.branch().is_some() {
                 self.experiment = Some(automatic::NAME.to_owned());
             } else if !names_inputs && self.world.is_none() && file.is_file() {
                 self.experiment = Some(file.display().to_string());
             }
         }
 
-        let location = DataLocation::of(&output).filter(|_| self.data.is_empty());
+        let of_parent = || Parent::open(self.branch()?).ok()?.data_location();
+        let location = DataLocation::of(&output).or_else(of_parent);
+        let location = location.filter(|_| self.data.is_empty());
         let own = location.filter(|own| own.path.exists() || !Path::new(USUAL_DATA).exists());
         self.data.extend(own.map(|own| own.path));
         self
@@ -200,6 +204,11 @@ impl RunRequest {
             Some((name, _)) => refuse!("{command} starts no run, so {name} has no effect; leave it out"),
             None => Ok(()),
         }
+    }
+
+    /// Returns the value of `--init` if it ends in `#branch`.
+    pub fn branch(&self) -> Option<&WeightsSource> {
+        self.init.as_ref().filter(|source| source.is_branch())
     }
 
     pub fn is_automatic(&self) -> bool {
@@ -216,7 +225,7 @@ impl RunRequest {
                 decide(&keys, &Facts::default()).is_ok_and(|own| own.recipe.training.linear.is_some())
             })
         };
-        self.is_automatic() || (self.init.is_some() && is_linear())
+        self.branch().is_none() && (self.is_automatic() || (self.init.is_some() && is_linear()))
     }
 
     /// Returns the training images as one path.
@@ -224,7 +233,7 @@ impl RunRequest {
         data_paths::join_any(&self.data).unwrap_or_else(|| USUAL_DATA.into())
     }
 
-    /// Returns the output folder, if an option names it.
+    /// Returns the output folder, if an option names it. A branch is named after its parent.
     pub fn named_output(&self) -> Result<Option<PathBuf>, UsageError> {
         match &self.output {
             // Commands that m2t runs or prints would take it for an option.
@@ -232,7 +241,11 @@ impl RunRequest {
                 Ok(Some(Path::new(".").join(folder)))
             }
             Some(folder) => Ok(Some(folder.clone())),
-            None => self.experiment_name.as_deref().map(folder_in_outputs).transpose(),
+            None => {
+                let usual = || Some(plain_name(&branch::usual_name(self.branch()?)));
+                let name = self.experiment_name.clone().or_else(usual);
+                name.as_deref().map(folder_in_outputs).transpose()
+            }
         }
     }
 
@@ -247,12 +260,7 @@ impl RunRequest {
                 name = format!("{name}-{}", file.to_string_lossy());
             }
         }
-
-        let is_special = |c: char| !c.is_alphanumeric() && !matches!(c, '.' | '_' | '-');
-        match name.replace(is_special, "_").trim_start_matches(['.', '-']) {
-            "" => automatic::NAME.to_owned(),
-            name => name.to_owned(),
-        }
+        plain_name(&name)
     }
 
     /// Returns what `-f` names, and reads an experiment file. Without `-f`, it is the published run that suits `--world`.
@@ -315,6 +323,15 @@ pub fn with_default(default: &str) -> impl FnOnce(Arg) -> Arg {
     move |option| {
         let help = option.get_help().map(ToString::to_string).unwrap_or_default();
         option.help(format!("{help} [default: {default}]"))
+    }
+}
+
+/// Makes a name fit for a folder in `outputs/`.
+fn plain_name(name: &str) -> String {
+    let is_special = |c: char| !c.is_alphanumeric() && !matches!(c, '.' | '_' | '-');
+    match name.replace(is_special, "_").trim_start_matches(['.', '-']) {
+        "" => automatic::NAME.to_owned(),
+        name => name.to_owned(),
     }
 }
 

@@ -9,6 +9,7 @@ use m2t_run_files::imported::model_name;
 use m2t_run_files::{DataLocation, WeightsSource};
 use m2t_trainer_client::{NewImages, WeightsReader};
 
+use crate::branch::Parent;
 use crate::request::RunRequest;
 use crate::start::{Given, OtherData, StartRequest};
 use crate::stored::StoredRun;
@@ -36,7 +37,13 @@ impl Sources<'_> {
             return Ok(request);
         }
 
-        if let Some(typed) = &self.request.init {
+        if let Some(typed) = self.request.branch() {
+            request.is_other_branch = match &stored.branch {
+                Some(own) if names(typed, &own.source) => false,
+                Some(own) => Parent::open(typed)?.manifest.state_digest != own.state_digest,
+                None => stored.parent.is_none(),
+            };
+        } else if let Some(typed) = &self.request.init {
             let source = typed.absolute();
             let is_other = stored
                 .init

@@ -23,6 +23,8 @@ pub enum Way {
     Begin(WeightsOrigin),
     /// From the checkpoint of `m2t import`, or from one that a user has copied in.
     Adopt,
+    /// From a copy of another run's checkpoint.
+    Branch,
     Resume,
     /// From the run's first weights.
     Repeat,
@@ -42,6 +44,8 @@ pub struct Start {
 #[derive(Default)]
 pub(crate) struct StartRequest {
     pub(crate) weights: Option<Given<Pretrained>>,
+    /// Whether it branches from another checkpoint than the run began with.
+    pub(crate) is_other_branch: bool,
     pub(crate) teacher: Option<Given<TeacherFacts>>,
     pub(crate) other_data: Option<OtherData>,
     pub(crate) extends: bool,
@@ -83,12 +87,19 @@ pub(crate) fn choose(request: &StartRequest, stored: &StoredRun) -> Result<Start
     };
 
     let way = match stored.progress {
+        _ if stored.parent.is_some() => Way::Branch,
         Progress::Lost => Way::Repeat,
         Progress::Finished if request.extends => Way::Extend,
         Progress::Finished => Way::Finished,
         Progress::Saved if stored.data.is_none() && stored.init.is_none() => Way::Adopt,
         Progress::Saved => Way::Resume,
     };
+
+    if request.is_other_branch || (stored.branch.is_some() && request.weights.is_some()) {
+        let of_init = || Some(stored.init.as_ref()?.source.to_string());
+        let own = stored.branch.as_ref().map(|point| point.source.clone());
+        return Err(Refusal::Weights(own.or_else(of_init)));
+    }
 
     let mut weights = None;
     if let Some(given) = &request.weights {
@@ -185,6 +196,7 @@ impl fmt::Display for Way {
         f.write_str(match self {
             Self::Begin(_) => "begins, because the output folder has neither a step nor a checkpoint",
             Self::Adopt => "starts from the checkpoint in the output folder, which it did not compute",
+            Self::Branch => "branches from another",
             Self::Resume => "resumes, because it has a checkpoint and has not finished",
             Self::Repeat => "repeats its steps, because it has no checkpoint left",
             Self::Extend => "is extended, because it has finished",

@@ -5,10 +5,14 @@ use std::path::{Path, PathBuf};
 use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::recipe::automatic::NAME;
 use m2t_common::recipe::{Base, Facts, Request, ResolvedRecipe, decide, resume};
-use m2t_common::{Recipe, UsageError, usage};
+use m2t_common::records::branch::BranchPoint;
+use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_run_files::imported::ImportRecord;
 use m2t_run_files::journal::STATE;
-use m2t_run_files::{InitRecord, SEAL, begun_recipe, checkpoint_recipe, trained_data};
+use m2t_run_files::{InitRecord, SEAL, begun_recipe, branch, checkpoint_recipe, trained_data};
+
+use crate::branch::Parent;
+use crate::request::RunRequest;
 
 /// The default is an empty folder.
 #[derive(Clone, Default)]
@@ -20,6 +24,10 @@ pub struct StoredRun {
     pub(crate) init: Option<InitRecord>,
     pub(crate) import: Option<ImportRecord>,
     pub(crate) progress: Progress,
+    /// Present if the run is a branch.
+    pub(crate) branch: Option<BranchPoint>,
+    /// Present if the output folder has no run yet, and the other fields are those of the run to branch from.
+    pub(crate) parent: Option<Box<Parent>>,
     pub folder: PathBuf,
 }
 
@@ -45,13 +53,40 @@ impl StoredRun {
             Some(_) => Progress::Saved,
         };
 
+        let begun = begun_recipe(output);
+        let branch = branch::point(output)?.filter(|_| begun.is_some());
         Ok(Self {
-            begun: begun_recipe(output),
-            data: trained_data(output),
+            begun,
+            data: trained_data(output).or_else(|| branch.as_ref()?.inherited.data.clone()),
+            branch,
+            parent: None,
             init: InitRecord::with_journal_in(state, output)?,
             import: ImportRecord::of(output),
             progress,
             folder: output.to_owned(),
+        })
+    }
+
+    /// Returns the parent in place of an empty folder, if `request` asks for a branch.
+    pub fn or_parent(self, request: &RunRequest) -> Result<Self, UsageError> {
+        let Some(source) = request.branch().filter(|_| self.begun.is_none()) else {
+            return Ok(self);
+        };
+        if self.init.is_some() {
+            refuse!(
+                "{} belongs to a run from other weights; use another output folder",
+                self.folder.display()
+            );
+        }
+
+        let parent = Parent::open(source)?;
+        Ok(Self {
+            begun: Some(parent.recipe()),
+            data: parent.inherited.data.clone(),
+            progress: Progress::Saved,
+            folder: parent.folder().to_owned(),
+            parent: Some(Box::new(parent)),
+            ..Self::default()
         })
     }
 

@@ -7,6 +7,7 @@
 //! another version. Unreadable parts are skipped and reported as [`Warnings`]. Lines are read one by one, so
 //! that memory does not grow with the run. Only `m2t audit` is strict.
 
+pub mod branch;
 pub mod chain;
 pub mod charts;
 pub mod checkpoints;
@@ -95,19 +96,22 @@ pub const IMPORTED: &str = "imported.json";
 
 /// Whether a file of an output folder describes the run. Locks, addresses, credentials and users' own files do not.
 pub fn is_record(name: &str) -> bool {
+    let is_recipe = name.strip_suffix(".toml") == Some(m2t_common::recipe::automatic::NAME);
+    is_input(name)
+        || is_recipe
+        || linear::ENCODER_FILES.contains(&name)
+        || seal::RECORDS.contains(&name)
+        || [SEAL, INIT].contains(&name)
+}
+
+/// Whether a record holds or describes something that the run was given. A branch has it in common with its parent.
+fn is_input(name: &str) -> bool {
     let is_hash = |text: &str| text.bytes().all(|digit| digit.is_ascii_hexdigit());
     let of_data = name.strip_prefix("data-").and_then(|rest| rest.split_once('.'));
     let is_listing = matches!(of_data, Some((hash, "inventory" | "annotations" | "listing.gz" | "versions")) if is_hash(hash));
-    let is_recipe = name.strip_suffix(".toml") == Some(m2t_common::recipe::automatic::NAME);
     let is_teacher = m2t_common::recipe::Distillation::digest_of_file(name).is_some();
 
-    is_listing
-        || is_recipe
-        || is_teacher
-        || linear::ENCODER_FILES.contains(&name)
-        || imported::digest_of_form(name).is_some()
-        || seal::RECORDS.contains(&name)
-        || [SEAL, INIT, IMPORTED].contains(&name)
+    is_listing || is_teacher || imported::digest_of_form(name).is_some() || name == IMPORTED
 }
 
 /// Returns the names of the files in `folder` that describe the run.

@@ -7,12 +7,13 @@ use std::io;
 use std::path::Path;
 
 use m2t_common::protocol::manifest::MANIFEST_FILE;
+use m2t_common::records::branch::BRANCH_FILE;
 use m2t_common::records::ledger::{LEDGER_FILE, SAMPLES_FILE};
 
 use crate::checkpoints::{CHECKPOINTS, CheckpointFolder, checksum};
 use crate::{EVALUATIONS, EVENTS, METRICS, RECIPE, SEAL, TRAIN_LOG, if_found};
 
-pub(crate) const RECORDS: [&str; 7] = [
+pub(crate) const RECORDS: [&str; 8] = [
     RECIPE,
     LEDGER_FILE,
     METRICS,
@@ -20,6 +21,7 @@ pub(crate) const RECORDS: [&str; 7] = [
     EVENTS,
     EVALUATIONS,
     SAMPLES_FILE,
+    BRANCH_FILE,
 ];
 
 /// The text of a seal.

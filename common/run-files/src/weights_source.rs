@@ -28,6 +28,8 @@ pub enum WeightsOption<'a> {
     Random,
     /// The source is a run whose heads and method are kept.
     Continue,
+    /// The source is a checkpoint in whose middle a new run begins.
+    Branch,
     AllowMissing,
     AllowExtra,
 }
@@ -67,6 +69,11 @@ impl WeightsSource {
         self.text[self.n_location..].split('#').skip(1)
     }
 
+    pub fn is_branch(&self) -> bool {
+        let mut options = self.options().filter_map(WeightsOption::parse);
+        options.any(|option| option == WeightsOption::Branch)
+    }
+
     /// Returns a source that means the same in every working directory.
     #[must_use]
     pub fn absolute(&self) -> Self {
@@ -94,6 +101,7 @@ impl<'a> WeightsOption<'a> {
             Some(("heads", heads)) => heads.parse().ok().map(Self::Heads),
             None if word == "random" => Some(Self::Random),
             None if word == "continue" => Some(Self::Continue),
+            None if word == "branch" => Some(Self::Branch),
             None if word == "allow-missing" => Some(Self::AllowMissing),
             None if word == "allow-extra" => Some(Self::AllowExtra),
             _ => None,

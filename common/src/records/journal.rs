@@ -21,6 +21,7 @@ use crate::protocol::report::{CheckpointReport, ReplacedFile};
 use crate::protocol::status::PauseCause;
 use crate::recipe::sampler::Sample;
 use crate::recipe::schedule::Stretch;
+use crate::records::branch::Inheritance;
 use crate::records::ledger::{Deadline, InitialWeights, Ledger, LedgerSpan, RunLedger, UnloggedSteps};
 use crate::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
 use copies::PastStates;
@@ -37,6 +38,8 @@ pub use writers::FailedWriters;
 pub struct JournalState {
     pub recipe: Option<Recipe>,
     pub initial_weights: Option<InitialWeights>,
+    /// Present if the run is a branch.
+    pub inherited: Option<Inheritance>,
     pub data: Option<DatasetInfo>,
     /// By the digest of their objects.
     pub versions: BTreeMap<String, ObjectVersions>,
@@ -171,6 +174,7 @@ impl JournalState {
         match record {
             JournalRecord::Run { recipe } => self.begin_run(recipe),
             JournalRecord::InitialWeights(weights) => self.bind_weights(weights),
+            JournalRecord::Branched(inherited) => self.inherit(inherited),
             JournalRecord::StartCopied => self.first_state.change_to(FirstState::Replaced),
             JournalRecord::Rebuilt { random_init, states } => self.recall_weights(*random_init, states),
             JournalRecord::Data(info) => self.bind_data(info),
@@ -272,6 +276,28 @@ impl JournalState {
         self.recipe = Some(recipe.clone());
         self.is_elastic = false;
         self.forget_deadline();
+        if let Some(inherited) = &self.inherited {
+            self.stretches.clone_from(&inherited.stretches);
+        }
+    }
+
+    /// A rebuilt journal gets this record after those of the run's own steps.
+    fn inherit(&mut self, inherited: &Inheritance) {
+        if let Some(data) = inherited.data.as_ref().filter(|_| self.ledger.end() == Step(0)) {
+            self.bind_data(data);
+        }
+        for versions in &inherited.versions {
+            let objects = versions.objects.clone();
+            self.versions.entry(objects).or_insert_with(|| versions.clone());
+        }
+
+        if self.extended.is_empty() {
+            let first_own = self.stretches.first().map(|stretch| stretch.from);
+            let is_earlier = |stretch: &&Stretch| first_own.is_none_or(|own| stretch.from < own);
+            let earlier = inherited.stretches.iter().filter(is_earlier);
+            self.stretches.splice(..0, earlier.copied());
+        }
+        self.inherited = Some(inherited.clone());
     }
 
     fn bind_weights(&mut self, weights: &InitialWeights) {
@@ -489,7 +515,7 @@ impl JournalState {
 
     /// Whether the run began with the random weights of its recipe; `None` if the records do not say.
     pub fn random_init(&self) -> Option<bool> {
-        if self.initial_weights.is_some() || self.ledger.imported() > Step(0) {
+        if self.initial_weights.is_some() || self.inherited.is_some() || self.ledger.imported() > Step(0) {
             return Some(false);
         }
 

@@ -88,6 +88,7 @@ impl Admission {
 
         // Workers that are still attached would not offer their inventories again.
         let renews_images = last_step.max(journalled.ledger.end()) == Step(0)
+            && journalled.inherited.is_none()
             && journalled.roster.attached.is_empty()
             && !journalled.rollbacks.has_any();
         Ok(Self {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::survey::DataNotes;
 use m2t_common::recipe::{Base, presets};
-use m2t_common::{Recipe, UsageError, refuse, usage};
+use m2t_common::{Recipe, UsageError, usage};
 use m2t_decision::{RunRequest, RunSetup, Sources, StoredRun, Undecided, automatic_file};
 use m2t_run_files::RECIPE;
 use m2t_trainer_client::Trainer;
@@ -37,12 +37,6 @@ impl RecipeOrigin {
             return Ok(Self::Inherited(Box::new(setup)));
         }
 
-        if args.tensorboard.is_some() {
-            refuse!(
-                "the coordinator writes no log for TensorBoard; leave out the option, and run m2t metrics RUN --tensorboard DIR --follow beside it"
-            );
-        }
-
         let run = &args.run;
         if let Some(assumption) =
             (run.experiment.as_ref()).and_then(|named| presets::assumption(named, run.world))
@@ -59,6 +53,11 @@ impl RecipeOrigin {
         let stored =
             output.and_then(|output| StoredRun::with_journal_in(&args.state_of(&output), &output).ok());
         let stored = stored.unwrap_or_default();
+        // The mirror may hold the branch, whose parent is gone.
+        let stored = match stored.clone().or_parent(run) {
+            Err(_) if run.mirror.is_some() => stored,
+            found => found?,
+        };
         let provisional = Box::new(Undecided::new(run.keys_on(base.clone(), &stored)?, &stored)?.provisional);
         Ok(Self::Requested { base, provisional })
     }
@@ -88,7 +87,7 @@ impl RecipeOrigin {
             Self::Requested { base, .. } => base,
         };
 
-        let stored = StoredRun::with_journal_in(&args.state_of(folder), folder)?;
+        let stored = StoredRun::with_journal_in(&args.state_of(folder), folder)?.or_parent(&args.run)?;
         if stored.begun.is_none() {
             if args.run.experiment.is_none() && args.run.world.is_none() {
                 return Err(no_recipe().into());
@@ -113,7 +112,7 @@ impl RecipeOrigin {
         }
 
         let decided = undecided.decide(None, None)?;
-        if args.run.is_automatic() {
+        if args.run.is_automatic() && decided.branch.is_none() {
             tracing::info!("the run keeps the recipe in {}", folder.join(RECIPE).display());
         }
         for line in decided.adjustments() {

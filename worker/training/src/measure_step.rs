@@ -1,7 +1,8 @@
 //! Measures the real training step on generated images, without loader, daemon or coordinator.
 
+mod recipe;
+
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,10 +10,8 @@ use anyhow::{Context, ensure};
 use m2t_common::protocol::gpu::GpuName;
 use m2t_common::protocol::machine::StopRequest;
 use m2t_common::protocol::report::Rendezvous;
-use m2t_common::recipe::Recipe;
-use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::recipe::schedule::Schedule;
-use m2t_common::{Generation, Rank, Slice};
+use m2t_common::{Generation, Rank, Recipe, Slice};
 use m2t_encoder::hardware::{GpuSharing, Hardware};
 use m2t_encoder::state::State;
 use m2t_torch::collective::ReduceOp;
@@ -20,8 +19,6 @@ use m2t_torch::collective::nccl::NcclTimeouts;
 use m2t_torch::cuda::PeakMemory;
 use m2t_torch::facts;
 use m2t_torch::profile::{OperationTime, profiled};
-use m2t_weights::import::{Import, describe};
-use m2t_weights::state_spec::StateSpec;
 use rustix::thread::{CpuSet, sched_setaffinity};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -34,6 +31,7 @@ use crate::training::arithmetic::{Arithmetic, N_IMAGES, RepeatableDevice, Trial}
 use crate::training::objective;
 use crate::training::slice_images::generated_views;
 use crate::training::step::{ReductionTiming, Trainer};
+use recipe::RecipeOptions;
 
 /// Steps before the measured ones, in which libtorch allocates memory and selects its algorithms.
 const WARM_UP: u32 = 1;
@@ -41,15 +39,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct StepBenchOptions {
-    /// Change a key of the recipe 8x_v100_100e, which here has one rank of `batch` images per device
-    #[arg(long = "set", value_name = "KEY=VALUE")]
-    pub sets: Vec<String>,
-    /// Measure the network of this backbone file, with generated weights
-    #[arg(long, value_name = "FILE")]
-    pub backbone: Option<PathBuf>,
-    /// Images per rank
-    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..))]
-    pub batch: u32,
+    #[command(flatten)]
+    pub recipe: RecipeOptions,
     /// Number of measured steps
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     pub steps: u32,
@@ -165,7 +156,11 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
         Hardware::Gpu(backend) => Some(PeakMemory::begin(&backend.context)?),
     };
 
-    let (recipe, spec) = recipe(options)?;
+    ensure!(
+        options.group.index < options.group.devices,
+        "--index must be less than --devices"
+    );
+    let (recipe, spec) = options.recipe.for_devices(options.group.devices)?;
     if let Some(core) = options.core {
         pin_to_core(core)?;
     }
@@ -184,7 +179,7 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
     let objective = objective::pretraining(&recipe, &spec);
     let schedule = recipe.plan(N_IMAGES)?.schedule;
     let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group);
-    trainer.classes = vec![vec![1.0; options.batch as usize]];
+    trainer.classes = vec![vec![1.0; recipe.training.batch_per_rank() as usize]];
     let mut inputs = generated_views(&recipe, rank, hardware.device());
     if recipe.has_patch_loss() || recipe.training.drop_path > 0.0 {
         inputs = objective.generated_inputs(&recipe, hardware.device());
@@ -228,7 +223,7 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
     let of = |part: fn(&ReductionTiming) -> Duration| {
         median(overlaps.iter().map(|o| part(o).as_secs_f64()).collect())
     };
-    let n_images = f64::from(options.batch * options.group.devices);
+    let n_images = f64::from(recipe.training.batch_per_rank() * options.group.devices);
     Ok(StepBenchResult {
         images_per_second: n_images / median(seconds.clone()),
         sum_seconds: of(|timing| timing.busy),
@@ -280,29 +275,6 @@ fn largest_difference(
         tensor: "the gradient",
         relative: group.combine(&[relative], ReduceOp::Max)?[0],
     })
-}
-
-fn recipe(options: &StepBenchOptions) -> anyhow::Result<(Recipe, Arc<StateSpec>)> {
-    let GroupOptions { devices, index, .. } = options.group;
-    let mut sets = vec![format!("batch={}", options.batch * devices)];
-    let mut backbone = None;
-    if let Some(file) = &options.backbone {
-        let import = Import {
-            file: file.clone(),
-            describe: true,
-            ..Import::default()
-        };
-        let description = describe(&import)?;
-        sets.extend(description.facts.sets);
-        backbone = description.network;
-    }
-    sets.extend(options.sets.iter().cloned());
-
-    let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &sets, Some(devices))?;
-    let spec = StateSpec::of(&recipe, backbone.as_ref()).ok();
-    let spec = spec.context("give the file of the backbone with --backbone")?;
-    ensure!(index < devices, "--index must be less than --devices");
-    Ok((recipe, spec))
 }
 
 /// Also applies to threads that are started later.

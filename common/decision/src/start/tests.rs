@@ -119,6 +119,8 @@ fn stored(source: Option<&str>, teacher: Option<&str>, event: Event) -> StoredRu
         json!({"file": "", "blake3": own.blake3, "used_blake3": own.used_blake3, "held": "", "sets": own.sets, "summary": []})
     });
     StoredRun {
+        branch: None,
+        parent: None,
         begun: Some(recipe),
         data: Some(DatasetInfo {
             n_samples: 8,
@@ -152,6 +154,7 @@ fn request(source: Option<&str>, distill: Option<&str>, event: Event) -> StartRe
     }
 
     let mut request = StartRequest {
+        is_other_branch: false,
         weights: source.map(|source| given(source, event, weights(source))),
         teacher: distill.map(|source| given(source, event, teacher("0"))),
         other_data: None,

@@ -11,6 +11,7 @@ use crate::protocol::placement::Slowdowns;
 use crate::protocol::report::{CheckpointReport, ReplacedFile};
 use crate::protocol::status::{LostMachine, PauseCause};
 use crate::protocol::verification::PassedCheck;
+use crate::records::branch::Inheritance;
 use crate::records::ledger::{Deadline, InitialWeights, MetricsGap};
 use crate::{DeviceId, Generation, MachineName, Placement, Recipe, Step};
 
@@ -23,6 +24,8 @@ pub enum JournalRecord {
     },
     /// The run begins with these weights, and never with random ones.
     InitialWeights(InitialWeights),
+    /// The run begins in the middle of another.
+    Branched(Box<Inheritance>),
     /// Another run's checkpoint of step 0 was found after a generation had drawn random weights, but before any step counted.
     StartCopied,
     /// The coordinator rebuilt lost records, and copied these fields from the [`RunLedger`](crate::records::ledger::RunLedger).

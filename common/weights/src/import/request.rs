@@ -65,7 +65,11 @@ impl Request {
             request.choose(choice).ok_or_else(|| {
                 ImportError::Content(format!(
                     "#{choice} in {source} is no option of the import; there are {}{KNOWN}, and KIND is {}",
-                    if self.is_frozen() { "#heads=N, " } else { "" },
+                    match self.purpose {
+                        Purpose::Frozen => "#heads=N, ",
+                        Purpose::Init if choice != "branch" => "#branch, ",
+                        Purpose::Init | Purpose::Import => "",
+                    },
                     InputKind::names()
                 ))
             })?;
@@ -155,6 +159,7 @@ impl Request {
             WeightsOption::Input(kind) => self.input = Some(InputKind::from_str(kind, true).ok()?),
             WeightsOption::Heads(heads) => self.heads = Some(heads),
             WeightsOption::Random => self.is_random = true,
+            WeightsOption::Branch => return None,
             WeightsOption::Continue if self.is_frozen() => return None,
             WeightsOption::Continue => self.continues = true,
             WeightsOption::AllowMissing => self.allow_missing = true,

@@ -208,6 +208,15 @@ fn stretch_to(last: Step, from: Step, run: &RunView<'_>) -> Stretch {
 fn untimed_last(from: Step, run: &RunView<'_>) -> Option<Step> {
     let schedule = &run.plan?.schedule;
     let newest = schedule.stretches_at(from).next()?;
+    let mut inherited = run
+        .journal
+        .inherited
+        .iter()
+        .flat_map(|parents| &parents.stretches);
+    if !newest.is_provisional() && inherited.any(|stretch| *stretch == newest) {
+        // A branch ends where its parent was to end.
+        return None;
+    }
     let fitted = schedule
         .stretches_at(from)
         .find(|stretch| !stretch.is_provisional());

@@ -165,7 +165,7 @@ impl Core {
         match (names.rfind(is_healthy), &self.settings.continuation) {
             (Some(name), Some(command)) => format!(
                 "the last healthy checkpoint is {name}, which is kept; \
-                 hint: to continue from it at a lower learning rate, run {command}{name}#continue"
+                 hint: to continue from it at a lower learning rate, run {command}{name}#branch"
             ),
             _ => format!(
                 "no trained checkpoint is known to be healthy; \

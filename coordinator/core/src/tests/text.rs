@@ -97,6 +97,7 @@ pub(super) fn show_record(record: &JournalRecord) -> String {
         JournalRecord::Paused | JournalRecord::PausedBy { .. } => "paused".into(),
         JournalRecord::Resumed => "resumed".into(),
         JournalRecord::Rebuilt { .. } => "rebuilt".to_owned(),
+        JournalRecord::Branched(_) => "branched".to_owned(),
         JournalRecord::StartCopied => "start copied".to_owned(),
         JournalRecord::Finished { step, state_digest } => format!("finished {step} {state_digest}"),
     }

@@ -100,7 +100,7 @@ fn the_named_checkpoint_is_not_replaced_by_one_that_was_still_being_verified() {
     story.input(Input::CheckpointVerified(checkpoint(2)));
     let advice = story.last_event("healthy_checkpoint");
     assert!(
-        advice.ends_with("m2t train --init step-000000002#continue"),
+        advice.ends_with("m2t train --init step-000000002#branch"),
         "{advice}"
     );
     assert!(advice.contains("the run ends if the collapse lasts"), "{advice}");
@@ -136,11 +136,7 @@ fn a_lasting_collapse_ends_the_run_with_a_checkpoint() {
     story.stop_with_checkpoint();
     assert_eq!(story.last.last(), Some(&Effect::Exit(RunOutcome::Halted)));
     assert_eq!(story.kept(), [1, 6]);
-    assert!(
-        story
-            .last_event("run_failed")
-            .ends_with("step-000000001#continue")
-    );
+    assert!(story.last_event("run_failed").ends_with("step-000000001#branch"));
 }
 
 #[test]
@@ -154,11 +150,7 @@ fn a_pause_after_a_fault_ends_the_run_at_its_limit_and_the_next_start_tries_agai
     story.now += 1;
     story.input(Input::Tick);
     assert_eq!(story.last.last(), Some(&Effect::Exit(RunOutcome::Halted)));
-    assert!(
-        story
-            .last_event("run_failed")
-            .ends_with("step-000000001#continue")
-    );
+    assert!(story.last_event("run_failed").ends_with("step-000000001#branch"));
 
     let again = Story::resumed(4, story.journal, DiskState::default());
     assert_eq!(again.core.phase(), PhaseName::Gathering);

@@ -521,6 +521,7 @@ impl Observed {
             | JournalRecord::DeadlineRemoved
             | JournalRecord::Verified { .. }
             | JournalRecord::InitialWeights(_)
+            | JournalRecord::Branched(_)
             | JournalRecord::StartCopied
             | JournalRecord::Rebuilt { .. }
             | JournalRecord::Data(_)

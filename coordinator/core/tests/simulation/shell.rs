@@ -476,7 +476,7 @@ impl Shell {
             }
             Notice::Rebalanced { .. } => self.seen.rebalanced += 1,
             Notice::LastHealthy { advice } => {
-                self.seen.healthy_named += u64::from(advice.contains("#continue"));
+                self.seen.healthy_named += u64::from(advice.contains("#branch"));
             }
             Notice::Failed(RunFailure::Halted { cause, .. }) => match cause {
                 HaltCause::Paused { .. } => self.seen.pauses_ended += 1,

@@ -190,3 +190,24 @@ fn the_checkpoint_of_a_timed_run_needs_its_records_unless_it_is_the_result() {
         );
     }
 }
+
+#[test]
+fn a_branch_of_a_timed_run_goes_on_with_its_rates_and_ends_where_that_was_to_end() {
+    let mut run = TimedRun::new(3_000, Some(HOUR), 2 * SECOND);
+    run.run_until(10 * MINUTE);
+    run.stop();
+    let step = run.story.core.progress.committed;
+    let parents = run.story.core.progress.plan.clone().unwrap().schedule;
+    assert!(parents.total_steps < 2_000);
+
+    let inherited = m2t_common::records::branch::Inheritance {
+        data: run.story.core.journal.data.clone(),
+        versions: Vec::new(),
+        stretches: run.stretches(),
+    };
+    run.story.journal = vec![JournalRecord::Branched(Box::new(inherited))];
+    run.restart(HOUR, None);
+    run.finishes_between(HOUR, 3 * HOUR);
+    assert_eq!(run.story.core.progress.plan.as_ref().unwrap().schedule, parents);
+    assert_eq!(run.story.core.run_ledger().ledger.imported(), step);
+}
