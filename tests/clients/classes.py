@@ -98,19 +98,22 @@ def forms():
     run("m2t data pack tables pack")
 
     names = "".join(f"{file.name}\n" for file, _ in rows("set/train")[::2])
-    accuracies, of_subset = set(), set()
+    own, in_torchvision, of_subset = set(), set(), set()
     for form, classes in ("set", CLASSES), ("tars", CLASSES), ("shards", list(map(str, range(12)))), ("pack", WORDS):
-        run(f"m2t eval run --head grid --data {form} --epochs 6 -b 16 {HERE} -o {form}-head")
+        run(f"m2t eval run --head grid --data {form} --epochs 20 -b 16 {HERE} -o {form}-head")
         model = m2t.load_classifier(m2t.Run(f"{form}-head").export(f"{form}.pth"))
         assert model.classes == classes
 
         images = ImageFolder("set/val", model.preprocessing)
         x, y = next(iter(torch.utils.data.DataLoader(images, batch_size=48)))
-        accuracies |= {last_line(f"{form}-head")["n_correct"], int((model(x).argmax(1) == y).sum())}
+        own.add(last_line(f"{form}-head")["n_correct"])
+        in_torchvision.add(int((model(x).argmax(1) == y).sum()))
 
         write(f"{form}/50percent.txt", names.encode())
         of_subset.add(top1(f"--data {form}/50percent.txt"))
-    assert len(accuracies) == 1 and min(accuracies) > 12, accuracies
+    # Pillow decodes a JPEG a few levels differently.
+    assert len(own) == len(in_torchvision) == 1 and abs(min(own) - min(in_torchvision)) <= 2, (own, in_torchvision)
+    assert min(own) > 12, own
     assert len(of_subset) == 1 and of_subset != {top1("--data set")}, of_subset
 
     write("wrong.txt", b"n01440000_train0.JPEG\nn01440000_train99.JPEG\n")

@@ -125,3 +125,29 @@ fn a_stored_checkpoint_of_format_2_continues() {
     let metrics = fixture.json("run/metrics.jsonl");
     assert_eq!(Vec::from_iter(metrics.iter().map(|line| &line["step"])), [3, 4]);
 }
+
+/// The samples are packs and a listing of version 2, a run's results, and a grid of heads and a branch that have stopped.
+#[test]
+fn stored_results_open_and_a_stored_grid_and_branch_continue() {
+    let fixture = CommandFixture::new();
+    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/released/results-1/.");
+    crate::fixture::succeed(fixture.command("cp -r").args([stored, "."]));
+
+    fixture.run("m2t report parent --to table.csv", 0);
+    fixture.expect("cat table.csv", 0, "grid");
+    fixture.expect("m2t metrics parent --results", 0, "\"n_images\":6");
+
+    for (run, first) in [("grid", 5), ("branch", 3)] {
+        fixture.run(
+            &format!("m2t train -o {run} --data pack -d cpu:1 --listen 127.0.0.1:0"),
+            0,
+        );
+        assert_eq!(fixture.json(&format!("{run}/metrics.jsonl"))[0]["step"], first);
+    }
+    fixture.expect("m2t audit branch", 0, "branch: of parent at step 2, lr256 0.01");
+    fixture.run("m2t export grid --to head.safetensors", 0);
+    let head = std::fs::read(fixture.path("head.safetensors")).unwrap();
+    let head = String::from_utf8_lossy(&head);
+    let places = ["zebra", "mouse", "ant"].map(|name| head.find(&format!("\"{name}")).unwrap());
+    assert!(places.is_sorted(), "{places:?}");
+}

@@ -129,7 +129,8 @@ impl ClassList {
         // Two classes of one legend may have the same name.
         let has_same_legend = self.outputs == other.outputs && self.has_numbers() && other.has_numbers();
         let lacks_numbers = !self.has_numbers() && !other.has_numbers();
-        if (are_alike && !has_same_legend) || lacks_numbers {
+        let are_all_named = by_name.iter().all(Option::is_some);
+        if ((are_alike || are_all_named) && !has_same_legend) || lacks_numbers {
             return by_name;
         }
 

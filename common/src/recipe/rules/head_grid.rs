@@ -10,7 +10,7 @@ const STEPS: u64 = 1000;
 const EPOCHS: u64 = 10;
 const MOST_EPOCHS: u64 = 50;
 /// A longer run repeats the cached features of so many epochs.
-const DRAWS: u64 = 8;
+const DRAWS: u64 = 6;
 const LEAST_BATCH: u64 = 64;
 /// Each rank has a gradient of its own, which should serve at least so many images.
 const IMAGES_PER_RANK: u64 = 16;
