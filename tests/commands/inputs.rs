@@ -95,9 +95,9 @@ fn a_worker_refuses_strips_that_its_coordinator_has_not_seen() {
     let fixture = CommandFixture::with_four_ranks(12);
     fs::remove_dir_all(fixture.path("data")).unwrap();
     images(&fixture, "data", [640, 32], 32);
-    let (_coordinator, address) = fixture.coordinator("");
-    let worker = format!("m2t-worker --coordinator {address} --devices cpu:1");
-    fixture.expect(&worker, 2, "--set augment.windows=random");
+    let (coordinator, address) = fixture.coordinator("");
+    let _worker = fixture.start(&format!("m2t-worker --coordinator {address} --devices cpu:1"));
+    coordinator.wait_for_text("cannot train: 32 of 32 sampled images are so elongated");
 }
 
 #[test]

@@ -86,7 +86,7 @@ impl<'a> Body<'a> {
 
         let title = self.title(column);
         let advice = "to keep the parts apart, write train, val or test into each of its cells";
-        if mostly_names_parts(column, &self.rows) {
+        if mostly_names_parts(column, &self.rows) && Split::of(column, "", &self.rows).is_none() {
             let problem = format!("has the column {title}, which splits only some of the images");
             return Err(self
                 .example
