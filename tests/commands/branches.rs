@@ -91,7 +91,7 @@ fn a_branch_needs_neither_its_parent_nor_its_journal() {
 
     let mut again = fixture.start(&coordinator);
     crate::fixture::listening_on(&again);
-    fixture.run("m2t-worker --coordinator ./branch --devices cpu:1", 0);
+    fixture.run("m2t-worker --coordinator ./branch --devices cpu:2", 0);
     again.expect_exit(0);
     assert_eq!(digest(&fixture, "branch"), digest(&fixture, "twin"));
     fixture.expect("m2t audit branch", 0, "lr256 0.01 instead of");

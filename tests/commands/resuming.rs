@@ -139,7 +139,7 @@ fn stored_results_open_and_a_stored_grid_and_branch_continue() {
 
     for (run, first) in [("grid", 5), ("branch", 3)] {
         fixture.run(
-            &format!("m2t train -o {run} --data pack -d cpu:1 --listen 127.0.0.1:0"),
+            &format!("m2t train -f {run}/recipe.json -o {run} --data pack -d cpu:1 --listen 127.0.0.1:0"),
             0,
         );
         assert_eq!(fixture.json(&format!("{run}/metrics.jsonl"))[0]["step"], first);

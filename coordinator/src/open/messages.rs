@@ -169,9 +169,11 @@ impl Greeting<'_> {
             }];
         };
 
-        let experiment = match &args.run.experiment {
-            Some(_) => settings.recipe.name.clone(),
-            None => presets::for_world(settings.recipe.training.world).to_string(),
+        let run = &args.run;
+        let is_assumed = run.experiment.is_none() && run.branch().is_none();
+        let experiment = match run.world.filter(|_| is_assumed) {
+            Some(world) => presets::for_world(world).to_string(),
+            None => settings.recipe.name.clone(),
         };
         let start = settings.start_devices;
         let min = settings.min_devices;

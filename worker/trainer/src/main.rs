@@ -9,12 +9,12 @@ use std::sync::{Arc, LazyLock};
 
 use anyhow::Context;
 use clap::{CommandFactory, Parser, Subcommand};
-use m2t_common::Generation;
 use m2t_common::protocol::gpu::GpuName;
 use m2t_common::protocol::torch_message::plain_message;
 use m2t_common::protocol::trainer::{GenerationConfig, VERSION, VersionMismatch, check_versions};
 use m2t_common::recipe::KnnSettings;
 use m2t_common::records::ledger::RunLedger;
+use m2t_common::{Generation, UsageError};
 use m2t_encoder::evaluation::FeatureClassifier;
 use m2t_encoder::hardware::{self, GpuSharing, Hardware};
 use m2t_encoder::state::checkpoint;
@@ -215,6 +215,7 @@ fn main() -> ExitCode {
             | Command::Predict(_)
             | Command::TestHead(_)
     );
+    let is_measure = matches!(arguments.command, Command::Measure(_));
     let is_passed_on = is_typed || matches!(arguments.command, Command::Digest { .. });
     let name = match m2t_program::log::format() {
         LogFormat::Human if is_passed_on => FRONT,
@@ -225,7 +226,8 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             m2t_program::log::log_exit_reason(name, &format!("{error:#}"));
-            if error.is::<VersionMismatch>() || is_typed && InputError::mark(error).is::<InputError>() {
+            let is_refusal = error.is::<VersionMismatch>() || (is_measure && error.is::<UsageError>());
+            if is_refusal || is_typed && InputError::mark(error).is::<InputError>() {
                 return ExitCode::from(2);
             }
             ExitCode::FAILURE
