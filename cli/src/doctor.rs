@@ -152,7 +152,8 @@ fn summary(recipe: &Recipe, n_steps: u64) -> String {
 fn examine(options: &DoctorOptions, version: &'static str) -> anyhow::Result<Vec<Finding>> {
     let run = &options.run;
     run.refuse_options_of_start("m2t doctor")?;
-    let mut subject = if !options.images.is_empty() || (run.is_automatic() && !run.data.is_empty()) {
+    let has_images = !options.images.is_empty() || run.branch().is_some();
+    let mut subject = if has_images || (run.is_automatic() && !run.data.is_empty()) {
         Subject::as_trained(options)?
     } else {
         Subject::as_named(options)?

@@ -79,6 +79,7 @@ fn a_branch_needs_neither_its_parent_nor_its_journal() {
     let line = format!("m2t train {FROM} --lr 0.01 -d cpu:1 {HERE}");
     fixture.run(&format!("{line} -o twin"), 0);
     assert_ne!(digest(&fixture, "twin"), digest(&fixture, "parent"));
+    fixture.run("cp -r parent straight", 0);
 
     // No worker comes, so this one stops before its first step.
     let coordinator = format!("m2t-coordinator {FROM} --lr 0.01 {HERE} -o branch --tensorboard");
@@ -98,6 +99,9 @@ fn a_branch_needs_neither_its_parent_nor_its_journal() {
     fixture.expect(&format!("{line} -o branch"), 0, "finished at step 8");
     fixture.run("m2t report branch twin --to report.html", 0);
     fixture.expect("cat report.html", 0, "parent at step 3");
+    fixture.run("m2t knn branch --data set", 0);
+    fixture.run("m2t report branch straight --to table.csv", 0);
+    fixture.expect("cat table.csv", 0, "lr256 0.05 up to step 3");
 
     let logs = fs::read_dir(fixture.path("branch/tensorboard")).unwrap();
     let events = Vec::from_iter(logs.flat_map(|file| fs::read(file.unwrap().path()).unwrap()));

@@ -281,6 +281,9 @@ fn settings(run: &RunReport) -> Settings {
         None => (run.fingerprint(), ImportRecord::of(&run.folder)),
     };
     settings.extend(data.map(|hash| ("data".to_owned(), format!("{hash:.8}"))));
+    let history = run.branch.as_ref().map(|point| point.history().join(", "));
+    let history = history.filter(|text| !text.is_empty());
+    settings.extend(history.map(|text| ("branch".to_owned(), text.replace('"', ""))));
     // Random weights of a module are only another seed.
     let import = import.filter(|import| !import.is_random());
     settings.extend(import.map(|import| {

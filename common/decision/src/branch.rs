@@ -115,6 +115,7 @@ impl Parent {
             step,
             state_digest: self.manifest.state_digest.clone(),
             changed: recipe.differences(parents),
+            earlier: m2t_run_files::branch::point(self.folder())?.map_or(Vec::new(), |own| own.history()),
             inherited,
         };
         let checkpoint = self.checkpoint.clone();

@@ -140,6 +140,9 @@ impl Undecided {
     pub fn choose_start(&mut self, sources: &Sources<'_>) -> Result<(), UsageError> {
         let run = sources.request;
         self.facts.time = run.deadline.budget().map(|budget| budget.deadline.given());
+        if self.lacks_encoder() && run.branch().is_some() {
+            refuse!("a linear evaluation trains no encoder, so it cannot branch; leave out #branch");
+        }
         if self.lacks_encoder() {
             refuse!(
                 "the recipe {} trains a linear head on a frozen encoder; name that with --init RUN, or use m2t eval",

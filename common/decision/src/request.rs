@@ -160,9 +160,11 @@ impl RunRequest {
                 .to_string();
         }
 
+        let has_parents_data = self.branch().is_some() && self.data.is_empty();
+        let data = (!has_parents_data).then(|| data_paths::absolute(&self.data()));
         Ok(Self {
             experiment,
-            data: vec![data_paths::absolute(&self.data())?],
+            data: Vec::from_iter(data.transpose()?),
             val: Vec::from_iter(self.held_out()?),
             output: Some(output.to_owned()),
             experiment_name: None,

@@ -24,6 +24,9 @@ pub struct BranchPoint {
     pub state_digest: String,
     /// The keys that decide the result and differ, as (key, own value, the parent's).
     pub changed: Vec<(String, String, String)>,
+    /// The parent's own [`Self::history`], if it is a branch too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier: Vec<String>,
     #[serde(flatten)]
     pub inherited: Inheritance,
 }
@@ -36,6 +39,15 @@ pub struct Inheritance {
     pub versions: Vec<ObjectVersions>,
     /// How deadlines had fitted the schedule up to the branch point, oldest first.
     pub stretches: Vec<Stretch>,
+}
+
+impl BranchPoint {
+    /// Says how the run's first steps differ from its recipe, oldest first, as in "lr256 0.3 up to step 400".
+    pub fn history(&self) -> Vec<String> {
+        let changed = self.changed.iter();
+        let own = changed.map(|(key, _, parents)| format!("{key} {parents} up to step {}", self.step));
+        self.earlier.iter().cloned().chain(own).collect()
+    }
 }
 
 impl fmt::Display for BranchPoint {
