@@ -9,7 +9,9 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
+use m2t_common::UsageError;
 use m2t_program::describe::{ASK, with_outline};
+use m2t_system::OutputKind;
 use m2t_trainer_client::Trainer;
 
 const PROGRAMS: [&str; 4] = ["m2t", "m2t-coordinator", "m2t-worker", "m2t-trainer"];
@@ -50,7 +52,7 @@ Examples:
   source <(m2t completions zsh)      in ~/.zshrc, after compinit
   m2t completions fish --to ~/.config/fish/completions
 
-Exit codes: 0 success; 1 failure.";
+Exit codes: 0 success; 1 failure; 2 another file is in the way.";
 
 const MAN: &str = "\
 Writes one page per program and command, such as m2t.1 and m2t-status.1.
@@ -58,7 +60,7 @@ Writes one page per program and command, such as m2t.1 and m2t-status.1.
 Example:
   m2t man ~/.local/share/man/man1 && man m2t-status
 
-Exit codes: 0 success; 1 failure.";
+Exit codes: 0 success; 1 failure; 2 another file is in the way.";
 
 pub fn completions(options: &CompletionsOptions, out: &mut impl Write) -> Result<ExitCode> {
     options.to.as_deref().map_or(Ok(()), make)?;
@@ -72,13 +74,29 @@ pub fn completions(options: &CompletionsOptions, out: &mut impl Write) -> Result
             (Some(folder), Shell::Zsh) => folder.join(format!("_{program}")),
             (Some(folder), Shell::Fish) => folder.join(format!("{program}.fish")),
         };
-        std::fs::write(&path, script).with_context(|| format!("cannot write {}", path.display()))
+        install(OutputKind("a script of completions"), &path, script)
     })
 }
 
 pub fn man(options: &ManOptions) -> Result<ExitCode> {
     make(&options.dir)?;
-    ask_all("man", options.dir.as_os_str(), |_, _| Ok(()))
+    let drafts = tempfile::tempdir().context("cannot create a temporary folder")?;
+    ask_all("man", drafts.path().as_os_str(), |_, _| Ok(()))?;
+
+    for draft in std::fs::read_dir(&drafts)? {
+        let draft = draft?;
+        install(
+            OutputKind("a man page"),
+            &options.dir.join(draft.file_name()),
+            &std::fs::read(draft.path())?,
+        )?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn install(kind: OutputKind, to: &Path, content: &[u8]) -> Result<()> {
+    kind.check(to).map_err(UsageError::of)?;
+    Ok(kind.write(to, |file| file.write_all(content))?)
 }
 
 /// Adds the options of the commands that `m2t-trainer` runs. Without a trainer that answers, they stay undescribed.

@@ -210,7 +210,7 @@ The page needs JavaScript.
 With --pictures or --data, the page shows some training images beside the views
 that the network gets, and some with their nearest neighbours among at most 500, at
 the start and at the end. If images, checkpoints or pretrained weights are gone, it
-says so. Without these options, it has no images, and names only damaged files.
+says so. Without these options, it has no images, and names no file or machine.
 
 Examples:
   m2t report outputs/demo

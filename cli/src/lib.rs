@@ -22,7 +22,7 @@ pub mod train;
 pub mod watch;
 
 use std::ffi::OsString;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -116,17 +116,6 @@ pub fn run_trainer(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
     // There is no code if a signal killed the trainer, which is a failure.
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
-}
-
-/// Returns the beginning of the file that `option` would replace, which shows who wrote it. Refuses a folder.
-fn head_of_replaced(option: &str, path: &Path) -> anyhow::Result<Option<String>> {
-    if path.is_dir() {
-        refuse!("{option} {} is a folder; name a file in it", path.display());
-    }
-
-    let mut head = Vec::new();
-    let read = std::fs::File::open(path).map(|file| file.take(1024).read_to_end(&mut head));
-    Ok(read.ok().map(|_| String::from_utf8_lossy(&head).into_owned()))
 }
 
 /// Returns the value of an option as it is typed.

@@ -59,13 +59,13 @@ pub struct ReportOptions {
     /// Folder, pack or archive for the pictures and the map of features; implies --pictures. May be given several times
     #[arg(long, value_name = "DIR")]
     data: Vec<PathBuf>,
-    /// Put no images into the page and name only damaged files, even with --data, which then adds only the map of features
+    /// Put no images into the page, even with --data, which then adds only the map of features
     #[arg(long)]
     no_pictures: bool,
     /// File that m2t features wrote for this run, instead of computing the features
     #[arg(long, value_name = "FILE")]
     features: Option<PathBuf>,
-    /// Also write each plot to this folder as an SVG file, such as loss.svg; replaces files of these names
+    /// Also write each plot to this folder as an SVG file, such as loss.svg
     #[arg(long, value_name = "DIR")]
     plots: Option<PathBuf>,
     /// Horizontal axis of the plots; the page can switch it [default: steps, but epochs or images in a page of several runs]
@@ -163,7 +163,16 @@ fn write_table(
 }
 
 fn read(folders: &[PathBuf]) -> anyhow::Result<Vec<RunReport>> {
-    let named = folders.iter().zip(m2t_run_files::names(folders));
+    // The page is passed on, so runs of the same name are told apart by their position, and not by their paths.
+    let lasts = folders
+        .iter()
+        .map(|folder| m2t_run_files::short_name(folder))
+        .collect_vec();
+    let name = |(number, last): (usize, &String)| match lasts.iter().filter(|other| *other == last).count() {
+        1 => last.clone(),
+        _ => format!("{last} ({})", number + 1),
+    };
+    let named = folders.iter().zip(lasts.iter().enumerate().map(name));
     named.map(|(run, name)| RunReport::read(run, name)).try_collect()
 }
 

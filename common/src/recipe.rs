@@ -37,6 +37,7 @@ mod layers;
 mod linear_head;
 mod method;
 mod origin;
+mod public;
 mod request;
 mod resolved;
 mod resume;

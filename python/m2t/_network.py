@@ -159,7 +159,7 @@ def read(file: Path) -> AnyEncoder:
         encoder = MobileNetEncoder(weights)
     else:
         raise _state_dict.no_encoder(file)
-    _state_dict.warn_if_not_finite(weights, file)
+    _state_dict.require_finite(weights, file)
     if "m2t_version" in about and "mean" in about:
         encoder.preprocessing = Preprocessing.of_metadata(about)  # type: ignore[assignment, unused-ignore]
     encoder.eval()

@@ -9,7 +9,7 @@ import safetensors.torch
 import torch
 from torch import nn
 
-from . import _metadata, _programs
+from . import _metadata
 from ._errors import InputError
 
 
@@ -28,14 +28,14 @@ def read(file: Path) -> Any:
         raise no_encoder(file) from error
 
 
-def warn_if_not_finite(weights: Mapping[str, torch.Tensor], file: Path) -> None:
+def require_finite(weights: Any, file: Path) -> None:
     """For files that state no defect, such as those of other programs. Other tensors than these may be masks."""
-    if "defect" in _metadata.read(file):
+    if "defect" in _metadata.read(file) or not isinstance(weights, Mapping):
         return
     for name, tensor in weights.items():
-        if name.endswith(("weight", "bias", "running_mean", "running_var")) and not tensor.isfinite().all():
-            _programs.warn(f"{file}: the encoder has diverged; {name} is not finite; hint: use an earlier checkpoint")
-            return
+        is_learnt = str(name).endswith(("weight", "bias", "running_mean", "running_var"))
+        if is_learnt and isinstance(tensor, torch.Tensor) and not tensor.isfinite().all():
+            raise InputError(f"{file}: the encoder has diverged; {name} is not finite; hint: use an earlier checkpoint")
 
 
 def load(module: nn.Module, weights: Any, source: str) -> None:

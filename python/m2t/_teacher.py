@@ -20,6 +20,7 @@ from ._errors import Error, InputError
 from ._programs import AnyPath, Line
 
 _BATCH = 32
+_OUTPUT_KIND = "a file of save_features"
 # The words of `m2t train` that decide which images there are, and how they are decoded.
 _OF_IMAGES = re.compile(r"--(experiment|run|val|annotations)=|--set=\s*(images\.|run\.(evaluate_on|annotations))")
 
@@ -41,6 +42,8 @@ def save_features(
     `model` is a module of torch, or any function. `preprocess` is a processor of transformers, or a function from an
     image of Pillow to a tensor. Without it, the function gets a list of such images. A module computes in evaluation
     mode, on a GPU if there is one. `set` has the recipe keys of the table `images`, as for `train`.
+
+    Raises FileExistsError if `to` is any file but an unchanged one of this function.
     """
     if Path(to).suffix != ".npz" or not Path(to).absolute().parent.is_dir():
         raise InputError(f"cannot write {os.fspath(to)}; give a name that ends in .npz, in a folder that exists")
@@ -53,10 +56,12 @@ def write(
 ) -> None:
     """`words` are those of `m2t train`. The file is written completely or not at all."""
     import numpy
+    from m2t_backbone import _outputs
     from tqdm.auto import tqdm  # type: ignore[import-untyped, unused-ignore]
 
     from . import _model
 
+    _outputs.check(to, _OUTPUT_KIND)
     names: list[str] = []
     with (
         _model.embedding(model, preprocess) as embed,
@@ -78,7 +83,7 @@ def write(
         rows.flush()
         features = numpy.memmap(rows, numpy.float32, "r").reshape(len(names), -1)
         numpy.savez(Path(folder, "all.npz"), features=features, files=names)
-        Path(folder, "all.npz").replace(to)
+        _outputs.replace(Path(folder, "all.npz"), to, _OUTPUT_KIND)
 
 
 def copy_in(

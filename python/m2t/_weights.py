@@ -60,8 +60,8 @@ def load_weights(module: Module, path: _programs.AnyPath, *, best: bool = False,
 
     with _exported(path, best=best, side=side) as file:
         weights = _state_dict.read(file)
+        _state_dict.require_finite(weights, file)
         _state_dict.load(module, weights, os.fspath(path))
-        _state_dict.warn_if_not_finite(weights, file)
     return module
 
 

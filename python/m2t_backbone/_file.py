@@ -26,6 +26,7 @@ import safetensors.torch
 import torch
 from torch import Tensor, nn
 
+from . import _outputs
 from ._comparison import compare_evaluation, compare_training, noise, traced
 from ._feature_map import Part, named_layers, parts_of
 from ._graph import Graph, Node, UnsupportedModule
@@ -38,6 +39,7 @@ from ._reference import compare_with_original
 from ._search import Search
 
 KEY = "m2t_backbone"
+OUTPUT_KIND = "a backbone file"
 INERT_KEY = "m2t_inert_parameters"
 VERSION = 3
 VERSION_WITHOUT_MAP = 2
@@ -73,9 +75,11 @@ def save(
 
     `mean` and `std` normalise values between 0 and 1; the default is timm's configuration, or else ImageNet's.
 
-    Raises UnsupportedModule, which names the layer, if m2t cannot compute exactly this module.
+    Raises UnsupportedModule, which names the layer, if m2t cannot compute exactly this module, and FileExistsError if
+    `to` is any file but an unchanged one of this function.
     """
     require_module(module)
+    _outputs.check(Path(to), OUTPUT_KIND)
     normalisation = _normalisation(mean, std) if mean is not None and std is not None else None
     wanted = [pixels] if isinstance(pixels, int) else pixels
     map_layers = None if feature_map is None else named_layers(module, feature_map)
@@ -128,7 +132,7 @@ def write(module: nn.Module, description: str, to: Path, inert: Sequence[str] = 
     with tempfile.TemporaryDirectory(prefix=".m2t-", dir=to.absolute().parent) as folder:
         # `save_file` would make it unreadable for a coordinator that runs as another user.
         Path(folder, "draft").write_bytes(content)
-        os.replace(Path(folder, "draft"), to)
+        _outputs.replace(Path(folder, "draft"), to, OUTPUT_KIND)
 
 
 def _with_metadata(content: bytes, key: str, value: str) -> bytes:

@@ -20,6 +20,8 @@ from PIL import Image
 TOLERANCE = 1e-4
 HEADS = {"hidden_dim": 8, "low_dim": 8, "world": 1, "batch": 8}
 OTHER_MEAN = {"augment.mean": [0.2, 0.5, 0.7], "augment.std": [0.5, 0.3, 0.1]}
+# Pretrained models are computed with these kernels, so only such a run has the same bits as its export.
+OF_MODELS = {"cpu_kernels": "libtorch"}
 WHITE = {"background": [1, 1, 1]}
 
 
@@ -119,7 +121,7 @@ def check_folders(run: m2t.Run, files: list[Path]) -> None:
     assert json.loads((folder / "config.json").read_text())["architecture"] == "resnet18"
     assert m2t.load_encoder(folder).preprocessing == m2t.Preprocessing(60, 69, (0.2, 0.5, 0.7), (0.5, 0.3, 0.1), WHITE)
     safetensors.torch.save_file({"tuned": torch.ones(1)}, folder / "model.safetensors", {"format": "pt"})
-    refused("holds a model that m2t did not export", run, str(folder), "timm")
+    refused("model.safetensors", run, str(folder), "timm")
     assert list(safetensors.torch.load_file(folder / "model.safetensors")) == ["tuned"]
     refused("is not a folder", run, "resnet18.onnx", "timm")
 
@@ -128,7 +130,7 @@ if __name__ == "__main__":
     torch.manual_seed(0)
     torch.set_grad_enabled(False)
     images = make_images()
-    resnet18 = imported("resnet18", torchvision.models.resnet18(), OTHER_MEAN | {"pixels": 60})
+    resnet18 = imported("resnet18", torchvision.models.resnet18(), OTHER_MEAN | {"pixels": 60} | OF_MODELS)
     check(resnet18, images, ["timm", "transformers"])
     check_folders(resnet18, images)
     check(imported("resnet50", torchvision.models.resnet50(), {"pixels": 64}), images, ["timm", "transformers"])

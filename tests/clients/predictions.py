@@ -133,7 +133,7 @@ def the_table_has_no_formula_and_replaces_no_other_file():
     with open("predictions.csv", newline="") as file:
         assert not any(cell.startswith(tuple("=+-@")) for row in csv.reader(file) for cell in row)
     Path("labels.csv").write_text("file,class,confidence\n")
-    assert "was not written by m2t predict" in command(*line, "labels.csv", code=2)
+    assert "is not a table of predictions" in command(*line, "labels.csv", code=2)
     for name in NAMES:
         Path("one", name).mkdir(parents=True)
         shutil.copy(min(Path("few", name).iterdir()), Path("one", name))

@@ -14,8 +14,10 @@ from pathlib import Path
 from typing import Any
 
 import m2t
+import m2t_backbone
 import numpy
 import safetensors.torch
+import torch
 
 HERE = "-d cpu:1 --listen 127.0.0.1:0 --set run.heartbeat_timeout=30s"
 # An epoch is one step, and the first one has no learning rate.
@@ -88,7 +90,8 @@ def make_runs() -> None:
 def every_use_reports_the_state(state: str) -> None:
     run, file, labels = m2t.Run(state), f"{state}.pth", "set/train"
     # Such a run is refused as a result, but its checkpoint can be named.
-    result = m2t.Run(max(Path(state, "checkpoints").glob("step-*"))) if state in ("collapsed", "diverged") else run
+    has_failed = state not in ("healthy", "untrained")
+    result = m2t.Run(max(Path(state, "checkpoints").glob("step-*"))) if has_failed else run
     module = m2t.load_encoder("initial.safetensors")
     once = f"{TINY} --set steps=1 --set run.measured_images=0 --set low_dim=32 --set run.on_not_finite=stop"
     linear = f"--data set/train {HERE} --world 1 -b 48 --epochs 1"
@@ -96,21 +99,22 @@ def every_use_reports_the_state(state: str) -> None:
     refusing = {
         "knn": lambda: command(f"knn {state} --data set/train"),
         "probe": lambda: m2t.probe(run, "set/train"),
-        "predict": lambda: m2t.predict(run, "set/val", labels=labels),
-        "choose": lambda: m2t.choose(run, "set/val", f"{state}.csv", count=2),
+        "predict": lambda: m2t.predict(result, "set/val", labels=labels),
+        "choose": lambda: m2t.choose(result, "set/val", f"{state}.csv", count=2),
         "export --labels": lambda: result.export(f"{state}-classifier.pth", labels=labels),
         "eval": lambda: command(f"eval {result.path} {linear} -o {state}-linear"),
-        "--init": lambda: command(f"train {once} --init {state} -o {state}-init"),
-        "--distill": lambda: command(f"train {once} --distill {state} -o {state}-distill"),
+        "--init": lambda: command(f"train {once} --init {result.path} -o {state}-init"),
+        "--distill": lambda: command(f"train {once} --distill {result.path} -o {state}-distill"),
+        "embed": lambda: m2t.embed(result, "set/val"),
+        "embed of the file": lambda: m2t.embed(file, "set/val"),
     }
-    uses = refusing | {
+    uses = {
         "export": lambda: result.export(file),
-        "embed": lambda: m2t.embed(run, "set/val"),
+        **refusing,
         "encoder": result.encoder,
         "load_into": lambda: result.load_into(module),
-        "import": lambda: command(f"import {state} --to {state}-imported"),
+        "import": lambda: command(f"import {result.path} --to {state}-imported"),
         "embed of the import": lambda: m2t.embed(f"{state}-imported", "set/val"),
-        "embed of the file": lambda: m2t.embed(file, "set/val"),
         "load_encoder of the file": lambda: m2t.load_encoder(file),
         "load_weights of the file": lambda: m2t.load_weights(module, file),
     }
@@ -122,7 +126,8 @@ def every_use_reports_the_state(state: str) -> None:
         }
 
     for name, use in uses.items():
-        said = warnings_of(use, fails=state == "diverged" and name in refusing)
+        is_refused = (state == "diverged" and name in refusing) or (has_failed and name == "embed of the import")
+        said = warnings_of(use, fails=is_refused)
         if state == "healthy":
             assert not said, (name, said)
             continue
@@ -136,8 +141,21 @@ def every_use_reports_the_state(state: str) -> None:
     assert ("**Warning:**" in card) == (state != "healthy") and WORDS[state] in card, card
 
 
+def a_run_that_has_failed_is_no_result(state: str) -> None:
+    run, module = m2t.Run(state), m2t.load_encoder("initial.safetensors")
+    for use in [
+        lambda: run.export("last.pth"),
+        lambda: run.load_into(module),
+        lambda: m2t.embed(run, "set/val"),
+        lambda: m2t.predict(run, "set/val", labels="set/train"),
+        lambda: command(f"train {TINY} --set steps=1 --init {state} -o refused"),
+        lambda: command(f"train {TINY} --set steps=1 --distill {state} -o refused"),
+    ]:
+        [said] = warnings_of(use, fails=True)
+        assert WORDS[state] in said and f"{state}/checkpoints/step-000000001" in said, said
+
+
 def the_recommended_checkpoint_is_healthy() -> None:
-    assert warnings_of(lambda: m2t.Run("collapsed").export("last.pth"), fails=True)
     [said] = warnings_of(lambda: m2t.Run(max(Path("diverged/checkpoints").glob("step-*"))).export("last.pth"))
     better = said.rpartition(", ")[2]
     assert not warnings_of(lambda: m2t.embed(better, "set/val"))
@@ -151,17 +169,41 @@ def weights_without_a_run_are_checked_too() -> None:
     # Each weight of the second is in range, but their product is not.
     for ending, factor, words in [
         ("conv1.weight", 1e9, "has the value"),
-        ("weight", 1e3, "16 of 16 rows of its features are not finite"),
+        ("weight", 1e3, "its features are not finite"),
         ("conv1.weight", 0, "nearly the same features"),
     ]:
         weights = safetensors.torch.load_file("initial.safetensors")
         changed = {name: tensor * factor for name, tensor in weights.items() if name.endswith(ending)}
         safetensors.torch.save_file(weights | changed, "foreign.safetensors")
-        said = warnings_of(lambda: m2t.embed("foreign.safetensors", "set/val", pixels=16))
+        said = warnings_of(lambda: m2t.embed("foreign.safetensors", "set/val", pixels=16), fails=factor > 0)
         assert said and words in said[0], (words, said)
 
     safetensors.torch.save_file(weights | {"bn1.bias": weights["bn1.bias"] * math.nan}, "foreign.safetensors")
-    assert "bn1.bias is not finite" in warnings_of(lambda: m2t.load_encoder("foreign.safetensors"))[0]
+    assert "bn1.bias is not finite" in warnings_of(lambda: m2t.load_encoder("foreign.safetensors"), fails=True)[0]
+
+
+def python_replaces_only_its_own_files() -> None:
+    module = torch.nn.Sequential(torch.nn.Conv2d(3, 4, 8, 8), torch.nn.AdaptiveAvgPool2d(1), torch.nn.Flatten())
+    writers: dict[str, Callable[[Path], object]] = {
+        "own.safetensors": lambda to: m2t_backbone.save(module, to, pixels=16),
+        "own.npz": lambda to: m2t.save_features(lambda all: numpy.ones((len(all), 4)), "set/val", to, progress=False),
+    }
+    for name, write in writers.items():
+        edited, foreign, other_kind = Path(name), Path(f"foreign-{name}"), Path(f"export-{name}")
+        write(edited)
+        write(edited)
+        foreign.write_bytes(edited.read_bytes())
+        edited.write_bytes(edited.read_bytes() + b" ")
+        m2t.Run("healthy").export(other_kind, format="safetensors")
+
+        for file, words in [(edited, "was edited"), (foreign, "exists and is not"), (other_kind, "an exported model")]:
+            before = file.read_bytes()
+            try:
+                write(file)
+            except FileExistsError as error:
+                assert words in str(error) and file.read_bytes() == before, error
+            else:
+                raise AssertionError(f"{file} was replaced")
 
 
 def step_0_is_measured_with_statistics_of_the_images() -> None:
@@ -174,6 +216,9 @@ if __name__ == "__main__":
         make_runs()
     for each in WORDS:
         every_use_reports_the_state(each)
+    for each in ("collapsed", "diverged", "below_start"):
+        a_run_that_has_failed_is_no_result(each)
     the_recommended_checkpoint_is_healthy()
     weights_without_a_run_are_checked_too()
+    python_replaces_only_its_own_files()
     step_0_is_measured_with_statistics_of_the_images()

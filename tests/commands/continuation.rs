@@ -65,8 +65,8 @@ fn method_heads_and_teacher_stay_and_the_earlier_run_is_the_baseline() {
             0,
         );
         fixture.run("m2t export third --to third.pth", 0);
-        fixture.expect("cat third.md", 0, "the run second at step 3, on 80 images");
-        fixture.expect("cat third.md", 0, "the run first at step 3, on 48 images");
+        fixture.expect("cat third.md", 0, "a run at step 3, on 80 images");
+        fixture.expect("cat third.md", 0, "a run at step 3, on 48 images");
     }
 }
 

@@ -238,7 +238,7 @@ fn an_automatic_run_shows_its_teacher_and_continues_from_its_mirror_without_the_
     fixture.run("m2t export second --to encoder.onnx", 0);
     let card = fs::read_to_string(fixture.path("encoder.md")).unwrap();
     for text in [
-        "| frozen teacher | `vit` at 24 pixels",
+        "| frozen teacher | a local file at 24 pixels",
         "| cc-by-nc-4.0; its terms",
         "- k-NN teacher: ",
         "- verdict on the distilled encoder: ",
@@ -303,8 +303,8 @@ fn a_run_is_a_teacher_and_a_run_keeps_the_teacher_that_it_began_with() {
     fixture.run("m2t export second --to second.pth", 0);
     fixture.run("m2t report second", 0);
     for (file, text) in [
-        ("second.md", "| initial weights | `first` |"),
-        ("report.html", "first, licence not stated"),
+        ("second.md", "| initial weights | a local file |"),
+        ("report.html", ", licence not stated"),
     ] {
         assert!(
             fs::read_to_string(fixture.path(file)).unwrap().contains(text),

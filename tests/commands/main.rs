@@ -29,6 +29,7 @@ mod more_views;
 mod numbers;
 mod online_probe;
 mod other_data;
+mod outputs;
 mod peers;
 mod published;
 mod python;

@@ -102,8 +102,14 @@ fn two_recipes_with_two_seeds_give_one_table_whatever_their_folders_are_called()
             (one - other).abs() / 2.0
         )
     };
-    assert_eq!(rows[2][..4], ["tiny", "0.02", "2", &mean([scores[2], scores[3]])]);
-    assert_eq!(rows[3][..4], ["tiny", "0.1", "2", &mean([scores[0], scores[1]])]);
+    assert_eq!(
+        rows[2][..4],
+        ["custom", "0.02", "2", &mean([scores[2], scores[3]])]
+    );
+    assert_eq!(
+        rows[3][..4],
+        ["custom", "0.1", "2", &mean([scores[0], scores[1]])]
+    );
     assert!(
         rows.len() == 4 && rows[2][6] == "–" && rows[3][6].ends_with("(n = 1)"),
         "{table}"

@@ -99,7 +99,6 @@ const PRINTERS: &[(&str, &[&str])] = &[
     ("common/weights", RUNS),
     ("common/weights/src/export", &["m2t export"]),
     ("common/weights/src/import.rs", &["m2t import"]),
-    ("common/weights/src/output_path.rs", &["m2t export"]),
 ];
 
 /// Programs of others, whose options follow their names.

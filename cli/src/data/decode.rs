@@ -12,6 +12,9 @@ use m2t_common::{Recipe, UsageError, error_chain, refuse, usage};
 use m2t_data::Decoder;
 use m2t_data::decode::DecodeRules;
 use m2t_program::log::write_stderr;
+use m2t_system::OutputKind;
+
+const PICTURE: OutputKind = OutputKind("a decoded picture");
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \
@@ -22,7 +25,7 @@ use m2t_program::log::write_stderr;
 pub struct DecodeOptions {
     /// Image file
     file: PathBuf,
-    /// New PNG file to write; - writes a PPM to standard output
+    /// PNG file to write; - writes a PPM to standard output
     #[arg(short = 'o', long, visible_alias = "output", value_name = "FILE")]
     to: PathBuf,
     /// Use the ranges and the background of this run, or of one of its checkpoints
@@ -52,8 +55,8 @@ pub fn decode(options: &DecodeOptions) -> anyhow::Result<ExitCode> {
     if !is_piped && extension.is_none_or(|end| !end.eq_ignore_ascii_case("png")) {
         refuse!("--to {to} must end in .png, or be - for standard output");
     }
-    if !is_piped && options.to.exists() {
-        refuse!("{to} exists; remove it, or give --to another name");
+    if !is_piped {
+        PICTURE.check(&options.to).map_err(UsageError::of)?;
     }
 
     let rules = DecodeRules::of(&options.recipe()?);
@@ -69,13 +72,14 @@ pub fn decode(options: &DecodeOptions) -> anyhow::Result<ExitCode> {
         ));
     }
 
-    let written = if is_piped {
+    if is_piped {
         let header = format!("P6\n{} {}\n255\n", image.width, image.height);
-        m2t_program::log::Results.write_all(&[header.as_bytes(), &image.pixels].concat())
+        let written = m2t_program::log::Results.write_all(&[header.as_bytes(), &image.pixels].concat());
+        written.with_context(|| format!("cannot write {to}"))?;
     } else {
-        std::fs::write(&options.to, image.to_png()?)
-    };
-    written.with_context(|| format!("cannot write {to}"))?;
+        let png = image.to_png()?;
+        PICTURE.write(&options.to, |file| file.write_all(&png))?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 

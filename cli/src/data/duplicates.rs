@@ -3,9 +3,8 @@
 mod page;
 
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::Context;
 use clap::Args;
 use itertools::Itertools;
 use m2t_common::recipe::sampler::Sample;
@@ -14,8 +13,11 @@ use m2t_data::decode::DecodeRules;
 use m2t_data::duplicates::Duplicates;
 use m2t_data::labels::FORMULA_SIGNS;
 use m2t_data::{Cache, Index, Opener, held_out};
+use m2t_system::OutputKind;
 use serde::Serialize;
 
+const TABLE: OutputKind = OutputKind("a table of duplicates");
+const PAGE: OutputKind = OutputKind("a page of duplicates");
 const COLUMNS: [&str; 6] = [
     "group",
     "kind",
@@ -35,7 +37,7 @@ pub(super) struct DuplicateOptions {
     /// test beside the others]
     #[arg(long, value_name = "DIR", help_heading = None)]
     pub(super) val: Vec<PathBuf>,
-    /// Write the pairs to this new CSV file instead of printing them
+    /// Write the pairs to this CSV file instead of printing them
     #[arg(
         short = 'o',
         long,
@@ -44,7 +46,7 @@ pub(super) struct DuplicateOptions {
         requires = "duplicates"
     )]
     to: Option<PathBuf>,
-    /// Show the pairs side by side in this new HTML file
+    /// Show the pairs side by side in this HTML file
     #[arg(long, value_name = "FILE", requires = "duplicates")]
     page: Option<PathBuf>,
 }
@@ -98,16 +100,9 @@ impl DuplicateOptions {
         if self.to.is_some() && self.to == self.page {
             refuse!("--to and --page name the same file; give each its own");
         }
-        for file in self.to.iter().chain(&self.page) {
-            let name = file.display();
-            if file.symlink_metadata().is_ok() {
-                refuse!("{name} exists; remove it, or name another file");
-            }
-            if let Err(error) = m2t_system::draft_in(m2t_system::folder_of(file), ".m2t-") {
-                refuse!(
-                    "cannot write {name} ({}); name a file in a folder that you can write to",
-                    error.kind()
-                );
+        for (kind, file) in [(TABLE, &self.to), (PAGE, &self.page)] {
+            if let Some(file) = file {
+                kind.check(file).map_err(UsageError::of)?;
             }
         }
         Ok(())
@@ -144,10 +139,12 @@ impl DuplicateOptions {
 
     pub(super) fn write_files(&self, listing: &Listing<'_>, rules: DecodeRules) -> anyhow::Result<()> {
         if let Some(to) = &self.to {
-            write_file(to, &listing.to_csv()?)?;
+            let table = listing.to_csv()?;
+            TABLE.write(to, |file| file.write_all(&table))?;
         }
         if let Some(to) = &self.page {
-            write_file(to, page::html(listing, rules)?.as_bytes())?;
+            let page = page::html(listing, rules)?;
+            PAGE.write(to, |file| file.write_all(page.as_bytes()))?;
         }
         Ok(())
     }
@@ -304,9 +301,4 @@ impl<'a> Place<'a> {
 fn path_cell(path: &str) -> String {
     let prefix = if path.starts_with(FORMULA_SIGNS) { "./" } else { "" };
     format!("{prefix}{path}")
-}
-
-fn write_file(to: &Path, content: &[u8]) -> anyhow::Result<()> {
-    m2t_system::replace_file(to, |file| file.write_all(content))
-        .with_context(|| format!("cannot write {}", to.display()))
 }

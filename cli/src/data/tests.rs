@@ -122,7 +122,8 @@ fn check_lists_duplicates_and_leaks_on_request() {
     let html = fs::read_to_string(&page).unwrap();
     assert!(html.matches("<img").count() == 4 && html.contains("&lt;b>.jpg"));
 
-    assert!(is(call(&line).0, 2), "existing files are not replaced");
+    fs::write(&table, "mine").unwrap();
+    assert!(is(call(&line).0, 2), "an edited table is not replaced");
 }
 
 #[test]

@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use csv::Writer;
+use m2t_common::UsageError;
 use m2t_common::quality::evaluation::EvaluationLine;
-use m2t_common::refuse;
 use m2t_run_files::{MetricsLine, Warnings};
+use m2t_system::OutputKind;
 
 use super::ExportFile;
-use crate::head_of_replaced;
+
+const OUTPUT: OutputKind = OutputKind("a table of metrics");
 
 /// `time` is in seconds since 1970, and `regroup_seconds` the sum of `recovery`. The other names are those of
 /// `metrics.jsonl`.
@@ -29,15 +31,16 @@ pub(super) struct Csv {
     steps: Writer<ExportFile>,
     evaluations: Writer<ExportFile>,
     has_miou: bool,
+    files: [PathBuf; 2],
 }
 
 impl Csv {
-    /// Creates the file `path` and the file of evaluations beside it. Fails if it would replace a file that
-    /// is not such an export.
+    /// Creates the file `path` and the file of evaluations beside it.
     pub(super) fn create(path: &Path, runs: &[PathBuf]) -> Result<Self> {
         let beside = path.with_extension("evaluations.csv");
-        require_replaceable(path, STEPS)?;
-        require_replaceable(&beside, EVALUATIONS)?;
+        for file in [path, &beside] {
+            OUTPUT.check(file).map_err(UsageError::of)?;
+        }
 
         let steps = begin(path, STEPS)?;
         let has_miou = runs.iter().any(|run| evaluates_masks(run));
@@ -46,6 +49,7 @@ impl Csv {
             steps,
             evaluations,
             has_miou,
+            files: [path.to_owned(), beside],
         })
     }
 
@@ -92,6 +96,17 @@ impl Csv {
     }
 }
 
+/// The files grow in place, so they are marked when the export ends, for whatever reason.
+impl Drop for Csv {
+    fn drop(&mut self) {
+        // The export has reported a failure to write. A file without its mark is only never replaced.
+        let _ = self.flush();
+        for file in &self.files {
+            let _ = OUTPUT.mark(file);
+        }
+    }
+}
+
 fn evaluates_masks(run: &Path) -> bool {
     let recipe = m2t_run_files::recipe(run, &mut Warnings::default());
     recipe.is_some_and(|recipe| {
@@ -110,21 +125,4 @@ fn begin(path: &Path, header: &str) -> Result<Writer<ExportFile>> {
 
 fn moment(at: f64) -> String {
     format!("{at:.3}")
-}
-
-/// Refuses to replace a file with other columns.
-fn require_replaceable(path: &Path, header: &str) -> Result<()> {
-    let shown = path.display();
-    let head = head_of_replaced("--csv", path)?;
-    let is_own = |head: &str| {
-        head.lines()
-            .next()
-            .is_some_and(|first| first.trim_end().trim_end_matches(MIOU) == header)
-    };
-    if head.is_some_and(|head| !is_own(&head)) {
-        refuse!(
-            "{shown} exists and was not written by m2t metrics; name another file with --csv, or remove it"
-        );
-    }
-    Ok(())
 }

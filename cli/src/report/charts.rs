@@ -7,7 +7,6 @@ use m2t_common::quality::evaluation::Method;
 use m2t_common::recipe::Loss;
 use m2t_common::{Recipe, Step};
 use m2t_run_files::charts::LIST;
-use m2t_run_files::imported::model_name;
 use serde::{Deserialize, Serialize};
 
 use super::ranking;
@@ -139,8 +138,10 @@ fn loss_name(recipe: &Recipe) -> String {
         return format!("cross-entropy of {} classes", linear.classes);
     }
     if let Some(teacher) = &training.distill {
-        let name = model_name(&recipe.run.distill_source);
-        return format!("distillation of {name} ({:.6})", teacher.digest);
+        return format!(
+            "distillation of {}",
+            super::run::weights_name(&recipe.run.distill_source, &teacher.digest)
+        );
     }
 
     let kind = match training.loss {

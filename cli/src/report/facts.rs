@@ -1,4 +1,4 @@
-//! The tables of facts, with a column per run.
+//! The tables of facts, with a column per run. They name no file and no machine.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::recipe::EncoderKind;
 use m2t_common::{counted, some_of, span};
 use m2t_run_files::checkpoints::CheckpointFolder;
-use m2t_run_files::imported::{ImportRecord, model_name};
+use m2t_run_files::imported::ImportRecord;
 use m2t_run_files::results::ResultRecord;
 
-use super::run::RunReport;
+use super::run::{RunReport, weights_name};
 use crate::table::{shares, short, utc};
 
 /// Computes one fact of a run. `None` if unknown.
@@ -30,7 +30,7 @@ const SETTINGS: [(&str, Fact); 5] = [
     ("Method", method),
     ("Branch of", branch_of),
     ("Initial weights", |run| match ImportRecord::of(&run.folder) {
-        Some(record) => Some(record.name()),
+        Some(record) => Some(weights_name(&record.source, &record.blake3)),
         None if run.full_recipe()?.is_from_weights() => Some("pretrained".to_owned()),
         None => Some("random".to_owned()),
     }),
@@ -44,7 +44,7 @@ const SETTINGS: [(&str, Fact); 5] = [
     }),
 ];
 
-const FACTS: [(&str, Fact); 33] = [
+const FACTS: [(&str, Fact); 32] = [
     ("Segmentation mIoU", |run| {
         run.quality().accuracy(Method::Segmentation)
     }),
@@ -61,8 +61,7 @@ const FACTS: [(&str, Fact); 33] = [
     }),
     ("Held out", |run| run.quality().context()),
     ("Features", |run| run.quality().features()),
-    ("Folder", |run| Some(run.folder.display().to_string())),
-    ("Recipe", |run| Some(run.recipe.as_ref()?.name.clone())),
+    ("Recipe", |run| Some(run.full_recipe()?.public_name().to_owned())),
     ("Recipe digest", |run| Some(short(&run.full_recipe()?.digest().0))),
     ("Encoder", encoder),
     ("Branch of", branch_of),
@@ -85,9 +84,7 @@ const FACTS: [(&str, Fact); 33] = [
     ("Checkpoints", checkpoints),
     ("Mismatches", mismatches),
     ("Replaced files", |run| {
-        Some(some_of(
-            run.account.as_ref()?.replaced.iter().map(|file| &file.path),
-        ))
+        Some(run.account.as_ref()?.replaced.len().to_string())
     }),
     ("Final state digest", |run| {
         run.events.state_digest.as_deref().map(short)
@@ -131,7 +128,7 @@ pub(super) fn summary(run: &RunReport) -> String {
     let mut mismatches = run.account.iter().flat_map(|account| &account.mismatches);
     let doubt = mismatches
         .find(|mismatch| mismatch.is_open)
-        .map(|open| open.ruling.clone());
+        .map(|open| format!("the steps after {} are in doubt", open.counts));
 
     // Of several, none is the run's.
     let of_teacher = run
@@ -184,7 +181,14 @@ fn method(run: &RunReport) -> Option<String> {
 
 fn mismatches(run: &RunReport) -> Option<String> {
     let all = &run.account.as_ref()?.mismatches;
-    (!all.is_empty()).then(|| all.iter().join(" · "))
+    let mut shown = all.iter().map(|one| match one.is_open {
+        true => format!(
+            "at step {}; the steps after {} are in doubt",
+            one.step, one.counts
+        ),
+        false => format!("at step {}; the steps up to {} were kept", one.step, one.counts),
+    });
+    Some(shown.join(" · ")).filter(|text| !text.is_empty())
 }
 
 fn encoder(run: &RunReport) -> Option<String> {
@@ -201,15 +205,19 @@ fn branch_of(run: &RunReport) -> Option<String> {
 
 fn initial_weights(run: &RunReport) -> Option<String> {
     let record = ImportRecord::of(&run.folder)?;
-    Some(with_licence(&record.name(), &record.licence))
+    Some(with_licence(
+        &weights_name(&record.source, &record.blake3),
+        &record.licence,
+    ))
 }
 
 fn distilled_from(run: &RunReport) -> Option<String> {
-    let settings = &run.full_recipe().filter(|_| run.distils())?.run;
-    Some(with_licence(
-        &model_name(&settings.distill_source),
-        &settings.distill_licence,
-    ))
+    let recipe = run.full_recipe()?;
+    let name = weights_name(
+        &recipe.run.distill_source,
+        &recipe.training.distill.as_ref()?.digest,
+    );
+    Some(with_licence(&name, &recipe.run.distill_licence))
 }
 
 fn with_licence(name: &str, licence: &str) -> String {
@@ -253,7 +261,7 @@ fn state(run: &RunReport) -> Option<String> {
     Some(match run.events.ending.as_ref() {
         Some((kind, _)) if kind == "run_finished" => "finished".to_owned(),
         Some((kind, _)) if kind == "run_stopped" => "stopped".to_owned(),
-        Some((_, text)) => text.clone(),
+        Some(_) => format!("failed; {} has the reason", m2t_run_files::EVENTS),
         None if run.events.span.is_some() => "running or interrupted".to_owned(),
         None => return None,
     })
@@ -328,9 +336,9 @@ fn regroups(run: &RunReport) -> Option<String> {
 fn machines(run: &RunReport) -> Option<String> {
     let spans = &run.account.as_ref()?.ledger.spans;
     let devices = spans.iter().flat_map(|span| &span.placement.devices);
-    let names = some_of(devices.map(|placed| &placed.device.machine).sorted().dedup());
+    let n_machines = devices.map(|placed| &placed.device.machine).unique().count();
     let at_the_end = counted(spans.last()?.placement.devices.len() as u64, "device");
-    Some(format!("{names}; {at_the_end} at the end"))
+    Some(format!("{n_machines} in all; {at_the_end} at the end"))
 }
 
 fn checkpoints(run: &RunReport) -> Option<String> {

@@ -16,7 +16,7 @@ const SCRIPTS: [&str; 4] = [ELEMENTS, WORDS, CHART, include_str!("report.js")];
 pub(super) fn page(runs: &[RunReport], pictures: &Pictures, axis: Axis) -> String {
     let with_recipe = runs
         .iter()
-        .filter_map(|run| Some((&run.name, run.recipe.as_ref()?)));
+        .filter_map(|run| Some((&run.name, run.recipe.as_ref()?.public())));
     let (names, recipes): (Vec<_>, Vec<_>) = with_recipe.unzip();
     let data = json!({
         "runs": runs.iter().map(run).collect::<Value>(),
@@ -27,7 +27,7 @@ pub(super) fn page(runs: &[RunReport], pictures: &Pictures, axis: Axis) -> Strin
         "results": ResultTable::of(runs).cells(),
         "overview": facts::overview(runs),
         "facts": facts::rows(runs),
-        "recipes": { "names": names, "differences": RecipeRecord::differences(&recipes) },
+        "recipes": { "names": names, "differences": RecipeRecord::differences(&Vec::from_iter(&recipes)) },
         "features": pictures.features,
         "views": pictures.views,
         "masks": pictures.masks,

@@ -53,6 +53,12 @@ impl Pictures {
                 let wanted = shown.map_or(Wanted::End, |_| Wanted::StartAndEnd);
                 match encoders::compare(run, images, wanted) {
                     Ok(compared) => compared,
+                    // The error may name files.
+                    Err(error) if shown.is_none() => {
+                        m2t_program::log::write_stderr(&format!("m2t: {}: {error:#}", run.name));
+                        run.warnings.add("Features are missing.");
+                        return Ok(());
+                    }
                     Err(error) => {
                         run.warnings
                             .add(format!("Features and neighbours are missing: {error:#}."));

@@ -7,12 +7,16 @@ use std::path::Path;
 
 use anyhow::Context;
 use itertools::{Itertools, izip};
+use m2t_common::UsageError;
+use m2t_system::OutputKind;
 
 use super::RunReport;
 use super::axes::Scale;
 use super::charts::{self, Chart, Line, Medium};
 use super::feature_map::FeatureView;
 use svg::{Curve, Plot};
+
+const PLOT: OutputKind = OutputKind("a plot");
 
 /// Writes the plots that have something to show, and returns their number.
 pub(super) fn write(
@@ -32,11 +36,15 @@ pub(super) fn write(
     plots.retain(|plot| plot.curves.iter().any(|curve| !curve.points.is_empty()));
 
     let files = plots.chunk_by(|one, next| one.name == next.name).collect_vec();
+    let path_of = |panels: &[Plot]| folder.join(format!("{}.svg", panels[0].name.replace('/', "-")));
     for panels in &files {
-        let path = folder.join(format!("{}.svg", panels[0].name.replace('/', "-")));
+        PLOT.check(&path_of(panels)).map_err(UsageError::of)?;
+    }
+
+    for panels in &files {
+        let path = path_of(panels);
         let drawing = svg::draw(panels).with_context(|| format!("could not draw {}", path.display()))?;
-        m2t_system::replace_file(&path, |file| file.write_all(drawing.as_bytes()))
-            .with_context(|| format!("could not write {}", path.display()))?;
+        PLOT.write(&path, |file| file.write_all(drawing.as_bytes()))?;
     }
     Ok(files.len() as u64)
 }

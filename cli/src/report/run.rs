@@ -8,7 +8,7 @@ use m2t_common::protocol::manifest::Manifest;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::quality::verdict::Stage;
 use m2t_common::recipe::EncoderKind;
-use m2t_common::records::branch::BranchPoint;
+use m2t_common::records::branch::{BRANCH_FILE, BranchPoint};
 use m2t_common::records::ledger::RunLedger;
 use m2t_run_files::quality::Quality;
 use m2t_run_files::results::{self, RESULTS, ResultRecord};
@@ -17,6 +17,25 @@ use m2t_run_files::{
     EVALUATIONS, EVENTS, EventSummary, MAX_BUCKETS, METRICS, MetricsLine, RecipeRecord, Warnings,
     evaluations, linear,
 };
+
+/// Words in the cause of a regroup, and what the page says instead. The causes name machines, and quote errors with paths.
+const CAUSES: [[&str; 2]; 15] = [
+    ["out of memory", "a device ran out of memory"],
+    ["the trainer of", "a trainer failed"],
+    ["was lost", "a machine was lost"],
+    ["broke", "a connection between devices broke"],
+    ["was restarted", "a machine was restarted"],
+    ["is leaving", "a machine left"],
+    ["is excluded", "a machine was excluded"],
+    ["cannot write", "a machine could not write checkpoints"],
+    [" within ", "devices did not answer in time"],
+    ["differed", "the results of devices differed"],
+    ["was paused", "the run was paused"],
+    ["asked to stop", "the run was stopped"],
+    ["more devices", "more devices were available"],
+    ["another split", "the batch was split differently"],
+    ["the deadline", "the deadline changed the length of the run"],
+];
 
 /// The start of a new generation after another one.
 #[derive(serde::Serialize)]
@@ -72,8 +91,10 @@ impl RunReport {
             folder: folder.to_owned(),
             recipe: m2t_run_files::recipe(folder, &mut warnings),
             account: m2t_run_files::account(folder, &mut warnings),
-            branch: m2t_run_files::branch::point(folder).unwrap_or_else(|error| {
-                warnings.add(error);
+            branch: m2t_run_files::branch::point(folder).unwrap_or_else(|_| {
+                warnings.add(format_args!(
+                    "{BRANCH_FILE} was skipped: it is damaged or of a newer m2t."
+                ));
                 None
             }),
             events: EventSummary::read(folder, &mut warnings).with_context(|| of(EVENTS))?,
@@ -235,7 +256,9 @@ impl RunReport {
             self.regroups.push(Regroup {
                 step: line.step,
                 generation: line.generation,
-                reason: end.map_or(format!("not recorded in {EVENTS}"), |(_, cause)| cause.clone()),
+                reason: end.map_or(format!("not recorded in {EVENTS}"), |(_, cause)| {
+                    public_cause(cause)
+                }),
                 seconds: line.regroup_seconds(),
             });
         }
@@ -260,4 +283,16 @@ impl RunReport {
                 .retain(|(step, _)| step.is_multiple_of(1 << self.n_halvings));
         }
     }
+}
+
+/// Names a model on the hub, and gives only the digest of any other source.
+pub(super) fn weights_name(source: &str, digest: &str) -> String {
+    let name = m2t_weights::import::public_name(source);
+    format!("{} {digest:.8}", name.as_deref().unwrap_or("local file"))
+}
+
+fn public_cause(cause: &str) -> String {
+    let (kind, _details) = cause.split_once(": ").unwrap_or((cause, ""));
+    let known = CAUSES.iter().find(|[words, _]| kind.contains(words));
+    known.map_or_else(|| format!("see {EVENTS}"), |[_, shown]| (*shown).to_owned())
 }

@@ -117,7 +117,7 @@ impl ResultTable {
             };
             for (step, results) in run.final_results().into_group_map_by(|record| record.step()) {
                 let member = Member {
-                    name: &recipe.name,
+                    name: recipe.public_name(),
                     seed: recipe.training.seed,
                     results,
                 };
@@ -289,7 +289,7 @@ fn settings(run: &RunReport) -> Settings {
     settings.extend(import.map(|import| {
         (
             "init".to_owned(),
-            format!("{} {:.8}", import.name(), import.blake3),
+            super::run::weights_name(&import.source, &import.blake3),
         )
     }));
     settings

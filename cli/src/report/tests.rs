@@ -85,7 +85,7 @@ fn a_regroup_before_the_first_step_is_reported() {
     call(&[folder.to_str().unwrap(), "--to", to.to_str().unwrap()]).unwrap();
     let regroups = &data(to)["runs"][0]["regroups"];
     assert_eq!(regroups.as_array().unwrap().len(), 1);
-    assert_eq!(regroups[0]["reason"], "machine <beta> was lost");
+    assert_eq!(regroups[0]["reason"], "a machine was lost");
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn one_run_makes_a_page_that_needs_nothing_else() {
     for text in [
         "40 of 1000 steps",
         "kNN, teacher 53.0 %",
-        "machine <beta> was lost",
+        "a machine was lost",
         "lr256",
         "2026-11-25 18:14 UTC",
     ] {
@@ -119,7 +119,7 @@ fn one_run_makes_a_page_that_needs_nothing_else() {
     fs::write(to, "somebody's thesis").unwrap();
     let refused = call(&[folder, "--to", to]).unwrap_err();
     assert!(
-        refused.is::<UsageError>() && refused.to_string().contains("not a report"),
+        refused.is::<UsageError>() && refused.to_string().contains("is not replaced"),
         "{refused}"
     );
     assert_eq!(fs::read_to_string(to).unwrap(), "somebody's thesis");

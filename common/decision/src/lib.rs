@@ -277,6 +277,7 @@ impl Undecided {
         }
 
         resolved.refuse_idle_keys().map_err(UsageError::of)?;
+        resolved.recipe.check_size().map_err(UsageError::of)?;
         let mut init = self.init.clone();
         if let (Some(record), Some(Weights::New(_))) = (&mut init, &facts.weights) {
             record.sets.clone_from(&resolved.for_weights);

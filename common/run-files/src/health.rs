@@ -10,7 +10,7 @@ use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::quality::verdict::{self, Change, Circumstances, MeasureHistory, Stage, VerdictKind};
 use m2t_common::{Recipe, Step, UsageError, refuse};
 
-use crate::checkpoints::{CheckpointFolder, run_of};
+use crate::checkpoints::{CheckpointFolder, is_checkpoint, run_of};
 use crate::imported::ImportRecord;
 pub use crate::imported::{Defect, DefectKind};
 use crate::{MetricsLine, Warnings, linear, quality};
@@ -55,23 +55,28 @@ impl Defect {
         warning.extend(self.better.iter().map(|path| format!(", {}", path.display())));
         warning
     }
-}
 
-/// Refuses the checkpoint in `folder` as the result of the run that the user has `named`, if the run measured it as collapsed or
-/// diverged. A checkpoint that is named itself is always given.
-pub fn refuse_collapsed(named: &Path, folder: &Path, manifest: &Manifest) -> Result<(), UsageError> {
-    let Some(records) = Records::of(folder, manifest).filter(|_| named != folder) else {
-        return Ok(());
-    };
-
-    if records.measures(manifest.step).has_failed(records.recipe)
-        && let Some(defect) = Defect::of_checkpoint(folder, manifest, None)
-    {
-        let warning = defect.warning(named);
+    /// Refuses the checkpoint in `folder` as the result of the run that the user has `named`. A checkpoint that is named itself is
+    /// always given, and so are random weights, which nobody takes for a result.
+    pub fn refuse_as_result(&self, named: &Path, folder: &Path) -> Result<(), UsageError> {
+        if self.kind == DefectKind::Untrained || is_checkpoint(named) || named.is_file() {
+            return Ok(());
+        }
         refuse!(
-            "{warning}; hint: to use it all the same, name {}",
+            "{}; hint: to use it all the same, name {}",
+            self.warning(named),
             folder.display()
         );
+    }
+}
+
+/// Like [`Defect::refuse_as_result`], but only if the run measured the checkpoint as collapsed or diverged.
+pub fn refuse_collapsed(named: &Path, folder: &Path, manifest: &Manifest) -> Result<(), UsageError> {
+    if let Some(records) = Records::of(folder, manifest)
+        && records.measures(manifest.step).has_failed(records.recipe)
+        && let Some(defect) = Defect::of_checkpoint(folder, manifest, None)
+    {
+        return defect.refuse_as_result(named, folder);
     }
     Ok(())
 }

@@ -165,7 +165,8 @@ pub fn names(folders: &[PathBuf]) -> Vec<String> {
     folders.iter().zip(&shorts).map(name).collect()
 }
 
-fn short_name(folder: &Path) -> String {
+/// Returns the last part of the folder's path.
+pub fn short_name(folder: &Path) -> String {
     let whole = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
     let name = whole.file_name().unwrap_or(whole.as_os_str());
     name.to_string_lossy().into_owned()

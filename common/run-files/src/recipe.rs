@@ -55,6 +55,21 @@ impl RecipeRecord {
         })
     }
 
+    /// Returns the record of [`Recipe::public`]. Of a recipe that cannot be read, no key of `[run]` is known to be public.
+    pub fn public(&self) -> Self {
+        let recipe = self.recipe.as_ref().map(Recipe::public);
+        let mut stored = self.keys.clone();
+        stored.retain(|key, _| !key.starts_with("run."));
+        Self {
+            name: recipe
+                .as_ref()
+                .map(|recipe| recipe.name.clone())
+                .unwrap_or_default(),
+            keys: recipe.as_ref().map_or(stored, |recipe| written(recipe.keys())),
+            recipe,
+        }
+    }
+
     /// Returns the keys in which `records` differ from each other or from the defaults. Those that cannot
     /// change the result come last.
     pub fn differences(records: &[&Self]) -> Vec<KeyDifference> {

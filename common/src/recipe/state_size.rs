@@ -1,9 +1,11 @@
 //! The most bytes that a checkpoint of a recipe can have. The coordinator takes no more from a machine.
 
-use super::{Distillation, Dtype, Method, Model, Recipe, TeacherStatistics, ViewKinds};
+use super::{Distillation, Dtype, Method, Model, Recipe, RecipeError, TeacherStatistics, ViewKinds};
 
 /// More than the name, shape and position of a tensor take in the file's header.
 const HEADER_BYTES_A_TENSOR: u64 = 160;
+/// Every device holds the whole state. That of a ViT-g with AdamW has 17 GiB.
+const LARGEST_STATE_GIB: u64 = 32;
 
 /// The size of a part of a network.
 #[derive(Clone, Copy, Default)]
@@ -82,6 +84,18 @@ impl Recipe {
         (n_parameters + n_statistics).saturating_mul(n_bytes)
             + n_tensors * HEADER_BYTES_A_TENSOR
             + of_backbone
+    }
+
+    /// Refuses a network that is too large to train.
+    pub fn check_size(&self) -> Result<(), RecipeError> {
+        let size = self.most_state_bytes().div_ceil(1 << 30);
+        if size > LARGEST_STATE_GIB {
+            return Err(RecipeError::Argument(format!(
+                "the weights and the optimizer's buffers would take {size} GiB on each device, and the limit is \
+                 {LARGEST_STATE_GIB} GiB; choose a smaller network, or lower channels, hidden_dim or low_dim"
+            )));
+        }
+        Ok(())
     }
 
     /// Whether the state holds a backbone. That of a linear evaluation has only the head.

@@ -52,11 +52,14 @@ pub fn paths_in(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 
 /// Reads a file or a pipe that the user has named. More than `limit` bytes are an error of the kind [`ErrorKind::FileTooLarge`].
 pub fn read_at_most(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
-    let file = File::open(path)?;
+    read_rest_at_most(&File::open(path)?, Vec::new(), limit)
+}
+
+/// Like [`read_at_most`], for a file whose first `bytes` were read already.
+pub fn read_rest_at_most(file: &File, mut bytes: Vec<u8>, limit: u64) -> io::Result<Vec<u8>> {
     let size = file.metadata()?.len();
-    let mut bytes = Vec::new();
     if size <= limit {
-        bytes.reserve_exact(size as usize);
+        bytes.try_reserve_exact((size as usize).saturating_sub(bytes.len()))?;
         file.take(limit + 1).read_to_end(&mut bytes)?;
     }
 

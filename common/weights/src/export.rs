@@ -29,24 +29,27 @@ use m2t_common::network::module::Module;
 use m2t_common::network::{Model, Network, tensors};
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::recipe::{EncoderKind, Recipe, USUAL_PIXELS};
-use m2t_run_files::imported::model_name;
 use m2t_run_files::quality;
+use m2t_system::{OutputError, OutputKind};
 use safetensors::Dtype;
 
 use crate::checkpoint::CheckpointError;
 use crate::health::{self, Defect, OpenedCheckpoint};
 use crate::import::pretrained::{ModelView, Pretrained};
-use crate::output_path::{self, OutputPathError};
+use crate::import::public_name;
 use crate::snapshot::{NamedBytes, Snapshot, SnapshotError};
 use crate::source_form::{LostForm, SourceForm};
 use crate::state_spec::StateSpec;
 use crate::tensor_table;
 use about::{About, misfit};
+use folder::CARD_OUTPUT;
 use places::Places;
 
 pub use crate::head::Head;
 pub use format::ExportFormat;
 pub use help::EXPORT as LOADING;
+
+const MODEL: OutputKind = OutputKind("an exported model");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, derive_more::Display)]
 #[display(rename_all = "lowercase")]
@@ -131,7 +134,7 @@ pub enum ExportError {
     #[error(transparent)]
     NoBest(#[from] quality::NoBest),
     #[error(transparent)]
-    Collapsed(#[from] m2t_common::UsageError),
+    Defective(#[from] m2t_common::UsageError),
     #[error("cannot export this checkpoint; try another one of the run")]
     Checkpoint(#[from] CheckpointError),
     #[error("the checkpoint {} was written by another version of m2t; export it with that version", folder.display())]
@@ -213,7 +216,7 @@ pub enum ExportError {
     )]
     OtherSource,
     #[error(transparent)]
-    Place(#[from] OutputPathError),
+    Place(#[from] OutputError),
 }
 
 /// What the trainer prepares for the export of a pretrained model.
@@ -265,6 +268,13 @@ impl From<ExportEncoder> for EncoderKind {
 impl Export {
     pub fn side(&self) -> ExportEncoder {
         self.side.unwrap_or(ExportEncoder::Teacher)
+    }
+
+    fn kind(&self) -> OutputKind {
+        match self.what {
+            ExportScope::Encoder => MODEL,
+            ExportScope::All => OutputKind("an exported state"),
+        }
     }
 
     fn names(&self) -> NamingScheme {
@@ -328,8 +338,8 @@ fn write(
         snapshot,
         defect,
     } = health::open(&folder, export.side().into())?;
-    if !export.best {
-        m2t_run_files::health::refuse_collapsed(&export.run, &folder, &manifest)?;
+    if let Some(defect) = &defect {
+        defect.refuse_as_result(&export.run, &folder)?;
     }
 
     let recipe = &manifest.recipe;
@@ -373,7 +383,7 @@ fn write(
 
     if let Some(place) = &card {
         let text = model_card::of_run(subject, &manifest, &folder);
-        output_path::write_atomically(place, |file| file.write_all(text.as_bytes()))?;
+        CARD_OUTPUT.write(place, |file| file.write_all(text.as_bytes()))?;
     }
     let what = format!(
         "{} at step {}, {size}",
@@ -398,8 +408,8 @@ fn write_model(
         source: None,
         defect: model.origin.defect.as_ref(),
     };
-    let name = model_name(&export.run.to_string_lossy());
-    let about = about::of_model(subject, &name, &model.origin.blake3);
+    let name = public_name(&export.run.to_string_lossy());
+    let about = about::of_model(subject, name.as_deref(), &model.origin.blake3);
 
     let tensors = model
         .weights()
@@ -409,11 +419,11 @@ fn write_model(
     let size = subject.write(tensors, &about)?;
 
     if let Some(place) = &card {
-        let text = model_card::of_model(subject, &name, &model.origin.blake3);
-        output_path::write_atomically(place, |file| file.write_all(text.as_bytes()))?;
+        let text = model_card::of_model(subject, name.as_deref(), &model.origin.blake3);
+        CARD_OUTPUT.write(place, |file| file.write_all(text.as_bytes()))?;
     }
     Ok(subject.exported(
-        &format!("the encoder of {name}, {size}"),
+        &format!("the encoder of {}, {size}", export.run.display()),
         card.as_deref(),
         model.view.pixels,
     ))

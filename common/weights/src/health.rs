@@ -16,6 +16,8 @@ use crate::snapshot::{NamedBytes, Snapshot};
 
 /// The largest number of float16. Working networks stay far below it, and those that diverge pass it within a few steps.
 const LARGEST_WEIGHT: f64 = 65_504.0;
+/// Stored variances of constant channels may lie so far below zero. That is a tenth of BatchNorm's usual ε, so it does no harm.
+const ROUNDING: f64 = 1e-6;
 /// Keys of an export's metadata. That of a healthy encoder has neither.
 const KIND_KEY: &str = "defect";
 const TEXT_KEY: &str = "warning";
@@ -50,7 +52,7 @@ pub(crate) fn of_tensor(name: &str, tensor: &NamedBytes) -> Option<Defect> {
     let range = match name.rsplit('.').next()? {
         "weight" | "bias" => -LARGEST_WEIGHT..=LARGEST_WEIGHT,
         "running_mean" => f64::MIN..=f64::MAX,
-        "running_var" => 0.0..=f64::MAX,
+        "running_var" => -ROUNDING..=f64::MAX,
         _ => return None,
     };
     let value = floats(tensor)?.into_iter().find(|value| !range.contains(value))?;
@@ -75,4 +77,30 @@ pub(crate) fn of_metadata(about: &HashMap<String, String>) -> Option<Defect> {
         kind,
         about.get(TEXT_KEY)?.replace(char::is_control, " "),
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_variance_that_was_rounded_below_zero_is_healthy() {
+        for (value, is_healthy) in [
+            (-5.4e-19_f32, true),
+            (0.0, true),
+            (-0.1, false),
+            (f32::NAN, false),
+        ] {
+            let tensor = NamedBytes {
+                dtype: safetensors::Dtype::F32,
+                shape: vec![1],
+                bytes: value.to_le_bytes().into(),
+            };
+            assert_eq!(
+                of_tensor("bn1.running_var", &tensor).is_none(),
+                is_healthy,
+                "{value}"
+            );
+        }
+    }
 }

@@ -31,6 +31,8 @@ use name::Commit;
 pub use name::ModelName;
 pub use settings::{HubSettings, Token};
 
+/// The owners of the original weights of the networks that m2t reads.
+const PUBLISHERS: [&str; 4] = ["facebook", "google", "microsoft", "timm"];
 const RENEW: &str = "it may have expired: renew it with `hf auth login`, or remove it";
 
 #[derive(Debug, thiserror::Error)]
@@ -105,6 +107,15 @@ enum Revision {
         commit: Commit,
         why: HubError,
     },
+}
+
+impl ModelName {
+    /// Whether this is clearly a model, without asking the hub.
+    pub fn is_known(&self, settings: &HubSettings) -> bool {
+        PUBLISHERS.contains(&self.owner.as_str())
+            || self.revision.is_some()
+            || ModelCache::new(&settings.cache, self).has_files()
+    }
 }
 
 impl Repository {

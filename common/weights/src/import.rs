@@ -50,10 +50,10 @@ use m2t_common::recipe::{EncoderStatistics, Framing, Recipe, RecipeError, Weight
 use m2t_data::{Cache, IndexError, Opener};
 use m2t_run_files::checkpoints::CHECKPOINTS;
 use m2t_run_files::imported::{ImportRecord, OriginalWeights};
+use m2t_system::{OutputError, replace_file};
 
 use crate::checkpoint::{self, CheckpointError, CheckpointMetadata};
 use crate::hub::{HubError, HubSettings};
-use crate::output_path::{self, OutputPathError};
 use crate::pth::PthProblem;
 use crate::snapshot::Snapshot;
 use crate::source_form::SourceForm;
@@ -68,6 +68,7 @@ use tensor_mapping::TensorMapping;
 
 pub use help::IMPORT as HELP;
 pub use inputs::InputKind;
+pub use location::public_name;
 
 /// Files by which the output folder of a run is recognised.
 const RUN_FILES: [&str; 4] = [CHECKPOINTS, "ledger.json", "metrics.jsonl", "state"];
@@ -164,11 +165,15 @@ pub enum ImportError {
     #[error("cannot make the folder {}", to.display())]
     Folder { to: PathBuf, source: io::Error },
     #[error(transparent)]
-    Place(#[from] OutputPathError),
+    Place(#[from] OutputError),
     #[error("cannot read {}", file.display())]
     Read { file: PathBuf, source: io::Error },
     #[error("cannot read {}: no such file or folder; check the path, or name a model on the hub as hf://owner/name, such as hf://timm/resnet18.a1_in1k", file.display())]
     NoSuchFile { file: PathBuf },
+    #[error("cannot read {name}: no such file or folder; check the path, or write hf://{name} for a model on the hub", name = file.display())]
+    NoSuchRun { file: PathBuf },
+    #[error(transparent)]
+    Defective(#[from] m2t_common::UsageError),
     #[error(transparent)]
     Hub(#[from] HubError),
     #[error(transparent)]
@@ -221,7 +226,11 @@ impl Import {
             allow_extra: self.allow_extra,
             ..Request::default()
         };
-        request.with_choices()
+        let request = request.with_choices()?;
+        if request.continues {
+            location::refuse_missing_run(&request.file)?;
+        }
+        Ok(request)
     }
 }
 
@@ -259,10 +268,14 @@ pub fn import(import: &Import, initial: InitialState) -> Result<Imported, Import
     let n_samples = n_listed.unwrap_or(source.exported_run.as_ref().map_or(0, |own| own.n_samples));
     let misfit = |mismatch| tensor_mapping::misfit(&mismatch, request, &source, &recipe);
     let mapping = TensorMapping::new(&source, &recipe, &spec, request).map_err(misfit)?;
+    if source.backbone.is_none() {
+        recipe.check_size()?;
+    }
     // The file's tensors overwrite it.
     let mut snapshot = initial(&recipe, &spec).map_err(ImportError::State)?;
     mapping.copy(&source, &mut snapshot).map_err(misfit)?;
     snapshot.step = step;
+    warnings::refuse_other_scale(request, &source, &recipe)?;
 
     let metadata = CheckpointMetadata {
         recipe,
@@ -411,13 +424,16 @@ fn record(
     Ok(write_json(&to.join(m2t_run_files::IMPORTED), &record)?)
 }
 
-fn write_json(path: &Path, value: &impl serde::Serialize) -> Result<(), OutputPathError> {
-    output_path::write_atomically(path, |file| file.write_all(&serde_json::to_vec_pretty(value)?))
+fn write_json(path: &Path, value: &impl serde::Serialize) -> Result<(), OutputError> {
+    replace_file(path, |file| file.write_all(&serde_json::to_vec_pretty(value)?))
+        .map_err(OutputError::of_write(path))
 }
 
 fn require_new(to: &Path) -> Result<(), ImportError> {
     let is_file = fs::symlink_metadata(to).is_ok_and(|there| !there.is_dir());
-    if is_file || RUN_FILES.iter().any(|name| to.join(name).exists()) {
+    // An import that was interrupted has left its record beside its recipe.
+    let has_other_recipe = to.join("recipe.json").exists() && ImportRecord::of(to).is_none();
+    if is_file || has_other_recipe || RUN_FILES.iter().any(|name| to.join(name).exists()) {
         return Err(ImportError::Taken { to: to.to_owned() });
     }
     Ok(())

@@ -8,7 +8,6 @@ pub mod health;
 pub mod hub;
 pub mod import;
 pub mod initial;
-pub mod output_path;
 pub mod pth;
 mod safetensors_file;
 pub mod snapshot;

@@ -23,6 +23,7 @@ use std::ops::Range;
 
 use graph::Graph;
 
+pub(crate) use container::open_zip;
 pub use graph::{Node, ObjectId};
 pub use problem::PthProblem;
 pub(crate) use write::storage_class;
@@ -40,6 +41,11 @@ pub struct Archive {
 impl Archive {
     pub fn parse(bytes: Vec<u8>) -> Result<Self, PthProblem> {
         container::parse(bytes)
+    }
+
+    /// Whether a file with these first bytes is worth reading.
+    pub fn begins_like_one(bytes: &[u8]) -> bool {
+        bytes.starts_with(container::ZIP) || bytes.starts_with(container::STREAM)
     }
 
     /// Returns the metadata of a file exported by m2t: its record `m2t.json`.

@@ -15,11 +15,11 @@ use m2t_common::network::{Network, tensors};
 use m2t_common::recipe::Framing;
 use m2t_run_files::checkpoints::run_of;
 use m2t_run_files::imported::{ImportRecord, form_file};
+use m2t_system::{OutputError, replace_file};
 use safetensors::{Dtype, SafeTensors};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::output_path::{OutputPathError, write_atomically};
 use crate::snapshot::NamedBytes;
 use crate::source_tensors::SourceTensors;
 use crate::{pth, safetensors_file, torchvision};
@@ -159,7 +159,7 @@ impl SourceForm {
     }
 
     /// Writes the file into `folder`, and returns its digest.
-    pub(crate) fn write(&self, folder: &Path) -> Result<String, OutputPathError> {
+    pub(crate) fn write(&self, folder: &Path) -> Result<String, OutputError> {
         let layout = serde_json::to_string(&self.layout).expect("a layout is plain data");
         let mut bytes = Vec::new();
         let tensors = Vec::from_iter(self.rest.clone());
@@ -167,7 +167,8 @@ impl SourceForm {
             .expect("memory takes any bytes");
 
         let digest = blake3::hash(&bytes).to_string();
-        write_atomically(&folder.join(form_file(&digest)), |file| file.write_all(&bytes))?;
+        let path = folder.join(form_file(&digest));
+        replace_file(&path, |file| file.write_all(&bytes)).map_err(OutputError::of_write(&path))?;
         Ok(digest)
     }
 

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use std::fmt::Write;
 use std::path::PathBuf;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use itertools::Itertools;
 use m2t_common::counted;
 use m2t_common::recipe::sampler::{Permutation, Sample};
@@ -15,17 +15,18 @@ use m2t_data::file_names::shell_word;
 use m2t_data::given::GivenImages;
 use m2t_data::labels::Draw;
 use m2t_data::loader::whole_pictures;
+use m2t_system::{OutputError, OutputKind};
 use m2t_weights::export::ExportEncoder;
-use m2t_weights::output_path;
 
 use super::data_notes;
 use super::encoder_options::EncoderOptions;
 use super::feature_source::FeatureSource;
 use super::labels::{LabelOptions, Labels};
-use super::table::{self, Table, text};
+use super::table::{Table, text};
 use crate::labelling::N_CONSIDERED;
 use crate::labelling::choice::Candidates;
 
+const TABLE: OutputKind = OutputKind("a table of images to label");
 /// Five for each of eight classes.
 const USUAL_COUNT: u16 = 40;
 /// Not that of `Index::some`, so that random images do not depend on those that are considered.
@@ -118,7 +119,7 @@ pub fn write(options: &ChooseOptions) -> anyhow::Result<String> {
             text(draw.cell()),
         ]);
     }
-    table.write(&options.to)?;
+    table.write(TABLE, &options.to)?;
 
     if let Some(to) = &options.page {
         let classes = labels
@@ -137,12 +138,13 @@ pub fn write(options: &ChooseOptions) -> anyhow::Result<String> {
 }
 
 fn check_writable(options: &ChooseOptions) -> anyhow::Result<()> {
-    output_path::check_writable(&options.to)?;
-    ensure!(
-        table::edited(&options.to)?.is_none(),
-        "{0} exists and may hold labels; name a new file with --to, and give --labels {0} for the next images",
-        options.to.display()
-    );
+    match TABLE.check(&options.to) {
+        Err(OutputError::Edited(to)) => bail!(
+            "{0} was edited and may hold labels; name a new file with --to, and give --labels {0} for the next images",
+            to.display()
+        ),
+        checked => checked?,
+    }
 
     let Some(page) = &options.page else {
         return Ok(());
@@ -151,7 +153,7 @@ fn check_writable(options: &ChooseOptions) -> anyhow::Result<()> {
         std::path::absolute(page)? != std::path::absolute(&options.to)?,
         "--page and --to name the same file; end the page's name in .html"
     );
-    page::check_writable(page)
+    Ok(page::OUTPUT.check(page)?)
 }
 
 /// Returns at most `n` random images that are not `taken`, and can be decoded.

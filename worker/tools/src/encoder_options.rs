@@ -47,23 +47,49 @@ pub(super) struct CommandEncoder {
 }
 
 impl EncoderOptions {
-    /// Opens the encoder, and sets libtorch up for it. The arguments are those of [`Choice`].
+    /// Opens an encoder to measure it, and sets libtorch up for it. The arguments are those of [`Choice`].
     pub(super) fn open(
         &self,
         source: &Path,
         side: Option<EncoderKind>,
         has_projector: bool,
     ) -> anyhow::Result<CommandEncoder> {
+        self.open_choice(
+            source,
+            Choice {
+                side,
+                has_projector,
+                ..Choice::default()
+            },
+        )
+    }
+
+    /// Like [`Self::open`], for commands whose output is made from the features.
+    pub(super) fn open_healthy(
+        &self,
+        source: &Path,
+        side: ExportEncoder,
+        has_projector: bool,
+    ) -> anyhow::Result<CommandEncoder> {
+        let choice = Choice {
+            side: Some(side.into()),
+            has_projector,
+            must_be_healthy: true,
+            ..Choice::default()
+        };
+        self.open_choice(source, choice)
+    }
+
+    fn open_choice(&self, source: &Path, choice: Choice) -> anyhow::Result<CommandEncoder> {
         let hardware = Hardware::named(self.gpu.as_ref(), GpuSharing::Shared)?;
         m2t_torch::cuda::configure_exact()?;
         let choice = Choice {
             best: self.best,
-            side,
-            has_projector,
             pixels: self.pixels,
             // A GPU would wait for fewer.
             threads: self.threads.or(self.gpu.as_ref().map(|_| n_cores())),
             device: hardware.device(),
+            ..choice
         };
         let opened = Encoder::open(source, choice)?;
         m2t_torch::set_threads(opened.encoder.view.threads);

@@ -13,7 +13,7 @@ use m2t_weights::import::pretrained::ModelView;
 use tch::{Device, Kind, Tensor};
 
 use super::encoder_options::{CommandEncoder, EncoderOptions};
-use super::features::for_each_rows;
+use super::features::{finite, for_each_rows};
 
 pub(super) enum FeatureSource {
     Encoder(Box<CommandEncoder>),
@@ -45,7 +45,7 @@ impl FeatureSource {
             return Ok(Self::File(Box::new(file)));
         }
 
-        let mut own = options.open(source, Some(side.into()), false)?;
+        let mut own = options.open_healthy(source, side, false)?;
         options.settle(&mut own.opened, sets)?;
         Ok(Self::Encoder(Box::new(own)))
     }
@@ -86,25 +86,22 @@ impl FeatureSource {
             return Ok(());
         }
         let picked = index.pick(samples.iter().copied());
-        let mut check = |places: &[Sample], features: Tensor| {
-            ensure!(
-                features.isfinite().all().int64_value(&[]) == 1,
-                "the encoder has diverged; its features are not finite; hint: use an earlier checkpoint"
-            );
+        let mut pass_on = |places: &[Sample], features: Tensor| {
             let samples = places.iter().map(|place| samples[place.0 as usize]).collect();
             take(Rows { samples, features });
             Ok(())
         };
 
         match self {
-            Self::Encoder(own) => for_each_rows(&own.opened.encoder, &picked, check),
+            Self::Encoder(own) => for_each_rows(&own.opened.encoder, &picked, pass_on),
             Self::File(file) => {
                 if let Some(warning) = file.check(&picked)? {
                     tracing::warn!("{warning}");
                 }
                 file.for_each_block(&picked, |places, bytes| {
                     let size = [places.len() as i64, file.width() as i64];
-                    check(places, Tensor::from_data_size(bytes, &size, Kind::Float))
+                    let features = Tensor::from_data_size(bytes, &size, Kind::Float);
+                    pass_on(places, finite(features)?)
                 })
             }
         }

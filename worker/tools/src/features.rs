@@ -21,7 +21,6 @@ use m2t_program::log::warn_user;
 use m2t_torch::bytes_of;
 use m2t_weights::export::ExportEncoder;
 use m2t_weights::features::{FeaturesFormat, FeaturesOutput};
-use m2t_weights::output_path;
 use tch::{Device, Kind, Tensor};
 
 use super::data_notes;
@@ -36,14 +35,6 @@ const FEWEST_FOR_SPREAD: usize = 8;
 
 /// The metadata of the file.
 type About = BTreeMap<&'static str, String>;
-
-/// What the written rows show of an encoder, even of one that has no run.
-#[derive(Default)]
-struct RowCheck {
-    n_not_finite: i64,
-    /// The largest of any chunk.
-    spread: Option<f64>,
-}
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct FeaturesOptions {
@@ -82,13 +73,11 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
         FeaturesFormat::Npy if options.sizes => FeaturesFormat::NpyWithSizes,
         format => format,
     };
-    for file in format.files(&options.to) {
-        output_path::check_writable(&file)?;
-    }
+    format.check(&options.to)?;
 
     let mut own = options
         .encoder
-        .open(&options.run, Some(options.side.into()), options.projector)?;
+        .open_healthy(&options.run, options.side, options.projector)?;
     let annotations = &options.encoder.annotated.annotations;
     let index = match options.all_images {
         true => data_notes::open_all(&options.data, annotations)?,
@@ -101,20 +90,16 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
     about.extend(own.opened.view.about());
     let width = encoder.shape().0.unsigned_abs() as usize;
     let output = FeaturesOutput { format, about, width };
-    let mut check = RowCheck::default();
+    let mut largest_spread = None;
     let decoded = output.write(&options.to, &index, |file| {
-        fill(file, encoder, &index, &mut check)
+        fill(file, encoder, &index, &mut largest_spread)
     })?;
 
     let n_all = index.n_samples();
     let n_rows = decoded.n_samples();
     let source = options.run.display();
-    if let n @ 1.. = check.n_not_finite {
-        warn_user(&format!(
-            "{source}: the encoder has diverged; {n} of {n_rows} rows of its features are not finite"
-        ));
-    } else if own.opened.defect.is_none()
-        && let Some(spread) = check.spread.filter(|spread| *spread < LEAST_SPREAD)
+    if own.opened.defect.is_none()
+        && let Some(spread) = largest_spread.filter(|spread| *spread < LEAST_SPREAD)
     {
         warn_user(&format!(
             "{source}: the encoder gives these images nearly the same features (spread {spread:.3}); unless they are alike, it has collapsed"
@@ -159,20 +144,18 @@ fn describe(options: &FeaturesOptions, origin: &Origin) -> (String, About) {
     (name, about)
 }
 
-/// Writes the features of all images that decode, and returns these images.
+/// Writes the features of all images that decode, and returns these images. `largest_spread` is that of any chunk.
 fn fill(
     file: &mut File,
     encoder: &Encoder,
     index: &Index,
-    check: &mut RowCheck,
+    largest_spread: &mut Option<f64>,
 ) -> anyhow::Result<Vec<Sample>> {
     let mut decoded = Vec::new();
     for_each_rows(encoder, index, |samples, rows| {
         decoded.extend_from_slice(samples);
-        let is_finite = rows.isfinite().all_dim(1, false); // [n]
-        check.n_not_finite += is_finite.logical_not().sum(Kind::Int64).int64_value(&[]);
         if samples.len() >= FEWEST_FOR_SPREAD {
-            check.spread = Some(spread(&rows).max(check.spread.unwrap_or(0.0)));
+            *largest_spread = Some(spread(&rows).max(largest_spread.unwrap_or(0.0)));
         }
         Ok(file.write_all(&bytes_of(&rows))?)
     })?;
@@ -206,9 +189,17 @@ pub(super) fn for_each_rows(
             .labels
             .known(&encoder.features(&loaded.images).to_device(Device::Cpu));
         let samples = Vec::from_iter(loaded.labels.decoded(chunk.number));
-        take(&samples, features.to_kind(Kind::Float))
+        take(&samples, finite(features.to_kind(Kind::Float))?)
     })?;
     Ok(())
+}
+
+pub(super) fn finite(features: Tensor) -> anyhow::Result<Tensor> {
+    ensure!(
+        features.isfinite().all().int64_value(&[]) == 1,
+        "the encoder has diverged; its features are not finite; hint: use an earlier checkpoint"
+    );
+    Ok(features)
 }
 
 #[cfg(test)]

@@ -2,8 +2,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::fs::File;
-use std::io::Read;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
@@ -12,9 +11,9 @@ use m2t_common::counted;
 use m2t_common::recipe::sampler::Sample;
 use m2t_data::file_names::shell_word;
 use m2t_data::given::GivenImages;
+use m2t_system::{OutputError, OutputKind};
 use m2t_weights::export::{ExportEncoder, Head};
 use m2t_weights::import::pretrained;
-use m2t_weights::output_path;
 use serde::Serialize;
 use tch::Tensor;
 
@@ -28,8 +27,7 @@ use crate::labelling::classifier::{Classifier, Guess};
 
 const COLUMNS: [&str; 3] = ["file", "class", "confidence"];
 const DETAILS: [&str; 3] = ["second_class", "second_confidence", "label"];
-/// How each table of predictions begins. The quotes tell it from a table that a spreadsheet has saved.
-const BEGINNING: &[u8] = b"\"file\",\"class\",\"confidence\"";
+const TABLE: OutputKind = OutputKind("a table of predictions");
 
 pub const HELP: &str = "Examples:
   m2t predict outputs/demo photographs --labels labels.csv --spread --to predictions.csv
@@ -89,7 +87,7 @@ type Guesses = Vec<Option<[Guess; 2]>>;
 
 /// Writes the table completely or not at all.
 pub fn write(options: &PredictOptions) -> anyhow::Result<Predicted> {
-    check_writable(&options.to)?;
+    is_edited(&options.to)?;
     let images = data_notes::open_given(&options.images, &options.encoder.annotated.annotations)?;
     let labels = options.labels.open(Some(&images))?;
 
@@ -119,7 +117,10 @@ pub fn write(options: &PredictOptions) -> anyhow::Result<Predicted> {
         }
         table.push(&row);
     }
-    table.write(&options.to)?;
+    if is_edited(&options.to)? {
+        keep(&options.to)?;
+    }
+    table.write(TABLE, &options.to)?;
 
     summary.count(guesses.iter().flatten().map(|[first, _]| first.class));
     Ok(Predicted {
@@ -150,18 +151,29 @@ fn choose_command(options: &PredictOptions) -> String {
     )
 }
 
-/// Refuses to replace a file that holds no predictions, such as the user's table of labels.
-fn check_writable(to: &Path) -> anyhow::Result<()> {
-    output_path::check_writable(to)?;
-
-    let mut head = Vec::new();
-    if let Some(file) = m2t_run_files::if_found(File::open(to))? {
-        file.take(BEGINNING.len() as u64).read_to_end(&mut head)?;
+/// People correct a table of predictions, and learn from it again. Any other file in its place is refused.
+fn is_edited(to: &Path) -> Result<bool, OutputError> {
+    match TABLE.check(to) {
+        Err(OutputError::Edited(_)) => Ok(true),
+        checked => checked.map(|()| false),
     }
-    ensure!(
-        head.is_empty() || head == BEGINNING,
-        "{} exists and was not written by m2t predict; name another file with --to, or remove it",
-        to.display()
+}
+
+/// Renames the table to `NAME.kept.csv`, or to `NAME.kept-2.csv` if that exists.
+fn keep(table: &Path) -> anyhow::Result<()> {
+    let ending = table.extension().unwrap_or("csv".as_ref()).display();
+    let mut kept = table.with_extension(format!("kept.{ending}"));
+    let mut number = 1;
+    while kept.symlink_metadata().is_ok() {
+        number += 1;
+        kept = table.with_extension(format!("kept-{number}.{ending}"));
+    }
+
+    fs::rename(table, &kept).with_context(|| format!("cannot keep {}", table.display()))?;
+    tracing::warn!(
+        "{} was edited, so it is kept as {}",
+        table.display(),
+        kept.display()
     );
     Ok(())
 }
@@ -226,7 +238,7 @@ fn by_own_head(options: &PredictOptions, images: &GivenImages) -> anyhow::Result
 fn open_export(options: &PredictOptions, images: &GivenImages) -> anyhow::Result<(FeatureSource, Head)> {
     let source = FeatureSource::open(&options.source, options.side, &options.encoder, &[&images.index])?;
     let head = match source {
-        FeatureSource::Encoder(_) if pretrained::is_model(&options.source) => {
+        FeatureSource::Encoder(_) if pretrained::is_model(&options.source)? => {
             pretrained::read_head(&options.source)?
         }
         _ => None,

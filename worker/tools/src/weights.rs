@@ -35,7 +35,7 @@ impl ExportOptions {
             self.export.run.display()
         );
 
-        if pretrained::is_model(&self.export.run) {
+        if pretrained::is_model(&self.export.run)? {
             return m2t_weights::export::export_model(&self.export, || self.prepare());
         }
         if self.labels.labels.is_empty() {

@@ -104,7 +104,7 @@ pub fn protocol_of_head(head: &Recipe, n_samples: u64) -> String {
         .base
         .as_deref()
         .filter(|base| !base.is_empty())
-        .unwrap_or(&head.name);
+        .unwrap_or(head.public_name());
     let request = Request {
         base: Base::Preset(preset.to_owned()),
         sets: Vec::new(),

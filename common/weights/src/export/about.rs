@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use itertools::iproduct;
 use m2t_common::network::{Arch, Model, PUBLISHED_CHANNELS, Stem, family, module};
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::recipe::Method;
@@ -10,10 +9,11 @@ use m2t_common::recipe::Method;
 use super::{ExportFormat, ExportScope, Head, NamingScheme, Subject};
 use crate::health;
 use crate::import::pretrained::ModelView;
+use crate::import::public_name;
 use crate::source_form::FILES_KEY;
 
 /// The key by which an export is recognised.
-pub(super) const VERSION_KEY: &str = "m2t_version";
+const VERSION_KEY: &str = "m2t_version";
 
 /// Texts by key.
 pub(super) type About = BTreeMap<&'static str, String>;
@@ -50,20 +50,12 @@ pub(super) fn card_beginning(run: Option<(Arch, Method)>) -> String {
     )
 }
 
-/// Returns `None` for a file that begins otherwise. It is no card, and is not replaced.
-pub(super) fn card_body(text: &str) -> Option<&str> {
-    let runs = iproduct!(Arch::ALL.iter().copied().chain([Arch::Backbone]), Method::ALL);
-    runs.map(Some)
-        .chain([None])
-        .find_map(|run| text.strip_prefix(&card_beginning(run)))
-}
-
 pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest) -> About {
     let recipe = &manifest.recipe;
     let mut about = metadata(subject);
     about.extend([
         ("step", manifest.step.to_string()),
-        ("recipe", recipe.name.clone()),
+        ("recipe", recipe.public_name().to_owned()),
         ("recipe_digest", manifest.recipe_digest.to_string()),
         ("state_digest", manifest.state_digest.clone()),
     ]);
@@ -77,17 +69,20 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest) -> About {
     if subject.export.what == ExportScope::All {
         // Everything that `m2t import` needs to continue the run elsewhere.
         about.insert("n_samples", manifest.n_samples.to_string());
+        let mut public = recipe.public();
+        public.run.distill_source = public_name(&recipe.run.distill_source).unwrap_or_default();
         about.insert(
             "recipe_json",
-            serde_json::to_string(recipe).expect("a recipe is plain data"),
+            serde_json::to_string(&public).expect("a recipe is plain data"),
         );
     }
     about
 }
 
-pub(super) fn of_model(subject: Subject<'_>, name: &str, blake3: &str) -> About {
+pub(super) fn of_model(subject: Subject<'_>, name: Option<&str>, blake3: &str) -> About {
     let mut about = metadata(subject);
-    about.extend([("model", name.to_owned()), ("model_blake3", blake3.to_owned())]);
+    about.extend(name.map(|name| ("model", name.to_owned())));
+    about.insert("model_blake3", blake3.to_owned());
     about
 }
 

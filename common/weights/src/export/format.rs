@@ -7,7 +7,6 @@ use serde_json::json;
 
 use super::about::About;
 use super::{ExportError, NamedTensor, Subject, like_source, named, onnx, timm, transformers};
-use crate::output_path::write_atomically;
 use crate::pth;
 use crate::safetensors_file;
 
@@ -53,16 +52,17 @@ impl ExportFormat {
         about: &About,
     ) -> Result<(), ExportError> {
         let to = &subject.export.to;
+        let kind = subject.export.kind();
 
         let written = match self {
-            Self::Safetensors => write_atomically(to, |file| safetensors_file::write(&tensors, about, file)),
-            Self::Pth => write_atomically(to, |file| {
+            Self::Safetensors => kind.write(to, |file| safetensors_file::write(&tensors, about, file)),
+            Self::Pth => kind.write(to, |file| {
                 let into = BufWriter::with_capacity(1 << 20, file);
                 pth::write(into, "archive", &tensors, &format!("{:#}", json!(about)))
             }),
             Self::Onnx => {
                 let bytes = onnx::file(subject, tensors, about)?;
-                write_atomically(to, |file| file.write_all(&bytes))
+                kind.write(to, |file| file.write_all(&bytes))
             }
             Self::Timm | Self::Transformers => {
                 let folder = match (subject.library(), subject.model) {

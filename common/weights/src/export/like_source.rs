@@ -41,6 +41,10 @@ pub(super) fn form(subject: Subject<'_>, checkpoint: &Path) -> Result<Option<Sou
         let read = read_form(&original, network).ok().flatten();
         form = Some(read.ok_or(ExportError::LostSource(original.source))?);
     }
+    if let Some(form) = &mut form {
+        remove_paths(&mut form.layout.files.config);
+        remove_paths(&mut form.layout.files.processor);
+    }
 
     match &form {
         None if export.like_source => Err(ExportError::NoSource),
@@ -49,6 +53,14 @@ pub(super) fn form(subject: Subject<'_>, checkpoint: &Path) -> Result<Option<Sou
         }
         Some(form) if form.layout.files.is_bgr && format.is_folder() => Err(ExportError::BgrFolder),
         _ => Ok(form),
+    }
+}
+
+/// transformers and timm record in a configuration where they loaded the model from.
+fn remove_paths(config: &mut Value) {
+    if let Value::Object(fields) = config {
+        fields.retain(|key, _| key != "file" && !key.ends_with("name_or_path"));
+        fields.values_mut().for_each(remove_paths);
     }
 }
 

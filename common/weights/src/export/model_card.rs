@@ -1,7 +1,10 @@
 //! The model card of an exported file, for people who have only the file. The front matter is for model hubs.
+//!
+//! A card is made to be passed on, so it identifies local files and runs by their digests, and never by their names.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::manifest::Manifest;
@@ -12,58 +15,56 @@ use m2t_common::{Step, counted};
 use m2t_run_files::imported::{ImportRecord, model_name};
 use m2t_run_files::results::{self, ResultRecord};
 use m2t_run_files::{MeasureSeries, MetricsLine, Warnings, evaluations, linear};
+use m2t_system::OutputError;
 
-use super::about::{card_beginning, card_body};
-use super::folder::CARD;
+use super::about::card_beginning;
+use super::folder::{CARD, CARD_OUTPUT};
 use super::format::ENDINGS;
 use super::{Export, ExportFormat, ExportScope, Subject, like_source, usage};
 use crate::health::Defect;
-use crate::output_path::{self, OutputPathError};
+use crate::import::public_name;
+
+/// A card has its title within so many bytes.
+const BEFORE_TEXT: u64 = 1024;
 
 /// Returns the path of a file's card: the file with the extension `.md`, or with `.md` after its own
-/// extension if another file has the shorter name's card. Fails if both names belong to something else. A
-/// folder contains its card.
-pub(super) fn place(file: &Path, format: ExportFormat) -> Result<PathBuf, OutputPathError> {
-    if format.is_folder() {
-        let card = file.join(CARD);
-        if file.is_dir() {
-            card_owner(&card)?;
-        }
-        return Ok(card);
-    }
-
+/// extension if another file has the shorter name's card. A folder contains its card.
+pub(super) fn place(file: &Path, format: ExportFormat) -> Result<PathBuf, OutputError> {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let stem = ENDINGS.iter().find_map(|(ending, _)| name.strip_suffix(ending));
-    let card = |stem: &str| file.with_file_name(format!("{stem}.md"));
-    let short = card(stem.unwrap_or(&name));
+    let short = file.with_file_name(format!("{}.md", stem.unwrap_or(&name)));
 
-    match card_owner(&short)? {
-        Some(owner) if owner != name => card_owner(&card(&name)).map(|_| card(&name)),
-        _ => Ok(short),
+    let card = match title(&short) {
+        _ if format.is_folder() => file.join(CARD),
+        Some(other) if other != name => file.with_file_name(format!("{name}.md")),
+        _ => short,
+    };
+    // A new folder has no card yet.
+    if !format.is_folder() || file.is_dir() {
+        CARD_OUTPUT
+            .check(&card)
+            .map_err(|refusal| OutputError::Refused(format!("{refusal}; --no-card writes no card")))?;
     }
+    Ok(card)
 }
 
-/// Returns the name of the file that a card describes; `None` if there is no card yet.
-fn card_owner(card: &Path) -> Result<Option<String>, OutputPathError> {
-    output_path::check_writable(card)?;
-    let Ok(text) = fs::read(card) else {
-        return Ok(None);
-    };
-    let text = String::from_utf8_lossy(&text);
+/// Returns the name of the file that a card describes.
+fn title(card: &Path) -> Option<String> {
+    let mut head = Vec::new();
+    let file = card.is_file().then(|| File::open(card))?.ok()?;
+    file.take(BEFORE_TEXT).read_to_end(&mut head).ok()?;
 
-    let Some(body) = card_body(&text) else {
-        return Err(OutputPathError::NoCard { card: card.into() });
-    };
-
-    let title = body.lines().find_map(|line| line.strip_prefix("# "));
-    Ok(title.map(str::to_owned))
+    let head = String::from_utf8_lossy(&head);
+    let mut lines = head.strip_prefix("---\ntags: [")?.lines();
+    lines.find_map(|line| line.strip_prefix("# ")).map(str::to_owned)
 }
 
 /// Returns the card of a pretrained model.
-pub(super) fn of_model(subject: Subject<'_>, name: &str, blake3: &str) -> String {
+pub(super) fn of_model(subject: Subject<'_>, name: Option<&str>, blake3: &str) -> String {
+    let name = named(name);
     let file = file_name(subject.export);
     format!(
-        "{}\n# {file}\n\n{}This is the encoder of `{name}` (BLAKE3 `{blake3}`), as m2t {} read it. m2t has not trained it, and \
+        "{}\n# {file}\n\n{}This is the encoder of {name} (BLAKE3 `{blake3}`), as m2t {} read it. m2t has not trained it, and \
          the licence of that model covers it.\n\n{}",
         card_beginning(None),
         warning(subject),
@@ -105,7 +106,7 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Pat
     let mut recipe = String::new();
     if is_trained {
         training = training_rows(manifest);
-        let json = serde_json::to_string_pretty(&manifest.recipe).expect("a recipe is plain data");
+        let json = serde_json::to_string_pretty(&manifest.recipe.public()).expect("a recipe is plain data");
         recipe = format!("\n## Recipe\n\n```json\n{json}\n```\n");
     }
 
@@ -145,16 +146,30 @@ fn warning(subject: Subject<'_>) -> String {
 }
 
 fn began(from: &ImportRecord) -> String {
-    let ImportRecord {
-        held, file, blake3, ..
-    } = from;
-    let name = from.name();
-    let of = if name == *file {
-        String::new()
-    } else {
-        format!(" of `{name}`")
+    let ImportRecord { held, blake3, .. } = from;
+    let name = named(public_name(&from.source).as_deref());
+    format!("from imported weights: {held}, from {name} (BLAKE3 `{blake3}`)")
+}
+
+/// Takes the name of a model on the hub, if it is one.
+fn named(public: Option<&str>) -> String {
+    public.map_or_else(|| "a local file".to_owned(), |name| format!("`{name}`"))
+}
+
+/// Removes the local name from a line of a run's stored lineage.
+fn ancestor(line: &str) -> String {
+    let weights = line
+        .strip_prefix("the weights ")
+        .and_then(|rest| rest.rsplit_once(" (licence: "));
+    let public = match (weights, line.rsplit_once(" at step ")) {
+        (Some((name, licence)), _) => match public_name(name) {
+            Some(name) => format!("the weights {name} (licence: {licence}"),
+            None => format!("local weights (licence: {licence}"),
+        },
+        (None, Some((_, state))) => format!("a run at step {state}"),
+        (None, None) => "earlier weights".to_owned(),
     };
-    format!("from imported weights: {held}, from `{file}`{of} (BLAKE3 `{blake3}`)")
+    model_name(&public)
 }
 
 fn licence(stated: &str) -> String {
@@ -185,7 +200,7 @@ fn training_rows(manifest: &Manifest) -> String {
     let mut rows = String::new();
     let mut row = |name: &str, value: &str| rows += &format!("| {name} | {value} |\n");
 
-    row("recipe", &recipe.name);
+    row("recipe", recipe.public_name());
     let timed = manifest.origin.as_ref().and_then(|origin| origin.last_step);
     match timed.map_or(recipe.training.length, |last| Length::Steps(last.0)) {
         Length::Epochs(epochs) => row(
@@ -222,14 +237,14 @@ fn training_rows(manifest: &Manifest) -> String {
     }
 
     if let Some(distill) = &recipe.training.distill {
-        let name = model_name(&recipe.run.distill_source);
+        let name = named(public_name(&recipe.run.distill_source).as_deref());
         let seen = match distill.framing() {
             Some(_) => format!(" at {} pixels", distill.pixels),
-            None => ", a file of features".to_owned(),
+            None => " of features".to_owned(),
         };
         row(
             "frozen teacher",
-            &format!("`{name}`{seen} (BLAKE3 `{}`)", distill.digest),
+            &format!("{name}{seen} (BLAKE3 `{}`)", distill.digest),
         );
         row("licence of that teacher", &licence(&recipe.run.distill_licence));
     }
@@ -242,10 +257,10 @@ fn origin_rows(manifest: &Manifest, imported: Option<&ImportRecord>) -> String {
     let mut row = |name: &str, value: &str| rows += &format!("| {name} | {value} |\n");
 
     for origin in imported.iter().flat_map(|from| &from.lineage) {
-        row("continues from", &format!("`{}`", model_name(origin)));
+        row("continues from", &format!("`{}`", ancestor(origin)));
     }
     if let Some(from) = imported.filter(|from| from.lineage.is_empty() && !from.is_random()) {
-        row("initial weights", &format!("`{}`", from.name()));
+        row("initial weights", &named(public_name(&from.source).as_deref()));
         row("licence of those weights", &licence(&from.licence));
     }
 

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use m2t_common::protocol::manifest::MANIFEST_FILE;
 use m2t_run_files::quality;
+use m2t_system::{OutputError, folder_of};
 
 use super::{Export, ExportError, ExportFormat, ExportScope, NamingScheme, folder, model_card};
 use crate::checkpoint;
-use crate::output_path::{self, OutputPathError};
 
 pub(super) struct Places {
     pub(super) format: ExportFormat,
@@ -18,19 +18,19 @@ pub(super) struct Places {
 
 impl Places {
     pub(super) fn of_model(export: &Export) -> Result<Self, ExportError> {
-        let format = settle_format(export)?;
-        let card = (!export.no_card)
-            .then(|| model_card::place(&export.to, format))
-            .transpose()?;
-
         let [from, to] = [&export.run, &export.to].map(|path| path.canonicalize().ok());
         if from.is_some() && from == to {
             let problem = format!(
                 "{} is the model itself, so it is not replaced; give another name",
                 export.to.display()
             );
-            return Err(OutputPathError::Unfit(problem).into());
+            return Err(OutputError::Refused(problem).into());
         }
+
+        let format = settle_format(export)?;
+        let card = (!export.no_card)
+            .then(|| model_card::place(&export.to, format))
+            .transpose()?;
         Ok(Self {
             format,
             card,
@@ -58,11 +58,22 @@ impl Places {
 
 /// Returns the format, after checking that it fits the place and the other options.
 fn settle_format(export: &Export) -> Result<ExportFormat, ExportError> {
+    if [folder_of(&export.to), &export.to]
+        .iter()
+        .any(|folder| folder.join(MANIFEST_FILE).is_file())
+    {
+        let problem = format!(
+            "{} is in a checkpoint's folder; write it elsewhere",
+            export.to.display()
+        );
+        return Err(OutputError::Refused(problem).into());
+    }
+
     let format = export.format.or_else(|| ExportFormat::by_ending(&export.to));
     if format.is_some_and(ExportFormat::is_folder) {
         folder::check_writable(&export.to)?;
     } else {
-        output_path::check_writable(&export.to)?;
+        export.kind().check(&export.to)?;
     }
     if export.what == ExportScope::All && (export.side.is_some() || export.names.is_some()) {
         return Err(ExportError::AllHasNoSide);

@@ -11,7 +11,7 @@ use std::path::Path;
 use flate2::CrcReader;
 use flate2::read::DeflateDecoder;
 use safetensors::Dtype;
-use zip::{CompressionMethod, ZipArchive};
+use zip::CompressionMethod;
 
 const MAGIC: &[u8] = b"\x93NUMPY";
 /// Of the elements, in bytes.
@@ -75,7 +75,7 @@ impl Array {
             return Ok(Some(vec![Self::at(path, String::new(), place)?]));
         }
 
-        let mut archive = match ZipArchive::new(file) {
+        let mut archive = match crate::pth::open_zip(file) {
             Ok(archive) => archive,
             Err(error) if path.extension().is_some_and(|end| end == "npz") => return Err(invalid(error)),
             Err(_) => return Ok(None),

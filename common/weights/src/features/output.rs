@@ -8,12 +8,14 @@ use std::path::{Path, PathBuf};
 use itertools::Itertools;
 use m2t_common::recipe::sampler::Sample;
 use m2t_data::Index;
+use m2t_system::{OutputError, OutputKind};
 use safetensors::Dtype;
 use serde_json::Value;
 
 use super::{FEATURES, numpy};
-use crate::output_path::{OutputPathError, write_atomically};
 use crate::safetensors_file;
+
+const OUTPUT: OutputKind = OutputKind("a file of features");
 
 /// Keys of the metadata: the data set's fingerprint, and JSON arrays with the path and the bytes of each row's image.
 pub(super) const FINGERPRINT: &str = "data_fingerprint";
@@ -50,8 +52,12 @@ impl FeaturesFormat {
         }
     }
 
-    /// Returns all files that belong to an export to `to`.
-    pub fn files(self, to: &Path) -> Vec<PathBuf> {
+    /// Refuses `to` if any of the files that belong to it may not be replaced.
+    pub fn check(self, to: &Path) -> Result<(), OutputError> {
+        self.files(to).iter().try_for_each(|file| OUTPUT.check(file))
+    }
+
+    fn files(self, to: &Path) -> Vec<PathBuf> {
         let endings = ["npy", "labels.npy", "classes.txt", FILES_BESIDE];
         let mut files = Vec::from(endings.map(|ending| to.with_extension(ending)));
         match self {
@@ -66,7 +72,7 @@ impl FeaturesFormat {
 impl FeaturesOutput {
     /// Writes the file completely or not at all, and returns the `images` that have a row. `fill` writes the rows in
     /// float32, and returns their samples.
-    pub fn write<E: From<OutputPathError>>(
+    pub fn write<E: From<OutputError>>(
         mut self,
         to: &Path,
         images: &Index,
@@ -75,7 +81,7 @@ impl FeaturesOutput {
         self.about.insert(FINGERPRINT, images.facts().fingerprint);
 
         let mut filled: Result<Index, E> = Ok(images.clone());
-        let written = write_atomically(to, |file| {
+        let written = OUTPUT.write(to, |file| {
             // The header of all images reserves the room for that of any part of them.
             let reserved = self.header(images, 0)?;
             file.write_all(&reserved)?;
@@ -119,9 +125,9 @@ impl FeaturesOutput {
     }
 }
 
-fn put_beside(format: FeaturesFormat, to: &Path, index: &Index) -> Result<(), OutputPathError> {
+fn put_beside(format: FeaturesFormat, to: &Path, index: &Index) -> Result<(), OutputError> {
     let put = |ending: &str, content: &[u8]| {
-        write_atomically(&to.with_extension(ending), |file| file.write_all(content))
+        OUTPUT.write(&to.with_extension(ending), |file| file.write_all(content))
     };
 
     let header = numpy::header("<i8", &[index.n_samples() as usize]);

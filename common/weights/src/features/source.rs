@@ -18,6 +18,9 @@ use super::{FEATURES, FeaturesError, KEY, NAMES, Naming};
 use crate::safetensors_file::{self, SafetensorsFile};
 use crate::snapshot::NamedBytes;
 
+/// The largest list of names or sizes beside an `.npy`. The names of ImageNet-21k take 0.4 GiB.
+const LARGEST_LIST: u64 = 3 << 29;
+
 const HOW: &str = "save both with numpy.savez(FILE, features=ROWS, files=[str(path) for path in PATHS])";
 /// The recipe's limit for `low_dim`.
 const WIDEST: usize = 65_536;
@@ -342,7 +345,8 @@ fn of_numpy(path: &Path, arrays: &[Array]) -> Result<Found, FeaturesError> {
     if features.name.is_empty() {
         let beside = path.with_extension(FILES_BESIDE);
         let shown = beside.display().to_string();
-        let text = m2t_run_files::if_found(std::fs::read(&beside)).map_err(FeaturesError::read(&beside))?;
+        let text = m2t_run_files::if_found(m2t_system::read_at_most(&beside, LARGEST_LIST))
+            .map_err(FeaturesError::read(&beside))?;
         let Some(text) = text else {
             let problem = format!("has no names of images, which belong into {shown}, one a line");
             return Err(refuse(&problem));
@@ -351,7 +355,8 @@ fn of_numpy(path: &Path, arrays: &[Array]) -> Result<Found, FeaturesError> {
             .map_err(|_| refuse(&format!("has its names in {shown}, which is not text in UTF-8")))?;
         lines.iter().for_each(|name| names.push(name));
 
-        let listed = std::fs::read_to_string(path.with_extension(SIZES_BESIDE)).unwrap_or_default();
+        let listed = m2t_system::read_text_at_most(&path.with_extension(SIZES_BESIDE), LARGEST_LIST)
+            .unwrap_or_default();
         sizes = listed.lines().map(|size| size.parse().ok()).collect();
     } else {
         let listed = one_of(&["files", NAMES, "paths"], is_text)

@@ -17,7 +17,6 @@ use ring::digest::{Context, SHA256};
 
 use super::name::{Commit, is_hash};
 use super::{HubError, ModelName};
-use crate::output_path::write_atomically;
 
 pub(super) struct ModelCache {
     folder: PathBuf,
@@ -39,6 +38,11 @@ impl ModelCache {
             folder: cache.join(&name),
             locks: cache.join(".locks").join(&name),
         }
+    }
+
+    /// Whether any file of the model was fetched.
+    pub(super) fn has_files(&self) -> bool {
+        self.folder.join("snapshots").is_dir()
     }
 
     /// Returns the commit that a revision had when it was last fetched.
@@ -68,7 +72,7 @@ impl ModelCache {
 
         let path = self.folder.join("refs").join(revision);
         make_parent(&path)?;
-        write_atomically(&path, |file| file.write_all(commit.as_str().as_bytes())).map_err(io::Error::other)
+        m2t_system::replace_file(&path, |file| file.write_all(commit.as_str().as_bytes()))
     }
 
     /// Looks for a file, and verifies it if the name of its blob is a SHA-256.

@@ -14,7 +14,7 @@ const LONGEST: usize = 96;
 pub struct ModelName {
     pub owner: String,
     pub name: String,
-    revision: Option<String>,
+    pub(super) revision: Option<String>,
 }
 
 /// The hash of a commit, 40 hexadecimal digits.

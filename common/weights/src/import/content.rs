@@ -1,9 +1,10 @@
 //! Opens a file of weights in either format.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::{fs, io};
 
 use safetensors::SafeTensors;
 
@@ -14,6 +15,14 @@ use crate::source_tensors::{self, SourceTensors};
 
 /// Ends the name of the file that lists the shards of a model.
 pub(super) const INDEX: &str = ".index.json";
+/// The largest `config.json`, index of shards or card. With the names of ImageNet-21k's classes, a configuration has 2 MB.
+const LARGEST_DESCRIPTION: u64 = 16 << 20;
+/// The largest file that is read into memory. Safetensors in a regular file are not.
+const LARGEST_IN_MEMORY: u64 = 32 << 30;
+/// The networks that m2t reads have at most a few thousand.
+const MOST_TENSORS: usize = 100_000;
+/// So many bytes show the format of a file.
+const BEGINNING: u64 = 4096;
 
 /// The metadata of a file.
 pub(super) type About = HashMap<String, String>;
@@ -44,6 +53,7 @@ impl Content {
             };
             let (content, digest) = Self::of_one_file(shard, &shard.file)?;
             tensors.extend(content.into_tensors(shard)?);
+            limit_tensors(request, tensors.len())?;
             digests.update(digest.as_bytes());
         }
 
@@ -54,6 +64,7 @@ impl Content {
     fn of_one_file(request: &Request, file: &Path) -> Result<(Self, String), ImportError> {
         // Safetensors come first, because the length of their header may look like the beginning of a pickle.
         if let Some(opened) = SafetensorsFile::open(file).map_err(unreadable(file))? {
+            limit_tensors(request, opened.header.tensors().len())?;
             let mut hasher = blake3::Hasher::new();
             hasher.update_reader(&opened.file).map_err(unreadable(file))?;
             let header = opened.header.clone();
@@ -62,11 +73,12 @@ impl Content {
             return Ok((Self::Safetensors(tensors, about), hasher.finalize().to_string()));
         }
 
-        let bytes = fs::read(file).map_err(unreadable(file))?;
+        let bytes = read_weights(file).map_err(unreadable(file))?;
         let blake3 = blake3::hash(&bytes).to_string();
         let not_safetensors = match SafeTensors::read_metadata(&bytes) {
             // They came through a pipe.
             Ok((_, header)) => {
+                limit_tensors(request, header.tensors().len())?;
                 let about = header.metadata().clone().unwrap_or_default();
                 let data = bytes.len() - header.data_len();
                 let tensors = source_tensors::of_safetensors(&header, move |tensor| {
@@ -128,8 +140,8 @@ pub(super) fn shards(request: &Request, index: &Path) -> Result<BTreeSet<String>
     }
 
     let damaged = || request.refuse("has a damaged index of its shards; download it again");
-    let listed: Index =
-        serde_json::from_slice(&fs::read(index).map_err(unreadable(index))?).map_err(|_| damaged())?;
+    let listed: Index = serde_json::from_slice(&read_description(index).map_err(unreadable(index))?)
+        .map_err(|_| damaged())?;
     let names: BTreeSet<String> = listed.weight_map.into_values().collect();
 
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
@@ -139,6 +151,33 @@ pub(super) fn shards(request: &Request, index: &Path) -> Result<BTreeSet<String>
         }
     }
     Ok(names)
+}
+
+/// Reads a file that describes weights.
+pub(super) fn read_description(file: &Path) -> io::Result<Vec<u8>> {
+    m2t_system::read_at_most(file, LARGEST_DESCRIPTION)
+}
+
+/// Reads only the beginning of a file that has neither format.
+fn read_weights(file: &Path) -> io::Result<Vec<u8>> {
+    let file = File::open(file)?;
+    let mut bytes = Vec::new();
+    (&file).take(BEGINNING).read_to_end(&mut bytes)?;
+
+    // The JSON of safetensors follows its length.
+    if bytes.get(8) == Some(&b'{') || Archive::begins_like_one(&bytes) {
+        return m2t_system::read_rest_at_most(&file, bytes, LARGEST_IN_MEMORY);
+    }
+    Ok(bytes)
+}
+
+fn limit_tensors(request: &Request, n_tensors: usize) -> Result<(), ImportError> {
+    if n_tensors > MOST_TENSORS {
+        return Err(request.refuse(&format!(
+            "has {n_tensors} tensors, and the limit is {MOST_TENSORS}; save the encoder's state dict alone"
+        )));
+    }
+    Ok(())
 }
 
 pub(super) fn unreadable(file: &Path) -> impl Fn(io::Error) -> ImportError {

@@ -8,6 +8,7 @@ use std::path::{self, Path, PathBuf};
 use itertools::Itertools;
 use m2t_common::protocol::manifest::{MANIFEST_FILE, STATE_FILE};
 use m2t_common::some_of;
+use m2t_run_files::WeightsSource;
 
 use super::content::{self, INDEX, unreadable};
 use super::model_config::{ADAPTER, CONFIG, ModelConfig};
@@ -86,7 +87,8 @@ impl Location {
             return None;
         };
 
-        let card = fs::read_to_string(self.file.with_file_name(CARD)).ok()?;
+        let card =
+            String::from_utf8(content::read_description(&self.file.with_file_name(CARD)).ok()?).ok()?;
         let (front, _) = card
             .trim_start_matches('\u{feff}')
             .strip_prefix("---")?
@@ -172,6 +174,27 @@ pub(super) fn model_name(path: &Path) -> Result<Option<ModelName>, HubError> {
         || FOLDERS.contains(&model.owner.as_str())
         || Path::new(&model.owner).is_dir();
     Ok(if is_path { None } else { Some(model) })
+}
+
+/// Refuses a name such as `experiments/first` that may be the mistyped path of a run, so that it stays on this machine.
+pub(super) fn refuse_missing_run(path: &Path) -> Result<(), ImportError> {
+    if fs::symlink_metadata(path).is_ok() || ModelName::with_scheme(&path.to_string_lossy()).is_some() {
+        return Ok(());
+    }
+
+    match model_name(path)? {
+        Some(model) if !model.is_known(&HubSettings::from_environment()?) => Err(ImportError::NoSuchRun {
+            file: path.to_owned(),
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the name of `source` if it is a model on the hub. The name of anything else is private.
+pub fn public_name(source: &str) -> Option<String> {
+    let source = WeightsSource::parse(source);
+    let path = Some(source.location()).filter(|path| !path.exists())?;
+    Some(model_name(path).ok()??.to_string())
 }
 
 /// Whether a folder has files of timm or transformers, and no checkpoint of m2t.

@@ -2,7 +2,6 @@
 //!
 //! Some variants of a network have the tensors of the plain one and compute something else. Only `config.json` tells.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
@@ -11,7 +10,7 @@ use m2t_common::network::family::vit::VitConfig;
 use m2t_common::network::family::{Described, setting, timm_architecture};
 use serde_json::Value;
 
-use super::content::unreadable;
+use super::content::{read_description, unreadable};
 use super::processor::StatedView;
 use super::{ImportError, Request};
 
@@ -165,7 +164,7 @@ fn timm_inputs(config: &Value) -> Option<&Value> {
 }
 
 fn read_json(file: &Path) -> Result<Value, ImportError> {
-    let bytes = fs::read(file).map_err(unreadable(file))?;
+    let bytes = read_description(file).map_err(unreadable(file))?;
     serde_json::from_slice(&bytes).map_err(|error| {
         let file = file.display();
         ImportError::Content(format!("{file} is not valid JSON: {error}; correct or remove it"))

@@ -123,15 +123,15 @@ impl ModelView {
 }
 
 /// Whether `path` names a model rather than a run of m2t: a file, a folder with weights, or a model on the hub.
-pub fn is_model(path: &Path) -> bool {
-    let file = Request::frozen(path).with_choices().map(|request| request.file);
-    // A wrong option behind a model is reported when the model is read.
-    let Ok(file) = file else { return true };
-    match fs::metadata(&file) {
+/// Fails for a name that may be either.
+pub fn is_model(path: &Path) -> Result<bool, ImportError> {
+    let file = Request::frozen(path).with_choices()?.file;
+    location::refuse_missing_run(&file)?;
+    Ok(match fs::metadata(&file) {
         Ok(found) if found.is_dir() => location::has_model(&file),
         Ok(_) => true,
-        Err(_) => !matches!(location::model_name(&file), Ok(None)),
-    }
+        Err(_) => location::model_name(&file)?.is_some(),
+    })
 }
 
 /// Reads the model that `path` names.
@@ -207,6 +207,7 @@ pub(super) fn read_at(request: &Request, location: &Location) -> Result<Pretrain
         let mapping = TensorMapping::new(&source, &recipe, &spec, request).map_err(misfit)?;
         mapping.check(&source).map_err(misfit)?;
 
+        warnings::refuse_other_scale(request, &source, &recipe)?;
         warnings = warnings::all(request, &source, &recipe);
         if !mapping.missing.is_empty() {
             let file = request.file.display();

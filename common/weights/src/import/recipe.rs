@@ -1,6 +1,5 @@
 //! Chooses the recipe of an imported run: the one that the options name, the source's own, or one with its network.
 
-use std::fs;
 use std::path::Path;
 
 use itertools::Itertools;
@@ -29,7 +28,7 @@ pub(super) fn choose(
     }
 
     if let Some(experiment) = &options.experiment {
-        let read = |path: &Path| fs::read_to_string(path);
+        let read = |path: &Path| m2t_system::read_text_at_most(path, recipe::MAX_FILE);
         let of_input = request.input.map(|kind| kind.inputs().normalisation.sets());
         let mut sets = Vec::from_iter(
             source
@@ -124,7 +123,7 @@ pub(super) fn of_sets(request: &Request, sets: &[String]) -> Result<Recipe, Impo
 }
 
 fn read_resolved(file: &Path) -> Result<Recipe, ImportError> {
-    let bytes = fs::read(file).map_err(unreadable(file))?;
+    let bytes = m2t_system::read_at_most(file, recipe::MAX_FILE).map_err(unreadable(file))?;
     let invalid = |problem: String| ImportError::InvalidRecipe {
         file: file.to_owned(),
         problem,

@@ -51,6 +51,13 @@ fn resnet(tensors: &SourceTensors, prefix: &str) -> Result<Model, String> {
                         that is a multiple of 1/8"
                 .to_owned());
         }
+        let has = |ending: &str| tensors.keys().any(|name| name.ends_with(ending));
+        if has("patch_embed.proj.weight") && !has("cls_token") {
+            return Err("it is a transformer without a class token, like I-JEPA or Swin".to_owned());
+        }
+        if has("patch_embed.projection.weight") {
+            return Err("it is a transformer with the names of mmpretrain".to_owned());
+        }
         return Err(format!(
             "there is no {prefix}conv1.weight, and the first tensors are {}",
             some_of(listed(tensors).take(3))

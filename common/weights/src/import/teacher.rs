@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use m2t_common::recipe::{Distillation, Framing, TeacherCost, TeacherFacts, TeacherView, USUAL_PIXELS};
 use m2t_data::{Cache, Index};
+use m2t_system::{OutputError, replace_file};
 use safetensors::Dtype;
 use serde::{Deserialize, Serialize};
 
@@ -21,8 +22,8 @@ use super::source::image_sets;
 use super::{ImportError, Request, continuation, named, recipe};
 use crate::features::{FeatureFile, FeaturesError, LOST};
 use crate::hub::HubSettings;
+use crate::safetensors_file;
 use crate::source_tensors::{self, SourceTensors};
-use crate::{output_path, safetensors_file};
 use m2t_common::network::family::NamedNetwork;
 use m2t_common::network::family::vit::{Vit, VitConfig};
 use m2t_common::network::graph::cost;
@@ -186,12 +187,11 @@ impl Teacher {
         }
 
         let path = folder.join(Distillation::file_of_digest(digest));
-        Ok(output_path::write_atomically(&path, |file| {
-            match self.write_to(file)? == digest {
-                true => Ok(()),
-                false => Err(io::Error::new(io::ErrorKind::InvalidData, changed)),
-            }
-        })?)
+        let written = replace_file(&path, |file| match self.write_to(file)? == digest {
+            true => Ok(()),
+            false => Err(io::Error::new(io::ErrorKind::InvalidData, changed)),
+        });
+        Ok(written.map_err(OutputError::of_write(&path))?)
     }
 
     /// Returns the digest of what was written.

@@ -8,7 +8,7 @@ use m2t_common::recipe::{EncoderStatistics, Recipe};
 use super::names::OWN_STEMS;
 use super::processor::Normalisation;
 use super::source::{ImportSource, image_sets};
-use super::{InputKind, Request, recipe};
+use super::{ImportError, InputKind, Request, recipe};
 
 /// Largest difference of two normalisations that is only rounding.
 const ROUNDING: f64 = 1e-4;
@@ -19,6 +19,8 @@ const OF_NEIGHBOURS: f64 = 0.95;
 const OF_CHANNELS: f64 = 0.9;
 /// Factor by which the estimate may be off for weights that get the right values.
 const TOLERANCE: f64 = 3.0;
+/// Only values from 0 to 255 deviate so much. Those of photographs do by about 65.
+const OF_BYTES: f64 = 25.0;
 
 /// Returns these warnings after the source's own. Call it when the tensors are known to fit the recipe.
 pub(super) fn all(request: &Request, source: &ImportSource, recipe: &Recipe) -> Vec<String> {
@@ -29,6 +31,25 @@ pub(super) fn all(request: &Request, source: &ImportSource, recipe: &Recipe) -> 
     warnings.extend(about_channels(request, source, recipe));
     warnings.extend(about_matching(source, recipe));
     warnings
+}
+
+/// Refuses weights for values from 0 to 255 if they would get an assumed normalisation. Only the user knows their order of channels.
+pub(super) fn refuse_other_scale(
+    request: &Request,
+    source: &ImportSource,
+    recipe: &Recipe,
+) -> Result<(), ImportError> {
+    let used = Normalisation::of_recipe(&recipe.augment);
+    let is_assumed =
+        source.normalisation.is_none() && is_same(used, InputKind::Imagenet.inputs().normalisation);
+    if is_assumed
+        && !request.is_random
+        && learnt_deviation(source).is_some_and(|learnt| learnt > OF_BYTES)
+        && let Some(problem) = other_scale(request, source, used)
+    {
+        return Err(ImportError::Content(problem));
+    }
+    Ok(())
 }
 
 fn about_matching(source: &ImportSource, recipe: &Recipe) -> Option<String> {

@@ -6,9 +6,10 @@
 //!   list of storage keys. For each key follow the number of elements, in eight bytes, and the elements.
 
 use std::collections::BTreeMap;
-use std::io::{self, Cursor};
+use std::io::{self, Cursor, Read, Seek};
 use std::ops::Range;
 
+use zip::read::{ArchiveOffset, Config};
 use zip::result::ZipError;
 use zip::{CompressionMethod, ZipArchive};
 
@@ -17,9 +18,9 @@ use super::problem::{Parsed, PthProblem, PthProblem::Nonsense};
 use super::write::ABOUT;
 use super::{Archive, unpickler};
 
-const ZIP: &[u8] = b"PK\x03\x04";
+pub(super) const ZIP: &[u8] = b"PK\x03\x04";
 /// Pickle of the magic number 0x1950a86a20f9469cfc6c.
-const STREAM: &[u8] = b"\x80\x02\x8a\x0a\x6c\xfc\x9c\x46\xf9\x20\x6a\xa8\x50\x19.";
+pub(super) const STREAM: &[u8] = b"\x80\x02\x8a\x0a\x6c\xfc\x9c\x46\xf9\x20\x6a\xa8\x50\x19.";
 /// The last version of the stream that PyTorch wrote.
 const STREAM_VERSION: i64 = 1001;
 const PICKLE: &[u8] = b"\x80";
@@ -45,9 +46,18 @@ impl From<ZipError> for PthProblem {
     }
 }
 
+/// Opens a zip that begins with its first record. The crate's search for another beginning overlooks the 76 bytes of zip64 records that
+/// PyTorch always writes, and so misreads a directory whose first entry has that length.
+pub(crate) fn open_zip<R: Read + Seek>(reader: R) -> Result<ZipArchive<R>, ZipError> {
+    let config = Config {
+        archive_offset: ArchiveOffset::Known(0),
+    };
+    ZipArchive::with_config(config, reader)
+}
+
 fn zip(bytes: Vec<u8>) -> Parsed<Archive> {
     let missing = |what: &str| PthProblem::NoRecord(what.to_owned());
-    let mut archive = ZipArchive::new(Cursor::new(bytes.as_slice()))?;
+    let mut archive = open_zip(Cursor::new(bytes.as_slice()))?;
     let numbers: BTreeMap<String, usize> = (0..archive.len())
         .filter_map(|i| Some((archive.name_for_index(i)?.ok()?.into_owned(), i)))
         .collect();

@@ -236,3 +236,20 @@ fn zip(records: &[(&str, &[u8])]) -> Vec<u8> {
     }
     zip.finish().unwrap().into_inner()
 }
+
+/// The first entry of its directory is as long as the zip64 records that PyTorch puts after the last.
+#[test]
+fn reads_a_file_whose_stem_has_21_characters() {
+    let mut file = Cursor::new(Vec::new());
+    write(&mut file, "checkpoint_epoch_1000", &tensors(), "{}").unwrap();
+    let mut bytes = file.into_inner();
+
+    let end = bytes.len() - 22;
+    let zip64 = [&b"PK\x06\x06"[..], &[0; 52], b"PK\x06\x07", &[0; 16]].concat();
+    bytes.splice(end..end, zip64);
+    assert!(
+        zip::ZipArchive::new(Cursor::new(&bytes)).is_err(),
+        "the crate needs no help any more"
+    );
+    assert!(read(&Archive::parse(bytes).unwrap()) == tensors());
+}

@@ -29,6 +29,8 @@ pub struct Choice {
     /// `None` for the pixels themselves. A random encoder must then be [calibrated](Encoder::calibrate).
     pub side: Option<EncoderKind>,
     pub has_projector: bool,
+    /// Whether a run whose encoder has failed is refused. Commands that only measure it take any.
+    pub must_be_healthy: bool,
     pub pixels: Option<u32>,
     /// That decode. By default those of the run's devices, or for a model all cores.
     pub threads: Option<u32>,
@@ -59,6 +61,7 @@ impl Default for Choice {
             best: false,
             side: Some(EncoderKind::Teacher),
             has_projector: false,
+            must_be_healthy: false,
             pixels: None,
             threads: None,
             device: Device::Cpu,
@@ -69,7 +72,7 @@ impl Default for Choice {
 impl Encoder {
     /// Opens whatever the command line names. Warns of an encoder that is not healthy, and of what m2t assumes of a model.
     pub fn open(source: &Path, choice: Choice) -> anyhow::Result<Opened> {
-        if pretrained::is_model(source) {
+        if pretrained::is_model(source)? {
             return Self::open_model(source, choice);
         }
 
@@ -90,6 +93,9 @@ impl Encoder {
             snapshot,
             defect,
         } = health::open(&folder, side)?;
+        if let Some(defect) = defect.as_ref().filter(|_| choice.must_be_healthy) {
+            defect.refuse_as_result(run, &folder)?;
+        }
 
         let recipe = &manifest.recipe;
         let shown = folder.display();

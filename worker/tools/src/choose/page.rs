@@ -1,20 +1,17 @@
 //! The page on which a person labels the chosen images. It is one file, and needs no server.
 
-use std::fs;
 use std::io::Write;
 use std::path::Path;
 
-use anyhow::ensure;
 use m2t_common::recipe::sampler::Sample;
 use m2t_data::decode::DecodeRules;
 use m2t_data::labels::{Draw, FORMULA_SIGNS};
 use m2t_data::loader::whole_pictures;
 use m2t_data::{Index, thumbnail};
-use m2t_weights::output_path;
+use m2t_system::OutputKind;
 use serde_json::json;
 
-/// Marks a page that `m2t choose` may replace. Labels live in the browser, and never in the file.
-const GENERATOR: &str = r#"<meta name="generator" content="m2t choose">"#;
+pub(super) const OUTPUT: OutputKind = OutputKind("a page for labelling");
 /// The longer side of a picture.
 const PIXELS: u32 = 448;
 /// So many whole images are in memory at a time.
@@ -26,18 +23,6 @@ pub(super) struct Content<'a> {
     /// Those of the labels so far, in the order of their number keys.
     pub(super) classes: &'a [&'a str],
     pub(super) table: &'a Path,
-}
-
-pub(super) fn check_writable(to: &Path) -> anyhow::Result<()> {
-    output_path::check_writable(to)?;
-
-    let present = m2t_run_files::if_found(fs::read(to))?.unwrap_or_default();
-    ensure!(
-        present.is_empty() || String::from_utf8_lossy(&present).contains(GENERATOR),
-        "{} exists and was not written by m2t choose; name another file with --page, or remove it",
-        to.display()
-    );
-    Ok(())
 }
 
 impl Content<'_> {
@@ -70,13 +55,10 @@ impl Content<'_> {
             "formulaSigns": FORMULA_SIGNS,
         });
         let page = include_str!("page.html")
-            .replace("{{generator}}", GENERATOR)
             .replace("{{script}}", include_str!("page.js"))
             // No name can end the element.
             .replace("{{data}}", &data.to_string().replace('<', r"\u003c"));
-        Ok(output_path::write_atomically(to, |file| {
-            file.write_all(page.as_bytes())
-        })?)
+        Ok(OUTPUT.write(to, |file| file.write_all(page.as_bytes()))?)
     }
 
     /// Returns the name under which the browser keeps an image's label. It is the same on every page, so that a new page

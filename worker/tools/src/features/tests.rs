@@ -219,7 +219,8 @@ fn images_that_cannot_be_decoded_have_no_row_and_are_counted() {
 fn what_cannot_be_done_is_said_and_an_older_file_stays() {
     let (folder, _) = stage();
     let path = |name: &str| folder.path().join(name);
-    fs::write(path("a.npy"), "old").unwrap();
+    write(&question(&folder, "a.npy", ExportEncoder::Student)).unwrap();
+    let old = fs::read(path("a.npy")).unwrap();
     for (to, words) in [
         ("a.csv", "end it in .safetensors or .npy"),
         ("missing/a.npy", "make it first"),
@@ -237,7 +238,7 @@ fn what_cannot_be_done_is_said_and_an_older_file_stays() {
         ..question(&folder, "a.npy", ExportEncoder::Teacher)
     };
     assert!(format!("{:#}", write(&none).unwrap_err()).contains("no image in"));
-    assert_eq!(fs::read_to_string(path("a.npy")).unwrap(), "old");
+    assert!(fs::read(path("a.npy")).unwrap() == old);
     let nothing = FeaturesOptions {
         run: path("nowhere"),
         ..question(&folder, "b.npy", ExportEncoder::Teacher)

@@ -52,6 +52,7 @@ fn is_permanent(kind: ErrorKind) -> bool {
             | ErrorKind::NotADirectory
             | ErrorKind::IsADirectory
             | ErrorKind::InvalidData
+            | ErrorKind::FileTooLarge
             | ErrorKind::UnexpectedEof
     )
 }

@@ -163,6 +163,9 @@ impl TimmVit {
             self.size.is_none() && Self::is_dinov2(&tensors) && !tensors.contains_key("register_tokens");
         tensors.retain(|name, _| !UNUSED.iter().any(|unused| name.starts_with(unused)));
 
+        if tensors.contains_key("fc_norm.weight") {
+            return Err("it has fc_norm, so it averages its patches like a fine-tuned MAE, but m2t takes the class token".to_owned());
+        }
         let width = tensors.get("cls_token").ok_or("it has no cls_token")?.side(2);
         let n_heads = self.n_heads(width, heads)?;
 

@@ -35,6 +35,13 @@ impl ImportSource {
             )));
         }
 
+        if self.is_for_cifar_of_solo_learn(request, &outside) {
+            return Err(request.refuse_network(
+                "has a ResNet for CIFAR of solo-learn, which pads its first convolution by 2 where m2t pads by 1",
+                "save the module with m2t_backbone.save, or its own state dict if it does pad by 1",
+            ));
+        }
+
         if prefix != given {
             self.beside.extend(source_tensors::listed(&outside));
         } else if !outside.is_empty() {
@@ -53,6 +60,19 @@ impl ImportSource {
                 .push(format!("other encoders of the file are selected by: {others}"));
         }
         Ok(())
+    }
+
+    /// No tensor shows a padding. solo-learn puts an online classifier and a projector `outside` of each encoder, and its arguments
+    /// beside the file.
+    fn is_for_cifar_of_solo_learn(&self, request: &Request, outside: &SourceTensors) -> bool {
+        let has_small_stem = self
+            .tensors
+            .get("conv1.weight")
+            .is_some_and(|first| first.shape.ends_with(&[3, 3, 3]));
+        let has_projector = outside.keys().any(|name| name.starts_with("projector."));
+        has_small_stem
+            && outside.contains_key("classifier.weight")
+            && (has_projector || request.file.with_file_name("args.json").exists())
     }
 
     pub(super) fn keep_teachers_encoder(&mut self) {

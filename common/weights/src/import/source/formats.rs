@@ -37,6 +37,9 @@ impl ImportSource {
             snapshot,
             defect,
         } = health::open(folder, EncoderKind::Teacher)?;
+        if let Some(defect) = &defect {
+            defect.refuse_as_result(&request.file, folder)?;
+        }
         self.defect = defect;
         if manifest.recipe.training.linear.is_some() {
             return Err(

@@ -211,3 +211,78 @@ fn takes_both_published_networks_or_only_the_teachers_encoder() {
     run.assert_encoder(&of_encoder);
     assert_ne!(run.state.tensors["teacher.fc.0.bias"], teacher["fc.0.bias"]);
 }
+
+#[test]
+fn refuses_the_wider_padding_of_solo_learn_and_no_other_small_stem() {
+    let folder = Folder::new();
+    let small = encoder_of(&narrow(&["stem=small"]), 1);
+    let head = numbered([("weight".to_owned(), vec![2, 16])], 1);
+    let of_solo_learn = |encoder| {
+        safetensors(&under(&[
+            ("backbone.", encoder),
+            ("classifier.", &head),
+            ("projector.0.", &head),
+        ]))
+    };
+
+    assert_refused(
+        &folder.write("cifar", of_solo_learn(&small)),
+        &[],
+        "pads its first convolution by 2",
+    );
+    let usual = encoder(1);
+    imported(&folder.write("imagenet", of_solo_learn(&usual)), &[]).assert_encoder(&usual);
+    let own = under(&[("backbone.", &small), ("classifier.", &head)]);
+    imported(&folder.write("own", safetensors(&own)), &[]).assert_encoder(&small);
+}
+
+#[test]
+fn the_refusal_of_another_transformer_names_its_cause() {
+    let folder = Folder::new();
+    for (names, cause) in [
+        (
+            "module.patch_embed.proj.weight module.pos_embed",
+            "without a class token",
+        ),
+        (
+            "backbone.patch_embed.projection.weight backbone.cls_token",
+            "mmpretrain",
+        ),
+        (
+            "patch_embed.proj.weight cls_token fc_norm.weight",
+            "fine-tuned MAE",
+        ),
+    ] {
+        let tensors = numbered(names.split(' ').map(|name| (name.to_owned(), vec![1, 1, 64])), 1);
+        assert_refused(&folder.write("file", flat_pth(&tensors, "{}")), &[], cause);
+    }
+}
+
+#[test]
+fn refuses_files_beyond_their_limits_without_reading_them() {
+    let folder = Folder::new();
+    let many = numbered((0..=100_000).map(|number| (number.to_string(), vec![0])), 1);
+    assert_refused(
+        &folder.write("many", safetensors(&many)),
+        &[],
+        "the limit is 100000",
+    );
+
+    folder.write("model/model.safetensors", safetensors(&encoder(1)));
+    for (source, name, beginning, words) in [
+        ("large.pth", "large.pth", "PK\x03\x04", "limit of 32.0 GiB"),
+        (
+            "film.pth",
+            "film.pth",
+            "RIFF",
+            "is neither a file of torch.save nor safetensors",
+        ),
+        ("model", "model/config.json", "{", "limit of 16.0 MiB"),
+    ] {
+        let file = std::fs::File::options()
+            .write(true)
+            .open(folder.write(name, beginning));
+        file.unwrap().set_len(33 << 30).unwrap();
+        assert_refused(&folder.path(source), &[], words);
+    }
+}

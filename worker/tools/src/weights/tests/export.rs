@@ -128,7 +128,7 @@ fn the_encoder_alone_goes_out_and_says_where_it_is_from() {
         ("side", "teacher"),
         ("names", "torchvision"),
         ("step", "7"),
-        ("recipe", "small"),
+        ("recipe", "custom"),
         ("recipe_digest", &recipe.digest().0),
         ("pixels", "32"),
         ("mean", "[0.485, 0.456, 0.406]"),
@@ -200,7 +200,7 @@ fn an_older_file_is_replaced_and_nothing_else_is() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
     let file = path("encoder.safetensors");
-    fs::write(&file, "old").unwrap();
+    export(&order(output.path(), &file, ExportEncoder::Student)).unwrap();
     export(&order(output.path(), &file, ExportEncoder::Teacher)).unwrap();
     assert_eq!(read(&file).0.len(), 120);
     let left: Vec<_> = fs::read_dir(folder.path())
@@ -214,7 +214,7 @@ fn an_older_file_is_replaced_and_nothing_else_is() {
     let checkpoint = output.path().join("checkpoints/step-000000007");
     for (to, words) in [
         (path("missing/encoder.safetensors"), "make it first"),
-        (path("folder"), "not a regular file"),
+        (path("folder"), "is a folder"),
         (path("link"), "not a regular file"),
         (path(".."), "is not a file name"),
         (PathBuf::new(), "is not a file name"),
@@ -232,7 +232,8 @@ fn what_is_no_sound_checkpoint_is_refused_and_the_older_file_stays() {
     let (output, _) = run(&recipe(""));
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("encoder.safetensors");
-    fs::write(&file, "old").unwrap();
+    export(&order(output.path(), &file, ExportEncoder::Student)).unwrap();
+    let old = fs::read(&file).unwrap();
     for nothing in [folder.path(), Path::new("/nowhere")] {
         let refused = export(&order(nothing, &file, ExportEncoder::Teacher)).unwrap_err();
         assert!(
@@ -248,7 +249,7 @@ fn what_is_no_sound_checkpoint_is_refused_and_the_older_file_stays() {
         format!("{refused:#}").contains("step-000000007 is not a valid checkpoint"),
         "{refused}"
     );
-    assert_eq!(fs::read_to_string(&file).unwrap(), "old");
+    assert!(fs::read(&file).unwrap() == old);
 }
 
 fn read_pth(file: &Path) -> BTreeMap<String, NamedBytes> {
@@ -355,6 +356,11 @@ fn the_card_tells_what_the_file_is_and_what_the_run_said_of_it() {
     };
     let evaluations = format!("{}\nnonsense\n{}\n", evaluation(3, 0.25), evaluation(7, 0.5));
     fs::write(output.path().join("evaluations.jsonl"), evaluations).unwrap();
+    fs::write(
+        output.path().join("recipe.json"),
+        serde_json::to_vec(&recipe("")).unwrap(),
+    )
+    .unwrap();
     export(&order_all(output.path(), &file)).unwrap();
     let text = fs::read_to_string(&card).unwrap();
     let digest = state.snapshot(WORLD, &SingleDevice::default()).unwrap().digest();
@@ -362,7 +368,7 @@ fn the_card_tells_what_the_file_is_and_what_the_run_said_of_it() {
         "# state.pth.tar",
         "torch.load(\"state.pth.tar\", weights_only=True)",
         "| loss | 7 | 3.250000 |",
-        "| teacher, knn, top-1 | 7 | 50.00 % of 372 images |",
+        "| teacher, knn, top-1 | 7 | 50.00 % of 372 images (",
         "| step | 7 of 9 steps |",
         "| epochs | 0.58, of 12 steps each |",
         "| batch | 8 images: 2 ranks of 4 |",

@@ -186,7 +186,7 @@ fn a_whole_state_comes_back_with_its_recipe_step_and_size_of_the_data_set() {
             assert!(imported.checkpoint.ends_with("step-000000007"), "{imported:?}");
             let (manifest, after) = checkpoint::read(&imported.checkpoint).unwrap();
             assert_eq!((after.digest(), manifest.n_samples), (before.digest(), 100));
-            assert_eq!(manifest.recipe, recipe);
+            assert_eq!(manifest.recipe, recipe.public());
             let said = imported.summary.join("\n");
             assert!(
                 said.contains("with the recipe of the exported run") && said.contains("from step 7"),
@@ -504,7 +504,7 @@ fn a_card_says_from_which_file_the_weights_were_imported() {
     };
     export(&card).unwrap();
     let text = fs::read_to_string(folder.path().join("out.md")).unwrap();
-    let said = format!("from imported weights: an encoder alone, from `saved.pth` (BLAKE3 `{digest}`)");
+    let said = format!("from imported weights: an encoder alone, from a local file (BLAKE3 `{digest}`)");
     assert!(
         text.contains(&said) && !text.contains("pretrained without labels"),
         "{text}"

@@ -147,6 +147,8 @@ impl StatisticsChange {
                 let pooled = |view| pooled(sums, &(counts(view, slice.weight()) * world), statistics);
                 let views = Vec::from_iter(views.iter().map(pooled));
                 blend(statistics, &views, *weight);
+                // The sums of a constant channel may cancel to less than zero.
+                let _ = statistics.var.clamp_min_(0.0);
             }
         }
     }
