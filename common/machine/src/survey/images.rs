@@ -61,10 +61,12 @@ impl Images {
             self.find_annotations(recipe)?;
         }
 
-        // A new run is refused for the same images whatever its recipe is.
+        // The loader ends a run whose images do not decode, and names them.
         let mut has_strips = false;
         if !self.index.is_bound() {
-            has_strips = self.typical_sizes(recipe)?.has_strips;
+            let sizes =
+                survey::typical_sizes(&self.index, DecodeRules::of(recipe)).map_err(UsageError::of)?;
+            has_strips = sizes.is_some_and(|sizes| sizes.has_strips);
             find_masks(&self.index, recipe)?;
         }
 
