@@ -1,4 +1,4 @@
-"""Gives m2t one set of labelled images in the forms in which people have ImageNet, and checks the classes that come out.
+"""Gives m2t one set of labelled images in the forms in which people have ImageNet, and checks the resulting classes.
 
 Works in the current folder, which has tiny.toml; see tests/commands/python.rs. The argument names the check.
 """
@@ -19,7 +19,7 @@ from PIL import Image
 from safetensors.torch import load_file, save_file
 
 CLASSES = [f"n0{1440000 + 1000 * number}" for number in range(12)]
-WORDS = "tench springer player saw church horn truck pump ball parachute shoe shirt".split()
+WORDS = ["tench", "springer", "player", "saw", "church", "horn", "truck", "pump", "ball", "parachute", "shoe", "shirt"]
 HERE = "-d cpu:1 --listen 127.0.0.1:0 --set threads_per_device=1"
 
 
@@ -161,7 +161,8 @@ def patches():
     logits = model(images).detach()
 
     session = onnxruntime.InferenceSession(m2t.Run("head").export("head.onnx"))
-    torch.testing.assert_close(torch.from_numpy(session.run(None, {"images": images.numpy()})[0]), logits, atol=1e-2, rtol=0)
+    [of_onnx] = session.run(None, {"images": images.numpy()})
+    torch.testing.assert_close(torch.from_numpy(of_onnx), logits, atol=1e-2, rtol=0)
     expected = [CLASSES[number] for number in logits.argmax(1)]
     for source in "head", "head.safetensors":
         run(f"m2t predict {source} set/val --to {source}.csv")

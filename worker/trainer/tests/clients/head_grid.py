@@ -1,4 +1,4 @@
-"""Trains the heads of the preset linear_grid with PyTorch's own layers, and compares their logits with the trainer's."""
+"""Trains the heads of linear_grid with PyTorch's own layers, and compares their logits with the trainer's."""
 
 import math
 import sys
