@@ -51,8 +51,11 @@ fn a_run_is_extended_and_continued_with_its_loss() {
     );
 
     fixture.run(&format!("{train} --extend --epochs 10 --output first"), 0);
+    // The features of this random ViT count as collapsed, so its checkpoint must be named.
+    let last = fixture.run("m2t checkpoint path first", 0);
+    let last = last.trim();
     fixture.run(
-        &format!("{train} --init first#continue --epochs 1 --output second"),
+        &format!("{train} --init {last}#continue --epochs 1 --output second"),
         0,
     );
     let [first, second] = ["first", "second"].map(|run| losses(&fixture, run));
@@ -60,7 +63,7 @@ fn a_run_is_extended_and_continued_with_its_loss() {
     assert!(second[0] < first[0] - 0.3, "{first:?} {second:?}");
 
     fixture.run(
-        &format!("{train} --init first#continue --set distill.patch_share=0 --epochs 1 --output third"),
+        &format!("{train} --init {last}#continue --set distill.patch_share=0 --epochs 1 --output third"),
         0,
     );
     assert!(!newest(&fixture, "third").recipe.has_patch_loss());
