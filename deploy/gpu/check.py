@@ -183,8 +183,10 @@ class Check:
             return [json.loads(line)["loss"] for line in (self.folder / name / "metrics.jsonl").read_text().splitlines()]
 
         losses("teacher")
-        self.output(self.start("m2t", "features", "teacher", "--data", "data/train", "--to", "rows.npy", "--gpu", self.given.uuid))
-        of_network, of_file = losses("network", "--distill", "teacher"), losses("file", "--distill", "rows.npy")
+        # A checkpoint that is named is taken with any features.
+        teacher = "teacher/checkpoints/step-000000002"
+        self.output(self.start("m2t", "features", teacher, "--data", "data/train", "--to", "rows.npy", "--gpu", self.given.uuid))
+        of_network, of_file = losses("network", "--distill", teacher), losses("file", "--distill", "rows.npy")
         if abs(of_network[0] - of_file[0]) > TOLERANCE * of_file[0]:
             raise Failed(f"the first loss is {of_network[0]} with the teacher, and {of_file[0]} with its features")
         return {"losses": of_network, "losses_with_features": of_file}

@@ -85,7 +85,7 @@ fn distillation_and_linear_evaluation_wait_once_per_step() {
         &machine.data,
         &format!("-d cpu:1 --world 1 --set steps=1 {NARROW}"),
     ));
-    let run = source.output("run");
+    let run = source.output("run/checkpoints/step-000000001");
     let gpus = machine.gpus("a").dry();
 
     let options = format!("{NARROW} {ONE_GPU} --distill {}", run.display());
@@ -267,7 +267,7 @@ fn deterministic_runs_pass_in_the_strict_mode_of_pytorch() {
     let train = |options: &str| gpus.train("other", &machine.data, &format!("{usual} {options}"));
     for mut command in Variants::asked_for().one_of([
         train(&format!("{SMALL} --set loss=infonce_student --set optimizer=adamw --set augment_on=device --set dtype=float16")),
-        train("--set arch=mobilenet_v3_small --set hidden_dim=32 --set dtype=bfloat16 --distill outputs/run"),
+        train("--set arch=mobilenet_v3_small --set hidden_dim=32 --set dtype=bfloat16 --distill outputs/run/checkpoints/step-000000001"),
         gpus.evaluate(&gpus.output("run"), usual),
     ]) {
         assert!(gpus.count(&mut command).kernels > 0);
