@@ -243,7 +243,8 @@ fn find(name: &str, run: &RunRequest) -> Result<ResolvedRecipe, UsageError> {
         resolved.refuse_idle_keys().map_err(UsageError::of)?;
         return Ok(resolved);
     }
-    decide_without_images(run, named(name, run)?, &stored_run(run)?)
+    let run = named(name, run);
+    decide_without_images(&run, run.base()?, &stored_run(&run)?)
 }
 
 /// Like [`find`], without weights and teacher, and without refusing keys that have no effect.
@@ -255,17 +256,17 @@ fn as_written(name: &str, run: &RunRequest) -> Result<ResolvedRecipe, UsageError
     } else if name == automatic::NAME {
         return decide_without_images(run, Base::Automatic, &nothing);
     } else {
-        decide(&run.keys_on(named(name, run)?, &nothing)?, &Facts::default())
+        let run = named(name, run);
+        decide(&run.keys_on(run.base()?, &nothing)?, &Facts::default())
     };
     resolved.map_err(|error| usage!("{error}"))
 }
 
-fn named(name: &str, run: &RunRequest) -> Result<Base, UsageError> {
-    let named = RunRequest {
+fn named(name: &str, run: &RunRequest) -> RunRequest {
+    RunRequest {
         experiment: Some(name.to_owned()),
         ..run.clone()
-    };
-    named.base()
+    }
 }
 
 fn read(path: &Path) -> std::io::Result<String> {

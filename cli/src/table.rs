@@ -20,13 +20,14 @@ const SHOWN_EVENTS: usize = 8;
 const SHOWN_SLOW_DEVICES: usize = 4;
 const BAR: usize = 30;
 /// The rows that a small screen shows below the machines.
-const DETAILS: [&str; 12] = [
+const DETAILS: [&str; 13] = [
     "world",
     "step",
     "learning rate",
     "goodput",
     "checkpoint",
     "verified",
+    "terms",
     "features",
     "result",
     "baseline",
@@ -150,11 +151,14 @@ fn facts(status: &Status) -> Vec<(&'static str, String)> {
     for lines in [&status.evaluations[..]].into_iter().chain(others) {
         rows.extend(evaluation(lines).map(|text| ("evaluation", text)));
     }
-    let mut features = status
-        .measures
-        .iter()
-        .map(|(name, value)| quality::describe_measure(name, *value));
-    rows.push(("features", features.join(", ")));
+    for (row, is_of_loss) in [("terms", true), ("features", false)] {
+        let all = status.measures.iter();
+        let own = all.filter(|(name, _)| quality::is_of_loss(name) == is_of_loss);
+        let mut texts = own.map(|(name, value)| {
+            quality::describe_measure(name.strip_prefix(quality::LOSS_PREFIX).unwrap_or(name), *value)
+        });
+        rows.push((row, texts.join(", ")));
+    }
     rows.extend(comparison(status));
 
     for verdict in &status.verdicts {

@@ -35,6 +35,14 @@ pub fn teacher_neighbours_at(pixels: u32) -> String {
     format!("{TEACHER_NEIGHBOURS}_at_{pixels}")
 }
 
+/// Begins the names of the parts of a loss: its terms, and its kinds of views. Every step has them.
+pub const LOSS_PREFIX: &str = "loss_";
+
+/// Whether a measure is a part of the loss, and so says nothing about the features.
+pub fn is_of_loss(name: &str) -> bool {
+    name.starts_with(LOSS_PREFIX)
+}
+
 /// Whether a measure has a course that is worth showing. The others only serve a verdict.
 pub fn is_shown(name: &str) -> bool {
     let is_hidden = name.starts_with(TEACHER_NEIGHBOURS) || [UNCALIBRATED_RANK, NOT_FINITE].contains(&name);

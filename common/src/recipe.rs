@@ -35,6 +35,7 @@ mod images;
 mod judging_cost;
 mod layers;
 mod linear_head;
+mod loss_function;
 mod method;
 mod origin;
 mod public;
@@ -71,6 +72,7 @@ pub use facts::Facts;
 pub use images::{Auto, Bands, ImageRules, RangeSetting, ValueRange, ValueRanges};
 pub use layers::MAX_FILE;
 pub use linear_head::{GridHead, LinearHead};
+pub use loss_function::{LossArgument, LossFunction, LossNode};
 pub use method::{Loss, Method, TeacherNormKind};
 pub use origin::WeightsOrigin;
 pub use origin::{InitialBlocks, InitialFilters};
@@ -236,6 +238,9 @@ pub struct Training {
     pub projector_lr_share: f64,
     /// What the student minimises.
     pub loss: Loss,
+    /// The text of a [`LossFunction`], or nothing.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub loss_function: String,
     /// τ, by which InfoNCE divides the cosines.
     pub temperature: f64,
     /// The student's optimizer.
@@ -406,8 +411,8 @@ impl Recipe {
     pub fn result_name(&self) -> &'static str {
         match self.method() {
             Method::Distillation => "distilled encoder",
-            Method::StudentContrast => "encoder",
-            Method::Momentum2Teacher | Method::Byol | Method::TeacherContrast => "teacher",
+            method if method.has_momentum_teacher() => "teacher",
+            _ => "encoder",
         }
     }
 

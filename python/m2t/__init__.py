@@ -12,6 +12,7 @@ from importlib import metadata
 from ._errors import Error, InputError, Stopped
 from ._features import embed
 from ._images import image_options, is_image, load_image
+from ._loss import save_loss
 from ._predictions import Predictions, choose, predict
 from ._preprocessing import Preprocessing
 from ._probe import probe
@@ -42,6 +43,7 @@ __all__ = [
     "read_metrics",
     "report",
     "save_features",
+    "save_loss",
     "train",
 ]
 

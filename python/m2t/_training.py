@@ -9,9 +9,9 @@ import tempfile
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
-from . import _advice, _programs, _teacher
+from . import _advice, _loss, _programs, _teacher
 from ._errors import Error, InputError, Stopped
 from ._process import TrainProcess
 from ._programs import AnyPath
@@ -39,6 +39,8 @@ def train(
     std: Sequence[float] | None = None,
     distill: AnyPath | Callable[..., Any] | None = None,
     preprocess: Callable[..., Any] | None = None,
+    loss: AnyPath | Callable[..., Any] | None = None,
+    targets: Literal["teacher", "student"] | None = None,
     output: AnyPath | None = None,
     experiment: AnyPath | None = None,
     epochs: int | None = None,
@@ -67,6 +69,9 @@ def train(
     `features`, `feature_map`, `mean` and `std`. With `random_weights`, m2t chooses a recipe for training from scratch.
 
     `distill` may also be a model of any library, with `preprocess`; see `save_features`.
+
+    `loss` is a PyTorch function, or a file of `save_loss`. Its `target` comes from the momentum teacher, or with
+    `targets="student"` from the student's own other view. A recipe with `loss = "infonce_student"` has the latter.
 
     The run's warnings are warnings of Python, but never become errors.
     Without `progress`, nothing else is shown. Without `wait`, the call
@@ -114,6 +119,7 @@ def train(
         words = [*_programs.sets({"augment": of_module}), *words]
 
     files = _TemporaryFiles()
+    words = [*_loss_options(loss, targets, set or {}, files), *words]
     models: dict[str, Any] = {"init": init, "distill": distill}
     if module is not None:
         from . import _backbone
@@ -141,12 +147,24 @@ def train(
     return run.wait() if wait else run
 
 
+def _loss_options(
+    loss: AnyPath | Callable[..., Any] | None, targets: str | None, keys: Mapping[str, Any], files: _TemporaryFiles
+) -> list[str]:
+    methods = {None: {}, "teacher": {"loss": "function"}, "student": {"loss": "function_student"}}
+    if targets not in methods or (targets and loss is None):
+        raise InputError('targets is "teacher" or "student", and needs a loss')
+    if callable(loss):
+        widths = {"low_dim": keys["low_dim"]} if "low_dim" in keys else {}
+        loss = _loss.save_loss(loss, files.folder() / f"{_loss.name_of(loss)}.loss", **widths)
+    return [] if loss is None else _programs.sets({"loss_function": loss, **methods[targets]})
+
+
 def _output_of(command: Sequence[str]) -> Path:
     return Path(_programs.call(["train", "--print-output", *command]).splitlines()[-1])
 
 
 class _TemporaryFiles:
-    """Holds the files that stand for a module or a teacher. The run keeps copies of them."""
+    """Holds the files that stand for a module, a teacher or a loss. The run keeps copies of them."""
 
     def __init__(self) -> None:
         self._removals: list[Callable[[], object]] = []

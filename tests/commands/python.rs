@@ -129,6 +129,13 @@ fn the_same_call_resumes_a_run_after_any_event() {
 }
 
 #[test]
+fn a_function_is_a_loss_that_the_run_owns_and_logs() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    client(&fixture, "own_loss.py", &[]);
+}
+
+#[test]
 fn a_step_of_a_distillation_in_float64_is_that_of_pytorch() {
     client(&CommandFixture::new(), "distill.py", &[]);
 }

@@ -12,6 +12,7 @@ mod gpu_counts;
 mod gpu_faults;
 mod libraries;
 mod more_views;
+mod own_loss;
 mod regroup;
 mod survival;
 mod transformers;

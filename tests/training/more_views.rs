@@ -28,30 +28,34 @@ fn three_devices_with_a_killed_machine_end_with_the_bits_of_one() {
         format!("{RESNET}loss = \"infonce_student\"\naugment_on = \"device\""),
     ]) {
         let experiment = experiment(&format!("{keys}\nsteps = 12")) + "verify_every = 2\n";
-        let calm = machine.finished(4, &experiment, "cpu:1");
-
-        let mut cluster = Cluster::new(ClusterSettings {
-            world: 4,
-            min_devices: None,
-            experiment,
-            data: Some(machine.data.clone()),
-            trainer: Binaries::get().path("m2t-trainer"),
-            log: None,
-        });
-        cluster.coordinator_options = vec!["--start-devices=3".to_owned()];
-        cluster.start_coordinator();
-        cluster.start_daemon("a", "cpu:2");
-        cluster.start_daemon("b", "cpu:1");
-        cluster.wait_for_step(3);
-        cluster.daemon("b").signal(Signal::KILL);
-        cluster.daemon("b").wait();
-        cluster.forget_daemon("b");
-        cluster.expect_exit(0);
-
-        assert_nothing_lost(&cluster);
-        assert_verified(&cluster.output());
-        assert_eq!(course(&cluster), course(&calm), "{keys}");
+        assert_failure_changes_no_bit(&machine, experiment);
     }
+}
+
+pub(crate) fn assert_failure_changes_no_bit(machine: &Machine, experiment: String) {
+    let calm = machine.finished(4, &experiment, "cpu:1");
+
+    let mut cluster = Cluster::new(ClusterSettings {
+        world: 4,
+        min_devices: None,
+        experiment,
+        data: Some(machine.data.clone()),
+        trainer: Binaries::get().path("m2t-trainer"),
+        log: None,
+    });
+    cluster.coordinator_options = vec!["--start-devices=3".to_owned()];
+    cluster.start_coordinator();
+    cluster.start_daemon("a", "cpu:2");
+    cluster.start_daemon("b", "cpu:1");
+    cluster.wait_for_step(3);
+    cluster.daemon("b").signal(Signal::KILL);
+    cluster.daemon("b").wait();
+    cluster.forget_daemon("b");
+    cluster.expect_exit(0);
+
+    assert_nothing_lost(&cluster);
+    assert_verified(&cluster.output());
+    assert_eq!(course(&cluster), course(&calm));
 }
 
 #[test]

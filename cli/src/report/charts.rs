@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use itertools::Itertools;
 use m2t_common::quality::evaluation::Method;
+use m2t_common::quality::is_of_loss;
 use m2t_common::recipe::Loss;
 use m2t_common::{Recipe, Step};
 use m2t_run_files::charts::LIST;
@@ -83,8 +84,8 @@ pub(super) fn of(runs: &[RunReport], medium: Medium) -> Vec<Chart> {
     let measures = names.into_iter().map(|name| Chart {
         name: name.clone(),
         title: name.replace('_', " "),
-        has_dots: true,
-        floor: Some(0.0),
+        has_dots: !is_of_loss(name),
+        floor: (!is_of_loss(name)).then_some(0.0),
         lines: runs.iter().map(|run| measure(run, name)).collect(),
         ..Chart::default()
     });
@@ -146,6 +147,7 @@ fn loss_name(recipe: &Recipe) -> String {
 
     let kind = match training.loss {
         Loss::Distance => return "distance to the teacher".to_owned(),
+        Loss::Function | Loss::FunctionStudent => return training.loss_label(),
         Loss::Infonce => "InfoNCE with a teacher",
         Loss::InfonceStudent => "InfoNCE",
     };

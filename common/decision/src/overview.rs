@@ -179,6 +179,7 @@ pub fn module_rows(recipe: &Recipe) -> Vec<Row> {
 fn method(resolved: &ResolvedRecipe) -> String {
     let recipe = &resolved.recipe;
     match recipe.training.loss {
+        loss if loss.is_function() => format!("{}: {}", recipe.method(), recipe.training.loss_label()),
         loss if (loss == Loss::Distance || recipe.origin() == WeightsOrigin::EarlierRun)
             && let Some(choice) = resolved.chosen().find(|choice| choice.key == "loss") =>
         {
@@ -492,7 +493,7 @@ fn outlook(situation: &Situation, recipe: &Recipe, plan: &TrainingPlan) -> Optio
             "expect a worse encoder than the weights, which are made for {weights_pixels} pixels; --set pixels={suited} \
              keeps their accuracy"
         ))
-    } else if recipe.training.loss != Loss::Distance && recipe.training.distill.is_none() {
+    } else if recipe.training.loss.is_contrastive() {
         Some(
             "the contrastive loss can make pretrained weights much better, but also much worse, as on everyday photographs; \
              check the result on some labelled images"

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use clap::{Arg, value_parser};
 use m2t_bucket::data_paths;
 use m2t_common::recipe::presets::{self, USUAL_DATA};
-use m2t_common::recipe::{Base, EvaluationMode, Facts, Request, automatic, decide};
+use m2t_common::recipe::{Base, EvaluationMode, Facts, Request, ValueOrigin, automatic, decide};
 use m2t_common::{UsageError, refuse, usage};
 use m2t_program::annotations::AnnotationArgs;
 use m2t_program::time::TimeBudget;
@@ -160,10 +160,22 @@ impl RunRequest {
                 .to_string();
         }
 
+        let mut set = self.set.clone();
+        let of_sets = Request {
+            base: Base::Automatic,
+            sets: self.set.clone(),
+            world: None,
+        };
+        if let Some((file, _)) = of_sets.loss_file() {
+            let file = std::path::absolute(file).map_err(UsageError::of)?;
+            set.push(set_path("loss_function", &file)?);
+        }
+
         let has_parents_data = self.branch().is_some() && self.data.is_empty();
         let data = (!has_parents_data).then(|| data_paths::absolute(&self.data()));
         Ok(Self {
             experiment,
+            set,
             data: Vec::from_iter(data.transpose()?),
             val: Vec::from_iter(self.held_out()?),
             output: Some(output.to_owned()),
@@ -301,10 +313,38 @@ impl RunRequest {
 
         let world = self.world;
         let mut request = Request { base, sets, world };
+        self.read_loss(&mut request, stored)?;
         if let Some(val) = self.held_out()? {
             evaluate_on(&mut request, &val, stored)?;
         }
         Ok(request)
+    }
+
+    /// Reads the file that `loss_function` names. A run that has begun needs it no longer.
+    fn read_loss(&self, request: &mut Request, stored: &StoredRun) -> Result<(), UsageError> {
+        let Some((named, origin)) = request.loss_file() else {
+            return Ok(());
+        };
+        let path = match (&origin, &self.experiment) {
+            (ValueOrigin::File { .. }, Some(file)) => Path::new(file).with_file_name("").join(named),
+            _ => named.into(),
+        };
+
+        let own = stored
+            .resumed()
+            .filter(|recipe| recipe.training.loss.is_function());
+        let file = path.display();
+        let text = match own {
+            Some(recipe) if !path.exists() && stored.parent.is_none() => {
+                recipe.training.loss_function.clone()
+            }
+            _ if !path.is_file() => refuse!("{origin}: there is no file {file}; write it with m2t.save_loss"),
+            _ => m2t_system::read_text_at_most(&path, m2t_common::recipe::MAX_FILE)
+                .map_err(|error| usage!("could not read the loss {file}: {error}"))?,
+        };
+        request
+            .include_loss(&text)
+            .map_err(|problem| usage!("the loss {file} {problem}"))
     }
 
     /// Returns the held-out images as one absolute path.

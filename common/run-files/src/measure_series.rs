@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use m2t_common::quality::verdict::MeasureHistory;
-use m2t_common::quality::{Measures, is_shown};
+use m2t_common::quality::{Measures, is_of_loss, is_shown};
 use m2t_common::{Recipe, Step};
 use serde::Serialize;
 
@@ -56,9 +56,10 @@ impl MeasureSeries {
         self.0.retain(|_, curve| !curve.steps.is_empty());
     }
 
+    /// Returns the measures of the features.
     pub fn by_step(&self) -> BTreeMap<u64, Measures> {
         let mut all: BTreeMap<u64, Measures> = BTreeMap::new();
-        for (name, curve) in &self.0 {
+        for (name, curve) in self.0.iter().filter(|(name, _)| !is_of_loss(name)) {
             for (step, value) in curve.steps.iter().zip(&curve.values) {
                 all.entry(*step).or_default().insert(name.clone(), *value);
             }

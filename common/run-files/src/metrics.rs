@@ -6,8 +6,8 @@ use std::io::{self, BufRead, BufReader};
 use std::path::Path;
 
 use m2t_common::protocol::report::LoaderStage;
-use m2t_common::quality::Measures;
 use m2t_common::quality::verdict::MeasureHistory;
+use m2t_common::quality::{EFFECTIVE_RANK, Measures, NOT_FINITE};
 use m2t_common::{Recipe, Step};
 use serde::{Deserialize, Serialize};
 
@@ -60,7 +60,7 @@ pub struct MetricsLine {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RegroupPhases>,
     /// Named numbers about the state after the step: `feature_spread` and `effective_rank` after each epoch and after
-    /// the last step.
+    /// the last step. Names that begin with `loss_` are parts of the step's loss: its terms, or its kinds of views.
     #[serde(default, skip_serializing_if = "Measures::is_empty")]
     pub measures: Measures,
     /// The same about the state before the first step, in the line of that step.
@@ -149,7 +149,9 @@ impl MetricsLine {
             let line = line?;
             // Few lines have any, and parsing all of a long run would delay its start.
             if let Ok(line) = str::from_utf8(&line)
-                && line.contains("\"measures\"")
+                && [EFFECTIVE_RANK, NOT_FINITE]
+                    .iter()
+                    .any(|name| line.contains(name))
                 && let Ok(line) = Self::parse(line)
                 && line.step <= last.0
             {

@@ -144,7 +144,11 @@ impl Quality<'_> {
             let [first, last] = [curve.values.first()?, curve.values.last()?].map(|value| shown(*value));
             Some(format!("{} {first} → {last}", name.replace('_', " ")))
         };
-        let courses: Vec<String> = self.measures.shown().filter_map(course).collect();
+        let of_features = self
+            .measures
+            .shown()
+            .filter(|(name, _)| !m2t_common::quality::is_of_loss(name));
+        let courses: Vec<String> = of_features.filter_map(course).collect();
         (!courses.is_empty()).then(|| courses.join(", "))
     }
 

@@ -13,7 +13,7 @@ use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::quality::evaluation::{EvaluationLine, Method};
-use crate::quality::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures, NOT_FINITE, UNCALIBRATED_RANK};
+use crate::quality::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures, NOT_FINITE, UNCALIBRATED_RANK, is_of_loss};
 use crate::recipe::schedule::Schedule;
 use crate::recipe::{EncoderKind, EncoderStatistics};
 use crate::{Recipe, Step};
@@ -124,7 +124,8 @@ pub struct MeasureHistory {
 
 impl MeasureHistory {
     /// Adds the measures of `step`, which must be later than all before.
-    pub fn add(&mut self, step: Step, measures: Measures, recipe: &Recipe) {
+    pub fn add(&mut self, step: Step, mut measures: Measures, recipe: &Recipe) {
+        measures.retain(|name, _| !is_of_loss(name));
         if measures.is_empty() {
             return;
         }

@@ -33,7 +33,7 @@ const SYNONYMS: [(&str, &[&str]); 5] = [
 
 /// The tables of some methods and networks, and the keys outside tables, that have no default.
 const OPTIONAL_TABLES: [&str; 3] = ["linear", "distill", "backbone"];
-const OPTIONAL_KEYS: [&str; 2] = ["steps", "stores_frozen_state"];
+const OPTIONAL_KEYS: [&str; 3] = ["steps", "loss_function", "stores_frozen_state"];
 
 /// Further unknown keys that a message lists.
 const MAX_NAMED: usize = 8;
@@ -136,6 +136,7 @@ fn diagnose(layers: &Layers, key: &str, error: &ReadError, others: &[(String, Re
         ReadError::Type if matches!(key, "run.annotations" | "run.ignore_classes") => {
             format!("{key} = {written} must be a list of texts in quotes, such as [\"11\"]")
         }
+        ReadError::Type if key == "loss_function" => format!("{key} = {written} must be the path of a file"),
         ReadError::Type => format!("{key} = {written} must be {}", expected(default, &written)),
         ReadError::Other(message) => format!("{key}: {message}"),
     };
@@ -183,8 +184,9 @@ fn wrong_duration(key: &str, written: &Value) -> String {
 
 fn known_keys() -> Vec<String> {
     let keys = leaves(presets::defaults()).into_iter().map(|(key, _)| key);
-    // `steps` has no default, because it replaces `epochs`.
-    keys.chain(["steps".to_owned()]).collect()
+    // These have no default, because they replace `epochs` and a built-in loss.
+    keys.chain(["steps", "loss_function"].map(str::to_owned))
+        .collect()
 }
 
 /// Returns the recipe key that an option names: `--weight-decay` is `weight_decay`, `--hue` is `augment.hue`,

@@ -3,7 +3,7 @@
 //! Stored digests depend on this list, so a change for an existing key needs a new format of manifests.
 
 use super::schedule::LearningRateSchedule;
-use super::{Dtype, Loss, OptimizerKind, Recipe, TeacherNormKind, WeightDecayOn};
+use super::{Dtype, OptimizerKind, Recipe, TeacherNormKind, WeightDecayOn};
 
 /// The keys of the heads, the teacher and the encoder's training, which a linear evaluation lacks.
 const OF_PRETRAINING: [&str; 12] = [
@@ -31,9 +31,10 @@ impl Recipe {
         let (cause, is_idle) = match key {
             _ if training.linear.is_some() && OF_PRETRAINING.contains(&key) => ("linear.side", true),
             "teacher_norm" | "statistics_momentum" if training.distill.is_some() => ("distill.digest", true),
-            "teacher_norm" | "statistics_momentum" if training.loss == Loss::InfonceStudent => ("loss", true),
+            "teacher_norm" | "statistics_momentum" if self.method().has_own_targets() => ("loss", true),
             "statistics_momentum" => ("teacher_norm", training.teacher_norm == TeacherNormKind::Batch),
-            "temperature" => ("loss", training.loss == Loss::Distance),
+            "temperature" => ("loss", !training.loss.is_contrastive()),
+            "loss_function" => ("loss", !training.loss.is_function()),
             "initial_loss_scale" => ("dtype", training.dtype != Dtype::Float16),
             "milestones" => (
                 "lr_schedule",

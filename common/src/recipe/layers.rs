@@ -1,7 +1,7 @@
 //! TOML tables laid over each other, with the origin of each key.
 //!
-//! The layers do not depend on the meaning of keys, with one exception: `epochs` and `steps` replace each
-//! other.
+//! The layers do not depend on the meaning of keys, with two exceptions: `epochs` and `steps` replace each
+//! other, and a `loss_function` replaces the `loss` of a lower layer.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use toml::de::DeTable;
 use toml::{Table, Value};
 
 use super::suggestion::choices;
-use super::{Base, RecipeError, Request, ValueOrigin, presets};
+use super::{Base, RecipeError, Request, ValueOrigin, loss_function, presets};
 use crate::upgrade;
 
 /// Bytes of an experiment file or a `recipe.json`.
@@ -52,7 +52,23 @@ impl Layers {
         if let Some(world) = request.world {
             self.put("world", i64::from(world).into(), &ValueOrigin::World(world));
         }
+        self.select_loss_function();
         Ok(())
+    }
+
+    /// The function keeps the targets of the loss that it replaces, and with them the shapes of the state.
+    fn select_loss_function(&mut self) {
+        let origin = self.origin(loss_function::KEY);
+        let text_of = |key| self.value(key).and_then(Value::as_str).unwrap_or_default();
+        if text_of(loss_function::KEY).is_empty() || origin.precedence() <= self.origin("loss").precedence() {
+            return;
+        }
+
+        let loss = match text_of("loss").ends_with("_student") {
+            true => "function_student",
+            false => "function",
+        };
+        self.put("loss", loss.into(), &origin);
     }
 
     /// Adds a preset on top. If the layers have one already, it adds only what differs between the two.
@@ -123,7 +139,12 @@ impl Layers {
         let (key, _) = text.split_once('=').unwrap_or_default();
         check_size(&table, ValueOrigin::Set(key.to_owned()))?;
 
-        let origin = ValueOrigin::Set(text.trim().to_owned());
+        // The text of a loss belongs to the layer that has named its file.
+        let loss = table.get(loss_function::KEY).and_then(Value::as_str);
+        let origin = match self.origin(loss_function::KEY) {
+            named if named.is_users() && loss.is_some_and(loss_function::is_text) => named,
+            _ => ValueOrigin::Set(text.trim().to_owned()),
+        };
         let was_set = |key| matches!(self.origin(key), ValueOrigin::Set(_));
         let length = |key| table.get(key).or(self.value(key).filter(|_| was_set(key)));
         check_length(length("steps").zip(length("epochs")), origin.clone())?;

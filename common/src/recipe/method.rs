@@ -15,15 +15,21 @@ pub enum Method {
     StudentContrast,
     #[display("distillation of a frozen teacher")]
     Distillation,
+    #[display("a custom loss against a momentum teacher")]
+    TeacherFunction,
+    #[display("a custom loss between the student's views")]
+    StudentFunction,
 }
 
 impl Method {
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 7] = [
         Self::Momentum2Teacher,
         Self::Byol,
         Self::TeacherContrast,
         Self::StudentContrast,
         Self::Distillation,
+        Self::TeacherFunction,
+        Self::StudentFunction,
     ];
 
     /// As model cards tag it.
@@ -34,6 +40,7 @@ impl Method {
             Self::TeacherContrast => "contrastive",
             Self::StudentContrast => "simclr",
             Self::Distillation => "distillation",
+            Self::TeacherFunction | Self::StudentFunction => "custom-loss",
         }
     }
 
@@ -44,13 +51,20 @@ impl Method {
             (Loss::Distance, TeacherNormKind::Batch) => Self::Byol,
             (Loss::Infonce, _) => Self::TeacherContrast,
             (Loss::InfonceStudent, _) => Self::StudentContrast,
+            (Loss::Function, _) => Self::TeacherFunction,
+            (Loss::FunctionStudent, _) => Self::StudentFunction,
         }
     }
 
     /// Whether the state's teacher computes targets for a predictor. If not, it only averages the student's weights, and
     /// the student has no predictor.
     pub fn has_momentum_teacher(self) -> bool {
-        !matches!(self, Self::StudentContrast | Self::Distillation)
+        !self.has_own_targets() && self != Self::Distillation
+    }
+
+    /// Whether the student's large views are the targets of its other views. All views then share one backward pass.
+    pub fn has_own_targets(self) -> bool {
+        matches!(self, Self::StudentContrast | Self::StudentFunction)
     }
 }
 
@@ -64,6 +78,30 @@ pub enum Loss {
     Infonce,
     /// InfoNCE between the student's own projections.
     InfonceStudent,
+    /// The user's `loss_function`, against the teacher's projections.
+    Function,
+    /// The same between the student's own projections.
+    FunctionStudent,
+}
+
+impl Loss {
+    pub fn is_function(self) -> bool {
+        matches!(self, Self::Function | Self::FunctionStudent)
+    }
+
+    pub fn is_contrastive(self) -> bool {
+        matches!(self, Self::Infonce | Self::InfonceStudent)
+    }
+
+    /// Returns a loss with the same passes that needs no file.
+    #[must_use]
+    pub fn built_in(self) -> Self {
+        match self {
+            Self::Function => Self::Distance,
+            Self::FunctionStudent => Self::InfonceStudent,
+            other => other,
+        }
+    }
 }
 
 /// The statistics by which the teacher's BatchNorm layers normalise during training.

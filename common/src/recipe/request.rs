@@ -3,8 +3,11 @@
 use std::ffi::OsStr;
 use std::path::Path;
 
+use itertools::Itertools;
+
 use super::error::RecipeError;
-use super::{Recipe, automatic, presets};
+use super::layers::Layers;
+use super::{LossFunction, Recipe, ValueOrigin, automatic, loss_function, presets};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
@@ -13,6 +16,25 @@ pub struct Request {
     pub sets: Vec<String>,
     /// The value of `--world`.
     pub world: Option<u32>,
+}
+
+impl Request {
+    /// Returns the path that the user gives for `loss_function`, and the layer that has it.
+    pub fn loss_file(&self) -> Option<(String, ValueOrigin)> {
+        let mut layers = Layers::of_defaults();
+        layers.request(self).ok()?;
+        let path = layers.value(loss_function::KEY)?.as_str()?;
+        let is_path = !path.is_empty() && !loss_function::is_text(path);
+        is_path.then(|| (path.to_owned(), layers.origin(loss_function::KEY)))
+    }
+
+    /// Replaces that path by the file's text. The error is a clause about the file.
+    pub fn include_loss(&mut self, text: &str) -> Result<(), String> {
+        LossFunction::parse(text)?;
+        let line = toml::Value::from(text.trim_end().lines().join(";"));
+        self.sets.push(format!("{}={line}", loss_function::KEY));
+        Ok(())
+    }
 }
 
 /// What lies between the defaults and the keys of the command line.
@@ -56,7 +78,7 @@ impl Base {
     pub fn of_recipe(recipe: &Recipe) -> Self {
         // Numbers, lists and texts have the same form in JSON and in TOML.
         let lines = recipe
-            .keys()
+            .whole_keys()
             .into_iter()
             .map(|(key, value)| format!("{key} = {value}\n"));
         Self::Experiment {

@@ -9,7 +9,8 @@ use super::{Recipe, RecipeError};
 #[derive(Clone, Debug, PartialEq)]
 pub struct ResolvedRecipe {
     pub recipe: Recipe,
-    /// All keys in the order of the defaults. Written as lines of TOML, they resolve to the same recipe.
+    /// All keys in the order of the defaults. Written as lines of TOML, they resolve to the same recipe, unless it has
+    /// a user's loss, of which they have only name and digest.
     pub entries: Vec<ResolvedEntry>,
     /// The keys for pretrained weights, as values of `--set`. A new run records them in `init.json`.
     pub for_weights: Vec<String>,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use toml::Table;
 
 use super::layers::{Layers, lookup};
-use super::{Recipe, RecipeDigest, ValueOrigin};
+use super::{Recipe, RecipeDigest, ValueOrigin, loss_function};
 use crate::upgrade;
 
 /// The fields of a recipe that are no keys.
@@ -49,9 +49,18 @@ impl Recipe {
         "lr256",
     ];
 
-    /// Returns all keys with their values. Dots separate tables.
+    /// Returns all keys with their values. Dots separate tables. A user's loss has only its name and digest.
     pub fn keys(&self) -> BTreeMap<String, Value> {
         flat(json!(self))
+    }
+
+    /// Like [`Self::keys`], with the whole loss, so that another recipe can take them.
+    pub(super) fn whole_keys(&self) -> BTreeMap<String, Value> {
+        let mut keys = self.keys();
+        if let Some(label) = keys.get_mut(loss_function::KEY) {
+            *label = json!(self.training.loss_function);
+        }
+        keys
     }
 
     /// Returns the keys that decide the result, with their values.
@@ -119,6 +128,9 @@ fn flat(recipe: Value) -> BTreeMap<String, Value> {
                     .into_iter()
                     .map(|(key, value)| (format!("{name}.{key}"), value)),
             ),
+            Value::String(text) if name == loss_function::KEY => {
+                keys.insert(name, loss_function::label(&text).into());
+            }
             value => drop(keys.insert(name, value)),
         }
     }

@@ -3,7 +3,7 @@
 use toml::Value;
 
 use super::layers::{Layers, leaves};
-use super::{Recipe, RecipeError, Training, ViewKinds};
+use super::{Recipe, RecipeError, Training, ViewKinds, loss_function};
 
 pub(super) type Checked = Result<(), RecipeError>;
 
@@ -79,6 +79,9 @@ impl Recipe {
             }
         }
 
+        self.training
+            .function()
+            .map_err(|problem| format!("the value of loss_function {problem}"))?;
         if let Some((key, problem)) = self.training.views.misfit(&self.model, self.training.pixels) {
             return Err(format!("the value of {key} {problem}"));
         }
@@ -155,7 +158,8 @@ impl Validator<'_> {
     }
 
     pub(super) fn setting(&self, key: &str) -> String {
-        let value = self.0.value(key).map(ToString::to_string);
+        let value = self.0.value(key).cloned();
+        let value = value.map(|value| loss_function::shown(key, value).to_string());
         format!("{key} = {}", value.unwrap_or_default())
     }
 }

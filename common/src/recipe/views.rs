@@ -126,7 +126,7 @@ impl ViewKinds {
     /// Returns the `bytes` of those views of an image that wait for one backward pass, given the size of each.
     pub fn at_once(&self, method: Method, pixels: u32, bytes: impl Fn(u32) -> f64) -> f64 {
         let groups = self.groups(pixels).into_iter();
-        if method == Method::StudentContrast {
+        if method.has_own_targets() {
             groups
                 .map(|group| group.numbers.len() as f64 * bytes(group.pixels))
                 .sum()

@@ -11,7 +11,7 @@ use super::stored::NO_KEYS;
 use super::validate::{Checked, Validator};
 use super::{
     Dtype, Length, Loss, OptimizerKind, Recipe, Reduction, TeacherStatistics, Training, WeightDecayOn,
-    Windows, diagnostics, presets,
+    Windows, diagnostics, loss_function, presets,
 };
 use crate::network::{Arch, BackboneSummary, PUBLISHED_CHANNELS, Stem};
 use crate::recipe::schedule::LearningRateSchedule;
@@ -56,9 +56,13 @@ pub(super) fn table(recipe: &Recipe) -> Table {
 
 /// Returns a sentence on each such key that the user has changed, unless a higher layer took its effect away. Zero claims no effect.
 fn settle_idle_keys(given: &Recipe, layers: &mut Layers, before: &Layers) -> Vec<String> {
+    let no_loss = Value::from("");
     let mut sentences = Vec::new();
     for (key, value) in leaves(&table(given)) {
-        let Some((cause, former)) = given.idle_by(&key).zip(before.value(&key)) else {
+        let former = before
+            .value(&key)
+            .or((key == loss_function::KEY).then_some(&no_loss));
+        let Some((cause, former)) = given.idle_by(&key).zip(former) else {
             continue;
         };
         let is_zero = value == Value::Integer(0) || value == Value::Float(0.0);
@@ -109,8 +113,8 @@ fn entries(recipe: &Recipe, layers: &Layers) -> Vec<ResolvedEntry> {
 
     let entry = |(key, value): (String, Value)| ResolvedEntry {
         origin: layers.origin(&key),
+        value: loss_function::shown(&key, value),
         key,
-        value,
     };
     keys.into_iter().map(entry).collect()
 }
@@ -235,6 +239,8 @@ impl Recipe {
         if has_one_view && let Some((key, _)) = of_several_views.into_iter().find(|(_, is_set)| *is_set) {
             let problem = "needs a method that compares two views, which a distillation or a linear evaluation does not; leave out the key";
             check.refuse(key, &[], problem)
+        } else if let Err(problem) = training.function() {
+            check.refuse(loss_function::KEY, &["loss"], problem)
         } else if training.optimizer == OptimizerKind::Sgd
             && training.weight_decay_on == WeightDecayOn::Matrices
         {

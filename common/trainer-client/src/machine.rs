@@ -87,7 +87,7 @@ impl Trainer {
             "optimizer": training.optimizer,
             "frozen_share": training.warm_start.frozen_share,
             "cpu_kernels": training.cpu_kernels,
-            "loss": training.loss,
+            "loss": training.loss.built_in(),
             "reduction": training.reduction,
             "threads_per_device": training.threads_per_device,
             "run.deterministic": recipe.run.deterministic,

@@ -14,13 +14,13 @@ mod product;
 use std::sync::Arc;
 
 use m2t_common::network::Network;
-use m2t_common::network::heads::{Head, Heads};
+use m2t_common::network::heads::Heads;
 use m2t_common::network::layout::{LayoutPrefix, Parameter, ParameterLayout};
 use m2t_common::recipe::{EncoderStatistics, Recipe};
 use m2t_torch::stream::upload;
 use m2t_weights::state_spec::{StateSpec, heads_of};
+use tch::Tensor;
 use tch::kind::Element;
-use tch::{Kind, Tensor};
 
 use encoder::GraphEncoder;
 use product::operand;
@@ -60,17 +60,9 @@ impl Networks {
         }
     }
 
-    /// Returns the student's prediction [B, z] from its features [B, d], of unit length, in the kind of the state.
-    pub fn predict(
-        &self,
-        features: &Tensor,
-        predictor: Head,
-        weights: &[Tensor],
-        norm: &mut impl Normalise,
-    ) -> Tensor {
-        let projection = head::forward(self.heads.projector, features, weights, norm); // [B, z]
-        let output = head::forward(predictor, &projection, weights, norm); // [B, z]
-        unit(&output.to_kind(self.state_kind(weights)))
+    /// Returns the output of a head in the kind of the state, which the weights of a norm keep.
+    pub fn widened(&self, output: &Tensor, weights: &[Tensor]) -> Tensor {
+        output.to_kind(weights[self.heads.projector.norm.weight.0].kind())
     }
 
     /// Returns the projection [B, z], of unit length, in the kind of the state.
@@ -87,7 +79,7 @@ impl Networks {
         norm: &mut impl Normalise,
     ) -> Tensor {
         let projection = head::forward(self.heads.projector, features, weights, norm);
-        unit(&projection.to_kind(self.state_kind(weights)))
+        unit(&self.widened(&projection, weights))
     }
 
     /// Returns the features [B, d], the projection [B, z] and a prediction for each patch [B·s·s, p]. The last two have unit length
@@ -102,7 +94,7 @@ impl Networks {
         let projection = head::forward(self.heads.projector, &encoded.features, weights, norm);
         let patches = head::predict_patches(&self.heads.patches, &encoded.map, weights, norm);
         let [projection, patches] =
-            [projection, patches.flatten(0, 2)].map(|rows| unit(&rows.to_kind(self.state_kind(weights))));
+            [projection, patches.flatten(0, 2)].map(|rows| unit(&self.widened(&rows, weights)));
         [encoded.features, projection, patches]
     }
 
@@ -122,11 +114,6 @@ impl Networks {
         self.encoder
             .encode_dropping(images, factors, weights, norm)
             .features
-    }
-
-    /// Returns the type of the state, which the weights of a norm keep.
-    fn state_kind(&self, weights: &[Tensor]) -> Kind {
-        weights[self.heads.projector.norm.weight.0].kind()
     }
 }
 

@@ -250,7 +250,7 @@ impl TrainingLoop<'_> {
             }
         }
 
-        report.measures = self.measure()?;
+        report.measures.extend(self.measure()?);
         Ok(())
     }
 
@@ -436,7 +436,7 @@ impl TrainingLoop<'_> {
             state_digest: None,
             check: committed.check,
             samples,
-            measures: Measures::new(),
+            measures: committed.loss_parts,
             initial_measures: Measures::new(),
         }
     }

@@ -44,7 +44,7 @@ const RENEWED: [&str; 2] = ["augment.windows", "images.reduce_to"];
 
 pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     let earlier = &draft.facts.earlier()?.recipe;
-    let mut keys = earlier.keys();
+    let mut keys = earlier.whole_keys();
     // Measured again, the ranges could show the same images to the same weights at another brightness.
     let ranges = earlier.value_ranges().by_key();
     keys.extend(ranges.map(|(key, range)| (format!("images.{key}"), json!(range))));
@@ -53,6 +53,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     for (key, value) in keys {
         let key = key.as_str();
         let is_kept = match key.split_once('.') {
+            None if key == "loss_function" => earlier.training.loss.is_function(),
             None => KEPT.contains(&key) && (keeps_optimizer || !OF_OPTIMIZER.contains(&key)),
             Some(("views", _)) => !earlier.training.views.are_two(),
             Some((table, _)) => ["augment", "images"].contains(&table) && !RENEWED.contains(&key),

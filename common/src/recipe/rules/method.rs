@@ -88,7 +88,7 @@ pub(super) fn may_contrast(draft: &Draft<'_>) -> bool {
     !situation.is_pretrained && setting_of_published(draft).is_none()
 }
 
-/// Whether the keys so far select a contrastive loss.
+/// Whether the keys so far select a contrastive loss. A user's loss gets the same settings, because AdamW suits any scale.
 pub(super) fn contrasts(draft: &Draft<'_>) -> bool {
     draft.recipe.training.loss != Loss::Distance
 }

@@ -5,7 +5,7 @@ use super::length::n_steps;
 use super::method::{LONG, contrasts};
 use crate::network::BlockKind;
 use crate::recipe::draft::Draft;
-use crate::recipe::{InitialBlocks, Method, OptimizerKind, TeacherNormKind};
+use crate::recipe::{InitialBlocks, OptimizerKind, TeacherNormKind};
 
 /// The batch at which the rates were tuned.
 const TUNED_BATCH: f64 = 64.0;
@@ -49,8 +49,10 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
 
 /// Without a momentum teacher, the averaged weights get the student's newest statistics, which a slow average does not fit.
 fn follow_loss(draft: &mut Draft<'_>) {
-    if draft.recipe.method() == Method::StudentContrast {
-        draft.follow("parameter_momentum", 0.0, "follows loss = infonce_student");
+    if draft.recipe.method().has_own_targets() {
+        let loss = serde_json::json!(draft.recipe.training.loss);
+        let reason = format!("follows loss = {}", loss.as_str().unwrap_or_default());
+        draft.follow("parameter_momentum", 0.0, &reason);
     }
 }
 
@@ -69,10 +71,7 @@ fn for_distillation(draft: &mut Draft<'_>) {
 /// Cosine filters alone lose accuracy on blood cells, so only networks that can have Dirac blocks get them.
 fn choose_initialisation(draft: &mut Draft<'_>) -> Option<()> {
     let has_basic_blocks = draft.recipe.model.arch.resnet()?.block == BlockKind::Basic;
-    if draft.automatic()?.is_pretrained
-        || draft.recipe.method() != Method::StudentContrast
-        || !has_basic_blocks
-    {
+    if draft.automatic()?.is_pretrained || !draft.recipe.method().has_own_targets() || !has_basic_blocks {
         return None;
     }
 
@@ -97,7 +96,10 @@ fn for_contrast(draft: &mut Draft<'_>) -> Option<()> {
         return None;
     }
 
-    let reason = "for a contrastive loss";
+    let reason = match draft.recipe.training.loss.is_function() {
+        true => "for a custom loss",
+        false => "for a contrastive loss",
+    };
     let momentum = if draft.recipe.method().has_momentum_teacher() {
         0.9
     } else {

@@ -3,13 +3,14 @@
 use serde_json::{Value, json};
 
 use crate::recipe::resolve::RecipeSource;
-use crate::recipe::{RecipeError, ResolvedRecipe, resolve_with_origins};
+use crate::recipe::{Loss, RecipeError, ResolvedRecipe, resolve_with_origins};
 
-const METHODS: [&str; 6] = [
+const METHODS: [&str; 7] = [
     "",
     "teacher_norm = 'batch'\noptimizer = 'lars'",
     "loss = 'infonce'\noptimizer = 'adamw'",
     "loss = 'infonce_student'",
+    "loss_function = 'm2t-loss 1 own;projection;term own %0;end'",
     "distill.pixels = 224",
     "base = 'linear_byol'",
 ];
@@ -23,6 +24,7 @@ fn decided(toml: &str, sets: &[&str]) -> Result<ResolvedRecipe, RecipeError> {
 fn others(toml: &str, key: &str, value: &Value) -> Vec<Value> {
     match value {
         _ if key.ends_with("_range") => vec![json!([0, 9])],
+        _ if key == "loss_function" => vec![json!("m2t-loss 1 own;features;term own %0;end")],
         Value::Array(items) if items.is_empty() => vec![json!([1])],
         Value::Array(items) => vec![json!(vec![0.75; items.len()])],
         Value::Bool(is_on) => vec![json!(!is_on)],
@@ -115,5 +117,25 @@ fn a_key_that_loses_its_effect_in_a_higher_layer_gets_its_default() {
         let resolved = decided(toml, &["lr_schedule=cosine"]).unwrap();
         resolved.refuse_idle_keys().unwrap();
         assert!(resolved.recipe.training.milestones.is_empty());
+    }
+}
+
+#[test]
+fn a_loss_function_keeps_the_targets_below_it_and_yields_to_a_loss_above_it() {
+    let own = "loss_function = 'm2t-loss 1 own;projection;term own %0;end'";
+    for (toml, set, loss) in [
+        ("", own, Loss::Function),
+        ("loss = 'infonce'", own, Loss::Function),
+        ("loss = 'infonce_student'", own, Loss::FunctionStudent),
+        (own, "loss=function_student", Loss::FunctionStudent),
+        (own, "loss=distance", Loss::Distance),
+    ] {
+        let resolved = decided(toml, &[set]).unwrap();
+        resolved.refuse_idle_keys().unwrap();
+        assert_eq!(resolved.recipe.training.loss, loss, "{toml} {set}");
+        assert_eq!(
+            resolved.recipe.training.loss_function.is_empty(),
+            !loss.is_function()
+        );
     }
 }

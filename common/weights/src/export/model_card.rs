@@ -106,7 +106,9 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Pat
     let mut recipe = String::new();
     if is_trained {
         training = training_rows(manifest);
-        let json = serde_json::to_string_pretty(&manifest.recipe.public()).expect("a recipe is plain data");
+        let mut shown = manifest.recipe.public();
+        shown.training.loss_function = shown.training.loss_label();
+        let json = serde_json::to_string_pretty(&shown).expect("a recipe is plain data");
         recipe = format!("\n## Recipe\n\n```json\n{json}\n```\n");
     }
 

@@ -145,7 +145,11 @@ impl StepHistory {
         }
 
         // Between two steps the devices only measure their features. Any other gap is the coordinator's own.
-        let gap = if first.measures.is_empty() {
+        let gap = if first
+            .measures
+            .keys()
+            .all(|name| m2t_common::quality::is_of_loss(name))
+        {
             stalled(observed - stall, n_steps as f64 * self.usual_seconds())
         } else {
             0.0

@@ -64,7 +64,7 @@ function showMeasures(curves) {
     if (steps.length < 2) continue;
 
     if (!measures.has(name)) {
-      measures.set(name, new Chart({ title: titleOf(name), floor: 0, height: MINOR }));
+      measures.set(name, new Chart({ title: titleOf(name), floor: name.startsWith("loss_") ? undefined : 0, height: MINOR }));
       rate.figure.before(measures.get(name).figure);
     }
     plot(measures.get(name), [{ x: steps, y: values }]);

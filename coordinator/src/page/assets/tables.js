@@ -32,7 +32,9 @@ export function showNumbers(status) {
   if (status.traffic) showTraffic(status.traffic);
   if (status.mirror) showMirror(status.mirror);
   if (status.verification) showVerification(status.verification);
-  for (const [name, value] of Object.entries(status.measures)) tile(titleOf(name), short(value), "of the encoder", "prepend");
+  for (const [name, value] of Object.entries(status.measures)) {
+    tile(titleOf(name), short(value), name.startsWith("loss_") ? "in the last step" : "of the encoder", "prepend");
+  }
   const teacher = status.comparison?.teacher;
   if (teacher) tile("Frozen teacher, k-NN", percent(teacher.top1), sizeAndCost(teacher), "prepend");
   const [baseline] = status.comparison?.baselines ?? [];

@@ -65,6 +65,8 @@ struct Settings {
     lr: f64,
     #[serde(default)]
     loss: Loss,
+    #[serde(default)]
+    loss_function: String,
     temperature: Option<f64>,
     optimizer: OptimizerKind,
     weight_decay: f64,
@@ -167,6 +169,7 @@ impl Case {
         recipe.training.dtype = dtype;
         recipe.training.reduction = reduction;
         recipe.training.loss = case.loss;
+        recipe.training.loss_function.clone_from(&case.loss_function);
         recipe.training.temperature = case.temperature.unwrap_or(recipe.training.temperature);
         recipe.training.optimizer = case.optimizer;
         recipe.training.weight_decay = case.weight_decay;

@@ -58,6 +58,9 @@ pub fn run(
     if let Some(state) = &kept.state {
         kept.backbone.clone_from(&state.spec.network);
     }
+    for n_images in context.slices.iter().map(|slice| slice.n_images()).unique() {
+        objective::function::admit(&config.recipe, n_images).map_err(InputError::mark)?;
+    }
     let evaluator = open_evaluator(context, kept, device)?;
     let mask_evaluator = open_masks(context, kept)?;
     let probe_evaluator = open_online_probe(context, kept)?;

@@ -201,6 +201,8 @@ impl Trial<'_> {
         recipe.training.batch = recipe.training.world * N_EXACT_IMAGES;
         recipe.training.warm_start = WarmStart::default();
         recipe.training.linear = None;
+        // A user's loss may need more images.
+        recipe.training.loss = recipe.training.loss.built_in();
         // Only some GPUs have it.
         recipe.run.tf32 = false;
 
@@ -321,10 +323,12 @@ fn hash_of_step(contribution: &Contribution, state: &State) -> i64 {
     let spec = &state.spec;
     let first_of_head = &spec.trained.parameters[spec.encoder.after(spec.omitted).n_parameters];
     let gradient = download(&contribution.gradient);
-    let has_features = model::view_of_parameter(&gradient, first_of_head)
-        .any()
-        .int64_value(&[])
-        != 0;
+    let has_any = |part: &Tensor| part.any().int64_value(&[]) != 0;
+    // A user's loss may take only the features, and leave the heads without a gradient.
+    let has_features = match has_any(&gradient.slice(0, first_of_head.offset, None, 1)) {
+        true => has_any(&model::view_of_parameter(&gradient, first_of_head)),
+        false => has_any(&gradient),
+    };
     let is_finite = flat::largest(&gradient).is_ok_and(|largest| largest.double_value(&[0]).is_finite());
 
     if !has_features || !is_finite {
@@ -360,6 +364,7 @@ fn try_step(
     recipe.training.batch = recipe.training.world * n_images;
     recipe.training.warmup_epochs = 0;
     recipe.training.linear = None;
+    recipe.training.loss = recipe.training.loss.built_in();
 
     let rank = Rank(0);
     let spec = StateSpec::of(&recipe, backbone)?;

@@ -6,12 +6,14 @@
 
 pub mod batch_statistics;
 pub mod distillation;
+pub mod function;
 pub mod linear_probe;
 mod loss;
 pub mod momentum2_teacher;
 pub mod student_contrast;
 mod views;
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::Range;
 use std::path::Path;
@@ -19,6 +21,7 @@ use std::sync::Arc;
 
 use m2t_common::network::Network;
 use m2t_common::protocol::trainer::GenerationConfig;
+use m2t_common::quality::LOSS_PREFIX;
 use m2t_common::recipe::schedule::Rates;
 use m2t_common::recipe::{EncoderKind, Method, Recipe};
 use m2t_common::{Slice, Step};
@@ -103,8 +106,8 @@ pub fn open(
 pub fn pretraining(recipe: &Recipe, spec: &StateSpec) -> Box<dyn Objective> {
     match recipe.method() {
         Method::Distillation => Box::new(Distillation::new(recipe, spec)),
-        Method::StudentContrast => Box::new(StudentContrast::new(recipe, spec)),
-        Method::Momentum2Teacher | Method::Byol | Method::TeacherContrast => {
+        Method::StudentContrast | Method::StudentFunction => Box::new(StudentContrast::new(recipe, spec)),
+        Method::Momentum2Teacher | Method::Byol | Method::TeacherContrast | Method::TeacherFunction => {
             Box::new(Momentum2Teacher::new(recipe, spec))
         }
     }
@@ -156,6 +159,8 @@ pub struct SliceLoss {
     mean: Tensor,
     /// One vector `[B]` per backward pass.
     by_image: Vec<Tensor>,
+    /// What each term and each kind of view adds to the mean.
+    pub parts: BTreeMap<String, Tensor>,
 }
 
 impl SliceLoss {
@@ -198,10 +203,18 @@ impl<'a> Backward<'a> {
             loss: SliceLoss {
                 mean: Tensor::from(0f64),
                 by_image: Vec::new(),
+                parts: BTreeMap::new(),
             },
             scale,
             before_last: Box::new(before_last),
         }
+    }
+
+    /// Adds a value to the measure of a part of the loss.
+    fn log(&mut self, name: &str, value: &Tensor) {
+        let value = value.detach();
+        let part = self.loss.parts.entry(format!("{LOSS_PREFIX}{name}"));
+        part.and_modify(|sum| *sum = &*sum + &value).or_insert(value);
     }
 
     /// Runs a pass that is not the last one. Afterwards its activations need no memory.

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use m2t_common::protocol::machine::StopRequest;
 use m2t_common::protocol::report::{Exchange, LossScaling};
 use m2t_common::protocol::verification::PassedCheck;
+use m2t_common::quality::Measures;
 use m2t_common::recipe::schedule::Schedule;
 use m2t_common::recipe::{Recipe, WarmStart};
 use m2t_common::{Rank, Slice};
@@ -133,6 +134,7 @@ pub struct Committed {
     /// Mean over all images.
     pub loss: f64,
     pub loss_by_rank: Vec<f64>,
+    pub loss_parts: Measures,
     /// L2 norm of the averaged gradient.
     pub gradient_norm: f64,
     pub scaling: Option<LossScaling>,
@@ -438,6 +440,7 @@ impl<'a> Trainer<'a> {
         let values = outputs.iter().map(|(slice, output)| SliceValues {
             slice: *slice,
             losses: output.loss.by_rank(*slice),
+            parts: &output.loss.parts,
             vectors: output.statistics.numbers(&self.start().statistics, *slice),
         });
         let requests = Requests {
@@ -548,6 +551,7 @@ impl<'a> Trainer<'a> {
             scaling,
             loss: values.loss_by_rank.iter().sum::<f64>() / f64::from(world),
             loss_by_rank: values.loss_by_rank,
+            loss_parts: values.loss_parts,
             gradient_norm: values.gradient_norm,
             timing: reduced.timing,
             stop_request: values.stop_request,
@@ -564,6 +568,7 @@ impl<'a> Trainer<'a> {
         Committed {
             loss: f64::NAN,
             loss_by_rank: vec![f64::NAN; self.summation.world as usize],
+            loss_parts: Measures::new(),
             gradient_norm: f64::NAN,
             scaling: None,
             timing: ReductionTiming::default(),

@@ -22,6 +22,8 @@ pub(crate) struct Evaluations {
     pub(crate) running: Option<EvaluationProgress>,
     pub(crate) teacher_pass: Option<TeacherPass>,
     pub(crate) measures: MeasureHistory,
+    /// The parts of the last step's loss.
+    losses: Measures,
     /// Whether this process has warned of the present collapse.
     pub(crate) is_collapse_told: bool,
     /// Whether it has reported that the online probe has no held-out images.
@@ -48,6 +50,7 @@ impl Evaluations {
     pub(crate) fn shown_measures(&self) -> Measures {
         let mut shown = self.measures.newest.clone();
         shown.retain(|name, _| quality::is_shown(name));
+        shown.extend(self.losses.clone());
         shown
     }
 
@@ -89,6 +92,8 @@ impl Evaluations {
     pub(crate) fn measured(&mut self, report: &StepReport, recipe: &Recipe, out: &mut Output) {
         self.measures.initial.extend(report.initial_measures.clone());
         self.measures.add(report.step, report.measures.clone(), recipe);
+        self.losses.clone_from(&report.measures);
+        self.losses.retain(|name, _| quality::is_of_loss(name));
 
         let collapse = self.measures.collapse(recipe);
         let was_told = std::mem::replace(&mut self.is_collapse_told, collapse.is_some());

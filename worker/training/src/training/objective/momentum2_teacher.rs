@@ -13,11 +13,12 @@ use m2t_common::network::heads::Head;
 use m2t_common::network::layout::LayoutPrefix;
 use m2t_common::recipe::{Recipe, TeacherNormKind};
 use m2t_encoder::model::norm::{BatchNorm, PartlyFixedNorm, Statistics, TeacherNorm};
-use m2t_encoder::model::{Networks, Normalise};
+use m2t_encoder::model::{Networks, Normalise, head};
 use m2t_weights::state_spec::StateSpec;
 use tch::{Device, Tensor};
 
 use super::batch_statistics::{StatisticsChange, StatisticsChanges};
+use super::function::ViewOutputs;
 use super::views::ComparedViews;
 use super::{Backward, Objective, SliceOutput, StepModel};
 use crate::training::slice_images::SliceImages;
@@ -34,7 +35,7 @@ pub struct Momentum2Teacher {
 struct Target {
     /// [B, d].
     features: Tensor,
-    /// [B, z], of unit length.
+    /// [B, z], as the loss takes it.
     projection: Tensor,
 }
 
@@ -74,7 +75,10 @@ impl Momentum2Teacher {
 
     fn target(&self, model: &StepModel<'_>, view: &Tensor, norm: &mut impl Normalise) -> Target {
         let features = self.network.features(view, model.teacher, norm);
-        let projection = self.network.project_features(&features, model.teacher, norm);
+        let projection = head::forward(self.network.heads.projector, &features, model.teacher, norm);
+        let projection = self
+            .views
+            .prepared(self.network.widened(&projection, model.teacher));
         Target { features, projection }
     }
 
@@ -120,7 +124,7 @@ impl Objective for Momentum2Teacher {
         // Only large views count in the running statistics, because only they resemble the images of an evaluation.
         let running = model.statistics.student.map(Tensor::copy);
         let discarded = LazyCell::new(|| running.map(Tensor::copy));
-        let loss_of_view = |(view, predictor): (usize, Head)| {
+        let loss_of_view = |(view, predictor): (usize, Head), backward: &mut Backward<'_>| {
             let running = if large.contains(&view) {
                 &running
             } else {
@@ -131,10 +135,17 @@ impl Objective for Momentum2Teacher {
             let features =
                 self.network
                     .features_dropping(&inputs[view], factors.as_ref(), model.student, &mut norm);
-            let q = self
-                .network
-                .predict(&features, predictor, model.student, &mut norm); // [B, z], unit length
-            self.views.loss(view, &q, &k)
+            let projection = head::forward(self.network.heads.projector, &features, model.student, &mut norm);
+            let prediction = head::forward(predictor, &projection, model.student, &mut norm); // [B, z]
+            let outputs = ViewOutputs {
+                prediction: Some(
+                    self.views
+                        .prepared(self.network.widened(&prediction, model.student)),
+                ),
+                features,
+                projection,
+            };
+            self.views.loss(view, &outputs, &k, backward)
         };
 
         // Each view has its own backward pass, so that only one view's activations are in memory. A large view comes last,
@@ -143,12 +154,13 @@ impl Objective for Momentum2Teacher {
         let mut passes = kinds.flat_map(|(group, head)| group.numbers.clone().map(|view| (view, *head)));
         let last = passes.next_back().expect("a recipe has views");
         for pass in passes {
-            backward.part(&loss_of_view(pass));
+            let loss = loss_of_view(pass, &mut backward);
+            backward.part(&loss);
         }
-        let loss = backward.last(&loss_of_view(last));
+        let loss = loss_of_view(last, &mut backward);
 
         SliceOutput {
-            loss,
+            loss: backward.last(&loss),
             statistics: StatisticsChanges {
                 student: StatisticsChange::Replace(running),
                 teacher,

@@ -1,5 +1,5 @@
 //! InfoNCE between the student's projections of two views, as in SimCLR (arXiv 2002.05709). Each further view must find the large
-//! ones of its image.
+//! ones of its image. A user's loss can take the place of InfoNCE, as in VICReg (arXiv 2105.04906).
 //!
 //! The teacher makes no forward pass. All views share one backward pass, so their activations are in memory together.
 
@@ -10,12 +10,13 @@ use std::sync::Arc;
 use m2t_common::network::Network;
 use m2t_common::network::layout::LayoutPrefix;
 use m2t_common::recipe::{Recipe, ViewKind};
-use m2t_encoder::model::Networks;
 use m2t_encoder::model::norm::{BatchNorm, PartlyFixedNorm};
+use m2t_encoder::model::{Networks, head};
 use m2t_weights::state_spec::StateSpec;
 use tch::{Device, Tensor};
 
 use super::batch_statistics::StatisticsChanges;
+use super::function::ViewOutputs;
 use super::views::ComparedViews;
 use super::{Backward, Objective, SliceOutput, StepModel};
 use crate::training::slice_images::SliceImages;
@@ -55,14 +56,13 @@ impl Objective for StudentContrast {
         &self,
         model: &StepModel<'_>,
         inputs: &[Tensor],
-        backward: Backward<'_>,
+        mut backward: Backward<'_>,
     ) -> SliceOutput {
         // Only large views count in the running statistics, because only they resemble the images of an evaluation.
         let running = model.statistics.student.map(Tensor::copy);
         let discarded = LazyCell::new(|| running.map(Tensor::copy));
 
-        let mut of_views = Vec::new(); // [B, d] each
-        let mut z = Vec::new(); // [B, z] each
+        let mut outputs = Vec::new();
         for group in &self.views.groups {
             let running = if group.kind == ViewKind::Large {
                 &running
@@ -82,20 +82,25 @@ impl Objective for StudentContrast {
             let features = self
                 .network
                 .features_dropping(&views, factors.as_ref(), model.student, &mut norm); // [n·B, d]
-            z.extend(
-                self.network
-                    .project_features(&features, model.student, &mut norm)
-                    .chunk(n, 0),
-            );
-            of_views.extend(features.detach().chunk(n, 0));
+            let z = head::forward(self.network.heads.projector, &features, model.student, &mut norm);
+            let z = self.views.prepared(self.network.widened(&z, model.student)); // [n·B, z]
+            let of_views = features.chunk(n, 0).into_iter().zip(z.chunk(n, 0));
+            outputs.extend(of_views.map(|(features, projection)| ViewOutputs {
+                features,
+                projection,
+                prediction: None,
+            }));
         }
 
-        let targets = &z[self.views.groups[0].numbers.clone()];
-        let losses = (0..z.len()).map(|view| self.views.loss(view, &z[view], targets));
+        let large = &outputs[self.views.groups[0].numbers.clone()];
+        let targets = Vec::from_iter(large.iter().map(|view| view.projection.shallow_clone()));
+        let views = outputs.iter().enumerate();
+        let losses = views.map(|(view, own)| self.views.loss(view, own, &targets, &mut backward));
+        let loss = losses.reduce(Add::add).expect("a recipe has views");
         SliceOutput {
-            loss: backward.last(&losses.reduce(Add::add).expect("a recipe has views")),
+            loss: backward.last(&loss),
             statistics: StatisticsChanges::of_student(running, self.fixed.n_channels),
-            features: Some(of_views.swap_remove(1)),
+            features: Some(outputs[1].features.detach()),
         }
     }
 }

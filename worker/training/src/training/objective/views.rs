@@ -9,11 +9,13 @@ use m2t_common::network::Network;
 use m2t_common::network::graph::Op;
 use m2t_common::recipe::random::RandomStream;
 use m2t_common::recipe::sampler::Sample;
-use m2t_common::recipe::{Loss, Recipe, ViewGroup, ViewKind};
+use m2t_common::recipe::{Loss, LossFunction, Recipe, ViewGroup, ViewKind};
+use m2t_encoder::model::unit;
 use tch::{Device, Tensor};
 
+use super::function::{ViewOutputs, terms_or_nan};
 use super::loss::{ImageLosses, distance, info_nce};
-use super::scaled;
+use super::{Backward, scaled};
 use crate::training::slice_images::{SliceImages, generated_views};
 
 #[derive(Debug)]
@@ -25,6 +27,7 @@ pub(super) struct ComparedViews {
     /// For each residual branch of the student; empty without stochastic depth.
     drop_rates: Vec<f64>,
     loss: Loss,
+    function: Option<LossFunction>,
     temperature: f64,
 }
 
@@ -34,10 +37,10 @@ impl ComparedViews {
         let kinds = &training.views;
         let groups = recipe.view_groups();
         // Momentum² Teacher adds the distances of its two views, and `info_nce` returns half a loss.
-        let scale = if kinds.are_two() || training.loss != Loss::Distance {
-            2.0
-        } else {
-            1.0
+        let scale = match training.loss {
+            Loss::Distance | Loss::Function if kinds.are_two() => 2.0,
+            Loss::Infonce | Loss::InfonceStudent => 2.0,
+            Loss::Distance | Loss::Function | Loss::FunctionStudent => 1.0,
         };
 
         let mut shares = Vec::new();
@@ -59,6 +62,7 @@ impl ComparedViews {
             shares,
             drop_rates: drop_rates(recipe, network),
             loss: training.loss,
+            function: training.function().expect("a recipe is checked when it is read"),
             temperature: training.temperature,
         }
     }
@@ -104,8 +108,52 @@ impl ComparedViews {
         )
     }
 
-    /// Returns what a view adds to the loss of the slice. `targets` are the projections of the large views.
-    pub(super) fn loss(&self, view: usize, prediction: &Tensor, targets: &[Tensor]) -> ImageLosses {
+    /// Returns the output of a head as the loss takes it. The built-in ones compare unit vectors.
+    pub(super) fn prepared(&self, output: Tensor) -> Tensor {
+        match self.function {
+            Some(_) => output,
+            None => unit(&output),
+        }
+    }
+
+    /// Returns what a view adds to the loss of the slice, and logs its parts. `targets` are the projections of the large views.
+    pub(super) fn loss(
+        &self,
+        view: usize,
+        outputs: &ViewOutputs,
+        targets: &[Tensor],
+        backward: &mut Backward<'_>,
+    ) -> ImageLosses {
+        let loss = match &self.function {
+            None => self.built_in(view, outputs.last(), targets),
+            Some(function) => {
+                let others = (0..targets.len()).filter(|target| *target != view);
+                let all = others.map(|target| terms_or_nan(function, outputs, &targets[target]));
+                let terms = all
+                    .reduce(Add::add)
+                    .expect("a recipe has two large views or more");
+                let terms = scaled(&terms, self.shares[view]);
+                for ((name, _), term) in function.terms.iter().zip(terms.detach().unbind(0)) {
+                    backward.log(name, &term);
+                }
+
+                // An empty sum gives every layer a gradient, if only of zeros, so that no bucket waits for an unused predictor.
+                let mean = terms.sum(None) + outputs.last().narrow(0, 0, 0).sum(None);
+                // A statistic of the slice belongs to all its images alike.
+                let by_image = mean.detach().expand([outputs.projection.size()[0]], false);
+                ImageLosses { mean, by_image }
+            }
+        };
+
+        if self.groups.len() > 1
+            && let Some(group) = self.groups.iter().find(|group| group.numbers.contains(&view))
+        {
+            backward.log(&format!("{}_views", group.kind), &loss.mean);
+        }
+        loss
+    }
+
+    fn built_in(&self, view: usize, prediction: &Tensor, targets: &[Tensor]) -> ImageLosses {
         let against = |target: usize| {
             // InfoNCE takes further negatives from a second large view.
             let second = if view < targets.len() {

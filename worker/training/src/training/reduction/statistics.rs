@@ -1,16 +1,19 @@
 //! The vector of float64 that carries everything but gradients between the slices of a step.
 //!
 //! It consists of segments, each summed at a scale of its own: the losses, with a slot per rank; the stop
-//! requests of the devices, so that all follow the strongest one after the same step; and the segments of the
-//! objective. Their number and order are part of the result, because a floating-point sum depends on where the
+//! requests of the devices, so that all follow the strongest one after the same step; the parts of the loss, if it has any; and
+//! the segments of the objective. Their number and order are part of the result, because a floating-point sum depends on where the
 //! group cuts the vector.
+
+use std::collections::BTreeMap;
 
 use m2t_common::Slice;
 use m2t_common::protocol::machine::StopRequest;
+use m2t_common::quality::Measures;
 use m2t_torch::collective::Proof;
 use m2t_torch::flat;
 use m2t_torch::stream::upload;
-use tch::Tensor;
+use tch::{Kind, Tensor};
 
 use super::{BegunSum, StepError, Summation};
 
@@ -29,10 +32,12 @@ pub struct Requests {
 
 /// What a slice adds to the vector, in float64.
 #[derive(Debug)]
-pub struct SliceValues {
+pub struct SliceValues<'a> {
     pub slice: Slice,
     /// What it adds to the loss of each rank that it has images of.
     pub losses: Tensor,
+    /// The parts of its mean loss, with the same names for all slices.
+    pub parts: &'a BTreeMap<String, Tensor>,
     /// Of the objective, with the same segments for all slices.
     pub vectors: Vec<Segmented>,
 }
@@ -48,13 +53,17 @@ pub struct Segmented {
 pub struct StepValues {
     parts: Vec<(Slice, Tensor)>,
     segments: Vec<i64>,
-    /// Lengths of losses with stop requests, and of the objective's vectors.
+    /// Lengths of the numbers that the host reads, and of the objective's vectors.
     lengths: Vec<i64>,
+    /// Of the parts of the loss.
+    names: Vec<String>,
 }
 
 #[derive(Debug)]
 pub struct ReducedValues {
     pub loss_by_rank: Vec<f64>,
+    /// Means over all images.
+    pub loss_parts: Measures,
     /// The strongest request of any device.
     pub stop_request: StopRequest,
     pub is_checkpoint_wanted: bool,
@@ -77,7 +86,7 @@ impl ReducedValues {
 }
 
 impl StepValues {
-    pub fn of(slices: &[SliceValues], requests: Requests, world: u32) -> Self {
+    pub fn of(slices: &[SliceValues<'_>], requests: Requests, world: u32) -> Self {
         let mut parts = Vec::new();
         for (i, of_slice) in slices.iter().enumerate() {
             // Only the first slice of a device carries its request.
@@ -92,12 +101,20 @@ impl StepValues {
                 .narrow(0, first, of_slice.losses.size()[0])
                 .copy_(&of_slice.losses);
 
+            let of_loss = Vec::from_iter(of_slice.parts.values());
+            let share = of_slice.slice.weight() / f64::from(world);
+            let of_loss =
+                (!of_loss.is_empty()).then(|| Tensor::stack(&of_loss, 0).to_kind(Kind::Double) * share);
+
             let mut vectors = vec![&slots];
+            vectors.extend(&of_loss);
             vectors.extend(of_slice.vectors.iter().map(|vector| &vector.values));
             parts.push((of_slice.slice, Tensor::cat(&vectors, 0)));
         }
 
         let mut segments = vec![i64::from(world), STOP_REQUESTS.len() as i64];
+        let names = Vec::from_iter(slices[0].parts.keys().cloned());
+        segments.extend((!names.is_empty()).then_some(names.len() as i64));
         let mut lengths = vec![segments.iter().sum()];
         for vector in &slices[0].vectors {
             segments.extend(&vector.lengths);
@@ -108,6 +125,7 @@ impl StepValues {
             parts,
             segments,
             lengths,
+            names,
         }
     }
 
@@ -122,12 +140,14 @@ impl StepValues {
         let largest = flat::largest(sum)?;
         let numbers = proof.read(vec![norm, largest, vectors.remove(0)])?;
 
-        let (loss_by_rank, n_requests) = numbers[2..].split_at(numbers.len() - 2 - STOP_REQUESTS.len());
+        let (loss_by_rank, others) = numbers[2..].split_at(self.segments[0] as usize);
+        let (n_requests, parts) = others.split_at(STOP_REQUESTS.len());
         let requests = STOP_REQUESTS.into_iter().zip(n_requests);
         let requests = requests.filter_map(|(request, n)| (*n >= 1.0).then_some(request));
 
         Ok(ReducedValues {
             loss_by_rank: loss_by_rank.to_vec(),
+            loss_parts: self.names.iter().cloned().zip(parts.iter().copied()).collect(),
             stop_request: requests.max().unwrap_or_default(),
             is_checkpoint_wanted: n_requests[0].fract() > 0.0,
             gradient_norm: numbers[0],

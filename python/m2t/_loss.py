@@ -1,0 +1,35 @@
+"""`save_loss`: writes a PyTorch function as a file that a recipe can name."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from ._programs import AnyPath
+
+
+def save_loss(loss: Callable[..., Any], path: AnyPath, *, low_dim: int = 256, feature_dim: int = 2048) -> Path:
+    """Saves a loss for the recipe key `loss_function`, and returns the file's path.
+
+    The parameters of `loss` name what it needs of a view: `features`, `projection`, `prediction` and `target`. Each
+    has a row per image, and none is normalised. It returns a dict of scalar terms, whose sum is minimised.
+
+    The file works for any number of images and any widths. Only a function that fixes a width, by a constant or by
+    `math.sqrt(width)`, needs the run's `low_dim`, or the width of its features as `feature_dim`.
+
+    Raises InputError, with the line of your code, if the function draws random numbers, keeps state, has shapes or
+    branches that depend on values, or uses an operator that m2t lacks.
+    """
+    from ._loss_tracer import record
+
+    Path(path).write_text(record(loss, name_of(loss), low_dim, feature_dim), encoding="ascii")
+    return Path(path)
+
+
+def name_of(loss: Callable[..., Any]) -> str:
+    """Returns a name that suits a file and a metric."""
+    function = getattr(loss, "func", loss)
+    name = getattr(function, "__name__", type(function).__name__)
+    return re.sub(r"[^a-z0-9_]+", "_", name.lower()).strip("_")[:40] or "loss"

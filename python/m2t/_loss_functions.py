@@ -1,0 +1,141 @@
+"""Functions and operators that PyTorch would take apart for one number of images, written for any number."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable
+from typing import Any
+
+import torch
+from torch.nn import functional
+from torch.overrides import TorchFunctionMode
+
+from ._loss_graph import SHAPE, VALUES, Unsupported
+
+aten = torch.ops.aten
+
+
+class Substitutes(TorchFunctionMode):
+    def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        if function in (torch.Tensor.numpy, torch.Tensor.__array__, torch.Tensor.tolist):
+            raise Unsupported(VALUES)
+        return _FUNCTIONS.get(function, function)(*args, **(kwargs or {}))
+
+
+def _cdist(x1: Any, x2: Any, p: float = 2.0, compute_mode: str = "use_mm_for_euclid_dist_if_necessary") -> Any:
+    modes = ["use_mm_for_euclid_dist_if_necessary", "use_mm_for_euclid_dist", "donot_use_mm_for_euclid_dist"]
+    return aten._cdist_forward(x1, x2, float(p), modes.index(compute_mode))
+
+
+def _pdist(input: Any, p: float = 2.0) -> Any:
+    rows = torch.arange(input.shape[0])
+    return _cdist(input, input, p, "donot_use_mm_for_euclid_dist")[rows[:, None] < rows]
+
+
+def _fill_diagonal(x: Any, fill_value: float) -> Any:
+    x.diagonal().fill_(fill_value)
+    return x
+
+
+def _cov(input: Any, *, correction: int = 1) -> Any:
+    centred = input - input.mean(-1, keepdim=True)
+    return centred @ centred.t() / (input.shape[-1] - correction)
+
+
+def _corrcoef(input: Any) -> Any:
+    covariance = _cov(input)
+    deviations = covariance.diagonal().sqrt()
+    return (covariance / deviations[:, None] / deviations).clamp(-1, 1)
+
+
+def _one_hot(tensor: Any, num_classes: Any = -1) -> Any:
+    if isinstance(num_classes, int) and num_classes < 0:
+        raise Unsupported("lets one_hot count the classes, so its shape depends on values; give num_classes")
+    return (tensor[..., None] == torch.arange(num_classes)).long()
+
+
+def _cross_entropy(input: Any, target: Any, **options: Any) -> Any:
+    if not target.is_floating_point() or any(options[key] is not None for key in ("weight", "size_average", "reduce")):
+        return functional.cross_entropy(input, target, **options)
+
+    if smoothing := options["label_smoothing"]:
+        target = target * (1 - smoothing) + smoothing / input.shape[1]
+    losses = -(input.log_softmax(1) * target).sum(1)
+    return losses if options["reduction"] == "none" else getattr(losses, options["reduction"])()
+
+
+def _tensor(data: Any, **options: Any) -> Any:
+    if isinstance(data, torch.SymInt):
+        return torch.full((), data, **{"dtype": torch.int64} | options)
+    return torch.full((), data, **options) if isinstance(data, torch.SymFloat) else torch.tensor(data, **options)
+
+
+def _triu_indices(row: Any, col: Any, offset: int = 0, **options: Any) -> Any:
+    rows, columns = torch.broadcast_tensors(torch.arange(row)[:, None], torch.arange(col))
+    return torch.stack([rows, columns])[:, columns - rows >= offset]
+
+
+def _repeat_interleave(input: Any, repeats: Any, dim: int | None = None) -> Any:
+    if isinstance(repeats, torch.Tensor):
+        raise Unsupported(SHAPE)
+    x = input.flatten() if dim is None else input
+    return x.index_select(dim or 0, torch.arange(x.shape[dim or 0] * repeats) // repeats)
+
+
+def _split_with_sizes(x: Any, sizes: Any, dim: int = 0) -> Any:
+    ends = itertools.accumulate(sizes, initial=0)
+    return [aten.slice(x, dim, start, end) for start, end in itertools.pairwise(ends)]
+
+
+def _split(x: Any, size: Any, dim: int = 0) -> Any:
+    n_parts = int((x.shape[dim] + size - 1) // size)
+    return _split_with_sizes(x, [size] * (n_parts - 1) + [x.shape[dim] - size * (n_parts - 1)], dim)
+
+
+def _kthvalue(x: Any, k: Any, dim: int = -1, keepdim: bool = False) -> Any:
+    parts = (part.select(dim, k - 1) for part in x.sort(dim))
+    return tuple(part.unsqueeze(dim) if keepdim else part for part in parts)
+
+
+def _median(x: Any, dim: int | None = None, keepdim: bool = False) -> Any:
+    if dim is None:
+        return _median(x.flatten(), 0)[0]
+    return _kthvalue(x, (x.shape[dim] + 1) // 2, dim, keepdim)
+
+
+def _roll(x: Any, shifts: Any, dims: Any = ()) -> Any:
+    if not dims:
+        return _roll(x.flatten(), shifts, [0]).view(x.shape)
+    for shift, dim in zip(shifts, dims, strict=True):
+        x = x.index_select(dim, (torch.arange(x.shape[dim]) - shift) % x.shape[dim])
+    return x
+
+
+def _masked_select(x: Any, mask: Any) -> Any:
+    x, mask = torch.broadcast_tensors(x, mask)
+    return x[mask]
+
+
+_FUNCTIONS: dict[Any, Callable[..., Any]] = {
+    torch.cdist: _cdist,
+    torch.pdist: _pdist,
+    torch.Tensor.fill_diagonal_: _fill_diagonal,
+    torch.tensor: _tensor,
+    torch.triu_indices: _triu_indices,
+    torch.repeat_interleave: _repeat_interleave,
+    torch.Tensor.repeat_interleave: _repeat_interleave,
+    torch.cov: _cov,
+    torch.Tensor.cov: _cov,
+    torch.corrcoef: _corrcoef,
+    functional.one_hot: _one_hot,
+    functional.cross_entropy: _cross_entropy,
+}
+OPERATORS: dict[str, Callable[..., Any]] = {
+    "split": _split,
+    "split_with_sizes": _split_with_sizes,
+    "unbind": lambda x, dim=0: [x.select(dim, index) for index in range(x.shape[dim])],
+    "roll": _roll,
+    "kthvalue": _kthvalue,
+    "median": _median,
+    "masked_select": _masked_select,
+}

@@ -1,0 +1,72 @@
+"""Trains with losses that are PyTorch functions: the published one, its terms, the run's own copy, and refusals.
+
+Works in the current folder; see tests/commands/python.rs.
+"""
+
+import json
+import subprocess
+from pathlib import Path
+
+import m2t
+import torch
+from torch.nn import functional
+
+TRAIN = {"experiment": "tiny.toml", "devices": "cpu:1", "progress": False}
+KEYS = {"steps": 3, "dtype": "float64", "run.measured_images": 0, "run.evaluate": "off"}
+
+
+def published(prediction, target):
+    cosine = (functional.normalize(prediction) * functional.normalize(target)).sum(1).mean()
+    return {"constant": torch.ones_like(cosine) * 2, "cosine": -2 * cosine}
+
+
+def of_eight(projection, target):
+    return (projection @ torch.eye(8) - target).square().mean()
+
+
+def refusal(output, keys, **options):
+    try:
+        m2t.train("set", output=output, set=KEYS | keys, **TRAIN, **options)
+    except m2t.InputError as error:
+        return str(error)
+    raise AssertionError(f"{output} has trained")
+
+
+for name, views in {"two": {}, "five": {"views.small": 2, "views.cutout": 1}}.items():
+    built_in = m2t.train("set", output=f"{name}-built-in", set=KEYS | views, **TRAIN).metrics()
+    own = m2t.train("set", output=name, loss=published, set=KEYS | views, **TRAIN).metrics()
+    for key in ("loss", "gradient_norm"):
+        assert all(abs(a / b - 1) < 1e-9 for a, b in zip(built_in[key], own[key], strict=True)), (built_in, own)
+    for loss, measures in zip(own["loss"], own["measures"], strict=True):
+        assert abs(measures["loss_constant"] + measures["loss_cosine"] - loss) < 1e-9, measures
+        assert abs(measures["loss_constant"] - (6 if views else 4)) < 1e-9, measures
+
+for metrics in (built_in, own):
+    kinds = [metrics["measures"][-1][f"loss_{kind}_views"] for kind in ("large", "small", "cutout")]
+    assert abs(sum(kinds) - metrics["loss"][-1]) < 1e-9 and len(set(kinds)) == 3, kinds
+
+# An experiment file names the loss beside it, and the run continues without that.
+Path("idea").mkdir()
+file = m2t.save_loss(published, "idea/published.loss")
+Path("idea/idea.toml").write_text('loss_function = "published.loss"\n' + Path("tiny.toml").read_text())
+options = TRAIN | {"experiment": "idea/idea.toml", "output": "longer"}
+m2t.train("set", set=KEYS, **options)
+assert "published@" in subprocess.check_output(["m2t", "recipe", "idea/idea.toml"], text=True)
+file.unlink()
+run = m2t.train("set", set=KEYS | {"steps": 4}, extend=True, **options)
+assert run.metrics()["loss"][:3] == m2t.Run("two").metrics()["loss"] and "loss_cosine" in run.metrics()["measures"][3]
+
+run.export("encoder.safetensors")
+m2t.report(["two-built-in", "longer"], "report.html")
+recipe = subprocess.check_output(["m2t", "recipe", "longer"], text=True)
+label = json.loads(recipe.split("loss_function = ")[1].split()[0])
+for text in (recipe, Path("report.html").read_text(), Path("encoder.md").read_text()):
+    assert label.startswith("published@") and label in text and "m2t-loss" not in text, text
+
+assert "loss_function" in refusal("two", {"low_dim": 8}, loss=of_eight)
+assert "no predictor" in refusal("student", {}, loss=published, targets="student")
+assert "no file missing.loss" in refusal("missing", {}, loss="missing.loss")
+assert "not a file of m2t.save_loss" in refusal("other", {}, loss="tiny.toml")
+m2t.save_loss(of_eight, "eight.loss", low_dim=8)
+assert "it needs low_dim = 8" in refusal("wide", {"low_dim": 16}, loss="eight.loss")
+m2t.train("set", output="wide", loss="eight.loss", targets="student", set=KEYS | {"low_dim": 8}, **TRAIN)
