@@ -14,6 +14,7 @@ mod columns;
 pub mod few_labels;
 pub mod given;
 pub mod held_out;
+mod held_out_error;
 mod inventory;
 pub mod labelled;
 pub mod listing;

@@ -174,7 +174,7 @@ pub enum ExportError {
     #[error("transformers has no classifier for {0}; end the name in .onnx, or leave out --labels")]
     NoClassifier(&'static str),
     #[error(
-        "{0} has no classifier that takes the mean of the patches; end the name in .onnx or .safetensors, or evaluate with --set linear.patches=false"
+        "{0} has no classifier that takes the mean of the patches; end the name in .onnx or .safetensors, or repeat m2t eval --set linear.patches=false"
     )]
     NoPatchClassifier(ExportFormat),
     #[error("{0}")]

@@ -10,7 +10,7 @@ use m2t_labels::class_list::Kinship;
 use m2t_labels::part_name::held_out_among;
 
 use super::Index;
-use super::held_out::{HeldOutError, require_labels};
+use super::held_out_error::{HeldOutError, require_labels};
 use super::merge::{Member, in_classes_of};
 
 /// The training images may lack one in so many of the held-out classes, as ImageNet-21k lacks one of ImageNet-1k's. With more,
