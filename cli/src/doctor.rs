@@ -109,7 +109,7 @@ impl Subject {
             options.devices.clone(),
         );
         let invocation = Invocation::on_this_machine(&training, MachinePosition::of_environment()?)?;
-        let stored = StoredRun::read(&invocation.output)?.or_parent(&invocation.request)?;
+        let stored = StoredRun::read(&invocation.output)?.or_parent(invocation.request.branch())?;
         let mut recipe = invocation.undecided(&stored)?.provisional;
 
         let choice = match Decision::make(&invocation, &stored) {

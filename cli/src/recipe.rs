@@ -232,7 +232,7 @@ fn print_for_images(
 
 fn stored_run(run: &RunRequest) -> Result<StoredRun, UsageError> {
     run.named_output()?.map_or(Ok(StoredRun::default()), |output| {
-        StoredRun::read(&output)?.or_parent(run)
+        StoredRun::read(&output)?.or_parent(run.branch())
     })
 }
 

@@ -136,7 +136,7 @@ fn lead(invocation: &Invocation<'_>, task: Option<&Task>) -> anyhow::Result<Outc
     }
 
     let _listings = m2t_data::SharedListings::begin();
-    let stored = StoredRun::read(&invocation.output)?.or_parent(&invocation.request)?;
+    let stored = StoredRun::read(&invocation.output)?.or_parent(invocation.request.branch())?;
     let decision = Decision::make(invocation, &stored)?;
     let plan = decision.check(&stored)?;
     decision.decided.record(&invocation.output)?;

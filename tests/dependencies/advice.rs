@@ -27,6 +27,7 @@ const PRINTERS: &[(&str, &[&str])] = &[
     ("common/src/ids.rs", &[WORKER, TRAIN]),
     ("common/trainer-client", RUNS),
     ("coordinator", RUNS),
+    ("coordinator/src/tensorboard.rs", &[COORDINATOR]),
     ("coordinator/core/src/reason.rs", &[WORKER, TRAIN]),
     ("coordinator/src/args.rs", &[COORDINATOR]),
     ("coordinator/src/listeners.rs", &[COORDINATOR]),
@@ -80,7 +81,7 @@ const PRINTERS: &[(&str, &[&str])] = &[
     ("worker/tools/src/classify.rs", &["m2t knn", "m2t probe"]),
     ("worker/tools/src/classify/", &["m2t probe"]),
     ("worker/tools/src/data_notes.rs", &["m2t features"]),
-    ("worker/training/src/measure_step.rs", &["m2t-trainer measure"]),
+    ("worker/training/src/measure_step", &["m2t-trainer measure"]),
     ("worker/tools/src/choose", &["m2t choose"]),
     ("worker/tools/src/encoder_options.rs", &["m2t choose"]),
     (

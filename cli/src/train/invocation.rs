@@ -170,7 +170,7 @@ pub(super) fn require_data(options: &TrainOptions) -> Result<(), UsageError> {
 
     // A branch has its images from its parent, which may be what is missing.
     if let Some(output) = request.named_output()? {
-        StoredRun::read(&output)?.or_parent(&request)?;
+        StoredRun::read(&output)?.or_parent(request.branch())?;
     }
     if let Some(Some(logs)) = &options.live.tensorboard
         && data == Path::new(USUAL_DATA)

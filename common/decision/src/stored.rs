@@ -9,10 +9,9 @@ use m2t_common::records::branch::BranchPoint;
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_run_files::imported::ImportRecord;
 use m2t_run_files::journal::STATE;
-use m2t_run_files::{InitRecord, SEAL, begun_recipe, branch, checkpoint_recipe, trained_data};
+use m2t_run_files::{InitRecord, SEAL, WeightsSource, begun_recipe, branch, checkpoint_recipe, trained_data};
 
 use crate::branch::Parent;
-use crate::request::RunRequest;
 
 /// The default is an empty folder.
 #[derive(Clone, Default)]
@@ -67,9 +66,9 @@ impl StoredRun {
         })
     }
 
-    /// Returns the parent in place of an empty folder, if `request` asks for a branch.
-    pub fn or_parent(self, request: &RunRequest) -> Result<Self, UsageError> {
-        let Some(source) = request.branch().filter(|_| self.begun.is_none()) else {
+    /// Returns the parent in place of an empty folder, if a command names a checkpoint to `branch` from.
+    pub fn or_parent(self, branch: Option<&WeightsSource>) -> Result<Self, UsageError> {
+        let Some(source) = branch.filter(|_| self.begun.is_none()) else {
             return Ok(self);
         };
         if self.init.is_some() {

@@ -54,7 +54,7 @@ impl RecipeOrigin {
             output.and_then(|output| StoredRun::with_journal_in(&args.state_of(&output), &output).ok());
         let stored = stored.unwrap_or_default();
         // The mirror may hold the branch, whose parent is gone.
-        let stored = match stored.clone().or_parent(run) {
+        let stored = match stored.clone().or_parent(run.branch()) {
             Err(_) if run.mirror.is_some() => stored,
             found => found?,
         };
@@ -87,7 +87,8 @@ impl RecipeOrigin {
             Self::Requested { base, .. } => base,
         };
 
-        let stored = StoredRun::with_journal_in(&args.state_of(folder), folder)?.or_parent(&args.run)?;
+        let stored =
+            StoredRun::with_journal_in(&args.state_of(folder), folder)?.or_parent(args.run.branch())?;
         if stored.begun.is_none() {
             if args.run.experiment.is_none() && args.run.world.is_none() {
                 return Err(no_recipe().into());

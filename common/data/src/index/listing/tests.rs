@@ -76,7 +76,7 @@ fn damaged_listings_are_refused_with_their_place() {
     assert!(refused(b"").contains("not a data listing"));
     assert!(refused(b"class a\n").contains("not a data listing"));
     assert!(refused(&packed("")).contains("not a data listing"));
-    assert!(refused(&packed("m2t data listing 2\n")).contains("not a data listing"));
+    assert!(refused(&packed("m2t data listing 3\n")).contains("not a data listing"));
     let whole = packed("m2t data listing 1\nclass a\n1 1.jpg\n2 2.jpg\n");
     assert!(refused(&whole[..whole.len() - 3]).contains("cannot be read"));
     let cases = [
