@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
-use m2t_common::recipe::{Base, Facts, Recipe, Request, decide, resume};
-use m2t_common::{refuse, usage};
+use m2t_common::recipe::{Base, Facts, MAX_FILE, Recipe, Request, ValueOrigin, decide, resume};
+use m2t_common::{UsageError, refuse, usage};
 use m2t_run_files::{RECIPE, checkpoint_recipe, read_recipe};
 use m2t_weights::import::{Import, describe};
 use m2t_weights::state_spec::StateSpec;
@@ -61,8 +61,11 @@ impl RecipeOptions {
         }
         sets.extend(self.sets.iter().cloned());
 
-        let is_of_run =
-            stored.is_some() || self.experiment.is_some() || self.batch_size.or(self.world).is_some();
+        let names_loss = sets.iter().any(|set| set.starts_with("loss_function"));
+        let is_of_run = names_loss
+            || stored.is_some()
+            || self.experiment.is_some()
+            || self.batch_size.or(self.world).is_some();
         let recipe = if is_of_run {
             self.of_run(stored.as_ref(), sets, n_devices)?
         } else {
@@ -84,18 +87,22 @@ impl RecipeOptions {
         n_devices: u32,
     ) -> anyhow::Result<Recipe> {
         sets.extend(self.batch_size.map(|batch| format!("batch={batch}")));
-        let request = |base| Request {
-            base,
-            sets,
-            world: self.world,
+        let named = self.experiment.as_deref().unwrap_or(USUAL_PRESET);
+        let is_stored = Path::new(named).ends_with(RECIPE);
+        let of_file = is_stored.then(|| read_recipe(Path::new(named))).transpose()?;
+        let stored = stored.or(of_file.as_ref());
+        let base = match stored {
+            Some(_) => Base::Automatic,
+            None => Base::named(named, self.world, |path| std::fs::read_to_string(path))
+                .map_err(UsageError::of)?,
         };
-        let whole = match (stored, self.experiment.as_deref().unwrap_or(USUAL_PRESET)) {
-            (Some(stored), _) => resume(stored, &request(Base::Automatic)),
-            (None, file) if Path::new(file).ends_with(RECIPE) => {
-                resume(&read_recipe(Path::new(file))?, &request(Base::Automatic))
-            }
-            (None, named) => Base::named(named, self.world, |path| std::fs::read_to_string(path))
-                .and_then(|base| decide(&request(base), &Facts::default())),
+
+        let world = self.world;
+        let mut request = Request { base, sets, world };
+        read_loss(&mut request, Path::new(named))?;
+        let whole = match stored {
+            Some(stored) => resume(stored, &request),
+            None => decide(&request, &Facts::default()),
         };
 
         let mut recipe = whole.map_err(|error| usage!("{error}"))?.recipe;
@@ -111,6 +118,17 @@ impl RecipeOptions {
         training.warm_start.frozen_steps = 0;
         Ok(recipe)
     }
+}
+
+fn read_loss(request: &mut Request, experiment: &Path) -> Result<(), UsageError> {
+    let path = match request.loss_file() {
+        None => return Ok(()),
+        Some((named, ValueOrigin::File { .. })) => experiment.with_file_name(named),
+        Some((named, _)) => named.into(),
+    };
+    let text = m2t_system::read_text_at_most(&path, MAX_FILE).map_err(|error| error.to_string());
+    let included = text.and_then(|text| request.include_loss(&text));
+    included.map_err(|problem| usage!("cannot use the loss {}: {problem}", path.display()))
 }
 
 fn stored_recipe(run: &Path) -> anyhow::Result<Recipe> {
