@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -20,12 +21,20 @@ def save_loss(loss: Callable[..., Any], path: AnyPath, *, low_dim: int = 256, fe
     `math.sqrt(width)`, needs the run's `low_dim`, or the width of its features as `feature_dim`.
 
     Raises InputError, with the line of your code, if the function draws random numbers, keeps state, has shapes or
-    branches that depend on values, or uses an operator that m2t lacks.
+    branches that depend on values, or uses an operator that m2t lacks. Raises FileExistsError if `path` is another
+    file than an unedited loss.
     """
+    from m2t_backbone import _outputs
+
     from ._loss_tracer import record
 
-    Path(path).write_text(record(loss, name_of(loss), low_dim, feature_dim), encoding="ascii")
-    return Path(path)
+    text = record(loss, name_of(loss), low_dim, feature_dim)
+    to = Path(path)
+    with tempfile.TemporaryDirectory(prefix=".m2t-", dir=to.parent) as scratch:
+        draft = Path(scratch, to.name)
+        draft.write_text(text, encoding="ascii")
+        _outputs.replace(draft, to, "a loss")
+    return to
 
 
 def name_of(loss: Callable[..., Any]) -> str:

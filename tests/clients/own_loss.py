@@ -48,6 +48,13 @@ for metrics in (built_in, own):
 # An experiment file names the loss beside it, and the run continues without that.
 Path("idea").mkdir()
 file = m2t.save_loss(published, "idea/published.loss")
+notes = file.with_name("notes.txt")
+notes.write_text("mine")
+try:
+    m2t.save_loss(published, notes)
+except FileExistsError:
+    m2t.save_loss(published, file)
+assert notes.read_text() == "mine"
 Path("idea/idea.toml").write_text('loss_function = "published.loss"\n' + Path("tiny.toml").read_text())
 options = TRAIN | {"experiment": "idea/idea.toml", "output": "longer"}
 m2t.train("set", set=KEYS, **options)
