@@ -2,6 +2,7 @@
 
 import io
 import json
+import math
 import os
 import struct
 import subprocess
@@ -79,12 +80,21 @@ def is_image(path: str | os.PathLike[str]) -> bool:
     return not file.name.startswith(".") and file.suffix[1:].lower() in _EXTENSIONS.split()
 
 
-def _is_band(n_by_alpha: list[int], file_format: str | None) -> bool:
-    """Whether an alpha channel with this histogram holds a measurement, such as near infrared."""
+def _is_band(alpha: Image.Image, file_format: str | None) -> bool:
+    """Whether an alpha channel holds a measurement, such as near infrared."""
+    n_by_alpha = alpha.histogram()
     n_pixels, n_translucent, n_opaque = sum(n_by_alpha), sum(n_by_alpha[1:255]), n_by_alpha[255]
     if file_format == "TIFF":
         return n_opaque == 0 or (n_translucent >= 4 * n_opaque and 4 * n_translucent > n_pixels)
-    return 10 * n_translucent > 9 * n_pixels and max(n_by_alpha[:255]) < n_pixels - n_opaque
+    if 10 * n_translucent <= 9 * n_pixels:
+        return False
+
+    import numpy
+
+    levels = numpy.asarray(alpha, dtype="int16").ravel()
+    changes = numpy.diff(levels[levels < 255])
+    n_turns = numpy.count_nonzero(numpy.diff(changes[changes != 0] > 0))
+    return bool(n_turns > 10 * math.isqrt(n_pixels))
 
 
 def upright_rgb(
@@ -100,7 +110,7 @@ def upright_rgb(
         if max(bands) > len(channels):
             raise InputError(f"an image of mode {stored.mode} has no band {max(bands)}; give its path")
         image = Image.merge("RGB", [channels[int(band) - 1] for band in bands])
-    elif image.mode == "RGBA" and _is_band(image.getchannel("A").histogram(), stored.format):
+    elif image.mode == "RGBA" and _is_band(image.getchannel("A"), stored.format):
         image = image.convert("RGB")
     elif image.mode == "RGBA":
         ground = Image.new("RGBA", image.size, (*(int(255 * share + 0.5) for share in background), 255))

@@ -276,6 +276,12 @@ def bands() -> None:
         run(f"m2t data decode {file} --to seen.{file[0]}.png")
         assert Image.open(f"seen.{file[0]}.png").tobytes() == m2t.load_image(file).tobytes() == PHOTOGRAPHS[0].tobytes()
 
+    faded = PHOTOGRAPHS[0].copy()
+    faded.putalpha(Image.radial_gradient("L").resize(faded.size))
+    faded.save("faded.png")
+    run("m2t data decode faded.png --to seen.png")
+    assert Image.open("seen.png").tobytes() == m2t.load_image("faded.png").tobytes() != PHOTOGRAPHS[0].tobytes()
+
     planes = numpy.asarray(PHOTOGRAPHS[0]).transpose(2, 0, 1)
     stacks = [
         ("imagej", "CYX", planes, 3),

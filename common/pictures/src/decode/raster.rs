@@ -61,8 +61,10 @@ struct Veil {
     /// Those of them that are not wholly transparent.
     n_translucent: usize,
     previous: Option<[u8; 3]>,
-    first_alpha: Option<u32>,
-    has_other_alpha: bool,
+    previous_alpha: Option<u32>,
+    is_rising: Option<bool>,
+    /// How often their alpha changes between rising and falling.
+    n_turns: usize,
 }
 
 /// The values that a picture uses, without the lowest and the highest thousandth, such as hot pixels.
@@ -153,7 +155,14 @@ impl PixelFormat {
 
             veil.n_transparent += 1;
             veil.n_translucent += usize::from(alpha > 0);
-            veil.has_other_alpha |= *veil.first_alpha.get_or_insert(alpha) != alpha;
+            if let Some(before) = veil
+                .previous_alpha
+                .replace(alpha)
+                .filter(|before| *before != alpha)
+            {
+                let is_rising = alpha > before;
+                veil.n_turns += usize::from(veil.is_rising.replace(is_rising) == Some(!is_rising));
+            }
             let previous = veil.previous.replace(*color);
             veil.n_varying += usize::from(previous.is_some_and(|previous| previous != *color));
             let weight = if self.alpha == Alpha::Premultiplied {
@@ -174,11 +183,12 @@ impl Veil {
         4 * self.n_varying > n_pixels || (self.n_transparent == n_pixels && self.n_varying > 0)
     }
 
-    /// Whether the channel holds something like near infrared. True transparency is nearly all or nothing, or the same everywhere.
+    /// Whether the channel holds something like near infrared. True transparency is nearly all or nothing, or a smooth
+    /// fade, which turns only a few times in a row.
     fn is_measurement(&self, alpha: Alpha, n_pixels: usize) -> bool {
         let is_like_band = match alpha {
             Alpha::Assumed => self.n_translucent >= 4 * (n_pixels - self.n_transparent),
-            Alpha::Straight => 10 * self.n_translucent > 9 * n_pixels && self.has_other_alpha,
+            Alpha::Straight => 10 * self.n_translucent > 9 * n_pixels && self.n_turns > 10 * n_pixels.isqrt(),
             Alpha::Opaque | Alpha::Premultiplied => false,
         };
         is_like_band && self.hides_much(n_pixels)
