@@ -10,7 +10,7 @@ use m2t_common::recipe::schedule::Stretch;
 use m2t_common::records::journal::{JournalState, Ruling, RulingKind};
 use m2t_common::records::ledger::{Deadline, LEDGER_FILE, LedgerSpan, RunLedger};
 use m2t_common::records::{COORDINATOR_FILE, CoordinatorFile};
-use m2t_common::{Recipe, Step, Timestamp, refuse};
+use m2t_common::{Generation, Recipe, Step, Timestamp, refuse};
 use m2t_coordinator_core::JournalRecord;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::journal::{JOURNAL, OUTDATED, read_whole};
@@ -58,7 +58,7 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
     let is_current = spans.any(|span| Some(&span.generation) >= generation);
 
     let mut missing = Vec::new();
-    if generation.is_none() && (end > Step(0) || ledger.begun.is_some()) {
+    if generation.is_none() && (end > committed || ledger.begun.is_some()) {
         missing.extend(recipe.clone().map(|recipe| JournalRecord::Run { recipe }));
         if !ledger.fingerprint.is_empty() {
             missing.push(JournalRecord::Data(DatasetInfo {
@@ -79,7 +79,11 @@ pub(crate) fn missing_records(known: &[JournalRecord], output: &Path) -> Vec<Jou
         while let Some(step) = extended.next_if(|step| *step <= from) {
             missing.extend(extension(step, recipe.as_deref(), &ledger.stretches));
         }
-        if Some(&span.generation) > generation {
+        if span.generation == Generation(0) {
+            // The steps of a given checkpoint had no group, for which the run could wait.
+            let is_missing = generation.is_none() && upto > committed;
+            missing.extend(is_missing.then_some(JournalRecord::Committed { upto }));
+        } else if Some(&span.generation) > generation {
             missing.extend([
                 generation_of(span, &ledger.stretches),
                 JournalRecord::Committed { upto },
@@ -156,7 +160,7 @@ fn ruling_of(report: MismatchReport) -> JournalRecord {
         is_undecided: report.is_open,
     };
     JournalRecord::Ruled(Box::new(Ruling {
-        generation: m2t_common::Generation(0),
+        generation: Generation(0),
         kind,
         report,
     }))

@@ -183,7 +183,7 @@ def foreign():
     assert "takes the one with the prefix backbone." in said, said
     m2t.Run("head").export("classifier.pth")
     card = Path("classifier.md").read_text()
-    assert "pretrained without labels by" not in card and "byol.safetensors" in card, card
+    assert "pretrained without labels by" not in card and "from imported weights" in card, card
 
     vit = timm.create_model("vit_small_patch16_224", depth=1, num_heads=12, img_size=32, num_classes=0).eval()
     torch.save({f"module.base_encoder.{name}": value for name, value in vit.state_dict().items()}, "moco.pth")

@@ -94,12 +94,15 @@ fn a_branch_needs_neither_its_parent_nor_its_journal() {
     crate::fixture::listening_on(&again);
     fixture.run("m2t-worker --coordinator ./branch --devices cpu:2", 0);
     again.expect_exit(0);
+    assert!(!again.output().contains("may still be training"));
     assert_eq!(digest(&fixture, "branch"), digest(&fixture, "twin"));
     fixture.expect("m2t audit branch", 0, "lr256 0.01 instead of");
     fixture.expect(&format!("{line} -o branch"), 0, "finished at step 8");
     fixture.run("m2t report branch twin --to report.html", 0);
     fixture.expect("cat report.html", 0, "parent at step 3");
-    fixture.run("m2t knn branch --data set", 0);
+    for run in ["branch", "straight"] {
+        fixture.run(&format!("m2t knn {run} --data set"), 0);
+    }
     fixture.run("m2t report branch straight --to table.csv", 0);
     fixture.expect("cat table.csv", 0, "lr256 0.05 up to step 3");
 

@@ -207,9 +207,15 @@ fn copies_among_the_held_out_masks_and_a_best_without_training_are_reported() {
     );
     assert!(said.matches(warning).count() >= 2, "{said}");
 
+    fixture.expect(
+        "m2t export out --best --to best.safetensors",
+        2,
+        "that its verdict doubts",
+    );
+
     // Only the start remains evaluated, and has a checkpoint.
     fixture.run("m2t export out --to weights.safetensors", 0);
-    fixture.run(&format!("m2t train set {BRIEF} --init weights.safetensors --set pixels=32 --set hidden_dim=32 --set run.keep_checkpoints=9 -o second"), 0);
+    fixture.run(&format!("m2t train streets {BRIEF} --init weights.safetensors --set pixels=32 --set hidden_dim=32 --set run.keep_checkpoints=9 -o second"), 0);
     let lines = fixture.json("second/evaluations.jsonl");
     let of_start = lines.iter().filter(|line| line["step"] == 0);
     fixture.write(

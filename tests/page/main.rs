@@ -245,7 +245,7 @@ fn a_report_draws_its_runs_and_saves_plots_as_svg_and_png() {
         "2 runs",
         "60 of 60 steps",
         "Regroups of output",
-        "device b:1 failed",
+        "a trainer failed",
         "events.jsonl is missing",
     ] {
         assert!(text.contains(expected), "{expected} is not in {text}");

@@ -245,7 +245,7 @@ pub enum RunFailure {
     )]
     WeightsLost { problem: String },
     #[error(
-        "it began with imported weights and has no checkpoint left; put one back into checkpoints/, or import or branch again into another folder"
+        "it began with imported weights and has no checkpoint left; put one back into checkpoints/, or repeat m2t import or #branch with another folder"
     )]
     ImportLost,
     #[error(

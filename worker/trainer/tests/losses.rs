@@ -2,8 +2,6 @@
 //!
 //! `fixtures/losses.txt` has the losses of `clients/losses.py` as torch 2.16 saved them, which every release must read.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 #[expect(unreachable_pub, reason = "the module is shared with other tests")]
 #[path = "../../../tests/testbed/python.rs"]
 mod python;
