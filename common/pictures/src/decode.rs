@@ -78,6 +78,8 @@ pub struct Traits {
     /// Whether more than a tenth of the values lie outside that range.
     pub is_clipped: bool,
     pub has_more_pages: bool,
+    /// Whether its channels were pages, as ImageJ and OME save them.
+    pub has_channels_as_pages: bool,
     /// Whether a channel is neither a colour nor alpha, such as near infrared.
     pub has_other_channel: bool,
 }
@@ -95,6 +97,7 @@ struct Stored {
     raster: Raster,
     orientation: Orientation,
     has_more_pages: bool,
+    has_channels_as_pages: bool,
     _turn: Option<MutexGuard<'static, ()>>,
 }
 
@@ -211,6 +214,7 @@ impl Decoder {
                 stored.orientation.apply(image);
 
                 self.traits.has_more_pages = stored.has_more_pages;
+                self.traits.has_channels_as_pages = stored.has_channels_as_pages;
                 // Only in a TIFF is a channel beyond colours and alpha more than padding.
                 self.traits.has_other_channel &= format == ImageKind::Tiff || has_alpha;
                 stored.orientation

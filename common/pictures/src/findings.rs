@@ -30,6 +30,8 @@ pub struct Findings {
     pub float: Tally,
     /// With further pages or frames, which are left out.
     pub several_pages: Tally,
+    /// With pages that are read as its channels.
+    pub channels_as_pages: Tally,
     /// With a channel that is neither a colour nor alpha, and is left out.
     pub other_channel: Tally,
     pub one_color: Tally,
@@ -99,6 +101,7 @@ impl Findings {
             (&mut self.integer, traits.values == Some(ValueKind::Integer)),
             (&mut self.float, traits.values == Some(ValueKind::Float)),
             (&mut self.several_pages, traits.has_more_pages),
+            (&mut self.channels_as_pages, traits.has_channels_as_pages),
             (&mut self.other_channel, traits.has_other_channel),
             (&mut self.one_color, span <= ONE_COLOR && !traits.is_veiled),
             (

@@ -70,6 +70,7 @@ pub(super) fn read(bytes: &[u8], buffers: &mut Buffers, image: &mut Image) -> Re
             format: PixelFormat::plain(ValueType::U8, 3),
         },
         orientation,
+        has_channels_as_pages: false,
         has_more_pages: false,
         _turn: turn,
     })

@@ -53,6 +53,7 @@ pub(super) fn read(bytes: &[u8], format: ImageFormat, image: &mut Image) -> Resu
     Ok(Stored {
         raster,
         orientation,
+        has_channels_as_pages: false,
         has_more_pages: (format == ImageFormat::Gif && loops) || webp_chunk(bytes, *b"ANIM").is_some(),
         _turn: turn,
     })

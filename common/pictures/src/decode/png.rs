@@ -58,6 +58,7 @@ pub(super) fn read(bytes: &[u8], image: &mut Image) -> Result<Stored, DecodeErro
     Ok(Stored {
         raster: Raster { bytes: raw, format },
         orientation,
+        has_channels_as_pages: false,
         has_more_pages: reader
             .info()
             .animation_control
@@ -107,6 +108,7 @@ pub(super) fn read_indices(bytes: &[u8], image: &mut Image) -> Result<Stored, De
             format,
         },
         orientation: chunk(&bytes, *b"eXIf").map_or(Orientation::UPRIGHT, Orientation::of_exif),
+        has_channels_as_pages: false,
         has_more_pages: false,
         _turn: turn,
     })

@@ -59,6 +59,7 @@ pub(super) fn read(bytes: &[u8], bands: Bands, image: &mut Image) -> Result<Stor
         },
         orientation,
         has_more_pages: all.len() > n_used,
+        has_channels_as_pages: n_used > 1,
         _turn: turn,
     })
 }
