@@ -139,6 +139,8 @@ pub enum OptimizerKind {
     Lars,
     /// A rate for each weight, and decoupled weight decay.
     AdamW,
+    /// Orthogonalised momentum for the encoder's matrices, and AdamW for the other parameters.
+    Muon,
 }
 
 impl OptimizerKind {
@@ -146,8 +148,13 @@ impl OptimizerKind {
     pub fn buffers(self) -> &'static [&'static str] {
         match self {
             Self::Sgd | Self::Lars => &["momentum"],
-            Self::AdamW => &["momentum", "momentum.square"],
+            Self::AdamW | Self::Muon => &["momentum", "momentum.square"],
         }
+    }
+
+    /// Whether it takes the keys of AdamW, and learning rates like its own.
+    pub fn has_adamw(self) -> bool {
+        matches!(self, Self::AdamW | Self::Muon)
     }
 }
 

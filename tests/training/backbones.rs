@@ -49,7 +49,7 @@ fn a_killed_machine_changes_no_bit_and_no_device_is_blamed() {
     for (kind, keys) in Variants::asked_for().one_of([
         ("cpu", "encoder_statistics = 'fixed'"),
         ("cpu", "encoder_statistics = 'batch'\nfrozen_share = 0"),
-        ("cpu", "encoder_statistics = 'matched'\nloss = 'infonce_student'\noptimizer = 'adamw'\ndtype = 'bfloat16'"),
+        ("cpu", "encoder_statistics = 'matched'\nloss = 'infonce_student'\noptimizer = 'muon'\ndtype = 'bfloat16'"),
         ("gpu", "loss = 'infonce_student'\ndtype = 'float16'\ninitial_loss_scale = 16"),
     ]) {
         let one = format!("{kind}:1");

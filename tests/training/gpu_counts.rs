@@ -41,6 +41,10 @@ fn a_step_reads_back_once_and_copies_only_its_images() {
             540,
         ),
         (
+            "-d gpu:2 --world 2 --set loss=infonce_student --set optimizer=muon --set dtype=bfloat16",
+            970,
+        ),
+        (
             "-d gpu:1 --world 1 --set loss=infonce --set encoder_statistics=fixed",
             1_100,
         ),
@@ -234,7 +238,7 @@ fn memory_estimates_cover_other_networks_and_methods() {
 
     for sets in Variants::asked_for().one_of([
         "arch=resnet18 dtype=bfloat16 loss=infonce_student optimizer=adamw",
-        "arch=mobilenet_v3_small",
+        "arch=mobilenet_v3_small optimizer=muon",
         "arch=mobilenet_v3_large dtype=bfloat16",
     ]) {
         let sets = Vec::from_iter(sets.split(' ').map(str::to_owned));
@@ -266,7 +270,7 @@ fn deterministic_runs_pass_in_the_strict_mode_of_pytorch() {
 
     let train = |options: &str| gpus.train("other", &machine.data, &format!("{usual} {options}"));
     for mut command in Variants::asked_for().one_of([
-        train(&format!("{SMALL} --set loss=infonce_student --set optimizer=adamw --set augment_on=device --set dtype=float16")),
+        train(&format!("{SMALL} --set loss=infonce_student --set optimizer=muon --set augment_on=device --set dtype=float16")),
         train("--set arch=mobilenet_v3_small --set hidden_dim=32 --set dtype=bfloat16 --distill outputs/run/checkpoints/step-000000001"),
         gpus.evaluate(&gpus.output("run"), usual),
     ]) {

@@ -61,8 +61,8 @@ pub(crate) fn assert_failure_changes_no_bit(machine: &Machine, experiment: Strin
 #[test]
 fn elastic_slices_with_stochastic_depth_replay_in_one_process() {
     let machine = Machine::new();
-    let experiment =
-        experiment(&format!("{CONVNEXT}steps = 2")) + "elastic = true\nledger = \"full\"\nverify_every = 2\n";
+    let experiment = experiment(&format!("{CONVNEXT}steps = 2\noptimizer = 'muon'\nlr256 = 0.02"))
+        + "elastic = true\nledger = \"full\"\nverify_every = 2\n";
     elastic::assert_one_process_agrees(&elastic::on_three_devices(&machine, experiment, None));
 }
 

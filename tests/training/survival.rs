@@ -1,4 +1,4 @@
-//! InfoNCE, AdamW, float16 and sums of every width keep their bits whatever machines come and go, and their whole state can be
+//! InfoNCE, AdamW, Muon, float16 and sums of every width keep their bits whatever machines come and go, and their whole state can be
 //! exported and imported.
 
 use testbed::Cluster;
@@ -9,6 +9,7 @@ use crate::gpu::Machine;
 use crate::regroup::assert_nothing_lost;
 
 const ADAMW: &str = "optimizer = \"adamw\"\nlr256 = 0.02\ncpu_kernels = \"m2t2\"\n";
+const MUON: &str = "optimizer = \"muon\"\nlr256 = 0.02\nclip_grad_norm = 1.0\ncpu_kernels = \"m2t2\"\n";
 const OVERFLOWING: &str = "dtype = \"float16\"\ninitial_loss_scale = 16777216\n";
 
 #[test]
@@ -23,7 +24,7 @@ fn against_the_teacher_a_killed_machine_changes_no_bit() {
 fn between_the_students_views_a_killed_machine_changes_no_bit() {
     survivor(
         "cpu",
-        &format!("loss = \"infonce_student\"\nreduction = \"exact16\"\n{ADAMW}"),
+        &format!("loss = \"infonce_student\"\nreduction = \"exact16\"\n{MUON}"),
     );
 }
 
@@ -37,10 +38,7 @@ fn on_gpus_against_the_teacher_a_killed_machine_changes_no_bit() {
 
 #[test]
 fn on_gpus_between_the_students_views_a_killed_machine_changes_no_bit_of_float16() {
-    let troubled = survivor(
-        "gpu",
-        &format!("loss = \"infonce_student\"\n{ADAMW}{OVERFLOWING}"),
-    );
+    let troubled = survivor("gpu", &format!("loss = \"infonce_student\"\n{MUON}{OVERFLOWING}"));
     assert_overflowed(&troubled);
 }
 

@@ -414,7 +414,10 @@ fn a_faulty_joiner_undoes_no_step_that_was_trained_alone() {
 #[test]
 fn sound_devices_raise_no_alarm() {
     let local = "steps = 4\nteacher_statistics = \"local\"\naugment_on = \"device\"\nreduction = \"float\"";
-    for keys in ["steps = 4\ncpu_kernels = \"m2t2\"", local] {
+    for keys in [
+        "steps = 4\ncpu_kernels = \"m2t2\"\noptimizer = \"muon\"\nlr256 = 0.02",
+        local,
+    ] {
         let run = Run::new("off", keys, "verify_every = 1\n");
         let mut cluster = run.cluster(Some(3));
         cluster.start_coordinator();

@@ -195,6 +195,7 @@ pub fn optimizer(recipe: &Recipe) -> String {
         OptimizerKind::Sgd => "SGD",
         OptimizerKind::Lars => "LARS",
         OptimizerKind::AdamW => "AdamW",
+        OptimizerKind::Muon => "Muon",
     };
     format!("{name}, peak learning rate {}", peak_rate(recipe))
 }
@@ -331,8 +332,8 @@ fn high_rate(resolved: &ResolvedRecipe) -> Option<String> {
 
     let recipe = &resolved.recipe;
     let rate = recipe.training.lr256;
-    (recipe.training.optimizer == OptimizerKind::AdamW && rate > MOST_OF_ADAMW).then(|| {
-        format!("lr256 = {rate} is very high for AdamW; stay below {MOST_OF_ADAMW}, or set another optimizer")
+    (recipe.training.optimizer.has_adamw() && rate > MOST_OF_ADAMW).then(|| {
+        format!("lr256 = {rate} is very high for AdamW or Muon; stay below {MOST_OF_ADAMW}, or set another optimizer")
     })
 }
 

@@ -5,7 +5,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::{Distillation, Dtype, Method, Model, Recipe, TeacherFacts, ViewKinds};
+use super::{Distillation, Dtype, Method, Model, OptimizerKind, Recipe, TeacherFacts, ViewKinds};
 
 /// For what libtorch's allocator does not count: the CUDA context, NCCL's buffers and cuDNN's workspace. It is not measured.
 pub const ALLOWANCE: u64 = 1536 << 20;
@@ -14,6 +14,8 @@ pub const SEPARATE_GRADIENT_BYTES: u64 = 128 << 20;
 
 /// Copies of the parameters: student and teacher, both also in 16 bits, the optimizer's buffers, a gradient and its mean.
 const PARAMETER_COPIES: f64 = 7.0;
+/// Muon's steps, in 16 bits. Its other tensors exist only while the activations do not.
+const MUON_COPIES: f64 = 0.5;
 /// The backward pass keeps the input and the output of each norm.
 const KEPT_PER_ACTIVATION: f64 = 2.0;
 /// For the views, and the temporary tensors of the first layers.
@@ -36,6 +38,7 @@ pub struct GpuStep {
     pub is_deterministic: bool,
     /// The float32 weights of a frozen teacher, which stay on the GPU.
     pub teacher_bytes: u64,
+    pub optimizer: OptimizerKind,
 }
 
 impl GpuStep {
@@ -64,6 +67,7 @@ impl GpuStep {
             n_slices: 1,
             is_deterministic: false,
             teacher_bytes: 0,
+            optimizer: OptimizerKind::AdamW,
         }
     }
 
@@ -79,6 +83,7 @@ impl GpuStep {
         Self {
             n_slices: Self::N_SLICES_AFTER_LOSS.min(training.world.into()),
             is_deterministic: recipe.run.deterministic,
+            optimizer: training.optimizer,
             teacher_bytes: if has_teacher_network {
                 LARGE_TEACHER_BYTES
             } else {
@@ -102,7 +107,8 @@ impl GpuStep {
             further_gradients = further_gradients.min(SEPARATE_GRADIENT_BYTES as f64);
         }
 
-        let weights = PARAMETER_COPIES * self.parameter_bytes + self.teacher_bytes as f64;
+        let n_copies = PARAMETER_COPIES + MUON_COPIES * f64::from(self.optimizer == OptimizerKind::Muon);
+        let weights = n_copies * self.parameter_bytes + self.teacher_bytes as f64;
         let images = n_images as f64 * (self.image_bytes + n_further * self.waiting_image_bytes);
         ALLOWANCE.saturating_add((weights + further_gradients + images) as u64)
     }

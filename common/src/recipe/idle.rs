@@ -44,7 +44,7 @@ impl Recipe {
                 "lr_schedule",
                 training.lr_schedule != LearningRateSchedule::WarmupCosine,
             ),
-            "adam_beta2" => ("optimizer", optimizer != OptimizerKind::AdamW),
+            "adam_beta2" => ("optimizer", !optimizer.has_adamw()),
             "trust_coefficient" => ("optimizer", optimizer != OptimizerKind::Lars),
             "weight_decay_on" if optimizer == OptimizerKind::Lars => {
                 ("optimizer", training.weight_decay_on != WeightDecayOn::Matrices)

@@ -139,7 +139,11 @@ pub(super) fn n_parameters(model: &Model, method: Method, views: &ViewKinds) -> 
     student_and_teacher(model, method, views)[0].n_parameters
 }
 
-fn student_and_teacher(model: &Model, method: Method, views: &ViewKinds) -> [Counts; 2] {
+pub(super) fn n_encoder_parameters(model: &Model) -> u64 {
+    encoder(model).n_parameters
+}
+
+fn encoder(model: &Model) -> Counts {
     let mut encoder = Counts::default();
     if let Some(backbone) = model.summary() {
         encoder = Counts {
@@ -156,8 +160,11 @@ fn student_and_teacher(model: &Model, method: Method, views: &ViewKinds) -> [Cou
             None => encoder.and_plain(n_weights + n_outputs),
         };
     }
+    encoder
+}
 
-    let mut teacher = encoder.and_head(model.feature_width().unsigned_abs(), model);
+fn student_and_teacher(model: &Model, method: Method, views: &ViewKinds) -> [Counts; 2] {
+    let mut teacher = encoder(model).and_head(model.feature_width().unsigned_abs(), model);
     if model.projector_layers == 3 {
         let hidden = u64::from(model.hidden_dim);
         teacher = teacher.and_normalised((hidden + 1) * hidden, hidden);

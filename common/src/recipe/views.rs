@@ -8,7 +8,10 @@ use std::ops::Range;
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
-use super::{Augment, Method, Model, Recipe, presets};
+use super::{Augment, Method, Model, OptimizerKind, Recipe, presets, state_size};
+
+/// The time of Muon for a weight in a step, in the units of [`Model::work`] in float32.
+const MUON_WORK_PER_WEIGHT: f64 = 1000.0;
 
 /// The keys of `[views]`. The size and the crop of large views are `pixels` and `augment.crop_area`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -169,13 +172,21 @@ impl Recipe {
         training.views.each(&first)
     }
 
-    /// See [`ViewKinds::work`].
+    /// Returns the [`ViewKinds::work`], and an image's share of Muon's.
     pub fn work(&self) -> f64 {
         let training = &self.training;
         let frozen_share = training.warm_start.frozen_share;
-        training
+        let of_views = training
             .views
-            .work(&self.model, self.method(), training.pixels, frozen_share)
+            .work(&self.model, self.method(), training.pixels, frozen_share);
+        if training.optimizer != OptimizerKind::Muon || training.linear.is_some() {
+            return of_views;
+        }
+
+        // Muon stays in float32.
+        let slowness = if training.dtype.is_mixed() { 2.0 } else { 1.0 };
+        let n_weights = state_size::n_encoder_parameters(&self.model) as f64 * (1.0 - frozen_share);
+        of_views + slowness * MUON_WORK_PER_WEIGHT * n_weights / f64::from(training.batch.max(1))
     }
 
     /// Describes each kind of view beyond the first two views, for people.

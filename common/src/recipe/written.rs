@@ -249,8 +249,12 @@ impl Recipe {
                 &["optimizer"],
                 "needs AdamW or LARS; write \"all\"",
             )
-        } else if training.optimizer == OptimizerKind::AdamW && training.momentum >= 1.0 {
-            check.refuse("momentum", &["optimizer"], "must be below 1 for AdamW; write 0.9")
+        } else if training.optimizer.has_adamw() && training.momentum >= 1.0 {
+            check.refuse(
+                "momentum",
+                &["optimizer"],
+                "must be below 1 for AdamW and Muon; write 0.9",
+            )
         } else if self.run.elastic && training.teacher_statistics == TeacherStatistics::Local {
             let problem = "does not work with teacher_statistics = \"local\", where each rank has its own statistics; leave out one of the two";
             check.refuse("run.elastic", &["teacher_statistics"], problem)

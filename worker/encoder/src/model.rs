@@ -16,7 +16,7 @@ use std::sync::Arc;
 use m2t_common::network::Network;
 use m2t_common::network::heads::Heads;
 use m2t_common::network::layout::{LayoutPrefix, Parameter, ParameterLayout};
-use m2t_common::recipe::{EncoderStatistics, Recipe};
+use m2t_common::recipe::{CpuKernels, EncoderStatistics, Recipe};
 use m2t_torch::stream::upload;
 use m2t_weights::state_spec::{StateSpec, heads_of};
 use tch::Tensor;
@@ -120,6 +120,21 @@ impl Networks {
 /// Divides each row by its L2 norm, as `torch.nn.functional.normalize` does.
 pub fn unit(x: &Tensor) -> Tensor {
     x / x.norm_scalaropt_dim(2.0, [1].as_slice(), true).clamp_min(1e-12)
+}
+
+/// Returns `left`·`right`ᵀ for each pair of matrices: [k, m, t] and [k, n, t] give [k, m, n].
+pub fn products_of_rows(kernels: CpuKernels, left: &Tensor, right: &Tensor) -> Tensor {
+    if left.device().is_cuda() {
+        return left.bmm(&right.transpose(1, 2));
+    }
+
+    let pairs = left.split(1, 0).into_iter().zip(right.unbind(0));
+    let mut products =
+        Vec::from_iter(pairs.map(|(left, right)| product::linear_by(kernels, &left, &right, None)));
+    match products.len() {
+        1 => products.remove(0),
+        _ => Tensor::cat(&products, 0),
+    }
 }
 
 /// Converts classes to int64 `[n]`, as the loss expects them.

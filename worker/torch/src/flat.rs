@@ -64,6 +64,15 @@ impl Clipping {
             Self::Divisor(divisor) => *gradient /= divisor,
         }
     }
+
+    /// Like [`Self::apply`], but leaves the memory of `gradient` as it is.
+    pub fn applied_to(&self, gradient: Tensor) -> Tensor {
+        match self {
+            Self::None => gradient,
+            Self::Factor(factor) => &gradient * *factor,
+            Self::Divisor(divisor) => &gradient / divisor,
+        }
+    }
 }
 
 fn is_here(x: &Tensor) -> bool {

@@ -30,7 +30,8 @@ use m2t_common::recipe::{CpuKernels, Dtype, Reduction};
 use variants::Variants;
 
 /// They have both kinds of block, and the published width as well as a small one.
-const WITH_OWN_KERNELS: [&str; 4] = [
+const WITH_OWN_KERNELS: [&str; 5] = [
+    "infonce_muon_2ranks_global",
     "resnet18_sgd_1rank",
     "resnet50_lars_2ranks_global",
     "warm_sgd_3ranks_global",
@@ -69,6 +70,12 @@ fn trials() -> Vec<Trial> {
             let path = path.clone();
             trials.push(Trial::test(format!("{name}::own_kernels"), move || {
                 own_kernels(&path)
+            }));
+        }
+        if name.contains("muon") {
+            let path = path.clone();
+            trials.push(Trial::test(format!("{name}::mixed_devices"), move || {
+                mixed_devices(&path)
             }));
         }
         let (exact, float, single, mixed) = (path.clone(), path.clone(), path.clone(), path);
@@ -158,6 +165,30 @@ fn own_kernels(path: &Path) -> Result<(), Failed> {
     };
     let way = Ways::of(case.slices().len()).pop().unwrap();
     print_and_check(&case, way.name(), &device::run(path, settings, &way), TOLERANCE)
+}
+
+/// The devices must end with one digest. In float64, no rounding to bfloat16 hides a difference.
+fn mixed_devices(path: &Path) -> Result<(), Failed> {
+    let case = Case::read(path);
+    let way = Ways::of(case.slices().len()).pop().unwrap();
+    for (dtype, tolerance) in [
+        (Dtype::Float64, TOLERANCE),
+        (Dtype::Float32, TOLERANCE_OF_BFLOAT16),
+    ] {
+        let settings = device::Settings {
+            dtype,
+            reduction: Reduction::Exact,
+            kernels: CpuKernels::Libtorch,
+            n_steps: case.steps() - 1,
+        };
+        print_and_check(
+            &case,
+            "mixed devices",
+            &device::run_mixed(path, settings, &way),
+            tolerance,
+        )?;
+    }
+    Ok(())
 }
 
 fn float_sum(path: &Path) -> Result<(), Failed> {

@@ -34,6 +34,8 @@ automatic batch=99 epochs=30 | 3409 server | world=3 pixels=128 dtype=bfloat16 w
 automatic loss=infonce_student | 3409 laptop | optimizer=adamw lr256=0.004 projector_lr_share=1.0 parameter_momentum=0.0 augment.hue=0.1
 automatic loss=infonce | 3409 laptop | optimizer=adamw weight_decay=0.05 encoder_lr_share=1.0 parameter_momentum=0.9
 automatic optimizer=adamw loss=distance | 3409 laptop | loss=distance lr256=0.003 encoder_lr_share=1.0
+automatic optimizer=muon | 3409 laptop | loss=infonce_student lr256=0.008 momentum=0.95 weight_decay=0.05
+automatic optimizer=muon | 3409 laptop init | lr256=0.003 weight_decay=0.0
 automatic optimizer=adamw | 3409 laptop init | lr256=0.003 weight_decay=0.0
 automatic | 3409 laptop | initial_blocks=dirac initial_filters=cosine temperature=0.07
 automatic initial_blocks=identity | 3409 laptop | initial_filters=random temperature=0.2 lr256=0.003 augment.crop_area=[0.2,1.0]

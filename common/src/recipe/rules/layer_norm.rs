@@ -2,7 +2,6 @@
 
 use super::length::n_steps;
 use super::rates::{UNHELD_STEPS, lr256, rounded};
-use crate::recipe::OptimizerKind;
 use crate::recipe::draft::Draft;
 
 const REASON: &str = "for a network with LayerNorm";
@@ -47,7 +46,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     }
 
     choose(draft, "optimizer", "adamw".into(), REASON);
-    if draft.recipe.training.optimizer == OptimizerKind::AdamW {
+    if draft.recipe.training.optimizer.has_adamw() {
         choose(draft, "weight_decay_on", "weights".into(), REASON);
         choose(draft, "clip_grad_norm", 3.0.into(), REASON);
         for_pretrained_weights(draft);

@@ -2,7 +2,7 @@
 
 use super::length::{n_steps, usual_steps};
 use crate::recipe::draft::Draft;
-use crate::recipe::{Loss, OptimizerKind, ResolvedRecipe, WeightsOrigin};
+use crate::recipe::{Loss, ResolvedRecipe, WeightsOrigin};
 
 /// From so many steps on, GPUs take the published method, and that method takes settings like the published ones.
 pub(super) const LONG: u64 = 30_000;
@@ -94,7 +94,7 @@ pub(super) fn contrasts(draft: &Draft<'_>) -> bool {
 }
 
 fn setting_of_published(draft: &Draft<'_>) -> Option<String> {
-    if draft.is_users("optimizer") && draft.recipe.training.optimizer != OptimizerKind::AdamW {
+    if draft.is_users("optimizer") && !draft.recipe.training.optimizer.has_adamw() {
         Some("optimizer".to_owned())
     } else if draft.is_users("lr256") && draft.recipe.training.lr256 > MOST_OF_ADAMW {
         Some(format!("learning rate (lr256) above {MOST_OF_ADAMW}"))

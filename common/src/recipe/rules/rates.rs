@@ -15,6 +15,8 @@ const ADAMW_RATE: f64 = 7.5e-4;
 const DIRAC_RATE: f64 = 3.75e-4;
 /// With small views, that rate grows with the length of the run from `TUNED_STEPS` on, up to this one.
 const SMALL_VIEWS_RATE: f64 = 1e-3;
+/// The peak rate of Muon from random weights, at that batch. It is not tuned.
+const MUON_RATE: f64 = 2e-3;
 /// The length for which the settings of pretrained weights, and the rate from Dirac blocks, are tuned.
 const TUNED_STEPS: f64 = 200.0;
 /// The same for a run whose targets come from no momentum teacher.
@@ -32,6 +34,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     }
     choose_initialisation(draft);
     for_contrast(draft);
+    for_muon(draft, batch);
     for_adamw(draft, batch, n_steps);
 
     if draft.has_new_weights() {
@@ -113,6 +116,22 @@ fn for_contrast(draft: &mut Draft<'_>) -> Option<()> {
     Some(())
 }
 
+fn for_muon(draft: &mut Draft<'_>, batch: u64) -> Option<()> {
+    if draft.recipe.training.optimizer != OptimizerKind::Muon || draft.automatic()?.is_pretrained {
+        return None;
+    }
+
+    draft.choose(
+        "lr256",
+        lr256(MUON_RATE, batch),
+        "for Muon; grows with the root of the batch",
+    );
+    draft.choose("momentum", 0.95, "for Muon");
+    draft.choose("encoder_lr_share", 1.0, "for Muon");
+    draft.choose("weight_decay", 0.05, "for Muon");
+    Some(())
+}
+
 /// The rates of SGD and LARS would ruin the run.
 fn for_adamw(draft: &mut Draft<'_>, batch: u64, n_steps: u64) -> Option<()> {
     if draft.recipe.training.optimizer != OptimizerKind::AdamW || draft.automatic()?.is_pretrained {
@@ -154,7 +173,7 @@ fn for_pretrained_weights(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
     draft.choose_for_weights("optimizer", "lars", "its steps follow the scale of the weights");
     draft.choose_for_weights("trust_coefficient", 0.05, "for pretrained weights");
 
-    let peak = if draft.recipe.training.optimizer == OptimizerKind::AdamW {
+    let peak = if draft.recipe.training.optimizer.has_adamw() {
         ADAMW_RATE
     } else if draft.distils() {
         // A frozen teacher cannot drift with the student, so the steps may be larger.

@@ -68,7 +68,7 @@ fn wrong_types_and_names_are_refused_with_what_belongs_there() {
          | augment.blur_p=[1, 1, 1] | --set | [1, 1, 1] & a pair of numbers
          | arch=resnet51 | --set arch=resnet51: | arch = "resnet51" & did you mean "resnet50" & "resnet152"
          | arch=50 | --set arch=50: | arch = 50 & the choices are "resnet18"
-        optimizer = "adam" |  | test.toml, line 1: | "adam" & "sgd", "lars", "adamw"
+        optimizer = "adam" |  | test.toml, line 1: | "adam" & "sgd", "lars", "adamw", "muon"
         optimizer = "adamw" | momentum=1 | --set momentum=1: | below 1 for AdamW
         reduction = "exact16" | dtype=float64 | --set dtype=float64: | float64 & write "exact"
         reduction = "exact16" ⏎ batch = 512 | world=256 | --set world=256: | 128 ranks & "exact32"

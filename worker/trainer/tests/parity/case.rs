@@ -3,7 +3,7 @@
 //! u(name, i) = top 24 bits of splitmix64 at index i of the stream that starts at fnv1a64(name) + seed,
 //! divided by 2²⁴, minus 0.5: exact in float32. A tensor = f32(shift) + f32(scale)·u, in float32, then
 //! widened; row-major. A case with `warm_start` also gives the encoder statistics by this formula; `warm_start.py` writes
-//! these cases, and `more_views.py` those with further views.
+//! these cases, `more_views.py` those with further views, and `muon.py` that of Muon.
 
 use std::collections::BTreeMap;
 use std::path::Path;

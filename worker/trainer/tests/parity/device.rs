@@ -72,6 +72,7 @@ impl Ways {
 }
 
 const JOB: &str = "M2T_PARITY_JOB";
+const ODD: &str = "M2T_PARITY_ODD";
 const PATIENCE: Duration = Duration::from_secs(300);
 const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -91,7 +92,23 @@ pub(crate) fn job_from_parent() -> Option<Job> {
         .map(|job| serde_json::from_str(&job).expect("the parent writes valid jobs"))
 }
 
-pub(crate) fn run(path: &Path, settings: Settings, Ways(_, devices): &Ways) -> Outcome {
+pub(crate) fn run(path: &Path, settings: Settings, ways: &Ways) -> Outcome {
+    run_with(path, settings, ways, |_| {})
+}
+
+/// Like [`run`], but the last of several devices has three threads, and m2t's kernels.
+pub(crate) fn run_mixed(path: &Path, settings: Settings, ways: &Ways) -> Outcome {
+    run_with(path, settings, ways, |last| {
+        last.env(ODD, "1");
+    })
+}
+
+fn run_with(
+    path: &Path,
+    settings: Settings,
+    Ways(_, devices): &Ways,
+    change_last: impl Fn(&mut Command),
+) -> Outcome {
     if let [slices] = devices.as_slice() {
         return train(
             path,
@@ -111,7 +128,11 @@ pub(crate) fn run(path: &Path, settings: Settings, Ways(_, devices): &Ways) -> O
             place: (index, size),
             meet: meet.clone(),
         };
-        let mut child = Command::new(std::env::current_exe().unwrap())
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        if index + 1 == size {
+            change_last(&mut command);
+        }
+        let mut child = command
             .env(JOB, serde_json::to_string(&job).unwrap())
             .stdout(Stdio::piped())
             .spawn()
@@ -178,6 +199,10 @@ fn train(path: &Path, settings: Settings, slices: &[usize], group: &Arc<dyn Coll
     recipe.run.deterministic = true;
     let mut norms = FusedNorms::default();
     norms.configure(Hardware::of_tests(), &recipe).unwrap();
+    if std::env::var_os(ODD).is_some() {
+        m2t_torch::set_threads(3);
+        recipe.training.cpu_kernels = CpuKernels::M2t2;
+    }
     let has_kernels = Hardware::of_tests().device().is_cuda() && settings.dtype != Dtype::Float64;
     assert_eq!(
         norms.used.len(),

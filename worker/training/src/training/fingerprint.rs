@@ -23,7 +23,7 @@ const PIECE: i64 = 512 * ROW;
 /// Takes the fingerprints of one network.
 #[derive(Debug)]
 pub struct Fingerprints {
-    /// In the order in which they are computed.
+    /// In the order in which they are computed. The steps of Muon follow them.
     parts: Vec<Part>,
 }
 
@@ -76,7 +76,8 @@ impl Fingerprints {
     }
 
     pub fn names(&self) -> Vec<String> {
-        self.parts.iter().map(|part| part.name.clone()).collect()
+        let names = self.parts.iter().map(|part| part.name.clone());
+        names.chain(["the steps of Muon".to_owned()]).collect()
     }
 
     /// Returns the fingerprint of a slice, from the hashes of its `files` and `views` and from its results.
@@ -99,6 +100,8 @@ impl Fingerprints {
                 .map(|vector| vector.narrow(0, part.offset, part.length));
             tensors.push(hash(&Vec::from_iter(pieces)));
         }
+        tensors.push(hash(&contribution.matrix_steps));
+
         Fingerprint {
             files,
             views,
@@ -115,7 +118,7 @@ impl Fingerprints {
         n_files: usize,
         group: &dyn Collective,
     ) -> Result<Vec<Fingerprint>, TorchError> {
-        let width = n_files + 1 + self.parts.len();
+        let width = n_files + 1 + self.parts.len() + 1;
         let mut table = vec![0; n_rows * width];
         for (row, own) in own {
             let row = &mut table[row * width..][..width];
@@ -232,6 +235,7 @@ mod tests {
 
         let [before, after] = [1e-9, 1e-9f32.next_up()].map(|last| {
             let contribution = Contribution {
+                matrix_steps: Vec::new(),
                 teacher_statistics: Vec::new(),
                 student_statistics: Vec::new(),
                 loss: Tensor::from(1f64),

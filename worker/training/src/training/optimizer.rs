@@ -2,6 +2,7 @@
 
 pub mod adamw;
 pub mod lars;
+pub mod muon;
 pub mod sgd;
 
 use std::fmt::Debug;
@@ -91,7 +92,7 @@ pub fn parts(spec: &StateSpec, warm_start: &WarmStart, projector_share: f64, ste
 
 /// Returns what scales the gradient to a norm of at most `limit`; 0 is no limit. The gradient is the sum over all slices, so the result
 /// does not depend on their placement.
-pub fn clipping(gradient: &Tensor, norm: f64, limit: f64) -> Clipping {
+pub fn clipping(gradient: &Tensor, norm: &Tensor, limit: f64) -> Clipping {
     if limit <= 0.0 {
         Clipping::None
     } else if gradient.device().is_cuda() {
@@ -99,7 +100,7 @@ pub fn clipping(gradient: &Tensor, norm: f64, limit: f64) -> Clipping {
         let excess = (row_norms(gradient).norm() / limit).clamp_min(1.0);
         Clipping::Divisor(excess.to_kind(gradient.kind()))
     } else {
-        Clipping::Factor((limit / norm).min(1.0))
+        Clipping::Factor((limit / norm.double_value(&[0])).min(1.0))
     }
 }
 
@@ -116,10 +117,13 @@ fn row_norms(flat: &Tensor) -> Tensor {
     rows(flat).norm_scalaropt_dim(2.0, 1, false).to_kind(Kind::Double)
 }
 
-pub fn of(training: &Training) -> Box<dyn Optimizer> {
+/// With Muon, the result leaves the steps of the [`muon::matrices`] to the caller.
+pub fn of(training: &Training, spec: &StateSpec) -> Box<dyn Optimizer> {
     match training.optimizer {
         OptimizerKind::Sgd => Box::new(sgd::Sgd::new(training)),
         OptimizerKind::Lars => Box::new(lars::Lars::new(training)),
-        OptimizerKind::AdamW => Box::new(adamw::AdamW::new(training)),
+        OptimizerKind::AdamW | OptimizerKind::Muon => {
+            Box::new(adamw::AdamW::new(training, &muon::matrices(training, spec)))
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! One training step as a transaction.
 //!
 //! ```text
-//! begin ─► forward_backward (each hosted slice) ─► reduce (sums over all slices, and their proof) ─► commit
+//! begin ─► forward_backward (each hosted slice) ─► reduce (sums, Muon's steps, and their proof) ─► commit
 //!   └── any failure, or an overflow of float16: drop `PendingStep` ──┘
 //! ```
 //! Nothing changes the state before `commit`, and `commit` cannot fail. A device runs its slices one after the
@@ -11,12 +11,12 @@
 mod contribution;
 mod gradients;
 mod loss_scale;
+mod reducing;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use m2t_common::protocol::machine::StopRequest;
-use m2t_common::protocol::report::{Exchange, LossScaling};
+use m2t_common::protocol::report::LossScaling;
 use m2t_common::protocol::verification::PassedCheck;
 use m2t_common::quality::Measures;
 use m2t_common::recipe::schedule::Schedule;
@@ -24,22 +24,23 @@ use m2t_common::recipe::{Recipe, WarmStart};
 use m2t_common::{Rank, Slice};
 use m2t_encoder::progress;
 use m2t_encoder::state::{Parameters, State, StatisticsSet, activations, trained_part};
-use m2t_torch::collective::{Collective, Handle};
+use m2t_torch::collective::Collective;
 use m2t_torch::stream::{Moment, upload_tensor};
 use m2t_torch::{TorchError, autograd};
 use tch::{Kind, Tensor};
 
-use crate::training::objective::batch_statistics::{self, StatisticsChanges};
+use crate::training::objective::batch_statistics;
 use crate::training::objective::{Backward, Objective, SliceOutput, StepModel};
 use crate::training::online_probe::Examples;
+use crate::training::optimizer::muon::{self, Muon};
 use crate::training::optimizer::{self, Optimizer, Update};
 use crate::training::reduction::buckets::{BucketReadiness, Buckets, GradientReducer};
-use crate::training::reduction::statistics::{ReducedValues, Requests, SliceValues, StepValues};
 use crate::training::reduction::{StepError, Summation};
 use gradients::GradientBuffers;
 use loss_scale::LossScale;
 
 pub use contribution::Contribution;
+pub use reducing::{ReducedStep, ReductionTiming};
 
 /// Trains the slices of one device, in a group. It borrows the state, which is always that of the last commit.
 pub struct Trainer<'a> {
@@ -56,6 +57,7 @@ pub struct Trainer<'a> {
     activations: Kind,
     loss_scale: Option<LossScale>,
     optimizer: Box<dyn Optimizer>,
+    muon: Option<Muon>,
     warm_start: WarmStart,
     projector_lr_share: f64,
     clip_grad_norm: f64,
@@ -106,29 +108,6 @@ pub struct Attempt {
     pub reduced: Result<ReducedStep, StepError>,
 }
 
-/// The results of a step over all slices.
-#[derive(Debug)]
-pub struct ReducedStep {
-    gradient: Tensor,
-    timing: ReductionTiming,
-    values: ReducedValues,
-    changes: Vec<(Slice, StatisticsChanges)>,
-    examples: Option<Examples>,
-}
-
-/// Time for the reduction of gradients.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ReductionTiming {
-    /// Duration of the sums.
-    pub busy: Duration,
-    /// How long the step waited for them after the last backward pass.
-    pub exposed: Duration,
-    /// From the end of the last backward pass to the last sum of the step, on the device's own clock.
-    pub peer_wait: Option<Duration>,
-    /// `None` without peers.
-    pub exchange: Option<Exchange>,
-}
-
 #[derive(Clone, Debug, PartialEq)]
 pub struct Committed {
     /// Mean over all images.
@@ -144,17 +123,6 @@ pub struct Committed {
     pub is_checkpoint_wanted: bool,
     /// Set by the training loop if it has verified the step.
     pub check: Option<PassedCheck>,
-}
-
-impl ReducedStep {
-    pub fn stop_request(&self) -> StopRequest {
-        self.values.stop_request
-    }
-
-    /// Returns the mean over all slices.
-    pub fn gradient(&self) -> &Tensor {
-        &self.gradient
-    }
 }
 
 impl<'a> Trainer<'a> {
@@ -206,7 +174,8 @@ impl<'a> Trainer<'a> {
             buckets,
             has_momentum_teacher: recipe.method().has_momentum_teacher(),
             gradients: GradientBuffers::new(state, share.own.len(), &recipe.run, &summation),
-            optimizer: optimizer::of(training),
+            optimizer: optimizer::of(training, spec),
+            muon: Muon::of(training, spec, state.device()),
             warm_start: training.warm_start,
             projector_lr_share: training.projector_lr_share,
             clip_grad_norm: training.clip_grad_norm,
@@ -261,8 +230,11 @@ impl<'a> Trainer<'a> {
         self.loss_scale.iter_mut().for_each(LossScale::reset);
         loop {
             let pending = self.compute(batch, at)?;
-            let contributions = self.contributions(&pending);
-            let reduced = self.reduce(pending, stop_request); // gradients, statistics, losses over all slices
+            let mut contributions = self.contributions(&pending);
+            let reduced = self.reduce(pending, at, stop_request); // gradients, statistics, losses over all slices
+            for (contribution, &slice) in contributions.iter_mut().zip(&self.slices) {
+                contribution.matrix_steps = self.matrix_steps(slice, reduced.as_ref().ok());
+            }
 
             match (&reduced, &mut self.loss_scale) {
                 (Err(StepError::Overflow), Some(scale)) => scale.fall(),
@@ -425,94 +397,6 @@ impl<'a> Trainer<'a> {
         }
     }
 
-    /// Reduces over all slices, and proves the sums. Every device of the group must call it.
-    pub fn reduce(
-        &self,
-        mut pending: PendingStep,
-        stop_request: StopRequest,
-    ) -> Result<ReducedStep, StepError> {
-        pending.readiness.disarm();
-        let (mut reducer, started) = pending.reducer.take().ok_or(StepError::ReducerGone)?;
-        let began = Instant::now();
-        let computed = Moment::record(self.state.device())?;
-        let outputs = std::mem::take(&mut pending.outputs);
-
-        let values = outputs.iter().map(|(slice, output)| SliceValues {
-            slice: *slice,
-            losses: output.loss.by_rank(*slice),
-            parts: &output.loss.parts,
-            vectors: output.statistics.numbers(&self.start().statistics, *slice),
-        });
-        let requests = Requests {
-            stop: stop_request,
-            wants_checkpoint: self.wants_checkpoint,
-        };
-        let own = StepValues::of(&values.collect::<Vec<_>>(), requests, self.summation.world);
-
-        // All sums share their round trips.
-        let last_bucket = reducer.begin_last(&self.summation)?;
-        let tail_began = Instant::now();
-        let statistics = own.begin_sum(&self.summation)?;
-        let last_bucket = last_bucket.send()?;
-        let statistics = statistics.send()?;
-        let examples = pending.examples.take();
-        let shared = examples.as_ref().map(|own| own.share(self.group())).transpose()?;
-
-        let (mut gradient, effort) = reducer.finish(last_bucket)?;
-        let n_bytes = effort.n_bytes + statistics.n_bytes() + examples.as_ref().map_or(0, Examples::n_bytes);
-        let sum = statistics.finish()?;
-        shared.map(Handle::wait).transpose()?;
-        let mut timing = ReductionTiming {
-            busy: effort.busy + tail_began.elapsed(),
-            exposed: began.elapsed(),
-            ..ReductionTiming::default()
-        };
-
-        if let Some(scale) = self.loss_scale {
-            gradient *= scale.attempt.scale.recip();
-        }
-
-        let proof = self.group().prove()?;
-        let summed = Moment::record(self.state.device())?;
-        let values = own.read(&sum, &gradient, proof)?;
-        self.objective.after_wait();
-        // The read has waited for all three moments.
-        timing.peer_wait = summed.since(&computed);
-        if self.group().size() > 1 {
-            timing.exchange = summed
-                .since(&started?)
-                .map(|duration| Exchange { n_bytes, duration });
-        }
-
-        if values.is_overflow() && self.loss_scale.is_some_and(LossScale::can_fall) {
-            return Err(StepError::Overflow);
-        }
-        if !values.is_finite() {
-            // Blame only the slices whose loss is not finite, because the gradients of sound slices may overflow too.
-            let mut checked = if self.loss_scale.is_some() && !values.is_overflow() {
-                own.require_finite(&sum, &self.summation)
-            } else {
-                let by_slice = Vec::from_iter(self.slices.iter().copied().zip(self.gradients.witnesses()));
-                self.summation
-                    .require_finite("the gradient", &gradient, &by_slice)
-                    .and_then(|()| own.require_finite(&sum, &self.summation))
-            };
-            if let Err(StepError::NotFinite { losses, .. }) = &mut checked {
-                let loss = |output: &SliceOutput| output.loss.value().double_value(&[]);
-                losses.extend(outputs.iter().map(|(slice, output)| (*slice, loss(output))));
-            }
-            checked?;
-        }
-
-        Ok(ReducedStep {
-            gradient,
-            timing,
-            values,
-            examples,
-            changes: Vec::from_iter(outputs.into_iter().map(|(slice, of)| (slice, of.statistics))),
-        })
-    }
-
     /// Updates optimizer, statistics and teacher. It cannot fail.
     pub fn commit(&mut self, mut reduced: ReducedStep, at: &Schedule) -> Committed {
         self.adopt_prepared();
@@ -527,11 +411,14 @@ impl<'a> Trainer<'a> {
                 layout: &state.spec.trained,
                 parameters: &mut trained_part(&state.spec, &state.student.flat),
                 buffers: state.buffers.iter_mut().map(|(_, buffer)| buffer).collect(),
-                clipping: optimizer::clipping(&reduced.gradient, values.gradient_norm, self.clip_grad_norm),
+                clipping: reduced.clipping,
                 gradient: &mut reduced.gradient,
                 learning_rate: at.at(step).learning_rate,
                 parts: optimizer::parts(&state.spec, &self.warm_start, self.projector_lr_share, step),
             });
+            if let Some(steps) = &reduced.matrix_steps {
+                muon::subtract(&trained_part(&state.spec, &state.student.flat), steps);
+            }
             batch_statistics::commit(&mut state.statistics, reduced.changes, values.vectors, world);
             state
                 .teacher

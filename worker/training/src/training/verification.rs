@@ -41,7 +41,9 @@ pub(super) struct OwnStep<'a> {
 }
 
 /// What a device needs to compute any slice of the step.
-struct Check {
+struct Check<'a> {
+    /// `None` if the step is not finite.
+    reduced: Option<&'a ReducedStep>,
     fingerprints: Fingerprints,
     statistics: RunningStatistics,
     /// A teacher's targets [global batch, z], as the slices' own devices had them. Caches decide their last bits.
@@ -113,10 +115,11 @@ impl TrainingLoop<'_> {
         reduced: Option<&ReducedStep>,
     ) -> Result<Vec<Pair>, GroupExit> {
         let mut resident = self.trainer.resident();
-        resident.extend(reduced.map(|reduced| reduced.gradient().shallow_clone()));
+        resident.extend(reduced.into_iter().flat_map(ReducedStep::resident));
 
         let spec = &self.trainer.state().spec;
         let check = Check {
+            reduced,
             fingerprints: Fingerprints::new(&spec.trained, spec.teacher.n_norms),
             statistics: self.trainer.statistics_of_all()?,
             targets: self.targets_of_all(own)?,
@@ -158,7 +161,7 @@ impl TrainingLoop<'_> {
         &mut self,
         own: &OwnStep<'_>,
         pairs: &[Pair],
-        check: &Check,
+        check: &Check<'_>,
     ) -> Result<[ByRow; 2], GroupExit> {
         let position = self.trainer.group().index();
         let as_owner = if pairs.iter().any(|pair| pair.owner == position) {
@@ -192,7 +195,7 @@ impl TrainingLoop<'_> {
     }
 
     /// Reports why a pair differs, and ends the group if the step may be wrong.
-    fn inquire(&mut self, dispute: &Compared<'_>, check: &Check) -> Result<(), GroupExit> {
+    fn inquire(&mut self, dispute: &Compared<'_>, check: &Check<'_>) -> Result<(), GroupExit> {
         let context = self.context;
         let slice = context.slices[dispute.pair.slice];
         let samples = context.plan.sampler.samples_of(self.step(), slice);
@@ -226,7 +229,11 @@ impl TrainingLoop<'_> {
     }
 
     /// Lets every device compute the disputed slice, and its trial step unless the files explain the difference.
-    fn testimonies(&mut self, dispute: &Compared<'_>, check: &Check) -> Result<Vec<Testimony>, GroupExit> {
+    fn testimonies(
+        &mut self,
+        dispute: &Compared<'_>,
+        check: &Check<'_>,
+    ) -> Result<Vec<Testimony>, GroupExit> {
         let slice = self.context.slices[dispute.pair.slice];
         let had_lacked_memory = self.past.arithmetic.may_have_other_plans(self.trial(), slice)?;
         let computed = unless_out_of_memory(|| self.load_and_compute(&[slice], check))?;
@@ -314,7 +321,7 @@ impl TrainingLoop<'_> {
     }
 
     /// Takes the results of the step itself if another device can repeat them, and otherwise computes the slices again.
-    fn own_fingerprints(&mut self, own: &OwnStep<'_>, check: &Check) -> Result<ByRow, GroupExit> {
+    fn own_fingerprints(&mut self, own: &OwnStep<'_>, check: &Check<'_>) -> Result<ByRow, GroupExit> {
         let DeviceBatch { batch, uploaded } = own.loaded;
         if batch.slices.iter().any(|slice| slice.precomputed.is_some()) {
             return self.load_and_compute(&self.context.own_slices, check);
@@ -335,7 +342,7 @@ impl TrainingLoop<'_> {
         Ok(fingerprints)
     }
 
-    fn load_and_compute(&mut self, slices: &[Slice], check: &Check) -> Result<ByRow, GroupExit> {
+    fn load_and_compute(&mut self, slices: &[Slice], check: &Check<'_>) -> Result<ByRow, GroupExit> {
         if slices.is_empty() {
             return Ok(ByRow::new());
         }
@@ -359,7 +366,7 @@ impl TrainingLoop<'_> {
         self.compute_repeatably(&loaded, check)
     }
 
-    fn compute_repeatably(&mut self, loaded: &DeviceBatch, check: &Check) -> Result<ByRow, GroupExit> {
+    fn compute_repeatably(&mut self, loaded: &DeviceBatch, check: &Check<'_>) -> Result<ByRow, GroupExit> {
         let context = self.context;
         let slices = Vec::from_iter(loaded.batch.slices.iter().map(|views| views.slice));
 
@@ -372,7 +379,7 @@ impl TrainingLoop<'_> {
         result.map_err(|error| GroupExit::Failed(error.into()))?
     }
 
-    fn compute_again(&mut self, loaded: &DeviceBatch, check: &Check) -> Result<ByRow, GroupExit> {
+    fn compute_again(&mut self, loaded: &DeviceBatch, check: &Check<'_>) -> Result<ByRow, GroupExit> {
         let objective = self.trainer.objective;
         let schedule = &self.context.plan.schedule;
         let read =
@@ -383,9 +390,13 @@ impl TrainingLoop<'_> {
             let views = hash(&inputs);
             inputs.extend(check.targets.as_ref().map(|all| rows_of(all, slice).copy()));
 
-            let contribution = self
+            let mut contribution = self
                 .trainer
                 .recompute(slice, &inputs, &check.statistics, schedule)?;
+            if let Some(reduced) = check.reduced {
+                contribution.matrix_steps = self.trainer.recompute_matrix_steps(slice, reduced, schedule);
+            }
+
             let fingerprint = check.fingerprints.of(files, views, &contribution);
             fingerprints.insert(self.row_of(slice), fingerprint);
         }
@@ -397,7 +408,7 @@ impl TrainingLoop<'_> {
         found.expect("a check computes the slices of its generation")
     }
 
-    fn exchange(&self, own: &ByRow, n_rows: usize, check: &Check) -> Result<Vec<Fingerprint>, GroupExit> {
+    fn exchange(&self, own: &ByRow, n_rows: usize, check: &Check<'_>) -> Result<Vec<Fingerprint>, GroupExit> {
         let sizes = self.context.slices.iter().map(|slice| slice.n_images());
         let n_files = sizes.max().unwrap_or(0) as usize;
         Ok(check

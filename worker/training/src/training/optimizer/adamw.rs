@@ -1,5 +1,6 @@
 //! AdamW (arXiv 1711.05101) with PyTorch's ε.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use m2t_common::network::layout::{ALIGNMENT, Parameter, ParameterRole};
@@ -17,29 +18,48 @@ pub struct AdamW {
     beta2: f64,
     weight_decay: f64,
     weight_decay_on: WeightDecayOn,
+    /// The offsets of the parameters whose steps come from Muon. They have both moments, so that a branch can switch to AdamW.
+    of_muon: BTreeSet<i64>,
+}
+
+/// What an update leaves out for a parameter.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Omitted {
+    Nothing,
+    Decay,
+    Step,
 }
 
 impl AdamW {
-    pub fn new(training: &Training) -> Self {
+    pub fn new(training: &Training, of_muon: &[&Parameter]) -> Self {
         Self {
             beta1: training.momentum,
             beta2: training.adam_beta2,
             weight_decay: training.weight_decay,
             weight_decay_on: training.weight_decay_on,
+            of_muon: of_muon.iter().map(|parameter| parameter.offset).collect(),
         }
     }
 
-    /// Returns the elements of `parameters` that decay, and the others.
-    fn split_by_decay(&self, parameters: &[Parameter]) -> [Vec<Range<i64>>; 2] {
+    /// Returns the elements of `parameters` that are updated alike.
+    fn grouped(&self, parameters: &[Parameter]) -> BTreeMap<Omitted, Vec<Range<i64>>> {
         let is_exempt = |parameter: &Parameter| match self.weight_decay_on {
             WeightDecayOn::All => false,
             WeightDecayOn::Weights => !is_weight(parameter),
             WeightDecayOn::Matrices => parameter.shape.len() < 2,
         };
 
-        let mut groups: [Vec<Range<i64>>; 2] = Default::default();
+        let mut groups: BTreeMap<_, Vec<Range<i64>>> = BTreeMap::new();
         for parameter in parameters {
-            let ranges = &mut groups[usize::from(self.weight_decay > 0.0 && is_exempt(parameter))];
+            let omitted = if self.of_muon.contains(&parameter.offset) {
+                Omitted::Step
+            } else if self.weight_decay > 0.0 && is_exempt(parameter) {
+                Omitted::Decay
+            } else {
+                Omitted::Nothing
+            };
+
+            let ranges = groups.entry(omitted).or_default();
             let end = parameter.offset + n_rows(parameter) * ALIGNMENT;
             match ranges.last_mut() {
                 Some(last) if last.end == parameter.offset => last.end = end,
@@ -76,16 +96,17 @@ impl Optimizer for AdamW {
             let Some(share) = part.share else { continue };
 
             let factors = self.factors(update.learning_rate * share, part.n_earlier_updates + 1);
-            let [decaying, exempt] = self.split_by_decay(&update.layout.parameters[part.parameters.clone()]);
-            for (ranges, retained) in [(decaying, factors.retained), (exempt, 1.0)] {
+            for (omitted, ranges) in self.grouped(&update.layout.parameters[part.parameters.clone()]) {
+                let mut factors = factors;
+                match omitted {
+                    Omitted::Nothing => {}
+                    Omitted::Decay => factors.retained = 1.0,
+                    Omitted::Step => factors.epsilon = f64::INFINITY,
+                }
+
                 let vectors = [&mut *update.parameters, mean, square, update.gradient];
-                flat::adam_update(
-                    vectors,
-                    &ranges,
-                    AdamUpdate { retained, ..factors },
-                    &update.clipping,
-                )
-                .expect("parameters, buffers and gradient are flat vectors of one layout");
+                flat::adam_update(vectors, &ranges, factors, &update.clipping)
+                    .expect("parameters, buffers and gradient are flat vectors of one layout");
             }
         }
     }

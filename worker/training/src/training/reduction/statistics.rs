@@ -133,10 +133,9 @@ impl StepValues {
         Ok(summation.begin_sum(&self.parts, &self.segments)?)
     }
 
-    /// Reads all numbers that the host needs of a step, in one copy. Fails unless `proof` holds.
-    pub fn read(&self, sum: &Tensor, gradient: &Tensor, proof: Proof) -> Result<ReducedValues, StepError> {
+    /// Reads all numbers that the host needs of a step, in one copy, among them the gradient's `norm`. Fails unless `proof` holds.
+    pub fn read(&self, sum: &Tensor, norm: Tensor, proof: Proof) -> Result<ReducedValues, StepError> {
         let mut vectors = sum.split_with_sizes(&self.lengths, 0);
-        let norm = flat::norm(gradient)?;
         let largest = flat::largest(sum)?;
         let numbers = proof.read(vec![norm, largest, vectors.remove(0)])?;
 

@@ -5,7 +5,7 @@ use m2t_common::recipe::schedule::Schedule;
 use m2t_encoder::state::RunningStatistics;
 use tch::Tensor;
 
-use super::{PendingStep, SlicePass, Trainer};
+use super::{PendingStep, ReducedStep, SlicePass, Trainer};
 use crate::training::objective::SliceOutput;
 use crate::training::reduction::StepError;
 
@@ -17,6 +17,8 @@ pub struct Contribution {
     pub student_statistics: Vec<Tensor>,
     pub loss: Tensor,
     pub gradient: Tensor,
+    /// The part of Muon's steps that the slice's device computes, from the mean gradient.
+    pub matrix_steps: Vec<Tensor>,
 }
 
 impl Contribution {
@@ -31,6 +33,7 @@ impl Contribution {
             student_statistics: output.statistics.student.vectors(),
             loss: output.loss.value().shallow_clone(),
             gradient: gradient.shallow_clone(),
+            matrix_steps: Vec::new(),
         }
     }
 }
@@ -45,6 +48,27 @@ impl Trainer<'_> {
         let all = pending.outputs.iter().zip(self.gradients.parts());
         all.map(|((_, output), gradient)| Contribution::of(output, &gradient))
             .collect()
+    }
+
+    /// Returns the [`Contribution::matrix_steps`] of any slice, as the commit would take them.
+    pub(super) fn matrix_steps(&self, slice: Slice, reduced: Option<&ReducedStep>) -> Vec<Tensor> {
+        let steps = reduced.and_then(|reduced| reduced.matrix_steps.as_ref());
+        self.muon
+            .as_ref()
+            .zip(steps)
+            .map_or_else(Vec::new, |(muon, steps)| muon.of_slice(steps, slice))
+    }
+
+    /// Computes the [`Contribution::matrix_steps`] of any slice again.
+    pub fn recompute_matrix_steps(&self, slice: Slice, reduced: &ReducedStep, at: &Schedule) -> Vec<Tensor> {
+        let inputs = self.muon_inputs(&reduced.gradient, &reduced.clipping, at);
+        let Some((muon, inputs)) = self.muon.as_ref().zip(inputs) else {
+            return Vec::new();
+        };
+        muon.of_slice(
+            &muon.steps(|image| slice.positions().contains(&image), inputs),
+            slice,
+        )
     }
 
     /// Returns the statistics from which all slices begin the next step. Every device must call it.

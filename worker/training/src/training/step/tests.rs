@@ -92,7 +92,12 @@ fn frozen_layers_need_no_bytes_and_no_optimizer_state() {
     };
 
     let (_, all) = train(OptimizerKind::Sgd, 0.0, false);
-    for optimizer in [OptimizerKind::Sgd, OptimizerKind::Lars, OptimizerKind::AdamW] {
+    for optimizer in [
+        OptimizerKind::Sgd,
+        OptimizerKind::Lars,
+        OptimizerKind::AdamW,
+        OptimizerKind::Muon,
+    ] {
         let (whole, sent_by_whole) = train(optimizer, 0.5, true);
         let (short, sent) = train(optimizer, 0.5, false);
         let spec = &short.spec;
@@ -121,7 +126,7 @@ fn a_changed_key_is_refused_or_changes_the_weights() {
         "optimizer=sgd",
         "optimizer=lars teacher_norm=batch",
         "optimizer=adamw loss=infonce",
-        "loss=infonce_student",
+        "optimizer=muon loss=infonce_student",
     ] {
         let decided = |more: &str| {
             let sets = Vec::from_iter(method.split(' ').chain([more]).map(str::to_owned));
@@ -301,6 +306,7 @@ fn every_way() -> Vec<Recipe> {
     let mut ways = ways
         .map(|(statistics, reduction)| recipe(statistics, reduction))
         .to_vec();
+    ways[1].training.optimizer = OptimizerKind::Muon;
     let mut mixed = ways[0].clone();
     mixed.training.dtype = Dtype::Bfloat16;
 
@@ -325,8 +331,9 @@ fn a_step_dropped_between_its_parts_never_was() {
             );
         }
         let dropped_before_commit = |bench: &mut Bench| {
+            let schedule = bench.schedule.clone();
             let (trainer, pending) = bench.pending(WORLD as usize);
-            drop(trainer.reduce(pending, StopRequest::Continue).unwrap());
+            drop(trainer.reduce(pending, &schedule, StopRequest::Continue).unwrap());
         };
         assert_eq!(
             with_an_aborted_step(&recipe, dropped_before_commit),
@@ -359,13 +366,14 @@ fn a_step_whose_group_breaks_at_any_operation_never_was() {
             assert_eq!(bench.finish_run(), calm, "broken at operation {n_operations}");
             n_operations += 1;
         }
-        // Gradients and statistics need maxima and integers each, or one float sum each.
+        // Gradients and statistics need maxima and integers each, or one float sum each. Muon shares its steps.
         let expected = if recipe.training.reduction == Reduction::Float {
             2
         } else {
             4
         };
-        assert_eq!(n_operations, expected);
+        let of_muon = i64::from(recipe.training.optimizer == OptimizerKind::Muon);
+        assert_eq!(n_operations, expected + of_muon);
     }
 }
 
