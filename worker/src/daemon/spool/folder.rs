@@ -4,7 +4,8 @@
 //!  PLACE/m2t-spool-UID/RUN-MACHINE/checkpoints/step-N
 //! ```
 //! A running daemon holds a lock on its folder. What other runs have left is bounded by count and by age. On a file system without
-//! locks, a daemon touches no folder but its own.
+//! locks, a daemon touches no folder but its own. Daemons that start together take turns, because a new folder looks abandoned until
+//! it is locked.
 
 use std::cmp::Reverse;
 use std::fs::{self, File};
@@ -67,14 +68,15 @@ impl Spools {
 
     /// Whether a daemon that has ended left a checkpoint of the `run`.
     pub(super) fn has_leftovers(&self, run: &str) -> bool {
-        self.abandoned()
-            .iter()
-            .any(|folder| folder.has_checkpoints_of(run))
+        let _turn = self.take_turn();
+        let abandoned = self.abandoned();
+        abandoned.iter().any(|folder| folder.has_checkpoints_of(run))
     }
 
     /// Opens the spool of a `run`. It takes over what an earlier daemon left, even under another name.
     pub(super) fn open(&self, run: &str, machine: &MachineName) -> io::Result<SpoolFolder> {
         self.create()?;
+        let _turn = self.take_turn();
         let path = self.0.join(format!("{run}-{machine}"));
         let (mut own, mut others): (Vec<_>, Vec<_>) = self
             .abandoned()
@@ -94,6 +96,12 @@ impl Spools {
             return Err(io::Error::other("another worker of this name still uses it"));
         }
         Ok(SpoolFolder { path, _lock: lock })
+    }
+
+    /// Waits until no other daemon looks at the spools. Fails if there are none, or no locks.
+    fn take_turn(&self) -> io::Result<File> {
+        let folder = File::open(&self.0)?;
+        folder.lock().map(|()| folder)
     }
 
     /// Locks and returns the spools that no daemon uses.
@@ -240,6 +248,25 @@ mod tests {
         folder.clear();
         assert!(!folder.close() && !neighbour.close());
         assert_eq!(names(&spools), [""; 0]);
+    }
+
+    #[test]
+    fn daemons_that_start_together_keep_their_spools() {
+        let place = tempfile::tempdir().unwrap();
+        let spools = Spools::below(place.path()).unwrap();
+        std::thread::scope(|scope| {
+            for machine in ["a", "b", "c", "d"] {
+                let spools = &spools;
+                scope.spawn(move || {
+                    for _ in 0..500 {
+                        assert!(!spools.has_leftovers("run"));
+                        let own = spools.open("run", &machine.parse().unwrap()).unwrap();
+                        assert!(own.path.is_dir());
+                        own.close();
+                    }
+                });
+            }
+        });
     }
 
     #[test]
