@@ -191,6 +191,7 @@ fn wholes() -> Vec<Whole> {
             size: 9,
             blake3: "00".into(),
         }],
+        network_digests: None,
         chain: None,
         origin: None,
     };

@@ -224,7 +224,9 @@ impl EncoderCheckpoint {
     /// Opens a run or a checkpoint as it is, and imports any other weights into a temporary folder.
     pub fn open(source: &WeightsSource) -> Result<Self, UsageError> {
         let path = source.location();
-        if source.options().next().is_none() && checkpoints::is_checkpoint(&checkpoints::find(path)) {
+        if source.options().next().is_none()
+            && checkpoints::is_checkpoint(&checkpoints::find_unverified(path))
+        {
             return Self::find(path);
         }
 

@@ -3,6 +3,8 @@
 pub mod encoding;
 pub mod source;
 
+use std::ops::RangeInclusive;
+
 use half::{bf16, f16};
 use safetensors::Dtype;
 use safetensors::tensor::TensorView;
@@ -85,6 +87,16 @@ pub fn floats(tensor: &NamedBytes) -> Option<Vec<f64>> {
         Dtype::BF16 => read(&tensor.bytes, |bytes| bf16::from_le_bytes(bytes).into()),
         _ => return None,
     })
+}
+
+/// Returns the first float that is not in the `range`. Float32, which may be a gigabyte, is not converted for that.
+pub fn first_outside(tensor: &NamedBytes, range: &RangeInclusive<f64>) -> Option<f64> {
+    if tensor.dtype != Dtype::F32 {
+        return floats(tensor)?.into_iter().find(|value| !range.contains(value));
+    }
+    let (values, _) = tensor.bytes.as_chunks();
+    let mut values = values.iter().map(|bytes| f64::from(f32::from_le_bytes(*bytes)));
+    values.find(|value| !range.contains(value))
 }
 
 fn read<const N: usize>(bytes: &[u8], of: impl Fn([u8; N]) -> f64) -> Vec<f64> {

@@ -20,7 +20,7 @@ use m2t_common::{Recipe, Step};
 use crate::{METRICS, Warnings, if_found};
 
 pub use listing::{Listed, Listing};
-pub use newest::{find, is_checkpoint, run_of};
+pub use newest::{find, find_by, find_unverified, is_checkpoint, run_of};
 pub use pieces::{PIECE_BYTES, Pieces};
 pub(crate) use verify::checksum;
 pub use verify::{CheckpointDamage, VerifyDepth, check_file, check_found, read_manifest, verify};

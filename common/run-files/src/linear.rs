@@ -71,7 +71,7 @@ pub fn encoder_manifest(output: &Path, recipe: &Recipe) -> Option<Manifest> {
 pub fn source_run(output: &Path) -> Option<PathBuf> {
     let recipe = crate::recipe(output, &mut Warnings::default())?.recipe?;
     let run = checkpoints::run_of(&recipe.run.encoder)?;
-    let newest = checkpoints::read_manifest(&checkpoints::find(run)).ok()?;
+    let newest = checkpoints::read_manifest(&checkpoints::find_unverified(run)).ok()?;
     newest
         .is_of_same_run(&encoder_manifest(output, &recipe)?)
         .then(|| run.to_owned())
@@ -154,7 +154,7 @@ pub fn warnings(line: &EvaluationLine) -> Vec<String> {
 
 /// Compares the `last` result with the published one, if encoder and head have both had their whole schedule.
 fn beside_published(folder: &Path, last: &EvaluationLine) -> Option<String> {
-    let head = checkpoints::read_manifest(&checkpoints::find(folder)).ok()?;
+    let head = checkpoints::read_manifest(&checkpoints::find_unverified(folder)).ok()?;
     let pretraining = checkpoints::read_manifest(&encoder(folder, &head.recipe)).ok()?;
     let is_final = |manifest: &Manifest| {
         let plan = manifest.recipe.plan(manifest.n_samples);

@@ -24,6 +24,9 @@ pub struct Manifest {
     pub recipe: Recipe,
     /// Digest of the whole state. Equal states have equal digests, whatever the layout of their files.
     pub state_digest: String,
+    /// By these, a command verifies one network without reading the rest of the state. Absent if they were not recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_digests: Option<NetworkDigests>,
     /// All other files of the folder.
     pub files: Vec<FileEntry>,
     /// Head of the hash chain over the metrics up to `step`. The coordinator adds it once they are on disk.
@@ -32,6 +35,13 @@ pub struct Manifest {
     /// Absent for imported weights, without a coordinator, and if it was not recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
+}
+
+/// Each covers the weights and statistics of a network, any backbone, and the text of the state's digest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NetworkDigests {
+    pub student: String,
+    pub teacher: String,
 }
 
 /// What computed a checkpoint. Its step and digest do not show that, because a run may compute a step several times.

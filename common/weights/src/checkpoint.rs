@@ -2,6 +2,7 @@
 //! to [`m2t_run_files::checkpoints`].
 
 pub mod file;
+mod part;
 pub mod read;
 
 use std::io;
@@ -17,7 +18,8 @@ use m2t_system::disk_advice;
 
 use crate::snapshot::TensorRefs;
 use file::WrittenFile;
-pub use read::{manifest, read};
+pub use part::Part;
+pub use read::{find_part, manifest, read, read_part};
 
 #[derive(Debug, thiserror::Error)]
 pub enum CheckpointError {
@@ -81,6 +83,7 @@ fn write_folder(
         recipe_digest: metadata.recipe.digest(),
         recipe: metadata.recipe.clone(),
         state_digest: written.state_digest.clone(),
+        network_digests: Some(written.network_digests.clone()),
         files: vec![written.entry.clone()],
         chain: None,
         origin: metadata.origin.clone(),

@@ -33,7 +33,7 @@ use m2t_run_files::quality;
 use m2t_system::{OutputError, OutputKind};
 use safetensors::Dtype;
 
-use crate::checkpoint::CheckpointError;
+use crate::checkpoint::{CheckpointError, Part};
 use crate::health::{self, Defect, OpenedCheckpoint};
 use crate::import::pretrained::{ModelView, Pretrained};
 use crate::import::public_name;
@@ -270,6 +270,13 @@ impl Export {
         self.side.unwrap_or(ExportEncoder::Teacher)
     }
 
+    fn part(&self) -> Part {
+        match self.what {
+            ExportScope::Encoder => Part::of(self.side().into()),
+            ExportScope::All => Part::Whole,
+        }
+    }
+
     fn kind(&self) -> OutputKind {
         match self.what {
             ExportScope::Encoder => MODEL,
@@ -337,7 +344,7 @@ fn write(
         manifest,
         snapshot,
         defect,
-    } = health::open(&folder, export.side().into())?;
+    } = health::open(&folder, export.side().into(), export.part())?;
     if let Some(defect) = &defect {
         defect.refuse_as_result(&export.run, &folder)?;
     }
@@ -572,27 +579,19 @@ impl<'a> Subject<'a> {
 fn encoder(
     recipe: &Recipe,
     spec: &StateSpec,
-    mut snapshot: Snapshot,
+    snapshot: Snapshot,
     export: &Export,
 ) -> Result<Vec<NamedTensor>, SnapshotError> {
-    let side = export.side().to_string();
-    let extent = if export.projector {
-        spec.teacher
-    } else {
-        spec.encoder
-    };
-    let mut tensors = Vec::new();
-    for (exported, shape) in spec.layout.tensors(extent) {
-        let mut names = tensor_table::state_names(recipe, &side, &exported);
-        let name = names.next().unwrap_or_default();
-        let found = snapshot
-            .tensors
-            .remove(&name)
-            .filter(|found| found.shape == shape);
-        let found = found.and_then(|found| tensors::converted(&found, Dtype::F32));
-        tensors.push((exported, found.ok_or(SnapshotError::Missing { name })?));
+    let step = snapshot.step;
+    let mut tensors =
+        tensor_table::take_encoder(snapshot, recipe, spec, export.side().into(), export.projector)?;
+    for (_, tensor) in tensors
+        .iter_mut()
+        .filter(|(_, tensor)| tensor.dtype != Dtype::F32)
+    {
+        *tensor = tensors::converted(tensor, Dtype::F32).expect("a state has floats");
     }
-    Ok(with_counts(tensors, snapshot.step))
+    Ok(with_counts(tensors, step))
 }
 
 /// Gives each BatchNorm torchvision's `num_batches_tracked`, a scalar that evaluation does not use.

@@ -6,12 +6,12 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use m2t_common::network::tensors::floats;
+use m2t_common::network::tensors::first_outside;
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::recipe::EncoderKind;
 pub use m2t_run_files::health::{Defect, DefectKind};
 
-use crate::checkpoint::{self, CheckpointError};
+use crate::checkpoint::{self, CheckpointError, Part};
 use crate::snapshot::{NamedBytes, Snapshot};
 
 /// The largest number of float16. Working networks stay far below it, and those that diverge pass it within a few steps.
@@ -29,9 +29,9 @@ pub struct OpenedCheckpoint {
     pub defect: Option<Defect>,
 }
 
-/// Reads the checkpoint in `folder`, and finds the state of its encoder `side`. Measures and evaluations are the teacher's.
-pub fn open(folder: &Path, side: EncoderKind) -> Result<OpenedCheckpoint, CheckpointError> {
-    let (manifest, snapshot) = checkpoint::read(folder)?;
+/// Reads a `part` of the checkpoint in `folder`, and finds the state of its encoder `side`. Measures and evaluations are the teacher's.
+pub fn open(folder: &Path, side: EncoderKind, part: Part) -> Result<OpenedCheckpoint, CheckpointError> {
+    let (manifest, snapshot) = checkpoint::read_part(folder, part)?;
 
     let prefix = format!("{side}.");
     let of_weights = snapshot.tensors.iter().find_map(|(name, tensor)| {
@@ -55,7 +55,7 @@ pub(crate) fn of_tensor(name: &str, tensor: &NamedBytes) -> Option<Defect> {
         "running_var" => -ROUNDING..=f64::MAX,
         _ => return None,
     };
-    let value = floats(tensor)?.into_iter().find(|value| !range.contains(value))?;
+    let value = first_outside(tensor, &range)?;
 
     let text = format!(
         "the encoder has diverged; {name} has the value {value:.1e}, so its features are useless or not finite; \

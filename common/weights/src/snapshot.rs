@@ -54,8 +54,7 @@ impl TensorRefs<'_> {
     pub fn digest(&self) -> String {
         let mut digest = StateDigest::of(self.step);
         for tensor in self.tensors.iter().filter(|tensor| tensor.name != ONLINE_PROBE) {
-            digest.begin(tensor.name, tensor.dtype, tensor.shape);
-            digest.add(tensor.bytes);
+            digest.add_tensor(tensor);
         }
         digest.text()
     }
@@ -87,6 +86,11 @@ impl StateDigest {
 
     pub fn add(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
+    }
+
+    pub fn add_tensor(&mut self, tensor: &TensorRef<'_>) {
+        self.begin(tensor.name, tensor.dtype, tensor.shape);
+        self.add(tensor.bytes);
     }
 
     pub fn text(&self) -> String {

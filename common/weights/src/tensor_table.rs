@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 
 use itertools::iproduct;
 use m2t_common::network::layout::{LayoutPrefix, ParameterLayout, STATISTICS, sides};
-use m2t_common::recipe::{Recipe, TeacherStatistics};
+use m2t_common::recipe::{EncoderKind, Recipe, TeacherStatistics};
+use safetensors::Dtype;
 
-use crate::snapshot::ONLINE_PROBE;
+use crate::snapshot::{NamedBytes, ONLINE_PROBE, Snapshot, SnapshotError};
 use crate::state_spec::StateSpec;
 
 /// Name of the factor on the next step's loss, a vector of one number.
@@ -107,6 +108,32 @@ pub(crate) fn state_names(recipe: &Recipe, side: &str, name: &str) -> Box<dyn It
         return Box::new(rank_prefixes(recipe).map(move |rank| rank + &name));
     }
     Box::new(std::iter::once(name))
+}
+
+/// Returns the parameters and then the statistics of an encoder, in the order and with the names of the layout.
+pub fn take_encoder(
+    mut snapshot: Snapshot,
+    recipe: &Recipe,
+    spec: &StateSpec,
+    side: EncoderKind,
+    has_projector: bool,
+) -> Result<Vec<(String, NamedBytes)>, SnapshotError> {
+    let side = if side == EncoderKind::Student {
+        "student"
+    } else {
+        "teacher"
+    };
+    let extent = if has_projector { spec.teacher } else { spec.encoder };
+
+    let mut tensors = Vec::new();
+    for (own, shape) in spec.layout.tensors(extent) {
+        let name = state_names(recipe, side, &own).next().unwrap_or_default();
+        let found = snapshot.tensors.remove(&name);
+        let found =
+            found.filter(|found| found.shape == shape && matches!(found.dtype, Dtype::F32 | Dtype::F64));
+        tensors.push((own, found.ok_or(SnapshotError::Missing { name })?));
+    }
+    Ok(tensors)
 }
 
 /// Returns what precedes the names of statistics: nothing, or each rank if every rank has its own.

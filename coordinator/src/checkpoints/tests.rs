@@ -52,6 +52,7 @@ impl Fixture {
                 size: state.len() as u64,
                 blake3: blake3::hash(state.as_bytes()).to_hex().to_string(),
             }],
+            network_digests: None,
             chain: None,
             origin: None,
         };

@@ -124,6 +124,7 @@ fn write_checkpoint(output: &Path, step: Step) {
             size: 0,
             blake3: blake3::hash(&[]).to_hex().to_string(),
         }],
+        network_digests: None,
         chain: None,
         origin: None,
     };

@@ -230,6 +230,7 @@ pub(crate) fn write_checkpoint(welcome: &Welcome, step: u64) -> CheckpointReport
             size: state.len() as u64,
             blake3: blake3::hash(state.as_bytes()).to_hex().to_string(),
         }],
+        network_digests: None,
         chain: None,
         origin: None,
     };

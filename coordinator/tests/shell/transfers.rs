@@ -27,6 +27,7 @@ fn manifest(pair: &Pair, step: u64) -> Manifest {
             size: STATE.len() as u64,
             blake3: hash,
         }],
+        network_digests: None,
         chain: None,
         origin: None,
     }

@@ -58,6 +58,7 @@ pub(crate) fn write(
             size: bytes.len() as u64,
             blake3: blake3::hash(&bytes).to_hex().to_string(),
         }],
+        network_digests: None,
         chain: None,
         origin: config.origin.clone(),
     };

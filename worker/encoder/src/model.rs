@@ -26,6 +26,7 @@ use encoder::GraphEncoder;
 use product::operand;
 
 pub use norm::Normalise;
+pub use product::linear;
 
 #[derive(Debug)]
 pub struct Networks {

@@ -218,7 +218,7 @@ impl ClassifyOptions {
         by: Option<FeatureClassifier>,
         result: impl FnOnce(Step) -> Evaluation,
     ) {
-        let checkpoint = checkpoints::find(source);
+        let checkpoint = checkpoints::find_unverified(source);
         let (Origin::Checkpoint(manifest), Some(run)) = (&opened.origin, checkpoints::run_of(&checkpoint))
         else {
             return;

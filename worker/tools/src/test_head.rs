@@ -85,7 +85,7 @@ pub fn test(options: &TestHeadOptions) -> anyhow::Result<Vec<String>> {
     let [weight, bias] = &trained.layer;
     let logits = |images: &Tensor| {
         let features = encoder.features(images).to_kind(Kind::Float);
-        features.to_device(weight.device()).linear(weight, Some(bias))
+        m2t_encoder::model::linear(&features.to_device(weight.device()), weight, Some(bias))
     };
     let scores = Evaluator::of_head(&recipe.run, &train, &sets)?.test_head(&logits, view, Pass::alone())?;
 

@@ -2,19 +2,32 @@
 
 use std::path::{Path, PathBuf};
 
-use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE};
+use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
 use m2t_common::records::ownership::Ownership;
 
-use super::{CHECKPOINTS, CheckpointFolder, Listing, VerifyDepth};
+use super::{CHECKPOINTS, CheckpointDamage, CheckpointFolder, Listing, VerifyDepth, verify};
 
 /// Returns `path` if it is a checkpoint. For a run, or its folder of checkpoints, returns its newest checkpoint that
 /// verifies, and warns of each newer one. If none does, returns the newest or `path`, and reading that says why.
 pub fn find(path: &Path) -> PathBuf {
+    find_by(path, |folder, manifest| {
+        verify(folder, manifest, VerifyDepth::Bytes)
+    })
+}
+
+/// Like [`find`], for callers that read no tensor.
+pub fn find_unverified(path: &Path) -> PathBuf {
+    find_by(path, |_, _| Ok(()))
+}
+
+/// Like [`find`], with this `check` of a checkpoint whose files have the right sizes.
+pub fn find_by(path: &Path, check: impl Fn(&Path, &Manifest) -> Result<(), CheckpointDamage>) -> PathBuf {
     if is_checkpoint(path) {
         return path.to_owned();
     }
     let folders = [CheckpointFolder::of(path), CheckpointFolder::at(path)];
-    folders.iter().find_map(newest).unwrap_or_else(|| path.to_owned())
+    let found = folders.iter().find_map(|folder| newest(folder, &check));
+    found.unwrap_or_else(|| path.to_owned())
 }
 
 pub fn is_checkpoint(path: &Path) -> bool {
@@ -27,13 +40,17 @@ pub fn run_of(checkpoint: &Path) -> Option<&Path> {
     siblings.parent().filter(|_| siblings.ends_with(CHECKPOINTS))
 }
 
-fn newest(checkpoints: &CheckpointFolder) -> Option<PathBuf> {
+fn newest(
+    checkpoints: &CheckpointFolder,
+    check: impl Fn(&Path, &Manifest) -> Result<(), CheckpointDamage>,
+) -> Option<PathBuf> {
     let names = usable(checkpoints, checkpoints.list().ok()?);
 
     let mut skipped = Vec::new();
     // A lone checkpoint is the answer in any case, and whoever reads it verifies it.
     for name in names.iter().rev().filter(|_| names.len() > 1) {
-        if let Err(damage) = checkpoints.whole(name, VerifyDepth::Bytes) {
+        let listed = checkpoints.whole(name, VerifyDepth::Sizes);
+        if let Err(damage) = listed.and_then(|manifest| check(&checkpoints.path(name), &manifest)) {
             skipped.push((checkpoints.path(name), damage));
             continue;
         }

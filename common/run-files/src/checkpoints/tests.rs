@@ -31,6 +31,7 @@ pub(super) fn write(checkpoints: &CheckpointFolder, step: u64) -> Manifest {
             size: state(step).len() as u64,
             blake3: blake3::hash(&state(step)).to_hex().to_string(),
         }],
+        network_digests: None,
         chain: None,
         origin: None,
     };

@@ -28,7 +28,7 @@ impl From<String> for CheckpointDamage {
 }
 
 impl CheckpointDamage {
-    pub(super) fn unreadable(file: &str) -> impl FnOnce(io::Error) -> Self {
+    pub fn unreadable(file: &str) -> impl FnOnce(io::Error) -> Self {
         move |cause| Self::Unreadable {
             file: file.to_owned(),
             cause,

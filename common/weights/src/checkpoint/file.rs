@@ -1,8 +1,7 @@
 //! Writes a state as a safetensors file, streamed from memory while it is hashed.
 //!
-//! A checkpoint has two digests, of the file and of the state, which cover different bytes. Each takes as
-//! long as writing, so all three run in parallel; each is limited by another part of the machine. The hashed
-//! bytes are the written ones, so the file is never read again.
+//! A checkpoint has digests of the file, of the state and of its networks, which cover different bytes. Each takes about as
+//! long as writing, so all run in parallel. The hashed bytes are the written ones, so the file is never read again.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -11,11 +10,12 @@ use std::path::Path;
 use std::thread;
 
 use m2t_common::Step;
-use m2t_common::protocol::manifest::FileEntry;
+use m2t_common::protocol::manifest::{FileEntry, NetworkDigests};
 use m2t_system::WriteBack;
 use safetensors::SafeTensorError;
 use safetensors::tensor::{Metadata, TensorInfo};
 
+use super::part::NetworkHashers;
 use crate::safetensors_file::{arrange, framed};
 use crate::snapshot::{TensorRef, TensorRefs};
 
@@ -25,6 +25,7 @@ const NO_PANIC: &str = "hashing bytes in memory does not panic";
 pub struct WrittenFile {
     pub entry: FileEntry,
     pub state_digest: String,
+    pub network_digests: NetworkDigests,
 }
 
 pub fn write(path: &Path, pieces: &TensorRefs<'_>, worked: fn()) -> io::Result<WrittenFile> {
@@ -35,9 +36,15 @@ pub fn write(path: &Path, pieces: &TensorRefs<'_>, worked: fn()) -> io::Result<W
     thread::scope(|scope| {
         let state_digest = scope.spawn(|| pieces.digest());
         let file_digest = scope.spawn(|| digest(&header, &tensors));
+        let networks = scope.spawn(|| {
+            let mut hashers = NetworkHashers::of(pieces.step);
+            pieces.tensors.iter().for_each(|tensor| hashers.add(tensor));
+            hashers
+        });
         let size = stream(&file, &header, &tensors, worked)?;
         file.sync_all()?;
 
+        let state_digest = state_digest.join().expect(NO_PANIC);
         let name = path.file_name().unwrap_or_default();
         Ok(WrittenFile {
             entry: FileEntry {
@@ -45,7 +52,8 @@ pub fn write(path: &Path, pieces: &TensorRefs<'_>, worked: fn()) -> io::Result<W
                 size,
                 blake3: file_digest.join().expect(NO_PANIC),
             },
-            state_digest: state_digest.join().expect(NO_PANIC),
+            network_digests: networks.join().expect(NO_PANIC).finish(&state_digest),
+            state_digest,
         })
     })
 }

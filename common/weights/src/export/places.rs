@@ -47,7 +47,7 @@ impl Places {
         let folder = if export.best {
             quality::best_folder(&export.run)?
         } else {
-            checkpoint::find(&export.run)
+            checkpoint::find_part(&export.run, export.part())
         };
         if !folder.join(MANIFEST_FILE).is_file() && folder == export.run {
             return Err(ExportError::NoCheckpoint { run: folder });

@@ -202,11 +202,13 @@ pub(super) fn has_model(folder: &Path) -> bool {
     let has_own =
         [CONFIG, ADAPTER].iter().any(|name| folder.join(name).exists()) || weights_in(folder).is_some();
     let has_inner = snapshot_in(folder).is_some() || last_of_trainer(folder).is_some();
-    checkpoint::find(folder) == folder && !is_checkpoint(folder) && (has_own || has_inner)
+    m2t_run_files::checkpoints::find_unverified(folder) == folder
+        && !is_checkpoint(folder)
+        && (has_own || has_inner)
 }
 
 fn in_folder(request: &Request, folder: &Path) -> Result<(PathBuf, Holder), ImportError> {
-    let checkpoint = checkpoint::find(folder);
+    let checkpoint = checkpoint::find_part(folder, request.part());
     if checkpoint != folder || is_checkpoint(folder) {
         return Ok((checkpoint.join(STATE_FILE), Holder::Checkpoint(checkpoint)));
     }

@@ -44,6 +44,14 @@ pub(super) enum Purpose {
 }
 
 impl Request {
+    /// Returns what is read of a checkpoint.
+    pub(super) fn part(&self) -> crate::checkpoint::Part {
+        match self.continues {
+            true => crate::checkpoint::Part::Whole,
+            false => crate::checkpoint::Part::BothNetworks,
+        }
+    }
+
     pub(super) fn frozen(path: &Path) -> Self {
         Self {
             file: path.to_owned(),

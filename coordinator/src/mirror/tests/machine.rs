@@ -75,6 +75,7 @@ impl State {
                 size: self.digest.len() as u64,
                 blake3: hash(self.digest.as_bytes()),
             }],
+            network_digests: None,
             chain: None,
             origin: None,
         })

@@ -1,5 +1,6 @@
 //! An encoder with fixed weights and statistics: that of a state, or a pretrained one.
 
+use std::io;
 use std::sync::{Arc, OnceLock};
 
 use m2t_common::network::Network;
@@ -9,6 +10,7 @@ use m2t_common::recipe::{CpuKernels, EncoderKind, Recipe};
 use m2t_data::loader::CenterCrop;
 use m2t_torch::collective::ReduceOp;
 use m2t_weights::import::pretrained::Pretrained;
+use m2t_weights::snapshot::NamedBytes;
 use tch::{Device, Kind, Tensor};
 
 use super::images::{CHUNK, ImageSet};
@@ -17,6 +19,9 @@ use crate::model::encoder::{GraphEncoder, tensor_of};
 use crate::model::norm::{FrozenNorm, Statistics, TeacherNorm};
 use crate::model::{self, Normalise, head};
 use crate::state::{State, StatisticsSet, kind};
+
+/// Pixels of a pass for each thread. With more, the activations leave the processor's cache; with fewer, rearranging the weights takes long.
+const CACHED_PIXELS: i64 = 8 * 224 * 224;
 
 #[derive(Debug)]
 pub struct FrozenEncoder {
@@ -63,20 +68,35 @@ impl FrozenEncoder {
     }
 
     /// Reads one tensor at a time. A state would hold the weights several times.
-    pub(super) fn load(
-        model: &Pretrained,
-        kernels: CpuKernels,
-        options: (Kind, Device),
-    ) -> std::io::Result<Self> {
-        let (kind, device) = options;
+    pub(super) fn load(model: &Pretrained, kernels: CpuKernels, options: (Kind, Device)) -> io::Result<Self> {
         let layout = &model.network.layout;
-        let is_published_vit = model.origin.is_published_vit;
+        let tensors = model.weights().map(|read| Ok(read?.1));
+        let statistics = Statistics::new(layout, layout.prefix(), options);
+        let mut loaded = Self::of_tensors(&model.network, kernels, tensors, statistics)?;
+
+        if model.origin.is_published_vit {
+            loaded.encoder = loaded.encoder.batch_invariant();
+            // So many share the time that it takes to rearrange the weights.
+            loaded.exact_batch = Some(if kernels == CpuKernels::Libtorch { 1 } else { 8 });
+        }
+        Ok(loaded)
+    }
+
+    /// Takes the parameters, and then the values for `statistics`, whose type and device it gets.
+    pub(super) fn of_tensors(
+        network: &Arc<Network>,
+        kernels: CpuKernels,
+        tensors: impl Iterator<Item = io::Result<NamedBytes>>,
+        statistics: Statistics,
+    ) -> io::Result<Self> {
+        let kind = statistics.mean.kind();
+        let device = statistics.mean.device();
 
         let mut weights = Vec::new();
-        for read in model.weights() {
-            let mut weight = tensor_of(&read?.1);
+        for read in tensors {
+            let mut weight = tensor_of(&read?);
             // The order in memory selects the kernel, which should be that of training.
-            if !is_published_vit {
+            if weight.dim() == 4 {
                 let mut as_in_state = model::view(&weight.flatten(0, -1).empty_like(), 0, &weight.size());
                 as_in_state.copy_(&weight);
                 weight = as_in_state;
@@ -84,20 +104,15 @@ impl FrozenEncoder {
             weights.push(weight.to_kind(kind).to_device(device));
         }
 
-        let statistics = Statistics::new(layout, layout.prefix(), options);
-        let stored = weights.split_off(layout.parameters.len());
-        let targets = (0..layout.norms.len()).flat_map(|norm| statistics.layer(NormId(norm)));
+        let n_norms = statistics.widths().len();
+        let stored = weights.split_off(weights.len() - 2 * n_norms);
+        let targets = (0..n_norms).flat_map(|norm| statistics.layer(NormId(norm)));
         for (mut target, values) in targets.zip(&stored) {
             target.copy_(values);
         }
 
-        let encoder = GraphEncoder::new(Arc::clone(&model.network), kernels);
         Ok(Self {
-            encoder: if is_published_vit {
-                encoder.batch_invariant()
-            } else {
-                encoder
-            },
+            encoder: GraphEncoder::new(Arc::clone(network), kernels),
             weights,
             statistics,
             activations: kind,
@@ -105,8 +120,7 @@ impl FrozenEncoder {
             with_map: OnceLock::new(),
             projector: None,
             has_patch_mean: false,
-            // So many share the time that it takes to rearrange the weights.
-            exact_batch: is_published_vit.then_some(if kernels == CpuKernels::Libtorch { 1 } else { 8 }),
+            exact_batch: None,
         })
     }
 
@@ -198,16 +212,15 @@ impl FrozenEncoder {
 
     fn batches(&self, images: &Tensor) -> Vec<Tensor> {
         let images = images.to_device(self.device).to_kind(self.activations);
-        let Some(exact_batch) = self.exact_batch else {
-            return vec![images];
+        let n_cached = (CACHED_PIXELS * i64::from(tch::get_num_threads()) / images.size()[2].pow(2)).max(1);
+        let size = match self.exact_batch {
+            Some(_) if self.device.is_cuda() => CHUNK as i64,
+            Some(size) => size,
+            None if self.encoder.has_own_kernels(&images) && n_cached < images.size()[0] => n_cached,
+            None => return vec![images],
         };
 
         // A copy is aligned in memory wherever the image lay, and some kernels round by that.
-        let size = if self.device.is_cuda() {
-            CHUNK as i64
-        } else {
-            exact_batch
-        };
         images.split(size, 0).iter().map(Tensor::copy).collect()
     }
 

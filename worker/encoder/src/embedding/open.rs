@@ -9,19 +9,22 @@ use m2t_common::{Rank, Recipe};
 use m2t_data::loader::CenterCrop;
 use m2t_program::log::warn_user;
 use m2t_run_files::quality::best_folder;
+use m2t_weights::checkpoint::{Part, find_part};
 use m2t_weights::health::{self, Defect, OpenedCheckpoint};
 use m2t_weights::import::pretrained::{self, ModelView};
 use m2t_weights::import::teacher;
 use m2t_weights::snapshot::Snapshot;
 use m2t_weights::state_spec::{NoBackbone, StateSpec};
+use m2t_weights::tensor_table::take_encoder;
 use tch::{Device, Kind};
 
 use super::encoder::Encoder;
 use super::frozen::FrozenEncoder;
 use crate::model::encoder::kernels_on;
-use crate::state::{self, State, checkpoint};
+use crate::model::norm::Statistics;
+use crate::state::{self, State};
 
-/// Which encoder of a source is wanted. The default is a run's result, as the run computes it, on the CPU.
+/// Which encoder of a source is wanted. The default is a run's result, on the CPU.
 #[derive(Clone, Copy, Debug)]
 pub struct Choice {
     /// Whether a run stands for its best checkpoint, and not for its newest.
@@ -35,6 +38,7 @@ pub struct Choice {
     /// That decode. By default those of the run's devices, or for a model all cores.
     pub threads: Option<u32>,
     pub device: Device,
+    pub kernels: CpuKernels,
 }
 
 pub struct Opened {
@@ -65,6 +69,7 @@ impl Default for Choice {
             pixels: None,
             threads: None,
             device: Device::Cpu,
+            kernels: CpuKernels::M2t2,
         }
     }
 }
@@ -86,13 +91,13 @@ impl Encoder {
     /// Opens a run or a checkpoint, without a warning. With per-rank statistics the encoder has those of rank 0, as in every evaluation.
     pub fn open_run(run: &Path, choice: Choice) -> anyhow::Result<Opened> {
         let best = choice.best.then(|| best_folder(run)).transpose()?;
-        let folder = checkpoint::find(best.as_deref().unwrap_or(run));
         let side = choice.side.unwrap_or(EncoderKind::Random);
+        let folder = find_part(best.as_deref().unwrap_or(run), Part::of(side));
         let OpenedCheckpoint {
             manifest,
             snapshot,
             defect,
-        } = health::open(&folder, side)?;
+        } = health::open(&folder, side, Part::of(side))?;
         if let Some(defect) = defect.as_ref().filter(|_| choice.must_be_healthy) {
             defect.refuse_as_result(run, &folder)?;
         }
@@ -103,7 +108,7 @@ impl Encoder {
             recipe.training.linear.is_none() || choice.side.is_none(),
             "{shown} has a linear head and no encoder; give the run whose encoder it evaluates"
         );
-        let network = of_snapshot(recipe, &snapshot, choice).with_context(|| shown.to_string())?;
+        let network = of_snapshot(recipe, snapshot, choice).with_context(|| shown.to_string())?;
 
         let view = ModelView::of(recipe);
         let threads = recipe.training.threads_per_device;
@@ -138,7 +143,7 @@ impl Encoder {
                 .map_err(anyhow::Error::msg)?;
             network = Some(FrozenEncoder::load(
                 &model,
-                CpuKernels::Libtorch,
+                kernels_on(choice.device, choice.kernels),
                 (Kind::Float, choice.device),
             )?);
         }
@@ -225,32 +230,37 @@ impl Opened {
     }
 }
 
-fn of_snapshot(
-    recipe: &Recipe,
-    snapshot: &Snapshot,
-    choice: Choice,
-) -> anyhow::Result<Option<FrozenEncoder>> {
+fn of_snapshot(recipe: &Recipe, snapshot: Snapshot, choice: Choice) -> anyhow::Result<Option<FrozenEncoder>> {
     let Some(side) = choice.side else { return Ok(None) };
     recipe
         .model
         .admit_option(choice.pixels)
         .map_err(anyhow::Error::msg)?;
 
-    let state = if side == EncoderKind::Random {
+    let spec = StateSpec::of_snapshot(recipe, &snapshot)?;
+    let kind = state::kind(recipe);
+    let mut frozen = if side == EncoderKind::Random {
         ensure!(
             recipe.model.module().is_none(),
             "m2t does not know how a backbone is initialised; save the module with random weights, and give that file"
         );
-        let spec = StateSpec::of_snapshot(recipe, snapshot)?;
-        State::initial(recipe, &spec, &[Rank(0)], Device::Cpu)
+        let state = State::initial(recipe, &spec, &[Rank(0)], Device::Cpu);
+        FrozenEncoder::of(recipe, &state, side, state.statistics.for_rank(Rank(0)))
     } else {
-        State::restored(recipe, snapshot)?
+        let network = spec.network.as_ref().expect("only a linear head has no encoder");
+        let extent = if choice.has_projector {
+            spec.teacher
+        } else {
+            spec.encoder
+        };
+        let tensors = take_encoder(snapshot, recipe, &spec, side, choice.has_projector)?;
+        let tensors = tensors.into_iter().map(|(_, tensor)| Ok(tensor));
+        let statistics = Statistics::new(&spec.layout, extent, (kind, Device::Cpu));
+        FrozenEncoder::of_tensors(network, choice.kernels, tensors, statistics)?
     };
 
-    let mut frozen = FrozenEncoder::of(recipe, &state, side, state.statistics.for_rank(Rank(0)));
     if choice.has_projector {
         frozen.add_projector(recipe);
     }
-    let kind = state::kind(recipe);
     Ok(Some(frozen.cast(kind, kind, choice.device)))
 }

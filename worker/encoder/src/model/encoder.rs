@@ -76,6 +76,10 @@ impl GraphEncoder {
         }
     }
 
+    pub fn has_own_kernels(&self, images: &Tensor) -> bool {
+        kernels_on(images.device(), self.kernels) == CpuKernels::M2t2
+    }
+
     /// Returns the same encoder for passes that also give the feature map. Their features may round differently.
     #[must_use]
     pub fn with_map(&self) -> Self {

@@ -58,7 +58,7 @@ pub fn classify(
 }
 
 fn linear(layer: Linear, x: &Tensor, weights: &[Tensor]) -> Tensor {
-    product::linear(x, &weights[layer.weight.0], &weights[layer.bias.0])
+    product::linear(x, &weights[layer.weight.0], Some(&weights[layer.bias.0]))
 }
 
 fn normalise(

@@ -84,7 +84,7 @@ impl LinearHeads {
         for (linear, _) in &grid.heads {
             let weight = &weights[linear.weight.0];
             let inputs = standardised.narrow(1, 0, weight.size()[1]);
-            all.push(product::linear(&inputs, weight, &weights[linear.bias.0]));
+            all.push(product::linear(&inputs, weight, Some(&weights[linear.bias.0])));
         }
         all
     }

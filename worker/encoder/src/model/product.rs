@@ -51,13 +51,11 @@ pub(super) fn own_conv2d(x: &Tensor, weight: &Tensor, stride: i64) -> Option<Ten
 
 /// With m2t's kernels, a linear layer on tokens, [B, …, C], is a 1×1 convolution.
 pub(super) fn linear_by(kernels: CpuKernels, x: &Tensor, weight: &Tensor, bias: Option<&Tensor>) -> Tensor {
-    if has_token_kernels(kernels, x) {
-        return linear_after(Prologue::Nothing, x, weight, bias);
+    if kernels == CpuKernels::Libtorch {
+        return linear_of_libtorch(x, weight, bias);
     }
-    if kernels == CpuKernels::Libtorch || x.dim() < 3 || x.kind() == Kind::BFloat16 {
-        return operand(x)
-            .linear(&operand(weight), bias.map(operand))
-            .to_kind(x.kind());
+    if x.dim() < 3 || matches!(x.kind(), Kind::Float | Kind::BFloat16) {
+        return linear(x, weight, bias);
     }
 
     let [pixels, weight] = [&x.flatten(0, -2), weight].map(|rows| operand(rows).unsqueeze(2).unsqueeze(3));
@@ -117,8 +115,37 @@ fn fastest_method(x: &Tensor, weight: &Tensor, stride: i64) -> Option<Method> {
     (!is_one_window || !is_faster_as_product(x, weight, stride)).then_some(Method::Direct)
 }
 
-pub(super) fn linear(x: &Tensor, weight: &Tensor, bias: &Tensor) -> Tensor {
-    linear_by(CpuKernels::Libtorch, x, weight, Some(bias))
+/// Computes `x · weightᵀ + bias` on any device by the fastest path, with a backward pass.
+///
+/// On a CPU, no bit of a float32 result depends on the number of threads, or on the other rows of either factor.
+pub fn linear(x: &Tensor, weight: &Tensor, bias: Option<&Tensor>) -> Tensor {
+    let input = operand(x);
+    if input.kind() != Kind::Float || x.device().is_cuda() || x.numel() == 0 || weight.numel() == 0 {
+        return linear_of_libtorch(x, weight, bias);
+    }
+    let weight = operand(weight);
+    if x.dim() > 2 {
+        return linear_after(Prologue::Nothing, &input, &weight, bias.map(operand).as_ref())
+            .to_kind(x.kind());
+    }
+
+    // The kernel rearranges its second factor, so that should be the smaller one.
+    let mut y = if 4 * x.size()[0] <= weight.size()[0] {
+        linear_after(Prologue::Nothing, &weight, &input, None)
+            .tr()
+            .contiguous()
+    } else {
+        linear_after(Prologue::Nothing, &input, &weight, None)
+    };
+    if let Some(bias) = bias {
+        y += bias;
+    }
+    y.to_kind(x.kind())
+}
+
+fn linear_of_libtorch(x: &Tensor, weight: &Tensor, bias: Option<&Tensor>) -> Tensor {
+    let y = operand(x).linear(&operand(weight), bias.map(operand));
+    y.to_kind(x.kind())
 }
 
 /// Returns whether a convolution is a wide 3×3 one with at most 2×2 outputs, as in the last stages for small images.
@@ -152,9 +179,8 @@ fn as_product(x: &Tensor, weight: &Tensor, stride: i64) -> Tensor {
         padded.index_select(1, &Tensor::from_slice(&places))
     };
 
-    let y = windows
-        .reshape([n * n_rows * n_columns, -1])
-        .linear(&taps.flatten(1, -1), None::<Tensor>);
+    let windows = windows.reshape([n * n_rows * n_columns, -1]);
+    let y = linear(&windows, &taps.flatten(1, -1), None);
     y.view([n, n_rows, n_columns, -1]).permute([0, 3, 1, 2])
 }
 

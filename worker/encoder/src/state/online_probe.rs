@@ -8,6 +8,8 @@ use std::f64::consts::FRAC_PI_2;
 
 use tch::{Device, Kind, Tensor};
 
+use crate::model::linear;
+
 /// The peak learning rate, times the square root of the number of features.
 const LEARNING_RATE: f64 = 0.05;
 const BETAS: [f64; 2] = [0.9, 0.99];
@@ -53,10 +55,10 @@ impl OnlineProbe {
         // The gradient of the cross entropy. Adam ignores its scale, so it is a sum and not a mean.
         let options = (weights.kind(), weights.device());
         let targets = classes.eq_tensor(&Tensor::arange_start(1, weights.size()[0] + 1, options));
-        let mut errors = inputs.matmul(&weights.tr()).softmax(1, None); // [n, classes]
+        let mut errors = linear(&inputs, &weights, None).softmax(1, None); // [n, classes]
         errors *= classes.sign();
         errors -= targets.to_kind(weights.kind());
-        let gradient = errors.tr().matmul(&inputs);
+        let gradient = linear(&errors.tr(), &inputs.tr(), None);
 
         // With these betas, leaving out the bias correction at most doubles the first steps.
         let _ = first.lerp_(&gradient, 1.0 - BETAS[0]);
@@ -72,7 +74,7 @@ impl OnlineProbe {
         let [weights, ..] = self.weights_and_moments();
         let rows = features.to_kind(weights.kind()).to_device(weights.device());
         let inputs = self.standardise(&rows.constant_pad_nd([0, 1]), Mode::Evaluation);
-        inputs.matmul(&weights.tr())
+        linear(&inputs, &weights, None)
     }
 
     /// Replaces the last column by ones, for the bias. Training also updates the running statistics.

@@ -211,6 +211,7 @@ mod tests {
                 size: 0,
                 blake3: String::new(),
             }],
+            network_digests: None,
             chain: None,
             origin: None,
         };

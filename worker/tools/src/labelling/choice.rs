@@ -8,7 +8,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use m2t_encoder::model::to_vec;
+use m2t_encoder::model::{linear, to_vec};
 use tch::{Kind, Tensor};
 
 use super::classifier::Learner;
@@ -107,7 +107,7 @@ impl Candidates {
 
 /// Returns [m, n] for directions [m, D] and [n, D]. It works in place, since the result may be large.
 fn resemblances(rows: &Tensor, columns: &Tensor) -> Tensor {
-    let mut cosines = rows.matmul(&columns.tr());
+    let mut cosines = linear(rows, columns, None);
     cosines -= 1.0;
     cosines *= SHARPNESS;
     cosines.exp_()

@@ -36,7 +36,7 @@ impl ImportSource {
             manifest,
             snapshot,
             defect,
-        } = health::open(folder, EncoderKind::Teacher)?;
+        } = health::open(folder, EncoderKind::Teacher, request.part())?;
         if let Some(defect) = &defect {
             defect.refuse_as_result(&request.file, folder)?;
         }

@@ -252,6 +252,38 @@ fn what_is_no_sound_checkpoint_is_refused_and_the_older_file_stays() {
     assert!(fs::read(&file).unwrap() == old);
 }
 
+#[test]
+fn an_export_verifies_its_own_network_or_without_its_digest_everything() {
+    let (output, _) = run(&recipe(""));
+    let folder = output.path().join("checkpoints/step-000000007");
+    let state = folder.join("state.safetensors");
+    let whole = fs::read(&state).unwrap();
+    let (header_size, header) = SafeTensors::read_metadata(&whole).unwrap();
+    let exports_with_damage = |tensor: &str| {
+        let mut bytes = whole.clone();
+        if let Some(info) = header.info(tensor) {
+            bytes[8 + header_size + info.data_offsets.0] ^= 1;
+        }
+        fs::write(&state, bytes).unwrap();
+        let to = output.path().join("encoder.safetensors");
+        [ExportEncoder::Teacher, ExportEncoder::Student]
+            .map(|side| export(&order(output.path(), &to, side)).is_ok())
+    };
+
+    assert_eq!(exports_with_damage("teacher.conv1.weight"), [false, true]);
+    assert_eq!(exports_with_damage("student.conv1.weight"), [true, false]);
+
+    let mut manifest = checkpoint::manifest(&folder).unwrap();
+    manifest.network_digests = None;
+    fs::write(
+        folder.join("manifest.json"),
+        serde_json::to_vec(&manifest).unwrap(),
+    )
+    .unwrap();
+    assert_eq!(exports_with_damage("student.conv1.weight"), [false, false]);
+    assert_eq!(exports_with_damage("none"), [true, true]);
+}
+
 fn read_pth(file: &Path) -> BTreeMap<String, NamedBytes> {
     let archive = Archive::parse(std::fs::read(file).unwrap()).unwrap();
     let entries = archive.root().entries().unwrap();

@@ -197,6 +197,7 @@ fn open_encoder(
     let folder = m2t_run_files::linear::encoder(output, recipe);
     let choice = Choice {
         side: Some(linear.side),
+        kernels: recipe.training.cpu_kernels,
         ..Choice::default()
     };
     let Opened {
