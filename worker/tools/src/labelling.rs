@@ -7,6 +7,7 @@ pub mod choice;
 pub mod classifier;
 pub mod expectation;
 mod spreading;
+pub mod unseen;
 
 use m2t_encoder::model::unit;
 use tch::Tensor;
@@ -15,7 +16,7 @@ use tch::Tensor;
 /// class of one image in a hundred is still there a hundred times.
 pub const N_CONSIDERED: u64 = 10_000;
 
-/// Rows of a matrix of cosines that are computed at a time.
+/// Rows of a matrix of cosines or scores that are computed at a time.
 const BLOCK: i64 = 512;
 
 /// Labelled images.

@@ -37,7 +37,10 @@ impl Accuracy {
 
     /// Counts an image. `ranked` has its classes, the most likely first.
     pub fn count(&mut self, ranked: &[u32], label: u32) {
-        let place = ranked.iter().position(|class| *class == label);
+        self.count_place(ranked.iter().position(|class| *class == label), label);
+    }
+
+    fn count_place(&mut self, place: Option<usize>, label: u32) {
         self.hits.push(place == Some(0));
         self.classes[label as usize] += Counts {
             n_images: 1,
@@ -48,11 +51,20 @@ impl Accuracy {
 
     /// Counts images by their `scores` [n, classes]. Among equal scores, the lower class ranks first.
     pub fn add(&mut self, scores: &Tensor, labels: &[u32]) {
-        let n_classes = scores.size()[1];
-        let ranked = scores.to_kind(Kind::Double).argsort_stable(true, 1, true);
-        for (row, label) in ranked.narrow(1, 0, n_classes.min(5)).unbind(0).iter().zip(labels) {
-            let row: Vec<u32> = to_vec::<i64>(row).into_iter().map(|class| class as u32).collect();
-            self.count(&row, *label);
+        let scores =
+            scores
+                .to_device(tch::Device::Cpu)
+                .nan_to_num(f64::INFINITY, f64::INFINITY, f64::NEG_INFINITY);
+        let own_classes = crate::model::labels(labels).unsqueeze(1);
+        let own = scores.gather(1, &own_classes, false);
+        let is_lower = Tensor::arange(scores.size()[1], tch::kind::INT64_CPU).lt_tensor(&own_classes);
+        let is_before = scores
+            .ge_tensor(&own)
+            .where_self(&is_lower, &scores.gt_tensor(&own));
+
+        let places = to_vec::<i64>(&is_before.sum_dim_intlist(1, false, Kind::Int64));
+        for (place, label) in places.into_iter().zip(labels) {
+            self.count_place(Some(place as usize), *label);
         }
     }
 

@@ -6,8 +6,8 @@ use m2t_torch::collective::Collective;
 use tch::Tensor;
 
 use super::accuracy::Accuracy;
-use super::neighbours::{ChunkFeatures, DeviceFeatures, Neighbour, NeighbourSearch, vote};
-use super::probe::{N_CHOOSING, RidgeErrors, RidgeSums};
+use super::neighbours::{ChunkFeatures, DeviceFeatures, Neighbour, NeighbourSearch, on_every_device, vote};
+use super::probe::{N_CHOOSING, RidgeErrors, RidgeFit, RidgePath, RidgeProbe, RidgeSums};
 use crate::embedding::{CHUNK, PassError};
 
 /// Chunks in one product of the probe. With fewer, reading and writing its sums takes longer than the product.
@@ -57,24 +57,14 @@ fn probe(
     ridge: Option<f64>,
     group: &dyn Collective,
 ) -> Result<Accuracy, PassError> {
-    let mut sums = RidgeSums::none(features.width, n_classes).on(features.device());
-    for block in features.memory.chunks(BLOCK_CHUNKS) {
-        let (rows, labels): (Vec<_>, Vec<_>) = block.iter().map(|of| of.labels.known(&of.rows)).unzip();
-        sums.add(&Tensor::cat(&rows, 0), &labels.concat());
-    }
-    let path = sums.over(group)?.decompose().map_err(PassError::Useless)?;
-
-    // Chunks at an even stride, with at most about `N_CHOOSING` images together, choose the ridge.
-    let stride = (features.classes.len() as u64)
-        .div_ceil(CHUNK)
-        .div_ceil(N_CHOOSING / CHUNK)
-        .max(1);
-    let mut errors = RidgeErrors::default();
-    for ChunkFeatures { rows, labels, .. } in features.memory.iter().filter(|of| of.chunk % stride == 0) {
-        let (rows, labels) = labels.known(rows);
-        errors.add(path.errors(&rows, &labels));
-    }
-    let probe = path.probe(ridge.unwrap_or(errors.over(group)?.best_ridge()));
+    let probe = if (features.classes.len() as i64) < features.width {
+        let (rows, images) = on_every_device(&features.memory, features.classes.len() as u64, group)?;
+        let classes = Vec::from_iter(images.iter().map(|image| features.classes[image.0 as usize]));
+        let fit = RidgeFit::new(&rows, 1.0, &classes, n_classes, ridge);
+        fit.and_then(|fit| fit.probe()).map_err(PassError::Useless)?
+    } else {
+        fit_together(features, n_classes, ridge, group)?
+    };
 
     let mut accuracy = Accuracy::none(n_classes);
     for ChunkFeatures { rows, labels, .. } in &features.held_out {
@@ -82,4 +72,37 @@ fn probe(
         accuracy.add(&probe.scores(&rows), &labels);
     }
     Ok(accuracy)
+}
+
+/// Each device sums over its own images.
+fn fit_together(
+    features: &DeviceFeatures,
+    n_classes: u32,
+    ridge: Option<f64>,
+    group: &dyn Collective,
+) -> Result<RidgeProbe, PassError> {
+    let mut sums = RidgeSums::none(features.width, n_classes).on(features.device());
+    for block in features.memory.chunks(BLOCK_CHUNKS) {
+        let (rows, labels): (Vec<_>, Vec<_>) = block.iter().map(|of| of.labels.known(&of.rows)).unzip();
+        sums.add(&Tensor::cat(&rows, 0), &labels.concat());
+    }
+    let sums = sums.over(group)?;
+    let ridge = ridge.map_or_else(|| best_ridge(&sums, features, group), Ok)?;
+    sums.probe(ridge).map_err(PassError::Useless)
+}
+
+/// Chunks at an even stride, with at most about `N_CHOOSING` images together, choose the ridge.
+fn best_ridge(sums: &RidgeSums, features: &DeviceFeatures, group: &dyn Collective) -> Result<f64, PassError> {
+    let path = RidgePath::new(sums).map_err(PassError::Useless)?;
+    let stride = (features.classes.len() as u64)
+        .div_ceil(CHUNK)
+        .div_ceil(N_CHOOSING / CHUNK)
+        .max(1);
+
+    let mut errors = RidgeErrors::default();
+    for ChunkFeatures { rows, labels, .. } in features.memory.iter().filter(|of| of.chunk % stride == 0) {
+        let (rows, labels) = labels.known(rows);
+        errors.add(path.errors(&rows, &labels));
+    }
+    Ok(errors.over(group)?.best_ridge())
 }

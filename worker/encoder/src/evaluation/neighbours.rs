@@ -15,13 +15,13 @@ use m2t_torch::collective::{Collective, ReduceOp};
 use tch::{Device, Kind, Tensor};
 
 use crate::embedding::{CHUNK, Chunk, ChunkImages, ChunkLabels, PassError};
-use crate::model::to_vec;
+use crate::model::{linear, to_vec};
 use crate::progress;
 
-/// Chunks of training images, and held-out images, in one product on a GPU.
+/// Chunks of training images, and held-out images, in one product.
 const BLOCK_CHUNKS: usize = 64;
 const BLOCK_QUERIES: usize = 1024;
-/// Chunks of held-out images for which a GPU uploads the training images once.
+/// Chunks of held-out images for which the blocks of training images are made once.
 const ROUND_CHUNKS: usize = 256;
 
 /// An encoder's unit-length features of this device's chunks.
@@ -163,10 +163,7 @@ struct MemoryBlock {
 
 impl MemoryBlock {
     fn of(chunks: &[ChunkFeatures]) -> Self {
-        let rows = match chunks {
-            [only] => only.rows.shallow_clone(),
-            _ => Tensor::cat(&chunks.iter().map(|chunk| &chunk.rows).collect::<Vec<_>>(), 0),
-        };
+        let rows = Tensor::cat(&chunks.iter().map(|chunk| &chunk.rows).collect::<Vec<_>>(), 0);
         let rows = rows.to_device(chunks[0].device);
 
         let labelled = chunks
@@ -197,22 +194,13 @@ impl<'a> NeighbourSearch<'a> {
     /// Calls `look` with the neighbours and the label of each held-out image of this device that decodes. Every device
     /// of the group must call this.
     pub fn for_each(&self, mut look: impl FnMut(&[Neighbour], u32)) -> Result<(), TorchError> {
-        let has_gpus = self
-            .group
-            .combine(&[i64::from(self.device.is_cuda())], ReduceOp::Max)?
-            == [1];
         let all = Vec::from_iter(0..self.features.n_held_out.div_ceil(CHUNK));
-
-        // A CPU multiplies chunk by chunk, so that no bit depends on the placement. Its blocks share the features' memory.
-        let on_cpu = self.features.memory.chunks(1).filter(|_| !self.device.is_cuda());
-        let resident = on_cpu.map(MemoryBlock::of).collect_vec();
-
-        for round in all.chunks(if has_gpus { ROUND_CHUNKS } else { 1 }) {
+        for round in all.chunks(ROUND_CHUNKS) {
             let rows: Vec<Tensor> = round
                 .iter()
                 .map(|chunk| self.held_out_rows(*chunk))
                 .try_collect()?;
-            let found = self.own_nearest(&Tensor::cat(&rows, 0), &resident);
+            let found = self.own_nearest(&Tensor::cat(&rows, 0));
 
             for (chunk, found) in round.iter().zip(found.chunks(CHUNK as usize)) {
                 let labels = self.own_held_out(*chunk).map_or(&[][..], |own| &own.labels.0);
@@ -243,34 +231,26 @@ impl<'a> NeighbourSearch<'a> {
         Ok(rows)
     }
 
-    /// Searches this device's images, which on a CPU are the `resident` blocks.
-    fn own_nearest(&self, rows: &Tensor, resident: &[MemoryBlock]) -> Vec<Vec<Neighbour>> {
+    /// Searches this device's images. On a CPU, no bit of a cosine depends on the blocks, and so none on the placement.
+    fn own_nearest(&self, rows: &Tensor) -> Vec<Vec<Neighbour>> {
         let mut nearest = vec![Vec::new(); rows.size()[0] as usize];
         let queries = rows.to_device(self.device).split(BLOCK_QUERIES as i64, 0);
-        let mut search = |block: &MemoryBlock| {
+        for block in self.features.memory.chunks(BLOCK_CHUNKS).map(MemoryBlock::of) {
             for (rows, nearest) in queries.iter().zip(nearest.chunks_mut(BLOCK_QUERIES)) {
-                self.search_block(block, rows, nearest);
+                self.search_block(&block, rows, nearest);
                 progress::made();
             }
-        };
-
-        if self.device.is_cuda() {
-            for chunks in self.features.memory.chunks(BLOCK_CHUNKS) {
-                search(&MemoryBlock::of(chunks));
-            }
-        } else {
-            resident.iter().for_each(search);
         }
         nearest
     }
 
     fn search_block(&self, block: &MemoryBlock, rows: &Tensor, nearest: &mut [Vec<Neighbour>]) {
-        let mut cosines = rows.matmul(&block.rows.tr()); // [n, m]
+        let mut cosines = linear(rows, &block.rows, None); // [n, m]
         let cosines = cosines.masked_fill_(&block.is_damaged, f64::NEG_INFINITY);
 
-        // Only the nearest of a large block leave its device. The sort is stable, so ties go to the first images.
+        // Only the nearest of a large block leave a GPU. The sort is stable, so ties go to the first images.
         let (cosines, columns): (Vec<f32>, Option<Vec<i64>>) =
-            if block.images.len() > self.k.max(CHUNK as usize) {
+            if self.device.is_cuda() && block.images.len() > self.k {
                 let (sorted, columns) = cosines.sort_stable(true, 1, true);
                 let first = |all: Tensor| all.narrow(1, 0, self.k as i64);
                 (to_vec(&first(sorted)), Some(to_vec(&first(columns))))
@@ -327,8 +307,8 @@ impl<'a> NeighbourSearch<'a> {
 
     /// Keeps `nearest` sorted, and at most k long. Most images lie beyond the k-th, and cost one comparison.
     fn insert_nearer(&self, nearest: &mut Vec<Neighbour>, cosines: &[f32], image: impl Fn(usize) -> u64) {
-        let kth = nearest.last().filter(|_| nearest.len() == self.k);
-        let least = kth.map_or(f64::MIN, |near| near.cosine);
+        let kth = |nearest: &[Neighbour]| nearest.get(self.k - 1).map_or(f64::MIN, |near| near.cosine);
+        let mut least = kth(nearest);
 
         // This crate is only lightly optimised, and an iterator's calls would take a quarter of the search.
         let mut at = 0;
@@ -344,6 +324,7 @@ impl<'a> NeighbourSearch<'a> {
                     near,
                 );
                 nearest.truncate(self.k);
+                least = kth(nearest);
             }
             at += 1;
         }

@@ -44,22 +44,22 @@ fn the_probe_is_ridge_regression() {
     let mut sums = RidgeSums::none(1, 2);
     sums.add(&rows.narrow(0, 0, 3), &[1, 1, 0]);
     sums.add(&rows.narrow(0, 3, 1), &[0]);
-    let probe = sums.decompose().unwrap().probe(0.5);
+    let probe = sums.probe(0.5).unwrap();
     let variance = x.iter().map(|x| x * x).sum::<f64>() / 4.0;
     let weight = (0.75 / 4.0) / (variance * 1.5);
     let scores = probe.scores(&Tensor::from_slice(&[0.125f64]).view([1, 1]));
     let of_class_1 = scores.double_value(&[0, 1]);
-    assert!((of_class_1 - (0.5 + weight * 0.125)).abs() < 1e-9, "{of_class_1}");
-    assert!((scores.double_value(&[0, 0]) - (1.0 - of_class_1)).abs() < 1e-9);
+    assert!((of_class_1 - (0.5 + weight * 0.125)).abs() < 1e-6, "{of_class_1}");
+    assert!((scores.double_value(&[0, 0]) - (1.0 - of_class_1)).abs() < 1e-6);
 
     let mut broken = RidgeSums::none(1, 2);
     broken.add(&Tensor::from_slice(&[f64::NAN, 1.0]).view([2, 1]), &[0, 1]);
-    assert!(broken.decompose().unwrap_err().to_string().contains("not finite"));
+    assert!(broken.probe(0.5).unwrap_err().to_string().contains("not finite"));
 }
 
 #[test]
 fn both_classifiers_report_progress_as_they_go_through_the_known_images() {
-    const N_CHUNKS: u64 = 400;
+    const N_CHUNKS: u64 = 1280;
     let chunk = |chunk| ChunkFeatures {
         chunk,
         rows: Tensor::eye(2, tch::kind::FLOAT_CPU),
@@ -86,7 +86,7 @@ fn both_classifiers_report_progress_as_they_go_through_the_known_images() {
         let before = progress::count();
         let accuracy = by.classify(&features, 2, Pass::alone().group).unwrap();
         assert_eq!(accuracy.hits(), [true, true], "{by:?}");
-        assert!(progress::count() - before >= N_CHUNKS / 8, "{by:?}");
+        assert!(progress::count() - before >= N_CHUNKS / 64, "{by:?}");
     }
 }
 

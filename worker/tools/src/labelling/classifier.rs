@@ -7,17 +7,16 @@ use std::collections::HashMap;
 
 use anyhow::ensure;
 use itertools::Itertools;
-use m2t_encoder::evaluation::probe::{RidgePath, RidgeProbe};
-use m2t_encoder::model::{labels, to_vec};
+use m2t_encoder::evaluation::probe::{RidgeFit, RidgeProbe};
+use m2t_encoder::model::{linear, to_vec};
 use tch::{Kind, Tensor};
 
 use super::spreading::Graph;
-use super::{Examples, rows_at};
+use super::unseen::{Unseen, UnseenScores};
+use super::{BLOCK, Examples, rows_at};
 
 /// Each probe of the cross-validation then knows nearly as many images as the one that is kept.
 pub const N_FOLDS: usize = 10;
-/// The weight of the prior on the temperature, in nats. It decides where the labels are few or all right.
-const PRIOR_WEIGHT: f64 = 2.0;
 /// The kept probe has more labels than those of the folds, and is right more often at the same margin. These factors
 /// on its sharpness were tuned, like the prior, on blood cells and clothing.
 const GAIN_OF_RIDGE: f64 = 1.05;
@@ -43,64 +42,78 @@ pub struct Learner<'a> {
     examples: &'a Examples,
     /// The mean length of their features.
     length: f64,
-    /// Their features over `length`, in float64.
-    rows: Tensor,
-    method: Method,
+    method: Method<'a>,
 }
 
-enum Method {
-    /// From the labelled images alone, with this λ.
-    Ridge(f64),
+enum Method<'a> {
+    /// From the labelled images alone.
+    Ridge(RidgeFit<'a>),
     Spreading(Graph),
 }
 
 impl Classifier {
     /// Returns [n, classes] for float32 features [n, D].
     pub fn logits(&self, features: &Tensor) -> Tensor {
-        features.linear(&self.weight, Some(&self.bias))
+        linear(features, &self.weight, Some(&self.bias))
     }
 
     /// Returns the two likeliest classes of each row of `features`.
     pub fn classify(&self, features: &Tensor) -> Vec<[Guess; 2]> {
-        // A stable order lets the first of equal classes win.
-        let probabilities = self.logits(features).softmax(1, Kind::Float);
-        let (confidences, classes) = probabilities.sort_stable(true, 1, true);
-        let confidences = to_vec::<f32>(&confidences.narrow(1, 0, 2).flatten(0, -1));
-        let classes = to_vec::<i64>(&classes.narrow(1, 0, 2).flatten(0, -1));
-
-        let guesses = classes
-            .into_iter()
-            .zip(confidences)
-            .map(|(class, confidence)| Guess {
-                class: class as u32,
-                confidence,
-            });
-        guesses.tuples().map(|(first, second)| [first, second]).collect()
+        let mut guesses = Vec::new();
+        for block in features.split(BLOCK, 0) {
+            let mut probabilities = self.logits(&block).softmax(1, Kind::Float);
+            let [first, second] = [(); 2].map(|()| take_likeliest(&mut probabilities));
+            guesses.extend(first.into_iter().zip(second).map(<[Guess; 2]>::from));
+        }
+        guesses
     }
+}
+
+/// Returns the likeliest class of each row, the first of equal ones, and strikes it out.
+fn take_likeliest(probabilities: &mut Tensor) -> Vec<Guess> {
+    let (confidences, classes) = probabilities.max_dim(1, true);
+    let _ = probabilities.scatter_value_(1, &classes, -1.0);
+
+    let pairs = to_vec::<i64>(&classes).into_iter().zip(to_vec(&confidences));
+    pairs
+        .map(|(class, confidence)| Guess {
+            class: class as u32,
+            confidence,
+        })
+        .collect()
 }
 
 impl<'a> Learner<'a> {
     /// With the features [m, D] of `unlabelled` images, the labels are spread over these.
     pub fn new(examples: &'a Examples, unlabelled: Option<&Tensor>) -> anyhow::Result<Self> {
-        let features = examples.features.to_kind(Kind::Double);
-        let lengths = features.norm_scalaropt_dim(2, [1], false);
-        let length = lengths.mean(None).double_value(&[]).max(f32::MIN_POSITIVE.into());
-        let rows = features / length;
+        let Examples {
+            features,
+            classes,
+            n_classes,
+        } = examples;
+        let mut length = 0.0;
+        for block in features.split(BLOCK, 0) {
+            let lengths = block.to_kind(Kind::Double).norm_scalaropt_dim(2, [1], false);
+            length += lengths.sum(None).double_value(&[]) / classes.len() as f64;
+        }
+        let length = length.max(f32::MIN_POSITIVE.into());
 
         let method = match unlabelled {
-            Some(unlabelled) => {
-                let all = Tensor::cat(&[&examples.features, unlabelled], 0);
-                Method::Spreading(Graph::new(all / length))
-            }
-            None => {
-                let path = RidgePath::of_rows(&rows, &examples.classes, examples.n_classes)?;
-                Method::Ridge(path.errors(&rows, &examples.classes).best_ridge())
-            }
+            Some(unlabelled) => Method::Spreading(Graph::new(
+                Tensor::cat(&[features, unlabelled], 0) / length,
+                *n_classes,
+            )?),
+            None => Method::Ridge(RidgeFit::new(
+                features,
+                length.recip(),
+                classes,
+                *n_classes,
+                None,
+            )?),
         };
         Ok(Self {
             examples,
             length,
-            rows,
             method,
         })
     }
@@ -110,57 +123,50 @@ impl<'a> Learner<'a> {
         self.at_sharpness(1.0)
     }
 
-    /// Takes the fold of each example. Also returns the probabilities [n, classes] that each gets without its fold's labels.
-    pub fn calibrate(&self, folds: &[usize]) -> anyhow::Result<(Classifier, Tensor)> {
+    /// Takes the fold of each example. Also returns what each gets without its fold's labels.
+    pub fn calibrate(mut self, folds: &[usize]) -> anyhow::Result<(Classifier, Vec<Unseen>)> {
         ensure!(
             !folds.iter().all_equal(),
             "one image of each class cannot show how good the classifier is; label at least two of each"
         );
 
-        let size = [self.rows.size()[0], self.examples.n_classes.into()];
-        let unseen = self.rows.new_zeros(size, (Kind::Double, self.rows.device()));
+        let examples = self.examples;
+        let mut unseen = UnseenScores::new(&examples.classes, examples.n_classes);
         for fold in folds.iter().unique() {
             let (held, known): (Vec<_>, Vec<_>) = (0..folds.len()).partition(|image| folds[*image] == *fold);
-            let scores = self.probe(&known)?.scores(&rows_at(&self.rows, &held));
-            for (image, scores) in held.into_iter().zip(scores.unbind(0)) {
-                unseen.get(image as i64).copy_(&scores);
+            match &mut self.method {
+                Method::Ridge(fit) => {
+                    fit.score_unseen(&held, |images, scores| unseen.enter(images, scores))?
+                }
+                Method::Spreading(graph) => {
+                    let rows = rows_at(&examples.features, &held) / self.length;
+                    unseen.enter(&held, &graph.fit(examples, &known)?.scores(&rows));
+                }
             }
         }
 
-        let sharpness = sharpness(&unseen, &self.examples.classes);
+        let sharpness = unseen.sharpness();
         let gain = match self.method {
             Method::Ridge(_) => GAIN_OF_RIDGE,
             Method::Spreading(_) => GAIN_OF_SPREADING,
         };
-        Ok((
-            self.at_sharpness(gain * sharpness)?,
-            (unseen * sharpness).softmax(1, Kind::Double),
-        ))
+        Ok((self.at_sharpness(gain * sharpness)?, unseen.at(sharpness)))
     }
 
     fn at_sharpness(&self, sharpness: f64) -> anyhow::Result<Classifier> {
-        let probe = self.probe(&(0..self.examples.classes.len()).collect_vec())?;
-        Ok(Classifier {
-            weight: (probe.weight.tr() * (sharpness / self.length))
-                .to_kind(Kind::Float)
-                .contiguous(),
-            bias: (probe.bias * sharpness).to_kind(Kind::Float),
-        })
-    }
-
-    fn probe(&self, known: &[usize]) -> anyhow::Result<RidgeProbe> {
-        match &self.method {
-            Method::Spreading(graph) => graph.fit(self.examples, known),
-            Method::Ridge(ridge) => {
-                let classes = known
-                    .iter()
-                    .map(|image| self.examples.classes[*image])
-                    .collect_vec();
-                let path =
-                    RidgePath::of_rows(&rows_at(&self.rows, known), &classes, self.examples.n_classes)?;
-                Ok(path.probe(*ridge))
+        let RidgeProbe { mut weight, bias } = match &self.method {
+            Method::Ridge(fit) => fit.probe()?,
+            Method::Spreading(graph) => {
+                graph.fit(self.examples, &(0..self.examples.classes.len()).collect_vec())?
             }
-        }
+        };
+        // Their quotient may be too large for a float32.
+        weight /= self.length;
+        weight *= sharpness;
+        Ok(Classifier {
+            weight,
+            bias: bias * sharpness,
+        })
     }
 }
 
@@ -174,25 +180,4 @@ pub fn even_folds(classes: &[u32]) -> Vec<usize> {
         *n_before += 1;
     }
     folds
-}
-
-/// Returns the most probable factor on `scores` [n, classes], which is the inverse temperature.
-///
-/// A regression to one-hot targets gives scores of one scale, so the best factor is similar on most data, and grows with
-/// the number of classes. The prior around it has heavy tails, so that labels which the features cannot predict overrule it.
-fn sharpness(scores: &Tensor, classes: &[u32]) -> f64 {
-    let n_classes = scores.size()[1];
-    let targets = labels(classes).one_hot(n_classes).to_kind(Kind::Double);
-    let usual = 4.5 + 1.25 * (n_classes as f64).ln();
-
-    let loss = |factor: f64| {
-        let terms = (scores * factor).log_softmax(1, Kind::Double) * &targets;
-        let of_prior = PRIOR_WEIGHT * (2.0 * (factor / usual).ln().powi(2)).ln_1p();
-        of_prior - terms.sum(Kind::Double).double_value(&[])
-    };
-    let factors = (-50..=150).map(|step| 10f64.powf(f64::from(step) / 40.0));
-    let tried = factors.map(|factor| (factor, loss(factor)));
-    tried
-        .min_by(|one, other| one.1.total_cmp(&other.1))
-        .map_or(1.0, |best| best.0)
 }

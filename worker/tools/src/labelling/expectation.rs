@@ -5,10 +5,9 @@
 
 use itertools::Itertools;
 use m2t_data::labels::Draw;
-use m2t_encoder::model::to_vec;
-use tch::Tensor;
 
 use super::Examples;
+use super::unseen::Unseen;
 
 /// Beside chosen images, fewer others say nothing about the accuracy.
 const LEAST_CHECKED: usize = 10;
@@ -63,14 +62,11 @@ pub struct Dispute {
 }
 
 impl Expectation {
-    /// `unseen` [n, classes] has the probabilities that each example got without its own label.
-    pub fn new(examples: &Examples, draws: &[Draw], unseen: &Tensor) -> Self {
-        let probabilities = to_vec::<f64>(&unseen.flatten(0, -1));
-        let answers = to_vec::<i64>(&unseen.argmax(1, false));
-        let hits = answers
+    pub fn new(examples: &Examples, draws: &[Draw], unseen: &[Unseen]) -> Self {
+        let hits = unseen
             .iter()
             .zip(&examples.classes)
-            .map(|(answer, class)| *answer == i64::from(*class))
+            .map(|(answer, class)| answer.class == *class)
             .collect_vec();
 
         let mut by_class = vec![ClassFigures::default(); examples.n_classes as usize];
@@ -88,19 +84,26 @@ impl Expectation {
             .filter(|figures| figures.n_labelled >= LEAST_TO_DISPUTE);
         let n_other_classes = (established.count().max(2) - 1) as f64;
         let mut disputes = Vec::new();
-        for (image, of_image) in probabilities.chunks(by_class.len()).enumerate() {
+        for (
+            image,
+            &Unseen {
+                class,
+                confidence,
+                of_label,
+            },
+        ) in unseen.iter().enumerate()
+        {
             let given = examples.classes[image] as usize;
-            let confidence = of_image[answers[image] as usize];
             let odds = match draws[image] {
                 Draw::Chosen => DISPUTING_ODDS_OF_CHOSEN,
                 Draw::Given | Draw::Random => DISPUTING_ODDS,
             };
-            if confidence > odds * n_other_classes * of_image[given]
+            if confidence > odds * n_other_classes * of_label
                 && by_class[given].n_labelled >= LEAST_TO_DISPUTE
             {
                 disputes.push(Dispute {
                     image,
-                    class: answers[image] as u32,
+                    class,
                     confidence,
                 });
             }

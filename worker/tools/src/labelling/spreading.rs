@@ -2,7 +2,7 @@
 //! fits a ridge regression to the labels and the guesses together.
 
 use m2t_encoder::evaluation::probe::RidgeProbe;
-use m2t_encoder::model::labels;
+use m2t_encoder::model::{labels, linear};
 use tch::{Kind, Tensor};
 
 use super::{BLOCK, Examples, directions, margins};
@@ -18,6 +18,8 @@ const MASS_POWER: f64 = 0.5;
 const WEIGHT_OF_GUESSES: f64 = 3.0;
 /// λ, as a share of the mean variance of a feature.
 const RIDGE: f64 = 0.3;
+/// Images times classes. Spreading keeps about five such matrices, and passes over them a thousand times.
+const MOST_SHARES: i64 = 100_000_000;
 
 /// The labelled images come first.
 pub(super) struct Graph {
@@ -31,12 +33,18 @@ pub(super) struct Graph {
 
 impl Graph {
     /// `rows` [N, D] are at least two.
-    pub(super) fn new(rows: Tensor) -> Self {
+    pub(super) fn new(rows: Tensor, n_classes: u32) -> anyhow::Result<Self> {
+        let n_images = rows.size()[0];
+        anyhow::ensure!(
+            n_images * i64::from(n_classes) <= MOST_SHARES,
+            "{n_classes} classes are too many to spread over {n_images} images; leave out --spread"
+        );
+
         let directions = directions(&rows);
         let k = N_NEIGHBOURS.min(rows.size()[0] - 1);
         let mut nearest = Vec::new();
         for (number, block) in (0..).zip(directions.split(BLOCK, 0)) {
-            let cosines = block.matmul(&directions.tr());
+            let cosines = linear(&block, &directions, None);
             // No image is its own neighbour.
             let _ = cosines.diagonal(number * BLOCK, 0, 1).fill_(-2.0);
             nearest.push(cosines.topk(k, 1, true, false));
@@ -51,11 +59,11 @@ impl Graph {
                 .sum_dim_intlist(1, false, None)
                 .index_add(0, &neighbours.view(-1), &weights.view(-1));
         let scales = degrees.clamp_min(1e-12).rsqrt();
-        Self {
+        Ok(Self {
             weights: weights * scales.unsqueeze(1) * scales.take(&neighbours),
             neighbours,
             rows,
-        }
+        })
     }
 
     /// Fits to the labels of the `known` examples. The others count as images without a label.
@@ -105,17 +113,17 @@ impl Graph {
         let shares = weights.tr().matmul(targets); // [1, classes]
 
         let centred = &self.rows - &mean;
-        let weighted = (&centred * &weights).tr();
-        let covariance = weighted.matmul(&centred).to_kind(Kind::Double);
-        let with_classes = weighted.matmul(&(targets - &shares)).to_kind(Kind::Double);
+        let weighted = (&centred * &weights).tr().contiguous();
+        let covariance = linear(&weighted, &centred.tr(), None).to_kind(Kind::Double);
+        let with_classes = linear(&weighted, &(targets - &shares).tr(), None).to_kind(Kind::Double);
 
         let mut variances = covariance.diagonal(0, 0, 1);
         variances += RIDGE * variances.mean(None).double_value(&[]) + 1e-12;
         let weight = with_classes.f_cholesky_solve(&covariance.f_linalg_cholesky(false)?, false)?;
         let bias = shares.to_kind(Kind::Double) - mean.to_kind(Kind::Double).matmul(&weight);
         Ok(RidgeProbe {
-            weight,
-            bias: bias.squeeze_dim(0),
+            weight: weight.tr().to_kind(Kind::Float).contiguous(),
+            bias: bias.squeeze_dim(0).to_kind(Kind::Float),
         })
     }
 }
