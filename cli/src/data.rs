@@ -13,7 +13,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use clap::Args;
-pub use decode::{DecodeOptions, decode};
+pub use decode::{DecodeOptions, decode, serve_decoder};
 use duplicates::{DuplicateOptions, Listing};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use m2t_common::recipe::{Bands, ImageRules, RangeSetting};

@@ -7,6 +7,7 @@ pub mod data;
 pub mod demo;
 pub mod describe;
 pub mod doctor;
+pub mod export;
 pub mod help;
 pub mod launch;
 pub mod metrics;
@@ -116,6 +117,13 @@ pub fn run_trainer(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
     // There is no code if a signal killed the trainer, which is a failure.
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     Ok(code.map_or(ExitCode::FAILURE, ExitCode::from))
+}
+
+/// Like [`run_trainer`], in this process, so that the caller has only one to end.
+pub fn become_trainer(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
+    let trainer = sibling_program("m2t-trainer")?;
+    let error = Command::new(&trainer).arg0("m2t").args(arguments).exec();
+    Err(error).with_context(|| format!("cannot run {}; {INSTALL_ALL}", trainer.display()))
 }
 
 /// Returns the value of an option as it is typed.

@@ -86,6 +86,9 @@ enum Command {
     Export(TrainerArgs),
     /// Write the features of every image in a folder to a file for other tools
     Features(TrainerArgs),
+    /// Keep an encoder loaded, for the Python module
+    #[command(hide = true)]
+    Embed(TrainerArgs),
     /// Pick the images whose labels teach most, and write a table and a page to label them
     Choose(TrainerArgs),
     /// Label images with a classifier that is fitted to a few labelled ones
@@ -129,6 +132,9 @@ enum DataCommand {
     /// Write the decoded images of a run to standard output, for the Python module
     #[command(hide = true)]
     Pictures(data::PicturesOptions),
+    /// Decode one file after another, for the Python module
+    #[command(hide = true)]
+    Decoder,
 }
 
 #[derive(Args)]
@@ -205,6 +211,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Data(DataCommand::Synth(options)) => make_data(options),
         Command::Data(DataCommand::Check(options)) => data::check(&options, &mut Messages),
         Command::Data(DataCommand::Decode(options)) => data::decode(&options),
+        Command::Data(DataCommand::Decoder) => data::serve_decoder(),
         Command::Data(DataCommand::Arrange(options)) => data::arrange(options, &mut Messages),
         Command::Data(DataCommand::Pack(options)) => data::pack(options, &mut Messages),
         Command::Data(DataCommand::Unpack(options)) => data::unpack(options, &mut Messages),
@@ -215,8 +222,14 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Checkpoint(CheckpointCommand::Path { run }) => m2t::print_checkpoint(&run, &mut Results),
         Command::Knn(arguments) => arguments.run("knn"),
         Command::Probe(arguments) => arguments.run("probe"),
-        Command::Export(arguments) => arguments.run("export"),
+        Command::Export(given) => match m2t::export::without_libtorch(&given.arguments) {
+            Some(order) => m2t::export::run(&order),
+            None => given.run("export"),
+        },
         Command::Features(arguments) => arguments.run("features"),
+        Command::Embed(arguments) => {
+            m2t::become_trainer(&[vec!["embed".into()], arguments.arguments].concat())
+        }
         Command::Choose(arguments) => arguments.run("choose"),
         Command::Predict(arguments) => arguments.run("predict"),
         Command::Import(arguments) => arguments.run("import"),

@@ -4,27 +4,36 @@ from __future__ import annotations
 
 import json
 import os
-import re
+import sys
 import tempfile
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, TypeAlias, overload
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias, overload
 
 from PIL import Image
 
 from . import _metadata, _programs
-from ._errors import InputError
+from ._errors import Error, InputError
 from ._images import is_image
 from ._programs import AnyPath
+from ._resident import Resident
 from ._weights import Side, exported_file
 
 if TYPE_CHECKING:
     import numpy
+    import torch
     from numpy.typing import NDArray
 
-    Features: TypeAlias = NDArray[numpy.float32]
+    from ._given import Given
 
-Images: TypeAlias = AnyPath | Image.Image | Iterable[AnyPath | Image.Image]
+    Features: TypeAlias = NDArray[numpy.float32]
+    OneImage: TypeAlias = AnyPath | Image.Image | NDArray[Any] | torch.Tensor
+    Images: TypeAlias = OneImage | Iterable[OneImage]
+
+Dtype: TypeAlias = Literal["float32", "bfloat16", "float16"]
+
+# So many encoders stay loaded.
+_N_ENCODERS = 4
 
 
 @overload
@@ -40,6 +49,7 @@ def embed(
     all_images: bool = ...,
     projector: bool = ...,
     gpu: int | str | None = ...,
+    dtype: Dtype | torch.dtype = ...,
     return_files: Literal[False] = ...,
 ) -> Features: ...
 @overload
@@ -55,6 +65,7 @@ def embed(
     all_images: bool = ...,
     projector: bool = ...,
     gpu: int | str | None = ...,
+    dtype: Dtype | torch.dtype = ...,
     return_files: Literal[True],
 ) -> tuple[Features, list[str]]: ...
 def embed(
@@ -69,6 +80,7 @@ def embed(
     all_images: bool = False,
     projector: bool = False,
     gpu: int | str | None = None,
+    dtype: Dtype | torch.dtype = "float32",
     return_files: bool = False,
 ) -> Features | tuple[Features, list[str]]:
     """Returns the features [N, d] that an encoder gives the images.
@@ -81,80 +93,84 @@ def embed(
     - A folder, a pack or an archive. The rows are sorted by class and path. Held-out parts and the images beside
       class folders get a row only with `all_images`, and files that cannot be decoded get none; a warning says so.
       `return_files` adds the path of each row below `images`.
-    - An image, or several: paths, or images of Pillow. Each has its row, in their order. One that cannot be decoded
-      is an InputError.
+    - An image, or several: paths, images of Pillow, arrays or tensors. Each has its row, in their order. One that
+      cannot be decoded is an InputError. An array is [H, W], [H, W, C] or [C, H, W], or a batch with four axes. It has
+      the pixels as they are: uint8, uint16, or floats from 0 to 1.
 
     Of a run it takes the teacher of the newest checkpoint, unless `best` or `side` say otherwise. `pixels` and
     `bands` replace the size and the channels with which the encoder was trained. `projector` returns the outputs of a
-    run's projector. `gpu` is the number or UUID of a GPU to compute on. The masks at `annotations` get no row.
+    run's projector. `gpu` is the number or UUID of a GPU to compute on. `dtype` is the type to compute in.
+    The masks at `annotations` get no row.
+
+    The encoder stays loaded for further calls, until the run has a newer checkpoint.
     """
-    from safetensors.numpy import load_file
-
     exported_file(run, best=best, side=side)  # refuses the choices that only a run has
-    with tempfile.TemporaryDirectory(prefix="m2t-") as name:
-        scratch = Path(name)
+    numbers = None if bands is None else ",".join(map(str, bands))
+    options = _programs.options(best=best, side=side, pixels=pixels, bands=numbers, projector=projector, gpu=gpu)
+    options += _programs.options(dtype=str(dtype).removeprefix("torch."), threads=_threads())
+
+    _programs.set_up()
+    context = os.getcwd(), frozenset(os.environ.items())
+    with Resident.of(["embed", *options, "--", os.fspath(run)], context, _N_ENCODERS) as encoder:
+        if encoder.is_running and not encoder.ask({"kind": "is_current"})[0]:
+            encoder.end()
+        if not encoder.is_running:
+            encoder.start()
+        _programs.warn_of(encoder.opening_lines)
+
         if isinstance(images, str | os.PathLike) and (os.path.isdir(images) or not is_image(images)):
-            data, given, variables = os.fspath(images), None, {}
+            features, files = _of_folder(encoder, images, _programs.paths(annotations) if annotations else [], all_images)
         else:
-            data, variables = str(scratch / "images"), {"M2T_CACHE": str(scratch / "cache")}
-            given = gather(images, Path(data))
-        table = scratch / "features.safetensors"
-        options = _programs.options(data=data, to=table, best=best, side=side, threads="all")
-        numbers = None if bands is None else ",".join(map(str, bands))
-        options += _programs.options(pixels=pixels, bands=numbers, all_images=all_images, projector=projector, gpu=gpu)
-        options += _programs.of_masks(annotations)
-
-        def reword(sentence: str) -> str:
-            return sentence if given is None else _with_given_names(sentence, data, given)
-
-        try:
-            _programs.call(["features", *options, "--", os.fspath(run)], reword, **variables)
-        except InputError as error:
-            raise InputError(reword(str(error))) from None
-        features: Features = load_file(table)["features"]
-        files: list[str] = json.loads(_metadata.read(table)["files"])
-    if given is not None:
-        rows = {file: row for row, file in enumerate(files)}
-        for file, shown in given.items():
-            if file not in rows:
-                raise InputError(f"{shown} cannot be decoded; m2t data decode says why")
-        features, files = features[[rows[file] for file in given]], list(given.values())
+            features, files = _of_images(encoder, images)
     return (features, files) if return_files else features
 
 
-def _with_given_names(sentence: str, folder: str, given: dict[str, str]) -> str:
-    """Replaces the names that `gather` made by those of the caller."""
-    sentence = sentence.replace(f"{folder}/", "").replace(folder, "the images given")
-    return re.sub(r"\b\d{9}\.\w+", lambda name: given.get(name[0], name[0]), sentence)
+def _threads() -> int | str:
+    """The workers of a DataLoader share the cores."""
+    loading = sys.modules.get("torch.utils.data")
+    return 1 if loading and loading.get_worker_info() else "all"
 
 
-def gather(images: Images, folder: Path) -> dict[str, str]:
-    """Puts the images into a new folder. Returns their names there, each with the name for the caller."""
-    folder.mkdir()
-    given = {}
-    for number, image in enumerate([images] if isinstance(images, str | os.PathLike | Image.Image) else images):
-        if isinstance(image, Image.Image):
-            name, shown = _save(image, folder / f"{number:09}").name, f"image {number}"
-        elif isinstance(image, str | os.PathLike):
-            name, shown = f"{number:09}{Path(image).suffix}", os.fspath(image)
-            if not (os.path.isfile(image) and is_image(name)):
-                raise InputError(f"{shown} is no file of an image; give a list of such files, or one folder")
-            (folder / name).symlink_to(os.path.abspath(image))
-        else:
-            raise InputError(f"image {number} is of type {type(image).__name__}; give paths, or images of Pillow")
-        given[name] = shown
-    if not given:
+def _of_folder(encoder: Resident, data: AnyPath, masks: list[str], all_images: bool) -> tuple[Features, list[str]]:
+    from safetensors.numpy import load_file
+
+    with tempfile.TemporaryDirectory(prefix="m2t-") as scratch:
+        table = Path(scratch, "features.safetensors")
+        paths = b"\0".join(os.fsencode(path) for path in (table, data, *masks))
+        encoder.ask({"kind": "table", "all_images": bool(all_images)}, len(paths), lambda: [paths])
+        return load_file(table)["features"], json.loads(_metadata.read(table)["files"])
+
+
+def _of_images(encoder: Resident, images: Any) -> tuple[Features, list[str]]:
+    import numpy
+
+    from . import _given
+
+    digest, measured = encoder.about["digest"], {}
+    rows, names = bytearray(), []
+    for batch in _given.batches([images] if _given.is_one(images) else images, encoder.about["has_float_range"]):
+        measured, features = _ask(encoder, batch, measured)
+        if encoder.about["digest"] != digest:
+            raise Error("the encoder had to be loaded again during this call, and has changed; repeat the call")
+        rows += features
+        names += [image.name for image in batch]
+
+    if not names:
         raise InputError("the list of images is empty")
-    return given
+    return numpy.frombuffer(rows, "float32").reshape(len(names), -1), names
 
 
-def _save(image: Image.Image, stem: Path) -> Path:
-    """Saves an image without loss, with its orientation and its transparency."""
-    if image.mode.startswith(("I", "F")):
-        file = stem.with_suffix(".tiff")
-        image.save(file)
-    else:
-        file = stem.with_suffix(".png")
-        picture = image.convert("RGBA" if image.has_transparency_data else "RGB")
-        picture.save(file, compress_level=1, exif=image.info.get("exif", b""))
-    return file
+def _ask(encoder: Resident, batch: list[Given], measured: Any) -> tuple[Any, bytearray]:
+    """Returns the ranges of values that are known now, and the features."""
+    images = [
+        {"name": image.name.encode(errors="replace").decode(), "n_bytes": image.n_bytes, "layout": image.layout}
+        for image in batch
+    ]
+    answer, features = encoder.ask(
+        {"kind": "images", "images": images, "measured": measured},
+        sum(image.n_bytes for image in batch),
+        lambda: (part for image in batch for part in image.payload()),
+    )
+    if "refusal" in answer:
+        raise InputError(answer["refusal"])
+    return answer["measured"], features

@@ -1,21 +1,23 @@
 """Reads images as m2t does."""
 
-import io
 import json
 import math
 import os
 import struct
-import subprocess
+import threading
 from collections.abc import Sequence
 from pathlib import Path
 
 from PIL import Image
 
 from . import _manifests, _metadata, _programs
-from ._errors import InputError
+from ._errors import Error, InputError
+from ._resident import Resident
 
 _EXTENSIONS = "jpg jpeg jpe jfif jif jfi pjpeg pjp mpo png apng webp bmp tif tiff btf tf8 gif pbm pgm ppm pnm pam"
 IMAGE_KEYS = ("integer_range", "float_range", "background", "bands")
+# Each thread has a decoder of its own.
+_N_DECODERS = 64
 _ORIENTATION_TAG = 274
 _TO_UPRIGHT = {
     2: Image.Transpose.FLIP_LEFT_RIGHT,
@@ -104,7 +106,7 @@ def upright_rgb(
     if stored.mode.startswith(("I", "F")):
         raise InputError(f"an image of mode {stored.mode} has more than 8 bits, which would be clipped; give its path")
     image = stored.convert("RGBA" if stored.has_transparency_data else "RGB")
-    turn = _TO_UPRIGHT.get(_orientation(stored.info.get("exif", b"")))
+    turn = _TO_UPRIGHT.get(orientation(stored))
     if bands:
         channels = stored.split() if stored.mode == "LA" else image.split()
         if max(bands) > len(channels):
@@ -119,11 +121,11 @@ def upright_rgb(
     return image if turn is None else image.transpose(turn)
 
 
-def _orientation(block: bytes) -> int:
+def orientation(image: Image.Image) -> int:
     """Reads the EXIF block alone. ImageOps.exif_transpose also obeys XMP, which browsers and m2t ignore."""
     exif = Image.Exif()
     try:
-        exif.load(block)
+        exif.load(image.info.get("exif", b""))
         return int(exif.get(_ORIENTATION_TAG, 1))
     except (SyntaxError, TypeError, ValueError, struct.error):
         return 1
@@ -131,12 +133,16 @@ def _orientation(block: bytes) -> int:
 
 def _decode_by_m2t(path: str | os.PathLike[str], keys: dict[str, Sequence[float]]) -> Image.Image:
     numbers = {key: list(map(int if key == "bands" else float, values)) for key, values in keys.items()}
-    sets = _programs.sets({"images": numbers})
-    command = [_programs.program(), "data", "decode", "--to", "-", *sets, "--", os.fspath(path)]
-    done = subprocess.run(command, capture_output=True, check=False)
-    said = done.stderr.decode(errors="replace").strip()
-    if done.returncode != 0:
-        raise OSError(said)
-    if said:
-        _programs.warn(f"{said}; pass **m2t.image_options(RUN)")
-    return Image.open(io.BytesIO(done.stdout)).convert("RGB")
+    sets = [f"images.{key}={json.dumps(values)}" for key, values in numbers.items()]
+    file = os.fsencode(os.path.abspath(path))
+    try:
+        with Resident.of(["data", "decoder"], threading.get_ident(), _N_DECODERS) as decoder:
+            answer, pixels = decoder.ask(sets, len(file), lambda: [file])
+    except Error as error:
+        raise OSError(str(error)) from None
+
+    if "refusal" in answer:
+        raise OSError(answer["refusal"])
+    if answer["warning"]:
+        _programs.warn(f"{answer['warning']}; pass **m2t.image_options(RUN)")
+    return Image.frombytes("RGB", answer["size"], pixels)

@@ -51,7 +51,7 @@ class Encoder(ResNet, AnyEncoder):  # type: ignore[misc, unused-ignore]
                 setattr(self, f"layer{stage + 1}", layer)
         self.fc: nn.Module = _projector(weights)
         # Those of a classifier, from m2t export --labels.
-        self.load_state_dict({name: weights[name] for name in weights if name not in ("fc.weight", "fc.bias")})
+        _adopt(self, {name: weights[name] for name in weights if name not in ("fc.weight", "fc.bias")})
 
 
 class MobileNetEncoder(MobileNetV3, AnyEncoder):  # type: ignore[misc, unused-ignore]
@@ -72,9 +72,9 @@ class MobileNetEncoder(MobileNetV3, AnyEncoder):  # type: ignore[misc, unused-ig
             own["classifier.0.weight"] = own["classifier.0.weight"].flatten(1)
         else:
             own = {name: weights[name] for name in weights if not name.startswith(("fc.", "classifier.3."))}
-        self.load_state_dict(own)
+        _adopt(self, own)
         self.fc = _projector(weights)
-        self.fc.load_state_dict({name: weights[f"fc.{name}"] for name in self.fc.state_dict()})
+        _adopt(self.fc, {name: weights[f"fc.{name}"] for name in self.fc.state_dict()})
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         features: torch.Tensor = self.fc(self._forward_impl(x))
@@ -90,6 +90,13 @@ class LibraryEncoder(AnyEncoder):
 
     def forward(self, images: torch.Tensor) -> torch.Tensor:
         return _library.features(self.model, images)
+
+
+def _adopt(module: nn.Module, weights: Weights) -> None:
+    """Gives a module on the meta device copies of the weights, which may lie in a mapped file."""
+    types = {name: own.dtype for name, own in module.state_dict().items()}
+    copies = {name: tensor.to(types.get(name), copy=True) for name, tensor in weights.items()}
+    module.load_state_dict(copies, assign=True)
 
 
 def _layers_of_timm(weights: Weights) -> list[str]:
@@ -154,9 +161,12 @@ def read(file: Path) -> AnyEncoder:
     if is_of_library:
         encoder = LibraryEncoder(about, weights)
     elif isinstance(weights, Mapping) and "conv1.weight" in weights:
-        encoder = Encoder(weights)
+        # Drawing initial weights would take longer than all the rest.
+        with torch.device("meta"):
+            encoder = Encoder(weights)
     elif isinstance(weights, Mapping) and about.get("arch", "").startswith("mobilenet") and about["what"] == "encoder":
-        encoder = MobileNetEncoder(weights)
+        with torch.device("meta"):
+            encoder = MobileNetEncoder(weights)
     else:
         raise _state_dict.no_encoder(file)
     _state_dict.require_finite(weights, file)

@@ -13,7 +13,7 @@ from typing import Any, TypeAlias
 
 from . import _programs
 from ._errors import InputError
-from ._features import Images, gather
+from ._gather import Images, gather
 from ._images import is_image
 from ._programs import AnyPath
 from ._weights import Side

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Sequence
 from typing import IO, Any
 
-from . import _programs
+from . import _programs, _resident
 from ._programs import Line
 
 _POLL_SECONDS = 0.2
@@ -37,6 +37,8 @@ class TrainProcess:
 
     def start(self) -> None:
         _programs.set_up()
+        # A trainer needs its GPU for itself.
+        _resident.end_idle()
 
         # The program stops with a checkpoint when the thread that started it ends, so that is not the caller's.
         threading.Thread(target=self._run, name="m2t train", daemon=True).start()

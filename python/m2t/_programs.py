@@ -21,7 +21,7 @@ AnyPath = str | os.PathLike[str]
 # Outside their log, the programs write a warning as a line or as a row of a table.
 _WARNING = re.compile(r"warning(?::| ) +(.+)")
 # The commands that start the trainer.
-_WITH_LIBTORCH = ("choose", "export", "features", "predict", "probe", "train")
+_WITH_LIBTORCH = ("choose", "export", "predict", "probe", "train")
 
 
 class Line(NamedTuple):
@@ -155,13 +155,18 @@ def call(arguments: Sequence[str], reword: Callable[[str], str] = str, /, **vari
         check=False,
     )
     lines = [Line.parse(line) for line in done.stderr.split("\n")]
-    for line in [*lines, *(Line("", text) for text in done.stdout.split("\n"))]:
-        if sentence := line.warning and reword(line.warning):
-            # A warning often explains the error, and must not take its place.
-            warn(sentence, may_raise=done.returncode == 0)
+    # A warning often explains the error, and must not take its place.
+    warn_of([*lines, *(Line("", text) for text in done.stdout.split("\n"))], reword, may_raise=done.returncode == 0)
     if done.returncode != 0:
         raise error(done.returncode, lines)
     return done.stdout
+
+
+def warn_of(lines: Iterable[Line], reword: Callable[[str], str] = str, *, may_raise: bool = True) -> None:
+    """Issues the warnings among the lines."""
+    for line in lines:
+        if sentence := line.warning and reword(line.warning):
+            warn(sentence, may_raise=may_raise)
 
 
 def warn(sentence: str, *, may_raise: bool = True) -> None:

@@ -34,8 +34,13 @@ def require_finite(weights: Any, file: Path) -> None:
         return
     for name, tensor in weights.items():
         is_learnt = str(name).endswith(("weight", "bias", "running_mean", "running_var"))
-        if is_learnt and isinstance(tensor, torch.Tensor) and not tensor.isfinite().all():
+        if is_learnt and isinstance(tensor, torch.Tensor) and not _is_finite(tensor):
             raise InputError(f"{file}: the encoder has diverged; {name} is not finite; hint: use an earlier checkpoint")
+
+
+def _is_finite(tensor: torch.Tensor) -> bool:
+    """A finite sum, which is quick, has finite terms."""
+    return bool(tensor.sum().isfinite() or tensor.isfinite().all())
 
 
 def load(module: nn.Module, weights: Any, source: str) -> None:

@@ -12,6 +12,13 @@ fn the_python_module_trains_follows_stops_and_embeds() {
 }
 
 #[test]
+fn an_encoder_stays_loaded_for_threads_and_workers_and_ends_with_its_owner() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    client(&fixture, "resident.py", &[]);
+}
+
+#[test]
 fn onnxruntime_timm_and_transformers_compute_the_trainers_features() {
     client(&CommandFixture::new(), "exports.py", &[]);
 }
@@ -237,9 +244,7 @@ fn client(fixture: &CommandFixture, name: &str, arguments: &[&str]) {
         std::fs::copy(clients.join(script), fixture.path(script)).unwrap();
     }
     // The clients compare with features at this size.
-    // An export computes with libtorch's kernels, and clients compare its features with the run's to the bit.
-    let recipe = format!("cpu_kernels = \"libtorch\"{TINY}");
-    fixture.write("tiny.toml", &recipe.replace("pixels = 16", "pixels = 32"));
+    fixture.write("tiny.toml", &TINY.replace("pixels = 16", "pixels = 32"));
     let Some(mut client) = fixture.python(name) else {
         return;
     };

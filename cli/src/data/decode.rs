@@ -1,6 +1,8 @@
 //! `m2t data decode`: writes the picture that training makes of a file.
 
+use std::ffi::OsStr;
 use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -9,10 +11,12 @@ use clap::Args;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::recipe::{Bands, RangeSetting};
 use m2t_common::{Recipe, UsageError, error_chain, refuse, usage};
-use m2t_data::Decoder;
 use m2t_data::decode::DecodeRules;
+use m2t_data::{Decoder, Image};
 use m2t_program::log::write_stderr;
+use m2t_program::requests::{Requests, answer};
 use m2t_system::OutputKind;
+use serde_json::{Value, json};
 
 const PICTURE: OutputKind = OutputKind("a decoded picture");
 
@@ -48,7 +52,6 @@ pub struct DecodeOptions {
 }
 
 pub fn decode(options: &DecodeOptions) -> anyhow::Result<ExitCode> {
-    let file = options.file.display();
     let to = options.to.display();
     let is_piped = options.to == Path::new("-");
     let extension = options.to.extension();
@@ -59,17 +62,10 @@ pub fn decode(options: &DecodeOptions) -> anyhow::Result<ExitCode> {
         PICTURE.check(&options.to).map_err(UsageError::of)?;
     }
 
-    let rules = DecodeRules::of(&options.recipe()?);
-    let bytes = std::fs::read(&options.file).map_err(|error| usage!("cannot read {file}: {error}"))?;
-    let mut decoder = Decoder::new(rules);
-    let image = decoder.picture(&bytes);
-    let image = image.map_err(|error| usage!("cannot decode {file}: {}", error_chain(&error)))?;
-
-    let values = decoder.traits().values;
-    if values.is_some_and(|kind| kind.range(rules.ranges).is_none()) {
-        write_stderr(&format!(
-            "m2t: no range is given for the values of {file}, so that of their type applies; a run measures one on its data"
-        ));
+    let mut image = Image::default();
+    let mut decoder = Decoder::new(DecodeRules::of(&options.recipe()?));
+    if let Some(warning) = picture(&options.file, &mut decoder, &mut image)? {
+        write_stderr(&format!("m2t: {warning}"));
     }
 
     if is_piped {
@@ -83,6 +79,53 @@ pub fn decode(options: &DecodeOptions) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Answers `m2t.load_image`. A [request](m2t_program::requests) has the arguments of `--set`, and the path as its payload.
+pub fn serve_decoder() -> anyhow::Result<ExitCode> {
+    let mut requests = Requests::default();
+    let mut decoder = Decoder::default();
+    let mut last_sets = Value::Null;
+    let mut image = Image::default();
+    answer(&json!({}), &[])?;
+
+    while let Some((sets, path)) = requests.receive()? {
+        if sets != last_sets {
+            let words: Vec<String> = serde_json::from_value(sets.clone())?;
+            decoder = Decoder::new(DecodeRules::of(&recipe_of(&words)?));
+            last_sets = sets;
+        }
+        match picture(OsStr::from_bytes(path).as_ref(), &mut decoder, &mut image) {
+            Ok(warning) => answer(
+                &json!({"size": [image.width, image.height], "warning": warning}),
+                &image.pixels,
+            )?,
+            Err(refusal) => answer(&json!({"refusal": refusal.to_string()}), &[])?,
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Decodes a file into `image`, and returns any warning.
+fn picture(path: &Path, decoder: &mut Decoder, image: &mut Image) -> Result<Option<String>, UsageError> {
+    let file = path.display();
+    let bytes = std::fs::read(path).map_err(|error| usage!("cannot read {file}: {error}"))?;
+    let decoded = decoder.decode(&bytes, image);
+    decoded.map_err(|error| usage!("cannot decode {file}: {}", error_chain(&error)))?;
+
+    let values = decoder.traits().values;
+    let lacks_range = values.is_some_and(|kind| kind.range(decoder.rules().ranges).is_none());
+    Ok(lacks_range.then(|| {
+        format!("no range is given for the values of {file}, so that of their type applies; a run measures one on its data")
+    }))
+}
+
+fn recipe_of(sets: &[String]) -> Result<Recipe, UsageError> {
+    let defaults = RecipeSource::Experiment {
+        name: "defaults",
+        toml: "",
+    };
+    resolve(defaults, sets, None).map_err(|error| usage!("{error}"))
+}
+
 impl DecodeOptions {
     fn recipe(&self) -> Result<Recipe, UsageError> {
         if let Some(run) = &self.run {
@@ -91,11 +134,7 @@ impl DecodeOptions {
             return recipe.ok_or_else(|| usage!("{} holds no checkpoint; {advice}", run.display()));
         }
 
-        let defaults = RecipeSource::Experiment {
-            name: "defaults",
-            toml: "",
-        };
-        let mut recipe = resolve(defaults, &self.set, None).map_err(|error| usage!("{error}"))?;
+        let mut recipe = recipe_of(&self.set)?;
         if let Some(range) = self.range {
             recipe.images = recipe.images.with_range(range);
         }

@@ -15,6 +15,7 @@ mod orientation;
 mod others;
 mod png;
 mod raster;
+mod raw;
 mod tiff;
 mod values;
 
@@ -31,6 +32,7 @@ pub use error::DecodeError;
 pub use kind::{ImageKind, kind};
 pub use orientation::Orientation;
 pub use raster::Extent;
+pub use raw::RawLayout;
 pub use values::ValueKind;
 
 /// Maximum width × height, the same as Pillow's. Checked before memory is allocated.

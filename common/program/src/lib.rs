@@ -3,5 +3,6 @@
 pub mod annotations;
 pub mod describe;
 pub mod log;
+pub mod requests;
 pub mod rows;
 pub mod time;

@@ -137,6 +137,27 @@ fn choose(by_flock: Result<(), Errno>, by_fcntl: impl FnOnce() -> Result<(), Err
     }
 }
 
+/// Whether a disk has caused the error, and the same input may succeed later.
+pub fn may_pass(error: &(dyn std::error::Error + 'static)) -> bool {
+    use std::io::ErrorKind::{
+        FileTooLarge, InvalidData, IsADirectory, NotADirectory, NotFound, PermissionDenied, UnexpectedEof,
+    };
+    let permanent = [
+        NotFound,
+        PermissionDenied,
+        NotADirectory,
+        IsADirectory,
+        InvalidData,
+        FileTooLarge,
+        UnexpectedEof,
+    ];
+
+    let causes = std::iter::successors(Some(error), |cause| cause.source());
+    causes
+        .filter_map(|cause| cause.downcast_ref::<std::io::Error>())
+        .any(|cause| !permanent.contains(&cause.kind()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

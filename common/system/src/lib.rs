@@ -12,7 +12,9 @@ mod replace_file;
 mod stop_signals;
 
 pub use disk::{LockOutcome, lock, read_at_most, read_rest_at_most, read_text_at_most};
-pub use disk::{WriteBack, disk_advice, free_bytes, is_disk_full, is_same_disk, parse_size, paths_in};
+pub use disk::{
+    WriteBack, disk_advice, free_bytes, is_disk_full, is_same_disk, may_pass, parse_size, paths_in,
+};
 pub use listen_address::{
     InterfaceAddress, address_of_route, host_name, interface_addresses, listen_address,
     listen_on_both_families, local_address_to, means_loopback_here,

@@ -43,7 +43,7 @@ pub struct EncoderOptions {
 /// An encoder, with the hardware that must stay open while it computes.
 pub(super) struct CommandEncoder {
     pub(super) opened: Opened,
-    _hardware: Hardware,
+    pub(super) hardware: Hardware,
 }
 
 impl EncoderOptions {
@@ -93,10 +93,7 @@ impl EncoderOptions {
         };
         let opened = Encoder::open(source, choice)?;
         m2t_torch::set_threads(opened.encoder.view.threads);
-        Ok(CommandEncoder {
-            opened,
-            _hardware: hardware,
-        })
+        Ok(CommandEncoder { opened, hardware })
     }
 
     /// Returns the options that another command needs for the same encoder, each after a space.

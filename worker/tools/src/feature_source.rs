@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::ensure;
+use itertools::Itertools;
 use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::{ImageRules, ValueRanges};
 use m2t_data::decode::DecodeRules;
@@ -88,6 +89,7 @@ impl FeatureSource {
         let picked = index.pick(samples.iter().copied());
         let mut pass_on = |places: &[Sample], features: Tensor| {
             let samples = places.iter().map(|place| samples[place.0 as usize]).collect();
+            let features = finite(features)?;
             take(Rows { samples, features });
             Ok(())
         };
@@ -100,8 +102,7 @@ impl FeatureSource {
                 }
                 file.for_each_block(&picked, |places, bytes| {
                     let size = [places.len() as i64, file.width() as i64];
-                    let features = Tensor::from_data_size(bytes, &size, Kind::Float);
-                    pass_on(places, finite(features)?)
+                    pass_on(places, Tensor::from_data_size(bytes, &size, Kind::Float))
                 })
             }
         }
@@ -109,19 +110,27 @@ impl FeatureSource {
 
     /// Returns the features of the `samples` of `index`, in the order of the index.
     pub(super) fn rows(&self, index: &Index, samples: &[Sample]) -> anyhow::Result<Rows> {
-        let mut found = Vec::new();
-        let mut features = vec![Tensor::zeros([0, self.width()], (Kind::Float, Device::Cpu))];
+        let mut found = samples.to_vec();
+        found.sort_unstable();
+        let mut features = Tensor::empty([found.len() as i64, self.width()], (Kind::Float, Device::Cpu));
+        let mut is_filled = vec![false; found.len()];
         self.for_each(index, samples, |rows| {
-            found.extend(rows.samples);
-            features.push(rows.features);
+            let places = Vec::from_iter(rows.samples.iter().flat_map(|sample| found.binary_search(sample)));
+            places.iter().for_each(|place| is_filled[*place] = true);
+            let places = Vec::from_iter(places.into_iter().map(|place| place as i64));
+            let _ = features.index_copy_(0, &Tensor::from_slice(&places), &rows.features);
         })?;
 
-        let mut order = Vec::from_iter(0..found.len());
-        order.sort_unstable_by_key(|row| found[*row]);
-        found.sort_unstable();
+        let filled = is_filled
+            .into_iter()
+            .positions(|is_filled| is_filled)
+            .collect_vec();
+        if filled.len() < found.len() {
+            features = crate::labelling::rows_at(&features, &filled);
+        }
         Ok(Rows {
-            samples: found,
-            features: crate::labelling::rows_at(&Tensor::cat(&features, 0), &order),
+            samples: filled.into_iter().map(|place| found[place]).collect(),
+            features,
         })
     }
 }

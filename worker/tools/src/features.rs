@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use m2t_common::recipe::sampler::Sample;
 use m2t_data::Index;
-use m2t_encoder::embedding::{CHUNK, Encoder, ImageSet, Origin, Pass};
+use m2t_encoder::embedding::{CHUNK, Encoder, ImageSet, Opened, Origin, Pass};
 use m2t_encoder::evaluation::measures::spread;
 use m2t_program::log::warn_user;
 use m2t_torch::bytes_of;
@@ -24,7 +24,7 @@ use m2t_weights::features::{FeaturesFormat, FeaturesOutput};
 use tch::{Device, Kind, Tensor};
 
 use super::data_notes;
-use super::encoder_options::EncoderOptions;
+use super::encoder_options::{CommandEncoder, EncoderOptions};
 
 pub use help::FEATURES as HELP;
 
@@ -38,21 +38,12 @@ type About = BTreeMap<&'static str, String>;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct FeaturesOptions {
-    /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; or a backbone file or other pretrained
-    /// model: a file, a folder, or owner/name on the Hugging Face hub
-    pub run: PathBuf,
     /// Images: a folder, a pack or an archive. May be given several times
     #[arg(long, value_name = "DIR", required = true)]
     pub data: Vec<PathBuf>,
     /// File to write, .safetensors or .npy
     #[arg(short = 'o', long, visible_alias = "output", value_name = "FILE")]
     pub to: PathBuf,
-    /// Network whose encoder to use
-    #[arg(long, default_value = "teacher")]
-    pub side: ExportEncoder,
-    /// Write the outputs of the run's projector. That of a distillation maps to the frozen teacher's features, minus their mean
-    #[arg(long)]
-    pub projector: bool,
     /// Write a row for every image, also for held-out ones and for those without a class. The labels are then the folders
     /// directly in DIR
     #[arg(long)]
@@ -62,11 +53,72 @@ pub struct FeaturesOptions {
     #[arg(long)]
     pub sizes: bool,
     #[command(flatten)]
+    pub of: FeaturesOf,
+}
+
+/// Whose features are computed, and how.
+#[derive(Clone, Debug, clap::Args)]
+pub struct FeaturesOf {
+    /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; or a backbone file or other pretrained
+    /// model: a file, a folder, or owner/name on the Hugging Face hub
+    pub run: PathBuf,
+    /// Network whose encoder to use
+    #[arg(long, default_value = "teacher")]
+    pub side: ExportEncoder,
+    /// Write the outputs of the run's projector. That of a distillation maps to the frozen teacher's features, minus their mean
+    #[arg(long)]
+    pub projector: bool,
+    /// Type to compute in, as under torch.autocast; the features are written as float32
+    #[arg(long, default_value = "float32")]
+    pub dtype: Precision,
+    #[command(flatten)]
     pub encoder: EncoderOptions,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Precision {
+    /// Exact enough for every use
+    Float32,
+    /// Faster on GPUs from Ampere on, and on processors with bfloat16
+    Bfloat16,
+    /// Faster on GPUs; some networks overflow
+    Float16,
+}
+
+impl FeaturesOf {
+    pub(super) fn open(&self) -> anyhow::Result<CommandEncoder> {
+        let mut own = self.encoder.open_healthy(&self.run, self.side, self.projector)?;
+        let narrow = match self.dtype {
+            Precision::Float32 => return Ok(own),
+            Precision::Bfloat16 => Kind::BFloat16,
+            Precision::Float16 => Kind::Half,
+        };
+        own.opened.encoder = own
+            .opened
+            .encoder
+            .cast(narrow, Kind::Float, own.hardware.device());
+        Ok(own)
+    }
+
+    /// Converts features to float32 on the CPU, and refuses any that are not finite.
+    pub(super) fn checked(&self, features: &Tensor) -> anyhow::Result<Tensor> {
+        let checked = finite(features.to_device(Device::Cpu).to_kind(Kind::Float));
+        ensure!(
+            checked.is_ok() || self.dtype != Precision::Float16,
+            "the features are not finite in float16; compute them in bfloat16 or float32"
+        );
+        checked
+    }
 }
 
 /// Writes the file completely or not at all, and returns a summary.
 pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
+    // A wrong name is refused before a model is fetched.
+    format_of(options)?;
+    write_with(options, &mut options.of.open()?.opened)
+}
+
+fn format_of(options: &FeaturesOptions) -> anyhow::Result<FeaturesFormat> {
     let to = options.to.display();
     let unclear = || format!("the format is not clear from the name {to}; end it in .safetensors or .npy");
     let format = match FeaturesFormat::by_ending(&options.to).with_context(unclear)? {
@@ -74,31 +126,33 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
         format => format,
     };
     format.check(&options.to)?;
+    Ok(format)
+}
 
-    let mut own = options
-        .encoder
-        .open_healthy(&options.run, options.side, options.projector)?;
-    let annotations = &options.encoder.annotated.annotations;
+/// Like [`write`], with the encoder that the options name. Fits its view to the images.
+pub(super) fn write_with(options: &FeaturesOptions, opened: &mut Opened) -> anyhow::Result<String> {
+    let format = format_of(options)?;
+    let annotations = &options.of.encoder.annotated.annotations;
     let index = match options.all_images {
         true => data_notes::open_all(&options.data, annotations)?,
         false => data_notes::open_for_rows(&options.data, annotations)?,
     };
-    options.encoder.settle(&mut own.opened, &[&index])?;
+    options.of.encoder.settle(opened, &[&index])?;
 
-    let encoder = &own.opened.encoder;
-    let (name, mut about) = describe(options, &own.opened.origin);
-    about.extend(own.opened.view.about());
+    let encoder = &opened.encoder;
+    let (name, mut about) = describe(&options.of, &opened.origin);
+    about.extend(opened.view.about());
     let width = encoder.shape().0.unsigned_abs() as usize;
     let output = FeaturesOutput { format, about, width };
     let mut largest_spread = None;
     let decoded = output.write(&options.to, &index, |file| {
-        fill(file, encoder, &index, &mut largest_spread)
+        fill(file, &options.of, encoder, &index, &mut largest_spread)
     })?;
 
     let n_all = index.n_samples();
     let n_rows = decoded.n_samples();
-    let source = options.run.display();
-    if own.opened.defect.is_none()
+    let source = options.of.run.display();
+    if opened.defect.is_none()
         && let Some(spread) = largest_spread.filter(|spread| *spread < LEAST_SPREAD)
     {
         warn_user(&format!(
@@ -110,13 +164,14 @@ pub fn write(options: &FeaturesOptions) -> anyhow::Result<String> {
         0 => String::new(),
         n => format!("; left out {n} of {n_all} images, which cannot be decoded"),
     };
+    let to = options.to.display();
     Ok(format!(
         "wrote {to}: features [{n_rows}, {width}] of {name}{left_out}"
     ))
 }
 
 /// Returns the encoder's name for the summary, and what the metadata say of it.
-fn describe(options: &FeaturesOptions, origin: &Origin) -> (String, About) {
+fn describe(options: &FeaturesOf, origin: &Origin) -> (String, About) {
     let mut about = About::new();
     let manifest = match origin {
         Origin::Checkpoint(manifest) => manifest,
@@ -147,12 +202,14 @@ fn describe(options: &FeaturesOptions, origin: &Origin) -> (String, About) {
 /// Writes the features of all images that decode, and returns these images. `largest_spread` is that of any chunk.
 fn fill(
     file: &mut File,
+    of: &FeaturesOf,
     encoder: &Encoder,
     index: &Index,
     largest_spread: &mut Option<f64>,
 ) -> anyhow::Result<Vec<Sample>> {
     let mut decoded = Vec::new();
     for_each_rows(encoder, index, |samples, rows| {
+        let rows = of.checked(&rows)?;
         decoded.extend_from_slice(samples);
         if samples.len() >= FEWEST_FOR_SPREAD {
             *largest_spread = Some(spread(&rows).max(largest_spread.unwrap_or(0.0)));
@@ -189,7 +246,7 @@ pub(super) fn for_each_rows(
             .labels
             .known(&encoder.features(&loaded.images).to_device(Device::Cpu));
         let samples = Vec::from_iter(loaded.labels.decoded(chunk.number));
-        take(&samples, finite(features.to_kind(Kind::Float))?)
+        take(&samples, features.to_kind(Kind::Float))
     })?;
     Ok(())
 }

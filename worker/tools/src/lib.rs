@@ -7,6 +7,7 @@ pub mod choose;
 pub mod classify;
 mod data_notes;
 pub mod doctor;
+pub mod embed;
 pub mod encoder_options;
 mod feature_source;
 pub mod features;

@@ -173,6 +173,9 @@ enum Command {
     /// Write the features of every image of a folder to a safetensors or .npy file
     #[command(after_long_help = features::HELP)]
     Features(features::FeaturesOptions),
+    /// Keep an encoder loaded, for the Python module
+    #[command(hide = true)]
+    Embed(features::FeaturesOf),
     /// Pick the images whose labels teach most, and write a table and a page to label them
     #[command(after_long_help = choose::HELP)]
     Choose(choose::ChooseOptions),
@@ -211,6 +214,7 @@ fn main() -> ExitCode {
             | Command::Import(_)
             | Command::Teacher(_)
             | Command::Features(_)
+            | Command::Embed(_)
             | Command::Choose(_)
             | Command::Predict(_)
             | Command::TestHead(_)
@@ -285,6 +289,10 @@ fn run(command: Command) -> anyhow::Result<()> {
         }
         Command::Teacher(options) => print_json(&options.run()?),
         Command::Features(options) => Ok(writeln!(Messages, "{}", features::write(&options)?)?),
+        Command::Embed(of) => {
+            m2t_program::requests::when_caller_leaves(|| exit(0));
+            m2t_tools::embed::serve(&of)
+        }
         Command::Choose(options) => Ok(writeln!(Messages, "{}", choose::write(&options)?)?),
         Command::Predict(options) => match predict::write(&options)? {
             predicted if options.json => print_json(&predicted),

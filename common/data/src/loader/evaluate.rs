@@ -61,6 +61,17 @@ impl CenterCrop {
             threads: recipe.run.n_loader_threads(),
         }
     }
+
+    /// Writes the view of `image`, `[3, pixels, pixels]`.
+    pub fn render(&self, image: &Image, canvas: &mut Canvas, out: &mut [f32]) {
+        let is_squeezed = self.squeezes_strips && is_strip((image.width, image.height));
+        center_view(
+            image,
+            if is_squeezed { Framing::WHOLE } else { self.framing },
+            canvas,
+            out,
+        );
+    }
 }
 
 /// Loads the centre views of `samples`. Fails with the first file, in order, that cannot be read.
@@ -113,10 +124,8 @@ fn load_views(
         if let Wanted::Tile(numbers) = wanted {
             let tile = tiles.get(numbers[(sample.0 - first) as usize]);
             center_view_of_part(image, tile.area, crop.framing, canvas, out);
-        } else if crop.squeezes_strips && is_strip((image.width, image.height)) {
-            center_view(image, Framing::WHOLE, canvas, out);
         } else {
-            center_view(image, crop.framing, canvas, out);
+            crop.render(image, canvas, out);
         }
 
         let sketch = matches!(wanted, Wanted::CentreAndSketch).then(|| Sketch::of(image));

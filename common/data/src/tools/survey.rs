@@ -90,12 +90,16 @@ pub fn measure_ranges(index: &Index, images: &ImageRules) -> Result<ValueRanges,
     };
     let extents = parallel::try_map(THREADS, sampled.into_iter(), Vec::new, measure)?;
     let extents: Vec<Extent> = extents.into_iter().flatten().collect();
+    Ok(open_ranges(&extents, fixed))
+}
 
-    let range_of = |kind, fixed: Option<ValueRange>| range(&extents, kind).filter(|_| fixed.is_none());
-    Ok(ValueRanges {
+/// Returns the ranges of pictures with these `extents`, for the kinds of values that have no `fixed` one.
+pub fn open_ranges(extents: &[Extent], fixed: ValueRanges) -> ValueRanges {
+    let range_of = |kind, fixed: Option<ValueRange>| range(extents, kind).filter(|_| fixed.is_none());
+    ValueRanges {
         integer: range_of(ValueKind::Integer, fixed.integer),
         float: range_of(ValueKind::Float, fixed.float),
-    })
+    }
 }
 
 /// Decodes a sample of the images. Damaged files are left to the loader, which reports them. `range_option` names the

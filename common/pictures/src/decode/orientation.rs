@@ -27,8 +27,12 @@ impl Orientation {
     }
 
     pub(super) fn of(fields: &Directory<'_>) -> Self {
-        match fields.number(TAG) {
-            Some(value @ 1..=8) => Self(value),
+        fields.number(TAG).map_or(Self::UPRIGHT, Self::of_value)
+    }
+
+    pub(super) fn of_value(value: u64) -> Self {
+        match value {
+            1..=8 => Self(value),
             _ => Self::UPRIGHT,
         }
     }

@@ -4,6 +4,7 @@ use m2t_common::recipe::{Bands, ValueRange};
 
 use super::values::{Scale, ValueKind, ValueType};
 use super::{DecodeError, DecodeRules, Traits};
+use crate::simd::{SimdLevel, kernel};
 
 /// Number of pixels that are converted at a time.
 const RUN: usize = 1024;
@@ -107,26 +108,32 @@ impl PixelFormat {
         }
     }
 
+    #[inline(always)]
     fn is_data(&self, value: f64) -> bool {
-        value.abs() < LARGEST && Some(value) != self.no_data
+        (value.abs() < LARGEST) & (value != self.no_data.unwrap_or(f64::NAN))
+    }
+
+    #[inline(always)]
+    fn is_clipped(&self, value: f64, [black, white]: [f64; 2]) -> bool {
+        self.is_data(value) & ((value < black) | (value > white))
     }
 
     /// Replaces `levels` with those of the pixels `values`. Returns the number of colour values outside `range`.
     fn scale(&self, values: &[f64], range: ValueRange, levels: &mut Vec<u8>) -> usize {
-        let of_colors = Scale::of(range);
-        let of_alpha = Scale::of(self.nominal);
-        let n_colors = self.n_colors();
+        levels.resize(values.len(), 0);
+        let mut n_clipped = to_levels(SimdLevel::best(), self, values, range, levels);
 
-        let mut n_clipped = 0;
-        levels.clear();
-        for pixel in values.chunks_exact(self.n_channels) {
-            let (colors, others) = pixel.split_at(n_colors);
-            for &value in colors {
-                let is_data = self.is_data(value);
-                n_clipped += usize::from(is_data && (value < range.black() || value > range.white()));
-                levels.push(if is_data { of_colors.level(value) } else { 0 });
+        let of_alpha = Scale::of(self.nominal);
+        for channel in self.n_colors()..self.n_channels {
+            let others = levels
+                .iter_mut()
+                .zip(values)
+                .skip(channel)
+                .step_by(self.n_channels);
+            for (level, &value) in others {
+                *level = of_alpha.level(value);
+                n_clipped -= usize::from(self.is_clipped(value, [range.black(), range.white()]));
             }
-            levels.extend(others.iter().map(|&value| of_alpha.level(value)));
         }
         n_clipped
     }
@@ -136,6 +143,7 @@ impl PixelFormat {
         let pixels = levels.chunks_exact(self.n_channels);
         let first = rgb.len();
         match &self.colors {
+            Colors::Grey if self.n_channels == 1 => rgb.extend(levels.iter().map(|level| [*level; 3])),
             Colors::Grey => rgb.extend(pixels.clone().map(|p| [p[0]; 3])),
             Colors::InvertedGrey => rgb.extend(pixels.clone().map(|p| [255 - p[0]; 3])),
             Colors::Rgb => rgb.extend(pixels.clone().map(|p| [p[0], p[1], p[2]])),
@@ -175,6 +183,20 @@ impl PixelFormat {
                 *level = ((sum + 127) / 255).min(255) as u8;
             }
         }
+    }
+}
+
+kernel! {
+    /// Scales all values as colours, and counts those outside `range`.
+    fn to_levels(format: &PixelFormat, values: &[f64], range: ValueRange, levels: &mut [u8]) -> usize {
+        let scale = Scale::of(range);
+        let bounds = [range.black(), range.white()];
+        let mut n_clipped = 0usize;
+        for (level, &value) in levels.iter_mut().zip(values) {
+            *level = scale.level(if format.is_data(value) { value } else { f64::NAN });
+            n_clipped = n_clipped.wrapping_add(format.is_clipped(value, bounds).into());
+        }
+        n_clipped
     }
 }
 
@@ -285,27 +307,33 @@ impl Raster {
 
         // An odd step does not stay in a few columns of the usual widths.
         let step = pixels.len().div_ceil(MAX_MEASURED) | 1;
-        let mut used: Vec<f64> = Vec::new();
-        let mut values = Vec::new();
-        for pixel in pixels.step_by(step) {
-            format.value_type.read(pixel, &mut values);
-            let (colors, others) = values.split_at(format.n_colors());
-            if format.alpha == Alpha::Opaque || others[0] > format.nominal.black() {
-                used.extend(colors.iter().filter(|value| format.is_data(**value)));
-            }
-        }
+        let mut sampled = Vec::with_capacity(format.size() * pixels.len().div_ceil(step));
+        pixels
+            .step_by(step)
+            .for_each(|pixel| sampled.extend(pixel.iter().copied()));
+        let mut used = Vec::new();
+        format.value_type.read(&sampled, &mut used);
 
-        used.sort_unstable_by(f64::total_cmp);
+        if format.n_channels > format.n_colors() {
+            let pixels = used
+                .chunks_exact(format.n_channels)
+                .map(|pixel| pixel.split_at(format.n_colors()));
+            let visible = pixels
+                .filter(|(_, others)| format.alpha == Alpha::Opaque || others[0] > format.nominal.black());
+            used = visible.flat_map(|(colors, _)| colors).copied().collect();
+        }
+        used.retain(|value| format.is_data(*value));
+
         let last = used.len().checked_sub(1)?;
         let outliers = used.len().div_ceil(1000).min(last / 2);
+        let mut without =
+            |n: usize| [n, last - n].map(|place| *used.select_nth_unstable_by(place, f64::total_cmp).1);
         // On an even ground, the few other values are the picture.
-        let is_even = used[outliers] == used[last - outliers];
-        let outliers = if is_even { 0 } else { outliers };
-        Some(Extent {
-            kind,
-            low: used[outliers],
-            high: used[last - outliers],
-        })
+        let [low, high] = match without(outliers) {
+            [low, high] if low == high => without(0),
+            bounds => bounds,
+        };
+        Some(Extent { kind, low, high })
     }
 }
 

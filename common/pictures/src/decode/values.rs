@@ -4,7 +4,7 @@ use half::f16;
 use m2t_common::recipe::{ValueRange, ValueRanges};
 
 /// The type of a stored value. Values of several bytes are little-endian.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
 pub(super) enum ValueType {
     U8,
     U16,
@@ -104,8 +104,9 @@ impl Scale {
         }
     }
 
-    /// Returns the nearest level. The cast clips, and makes 0 of NaN.
+    /// Returns the nearest level, and 0 for NaN.
+    #[inline(always)]
     pub(super) fn level(self, value: f64) -> u8 {
-        ((value - self.black) * self.levels_per_unit + 0.5) as u8
+        crate::simd::to_level(((value - self.black) * self.levels_per_unit + 0.5).floor() as f32)
     }
 }

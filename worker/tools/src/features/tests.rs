@@ -64,14 +64,17 @@ fn stage() -> (TempDir, State) {
 
 fn question(folder: &TempDir, to: &str, side: ExportEncoder) -> FeaturesOptions {
     FeaturesOptions {
-        projector: false,
         all_images: false,
         sizes: false,
-        encoder: EncoderOptions::default(),
-        run: folder.path().join("run"),
         data: vec![folder.path().join("photographs/train")],
         to: folder.path().join(to),
-        side,
+        of: FeaturesOf {
+            run: folder.path().join("run"),
+            side,
+            projector: false,
+            dtype: Precision::Float32,
+            encoder: EncoderOptions::default(),
+        },
     }
 }
 
@@ -239,9 +242,7 @@ fn what_cannot_be_done_is_said_and_an_older_file_stays() {
     };
     assert!(format!("{:#}", write(&none).unwrap_err()).contains("no image in"));
     assert!(fs::read(path("a.npy")).unwrap() == old);
-    let nothing = FeaturesOptions {
-        run: path("nowhere"),
-        ..question(&folder, "b.npy", ExportEncoder::Teacher)
-    };
+    let mut nothing = question(&folder, "b.npy", ExportEncoder::Teacher);
+    nothing.of.run = path("nowhere");
     assert!(format!("{:#}", write(&nothing).unwrap_err()).contains("nowhere"));
 }

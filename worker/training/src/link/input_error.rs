@@ -1,6 +1,5 @@
 //! Marks errors of the trainer's input, so that nobody tries again with the same input.
 
-use std::io::ErrorKind;
 use std::time::Duration;
 
 use m2t_common::Backoff;
@@ -23,14 +22,11 @@ impl InputError {
 
     /// Marks the `error` of reading the input, unless it may pass: a file server that is away, a full GPU.
     pub fn mark(error: anyhow::Error) -> anyhow::Error {
-        let is_transient = error.chain().any(|cause| {
-            let of_disk = cause.downcast_ref::<std::io::Error>();
-            cause.is::<TchError>()
-                || cause.is::<TorchError>()
-                || of_disk.is_some_and(|cause| !is_permanent(cause.kind()))
-        });
+        let is_of_device = error
+            .chain()
+            .any(|cause| cause.is::<TchError>() || cause.is::<TorchError>());
 
-        if is_transient {
+        if is_of_device || m2t_system::may_pass(error.as_ref()) {
             error
         } else {
             Self::new(error).into()
@@ -42,19 +38,6 @@ impl InputError {
 pub fn is_of_storage(error: &anyhow::Error) -> bool {
     let mut causes = error.chain().filter_map(|cause| cause.downcast_ref());
     causes.any(m2t_data::is_storage_away)
-}
-
-fn is_permanent(kind: ErrorKind) -> bool {
-    matches!(
-        kind,
-        ErrorKind::NotFound
-            | ErrorKind::PermissionDenied
-            | ErrorKind::NotADirectory
-            | ErrorKind::IsADirectory
-            | ErrorKind::InvalidData
-            | ErrorKind::FileTooLarge
-            | ErrorKind::UnexpectedEof
-    )
 }
 
 /// Returns the event with which a trainer reports the error that ends it.

@@ -1,0 +1,164 @@
+"""Calls `m2t.embed` and `m2t.load_image` as a service does: often, from threads and workers, and while things change.
+
+Works in the current folder, which has photographs in set/ and tiny.toml; see tests/commands/python.rs.
+"""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import m2t
+import numpy
+import torch
+from PIL import Image
+
+warnings.simplefilter("ignore")
+os.environ["OWNER"] = OWNER = str(Path.cwd())
+
+
+def residents(command):
+    """Returns the programs that this script and its descendants have started."""
+    found = []
+    for process in Path("/proc").glob("[0-9]*"):
+        try:
+            words, variables = ((process / name).read_bytes().split(b"\0") for name in ("cmdline", "environ"))
+        except OSError:
+            continue
+        if command.encode() in words[1:3] and f"OWNER={OWNER}".encode() in variables:
+            found.append(int(process.name))
+    return found
+
+
+def wait_until_only(kept):
+    deadline = time.monotonic() + 120
+    while sorted(residents("embed") + residents("decoder")) != sorted(kept):
+        assert time.monotonic() < deadline, (residents("embed"), residents("decoder"), kept)
+        time.sleep(0.02)
+
+
+def assert_close(found, expected):
+    numpy.testing.assert_allclose(found, expected, rtol=1e-4, atol=1e-5)
+
+
+def refusal(images):
+    try:
+        m2t.embed("run", images)
+    except m2t.InputError as error:
+        return str(error)
+    raise AssertionError("the images were taken")
+
+
+def features_of(run):
+    subprocess.run(["m2t", "features", run, "--data=lossless", "--to=expected.npy"], check=True, capture_output=True)
+    return numpy.load("expected.npy")
+
+
+def every_form_of_an_image_has_the_features_of_its_file():
+    pixels = numpy.stack([numpy.asarray(Image.open(file)) for file in FILES])
+    tensors = torch.from_numpy(pixels).permute(0, 3, 1, 2).contiguous()
+    forms = [FILES, map(Image.open, FILES), pixels, list(pixels), pixels / 255, tensors, tensors / 255, tensors.numpy()]
+    for images in [*forms, "lossless"]:
+        assert numpy.array_equal(m2t.embed("run", images), EXPECTED)
+    assert numpy.array_equal(m2t.embed("run", tensors[1]), EXPECTED[1:2])
+    assert_close(m2t.embed("run", pixels.astype("uint16") * 257), EXPECTED)
+    assert_close(m2t.embed("run", pixels[0, :, :, 1]), m2t.embed("run", Image.fromarray(pixels[0, :, :, 1])))
+
+    def frames():
+        frame = pixels[0].copy()
+        for number in range(70):
+            frame[:] = pixels[number % len(FILES)]
+            yield frame
+
+    assert_close(m2t.embed("run", frames()), EXPECTED[numpy.arange(70) % len(FILES)])
+    assert "floats from 0 to 1" in refusal(tensors / 64 - 2)
+    assert "image 1 cannot be decoded" in refusal([pixels[0], numpy.zeros((9, 9, 7), "uint8")])
+    assert len(residents("embed")) == 1
+
+
+def sixteen_bits_round_the_features():
+    for dtype in (torch.bfloat16, "float16"):
+        found = m2t.embed("run", FILES, dtype=dtype)
+        assert 0 < numpy.abs(found - EXPECTED).sum() < 0.05 * numpy.abs(EXPECTED).sum(), dtype
+
+
+class Embedded(torch.utils.data.Dataset):
+    def __len__(self):
+        return 3 * len(FILES)
+
+    def __getitem__(self, number):
+        return m2t.embed("run", m2t.load_image(FILES[number % len(FILES)]))[0]
+
+
+def threads_and_workers_get_their_own_results():
+    before = residents("embed")
+    with ThreadPoolExecutor(3) as threads:
+        # The workers are forked while these threads are in their calls.
+        rows = threads.map(Embedded().__getitem__, range(10 * len(FILES)))
+        loader = torch.utils.data.DataLoader(Embedded(), num_workers=2, multiprocessing_context="fork", timeout=300)
+        assert_close(torch.cat(list(loader)), numpy.tile(EXPECTED, (3, 1)))
+        assert_close(list(rows), numpy.tile(EXPECTED, (10, 1)))
+    assert set(before) <= set(residents("embed"))
+    wait_until_only([pid for pid in residents("embed") + residents("decoder") if is_own(pid)])
+
+
+def is_own(pid):
+    return any(str(pid) in file.read_text().split() for file in Path("/proc/self/task").glob("*/children"))
+
+
+def a_killed_program_is_replaced():
+    def killing():
+        for number in range(70):
+            if number in (0, 66):
+                for pid in residents("embed") + residents("decoder"):
+                    os.kill(pid, signal.SIGKILL)
+            yield m2t.load_image(FILES[number % len(FILES)])
+
+    assert_close(m2t.embed("run", killing()), EXPECTED[numpy.arange(70) % len(FILES)])
+
+
+def a_newer_checkpoint_and_a_replaced_file_are_noticed():
+    m2t.Run("run").export("encoder.pth")
+    assert_close(m2t.embed("encoder.pth", FILES), EXPECTED)
+
+    shutil.move("newest", NEWEST)
+    newer = features_of("run")
+    assert not numpy.allclose(newer, EXPECTED, rtol=1e-4, atol=1e-5)
+    assert_close(m2t.embed("run", FILES), newer)
+    m2t.Run("run").export("encoder.pth")
+    assert_close(m2t.embed("encoder.pth", FILES), newer)
+
+    shutil.move(NEWEST, "newest")
+    assert_close(m2t.embed("run", FILES), EXPECTED)
+
+
+def no_program_outlives_a_killed_owner():
+    before = residents("embed") + residents("decoder")
+    script = f"import m2t, os; m2t.embed('run', m2t.load_image('{FILES[0]}')); os.kill(os.getpid(), 9)"
+    assert subprocess.run([sys.executable, "-W", "ignore", "-c", script], check=False).returncode == -9
+    wait_until_only(before)
+
+
+if __name__ == "__main__":
+    arguments = ["--listen=127.0.0.1:0", "--set=run.heartbeat_timeout=30s", "--set=run.measured_images=0"]
+    m2t.train("set", experiment="tiny.toml", world=1, devices="cpu:1", output="run", arguments=arguments)
+    NEWEST = max(Path("run/checkpoints").glob("step-*"))
+    shutil.move(NEWEST, "newest")
+
+    Path("lossless/all").mkdir(parents=True)
+    FILES = [f"lossless/all/{number}.tif" for number in range(6)]
+    for file, source in zip(FILES, sorted(Path("set/val").rglob("*.jpg"))[::2], strict=False):
+        Image.open(source).resize((50, 40)).save(file)
+    EXPECTED = features_of("run")
+
+    every_form_of_an_image_has_the_features_of_its_file()
+    sixteen_bits_round_the_features()
+    threads_and_workers_get_their_own_results()
+    a_killed_program_is_replaced()
+    a_newer_checkpoint_and_a_replaced_file_are_noticed()
+    no_program_outlives_a_killed_owner()

@@ -1,0 +1,123 @@
+//! Makes the views of images that Python hands over, as paths or as pixels.
+
+use std::borrow::Cow;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::Mutex;
+
+use m2t_common::error_chain;
+use m2t_common::recipe::ValueRanges;
+use m2t_data::decode::{Extent, RawLayout, extent};
+use m2t_data::findings::{Appearance, Findings};
+use m2t_data::loader::CenterCrop;
+use m2t_data::{Canvas, Decoder, Image, survey};
+use m2t_system::parallel::{lock, try_map};
+use serde::Deserialize;
+use tch::Tensor;
+
+#[derive(Deserialize)]
+pub(super) struct GivenImage {
+    /// For messages.
+    name: String,
+    /// Of its part of the payload.
+    n_bytes: usize,
+    /// Without one, that part is the path of a file.
+    layout: Option<RawLayout>,
+}
+
+pub(super) struct ViewMaker {
+    crop: CenterCrop,
+    /// Pictures whose memory is used again.
+    spare: Mutex<Vec<Image>>,
+}
+
+impl ViewMaker {
+    pub(super) fn new(crop: CenterCrop) -> Self {
+        Self {
+            // An image has the same features among any others.
+            crop: CenterCrop {
+                squeezes_strips: true,
+                ..crop
+            },
+            spare: Mutex::default(),
+        }
+    }
+
+    /// Returns [n, 3, pixels, pixels], or why an image has no view. Adds the ranges that neither the encoder nor `measured` has.
+    pub(super) fn views(
+        &self,
+        images: &[GivenImage],
+        mut payload: &[u8],
+        measured: &mut ValueRanges,
+    ) -> Result<Tensor, String> {
+        let crop = self.crop;
+        let threads = crop.threads as usize;
+        let parts = images
+            .iter()
+            .map(|image| (image, payload.split_off(..image.n_bytes).unwrap_or_default()));
+        let contents = try_map(threads, parts, || (), |(), (image, part)| image.content(part))?;
+        let given = || images.iter().zip(&contents);
+
+        let mut rules = crop.decoding;
+        let known = rules.ranges.or(*measured);
+        if known.by_key().count() < 2 {
+            let measure = |(): &mut (), (image, bytes): (&GivenImage, &Cow<'_, [u8]>)| {
+                Ok::<_, String>(image.layout.map_or_else(
+                    || extent(bytes, rules.bands),
+                    |raw| raw.extent(bytes, rules.bands),
+                ))
+            };
+            let extents: Vec<Extent> = try_map(threads, given(), || (), measure)?
+                .into_iter()
+                .flatten()
+                .collect();
+            *measured = measured.or(survey::open_ranges(&extents, known));
+        }
+        rules.ranges = known.or(*measured);
+
+        let side = i64::from(crop.pixels);
+        let size = 3 * (crop.pixels as usize).pow(2);
+        let mut views = vec![0.0; images.len() * size];
+        let memory = || (Decoder::new(rules), Canvas::new(crop.pixels, crop.normalization));
+        let places = given().zip(views.chunks_exact_mut(size));
+        let appearances = try_map(
+            threads,
+            places,
+            memory,
+            |(decoder, canvas), ((image, bytes), out)| {
+                let mut picture = lock(&self.spare).pop().unwrap_or_default();
+                let decoded = match image.layout {
+                    Some(layout) => decoder.decode_raw(layout, bytes, &mut picture),
+                    None => decoder.decode(bytes, &mut picture),
+                };
+                decoded
+                    .map_err(|error| format!("{} cannot be decoded: {}", image.name, error_chain(&error)))?;
+
+                crop.render(&picture, canvas, out);
+                let appearance = Appearance::of(&picture, decoder.traits());
+                lock(&self.spare).push(picture);
+                Ok::<_, String>(appearance)
+            },
+        )?;
+
+        let mut findings = Findings::default();
+        for (image, appearance) in images.iter().zip(appearances) {
+            findings.add(image.name.as_ref(), appearance);
+        }
+        for warning in findings.warnings("--range") {
+            tracing::warn!("{warning}");
+        }
+        Ok(Tensor::from_slice(&views).view([-1, 3, side, side]))
+    }
+}
+
+impl GivenImage {
+    fn content<'a>(&self, part: &'a [u8]) -> Result<Cow<'a, [u8]>, String> {
+        if self.layout.is_some() {
+            return Ok(part.into());
+        }
+        let read = std::fs::read(OsStr::from_bytes(part));
+        read.map(Cow::from)
+            .map_err(|error| format!("cannot read {}: {error}", self.name))
+    }
+}
