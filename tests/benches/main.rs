@@ -18,6 +18,7 @@ mod gpu_counts;
 mod index;
 mod initialisation;
 mod inputs;
+mod interfaces;
 mod labels;
 mod network;
 mod noise;
@@ -91,6 +92,8 @@ enum Benchmark {
     Step(step::Options),
     /// Whole commands: the README's distillation, and m2t knn
     Command(command::Options),
+    /// Commands and Python functions around training, beside what a user would write
+    Interfaces(interfaces::Options),
     /// Speed of a run beside a busy process
     Busy,
     /// Cost of the steps that a second device computes again
@@ -166,6 +169,7 @@ fn run(options: Options) -> Result<()> {
         Benchmark::Duplicates(options) => duplicates::run(folder, &options),
         Benchmark::Step(options) => step::run(runs, &options),
         Benchmark::Command(options) => command::run(folder, &options),
+        Benchmark::Interfaces(options) => interfaces::run(folder, runs, &options),
         Benchmark::Checkpoint { against } => speed::checkpoint(folder, runs, against.as_deref()),
         Benchmark::Transfer(options) => transfer::run(runs, &options),
         Benchmark::GpuCounts(options) => gpu_counts::run(folder, &options),
