@@ -139,6 +139,7 @@ fn lead(invocation: &Invocation<'_>, task: Option<&Task>) -> anyhow::Result<Outc
     let stored = StoredRun::read(&invocation.output)?.or_parent(invocation.request.branch())?;
     let decision = Decision::make(invocation, &stored)?;
     let plan = decision.check(&stored)?;
+    decision.require_memory()?;
     decision.decided.record(&invocation.output)?;
 
     match Detail::of(options) {

@@ -332,7 +332,20 @@ fn open_security(args: &Args, output: &Path, probe: &str) -> anyhow::Result<Opti
         return Ok(None);
     }
 
-    let folder = args.credentials.clone().unwrap_or_else(|| args.state_of(output));
+    let mut folder = args.credentials.clone().unwrap_or_else(|| args.state_of(output));
+    if args.credentials.is_none() && args.state.is_none() {
+        let state = folder;
+        m2t_system::make_private_folder(&state)
+            .map_err(|e| usage!("could not create {}: {e}", state.display()))?;
+        folder = security::place_of_secrets(&state);
+        if folder != state {
+            security::remove_tokens(&state);
+            tracing::info!(
+                "the output folder's file system ignores permissions, so the tokens are in {}",
+                folder.display()
+            );
+        }
+    }
     let mut security = Security::open(&folder, &args.tls, args.keyring.clone(), names_of(args))?;
     if args.credentials.is_some() {
         security.run = Some(probe.to_owned());

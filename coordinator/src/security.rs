@@ -45,7 +45,7 @@ use tokens::TokenStore;
 use user_certificate::{UserCertificate, read_certificates};
 
 pub use cli::{TlsArgs, TokenCommand};
-pub(crate) use folder::{refuse_state_of_another_user, remove_tokens};
+pub(crate) use folder::{place_of_secrets, refuse_state_of_another_user, remove_tokens};
 
 /// Interval between two checks whether token files must be renewed. A renewed certificate may need new tokens.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);

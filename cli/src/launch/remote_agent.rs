@@ -91,7 +91,8 @@ fn serve(program: &Program, heard: Option<u64>) -> anyhow::Result<()> {
 /// Sends what the daemons need in order to join a coordinator that listens.
 fn send_access(program: &Program) -> anyhow::Result<()> {
     if let Some(file) = &program.token_file {
-        let token = std::fs::read_to_string(file).context("cannot read the token for workers")?;
+        let token = std::fs::read_to_string(m2t_coordinator_client::locate_secret(file))
+            .context("cannot read the token for workers")?;
         send(&HostEvent::Token(token.trim().to_owned()))?;
     }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
+use indicatif::BinaryBytes;
 use m2t_common::protocol::machine::ListingProgress;
 use m2t_common::recipe::facts::{DeviceFacts, Processor};
 use m2t_common::recipe::{Base, ResolvedRecipe, TrainingPlan};
@@ -91,6 +92,25 @@ impl Decision {
         let begun = stored.data.is_some().then_some(stored.folder.as_path());
         self.images.check_held_out(self.recipe(), begun)?;
         Ok(plan)
+    }
+
+    /// Refuses a network that this machine cannot hold. Each CPU device with a rank has the state, and a checkpoint is one more copy.
+    pub(super) fn require_memory(&self) -> Result<(), UsageError> {
+        let Devices::Cpu(n_devices) = self.hardware.devices else {
+            return Ok(());
+        };
+
+        let memory = m2t_system::most_memory();
+        let n_copies = u64::from(n_devices.min(self.recipe().training.world)) + 1;
+        let needed = self.recipe().most_state_bytes().saturating_mul(n_copies);
+        if needed > memory {
+            refuse!(
+                "the weights and the optimizer's buffers would take {}, and this machine has {}; use fewer --devices, or a smaller network",
+                BinaryBytes(needed),
+                BinaryBytes(memory)
+            );
+        }
+        Ok(())
     }
 
     /// Returns `None` unless m2t has just chosen the recipe. Times two steps on the first device, and the loader.

@@ -40,7 +40,7 @@ use tls::TlsSettings;
 
 pub use address::{BadCoordinator, CoordinatorAddress, HostPort, SECURITY};
 pub use connection_security::AccessArgs;
-pub use tokens::TokenError;
+pub use tokens::{TokenError, locate_secret};
 
 /// Environment variable in which `m2t launch` lists all addresses of the coordinator, separated by commas. The name
 /// under which ssh knows its host may mean nothing on the other hosts.

@@ -4,8 +4,10 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use m2t_common::protocol::access::{BadToken, Role, Token};
-use m2t_system::{Privacy, paths_in, privacy};
+use m2t_common::protocol::access::{BadToken, Role, Token, keyring_folder};
+use m2t_system::{Privacy, paths_in, privacy, private_twin};
+
+use super::SECURITY;
 
 #[derive(Clone, Debug)]
 pub(super) enum TokenSource {
@@ -37,7 +39,7 @@ impl TokenSource {
     /// unusable tokens in folders are skipped.
     pub(super) fn of(&self, roles: &[Role]) -> Result<Vec<Token>, TokenError> {
         match self {
-            Self::InFile(path) => Ok(vec![read(path)?]),
+            Self::InFile(path) => Ok(vec![read(&locate_secret(path))?]),
             Self::Given(token) => Ok(vec![*token]),
             Self::Folders(folders) => {
                 let mut found = folders.iter().map(|folder| read_all(folder));
@@ -87,8 +89,27 @@ impl Renewals {
     }
 }
 
+/// Returns where the coordinator has put what is missing at `path`, a run's folder of tokens or a file in it, if that file system
+/// ignores permissions.
+pub fn locate_secret(path: &Path) -> PathBuf {
+    let moved = || {
+        let state = path
+            .ancestors()
+            .find(|folder| folder.ends_with(SECURITY))?
+            .parent()?;
+        let twin = private_twin(state, &keyring_folder(|name| std::env::var_os(name))?)?;
+        Some(twin.join(path.strip_prefix(state).ok()?)).filter(|moved| moved.exists())
+    };
+    match path.is_file() || path.join("worker.token").exists() {
+        true => path.to_owned(),
+        false => moved().unwrap_or_else(|| path.to_owned()),
+    }
+}
+
 fn read_all(folder: &Path) -> Vec<Token> {
-    paths_in(folder).filter_map(|file| read(&file).ok()).collect()
+    paths_in(&locate_secret(folder))
+        .filter_map(|file| read(&file).ok())
+        .collect()
 }
 
 fn read(path: &Path) -> Result<Token, TokenError> {

@@ -19,9 +19,9 @@ pub use listen_address::{
     InterfaceAddress, address_of_route, host_name, interface_addresses, listen_address,
     listen_on_both_families, local_address_to, means_loopback_here,
 };
-pub use memory::peak_memory;
+pub use memory::{memory_limit, most_memory, peak_memory};
 pub use outputs::{OutputError, OutputKind};
-pub use privacy::{Privacy, make_private_folder, privacy};
+pub use privacy::{Privacy, make_private_folder, privacy, private_twin};
 pub use processor::{core_pool, has_bfloat16, instruction_set, n_cores, processor_model};
 pub use replace_file::{create_file, draft_in, folder_of, replace_file, replace_own_file, sync_folder};
 pub use stop_signals::{ABORT, PARENT_ENV_VAR, follow_parent, on_stop_request, stop_signals};

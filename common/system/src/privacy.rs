@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
@@ -41,6 +41,17 @@ pub fn privacy(path: &Path) -> io::Result<Privacy> {
         Some(Ok(probe)) if probe.permissions().mode() & OTHERS_MODE_BITS != 0 => Ok(Privacy::NotKept),
         _ => Ok(Privacy::Open { mode }),
     }
+}
+
+/// Returns the folder in the user's `keyring` that holds the secrets of a run's `folder`, if only the keyring's file system keeps permissions.
+pub fn private_twin(folder: &Path, keyring: &Path) -> Option<PathBuf> {
+    let keeps_none =
+        |path: &Path| path.ancestors().find_map(|path| privacy(path).ok()) == Some(Privacy::NotKept);
+    let folder = fs::canonicalize(folder)
+        .ok()
+        .filter(|folder| keeps_none(folder))?;
+    let name = blake3::hash(folder.as_os_str().as_encoded_bytes()).to_hex();
+    (!keeps_none(keyring)).then(|| keyring.join(format!("run-{name:.16}")))
 }
 
 /// Whether systemd passed the file to this service. Since version 254 it lets the service's user read such a file through

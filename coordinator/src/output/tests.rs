@@ -159,6 +159,22 @@ fn a_line_that_a_crash_left_in_one_of_the_two_is_taken_out() {
 }
 
 #[test]
+fn without_locks_a_folder_is_taken_only_while_its_holder_lives() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join(".lock");
+    let take = || {
+        let lock = std::sync::Arc::new(super::open(&path).unwrap());
+        super::locked::claim(&path, &lock).unwrap().then_some(lock)
+    };
+
+    let first = take().unwrap();
+    assert!(take().is_none());
+    drop(first);
+    // The holder's last heartbeat may be on its way.
+    assert!(take().or_else(take).is_some());
+}
+
+#[test]
 fn a_second_coordinator_is_refused_until_the_first_is_gone() {
     let folder = tempfile::tempdir().unwrap();
     let mut first = crate::output::LockedFolder::take(folder.path())

@@ -65,6 +65,8 @@ impl TokenCommand {
     /// Runs the command and writes its result to `out`.
     pub fn run(&self, out: &mut impl Write) -> anyhow::Result<()> {
         let (Self::New { state, .. } | Self::Revoke { state, .. } | Self::Rotate { state, .. }) = self;
+        let moved = super::place_of_secrets(state);
+        let state = if moved.exists() { &moved } else { state };
         let missing = usage!(
             "{} has no tokens in security/; pass the coordinator's state folder with --state, by default OUTPUT/state; the coordinator creates the tokens at its first start",
             state.display()

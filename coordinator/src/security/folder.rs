@@ -6,10 +6,10 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use m2t_common::protocol::access::{Role, Token};
+use m2t_common::protocol::access::{Role, Token, keyring_folder};
 use m2t_common::{UsageError, usage};
 use m2t_run_files::if_found;
-use m2t_system::{Privacy, make_private_folder, paths_in, privacy};
+use m2t_system::{Privacy, make_private_folder, paths_in, privacy, private_twin};
 
 /// Every file here is shorter; this limits the cost of reading a wrong one.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -27,7 +27,7 @@ impl SecurityFolder {
         refuse_all_open(&folder)?;
         if refuse_others(&folder, "700")? == Privacy::NotKept {
             tracing::warn!(
-                "the file system of {0} ignores permissions: whoever can read {0} can control this run; on a machine with other users, put it on another disk with m2t-coordinator --state",
+                "the file system of {0} ignores permissions: whoever can read {0} can control this run; on a machine with other users, name a folder on another disk with --credentials",
                 folder.display()
             );
         }
@@ -46,6 +46,13 @@ impl SecurityFolder {
     pub(super) fn token(&self, role: Role) -> Result<Option<Token>, UsageError> {
         Ok(read(&self.token_file(role))?.and_then(|text| text.parse().ok()))
     }
+}
+
+/// Returns where the secrets of the folder `state` are kept: in the user's keyring, if its own file system ignores permissions.
+pub(crate) fn place_of_secrets(state: &Path) -> PathBuf {
+    let keyring = keyring_folder(|name| std::env::var_os(name));
+    let twin = keyring.and_then(|keyring| private_twin(state, &keyring));
+    twin.unwrap_or_else(|| state.to_owned())
 }
 
 /// Refuses a folder of journal and tokens that is closed to this user, and says how to continue its run.

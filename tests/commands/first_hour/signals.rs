@@ -188,7 +188,7 @@ fn a_file_system_without_flock_is_locked_in_another_way() {
 }
 
 #[test]
-fn a_file_system_that_ignores_modes_is_used_with_a_warning() {
+fn a_file_system_that_ignores_modes_gets_no_secrets() {
     let fixture = CommandFixture::new();
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/fixed_modes.c");
     let compiled = fixture
@@ -202,6 +202,12 @@ fn a_file_system_that_ignores_modes_is_used_with_a_warning() {
     ));
     let address = listening_on(&coordinator);
     coordinator.wait_for_text("ignores permissions");
+    assert!(!fixture.path("out/state/security").exists());
+    fixture.run(&format!("{before} m2t status out"), 0);
+    fixture.run(
+        &format!("{before} m2t-coordinator token new --role viewer --state out/state"),
+        0,
+    );
     let token = "out/state/security/viewer.token";
     let mut status = fixture.start(&format!(
         "{before} m2t status --coordinator {address} --token-file {token}"

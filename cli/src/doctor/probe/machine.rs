@@ -50,7 +50,7 @@ pub(crate) fn room() -> Result<Resources> {
         usable,
         memory: bytes("MemTotal")?,
         available: bytes("MemAvailable")?,
-        limit: memory_limit(Path::new("/sys/fs/cgroup"), &text_of("/proc/self/cgroup")),
+        limit: m2t_system::memory_limit(),
     })
 }
 
@@ -74,31 +74,6 @@ pub(super) fn n_listed(list: &str) -> Option<u64> {
         n += (last + 1).checked_sub(first)?;
     }
     Some(n)
-}
-
-/// Returns limit and use of memory in the tightest control group, of version 1 or 2, or in a parent of it.
-pub(super) fn memory_limit(root: &Path, groups: &str) -> Option<(u64, u64)> {
-    let mut limits = Vec::new();
-    let fields = groups.lines().filter_map(|line| line.splitn(3, ':').next_tuple());
-    for (_, controllers, group) in fields {
-        let (root, files) = if controllers.is_empty() {
-            (root.to_owned(), ["max", "current"])
-        } else if controllers.split(',').contains(&"memory") {
-            (root.join("memory"), ["limit_in_bytes", "usage_in_bytes"])
-        } else {
-            continue;
-        };
-
-        for group in Path::new(group.trim_start_matches('/')).ancestors() {
-            let texts = files.map(|file| text_of(root.join(group).join(format!("memory.{file}"))));
-            let [limit, used] = texts.map(|text| text.trim().parse::<u64>().ok());
-            limits.extend(limit.map(|limit| (limit, used.unwrap_or(0))));
-        }
-    }
-
-    limits
-        .into_iter()
-        .min_by_key(|(max, used)| max.saturating_sub(*used))
 }
 
 pub(crate) fn shared_memory(folder: &Path, processes: &Path) -> Result<SharedMemory> {

@@ -10,38 +10,6 @@ use super::folders::Presence;
 use super::*;
 
 #[test]
-fn control_groups_of_both_versions_are_read_up_to_the_root() {
-    let root = tempfile::tempdir().unwrap();
-    let write = |path: &str, text: &str| {
-        let path = root.path().join(path);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, text).unwrap();
-    };
-    let limit = |groups: &str| machine::memory_limit(root.path(), groups);
-    assert_eq!(limit("0::/a/b\n"), None);
-    write("a/b/memory.max", "max\n");
-    write("a/memory.max", "1000\n");
-    write("a/memory.current", "100\n");
-    assert_eq!(limit("0::/a/b\n"), Some((1000, 100)));
-    write("a/b/memory.max", "950\n");
-    write("a/b/memory.current", "10\n");
-    assert_eq!(
-        limit("0::/a/b\n"),
-        Some((1000, 100)),
-        "900 are left of one, 940 of the other"
-    );
-    write("memory/c/memory.limit_in_bytes", "500\n");
-    write("memory/c/memory.usage_in_bytes", "20\n");
-    assert_eq!(
-        limit("9:name=systemd:/\n4:cpu,memory:/c\n0::/a/b\n"),
-        Some((500, 20))
-    );
-    // In a container, the root is another, and the path of the group does not exist.
-    write("memory.max", "700\n");
-    assert_eq!(limit("0::/elsewhere/x\n"), Some((700, 0)));
-}
-
-#[test]
 fn the_kernels_texts_are_read() {
     let memory = "MemTotal:       16384 kB\nMemAvailable:      10 kB\n";
     assert_eq!(machine::meminfo(memory, "MemTotal"), Some(16 << 20));
