@@ -155,6 +155,13 @@ def a_run_that_has_failed_is_no_result(state: str) -> None:
         assert WORDS[state] in said and f"{state}/checkpoints/step-000000001" in said, said
 
 
+def a_run_that_saved_no_step_is_no_result() -> None:
+    shutil.copytree("untrained", "killed")
+    Path("killed/metrics.jsonl").touch()
+    [said] = warnings_of(lambda: m2t.Run("killed").export("killed.pth"), fails=True)
+    assert WORDS["untrained"] in said and "killed/checkpoints/step-000000000" in said, said
+
+
 def the_recommended_checkpoint_is_healthy() -> None:
     [said] = warnings_of(lambda: m2t.Run(max(Path("diverged/checkpoints").glob("step-*"))).export("last.pth"))
     better = said.rpartition(", ")[2]
@@ -218,6 +225,7 @@ if __name__ == "__main__":
         every_use_reports_the_state(each)
     for each in ("collapsed", "diverged", "below_start"):
         a_run_that_has_failed_is_no_result(each)
+    a_run_that_saved_no_step_is_no_result()
     the_recommended_checkpoint_is_healthy()
     weights_without_a_run_are_checked_too()
     python_replaces_only_its_own_files()

@@ -172,6 +172,11 @@ def of_dinov2s_own_code():
     with warnings.catch_warnings(record=True) as said:
         m2t.embed("plain.safetensors#input=imagenet", FILES)
     assert any("#heads=1" in str(warning.message) for warning in said)
+    wide = timm.models.VisionTransformer(16, 16, embed_dim=1088, depth=1, num_heads=16, mlp_ratio=0.125, num_classes=0)
+    save_file(wide.state_dict(), "wide.safetensors")
+    with numpy.testing.assert_raises_regex(m2t.InputError, "does not state its attention heads"):
+        m2t.embed("wide.safetensors#input=imagenet", FILES)
+    assert m2t.embed("wide.safetensors#input=imagenet#heads=16", FILES).shape[1] == 1088
     save_file(load_file("plain.safetensors") | {"norm_pre.weight": torch.ones(64)}, "other.safetensors")
     with numpy.testing.assert_raises_regex(m2t.InputError, "does not know: norm_pre.weight; m2t computes"):
         m2t.embed("other.safetensors", FILES)

@@ -213,6 +213,9 @@ fn the_mistyped_path_of_a_run_is_not_sent_to_the_hub() {
         "knn lab/first --data set",
         "predict lab/first set/val --labels set/train --to a.csv",
         "train set --init lab/first#continue -d cpu:1 --listen 127.0.0.1:0",
+        "train set --init lab/first -d cpu:1 --listen 127.0.0.1:0",
+        "train set --distill lab/first -d cpu:1 --listen 127.0.0.1:0",
+        "import lab/first --to imported",
     ] {
         fixture.expect(&format!("{m2t} {command}"), 2, "or write hf://lab/first");
     }
@@ -239,4 +242,9 @@ fn a_network_that_no_device_can_hold_is_refused_before_the_run() {
     let fixture = CommandFixture::new();
     let line = format!("{TRAIN} data -f tiny.toml --set arch=resnet50 --set channels=1024 -o run");
     fixture.expect(&line, 2, "and the limit is 32 GiB");
+
+    let line = "m2t train data -f tiny.toml --set arch=resnet50 --set channels=512 -d cpu:64 --world 64 -b 128 --listen 127.0.0.1:0 -o run";
+    if rustix::system::sysinfo().totalram < 512 << 30 {
+        fixture.expect(line, 2, "and this machine has");
+    }
 }

@@ -61,7 +61,7 @@ pub struct RunRequest {
     /// Distil a frozen model instead of training with Momentum² Teacher
     ///
     /// It may be a ViT, DINOv2, DINOv3, ConvNeXt, ResNet or MobileNetV3, as a file, a
-    /// folder, a run, or owner/name on the Hugging Face hub; or any model's features of the images, as a file
+    /// folder, a run, or hf://owner/name on the Hugging Face hub; or any model's features of the images, as a file
     #[arg(long, value_name = "MODEL", help_heading = RECIPE)]
     pub distill: Option<WeightsSource>,
     /// Images per step over all machines [default: the recipe's]

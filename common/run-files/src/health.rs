@@ -10,7 +10,7 @@ use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::quality::verdict::{self, Change, Circumstances, MeasureHistory, Stage, VerdictKind};
 use m2t_common::{Recipe, Step, UsageError, refuse};
 
-use crate::checkpoints::{CheckpointFolder, is_checkpoint, run_of};
+use crate::checkpoints::{CheckpointFolder, find, is_checkpoint, run_of};
 use crate::imported::ImportRecord;
 pub use crate::imported::{Defect, DefectKind};
 use crate::{MetricsLine, Warnings, linear, quality};
@@ -57,9 +57,11 @@ impl Defect {
     }
 
     /// Refuses the checkpoint in `folder` as the result of the run that the user has `named`. A checkpoint that is named itself is
-    /// always given, and so are random weights, which nobody takes for a result.
+    /// always given, and so are random weights, unless a run has tried to train them and has saved nothing else.
     pub fn refuse_as_result(&self, named: &Path, folder: &Path) -> Result<(), UsageError> {
-        if self.kind == DefectKind::Untrained || is_checkpoint(named) || named.is_file() {
+        let has_lost_steps = || named.join(crate::METRICS).exists() && find(named) == folder;
+        let is_baseline = self.kind == DefectKind::Untrained && !has_lost_steps();
+        if is_baseline || is_checkpoint(named) || named.is_file() {
             return Ok(());
         }
         refuse!(

@@ -80,7 +80,7 @@ pub enum ExportScope {
 #[derive(Clone, Debug, clap::Args)]
 pub struct Export {
     /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; backbone file; or a pretrained ResNet, MobileNetV3,
-    /// ConvNeXt, ViT, DINOv2 or DINOv3: a file, a folder, or owner/name on the Hugging Face hub
+    /// ConvNeXt, ViT, DINOv2 or DINOv3: a file, a folder, or hf://owner/name on the Hugging Face hub
     pub run: PathBuf,
     /// File to write; its extension sets the format: .safetensors, .onnx, or .pth, .pt, .pth.tar. With --format timm or
     /// transformers, a folder

@@ -75,7 +75,7 @@ const RUN_FILES: [&str; 4] = [CHECKPOINTS, "ledger.json", "metrics.jsonl", "stat
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Import {
-    /// What to import: a .pth or safetensors file, the folder of a model, a run or checkpoint of m2t, or owner/name
+    /// What to import: a .pth or safetensors file, the folder of a model, a run or checkpoint of m2t, or hf://owner/name
     /// on the Hugging Face hub
     #[arg(value_name = "SOURCE")]
     pub file: PathBuf,
@@ -171,7 +171,7 @@ pub enum ImportError {
     #[error("cannot read {}: no such file or folder; check the path, or name a model on the hub as hf://owner/name, such as hf://timm/resnet18.a1_in1k", file.display())]
     NoSuchFile { file: PathBuf },
     #[error("cannot read {name}: no such file or folder; check the path, or write hf://{name} for a model on the hub", name = file.display())]
-    NoSuchRun { file: PathBuf },
+    MaybeModel { file: PathBuf },
     #[error(transparent)]
     Defective(#[from] m2t_common::UsageError),
     #[error(transparent)]
@@ -226,11 +226,7 @@ impl Import {
             allow_extra: self.allow_extra,
             ..Request::default()
         };
-        let request = request.with_choices()?;
-        if request.continues {
-            location::refuse_missing_run(&request.file)?;
-        }
-        Ok(request)
+        request.with_choices()
     }
 }
 

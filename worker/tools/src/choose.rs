@@ -43,7 +43,7 @@ table to `m2t predict --labels`. An image whose class you leave empty is skipped
 #[derive(Clone, Debug, clap::Args)]
 pub struct ChooseOptions {
     /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; a backbone file or other pretrained
-    /// model: a file, a folder, or owner/name on the Hugging Face hub; or a file of features
+    /// model: a file, a folder, or hf://owner/name on the Hugging Face hub; or a file of features
     #[arg(value_name = "ENCODER")]
     source: PathBuf,
     /// Images to choose from: folders, packs, archives, files, or a .txt with a path on each line

@@ -59,7 +59,7 @@ pub enum FeatureSource {
 #[derive(clap::Args)]
 pub struct ClassifyOptions {
     /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; or a backbone file or other pretrained
-    /// model: a file, a folder, or owner/name on the Hugging Face hub
+    /// model: a file, a folder, or hf://owner/name on the Hugging Face hub
     run: PathBuf,
     /// Features to classify by
     #[arg(

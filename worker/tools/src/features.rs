@@ -60,7 +60,7 @@ pub struct FeaturesOptions {
 #[derive(Clone, Debug, clap::Args)]
 pub struct FeaturesOf {
     /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; or a backbone file or other pretrained
-    /// model: a file, a folder, or owner/name on the Hugging Face hub
+    /// model: a file, a folder, or hf://owner/name on the Hugging Face hub
     pub run: PathBuf,
     /// Network whose encoder to use
     #[arg(long, default_value = "teacher")]

@@ -40,7 +40,7 @@ class. `m2t choose` says which images to label, and `m2t export --labels` writes
 #[derive(Clone, Debug, clap::Args)]
 pub struct PredictOptions {
     /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; a backbone file or other pretrained
-    /// model: a file, a folder, or owner/name on the Hugging Face hub; or a file of features. A linear evaluation, or an export
+    /// model: a file, a folder, or hf://owner/name on the Hugging Face hub; or a file of features. A linear evaluation, or an export
     /// that has a classifier, needs no --labels
     #[arg(value_name = "ENCODER")]
     source: PathBuf,

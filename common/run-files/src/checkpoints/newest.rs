@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, Manifest};
-use m2t_common::records::ownership::Ownership;
+use m2t_common::records::ownership::{Contradiction, Ownership};
 
-use super::{CHECKPOINTS, CheckpointDamage, CheckpointFolder, Listing, VerifyDepth, verify};
+use super::{CHECKPOINTS, CheckpointDamage, CheckpointFolder, Listed, Listing, VerifyDepth, verify};
+use crate::probe::PROBE;
 
 /// Returns `path` if it is a checkpoint. For a run, or its folder of checkpoints, returns its newest checkpoint that
 /// verifies, and warns of each newer one. If none does, returns the newest or `path`, and reading that says why.
@@ -66,32 +67,32 @@ fn newest(
     names.last().map(|name| checkpoints.path(name))
 }
 
-/// Returns the run's own checkpoints, and warns of the others. Without any, returns those that look foreign, because a user
-/// may have edited the run's records.
+/// Returns the run's own checkpoints, and warns of the others.
 fn usable(checkpoints: &CheckpointFolder, Listing(all): Listing) -> Vec<CheckpointName> {
     let has_own = all.iter().any(|listed| listed.ownership == Ownership::Own);
     let mut names = Vec::new();
-    let mut caveat = None;
     for listed in all {
         let path = checkpoints.path(&listed.name);
         match listed.ownership {
             Ownership::Own => names.push(listed.name),
             Ownership::Undone => warn_passed_over(&path, "its steps are in doubt or were undone"),
-            Ownership::Foreign(reason) if has_own => warn_passed_over(&path, &reason.to_string()),
-            Ownership::Foreign(reason) => {
+            // The user has edited `recipe.json`.
+            Ownership::Foreign(Contradiction::Recipe) if !has_own && !names_other_run(&listed, &path) => {
                 names.push(listed.name);
-                caveat = Some((path, reason));
             }
+            Ownership::Foreign(reason) => warn_passed_over(&path, &reason.to_string()),
         }
     }
-
-    if let Some((path, reason)) = caveat {
-        tracing::warn!(
-            "{} may be from another run, because {reason}; it is used, as no checkpoint matches this run",
-            path.display()
-        );
-    }
     names
+}
+
+fn names_other_run(listed: &Listed, path: &Path) -> bool {
+    let writer = listed
+        .manifest
+        .as_ref()
+        .and_then(|manifest| manifest.origin.as_ref());
+    let id = run_of(path).and_then(|run| std::fs::read_to_string(run.join(PROBE)).ok());
+    writer.zip(id).is_some_and(|(writer, id)| writer.run != id)
 }
 
 fn warn_passed_over(checkpoint: &Path, reason: &str) {

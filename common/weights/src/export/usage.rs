@@ -260,6 +260,9 @@ fn read_image(subject: Subject<'_>) -> String {
         true => (
             "import numpy\nfrom PIL import Image, ImageOps",
             "image = ImageOps.exif_transpose(Image.open(path)).convert(\"RGBA\")\n    \
+             alpha = image.getchannel(\"A\").histogram()\n    \
+             if alpha[255] == 0 or 4 * sum(alpha[1:255]) > sum(alpha):  # It may be a band, such as infrared.\n        \
+             import m2t\n        image = m2t.load_image(path).convert(\"RGBA\")\n    \
              image = Image.alpha_composite(Image.new(\"RGBA\", image.size, \"white\"), image).convert(\"RGB\")"
                 .to_owned(),
         ),

@@ -27,7 +27,7 @@ Sources:
 - A folder with model.safetensors or pytorch_model.bin. Its config.json must describe a ResNet, MobileNetV3, ConvNeXt or ViT. The recipe gets the mean and
   standard deviation of config.json or preprocessor_config.json.
 - The output folder of a run, or one of its checkpoints: the teacher's encoder of the newest checkpoint.
-- owner/name or hf://owner/name, with an optional @revision, if there is no such path: a model on the Hugging Face hub. Cache and token are
+- hf://owner/name, with an optional @revision: a model on the Hugging Face hub. timm/, facebook/, google/ and microsoft/ need no hf://. Cache and token are
   those of Python's huggingface_hub (HF_HOME, HF_HUB_CACHE, HF_TOKEN, HF_ENDPOINT, HF_HUB_OFFLINE).
 
 --key, --prefix, --input, --allow-missing and --allow-extra can also be written behind the source, and --init takes them in that form:

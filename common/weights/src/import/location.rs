@@ -73,8 +73,8 @@ impl Location {
         let path = &request.file;
         match fs::symlink_metadata(path) {
             Ok(_) => Self::on_disk(request, &path::absolute(path).map_err(unreadable(path))?),
-            Err(error) if error.kind() == ErrorKind::NotFound => match model_name(path)? {
-                Some(model) => Self::on_hub(request, Repository::new(model, settings()?)?),
+            Err(error) if error.kind() == ErrorKind::NotFound => match meant_model(path, settings)? {
+                Some(repository) => Self::on_hub(request, repository),
                 None => Err(ImportError::NoSuchFile { file: path.clone() }),
             },
             Err(error) => Err(unreadable(path)(error)),
@@ -176,18 +176,22 @@ pub(super) fn model_name(path: &Path) -> Result<Option<ModelName>, HubError> {
     Ok(if is_path { None } else { Some(model) })
 }
 
-/// Refuses a name such as `experiments/first` that may be the mistyped path of a run, so that it stays on this machine.
-pub(super) fn refuse_missing_run(path: &Path) -> Result<(), ImportError> {
-    if fs::symlink_metadata(path).is_ok() || ModelName::with_scheme(&path.to_string_lossy()).is_some() {
-        return Ok(());
-    }
+/// Like [`model_name`], but refuses a name such as `experiments/first` that may be a mistyped path, so that it stays on this machine.
+pub(super) fn meant_model(
+    path: &Path,
+    settings: impl FnOnce() -> Result<HubSettings, HubError>,
+) -> Result<Option<Repository>, ImportError> {
+    let Some(model) = model_name(path)? else {
+        return Ok(None);
+    };
 
-    match model_name(path)? {
-        Some(model) if !model.is_known(&HubSettings::from_environment()?) => Err(ImportError::NoSuchRun {
+    let settings = settings()?;
+    if !model.is_known(&settings) && ModelName::with_scheme(&path.to_string_lossy()).is_none() {
+        return Err(ImportError::MaybeModel {
             file: path.to_owned(),
-        }),
-        _ => Ok(()),
+        });
     }
+    Ok(Some(Repository::new(model, settings)?))
 }
 
 /// Returns the name of `source` if it is a model on the hub. The name of anything else is private.

@@ -20,6 +20,8 @@ use crate::source_tensors::{SourceTensors, take_prefix};
 
 /// DINOv2 has positions for this size, and is used at 224 pixels.
 pub(super) const LEARNT_BY_DINOV2: u32 = 518;
+/// Published ViTs up to ViT-L have 64 channels per head, and wider ones have 72 to 104.
+const WIDEST_WITH_USUAL_HEADS: i64 = 1024;
 
 pub(super) struct Found {
     pub(super) network: Arc<Network>,
@@ -138,6 +140,12 @@ fn read(
     if let Some(vit) = vit(&network)
         && !(request.heads.is_some() || is_of_dino || vit.has_heads_of(config))
     {
+        if network.model.feature_width() > WIDEST_WITH_USUAL_HEADS {
+            let advice = request.advice(&["heads=N".to_owned()]);
+            return Err(request.refuse(&format!(
+                "does not state its attention heads, and ViTs of its width differ in them; give {advice}, with 16 for a ViT-H or ViT-g"
+            )));
+        }
         warnings.push(assumed_heads(request, vit, config));
     }
     Ok(Found {

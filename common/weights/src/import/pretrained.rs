@@ -126,11 +126,10 @@ impl ModelView {
 /// Fails for a name that may be either.
 pub fn is_model(path: &Path) -> Result<bool, ImportError> {
     let file = Request::frozen(path).with_choices()?.file;
-    location::refuse_missing_run(&file)?;
     Ok(match fs::metadata(&file) {
         Ok(found) if found.is_dir() => location::has_model(&file),
         Ok(_) => true,
-        Err(_) => location::model_name(&file)?.is_some(),
+        Err(_) => location::meant_model(&file, HubSettings::from_environment)?.is_some(),
     })
 }
 

@@ -1,6 +1,8 @@
 //! Warnings about weights that may get other values than they were trained on. Such an encoder loses much of its
 //! accuracy, and nothing else shows why.
 
+use std::ops::Range;
+
 use itertools::{Itertools, iproduct};
 use m2t_common::network::tensors::floats;
 use m2t_common::recipe::{EncoderStatistics, Recipe};
@@ -21,6 +23,8 @@ const OF_CHANNELS: f64 = 0.9;
 const TOLERANCE: f64 = 3.0;
 /// Only values from 0 to 255 deviate so much. Those of photographs do by about 65.
 const OF_BYTES: f64 = 25.0;
+/// Deviations of photographs with values from 0 to 1.
+const OF_UNIT: Range<f64> = 0.15..0.45;
 
 /// Returns these warnings after the source's own. Call it when the tensors are known to fit the recipe.
 pub(super) fn all(request: &Request, source: &ImportSource, recipe: &Recipe) -> Vec<String> {
@@ -33,7 +37,7 @@ pub(super) fn all(request: &Request, source: &ImportSource, recipe: &Recipe) -> 
     warnings
 }
 
-/// Refuses weights for values from 0 to 255 if they would get an assumed normalisation. Only the user knows their order of channels.
+/// Refuses weights for values from 0 to 255 or from 0 to 1 if they would get an assumed normalisation. Only the user knows the exact one.
 pub(super) fn refuse_other_scale(
     request: &Request,
     source: &ImportSource,
@@ -44,10 +48,13 @@ pub(super) fn refuse_other_scale(
         source.normalisation.is_none() && is_same(used, InputKind::Imagenet.inputs().normalisation);
     if is_assumed
         && !request.is_random
-        && learnt_deviation(source).is_some_and(|learnt| learnt > OF_BYTES)
+        && learnt_deviation(source).is_some_and(|learnt| learnt > OF_BYTES || OF_UNIT.contains(&learnt))
         && let Some(problem) = other_scale(request, source, used)
     {
-        return Err(ImportError::Content(problem));
+        let usual = request.spelled("input=imagenet");
+        return Err(ImportError::Content(format!(
+            "{problem} ({usual} confirms ImageNet's)"
+        )));
     }
     Ok(())
 }

@@ -201,6 +201,23 @@ fn checkpoints_from_before_an_extension_and_initial_weights_are_the_runs_own() {
 }
 
 #[test]
+fn a_checkpoint_of_another_run_does_not_stand_in_for_lost_ones() {
+    let changes: [fn(&mut Manifest); 2] = [
+        |manifest| set_origin(manifest, "other", "dogs"),
+        |manifest| {
+            set_origin(manifest, "other", "cats");
+            manifest.recipe.training.lr256 *= 2.0;
+        },
+    ];
+    for change in changes {
+        let run = Run::new();
+        fs::remove_dir_all(run.checkpoints.folder()).unwrap();
+        run.add(3, change);
+        assert_eq!(find(run.folder.path()), run.folder.path());
+    }
+}
+
+#[test]
 fn an_edited_or_damaged_record_leaves_the_run_usable() {
     let mut run = Run::new();
     let trained = run.recipe.clone();

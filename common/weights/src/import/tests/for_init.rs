@@ -128,9 +128,8 @@ fn recognises_weights_for_another_scale_and_advises_the_right_one() {
     for (deviation, std) in [(60.0, 1.0 / 255.0), (0.25, 1.0)] {
         let folder = Folder::new();
         let file = folder.write("file", safetensors(&trained_on(deviation)));
-        let said = try_import(&file, &INIT).map(|run| run.record.warnings[1].clone());
-        assert_eq!(said.is_err(), deviation > 1.0);
-        let run = imported(&advised(&said.unwrap_or_else(|refusal| refusal)), &INIT);
+        let refusal = try_import(&file, &INIT).err().unwrap();
+        let run = imported(&advised(&refusal), &INIT);
         assert_eq!(run.recipe.augment.std, [std; 3]);
         assert_eq!(run.record.warnings, [""; 0]);
     }

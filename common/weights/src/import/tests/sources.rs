@@ -278,7 +278,9 @@ fn fetches_a_model_by_each_form_of_its_name() {
         let request = options(Path::new(name), &["--describe"]).request().unwrap();
         Location::find(&request, || Ok(hub.settings(&folder.path("cache"))))
     };
-    for name in ["acme/net", "hf://acme/net", "hf-hub:acme/net@main"] {
+    let unknown = find("acme/net").err().unwrap().to_string();
+    assert!(unknown.contains("or write hf://acme/net"), "{unknown}");
+    for name in ["hf://acme/net", "acme/net", "hf-hub:acme/net@main"] {
         let location = find(name).unwrap();
         assert_eq!(location.source, name);
         assert_eq!(described(&location.file).facts.sets, STATED);
