@@ -91,7 +91,7 @@ fn knn(data: &DataSet, scratch: &Path) -> Result<()> {
     let sets = [
         "pixels=32",
         "steps=1",
-        "frozen_steps=1",
+        "encoder_lr_share=0",
         "encoder_statistics=fixed",
         "run.evaluate=off",
     ];

@@ -20,6 +20,7 @@ from typing import Any
 
 import m2t
 import numpy
+from numpy.testing import assert_raises_regex
 from PIL import Image, ImageDraw
 
 PHOTOGRAPHS = [Image.open(file).convert("RGB") for file in sorted(Path("set/train").glob("*/*"))[::2]]
@@ -105,7 +106,10 @@ def masks() -> None:
         said = run(f"m2t data check {cure[1] or cure[3]}")
         assert ": 24 images" in said and "warning" not in said, (data, said)
 
-    _, said = caught(m2t.train, "foreign", output="of masks", set={"run.evaluate": "off"}, **TINY)
+    with assert_raises_regex(m2t.InputError, "look like masks.*run.images_like_masks=24"):
+        m2t.train("foreign", output="of masks", **TINY)
+    keys = {"run.evaluate": "off", "run.images_like_masks": 24}
+    _, said = caught(m2t.train, "foreign", output="of masks", set=keys, **TINY)
     assert said.count("look like masks") == 1, said
 
 
@@ -118,8 +122,9 @@ def described_masks() -> None:
             ImageDraw.Draw(picture).rectangle([12 * value - 10, n, 12 * value - 2, n + 20], fill=value)
         return picture
 
-    def train(data: str, output: str, **options: Any) -> tuple[str, str]:
+    def train(data: str, output: str, n_like_masks: int = 0, **options: Any) -> tuple[str, str]:
         keys = {"channels": 2, "pixels": 32, "hidden_dim": 8, "low_dim": 4, "steps": 1, "run.heartbeat_timeout": "30s"}
+        keys |= {"run.images_like_masks": n_like_masks} if n_like_masks else {}
         small: dict[str, Any] = {"devices": "cpu:1", "set": keys, "arguments": ["--listen=127.0.0.1:0"]}
         _, said = caught(m2t.train, data, output=output, **small, **options)
         return said, json.loads(run(f"m2t status {output} --json").splitlines()[-1])["miou_comparison"]["text"]
@@ -128,7 +133,7 @@ def described_masks() -> None:
     put("nn/labelsTr/case_{n}.png", numbered)
     put("nn/imagesTr/more/part{n}.jpg")
     put("nn/imagesTr/more/part{n}.png", mask)
-    for text in train("nn/imagesTr", "doubted", annotations="nn/labelsTr"):
+    for text in train("nn/imagesTr", "doubted", 24, annotations="nn/labelsTr"):
         assert all(words in text for words in ["15 of 24", "--skip-empty", "--instance-masks", "like masks"]), text
 
     run("rm -r nn/imagesTr/more")

@@ -6,7 +6,6 @@ Works in the current folder, which has photographs in set/; see tests/commands/p
 import json
 import re
 import subprocess
-import warnings
 from pathlib import Path
 
 import m2t
@@ -101,17 +100,10 @@ def a_run_keeps_its_feature_map():
         m2t.train("set", init="bare.pth", feature_map="2")
 
 
-def an_encoder_that_stays_frozen_gets_a_warning():
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        m2t.train("set", init="bare.pth", **TRAIN | {"set": KEYS | {"frozen_steps": 30, "loss": "distance"}})
-    assert any("frozen for 30 steps, but the run has only 3" in str(warning.message) for warning in caught)
-
 
 torch.manual_seed(0)
 adapters_train_alike_in_a_wrapper_and_return_to_the_module()
 a_run_continues_on_the_graph_in_its_checkpoint()
 a_run_keeps_its_feature_map()
-an_encoder_that_stays_frozen_gets_a_warning()
 with assert_raises_regex(m2t.InputError, "TensorDataset is no path"):
     m2t.train(torch.utils.data.TensorDataset(torch.zeros(2, 3, 8, 8)))

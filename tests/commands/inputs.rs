@@ -336,3 +336,14 @@ fn plan_and_report_say_that_a_rate_changed_the_method() {
     fixture.run("cp tiny.toml RECIPE.TOML", 0);
     fixture.expect("m2t recipe RECIPE.TOML", 0, "channels = 8");
 }
+
+#[test]
+fn no_split_is_left_out_of_a_search_for_duplicates() {
+    let fixture = CommandFixture::new();
+    images(&fixture, "set/train/a", [32, 32], 4);
+    images(&fixture, "set/val/a", [32, 32], 2);
+    fixture.expect("m2t data check set --duplicates", 0, "leak");
+
+    fs::create_dir(fixture.path("set/val/lost")).unwrap();
+    fixture.expect("m2t data check set --duplicates", 2, "for duplicates");
+}

@@ -51,6 +51,19 @@ fn an_encoder_that_learns_nothing_stays_the_pretrained_one() {
 }
 
 #[test]
+fn keys_for_pretrained_weights_may_not_waste_a_run() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    let recipe = "m2t recipe set -d cpu:1 -b 8 --set steps=3";
+    fixture.expect(&format!("{recipe} --set frozen_steps=3"), 2, "the run has only 3");
+    fixture.run(&format!("{recipe} --set frozen_steps=2"), 0);
+
+    std::fs::write(fixture.path("warm.toml"), "encoder_statistics = 'fixed'").unwrap();
+    fixture.expect(&format!("{recipe} -f warm.toml"), 2, "give them with --init");
+    fixture.run(&format!("{recipe} --set encoder_statistics=fixed"), 0);
+}
+
+#[test]
 fn a_warm_start_has_one_digest_from_a_file_or_a_run_and_in_every_placement() {
     let fixture = with_weights();
     let sets = "--set world=4 --set frozen_steps=3 --set parameter_momentum=0.9";

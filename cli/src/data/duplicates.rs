@@ -12,7 +12,7 @@ use m2t_common::{UsageError, counted, refuse};
 use m2t_data::decode::DecodeRules;
 use m2t_data::duplicates::Duplicates;
 use m2t_data::labels::FORMULA_SIGNS;
-use m2t_data::{Cache, Index, Opener, held_out};
+use m2t_data::{Cache, Index, IndexError, Opener, held_out};
 use m2t_system::OutputKind;
 use serde::Serialize;
 
@@ -128,10 +128,11 @@ impl DuplicateOptions {
         for path in held_out::all_paths(train).map_err(UsageError::of)? {
             match opener().open(&path) {
                 Ok(split) => splits.push(split),
-                Err(error) => m2t_program::log::write_stderr(&format!(
-                    "warning: {} is not searched for duplicates: {error}",
+                Err(IndexError::NoImage { .. }) => {}
+                Err(error) => refuse!(
+                    "cannot search {} for duplicates: {error}; hint: or name the splits to search with --val",
                     path.display()
-                )),
+                ),
             }
         }
         Ok(splits)

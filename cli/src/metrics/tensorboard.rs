@@ -4,18 +4,22 @@
 //! crates for it are unmaintained. The messages are the parts of TensorFlow's `event.proto` and
 //! `summary.proto` that scalars need. A test reads a file back with TensorBoard itself.
 
-use std::io::{self, BufWriter, Write};
+use std::fs::File;
+use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
 
 use anyhow::Context;
+use m2t_common::UsageError;
 use m2t_common::quality::Measures;
 use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::recipe::EncoderKind;
 use m2t_run_files::MetricsLine;
+use m2t_system::OutputKind;
 use prost::Message;
 
 use super::ExportFile;
 
+const OUTPUT: OutputKind = OutputKind("this run's log for TensorBoard");
 /// Version of the layout, in the first record of every file.
 const VERSION: &str = "brain.Event:2";
 
@@ -54,13 +58,22 @@ impl EventFile {
     pub(super) fn create(folder: &Path, begun: u64) -> anyhow::Result<Self> {
         std::fs::create_dir_all(folder).with_context(|| format!("could not create {}", folder.display()))?;
         let path = folder.join(format!("events.out.tfevents.{begun:010}.m2t"));
-        let mut events = Self(BufWriter::new(ExportFile::create(&path)?));
-        events.write(&Event {
+        let header = record(&Event {
             wall_time: begun as f64,
             file_version: Some(VERSION.to_owned()),
             ..Event::default()
-        })?;
-        Ok(events)
+        });
+
+        // A run may be killed while the file grows, so its first record takes the place of a mark.
+        let mut start = vec![0; header.len()];
+        let read = File::open(&path).and_then(|mut file| file.read_exact(&mut start));
+        if read.is_err() || start != header || path.is_symlink() {
+            OUTPUT.check(&path).map_err(UsageError::of)?;
+        }
+
+        let mut file = ExportFile::create(&path)?;
+        file.write_all(&header)?;
+        Ok(Self(BufWriter::new(file)))
     }
 
     pub(super) fn step(&mut self, step: &MetricsLine, wall_time: f64) -> io::Result<()> {
@@ -116,21 +129,21 @@ impl EventFile {
         };
         let value = scalars.iter().filter_map(known).collect();
 
-        self.write(&Event {
+        self.0.write_all(&record(&Event {
             wall_time,
             step: i64::try_from(step).unwrap_or(i64::MAX),
             summary: Some(Summary { value }),
             file_version: None,
-        })
+        }))
     }
+}
 
-    /// Writes a record: the length, its checksum, the message, its checksum. Numbers are little-endian.
-    fn write(&mut self, event: &Event) -> io::Result<()> {
-        let message = event.encode_to_vec();
-        let length = (message.len() as u64).to_le_bytes();
-        let checked = |part: &[u8]| [part, &masked_checksum(part)].concat();
-        self.0.write_all(&[checked(&length), checked(&message)].concat())
-    }
+/// Returns the length, its checksum, the message, and its checksum. Numbers are little-endian.
+fn record(event: &Event) -> Vec<u8> {
+    let message = event.encode_to_vec();
+    let length = (message.len() as u64).to_le_bytes();
+    let checked = |part: &[u8]| [part, &masked_checksum(part)].concat();
+    [checked(&length), checked(&message)].concat()
 }
 
 /// CRC-32C, rotated and shifted, so that a checksum over data with embedded checksums stays reliable.

@@ -82,6 +82,24 @@ fn checksums_are_those_of_the_format() {
 }
 
 #[test]
+fn an_event_file_replaces_only_that_of_its_run() {
+    let root = made_run();
+    let text = |name: &str| root.path().join(name).display().to_string();
+    let export = || call(&[&text("demo"), "--tensorboard", &text("logs")]);
+    export().unwrap();
+
+    let file = text("logs/demo/events.out.tfevents.0000000010.m2t");
+    let whole = fs::read(&file).unwrap();
+    fs::write(&file, &whole[..whole.len() - 3]).unwrap();
+    export().unwrap();
+    assert_eq!(fs::read(&file).unwrap(), whole);
+
+    fs::write(&file, "notes").unwrap();
+    assert!(export().is_err());
+    assert_eq!(fs::read(&file).unwrap(), b"notes");
+}
+
+#[test]
 fn an_event_file_holds_every_scalar_at_its_moment() {
     let root = made_run();
     let text = |name: &str| root.path().join(name).display().to_string();

@@ -22,8 +22,8 @@ use std::path::Path;
 
 use m2t_common::recipe::facts::{DataFacts, DeviceFacts, Weights};
 use m2t_common::recipe::{
-    Base, Dtype, Facts, Length, Request, ResolvedRecipe, TeacherFacts, WeightsOrigin, automatic,
-    suits_self_distillation,
+    Base, Dtype, EncoderStatistics, Facts, Length, Request, ResolvedRecipe, TeacherFacts, ValueOrigin,
+    WeightsOrigin, automatic, suits_self_distillation,
 };
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_run_files::{InitRecord, WeightsSource};
@@ -278,6 +278,9 @@ impl Undecided {
 
         resolved.refuse_idle_keys().map_err(UsageError::of)?;
         resolved.recipe.check_size().map_err(UsageError::of)?;
+        if self.stored.begun.is_none() {
+            refuse_wasted_run(&resolved, &facts)?;
+        }
         let mut init = self.init.clone();
         if let (Some(record), Some(Weights::New(_))) = (&mut init, &facts.weights) {
             record.sets.clone_from(&resolved.for_weights);
@@ -293,6 +296,36 @@ impl Undecided {
             owns_encoder: self.is_evaluation(),
         })
     }
+}
+
+/// Refuses keys for pretrained weights that would keep a new run from learning.
+fn refuse_wasted_run(resolved: &ResolvedRecipe, facts: &Facts) -> Result<(), UsageError> {
+    let recipe = &resolved.recipe;
+    let warm_start = &recipe.training.warm_start;
+    let n_frozen = warm_start.frozen_steps;
+    let n_images = facts.data.map_or(u64::MAX, |data| data.n_samples);
+    if let Ok(plan) = recipe.plan(n_images)
+        && let n_steps @ 1.. = plan.schedule.total_steps
+        && n_frozen >= n_steps
+        && facts.time.is_none()
+    {
+        refuse!(
+            "the encoder is frozen for {n_frozen} steps, but the run has only {n_steps}; train longer, or lower frozen_steps"
+        );
+    }
+
+    // An `automatic.toml` has the keys for its weights, but does not name them.
+    let is_in_file = resolved
+        .entries
+        .iter()
+        .any(|entry| entry.key == "encoder_statistics" && matches!(entry.origin, ValueOrigin::File { .. }));
+    let has_weights = facts.weights.is_some() || recipe.model.backbone.is_some();
+    if warm_start.encoder_statistics == EncoderStatistics::Fixed && is_in_file && !has_weights {
+        refuse!(
+            "the experiment file has encoder_statistics = \"fixed\", which is for pretrained weights; give them with --init, or remove the key"
+        );
+    }
+    Ok(())
 }
 
 impl Decided {

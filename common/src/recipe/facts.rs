@@ -35,8 +35,6 @@ pub struct DataFacts {
     pub held_out: HeldOut,
     /// Training and held-out images with masks, polygons or boxes. Only an automatic recipe needs it; 0 for any other.
     pub n_annotated: u64,
-    /// Training images that look like masks. Likewise.
-    pub n_like_masks: u64,
     /// Whether more than a few images are so elongated that a centre crop shows less than a third.
     pub has_strips: bool,
 }

@@ -149,9 +149,9 @@ pub struct RunConfig {
     pub instance_masks: bool,
     /// Whether an image whose annotation has no object is unlabelled.
     pub skip_empty: bool,
-    /// Training images that look like masks, as counted before the run began. Its verdict mentions them.
+    /// Training images that look like masks, and that the user has accepted. The verdict mentions them.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) images_like_masks: u64,
+    pub images_like_masks: u64,
     /// Whether the student is evaluated beside the teacher.
     pub evaluate_student: bool,
     /// The most training images of a light evaluation.

@@ -35,7 +35,6 @@ message!(
         side,
         n_tiles,
         n_annotated,
-        n_like_masks,
         has_strips,
         held_out
     }
@@ -88,7 +87,6 @@ mod tests {
                     side: Some(96),
                     n_tiles: Some(2656),
                     n_annotated: 20,
-                    n_like_masks: 4,
                     has_strips: true,
                     held_out,
                 },

@@ -94,7 +94,7 @@ pub(super) fn page(root: &Path) -> Result<String> {
          `linear.draws` with `--cache-features`.\n\n\
          `--init` with a [backbone file](backbones.md) sets `arch = \"backbone\"` and the table `[backbone]`, which describes it. \
          `#random` sets `run.random_weights`, and other weights set `run.weights_pixels`, the image size that they were made for.\n\n\
-         An automatic recipe sets `run.images_like_masks` if some training images [look like masks](masks.md#warnings).\n\n\
+         `run.images_like_masks` accepts so many training images that [look like masks](masks.md#warnings).\n\n\
          `--distill` sets `distill.digest`, `low_dim`, `run.distill_source`, `run.distill_licence` and \
          `run.distill_multiply_adds`. `distill.pixels`, the side of the images that the teacher sees, follows from \
          [the teacher's own](distillation.md#the-teachers-image-size) unless you set it. The teacher also gives `distill.view`, which is `centre` for resizing in proportion, `squeezed` for resizing to \

@@ -121,8 +121,12 @@ impl LocalCopy {
             {
                 return Err(DifferentCopy::of(&own, original)?.into());
             }
-            if copied.is_none() {
-                self.record(&named, record.as_deref());
+            let is_recorded = copied.is_some() || record.is_some_and(|file| named.write(&file).is_ok());
+            // Without the record, each later run on data that this machine cannot see would read the copy.
+            if !is_recorded && named.found.is_none() && run.bound.is_none() {
+                anyhow::bail!(
+                    "cannot record that --data {copy} stands for {data}; set M2T_CACHE to a writable folder"
+                );
             }
             return Ok((self.as_copy_of(run, named.found.as_ref()), own));
         }
@@ -153,17 +157,6 @@ impl LocalCopy {
             path: self.path.clone(),
             is_compared: original.is_some(),
         })
-    }
-
-    /// Records that this copy stands for `original` from now on.
-    fn record(&self, original: &Original, file: Option<&Path>) {
-        let copy = self.path.display();
-        let data = original.path.display();
-        if file.is_none_or(|file| original.write(file).is_err()) {
-            tracing::warn!(
-                "cannot record that --data {copy} stands for {data}, so later runs will read it whatever data they name; set M2T_CACHE to a writable folder"
-            );
-        }
     }
 }
 
@@ -255,6 +248,15 @@ mod tests {
             ["unmounted", "unmounted", "cats"].map(reads),
             ["copy", "copy", "cats"]
         );
+    }
+
+    #[test]
+    fn a_copy_that_cannot_be_recorded_serves_only_data_that_it_is_compared_with() {
+        let machine = Machine::new();
+        machine.add("cache/copies");
+        let reads = |data| machine.reads(&machine.worker(Tenure::RunAfterRun), data);
+        assert_eq!(reads("cats"), "copy");
+        assert!(reads("unmounted").contains("cannot record"));
     }
 
     #[test]

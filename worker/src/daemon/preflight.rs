@@ -14,9 +14,7 @@ use m2t_data::annotated::{Record, Sampled};
 use m2t_data::decode::DecodeRules;
 use m2t_data::index::IndexOrigin;
 use m2t_data::run_lists::{self, BoundData};
-use m2t_data::{
-    Cache, Index, IndexError, Note, Opener, SharedListings, Versions, held_out, listing, masks, survey,
-};
+use m2t_data::{Cache, Index, IndexError, Note, Opener, SharedListings, Versions, held_out, listing, survey};
 use m2t_machine::survey::difference;
 
 use super::lists::Lists;
@@ -25,8 +23,6 @@ use crate::supervisor::{DataCopy, PreflightResult, RunFolders, SpoolFolders};
 
 /// How long a run that has begun waits for the survey of the images. A slow disk only makes its messages come later.
 const SURVEY_PATIENCE: Duration = Duration::from_secs(1);
-/// The same for a new run, which the survey may refuse. Only storage that hangs takes longer.
-const FIRST_SURVEY_PATIENCE: Duration = Duration::from_secs(10);
 
 /// What the last check has listed in buckets. Trainers use it, and do not list them again.
 static LISTINGS: Mutex<Option<SharedListings>> = Mutex::new(None);
@@ -73,13 +69,9 @@ pub(super) fn run_preflight(
             (None, None) => versions.record()?,
             (None, Some(_)) => versions.verify_and_extend()?,
         }
-        let patience = folders
-            .bound
-            .as_ref()
-            .map_or(FIRST_SURVEY_PATIENCE, |_| SURVEY_PATIENCE);
-        let refusal = report_images(index, Recipe::clone(&folders.recipe), patience);
-        if let Some(refusal) = refusal.filter(|_| folders.bound.is_none()) {
-            anyhow::bail!(refusal);
+        match folders.bound {
+            Some(_) => report_images(index, Recipe::clone(&folders.recipe)),
+            None => require_suitable(&index, &folders.recipe)?,
         }
     }
 
@@ -234,15 +226,23 @@ fn report_index(index: &Index, data: &Path, lists: &Lists) {
     }
 }
 
-/// Tells people at the start of a run how its images are decoded, and which of them are of little use. Returns why a new run must not
-/// train on them, because a coordinator with a named recipe has not seen them.
-fn report_images(index: Index, recipe: Recipe, patience: Duration) -> Option<String> {
-    let (done, refusal) = channel();
-    std::thread::spawn(move || done.send(log_survey(&index, &recipe)));
-    refusal.recv_timeout(patience).ok()?
+/// Refuses images on which a new run must not train. A coordinator with a named recipe has not seen them.
+fn require_suitable(index: &Index, recipe: &Recipe) -> anyhow::Result<()> {
+    let of_views = log_survey(index, recipe).and_then(|remarks| remarks.refusal(recipe));
+    match survey::refusal(index, recipe)?.or(of_views) {
+        Some(refusal) => anyhow::bail!(refusal),
+        None => Ok(()),
+    }
 }
 
-fn log_survey(index: &Index, recipe: &Recipe) -> Option<String> {
+fn report_images(index: Index, recipe: Recipe) {
+    let (done, ended) = channel();
+    std::thread::spawn(move || done.send(log_survey(&index, &recipe)));
+    let _ = ended.recv_timeout(SURVEY_PATIENCE);
+}
+
+/// Tells people at the start of a run how its images are decoded, and which of them are of little use.
+fn log_survey(index: &Index, recipe: &Recipe) -> Option<survey::Remarks> {
     // Trainers measure the same, and report a file that cannot be read.
     let measured = survey::measure_ranges(index, &recipe.images).ok()?;
     let rules = DecodeRules::new(&recipe.images, measured);
@@ -255,9 +255,7 @@ fn log_survey(index: &Index, recipe: &Recipe) -> Option<String> {
     for warning in &remarks.warnings {
         tracing::warn!("data {data}: {warning}");
     }
-
-    let of_masks = || masks::refusal(index, &masks::find(index, rules).ok()?);
-    remarks.refusal(recipe).or_else(of_masks)
+    Some(remarks)
 }
 
 #[cfg(test)]

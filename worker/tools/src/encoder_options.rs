@@ -135,6 +135,11 @@ impl EncoderOptions {
         }
         let rules = view.crop(encoder.view.threads).decoding;
         let all = Vec::from_iter(sets.iter().map(|index| survey::remarks(index, rules, "--range")));
+        if view.images.fixed_ranges().is_empty() && all.iter().any(Remarks::are_clipped) {
+            m2t_common::refuse!(
+                "most images have values far outside the range that was measured on other images; give --range auto, or --range BLACK,WHITE"
+            );
+        }
 
         // The framing is part of the model, so an exported classifier keeps it. Among other images, it changes only for the strips.
         let has_strips = view.framing != Framing::WHOLE && all.iter().any(Remarks::has_strips);

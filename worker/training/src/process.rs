@@ -316,7 +316,7 @@ fn update_log_context(config: &GenerationConfig) {
     m2t_program::log::set_context("device", config.device.index.0);
 }
 
-// Warns about a run that will not train what its user expects. Only a trainer knows both its graph and its length.
+// Warns about a run that will not train what its user expects. Only a trainer knows its graph.
 
 /// The device with the first slice warns, once in its life.
 fn warn_once(context: &GenerationContext<'_>, spec: &StateSpec) {
@@ -324,26 +324,16 @@ fn warn_once(context: &GenerationContext<'_>, spec: &StateSpec) {
 
     let config = context.config;
     if config.placement.index_of(&config.device) == Some(0) && config.recipe.training.linear.is_none() {
-        WARNED.call_once(|| warn(context, spec));
+        WARNED.call_once(|| warn(spec));
     }
 }
 
-fn warn(context: &GenerationContext<'_>, spec: &StateSpec) {
-    let recipe = &context.config.recipe;
+fn warn(spec: &StateSpec) {
     let module = spec.network.as_ref().and_then(|network| network.module());
     if let Some(layer) = module.and_then(|module| module.unnoticed_classifier.as_ref()) {
         tracing::warn!(
             "this run trains on the output of {layer}, which looks like a classifier's logits; \
              to train the features before it, save the module again and begin a new run"
-        );
-    }
-
-    let n_frozen = recipe.training.warm_start.frozen_steps;
-    let n_steps = context.plan.schedule.total_steps;
-    if n_frozen >= n_steps {
-        tracing::warn!(
-            "the encoder is frozen for {n_frozen} steps, but the run has only {n_steps}, so it will not change; \
-             begin a longer run, or one with a lower --set frozen_steps"
         );
     }
 }

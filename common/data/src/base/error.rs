@@ -44,6 +44,12 @@ pub enum IndexError {
     Links { path: PathBuf, limit: usize },
     #[error("the download is incomplete: {0}; download the rest, or name the files to use only those")]
     MissingShards(String),
+    #[error(
+        "images are missing, because symbolic links such as {0} have no target; restore the targets, or delete the links"
+    )]
+    BrokenLinks(PathBuf),
+    #[error("the image {path} is larger than the limit of {limit} bytes; cut it into tiles, or remove it")]
+    LargeImage { path: PathBuf, limit: u64 },
     #[error("the class folder {0} holds no .jpg or other image file; add images or remove the folder")]
     EmptyClass(PathBuf),
     #[error(

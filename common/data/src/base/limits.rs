@@ -16,6 +16,8 @@ pub(crate) const MAX_EXTENDED_HEADER: u64 = 1 << 20;
 pub(crate) const MAX_PADDING: u64 = 4 << 20;
 /// Bytes of an image in an archive.
 pub(crate) const MAX_IMAGE: u64 = 256 << 20;
+/// Bytes of an image that is a file of its own. No image may take more to decode.
+pub(crate) const MAX_LOOSE_IMAGE: u64 = 1 << 30;
 /// Bytes of a table or a list that the user names. A list of all of ImageNet-21k with classes has about 0.6 GB.
 const MAX_NAMED_TABLE: u64 = 3 << 29;
 /// Bytes of a line of a list.

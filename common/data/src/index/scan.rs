@@ -25,6 +25,7 @@ use m2t_system::parallel;
 use super::{IndexDraft, pack_annotations};
 use crate::base::error::IndexError;
 use crate::base::file_names::ARROW;
+use crate::base::limits::MAX_LOOSE_IMAGE;
 use crate::names::PathSet;
 use crate::names::annotations::masks;
 use crate::names::archive_name::Format;
@@ -59,6 +60,17 @@ pub(crate) enum Scanned {
     Files(Box<IndexDraft>, LeftOut),
     /// The selected folder is a pack, which has an index of its own.
     Pack(Selection, PathSet),
+}
+
+impl Request<'_> {
+    /// A run that has begun follows its listing, whatever is missing.
+    fn has_begun(self, tree: &Tree) -> bool {
+        tree.known.is_some() || self.takes_masks
+    }
+
+    fn is_rescue(self) -> bool {
+        self.spool.is_some_and(|spool| spool.skips_damaged)
+    }
 }
 
 pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned, IndexError> {
@@ -104,6 +116,10 @@ pub(crate) fn scan(location: &Location, request: Request<'_>) -> Result<Scanned,
     require_images(&tree, &selection, &left_out)?;
     let without_images = folders_without_images(&tree, &selection)?;
     tree.entries.retain(|entry| entry.kind.is_image());
+    read_sizes(&mut tree)?;
+    if !request.has_begun(&tree) {
+        require_readable(&tree, &selection, &left_out)?;
+    }
     let mut draft = take_images(&mut tree, &selection)?;
 
     draft.walked_at = began.map_or(0, |now| u64::try_from(now.as_nanos()).unwrap_or(u64::MAX));
@@ -155,12 +171,12 @@ pub(super) fn whole_tree(location: &Location, spool: Option<Spool<'_>>) -> Resul
 
 /// Returns the draft of a tree that has only images.
 pub(super) fn draft_of(location: &Location, mut tree: Tree) -> Result<IndexDraft, IndexError> {
+    read_sizes(&mut tree)?;
     take_images(&mut tree, &Selection::all_of(location, Purpose::All))
 }
 
-/// The entries of `tree` must be selected images.
+/// The entries of `tree` must be selected images with their sizes.
 fn take_images(tree: &mut Tree, selection: &Selection) -> Result<IndexDraft, IndexError> {
-    read_sizes(tree)?;
     if let Some(remote) = tree.volume.remote(&tree.folder) {
         remote.forget_downloads();
     }
@@ -188,6 +204,20 @@ fn refuse_unreadable(tree: &mut Tree, selection: &Selection) -> Result<(), Index
         }
     }
     Ok(())
+}
+
+/// The entries of `tree` must be selected images with their sizes.
+fn require_readable(tree: &Tree, selection: &Selection, left_out: &LeftOut) -> Result<(), IndexError> {
+    if let Some(link) = left_out.lost_link(tree.entries.len()) {
+        return Err(IndexError::BrokenLinks(selection.path().join(link)));
+    }
+    match tree.entries.iter().find(|image| image.size > MAX_LOOSE_IMAGE) {
+        Some(image) => Err(IndexError::LargeImage {
+            path: tree.folder.join(&image.path),
+            limit: MAX_LOOSE_IMAGE,
+        }),
+        None => Ok(()),
+    }
 }
 
 /// The error says what was found instead.

@@ -8,6 +8,7 @@ use m2t_common::counted;
 use m2t_common::note::Note;
 use m2t_pictures::formats::{ForeignFormat, NameKind, name_kind};
 
+use super::archive_name::ArchiveName;
 use super::layout::{Purpose, Selection};
 use super::tree::{Kind, Tree};
 
@@ -18,6 +19,9 @@ const LISTS_OF_PARTS: [&str; 4] = [
     "train_test_split.txt",
     "list_eval_partition.txt",
 ];
+
+/// So many broken links are an accident in a data set of any size.
+const STRAY_LINKS: usize = 2;
 
 /// Kinds of entries that a note names; it only counts the others.
 const MAX_KINDS: usize = 8;
@@ -67,6 +71,19 @@ impl LeftOut {
         self.files.extend(more.files);
         self.links.extend(more.links);
         self.packs.extend(more.packs);
+    }
+
+    /// Returns a broken link if a real part of the data is gone: an archive, several classes, or more than 1 % beside `n_images`.
+    pub(crate) fn lost_link(&self, n_images: usize) -> Option<&PathBuf> {
+        let is_archive = |link: &&PathBuf| link.file_name().and_then(ArchiveName::parse).is_some();
+        let is_class = |link: &&PathBuf| link.iter().count() == 1 && link.extension().is_none();
+        let is_image = |link: &&PathBuf| name_kind(link) == NameKind::Image;
+
+        let links = || self.links.iter();
+        links()
+            .find(is_archive)
+            .or_else(|| links().filter(is_class).nth(STRAY_LINKS))
+            .or_else(|| links().filter(is_image).nth(STRAY_LINKS.max(n_images / 100)))
     }
 
     /// Describes each kind of entry in a sentence, with numbers and names.

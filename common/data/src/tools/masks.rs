@@ -1,8 +1,8 @@
 //! Finds the depth maps and masks that are still among the images of an index.
 //!
 //! A scan leaves out the masks whose names tie them to an image. That misses depth maps, masks with other names, and those
-//! in a pack or in a run's listing. The evidence for these is weaker, so commands only warn of them, and
-//! `m2t data pack` can leave them out. Names form the groups that may be masks, and a few pictures of each group decide.
+//! in a pack or in a run's listing. The evidence for these is weaker, so they stay in the index. A new run refuses
+//! them, and `m2t data pack` can leave them out. Names form the groups that may be masks, and a few pictures of each group decide.
 
 mod groups;
 
@@ -27,8 +27,7 @@ pub fn warning(index: &Index, rules: DecodeRules) -> Option<String> {
     describe(index, &find(index, rules).ok()?)
 }
 
-/// Returns the warning about the `masks` that were [found](find).
-pub fn describe(index: &Index, masks: &[Sample]) -> Option<String> {
+fn describe(index: &Index, masks: &[Sample]) -> Option<String> {
     let first = index.entry(*masks.first()?).path();
     let cure = match class_of_photographs(index, masks) {
         Some(class) => format!(
@@ -50,8 +49,8 @@ pub fn describe(index: &Index, masks: &[Sample]) -> Option<String> {
     ))
 }
 
-/// Returns why no new run may train on `index`, if most images of one of its several paths are among these `masks`.
-pub fn refusal(index: &Index, masks: &[Sample]) -> Option<String> {
+/// Returns why no new run may train on `index` with these `masks`, of which its user has accepted `n_accepted`.
+pub(super) fn refusal(index: &Index, masks: &[Sample], n_accepted: u64) -> Option<String> {
     let sizes = masks
         .iter()
         .filter_map(|mask| groups::part_of(index, *mask))
@@ -62,10 +61,17 @@ pub fn refusal(index: &Index, masks: &[Sample]) -> Option<String> {
             .get(number)
             .is_some_and(|n| 2 * *n as u64 > part.n_samples())
     };
-    let (_, part) = parts.find(is_of_masks)?;
+    if let Some((_, part)) = parts.find(is_of_masks) {
+        let path = part.root().display();
+        return Some(format!(
+            "{path} holds masks, not images; name it with --annotations instead"
+        ));
+    }
+
+    let n = masks.len() as u64;
+    let problem = describe(index, masks).filter(|_| n > n_accepted)?;
     Some(format!(
-        "{} holds masks, not images; name it with --annotations instead",
-        part.root().display()
+        "{problem}; hint: m2t train --set run.images_like_masks={n} uses them all the same"
     ))
 }
 

@@ -50,6 +50,8 @@ pub struct Remarks {
     pub warnings: Vec<String>,
     /// Width and height of the sampled images.
     sizes: Vec<(u32, u32)>,
+    n_faint: u64,
+    n_clipped: u64,
 }
 
 /// What a sample of the images says about the sizes of all.
@@ -129,6 +131,8 @@ pub fn remarks(index: &Index, rules: DecodeRules, range_option: &str) -> Remarks
         notes: findings.notes(rules.ranges),
         warnings: findings.warnings(range_option),
         sizes,
+        n_faint: findings.faint.n,
+        n_clipped: findings.clipped.n,
     };
     if findings.n_images < index.n_samples() {
         for warning in &mut remarks.warnings {
@@ -137,6 +141,27 @@ pub fn remarks(index: &Index, rules: DecodeRules, range_option: &str) -> Remarks
     }
     remarks.warnings.extend(masks::warning(index, rules));
     remarks
+}
+
+/// Returns why no new run may train on these images, whatever its views: some are masks, or most would be nearly black.
+pub fn refusal(index: &Index, recipe: &Recipe) -> Result<Option<String>, IndexError> {
+    // Trainers measure the same, and report a file that cannot be read.
+    let measured = measure_ranges(index, &recipe.images).unwrap_or_default();
+    let rules = DecodeRules::new(&recipe.images, measured);
+
+    // A linear evaluation keeps the range of its encoder.
+    if !measured.is_empty() && recipe.training.linear.is_none() {
+        let seen = remarks(index, rules, RANGE_KEYS);
+        if seen.are_most(seen.n_faint) {
+            return Ok(Some(format!(
+                "most images would have fewer than 16 levels in the range that the brightest need; give the values of black \
+                 and white in {RANGE_KEYS}, as in --set images.integer_range=[0,1000]"
+            )));
+        }
+    }
+
+    let found = masks::find(index, rules)?;
+    Ok(masks::refusal(index, &found, recipe.run.images_like_masks))
 }
 
 /// Returns `None` if none of a sample of the images can be decoded.
@@ -170,6 +195,16 @@ impl Remarks {
     /// Whether the data set has so many elongated images that centre crops would miss much of it.
     pub fn has_strips(&self) -> bool {
         has_strips(&self.sizes)
+    }
+
+    /// Whether most images have many values outside the range, as those of another instrument do.
+    pub fn are_clipped(&self) -> bool {
+        self.are_most(self.n_clipped)
+    }
+
+    /// A few images may all be unusual.
+    fn are_most(&self, n: u64) -> bool {
+        n >= FEWEST_FILES && 2 * n > self.sizes.len() as u64
     }
 
     pub fn has_only_strips(&self) -> bool {

@@ -6,16 +6,13 @@ use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::protocol::survey::DataNotes;
 use m2t_common::quality::evaluation::too_high;
 use m2t_common::recipe::facts::{DataFacts, HeldOut};
-use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::{EvaluationMode, RunConfig, TrainingPlan};
 use m2t_common::{Recipe, UsageError, error_chain, refuse, usage};
 use m2t_data::annotated::Annotations;
 use m2t_data::decode::DecodeRules;
 use m2t_data::duplicates::{Duplicates, sketches};
 use m2t_data::held_out::{self, HeldOutError, Judges};
-use m2t_data::{
-    Cache, Index, IndexError, Note, Versions, classes, few_labels, listing, masks, run_lists, survey,
-};
+use m2t_data::{Cache, Index, IndexError, Note, Versions, classes, few_labels, listing, run_lists, survey};
 
 pub struct Images {
     index: Index,
@@ -67,8 +64,8 @@ impl Images {
             let sizes =
                 survey::typical_sizes(&self.index, DecodeRules::of(recipe)).map_err(UsageError::of)?;
             has_strips = sizes.is_some_and(|sizes| sizes.has_strips);
-            find_masks(&self.index, recipe)?;
         }
+        self.refuse_unsuitable(recipe)?;
 
         Ok(DataFacts {
             n_samples: self.index.n_samples(),
@@ -76,7 +73,6 @@ impl Images {
             side: None,
             n_tiles: None,
             n_annotated: 0,
-            n_like_masks: 0,
             has_strips,
             held_out,
         })
@@ -102,7 +98,7 @@ impl Images {
             held_out = HeldOut::PartOfData(n_labelled);
         }
         self.find_annotations(recipe)?;
-        let n_like_masks = self.find_images_like_masks(recipe)?;
+        self.refuse_unsuitable(recipe)?;
 
         Ok(DataFacts {
             n_samples: self.index.n_samples(),
@@ -110,7 +106,6 @@ impl Images {
             side: Some(sizes.side),
             n_tiles: Some(sizes.n_tiles),
             n_annotated: self.n_annotated,
-            n_like_masks,
             has_strips: sizes.has_strips,
             held_out,
         })
@@ -179,12 +174,13 @@ impl Images {
         Ok(())
     }
 
-    /// Counts the training images that look like masks.
-    fn find_images_like_masks(&mut self, recipe: &Recipe) -> Result<u64, UsageError> {
-        let found = find_masks(&self.index, recipe)?;
-        self.annotation_warnings
-            .extend(masks::describe(&self.index, &found));
-        Ok(found.len() as u64)
+    /// A run that has begun keeps its images.
+    fn refuse_unsuitable(&self, recipe: &Recipe) -> Result<(), UsageError> {
+        if self.index.is_bound() {
+            return Ok(());
+        }
+        let refusal = survey::refusal(&self.index, recipe).map_err(UsageError::of)?;
+        refusal.map(UsageError::new).map_or(Ok(()), Err)
     }
 
     /// Fails if a bucket is at fault, and not the images.
@@ -340,15 +336,6 @@ impl Images {
         sizes.ok_or_else(|| {
             usage!("none of a sample of the images in {root} can be decoded; m2t data check says why")
         })
-    }
-}
-
-/// Returns the training images that look like masks. Refuses a new run if one of several paths has little else.
-fn find_masks(index: &Index, recipe: &Recipe) -> Result<Vec<Sample>, UsageError> {
-    let found = masks::find(index, DecodeRules::of(recipe)).map_err(UsageError::of)?;
-    match masks::refusal(index, &found).filter(|_| !index.is_bound()) {
-        Some(refusal) => Err(UsageError::new(refusal)),
-        None => Ok(found),
     }
 }
 

@@ -116,7 +116,6 @@ pub fn protocol_of_head(head: &Recipe, n_samples: u64) -> String {
         side: None,
         n_tiles: None,
         n_annotated: 0,
-        n_like_masks: 0,
         has_strips: false,
         held_out: HeldOut::None,
     };

@@ -45,7 +45,6 @@ fn choose(situation: &Situation, sets: &[String]) -> Result<ResolvedRecipe, Reci
             side: Some(situation.side),
             n_tiles: None,
             n_annotated: 0,
-            n_like_masks: 0,
             has_strips: false,
             held_out: situation.held_out,
         }),

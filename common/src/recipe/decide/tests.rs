@@ -181,7 +181,6 @@ fn facts(words: &str) -> Facts {
                     side: Some(400),
                     n_tiles: None,
                     n_annotated: 0,
-                    n_like_masks: 0,
                     has_strips: false,
                     held_out: HeldOut::None,
                 });

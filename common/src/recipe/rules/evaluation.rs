@@ -193,10 +193,6 @@ fn follow_annotations(draft: &mut Draft<'_>) {
             "an option describes the masks or boxes",
         );
     }
-
-    if let Some(n @ 1..) = draft.automatic().map(|situation| situation.data.n_like_masks) {
-        draft.choose("run.images_like_masks", n, "the verdict mentions them");
-    }
 }
 
 /// Pretraining goes on without held-out images. A linear evaluation would be worthless.

@@ -74,7 +74,6 @@ fn batch_and_warm_up_give_way_to_the_data() {
                 side: None,
                 n_tiles: None,
                 n_annotated: 0,
-                n_like_masks: 0,
                 has_strips: false,
                 held_out: HeldOut::None,
             }),

@@ -77,7 +77,6 @@ fn for_source(
         n_tiles: None,
         held_out: HeldOut::None,
         n_annotated: 0,
-        n_like_masks: 0,
         has_strips: false,
     };
     let weights = Pretrained {

@@ -84,7 +84,6 @@ fn found(n_samples: u64, processor: Processor, n_cores: u32) -> MachineFacts {
             side: Some(64),
             n_tiles: None,
             n_annotated: 0,
-            n_like_masks: 0,
             has_strips: false,
             held_out: HeldOut::None,
         },

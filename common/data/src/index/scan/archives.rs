@@ -46,14 +46,13 @@ pub(super) fn select_and_read(
 
         archives.sort_by(|a, b| tree.archive(a).path.cmp(&tree.archive(b).path));
         let archives = without_surplus(tree, selection, archives);
-        require_all_shards(tree, &archives, request)?;
         tree.notes
             .extend(numbered_like_shards(tree, selection, &archives));
         let on_disk = archives
             .iter()
             .filter(|entry| entry.place.framing == Framing::File);
         read.extend(on_disk.map(|entry| tree.archive(entry).path.clone()));
-        tree.read_archives(&archives, request.spool, request.progress)?;
+        read_whole(tree, &archives, request)?;
     }
 
     if !read.is_empty() {
@@ -66,20 +65,24 @@ pub(super) fn select_and_read(
     Ok(())
 }
 
-/// A run that has begun follows its listing instead.
-fn require_all_shards(tree: &mut Tree, archives: &[Entry], request: Request<'_>) -> Result<(), IndexError> {
-    if tree.known.is_some() || request.takes_masks {
-        return Ok(());
+/// Refuses archives that lack shards or images which the data set states.
+fn read_whole(tree: &mut Tree, archives: &[Entry], request: Request<'_>) -> Result<(), IndexError> {
+    let mut n_stated = 0;
+    let mut problem = None;
+    if !request.has_begun(tree) {
+        problem = counts::missing_shards(tree, archives, &mut n_stated)?;
+    }
+    if problem.is_none() || request.is_rescue() {
+        tree.read_archives(archives, request.spool, request.progress)?;
+        problem = problem.or_else(|| counts::missing_images(tree, n_stated));
     }
 
-    match counts::missing_shards(tree, archives)? {
-        Some(problem) if request.spool.is_some_and(|spool| spool.skips_damaged) => {
-            tree.notes.push(Note::Warning(problem));
-            Ok(())
-        }
-        Some(problem) => Err(IndexError::MissingShards(problem)),
-        None => Ok(()),
+    match problem {
+        Some(problem) if request.is_rescue() => tree.notes.push(Note::Warning(problem)),
+        Some(problem) => return Err(IndexError::MissingShards(problem)),
+        None => {}
     }
+    Ok(())
 }
 
 /// `7.tar` stands for the class 7, as in MNIST, but downloads also number their shards like that.

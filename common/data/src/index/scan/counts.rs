@@ -18,8 +18,19 @@ const INFO: &str = "_info.json";
 /// CLIP Benchmark's number of the shards in its folder.
 pub(super) const N_SHARDS: &str = "nshards.txt";
 
-/// Returns a clause about the first set of shards that is incomplete and has one of the `needed` archives.
-pub(super) fn missing_shards(tree: &mut Tree, needed: &[Entry]) -> Result<Option<String>, IndexError> {
+/// A split in [`INFO`].
+struct Split {
+    files: Vec<PathBuf>,
+    n_samples: u64,
+}
+
+/// Returns a clause about the first set of shards that is incomplete and has one of the `needed` archives. Adds the images that
+/// these are said to hold to `n_images`.
+pub(super) fn missing_shards(
+    tree: &mut Tree,
+    needed: &[Entry],
+    n_images: &mut u64,
+) -> Result<Option<String>, IndexError> {
     let is_on_volume = |entry: &&Entry| entry.place.framing == Framing::File;
     let unnamed = needed
         .iter()
@@ -47,13 +58,16 @@ pub(super) fn missing_shards(tree: &mut Tree, needed: &[Entry]) -> Result<Option
         let at = tree.folder.join(&folder);
         let is_missing =
             |name: &&PathBuf| !present.contains(&*name.file_stem().unwrap_or_default().to_string_lossy());
-        if let Some(missing) = listed.iter().flatten().find(is_missing) {
+        if let Some(missing) = listed.iter().flat_map(|split| &split.files).find(is_missing) {
             let info = at.join(INFO);
             return Ok(Some(format!(
                 "{} lists {}, which is missing",
                 info.display(),
                 missing.display()
             )));
+        }
+        if let Some(split) = listed.filter(|split| split.files.len() <= shards.len()) {
+            *n_images = n_images.saturating_add(split.n_samples);
         }
         if let Some(n_stated) = n_stated.filter(|n: &usize| *n > present.len()) {
             let file = at.join(N_SHARDS);
@@ -65,6 +79,13 @@ pub(super) fn missing_shards(tree: &mut Tree, needed: &[Entry]) -> Result<Option
         }
     }
     Ok(None)
+}
+
+pub(super) fn missing_images(tree: &Tree, n_stated: u64) -> Option<String> {
+    let n_images = tree.entries.iter().filter(|entry| entry.kind.is_image()).count() as u64;
+    let at = tree.folder.display();
+    (n_images < n_stated)
+        .then(|| format!("the shards in {at} have {n_images} of the {n_stated} images that {INFO} states"))
 }
 
 /// Checks names such as `train-00001-of-00294`, whose numbers may begin with 0 or 1.
@@ -96,15 +117,18 @@ fn by_names<'a>(tree: &'a Tree, needed: impl Iterator<Item = &'a Archive>) -> Op
     })
 }
 
-/// Returns the tar files of the split that has `shard`. timm writes them as a list or as a pattern.
-fn listed_with(info: &str, shard: &Path) -> Option<Vec<PathBuf>> {
+/// Returns the split that has `shard`. timm writes its files as a list or as a pattern.
+fn listed_with(info: &str, shard: &Path) -> Option<Split> {
     let info: Value = serde_json::from_str(info).ok()?;
     let files_of = |split: &Value| match &split["filenames"] {
         Value::String(pattern) => expand_braces(pattern.as_ref()).ok(),
         names => serde_json::from_value(names.clone()).ok(),
     };
-    let mut splits = info["splits"].as_object()?.values().filter_map(files_of);
-    splits.find(|files| files.iter().any(|file| shard.ends_with(file)))
+    info["splits"].as_object()?.values().find_map(|split| {
+        let files = files_of(split).filter(|files| files.iter().any(|file| shard.ends_with(file)))?;
+        let n_samples = split["num_samples"].as_u64().unwrap_or(0);
+        Some(Split { files, n_samples })
+    })
 }
 
 fn read_beside(tree: &mut Tree, path: &Path) -> Result<Option<String>, IndexError> {

@@ -61,6 +61,59 @@ fn missing_shards_are_refused_unless_they_are_named_or_the_run_has_begun() {
 }
 
 #[test]
+fn shards_must_have_the_images_that_are_stated() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path();
+    let first = put(data, "s-000.tar", &tar(&named(&["0.jpg", "1.jpg"])));
+    put(data, "s-001.tar", &tar(&named(&["2.jpg"])));
+    let state = |n: u64| {
+        let train = serde_json::json!({"filenames": "s-{000..001}.tar", "num_samples": n});
+        let info = serde_json::json!({"splits": {"train": train}});
+        put(data, "_info.json", info.to_string().as_bytes());
+    };
+
+    state(3);
+    assert_eq!(n_images(data), 3);
+    state(4);
+    assert!(refusal(data).contains("3 of the 4 images"), "{}", refusal(data));
+    assert_eq!(n_images(&first), 2);
+}
+
+#[test]
+fn broken_links_are_refused_if_they_stand_for_a_part_of_the_data() {
+    for (n_files, links, is_refused) in [
+        (10, "a/x.jpg a/y.jpg a/notes.txt latest best", false),
+        (300, "a/x.jpg a/y.jpg a/z.jpg", false),
+        (10, "a/x.jpg a/y.jpg a/z.jpg", true),
+        (300, "b c d", true),
+        (1, "b.tar", true),
+    ] {
+        let files = Vec::from_iter((0..n_files).map(|n| format!("a/{n}.jpg")));
+        let dir = folder(&Vec::from_iter(files.iter().map(String::as_str)));
+        for link in links.split(' ') {
+            symlink("nowhere", dir.path().join(link)).unwrap();
+        }
+        let read = Index::read(dir.path());
+        assert_eq!(
+            matches!(read, Err(IndexError::BrokenLinks(_))),
+            is_refused,
+            "{links}"
+        );
+        assert_eq!(read.is_err(), is_refused, "{links}");
+    }
+}
+
+#[test]
+fn an_image_beyond_the_limit_is_refused_unread() {
+    let dir = folder(&["a/1.jpg"]);
+    let large = File::create(dir.path().join("a/slide.tif")).unwrap();
+    large.set_len(1 << 30).unwrap();
+    assert_eq!(n_images(dir.path()), 2);
+    large.set_len((1 << 30) + 1).unwrap();
+    assert!(refusal(dir.path()).contains("slide.tif is larger than the limit"));
+}
+
+#[test]
 fn links_between_folders_add_no_images() {
     let linked = |n: usize| {
         let files = Vec::from_iter((0..n).map(|class| format!("{class}/1.jpg")));

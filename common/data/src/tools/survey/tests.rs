@@ -97,3 +97,26 @@ fn remarks_name_the_range_and_the_images_that_it_spoils() {
         assert!(warning.starts_with(expected), "{warning}");
     }
 }
+
+#[test]
+fn a_range_that_spoils_most_images_is_refused_unless_it_is_given() {
+    let refused = |n_dark: usize, sets: &[String]| {
+        let dir = tempfile::tempdir().unwrap();
+        for number in 0..12 {
+            let step: u16 = if number < n_dark { 3 } else { 250 };
+            let bytes = Vec::from_iter((0..256).flat_map(|x| (x * step).to_be_bytes()));
+            let file = png((16, 16), ColorType::Grayscale, BitDepth::Sixteen, &bytes);
+            fs::write(dir.path().join(format!("{number}.png")), file).unwrap();
+        }
+        let recipe = m2t_common::recipe::load("demo", sets, None, |_| unreachable!());
+        refusal(&Index::read(dir.path()).unwrap(), &recipe.unwrap().recipe).unwrap()
+    };
+    assert!(refused(10, &[]).unwrap().contains("fewer than 16 levels"));
+    assert_eq!(refused(10, &["images.integer_range=[0,65535]".to_owned()]), None);
+    assert_eq!([5, 12].map(|n_dark| refused(n_dark, &[])), [None, None]);
+
+    let measured = measure_ranges(&scans(&[[0, 4000]]).1, &ImageRules::default()).unwrap();
+    let rules = DecodeRules::new(&ImageRules::default(), measured);
+    let are_clipped = |ramp, n| remarks(&scans(&vec![ramp; n]).1, rules, "").are_clipped();
+    assert!(are_clipped([0, 60_000], 8) && !are_clipped([0, 60_000], 1) && !are_clipped([0, 4000], 8));
+}

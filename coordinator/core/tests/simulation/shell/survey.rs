@@ -79,7 +79,6 @@ pub(crate) fn answer_on(topic: SurveyTopic) -> SurveyAnswer {
                 side: Some(64),
                 n_tiles: None,
                 n_annotated: 0,
-                n_like_masks: 0,
                 has_strips: false,
                 held_out: HeldOut::None,
             },

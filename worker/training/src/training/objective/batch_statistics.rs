@@ -215,3 +215,36 @@ fn blend(statistics: &mut Statistics, views: &[Statistics], weight: f64) {
 fn next(sums: &mut Sums) -> Tensor {
     sums.next().expect("the sums have the vectors of the changes")
 }
+
+#[cfg(test)]
+mod tests {
+    use m2t_common::recipe::resolve::{RecipeSource, resolve};
+    use m2t_weights::state_spec::StateSpec;
+
+    use super::*;
+
+    #[test]
+    fn sums_that_cancel_leave_no_negative_variance() {
+        let recipe = resolve(RecipeSource::Preset("demo"), &[], None).unwrap();
+        let spec = StateSpec::of(&recipe, None).unwrap();
+        let mut statistics = Statistics::new(&spec.layout, spec.layout.prefix(), tch::kind::DOUBLE_CPU);
+        let view = || BatchMoments {
+            batch: statistics.map(Tensor::zeros_like),
+            counts: vec![4; statistics.widths().len()],
+        };
+        let change = StatisticsChange::Blend {
+            views: vec![view(), view()],
+            weight: 1.0,
+        };
+
+        // Four values of 1, whose sum of squares was rounded down.
+        let sums = [4.0, 4.0 - 1e-15, 4.0, 4.0 - 1e-15].map(|sum| statistics.mean.full_like(sum));
+        change.commit_sums(
+            &mut statistics,
+            &mut Vec::from(sums).into_iter(),
+            Slice::new(0..4, 4),
+            1.0,
+        );
+        assert!(statistics.var.min().double_value(&[]) >= 0.0);
+    }
+}
