@@ -119,7 +119,9 @@ def embed(
         _programs.warn_of(encoder.opening_lines)
 
         if isinstance(images, str | os.PathLike) and (os.path.isdir(images) or not is_image(images)):
-            features, files = _of_folder(encoder, images, _programs.paths(annotations) if annotations else [], all_images)
+            features, files = _of_folder(
+                encoder, images, _programs.paths(annotations) if annotations else [], all_images
+            )
         else:
             features, files = _of_images(encoder, images)
     return (features, files) if return_files else features
@@ -160,7 +162,7 @@ def _of_images(encoder: Resident, images: Any) -> tuple[Features, list[str]]:
     return numpy.frombuffer(rows, "float32").reshape(len(names), -1), names
 
 
-def _ask(encoder: Resident, batch: list[Given], measured: Any) -> tuple[Any, bytearray]:
+def _ask(encoder: Resident, batch: list[Given], measured: Any) -> tuple[Any, memoryview]:
     """Returns the ranges of values that are known now, and the features."""
     images = [
         {"name": image.name.encode(errors="replace").decode(), "n_bytes": image.n_bytes, "layout": image.layout}

@@ -86,7 +86,7 @@ def _of_pillow(image: Image.Image, name: str) -> Given:
 
 
 def _pixels(array: Any, name: str, has_float_range: bool) -> Any:
-    """Returns an array [H, W, C]. The channels are the axis with at most four entries, or else the library's usual one."""
+    """Returns an array [H, W, C]. The channels are the axis of at most four, or else the library's usual one."""
     is_tensor = hasattr(array, "detach")
     if is_tensor:
         array = (array.detach().float() if array.is_floating_point() else array).cpu()

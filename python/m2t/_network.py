@@ -7,6 +7,7 @@ from typing import Any
 
 import torch
 from torch import nn
+from torch.overrides import TorchFunctionMode
 from torchvision.models.mobilenetv3 import (  # type: ignore[import-untyped, unused-ignore]
     MobileNetV3,
     _mobilenet_v3_conf,
@@ -51,7 +52,7 @@ class Encoder(ResNet, AnyEncoder):  # type: ignore[misc, unused-ignore]
                 setattr(self, f"layer{stage + 1}", layer)
         self.fc: nn.Module = _projector(weights)
         # Those of a classifier, from m2t export --labels.
-        _adopt(self, {name: weights[name] for name in weights if name not in ("fc.weight", "fc.bias")})
+        self.load_state_dict({name: weights[name] for name in weights if name not in ("fc.weight", "fc.bias")})
 
 
 class MobileNetEncoder(MobileNetV3, AnyEncoder):  # type: ignore[misc, unused-ignore]
@@ -72,9 +73,9 @@ class MobileNetEncoder(MobileNetV3, AnyEncoder):  # type: ignore[misc, unused-ig
             own["classifier.0.weight"] = own["classifier.0.weight"].flatten(1)
         else:
             own = {name: weights[name] for name in weights if not name.startswith(("fc.", "classifier.3."))}
-        _adopt(self, own)
+        self.load_state_dict(own)
         self.fc = _projector(weights)
-        _adopt(self.fc, {name: weights[f"fc.{name}"] for name in self.fc.state_dict()})
+        self.fc.load_state_dict({name: weights[f"fc.{name}"] for name in self.fc.state_dict()})
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         features: torch.Tensor = self.fc(self._forward_impl(x))
@@ -92,11 +93,13 @@ class LibraryEncoder(AnyEncoder):
         return _library.features(self.model, images)
 
 
-def _adopt(module: nn.Module, weights: Weights) -> None:
-    """Gives a module on the meta device copies of the weights, which may lie in a mapped file."""
-    types = {name: own.dtype for name, own in module.state_dict().items()}
-    copies = {name: tensor.to(types.get(name), copy=True) for name, tensor in weights.items()}
-    module.load_state_dict(copies, assign=True)
+class _Undrawn(TorchFunctionMode):
+    """Leaves out the random initial weights, which would take longer than loading the real ones."""
+
+    def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        if func in (nn.init.kaiming_uniform_, nn.init.kaiming_normal_, torch.Tensor.normal_):
+            return args[0] if args else kwargs["tensor"]
+        return func(*args, **(kwargs or {}))
 
 
 def _layers_of_timm(weights: Weights) -> list[str]:
@@ -161,11 +164,10 @@ def read(file: Path) -> AnyEncoder:
     if is_of_library:
         encoder = LibraryEncoder(about, weights)
     elif isinstance(weights, Mapping) and "conv1.weight" in weights:
-        # Drawing initial weights would take longer than all the rest.
-        with torch.device("meta"):
+        with _Undrawn():
             encoder = Encoder(weights)
     elif isinstance(weights, Mapping) and about.get("arch", "").startswith("mobilenet") and about["what"] == "encoder":
-        with torch.device("meta"):
+        with _Undrawn():
             encoder = MobileNetEncoder(weights)
     else:
         raise _state_dict.no_encoder(file)

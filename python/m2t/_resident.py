@@ -1,9 +1,12 @@
 """Keeps programs running between calls. `common/program/src/requests.rs` is their side, and has the format.
 
-A program ends when its pipes close, so it never outlives this process. A forked process closes its copies, and starts its own.
+A program ends when its pipes close, so it never outlives this process. A forked process closes its copies of them,
+and starts programs of its own.
 """
 
 import atexit
+import contextlib
+import fcntl
 import json
 import os
 import struct
@@ -30,6 +33,7 @@ class _Process:
     def __init__(self, arguments: Sequence[str]) -> None:
         self.log = tempfile.TemporaryFile(buffering=0)  # noqa: SIM115
         self.n_logged = 0
+        self.buffer = bytearray()
         # In a session of its own, Ctrl-C does not end it while it waits.
         self.child = subprocess.Popen(
             [_programs.program(), *arguments],
@@ -43,19 +47,25 @@ class _Process:
         assert self.child.stdin and self.child.stdout
         self.requests: IO[bytes] = self.child.stdin
         self.answers: IO[bytes] = self.child.stdout
+        # A user's pipes have a limit of memory, beyond which they stay small.
+        with contextlib.suppress(PermissionError):
+            for pipe in (self.requests, self.answers):
+                fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, 1 << 18)
 
     def send(self, part: bytes) -> None:
         rest = memoryview(part)
         while rest:
             rest = rest[os.write(self.requests.fileno(), rest) :]
 
-    def receive(self) -> tuple[Any, bytearray]:
+    def receive(self) -> tuple[Any, memoryview]:
         of_json, of_payload = _LENGTHS.unpack(self._read(_LENGTHS.size))
-        return json.loads(self._read(of_json)), self._read(of_payload)
+        message = self._read(of_json + of_payload)
+        return json.loads(bytes(message[:of_json])), message[of_json:]
 
-    def _read(self, n_bytes: int) -> bytearray:
-        whole = bytearray(n_bytes)
-        rest = memoryview(whole)
+    def _read(self, n_bytes: int) -> memoryview:
+        if len(self.buffer) < n_bytes:
+            self.buffer = bytearray(n_bytes)
+        whole = rest = memoryview(self.buffer)[:n_bytes]
         while rest:
             n_read = os.readv(self.answers.fileno(), [rest])
             if n_read == 0:
@@ -111,8 +121,11 @@ class Resident:
         self.about, _ = self._exchange(process, ())
         self.opening_lines = process.new_lines()
 
-    def ask(self, request: Any, n_bytes: int = 0, payload: Payload = tuple) -> tuple[Any, bytearray]:
-        """Returns the answer and its payload. If the program was killed, a new one gets the request, once."""
+    def ask(self, request: Any, n_bytes: int = 0, payload: Payload = tuple) -> tuple[Any, memoryview]:
+        """Returns the answer, and its payload until the next request.
+
+        If the program was killed, a new one gets the request, once.
+        """
         text = json.dumps(request).encode()
         try:
             return self._ask(text, n_bytes, payload)
@@ -128,7 +141,7 @@ class Resident:
                 process.child.kill()
                 process.child.wait()
 
-    def _ask(self, text: bytes, n_bytes: int, payload: Payload) -> tuple[Any, bytearray]:
+    def _ask(self, text: bytes, n_bytes: int, payload: Payload) -> tuple[Any, memoryview]:
         if self._process is None:
             self.start()
         process = self._process
@@ -140,7 +153,7 @@ class Resident:
         _programs.warn_of(process.new_lines())
         return answer
 
-    def _exchange(self, process: _Process, message: Iterable[Iterable[bytes]]) -> tuple[Any, bytearray]:
+    def _exchange(self, process: _Process, message: Iterable[Iterable[bytes]]) -> tuple[Any, memoryview]:
         try:
             for parts in message:
                 for part in parts:

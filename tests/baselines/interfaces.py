@@ -93,18 +93,29 @@ def classify(method, n):
 
 
 def evaluate(head, n_steps, batch, n_heads):
-    folder = inputs.classes(2400, 1000, 1000)
+    folder = inputs.classes(2560, 200, 1000)
     keys = [f"--set={key}" for key in (f"steps={n_steps}", f"batch={batch}", "pixels=32", "world=8")]
-    own = command("eval", run_of("resnet50"), "--head", head, "--data", folder, "--cache-features", *keys, *ALONE, "-o", "OUT")
+    own = command(
+        "eval", run_of("resnet50"), "--head", head, "--data", folder, "--cache-features", *keys, *ALONE, "-o", "OUT"
+    )
     return own, script("linear_heads", folder, n_heads, n_steps, batch)
 
 
 def training(n_steps):
     if not Path("vicreg.loss").exists():
         m2t.save_loss(peers.vicreg, "vicreg.loss")
-    keys = "arch=resnet18 pixels=64 world=1 batch=32 hidden_dim=512 low_dim=128 optimizer=adamw lr256=0.008 warmup_epochs=0"
+    keys = "arch=resnet18 pixels=64 world=1 batch=32 hidden_dim=512 low_dim=128"
+    keys += " optimizer=adamw lr256=0.008 warmup_epochs=0"
     keys += f" loss=function_student loss_function=vicreg.loss run.evaluate=off steps={n_steps}"
-    return ["train", "-f", "8x_2080ti_100e", "--data", inputs.folder(256), *ALONE, *(f"--set={key}" for key in keys.split())]
+    return [
+        "train",
+        "-f",
+        "8x_2080ti_100e",
+        "--data",
+        inputs.folder(256),
+        *ALONE,
+        *(f"--set={key}" for key in keys.split()),
+    ]
 
 
 def own_loss(n_steps):
@@ -120,7 +131,18 @@ def parent():
 
 def branch(n_steps):
     start = f"{parent()}/checkpoints/step-{32 - n_steps:09}#branch"
-    own = command("train", "--init", start, "--data", inputs.folder(256), "--lr=0.004", *ALONE, "--set=run.keep_every=0", "-o", "OUT")
+    own = command(
+        "train",
+        "--init",
+        start,
+        "--data",
+        inputs.folder(256),
+        "--lr=0.004",
+        *ALONE,
+        "--set=run.keep_every=0",
+        "-o",
+        "OUT",
+    )
     return own, script("train", inputs.folder(256), n_steps, "resumes")
 
 
@@ -165,7 +187,9 @@ def save_loss(width):
         forward = staticmethod(peers.vicreg)
 
     def peer():
-        exported = torch.export.export(Loss(), (torch.zeros(8, width), torch.zeros(8, width)))
+        any_size = dict.fromkeys((0, 1), torch.export.Dim.AUTO)
+        examples = torch.zeros(8, width), torch.zeros(8, width)
+        exported = torch.export.export(Loss(), examples, dynamic_shapes=(any_size, any_size))
         torch.export.save(exported, f"{next(NAMES)}.pt2")
 
     return lambda: m2t.save_loss(peers.vicreg, f"{next(NAMES)}.loss"), peer
@@ -186,9 +210,14 @@ CASES = {
     "features_dinov2": (partial(features, "dinov2"), 8, 64),
     "features_bfloat16": (partial(features, "resnet18", dtype="bfloat16"), 2, 16),
     "features_12_megapixels": (partial(features, "resnet18", size=(4000, 3000)), 2, 32),
-    "export": (lambda name: (command("export", run_of(name), "--to=OUT.safetensors"), script("export", name)), *RESNETS),
+    "export": (
+        lambda name: (command("export", run_of(name), "--to=OUT.safetensors"), script("export", name)),
+        *RESNETS,
+    ),
     "import": (
-        lambda name: run_of(name) and (command("import", f"{name}.safetensors", "--to=OUT"), script("start_from", name)),
+        lambda name: (
+            run_of(name) and (command("import", f"{name}.safetensors", "--to=OUT"), script("start_from", name))
+        ),
         *RESNETS,
     ),
     "predict": (lambda n: predict(n, n // 20, 2048), 100, 2000),
@@ -196,12 +225,16 @@ CASES = {
     "choose": (lambda n: choose(n, n // 20, 2048), 100, 2000),
     "knn": (partial(classify, "knn"), 500, 20_000),
     "probe": (partial(classify, "probe"), 500, 20_000),
-    "eval_byol": (lambda n_steps: evaluate("byol", n_steps, 256, 1), 10, 400),
-    "eval_grid": (lambda n_steps: evaluate("grid", n_steps, 256, 12), 8, 40),
+    "eval_byol": (lambda n_steps: evaluate("byol", n_steps, 256, 1), 10, 200),
+    "eval_grid": (lambda n_steps: evaluate("grid", n_steps, 256, 12), 9, 27),
     "train_own_loss": (own_loss, 2, 24),
     "train_branch": (branch, 8, 24),
     "report_table": (table, 2, 8),
-    "pack": (lambda n: (command("data", "pack", inputs.folder(n), "--to=OUT"), script("pack", inputs.folder(n))), 16, 256),
+    "pack": (
+        lambda n: (command("data", "pack", inputs.folder(n), "--to=OUT"), script("pack", inputs.folder(n))),
+        16,
+        256,
+    ),
     **{f"check_{kind}": (partial(decode, kind), 16, 256) for kind in ("jpg", "png", "webp", "lzw.tif", "16.tif")},
     "python_embed_one": (lambda name: embed(name, photographs(4, 320, 256)), *RESNETS),
     "python_embed_pillow": (lambda size: embed("resnet18", photographs(4, *size)), (1280, 720), (4000, 3000)),
@@ -214,7 +247,10 @@ CASES = {
     "python_embed_folder": (embed_folder, 16, 256),
     "python_load_image_tif": (lambda side: load_image("tif", 51_200 // side, side, side), 256, 3200),
     "python_load_image_jpg": (lambda side: load_image("jpg", 51_200 // side, side, side), 256, 3200),
-    "python_load_encoder": (lambda name: (partial(m2t.load_encoder, run_of(name)), partial(peers.network, name)), *RESNETS),
+    "python_load_encoder": (
+        lambda name: (partial(m2t.load_encoder, run_of(name)), partial(peers.network, name)),
+        *RESNETS,
+    ),
     "python_save_loss": (save_loss, 128, 8192),
     "python_predict": (lambda n: predict(n, n // 20, 2048, in_python=True), 100, 2000),
     "python_choose": (lambda n: choose(n, n // 20, 2048, in_python=True), 100, 2000),

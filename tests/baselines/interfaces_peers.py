@@ -143,12 +143,14 @@ def probe(folder):
     from sklearn.linear_model import RidgeClassifierCV
 
     rows, classes = unit_pixels(f"{folder}/train")
-    model = RidgeClassifierCV(numpy.logspace(-3, 2, 11) * len(rows) / rows.shape[1], gcv_mode="eigen" if len(rows) < 2028 else "auto")
+    model = RidgeClassifierCV(
+        numpy.logspace(-3, 2, 11) * len(rows) / rows.shape[1], gcv_mode="eigen" if len(rows) < 2028 else "auto"
+    )
     model.fit(rows.astype("f8"), classes).score(*unit_pixels(f"{folder}/val"))
 
 
 def linear_heads(folder, n_heads, n_steps, batch):
-    """Trains on features that are computed once."""
+    """Trains on features that are computed once, and saves after each epoch."""
     import torch
 
     embed, files, held_out = embedder("resnet50", pixels=32), files_in(f"{folder}/train"), files_in(f"{folder}/val")
@@ -156,14 +158,15 @@ def linear_heads(folder, n_heads, n_steps, batch):
     rows, n_classes = (rows - rows.mean(0)) / (rows.std(0) + 0.01), int(classes.max()) + 1
     heads = torch.nn.Linear(2048, n_heads * n_classes)
     optimizer = torch.optim.SGD(heads.parameters(), 0.01, momentum=0.9)
-    for _ in range(int(n_steps)):
+    for step in range(1, int(n_steps) + 1):
         some = torch.randint(len(rows), [int(batch)])
         logits = heads(rows[some]).view(-1, n_classes)
         optimizer.zero_grad()
         torch.nn.functional.cross_entropy(logits, classes[some].repeat_interleave(n_heads)).backward()
         optimizer.step()
+        if step % (len(rows) // int(batch)) == 0 or step == int(n_steps):
+            torch.save([heads.state_dict(), optimizer.state_dict()], "peer.pth")
     heads(embed(pictures(held_out))).view(-1, n_classes).argmax(1)
-    torch.save([heads.state_dict(), optimizer.state_dict()], "peer.pth")
 
 
 def vicreg(projection, target):

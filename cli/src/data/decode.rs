@@ -1,7 +1,8 @@
 //! `m2t data decode`: writes the picture that training makes of a file.
 
 use std::ffi::OsStr;
-use std::io::Write;
+use std::fs::File;
+use std::io::{Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -64,7 +65,7 @@ pub fn decode(options: &DecodeOptions) -> anyhow::Result<ExitCode> {
 
     let mut image = Image::default();
     let mut decoder = Decoder::new(DecodeRules::of(&options.recipe()?));
-    if let Some(warning) = picture(&options.file, &mut decoder, &mut image)? {
+    if let Some(warning) = picture(&options.file, &mut Vec::new(), &mut decoder, &mut image)? {
         write_stderr(&format!("m2t: {warning}"));
     }
 
@@ -84,6 +85,7 @@ pub fn serve_decoder() -> anyhow::Result<ExitCode> {
     let mut requests = Requests::default();
     let mut decoder = Decoder::default();
     let mut last_sets = Value::Null;
+    let mut bytes = Vec::new();
     let mut image = Image::default();
     answer(&json!({}), &[])?;
 
@@ -93,7 +95,12 @@ pub fn serve_decoder() -> anyhow::Result<ExitCode> {
             decoder = Decoder::new(DecodeRules::of(&recipe_of(&words)?));
             last_sets = sets;
         }
-        match picture(OsStr::from_bytes(path).as_ref(), &mut decoder, &mut image) {
+        match picture(
+            OsStr::from_bytes(path).as_ref(),
+            &mut bytes,
+            &mut decoder,
+            &mut image,
+        ) {
             Ok(warning) => answer(
                 &json!({"size": [image.width, image.height], "warning": warning}),
                 &image.pixels,
@@ -104,11 +111,18 @@ pub fn serve_decoder() -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Decodes a file into `image`, and returns any warning.
-fn picture(path: &Path, decoder: &mut Decoder, image: &mut Image) -> Result<Option<String>, UsageError> {
+/// Reads a file into `bytes`, decodes it into `image`, and returns any warning.
+fn picture(
+    path: &Path,
+    bytes: &mut Vec<u8>,
+    decoder: &mut Decoder,
+    image: &mut Image,
+) -> Result<Option<String>, UsageError> {
     let file = path.display();
-    let bytes = std::fs::read(path).map_err(|error| usage!("cannot read {file}: {error}"))?;
-    let decoded = decoder.decode(&bytes, image);
+    bytes.clear();
+    let read = File::open(path).and_then(|mut opened| opened.read_to_end(bytes));
+    read.map_err(|error| usage!("cannot read {file}: {error}"))?;
+    let decoded = decoder.decode(bytes, image);
     decoded.map_err(|error| usage!("cannot decode {file}: {}", error_chain(&error)))?;
 
     let values = decoder.traits().values;

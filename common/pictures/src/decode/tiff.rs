@@ -53,7 +53,7 @@ pub(super) fn read(bytes: &[u8], bands: Bands, image: &mut Image) -> Result<Stor
 
     Ok(Stored {
         raster: if channels.is_empty() {
-            raster(page)?
+            raster(page, std::mem::take(&mut image.pixels))?
         } else {
             stack(channels)?
         },
@@ -139,7 +139,7 @@ fn stack(pages: Vec<Page<'_>>) -> Result<Raster, DecodeError> {
 
     let mut bytes = vec![0; pages[0].width as usize * pages[0].height as usize * format.size()];
     for (channel, page) in pages.into_iter().enumerate() {
-        let plane = raster(page)?.bytes;
+        let plane = raster(page, Vec::new())?.bytes;
         for (pixel, value) in bytes
             .chunks_exact_mut(format.size())
             .zip(plane.chunks_exact(value_size))
@@ -155,7 +155,8 @@ fn pages(bytes: &[u8]) -> impl Iterator<Item = Directory<'_>> {
     all.filter(|fields| fields.number(SUBFILE_TYPE).unwrap_or(0) & NOT_A_PAGE == 0)
 }
 
-fn raster(page: Page<'_>) -> Result<Raster, DecodeError> {
+/// Reuses the memory of `bytes`, if that is not much too large.
+fn raster(page: Page<'_>, mut bytes: Vec<u8>) -> Result<Raster, DecodeError> {
     let width = page.width as usize;
     let height = page.height as usize;
     let chunk_width = page.chunk_width as usize;
@@ -165,7 +166,14 @@ fn raster(page: Page<'_>) -> Result<Raster, DecodeError> {
     let value_size = page.format.value_type.size();
     let pixel_size = page.format.size();
 
-    let mut bytes = vec![0; width * height * pixel_size];
+    let size = width * height * pixel_size;
+    if !(size..=2 * size).contains(&bytes.capacity()) {
+        bytes = Vec::new();
+    }
+    bytes.resize(size, 0);
+
+    let has_whole_values = page.bits as usize == 8 * value_size && page.predictor != Predictor::Float;
+    let is_in_place = chunk_width == width && page.n_planes == 1 && has_whole_values;
     let mut inflater = Inflater::default();
     let mut chunk = Vec::new();
     let mut values = Vec::new();
@@ -173,7 +181,17 @@ fn raster(page: Page<'_>) -> Result<Raster, DecodeError> {
         let left = number % n_across * chunk_width;
         let top = number / n_across % n_down * chunk_height;
         let plane = number / (n_across * n_down);
-        chunk.resize(chunk_height.min(height - top) * page.row_size(), 0);
+        let chunk_size = chunk_height.min(height - top) * page.row_size();
+        if is_in_place {
+            let rows = &mut bytes[top * page.row_size()..][..chunk_size];
+            inflater.inflate(&page, data?, rows)?;
+            for row in rows.chunks_exact_mut(page.row_size()) {
+                restore(&page, row, &mut values);
+            }
+            continue;
+        }
+
+        chunk.resize(chunk_size, 0);
         inflater.inflate(&page, data?, &mut chunk)?;
 
         for (y, row) in (top..).zip(chunk.chunks_exact_mut(page.row_size())) {
