@@ -1,8 +1,7 @@
 //! `m2t data decode`: writes the picture that training makes of a file.
 
 use std::ffi::OsStr;
-use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -119,9 +118,8 @@ fn picture(
     image: &mut Image,
 ) -> Result<Option<String>, UsageError> {
     let file = path.display();
-    bytes.clear();
-    let read = File::open(path).and_then(|mut opened| opened.read_to_end(bytes));
-    read.map_err(|error| usage!("cannot read {file}: {error}"))?;
+    let read = m2t_data::read_image_file(path, std::mem::take(bytes));
+    *bytes = read.map_err(|error| usage!("cannot read {file}: {error}"))?;
     let decoded = decoder.decode(bytes, image);
     decoded.map_err(|error| usage!("cannot decode {file}: {}", error_chain(&error)))?;
 

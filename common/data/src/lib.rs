@@ -81,6 +81,7 @@ mod fixtures;
 pub use base::cache::Cache;
 pub use base::error::IndexError;
 pub use base::file_names;
+pub use base::limits::read_image_file;
 pub use base::shared_listings::SharedListings;
 pub use index::versions::{Versions, VersionsError};
 pub use index::{

@@ -56,3 +56,9 @@ pub(crate) fn read_table(path: &Path) -> Result<Vec<u8>, IndexError> {
         _ => IndexError::unreadable(path)(error),
     })
 }
+
+/// Reads an image that is in no data set, into the memory of `reused`.
+pub fn read_image_file(path: &std::path::Path, mut reused: Vec<u8>) -> std::io::Result<Vec<u8>> {
+    reused.clear();
+    m2t_system::read_rest_at_most(&std::fs::File::open(path)?, reused, MAX_LOOSE_IMAGE)
+}

@@ -116,7 +116,7 @@ impl GivenImage {
         if self.layout.is_some() {
             return Ok(part.into());
         }
-        let read = std::fs::read(OsStr::from_bytes(part));
+        let read = m2t_data::read_image_file(OsStr::from_bytes(part).as_ref(), Vec::new());
         read.map(Cow::from)
             .map_err(|error| format!("cannot read {}: {error}", self.name))
     }
