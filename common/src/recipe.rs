@@ -226,6 +226,8 @@ pub struct Training {
     pub views: ViewKinds,
     /// The probability that the student drops a residual branch of its last block.
     pub drop_path: f64,
+    /// The share of a view's patches that a ViT student drops, at the start and at the end of the run.
+    pub drop_tokens: [f64; 2],
     /// Type of parameters and activations.
     pub dtype: Dtype,
     /// The factor on the loss of a float16 run's first step.
@@ -305,6 +307,15 @@ impl Training {
     /// Returns b = B / world, the images of a rank in a step. It is also the size of a BatchNorm group.
     pub fn batch_per_rank(&self) -> u32 {
         self.batch.checked_div(self.world).unwrap_or(0)
+    }
+
+    pub fn drops_tokens(&self) -> bool {
+        self.drop_tokens.iter().any(|rate| *rate > 0.0)
+    }
+
+    /// Whether the student drops tokens or branches, so that the shapes of its passes vary.
+    pub fn drops_anything(&self) -> bool {
+        self.drops_tokens() || self.drop_path > 0.0
     }
 }
 

@@ -142,7 +142,7 @@ fn every_family_trains_with_all_kinds_of_views() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();
     let networks = [
-        "--set arch=vit_tiny --set drop_path=0.1",
+        "--set arch=vit_tiny --set drop_path=0.1 --set drop_tokens=[0.5,0]",
         "--set arch=mobilenet_v3_small",
         "--set arch=convnext_atto",
     ];

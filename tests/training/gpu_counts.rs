@@ -273,6 +273,7 @@ fn deterministic_runs_pass_in_the_strict_mode_of_pytorch() {
         train(&format!("{SMALL} --set loss=infonce_student --set optimizer=muon --set augment_on=device --set dtype=float16")),
         train("--set arch=mobilenet_v3_small --set hidden_dim=32 --set dtype=bfloat16 --distill outputs/run/checkpoints/step-000000001"),
         gpus.evaluate(&gpus.output("run"), usual),
+        train("--set arch=vit_tiny --set pixels=32 --set hidden_dim=32 --set dtype=bfloat16 --set drop_path=0.5 --set drop_tokens=[0.5,0]"),
     ]) {
         assert!(gpus.count(&mut command).kernels > 0);
         let _ = std::fs::remove_dir_all(gpus.output("other"));

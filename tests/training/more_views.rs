@@ -11,6 +11,7 @@ use crate::{course, elastic};
 
 const RESNET: &str = "arch = \"resnet18\"\nchannels = 8\n";
 const CONVNEXT: &str = "arch = \"convnext_atto\"\ndrop_path = 0.5\nprojector_layers = 3\n";
+const VIT: &str = "arch = \"vit_tiny\"\ndrop_path = 0.5\ndrop_tokens = [0.8, 0.2]\n";
 
 /// Ends in the table `[run]`.
 fn experiment(keys: &str) -> String {
@@ -26,6 +27,7 @@ fn three_devices_with_a_killed_machine_end_with_the_bits_of_one() {
     for keys in Variants::asked_for().one_of([
         RESNET.to_owned(),
         format!("{RESNET}loss = \"infonce_student\"\naugment_on = \"device\""),
+        format!("{VIT}loss = \"infonce_student\""),
     ]) {
         let experiment = experiment(&format!("{keys}\nsteps = 12")) + "verify_every = 2\n";
         assert_failure_changes_no_bit(&machine, experiment);
@@ -69,16 +71,19 @@ fn elastic_slices_with_stochastic_depth_replay_in_one_process() {
 #[test]
 fn gpus_agree_with_the_cpu_in_float64_and_blame_nobody() {
     let machine = Machine::new();
-    let keys = format!("{RESNET}steps = 2\ndtype = \"float64\"\nweight_decay = 0.1\naugment_on = \"device\"");
-    let experiment = experiment(&keys) + "verify_every = 1\n";
-    let [cpu, gpus] = ["cpu:1", "gpu:2"].map(|devices| machine.finished(2, &experiment, devices));
+    for network in Variants::asked_for().one_of([RESNET, VIT]) {
+        let keys =
+            format!("{network}steps = 2\ndtype = \"float64\"\nweight_decay = 0.1\naugment_on = \"device\"");
+        let experiment = experiment(&keys) + "verify_every = 1\n";
+        let [cpu, gpus] = ["cpu:1", "gpu:2"].map(|devices| machine.finished(2, &experiment, devices));
 
-    assert_verified(&gpus.output());
-    assert_eq!(gpus.metrics().len(), 2);
-    for (ours, theirs) in cpu.metrics().iter().zip(gpus.metrics()) {
-        for key in ["loss", "gradient_norm"] {
-            let error = theirs[key].as_f64().unwrap() / ours[key].as_f64().unwrap() - 1.0;
-            assert!(error.abs() < 1e-9, "{key}: {error:e}");
+        assert_verified(&gpus.output());
+        assert_eq!(gpus.metrics().len(), 2);
+        for (ours, theirs) in cpu.metrics().iter().zip(gpus.metrics()) {
+            for key in ["loss", "gradient_norm"] {
+                let error = theirs[key].as_f64().unwrap() / ours[key].as_f64().unwrap() - 1.0;
+                assert!(error.abs() < 1e-9, "{key}: {error:e}");
+            }
         }
     }
 }
@@ -93,7 +98,10 @@ fn a_step_waits_once_and_needs_no_more_memory_than_estimated() {
     for (sets, most_percent) in Variants::asked_for().one_of([
         ("arch=resnet18 hidden_dim=8192", 150),
         ("arch=resnet18 loss=infonce_student", 150),
-        ("arch=vit_tiny drop_path=0.1 hidden_dim=8192", 170),
+        (
+            "arch=vit_tiny drop_path=0.2 drop_tokens=[0.02,0.02] hidden_dim=8192",
+            170,
+        ),
     ]) {
         let sets = format!(
             "{sets} views.small=2 views.cutout=1 world=1 batch=32 run.verify_every=0 run.online_probe=false"

@@ -147,7 +147,7 @@ pub enum Op {
         epsilon: f64,
     },
 
-    /// Resizes a square grid, [1, C, H, W]. Only m2t's own graphs have this operator and the next two.
+    /// Resizes a square grid, [1, C, H, W]. Only m2t's own graphs have this operator and the next three.
     #[serde(skip)]
     Resize {
         side: i64,
@@ -159,6 +159,11 @@ pub enum Op {
     /// A second use of a norm's output. That norm then adds both gradients in its own backward pass.
     #[serde(skip)]
     Fork,
+    /// Takes from [B, patches, C] or [1, patches, C] the patches that each image keeps in this pass, and gives [B, n, C].
+    #[serde(skip)]
+    KeptPatches {
+        n: i64,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]

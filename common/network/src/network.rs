@@ -133,6 +133,15 @@ impl Network {
         graph
     }
 
+    /// Like [`Self::graph`], for a ViT that sees only so many patches of each image.
+    pub fn graph_of_patches(&self, pixels: u32, n_kept: i64) -> Graph {
+        let graph = match self.named() {
+            Some(NamedNetwork::Vit(vit)) => vit.build_of_patches(pixels, n_kept).finish().ok(),
+            _ => None,
+        };
+        graph.expect("recipes let only a ViT drop tokens")
+    }
+
     /// Returns none for a module without a feature map. The size must be admitted.
     pub fn map_shapes(&self, pixels: u32) -> Vec<MapShape> {
         self.graph_with_map(pixels)

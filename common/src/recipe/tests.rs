@@ -142,8 +142,21 @@ fn a_file_with_only_a_base_is_that_preset() {
 }
 
 #[test]
-fn the_defaults_have_at_most_120_keys() {
+fn the_defaults_have_at_most_121_keys() {
     let recipe = meant("", &[]).unwrap();
-    assert!(recipe.keys().len() <= 120, "{}", recipe.keys().len());
+    assert!(recipe.keys().len() <= 121, "{}", recipe.keys().len());
     assert_eq!(recipe.run.replaced_limit, REPLACED_LIMIT);
+}
+
+#[test]
+fn the_work_of_an_image_counts_dropped_tokens_and_muon() {
+    let work = |keys: &str| {
+        let toml = format!("arch = 'vit_tiny'\nloss = 'infonce_student'\n{keys}");
+        meant(&toml, &[]).unwrap().work()
+    };
+    assert!((work("drop_tokens = [0.75, 0.25]") / work("") - 0.5).abs() < 1e-12);
+
+    let [small, large] =
+        [64, 128].map(|batch| work(&format!("optimizer = 'muon'\nbatch = {batch}")) - work(""));
+    assert!(large > 0.0 && (small / large - 2.0).abs() < 1e-9);
 }

@@ -24,7 +24,7 @@ fn bounds(key: &str) -> Option<[f64; 2]> {
         "views.small" | "views.cutout" => [0.0, ViewKinds::MOST_OF_A_KIND as f64],
         "views.small_crop_area" | "views.cutout_crop_area" | "views.hole_area" => [1e-3, 1.0],
         "projector_layers" => [2.0, 3.0],
-        "drop_path" => [0.0, 0.9],
+        "drop_path" | "drop_tokens" => [0.0, 0.9],
         "adam_beta2" => [0.0, 0.999_999],
         "backbone.width" | "backbone.n_tensors" | "backbone.longest_name" => [1.0, 1e5],
         "backbone.n_parameters" | "backbone.n_channels" | "backbone.n_bytes" => [0.0, 1e11],

@@ -8,7 +8,7 @@ use std::ops::Range;
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
-use super::{Augment, Method, Model, OptimizerKind, Recipe, presets, state_size};
+use super::{Augment, Method, Model, OptimizerKind, Recipe, Training, presets, state_size};
 
 /// The time of Muon for a weight in a step, in the units of [`Model::work`] in float32.
 const MUON_WORK_PER_WEIGHT: f64 = 1000.0;
@@ -110,22 +110,6 @@ impl ViewKinds {
         views
     }
 
-    /// Returns the [`Model::work`] of training on one image, if `frozen_share` of the encoder has no backward pass. A view passes
-    /// thrice through the student, and a large one also through a momentum teacher.
-    pub fn work(&self, model: &Model, method: Method, pixels: u32, frozen_share: f64) -> f64 {
-        let of_group = |group: ViewGroup| {
-            let is_target = group.kind == ViewKind::Large && method.has_momentum_teacher();
-            let n_passes = 3.0 + f64::from(is_target) - 2.0 * frozen_share;
-            let n_views = if method == Method::Distillation {
-                1
-            } else {
-                group.numbers.len()
-            };
-            n_views as f64 * n_passes * model.work(group.pixels)
-        };
-        self.groups(pixels).into_iter().map(of_group).sum()
-    }
-
     /// Returns the `bytes` of those views of an image that wait for one backward pass, given the size of each.
     pub fn at_once(&self, method: Method, pixels: u32, bytes: impl Fn(u32) -> f64) -> f64 {
         let groups = self.groups(pixels).into_iter();
@@ -172,13 +156,11 @@ impl Recipe {
         training.views.each(&first)
     }
 
-    /// Returns the [`ViewKinds::work`], and an image's share of Muon's.
+    /// Returns the mean [`Model::work`] of training on one image, with its share of Muon's.
     pub fn work(&self) -> f64 {
         let training = &self.training;
         let frozen_share = training.warm_start.frozen_share;
-        let of_views = training
-            .views
-            .work(&self.model, self.method(), training.pixels, frozen_share);
+        let of_views = work_of_views(&self.model, self.method(), training);
         if training.optimizer != OptimizerKind::Muon || training.linear.is_some() {
             return of_views;
         }
@@ -208,4 +190,27 @@ impl Recipe {
     pub fn view_groups(&self) -> Vec<ViewGroup> {
         self.training.views.groups(self.training.pixels)
     }
+}
+
+/// A view passes thrice through the student, apart from its dropped tokens and the backward pass of frozen layers. A large one also
+/// passes through a momentum teacher.
+fn work_of_views(model: &Model, method: Method, training: &Training) -> f64 {
+    let [first, last] = training.drop_tokens;
+    let of_student = (3.0 - 2.0 * training.warm_start.frozen_share) * (1.0 - first.midpoint(last));
+
+    let of_group = |group: ViewGroup| {
+        let is_target = group.kind == ViewKind::Large && method.has_momentum_teacher();
+        let n_views = if method == Method::Distillation {
+            1
+        } else {
+            group.numbers.len()
+        };
+        n_views as f64 * (of_student + f64::from(is_target)) * model.work(group.pixels)
+    };
+    training
+        .views
+        .groups(training.pixels)
+        .into_iter()
+        .map(of_group)
+        .sum()
 }

@@ -220,6 +220,19 @@ impl Recipe {
             check.refuse("stem", &["arch"], problem)
         } else if training.drop_path > 0.0 && (self.model.has_batch_norm() || self.model.module().is_some()) {
             check.refuse("drop_path", &["arch"], "needs a ViT or a ConvNeXt; set it to 0")
+        } else if training.drops_tokens() && !self.model.is_vit() {
+            let problem = "needs a built-in or pretrained ViT, because other networks and modules take all pixels; leave out the key";
+            check.refuse("drop_tokens", &["arch"], problem)
+        } else if training.drops_tokens() && training.linear.is_some() {
+            check.refuse(
+                "drop_tokens",
+                &[],
+                "needs a student, which a linear evaluation lacks; leave out the key",
+            )
+        } else if training.drops_tokens() && self.has_patch_loss() {
+            let problem =
+                "does not work with a loss on patches; leave out the key, or set distill.patch_share = 0";
+            check.refuse("drop_tokens", &["distill.patch_share"], problem)
         } else {
             Ok(())
         }

@@ -22,7 +22,7 @@ use m2t_weights::state_spec::{StateSpec, heads_of};
 use tch::Tensor;
 use tch::kind::Element;
 
-use encoder::GraphEncoder;
+use encoder::{Dropped, GraphEncoder};
 use product::operand;
 
 pub use norm::Normalise;
@@ -104,16 +104,16 @@ impl Networks {
         self.encoder.forward(images, weights, norm)
     }
 
-    /// Like [`Self::features`], with the `factors` [B, branches] of stochastic depth.
+    /// Like [`Self::features`], without what is `dropped`.
     pub fn features_dropping(
         &self,
         images: &Tensor,
-        factors: Option<&Tensor>,
+        dropped: &Dropped,
         weights: &[Tensor],
         norm: &mut impl Normalise,
     ) -> Tensor {
         self.encoder
-            .encode_dropping(images, factors, weights, norm)
+            .encode_dropping(images, dropped, weights, norm)
             .features
     }
 }
@@ -309,8 +309,6 @@ mod tests {
     /// A factor on a branch equals that factor on the branch's last linear layer.
     #[test]
     fn stochastic_depth_scales_each_residual_branch_of_each_image() {
-        use m2t_common::recipe::CpuKernels;
-
         for (arch, last_layers, n_branches) in [
             (Arch::VitTiny, &["output.dense.", "fc2."][..], 24),
             (Arch::ConvnextAtto, &["fc2.", "pwconv2."], 12),
@@ -322,7 +320,14 @@ mod tests {
             let graph = network.graph(32);
             assert_eq!(graph.residual_branches().len(), n_branches, "{arch}");
 
+            // Branches are kept by both images, by either, and by none.
             let factors = Tensor::rand([2, n_branches as i64], tch::kind::DOUBLE_CPU) * 2.0;
+            let _ = factors.get(0).slice(0, 1, None, 2).zero_();
+            let _ = factors.get(1).slice(0, 2, None, 3).zero_();
+            let dropped = Dropped {
+                factors: Some(factors.copy()),
+                kept_patches: None,
+            };
             let mut scaled = Vec::from_iter(weights.iter().map(Tensor::copy));
             let names = graph.nodes.iter().filter_map(|node| node.tensor_name());
             let names = names.filter(|name| last_layers.iter().any(|layer| name.contains(layer)));
@@ -339,7 +344,7 @@ mod tests {
             for kernels in [CpuKernels::Libtorch, CpuKernels::M2t2] {
                 let encoder = GraphEncoder::new(Arc::clone(&network), kernels);
                 let found = encoder
-                    .encode_dropping(&images, Some(&factors), &weights, &mut norm)
+                    .encode_dropping(&images, &dropped, &weights, &mut norm)
                     .features;
                 let expected = encoder.forward(&images, &scaled, &mut norm);
                 let is_equal =
@@ -347,6 +352,62 @@ mod tests {
                 assert_eq!(is_equal, [false, true], "{arch} {kernels:?}");
             }
         }
+    }
+
+    #[test]
+    fn kept_patches_keep_their_positions_and_dropped_ones_have_no_effect() {
+        let learnt = Network::built_in(&model(Arch::VitTiny)).unwrap();
+        let mut settings = serde_json::json!(learnt.named());
+        settings["vit"]["config"]["model_type"] = "dinov3_vit".into();
+        settings["vit"]["n_registers"] = 2.into();
+        let rotary = Network::from_named(&serde_json::from_value(settings).unwrap()).unwrap();
+
+        for (network, kernels) in [(learnt, CpuKernels::Libtorch), (rotary, CpuKernels::M2t2)] {
+            let layout = &network.layout;
+            let flat = initial::parameters(layout, 0, tch::kind::DOUBLE_CPU);
+            let weights = Vec::from_iter(layout.parameters.iter().map(|own| view_of_parameter(&flat, own)));
+            let statistics = norm::Statistics::new(layout, layout.prefix(), tch::kind::DOUBLE_CPU);
+            let encoder = GraphEncoder::new(Arc::clone(&network), kernels);
+
+            let factors = Tensor::ones([2, 24], tch::kind::DOUBLE_CPU);
+            let _ = factors.get(0).slice(0, 2, None, 4).zero_();
+            let features = |images: &Tensor, kept: Option<&[i64]>| {
+                let dropped = Dropped {
+                    kept_patches: kept.map(|kept| Tensor::from_slice(kept).view([2, -1])),
+                    factors: Some(factors.copy()),
+                };
+                let mut norm = norm::FrozenNorm {
+                    statistics: &statistics,
+                };
+                encoder
+                    .encode_dropping(images, &dropped, &weights, &mut norm)
+                    .features
+            };
+
+            let images = Tensor::randn([2, 3, 35, 35], tch::kind::DOUBLE_CPU);
+            let shuffled = features(&images, Some(&[2, 0, 3, 1, 1, 3, 0, 2]));
+            assert!(shuffled.allclose(&features(&images, None), 0.0, 1e-10, false));
+
+            // Only the second image keeps patch 1.
+            let changed = images.copy();
+            let _ = changed.narrow(2, 0, 16).narrow(3, 16, 16).zero_();
+            let [before, after] = [&images, &changed].map(|images| features(images, Some(&[2, 0, 1, 3])));
+            assert_eq!(
+                [0, 1].map(|image| before.get(image).equal(&after.get(image))),
+                [true, false]
+            );
+        }
+    }
+
+    #[test]
+    fn dropped_patches_cost_no_arithmetic() {
+        use m2t_common::network::graph::cost::multiply_adds;
+
+        let network = Network::built_in(&model(Arch::VitTiny)).unwrap();
+        assert_eq!(
+            multiply_adds(&network.graph_of_patches(64, 4)),
+            multiply_adds(&network.graph(32))
+        );
     }
 
     #[test]

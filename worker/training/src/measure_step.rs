@@ -181,7 +181,7 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
     let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group);
     trainer.classes = vec![vec![1.0; recipe.training.batch_per_rank() as usize]];
     let mut inputs = generated_views(&recipe, rank, hardware.device());
-    if recipe.has_patch_loss() || recipe.training.drop_path > 0.0 {
+    if recipe.has_patch_loss() || recipe.training.drops_anything() {
         inputs = objective.generated_inputs(&recipe, hardware.device());
     }
     let batch = [inputs];

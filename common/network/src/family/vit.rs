@@ -121,7 +121,7 @@ impl Family for Vit {
     }
 
     fn build(&self, pixels: u32) -> Builder {
-        graph::build(self, pixels)
+        graph::build(self, pixels, None)
     }
 
     fn build_with_map(&self, pixels: u32) -> Builder {
@@ -217,6 +217,10 @@ impl Vit {
             hidden_widths: vec![4 * width; depth.into()],
             absent: LAYER_SCALES.map(str::to_owned).into(),
         }))
+    }
+
+    pub(crate) fn build_of_patches(&self, pixels: u32, n_kept: i64) -> Builder {
+        graph::build(self, pixels, Some(n_kept))
     }
 
     /// Returns the side of the grid of positions in an export for this size, unless that is the learnt one.

@@ -157,6 +157,7 @@ fn output(op: &Op, inputs: &[&[i64]]) -> Option<Shape> {
         }
         (Op::MaxPool(pool) | Op::AvgPool(pool), [x]) => pooled(x, *pool),
         (Op::GlobalPool, [[n, channels, _, _]]) => Some(vec![*n, *channels, 1, 1]),
+        (Op::KeptPatches { n }, [[-1 | 1, _, width]]) => Some(vec![-1, *n, *width]),
         (Op::Resize { side, .. }, [[1, channels, _, _]]) => Some(vec![1, *channels, *side, *side]),
 
         (Op::BatchNorm { epsilon, .. }, [[(..0), channels] | [(..0), channels, _, _], affine @ ..]) => {

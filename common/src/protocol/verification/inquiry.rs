@@ -30,7 +30,7 @@ pub struct Testimony {
     pub device: DeviceId,
     /// Equal on devices that agreed in their trial steps.
     pub arithmetic: i64,
-    /// Differs between models of hardware if the slice has another size than the trial step. Libraries choose their
+    /// Differs between models of hardware if the slice has other shapes than the trial step. Libraries choose their
     /// algorithms by the shape, so two models that agree at one size may round differently at another.
     pub model: i64,
     /// Whether its trial step now gives another result than it did.

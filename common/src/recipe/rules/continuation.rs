@@ -10,7 +10,7 @@ use crate::recipe::draft::Draft;
 
 const REASON: &str = "as in the earlier run";
 /// The keys of the method.
-const KEPT: [&str; 20] = [
+const KEPT: [&str; 21] = [
     "pixels",
     "loss",
     "temperature",
@@ -30,6 +30,7 @@ const KEPT: [&str; 20] = [
     "frozen_share",
     "augment_on",
     "drop_path",
+    "drop_tokens",
     "adam_beta2",
 ];
 /// Those of them that were chosen for the optimizer. Like the rate, they could ruin a run with another one.

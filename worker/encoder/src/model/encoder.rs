@@ -3,6 +3,7 @@
 //! All shapes were checked, so no operator fails here. BatchNorm layers go through [`Normalise`], which lets one graph serve student,
 //! teacher and evaluation.
 
+mod branches;
 mod operators;
 mod plan;
 
@@ -29,8 +30,7 @@ pub struct GraphEncoder {
     kernels: CpuKernels,
     is_batch_invariant: bool,
     computes_map: bool,
-    /// By image size.
-    plans: Mutex<HashMap<(u32, Device), Arc<Plan>>>,
+    plans: Mutex<HashMap<PlanKey, Arc<Plan>>>,
     /// Frozen tensors, constants and indices are uploaded once.
     constants: Mutex<HashMap<ConstantKey, Tensor>>,
 }
@@ -43,11 +43,26 @@ pub struct Encoded {
     pub map: Vec<Tensor>,
 }
 
+/// What a student leaves out in a pass.
+#[derive(Debug, Default)]
+pub struct Dropped {
+    /// The patches that a ViT sees of each image, [B, n], numbered row by row. They are on the device.
+    pub kept_patches: Option<Tensor>,
+    /// The factors on the [`Graph::residual_branches`] of each image, [B, branches]. They are on the host.
+    pub factors: Option<Tensor>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct PlanKey {
+    pixels: u32,
+    n_kept_patches: Option<i64>,
+    device: Device,
+}
+
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct ConstantKey {
-    pixels: u32,
+    plan: PlanKey,
     node: usize,
-    device: Device,
     kind: Kind,
 }
 
@@ -96,20 +111,25 @@ impl GraphEncoder {
     }
 
     pub fn encode(&self, images: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Encoded {
-        self.encode_dropping(images, None, weights, norm)
+        self.encode_dropping(images, &Dropped::default(), weights, norm)
     }
 
-    /// Multiplies the [`Graph::residual_branches`] of each image by its `factors`, [B, branches].
+    /// An encoder with a map needs all patches.
     pub fn encode_dropping(
         &self,
         images: &Tensor,
-        factors: Option<&Tensor>,
+        dropped: &Dropped,
         weights: &[Tensor],
         norm: &mut impl Normalise,
     ) -> Encoded {
         let size = images.size();
         let kernels = kernels_on(images.device(), self.kernels);
-        let plan = self.plan(size[2] as u32, images.device());
+        let key = PlanKey {
+            pixels: size[2] as u32,
+            n_kept_patches: dropped.kept_patches.as_ref().map(|kept| kept.size()[1]),
+            device: images.device(),
+        };
+        let plan = self.plan(key);
         let graph = &plan.graph;
         let map = graph.map.iter().filter(|_| self.computes_map);
         if size[0] == 0 {
@@ -120,11 +140,13 @@ impl GraphEncoder {
             };
         }
 
-        let arithmetic = Arithmetic::new(images, kernels);
+        let of_all = Arithmetic::new(images, kernels);
         let _first = progress::first_time(images.device(), ("encoder", size, images.kind()));
         let mut values = Vec::from_iter(graph.nodes.iter().map(|_| None));
-        let dropping = factors.map(|all| graph.residual_branches().into_iter().zip(all.unbind(1)));
-        let mut dropping = dropping.into_iter().flatten().peekable();
+        let branches = dropped
+            .factors
+            .as_ref()
+            .map(|factors| plan.branches.dropped(graph, factors, images));
 
         for step in &plan.steps {
             let op = &graph.nodes[step.node].op;
@@ -139,17 +161,25 @@ impl GraphEncoder {
                 values[node] = None;
             }
 
-            if let Some(((_, place), factors)) = dropping.next_if(|((sum, _), _)| *sum == step.node) {
-                let mut shape = vec![1; inputs[place].dim()];
-                shape[0] = -1;
-                inputs[place] = &inputs[place] * factors.reshape(shape);
+            let mut arithmetic = of_all;
+            if let Some(branches) = &branches {
+                if let Some(sum) = branches.sum(step.node, &inputs) {
+                    values[step.node] = Some(sum);
+                    continue;
+                }
+                arithmetic.n_images = branches
+                    .enter(step.node, &step.inputs, &mut inputs)
+                    .unwrap_or(of_all.n_images);
             }
 
             values[step.node] = Some(match &step.action {
                 Action::Images => images.shallow_clone(),
                 Action::Parameter(id) => arithmetic.compute(op, &weights[id.0..=id.0]),
                 Action::Compute => {
-                    inputs.extend(self.constant(graph, step.node, images.device(), arithmetic.wide));
+                    inputs.extend(match op {
+                        Op::KeptPatches { .. } => dropped.kept_patches.as_ref().map(Tensor::shallow_clone),
+                        _ => self.constant(graph, step.node, key, arithmetic.wide),
+                    });
                     if self.is_batch_invariant {
                         arithmetic.compute_by_image(op, &inputs)
                     } else {
@@ -187,24 +217,19 @@ impl GraphEncoder {
         }
     }
 
-    fn plan(&self, pixels: u32, device: Device) -> Arc<Plan> {
-        let graph = if self.computes_map {
-            Network::graph_with_map
-        } else {
-            Network::graph
+    fn plan(&self, key: PlanKey) -> Arc<Plan> {
+        let graph = || match key.n_kept_patches {
+            Some(n) => self.network.graph_of_patches(key.pixels, n),
+            None if self.computes_map => self.network.graph_with_map(key.pixels),
+            None => self.network.graph(key.pixels),
         };
-        let make = || Arc::new(Plan::of(&self.network, graph(&self.network, pixels), device));
-        Arc::clone(self.plans.lock().entry((pixels, device)).or_insert_with(make))
+        let make = || Arc::new(Plan::of(&self.network, graph(), key.device));
+        Arc::clone(self.plans.lock().entry(key).or_insert_with(make))
     }
 
     /// Returns the operand that a node does not get from other nodes, if it has one.
-    fn constant(&self, graph: &Graph, node: usize, device: Device, kind: Kind) -> Option<Tensor> {
-        let key = ConstantKey {
-            pixels: graph.pixels,
-            node,
-            device,
-            kind,
-        };
+    fn constant(&self, graph: &Graph, node: usize, plan: PlanKey, kind: Kind) -> Option<Tensor> {
+        let key = ConstantKey { plan, node, kind };
         if let Some(known) = self.constants.lock().get(&key) {
             return Some(known.shallow_clone());
         }
@@ -220,7 +245,7 @@ impl GraphEncoder {
             Op::Take { indices, .. } => Tensor::from_slice(&signed(indices)),
             _ => return None,
         };
-        let constant = upload_tensor(&on_host, device);
+        let constant = upload_tensor(&on_host, plan.device);
         self.constants.lock().insert(key, constant.shallow_clone());
         Some(constant)
     }

@@ -3,7 +3,7 @@
 //! u(name, i) = top 24 bits of splitmix64 at index i of the stream that starts at fnv1a64(name) + seed,
 //! divided by 2²⁴, minus 0.5: exact in float32. A tensor = f32(shift) + f32(scale)·u, in float32, then
 //! widened; row-major. A case with `warm_start` also gives the encoder statistics by this formula; `warm_start.py` writes
-//! these cases, `more_views.py` those with further views, and `muon.py` that of Muon.
+//! these cases, `more_views.py` those with further views, `muon.py` that of Muon, and `dropping.py` that of a ViT.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -87,6 +87,10 @@ struct Settings {
     views: BTreeMap<String, serde_json::Number>,
     projector_layers: Option<u32>,
     adam_beta2: Option<f64>,
+    #[serde(default)]
+    drop_tokens: [f64; 2],
+    #[serde(default)]
+    drop_path: f64,
 }
 
 #[derive(Debug, Deserialize)]
@@ -140,7 +144,8 @@ impl Case {
     /// Whether a run of this case takes many seconds.
     pub(crate) fn is_large(&self) -> bool {
         let case = &self.case;
-        case.channels == published_channels() && (case.ranks > 2 || case.hidden_dim > 1024)
+        case.channels == published_channels()
+            && (case.ranks > 2 || case.hidden_dim > 1024 || case.arch == Arch::VitTiny)
     }
 
     pub(crate) fn steps(&self) -> usize {
@@ -158,6 +163,8 @@ impl Case {
             resolve(RecipeSource::Preset("8x_v100_100e"), &sets, None).expect("a preset resolves");
         recipe.model.projector_layers = case.projector_layers.unwrap_or(2);
         recipe.training.adam_beta2 = case.adam_beta2.unwrap_or(recipe.training.adam_beta2);
+        recipe.training.drop_tokens = case.drop_tokens;
+        recipe.training.drop_path = case.drop_path;
         recipe.model.arch = case.arch;
         recipe.model.channels = case.channels;
         recipe.model.stem = case.stem;
@@ -241,7 +248,16 @@ impl Case {
             )
             .to_kind(kind)
         };
-        (0..views.len()).map(view).collect()
+        let mut inputs = Vec::from_iter((0..views.len()).map(view));
+
+        // What the student of `dropping.py` keeps.
+        let drawn = |name: String, shape: &[i64]| formula(&name, self.case.seed, shape, 1.0, 0.0);
+        if self.case.arch == Arch::VitTiny {
+            inputs.push(drawn(format!("branches/{step}/{slice}"), &[2, batch, 24]).lt(0.125));
+            let keys = [0, 1].map(|view| drawn(format!("patches/{step}/{slice}/{view}"), &[batch, 9]));
+            inputs.extend(keys.map(|keys| keys.argsort(1, false)));
+        }
+        inputs
     }
 
     pub(crate) fn error_of_losses(&self, step: usize, committed: &Committed) -> f64 {

@@ -363,6 +363,9 @@ fn try_step(
     let mut recipe = recipe.clone();
     recipe.training.batch = recipe.training.world * n_images;
     recipe.training.warmup_epochs = 0;
+    // The step with the most tokens must fit.
+    let [first, last] = recipe.training.drop_tokens;
+    recipe.training.drop_tokens = [first.min(last); 2];
     recipe.training.linear = None;
     recipe.training.loss = recipe.training.loss.built_in();
 

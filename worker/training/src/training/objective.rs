@@ -6,6 +6,7 @@
 
 pub mod batch_statistics;
 pub mod distillation;
+mod dropping;
 pub mod function;
 pub mod linear_probe;
 mod loss;
@@ -66,7 +67,7 @@ pub trait Objective: Debug + Send {
     }
 
     /// Runs the forward and backward passes of a slice. The inputs are on the device, those in floating point
-    /// in the type of the activations. The model's student gets the gradients.
+    /// in the type of the activations. Only booleans stay on the host, where they decide what is computed. The model's student gets the gradients.
     fn forward_backward(
         &self,
         model: &StepModel<'_>,
@@ -140,6 +141,8 @@ pub struct StepModel<'a> {
     pub statistics: &'a StatisticsSet,
     pub step: Step,
     pub rates: Rates,
+    /// Of the schedule: 1 in the first step.
+    pub share_left: f64,
 }
 
 /// Results of one slice, except for the gradient.

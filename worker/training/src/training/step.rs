@@ -343,6 +343,7 @@ impl<'a> Trainer<'a> {
             statistics: pass.statistics,
             step: self.state.step,
             rates: at.at(self.state.step),
+            share_left: at.share_after(self.state.step),
         };
 
         let scale = pass.slice.weight() * self.loss_scale.map_or(1.0, |scale| scale.attempt.scale);
@@ -389,6 +390,10 @@ impl<'a> Trainer<'a> {
     }
 
     fn on_device(&self, input: &Tensor) -> Tensor {
+        if input.kind() == Kind::Bool {
+            return input.shallow_clone();
+        }
+
         let input = upload_tensor(input, self.state.device());
         if input.is_floating_point() {
             input.to_kind(self.activations)

@@ -258,8 +258,9 @@ impl TrainingLoop<'_> {
         let own = ByRow::from_iter(own.map(|fingerprint| (group.index(), fingerprint.clone())));
         let fingerprints = self.exchange(&own, group.size(), check)?;
         let state = hash_of_state(self.trainer.state());
-        let has_size_of_trial = slice.n_images() == self.context.config.recipe.training.batch_per_rank();
-        let model = if has_size_of_trial {
+        let training = &self.context.config.recipe.training;
+        let has_shapes_of_trial = slice.n_images() == training.batch_per_rank() && !training.drops_anything();
+        let model = if has_shapes_of_trial {
             0
         } else {
             hash_of_text(&self.model)

@@ -10,15 +10,19 @@ struct VitGraph<'a> {
     graph: Builder,
     /// Patches along a side.
     grid: i64,
+    /// Patches of an image, unless it has all.
+    n_kept: Option<i64>,
+    /// Class token and registers.
+    n_leading: i64,
     n_tokens: i64,
     head_width: i64,
-    /// Cosines and sines of the rotary positions, [T, D / heads].
+    /// Cosines and sines of the rotary positions: [T, D / heads], or [B, 1, T, D / heads] for kept patches.
     rotation: Option<[usize; 2]>,
 }
 
 /// Its last block computes only the class token.
-pub(super) fn build(vit: &Vit, pixels: u32) -> Builder {
-    let mut own = VitGraph::new(vit, pixels);
+pub(super) fn build(vit: &Vit, pixels: u32, n_kept: Option<i64>) -> Builder {
+    let mut own = VitGraph::new(vit, pixels, n_kept);
     let tokens = own.blocks(1);
 
     let class_token = own.graph.reshape(tokens, &[-1, vit.width()]);
@@ -27,13 +31,13 @@ pub(super) fn build(vit: &Vit, pixels: u32) -> Builder {
 }
 
 pub(super) fn build_with_map(vit: &Vit, pixels: u32) -> Builder {
-    let mut own = VitGraph::new(vit, pixels);
+    let mut own = VitGraph::new(vit, pixels, None);
     let tokens = own.blocks(own.n_tokens);
     let tokens = own.normalise("layernorm", tokens);
     own.graph.end_stage(
         tokens,
         MapLayout::Tokens {
-            skipped: (own.n_tokens - own.grid.pow(2)) as u32,
+            skipped: own.n_leading as u32,
         },
     );
 
@@ -43,20 +47,22 @@ pub(super) fn build_with_map(vit: &Vit, pixels: u32) -> Builder {
 }
 
 impl<'a> VitGraph<'a> {
-    fn new(vit: &'a Vit, pixels: u32) -> Self {
+    fn new(vit: &'a Vit, pixels: u32, n_kept: Option<i64>) -> Self {
+        let n_leading = 1 + i64::from(vit.n_registers);
         let grid = i64::from(pixels) / i64::from(vit.patch);
         let mut own = Self {
             vit,
             graph: Builder::new(pixels),
             grid,
-            n_tokens: 1 + i64::from(vit.n_registers) + grid * grid,
+            n_kept,
+            n_leading,
+            n_tokens: n_leading + n_kept.unwrap_or(grid * grid),
             head_width: vit.width() / i64::from(vit.config.n_heads()),
             rotation: None,
         };
         if let Some(base) = vit.config.rotary_base() {
             let angles = own.angles(base);
-            own.rotation =
-                Some([Unary::Cos, Unary::Sin].map(|function| own.graph.node(Op::Unary(function), &[angles])));
+            own.rotation = Some([Unary::Cos, Unary::Sin].map(|function| own.table(function, angles)));
         }
         own
     }
@@ -82,17 +88,24 @@ impl<'a> VitGraph<'a> {
     fn embed(&mut self) -> usize {
         let width = self.vit.width();
         let patch = i64::from(self.vit.patch);
-        let mut patches = self.layer(
-            PATCHES,
-            convolution(patch, 0, 1),
-            IMAGES,
-            &[width, 3, patch, patch],
-        );
+        let mut patches = match self.n_kept {
+            None => self.layer(
+                PATCHES,
+                convolution(patch, 0, 1),
+                IMAGES,
+                &[width, 3, patch, patch],
+            ),
+            Some(n) => self.embed_kept(n),
+        };
         let mut class_token = self
             .graph
             .tensor(CLASS_TOKEN, &[1, 1, width], Initial::Constant(0.0));
         if self.rotation.is_none() {
-            let [of_class, of_patches] = self.positions();
+            let [of_class, mut of_patches] = self.positions();
+            if let Some(n) = self.n_kept {
+                let rows = self.as_tokens(of_patches, 1);
+                of_patches = self.graph.node(Op::KeptPatches { n }, &[rows]);
+            }
             class_token = self.graph.add(class_token, of_class);
             patches = self.graph.add(patches, of_patches);
         }
@@ -114,9 +127,43 @@ impl<'a> VitGraph<'a> {
             ));
         }
 
-        let rows = graph.reshape(patches, &[-1, width, self.grid.pow(2)]);
-        parts.push(graph.permute(rows, &[0, 2, 1]));
-        graph.node(Op::Cat { dim: 1 }, &parts)
+        parts.push(match self.n_kept {
+            None => self.as_tokens(patches, -1),
+            Some(_) => patches,
+        });
+        self.graph.node(Op::Cat { dim: 1 }, &parts)
+    }
+
+    /// Turns [n, D, grid, grid] into [n, patches, D].
+    fn as_tokens(&mut self, map: usize, n: i64) -> usize {
+        let rows = self.graph.reshape(map, &[n, self.vit.width(), self.grid.pow(2)]);
+        self.graph.permute(rows, &[0, 2, 1])
+    }
+
+    /// Applies the convolution to the kept patches alone, as a linear layer. Returns [B, n, D].
+    fn embed_kept(&mut self, n: i64) -> usize {
+        let Self { grid, vit, .. } = *self;
+        let graph = &mut self.graph;
+        let patch = i64::from(vit.patch);
+        let n_values = 3 * patch * patch;
+
+        let mut x = graph.narrow(IMAGES, 2, 0, grid * patch);
+        x = graph.narrow(x, 3, 0, grid * patch);
+        x = graph.reshape(x, &[-1, 3, grid, patch, grid, patch]);
+        x = graph.permute(x, &[0, 2, 4, 3, 5, 1]);
+        x = graph.reshape(x, &[-1, grid * grid, n_values]);
+        x = graph.node(Op::KeptPatches { n }, &[x]);
+
+        let shape = [vit.width(), 3, patch, patch];
+        let mut weight = graph.tensor(&format!("{PATCHES}.weight"), &shape, Initial::Random);
+        weight = graph.permute(weight, &[0, 2, 3, 1]);
+        let mut inputs = vec![x, graph.reshape(weight, &[vit.width(), n_values])];
+
+        let bias = format!("{PATCHES}.bias");
+        if vit.has(&bias) {
+            inputs.push(graph.tensor(&bias, &shape[..1], Initial::Constant(0.0)));
+        }
+        graph.named(PATCHES, Op::Linear, &inputs)
     }
 
     /// Returns the position embedding of the class token, and those of the patches, [1, D, grid, grid].
@@ -155,7 +202,7 @@ impl<'a> VitGraph<'a> {
             .filter(|own| own.len() as i64 == n_frequencies)
             .unwrap_or_else(|| usual.collect());
 
-        let mut angles = vec![0.0; ((self.n_tokens - grid * grid) * self.head_width) as usize];
+        let mut angles = vec![0.0; (self.n_leading * self.head_width) as usize];
         for place in (0..grid * grid).flat_map(|patch| [patch / grid, patch % grid].repeat(2)) {
             // From -1 to 1 over the image.
             let centre = (2 * place + 1) as f64 / grid as f64 - 1.0;
@@ -165,8 +212,32 @@ impl<'a> VitGraph<'a> {
                     .map(|period| std::f64::consts::TAU * centre / period),
             );
         }
-        self.graph
-            .constant(vec![self.n_tokens as usize, self.head_width as usize], &angles)
+        let width = self.head_width as usize;
+        self.graph.constant(vec![angles.len() / width, width], &angles)
+    }
+
+    /// Returns one of [`Self::rotation`].
+    fn table(&mut self, function: Unary, angles: usize) -> usize {
+        let Self {
+            n_leading,
+            head_width,
+            ..
+        } = *self;
+        let graph = &mut self.graph;
+        let mut all = graph.node(Op::Unary(function), &[angles]);
+        let Some(n) = self.n_kept else { return all };
+
+        all = graph.reshape(all, &[1, n_leading + self.grid.pow(2), head_width]);
+        let leading = graph.narrow(all, 1, 0, n_leading);
+        let patches = graph.narrow(all, 1, n_leading, self.grid.pow(2));
+        let shape = vec![-1, n_leading, head_width];
+        let parts = [
+            graph.node(Op::Expand { shape }, &[leading]),
+            graph.node(Op::KeptPatches { n }, &[patches]),
+        ];
+
+        let joined = graph.node(Op::Cat { dim: 1 }, &parts);
+        graph.reshape(joined, &[-1, 1, self.n_tokens, head_width])
     }
 
     /// Returns the first `n_queries` tokens after a block's attention.
@@ -217,7 +288,8 @@ impl<'a> VitGraph<'a> {
         let Some(rotation) = self.rotation else {
             return x;
         };
-        let [cos, sin] = rotation.map(|table| self.first_tokens(table, 0, n));
+        let of_tokens = if self.n_kept.is_some() { 2 } else { 0 };
+        let [cos, sin] = rotation.map(|table| self.first_tokens(table, of_tokens, n));
 
         let graph = &mut self.graph;
         let half = self.head_width / 2;

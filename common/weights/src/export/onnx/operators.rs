@@ -69,6 +69,7 @@ impl Writer<'_> {
             Op::Images => self.images.to_owned(),
             Op::Tensor { ref name, .. } => self.tensor(name, &node.shape),
             Op::Fork => x.to_owned(),
+            Op::KeptPatches { .. } => unreachable!("an exported graph has all patches"),
 
             Op::Unary(function) => self.unary(function, x),
             Op::Binary(function) => self.binary(function, inputs),

@@ -17,7 +17,7 @@ use crate::model::product::{
 /// How one forward pass computes.
 #[derive(Clone, Copy)]
 pub(super) struct Arithmetic {
-    n_images: i64,
+    pub(super) n_images: i64,
     /// The type of products.
     narrow: Kind,
     /// float32, or float64.
@@ -80,6 +80,11 @@ impl Arithmetic {
                 step,
             } => x.slice(dim.into(), i64::from(start), i64::from(end), step.into()),
             Op::Take { dim, .. } => take(x, dim.into(), &inputs[1]),
+            // No patch is taken twice, so the gradient is deterministic.
+            Op::KeptPatches { .. } => {
+                let places = inputs[1].unsqueeze(2).expand([-1, -1, x.size()[2]], false);
+                x.expand([self.n_images, -1, -1], false).gather(1, &places, false)
+            }
             Op::Resize { side, method } => resize(&wide(0), side, method, &inputs[1]),
             Op::Cat { dim } => Tensor::cat(inputs, dim.into()),
             Op::Pad { ref widths } => {

@@ -9,10 +9,13 @@ use m2t_common::network::Network;
 use m2t_common::network::graph::{Binary, Graph, Op, Unary};
 use m2t_common::network::layout::{NormId, ParameterId};
 
+use super::branches::Branches;
+
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) graph: Graph,
     pub(super) steps: Vec<Step>,
+    pub(super) branches: Branches,
 }
 
 #[derive(Debug)]
@@ -144,7 +147,13 @@ impl Plan {
                 }
             }
         }
-        Self { graph, steps }
+
+        let branches = Branches::of(&graph, &planner.users);
+        Self {
+            graph,
+            steps,
+            branches,
+        }
     }
 }
 

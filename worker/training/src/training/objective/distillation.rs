@@ -16,6 +16,7 @@ use m2t_weights::state_spec::StateSpec;
 use tch::{Device, Tensor};
 
 use super::batch_statistics::StatisticsChanges;
+use super::dropping::Dropping;
 use super::loss::{distance, with_patches};
 use super::{Backward, Loading, Objective, SliceOutput, StepModel};
 use crate::training::slice_images::{SliceImages, generated_targets, generated_views};
@@ -24,6 +25,7 @@ use crate::training::slice_images::{SliceImages, generated_targets, generated_vi
 pub struct Distillation {
     network: Networks,
     fixed: LayoutPrefix,
+    dropping: Dropping,
     patch_share: f64,
     /// See [`Objective::n_patches`].
     n_patches: Option<i64>,
@@ -43,6 +45,7 @@ impl Distillation {
                 .map_or(0.0, |own| own.patch_share),
             n_patches: map.map(|parts| parts[0].side),
             fixed: network.with_fixed_statistics(recipe),
+            dropping: Dropping::new(recipe, network.encoder()),
             network,
         }
     }
@@ -57,9 +60,12 @@ impl Objective for Distillation {
         Loading::of_views(1)
     }
 
-    /// Returns the view [B, 3, H, W]. The training loop adds the targets: [B, z], followed in each row by those of any patches.
+    /// Returns the view [B, 3, H, W], and the draws of [`Dropping`]. The training loop adds the targets: [B, z], followed in each row by those
+    /// of any patches.
     fn inputs(&self, images: &SliceImages<'_>) -> Vec<Tensor> {
-        vec![images.view(0)]
+        let mut inputs = vec![images.view(0)];
+        inputs.extend(self.dropping.draws(images));
+        inputs
     }
 
     fn n_patches(&self) -> Option<i64> {
@@ -77,6 +83,8 @@ impl Objective for Distillation {
             );
             inputs[1] = Tensor::cat(&[&inputs[1], &patches.view([n_images, -1])], 1);
         }
+
+        inputs.splice(1..1, self.dropping.generated_draws(recipe));
         inputs
     }
 
@@ -93,18 +101,22 @@ impl Objective for Distillation {
             rest: BatchNorm { running: &running },
         };
 
+        let targets = &inputs[inputs.len() - 1];
         let (features, losses) = if self.n_patches.is_some() {
             let [features, projection, patches] =
                 self.network
                     .project_with_patches(&inputs[0], model.student, &mut norm);
-            let targets = inputs[1].tensor_split_indices([projection.size()[1]], 1);
+            let targets = targets.tensor_split_indices([projection.size()[1]], 1);
             let of_patches = distance(&patches, &targets[1].reshape_as(&patches));
             let losses = with_patches(distance(&projection, &targets[0]), of_patches, self.patch_share);
             (features, losses)
         } else {
-            let features = self.network.features(&inputs[0], model.student, &mut norm); // [B, d]
+            let dropped = self.dropping.of_views(inputs, 0..1, model.share_left);
+            let features = self
+                .network
+                .features_dropping(&inputs[0], &dropped, model.student, &mut norm); // [B, d]
             let projection = self.network.project_features(&features, model.student, &mut norm); // [B, z], unit length
-            (features, distance(&projection, &inputs[1]))
+            (features, distance(&projection, targets))
         };
 
         SliceOutput {

@@ -131,10 +131,13 @@ impl Objective for Momentum2Teacher {
                 &*discarded
             };
             let mut norm = self.partly_fixed(&model.statistics.student, BatchNorm { running });
-            let factors = self.views.factors(inputs, view..view + 1);
-            let features =
-                self.network
-                    .features_dropping(&inputs[view], factors.as_ref(), model.student, &mut norm);
+            let dropped = self
+                .views
+                .dropping
+                .of_views(inputs, view..view + 1, model.share_left);
+            let features = self
+                .network
+                .features_dropping(&inputs[view], &dropped, model.student, &mut norm);
             let projection = head::forward(self.network.heads.projector, &features, model.student, &mut norm);
             let prediction = head::forward(predictor, &projection, model.student, &mut norm); // [B, z]
             let outputs = ViewOutputs {

@@ -78,10 +78,13 @@ impl Objective for StudentContrast {
             // As one batch, the views of a kind read the weights once, and a small rank has more images for its statistics.
             let n = group.numbers.len() as i64;
             let views = Tensor::cat(&inputs[group.numbers.clone()], 0);
-            let factors = self.views.factors(inputs, group.numbers.clone());
+            let dropped = self
+                .views
+                .dropping
+                .of_views(inputs, group.numbers.clone(), model.share_left);
             let features = self
                 .network
-                .features_dropping(&views, factors.as_ref(), model.student, &mut norm); // [n·B, d]
+                .features_dropping(&views, &dropped, model.student, &mut norm); // [n·B, d]
             let z = head::forward(self.network.heads.projector, &features, model.student, &mut norm);
             let z = self.views.prepared(self.network.widened(&z, model.student)); // [n·B, z]
             let of_views = features.chunk(n, 0).into_iter().zip(z.chunk(n, 0));

@@ -1,18 +1,16 @@
-//! What the objectives that compare views share: the inputs of a slice, stochastic depth, and the loss of each view.
+//! What the objectives that compare views share: the inputs of a slice, and the loss of each view.
 //!
 //! A view learns to match every large view other than itself. Each kind of view counts by its mean loss (arXiv 2602.05845).
 
-use std::ops::{Add, Range};
+use std::ops::Add;
 
 use m2t_common::Rank;
 use m2t_common::network::Network;
-use m2t_common::network::graph::Op;
-use m2t_common::recipe::random::RandomStream;
-use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::{Loss, LossFunction, Recipe, ViewGroup, ViewKind};
 use m2t_encoder::model::unit;
 use tch::{Device, Tensor};
 
+use super::dropping::Dropping;
 use super::function::{ViewOutputs, terms_or_nan};
 use super::loss::{ImageLosses, distance, info_nce};
 use super::{Backward, scaled};
@@ -24,8 +22,7 @@ pub(super) struct ComparedViews {
     pub(super) groups: Vec<ViewGroup>,
     /// For each view, the factor on the sum of its losses against all targets.
     shares: Vec<f64>,
-    /// For each residual branch of the student; empty without stochastic depth.
-    drop_rates: Vec<f64>,
+    pub(super) dropping: Dropping,
     loss: Loss,
     function: Option<LossFunction>,
     temperature: f64,
@@ -60,52 +57,24 @@ impl ComparedViews {
         Self {
             groups,
             shares,
-            drop_rates: drop_rates(recipe, network),
+            dropping: Dropping::new(recipe, network),
             loss: training.loss,
             function: training.function().expect("a recipe is checked when it is read"),
             temperature: training.temperature,
         }
     }
 
-    /// Returns each view [B, 3, H, W], and then the factors of stochastic depth if the recipe has it.
+    /// Returns each view [B, 3, H, W], and then the draws of [`Dropping`].
     pub(super) fn inputs(&self, images: &SliceImages<'_>) -> Vec<Tensor> {
         let mut inputs = images.all_views();
-        inputs.extend(self.draw_factors([images.sampler.seed, images.view_epoch()], &images.loaded.samples));
+        inputs.extend(self.dropping.draws(images));
         inputs
     }
 
     pub(super) fn generated_inputs(&self, recipe: &Recipe, device: Device) -> Vec<Tensor> {
-        let samples = Vec::from_iter((0..recipe.training.batch_per_rank().into()).map(Sample));
         let mut inputs = generated_views(recipe, Rank(0), device);
-        inputs.extend(self.draw_factors([0, 0], &samples));
+        inputs.extend(self.dropping.generated_draws(recipe));
         inputs
-    }
-
-    /// Returns [views, B, branches]. A sample has the same factors in every slice and on every device.
-    fn draw_factors(&self, [seed, epoch]: [u64; 2], samples: &[Sample]) -> Option<Tensor> {
-        if self.drop_rates.is_empty() {
-            return None;
-        }
-
-        let mut factors = Vec::new();
-        for (view, sample) in itertools::iproduct!(0..self.shares.len(), samples) {
-            let mut stream = RandomStream::new("drop path", &[seed, epoch, sample.0, view as u64]);
-            factors.extend(
-                self.drop_rates
-                    .iter()
-                    .map(|&rate| f64::from(!stream.chance(rate)) / (1.0 - rate)),
-            );
-        }
-        Some(Tensor::from_slice(&factors).view([self.shares.len() as i64, samples.len() as i64, -1]))
-    }
-
-    /// Returns the factors [n·B, branches] of n views among the [`Self::inputs`].
-    pub(super) fn factors(&self, inputs: &[Tensor], views: Range<usize>) -> Option<Tensor> {
-        let all = inputs.get(self.shares.len())?;
-        Some(
-            all.narrow(0, views.start as i64, views.len() as i64)
-                .flatten(0, 1),
-        )
     }
 
     /// Returns the output of a head as the loss takes it. The built-in ones compare unit vectors.
@@ -175,55 +144,5 @@ impl ComparedViews {
             mean: scaled(&sum.mean, self.shares[view]),
             by_image: scaled(&sum.by_image, self.shares[view]),
         }
-    }
-}
-
-/// The rate rises linearly from block to block, as in timm. A block with attention has two branches.
-fn drop_rates(recipe: &Recipe, network: &Network) -> Vec<f64> {
-    let training = &recipe.training;
-    if training.drop_path == 0.0 {
-        return Vec::new();
-    }
-
-    let graph = network.graph(training.pixels);
-    let n_branches = graph.residual_branches().len();
-    let has_attention = graph
-        .nodes
-        .iter()
-        .any(|node| matches!(node.op, Op::Attention { .. }));
-    let per_block = 1 + usize::from(has_attention);
-    let last_block = (n_branches / per_block).saturating_sub(1).max(1) as f64;
-    Vec::from_iter(
-        (0..n_branches).map(|branch| training.drop_path * (branch / per_block) as f64 / last_block),
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use m2t_common::recipe::resolve::{RecipeSource, resolve};
-
-    use super::*;
-
-    #[test]
-    fn drop_rates_rise_by_block_and_factors_depend_on_the_sample_alone() {
-        let recipe = resolve(RecipeSource::Preset("mulan_vit_small"), &[], None).unwrap();
-        let views = ComparedViews::new(&recipe, &Network::built_in(&recipe.model).unwrap());
-        let rates = &views.drop_rates;
-        assert_eq!((rates.len(), &rates[..3]), (24, &[0.0, 0.0, 0.1 / 11.0][..]));
-        assert!((rates[22] - 0.1).abs() < 1e-15);
-
-        let samples = Vec::from_iter((0..2000).map(Sample));
-        let all = views.draw_factors([1, 2], &samples).unwrap();
-        assert!(
-            all.narrow(1, 7, 5)
-                .equal(&views.draw_factors([1, 2], &samples[7..12]).unwrap())
-        );
-        assert!(!all.equal(&views.draw_factors([1, 3], &samples).unwrap()));
-        assert!(!all.get(0).equal(&all.get(1)));
-
-        let last = all.select(2, 23);
-        let dropped = last.eq(0.0).mean(tch::Kind::Double).double_value(&[]);
-        assert!((0.09..0.11).contains(&dropped), "{dropped}");
-        assert!((last.mean(None).double_value(&[]) - 1.0).abs() < 0.015);
     }
 }

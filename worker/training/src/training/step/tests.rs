@@ -11,6 +11,7 @@ use m2t_torch::collective::{Handle, Operation, Proof, SingleDevice};
 use tch::Device;
 
 use super::*;
+use crate::training::fingerprint::hash;
 use crate::training::objective::pretraining;
 
 const WORLD: u32 = 3;
@@ -111,6 +112,36 @@ fn frozen_layers_need_no_bytes_and_no_optimizer_state() {
         assert!(short.student.flat.equal(&whole.student.flat));
         assert!(short.buffers[0].1.equal(&trained_part(spec, &whole.buffers[0].1)));
     }
+}
+
+#[test]
+fn the_check_of_some_slice_notices_a_wrong_step_of_muon() {
+    let mut recipe = recipe(TeacherStatistics::Global, Reduction::Exact);
+    recipe.training.optimizer = OptimizerKind::Muon;
+    let mut bench = Bench::new(&recipe);
+    let schedule = bench.schedule.clone();
+    let mut trainer = bench.trainer();
+    let attempt = trainer
+        .attempt(&batch(Step(0)), &schedule, StopRequest::Continue)
+        .unwrap();
+    let reduced = attempt.reduced.unwrap();
+
+    let n_disputed = || {
+        let is_disputed = |(own, slice): &(&Contribution, &Slice)| {
+            hash(&own.matrix_steps) != hash(&trainer.recompute_matrix_steps(**slice, &reduced, &schedule))
+        };
+        attempt
+            .contributions
+            .iter()
+            .zip(&trainer.slices)
+            .filter(is_disputed)
+            .count()
+    };
+    assert_eq!(n_disputed(), 0);
+
+    let steps = reduced.matrix_steps.as_ref().unwrap();
+    let _ = steps.get(steps.argmax(0, false).int64_value(&[])).neg_();
+    assert_eq!(n_disputed(), 1);
 }
 
 /// A value for each key that the step reads, which differs from that of every method below.
