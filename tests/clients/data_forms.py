@@ -13,6 +13,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+import textwrap
 import warnings
 from collections.abc import Callable
 from pathlib import Path
@@ -314,6 +315,13 @@ def bands() -> None:
         assert numpy.array_equal(m2t.embed(source, "five"), expected)
         assert m2t.load_image("five/00.tif", **m2t.image_options(source)).tobytes() == PHOTOGRAPHS[0].tobytes()
     assert numpy.array_equal(m2t.embed(trained, "four", bands=[1, 2, 3]), expected)
+
+    m2t.train("plain", output="of colours", progress=False, **TINY).export("colours.onnx", preprocess=True)
+    [code] = re.findall(r"^( *import numpy\n.*?\[None\])", Path("colours.md").read_text(), re.DOTALL | re.MULTILINE)
+    card: dict[str, Any] = {}
+    exec(textwrap.dedent(code), card)
+    for file in ["four/00.tif", "faded.png", "cut/0.png"]:
+        assert card["read"](file).tobytes() == m2t.load_image(file).tobytes(), file
 
 
 def strict_warnings() -> None:
