@@ -46,7 +46,7 @@ pub(super) enum Purpose {
 impl Request {
     /// Returns what is read of a checkpoint.
     pub(super) fn part(&self) -> crate::checkpoint::Part {
-        match self.continues {
+        match self.continues || !self.encoder_only {
             true => crate::checkpoint::Part::Whole,
             false => crate::checkpoint::Part::BothNetworks,
         }
