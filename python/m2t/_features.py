@@ -148,7 +148,8 @@ def _of_images(encoder: Resident, images: Any) -> tuple[Features, list[str]]:
 
     from . import _given
 
-    digest, measured = encoder.about["digest"], {}
+    digest = encoder.about["digest"]
+    measured: dict[str, Any] = {}
     rows, names = bytearray(), []
     for batch in _given.batches([images] if _given.is_one(images) else images, encoder.about["has_float_range"]):
         measured, features = _ask(encoder, batch, measured)

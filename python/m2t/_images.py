@@ -145,4 +145,6 @@ def _decode_by_m2t(path: str | os.PathLike[str], keys: dict[str, Sequence[float]
         raise OSError(answer["refusal"])
     if answer["warning"]:
         _programs.warn(f"{answer['warning']}; pass **m2t.image_options(RUN)")
-    return Image.frombytes("RGB", answer["size"], pixels)
+    picture = Image.new("RGB", answer["size"], None)
+    picture.frombytes(pixels)
+    return picture

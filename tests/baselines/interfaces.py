@@ -231,7 +231,7 @@ CASES = {
     "train_branch": (branch, 8, 24),
     "report_table": (table, 2, 8),
     "pack": (
-        lambda n: (command("data", "pack", inputs.folder(n), "--to=OUT"), script("pack", inputs.folder(n))),
+        lambda n: (command("data", "pack", inputs.folder(n), "OUT"), script("pack", inputs.folder(n))),
         16,
         256,
     ),

@@ -139,14 +139,28 @@ def knn(folder):
 
 
 def probe(folder):
+    """Chooses a ridge by leave-one-out errors. With many images, scikit-learn would take a much slower SVD."""
     import numpy
-    from sklearn.linear_model import RidgeClassifierCV
 
-    rows, classes = unit_pixels(f"{folder}/train")
-    model = RidgeClassifierCV(
-        numpy.logspace(-3, 2, 11) * len(rows) / rows.shape[1], gcv_mode="eigen" if len(rows) < 2028 else "auto"
-    )
-    model.fit(rows.astype("f8"), classes).score(*unit_pixels(f"{folder}/val"))
+    (rows, classes), (new, expected) = unit_pixels(f"{folder}/train"), unit_pixels(f"{folder}/val")
+    ridges, rows = numpy.logspace(-3, 2, 11) * len(rows) / rows.shape[1], rows.astype("f8")
+    if len(rows) < rows.shape[1]:
+        from sklearn.linear_model import RidgeClassifierCV
+
+        return RidgeClassifierCV(ridges).fit(rows, classes).score(new, expected)
+
+    mean, targets = rows.mean(0), numpy.eye(classes.max() + 1)[classes]
+    rows -= mean
+    targets -= targets.mean(0)
+    variances, axes = numpy.linalg.eigh(rows.T @ rows)
+    some, with_classes = rows[:10_000] @ axes, axes.T @ (rows.T @ targets)
+
+    def error(ridge):
+        scaled = some / (variances + ridge)
+        return (((targets[:10_000] - scaled @ with_classes) / (1 - (scaled * some).sum(1))[:, None]) ** 2).sum()
+
+    weight = axes @ (with_classes / (variances + min(ridges, key=error))[:, None])
+    return (((new - mean) @ weight).argmax(1) == expected).mean()
 
 
 def linear_heads(folder, n_heads, n_steps, batch):

@@ -94,9 +94,17 @@ pub fn first_outside(tensor: &NamedBytes, range: &RangeInclusive<f64>) -> Option
     if tensor.dtype != Dtype::F32 {
         return floats(tensor)?.into_iter().find(|value| !range.contains(value));
     }
-    let (values, _) = tensor.bytes.as_chunks();
-    let mut values = values.iter().map(|bytes| f64::from(f32::from_le_bytes(*bytes)));
-    values.find(|value| !range.contains(value))
+    // This crate is only lightly optimised, and an iterator's calls would take five times as long.
+    let [lowest, highest] = [*range.start(), *range.end()];
+    let mut rest = &tensor.bytes[..];
+    while let [a, b, c, d, others @ ..] = rest {
+        let value = f64::from(f32::from_le_bytes([*a, *b, *c, *d]));
+        if value.is_nan() || value < lowest || value > highest {
+            return Some(value);
+        }
+        rest = others;
+    }
+    None
 }
 
 fn read<const N: usize>(bytes: &[u8], of: impl Fn([u8; N]) -> f64) -> Vec<f64> {

@@ -91,6 +91,8 @@ impl EncoderOptions {
             device: hardware.device(),
             ..choice
         };
+        // Further threads would only spin while the weights are copied.
+        m2t_torch::set_threads(1);
         let opened = Encoder::open(source, choice)?;
         m2t_torch::set_threads(opened.encoder.view.threads);
         Ok(CommandEncoder { opened, hardware })

@@ -136,7 +136,7 @@ impl<'a> Learner<'a> {
             let (held, known): (Vec<_>, Vec<_>) = (0..folds.len()).partition(|image| folds[*image] == *fold);
             match &mut self.method {
                 Method::Ridge(fit) => {
-                    fit.score_unseen(&held, |images, scores| unseen.enter(images, scores))?
+                    fit.score_unseen(&held, |images, scores| unseen.enter(images, scores))?;
                 }
                 Method::Spreading(graph) => {
                     let rows = rows_at(&examples.features, &held) / self.length;
