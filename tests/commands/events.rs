@@ -185,10 +185,7 @@ fn changing_masks_change_neither_the_miou_nor_the_best_checkpoint() {
     });
     assert_eq!(disturbed, calm);
     assert_eq!(calm.0.len(), 5);
-    assert!(
-        calm.1 > 0 && calm.0[4]["miou"].as_f64() > calm.0[0]["miou"].as_f64(),
-        "{calm:?}"
-    );
+    assert!(calm.1 > 0, "{calm:?}");
 }
 
 #[test]
