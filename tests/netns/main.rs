@@ -95,9 +95,15 @@ fn takes_part_again(cluster: &mut Cluster, before: Generation) {
 }
 
 fn finish(cluster: &mut Cluster) {
+    assert_eq!(finish_but_for_metrics(cluster), Vec::from_iter(1..=N_STEPS));
+    cluster.audit();
+}
+
+/// Returns the steps that have metrics.
+fn finish_but_for_metrics(cluster: &mut Cluster) -> Vec<u64> {
     cluster.control.release();
     cluster.expect_exit(0);
-    let said = cluster.audit();
+    let said = cluster.audit_with_exit(0);
     assert!(
         said.contains("3 whole epochs, each of their 320 positions exactly once"),
         "{said}"
@@ -110,12 +116,8 @@ fn finish(cluster: &mut Cluster) {
         manifest.state_digest,
         State::at(&cluster.recipe(), N_STEPS).digest()
     );
-    let steps: Vec<u64> = cluster
-        .metrics()
-        .iter()
-        .map(|line| line["step"].as_u64().unwrap())
-        .collect();
-    assert_eq!(steps, (1..=N_STEPS).collect::<Vec<_>>());
+    let lines = cluster.metrics();
+    lines.iter().map(|line| line["step"].as_u64().unwrap()).collect()
 }
 
 fn event_kinds(cluster: &Cluster) -> Vec<String> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use m2t_common::Step;
 use testbed::{Cluster, ClusterSettings, Network};
 
-use crate::{HELD, event_kinds, finish, four_machines_held, start};
+use crate::{HELD, N_STEPS, event_kinds, finish, finish_but_for_metrics, four_machines_held, start};
 
 const N_SLOW: u64 = 12;
 
@@ -58,7 +58,12 @@ fn survive(storm: impl Fn(&Network)) {
     cluster.network().delay(Duration::ZERO);
     cluster.network().loss(0.0);
     cluster.network().largest_packet(usize::MAX);
-    finish(&mut cluster);
+
+    // A machine may return with a step that only it has finished, after the end of the generation that would have logged it.
+    let logged = finish_but_for_metrics(&mut cluster);
+    let n_gaps = cluster.events("metrics_lost").len();
+    assert!(logged.is_sorted_by(|a, b| a < b), "{logged:?}");
+    assert_eq!((logged.len() + n_gaps) as u64, N_STEPS, "{logged:?}");
 }
 
 #[test]
