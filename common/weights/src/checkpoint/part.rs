@@ -12,7 +12,6 @@ use crate::snapshot::{ONLINE_PROBE, StateDigest, TensorRef};
 pub enum Part {
     Student,
     Teacher,
-    BothNetworks,
     Whole,
 }
 
@@ -32,7 +31,6 @@ impl Part {
         match self {
             Self::Student => name.starts_with("student.") || name == DEFINITION,
             Self::Teacher => name.starts_with("teacher.") || name == DEFINITION,
-            Self::BothNetworks => Self::Student.has(name) || Self::Teacher.has(name),
             Self::Whole => name != ONLINE_PROBE,
         }
     }

@@ -8,6 +8,7 @@ use m2t_system::shell_word;
 
 use super::ImportError;
 use super::inputs::InputKind;
+use crate::checkpoint::Part;
 
 const KNOWN: &str =
     "#key=KEY, #prefix=PREFIX, #input=KIND, #random, #continue, #allow-missing and #allow-extra";
@@ -45,10 +46,11 @@ pub(super) enum Purpose {
 
 impl Request {
     /// Returns what is read of a checkpoint.
-    pub(super) fn part(&self) -> crate::checkpoint::Part {
-        match self.continues || !self.encoder_only {
-            true => crate::checkpoint::Part::Whole,
-            false => crate::checkpoint::Part::BothNetworks,
+    pub(super) fn part(&self) -> Part {
+        if self.continues || self.prefix.is_some() {
+            Part::Whole
+        } else {
+            Part::Teacher
         }
     }
 

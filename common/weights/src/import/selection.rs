@@ -161,6 +161,13 @@ fn prefer(candidates: &mut Vec<&Candidate>, is_preferred: impl Fn(&Candidate) ->
 }
 
 impl Selection {
+    /// Takes tensors that are known to be those of a state of m2t.
+    pub(super) fn of_state() -> Self {
+        let mut whole = Self::default();
+        whole.taken.kind = SourceKind::Whole;
+        whole
+    }
+
     /// Says which encoder is taken and how to select another, if there are others.
     pub(super) fn warning(&self, request: &Request) -> Option<String> {
         if self.others.is_empty() {

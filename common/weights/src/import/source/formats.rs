@@ -13,13 +13,14 @@ use m2t_run_files::imported::ImportRecord;
 
 use super::metadata::json;
 use super::{ImportSource, image_sets};
+use crate::checkpoint::Part;
 use crate::health::{self, OpenedCheckpoint};
 use crate::import::content::{About, Content, unreadable};
 use crate::import::inputs::Inputs;
 use crate::import::location::{Holder, Location};
 use crate::import::named::{self, Found};
 use crate::import::processor::{Normalisation, StatedView};
-use crate::import::selection::{self, Selection, SourceKind};
+use crate::import::selection::{self, Selection};
 use crate::import::state_dicts::{self, StateDict, USUAL_KEYS};
 use crate::import::{ImportError, Request, continuation, used_weights_digest};
 use crate::pth::Archive;
@@ -72,7 +73,12 @@ impl ImportSource {
 
         self.notes
             .push(format!("took the checkpoint of step {}", manifest.step));
-        self.add_flat(request, source_tensors::in_memory(snapshot.tensors))
+        let tensors = source_tensors::in_memory(snapshot.tensors);
+        if request.part() == Part::Whole || tensors.contains_key(DEFINITION) {
+            return self.add_flat(request, tensors);
+        }
+        self.tensors = tensors;
+        Ok(Selection::of_state())
     }
 
     pub(super) fn add_file(
@@ -197,10 +203,7 @@ impl ImportSource {
             let definition = (definition.read)().map_err(unreadable(&request.file))?;
             self.backbone = Some(Network::from_definition(&definition.bytes).map_err(of_backbone(request))?);
             self.tensors = tensors;
-
-            let mut whole = Selection::default();
-            whole.taken.kind = SourceKind::Whole;
-            return Ok(whole);
+            return Ok(Selection::of_state());
         }
 
         let candidates = selection::candidates(&tensors, None, request);
