@@ -88,6 +88,7 @@ const PRINTERS: &[(&str, &[&str])] = &[
         "worker/tools/src/feature_source.rs",
         &["m2t choose", "m2t predict"],
     ),
+    ("worker/tools/src/labelling", &["m2t predict", "m2t export"]),
     ("worker/tools/src/labels", &["m2t predict"]),
     ("worker/tools/src/predict", &["m2t predict"]),
     ("worker/tools/src/weights.rs", &["m2t export"]),

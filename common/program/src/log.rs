@@ -28,7 +28,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use json::JsonLines;
 pub use json::{RelayedLine, relay_line, set_context};
 use streams::LogStream;
-pub use streams::{Messages, Results, stderr_for_child, write_stderr};
+pub use streams::{Messages, Results, stderr_for_child, when_reader_leaves, write_stderr, write_unbuffered};
 
 /// The environment variable behind `--log`. A daemon also sets it for its trainers.
 pub const ENV_VAR: &str = "M2T_LOG";

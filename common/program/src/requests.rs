@@ -3,12 +3,11 @@
 //! A message is the lengths of a JSON value and of a payload, in eight little-endian bytes each, and then both. Requests arrive on
 //! standard input, and answers leave on standard output. The program's first message says that it is ready.
 
-use std::fs::File;
-use std::io::{self, BufRead, Read, Write};
-use std::os::fd::AsFd;
+use std::io::{self, BufRead, Read};
 
-use rustix::event::{PollFd, PollFlags, poll};
 use serde_json::Value;
+
+use crate::log::write_unbuffered;
 
 /// Reads requests into one buffer, because fresh memory would cost more than the transfer.
 #[derive(Default)]
@@ -39,19 +38,6 @@ impl Requests {
 pub fn answer(value: &Value, payload: &[u8]) -> io::Result<()> {
     let json = value.to_string();
     let lengths = [json.len(), payload.len()].map(|length| (length as u64).to_le_bytes());
-    // Without the buffer of `stdout`, which would search the payload for the end of a line.
-    let mut output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-    output.write_all(&[lengths.as_flattened(), json.as_bytes()].concat())?;
-    output.write_all(payload)
-}
-
-/// Calls `end` on another thread as soon as nobody reads the answers, even in the middle of a request.
-pub fn when_caller_leaves(end: fn()) {
-    std::thread::spawn(move || {
-        let output = io::stdout();
-        let mut closing = [PollFd::new(&output, PollFlags::empty())];
-        if rustix::io::retry_on_intr(|| poll(&mut closing, None)).is_ok() {
-            end();
-        }
-    });
+    write_unbuffered(&[lengths.as_flattened(), json.as_bytes()].concat())?;
+    write_unbuffered(payload)
 }

@@ -51,9 +51,7 @@ fn a_run_from_the_features_of_a_model_has_its_losses_and_survives_a_killed_machi
         "m2t features vit --data set --all-images --threads 1 --to rows.safetensors",
         0,
     );
-    // And the kernels of `m2t features`, for the same reason.
-    let keys = "--set steps=40 --set world=4 --set run.evaluate=full --set run.evaluate_every=9 \
-                --set cpu_kernels=libtorch";
+    let keys = "--set steps=40 --set world=4 --set run.evaluate=full --set run.evaluate_every=9";
     fixture.run(&format!("{TRAIN} {keys} --distill vit --output model"), 0);
     let keys = format!("{keys} --distill rows.safetensors");
     let said = fixture.run(&format!("{TRAIN} {keys} --output calm"), 0);

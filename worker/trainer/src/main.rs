@@ -290,7 +290,8 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Teacher(options) => print_json(&options.run()?),
         Command::Features(options) => Ok(writeln!(Messages, "{}", features::write(&options)?)?),
         Command::Embed(of) => {
-            m2t_program::requests::when_caller_leaves(|| exit(0));
+            // Its owner may be killed in the middle of a long request.
+            m2t_program::log::when_reader_leaves(|| exit(0));
             m2t_tools::embed::serve(&of)
         }
         Command::Choose(options) => Ok(writeln!(Messages, "{}", choose::write(&options)?)?),

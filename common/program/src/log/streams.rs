@@ -3,7 +3,9 @@
 //! `println!` panics if the reader of a pipe is gone or a disk is full, and waits for a reader that has
 //! stopped reading, such as `less` or a terminal after Ctrl-S. None of this may stop a run.
 
+use std::fs::File;
 use std::io::{self, ErrorKind, Write};
+use std::os::fd::AsFd;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -25,6 +27,23 @@ pub fn write_stderr(line: &str) {
 /// Returns standard error for a child whose output is only progress, so that it stays out of this program's results.
 pub fn stderr_for_child() -> Stdio {
     io::stderr().into()
+}
+
+/// Writes bytes that are no text to standard output, whose buffer would search them for the end of a line.
+pub fn write_unbuffered(bytes: &[u8]) -> io::Result<()> {
+    let mut output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    Results::checked(output.write_all(bytes))
+}
+
+/// Calls `end` on another thread as soon as nobody reads standard output.
+pub fn when_reader_leaves(end: fn()) {
+    std::thread::spawn(move || {
+        let output = io::stdout();
+        let mut closing = [PollFd::new(&output, PollFlags::empty())];
+        if rustix::io::retry_on_intr(|| poll(&mut closing, None)).is_ok() {
+            end();
+        }
+    });
 }
 
 fn write_log(text: &[u8]) {

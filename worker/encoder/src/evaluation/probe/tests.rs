@@ -1,3 +1,5 @@
+//! The probe against solutions that are computed the long way.
+
 use super::path::RIDGES;
 use super::*;
 use crate::model::unit;
