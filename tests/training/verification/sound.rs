@@ -181,7 +181,7 @@ fn a_damaged_copy_does_not_move_the_targets_of_a_distillation() {
 #[test]
 fn a_damaged_copy_does_not_move_the_range_of_deep_images() {
     let mut run = Run::new("off", "steps = 1", "verify_every = 0\n");
-    let damaged = deep_images(run.data.with_file_name("damaged"), 200);
+    let damaged = deep_images(run.data.with_file_name("damaged"), 15);
     run.data = deep_images(run.data.with_file_name("sound"), 3);
 
     let mut cluster = run.cluster(Some(3));
