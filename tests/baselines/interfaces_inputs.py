@@ -41,9 +41,11 @@ def mosaic(width, height, seed=0):
     return picture
 
 
-@functools.cache
 def folder(n, width=500, height=375, kind="jpg"):
     place = Path(f"{n}-{width}-{kind}", "all")
+    if place.exists():
+        return place.parent
+
     place.mkdir(parents=True)
     for number in range(n):
         picture = mosaic(width, height, number)
