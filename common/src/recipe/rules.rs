@@ -13,6 +13,7 @@ mod kept_out;
 mod layer_norm;
 mod length;
 pub(super) mod method;
+mod muon;
 mod network;
 mod patches;
 mod rates;
@@ -41,6 +42,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     devices::apply(draft);
     method::apply(draft);
     view_kinds::choose(draft);
+    muon::apply(draft);
     length::apply(draft);
     warm_up::apply(draft);
     layer_norm::apply(draft);

@@ -3,13 +3,14 @@
 use super::*;
 use crate::recipe::facts::Weights;
 use crate::recipe::facts::{DataFacts, DeviceFacts, EarlierRun, HeldOut, Pretrained, Processor};
-use crate::recipe::{Framing, TeacherCost, TeacherFacts, TeacherView, presets, resume};
+use crate::recipe::gpu_memory::GpuStep;
+use crate::recipe::{Framing, OptimizerKind, TeacherCost, TeacherFacts, TeacherView, presets, resume};
 
 /// Each row has a command, the facts, and keys of the result. A command is a preset, `automatic` or `-`, then values of
 /// `--set` and `--world=N`. Facts are a number of images, `apart` or `within` for the held-out ones, a machine, `init`,
 /// and `teacher`. `wide` gives each image three tiles, `384px` and `518px` are the teacher's size, and `file` makes it a file of features.
 const TABLE: &str = "
-automatic | 48 apart laptop | pixels=64 batch=16 world=1 epochs=100 warmup_epochs=10 loss=infonce_student lr256=0.0045 augment.hue=0.1
+automatic | 48 apart laptop | pixels=64 batch=16 world=1 epochs=100 warmup_epochs=10 loss=infonce_student lr256=0.012 augment.hue=0.1
 automatic loss=distance | 48 apart laptop | optimizer=sgd lr256=8.0 augment.hue=0.5
 automatic | 3409 laptop | views.small=4 views.small_pixels=32 views.cutout=0 views.blur_p=0.0
 automatic arch=vit_tiny pixels=224 | 3409 gpus | views.small=4 views.small_pixels=96 views.blur_p=0.5
@@ -17,13 +18,13 @@ automatic loss=distance | 3409 laptop | views.small=0
 automatic loss=infonce | 3409 laptop | views.small=0
 automatic loss=infonce_student | 3409 laptop init | views.small=0
 automatic | 1281167 apart gpus | views.small=0
-automatic views.small=0 | 3409 laptop | views.small=0 lr256=0.0015 temperature=0.1
+automatic views.small=0 optimizer=adamw | 3409 laptop | views.small=0 lr256=0.0015 temperature=0.1
 automatic augment.crop_area=[0.8,1] | 3409 laptop | views.small=0
 automatic views.cutout=1 | 3409 laptop | views.small=0 views.cutout_pixels=64
 automatic pixels=224 views.small=1 views.small_crop_area=[0.01,0.1] | 3409 laptop | images.reduce_to=1152
 mulan_resnet50 pixels=128 | 3409 | views.small_pixels=48 views.cutout_pixels=128
 automatic lr256=0.4 | 3409 laptop | loss=distance optimizer=sgd
-automatic lr256=0.001 | 3409 laptop | loss=infonce_student optimizer=adamw
+automatic lr256=0.001 | 3409 laptop | loss=infonce_student optimizer=muon
 automatic optimizer=lars | 3409 laptop | loss=distance
 automatic teacher_norm=batch | 3409 laptop | loss=distance
 automatic | 48 within laptop | run.evaluate=light run.evaluate_on=. run.evaluate_every=5 threads_per_device=2
@@ -31,15 +32,22 @@ automatic loss=distance | 50000 laptop | epochs=3 warmup_epochs=1 run.evaluate=o
 automatic steps=40000 | 50000 laptop | loss=infonce_student batch=128 weight_decay=0.05 augment.grayscale_p=0.2
 automatic steps=40000 loss=distance | 50000 laptop | lr256=0.15 weight_decay=0.0005 warmup_epochs=5 initial_blocks=random
 automatic batch=99 epochs=30 | 3409 server | world=3 pixels=128 dtype=bfloat16 warmup_epochs=3 run.loader_threads=4
-automatic loss=infonce_student | 3409 laptop | optimizer=adamw lr256=0.004 projector_lr_share=1.0 parameter_momentum=0.0 augment.hue=0.1
+automatic optimizer=adamw | 3409 laptop | loss=infonce_student lr256=0.004 projector_lr_share=1.0 parameter_momentum=0.0 augment.hue=0.1
 automatic loss=infonce | 3409 laptop | optimizer=adamw weight_decay=0.05 encoder_lr_share=1.0 parameter_momentum=0.9
 automatic optimizer=adamw loss=distance | 3409 laptop | loss=distance lr256=0.003 encoder_lr_share=1.0
-automatic optimizer=muon | 3409 laptop | loss=infonce_student lr256=0.008 momentum=0.95 weight_decay=0.05
+automatic | 3409 laptop | optimizer=muon lr256=0.006 projector_lr_share=0.2 momentum=0.9 weight_decay=0.05
+automatic steps=100 | 3409 laptop | optimizer=muon lr256=0.004
+automatic batch=8 | 3409 laptop | optimizer=adamw projector_lr_share=1.0
+automatic pixels=32 | 50000 laptop | optimizer=muon
+automatic | 3409 gpus | optimizer=muon
+automatic arch=vit_tiny | 3409 laptop | optimizer=adamw drop_tokens=[0.0,0.0]
+automatic arch=vit_tiny optimizer=muon | 3409 laptop | loss=infonce_student lr256=0.004
+automatic | 3409 laptop teacher | optimizer=sgd
 automatic optimizer=muon | 3409 laptop init | lr256=0.003 weight_decay=0.0
 automatic optimizer=adamw | 3409 laptop init | lr256=0.003 weight_decay=0.0
 automatic | 3409 laptop | initial_blocks=dirac initial_filters=cosine temperature=0.07
-automatic initial_blocks=identity | 3409 laptop | initial_filters=random temperature=0.2 lr256=0.003 augment.crop_area=[0.2,1.0]
-automatic arch=resnet50 | 3409 laptop | initial_blocks=identity initial_filters=random lr256=0.003
+automatic initial_blocks=identity | 3409 laptop | initial_filters=random temperature=0.2 lr256=0.004 augment.crop_area=[0.2,1.0]
+automatic arch=resnet50 optimizer=adamw | 3409 laptop | initial_blocks=identity initial_filters=random lr256=0.003
 automatic arch=mobilenet_v3_small | 3409 laptop | initial_blocks=identity initial_filters=random
 automatic loss=distance | 3409 laptop | initial_blocks=identity initial_filters=random
 automatic loss=infonce_student | 3409 laptop init | initial_blocks=random initial_filters=random temperature=0.2
@@ -227,6 +235,19 @@ fn decides_the_keys_of_the_table() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn muon_is_left_out_where_it_would_not_fit_beside_the_batch() {
+    let mut facts = facts("50000 gpus");
+    let with_adamw = decide(&request("automatic optimizer=adamw"), &facts).unwrap();
+    let needed = GpuStep::of(&with_adamw.recipe).bytes(64);
+
+    for (memory, optimizer) in [(needed, OptimizerKind::AdamW), (2 * needed, OptimizerKind::Muon)] {
+        facts.devices.as_mut().unwrap().gpu_memory = Some(memory);
+        let training = decide(&request("automatic"), &facts).unwrap().recipe.training;
+        assert_eq!((training.optimizer, training.batch_per_rank()), (optimizer, 64));
+    }
 }
 
 #[test]

@@ -2,10 +2,10 @@
 
 use super::method::may_contrast;
 use super::view_kinds;
-use crate::recipe::Method;
 use crate::recipe::draft::Draft;
 use crate::recipe::gpu_memory::{GpuStep, teacher_bytes};
 use crate::recipe::request::Base;
+use crate::recipe::{Method, OptimizerKind};
 
 /// From so many images on, a contrastive run from random weights has enough steps for a larger batch.
 const MANY_IMAGES: u64 = 20_000;
@@ -59,6 +59,16 @@ pub(in crate::recipe) fn lack_of_memory(draft: &Draft<'_>) -> Option<String> {
     Some(format!(
         "needs about {needed:.1} GiB per GPU, and the smallest GPU has {memory:.1} GiB; choose a smaller network or fewer pixels, or give --batch-size to try anyway"
     ))
+}
+
+/// Whether the batch leaves room for this optimizer, as far as the memory of the GPUs is known.
+pub(super) fn fits_gpus_with(draft: &Draft<'_>, optimizer: OptimizerKind) -> bool {
+    let memory = draft.automatic().and_then(|own| own.devices.gpu_memory);
+    let step = gpu_step(draft, draft.recipe.method());
+    memory.zip(step).is_none_or(|(memory, mut step)| {
+        step.optimizer = optimizer;
+        step.bytes(draft.batch() / draft.world()) <= memory
+    })
 }
 
 /// Returns `None` if the memory of the GPUs is unknown.

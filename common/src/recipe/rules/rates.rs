@@ -15,8 +15,8 @@ const ADAMW_RATE: f64 = 7.5e-4;
 const DIRAC_RATE: f64 = 3.75e-4;
 /// With small views, that rate grows with the length of the run from `TUNED_STEPS` on, up to this one.
 const SMALL_VIEWS_RATE: f64 = 1e-3;
-/// The peak rate of Muon from random weights, at that batch. It is not tuned.
-const MUON_RATE: f64 = 2e-3;
+/// The peak rate of Muon from random weights, at that batch, and what it grows to from Dirac blocks.
+const MUON_RATES: [f64; 2] = [1e-3, 1.5e-3];
 /// The length for which the settings of pretrained weights, and the rate from Dirac blocks, are tuned.
 const TUNED_STEPS: f64 = 200.0;
 /// The same for a run whose targets come from no momentum teacher.
@@ -33,8 +33,8 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
         for_distillation(draft);
     }
     choose_initialisation(draft);
+    for_muon(draft, batch, n_steps);
     for_contrast(draft);
-    for_muon(draft, batch);
     for_adamw(draft, batch, n_steps);
 
     if draft.has_new_weights() {
@@ -116,17 +116,23 @@ fn for_contrast(draft: &mut Draft<'_>) -> Option<()> {
     Some(())
 }
 
-fn for_muon(draft: &mut Draft<'_>, batch: u64) -> Option<()> {
+fn for_muon(draft: &mut Draft<'_>, batch: u64, n_steps: u64) -> Option<()> {
     if draft.recipe.training.optimizer != OptimizerKind::Muon || draft.automatic()?.is_pretrained {
         return None;
     }
 
+    let peak = match starts_from_dirac(draft) {
+        true => grown(MUON_RATES, n_steps),
+        false => MUON_RATES[0],
+    };
     draft.choose(
         "lr256",
-        lr256(MUON_RATE, batch),
+        lr256(peak, batch),
         "for Muon; grows with the root of the batch",
     );
-    draft.choose("momentum", 0.95, "for Muon");
+    if draft.recipe.training.loss.is_contrastive() {
+        draft.choose("projector_lr_share", 0.2, "Muon's rate is too high for the heads");
+    }
     draft.choose("encoder_lr_share", 1.0, "for Muon");
     draft.choose("weight_decay", 0.05, "for Muon");
     Some(())
@@ -141,7 +147,7 @@ fn for_adamw(draft: &mut Draft<'_>, batch: u64, n_steps: u64) -> Option<()> {
     let peak = if !starts_from_dirac(draft) {
         ADAMW_RATE
     } else if draft.recipe.training.views.small > 0 {
-        (DIRAC_RATE * n_steps as f64 / TUNED_STEPS).clamp(DIRAC_RATE, SMALL_VIEWS_RATE)
+        grown([DIRAC_RATE, SMALL_VIEWS_RATE], n_steps)
     } else {
         DIRAC_RATE
     };
@@ -243,6 +249,11 @@ fn for_long_run(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
     draft.choose("lr256", f64::min(usual, 0.8 * 256.0 / batch as f64), reason);
     draft.choose("weight_decay", if is_very_long { 1e-4 } else { 5e-4 }, reason);
     draft.choose("parameter_momentum", 0.99, reason);
+}
+
+/// Returns a rate that grows with the length of the run from `TUNED_STEPS` on.
+fn grown([least, most]: [f64; 2], n_steps: u64) -> f64 {
+    (least * n_steps as f64 / TUNED_STEPS).clamp(least, most)
 }
 
 /// Returns the `lr256` of a peak rate that is `tuned` at a batch of 64.
