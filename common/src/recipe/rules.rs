@@ -42,6 +42,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     devices::apply(draft);
     method::apply(draft);
     view_kinds::choose(draft);
+    rates::choose_initialisation(draft);
     muon::apply(draft);
     length::apply(draft);
     warm_up::apply(draft);

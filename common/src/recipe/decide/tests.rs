@@ -46,8 +46,8 @@ automatic | 3409 laptop teacher | optimizer=sgd
 automatic optimizer=muon | 3409 laptop init | lr256=0.003 weight_decay=0.0
 automatic optimizer=adamw | 3409 laptop init | lr256=0.003 weight_decay=0.0
 automatic | 3409 laptop | initial_blocks=dirac initial_filters=cosine temperature=0.07
-automatic initial_blocks=identity | 3409 laptop | initial_filters=random temperature=0.2 lr256=0.004 augment.crop_area=[0.2,1.0]
-automatic arch=resnet50 optimizer=adamw | 3409 laptop | initial_blocks=identity initial_filters=random lr256=0.003
+automatic initial_blocks=identity | 3409 laptop | initial_filters=random temperature=0.2 lr256=0.003 augment.crop_area=[0.2,1.0]
+automatic arch=resnet50 | 3409 laptop | optimizer=adamw initial_blocks=identity initial_filters=random lr256=0.003
 automatic arch=mobilenet_v3_small | 3409 laptop | initial_blocks=identity initial_filters=random
 automatic loss=distance | 3409 laptop | initial_blocks=identity initial_filters=random
 automatic loss=infonce_student | 3409 laptop init | initial_blocks=random initial_filters=random temperature=0.2

@@ -1,17 +1,17 @@
 //! `optimizer = "muon"`, wherever it reaches an accuracy in less time. `docs/benchmarks.md` has the comparisons.
 
 use super::batch::fits_gpus_with;
+use super::rates::starts_from_dirac;
 use crate::recipe::draft::Draft;
 use crate::recipe::{Method, OptimizerKind};
 
 /// Muon saves about half of the steps, so it pays as long as it makes each of them clearly less than twice as long.
 const MOST_SLOWDOWN: f64 = 1.6;
 
-/// Follows the batch and the views, and precedes the length, which depends on the cost of a step.
+/// Follows the batch, the views and the initialisation, and precedes the length, which depends on the cost of a step.
 pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     let is_new = !draft.automatic()?.is_pretrained;
-    let is_resnet = draft.recipe.model.arch.resnet().is_some();
-    let saves_steps = is_new && is_resnet && draft.recipe.method() == Method::StudentContrast;
+    let saves_steps = is_new && starts_from_dirac(draft) && draft.recipe.method() == Method::StudentContrast;
 
     if saves_steps && slowdown(draft) <= MOST_SLOWDOWN && fits_gpus_with(draft, OptimizerKind::Muon) {
         draft.choose("optimizer", "muon", "reaches an accuracy in less time");

@@ -32,7 +32,6 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     if draft.distils() {
         for_distillation(draft);
     }
-    choose_initialisation(draft);
     for_muon(draft, batch, n_steps);
     for_contrast(draft);
     for_adamw(draft, batch, n_steps);
@@ -72,7 +71,7 @@ fn for_distillation(draft: &mut Draft<'_>) {
 }
 
 /// Cosine filters alone lose accuracy on blood cells, so only networks that can have Dirac blocks get them.
-fn choose_initialisation(draft: &mut Draft<'_>) -> Option<()> {
+pub(super) fn choose_initialisation(draft: &mut Draft<'_>) -> Option<()> {
     let has_basic_blocks = draft.recipe.model.arch.resnet()?.block == BlockKind::Basic;
     if draft.automatic()?.is_pretrained || !draft.recipe.method().has_own_targets() || !has_basic_blocks {
         return None;
