@@ -313,6 +313,12 @@ impl Training {
         self.drop_tokens.iter().any(|rate| *rate > 0.0)
     }
 
+    /// Returns the share of its tokens that the student drops, over the whole run.
+    pub fn mean_dropped_share(&self) -> f64 {
+        let [first, last] = self.drop_tokens;
+        first.midpoint(last)
+    }
+
     /// Whether the student drops tokens or branches, so that the shapes of its passes vary.
     pub fn drops_anything(&self) -> bool {
         self.drops_tokens() || self.drop_path > 0.0

@@ -390,7 +390,7 @@ fn rates(recipe: &Recipe, plan: &TrainingPlan) -> String {
             "; encoder: {} BatchNorm statistics, frozen for {frozen}, then {} × that rate",
             warm_start.encoder_statistics, warm_start.encoder_lr_share
         );
-    } else if warm_start.encoder_lr_share < 1.0 {
+    } else if warm_start.encoder_lr_share < 1.0 || warm_start.frozen_share > 0.0 {
         text += &format!("; encoder: {} × that rate", warm_start.encoder_lr_share);
     }
     if warm_start.frozen_share > 0.0 {

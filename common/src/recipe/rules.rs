@@ -18,6 +18,7 @@ mod network;
 mod patches;
 mod rates;
 mod teacher;
+mod tokens;
 mod view_kinds;
 mod views;
 pub(super) mod warm_up;

@@ -195,8 +195,7 @@ impl Recipe {
 /// A view passes thrice through the student, apart from its dropped tokens and the backward pass of frozen layers. A large one also
 /// passes through a momentum teacher.
 fn work_of_views(model: &Model, method: Method, training: &Training) -> f64 {
-    let [first, last] = training.drop_tokens;
-    let of_student = (3.0 - 2.0 * training.warm_start.frozen_share) * (1.0 - first.midpoint(last));
+    let of_student = (3.0 - 2.0 * training.warm_start.frozen_share) * (1.0 - training.mean_dropped_share());
 
     let of_group = |group: ViewGroup| {
         let is_target = group.kind == ViewKind::Large && method.has_momentum_teacher();

@@ -76,7 +76,8 @@ impl Trainer {
         let mut command = self.command(["measure", "--steps=2"]);
 
         // A few large images keep a CPU as busy as a whole batch, and the user waits for this.
-        let enough = (CPU_WORK / recipe.model.work(training.pixels)).max(4.0) as u32;
+        let dropped = training.mean_dropped_share();
+        let enough = (CPU_WORK / (recipe.model.work(training.pixels) * (1.0 - dropped))).max(4.0) as u32;
         let n_images = gpu.map_or(enough, |_| u32::MAX).min(training.batch_per_rank());
         command.arg(format!("--batch={n_images}"));
         command.args(gpu.map(|gpu| format!("--gpu={gpu}")));
@@ -86,6 +87,8 @@ impl Trainer {
             "dtype": training.dtype,
             "optimizer": training.optimizer,
             "frozen_share": training.warm_start.frozen_share,
+            "drop_path": training.drop_path,
+            "drop_tokens": [dropped, dropped],
             "cpu_kernels": training.cpu_kernels,
             "loss": training.loss.built_in(),
             "reduction": training.reduction,
@@ -112,6 +115,9 @@ impl Trainer {
         }
 
         let speed: Speed = self.json(&mut command)?;
-        Ok(speed.images_per_second)
+        // In the run, more images share the cost of Muon.
+        let mut timed = recipe.clone();
+        timed.training.batch = n_images;
+        Ok(speed.images_per_second * timed.work() / recipe.work())
     }
 }

@@ -40,8 +40,19 @@ automatic steps=100 | 3409 laptop | optimizer=muon lr256=0.004
 automatic batch=8 | 3409 laptop | optimizer=adamw projector_lr_share=1.0
 automatic pixels=32 | 50000 laptop | optimizer=muon
 automatic | 3409 gpus | optimizer=muon
-automatic arch=vit_tiny | 3409 laptop | optimizer=adamw drop_tokens=[0.0,0.0]
-automatic arch=vit_tiny optimizer=muon | 3409 laptop | loss=infonce_student lr256=0.004
+automatic arch=vit_tiny | 3409 laptop | pixels=128 drop_tokens=[0.85,0.75] views.small_pixels=64 augment.blur_p=[0.0,0.0]
+automatic arch=vit_tiny | 3409 laptop | optimizer=muon lr256=0.008 projector_lr_share=0.5 initial_filters=cosine temperature=0.1
+automatic arch=vit_tiny | 3409 laptop | frozen_share=0.027
+automatic arch=vit_small | 3409 laptop | frozen_share=0.014 optimizer=muon
+automatic arch=vit_tiny initial_filters=random | 3409 laptop | frozen_share=0.0
+automatic arch=vit_tiny drop_tokens=[0,0] | 3409 laptop | pixels=64 optimizer=adamw initial_filters=random temperature=0.2
+automatic arch=vit_tiny pixels=128 | 3409 laptop | drop_tokens=[0.0,0.0] optimizer=adamw views.small_pixels=48
+automatic arch=vit_tiny loss=infonce | 3409 laptop | pixels=64 drop_tokens=[0.0,0.0]
+automatic arch=vit_tiny optimizer=lars | 3409 laptop | pixels=64 drop_tokens=[0.0,0.0]
+automatic arch=vit_tiny | 3409 laptop teacher | pixels=64 drop_tokens=[0.0,0.0]
+automatic arch=vit_tiny | 3409 server | drop_tokens=[0.0,0.0] optimizer=adamw
+automatic arch=vit_tiny | 3409 gpus | drop_tokens=[0.0,0.0] optimizer=adamw
+automatic arch=vit_tiny pixels=64 optimizer=muon | 3409 laptop | loss=infonce_student lr256=0.004
 automatic | 3409 laptop teacher | optimizer=sgd
 automatic optimizer=muon | 3409 laptop init | lr256=0.003 weight_decay=0.0
 automatic optimizer=adamw | 3409 laptop init | lr256=0.003 weight_decay=0.0

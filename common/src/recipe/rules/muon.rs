@@ -2,6 +2,7 @@
 
 use super::batch::fits_gpus_with;
 use super::rates::starts_from_dirac;
+use super::tokens::has_sparse_views;
 use crate::recipe::draft::Draft;
 use crate::recipe::{Method, OptimizerKind};
 
@@ -11,7 +12,8 @@ const MOST_SLOWDOWN: f64 = 1.6;
 /// Follows the batch, the views and the initialisation, and precedes the length, which depends on the cost of a step.
 pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     let is_new = !draft.automatic()?.is_pretrained;
-    let saves_steps = is_new && starts_from_dirac(draft) && draft.recipe.method() == Method::StudentContrast;
+    let is_tuned = starts_from_dirac(draft) || has_sparse_views(draft);
+    let saves_steps = is_new && is_tuned && draft.recipe.method() == Method::StudentContrast;
 
     if saves_steps && slowdown(draft) <= MOST_SLOWDOWN && fits_gpus_with(draft, OptimizerKind::Muon) {
         draft.choose("optimizer", "muon", "reaches an accuracy in less time");

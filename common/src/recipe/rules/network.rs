@@ -2,6 +2,7 @@
 //! network and framing.
 
 use super::budget::affordable_images;
+use super::tokens;
 use crate::network::{PUBLISHED_CHANNELS, Stem};
 use crate::recipe::baseline::{STRIDE, suited_pixels, weights_pixels};
 use crate::recipe::draft::Draft;
@@ -88,6 +89,7 @@ fn choose_pixels(draft: &mut Draft<'_>) -> Option<()> {
         16..64 => 128,
         _ => 224,
     };
+    tokens::choose(draft, affordable);
 
     let reason = "the size of the images, as far as the devices can afford it";
     draft.choose(

@@ -3,9 +3,10 @@
 
 use super::length::n_steps;
 use super::method::{LONG, contrasts};
+use super::tokens::has_sparse_views;
 use crate::network::BlockKind;
 use crate::recipe::draft::Draft;
-use crate::recipe::{InitialBlocks, OptimizerKind, TeacherNormKind};
+use crate::recipe::{InitialBlocks, InitialFilters, OptimizerKind, TeacherNormKind};
 
 /// The batch at which the rates were tuned.
 const TUNED_BATCH: f64 = 64.0;
@@ -17,6 +18,8 @@ const DIRAC_RATE: f64 = 3.75e-4;
 const SMALL_VIEWS_RATE: f64 = 1e-3;
 /// The peak rate of Muon from random weights, at that batch, and what it grows to from Dirac blocks.
 const MUON_RATES: [f64; 2] = [1e-3, 1.5e-3];
+/// The same for a ViT with sparse views.
+const SPARSE_VIEWS_RATE: f64 = 2e-3;
 /// The length for which the settings of pretrained weights, and the rate from Dirac blocks, are tuned.
 const TUNED_STEPS: f64 = 200.0;
 /// The same for a run whose targets come from no momentum teacher.
@@ -70,8 +73,30 @@ fn for_distillation(draft: &mut Draft<'_>) {
     }
 }
 
-/// Cosine filters alone lose accuracy on blood cells, so only networks that can have Dirac blocks get them.
-pub(super) fn choose_initialisation(draft: &mut Draft<'_>) -> Option<()> {
+pub(super) fn choose_initialisation(draft: &mut Draft<'_>) {
+    choose_patch_filters(draft);
+    choose_dirac(draft);
+}
+
+/// A ViT gains by cosine filters only if it does not train them. They are its first parameter.
+fn choose_patch_filters(draft: &mut Draft<'_>) -> Option<()> {
+    if !has_sparse_views(draft) || !draft.recipe.method().has_own_targets() {
+        return None;
+    }
+
+    draft.choose("initial_filters", "cosine", "a short run learns faster");
+    draft.choose("temperature", 0.1, "for a part of the patches");
+    if draft.recipe.training.initial_filters == InitialFilters::Cosine {
+        let vit = draft.recipe.model.summary()?;
+        let share = f64::from(3 * vit.stride?.pow(2) * vit.width) / vit.n_parameters as f64;
+        let reason = "the patch embedding keeps its cosine filters";
+        draft.choose("frozen_share", (share * 1e3).ceil() / 1e3, reason);
+    }
+    Some(())
+}
+
+/// Cosine filters alone lose accuracy on blood cells, so of the convnets only those that can have Dirac blocks get them.
+fn choose_dirac(draft: &mut Draft<'_>) -> Option<()> {
     let has_basic_blocks = draft.recipe.model.arch.resnet()?.block == BlockKind::Basic;
     if draft.automatic()?.is_pretrained || !draft.recipe.method().has_own_targets() || !has_basic_blocks {
         return None;
@@ -120,9 +145,13 @@ fn for_muon(draft: &mut Draft<'_>, batch: u64, n_steps: u64) -> Option<()> {
         return None;
     }
 
-    let peak = match starts_from_dirac(draft) {
-        true => grown(MUON_RATES, n_steps),
-        false => MUON_RATES[0],
+    let is_sparse = has_sparse_views(draft);
+    let peak = if starts_from_dirac(draft) {
+        grown(MUON_RATES, n_steps)
+    } else if is_sparse {
+        SPARSE_VIEWS_RATE
+    } else {
+        MUON_RATES[0]
     };
     draft.choose(
         "lr256",
@@ -130,7 +159,12 @@ fn for_muon(draft: &mut Draft<'_>, batch: u64, n_steps: u64) -> Option<()> {
         "for Muon; grows with the root of the batch",
     );
     if draft.recipe.training.loss.is_contrastive() {
-        draft.choose("projector_lr_share", 0.2, "Muon's rate is too high for the heads");
+        let share = if is_sparse { 0.5 } else { 0.2 };
+        draft.choose(
+            "projector_lr_share",
+            share,
+            "Muon's rate is too high for the heads",
+        );
     }
     draft.choose("encoder_lr_share", 1.0, "for Muon");
     draft.choose("weight_decay", 0.05, "for Muon");

@@ -1,5 +1,6 @@
 //! The number and the sizes of views. `docs/benchmarks.md` has what small views gain.
 
+use super::tokens::has_sparse_views;
 use crate::recipe::draft::Draft;
 use crate::recipe::{Method, ViewKinds};
 
@@ -56,6 +57,11 @@ pub(super) fn for_method(draft: &Draft<'_>, method: Method) -> ViewKinds {
 /// Returns 96 for 224 pixels and 32 for 64, as far as the encoder takes these sizes.
 fn small_pixels(draft: &Draft<'_>) -> u32 {
     let pixels = draft.recipe.training.pixels;
+    if has_sparse_views(draft) {
+        // A smaller view would keep hardly a patch.
+        return pixels / 2;
+    }
+
     let in_proportion = (pixels * 3 / 7 + 8) / 16 * 16;
     draft.recipe.model.nearest_size(in_proportion.max(8))
 }

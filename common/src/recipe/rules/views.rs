@@ -1,6 +1,7 @@
 //! The keys of `[augment]` other than its windows, and `images.reduce_to`. Pretrained weights have brought their own mean and deviation.
 
 use super::method::contrasts;
+use super::tokens::has_sparse_views;
 use crate::recipe::Base;
 use crate::recipe::draft::Draft;
 
@@ -72,10 +73,10 @@ fn choose_for_teacher(draft: &mut Draft<'_>) -> Option<()> {
     Some(())
 }
 
-/// Views from 128 pixels on are the published ones.
+/// Views from 128 pixels on are the published ones, if the student sees all of them.
 fn choose_for_low_resolution(draft: &mut Draft<'_>) -> Option<()> {
     let situation = draft.automatic()?;
-    if draft.recipe.training.pixels >= 128 {
+    if draft.recipe.training.pixels >= 128 && !has_sparse_views(draft) {
         return None;
     }
 

@@ -1,7 +1,7 @@
 //! Initial parameters as a flat vector.
 //!
-//! The keys `initial_filters` and `initial_blocks` change parts of a ResNet or MobileNet. A user's module trains from the weights of
-//! its file, and gets these only for trial steps.
+//! The keys `initial_filters` and `initial_blocks` change parts of a ResNet or MobileNet, and the former a ViT's patch embedding.
+//! A user's module trains from the weights of its file, and gets these only for trial steps.
 
 mod cosine;
 mod dirac;
@@ -63,6 +63,9 @@ pub fn structure_encoder(recipe: &Recipe, spec: &StateSpec, flat: &Tensor) {
                 parameter,
                 &values(parameter, number, recipe.training.seed, Some(initial)),
             );
+        }
+        if recipe.training.initial_filters == InitialFilters::Cosine && recipe.model.is_vit() {
+            cosine::fill_patches(&super::view_of_parameter(flat, &layout.parameters[0]));
         }
         return;
     }

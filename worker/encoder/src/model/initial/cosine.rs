@@ -10,6 +10,11 @@ use tch::Tensor;
 
 /// A larger kernel gets zeros around the filter. Wider filters lose the detail of small images.
 const MAX_SIDE: i64 = 5;
+/// The side of the squares into which a ViT's patch is divided, and the number of filters that each gets.
+const TILE: i64 = 4;
+const N_TILE_FILTERS: usize = 12;
+/// The length of the filter for a tile's mean brightness.
+const TILE_GAIN: f64 = 0.12;
 /// Brightness, red against blue, and green against magenta.
 const COLOURS: [Colour; 3] = [
     Colour {
@@ -47,6 +52,30 @@ pub(super) fn fill(weight: &Tensor) {
     let side = kernel.min(MAX_SIDE);
     let margin = (kernel - side) / 2;
 
+    let filters = filters(side);
+    for (mut row, (filter, sign)) in weight.unbind(0).into_iter().zip(iproduct!(&filters, [1.0, -1.0])) {
+        let values = Tensor::from_slice(&filter.values(side)).view([3, side, side]) * sign;
+        row.copy_(&values.constant_pad_nd([margin; 4]));
+    }
+}
+
+/// Overwrites the first filters of a ViT's patch embedding [D, 3, p, p]. Each has one filter at one tile of the patch. No
+/// BatchNorm follows, so the filters themselves make up for the smaller variance of high frequencies and of colours.
+pub(super) fn fill_patches(weight: &Tensor) {
+    let patch = weight.size()[2];
+    let starts = (0..patch / TILE).map(|number| number * TILE);
+    let filters = filters(TILE);
+    let places = iproduct!(&filters[..N_TILE_FILTERS], starts.clone(), starts);
+
+    for (mut row, (filter, top, left)) in weight.unbind(0).into_iter().zip(places) {
+        let gain = TILE_GAIN * (filter.squared_frequency() + 1.0) / filter.colour.priority.sqrt();
+        let values = Tensor::from_slice(&filter.values(TILE)).view([3, TILE, TILE]) * gain;
+        row.copy_(&values.constant_pad_nd([left, patch - left - TILE, top, patch - top - TILE]));
+    }
+}
+
+/// Returns all filters of this side, lowest frequencies first.
+fn filters(side: i64) -> Vec<Filter> {
     let all = iproduct!(COLOURS, 0..side, 0..side);
     let mut filters = Vec::from_iter(all.map(|(colour, vertical, horizontal)| Filter {
         colour,
@@ -54,17 +83,16 @@ pub(super) fn fill(weight: &Tensor) {
         horizontal,
     }));
     filters.sort_by(|a, b| a.order().total_cmp(&b.order()));
-
-    for (mut row, (filter, sign)) in weight.unbind(0).into_iter().zip(iproduct!(&filters, [1.0, -1.0])) {
-        let values = Tensor::from_slice(&filter.values(side)).view([3, side, side]) * sign;
-        row.copy_(&values.constant_pad_nd([margin; 4]));
-    }
+    filters
 }
 
 impl Filter {
     fn order(&self) -> f64 {
-        let squared_frequency = self.vertical.pow(2) + self.horizontal.pow(2);
-        (squared_frequency as f64 + 0.1) / self.colour.priority
+        (self.squared_frequency() + 0.1) / self.colour.priority
+    }
+
+    fn squared_frequency(&self) -> f64 {
+        (self.vertical.pow(2) + self.horizontal.pow(2)) as f64
     }
 
     /// Returns [3, side, side] at unit length, which is about the length of a trained filter.

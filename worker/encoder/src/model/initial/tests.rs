@@ -43,6 +43,22 @@ fn cosine_filters_replace_only_the_first_convolution() {
 }
 
 #[test]
+fn a_vit_gets_orthogonal_cosine_filters_in_its_patch_embedding() {
+    let vit = "arch=vit_tiny channels=64 pixels=32";
+    let changed = changed_by("initial_filters=cosine", vit);
+    assert_eq!(changed.len(), 1);
+
+    let weight = &initialised(&format!("{vit} initial_filters=cosine"))[&changed[0]];
+    assert_eq!(weight.size(), [192, 3, 16, 16]);
+    let rows = weight.flatten(1, -1);
+    let rows = &rows / rows.norm_scalaropt_dim(2, [1], true);
+    assert!(
+        rows.mm(&rows.tr())
+            .allclose(&Tensor::eye(192, FLOAT_CPU), 0.0, 1e-5, false)
+    );
+}
+
+#[test]
 fn cosine_filters_are_orthonormal_pairs_and_leave_further_channels_alone() {
     for (kernel, n_pairs) in [(3, 27), (7, 75)] {
         let weight = Tensor::full([2 * n_pairs + 1, 3, kernel, kernel], 9.0, FLOAT_CPU);
