@@ -82,6 +82,26 @@ fn pretrained_weights_distil_themselves_alike_on_one_device_and_on_two() {
 }
 
 #[test]
+fn the_network_of_the_weights_decides_what_a_student_may_drop() {
+    let fixture = with_stored();
+    fixture.few_photographs();
+    let tokens = "--set drop_tokens=[0.5,0]";
+    let branches = "--set drop_path=0.1 --set loss=infonce_student";
+
+    let line = format!("m2t train set --init stored/dinov2 {BRIEF} {tokens} -o out");
+    fixture.run(&line, 0);
+    fixture.expect("m2t recipe out", 0, "drop_tokens = [0.5, 0.0]");
+
+    let recipe = "m2t recipe set -d cpu:1";
+    fixture.run(&format!("{recipe} --init stored/convnextv2 {branches}"), 0);
+    fixture.expect(&format!("{recipe} {branches}"), 2, "needs a ViT or a ConvNeXt");
+    for network in ["", "--init stored/convnextv2"] {
+        let line = format!("{recipe} {network} {tokens}");
+        fixture.expect(&line, 2, "needs a built-in or pretrained ViT");
+    }
+}
+
+#[test]
 fn a_named_size_trains_from_random_weights() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();

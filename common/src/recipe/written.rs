@@ -31,7 +31,10 @@ pub(super) fn typed(layers: &Layers) -> Result<Recipe, RecipeError> {
 pub(super) fn finish(mut layers: Layers, name: &str, before: &Layers) -> Result<ResolvedRecipe, RecipeError> {
     let given = typed(&layers)?;
     given.check(&Validator(&layers))?;
-    let idle = settle_idle_keys(&given, &mut layers, before);
+    let mut idle = settle_idle_keys(&given, &mut layers, before);
+    if let Err(error) = given.check_dropping(&Validator(&layers)) {
+        idle.push(error.to_string());
+    }
 
     let mut recipe = diagnostics::read(&layers)?;
     name.clone_into(&mut recipe.name);
@@ -218,11 +221,6 @@ impl Recipe {
             let problem =
                 format!("does not exist for a {arch}; write \"imagenet\", and raise pixels instead");
             check.refuse("stem", &["arch"], problem)
-        } else if training.drop_path > 0.0 && (self.model.has_batch_norm() || self.model.module().is_some()) {
-            check.refuse("drop_path", &["arch"], "needs a ViT or a ConvNeXt; set it to 0")
-        } else if training.drops_tokens() && !self.model.is_vit() {
-            let problem = "needs a built-in or pretrained ViT, because other networks and modules take all pixels; leave out the key";
-            check.refuse("drop_tokens", &["arch"], problem)
         } else if training.drops_tokens() && training.linear.is_some() {
             check.refuse(
                 "drop_tokens",
@@ -233,6 +231,19 @@ impl Recipe {
             let problem =
                 "does not work with a loss on patches; leave out the key, or set distill.patch_share = 0";
             check.refuse("drop_tokens", &["distill.patch_share"], problem)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// A failure counts as an idle key, because pretrained weights may yet bring another network.
+    fn check_dropping(&self, check: &Validator<'_>) -> Checked {
+        let training = &self.training;
+        if training.drop_path > 0.0 && (self.model.has_batch_norm() || self.model.module().is_some()) {
+            check.refuse("drop_path", &["arch"], "needs a ViT or a ConvNeXt; set it to 0")
+        } else if training.drops_tokens() && !self.model.is_vit() {
+            let problem = "needs a built-in or pretrained ViT, because other networks and modules take all pixels; leave out the key";
+            check.refuse("drop_tokens", &["arch"], problem)
         } else {
             Ok(())
         }

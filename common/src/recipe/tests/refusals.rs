@@ -134,9 +134,6 @@ fn impossible_values_are_refused_with_the_bounds() {
          | views.small=1000000000000 | --set | views.small & between 0 and 8
          | views.hole_area=[0.4, 0.2] | --set | [0.4, 0.2] runs backwards
         arch = "vit_tiny" ⏎ views.small = 2 | views.small_pixels=8 | --set | views.small_pixels = 8 & give at least 16
-         | drop_path=0.1 | --set | drop_path = 0.1 & a ViT or a ConvNeXt
-         | drop_tokens=[0.5, 0] | --set | drop_tokens = [0.5, 0 & needs a built-in or pretrained ViT
-        arch = "convnext_atto" | drop_tokens=[0, 0.5] | --set | needs a built-in or pretrained ViT
         arch = "vit_tiny" | drop_tokens=[1, 0] | --set | between 0 and 0.9
          | weight_decay_on=matrices | --set | "matrices" needs AdamW or LARS
          | projector_layers=4 | --set | projector_layers = 4 & between 2 and 3
