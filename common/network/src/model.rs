@@ -107,6 +107,11 @@ impl Model {
         self.summary().is_some_and(|summary| summary.is_vit())
     }
 
+    /// Whether stochastic depth has an effect.
+    pub fn can_drop_branches(&self) -> bool {
+        !self.has_batch_norm() && self.module().is_none()
+    }
+
     pub fn has_batch_norm(&self) -> bool {
         self.summary().is_none_or(|summary| summary.n_channels > 0)
     }

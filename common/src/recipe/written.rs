@@ -239,7 +239,7 @@ impl Recipe {
     /// A failure counts as an idle key, because pretrained weights may yet bring another network.
     fn check_dropping(&self, check: &Validator<'_>) -> Checked {
         let training = &self.training;
-        if training.drop_path > 0.0 && (self.model.has_batch_norm() || self.model.module().is_some()) {
+        if training.drop_path > 0.0 && !self.model.can_drop_branches() {
             check.refuse("drop_path", &["arch"], "needs a ViT or a ConvNeXt; set it to 0")
         } else if training.drops_tokens() && !self.model.is_vit() {
             let problem = "needs a built-in or pretrained ViT, because other networks and modules take all pixels; leave out the key";

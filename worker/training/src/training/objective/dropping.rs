@@ -111,7 +111,7 @@ impl Dropping {
 /// The rate rises linearly from block to block, as in timm. A block with attention has two branches.
 fn branch_rates(recipe: &Recipe, network: &Network) -> Vec<f64> {
     let training = &recipe.training;
-    if training.drop_path == 0.0 {
+    if training.drop_path == 0.0 || !network.model.can_drop_branches() {
         return Vec::new();
     }
 
