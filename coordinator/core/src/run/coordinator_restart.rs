@@ -36,7 +36,7 @@ impl Core {
         self.samples.written = disk.samples;
         self.evaluations.lines = disk.evaluations;
         self.evaluations.measures = disk.measures;
-        self.journal.chained_on_disk = disk.chained;
+        self.journal.logged_on_disk = disk.chained.max(disk.metrics);
 
         let fresh = self.journal.recipe.is_none();
         let differs = |then: &Recipe| !self.settings.recipe.differences(then).is_empty();

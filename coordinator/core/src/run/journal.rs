@@ -15,8 +15,9 @@ use crate::{Effect, Notice};
 pub(crate) struct Journal {
     state: JournalState,
     pub(crate) durability: Durability,
-    /// The last step whose line of the metrics a manifest vouches for. It outlasts a lost journal.
-    pub(crate) chained_on_disk: Step,
+    /// The last step whose line of the metrics the coordinator found at its start, or a manifest vouches for. It outlasts
+    /// a lost journal, and lost checkpoints.
+    pub(crate) logged_on_disk: Step,
 }
 
 impl Journal {
@@ -47,8 +48,8 @@ impl Journal {
     /// are not excused, so that an audit still finds their removal.
     pub(crate) fn record_gap(&mut self, logged: Step, upto: Step, out: &mut Output) {
         let chained = self.heads.keys().next_back().copied().unwrap_or_default();
-        let chained = chained.max(self.chained_on_disk);
-        let logged = logged.max(chained).max(self.ledger.imported());
+        let written = chained.max(self.logged_on_disk);
+        let logged = logged.max(written).max(self.ledger.imported());
         let after = self.unlogged.end_after(logged);
 
         if after < upto {

@@ -201,6 +201,11 @@ fn the_checkpoint_of_step_0_of_another_run_does_not_count() {
 }
 
 #[test]
+fn a_spooled_checkpoint_after_damaged_ones_leaves_the_written_metrics_out_of_its_gap() {
+    History::new(Kind::Operated, 1124).check();
+}
+
+#[test]
 fn deadlines_hold_through_stalls_suspends_and_extensions() {
     let seen = live_through(Kind::Timed, seeds(TIMED));
     for branch in Rare::ALL {

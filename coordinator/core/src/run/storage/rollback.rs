@@ -120,7 +120,7 @@ impl Core {
         self.samples.close(to, &self.progress, &mut self.out);
         self.out.push(Effect::TruncateAfter { after: to });
         self.evaluations.truncate_after(to);
-        self.journal.chained_on_disk = self.journal.chained_on_disk.min(to);
+        self.journal.logged_on_disk = self.journal.logged_on_disk.min(to);
         self.progress.rewind(to);
         self.pacing.note(Change::Rewound);
         self.follow_stretches();
