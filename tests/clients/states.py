@@ -87,6 +87,17 @@ def make_runs() -> None:
     command("import initial.safetensors#random --to untrained")
 
 
+def a_few_lost_images_refuse_nothing() -> None:
+    def lose_six(line):
+        n_correct = 2 if line["step"] == 2 else 8
+        line.update(n_images=8, n_correct=n_correct, top1=n_correct / 8, outcomes=None)
+
+    shutil.copytree("healthy", "unlucky")
+    rewrite("unlucky/evaluations.jsonl", lose_six)
+    command("export unlucky --to unlucky.pth")
+    assert Path("unlucky.pth").exists()
+
+
 def every_use_reports_the_state(state: str) -> None:
     run, file, labels = m2t.Run(state), f"{state}.pth", "set/train"
     # Such a run is refused as a result, but its checkpoint can be named.
@@ -225,6 +236,7 @@ if __name__ == "__main__":
         every_use_reports_the_state(each)
     for each in ("collapsed", "diverged", "below_start"):
         a_run_that_has_failed_is_no_result(each)
+    a_few_lost_images_refuse_nothing()
     a_run_that_saved_no_step_is_no_result()
     the_recommended_checkpoint_is_healthy()
     weights_without_a_run_are_checked_too()

@@ -6,14 +6,18 @@
 use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::manifest::{CheckpointName, Manifest};
-use m2t_common::quality::evaluation::EvaluationLine;
+use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::quality::verdict::{self, Change, Circumstances, MeasureHistory, Stage, VerdictKind};
+use m2t_common::recipe::EncoderKind;
 use m2t_common::{Recipe, Step, UsageError, refuse};
 
 use crate::checkpoints::{CheckpointFolder, find, is_checkpoint, run_of};
 use crate::imported::ImportRecord;
 pub use crate::imported::{Defect, DefectKind};
 use crate::{MetricsLine, Warnings, linear, quality};
+
+/// By the sign test, chance explains the loss of fewer images in one of two tries, k-NN and probe, even if none was gained.
+const LEAST_LOST: u64 = 7;
 
 /// The run that a checkpoint belongs to.
 struct Records<'a> {
@@ -83,6 +87,20 @@ pub fn refuse_collapsed(named: &Path, folder: &Path, manifest: &Manifest) -> Res
     Ok(())
 }
 
+/// The verdict's standard error is too small for a handful of images. `lines` are those of step 0 and of one later step.
+fn is_loss_certain(lines: &[EvaluationLine]) -> bool {
+    let starts = || lines.iter().filter(|line| line.step == Step(0));
+    let mut ends = lines
+        .iter()
+        .filter(|line| line.step > Step(0) && line.encoder == EncoderKind::Teacher);
+    ends.any(|end| {
+        end.method == Method::Segmentation
+            || starts().any(|start| {
+                start.method == end.method && start.n_correct.saturating_sub(end.n_correct) >= LEAST_LOST
+            })
+    })
+}
+
 impl<'a> Records<'a> {
     /// Returns `None` if the checkpoint was copied away from its run.
     fn of(folder: &Path, manifest: &'a Manifest) -> Option<Self> {
@@ -139,7 +157,8 @@ impl<'a> Records<'a> {
         let kind = match verdict.kind {
             VerdictKind::Collapsed if measures.has_diverged() => DefectKind::Diverged,
             VerdictKind::Collapsed => DefectKind::Collapsed,
-            VerdictKind::BelowStart => DefectKind::BelowStart,
+            VerdictKind::BelowStart if is_loss_certain(&lines) => DefectKind::BelowStart,
+            VerdictKind::BelowStart => return None,
         };
         Some(Defect::new(kind, verdict.text))
     }

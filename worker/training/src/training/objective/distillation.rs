@@ -60,7 +60,7 @@ impl Objective for Distillation {
         Loading::of_views(1)
     }
 
-    /// Returns the view [B, 3, H, W], and the draws of [`Dropping`]. The training loop adds the targets: [B, z], followed in each row by those
+    /// Returns the view [B, 3, H, W], and the draws of `Dropping`. The training loop adds the targets: [B, z], followed in each row by those
     /// of any patches.
     fn inputs(&self, images: &SliceImages<'_>) -> Vec<Tensor> {
         let mut inputs = vec![images.view(0)];

@@ -64,7 +64,7 @@ impl ComparedViews {
         }
     }
 
-    /// Returns each view [B, 3, H, W], and then the draws of [`Dropping`].
+    /// Returns each view [B, 3, H, W], and then the draws of `Dropping`.
     pub(super) fn inputs(&self, images: &SliceImages<'_>) -> Vec<Tensor> {
         let mut inputs = images.all_views();
         inputs.extend(self.dropping.draws(images));
