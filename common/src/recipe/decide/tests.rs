@@ -63,7 +63,7 @@ automatic arch=mobilenet_v3_small | 3409 laptop | initial_blocks=identity initia
 automatic loss=distance | 3409 laptop | initial_blocks=identity initial_filters=random
 automatic loss=infonce_student | 3409 laptop init | initial_blocks=random initial_filters=random temperature=0.2
 automatic steps=30000 | 3409 gpus | initial_blocks=random initial_filters=random
-demo loss=infonce_student | 3409 laptop | initial_blocks=random initial_filters=random
+clothing_demo loss=infonce_student | 3409 laptop | initial_blocks=random initial_filters=random
 automatic --world=3 | 3409 server | batch=63
 automatic | 1281167 apart gpus | loss=distance arch=resnet50 pixels=224 batch=2048 world=32 lr256=0.05 reduction=float epochs=100
 automatic run.loader_threads=3 | 3409 gpus | arch=resnet18 batch=1120 world=32 run.loader_threads=3
@@ -101,7 +101,7 @@ automatic | 500 wide laptop init teacher 384px | distill.pixels=224
 automatic | 500 laptop 5s init teacher 384px | distill.pixels=224
 automatic | 3409 gpus init teacher 384px | distill.pixels=384
 automatic epochs=3 | | arch=resnet50 batch=1024 warmup_epochs=1
-demo | 4000 apart laptop | batch=64 world=4 threads_per_device=1 lr256=0.4
+demo | 4000 apart laptop | batch=64 world=4 threads_per_device=1 lr256=4.0
 demo | 6 | batch=6 world=3
 demo --world=2 | 7 | batch=6 world=2
 clothing_demo epochs=3 | 48 within | batch=48 warmup_epochs=1 run.evaluate_on=.
