@@ -116,6 +116,13 @@ def forms():
     assert min(own) > 12, own
     assert len(of_subset) == 1 and of_subset != {top1("--data set")}, of_subset
 
+    # Two lists, which together lack the third class.
+    for number, kept in enumerate([CLASSES[:2], CLASSES[3:]]):
+        write(f"{number}.txt", "".join(f"{x.name}\n" for x, _ in rows("set/train") if x.parent.name in kept).encode())
+    for form, classes in ("set", CLASSES), ("shards", list(map(str, range(12)))):
+        run(f"m2t eval run --head grid --data {form} --data 0.txt --data 1.txt --epochs 1 -b 16 {HERE} -o {form}-part")
+        assert m2t.load_classifier(m2t.Run(f"{form}-part").export(f"{form}.pth")).classes == classes
+
     write("wrong.txt", b"n01440000_train0.JPEG\nn01440000_train99.JPEG\n")
     assert "n01440000_train99.JPEG" in run("m2t knn run --data shards --data wrong.txt", 2)
 

@@ -43,6 +43,22 @@ impl Index {
 
     /// Returns the index that these samples alone would have. `why` tells of the others.
     pub(crate) fn only(&self, samples: impl Iterator<Item = Sample>, why: Note) -> Self {
+        self.part(samples, why, self.columns.legend())
+    }
+
+    /// Like [`Self::only`], but a class without samples keeps its label, so that those of the later classes do not shift.
+    pub(super) fn only_with_all_labels(&self, samples: &[Sample], why: Note) -> Self {
+        let classes = samples.iter().map(|sample| self.entry(*sample).class_name);
+        let n_kept = classes.filter(|class| !class.is_empty()).unique().count();
+        let mut legend = self.columns.legend();
+        if legend.is_empty() && n_kept < self.n_class_folders() as usize {
+            legend = self.class_list().outputs().to_vec();
+            legend.retain(|name| !name.is_empty());
+        }
+        self.part(samples.iter().copied(), why, legend)
+    }
+
+    fn part(&self, samples: impl Iterator<Item = Sample>, why: Note, legend: Vec<String>) -> Self {
         let mut rows = Rows::default();
         for sample in samples {
             add(&mut rows, self, 0, sample);
@@ -50,7 +66,7 @@ impl Index {
 
         let mut about = About::clone(&self.about);
         about.notes.push(why);
-        assemble(rows, std::slice::from_ref(self), about)
+        assemble_with(legend, rows, std::slice::from_ref(self), about)
     }
 }
 
@@ -156,13 +172,15 @@ fn add(rows: &mut Rows, part: &Index, number: u32, sample: Sample) {
     rows.rows.push(row);
 }
 
-fn assemble(rows: Rows, parts: &[Index], mut about: About) -> Index {
-    let mut draft = rows.into_draft();
+fn assemble(rows: Rows, parts: &[Index], about: About) -> Index {
     let legends = parts.iter().map(|part| part.columns.legend());
-    draft.legend = legends
-        .filter(|legend| !legend.is_empty())
-        .all_equal_value()
-        .unwrap_or_default();
+    let shared = legends.filter(|legend| !legend.is_empty()).all_equal_value();
+    assemble_with(shared.unwrap_or_default(), rows, parts, about)
+}
+
+fn assemble_with(legend: Vec<String>, rows: Rows, parts: &[Index], mut about: About) -> Index {
+    let mut draft = rows.into_draft();
+    draft.legend = legend;
     let places = std::mem::take(&mut draft.places);
     about.notes.append(&mut draft.notes);
 

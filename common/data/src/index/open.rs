@@ -148,8 +148,8 @@ impl<'a> Opener<'a> {
             .exactly_one()
             .unwrap_or_else(|parts| merge::all(&parts.collect_vec()));
 
-        for subset in &subsets {
-            index = index.selected_by(subset)?;
+        if !subsets.is_empty() {
+            index = index.selected_by(&subsets)?;
         }
 
         if let Some(joined) = m2t_bucket::data_paths::join_any(&held_out) {

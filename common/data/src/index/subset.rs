@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::path::Path;
+use std::sync::Arc;
 
 use itertools::Itertools;
 use m2t_common::note::Note;
@@ -14,8 +15,26 @@ use crate::base::error::IndexError;
 use crate::names::lists::Subset;
 
 impl Index {
+    /// Returns the images that any of the `subsets` names, with the labels that they have in the whole set.
+    pub(super) fn selected_by(&self, subsets: &[Arc<Subset>]) -> Result<Self, IndexError> {
+        let mut selected = Vec::new();
+        for subset in subsets {
+            selected.extend(self.meant_by(subset)?);
+        }
+        selected.sort_unstable();
+        selected.dedup();
+
+        let note = Note::Info(format!(
+            "{} selects {} of the {} images",
+            subsets.iter().map(|subset| subset.list.display()).join(" with "),
+            selected.len(),
+            self.n_samples()
+        ));
+        Ok(self.only_with_all_labels(&selected, note))
+    }
+
     /// Fails unless each name means exactly one image.
-    pub(super) fn selected_by(&self, subset: &Subset) -> Result<Self, IndexError> {
+    fn meant_by(&self, subset: &Subset) -> Result<Vec<Sample>, IndexError> {
         let samples = (0..self.n_samples()).map(Sample);
         let by_stem = samples.into_group_map_by(|sample| stem(self.entry(*sample).below));
         let classes: HashSet<&OsStr> = self.classes().map(OsStr::new).collect();
@@ -42,16 +61,7 @@ impl Index {
                 "the list {list} names {name:?}, {problem}"
             )));
         }
-
-        selected.sort_unstable();
-        selected.dedup();
-        let note = Note::Info(format!(
-            "{} selects {} of the {} images",
-            subset.list.display(),
-            selected.len(),
-            self.n_samples()
-        ));
-        Ok(self.only(selected.into_iter(), note))
+        Ok(selected)
     }
 }
 

@@ -44,7 +44,14 @@ pub(super) fn missing_shards(
         .map(|entry| tree.archive(entry).path.clone());
     let folders = paths.into_group_map_by(|path| folder_of(path).to_owned());
     for (folder, shards) in folders.into_iter().sorted() {
-        let listed = read_beside(tree, &folder.join(INFO))?.and_then(|info| listed_with(&info, &shards[0]));
+        let info = read_beside(tree, &folder.join(INFO))?.map(|text| serde_json::from_str(&text));
+        let listed = match info.transpose() {
+            Ok(info) => info.and_then(|info| listed_with(&info, &shards[0])),
+            Err(error) => {
+                let info = tree.folder.join(folder).join(INFO);
+                return Ok(Some(format!("{} is damaged ({error})", info.display())));
+            }
+        };
         let n_stated = read_beside(tree, &folder.join(N_SHARDS))?.and_then(|text| text.trim().parse().ok());
         if listed.is_none() && n_stated.is_none() {
             continue;
@@ -118,8 +125,7 @@ fn by_names<'a>(tree: &'a Tree, needed: impl Iterator<Item = &'a Archive>) -> Op
 }
 
 /// Returns the split that has `shard`. timm writes its files as a list or as a pattern.
-fn listed_with(info: &str, shard: &Path) -> Option<Split> {
-    let info: Value = serde_json::from_str(info).ok()?;
+fn listed_with(info: &Value, shard: &Path) -> Option<Split> {
     let files_of = |split: &Value| match &split["filenames"] {
         Value::String(pattern) => expand_braces(pattern.as_ref()).ok(),
         names => serde_json::from_value(names.clone()).ok(),

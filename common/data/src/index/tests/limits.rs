@@ -15,6 +15,14 @@ fn n_images(data: &Path) -> u64 {
 }
 
 #[test]
+fn a_cut_description_of_shards_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    put(dir.path(), "s-000.tar", &tar(&named(&["0.jpg"])));
+    put(dir.path(), "_info.json", br#"{"splits": {"train": {"filen"#);
+    assert!(refusal(dir.path()).contains("_info.json is damaged"));
+}
+
+#[test]
 fn missing_shards_are_refused_unless_they_are_named_or_the_run_has_begun() {
     let listed = r#"{"splits": {"train": {"filenames": ["s-000.tar", "s-001.tar", "s-002.tar"]}, "val": {"filenames": ["v.tar"]}}}"#;
     let as_pattern = r#"{"splits": {"train": {"filenames": "s-{000..002}.tar"}}}"#;
