@@ -8,7 +8,7 @@ use std::path::Path;
 
 use itertools::Itertools;
 use m2t_common::Step;
-use m2t_data::labels::FORMULA_SIGNS;
+use m2t_data::labels::as_no_formula;
 use m2t_run_files::imported::ImportRecord;
 use m2t_run_files::results::ResultRecord;
 use serde::Serialize;
@@ -233,7 +233,8 @@ impl ResultTable {
 }
 
 impl Row {
-    /// A seed counts once, because a copy of a run, or its linear evaluation, is no further draw.
+    /// A seed counts once, because a copy of a run, or its linear evaluation, is no further draw. Several heads on one
+    /// encoder count by their mean.
     fn of(settings: Settings, members: &[Member<'_>], columns: &[Column]) -> Self {
         let scores = |column: &Column| {
             let mut all = Vec::new();
@@ -242,8 +243,11 @@ impl Row {
                 all.extend(own.map(|record| (member.seed, record.evaluation.score())));
             }
             all.sort_by(|one, other| one.0.cmp(&other.0).then(one.1.total_cmp(&other.1)));
-            all.dedup_by_key(|(seed, _)| *seed);
-            all.into_iter().map(|(_, score)| score).collect()
+            all.dedup();
+            let of_seeds = all.chunk_by(|one, other| one.0 == other.0);
+            of_seeds
+                .map(|heads| heads.iter().map(|(_, score)| score).sum::<f64>() / heads.len() as f64)
+                .collect()
         };
         Self {
             name: members
@@ -329,9 +333,4 @@ fn as_markdown(text: &str) -> String {
         escaped.push(if c.is_control() { ' ' } else { c });
     }
     escaped
-}
-
-fn as_no_formula(cell: &str) -> String {
-    let guard = if cell.starts_with(FORMULA_SIGNS) { "'" } else { "" };
-    format!("{guard}{cell}")
 }

@@ -45,6 +45,12 @@ pub use table::text_of;
 /// apostrophe itself is among them, so that programs can always remove a leading one.
 pub const FORMULA_SIGNS: [char; 8] = ['=', '+', '-', '@', '\t', '\r', '\n', '\''];
 
+/// Returns the cell that a spreadsheet shows as this text.
+pub fn as_no_formula(text: &str) -> String {
+    let guard = if text.starts_with(FORMULA_SIGNS) { "'" } else { "" };
+    format!("{guard}{text}")
+}
+
 /// Why an image has a label. That decides whether it can show the accuracy on other images.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Draw {

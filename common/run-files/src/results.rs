@@ -170,11 +170,12 @@ fn measured_by_run(folder: &Path) -> io::Result<Vec<ResultRecord>> {
     let fingerprint = ledger.map_or_else(|| recipe.digest().0, |ledger| ledger.fingerprint);
     let train = DataLocation::of(folder).map(|location| location.path);
     let encoder = linear::encoder_manifest(folder, &recipe);
+    let of_encoder = encoder.as_ref().map_or(&recipe, |encoder| &encoder.recipe);
     let of_head = recipe
         .training
         .linear
         .as_ref()
-        .map(|_| protocol_of_head(&recipe, n_samples));
+        .map(|_| protocol_of_head(&recipe, of_encoder, n_samples));
 
     let mut lines = all_evaluations(folder, warnings)?;
     if let Some(last) = lines.last().map(|line| line.step).filter(|_| of_head.is_some()) {
@@ -200,11 +201,7 @@ fn measured_by_run(folder: &Path) -> io::Result<Vec<ResultRecord>> {
                 .map(|linear| linear.digest.clone()),
             data: data_name(train.as_deref(), test_set.as_deref()),
             images: images_of(&line, &format!("{fingerprint} {test_set:?}")),
-            protocol: protocol_of(
-                &line,
-                encoder.as_ref().map_or(&recipe, |encoder| &encoder.recipe),
-                words,
-            ),
+            protocol: protocol_of(&line, of_encoder, words),
             evaluation: line,
         }
     };

@@ -90,7 +90,7 @@ pub fn test(options: &TestHeadOptions) -> anyhow::Result<Vec<String>> {
     let scores = Evaluator::of_head(&recipe.run, &train, &sets)?.test_head(&logits, view, Pass::alone())?;
 
     let frozen = checkpoints::read_manifest(&trained.encoder)?;
-    let head = protocol_of_head(&recipe, trained.manifest.n_samples);
+    let head = protocol_of_head(&recipe, &frozen.recipe, trained.manifest.n_samples);
     let mut lines = Vec::new();
     let mut records = Vec::new();
     for score in scores {

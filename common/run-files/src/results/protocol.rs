@@ -7,24 +7,34 @@ use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::recipe::facts::{DataFacts, HeldOut};
 use m2t_common::recipe::{Base, EncoderKind, Facts, KnnSettings, Recipe, Request, decide};
 
-/// The keys that decide how a head is trained.
-const HEAD_KEYS: [&str; 16] = [
-    "epochs",
-    "steps",
-    "batch",
-    "world",
-    "kept_out",
-    "optimizer",
-    "lr256",
-    "lr_schedule",
-    "milestones",
-    "momentum",
-    "weight_decay",
-    "augment.crop_area",
-    "augment.flip_p",
-    "augment.jitter_p",
-    "linear.draws",
-    "linear.rates",
+/// Keys and tables that are no part of a head's protocol. They describe its encoder or its data, or change only chance and rounding.
+const NOT_OF_PROTOCOL: [&str; 17] = [
+    "arch",
+    "channels",
+    "stem",
+    "backbone",
+    "pixels",
+    "linear.side",
+    "linear.digest",
+    "linear.classes",
+    "measured",
+    "images.integer_range",
+    "images.float_range",
+    "images.reduce_to",
+    "seed",
+    "threads_per_device",
+    "cpu_kernels",
+    "reduction",
+    "augment_on",
+];
+/// A head takes these keys from its encoder, unless the user sets them.
+const INHERITED: [&str; 6] = [
+    "augment.mean",
+    "augment.std",
+    "augment.evaluation_crop",
+    "augment.evaluation_squeezed",
+    "images.background",
+    "images.bands",
 ];
 /// Folders whose parent names the data set.
 const SPLITS: [&str; 5] = ["train", "val", "valid", "validation", "test"];
@@ -98,13 +108,20 @@ pub fn protocol_of(line: &EvaluationLine, encoder: &Recipe, mut words: Vec<Strin
     words.join(", ")
 }
 
-/// Names the preset of a linear head, and the keys that differ from those that it has on `n_samples` images.
-pub fn protocol_of_head(head: &Recipe, n_samples: u64) -> String {
-    let preset = head
-        .base
-        .as_deref()
-        .filter(|base| !base.is_empty())
-        .unwrap_or(head.public_name());
+/// Names the preset of a linear head, and the keys that differ from those that it has for this `encoder` on `n_samples` images.
+pub fn protocol_of_head(head: &Recipe, encoder: &Recipe, n_samples: u64) -> String {
+    let is_grid = head
+        .training
+        .linear
+        .as_ref()
+        .is_some_and(|linear| linear.is_grid());
+    let preset = match head.base.as_deref().filter(|base| !base.is_empty()) {
+        Some(base) => base,
+        None if head.public_name() == head.name => &head.name,
+        // A file without a base, such as `m2t recipe` prints.
+        None if is_grid => "linear_grid",
+        None => "linear_byol",
+    };
     let request = Request {
         base: Base::Preset(preset.to_owned()),
         sets: Vec::new(),
@@ -124,13 +141,25 @@ pub fn protocol_of_head(head: &Recipe, n_samples: u64) -> String {
         ..Facts::default()
     };
 
-    let usual = decide(&request, &facts)
-        .map(|resolved| resolved.recipe.keys())
+    let mut usual = decide(&request, &facts)
+        .map(|resolved| resolved.recipe.result_keys())
         .unwrap_or_default();
-    let own = head.keys();
+    let mut inherited = encoder.keys();
+    inherited.retain(|key, _| INHERITED.contains(&key.as_str()));
+    usual.extend(inherited);
+
+    let mut own = head.result_keys();
+    if let Some(linear) = &head.training.linear {
+        let is_usual = is_grid && head.model.is_vit();
+        usual.insert("linear.patches".to_owned(), is_usual.into());
+        own.insert("linear.patches".to_owned(), linear.patches.into());
+    }
+
     let mut words = vec![preset.to_owned()];
-    for key in HEAD_KEYS {
-        if let Some(value) = own.get(key).filter(|value| usual.get(key) != Some(value)) {
+    for (key, value) in &own {
+        let table = key.split_once('.').map_or(key.as_str(), |(table, _)| table);
+        let is_of_protocol = !NOT_OF_PROTOCOL.contains(&key.as_str()) && !NOT_OF_PROTOCOL.contains(&table);
+        if is_of_protocol && usual.get(key) != Some(value) {
             words.push(format!("{key} {}", value.to_string().replace('"', "")));
         }
     }
@@ -140,6 +169,35 @@ pub fn protocol_of_head(head: &Recipe, n_samples: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn recipe(preset: &str, sets: &[&str]) -> Recipe {
+        let request = Request {
+            base: Base::Preset(preset.to_owned()),
+            sets: Vec::from_iter(sets.iter().map(|&set| set.to_owned())),
+            world: None,
+        };
+        decide(&request, &Facts::default()).unwrap().recipe
+    }
+
+    #[test]
+    fn a_protocol_names_every_key_that_the_user_has_changed() {
+        let encoder = recipe("demo", &["augment.evaluation_crop=0.9"]);
+        for (set, words) in [
+            ("seed=5", ""),
+            ("channels=8", ""),
+            ("augment.evaluation_crop=0.5", ", augment.evaluation_crop 0.5"),
+            ("augment.quarter_turn_p=0.75", ", augment.quarter_turn_p 0.75"),
+            ("dtype=bfloat16", ", dtype bfloat16"),
+        ] {
+            let mut head = recipe("linear_byol", &["augment.evaluation_crop=0.9", set]);
+            let protocol = protocol_of_head(&head, &encoder, 100_000);
+            assert_eq!(protocol, format!("linear_byol{words}"));
+
+            head.name = "mine".to_owned();
+            head.base = None;
+            assert_eq!(protocol_of_head(&head, &encoder, 100_000), protocol);
+        }
+    }
 
     #[test]
     fn a_data_set_is_named_without_its_path() {
