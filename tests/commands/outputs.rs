@@ -112,6 +112,32 @@ fn an_output_replaces_only_an_unedited_file_of_its_kind() {
     fixture.expect(line, 2, "is an exported model and not a file of features");
     fixture.write("notes/recipe.json", "mine");
     fixture.expect("m2t import run --to notes", 2, "holds a run already");
+
+    for name in ["recipe.json", "metrics.jsonl", "train_log.txt"] {
+        let file = format!("with-{name}/{name}");
+        fixture.write(&file, "{\"mine\": 1}\n");
+        let line = format!("{TRAIN} set/train -f tiny.toml -o with-{name}");
+        fixture.expect(&line, 2, "is not a file of an m2t run");
+        assert_eq!(fs::read(fixture.path(&file)).unwrap(), b"{\"mine\": 1}\n");
+    }
+
+    fixture.run("m2t import out-0/a.safetensors --to later", 0);
+    fixture.expect(
+        "m2t export later --to out-0/a.safetensors",
+        2,
+        "is what the run began with",
+    );
+
+    fixture.run("m2t export run --to out-0/a.safetensors --no-card", 0);
+    assert!(!fixture.path("out-0/a.md").exists());
+
+    fs::rename(fixture.path("run"), fixture.path("=run")).unwrap();
+    fixture.run("m2t metrics ./=run --csv b.csv", 0);
+    assert!(
+        fs::read_to_string(fixture.path("b.csv"))
+            .unwrap()
+            .contains("\n'=run,")
+    );
 }
 
 /// The report may name the run and its data sets by the last parts of their paths, so these have no marker.

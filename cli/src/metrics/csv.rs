@@ -8,6 +8,7 @@ use anyhow::Result;
 use csv::Writer;
 use m2t_common::UsageError;
 use m2t_common::quality::evaluation::EvaluationLine;
+use m2t_data::labels::as_no_formula;
 use m2t_run_files::{MetricsLine, Warnings};
 use m2t_system::OutputKind;
 
@@ -55,6 +56,7 @@ impl Csv {
 
     /// `at` is the time, or `None` if the run has no events.
     pub(super) fn step(&mut self, run: &str, line: &MetricsLine, at: Option<f64>) -> csv::Result<()> {
+        let run = as_no_formula(run);
         let place = (run, line.step, line.epoch, line.generation, at.map(moment));
         let values = [
             line.loss,
@@ -77,6 +79,7 @@ impl Csv {
         line: &EvaluationLine,
         at: Option<f64>,
     ) -> csv::Result<()> {
+        let run = as_no_formula(run);
         let place = (run, line.step.0, line.epoch, line.generation.0, at.map(moment));
         let kind = [line.encoder.to_string(), line.method.to_string()];
         let [top1, top5, seconds] = [line.top1, line.top5, line.seconds].map(|value| value.to_string());

@@ -8,8 +8,10 @@ use m2t_common::recipe::{Base, Facts, Request, ResolvedRecipe, decide, resume};
 use m2t_common::records::branch::BranchPoint;
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_run_files::imported::ImportRecord;
-use m2t_run_files::journal::STATE;
-use m2t_run_files::{InitRecord, SEAL, WeightsSource, begun_recipe, branch, checkpoint_recipe, trained_data};
+use m2t_run_files::journal::{JOURNAL, STATE};
+use m2t_run_files::{
+    InitRecord, SEAL, WeightsSource, begun_recipe, branch, checkpoint_recipe, foreign_file, trained_data,
+};
 
 use crate::branch::Parent;
 
@@ -53,6 +55,16 @@ impl StoredRun {
         };
 
         let begun = begun_recipe(output);
+        if begun.is_none()
+            && !state.join(JOURNAL).exists()
+            && let Some(file) = foreign_file(output)
+        {
+            refuse!(
+                "{} is not a file of an m2t run, so it is not replaced; use another output folder",
+                file.display()
+            );
+        }
+
         let branch = branch::point(output)?.filter(|_| begun.is_some());
         Ok(Self {
             begun,

@@ -147,6 +147,19 @@ pub fn recipe(folder: &Path, warnings: &mut Warnings) -> Option<RecipeRecord> {
         .ok()
 }
 
+/// Returns a file that a new run would replace, if `folder` has no recipe of m2t. Other trainers use the same names.
+pub fn foreign_file(folder: &Path) -> Option<PathBuf> {
+    let own = recipe(folder, &mut Warnings::default());
+    if own.is_some_and(|record| record.keys.contains_key("lr256")) {
+        return None;
+    }
+
+    let files = [RECIPE, METRICS, EVALUATIONS, EVENTS, TRAIN_LOG, LEDGER_FILE].map(|name| folder.join(name));
+    files
+        .into_iter()
+        .find(|file| file.metadata().is_ok_and(|file| file.is_file() && file.len() > 0))
+}
+
 /// Reads a run's ledger. If that fails, adds a warning and returns `None`.
 pub fn account(folder: &Path, warnings: &mut Warnings) -> Option<RunLedger> {
     let read = std::fs::read(folder.join(LEDGER_FILE)).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));

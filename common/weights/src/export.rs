@@ -21,7 +21,6 @@ mod timm;
 mod transformers;
 mod usage;
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use m2t_common::Step;
@@ -42,7 +41,6 @@ use crate::source_form::SourceForm;
 use crate::state_spec::StateSpec;
 use crate::tensor_table;
 use about::{About, misfit};
-use folder::CARD_OUTPUT;
 use places::Places;
 
 pub use crate::head::Head;
@@ -297,10 +295,9 @@ fn write(
     };
     let size = subject.write(tensors, &about::of_run(subject, &manifest))?;
 
-    if let Some(place) = &card {
-        let text = model_card::of_run(subject, &manifest, &folder);
-        CARD_OUTPUT.write(place, |file| file.write_all(text.as_bytes()))?;
-    }
+    model_card::write(subject, card.as_deref(), || {
+        model_card::of_run(subject, &manifest, &folder)
+    })?;
     let what = format!(
         "{} at step {}, {size}",
         describe(export, &manifest),
@@ -334,10 +331,9 @@ fn write_model(
     let tensors = with_counts(tensors, Step(0));
     let size = subject.write(tensors, &about)?;
 
-    if let Some(place) = &card {
-        let text = model_card::of_model(subject, name.as_deref(), &model.origin.blake3);
-        CARD_OUTPUT.write(place, |file| file.write_all(text.as_bytes()))?;
-    }
+    model_card::write(subject, card.as_deref(), || {
+        model_card::of_model(subject, name.as_deref(), &model.origin.blake3)
+    })?;
     Ok(subject.exported(
         &format!("the encoder of {}, {size}", export.run.display()),
         card.as_deref(),

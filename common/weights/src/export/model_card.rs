@@ -3,8 +3,8 @@
 //! A card is made to be passed on, so it identifies local files and runs by their digests, and never by their names.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Read;
+use std::fs::{self, File};
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::manifest::Manifest;
@@ -46,6 +46,23 @@ pub(super) fn place(file: &Path, format: ExportFormat) -> Result<PathBuf, Output
             .map_err(|refusal| OutputError::Refused(format!("{refusal}; --no-card writes no card")))?;
     }
     Ok(card)
+}
+
+/// Writes the card. If the export has none, removes the unedited card of the file that it has replaced.
+pub(super) fn write(
+    subject: Subject<'_>,
+    card: Option<&Path>,
+    text: impl FnOnce() -> String,
+) -> Result<(), OutputError> {
+    if let Some(card) = card {
+        return CARD_OUTPUT.write(card, |file| file.write_all(text().as_bytes()));
+    }
+    match place(&subject.export.to, subject.format) {
+        Ok(earlier) if title(&earlier).is_some() => {
+            fs::remove_file(&earlier).map_err(OutputError::of_write(&earlier))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns the name of the file that a card describes.
@@ -326,12 +343,13 @@ fn results(run: &Path, manifest: &Manifest, subject: Subject<'_>) -> Option<Stri
         return metrics.map(|_| format!("{}{rows}\n{lack}\n", closeness.unwrap_or_default()));
     }
 
-    // A card names no folder, so the sizes tell the data sets apart.
+    // A card names no folder, so a hash tells the data sets apart.
     let newest = records
         .iter()
         .map(|record| ((&record.protocol, &record.images), record));
     for ResultRecord {
         protocol,
+        images,
         evaluation: line,
         ..
     } in BTreeMap::from_iter(newest).into_values()
@@ -344,7 +362,11 @@ fn results(run: &Path, manifest: &Manifest, subject: Subject<'_>) -> Option<Stri
         let encoder = line.encoder_name(recipe.result_name());
         for (name, share) in shares {
             let value = format!("{:.2} % of {} images", 100.0 * share, line.n_images);
-            let how = format!("{}; {} training images", model_name(protocol), line.n_memory);
+            let how = format!(
+                "{}; {} training images; data {images:.6}",
+                model_name(protocol),
+                line.n_memory
+            );
             rows += &format!(
                 "| {encoder}, {method}, {name} | {} | {value} ({how}) |\n",
                 line.step

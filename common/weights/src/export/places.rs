@@ -1,9 +1,10 @@
 //! What an export reads and where it writes, checked before any work is done.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::manifest::MANIFEST_FILE;
-use m2t_run_files::quality;
+use m2t_run_files::imported::ImportRecord;
+use m2t_run_files::{WeightsSource, quality};
 use m2t_system::{OutputError, folder_of};
 
 use super::{Export, ExportError, ExportFormat, ExportScope, NamingScheme, folder, model_card};
@@ -18,15 +19,7 @@ pub(super) struct Places {
 
 impl Places {
     pub(super) fn of_model(export: &Export) -> Result<Self, ExportError> {
-        let [from, to] = [&export.run, &export.to].map(|path| path.canonicalize().ok());
-        if from.is_some() && from == to {
-            let problem = format!(
-                "{} is the model itself, so it is not replaced; give another name",
-                export.to.display()
-            );
-            return Err(OutputError::Refused(problem).into());
-        }
-
+        keep_source(&export.run, export, "the model itself")?;
         let format = settle_format(export)?;
         let card = (!export.no_card)
             .then(|| model_card::place(&export.to, format))
@@ -52,8 +45,23 @@ impl Places {
         if !folder.join(MANIFEST_FILE).is_file() && folder == export.run {
             return Err(ExportError::NoCheckpoint { run: folder });
         }
+        if let Some(import) = ImportRecord::of_checkpoint(&folder) {
+            let source = WeightsSource::parse(&import.source);
+            keep_source(source.location(), export, "what the run began with")?;
+        }
         Ok(Self { format, card, folder })
     }
+}
+
+/// The weights that an export descends from may be an earlier export, and have no other copy.
+fn keep_source(source: &Path, export: &Export, what: &str) -> Result<(), OutputError> {
+    let [from, to] = [source, &export.to].map(|path| path.canonicalize().ok());
+    if from.is_some() && from == to {
+        let to = export.to.display();
+        let problem = format!("{to} is {what}, so it is not replaced; give another name");
+        return Err(OutputError::Refused(problem));
+    }
+    Ok(())
 }
 
 /// Returns the format, after checking that it fits the place and the other options.
