@@ -1,4 +1,4 @@
-"""Functions and operators that PyTorch would take apart for one number of images, written for any number."""
+"""Functions and operators that PyTorch would take apart for one number of images, or without regard to gradients."""
 
 from __future__ import annotations
 
@@ -13,12 +13,16 @@ from torch.overrides import TorchFunctionMode
 from ._loss_graph import SHAPE, VALUES, Unsupported
 
 aten = torch.ops.aten
+_SET_DATA = vars(torch._C.TensorBase)["data"].__set__
 
 
 class Substitutes(TorchFunctionMode):
     def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         if function in (torch.Tensor.numpy, torch.Tensor.__array__, torch.Tensor.tolist):
             raise Unsupported(VALUES)
+        # Neither reaches the recorder as an operator, so the file would lack it.
+        if function in (torch.Tensor.detach_, torch.detach_, _SET_DATA):
+            raise Unsupported("changes a tensor's place in the graph; write x = x.detach(), and assign to no x.data")
         return _FUNCTIONS.get(function, function)(*args, **(kwargs or {}))
 
 
@@ -75,6 +79,22 @@ def _triu_indices(row: Any, col: Any, offset: int = 0, **options: Any) -> Any:
     return torch.stack([rows, columns])[:, columns - rows >= offset]
 
 
+def _tril_indices(row: Any, col: Any, offset: int = 0, **options: Any) -> Any:
+    rows, columns = torch.broadcast_tensors(torch.arange(row)[:, None], torch.arange(col))
+    return torch.stack([rows, columns])[:, columns - rows <= offset]
+
+
+def _diagonal(input: Any, offset: Any = 0, dim1: int = 0, dim2: int = 1) -> Any:
+    if isinstance(offset, int):
+        return input.diagonal(offset, dim1, dim2)
+    rest = aten.slice(input, dim2, offset) if offset >= 0 else aten.slice(input, dim1, -offset)
+    return rest.diagonal(0, dim1, dim2)
+
+
+def _diag(input: Any, diagonal: Any = 0) -> Any:
+    return _diagonal(input, diagonal).clone() if input.dim() == 2 else input.diag(diagonal)
+
+
 def _repeat_interleave(input: Any, repeats: Any, dim: int | None = None) -> Any:
     if isinstance(repeats, torch.Tensor):
         raise Unsupported(SHAPE)
@@ -116,12 +136,34 @@ def _masked_select(x: Any, mask: Any) -> Any:
     return x[mask]
 
 
+# PyTorch's own decompositions of the next three have a gradient of 0 times infinity in a branch that is not taken.
+def _softplus(x: Any, beta: float = 1, threshold: float = 20) -> Any:
+    return torch.where(x * beta > threshold, x, (x * beta).clamp(max=threshold).exp().log1p() / beta)
+
+
+def _elu(x: Any, alpha: float = 1, scale: float = 1, input_scale: float = 1) -> Any:
+    return scale * torch.where(x > 0, x, alpha * (x.clamp(max=0) * input_scale).expm1())
+
+
+def _binary_cross_entropy(x: Any, target: Any, weight: Any = None, reduction: int = 1) -> Any:
+    p = x.detach()
+    losses = (target - 1) * (-p).log1p().clamp(min=-100) - target * p.log().clamp(min=-100)
+    slope = (p - target.detach()) / ((1 - p) * p).clamp(min=1e-12)
+    losses = (losses + (x - p) * slope) * (1 if weight is None else weight)
+    return losses if reduction == 0 else losses.mean() if reduction == 1 else losses.sum()
+
+
 _FUNCTIONS: dict[Any, Callable[..., Any]] = {
     torch.cdist: _cdist,
     torch.pdist: _pdist,
     torch.Tensor.fill_diagonal_: _fill_diagonal,
     torch.tensor: _tensor,
     torch.triu_indices: _triu_indices,
+    torch.tril_indices: _tril_indices,
+    torch.diagonal: _diagonal,
+    torch.Tensor.diagonal: _diagonal,
+    torch.diag: _diag,
+    torch.Tensor.diag: _diag,
     torch.repeat_interleave: _repeat_interleave,
     torch.Tensor.repeat_interleave: _repeat_interleave,
     torch.cov: _cov,
@@ -138,4 +180,8 @@ OPERATORS: dict[str, Callable[..., Any]] = {
     "kthvalue": _kthvalue,
     "median": _median,
     "masked_select": _masked_select,
+    "softplus": _softplus,
+    "elu": _elu,
+    "celu": lambda x, alpha=1: _elu(x, alpha, 1, 1 / alpha),
+    "binary_cross_entropy": _binary_cross_entropy,
 }

@@ -80,6 +80,8 @@ class _Recorder(TorchDispatchMode):
                 inputs = self._inputs(loss)
                 with self, Substitutes():
                     terms = loss(**inputs)
+            if isinstance(terms, tuple | list):
+                raise Unsupported("returns terms without names; return a dict")
             self._add_terms(terms if isinstance(terms, Mapping) else {name: terms})
         except Exception as error:
             self._refuse_fixed_size(name)
@@ -109,7 +111,7 @@ class _Recorder(TorchDispatchMode):
                 width = "feature_dim" if name == "features" else "low_dim"
                 inputs[name] = torch.empty(sizes["images"], sizes[width], dtype=torch.float32)
                 self.graph.bind(inputs[name], self.graph(name))
-            elif parameter.default is parameter.empty:
+            elif parameter.default is parameter.empty and parameter.kind != parameter.VAR_KEYWORD:
                 raise Unsupported(f"has the parameter {name}; a loss takes any of {', '.join(INPUTS)}")
         if not inputs.keys() - {"target"}:
             raise Unsupported("takes nothing that could learn; name features, projection or prediction")

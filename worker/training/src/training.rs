@@ -291,7 +291,12 @@ impl TrainingLoop<'_> {
             && largest < DIVERGED_WEIGHT
             && !skips
         {
-            *reason += "; the weights look normal, so check these images, or leave them out with --set run.on_not_finite=skip";
+            *reason += match self.context.config.recipe.training.loss_function.is_empty() {
+                false => "; the weights look normal, so check your loss for a log, root or division at 0",
+                true => {
+                    "; the weights look normal, so check these images, or leave them out with --set run.on_not_finite=skip"
+                }
+            };
         }
         if let Some(reason) = &mut reason
             && self.context.config.recipe.training.dtype == Dtype::Float16

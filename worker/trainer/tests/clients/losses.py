@@ -182,6 +182,46 @@ def assorted(features, prediction, target):
     }
 
 
+@loss
+def saturated(projection, target, **unused):
+    logits = 1000 * F.normalize(projection) @ F.normalize(target).T
+    same = torch.eye(logits.shape[0])
+    return {
+        "softplus": F.softplus(10 * logits).mean() + F.softplus(projection, 2, 1).mean() + F.mish(10 * logits).mean(),
+        "elu": F.elu(10 * logits).mean() + F.selu(projection).mean() + F.celu(projection, 2.0).mean(),
+        "binary": F.binary_cross_entropy(logits.sigmoid(), same),
+        "soft": F.binary_cross_entropy(projection.sigmoid(), target.sigmoid(), reduction="sum"),
+    }
+
+
+@loss
+def far_diagonals(projection, target):
+    n = projection.shape[0]
+    z = torch.cat([projection, target.square()])
+    similar = z @ z.tanh().T
+    rows, columns = torch.tril_indices(n, n, -1)
+    positives = torch.cat([torch.diag(similar, n), 2 * similar.diagonal(-n)])
+    return {"positives": positives.square().mean(), "lower": similar[rows, columns].mean()}
+
+
+@refused("write x = x.detach()")
+def detached_in_place(projection, target):
+    fixed = 2 * target
+    fixed.detach_()  # here
+    return (projection * fixed).mean()
+
+
+@refused("assign to no x.data")
+def binarised(projection):
+    projection.data = projection.data.sign()  # here
+    return projection.mean()
+
+
+@refused("return a dict")  # here
+def unnamed(projection):
+    return projection.mean(), projection.std()
+
+
 @refused("draws random numbers")
 def noisy(projection):
     return (projection + torch.randn_like(projection)).mean()  # here

@@ -150,7 +150,7 @@ fn run(node: &LossNode, values: &[Value], like: &Tensor) -> anyhow::Result<Value
     };
     if node.operator == "require" && call.integer(0)? == 0 {
         bail!(
-            "it needs {}; change that size, or save the loss for this one",
+            "it needs {}; change that size, or save the loss for this one, as with m2t.save_loss(…, feature_dim=N)",
             node.comment
         );
     }
