@@ -110,6 +110,11 @@ fn prove(audited: &RunAudit<'_>, options: &AuditOptions) -> Result<String> {
         let generation = span.generation;
         let from = span.from;
         let upto = span.upto;
+        if branch.is_some() && span.placement.devices.is_empty() {
+            text += &format!("parent: steps {from} to {upto}\n");
+            continue;
+        }
+
         let slices = describe_slices(&span.placement);
         text += &format!("generation {generation}: steps {from} to {upto} on {devices}{slices}\n");
     }
