@@ -55,7 +55,7 @@ pub(crate) struct Options {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "resnet,views,timm,presets,automatic,loss"
+        default_value = "resnet,views,timm,muon,presets,automatic,loss"
     )]
     parts: Vec<Part>,
 }
@@ -65,6 +65,7 @@ enum Part {
     Resnet,
     Views,
     Timm,
+    Muon,
     Presets,
     Automatic,
     Loss,
@@ -81,6 +82,7 @@ pub(super) fn run(folder: &Path, options: &Options) -> Result<()> {
             Part::Resnet => resnet(&gpus, &data)?,
             Part::Views => five_views(&gpus, &data)?,
             Part::Timm => against_timm(&gpus, &data)?,
+            Part::Muon => muon(&gpus, &data),
             Part::Presets => presets(folder),
             Part::Automatic => automatic(&gpus, &data),
             Part::Loss => after_a_loss(folder),
@@ -138,6 +140,17 @@ fn against_timm(gpus: &FakeGpus, data: &Path) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn muon(gpus: &FakeGpus, data: &Path) {
+    for arch in [Arch::Resnet50, Arch::VitBase] {
+        for optimizer in ["adamw", "muon"] {
+            let sets = format!("--set arch={arch} {LIKE_TIMM} --set optimizer={optimizer}");
+            let options = format!("-d gpu:1 --world 1 -b {} {sets}", BATCH / 2);
+            let counts = gpus.count_step(|| gpus.train("run", data, &options));
+            println!("{}", of_step(&format!("{arch}_{optimizer}"), counts));
+        }
+    }
 }
 
 fn automatic(gpus: &FakeGpus, data: &Path) {
