@@ -86,7 +86,8 @@ fn the_neighbours_at_the_start_are_those_of_the_pretrained_weights_or_none() {
     assert_eq!(n_pictures(&first["features"][0]["examples"]), 8 * 6);
     assert!(warm["features"][0]["examples_at_start"] == first["features"][0]["examples"]);
 
-    fixture.run("m2t export warm --to start.pth", 0);
+    fixture.run("m2t export warm --to later.pth", 0);
+    std::fs::rename(fixture.path("later.pth"), fixture.path("start.pth")).unwrap();
     let (said, warm) = report(&fixture, "warm --pictures");
     assert!(said.contains("start.pth has changed"), "{said}");
     assert_eq!(n_pictures(&warm["features"]), 8 * 6);

@@ -5,7 +5,7 @@ use std::path::Path;
 use m2t_bucket::data_paths;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::recipe::facts::{DataFacts, HeldOut};
-use m2t_common::recipe::{Base, EncoderKind, Facts, KnnSettings, Recipe, Request, decide};
+use m2t_common::recipe::{Base, EncoderKind, Facts, KnnSettings, LinearHead, Recipe, Request, decide};
 
 /// Keys and tables that are no part of a head's protocol. They describe its encoder or its data, or change only chance and rounding.
 const NOT_OF_PROTOCOL: [&str; 17] = [
@@ -110,11 +110,7 @@ pub fn protocol_of(line: &EvaluationLine, encoder: &Recipe, mut words: Vec<Strin
 
 /// Names the preset of a linear head, and the keys that differ from those that it has for this `encoder` on `n_samples` images.
 pub fn protocol_of_head(head: &Recipe, encoder: &Recipe, n_samples: u64) -> String {
-    let is_grid = head
-        .training
-        .linear
-        .as_ref()
-        .is_some_and(|linear| linear.is_grid());
+    let is_grid = head.training.linear.as_ref().is_some_and(LinearHead::is_grid);
     let preset = match head.base.as_deref().filter(|base| !base.is_empty()) {
         Some(base) => base,
         None if head.public_name() == head.name => &head.name,
