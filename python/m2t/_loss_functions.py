@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
+import operator
 from collections.abc import Callable
 from typing import Any
 
@@ -74,14 +76,9 @@ def _tensor(data: Any, **options: Any) -> Any:
     return torch.full((), data, **options) if isinstance(data, torch.SymFloat) else torch.tensor(data, **options)
 
 
-def _triu_indices(row: Any, col: Any, offset: int = 0, **options: Any) -> Any:
+def _triangle_indices(is_inside: Callable[[Any, int], Any], row: Any, col: Any, offset: int = 0, **options: Any) -> Any:
     rows, columns = torch.broadcast_tensors(torch.arange(row)[:, None], torch.arange(col))
-    return torch.stack([rows, columns])[:, columns - rows >= offset]
-
-
-def _tril_indices(row: Any, col: Any, offset: int = 0, **options: Any) -> Any:
-    rows, columns = torch.broadcast_tensors(torch.arange(row)[:, None], torch.arange(col))
-    return torch.stack([rows, columns])[:, columns - rows <= offset]
+    return torch.stack([rows, columns])[:, is_inside(columns - rows, offset)]
 
 
 def _diagonal(input: Any, offset: Any = 0, dim1: int = 0, dim2: int = 1) -> Any:
@@ -158,8 +155,8 @@ _FUNCTIONS: dict[Any, Callable[..., Any]] = {
     torch.pdist: _pdist,
     torch.Tensor.fill_diagonal_: _fill_diagonal,
     torch.tensor: _tensor,
-    torch.triu_indices: _triu_indices,
-    torch.tril_indices: _tril_indices,
+    torch.triu_indices: functools.partial(_triangle_indices, operator.ge),
+    torch.tril_indices: functools.partial(_triangle_indices, operator.le),
     torch.diagonal: _diagonal,
     torch.Tensor.diagonal: _diagonal,
     torch.diag: _diag,
