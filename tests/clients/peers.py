@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import safetensors.torch
-from lightly.transforms import BYOLView1Transform, BYOLView2Transform
+from lightly.transforms import SimCLRTransform
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "baselines"))
 
@@ -25,26 +25,27 @@ def same_network_as_recovery_worker(state):
 
 def same_settings_as_lightly(recipe):
     augment = recipe["augment"]
-    for view, kind in enumerate([BYOLView1Transform, BYOLView2Transform]):
-        theirs = {name: parameter.default for name, parameter in inspect.signature(kind).parameters.items()}
-        ours = {
-            "cj_prob": augment["jitter_p"],
-            "cj_bright": augment["brightness"],
-            "cj_contrast": augment["contrast"],
-            "cj_sat": augment["saturation"],
-            "cj_hue": augment["hue"],
-            "min_scale": augment["crop_area"][0],
-            "random_gray_scale": augment["grayscale_p"],
-            "solarization_prob": augment["solarize_p"][view],
-            "hf_prob": augment["flip_p"],
-            "normalize": {"mean": augment["mean"], "std": augment["std"]},
-        }
-        assert ours == {name: theirs[name] for name in ours}, (ours, theirs)
+    theirs = {name: parameter.default for name, parameter in inspect.signature(SimCLRTransform).parameters.items()}
+    # The benchmark halves the jitter for small images.
+    theirs |= {name: theirs[name] / 2 for name in ("cj_bright", "cj_contrast", "cj_sat", "cj_hue")}
+    ours = {
+        "cj_prob": augment["jitter_p"],
+        "cj_bright": augment["brightness"],
+        "cj_contrast": augment["contrast"],
+        "cj_sat": augment["saturation"],
+        "cj_hue": augment["hue"],
+        "min_scale": augment["crop_area"][0],
+        "random_gray_scale": augment["grayscale_p"],
+        "hf_prob": augment["flip_p"],
+        "normalize": {"mean": augment["mean"], "std": augment["std"]},
+    }
+    assert ours == {name: theirs[name] for name in ours}, (ours, theirs)
+    assert augment["blur_p"] == augment["solarize_p"] == [0, 0]
     [optimizer] = lightly_accuracy.Byol(8).optimizer.param_groups
     assert recipe["batch"] == lightly_accuracy.BATCH
     assert recipe["lr256"] * lightly_accuracy.BATCH / 256 * 4 == optimizer["lr"]
     assert recipe["weight_decay"] / 4 == optimizer["weight_decay"]
-    assert recipe["parameter_momentum"] == lightly_accuracy.TEACHER_MOMENTUM
+    assert recipe["parameter_momentum"] == recipe["final_parameter_momentum"] == lightly_accuracy.TEACHER_MOMENTUM
 
 
 same_settings_as_lightly(json.loads(Path(sys.argv[1]).read_text()))

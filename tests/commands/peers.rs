@@ -12,7 +12,6 @@ base = "lightly_cifar10"
 channels = 4
 steps = 4
 dtype = "float64"
-final_parameter_momentum = 0.99
 
 [augment]
 crop_area = [1.0, 1.0]

@@ -15,8 +15,12 @@ use crate::{json_lines, numbers, script};
 
 const LIGHTLY: &str = "lightly";
 const PRESET: &str = "lightly_cifar10";
-/// The preset raises the teacher's momentum to 1, which lightly does not.
-const CONSTANT_MOMENTUM: &str = "final_parameter_momentum=0.99";
+/// The peer has the views of today's lightly, where the preset has those of its published figures.
+const BYOL_VIEWS: [&str; 3] = [
+    "augment.saturation=0.2",
+    "augment.solarize_p=[0,0.2]",
+    "augment.evaluation_crop=0.875",
+];
 /// As in lightly's benchmark.
 const KNN: [&str; 3] = ["--side=student", "--k=200", "--temperature=0.1"];
 const BATCH: u32 = 128;
@@ -52,7 +56,7 @@ pub(super) fn race(data: Option<&Path>, options: &RaceOptions) -> Result<()> {
     let kept = series::kept_folder(options.keep.as_deref(), LIGHTLY)?;
     let data = data.map_or_else(|| DataSet::cifar10(&kept), |folder| DataSet::of_user(folder, 0))?;
     let RaceOptions { steps, channels, .. } = options;
-    let choice = format!("{} {steps} {channels} {CONSTANT_MOMENTUM}", data.folder.display());
+    let choice = format!("{} {steps} {channels}", data.folder.display());
     let series = Series::open(&kept, &choice)?;
     let race = Race {
         options,
@@ -114,8 +118,11 @@ impl Race<'_> {
             steps * split
         );
         let mut sets: Vec<String> = sets.split(' ').map(str::to_owned).collect();
-        if matches!(case, "matched" | "own_weights") {
-            sets.push(CONSTANT_MOMENTUM.to_owned());
+        if recipe == PRESET {
+            sets.extend(BYOL_VIEWS.map(str::to_owned));
+        }
+        if case == "rising_momentum" {
+            sets.push("final_parameter_momentum=1".to_owned());
         }
         let run = self.series.run_folder(case, seed);
         // A run that continued would count only a part of its time.
