@@ -86,6 +86,28 @@ fn attention_is_fused_in_any_layout_unless_only_its_mask_trains() {
 }
 
 #[test]
+fn attention_takes_more_windows_than_a_grid_has_rows() {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/attention_windows.py");
+    let Some(mut python) = testbed::python(script.as_ref()) else {
+        return;
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let backbone = folder.path().join("backbone.safetensors");
+    Process::start("python", python.arg(&backbone)).expect_exit(0);
+
+    // 1,040 images have 66,560 windows.
+    let gpus = FakeGpus::new(folder.path().to_owned());
+    let [on_cpu, on_gpu] = ["", "--gpu=0"].map(|device| {
+        let options = format!("measure --batch=1040 --steps=1 --set=pixels=16 --set=hidden_dim=8 --set=run.fused_norms=false {device} --init");
+        let mut measure = gpus.command(&Binaries::get().path("m2t-trainer"));
+        let output = measure.args(options.split_whitespace()).arg(&backbone).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()["losses"][1].as_f64().unwrap()
+    });
+    assert!((on_gpu / on_cpu - 1.0).abs() < 1e-4, "{on_cpu} and {on_gpu}");
+}
+
+#[test]
 fn a_gpu_without_memory_for_a_check_trains_on_unchecked() {
     let machine = Machine::new();
     let gpus = machine.gpus("a");

@@ -14,6 +14,9 @@ use crate::model::product::{
     conv2d, convolved, embed_patches, has_token_kernels, linear_after, linear_by, operand, own_conv2d,
 };
 
+/// CUDA's fused attention has a block for each sequence, along a side of its grid that ends here. A Swin has a sequence per window.
+const MOST_SEQUENCES: i64 = 65_535;
+
 /// How one forward pass computes.
 #[derive(Clone, Copy)]
 pub(super) struct Arithmetic {
@@ -324,6 +327,19 @@ impl Arithmetic {
 
     fn attend(self, inputs: &[Tensor], scale: f64) -> Tensor {
         let is_gpu = inputs[0].device().is_cuda();
+        let n_sequences = inputs[0].size()[0];
+        if is_gpu && inputs[0].dim() == 4 && n_sequences > MOST_SEQUENCES {
+            let attend_part = |first: i64| {
+                let part = |x: &Tensor| match x.size()[..] {
+                    [n, _, _, _] if n == n_sequences => x.slice(0, first, first + MOST_SEQUENCES, 1),
+                    _ => x.shallow_clone(),
+                };
+                self.attend(&Vec::from_iter(inputs.iter().map(part)), scale)
+            };
+            let firsts = (0..n_sequences).step_by(MOST_SEQUENCES as usize);
+            return Tensor::cat(&Vec::from_iter(firsts.map(attend_part)), 0);
+        }
+
         let prepare = if is_gpu { for_fused_attention } else { operand };
         let [query, key, value] = [0, 1, 2].map(|place| prepare(&inputs[place]));
         let mask = inputs.get(3).map(prepare);
