@@ -5,6 +5,7 @@
 #include <cstring>
 
 #include "device.h"
+#include "graph.h"
 #include "kernels.h"
 
 using namespace fake;
@@ -138,5 +139,7 @@ ENTRY int cuLaunchKernel(const Kernel* kernel, unsigned grid_x, unsigned grid_y,
   if (!has_grid || block_x != m2t::gpu::kThreads || block_y != 1 || block_z != 1 || shared_bytes != 0 || extra) return kInvalidValue;
   if (has_fault(*kernel, "refused")) return kOutOfResources;
   if (kernel->launch_sum) return checked([&] { kernel->launch_sum(*kernel, grid_x, parameters[0], stream_of(stream)); });
-  return checked([&] { launch_kernel(*kernel, grid_x, grid_y, *static_cast<const m2t::gpu::Arguments*>(parameters[0]), stream_of(stream)); });
+
+  const auto arguments = *static_cast<const m2t::gpu::Arguments*>(parameters[0]);
+  return checked([&] { run_or_capture(stream_of(stream), [=](Stream& on) { launch_kernel(*kernel, grid_x, grid_y, arguments, on); }); });
 }

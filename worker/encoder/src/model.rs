@@ -17,7 +17,7 @@ use m2t_common::network::Network;
 use m2t_common::network::heads::Heads;
 use m2t_common::network::layout::{LayoutPrefix, Parameter, ParameterLayout};
 use m2t_common::recipe::{CpuKernels, EncoderStatistics, Recipe};
-use m2t_torch::stream::upload;
+use m2t_torch::stream::constant;
 use m2t_weights::state_spec::{StateSpec, heads_of};
 use tch::Tensor;
 use tch::kind::Element;
@@ -167,7 +167,7 @@ pub fn resized_map(map: &Tensor, side: i64) -> Tensor {
     }
 
     let values = operand(map);
-    let matrix = upload(&weights(from, side), map.device())
+    let matrix = constant(&weights(from, side), map.device())
         .view([1, side, from])
         .to_kind(values.kind());
     let rows = matrix

@@ -23,9 +23,10 @@ struct Layer {
   bool is_rectified() const { return activation == Activation::kRelu; }
 };
 
-// What a layer adds of the batch's moments to its own mean and variance.
+// What a layer adds of the batch's moments to its own mean and variance. An undefined share is 1.
 struct Shares {
-  double mean, variance;
+  at::Tensor share;
+  double variance_factor;
 };
 
 // Whether the kernels are in use for this operation, and take these tensors.
@@ -33,7 +34,7 @@ bool serves(Operation operation, const Layer& layer);
 
 // These may overwrite x. The second replaces `mean` and `variance` by the batch's moments.
 at::Tensor normalise(const Layer& layer);
-at::Tensor blended_norm(const Layer& layer, Shares shares, at::Tensor* mean, at::Tensor* variance);
+at::Tensor blended_norm(const Layer& layer, const Shares& shares, at::Tensor* mean, at::Tensor* variance);
 
 // These have a backward pass. The first moves the layer's mean and variance towards the batch's.
 at::Tensor batch_norm(const Layer& layer, double momentum);

@@ -11,6 +11,7 @@
 #include "gloo.cpp"
 #include "gloo_mesh.cpp"
 #include "gpu_norm.cpp"
+#include "graph.cpp"
 #include "libraries.cpp"
 #include "memory.cpp"
 #include "norm.cpp"

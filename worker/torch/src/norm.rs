@@ -11,7 +11,7 @@ pub mod selection;
 
 use std::ptr;
 
-use tch::Tensor;
+use tch::{Device, Kind, Tensor};
 
 use crate::TorchError;
 use crate::shim::{
@@ -32,12 +32,14 @@ pub struct Statistics<'a> {
     pub variance: &'a Tensor,
 }
 
-/// Statistics that consist of `base` and of shares of the batch's mean and *biased* variance.
-pub struct Blend {
+/// Statistics that consist of `base` and of a share of the batch's mean and *biased* variance.
+pub struct Blend<'a> {
     /// Mean and variance, `[C]` each. They may be overwritten.
     pub base: [Tensor; 2],
-    pub mean_share: f64,
-    pub variance_share: f64,
+    /// See [`share`].
+    pub share: &'a Tensor,
+    /// A further factor on the batch's variance.
+    pub variance_factor: f64,
 }
 
 #[derive(Clone, Copy)]
@@ -71,6 +73,11 @@ impl<'a> Epilogue<'a> {
         };
         (self.residual().map_or(ptr::null(), Tensor::as_ptr), activation)
     }
+}
+
+/// Returns the share of a [`Blend`]. It lies on the device, so that it can change between the replays of a CUDA graph.
+pub fn share(value: f64, device: Device) -> Tensor {
+    Tensor::scalar_tensor(value, (Kind::Double, device))
 }
 
 /// Returns mean and *biased* variance of `x`, which is `[B, C]` or `[B, C, H, W]`: `[C]` each, in float32 at least.
@@ -116,7 +123,7 @@ pub fn normalise(
 pub fn blended_norm(
     mut x: Tensor,
     affine: Affine<'_>,
-    blend: Blend,
+    blend: Blend<'_>,
     epsilon: f64,
     epilogue: Epilogue<'_>,
 ) -> Result<(Tensor, [Tensor; 2]), TorchError> {
@@ -134,8 +141,8 @@ pub fn blended_norm(
             affine.bias.as_ptr(),
             mean.as_mut_ptr(),
             variance.as_mut_ptr(),
-            blend.mean_share,
-            blend.variance_share,
+            blend.share.as_ptr(),
+            blend.variance_factor,
             epsilon,
             residual,
             activation,

@@ -172,7 +172,7 @@ impl TrainerProcess {
             recipe,
             schedule: &recipe.plan(data.index()?.n_samples())?.schedule,
             objective: &**objective,
-            device: &self.norms.repeatable(self.hardware.device()),
+            device: &self.norms.repeatable(&self.hardware),
             resident: &state.as_ref().map(State::vectors).unwrap_or_default(),
         })?;
         Ok(())
@@ -291,7 +291,7 @@ impl TrainerProcess {
         }
 
         let context = GenerationContext::new(&config, index, membership, &*self.events)?;
-        let device = self.norms.repeatable(self.hardware.device());
+        let device = self.norms.repeatable(&self.hardware);
         generation::run(&context, run, &self.hardware, &device, &mut self.writer)
     }
 

@@ -26,18 +26,21 @@ impl Parameters {
 
     /// Returns weights for forward passes: those of convolutions and linear layers in `kind`, all others unchanged.
     pub fn cast(&self, layout: &ParameterLayout, kind: Kind) -> Vec<Tensor> {
-        let all = self.flat.to_kind(kind);
+        self.views_with(layout, &self.flat.to_kind(kind))
+    }
 
+    /// Like [`Self::cast`], where `all` is the flat vector in the other type.
+    pub fn views_with(&self, layout: &ParameterLayout, all: &Tensor) -> Vec<Tensor> {
         let mut weights = Vec::with_capacity(self.views.len());
         for (own, parameter) in self.views.iter().zip(&layout.parameters) {
             let stays_wide = matches!(
                 parameter.role,
                 ParameterRole::NormWeight | ParameterRole::NormBias | ParameterRole::Other
             );
-            if stays_wide || own.kind() == kind {
+            if stays_wide || own.kind() == all.kind() {
                 weights.push(own.shallow_clone());
             } else {
-                weights.push(model::view_of_parameter(&all, parameter));
+                weights.push(model::view_of_parameter(all, parameter));
             }
         }
         weights

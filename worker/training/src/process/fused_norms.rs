@@ -73,8 +73,7 @@ impl FusedNorms {
             return Ok(());
         };
 
-        let name = format!("checking-kernels-{}", context.gpu.uuid);
-        let mark = self.marks.as_ref().map(|folder| folder.join(name));
+        let mark = self.mark("checking-kernels", context);
         if mark.as_ref().is_some_and(|mark| mark.exists()) {
             tell_unused("an earlier trainer of this GPU ended while it checked them");
             return Ok(());
@@ -94,10 +93,17 @@ impl FusedNorms {
         Ok(())
     }
 
-    /// `device` is that of the process.
-    pub fn repeatable(&self, device: tch::Device) -> RepeatableDevice {
+    fn mark(&self, work: &str, context: &Context) -> Option<PathBuf> {
+        Some(self.marks.as_ref()?.join(format!("{work}-{}", context.gpu.uuid)))
+    }
+
+    pub fn repeatable(&self, hardware: &Hardware) -> RepeatableDevice {
         RepeatableDevice {
-            device,
+            device: hardware.device(),
+            capture_mark: match hardware {
+                Hardware::Cpu => None,
+                Hardware::Gpu(backend) => self.mark("capturing", &backend.context),
+            },
             kernels: self.kernels,
             right: self.right.clone(),
             used: self.used.clone(),

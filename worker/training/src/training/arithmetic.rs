@@ -9,6 +9,7 @@
 //! trial can restore the trust only for slices of its own size.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -79,6 +80,8 @@ pub struct RepeatableDevice {
     /// The fused norms that are right, and those that training uses because they are also fast.
     pub right: Vec<Operation>,
     pub used: Vec<Operation>,
+    /// See [`super::step::graphs::Graphs::new`].
+    pub capture_mark: Option<PathBuf>,
 }
 
 impl Arithmetic {
@@ -402,6 +405,7 @@ mod tests {
                 kernels: None,
                 right: Vec::new(),
                 used: Vec::new(),
+                capture_mark: None,
             },
             resident: &[],
         };

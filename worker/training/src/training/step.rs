@@ -10,9 +10,13 @@
 
 mod contribution;
 mod gradients;
+pub mod graphs;
 mod loss_scale;
+mod pass;
 mod reducing;
+mod weights;
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use m2t_common::protocol::machine::StopRequest;
@@ -22,22 +26,24 @@ use m2t_common::quality::Measures;
 use m2t_common::recipe::schedule::Schedule;
 use m2t_common::recipe::{Recipe, WarmStart};
 use m2t_common::{Rank, Slice};
-use m2t_encoder::progress;
-use m2t_encoder::state::{Parameters, State, StatisticsSet, activations, trained_part};
+use m2t_encoder::state::{State, StatisticsSet, activations, trained_part};
 use m2t_torch::collective::Collective;
 use m2t_torch::stream::{Moment, upload_tensor};
-use m2t_torch::{TorchError, autograd};
+use m2t_torch::{TorchError, norm};
 use tch::{Kind, Tensor};
 
 use crate::training::objective::batch_statistics;
-use crate::training::objective::{Backward, Objective, SliceOutput, StepModel};
+use crate::training::objective::{Objective, SliceOutput};
 use crate::training::online_probe::Examples;
 use crate::training::optimizer::muon::{self, Muon};
 use crate::training::optimizer::{self, Optimizer, Update};
-use crate::training::reduction::buckets::{BucketReadiness, Buckets, GradientReducer};
+use crate::training::reduction::buckets::{BucketReadiness, Buckets, GradientReducer, ReducerThread};
 use crate::training::reduction::{StepError, Summation};
 use gradients::GradientBuffers;
+use graphs::Graphs;
 use loss_scale::LossScale;
+use pass::{Operands, Pass};
+use weights::Weights;
 
 pub use contribution::Contribution;
 pub use reducing::{ReducedStep, ReductionTiming};
@@ -65,7 +71,10 @@ pub struct Trainer<'a> {
     /// For the `frozen_steps`, and for all later ones.
     buckets: [Buckets; 2],
     has_momentum_teacher: bool,
+    weights: Weights,
     gradients: GradientBuffers,
+    reducer: ReducerThread,
+    graphs: RefCell<Option<Graphs>>,
 }
 
 /// A device's part of every batch.
@@ -80,24 +89,11 @@ pub struct Share {
 /// The results of a step before its commit. If they are dropped, the step has no effect on the state.
 #[derive(Debug)]
 pub struct PendingStep {
-    /// Weights for the forward passes, cast once for all slices.
-    student: Vec<Tensor>,
-    teacher: Vec<Tensor>,
     outputs: Vec<(Slice, SliceOutput)>,
     examples: Option<Examples>,
     /// The reduction, and when it started.
     reducer: Option<(GradientReducer, Result<Moment, TorchError>)>,
     readiness: Arc<BucketReadiness>,
-}
-
-/// What the passes of one slice read, and the buffer that they fill.
-struct SlicePass<'a> {
-    slice: Slice,
-    student: &'a [Tensor],
-    teacher: &'a [Tensor],
-    statistics: &'a StatisticsSet,
-    inputs: &'a [Tensor],
-    gradient: &'a Parameters,
 }
 
 /// A step that is computed and reduced, but not committed.
@@ -170,10 +166,18 @@ impl<'a> Trainer<'a> {
             )
         });
 
+        let has_momentum_teacher = recipe.method().has_momentum_teacher();
         Self {
             buckets,
-            has_momentum_teacher: recipe.method().has_momentum_teacher(),
+            has_momentum_teacher,
+            weights: Weights::of(
+                state,
+                activations(recipe),
+                has_momentum_teacher.then_some(&state.teacher),
+            ),
             gradients: GradientBuffers::new(state, share.own.len(), &recipe.run, &summation),
+            reducer: ReducerThread::spawn(),
+            graphs: RefCell::default(),
             optimizer: optimizer::of(training, spec),
             muon: Muon::of(training, spec, state.device()),
             warm_start: training.warm_start,
@@ -192,8 +196,26 @@ impl<'a> Trainer<'a> {
         }
     }
 
+    /// Lets a GPU replay its passes after a few steps, if the objective allows that.
+    #[must_use]
+    pub fn with_graphs(self, graphs: impl FnOnce() -> Option<Graphs>) -> Self {
+        if self.state.device().is_cuda() && self.objective.can_be_captured() {
+            self.graphs.replace(graphs());
+        }
+        self
+    }
+
+    pub fn replays_graphs(&self) -> bool {
+        self.graphs.borrow().as_ref().is_some_and(Graphs::are_replayed)
+    }
+
     /// Lets the next step begin from `prepared` instead of the state, which stays as it is until the commit.
     pub fn begin_from(&mut self, prepared: State) {
+        self.weights = Weights::of(
+            &prepared,
+            self.activations,
+            self.has_momentum_teacher.then_some(&prepared.teacher),
+        );
         self.prepared = Some(prepared);
     }
 
@@ -259,14 +281,8 @@ impl<'a> Trainer<'a> {
     }
 
     pub fn begin(&self) -> PendingStep {
-        let layout = &self.state.spec.layout;
+        self.weights.refresh();
         PendingStep {
-            student: self.start().student.cast(layout, self.activations),
-            teacher: if self.has_momentum_teacher {
-                self.start().teacher.cast(layout, self.activations)
-            } else {
-                Vec::new()
-            },
             outputs: Vec::new(),
             examples: None,
             reducer: None,
@@ -285,28 +301,9 @@ impl<'a> Trainer<'a> {
         let slice = self.slices[local_index];
         self.gradients.make_room_for(local_index)?;
 
-        let pass = SlicePass {
-            slice,
-            student: &pending.student,
-            teacher: &pending.teacher,
-            statistics: self.start().statistics.for_rank(slice.first_rank()),
-            gradient: self.gradients.of_slice(local_index),
-            inputs,
-        };
-
-        // The last pass of the last slice fills the buckets.
-        let is_last = local_index + 1 == self.slices.len();
-        let mut output = self.run_pass(&pass, at, || {
-            if is_last {
-                let terms = self.gradients.terms(&self.summation);
-                let reducer = GradientReducer::start(self.buckets(), terms, &self.summation);
-                for parameter in self.objective.done_before_last_pass() {
-                    let trained = parameter - self.state.spec.omitted.n_parameters;
-                    pending.readiness.mark_ready(trained, self.state.device());
-                }
-                pending.reducer = Some((reducer, Moment::record(self.state.device())));
-            }
-        })?;
+        let statistics = self.start().statistics.for_rank(slice.first_rank());
+        let operands = self.operands(inputs, statistics, at);
+        let mut output = self.run_pass(pending, &self.pass(slice, local_index, at), &operands)?;
 
         if let Some(features) = output.features.take()
             && let Some(probe) = &self.start().online_probe
@@ -321,66 +318,61 @@ impl<'a> Trainer<'a> {
         Ok(())
     }
 
-    /// Runs the objective for a slice. `before_last` runs before its last backward pass.
+    /// Replays a pass, or else runs it eagerly. The last backward pass of the last slice fills the buckets.
     fn run_pass(
         &self,
-        pass: &SlicePass<'_>,
-        at: &Schedule,
-        before_last: impl FnOnce(),
+        pending: &mut PendingStep,
+        pass: &Pass<'_>,
+        operands: &Operands,
     ) -> Result<SliceOutput, StepError> {
-        let shapes = Vec::from_iter(pass.inputs.iter().map(Tensor::size));
-        let _first = progress::first_time(
-            self.state.device(),
-            (shapes, self.activations, self.buckets().n_frozen),
-        );
-
-        let _ = pass.gradient.flat.shallow_clone().zero_();
-        let student = self.attach(pass.student, &pass.gradient.views)?;
-        let inputs: Vec<Tensor> = pass.inputs.iter().map(|input| self.on_device(input)).collect();
-        let model = StepModel {
-            student: &student,
-            teacher: pass.teacher,
-            statistics: pass.statistics,
-            step: self.state.step,
-            rates: at.at(self.state.step),
-            share_left: at.share_after(self.state.step),
+        let is_last = pending.outputs.len() + 1 == self.slices.len();
+        let start_reducer = || {
+            let terms = self.gradients.terms(&self.summation);
+            self.reducer.start(pass.buckets, terms, &self.summation)
         };
 
-        let scale = pass.slice.weight() * self.loss_scale.map_or(1.0, |scale| scale.attempt.scale);
-        Ok(self
-            .objective
-            .forward_backward(&model, &inputs, Backward::new(scale, before_last)))
+        let mut graphs = self.graphs.borrow_mut();
+        if let Some(graphs) = &mut *graphs
+            && let Some(captured) = graphs.prepare(pass, operands)?
+        {
+            pending.reducer = is_last.then(|| (start_reducer(), captured.last_backward_began.clone()));
+            let output = captured.replay(operands)?;
+            pending.readiness.mark_filled(&captured.filled);
+            return Ok(output);
+        }
+
+        let mut run = || {
+            pass.run(operands, || {
+                pending.reducer = is_last.then(|| (start_reducer(), pass.begin_last_backward()));
+            })
+        };
+        match &mut *graphs {
+            Some(graphs) => graphs.measure(pass, run)?,
+            None => run(),
+        }
     }
 
-    /// Returns the weights with their gradients' buffers attached. A GPU adds the gradients of a whole bucket with one
-    /// kernel. A CPU adds each while it is in the cache. Frozen weights get no buffer, so the backward pass ends
-    /// before them.
-    fn attach(&self, weights: &[Tensor], buffers: &[Tensor]) -> Result<Vec<Tensor>, StepError> {
-        let device = self.state.device();
-        let &Buckets {
-            n_frozen,
-            ref readiness,
-            ..
-        } = self.buckets();
-        let (omitted, weights) = weights.split_at(self.state.spec.omitted.n_parameters);
-        let groups: Vec<_> = if device.is_cuda() {
-            let buckets = readiness.buckets.iter().rev();
-            buckets.map(|bucket| bucket.parameters.clone()).collect()
-        } else {
-            (0..weights.len()).map(|i| i..i + 1).collect()
-        };
-
-        let frozen = omitted.iter().chain(&weights[..n_frozen]);
-        let mut attached = Vec::from_iter(frozen.map(Tensor::shallow_clone));
-        for group in groups.into_iter().filter(|group| group.end > n_frozen) {
-            let group = group.start.max(n_frozen)..group.end;
-            let weights = &weights[group.clone()];
-            let buffers = &buffers[group.clone()];
-            let readiness = Arc::clone(readiness);
-            let ready = move || group.clone().for_each(|i| readiness.mark_ready(i, device));
-            attached.extend(autograd::accumulate(weights, buffers, ready).map_err(StepError::Gradients)?);
+    /// Returns the pass of a slice in the next step, which fills the buffer of the hosted slice `local_index`.
+    fn pass(&self, slice: Slice, local_index: usize, at: &Schedule) -> Pass<'_> {
+        Pass {
+            objective: self.objective,
+            state: self.start(),
+            step: self.state.step,
+            share_left: at.share_after(self.state.step),
+            weights: &self.weights,
+            slice,
+            scale: slice.weight() * self.loss_scale.map_or(1.0, |scale| scale.attempt.scale),
+            buckets: self.buckets(),
+            gradient: self.gradients.of_slice(local_index),
         }
-        Ok(attached)
+    }
+
+    fn operands(&self, inputs: &[Tensor], statistics: &StatisticsSet, at: &Schedule) -> Operands {
+        Operands {
+            inputs: inputs.iter().map(|input| self.on_device(input)).collect(),
+            statistics: statistics.map(Tensor::shallow_clone),
+            statistics_momentum: norm::share(at.at(self.state.step).statistics_momentum, self.state.device()),
+        }
     }
 
     /// Returns the buckets of the next step.
@@ -424,7 +416,13 @@ impl<'a> Trainer<'a> {
             if let Some(steps) = &reduced.matrix_steps {
                 muon::subtract(&trained_part(&state.spec, &state.student.flat), steps);
             }
-            batch_statistics::commit(&mut state.statistics, reduced.changes, values.vectors, world);
+            batch_statistics::commit(
+                &mut state.statistics,
+                reduced.changes,
+                values.vectors,
+                world,
+                at.at(step).statistics_momentum,
+            );
             state
                 .teacher
                 .ema_update(&state.student, at.teacher_momentum(step));
@@ -478,6 +476,7 @@ impl<'a> Trainer<'a> {
     /// Returns the large tensors that stay on the device between steps.
     pub fn resident(&self) -> Vec<Tensor> {
         let mut vectors = self.state.vectors();
+        vectors.extend(self.weights.copies());
         vectors.extend(self.gradients.parts());
         vectors
     }

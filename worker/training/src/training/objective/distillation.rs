@@ -88,6 +88,10 @@ impl Objective for Distillation {
         inputs
     }
 
+    fn can_be_captured(&self) -> bool {
+        self.dropping.is_idle()
+    }
+
     fn forward_backward(
         &self,
         model: &StepModel<'_>,

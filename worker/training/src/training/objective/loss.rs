@@ -45,20 +45,23 @@ pub(super) fn with_patches(pooled: ImageLosses, patches: ImageLosses, share: f64
 }
 
 /// Returns one view's half of InfoNCE (arXiv 2002.05709, equation 1): the cross-entropy of finding an image's other view
-/// among both views of the slice's other images.
+/// among both views of the slice's other images. For the predictions of several views, [n, B, z], it returns their sum.
 pub(super) fn info_nce(
     prediction: &Tensor,
     [same_view, other_view]: [&Tensor; 2],
     temperature: f64,
 ) -> ImageLosses {
     let scaled = prediction / temperature;
-    let is_itself = Tensor::eye(prediction.size()[0], (Kind::Bool, prediction.device()));
+    let is_itself = Tensor::eye(same_view.size()[0], (Kind::Bool, prediction.device()));
     let to_same = scaled
-        .mm(&same_view.tr())
+        .matmul(&same_view.tr())
         .masked_fill(&is_itself, f64::NEG_INFINITY);
-    let logits = Tensor::cat(&[scaled.mm(&other_view.tr()), to_same], 1); // [B, 2B]
+    let logits = Tensor::cat(&[scaled.matmul(&other_view.tr()), to_same], -1); // [B, 2B]
 
-    let of_positives = logits.log_softmax(1, None).diagonal(0, 0, 1); // [B]
+    let mut of_positives = logits.log_softmax(-1, None).diagonal(0, -2, -1); // [B]
+    if of_positives.dim() == 2 {
+        of_positives = of_positives.sum_dim_intlist(0, false, None);
+    }
     ImageLosses {
         mean: of_positives.mean(None) / -2.0,
         by_image: of_positives.detach() / -2.0,

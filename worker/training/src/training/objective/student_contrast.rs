@@ -7,6 +7,7 @@ use std::cell::LazyCell;
 use std::ops::Add;
 use std::sync::Arc;
 
+use itertools::izip;
 use m2t_common::network::Network;
 use m2t_common::network::layout::LayoutPrefix;
 use m2t_common::recipe::{Recipe, ViewKind};
@@ -52,6 +53,10 @@ impl Objective for StudentContrast {
         self.views.generated_inputs(recipe, device)
     }
 
+    fn can_be_captured(&self) -> bool {
+        self.views.can_be_captured()
+    }
+
     fn forward_backward(
         &self,
         model: &StepModel<'_>,
@@ -87,23 +92,30 @@ impl Objective for StudentContrast {
                 .features_dropping(&views, &dropped, model.student, &mut norm); // [n·B, d]
             let z = head::forward(self.network.heads.projector, &features, model.student, &mut norm);
             let z = self.views.prepared(self.network.widened(&z, model.student)); // [n·B, z]
-            let of_views = features.chunk(n, 0).into_iter().zip(z.chunk(n, 0));
-            outputs.extend(of_views.map(|(features, projection)| ViewOutputs {
-                features,
-                projection,
-                prediction: None,
-            }));
+            let split = |rows: Tensor| match self.views.takes_together(group.kind, rows.device()) {
+                true => vec![rows.unflatten(0, [n, -1])],
+                false => rows.chunk(n, 0),
+            };
+            for (view, features, projection) in izip!(group.numbers.clone(), split(features), split(z)) {
+                let own = ViewOutputs {
+                    features,
+                    projection,
+                    prediction: None,
+                };
+                outputs.push((view, own));
+            }
         }
 
         let large = &outputs[self.views.groups[0].numbers.clone()];
-        let targets = Vec::from_iter(large.iter().map(|view| view.projection.shallow_clone()));
-        let views = outputs.iter().enumerate();
-        let losses = views.map(|(view, own)| self.views.loss(view, own, &targets, &mut backward));
+        let targets = Vec::from_iter(large.iter().map(|(_, own)| own.projection.shallow_clone()));
+        let losses = outputs
+            .iter()
+            .map(|(view, own)| self.views.loss(*view, own, &targets, &mut backward));
         let loss = losses.reduce(Add::add).expect("a recipe has views");
         SliceOutput {
             loss: backward.last(&loss),
             statistics: StatisticsChanges::of_student(running, self.fixed.n_channels),
-            features: Some(outputs[1].features.detach()),
+            features: Some(outputs[1].1.features.detach()),
         }
     }
 }

@@ -77,6 +77,16 @@ impl ComparedViews {
         inputs
     }
 
+    /// A user's loss may wait for the GPU, as `svdvals` does.
+    pub(super) fn can_be_captured(&self) -> bool {
+        self.function.is_none() && self.dropping.is_idle()
+    }
+
+    /// Whether one call of [`Self::loss`] takes all views of this kind, [n, B, z], which saves a GPU most of their launches.
+    pub(super) fn takes_together(&self, kind: ViewKind, device: Device) -> bool {
+        device.is_cuda() && kind != ViewKind::Large && self.loss == Loss::InfonceStudent
+    }
+
     /// Returns the output of a head as the loss takes it. The built-in ones compare unit vectors.
     pub(super) fn prepared(&self, output: Tensor) -> Tensor {
         match self.function {

@@ -6,7 +6,7 @@ use m2t_common::network::layout::{Parameter, ParameterRole};
 use m2t_common::recipe::{Training, WeightDecayOn};
 use m2t_encoder::model::to_vec;
 use m2t_torch::flat::{self, SgdUpdate};
-use m2t_torch::stream::upload;
+use m2t_torch::stream::constant;
 use tch::Tensor;
 
 use super::{Optimizer, Update, n_rows, row_norms, rows};
@@ -42,7 +42,7 @@ impl Lars {
         let g = norms(update.gradient);
         let lr = update.learning_rate;
         let adapts: Vec<bool> = update.layout.parameters.iter().map(is_adapted).collect();
-        let adapts = upload(&adapts, p.device()).logical_and(&(&p * &g).gt(1e-8));
+        let adapts = constant(&adapts, p.device()).logical_and(&(&p * &g).gt(1e-8));
         let adapted = &p * (lr * self.trust_coefficient) / (g + p * self.weight_decay);
         let rates = adapted.where_scalarother(&adapts, lr);
 
@@ -76,7 +76,7 @@ impl Lars {
     /// Needs few kernels and reads no number back, for a GPU.
     fn update_all(&self, mut update: Update<'_>) {
         let n_rows: Vec<i64> = update.layout.parameters.iter().map(n_rows).collect();
-        let lengths = upload(&n_rows, update.gradient.device());
+        let lengths = constant(&n_rows, update.gradient.device());
 
         let norms = |flat: &Tensor| {
             let squares = row_norms(flat).square_();
@@ -94,7 +94,7 @@ impl Lars {
         let mut decay = rows(update.parameters) * self.weight_decay;
         if self.exempts_vectors {
             let decays = Vec::from_iter(update.layout.parameters.iter().map(|own| self.decay(own) > 0.0));
-            decay *= upload(&decays, decay.device())
+            decay *= constant(&decays, decay.device())
                 .index_select(0, owners)
                 .unsqueeze(1);
         }

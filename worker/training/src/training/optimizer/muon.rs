@@ -4,6 +4,8 @@
 //! That is the device which has a certain image of the batch, so the work spreads as the images do, and the check of a slice covers it.
 //! [`super::adamw`] keeps the moments of all parameters, and decays them.
 
+mod tiles;
+
 use itertools::{Itertools, iproduct, izip};
 use m2t_common::Slice;
 use m2t_common::network::layout::{Parameter, ParameterRole};
@@ -24,8 +26,8 @@ const STEP_SIZE: f64 = 0.2;
 /// The most that a block has of a matrix's shorter side. The cost per weight grows with it, and the widths of most ViTs are
 /// multiples of it.
 const BLOCK_SIDE: i64 = 192;
-/// The most weights in a job on a GPU, where a job takes about 40 launches whatever its size.
-const GPU_JOB_WEIGHTS: i64 = 1 << 23;
+/// The most [`tiles`] in a job on a GPU, where a job takes about 50 launches whatever its size. They need 150 MB each time they are copied.
+const GPU_JOB_TILES: i64 = 1024;
 
 #[derive(Debug)]
 pub struct Muon {
@@ -48,7 +50,7 @@ pub struct Inputs<'a> {
     pub learning_rate: f64,
 }
 
-/// Blocks with one shorter side, which iterate together.
+/// Blocks that iterate together. On a CPU, that is only one.
 #[derive(Debug)]
 struct Job {
     stacks: Vec<Stack>,
@@ -106,9 +108,9 @@ impl Muon {
         let mut stacks = Vec::from_iter(matrices(training, spec).into_iter().flat_map(blocks_of));
         stacks.sort_by_key(|stack| stack.short);
 
-        let most_weights = if device.is_cuda() { GPU_JOB_WEIGHTS } else { 0 };
+        let most_tiles = if device.is_cuda() { GPU_JOB_TILES } else { 0 };
         (!stacks.is_empty()).then(|| Self {
-            jobs: jobs(&stacks, most_weights, training.batch.into()),
+            jobs: jobs(&stacks, most_tiles, training.batch.into()),
             n_elements: spec.encoder.after(spec.omitted).n_elements,
             momentum: training.momentum,
             kernels: training.cpu_kernels,
@@ -125,7 +127,12 @@ impl Muon {
         let steps = Tensor::zeros([self.n_elements], (kind, inputs.gradient.device()));
 
         for job in self.jobs.iter().filter(|job| has_image(job.image)) {
-            self.compute(job, inputs, &steps);
+            match job.stacks[..] {
+                [block] if !steps.device().is_cuda() && block.n_blocks == 1 => {
+                    self.compute(block, inputs, &steps)
+                }
+                _ => self.compute_in_tiles(job, inputs, &steps),
+            }
             progress::made();
         }
         steps
@@ -142,38 +149,28 @@ impl Muon {
             .collect()
     }
 
-    fn compute(&self, job: &Job, inputs: Inputs<'_>, steps: &Tensor) {
-        let mut directions = Vec::new();
-        let mut grams = Vec::new();
-        for stack in &job.stacks {
-            // Nesterov's direction, from the average before this step.
-            let gradient = inputs.clipping.applied_to(stack.of(inputs.gradient));
-            let direction = gradient.lerp(&stack.of(inputs.momentum), self.momentum * self.momentum);
+    fn compute(&self, block: Stack, inputs: Inputs<'_>, steps: &Tensor) {
+        let gradient = inputs.clipping.applied_to(block.of(inputs.gradient));
+        let direction = gradient.lerp(&block.of(inputs.momentum), self.nesterov_weight());
 
-            let mut rows = direction.shallow_clone();
-            if stack.is_tall() {
-                rows = rows.transpose(1, 2);
-            }
-            if !rows.device().is_cuda() {
-                rows = rows.contiguous();
-            }
-            grams.push(self.product(&rows, &rows));
-            directions.push(direction);
+        let mut rows = direction.shallow_clone();
+        if block.is_tall() {
+            rows = rows.transpose(1, 2);
         }
+        let rows = rows.contiguous();
+        let scale = inputs.learning_rate * STEP_SIZE * (block.long as f64).sqrt();
+        let factor = self.orthogonalising(&self.product(&rows, &rows)) * scale;
 
-        let counts = Vec::from_iter(job.stacks.iter().map(|stack| stack.n_blocks));
-        let factors = self
-            .orthogonalising(&Tensor::cat(&grams, 0))
-            .split_with_sizes(counts, 0);
+        block.of(steps).copy_(&if block.is_tall() {
+            self.product(&direction, &factor)
+        } else {
+            self.product(&factor, &direction.transpose(1, 2))
+        });
+    }
 
-        for (stack, direction, factor) in izip!(&job.stacks, directions, factors) {
-            let factor = factor * (inputs.learning_rate * STEP_SIZE * (stack.long as f64).sqrt());
-            stack.of(steps).copy_(&if stack.is_tall() {
-                self.product(&direction, &factor)
-            } else {
-                self.product(&factor, &direction.transpose(1, 2))
-            });
-        }
+    /// Returns the share of the average before this step in Nesterov's direction. The rest is the gradient's.
+    fn nesterov_weight(&self) -> f64 {
+        self.momentum * self.momentum
     }
 
     /// Takes the Gram matrices U·Uᵀ, [n, short, short], and returns the Q for which Q·U is the result of the iteration. It thus multiplies
@@ -233,17 +230,14 @@ impl Stack {
             .as_strided(size, strides, None)
     }
 
-    /// Adds the next block of its shape, if that is of the same matrix.
+    /// Adds a block, if that is the next of the same matrix and has the same shape.
     fn join(mut self, next: Self) -> Result<Self, (Self, Self)> {
-        if next.matrix_offset != self.matrix_offset {
+        let is_next = next.short == self.short && next.first == self.first + self.n_blocks * self.short;
+        if next.matrix_offset != self.matrix_offset || !is_next {
             return Err((self, next));
         }
         self.n_blocks += 1;
         Ok(self)
-    }
-
-    fn n_weights(self) -> i64 {
-        self.n_blocks * self.short * self.long
     }
 
     /// An iteration on the Gram matrix takes four products, of which the first and the last spare three.
@@ -278,13 +272,13 @@ fn blocks_of(weight: &Parameter) -> Vec<Stack> {
         .collect()
 }
 
-/// Joins neighbouring blocks up to `most_weights`, and spreads the jobs over a batch by their cost.
-fn jobs(stacks: &[Stack], most_weights: i64, n_images: u64) -> Vec<Job> {
+/// Joins neighbouring blocks up to `most_tiles`, and spreads the jobs over a batch by their cost.
+fn jobs(stacks: &[Stack], most_tiles: i64, n_images: u64) -> Vec<Job> {
     let mut groups: Vec<Vec<Stack>> = Vec::new();
     for &stack in stacks {
         let fits = |group: &[Stack]| {
-            let n_weights: i64 = group.iter().map(|other| other.n_weights()).sum();
-            group[0].short == stack.short && n_weights + stack.n_weights() <= most_weights
+            let n_tiles: i64 = group.iter().map(|other| other.n_tiles()).sum();
+            n_tiles + stack.n_tiles() <= most_tiles
         };
         match groups.last_mut() {
             Some(group) if fits(group) => group.push(stack),

@@ -13,7 +13,6 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use itertools::Itertools;
@@ -147,7 +146,7 @@ impl PreparedBucket {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct FilledBucket {
     index: usize,
     /// Completes when the device has written the gradients.
@@ -187,6 +186,15 @@ impl BucketReadiness {
         *self.armed.lock() = None;
     }
 
+    /// Reports the buckets that a replay of a CUDA graph fills. Its capture has counted their gradients.
+    pub fn mark_filled(&self, buckets: &[FilledBucket]) {
+        if let Some(countdown) = &*self.armed.lock() {
+            for bucket in buckets {
+                let _ = countdown.filled.send(bucket.clone());
+            }
+        }
+    }
+
     pub fn mark_ready(&self, parameter: usize, device: Device) {
         progress::made();
         let mut armed = self.armed.lock();
@@ -203,6 +211,12 @@ impl BucketReadiness {
     }
 }
 
+/// The thread that sums the early buckets of every step. It ends when this value is dropped.
+#[derive(Debug)]
+pub struct ReducerThread(Sender<(EarlyBuckets, Sender<Outcome>)>);
+
+type Outcome = Result<Submitted, TorchError>;
+
 /// The sums of one step's gradient.
 #[derive(Debug)]
 pub struct GradientReducer {
@@ -210,8 +224,8 @@ pub struct GradientReducer {
     last: PreparedBucket,
     /// Gets a message once the thread has sent all its buckets.
     sent: Receiver<()>,
-    /// `None` once it has been joined.
-    thread: Option<JoinHandle<Result<Submitted, TorchError>>>,
+    /// `None` once the step has waited for the thread.
+    outcome: Option<Receiver<Outcome>>,
 }
 
 /// What the reducer's thread works with.
@@ -238,9 +252,20 @@ pub struct Effort {
     pub busy: Duration,
 }
 
-impl GradientReducer {
+impl ReducerThread {
+    pub fn spawn() -> Self {
+        let (sender, steps) = channel::<(EarlyBuckets, Sender<Outcome>)>();
+        std::thread::spawn(move || {
+            for (early, outcome) in steps {
+                // A step always waits for its outcome.
+                let _ = outcome.send(early.submit());
+            }
+        });
+        Self(sender)
+    }
+
     /// Starts the reduction. The last part of `terms` is still being filled.
-    pub fn start(buckets: &Buckets, terms: Terms, summation: &Summation) -> Self {
+    pub fn start(&self, buckets: &Buckets, terms: Terms, summation: &Summation) -> GradientReducer {
         let (last, earlier) = buckets.prepared.split_last().expect("the heads are trained");
         let Terms { parts, result } = &terms;
         let _ = result.narrow(0, 0, last.elements.start).zero_();
@@ -256,14 +281,20 @@ impl GradientReducer {
             summation: summation.clone(),
             sent: sender,
         };
-        Self {
+        let (sender, outcome) = channel();
+        // Fails only if the thread has panicked, which the step notices when it waits for the outcome.
+        let _ = self.0.send((early, sender));
+
+        GradientReducer {
             terms,
             last: last.clone(),
             sent,
-            thread: Some(std::thread::spawn(move || early.submit())),
+            outcome: Some(outcome),
         }
     }
+}
 
+impl GradientReducer {
     /// Begins the sum of the last bucket, after the backward pass. The thread starts no operation after this.
     pub fn begin_last(&mut self, summation: &Summation) -> Result<BegunSum, StepError> {
         if self.sent.recv().is_err() {
@@ -282,8 +313,8 @@ impl GradientReducer {
     }
 
     fn join(&mut self) -> Result<Effort, StepError> {
-        let thread = self.thread.take().ok_or(StepError::ReducerGone)?;
-        let Submitted { result, over } = thread.join().map_err(|_| StepError::ReducerGone)??;
+        let outcome = self.outcome.take().ok_or(StepError::ReducerGone)?;
+        let Submitted { result, over } = outcome.recv().map_err(|_| StepError::ReducerGone)??;
         over.wait()?;
         result
     }
@@ -298,7 +329,7 @@ impl Drop for GradientReducer {
 }
 
 impl EarlyBuckets {
-    fn submit(self) -> Result<Submitted, TorchError> {
+    fn submit(self) -> Outcome {
         let Terms { parts, result } = &self.terms;
         let _stream = SideStream::Reduction.enter(result.device())?;
         parts.iter().chain([result]).try_for_each(record_stream)?;

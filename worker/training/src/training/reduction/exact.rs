@@ -9,7 +9,7 @@
 
 use m2t_torch::TorchError;
 use m2t_torch::flat::{self, Accumulation};
-use m2t_torch::stream::upload;
+use m2t_torch::stream::constant;
 use tch::{Kind, Tensor};
 
 use super::{Encoding, Summation, Terms};
@@ -42,7 +42,7 @@ pub(super) struct WideMean {
 
 impl SegmentedSum {
     pub(super) fn of(parts: Vec<Tensor>, segments: &[i64], summation: &Summation) -> Self {
-        let lengths = upload(segments, parts[0].device());
+        let lengths = constant(segments, parts[0].device());
         let maxima = parts.iter().map(|part| {
             let sizes = nan_as_infinity(part.to_kind(Kind::Double).abs());
             Tensor::segment_reduce(&sizes, "max", Some(&lengths), None, None, 0, true, 0.0)

@@ -5,7 +5,7 @@ use m2t_common::recipe::schedule::Schedule;
 use m2t_encoder::state::RunningStatistics;
 use tch::Tensor;
 
-use super::{PendingStep, ReducedStep, SlicePass, Trainer};
+use super::{PendingStep, ReducedStep, Trainer};
 use crate::training::objective::SliceOutput;
 use crate::training::reduction::StepError;
 
@@ -88,17 +88,11 @@ impl Trainer<'_> {
         at: &Schedule,
     ) -> Result<Contribution, StepError> {
         self.group().check_health()?;
-        let weights = self.begin();
-        let pass = SlicePass {
-            slice,
-            student: &weights.student,
-            teacher: &weights.teacher,
-            statistics: statistics.for_rank(slice.first_rank()),
-            inputs,
-            gradient: self.gradients.of_slice(self.slices.len() - 1),
-        };
+        self.weights.refresh();
+        let pass = self.pass(slice, self.slices.len() - 1, at);
+        let operands = self.operands(inputs, statistics.for_rank(slice.first_rank()), at);
 
-        let output = self.run_pass(&pass, at, || {})?;
+        let output = pass.run(&operands, || {})?;
         Ok(Contribution::of(&output, &pass.gradient.flat))
     }
 }

@@ -20,7 +20,7 @@ const SHAPES: [&[i64]; 7] = [
     &[8, 4, 3, 3],
 ];
 
-fn muon(most_weights: i64, kernels: CpuKernels) -> (Muon, ParameterLayout) {
+fn muon(most_tiles: i64, kernels: CpuKernels) -> (Muon, ParameterLayout) {
     let mut layout = ParameterLayout::default();
     for shape in SHAPES {
         layout.parameter(String::new(), shape, ParameterRole::Linear);
@@ -29,7 +29,7 @@ fn muon(most_weights: i64, kernels: CpuKernels) -> (Muon, ParameterLayout) {
     let mut stacks = Vec::from_iter(layout.parameters.iter().flat_map(blocks_of));
     stacks.sort_by_key(|stack| stack.short);
     let muon = Muon {
-        jobs: jobs(&stacks, most_weights, 12),
+        jobs: jobs(&stacks, most_tiles, 12),
         n_elements: layout.prefix().n_elements,
         momentum: 0.5,
         kernels,
@@ -68,9 +68,9 @@ fn published(matrix: &Tensor) -> Tensor {
 #[test]
 fn blocks_follow_the_published_iteration_also_with_a_low_rank() {
     let random = |size: &[i64]| Tensor::randn(size, (Kind::Double, Device::Cpu));
-    let ways = [(0, CpuKernels::M2t2), (GPU_JOB_WEIGHTS, CpuKernels::Libtorch)];
-    for ((most_weights, kernels), rank) in iproduct!(ways, [2, 200]) {
-        let (muon, layout) = muon(most_weights, kernels);
+    let ways = [(0, CpuKernels::M2t2), (GPU_JOB_TILES, CpuKernels::Libtorch)];
+    for ((most_tiles, kernels), rank) in iproduct!(ways, [2, 200]) {
+        let (muon, layout) = muon(most_tiles, kernels);
         let gradient = random(&[muon.n_elements]);
         for own in &layout.parameters {
             let matrix = random(&[own.shape[0], rank]).mm(&random(&[rank, own.len() / own.shape[0]]));
