@@ -3,18 +3,42 @@
 #
 #   deploy/gpu/pack.sh [FOLDER]      default: target/gpu-check
 #
-# Copy the folder there and run its check.sh.
+# Copy the folder there and run its check.sh. With M2T_BINARIES, it builds nothing, and takes the programs and the newest
+# parity test from that folder of cargo, such as target/release.
 set -euo pipefail
 
-out=$(realpath -m "${1:-$(dirname "${BASH_SOURCE[0]}")/../../target/gpu-check}")
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-cargo xtask set-up
-built=$(cargo build --profile dist --workspace --bins --test parity --message-format json-render-diagnostics |
-    sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
-mkdir -p "$out/bin" "$out/parity"
+most_bytes=45000000
+root=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
+out=$(realpath -m "${1:-$root/target/gpu-check}")
+
+if [[ -n ${M2T_BINARIES:-} ]]; then
+    built=$(find "$M2T_BINARIES" -maxdepth 2 -type f -executable \( -name 'parity-*' -o ! -path '*/deps/*' \) -printf '%T@ %p\n' |
+        sort -n | cut -d ' ' -f 2-)
+else
+    cd "$root"
+    cargo xtask set-up
+    built=$(cargo build --profile dist --workspace --bins --test parity --message-format json-render-diagnostics |
+        sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
+fi
+
+work=$(mktemp -d)
+trap 'rm -r "$work"' EXIT
+mkdir -p "$work/bin" "$out"
 for program in m2t m2t-coordinator m2t-worker m2t-trainer parity; do
-    strip -o "$out/bin/$program" "$(grep -E "/$program(-[0-9a-f]{16})?$" <<<"$built")"
+    if ! file=$(grep -E "/$program(-[0-9a-f]{16})?$" <<<"$built" | tail -n 1); then
+        echo "pack.sh: $program is not built" >&2
+        exit 1
+    fi
+    strip -o "$work/bin/$program" "$file"
 done
-cp worker/trainer/tests/fixtures/parity/* "$out/parity"
-cp deploy/gpu/check.{sh,py} deploy/gpu/{sizing,speed_table}.py tests/baselines/pytorch_step.py "$out"
-du -sh "$out"
+cp -r "$root/worker/trainer/tests/fixtures/parity" "$work/bin/fixtures"
+
+tar -cC "$work" bin | xz --threads 0 -3 >"$out/programs.tar.xz"
+cp "$root"/deploy/gpu/{check.sh,*.py} "$out"
+
+n_bytes=$(cat "$out"/{programs.tar.xz,check.sh,*.py} | wc -c)
+echo "$out: $((n_bytes / 1000000)) MB"
+if ((n_bytes > most_bytes)); then
+    echo "pack.sh: that is more than $((most_bytes / 1000000)) MB" >&2
+    exit 1
+fi

@@ -1,22 +1,20 @@
-"""Fits the measurements of check.py to a card: precision, batch, steps and time limits.
+"""Fits the checks to a machine: precision, batch, and how much runs side by side.
 
-The figures are estimates. By them a T4 gets 64 images, and 7 steps that take 1.4 seconds in float32.
+The figures are estimates. By them a T4 gets 64 images.
 """
 
 import re
 
-MIB = 1 << 20
+GIB = 1 << 30
 # For the context, the weights with their optimizer, and cuDNN's workspace.
-FIXED_BYTES = 2048 * MIB
+FIXED_BYTES = 2 * GIB
 # ResNet-50 in float32 keeps about 85 MiB of a view for its backward pass. The rest is for gradients and fragmentation.
-BYTES_AN_IMAGE = 128 * MIB
+BYTES_PER_IMAGE = 128 << 20
 BATCHES = (128, 64, 32, 16, 8)
-LEAST_STEPS = 3
-MOST_STEPS = 20
-# The timed steps of a measurement take about so many seconds.
-TIMED_SECONDS = 10
-# Limit of one measurement. Most of it is for the start: loading CUDA, compiling kernels, cuDNN's search for algorithms.
-MEASUREMENT_SECONDS = 90
+# A trainer of a correctness check has an eighth of the batch, or a small network.
+TRAINER_BYTES = 4 * GIB
+# A process of PyTorch takes whole steps while it compiles, and then keeps its context and weights until it is timed.
+COMPILER_BYTES = 10 * GIB
 # As in common/src/protocol/gpu.rs.
 WITHOUT_TENSOR_CORES = re.compile(r"\b(GTX|MX[45]50|30HX|T\d{3,4})\b")
 
@@ -29,9 +27,15 @@ def dtype_for(capability: int, name: str) -> str:
 
 
 def batch_for(memory: int) -> int:
-    """Returns the images of a step for a card with so many bytes. All checks share it, so it suits float32."""
-    return next((batch for batch in BATCHES if FIXED_BYTES + batch * BYTES_AN_IMAGE <= memory), BATCHES[-1])
+    """Returns the images of a step of ResNet-50 that fit into so many bytes, in any precision."""
+    return next((batch for batch in BATCHES if FIXED_BYTES + batch * BYTES_PER_IMAGE <= memory), BATCHES[-1])
 
 
-def steps_for(seconds_a_step: float) -> int:
-    return max(LEAST_STEPS, min(MOST_STEPS, int(TIMED_SECONDS / seconds_a_step)))
+def compilers_for(memory: int, n_cores: int) -> int:
+    """Returns how many networks PyTorch may compile at once, beside at least one trainer."""
+    return max(1, min(n_cores // 2, (memory - TRAINER_BYTES) // COMPILER_BYTES))
+
+
+def trainers_for(memory: int, n_cores: int, n_compilers: int) -> int:
+    """Returns how many trainers the correctness checks may run at once, beside the compilers."""
+    return max(1, min(n_cores - n_compilers, (memory - n_compilers * COMPILER_BYTES) // TRAINER_BYTES))

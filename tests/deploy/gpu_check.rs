@@ -6,8 +6,7 @@ use serde_json::Value;
 use testbed::{Binaries, FakeGpus};
 
 const CHECK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/gpu/check.sh");
-/// Without its models, the check `first_runs` only trains from random weights.
-const SMALL: &str = "--train-seconds 0 --image-pixels 32 --init ./missing --set arch=resnet18 --set channels=8 --set hidden_dim=32 --set pixels=16";
+const SMALL: &str = "--run-seconds 0 --image-pixels 32 --steps 1 --set arch=resnet18 --set channels=8 --set hidden_dim=32 --set pixels=16";
 
 /// A card, as the stand-in plays it.
 struct Card {
@@ -27,13 +26,17 @@ const T4: Card = Card {
     fault: "no-bfloat16",
 };
 
-fn check(options: &str) -> (Option<i32>, Vec<Value>) {
-    let (code, lines, _) = check_with_table(&A100, options);
-    (code, lines)
+/// What a call of the script has left.
+#[derive(Debug)]
+struct Checked {
+    code: Option<i32>,
+    /// By the name of the check.
+    lines: Value,
+    summary: String,
+    log: String,
 }
 
-/// Returns the exit code, the printed lines, and standard error.
-fn check_with_table(card: &Card, options: &str) -> (Option<i32>, Vec<Value>, String) {
+fn check(card: &Card, options: &str) -> Checked {
     let folder = tempfile::tempdir().unwrap();
     let gpus = FakeGpus::new(folder.path().to_owned());
     gpus.fail(0, card.fault);
@@ -43,76 +46,103 @@ fn check_with_table(card: &Card, options: &str) -> (Option<i32>, Vec<Value>, Str
         ("FAKE_GPU_MIB", card.mib),
     ]);
     command.env("M2T_BINARIES", Binaries::get().path("m2t").parent().unwrap());
-    let output = command
-        .args(options.split_whitespace())
-        .arg("--results")
-        .arg(folder.path())
-        .output()
-        .unwrap();
-    let kept = std::fs::read_to_string(folder.path().join("stand-in-gpu.jsonl")).unwrap_or_default();
+    command
+        .args(["--seconds", "1800", "--results"])
+        .arg(folder.path());
+    let output = command.args(options.split_whitespace()).output().unwrap();
+
+    let read = |name| std::fs::read_to_string(folder.path().join(name)).unwrap_or_default();
+    let kept = read("stand-in-gpu.jsonl");
     assert_eq!(kept, String::from_utf8_lossy(&output.stdout));
-    (
-        output.status.code(),
-        kept.lines().map(|line| line.parse().unwrap()).collect(),
-        String::from_utf8(output.stderr).unwrap(),
-    )
+    let lines = kept.lines().map(|line| line.parse::<Value>().unwrap());
+    Checked {
+        code: output.status.code(),
+        lines: lines
+            .map(|line| (line["check"].as_str().unwrap().to_owned(), line))
+            .collect(),
+        summary: String::from_utf8(output.stderr).unwrap(),
+        log: read("stand-in-gpu.log"),
+    }
+}
+
+impl Checked {
+    fn assert_has(&self, figures: &[&str]) {
+        assert_eq!(self.code, Some(0), "{}{}", self.summary, self.log);
+        for figure in figures {
+            assert!(self.lines.pointer(figure).is_some(), "{figure}: {:#}", self.lines);
+        }
+    }
+
+    fn assert_says(&self, texts: &[&str]) {
+        for text in texts {
+            assert!(self.summary.contains(text), "{text}: {}", self.summary);
+        }
+    }
 }
 
 #[test]
 fn each_check_gives_a_line_with_the_card() {
-    let (code, lines, table) =
-        check_with_table(&A100, &format!("{SMALL} --set stem=small --batch 4 --steps 1"));
-    assert_eq!((code, lines.len()), (Some(0), 17), "{lines:#?}");
-    assert!(
-        table.contains("4 images a step. Fused norms: evaluation, teacher, student, warm start."),
-        "{table}"
+    let only = "nccl,step,parity,features,kill,difference,two_processes,recovery,m2t,pytorch";
+    let checked = check(
+        &A100,
+        &format!("{SMALL} --set stem=small --batch 4 --only {only}"),
     );
-    assert_eq!(table.matches("not measured").count(), 3, "{table}");
-    let expected = [
-        ("nccl", "/made_anew_seconds"),
-        ("step", "/bfloat16"),
-        ("published", "/skipped"),
-        ("pytorch", "/skipped"),
-        ("ours", "/images_per_second/deterministic"),
-        ("defaults", "/images_per_second/automatic"),
-        ("pytorch_default", "/skipped"),
-        ("two_processes", "/losses/3"),
-        ("difference", "/relative"),
-        ("kill", "/aborted_seconds"),
-        ("train", "/images_per_second"),
-        ("distill", "/losses_with_features/0"),
-        ("first_runs", "/skipped"),
-        ("kernels", "/operations/9/name"),
-        ("parity", "/skipped"),
-        ("vit", "/deterministic/gradient"),
-        ("compiled", "/skipped"),
-    ];
-    for (line, (name, figure)) in lines.iter().zip(expected) {
-        assert!(
-            line["check"] == name && line["gpu"] == "Stand-in GPU" && line.pointer(figure).is_some(),
-            "{line}"
-        );
-    }
+
+    checked.assert_has(&[
+        "/card/n_cores",
+        "/nccl/made_anew_seconds",
+        "/step/fused_norms/0",
+        "/parity/skipped",
+        "/features/losses_with_features/0",
+        "/kill/aborted_seconds",
+        "/difference/relative",
+        "/two_processes/losses/3",
+        "/recovery/next_step_seconds",
+        "/recovery/regroup/noticed",
+        "/recovery/audit",
+        "/resnet50/operations/9/name",
+        "/resnet50_small/images_per_second",
+        "/resnet18/images_per_second",
+        "/vit_base/images_per_second",
+        "/run/data_wait",
+        "/run_pytorch/skipped",
+    ]);
+    checked.assert_says(&[
+        "Stand-in GPU in bfloat16",
+        "| whole run of ResNet-50, 4 images of 32 pixels |",
+        "Fused norms in use: evaluation, teacher, student, warm start.",
+        "12 of 18 checks passed.",
+    ]);
 }
 
 #[test]
 fn a_t4_passes_in_float16_with_a_batch_that_suits_its_memory() {
-    let (code, lines, table) = check_with_table(&T4, &format!("{SMALL} --steps 1"));
-    assert_eq!((code, lines.len()), (Some(0), 17), "{lines:#?}");
-    assert!(lines.iter().all(|line| line["dtype"] == "float16"), "{lines:#?}");
-    assert!(
-        lines[1]["unfused"].is_f64() && lines[1]["float16"].is_f64(),
-        "{}",
-        lines[1]
-    );
-    for text in [
-        "64 images a step. Fused norms: evaluation",
-        "| m2t, best in float16 |",
-        "| PyTorch, eager with AMP |",
-    ] {
-        assert!(table.contains(text), "{table}");
+    let only = "step,difference,attention,vit,resnet50,run,settings";
+    let checked = check(&T4, &format!("{SMALL} --only {only}"));
+
+    checked.assert_has(&[
+        "/step/losses/unfused",
+        "/attention/deterministic/gradient",
+        "/vit/losses/1",
+        "/settings/run.deterministic=true",
+    ]);
+    checked.assert_says(&[
+        "Stand-in GPU in float16",
+        "| step of ResNet-50, 64 images",
+        "Fused norms in use: evaluation",
+        "7 of 7 checks passed.",
+    ]);
+}
+
+#[test]
+fn the_first_runs_of_a_user_pass_on_a_t4() {
+    let runs = "automatic,distill,warm_start,contrastive";
+    let checked = check(&T4, &format!("--only {runs} --image-pixels 32 --set channels=8"));
+
+    for run in runs.split(',') {
+        checked.assert_has(&[&format!("/{run}/losses/1")]);
+        assert_eq!(checked.lines[run]["dtype"], "float16");
     }
-    assert!(!table.contains("TF32"), "{table}");
 }
 
 #[test]
@@ -121,80 +151,66 @@ fn a_wrong_attention_kernel_fails_the_check() {
         fault: "wrong-attention",
         ..A100
     };
-    let (code, lines, _) = check_with_table(&card, "--only vit --image-pixels 32");
+    let checked = check(&card, "--only attention --image-pixels 32");
 
-    assert_eq!(code, Some(1), "{lines:#?}");
-    assert!(
-        lines[0]["failed"]
-            .as_str()
-            .unwrap()
-            .contains("attention.attention"),
-        "{lines:#?}"
-    );
+    assert_eq!(checked.code, Some(1));
+    checked.assert_says(&[
+        "attention failed: the training kernels differ",
+        "attention.attention",
+    ]);
 }
 
 #[test]
-fn the_first_runs_of_a_user_pass_on_a_t4() {
-    let folder = tempfile::tempdir().unwrap();
-    for arguments in [
-        "data synth data --classes 2 --train-per-class 4 --val-per-class 1 --pixels 32",
-        "train data -o weights --listen 127.0.0.1:0 --set steps=1 --set run.evaluate=off --set arch=mobilenet_v3_small",
-    ] {
-        let mut m2t = Command::new(Binaries::get().path("m2t"));
-        m2t.current_dir(&folder).args(arguments.split(' '));
-        m2t.env("M2T_TOKENS", folder.path().join("tokens"));
-        let output = m2t.output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-    }
+fn a_check_that_fails_keeps_its_log_and_the_others_continue() {
+    let checked = check(&A100, "--only step,nccl --set arch=vgg");
+    assert_eq!(checked.code, Some(1));
+    checked.assert_says(&["1 of 2 checks passed.", "step failed", "vgg"]);
+    assert!(checked.log.contains("--set=arch=vgg"), "{}", checked.log);
 
-    let weights = folder.path().join("weights");
-    let options = format!(
-        "--only first_runs --image-pixels 32 --init {0} --distill {0} --set channels=8",
-        weights.display()
-    );
-    let (code, lines, _) = check_with_table(&T4, &options);
-
-    assert_eq!(code, Some(0), "{lines:#?}");
-    for run in ["random_weights", "distillation", "warm_start", "contrastive"] {
-        assert!(
-            lines[0][run]["dtype"] == "float16" && lines[0][run]["losses"][1].is_f64(),
-            "{}",
-            lines[0]
-        );
-    }
+    let checked = check(&A100, "--only nccl --seconds 0");
+    checked.assert_says(&["nccl skipped: the time for all checks is over"]);
 }
 
 #[test]
-fn batch_and_steps_follow_the_memory_and_the_speed_of_the_card() {
-    // At 1.5e12 multiply-adds a second, a T4 takes 1.4 seconds for 64 images.
+fn batch_and_concurrency_follow_the_memory_and_the_cores() {
     let said = python(
         "from sizing import *
-print([batch_for(gib << 30) for gib in (2, 8, 15, 24, 80)], [steps_for(seconds) for seconds in (0.1, 1.4, 9)])
-print(*[dtype_for(75, name) for name in ('Tesla T4', 'NVIDIA T400 4GB', 'GeForce GTX 1650')])",
+print([batch_for(gib << 30) for gib in (2, 8, 15, 24, 80)])
+print(*[dtype_for(75, name) for name in ('Tesla T4', 'NVIDIA T400 4GB', 'GeForce GTX 1650')])
+for gib, n_cores in (4, 8), (24, 16), (140, 2), (140, 16):
+    n_compilers = min(4, compilers_for(gib << 30, n_cores))
+    print(n_compilers, trainers_for(gib << 30, n_cores, n_compilers))",
     );
     assert_eq!(
         said,
-        "[8, 32, 64, 128, 128] [20, 7, 3]\nfloat16 float32 float32\n"
-    );
-    let (code, lines) = check(&format!("{SMALL} --only defaults --batch 2"));
-    let n_steps = lines[0]["steps"].as_u64();
-    assert!(
-        code == Some(0) && n_steps.is_some_and(|n| (3..=20).contains(&n)),
-        "{lines:#?}"
+        "[8, 32, 64, 128, 128]\nfloat16 float32 float32\n1 1\n2 1\n1 1\n4 12\n"
     );
 }
 
 #[test]
-fn a_check_that_does_not_hold_is_told_and_the_others_go_on() {
-    let (code, lines) = check("--only step,parity --set arch=vgg");
-    assert_eq!((code, lines.len()), (Some(1), 2));
-    assert!(
-        lines[0]["failed"].as_str().unwrap().contains("vgg"),
-        "{}",
-        lines[0]
+fn recovery_fails_if_a_step_is_lost_or_a_device_is_blamed() {
+    let script = r#"
+import json, pathlib, tempfile, types
+from recovery import Failed, examine
+
+def verdict(kind="machine_lost", steps=(1, 2, 3), sizes=(2, 1, 2)):
+    records = {"events": [{"kind": kind, "text": kind}], "metrics": [{"step": step} for step in steps]}
+    spans = [{"placement": [0] * size, "from": 0, "upto": 1} for size in sizes]
+    with tempfile.TemporaryDirectory() as folder:
+        pathlib.Path(folder, "run").mkdir()
+        pathlib.Path(folder, "run/ledger.json").write_text(json.dumps({"ledger": spans}))
+        read = lambda path: records[pathlib.Path(path).stem]
+        try:
+            return examine(types.SimpleNamespace(folder=pathlib.Path(folder), records=read, run=lambda *_: ""))["steps"]
+        except Failed as failed:
+            return failed
+
+print(verdict(), verdict("gpu_quarantined"), verdict(steps=(1, 3)), verdict(sizes=(2, 1, 1)), sep="\n")"#;
+    assert_eq!(
+        python(script),
+        "3\ngpu_quarantined\nsteps are missing or repeated: [1, 3]\n\
+         the generations had [2, 1, 1] devices, instead of 2, 1 and 2\n"
     );
-    let (_, lines) = check("--only nccl --seconds 0");
-    assert_eq!(lines[0]["skipped"], "the time for all checks is over");
 }
 
 #[test]
@@ -229,25 +245,25 @@ fn without_a_gpu_everything_says_so_in_a_sentence() {
 }
 
 #[test]
-fn the_table_has_the_ratios_to_each_baseline_that_ran() {
+fn the_table_compares_with_the_fastest_way_of_pytorch() {
     let script = r#"
-from speed_table import speed_table
-card = {"gpu": "G", "driver": "1", "batch": 8, "dtype": "bfloat16"}
-print(speed_table([
-    {"check": "pytorch_default", "images_per_second": 100, **card},
-    {"check": "pytorch", "images_per_second": 200, **card},
-    {"check": "compiled", "failed": "out of time", **card},
-    {"check": "ours", "images_per_second": {"exact": 250, "float": 300, "deterministic": 1, "unfused": 2}, **card},
+from summary import summary
+size = {"batch": 8, "pixels": 32}
+print(summary([
+    {"check": "card", "gpu": "G", "driver": "1", "dtype": "bfloat16", "n_cores": 2},
+    {"check": "resnet18", "images_per_second": 3000, "gpu_busy_percent": 97, **size},
+    {"check": "resnet18_pytorch", "images_per_second": 2000, "way": "eager_graph", "not_compiled": "no gcc", **size},
+    {"check": "run", "failed": "out of time", **size},
+    {"check": "run_pytorch", "images_per_second": 100, "gpu_busy_percent": 0, "way": "compiled", **size},
 ]))"#;
-    let table = python(script);
-    assert!(
-        table.contains("| m2t, best in bfloat16 | 300 | 3.00 | 1.50 |  |"),
-        "{table}"
-    );
-    assert!(
-        table.contains("| PyTorch, `torch.compile` with AMP | not measured |"),
-        "{table}"
-    );
+    let summary = python(script);
+    for text in [
+        "| 3,000 | 97% | 2,000 |  | eager, as a CUDA graph; not compiled | 1.50 |",
+        "| not measured |  | 100 | 0% | compiled |  |",
+        "3 of 4 checks passed.\n- run failed: out of time",
+    ] {
+        assert!(summary.contains(text), "{summary}");
+    }
 }
 
 /// Runs a script beside `check.py`, and returns what it prints.
@@ -258,5 +274,6 @@ fn python(script: &str) -> String {
         .current_dir(folder)
         .output()
         .unwrap();
+    assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
