@@ -7,7 +7,6 @@ import re
 import shlex
 import subprocess
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -54,8 +53,6 @@ class Session:
     # By time.monotonic(). A signal moves it into the past.
     until: float
     card: Card = field(init=False)
-    # Guards the files in `folder` that several checks use.
-    lock: threading.Lock = field(default_factory=threading.Lock)
 
 
 class Process:
@@ -126,9 +123,9 @@ class Job:
         options = ("--gpu", self.options.gpu, "--batch", batch, "--steps", n_steps)
         return self.start("m2t-trainer", "measure", *options, *self.keys(), *more, **env)
 
-    def train(self, output: str, *options: object) -> Process:
+    def train(self, output: str, *options: object, **env: str) -> Process:
         place = ("-d", f"gpu:{self.card.uuid}", "--output", output, "--listen", "127.0.0.1:0")
-        return self.start("m2t", "train", *place, ANY_FEATURES, *options)
+        return self.start("m2t", "train", *place, ANY_FEATURES, *options, **env)
 
     def synthesize(self, n_per_class: int, pixels: int) -> None:
         """Writes four classes of images to the folder `data`."""

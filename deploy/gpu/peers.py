@@ -103,7 +103,7 @@ class Peers:
         size = STEPS[name].size(self.starter)
         device = options.pytorch_device or f"cuda:{options.gpu}"
         step = (STEPS[name].network, size["batch"], size["pixels"], "--dtype", self.session.card.dtype)
-        self.processes[name] = self.starter.start(sys.executable, "-B", PEER, *step, "--device", device, *more, **env)
+        self.processes[name] = self.starter.start(sys.executable, PEER, *step, "--device", device, *more, **env)
         return self.processes[name]
 
     def await_line(self, job: Job, process: Process, key: str) -> Figures:

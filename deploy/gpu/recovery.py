@@ -6,7 +6,7 @@ import time
 
 import sizing
 from job import ANY_FEATURES, PRESET, SOCKETS, Failed, Figures, Job, Process
-from photographs import photographs
+from photographs import FROM_FILES, photographs
 
 # Each of the three phases has so many steps, and those with two workers have a verified one.
 N_STEPS = 4
@@ -48,7 +48,7 @@ def recovery(job: Job) -> Figures:
 
 def start_worker(job: Job, name: str) -> Process:
     options = ("--coordinator", "./run", "--name", name, "-d", f"gpu:{job.card.uuid}")
-    return job.start("m2t-worker", *options, NCCL_HOSTID=name, **SOCKETS)
+    return job.start("m2t-worker", *options, NCCL_HOSTID=name, **SOCKETS, **FROM_FILES)
 
 
 def steps_after(job: Job, coordinator: Process, generation: int, n_steps: int) -> list[Figures]:

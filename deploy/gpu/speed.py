@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from gpu_load import GpuLoad
 from job import PRESET, Failed, Figures, Job
-from photographs import file_kib, photographs
+from photographs import FROM_FILES, file_kb, photographs
 
 # The first steps of a whole run find batches that the loader has made in advance.
 N_UNTIMED_STEPS = 10
@@ -80,8 +80,9 @@ def settings(job: Job) -> Figures:
 def run(job: Job) -> Figures:
     """Times one GPU's share of the published run by the wall clock, with its loader and its coordinator."""
     data = photographs(job)
-    job.figures |= STEPS["resnet50"].size(job) | {"file_kib": file_kib(data)}
-    process = job.train("run", "-f", PRESET, "--data", data, "--world", 1, "-b", job.card.batch, *job.keys())
+    job.figures |= STEPS["resnet50"].size(job) | {"file_kb": file_kb(data)}
+    recipe = ("-f", PRESET, "--world", 1, "-b", job.card.batch, *job.keys())
+    process = job.train("run", "--data", data, *recipe, **FROM_FILES)
 
     def count_beyond(n_steps: int) -> int:
         """Waits until more steps than these are done, and returns their number."""
