@@ -33,7 +33,9 @@ for program in m2t m2t-coordinator m2t-worker m2t-trainer parity; do
 done
 cp -r "$root/worker/trainer/tests/fixtures/parity" "$work/bin/fixtures"
 
-tar -cC "$work" bin | xz --threads 0 -3 >"$out/programs.tar.xz"
+# Neighbours in this order share much of their code, which a large dictionary finds.
+tar -cC "$work" bin/{m2t,m2t-coordinator,m2t-worker,m2t-trainer,parity,fixtures} |
+    xz --threads 0 --block-size 100MiB --lzma2=preset=3,dict=64MiB >"$out/programs.tar.xz"
 cp "$root"/deploy/gpu/{check.sh,*.py} "$out"
 
 n_bytes=$(cat "$out"/{programs.tar.xz,check.sh,*.py} | wc -c)
