@@ -131,6 +131,7 @@ fn facts(status: &Status) -> Vec<(&'static str, String)> {
     // An automatic recipe has no world until it is chosen.
     rows.extend((world > 0).then_some(("world", ranks)));
     rows.extend(status.progress.iter().flat_map(progress));
+    rows.extend(shares::limit(status).map(|text| ("limited by", text)));
     rows.extend(ending(status).map(|text| ("ends", text)));
     rows.extend(status.goodput.map(|images| ("goodput", shares::goodput(&images))));
     rows.extend(status.traffic.iter().flat_map(shares::traffic));

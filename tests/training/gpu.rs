@@ -140,6 +140,8 @@ fn cpus_and_gpus_tell_how_long_they_wait_for_their_peers() {
                 !times.compute.is_zero() && !times.peers.is_zero(),
                 "{devices}: {times:?}"
             );
+            let waits_for_gpu = times.gpu_wait.is_some_and(|wait| !wait.is_zero());
+            assert_eq!(waits_for_gpu, devices == "gpu:2", "{times:?}");
         }
         cluster.order(&["stop"]).unwrap();
         daemon.expect_exit(4);

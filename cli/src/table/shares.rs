@@ -1,7 +1,7 @@
 //! How the devices share the batch, and how much of the cluster's speed the run gets.
 
 use m2t_common::counted;
-use m2t_common::protocol::pace::{Goodput, Traffic};
+use m2t_common::protocol::pace::{Goodput, SpeedLimit, Traffic};
 use m2t_common::protocol::status::Status;
 
 /// Smaller losses would be printed as 0.0 %.
@@ -54,6 +54,22 @@ pub(super) fn traffic(traffic: &Traffic) -> Vec<(&'static str, String)> {
         ));
     }
     rows
+}
+
+/// Names what limits a run on GPUs. The device that waits least for its peers sets the pace.
+pub(super) fn limit(status: &Status) -> Option<String> {
+    let devices = status.machines.iter().flat_map(|machine| &machine.devices);
+    let times = devices
+        .filter_map(|device| device.times)
+        .min_by_key(|times| times.peers)?;
+
+    let text = match times.limit()? {
+        SpeedLimit::Gpu => "the GPU",
+        SpeedLimit::Host => "the host, which launches kernels more slowly than the GPU runs them",
+        SpeedLimit::Loader => "the loader",
+        SpeedLimit::Network => "the network",
+    };
+    Some(text.to_owned())
 }
 
 pub(super) fn hint(gain: f64) -> String {

@@ -1,6 +1,7 @@
 //! The table as printed.
 
 use m2t_common::protocol::manifest::CheckpointName;
+use m2t_common::protocol::pace::StepTimes;
 use m2t_common::protocol::report::{CheckpointCost, CheckpointReport};
 use m2t_common::quality::Measures;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
@@ -381,5 +382,46 @@ fn a_slowed_run_shows_its_goodput_and_the_gain_of_elastic_batches() {
         "goodput       60.0 %; lost 25.0 % to missing devices, 15.0 % to imbalance\n",
     ] {
         assert!(text.contains(line), "{text}");
+    }
+}
+
+#[test]
+fn the_device_that_sets_the_pace_shows_what_limits_a_run_on_gpus() {
+    // Milliseconds of computing, and of waiting for data, peers and the GPU.
+    let limit = |all: &[[u64; 4]], is_gpu: bool| {
+        let devices = all.iter().map(|milliseconds| {
+            let [compute, data, peers, gpu_wait] = milliseconds.map(Duration::from_millis);
+            let gpu_wait = is_gpu.then_some(gpu_wait);
+            DeviceStatus {
+                times: Some(StepTimes {
+                    compute,
+                    data,
+                    peers,
+                    gpu_wait,
+                }),
+                ..device(0, &[0], 0..8)
+            }
+        });
+        let machines = vec![machine(
+            "a",
+            MachineActivity::Training,
+            "training",
+            devices.collect(),
+        )];
+        let text = render(&Status { machines, ..status() });
+        let row = text.lines().find_map(|line| line.strip_prefix("limited by"));
+        row.map(|row| row.split(',').next().unwrap().trim().to_owned())
+    };
+
+    for (times, expected) in [
+        (&[[40, 1, 1, 25]][..], "the GPU"),
+        (&[[1200, 0, 0, 30]], "the GPU"),
+        (&[[40, 1, 0, 1]], "the host"),
+        (&[[40, 0, 30, 25], [40, 29, 1, 25]], "the loader"),
+        (&[[40, 0, 30, 25], [40, 5, 25, 25]], "the network"),
+        (&[[40, 0, 30, 25], [69, 0, 1, 50]], "the GPU"),
+    ] {
+        assert_eq!(limit(times, true).as_deref(), Some(expected), "{times:?}");
+        assert_eq!(limit(times, false), None);
     }
 }

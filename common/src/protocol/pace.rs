@@ -4,7 +4,14 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Mean times of a device in its last 30 steps. Together they are the duration of a step.
+/// The loader or the network limits a device that waits for it for more than this share of a step.
+const LIMITING_SHARE: f64 = 0.1;
+/// A host that is ahead of its GPU waits for it for more than this share of the time of computing, or for longer than
+/// `LONG_GPU_WAIT`. CUDA queues only so many launches, so the wait does not grow with a long step.
+const GPU_WAIT_SHARE: f64 = 0.05;
+const LONG_GPU_WAIT: Duration = Duration::from_millis(5);
+
+/// Mean times of a device in its last 30 steps. The first three add up to the duration of a step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[display("compute {} ms, data {} ms, peers {} ms", compute.as_millis(), data.as_millis(), peers.as_millis())]
 pub struct StepTimes {
@@ -17,6 +24,43 @@ pub struct StepTimes {
     /// Waiting for the sums over all devices: for slower devices, and for the network.
     #[serde(with = "crate::seconds")]
     pub peers: Duration,
+    /// The part of `compute` in which the host has launched all kernels, and waits for the GPU; absent on CPUs.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "crate::seconds::optional"
+    )]
+    pub gpu_wait: Option<Duration>,
+}
+
+/// What keeps a run on GPUs from being faster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SpeedLimit {
+    Gpu,
+    /// The thread that launches the kernels.
+    Host,
+    Loader,
+    Network,
+}
+
+impl StepTimes {
+    /// Returns what limits a group, if these are the times of the device for which the others wait. `None` on CPUs.
+    pub fn limit(&self) -> Option<SpeedLimit> {
+        let gpu_wait = self.gpu_wait?;
+        let [compute, data, peers] = [self.compute, self.data, self.peers].map(|part| part.as_secs_f64());
+
+        Some(if data.max(peers) > LIMITING_SHARE * (compute + data + peers) {
+            if data > peers {
+                SpeedLimit::Loader
+            } else {
+                SpeedLimit::Network
+            }
+        } else if gpu_wait.as_secs_f64() > GPU_WAIT_SHARE * compute || gpu_wait > LONG_GPU_WAIT {
+            SpeedLimit::Gpu
+        } else {
+            SpeedLimit::Host
+        })
+    }
 }
 
 /// The sums of the last 30 steps on the network between the machines. Times are medians.

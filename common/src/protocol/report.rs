@@ -65,6 +65,13 @@ pub struct StepReport {
         with = "crate::seconds::optional"
     )]
     pub peer_wait: Option<Duration>,
+    /// The part of `duration` in which the host waited for its GPU; absent on CPUs.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "crate::seconds::optional"
+    )]
+    pub gpu_wait: Option<Duration>,
     /// Absent for a device without peers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exchange: Option<Exchange>,

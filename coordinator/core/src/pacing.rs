@@ -274,7 +274,12 @@ fn times_of(report: &StepReport) -> Option<StepTimes> {
     let own = report.duration.saturating_sub(peers);
     let data = report.data_wait.min(own);
     let compute = own.saturating_sub(data);
-    Some(StepTimes { compute, data, peers })
+    Some(StepTimes {
+        compute,
+        data,
+        peers,
+        gpu_wait: report.gpu_wait.map(|wait| wait.min(compute)),
+    })
 }
 
 fn own_seconds(times: StepTimes) -> f64 {

@@ -69,6 +69,7 @@ message!(
         duration,
         data_wait,
         peer_wait,
+        gpu_wait,
         exchange,
         replaced,
         state_digest,
@@ -473,7 +474,14 @@ message!(DeviceStatus = DeviceStatus {
     | shard = (shard_from, shard_to)
 });
 
-message!(StepTimes = StepTimes { compute, data, peers });
+message!(
+    StepTimes = StepTimes {
+        compute,
+        data,
+        peers,
+        gpu_wait
+    }
+);
 
 message!(
     RunProgress = Progress {

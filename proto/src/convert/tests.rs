@@ -123,6 +123,7 @@ fn full_step_report() -> StepReport {
             duration: Duration::from_millis(5),
         }),
         peer_wait: Some(Duration::from_millis(3)),
+        gpu_wait: Some(Duration::from_millis(2)),
         bottleneck: Some(LoaderStage::Read),
         replaced: vec![ReplacedFile {
             sample: Sample(7),
@@ -433,6 +434,7 @@ fn machine_status() -> MachineStatus {
                 compute: Duration::from_millis(3),
                 data: Duration::from_millis(2),
                 peers: Duration::from_millis(1),
+                gpu_wait: Some(Duration::from_millis(2)),
             }),
             slowdown: Some(1.5),
         }],

@@ -146,6 +146,7 @@ fn step_report(step: Step) -> StepReport {
             duration: Duration::from_millis(5),
         }),
         peer_wait: Some(Duration::from_millis(1)),
+        gpu_wait: Some(Duration::from_millis(2)),
         step,
         loss: 3.25,
         loss_by_rank: vec![3.0, 3.5],

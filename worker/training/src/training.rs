@@ -435,6 +435,11 @@ impl TrainingLoop<'_> {
             duration,
             data_wait: batch.waited,
             peer_wait: committed.timing.peer_wait,
+            gpu_wait: self
+                .device
+                .device
+                .is_cuda()
+                .then(|| committed.timing.device_wait()),
             exchange: committed.timing.exchange,
             bottleneck: is_worth_a_word.then(|| batch.times.bottleneck()),
             replaced: replaced.collect(),

@@ -257,10 +257,12 @@ impl StepHistory {
             let parts = self.of_device(position).map(|step| part(&step.times));
             parts.fold(Duration::ZERO, Duration::saturating_add) / n_steps
         };
+        let is_gpu = self.of_device(position).any(|step| step.times.gpu_wait.is_some());
         Some(StepTimes {
             compute: mean(|times| times.compute),
             data: mean(|times| times.data),
             peers: mean(|times| times.peers),
+            gpu_wait: is_gpu.then(|| mean(|times| times.gpu_wait.unwrap_or_default())),
         })
     }
 

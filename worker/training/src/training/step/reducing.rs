@@ -44,6 +44,15 @@ pub struct ReductionTiming {
     pub peer_wait: Option<Duration>,
     /// `None` without peers.
     pub exchange: Option<Exchange>,
+    /// How long the host waited in the step's read from the device.
+    pub read: Duration,
+}
+
+impl ReductionTiming {
+    /// Returns how long the host waited for its own device. In a group, it does so in the sums already.
+    pub fn device_wait(&self) -> Duration {
+        self.read + self.exposed.saturating_sub(self.peer_wait.unwrap_or_default())
+    }
 }
 
 impl ReducedStep {
@@ -116,7 +125,9 @@ impl Trainer<'_> {
         let clipping = optimizer::clipping(&gradient, &norm, self.clip_grad_norm);
         let matrix_steps = self.share_matrix_steps(self.muon_inputs(&gradient, &clipping, at))?;
 
+        let reading = Instant::now();
         let values = own.read(&sum, norm, self.group().prove()?)?;
+        timing.read = reading.elapsed();
         self.objective.after_wait();
         // The read has waited for all three moments.
         timing.peer_wait = summed.since(&computed);
