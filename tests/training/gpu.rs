@@ -92,6 +92,46 @@ fn checks_leave_the_state_and_the_mean_gradient_as_they_were() {
     assert_eq!(course(&verified), course(&plain));
 }
 
+/// An epoch has one step, and a measurement takes far more than a fiftieth of that.
+#[test]
+fn short_epochs_lose_only_the_checkpoints_and_measurements_that_nobody_asked_for() {
+    let mut machine = Machine::new();
+    let few = machine.folder.path().join("few");
+    testbed::copy_photographs(
+        "--classes 2 --train-per-class 4 --val-per-class 1 --pixels 16",
+        &few,
+    );
+    machine.data = few.join("train");
+
+    let [rationed, asked] = ["keep_every = 10", "measure_every = 2"].map(|key| {
+        let experiment = experiment("off", "steps = 24").replace("batch = 16", "batch = 8");
+        let keys = format!("{key}\nfused_norms = false\non_collapse = 'warn'\n");
+        machine.finished(2, &(experiment + &keys), "gpu:2")
+    });
+    let measured = |cluster: &Cluster| -> Vec<u64> {
+        let lines = cluster.metrics().into_iter();
+        let lines = lines.filter(|line| line["measures"]["effective_rank"].is_f64());
+        lines.map(|line| line["step"].as_u64().unwrap()).collect()
+    };
+
+    let steps = measured(&rationed);
+    assert!(
+        steps.len() < 12 && [1, 10, 20, 24].iter().all(|step| steps.contains(step)),
+        "{steps:?}"
+    );
+    let saved = rationed.events("checkpoint_complete");
+    assert!(saved.len() < 18, "{saved:?}");
+    for step in ["01", "10", "20", "24"] {
+        assert!(
+            saved.concat().contains(&format!("step-0000000{step}")),
+            "{saved:?}"
+        );
+    }
+
+    assert_eq!(measured(&asked), Vec::from_iter((2..=24).step_by(2)));
+    assert_eq!(course(&rationed), course(&asked));
+}
+
 /// After five steps, the deadline is the short one. Only then does the encoder make its first backward pass.
 #[test]
 fn a_first_backward_pass_of_mobilenet_in_float16_may_outlast_the_deadline_of_a_step() {

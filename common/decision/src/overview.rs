@@ -203,7 +203,7 @@ pub fn optimizer(recipe: &Recipe) -> String {
 /// Says when checkpoints are due.
 pub fn checkpoints(recipe: &Recipe) -> String {
     let run = &recipe.run;
-    let mut text = "a checkpoint after each epoch".to_owned();
+    let mut text = "a checkpoint per epoch (fewer if they are short)".to_owned();
     if run.checkpoint_every > 0 {
         text += &format!(", every {}", counted(run.checkpoint_every, "step"));
     }

@@ -59,7 +59,7 @@ pub struct MetricsLine {
     /// Durations of the regroup that ended with this step, the first of its generation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RegroupPhases>,
-    /// Named numbers about the state after the step: `feature_spread` and `effective_rank` after each epoch and after
+    /// Named numbers about the state after the step: `feature_spread` and `effective_rank` after a measured epoch and after
     /// the last step. Names that begin with `loss_` are parts of the step's loss: its terms, or its kinds of views.
     #[serde(default, skip_serializing_if = "Measures::is_empty")]
     pub measures: Measures,

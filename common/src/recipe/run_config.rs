@@ -78,7 +78,7 @@ pub const MAX_SKIPPED_STEPS: u32 = 10;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RunConfig {
-    /// Steps between checkpoints within an epoch; 0: only at the end of each epoch.
+    /// Steps between checkpoints within an epoch; 0: only at the ends of epochs.
     pub checkpoint_every: u64,
     /// Longest time between checkpoints; 0 for no limit.
     #[serde(with = "duration")]

@@ -18,6 +18,7 @@ pub mod reduction;
 pub mod slice_images;
 pub mod step;
 mod teacher_pass;
+mod upkeep;
 mod verification;
 pub mod writer;
 
@@ -51,8 +52,9 @@ use crate::training::step::{Attempt, Committed, Trainer};
 use arithmetic::{Arithmetic, RepeatableDevice};
 use memory::within_memory;
 use online_probe::ProbeEvaluator;
+use upkeep::{Upkeep, UpkeepClock};
 use verification::OwnStep;
-use writer::{CheckpointClock, CheckpointJob, CheckpointWriter, WritePolicy};
+use writer::{CheckpointJob, CheckpointWriter, WritePolicy};
 
 /// With a weight this large, a step that is not finite shows a divergence, and not a bad batch. Those of trained networks
 /// stay below a few hundred.
@@ -76,7 +78,7 @@ pub struct ProcessPast {
     has_trained: bool,
     /// Whether no mismatch may undo its last step, and no checkpoint has that yet.
     owes_fallback: bool,
-    clock: CheckpointClock,
+    clock: UpkeepClock,
 }
 
 pub struct TrainingLoop<'a> {
@@ -137,7 +139,7 @@ impl TrainingLoop<'_> {
         }
 
         let is_beginning = self.step() == Step(0) && stop_request == StopRequest::Continue;
-        let initial_measures = if is_beginning {
+        let initial_measures = if is_beginning && self.is_measurement() {
             self.measure()?
         } else {
             Measures::new()
@@ -147,7 +149,7 @@ impl TrainingLoop<'_> {
         }
 
         if !matches!(self.context.config.start_from, StateSource::Peer { .. }) {
-            self.past.clock.restart();
+            self.past.clock.saved_at = Some(Instant::now());
         }
         self.take_steps(feed, stop_request, initial_measures)
     }
@@ -162,7 +164,7 @@ impl TrainingLoop<'_> {
         let mut step_time = Duration::ZERO;
         while !self.is_last() && stop_request == StopRequest::Continue {
             let loaded = within_memory(self.context, &[], || feed.batch(|event| self.context.send(event)))?;
-            let by_time = self.past.clock.due(self.context.config, step_time);
+            let by_time = self.due_by_time(step_time);
             self.trainer.wants_checkpoint = by_time.is_some() && self.trainer.group().index() == 0;
             let Some(committed) = self
                 .trial()
@@ -182,7 +184,8 @@ impl TrainingLoop<'_> {
             let mut report = self.report(committed, &loaded.batch, step_time);
             report.initial_measures = std::mem::take(&mut initial_measures);
             // The step is committed, so it is reported even if the group breaks now.
-            let measured = self.complete(&mut report);
+            let completed = self.complete(&mut report);
+            let upkeep = *completed.as_ref().unwrap_or(&Upkeep::Done);
             m2t_program::log::set_context("step", report.step.0);
             self.context.send(DeviceEvent::Stepped(report));
             began = Instant::now();
@@ -192,7 +195,7 @@ impl TrainingLoop<'_> {
             let ends = self.is_last() || stop_request == StopRequest::Stop;
             let owed =
                 (goes_on && self.verifies() && self.past.owes_fallback).then_some(WritePolicy::Fallback);
-            if !ends && let Some(policy) = self.due_by_step().or(by_time).or(owed) {
+            if !ends && let Some(policy) = self.due_by_step(upkeep).or(by_time).or(owed) {
                 // The run may go back to it, and the check has not covered the commit.
                 if !is_verified || self.is_writer_confirmed()? {
                     self.checkpoint(policy)?;
@@ -205,7 +208,7 @@ impl TrainingLoop<'_> {
                 self.past.owes_fallback = false;
             }
 
-            measured?;
+            completed?;
             if goes_on || self.is_last() {
                 stop_request = stop_request.max(self.evaluate()?);
             }
@@ -226,22 +229,8 @@ impl TrainingLoop<'_> {
         self.past.owes_fallback = is_final && every > 1;
     }
 
-    /// Checkpoints are due after each epoch and every `checkpoint_every` steps. No later one stands in for a kept epoch.
-    fn due_by_step(&self) -> Option<WritePolicy> {
-        let run = &self.context.config.recipe.run;
-        let sampler = &self.context.plan.sampler;
-        if run.keeps_epoch_at(self.step(), sampler.steps_per_epoch()) {
-            return Some(WritePolicy::Required);
-        }
-
-        let every = run.checkpoint_every;
-        let ends_epoch = sampler.step_in_epoch(self.step()) == 0;
-        let is_due = ends_epoch || (every > 0 && self.step().0.is_multiple_of(every));
-        is_due.then_some(WritePolicy::BestEffort)
-    }
-
     /// Adds to a report what needs the group.
-    fn complete(&mut self, report: &mut StepReport) -> Result<(), GroupExit> {
+    fn complete(&mut self, report: &mut StepReport) -> Result<Upkeep, GroupExit> {
         if self.context.config.recipe.is_desync_check(self.step()) {
             // The states of sound devices drift apart if their optimizers round differently.
             let is_comparable = !self.is_mixed() || self.hashes_of_states()?.iter().all_equal();
@@ -250,8 +239,13 @@ impl TrainingLoop<'_> {
             }
         }
 
-        report.measures.extend(self.measure()?);
-        Ok(())
+        let upkeep = self.agree_on_upkeep()?;
+        if upkeep == Upkeep::Done && self.is_measurement() {
+            let began = Instant::now();
+            report.measures.extend(self.measure()?);
+            self.past.clock.note_measurement(began, Instant::now());
+        }
+        Ok(upkeep)
     }
 
     /// Runs a step. Returns `None` if it was dropped, and the run must not go on.
@@ -377,7 +371,7 @@ impl TrainingLoop<'_> {
         let group = self.trainer.group();
         let state = self.trainer.state();
         let world = self.world();
-        self.past.clock.restart();
+        self.past.clock.saved_at = Some(Instant::now());
         if group.index() > 0 {
             return Ok(state.statistics.gather(world, group).map(drop)?);
         }

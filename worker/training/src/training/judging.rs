@@ -36,12 +36,11 @@ impl TrainingLoop<'_> {
         let step = self.step();
         let recipe = &self.context.config.recipe;
         let is_known = step == Step(0) && self.context.config.is_start_evaluated;
-        let is_due = recipe.is_evaluation(step, &self.context.plan) && !is_known;
-        let of_probe = self.probe_evaluation();
-        if !is_due || (self.evaluator.is_none() && self.mask_evaluator.is_none() && of_probe.is_none()) {
+        if is_known || !self.evaluates_at(step) {
             return Ok(StopRequest::Continue);
         }
 
+        let of_probe = self.probe_evaluation();
         let group = self.trainer.group();
         let n_references = recipe.baseline_sizes().len()
             + usize::from(self.teacher.is_some())
@@ -98,6 +97,13 @@ impl TrainingLoop<'_> {
         Ok(StopRequest::Continue)
     }
 
+    /// Whether an evaluation is due at `step`, and has something to evaluate with.
+    pub(super) fn evaluates_at(&self, step: Step) -> bool {
+        let has_evaluator = self.evaluator.is_some() || self.mask_evaluator.is_some();
+        self.context.config.recipe.is_evaluation(step, &self.context.plan)
+            && (has_evaluator || self.probe_evaluation().is_some())
+    }
+
     /// The online probe has nothing to show before its first step.
     fn probe_evaluation(&self) -> Option<ProbeEvaluation<'_>> {
         let state = self.trainer.state();
@@ -141,15 +147,17 @@ impl TrainingLoop<'_> {
         Ok(StopRequest::Continue)
     }
 
-    /// Measures the teacher's features with the group, if that is due. Training never waits for measures: if the images
+    pub(super) fn is_measurement(&self) -> bool {
+        self.context
+            .config
+            .recipe
+            .is_measurement(self.step(), &self.context.plan)
+    }
+
+    /// Measures the teacher's features with the group. Training never waits for measures: if the images
     /// cannot be read, there are none.
     pub(super) fn measure(&self) -> Result<Measures, GroupExit> {
         let step = self.step();
-        let recipe = &self.context.config.recipe;
-        if !recipe.is_measurement(step, &self.context.plan) {
-            return Ok(Measures::new());
-        }
-
         let measured = self.measure_teacher();
         if let Err(error) = &measured {
             tracing::warn!("the features of step {step} are not measured: {error:#}");

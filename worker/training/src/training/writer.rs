@@ -10,12 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use m2t_common::Generation;
 use m2t_common::protocol::report::{CheckpointReport, DeviceEvent};
-use m2t_common::protocol::status::alone_interval;
-use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_data::Cache;
 use m2t_encoder::embedding::cache;
 use m2t_encoder::state::checkpoint::{CheckpointError, CheckpointMetadata, write};
@@ -223,39 +221,6 @@ fn try_to_write(
             write()
         }
         outcome => outcome,
-    }
-}
-
-// When a checkpoint is due by time. Clocks differ, so the first device decides, and tells the others with the sums of a step.
-
-/// It outlives generations, so that frequent regroups cannot put a checkpoint off.
-#[derive(Debug, Default)]
-pub(super) struct CheckpointClock {
-    /// `None` if this device has received a state of unknown age.
-    saved_at: Option<Instant>,
-    /// How long the last checkpoint held training up.
-    pub(super) stall: Duration,
-}
-
-impl CheckpointClock {
-    pub(super) fn restart(&mut self) {
-        self.saved_at = Some(Instant::now());
-    }
-
-    /// Returns how to write a checkpoint after the next step, if the step after that would end too late.
-    pub(super) fn due(&self, config: &GenerationConfig, step_time: Duration) -> Option<WritePolicy> {
-        let age = self
-            .saved_at
-            .map_or(Duration::MAX, |at| at.elapsed() + 2 * step_time);
-        let interval = config.recipe.run.checkpoint_interval;
-
-        if !interval.is_zero() && age >= interval {
-            Some(WritePolicy::BestEffort)
-        } else if config.is_left_alone && age >= alone_interval(self.stall) {
-            Some(WritePolicy::Fallback)
-        } else {
-            None
-        }
     }
 }
 
