@@ -184,7 +184,11 @@ fn examine(options: &DoctorOptions, version: &'static str) -> anyhow::Result<Vec
     let gpus = check::gpus::all(&programs.tensor, &wanted.devices);
     let can_train = matches!(data, Some(Ok(_))) && gpus.iter().all(|found| found.state == CheckStatus::Ok);
     let loading = match &subject.data {
-        Some(folder) if can_train => Some(probe::loading(folder, wanted)),
+        Some(folder) if can_train => Some(probe::loading(
+            folder,
+            wanted,
+            check::gpus::least_memory(&programs.tensor, wanted),
+        )),
         _ => None,
     };
 

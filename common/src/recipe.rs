@@ -284,7 +284,7 @@ pub struct Training {
     /// If set, the student learns the features of a frozen model.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub distill: Option<Distillation>,
-    /// Where views are computed.
+    /// Has no effect.
     pub augment_on: AugmentOn,
     /// Whose code computes the encoder on a CPU.
     pub cpu_kernels: CpuKernels,

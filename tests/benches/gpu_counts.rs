@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use testbed::{FakeGpus, GpuCounts, PublishedCard, count_automatic, lose_a_quarter, synthesise};
 
 const BATCH: i64 = 128;
-const CASES: [(&str, &str); 5] = [
+const CASES: [(&str, &str); 4] = [
     ("bfloat16", "--set dtype=bfloat16"),
     (
         "bfloat16_unfused",
@@ -16,7 +16,6 @@ const CASES: [(&str, &str); 5] = [
     ),
     ("sgd", "--set optimizer=sgd"),
     ("lars", "--set optimizer=lars"),
-    ("augmented_on_gpu", "--set augment_on=device"),
 ];
 /// With the names that `pytorch_step.py` has for them.
 const OF_PYTORCH: [(&str, &str); 2] = [("bfloat16", "best"), ("sgd", "best_float32")];

@@ -62,6 +62,8 @@ bool fake::lacks_memory_for_check() {
   const Operator& current = current_operator();
   if (!has_trained || current.name != "aten::convolution_backward") return false;
 
+  if (::injected() == "no-memory-once") return unlink(path("gpu" + std::to_string(selected()) + ".fault").c_str()) == 0;
+
   // The check of a step has twice its backward passes: of the device's own slice, and of another's. Any more are an inquiry.
   static std::atomic<int64_t> n_left_for_checks;
   n_left_for_checks += current.is_deterministic ? -1 : 2;

@@ -81,7 +81,7 @@ int selected();
 std::string path(const std::string& name);
 // Returns the text in the fault file of a device.
 std::string injected(int number);
-// Whether the fault `no-memory-for-checks` hits the current operator.
+// Whether `no-memory-for-checks` or a similar fault hits the current operator.
 bool lacks_memory_for_check();
 // Appends the current operator to the file `gpuN.operators`, if that exists.
 void log_operator(int64_t n_bytes);

@@ -128,6 +128,7 @@ ENTRY int cuModuleGetFunction(const Kernel** function, const std::string* module
 
   *function = find_kernel(*module, name);
   if (!*function) *function = find_sum_kernel(name);
+  if (!*function) *function = find_view_kernel(*module, name);
   return *function ? 0 : kNotFound;
 }
 
@@ -138,7 +139,8 @@ ENTRY int cuLaunchKernel(const Kernel* kernel, unsigned grid_x, unsigned grid_y,
   const bool has_grid = grid_x > 0 && grid_x <= INT32_MAX && grid_y > 0 && grid_y <= UINT16_MAX && grid_z == 1;
   if (!has_grid || block_x != m2t::gpu::kThreads || block_y != 1 || block_z != 1 || shared_bytes != 0 || extra) return kInvalidValue;
   if (has_fault(*kernel, "refused")) return kOutOfResources;
-  if (kernel->launch_sum) return checked([&] { kernel->launch_sum(*kernel, grid_x, parameters[0], stream_of(stream)); });
+  const GridSize grid{static_cast<int>(grid_x), static_cast<int>(grid_y)};
+  if (kernel->launch_itself) return checked([&] { kernel->launch_itself(*kernel, grid, parameters[0], stream_of(stream)); });
 
   const auto arguments = *static_cast<const m2t::gpu::Arguments*>(parameters[0]);
   return checked([&] { run_or_capture(stream_of(stream), [=](Stream& on) { launch_kernel(*kernel, grid_x, grid_y, arguments, on); }); });

@@ -8,19 +8,24 @@
 
 namespace fake {
 
+struct GridSize {
+  int x, y;
+};
+
 struct Kernel {
   std::string element, name;
   size_t element_bytes;
   // Runs one block, its threads in this order within each phase.
   void (*run_block)(const m2t::gpu::Arguments& arguments, int tile, int slab, const std::vector<int>& threads);
-  // A kernel of sums has other arguments, and launches itself.
-  void (*launch_sum)(const Kernel& kernel, int n_blocks, const void* arguments, Stream& stream) = nullptr;
+  // A kernel of sums or of views has other arguments, and launches itself.
+  void (*launch_itself)(const Kernel& kernel, GridSize grid, const void* arguments, Stream& stream) = nullptr;
 };
 
 // Returns null if there is none. blocks.cpp has this function alone, so that a build with sanitizers can replace it.
 const Kernel* find_kernel(const std::string& element, const std::string& name);
 
 const Kernel* find_sum_kernel(const std::string& name);
+const Kernel* find_view_kernel(const std::string& element, const std::string& name);
 
 std::vector<int> shuffled(int n);
 

@@ -28,7 +28,8 @@ std::vector<Access> map_memory(int n_blocks, SumArguments& a) {
 }
 
 template <typename Shared>
-void launch_sum(const Kernel& kernel, int n_blocks, const void* given, Stream& stream) {
+void launch_sum(const Kernel& kernel, GridSize grid, const void* given, Stream& stream) {
+  const int n_blocks = grid.x;
   SumArguments arguments = *static_cast<const SumArguments*>(given);
   const std::vector<Access> accesses = map_memory(n_blocks, arguments);
   launch(stream, kernel.name, accesses);

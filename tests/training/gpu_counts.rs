@@ -107,26 +107,6 @@ fn distillation_and_linear_evaluation_wait_once_per_step() {
 }
 
 #[test]
-fn augmentation_on_the_gpu_adds_at_most_a_third_of_the_launches() {
-    let machine = Machine::new();
-    let gpus = machine.gpus("a").dry();
-    // A large batch has every order of the colour jitter, and every radius of the blur.
-    let [plain, augmented] = ["cpu", "device"].map(|place| {
-        let options = format!(
-            "-d gpu:1 --world 1 --set augment_on={place} {}",
-            NARROW.replace("-b 8", "-b 120")
-        );
-        gpus.count_step(|| gpus.train("run", &machine.data, &options))
-    });
-
-    assert_lean(augmented, 1_650, "augmented");
-    assert!(
-        3 * augmented.kernels <= 4 * plain.kernels,
-        "{plain:?} {augmented:?}"
-    );
-}
-
-#[test]
 fn memory_of_a_published_card_suffices_for_a_verified_step_and_the_linear_evaluation() {
     let folder = tempfile::tempdir().unwrap();
 

@@ -15,6 +15,7 @@ mod libraries;
 mod more_views;
 mod own_loss;
 mod regroup;
+mod resident;
 mod survival;
 mod transformers;
 mod verification;

@@ -10,7 +10,7 @@ pub(super) mod programs;
 use std::path::Path;
 
 use anyhow::Result;
-use m2t_machine::survey::{loader_speed, step_speed};
+use m2t_machine::survey::{Residence, loader_speed, step_speed};
 use m2t_trainer_client::Trainer;
 
 use crate::doctor::Requirements;
@@ -28,14 +28,17 @@ fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 pub(crate) struct LoadingProbe {
     pub(crate) loaded: f64,
     pub(crate) asked: f64,
+    pub(crate) residence: Option<Residence>,
 }
 
-pub(crate) fn loading(folder: &Path, wanted: &Requirements) -> Result<LoadingProbe> {
+pub(crate) fn loading(folder: &Path, wanted: &Requirements, gpu_memory: Option<u64>) -> Result<LoadingProbe> {
     let n_gpus = wanted.devices.count() as u32;
     let of_one_gpu = step_speed(&Trainer::installed()?, &wanted.recipe, None, &wanted.devices)?;
     let index = folders::open(folder, &wanted.recipe)?;
+    let loader = loader_speed(&index, &wanted.recipe, n_gpus, gpu_memory)?;
     Ok(LoadingProbe {
-        loaded: loader_speed(&index, &wanted.recipe, n_gpus)?.later_epochs,
+        loaded: loader.later_epochs,
+        residence: loader.residence,
         asked: f64::from(n_gpus) * of_one_gpu,
     })
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use m2t_common::recipe::sampler::{DistributedSampler, ViewCycle};
-use m2t_common::recipe::{Augment, AugmentOn, View};
+use m2t_common::recipe::{Augment, View};
 use m2t_common::{Rank, Slice, Step};
 use m2t_data::decode::DecodeRules;
 use m2t_data::loader::PrecomputedFeatures;
@@ -37,7 +37,7 @@ fn load(folder: &Path, threads: u32, seed: u64) -> f64 {
         decoding: DecodeRules::default(),
         slices: vec![Slice::of_rank(Rank(0), BATCH)],
         element: ElementType::F32,
-        augment_on: AugmentOn::Cpu,
+        resident: None,
         cycle: ViewCycle::default(),
         precomputed: PrecomputedFeatures::default(),
         views: vec![View::large(&Augment::published(), 224); 2],

@@ -7,13 +7,15 @@
 //! ```
 //! Threads claim single images, the oldest batch first, and write the views directly to the image's position.
 //! The result therefore does not depend on the number of threads or their timing. Buffers are reused, so the
-//! loader allocates nothing per image; only the decoding libraries do.
+//! loader allocates nothing per image; only the decoding libraries do. For a GPU that makes the views itself, the threads
+//! draw their parameters, and decode only the images that it lacks (`resident`).
 
 mod evaluate;
 mod files;
 pub(crate) mod filler;
 mod pending_batch;
 mod read_watchdog;
+mod resident;
 mod unreadable;
 mod views;
 mod window;
@@ -25,8 +27,8 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use m2t_common::protocol::report::LoaderStage;
+use m2t_common::recipe::View;
 use m2t_common::recipe::sampler::{DistributedSampler, Sample, ViewCycle};
-use m2t_common::recipe::{AugmentOn, View};
 use m2t_common::{Slice, Step};
 use m2t_pictures::augment::ViewWindow;
 use m2t_pictures::decode::DecodeRules;
@@ -40,6 +42,7 @@ use window::{FOREVER, Window};
 pub use evaluate::{CenterCrop, CenterViews, center_views, sketched_views, tile_views, whole_pictures};
 pub use filler::fill_cache;
 pub use read_watchdog::SlowFile;
+pub use resident::{DrawnImage, ImageFacts, Pixels, ROOM_VARIABLE, ResidentSet, RoomError, room_for_images};
 pub use unreadable::Outage;
 pub use views::{ElementType, Views};
 
@@ -61,8 +64,8 @@ pub struct LoaderSettings {
     pub last_step: u64,
     /// 0 counts as 1.
     pub threads: u32,
-    /// If a device makes the views, the loader only crops them.
-    pub augment_on: AugmentOn,
+    /// If present, a GPU makes the views, and keeps these images. Batches then have [`SliceViews::drawn`] instead of views.
+    pub resident: Option<Arc<ResidentSet>>,
     /// Number of batches that are prepared in advance; 0 counts as 1.
     pub ahead: u32,
     /// Time after which a file is read again. After a tenth of it, at most 1 s, an additional thread starts.
@@ -87,6 +90,8 @@ pub struct SliceViews {
     /// In batch order, including the samples of replaced files.
     pub samples: Vec<Sample>,
     pub views: Vec<Views>,
+    /// For each image, if a GPU makes the views.
+    pub drawn: Vec<DrawnImage>,
     /// Of the bytes from which each image was decoded; empty if the features are precomputed.
     pub checksums: Vec<u32>,
     /// The part of each image that its views come from; empty if the features are precomputed.
@@ -239,6 +244,12 @@ impl Loader {
         Stopper(Arc::downgrade(&self.window))
     }
 
+    pub fn watch(&self) -> LoaderWatch {
+        LoaderWatch {
+            window: Arc::clone(&self.window),
+        }
+    }
+
     /// Waits for the next batch. After an error, no batch follows.
     #[expect(
         clippy::should_implement_trait,
@@ -262,14 +273,14 @@ impl Loader {
         }
         Ok(batch)
     }
+}
 
-    /// Returns the next batch if it is complete. The time until a later call does not count as waiting.
-    pub fn next_if_complete(&mut self) -> Result<Option<Batch>, LoadError> {
-        let next = self.next_within(Duration::ZERO);
-        self.waiting = None;
-        next
-    }
+/// Tells any thread why a loader has no batch yet.
+pub struct LoaderWatch {
+    window: Arc<Window>,
+}
 
+impl LoaderWatch {
     /// Number of finished images of the next batch.
     pub fn n_ready(&self) -> usize {
         let state = self.window.lock();

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use jpeg_encoder::{ColorType, Encoder, SamplingFactor};
 use m2t_common::recipe::sampler::{DistributedSampler, Sample, ViewCycle};
-use m2t_common::recipe::{Augment, AugmentOn, View};
+use m2t_common::recipe::{Augment, View};
 use m2t_common::{Rank, Slice, Step};
 use m2t_data::augment::Normalization;
 use m2t_data::decode::DecodeRules;
@@ -83,7 +83,7 @@ fn settings(index: &Arc<Index>, batch: u32) -> LoaderSettings {
         },
         slices: vec![Slice::of_rank(Rank(0), batch)],
         element: ElementType::F32,
-        augment_on: AugmentOn::Cpu,
+        resident: None,
         cycle: ViewCycle::default(),
         precomputed: PrecomputedFeatures::default(),
         views: vec![View::large(&Augment::published(), PIXELS); 2],

@@ -14,7 +14,7 @@ use m2t_system::n_cores;
 use m2t_trainer_client::{Trainer, TrainerError};
 
 pub use images::{Images, difference};
-pub use loader_speed::{LoaderSpeed, loader_speed};
+pub use loader_speed::{LoaderSpeed, Residence, loader_speed};
 
 use crate::devices::Devices;
 use crate::gpus::AvailableDevices;
@@ -85,7 +85,8 @@ impl Hardware {
             recipe.run.fit_to_gpus(gpus.len(), n_cores() as usize);
         }
         let n_devices = recipe.training.world.min(self.devices.count() as u32);
-        let loader = loader_speed(index, &recipe, n_devices).ok()?;
+        let gpu_memory = self.gpu_memory.filter(|_| self.processor.is_gpu());
+        let loader = loader_speed(index, &recipe, n_devices, gpu_memory).ok()?;
         let [first, later] =
             [loader.first_epoch, loader.later_epochs].map(|speed| of_step.min(speed / f64::from(n_devices)));
 

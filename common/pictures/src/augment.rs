@@ -70,6 +70,13 @@ pub struct ViewParameters {
     pub solarize: bool,
 }
 
+impl Jitter {
+    /// Returns what a rotation by `turn` adds to the 8-bit hue, modulo 256.
+    pub fn hue_shift(turn: f64) -> u8 {
+        (turn * 255.0) as i32 as u8
+    }
+}
+
 impl ViewKey {
     pub fn window(self) -> WindowKey {
         WindowKey {

@@ -1,18 +1,15 @@
-//! How the views of an image are drawn, and where they are computed.
+//! How the views of an image are drawn.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Framing, presets};
 
-/// Where views are computed. The variants round differently, so the choice is part of a recipe's digest.
+/// Has no effect, because views have the same bits wherever they are made. It remains a part of the digests of stored recipes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AugmentOn {
-    /// On the loader's threads.
     #[default]
     Cpu,
-    /// The crop on the loader's threads; jitter, blur, greyscale, flips, turn, solarisation and normalisation
-    /// on the trainer's device, one batch at a time.
     Device,
 }
 

@@ -1,7 +1,7 @@
 //! Safe wrapper for libtorch and its collectives, with all C++ code; independent of models, steps and ranks.
 //!
 //! It adds what tch lacks: gradients as views of one buffer, with a hook for their completion ([`autograd`]),
-//! groups of devices ([`collective`]), optional CUDA ([`cuda`], [`stream`], [`graph`]), fused norms ([`norm`]), narrow
+//! groups of devices ([`collective`]), optional CUDA ([`cuda`], [`stream`], [`graph`]), fused norms ([`norm`]), views on a GPU ([`views`]), narrow
 //! integers for exact sums ([`blocks`]), faster arithmetic and allocation on the CPU ([`convolution`], [`tokens`], [`flat`], [`memory`]), timing ([`profile`]) and version facts ([`facts`]).
 //!
 //! A program that uses this crate exits without libtorch's static destructors (`cpp/exit.cpp`), and can list its
@@ -22,6 +22,7 @@ pub mod profile;
 mod shim;
 pub mod stream;
 pub mod tokens;
+pub mod views;
 
 use m2t_common::protocol::torch_message::plain_message;
 use tch::Tensor;

@@ -196,7 +196,7 @@ pub fn download(vector: &Tensor) -> Tensor {
 }
 
 /// libtorch keeps pinned buffers in a pool, and reuses one only when the copies that read it are over.
-fn pinned(length: usize, kind: Kind) -> Tensor {
+pub(crate) fn pinned(length: usize, kind: Kind) -> Tensor {
     let n_bytes = (length * kind.elt_size_in_bytes()) as i64;
     let mut bytes = ptr::null_mut();
     // SAFETY: on success `bytes` is a new tensor without another owner.

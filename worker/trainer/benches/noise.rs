@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use clap::Parser;
-use m2t_common::recipe::AugmentOn;
 use m2t_common::{Rank, Recipe, Slice, Step};
 use m2t_data::decode::DecodeRules;
 use m2t_data::loader::PrecomputedFeatures;
@@ -89,7 +88,7 @@ fn two_batches(recipe: &Recipe, data: &Path) -> Result<[Tensor; 2]> {
         first_step: Step(0),
         last_step: 2,
         threads: 1,
-        augment_on: AugmentOn::Cpu,
+        resident: None,
         ahead: 1,
         read_timeout: recipe.run.read_timeout,
     })?;

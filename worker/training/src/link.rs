@@ -5,6 +5,7 @@
 //! as [`TrainerTask`]s. Messages about any other generation are ignored.
 
 pub mod input_error;
+pub mod mark;
 pub mod membership;
 
 use std::io::{BufRead, BufReader, Read, Write};

@@ -24,6 +24,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::precision::{Deviation, against_cpu};
+use crate::link::mark::Mark;
 use crate::link::membership::Membership;
 use crate::process::fused_norms::FusedNorms;
 use crate::process::group::Meeting;
@@ -183,7 +184,7 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
     let objective = objective::pretraining(&recipe, &spec);
     let schedule = recipe.plan(N_IMAGES)?.schedule;
     let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group)
-        .with_graphs(|| Graphs::new(&recipe.run, None));
+        .with_graphs(|| Graphs::new(&recipe.run, Mark::default()));
     trainer.classes = vec![vec![1.0; recipe.training.batch_per_rank() as usize]];
     let mut inputs = generated_views(&recipe, rank, hardware.device());
     if recipe.has_patch_loss() || recipe.training.drops_anything() {

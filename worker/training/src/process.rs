@@ -11,6 +11,7 @@ pub mod generation;
 pub mod group;
 pub mod peer_recovery;
 pub mod run_cache;
+pub mod view_kernels;
 
 use std::mem::ManuallyDrop;
 use std::path::PathBuf;
@@ -35,6 +36,7 @@ use crate::link::membership::Membership;
 use crate::link::{EventSink, ProgressReports, TrainerTask};
 use crate::process::fused_norms::FusedNorms;
 use crate::process::run_cache::{DataSource, RunCache};
+use crate::process::view_kernels::CheckedViews;
 use crate::training::arithmetic::{Trial, fitting_batch};
 use crate::training::context::GenerationContext;
 use crate::training::group_exit::GroupExit;
@@ -48,6 +50,7 @@ pub struct TrainerProcess {
     pub events: Arc<dyn EventSink>,
     pub hardware: Hardware,
     norms: FusedNorms,
+    views: CheckedViews,
     /// The folder with the run's lists of images.
     lists: PathBuf,
     /// The current or the last generation; 0 before the first.
@@ -66,6 +69,7 @@ impl TrainerProcess {
             events,
             hardware,
             norms,
+            views: CheckedViews::default(),
             lists,
             generation: Generation(0),
             own_group: None,
@@ -123,7 +127,13 @@ impl TrainerProcess {
     }
 
     fn configure(&mut self, recipe: &Recipe) -> anyhow::Result<()> {
-        let configured = self.norms.configure(&self.hardware, recipe);
+        let mut configured = self.norms.configure(&self.hardware, recipe);
+        if let (Ok(()), Hardware::Gpu(gpu)) = (&configured, &self.hardware) {
+            configured = self
+                .views
+                .settle(&gpu.context, recipe, &self.norms)
+                .map_err(Into::into);
+        }
         configured.with_context(|| format!("{} failed", self.hardware))
     }
 
@@ -192,6 +202,7 @@ impl TrainerProcess {
         let _reports = ProgressReports::start(Arc::clone(&self.events), config.generation, patience);
         let end = cuda::catch_failure(|| self.train(config, membership));
         let end = end.unwrap_or_else(|error| Err(GroupExit::Failed(error.into())));
+        let end = end.map_err(|exit| self.without_images(exit));
 
         let was_quiesced = membership.leave().is_err();
         match end {
@@ -208,6 +219,24 @@ impl TrainerProcess {
             }
             Err(GroupExit::Broken(_) | GroupExit::Quiesced) => Ok(GenerationEnd::LeftGroup { broken: None }),
         }
+    }
+
+    /// Lets resident images give way if memory ran out outside a step's passes, as in an evaluation. That may have been in the
+    /// middle of a commit, so the state goes too.
+    fn without_images(&mut self, exit: GroupExit) -> GroupExit {
+        let Some(images) = self
+            .views
+            .used
+            .as_ref()
+            .filter(|gpu| gpu.can_give_way() && exit.is_lack_of_memory())
+        else {
+            return exit;
+        };
+
+        if let Some(run) = &mut self.run {
+            run.state = None;
+        }
+        images.give_way()
     }
 
     /// Names the GPU in an error of it. If its memory ran out, returns a refusal with advice instead.
@@ -290,7 +319,8 @@ impl TrainerProcess {
             config.recipe.measured = ranges;
         }
 
-        let context = GenerationContext::new(&config, index, membership, &*self.events)?;
+        let mut context = GenerationContext::new(&config, index, membership, &*self.events)?;
+        context.gpu_views.clone_from(&self.views.used);
         let device = self.norms.repeatable(&self.hardware);
         generation::run(&context, run, &self.hardware, &device, &mut self.writer)
     }

@@ -2,7 +2,6 @@
 
 mod agreement;
 pub mod arithmetic;
-pub mod augment;
 pub mod context;
 pub mod evaluating;
 pub mod feed;

@@ -8,6 +8,7 @@ use m2t_common::protocol::torch_info::{CudaStatus, GpuStatus, NcclStatus, TorchI
 use m2t_common::recipe::gpu_memory::GpuStep;
 use m2t_common::{GpuName, counted};
 use m2t_machine::devices::Devices;
+use m2t_machine::survey::Residence;
 
 use crate::doctor::Requirements;
 use crate::doctor::finding::{CheckStatus, Finding};
@@ -34,8 +35,8 @@ pub(crate) fn all(tensor: &anyhow::Result<TorchInfo>, devices: &Devices) -> [Fin
     }
 }
 
-/// Compares the smallest GPU with the estimate for one rank. Returns `None` without a usable GPU.
-pub(crate) fn memory(tensor: &anyhow::Result<TorchInfo>, wanted: &Requirements) -> Option<Finding> {
+/// Returns the bytes of the smallest usable GPU.
+pub(crate) fn least_memory(tensor: &anyhow::Result<TorchInfo>, wanted: &Requirements) -> Option<u64> {
     let (CudaStatus::Usable { gpus, .. }, Devices::Gpus(asked)) =
         (&tensor.as_ref().ok()?.cuda, &wanted.devices)
     else {
@@ -45,8 +46,12 @@ pub(crate) fn memory(tensor: &anyhow::Result<TorchInfo>, wanted: &Requirements) 
         .iter()
         .filter_map(|name| named(gpus, name))
         .filter(|gpu| gpu.trouble.is_none());
-    let smallest = usable.map(|gpu| gpu.memory).min()?;
+    usable.map(|gpu| gpu.memory).min()
+}
 
+/// Compares the smallest GPU with the estimate for one rank. Returns `None` without a usable GPU.
+pub(crate) fn memory(tensor: &anyhow::Result<TorchInfo>, wanted: &Requirements) -> Option<Finding> {
+    let smallest = least_memory(tensor, wanted)?;
     let n_images = wanted.recipe.training.batch_per_rank();
     let needed = GpuStep::of(&wanted.recipe).bytes(n_images.into());
     let found = format!(
@@ -72,21 +77,44 @@ pub(crate) fn network(chosen: Option<&GpuNetwork>) -> Finding {
 /// Compares what the cores can load with what the GPUs will ask for.
 pub(crate) fn loading(measured: Option<&anyhow::Result<LoadingProbe>>, wanted: &Requirements) -> Finding {
     const CHECK: &str = "loading";
-    let LoadingProbe { loaded, asked } = match measured {
+    let LoadingProbe {
+        loaded,
+        asked,
+        residence,
+    } = match measured {
         None => return Finding::skip(CHECK, "it needs usable --data, and usable GPUs in --devices"),
         Some(Err(error)) => return Finding::error(CHECK, error).at_most(CheckStatus::Warn),
         Some(Ok(measured)) => *measured,
     };
 
     let n_threads = wanted.recipe.run.n_loader_threads();
-    let found = format!(
+    let mut found = format!(
         "{} for each GPU load {loaded:.0} images/s in all, and the GPUs ask for {asked:.0}",
         counted(n_threads.into(), "thread")
     );
+    if let Some(Residence { n_bytes, fits }) = residence {
+        let place = if fits { "stay in" } else { "do not stay in" };
+        found = format!(
+            "{found}; the decoded images, about {}, {place} each GPU's memory",
+            BinaryBytes(n_bytes)
+        );
+    }
 
     let n_needed = (f64::from(n_threads) * asked / loaded.max(1.0)).ceil();
+    // Smaller images save nothing once they are resident.
+    let other_remedy = match (
+        residence.is_some_and(|set| set.fits),
+        wanted.recipe.images.reduce_to,
+    ) {
+        (true, _) => String::new(),
+        (false, 0) => format!(
+            ", or decode large images only once with --set images.reduce_to={}",
+            wanted.recipe.suited_reduction()
+        ),
+        (false, _) => ", or lower images.reduce_to".to_owned(),
+    };
     let hint = format!(
-        "the GPUs will wait for images; give each about {n_needed} cores and as many run.loader_threads, reduce large images with images.reduce_to, or set augment_on=device"
+        "the GPUs will wait for images; give each about {n_needed} cores and as many run.loader_threads{other_remedy}"
     );
     Finding::ok(CHECK, found).or_warn((loaded < asked).then_some(hint))
 }

@@ -505,18 +505,32 @@ fn the_coordinators_mark_is_looked_for_where_there_is_a_coordinator() {
 
 #[test]
 fn gpus_that_ask_for_more_than_the_cores_load_are_a_warning_with_the_cores_that_they_need() {
-    let of = |loaded| {
+    let with = |loaded, fits| {
         let measured = crate::doctor::probe::LoadingProbe {
             loaded,
+            residence: Some(m2t_machine::survey::Residence {
+                n_bytes: 1 << 30,
+                fits,
+            }),
             asked: 4000.0,
         };
         [gpus::loading(Some(&Ok(measured)), &wanted("gpu:4"))]
     };
+    let of = |loaded| with(loaded, false);
     assert_eq!(state(&of(4000.0), "loading"), "ok");
     assert_eq!(state(&of(1000.0), "loading"), "warn");
     let said = format!("{:?}", of(1000.0));
     assert!(
         said.contains("load 1000 images/s") && said.contains("about 8 cores"),
+        "{said}"
+    );
+    assert!(
+        said.contains("do not stay in") && said.contains("--set images.reduce_to="),
+        "{said}"
+    );
+    let said = format!("{:?}", with(1000.0, true));
+    assert!(
+        said.contains("1.00 GiB, stay in") && !said.contains("reduce_to"),
         "{said}"
     );
     assert_eq!(state(&[gpus::loading(None, &wanted("cpu:1"))], "loading"), "skip");

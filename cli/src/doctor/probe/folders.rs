@@ -77,7 +77,7 @@ pub(crate) fn data(folder: &Path, recipe: &Recipe) -> Result<DatasetProbe> {
     let mut loader = None;
     if sampled.bytes > LARGE_FILE * sampled.n_files && !index.is_in_bucket() {
         // The spot check reports the files that fail.
-        loader = loader_speed(&index, recipe, 1).ok();
+        loader = loader_speed(&index, recipe, 1, None).ok();
     }
 
     Ok(DatasetProbe {

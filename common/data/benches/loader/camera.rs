@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::recipe::sampler::{DistributedSampler, ViewCycle};
-use m2t_common::recipe::{Augment, AugmentOn, View};
+use m2t_common::recipe::{Augment, View};
 use m2t_common::{Rank, Slice, Step};
 use m2t_data::decode::DecodeRules;
 use m2t_data::loader::PrecomputedFeatures;
@@ -78,7 +78,7 @@ fn epoch(data: &Path, cache: &Cache, reduce_to: u32, views: Vec<View>) -> f64 {
         },
         slices: vec![Slice::of_rank(Rank(0), BATCH)],
         element: ElementType::F32,
-        augment_on: AugmentOn::Cpu,
+        resident: None,
         cycle: ViewCycle::default(),
         precomputed: PrecomputedFeatures::default(),
         views,

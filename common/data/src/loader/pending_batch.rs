@@ -17,7 +17,7 @@ use m2t_common::recipe::sampler::Sample;
 use m2t_pictures::augment::ViewWindow;
 
 use super::views::ViewPool;
-use super::{Batch, LoadError, LoaderSettings, Lookup, Replacement, SliceViews, StageTimes};
+use super::{Batch, DrawnImage, LoadError, LoaderSettings, Lookup, Replacement, SliceViews, StageTimes};
 
 /// Memory for the views of an image.
 type Parts = ArrayVec<BytesMut, { ViewKinds::MOST }>;
@@ -55,6 +55,7 @@ pub(super) enum ClaimPurpose {
 
 pub(super) struct FinishedImage {
     pub(super) parts: Parts,
+    pub(super) drawn: Option<DrawnImage>,
     pub(super) result: Result<Option<Replacement>, LoadError>,
     pub(super) checksum: u32,
     /// `None` unless views were made.
@@ -72,9 +73,13 @@ impl PendingBatch {
     ) -> Self {
         let sampler = &settings.shards;
         let look = settings.precomputed.0.as_ref();
+        let rendered = if settings.resident.is_some() {
+            &[][..]
+        } else {
+            &settings.views
+        };
         let sizes = Vec::from_iter(
-            settings
-                .views
+            rendered
                 .iter()
                 .map(|view| settings.element.view_size(view.pixels)),
         );
@@ -115,6 +120,7 @@ impl PendingBatch {
                 windows: Vec::with_capacity(samples.len()),
                 samples,
                 views,
+                drawn: Vec::new(),
                 precomputed,
             });
         }
@@ -166,6 +172,7 @@ impl PendingBatch {
                 replaced.extend(image.result?);
                 slice.checksums.push(image.checksum);
                 slice.windows.extend(image.window);
+                slice.drawn.extend(image.drawn);
                 times += image.times;
                 for (view, part) in slice.views.iter_mut().zip(image.parts) {
                     view.bytes.unsplit(part);

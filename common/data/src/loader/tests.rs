@@ -4,6 +4,7 @@ mod hostile;
 mod known;
 mod packed;
 mod reduced;
+mod resident;
 mod slow;
 
 use std::collections::HashMap;
@@ -35,7 +36,7 @@ fn settings(index: Index) -> LoaderSettings {
         decoding: DecodeRules::default(),
         slices: vec![Slice::of_rank(Rank(1), 3), Slice::of_rank(Rank(2), 3)],
         element: ElementType::F32,
-        augment_on: AugmentOn::Cpu,
+        resident: None,
         cycle: ViewCycle::default(),
         precomputed: PrecomputedFeatures::default(),
         views: vec![View::large(&Augment::published(), PIXELS); 2],
@@ -300,7 +301,7 @@ fn a_folder_that_is_away_is_waited_for_and_nothing_shows() {
     let mut loader = Loader::start(settings(index)).unwrap();
     let outage = loop {
         assert!(loader.next_within(Duration::from_millis(20)).unwrap().is_none());
-        if let Some(outage) = loader.outage() {
+        if let Some(outage) = loader.watch().outage() {
             break outage;
         }
     };
@@ -314,7 +315,7 @@ fn a_folder_that_is_away_is_waited_for_and_nothing_shows() {
     for expected in expected {
         assert!(loader.next().unwrap().slices == expected.slices);
     }
-    assert_eq!(loader.outage(), None);
+    assert_eq!(loader.watch().outage(), None);
 }
 
 #[test]

@@ -11,7 +11,6 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use m2t_common::recipe::AugmentOn;
 use m2t_common::{Step, error_chain};
 use m2t_pictures::augment::{Canvas, Normalization, ViewKey, ViewParameters, ViewWindow};
 use m2t_system::parallel::{catch_panic, lock};
@@ -19,9 +18,10 @@ use m2t_system::parallel::{catch_panic, lock};
 use super::files::{DecodeScratch, FileReader};
 use super::pending_batch::{ClaimPurpose, FinishedImage, ImageClaim, PendingBatch};
 use super::read_watchdog::{ReadWatchdog, slow_after};
+use super::resident::{DrawnImage, ImageFacts, Pixels};
 use super::unreadable::Unreadable;
 use super::views::ViewPool;
-use super::{Batch, LoadError, LoaderSettings, timed};
+use super::{Batch, LoadError, LoaderSettings, StageTimes, timed};
 
 /// Maximum number of additional threads. If more threads hang, the whole storage hangs.
 const MAX_SUBSTITUTES: usize = 32;
@@ -212,6 +212,13 @@ impl Window {
         canvas: &mut Canvas,
     ) -> Option<FinishedImage> {
         let settings = &self.settings;
+        let resident = settings
+            .resident
+            .as_ref()
+            .filter(|_| claim.purpose == ClaimPurpose::Views);
+        if let Some(facts) = resident.and_then(|set| set.find(claim.sample)) {
+            return self.draw_resident(claim, facts);
+        }
         scratch.claim = Some(claim);
 
         let result = match claim.purpose {
@@ -236,30 +243,68 @@ impl Window {
         let has_views = result.is_ok() && claim.purpose == ClaimPurpose::Views;
         let n_views = if has_views { parts.len() } else { 0 };
         let size = (image.width, image.height);
-        let key = |view| ViewKey {
-            seed: settings.shards.seed,
-            epoch: claim.epoch,
-            sample: claim.sample,
-            view,
-        };
         for (view, part) in parts.iter_mut().enumerate().take(n_views) {
             canvas.set_side(settings.views[view].pixels);
-            let draw = || ViewParameters::of_view(&settings.views[view], size, key(view));
-            timed(&mut times.augment, || match settings.augment_on {
-                AugmentOn::Cpu => draw().render(image, canvas),
-                AugmentOn::Device => draw().crop(image, canvas),
+            timed(&mut times.augment, || {
+                self.draw(claim, size, view).render(image, canvas)
             });
             timed(&mut times.write, || settings.element.write(canvas, part));
         }
+        let drawn = resident.filter(|_| has_views).map(|set| {
+            let offer = || set.offer(image, &settings.views, self.draw_all(claim, size), canvas);
+            timed(&mut times.augment, offer)
+        });
 
         let checksum = scratch.checksum();
         Some(FinishedImage {
             parts,
+            drawn,
             result,
             checksum,
-            window: has_views.then(|| ViewWindow::of(&settings.views[0].augment, size, key(0).window())),
+            window: has_views.then(|| self.window_of(claim, size)),
             times,
         })
+    }
+
+    /// Draws the views of an image that the GPU has. Returns `None` if another thread was faster.
+    fn draw_resident(&self, claim: ImageClaim, facts: ImageFacts) -> Option<FinishedImage> {
+        let parts = self.lock().batch(claim)?.waiting[claim.place].take()?;
+        let mut times = StageTimes::default();
+        let views = timed(&mut times.augment, || self.draw_all(claim, facts.size));
+
+        Some(FinishedImage {
+            parts,
+            drawn: Some(DrawnImage {
+                pixels: Pixels::Resident,
+                views,
+            }),
+            result: Ok(facts.replacement),
+            checksum: facts.checksum,
+            window: Some(self.window_of(claim, facts.size)),
+            times,
+        })
+    }
+
+    fn draw_all(&self, claim: ImageClaim, size: (u32, u32)) -> Vec<ViewParameters> {
+        let views = 0..self.settings.views.len();
+        views.map(|view| self.draw(claim, size, view)).collect()
+    }
+
+    fn draw(&self, claim: ImageClaim, size: (u32, u32), view: usize) -> ViewParameters {
+        ViewParameters::of_view(&self.settings.views[view], size, self.key(claim, view))
+    }
+
+    fn window_of(&self, claim: ImageClaim, size: (u32, u32)) -> ViewWindow {
+        ViewWindow::of(&self.settings.views[0].augment, size, self.key(claim, 0).window())
+    }
+
+    fn key(&self, claim: ImageClaim, view: usize) -> ViewKey {
+        ViewKey {
+            seed: self.settings.shards.seed,
+            epoch: claim.epoch,
+            sample: claim.sample,
+            view,
+        }
     }
 
     fn n_threads(&self) -> usize {

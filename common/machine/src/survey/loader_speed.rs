@@ -9,7 +9,9 @@ use m2t_common::{Rank, Recipe, Slice, Step};
 use m2t_data::Index;
 use m2t_data::decode::DecodeRules;
 use m2t_data::index::CacheNeed;
-use m2t_data::loader::{ElementType, Loader, LoaderSettings, PrecomputedFeatures};
+use m2t_data::loader::{
+    ElementType, Loader, LoaderSettings, PrecomputedFeatures, ResidentSet, room_for_images,
+};
 
 /// The measurement ends after this time, or after [`MAX_BATCHES`].
 const DURATION: Duration = Duration::from_secs(3);
@@ -19,23 +21,51 @@ const MAX_BATCHES: u64 = 16;
 #[derive(Clone, Debug)]
 pub struct LoaderSpeed {
     pub first_epoch: f64,
-    /// With the reduced copies in the cache.
+    /// With the reduced copies in the cache, or the images on the GPUs.
     pub later_epochs: f64,
+    /// `None` unless the loader feeds GPUs.
+    pub residence: Option<Residence>,
     pub(super) need: Option<CacheNeed>,
 }
 
-/// Runs the loader of training with the threads of so many devices, and measures it.
-pub fn loader_speed(index: &Index, recipe: &Recipe, n_devices: u32) -> Result<LoaderSpeed> {
-    let (first_epoch, n_batches) = measure(index, recipe, n_devices, MAX_BATCHES)?;
+/// Whether the decoded images stay in the memory of each GPU.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Residence {
+    /// Estimated for the whole set.
+    pub n_bytes: u64,
+    pub fits: bool,
+}
+
+/// Runs the loader of training with the threads of so many devices, and measures it. `gpu_memory` has the bytes of the
+/// smallest one, if they are GPUs.
+pub fn loader_speed(
+    index: &Index,
+    recipe: &Recipe,
+    n_devices: u32,
+    gpu_memory: Option<u64>,
+) -> Result<LoaderSpeed> {
+    let room = gpu_memory
+        .map(|memory| room_for_images(recipe, memory, &[]))
+        .transpose()?;
+    let set = room.map(|room| Arc::new(ResidentSet::new(room, index.n_samples())));
+    let measure = |most_batches| measure(index, recipe, n_devices, set.as_ref(), most_batches);
+
+    let (first_epoch, n_batches) = measure(MAX_BATCHES)?;
     let need = index.cache_need();
-    let later_epochs = if need.as_ref().is_some_and(|need| need.fits) && n_batches > 0 {
-        measure(index, recipe, n_devices, n_batches)?.0
+    let residence = set.as_ref().map(|set| Residence {
+        n_bytes: set.n_expected_bytes(),
+        fits: set.fits(),
+    });
+    let is_kept = need.as_ref().is_some_and(|need| need.fits) || residence.is_some_and(|set| set.fits);
+    let later_epochs = if is_kept && n_batches > 0 {
+        measure(n_batches)?.0
     } else {
         first_epoch
     };
     Ok(LoaderSpeed {
         first_epoch,
         later_epochs,
+        residence,
         need,
     })
 }
@@ -44,6 +74,10 @@ impl LoaderSpeed {
     /// Says what would make the loader faster.
     pub fn hint(&self, recipe: &Recipe) -> String {
         match self.need {
+            _ if self.residence.is_some_and(|set| set.fits) => {
+                "the images stay on the GPU, so give it more cores and run.loader_threads to draw their views"
+                    .to_owned()
+            }
             Some(CacheNeed {
                 n_bytes, fits: false, ..
             }) => format!(
@@ -60,7 +94,13 @@ impl LoaderSpeed {
 }
 
 /// Returns the images per second, and how many of the first batches were loaded.
-fn measure(index: &Index, recipe: &Recipe, n_devices: u32, most_batches: u64) -> Result<(f64, u64)> {
+fn measure(
+    index: &Index,
+    recipe: &Recipe,
+    n_devices: u32,
+    resident: Option<&Arc<ResidentSet>>,
+    most_batches: u64,
+) -> Result<(f64, u64)> {
     let n_threads = n_devices * recipe.run.n_loader_threads();
     let mut recipe = recipe.clone();
     recipe.measured = m2t_data::survey::measure_ranges(index, &recipe.images)?;
@@ -86,15 +126,21 @@ fn measure(index: &Index, recipe: &Recipe, n_devices: u32, most_batches: u64) ->
         first_step: Step(0),
         last_step: most_batches,
         threads: n_threads,
-        augment_on: recipe.training.augment_on,
+        resident: resident.cloned(),
         ahead: recipe.run.loader_ahead,
         read_timeout: recipe.run.read_timeout,
     })?;
 
     let mut n_batches = 0;
     while n_batches < most_batches && began.elapsed() < DURATION {
-        let batch = loader.next_within(recipe.run.read_timeout)?;
-        n_batches += u64::from(batch.is_some());
+        let Some(batch) = loader.next_within(recipe.run.read_timeout)? else {
+            continue;
+        };
+        n_batches += 1;
+        if let Some(set) = resident.filter(|set| set.fits()) {
+            let images = batch.slices[0].whole_images(&batch.replaced);
+            images.for_each(|(_, facts)| set.keep(facts));
+        }
     }
 
     Ok((

@@ -21,7 +21,7 @@ impl CropBox {
     }
 
     /// Returns all of a picture of this width and height.
-    pub(super) fn whole((width, height): (u32, u32)) -> Self {
+    pub fn whole((width, height): (u32, u32)) -> Self {
         Self {
             top: 0,
             left: 0,

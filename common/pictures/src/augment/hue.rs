@@ -4,12 +4,13 @@
 //! at a time, and still gives equal results. The tests verify all cases: a hue depends only on the order of
 //! the channels, their range and the position of the middle one; a rotated colour depends on three bytes.
 
+use super::Jitter;
 use super::color::{Planes, pixels};
 use crate::simd::{SimdLevel, kernel, to_level};
 
 /// Rotates the hue of every pixel by `turn` of a full turn, truncated towards zero to 1/255.
 pub(super) fn turn(level: SimdLevel, planes: Planes<'_>, turn: f64) {
-    shift(level, planes, (turn * 255.0) as i32 as u8);
+    shift(level, planes, Jitter::hue_shift(turn));
 }
 
 kernel! {

@@ -24,9 +24,9 @@ pub(super) const WITHOUT_PROCESSES: &str = "!((package(m2t-tests) & kind(test) &
 /// Tests of the trainer that compute on the GPU which `M2T_TEST_GPU` names. The other tests of GPUs start their own.
 pub(super) const SOME_ON_GPUS: &str = "package(/^m2t-(encoder|trainer|training)$/) & (test(/^resnet18_(lars|sgd)_1rank::(float64|bfloat16)/) \
     | test(/::float32_first_step$/) | test(/^(warm_lars_1rank_batch|infonce_.*|clipped_.*)::float64/) | test(/^autocast_/) \
-    | test(all_but_the_blur) | test(the_search_finds_the_nearest) | test(a_step_of_bad_images) | test(images_that_cannot_be_decoded))";
+    | test(gpu_views_of_every_kind) | test(the_search_finds_the_nearest) | test(a_step_of_bad_images) | test(images_that_cannot_be_decoded))";
 pub(super) const ALL_ON_GPUS: &str = "binary(=parity) | binary(=training) \
-    | (package(/^m2t-(encoder|training)$/) & test(/^(training::(step|augment|evaluating)|evaluation)::/))";
+    | (package(/^m2t-(encoder|training)$/) & test(/^(training::(step|feed|evaluating)|evaluation)::/))";
 
 /// The test programs that the core builds, beside the unit tests of the libraries.
 const CORE_PROGRAMS: [&str; 8] = [
@@ -130,7 +130,8 @@ const IN_TURN: &[&[&str]] = &[
         "^gpu_counts::memory_of_(knn|the)",
         "^fused_norms::",
         "^backbones::gpus_",
-        "^gpu_counts::(deterministic|augmentation|distillation)|a_plan_that_was_replaced",
+        "^gpu_counts::(deterministic|distillation)|a_plan_that_was_replaced",
+        "^resident::",
     ],
     // Killed machines, with other losses and on stand-in GPUs.
     &[

@@ -4,7 +4,6 @@
 //! its process down, so a trainer leaves a mark while it checks them, and its successors keep to libtorch.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
@@ -19,6 +18,7 @@ use m2t_torch::norm::comparison::Ending;
 use m2t_torch::norm::kernels::{Element, NormKernels, Operation};
 use m2t_torch::norm::selection::{Criterion, Layer, Verdict, select};
 
+use crate::link::mark::Mark;
 use crate::training::arithmetic::RepeatableDevice;
 
 /// The kernels of a process.
@@ -74,34 +74,30 @@ impl FusedNorms {
         };
 
         let mark = self.mark("checking-kernels", context);
-        if mark.as_ref().is_some_and(|mark| mark.exists()) {
+        if mark.is_set() {
             tell_unused("an earlier trainer of this GPU ended while it checked them");
             return Ok(());
         }
 
-        // Without the mark, a kernel that fails only costs more restarts.
-        if let Some(mark) = &mark {
-            let _ = fs::write(mark, "");
-        }
+        mark.set();
         self.check(context, wish, recipe)?;
         if wish.has_narrow_sums {
             check_sums(context)?;
         }
-        if let Some(mark) = mark {
-            let _ = fs::remove_file(mark);
-        }
+        mark.clear();
         Ok(())
     }
 
-    fn mark(&self, work: &str, context: &Context) -> Option<PathBuf> {
-        Some(self.marks.as_ref()?.join(format!("{work}-{}", context.gpu.uuid)))
+    pub(super) fn mark(&self, work: &str, context: &Context) -> Mark {
+        let name = format!("{work}-{}", context.gpu.uuid);
+        Mark(self.marks.as_ref().map(|folder| folder.join(name)))
     }
 
     pub fn repeatable(&self, hardware: &Hardware) -> RepeatableDevice {
         RepeatableDevice {
             device: hardware.device(),
             capture_mark: match hardware {
-                Hardware::Cpu => None,
+                Hardware::Cpu => Mark::default(),
                 Hardware::Gpu(backend) => self.mark("capturing", &backend.context),
             },
             kernels: self.kernels,
@@ -237,7 +233,7 @@ fn widths(recipe: &Recipe) -> BTreeSet<i64> {
 }
 
 /// Fails if the GPU has an error that lasts, as after an access to wrong memory.
-fn require_working(context: &Context) -> Result<(), CudaError> {
+pub(super) fn require_working(context: &Context) -> Result<(), CudaError> {
     cuda::catch_failure(|| tch::Cuda::synchronize(context.gpu.number.into()))?;
     context.memory().map(drop)
 }

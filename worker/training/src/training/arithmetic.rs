@@ -9,7 +9,6 @@
 //! trial can restore the trust only for slices of its own size.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -37,6 +36,7 @@ use tch::{Device, Kind, Tensor};
 use super::fingerprint::{hash, hash_of_state};
 use super::objective::{self, Objective};
 use super::step::{Contribution, Trainer};
+use crate::link::mark::Mark;
 
 /// The hash of a trial whose features are zero or whose results are not finite. It differs from that of a healthy trial,
 /// but two devices that have it need not compute alike.
@@ -81,7 +81,7 @@ pub struct RepeatableDevice {
     pub right: Vec<Operation>,
     pub used: Vec<Operation>,
     /// See [`super::step::graphs::Graphs::new`].
-    pub capture_mark: Option<PathBuf>,
+    pub capture_mark: Mark,
 }
 
 impl Arithmetic {
@@ -405,7 +405,7 @@ mod tests {
                 kernels: None,
                 right: Vec::new(),
                 used: Vec::new(),
-                capture_mark: None,
+                capture_mark: Mark::default(),
             },
             resident: &[],
         };

@@ -11,6 +11,7 @@ use m2t_data::Index;
 
 use crate::link::EventSink;
 use crate::link::membership::Membership;
+use crate::training::feed::resident::GpuViews;
 use crate::training::step::Share;
 
 pub struct GenerationContext<'a> {
@@ -24,6 +25,8 @@ pub struct GenerationContext<'a> {
     pub index: Arc<Index>,
     pub membership: &'a Arc<Membership>,
     pub events: &'a dyn EventSink,
+    /// Present if the device is a GPU that makes its own views.
+    pub gpu_views: Option<Arc<GpuViews>>,
 }
 
 impl<'a> GenerationContext<'a> {
@@ -66,6 +69,7 @@ impl<'a> GenerationContext<'a> {
             index,
             membership,
             events,
+            gpu_views: None,
         })
     }
 

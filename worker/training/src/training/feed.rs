@@ -1,53 +1,56 @@
 //! Loads the batches of one generation. Quiescing ends every wait for data, and dropping never blocks.
 
+pub mod resident;
+mod upload;
+pub mod views;
+
 use std::ops::Range;
-use std::panic::resume_unwind;
 use std::sync::Arc;
-use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use m2t_common::protocol::machine::StopRequest;
 use m2t_common::protocol::report::DeviceEvent;
-use m2t_common::recipe::{AugmentOn, Dtype};
+use m2t_common::recipe::Dtype;
 use m2t_common::{Slice, Step};
 use m2t_data::decode::DecodeRules;
-use m2t_data::loader::{Outage, SliceViews};
-use m2t_data::{Batch, ElementType, LoadError, Loader, LoaderSettings};
+use m2t_data::loader::{LoaderWatch, Outage};
+use m2t_data::{Batch, ElementType, LoadError, Loader, LoaderSettings, Stopper};
 use m2t_encoder::progress;
-use m2t_torch::TorchError;
-use m2t_torch::stream::{Event, SideStream, record_stream, upload};
-use tch::{Device, Tensor};
+use m2t_encoder::state::activations;
+use tch::{Device, Kind, Tensor};
 
 use crate::link::membership::Membership;
 use crate::training::context::GenerationContext;
 use crate::training::group_exit::GroupExit;
 use crate::training::objective::Loading;
+use upload::{Destination, UploadError, Uploader};
 
 /// How often a device that waits for data checks why.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Feed {
     // `None` only while the feed is dropped.
-    loader: Option<Loader>,
+    source: Option<Source>,
+    watch: LoaderWatch,
+    stopper: Stopper,
     membership: Arc<Membership>,
     /// Files that are slow to read, as last reported.
     slow: Vec<String>,
     /// Whether the data cannot be read, as last reported.
     is_away: bool,
-    device: Device,
-    /// On a GPU: the next batch, if the loader had it a step early.
-    ahead: Option<Result<Upload, LoadError>>,
 }
 
 #[derive(Debug)]
 pub struct DeviceBatch {
     pub batch: Batch,
-    /// For each slice, the bytes of its views on the GPU; empty on a CPU.
+    /// For each slice, its views on the GPU: [B, 3, H, W], normalised and with channels last. Empty on a CPU.
     pub uploaded: Vec<Vec<Tensor>>,
 }
 
-/// Copies a batch to a GPU on a thread and a stream of its own, while the previous step computes.
-struct Upload(JoinHandle<Result<(DeviceBatch, Event), TorchError>>);
+enum Source {
+    Cpu(Loader),
+    Gpu(Uploader),
+}
 
 impl Feed {
     /// Starts loading the batches of this device, from the generation's first step on.
@@ -70,22 +73,27 @@ impl Feed {
     ) -> Result<Self, GroupExit> {
         let GenerationContext { config, plan, .. } = context;
         let recipe = &config.recipe;
+        let views = recipe.views()[..loading.n_views].to_vec();
+        let kernels = match &context.gpu_views {
+            Some(gpu) => Some((Arc::clone(gpu), gpu.store(context)?)),
+            None => None,
+        };
+
         let loader = Loader::start(LoaderSettings {
             index: Arc::clone(&context.index),
             decoding: DecodeRules::of(recipe),
             shards: plan.sampler,
             slices,
-            views: recipe.views()[..loading.n_views].to_vec(),
+            views: views.clone(),
             first_step: Step(steps.start),
             last_step: steps.end,
             threads: recipe.run.n_loader_threads(),
             ahead: recipe.run.loader_ahead,
-            augment_on: recipe.training.augment_on,
-            element: match (recipe.training.augment_on, recipe.training.dtype) {
+            resident: kernels.as_ref().map(|(_, store)| Arc::clone(&store.set)),
+            element: match recipe.training.dtype {
                 _ if device.is_cuda() => ElementType::U8,
-                (AugmentOn::Device, _) => ElementType::U8,
-                (AugmentOn::Cpu, Dtype::Bfloat16) => ElementType::Bf16,
-                (AugmentOn::Cpu, Dtype::Float32 | Dtype::Float64 | Dtype::Float16) => ElementType::F32,
+                Dtype::Bfloat16 => ElementType::Bf16,
+                Dtype::Float32 | Dtype::Float64 | Dtype::Float16 => ElementType::F32,
             },
             read_timeout: recipe.run.read_timeout,
             cycle: recipe.view_cycle(),
@@ -93,13 +101,27 @@ impl Feed {
         })?;
 
         let stopper = loader.stopper();
+        let watch = loader.watch();
+        let source = if device.is_cuda() {
+            let kind = Some(activations(recipe)).filter(|kind| *kind != Kind::Double);
+            let destination = Destination {
+                device,
+                views,
+                kind: kind.unwrap_or(Kind::Float),
+                kernels,
+            };
+            Source::Gpu(Uploader::start(loader, destination)?)
+        } else {
+            Source::Cpu(loader)
+        };
+
         let feed = Self {
-            loader: Some(loader),
+            source: Some(source),
+            watch,
+            stopper: stopper.clone(),
             membership: Arc::clone(context.membership),
             slow: Vec::new(),
             is_away: false,
-            device,
-            ahead: None,
         };
         context.membership.on_quiesce(move || stopper.stop())?;
         Ok(feed)
@@ -108,37 +130,12 @@ impl Feed {
     /// Waits for the next step's batch, unless the generation is quiesced first. Reports files that are slow to
     /// read, and data that cannot be read. Such data may take any time; a stop request ends the wait for them.
     pub fn batch(&mut self, report: impl Fn(DeviceEvent)) -> Result<DeviceBatch, GroupExit> {
-        let device = self.device;
-        if !device.is_cuda() {
-            return Ok(DeviceBatch {
-                batch: self.load(report)?,
-                uploaded: Vec::new(),
-            });
-        }
-
-        let start_upload = |batch| Upload::start(batch, device);
-        let current = match self.ahead.take() {
-            None | Some(Err(LoadError::Ended)) => start_upload(self.load(report)?),
-            Some(ahead) => {
-                self.check_slow_files(report);
-                ahead?
-            }
-        };
-        let current = current.finish()?;
-
-        self.ahead = self
-            .loader()
-            .next_if_complete()
-            .map(|next| next.map(start_upload))
-            .transpose();
-        Ok(current)
-    }
-
-    fn load(&mut self, report: impl Fn(DeviceEvent)) -> Result<Batch, GroupExit> {
+        let began = Instant::now();
         let mut n_ready = 0;
         loop {
-            let batch = match self.loader().next_within(POLL_INTERVAL) {
-                Err(LoadError::Ended) => {
+            let source = self.source.as_mut().expect("the source exists until the drop");
+            let batch = match source.next_within(POLL_INTERVAL, began) {
+                Err(UploadError::Load(LoadError::Ended)) => {
                     self.membership.check()?;
                     return Err(LoadError::Ended.into());
                 }
@@ -148,7 +145,7 @@ impl Feed {
             if !self.slow.is_empty() || batch.is_none() {
                 self.check_slow_files(&report);
             }
-            let outage = self.loader().outage().filter(|_| batch.is_none());
+            let outage = self.watch.outage().filter(|_| batch.is_none());
             if self.is_away != outage.is_some() {
                 self.is_away = outage.is_some();
                 let reason = outage.as_ref().map(|outage| outage.reason.clone());
@@ -159,7 +156,7 @@ impl Feed {
                 return Ok(batch);
             }
 
-            let n_before = std::mem::replace(&mut n_ready, self.loader().n_ready());
+            let n_before = std::mem::replace(&mut n_ready, self.watch.n_ready());
             if n_ready > n_before || outage.is_some() {
                 progress::made();
             }
@@ -173,12 +170,8 @@ impl Feed {
         }
     }
 
-    fn loader(&mut self) -> &mut Loader {
-        self.loader.as_mut().expect("the loader exists until the drop")
-    }
-
     fn check_slow_files(&mut self, report: impl Fn(DeviceEvent)) {
-        let slow = self.loader().slow_files();
+        let slow = self.watch.slow_files();
         let names: Vec<_> = slow.iter().map(|file| file.path.display().to_string()).collect();
         if names == self.slow {
             return;
@@ -197,40 +190,33 @@ impl Feed {
 }
 
 impl Drop for Feed {
-    /// Drops the loader in the background, because one of its threads may hang on a disk.
+    /// Drops the loader in the background, because one of its threads may hang on a disk. An uploader's thread does so itself.
     fn drop(&mut self) {
-        let loader = self.loader.take();
-        if let Some(loader) = &loader {
-            loader.stopper().stop();
+        self.stopper.stop();
+        if let Some(Source::Cpu(loader)) = self.source.take() {
+            std::thread::spawn(move || drop(loader));
         }
-        std::thread::spawn(move || drop(loader));
     }
 }
 
-impl Upload {
-    fn start(batch: Batch, device: Device) -> Self {
-        Self(std::thread::spawn(move || {
-            let _stream = SideStream::Upload.enter(device)?;
-            let slices = batch.slices.iter();
-            let uploaded = slices.map(|slice| upload_views(slice, device)).collect();
-            Ok((DeviceBatch { batch, uploaded }, Event::record(device)?))
-        }))
+impl Source {
+    /// Returns `None` if the next batch is not ready within `limit`. The step has waited for it since it `began`.
+    fn next_within(&mut self, limit: Duration, began: Instant) -> Result<Option<DeviceBatch>, UploadError> {
+        match self {
+            Self::Cpu(loader) => {
+                let batch = loader.next_within(limit).map_err(UploadError::Load)?;
+                Ok(batch.map(|batch| DeviceBatch {
+                    batch,
+                    uploaded: Vec::new(),
+                }))
+            }
+            Self::Gpu(uploader) => {
+                let Some(mut upload) = uploader.next_within(limit)? else {
+                    return Ok(None);
+                };
+                upload.batch.waited = began.elapsed();
+                uploader.finish(upload).map(Some).map_err(UploadError::Device)
+            }
+        }
     }
-
-    /// Hands the batch to the current stream.
-    fn finish(self) -> Result<DeviceBatch, TorchError> {
-        let (batch, copied) = self.0.join().unwrap_or_else(|panic| resume_unwind(panic))?;
-        copied.wait()?;
-        batch.uploaded.iter().flatten().try_for_each(record_stream)?;
-        Ok(batch)
-    }
-}
-
-fn upload_views(slice: &SliceViews, device: Device) -> Vec<Tensor> {
-    if slice.precomputed.is_some() {
-        return Vec::new();
-    }
-
-    let views = slice.views.iter();
-    views.map(|view| upload(view.bytes(), device)).collect()
 }

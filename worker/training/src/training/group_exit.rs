@@ -3,6 +3,7 @@
 
 use m2t_data::LoadError;
 use m2t_torch::TorchError;
+use m2t_torch::cuda::CudaError;
 
 use crate::link::input_error::InputError;
 use crate::link::membership::Quiesced;
@@ -22,6 +23,17 @@ pub enum GroupExit {
     /// This device cannot continue, in this generation or any other.
     #[error(transparent)]
     Failed(#[from] anyhow::Error),
+}
+
+impl GroupExit {
+    /// cuDNN finds no engine if none gets its workspace.
+    pub fn is_lack_of_memory(&self) -> bool {
+        let Self::Failed(error) = self else { return false };
+        matches!(
+            error.downcast_ref(),
+            Some(CudaError::OutOfMemory | CudaError::NoEngine)
+        )
+    }
 }
 
 impl From<Quiesced> for GroupExit {
@@ -71,8 +83,6 @@ impl From<LoadError> for GroupExit {
 
 #[cfg(test)]
 mod tests {
-    use m2t_torch::cuda::CudaError;
-
     use super::*;
 
     #[test]

@@ -2,10 +2,11 @@
 //!
 //! The user has chosen a rank that fits, but the coordinator chooses the slices. A device that cannot compute a larger one
 //! is healthy: it reports the size and leaves the group with its state, and the next generation has smaller slices.
+//! Resident images give way first, whatever the size of the slice.
 
 use m2t_common::Slice;
 use m2t_common::protocol::report::DeviceEvent;
-use m2t_torch::cuda::{CudaError, catch_failure};
+use m2t_torch::cuda::catch_failure;
 
 use crate::training::context::GenerationContext;
 use crate::training::group_exit::GroupExit;
@@ -19,12 +20,17 @@ pub(super) fn within_memory<T>(
 ) -> Result<T, GroupExit> {
     let slices = context.own_slices.iter().chain(checked);
     let n_images = slices.map(|slice| slice.n_images()).max().unwrap_or(0);
-    if n_images <= context.config.recipe.training.batch_per_rank() {
+    let is_larger = n_images > context.config.recipe.training.batch_per_rank();
+    let images = context.gpu_views.as_ref().filter(|gpu| gpu.can_give_way());
+    if !is_larger && images.is_none() {
         return work();
     }
 
     if let Some(result) = unless_out_of_memory(work)? {
         return Ok(result);
+    }
+    if let Some(images) = images {
+        return Err(images.give_way());
     }
     context.send(DeviceEvent::OutOfMemory { n_images });
     Err(GroupExit::Broken(format!(
@@ -39,14 +45,7 @@ pub(super) fn unless_out_of_memory<T>(
     // An operation that fails within `tch::no_grad` leaves gradients off.
     let result = tch::with_grad(|| catch_failure(work));
     match result.unwrap_or_else(|error| Err(GroupExit::Failed(error.into()))) {
-        Err(GroupExit::Failed(error))
-            if matches!(
-                error.downcast_ref(),
-                Some(CudaError::OutOfMemory | CudaError::NoEngine)
-            ) =>
-        {
-            Ok(None)
-        }
+        Err(exit) if exit.is_lack_of_memory() => Ok(None),
         result => result.map(Some),
     }
 }

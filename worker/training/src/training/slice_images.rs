@@ -1,10 +1,9 @@
 //! The images of a slice in one step, as tensors.
 
 use m2t_common::Rank;
+use m2t_common::recipe::Recipe;
 use m2t_common::recipe::random::RandomStream;
 use m2t_common::recipe::sampler::{DistributedSampler, Sample};
-use m2t_common::recipe::{AugmentOn, Recipe, ViewGroup};
-use m2t_data::augment::Normalization;
 use m2t_data::loader::SliceViews;
 use m2t_data::{Batch, Index, ViewKey, ViewParameters};
 use m2t_encoder::embedding::SampleTile;
@@ -12,15 +11,13 @@ use m2t_encoder::model::unit;
 use m2t_encoder::state::activations;
 use tch::{Device, Kind, Tensor};
 
-use crate::training::augment;
-
 pub struct SliceImages<'a> {
     pub recipe: &'a Recipe,
     pub sampler: DistributedSampler,
     pub index: &'a Index,
     pub batch: &'a Batch,
     pub loaded: &'a SliceViews,
-    /// The bytes of each view on a GPU; empty on a CPU.
+    /// Each view on a GPU; empty on a CPU.
     pub uploaded: &'a [Tensor],
 }
 
@@ -31,45 +28,24 @@ impl SliceImages<'_> {
         self.recipe.view_cycle().source_epoch(epoch)
     }
 
-    /// Returns a view, [B, 3, H, W]. Finishes the augmentation if the loader left it to the device.
+    /// Returns a view, [B, 3, H, W].
     pub fn view(&self, view: usize) -> Tensor {
-        let loaded = self.loaded_view(view);
-        let normalization = Normalization::of(&self.recipe.augment);
-        match self.recipe.training.augment_on {
-            AugmentOn::Cpu if loaded.is_floating_point() => loaded,
-            AugmentOn::Cpu => augment::normalize(&loaded, normalization),
-            AugmentOn::Device => augment::finish_views(&loaded, &self.parameters(view), normalization),
-        }
-    }
-
-    /// A GPU augments the views of a kind as one batch, which takes fewer launches.
-    pub fn all_views(&self) -> Vec<Tensor> {
-        if self.uploaded.is_empty() || self.recipe.training.augment_on == AugmentOn::Cpu {
-            return Vec::from_iter((0..self.loaded.views.len()).map(|view| self.view(view)));
+        if let Some(uploaded) = self.uploaded.get(view) {
+            return uploaded.shallow_clone();
         }
 
-        let finish = |ViewGroup { numbers, .. }| {
-            let levels = Vec::from_iter(numbers.clone().map(|view| self.loaded_view(view)));
-            let parameters = Vec::from_iter(numbers.flat_map(|view| self.parameters(view)));
-            let normalization = Normalization::of(&self.recipe.augment);
-            augment::finish_views(&Tensor::cat(&levels, 0), &parameters, normalization)
-                .chunk(levels.len() as i64, 0)
-        };
-        self.recipe.view_groups().into_iter().flat_map(finish).collect()
-    }
-
-    fn loaded_view(&self, view: usize) -> Tensor {
         let b = i64::from(self.loaded.slice.n_images());
         let side = i64::from(self.recipe.views()[view].pixels);
-        let size = [b, side, side, 3];
-        let loaded = match self.uploaded.get(view) {
-            Some(levels) => levels.view(size),
-            None => Tensor::from_data_size(self.loaded.views[view].bytes(), &size, loaded(self.recipe)),
-        };
-        loaded.permute([0, 3, 1, 2]) // [B, 3, H, W]
+        let bytes = self.loaded.views[view].bytes();
+        Tensor::from_data_size(bytes, &[b, side, side, 3], loaded(self.recipe)).permute([0, 3, 1, 2])
     }
 
-    /// Returns the parameters that the loader drew, except for a hole, which it has cut already.
+    pub fn all_views(&self) -> Vec<Tensor> {
+        let n_views = self.uploaded.len().max(self.loaded.views.len());
+        Vec::from_iter((0..n_views).map(|view| self.view(view)))
+    }
+
+    /// Returns the parameters that the loader drew, except for a hole.
     fn parameters(&self, view: usize) -> Vec<ViewParameters> {
         let augment = &self.recipe.views()[view].augment;
         let drawn = self
@@ -125,10 +101,9 @@ impl SliceImages<'_> {
 
 /// Kind of the loader's views for a CPU.
 fn loaded(recipe: &Recipe) -> Kind {
-    match (recipe.training.augment_on, activations(recipe)) {
-        (AugmentOn::Device, _) => Kind::Uint8,
-        (AugmentOn::Cpu, Kind::BFloat16) => Kind::BFloat16,
-        (AugmentOn::Cpu, _) => Kind::Float,
+    match activations(recipe) {
+        Kind::BFloat16 => Kind::BFloat16,
+        _ => Kind::Float,
     }
 }
 

@@ -197,6 +197,11 @@ impl TrainingLoop<'_> {
     /// Reports why a pair differs, and ends the group if the step may be wrong.
     fn inquire(&mut self, dispute: &Compared<'_>, check: &Check<'_>) -> Result<(), GroupExit> {
         let context = self.context;
+        // A resident image may be corrupt, or older than its file.
+        if let Some(images) = &context.gpu_views {
+            images.forget();
+        }
+
         let slice = context.slices[dispute.pair.slice];
         let samples = context.plan.sampler.samples_of(self.step(), slice);
         let files = samples

@@ -125,11 +125,11 @@ fn a_slow_file_is_named_while_its_neighbours_are_made() {
         Ok(())
     });
     let mut loader = Loader::start_on(settings, reader).unwrap();
-    assert!(loader.slow_files().is_empty());
-    while loader.slow_files().is_empty() {
+    assert!(loader.watch().slow_files().is_empty());
+    while loader.watch().slow_files().is_empty() {
         assert!(loader.next_within(Duration::from_millis(100)).unwrap().is_none());
     }
-    assert_eq!(loader.slow_files()[0].path, name);
+    assert_eq!(loader.watch().slow_files()[0].path, name);
     // Additional threads start only while the owner waits for a batch.
     std::thread::scope(|scope| {
         let owner = scope.spawn(|| loader.next().unwrap());
@@ -140,7 +140,7 @@ fn a_slow_file_is_named_while_its_neighbours_are_made() {
         let batch = owner.join().unwrap();
         assert!(batch.waited > Duration::from_secs(1) && batch.times.read > Duration::from_secs(1));
     });
-    assert!(loader.slow_files().is_empty());
+    assert!(loader.watch().slow_files().is_empty());
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn a_file_that_does_not_answer_is_named_and_waited_for() {
     let mut loader = start(settings, &storage);
     let outage = loop {
         assert!(loader.next_within(Duration::from_millis(20)).unwrap().is_none());
-        if let Some(outage) = loader.outage() {
+        if let Some(outage) = loader.watch().outage() {
             break outage;
         }
     };
@@ -167,7 +167,7 @@ fn a_file_that_does_not_answer_is_named_and_waited_for() {
     for expected in expected {
         assert!(loader.next().unwrap().slices == expected.slices);
     }
-    assert_eq!(loader.outage(), None);
+    assert_eq!(loader.watch().outage(), None);
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn when_the_whole_storage_hangs_threads_stay_few_and_all_go_on_afterwards() {
     });
     let n_images = 2 * settings.shards.batch_per_rank as usize * settings.ahead as usize;
     let mut loader = Loader::start_on(settings, reader).unwrap();
-    while loader.slow_files().len() < n_images.min(6) {
+    while loader.watch().slow_files().len() < n_images.min(6) {
         assert!(loader.next_within(Duration::from_millis(20)).unwrap().is_none());
     }
     assert!(loader.window.lock().threads.len() <= 33);
@@ -192,7 +192,7 @@ fn when_the_whole_storage_hangs_threads_stay_few_and_all_go_on_afterwards() {
     for expected in expected {
         assert!(loader.next().unwrap().slices == expected.slices);
     }
-    let names: Vec<_> = loader.slow_files();
+    let names: Vec<_> = loader.watch().slow_files();
     assert!(names.is_empty(), "{names:?}");
 }
 
@@ -213,7 +213,7 @@ fn a_slow_read_that_fails_is_repeated_although_its_thread_exits() {
     });
     let mut loader = Loader::start_on(settings, reader).unwrap();
     // An additional thread makes the other images, and then sleeps.
-    while loader.n_ready() < 5 {
+    while loader.watch().n_ready() < 5 {
         assert!(loader.next_within(Duration::from_millis(20)).unwrap().is_none());
     }
     storage.gate.open();

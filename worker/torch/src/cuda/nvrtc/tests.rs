@@ -3,6 +3,7 @@
 use super::*;
 use crate::blocks::fused;
 use crate::norm::kernels::{Element, kernel_names};
+use crate::views;
 
 /// Turing to Blackwell.
 const ARCHITECTURES: [u32; 7] = [75, 80, 86, 89, 90, 100, 120];
@@ -76,6 +77,33 @@ fn the_kernels_for_sums_compile_for_the_oldest_and_the_newest_architecture() {
     for architecture in [75, 120] {
         let Compiled { log, .. } = nvrtc.compile(fused::SOURCE, Capability(architecture)).unwrap();
         assert_eq!(log.matches(" 0 bytes spill stores").count(), 3, "{log}");
+        assert!(!log.contains("warning"), "{log}");
+    }
+}
+
+#[test]
+fn the_kernels_for_views_compile_without_spills() {
+    let Some(nvrtc) = real() else { return };
+    for (element, architecture) in [
+        (Element::Float16, 75),
+        (Element::Bfloat16, 90),
+        (Element::Float32, 120),
+    ] {
+        let Compiled { log, .. } = nvrtc
+            .compile(views::source(element), Capability(architecture))
+            .unwrap();
+        // Few crops shrink so much that they need the other one.
+        for name in views::KERNELS.into_iter().filter(|name| *name != "view_crop_far") {
+            let (_, about) = log
+                .split_once(&format!("Function properties for {name}\n"))
+                .expect(&log);
+            assert!(
+                about
+                    .trim_start()
+                    .starts_with("0 bytes stack frame, 0 bytes spill"),
+                "{log}"
+            );
+        }
         assert!(!log.contains("warning"), "{log}");
     }
 }

@@ -11,8 +11,6 @@
 //! pass that fills more of the card takes so long that its launches hardly matter.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::path::PathBuf;
 
 use itertools::izip;
 use m2t_common::Step;
@@ -25,6 +23,7 @@ use m2t_torch::stream::Moment;
 use tch::{Kind, Tensor};
 
 use super::pass::{Operands, Pass};
+use crate::link::mark::Mark;
 use crate::training::objective::SliceOutput;
 use crate::training::reduction::StepError;
 use crate::training::reduction::buckets::FilledBucket;
@@ -40,8 +39,8 @@ const TOLERANCE: f64 = 0.05;
 /// The graphs of a device in one generation.
 #[derive(Debug)]
 pub struct Graphs {
-    /// A file that exists during a capture, so that the successors of a trainer that it ends keep to eager passes.
-    mark: Option<PathBuf>,
+    /// Set during a capture and during its comparison.
+    mark: Mark,
     tolerance: f64,
     /// By [`Pass::slot`].
     slots: BTreeMap<(usize, u32), Slot>,
@@ -79,8 +78,8 @@ pub(super) struct CapturedPass {
 
 impl Graphs {
     /// Returns `None` if the recipe or an earlier failure forbids them.
-    pub fn new(run: &RunConfig, mark: Option<PathBuf>) -> Option<Self> {
-        if run.cuda_graphs && mark.as_ref().is_some_and(|mark| mark.exists()) {
+    pub fn new(run: &RunConfig, mark: Mark) -> Option<Self> {
+        if run.cuda_graphs && mark.is_set() {
             tell_unused("an earlier trainer of this GPU ended while it captured one");
             return None;
         }
@@ -142,13 +141,12 @@ impl Graphs {
 
     fn marked(&self, work: impl FnOnce() -> Result<Stage, StepError>) -> Result<Stage, StepError> {
         let _long = progress::long_call();
-        // Without the mark, a capture that fails only costs more restarts.
-        let _ = self.mark.as_ref().map(|mark| fs::write(mark, ""));
+        self.mark.set();
         let stage = work().map_err(|error| match error {
             StepError::Collective(cause) => StepError::Graph(cause),
             other => other,
         })?;
-        let _ = self.mark.as_ref().map(fs::remove_file);
+        self.mark.clear();
         Ok(stage)
     }
 
