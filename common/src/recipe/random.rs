@@ -4,8 +4,14 @@
 //! purpose and some numbers. The augmentation of view 2 of sample 17 in epoch 3 is therefore the same on
 //! every device, in every thread and after every restart, and no generator state has to be saved.
 
+use std::sync::LazyLock;
+
+use blake3::hazmat::{ContextKey, HasherExt, hash_derive_key_context};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
+
+/// Hashed once, because a step on a GPU opens thousands of streams.
+static CONTEXT: LazyLock<ContextKey> = LazyLock::new(|| hash_derive_key_context("m2t 2026 random stream"));
 
 #[derive(Clone, Debug)]
 pub struct RandomStream(ChaCha8Rng);
@@ -13,7 +19,7 @@ pub struct RandomStream(ChaCha8Rng);
 impl RandomStream {
     /// Creates the stream for `purpose`, a constant such as `"augment"`, and the numbers of one use of it.
     pub fn new(purpose: &str, key: &[u64]) -> Self {
-        let mut hasher = blake3::Hasher::new_derive_key("m2t 2026 random stream");
+        let mut hasher = blake3::Hasher::new_from_context_key(&CONTEXT);
         hasher.update(&(purpose.len() as u64).to_le_bytes());
         hasher.update(purpose.as_bytes());
         for number in key {
