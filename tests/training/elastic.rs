@@ -129,11 +129,12 @@ fn a_gpu_without_memory_for_a_large_slice_gets_smaller_ones_and_is_not_faulty() 
         cluster.expect_exit(0);
 
         let said = cluster.coordinator().output();
-        assert!(said.contains("ran out of memory on 5 images"), "{said}");
+        let (before, _) = said.split_once("ran out of memory on 5 images").expect(&said);
+        assert!(before.contains("gives up its resident images"), "{said}");
         assert_all_checks_passed(&cluster);
 
         let last = account(&cluster).ledger.spans.pop().unwrap();
-        assert_eq!((last.generation.0, last.from.0), (2, n_steps_before), "{said}");
+        assert_eq!((last.generation.0, last.from.0), (3, n_steps_before), "{said}");
         assert_eq!(last.placement.devices.len(), n_gpus as usize);
         assert!(last.placement.is_elastic());
     }

@@ -53,7 +53,8 @@ fn a_step_reads_back_once_and_copies_only_its_images() {
         assert_lean(counts, n_launches, sets);
 
         let n_images = if sets.contains("gpu:2") { 4 } else { 8 };
-        let n_bytes = 2 * n_images * 3 * 32 * 32;
+        // The first epoch uploads each image, and a row for each view.
+        let n_bytes = n_images * (3 * 16 * 16 + 2 * 64);
         assert_eq!(counts.host_reads, 1, "{sets}");
         assert!(
             (n_bytes..n_bytes + 12_000).contains(&counts.bytes_to_device),

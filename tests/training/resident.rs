@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use rustix::process::Signal;
-use testbed::{FakeGpus, Process, assert_verified};
+use testbed::{FakeGpus, Process, assert_verified, copy_photographs};
 
 use crate::course;
 use crate::gpu::{Machine, SMALL, experiment};
@@ -16,28 +16,25 @@ const GIVES_WAY: &str = "gives up its resident images";
 /// Libtorch's norms are faster on the stand-in.
 const QUICK: &str = "--set run.fused_norms=false --set run.measured_images=0 --set run.evaluate=off --set run.online_probe=false";
 
-/// Copies 12 images of each of two classes, and damages one. Returns their folder.
-fn few_images(machine: &Machine) -> std::path::PathBuf {
-    let sorted = |folder: &Path| {
-        let mut paths = Vec::from_iter(
-            std::fs::read_dir(folder)
-                .unwrap()
-                .map(|entry| entry.unwrap().path()),
-        );
-        paths.sort();
-        paths
-    };
+/// Returns a machine with 24 images of 48 pixels, one of which is damaged.
+fn with_few_images() -> Machine {
+    let mut machine = Machine::new();
+    let folder = machine.data.parent().unwrap().with_file_name("few");
+    copy_photographs(
+        "--classes 2 --train-per-class 12 --val-per-class 1 --pixels 48",
+        &folder,
+    );
+    machine.data = folder.join("train");
 
-    let few = machine.data.parent().unwrap().with_file_name("few");
-    for class in &sorted(&machine.data)[..2] {
-        let to = few.join(class.file_name().unwrap());
-        std::fs::create_dir_all(&to).unwrap();
-        for image in &sorted(class)[..12] {
-            std::fs::copy(image, to.join(image.file_name().unwrap())).unwrap();
-        }
-    }
-    std::fs::write(&sorted(&sorted(&few)[0])[3], b"\xff\xd8\xff damaged").unwrap();
-    few
+    let first = |folder: &Path| {
+        std::fs::read_dir(folder)
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+            .min()
+            .unwrap()
+    };
+    std::fs::write(first(&first(&machine.data)), b"\xff\xd8\xff damaged").unwrap();
+    machine
 }
 
 /// Returns what the run said, and the digest of its state.
@@ -57,13 +54,13 @@ fn train(gpus: &FakeGpus, data: &Path, options: &str) -> (String, String) {
 /// Two epochs, with every kind of view of damaged and reduced images.
 #[test]
 fn resident_passing_and_cropped_images_and_failed_kernels_give_the_loaders_bits() {
-    let machine = Machine::new();
-    let data = few_images(&machine);
+    let machine = with_few_images();
+    let data = machine.data.clone();
 
     let five = "--set pixels=18 --set views.small=2 --set views.small_pixels=8 --set views.cutout=1 --set views.cutout_pixels=12 \
-                --set augment.windows=random --set images.reduce_to=7 --set dtype=bfloat16";
+                --set augment.windows=random --set images.reduce_to=16 --set dtype=bfloat16";
     // The images are much larger than these views, so a loader crops those that no GPU keeps.
-    let tiny = "--set pixels=4 --set augment_on=device";
+    let tiny = "--set pixels=8 --set augment_on=device";
     for (name, views, faults) in [
         (
             "five",
@@ -109,17 +106,17 @@ fn a_step_on_resident_images_uploads_only_rows_and_launches_three_kernels_per_si
     let machine = Machine::new();
     let gpus = machine.gpus("a").dry();
 
-    // An epoch has three steps, and some images that the first one has left out come in each later one.
+    // An epoch has three steps, and leaves out no image.
     let count = |gpus: &FakeGpus, n_steps: u32| {
         let options = format!(
             "-d gpu:1 --world 1 -b 80 --set pixels=32 --set views.small=4 --set views.small_pixels=16 --set steps={n_steps} \
-             --set run.loader_ahead=1 {SMALL} {QUICK}"
+             {SMALL} {QUICK}"
         );
         let counts = gpus.count(&mut gpus.train("run", &machine.data, &options));
         std::fs::remove_dir_all(gpus.output("run")).unwrap();
         counts
     };
-    let resident = count(&gpus, 6).since(count(&gpus, 5));
+    let resident = count(&gpus, 5).since(count(&gpus, 4));
     let rows = 80 * 6 * 64;
     assert!(
         (rows..rows + 4_000).contains(&resident.bytes_to_device),
@@ -129,7 +126,7 @@ fn a_step_on_resident_images_uploads_only_rows_and_launches_three_kernels_per_si
 
     // The loader's views need two launches each, to be normalised.
     gpus.fail(0, "no-compiler");
-    let loaded = count(&gpus, 6).since(count(&gpus, 5));
+    let loaded = count(&gpus, 5).since(count(&gpus, 4));
     assert_eq!(resident.kernels - 2 * 3, loaded.kernels - 6 * 2);
     assert!(
         loaded.bytes_to_device > 80 * 3 * (2 * 32 * 32 + 4 * 16 * 16),
@@ -139,20 +136,19 @@ fn a_step_on_resident_images_uploads_only_rows_and_launches_three_kernels_per_si
 
 #[test]
 fn a_gpu_with_resident_images_and_one_with_the_loaders_views_verify_each_other() {
-    let machine = Machine::new();
+    let machine = with_few_images();
     let gpus = machine.gpus("a");
     gpus.fail(1, "no-compiler");
 
     let options = "-d gpu:2 --world 2 -b 12 --set steps=4 --set pixels=16 --set dtype=bfloat16 --set run.verify_every=1";
-    let (said, _) = train(&gpus, &few_images(&machine), options);
+    let (said, _) = train(&gpus, &machine.data, options);
     assert!(said.contains(STAY) && said.contains(UNUSED), "{said}");
     assert_verified(&gpus.output("run"));
 }
 
 #[test]
 fn resident_images_survive_a_killed_worker_and_give_way_to_a_step() {
-    let mut machine = Machine::new();
-    machine.data = few_images(&machine);
+    let machine = with_few_images();
     let experiment =
         experiment("off", "steps = 12") + "measured_images = 0\nfused_norms = false\nledger = \"full\"\n";
     let calm = course(&machine.finished(2, &experiment, "gpu:1"));
@@ -168,7 +164,7 @@ fn resident_images_survive_a_killed_worker_and_give_way_to_a_step() {
 
     let said = cluster.daemon("a").output();
     assert_eq!(
-        [STAY, GIVES_WAY].map(|text| said.matches(text).count().min(2)),
+        [STAY, GIVES_WAY].map(|text| said.matches(text).count()),
         [1, 1],
         "{said}"
     );

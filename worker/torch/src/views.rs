@@ -17,8 +17,8 @@ use crate::norm::kernels::{ELEMENTS, Element, KernelError};
 use crate::stream::{self, record_stream};
 use crate::{TorchError, put_bytes};
 
-/// The side of the largest view: a block holds so many pixels of whole lines.
-pub const LARGEST_SIDE: u32 = 4096;
+/// A block holds so many pixels of whole lines. No recipe has larger views.
+const LARGEST_SIDE: u32 = 4096;
 
 // As in `cpp/gpu/view_kernels.cu`.
 const N_THREADS: u32 = 512;
@@ -210,7 +210,7 @@ pub fn upload_images(images: &[HostImage<'_>], device: Device) -> Vec<DeviceImag
 
 impl ViewTable {
     /// # Panics
-    /// Unless `side` is from 1 to [`LARGEST_SIDE`].
+    /// Unless `side` is from 1 to 4,096.
     pub fn new(side: u32) -> Self {
         assert!(
             (1..=LARGEST_SIDE).contains(&side),

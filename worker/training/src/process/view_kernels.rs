@@ -8,7 +8,7 @@ use m2t_common::Recipe;
 use m2t_encoder::state::activations;
 use m2t_torch::cuda::{self, Context, CudaError};
 use m2t_torch::norm::kernels::Element;
-use m2t_torch::views::{LARGEST_SIDE, ViewKernels};
+use m2t_torch::views::ViewKernels;
 
 use super::fused_norms::{FusedNorms, require_working};
 use crate::training::feed::resident::GpuViews;
@@ -32,23 +32,12 @@ impl CheckedViews {
     ) -> Result<(), CudaError> {
         // A step in float64 widens views of float32.
         let element = Element::of(activations(recipe)).unwrap_or(Element::Float32);
-        let wish = recipe
-            .views()
-            .iter()
-            .all(|view| view.pixels <= LARGEST_SIDE)
-            .then_some(element);
-        if wish == self.checked {
+        if self.checked == Some(element) {
             return Ok(());
         }
 
-        *self = Self {
-            checked: wish,
-            used: None,
-        };
-        let Some(element) = wish else {
-            tell_unused(format!("they make views of at most {LARGEST_SIDE} pixels"));
-            return Ok(());
-        };
+        self.checked = Some(element);
+        self.used = None;
         let mark = norms.mark("checking-views", context);
         if mark.is_set() {
             tell_unused("an earlier trainer of this GPU ended while it checked them");

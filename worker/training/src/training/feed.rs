@@ -145,7 +145,11 @@ impl Feed {
             if !self.slow.is_empty() || batch.is_none() {
                 self.check_slow_files(&report);
             }
-            let outage = self.watch.outage().filter(|_| batch.is_none());
+            let outage = if batch.is_none() {
+                self.watch.outage()
+            } else {
+                None
+            };
             if self.is_away != outage.is_some() {
                 self.is_away = outage.is_some();
                 let reason = outage.as_ref().map(|outage| outage.reason.clone());
