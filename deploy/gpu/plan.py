@@ -51,7 +51,7 @@ GROUPS = {
 OPTIONAL = ["settings"]
 
 # A check may take this share of --seconds, so that one that hangs leaves time for the others.
-SHARE_OF_ONE = 0.25
+SHARE_OF_ONE = 1 / 3
 # After this share, the timed checks begin even if PyTorch has not finished compiling.
 SHARE_OF_COMPILING = 0.5
 

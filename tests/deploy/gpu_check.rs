@@ -1,5 +1,6 @@
 //! `deploy/gpu/check.sh` on a stand-in GPU, and without any.
 
+use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
@@ -266,9 +267,36 @@ print(summary([
     }
 }
 
+#[test]
+fn pytorch_times_a_step_and_a_run_with_its_loader() {
+    let Some(mut peer) = testbed::python(&Path::new(CHECK).with_file_name("pytorch_peer.py")) else {
+        return;
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    testbed::copy_photographs(
+        "--classes 2 --train-per-class 4 --val-per-class 1 --pixels 16",
+        &data,
+    );
+    let orders = folder.path().join("orders");
+    std::fs::write(&orders, format!("step\nrun 0 {}/train\n", data.display())).unwrap();
+
+    peer.args("resnet18 2 8 --dtype float32 --device cpu".split(' '));
+    let output = peer.stdin(std::fs::File::open(orders).unwrap()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    let said = String::from_utf8(output.stdout).unwrap();
+    let lines = Vec::from_iter(said.lines().map(|line| line.parse::<Value>().unwrap()));
+    let [_, step, _, run] = &lines[..] else {
+        panic!("{said}");
+    };
+    assert!(step["way"] == "eager" && run["n_workers"].is_u64(), "{said}");
+    assert!(run["images_per_second"].as_f64() > Some(0.0), "{said}");
+}
+
 /// Runs a script beside `check.py`, and returns what it prints.
 fn python(script: &str) -> String {
-    let folder = std::path::Path::new(CHECK).parent().unwrap();
+    let folder = Path::new(CHECK).parent().unwrap();
     let output = Command::new("python3")
         .args(["-B", "-c", script])
         .current_dir(folder)
