@@ -158,6 +158,7 @@ fn resident_images_survive_a_killed_worker_and_give_way_to_a_step() {
     cluster.start_daemon("b", "gpu:1");
     cluster.wait_for_step(3);
     cluster.daemon("b").signal(Signal::KILL);
+    cluster.forget_daemon("b");
     cluster.wait_for_step(6);
     cluster.gpus("a").fail(0, "no-memory-once");
     cluster.expect_exit(0);
