@@ -45,6 +45,7 @@ def embed(
     side: Side | None = ...,
     pixels: int | None = ...,
     bands: Sequence[int] | None = ...,
+    value_range: Sequence[float] | None = ...,
     annotations: AnyPath | Sequence[AnyPath] | None = ...,
     all_images: bool = ...,
     projector: bool = ...,
@@ -61,6 +62,7 @@ def embed(
     side: Side | None = ...,
     pixels: int | None = ...,
     bands: Sequence[int] | None = ...,
+    value_range: Sequence[float] | None = ...,
     annotations: AnyPath | Sequence[AnyPath] | None = ...,
     all_images: bool = ...,
     projector: bool = ...,
@@ -76,6 +78,7 @@ def embed(
     side: Side | None = None,
     pixels: int | None = None,
     bands: Sequence[int] | None = None,
+    value_range: Sequence[float] | None = None,
     annotations: AnyPath | Sequence[AnyPath] | None = None,
     all_images: bool = False,
     projector: bool = False,
@@ -95,7 +98,11 @@ def embed(
       `return_files` adds the path of each row below `images`.
     - An image, or several: paths, images of Pillow, arrays or tensors. Each has its row, in their order. One that
       cannot be decoded is an InputError. An array is [H, W], [H, W, C] or [C, H, W], or a batch with four axes. It has
-      the pixels as they are: uint8, uint16, or floats from 0 to 1.
+      the pixels as they are: uint8, uint16, or floats from 0 to 1. An array that could be one image or a stack of grey
+      ones is an InputError: give `[array]` for the one, or `list(array)` for the stack.
+
+    An image has the same features in every form, alone or among others. So one with more than 8 bits needs a range:
+    that of the encoder's training images, or `value_range`, the values of black and white.
 
     Of a run it takes the teacher of the newest checkpoint, unless `best` or `side` say otherwise. `pixels` and
     `bands` replace the size and the channels with which the encoder was trained. `projector` returns the outputs of a
@@ -107,6 +114,8 @@ def embed(
     exported_file(run, best=best, side=side)  # refuses the choices that only a run has
     numbers = None if bands is None else ",".join(map(str, bands))
     options = _programs.options(best=best, side=side, pixels=pixels, bands=numbers, projector=projector, gpu=gpu)
+    if value_range is not None:
+        options += _programs.options(range=",".join(map(str, value_range)))
     options += _programs.options(dtype=str(dtype).removeprefix("torch."), threads=_threads())
 
     _programs.set_up()
@@ -149,10 +158,9 @@ def _of_images(encoder: Resident, images: Any) -> tuple[Features, list[str]]:
     from . import _given
 
     digest = encoder.about["digest"]
-    measured: dict[str, Any] = {}
     rows, names = bytearray(), []
-    for batch in _given.batches([images] if _given.is_one(images) else images, encoder.about["has_float_range"]):
-        measured, features = _ask(encoder, batch, measured)
+    for batch in _given.batches(_given.each(images), encoder.about["has_float_range"]):
+        features = _ask(encoder, batch)
         if encoder.about["digest"] != digest:
             raise Error("the encoder had to be loaded again during this call, and has changed; repeat the call")
         rows += features
@@ -163,17 +171,17 @@ def _of_images(encoder: Resident, images: Any) -> tuple[Features, list[str]]:
     return numpy.frombuffer(rows, "float32").reshape(len(names), -1), names
 
 
-def _ask(encoder: Resident, batch: list[Given], measured: Any) -> tuple[Any, memoryview]:
-    """Returns the ranges of values that are known now, and the features."""
+def _ask(encoder: Resident, batch: list[Given]) -> memoryview:
+    """Returns the features."""
     images = [
         {"name": image.name.encode(errors="replace").decode(), "n_bytes": image.n_bytes, "layout": image.layout}
         for image in batch
     ]
     answer, features = encoder.ask(
-        {"kind": "images", "images": images, "measured": measured},
+        {"kind": "images", "images": images},
         sum(image.n_bytes for image in batch),
         lambda: (part for image in batch for part in image.payload()),
     )
     if "refusal" in answer:
         raise InputError(answer["refusal"])
-    return answer["measured"], features
+    return features

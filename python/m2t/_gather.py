@@ -1,24 +1,23 @@
-"""Puts paths and images of Pillow into a folder, for the commands that read one."""
+"""Puts paths, images of Pillow, arrays and tensors into a folder, for the commands that read one."""
 
 import os
-from collections.abc import Iterable
 from pathlib import Path
-from typing import TypeAlias
+from typing import Any
 
 from PIL import Image
 
+from . import _given
 from ._errors import InputError
 from ._images import is_image, upright_rgb
-from ._programs import AnyPath
-
-Images: TypeAlias = AnyPath | Image.Image | Iterable[AnyPath | Image.Image]
 
 
-def gather(images: Images, folder: Path) -> dict[str, str]:
+def gather(images: Any, folder: Path) -> dict[str, str]:
     """Puts the images into a new folder. Returns their names there, each with the name for the caller."""
     folder.mkdir()
     given = {}
-    for number, image in enumerate([images] if isinstance(images, str | os.PathLike | Image.Image) else images):
+    for number, image in enumerate(_given.each(images)):
+        if _given.is_array(image):
+            image = _picture(image, f"image {number}")
         if isinstance(image, Image.Image):
             name, shown = _save(image, folder / f"{number:09}").name, f"image {number}"
         elif isinstance(image, str | os.PathLike):
@@ -27,11 +26,19 @@ def gather(images: Images, folder: Path) -> dict[str, str]:
                 raise InputError(f"{shown} is no file of an image; give a list of such files, or one folder")
             (folder / name).symlink_to(os.path.abspath(image))
         else:
-            raise InputError(f"image {number} is of type {type(image).__name__}; give paths, or images of Pillow")
+            raise InputError(f"image {number} is of type {type(image).__name__}; give paths, images of Pillow or arrays")
         given[name] = shown
     if not given:
         raise InputError("the list of images is empty")
     return given
+
+
+def _picture(array: Any, name: str) -> Image.Image:
+    pixels = _given.pixels_of(array, name, has_float_range=False)
+    try:
+        return Image.fromarray(pixels[:, :, 0] if pixels.shape[2] == 1 else pixels)
+    except TypeError:
+        raise InputError(f"{name} has {pixels.shape[2]} channels of {pixels.dtype}; give it as a TIFF file") from None
 
 
 def _save(image: Image.Image, stem: Path) -> Path:

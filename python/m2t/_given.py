@@ -17,6 +17,8 @@ from ._resident import Payload
 _MOST_IMAGES, _MOST_BYTES = 64, 32 << 20
 # Pillow hands over a large picture three times as fast in strips of this size.
 _STRIP_BYTES = 1 << 18
+# RGB with alpha.
+_MOST_COLOURS = 4
 _VALUE_TYPES = {"uint8": "U8", "uint16": "U16", "int16": "I16", "int32": "I32", "float32": "F32"}
 
 
@@ -28,9 +30,18 @@ class Given(NamedTuple):
     payload: Payload
 
 
-def is_one(images: Any) -> bool:
-    """Returns whether this is an image, and no collection of them."""
-    return isinstance(images, str | os.PathLike | Image.Image) or (_is_array(images) and images.ndim in (2, 3))
+def each(images: Any) -> Iterable[Any]:
+    """Returns a collection of images as it is, and a single image in a list."""
+    if is_array(images) and images.ndim == 3 and len(images) > 1 and _has_channels_first(images.shape, "the array"):
+        # PyTorch would stack grey images as [N, 1, H, W].
+        is_usual_tensor = hasattr(images, "detach") and len(images) <= _MOST_COLOURS
+        if not is_usual_tensor:
+            raise InputError(
+                f"an array of the shape {list(images.shape)} could be one image or a stack of {len(images)} grey ones; "
+                "give images=[array] for one image, or images=list(array) for a stack"
+            )
+    is_one = isinstance(images, str | os.PathLike | Image.Image) or (is_array(images) and images.ndim in (2, 3))
+    return [images] if is_one else images
 
 
 def batches(images: Iterable[Any], has_float_range: bool) -> Iterator[list[Given]]:
@@ -50,7 +61,7 @@ def batches(images: Iterable[Any], has_float_range: bool) -> Iterator[list[Given
         yield batch
 
 
-def _is_array(image: Any) -> bool:
+def is_array(image: Any) -> bool:
     return hasattr(image, "ndim") and hasattr(image, "__array__")
 
 
@@ -62,8 +73,8 @@ def _given(image: Any, name: str, has_float_range: bool) -> Given:
         return Given(os.fsdecode(path), len(path), None, lambda: [path])
     if isinstance(image, Image.Image):
         return _of_pillow(image, name)
-    if _is_array(image):
-        return _of_pixels(_pixels(image, name, has_float_range), name)
+    if is_array(image):
+        return _of_pixels(pixels_of(image, name, has_float_range), name)
     raise InputError(f"{name} is of type {type(image).__name__}; give paths, images of Pillow, arrays or tensors")
 
 
@@ -85,10 +96,9 @@ def _of_pillow(image: Image.Image, name: str) -> Given:
     return Given(name, height * width * len(mode), layout, strips)
 
 
-def _pixels(array: Any, name: str, has_float_range: bool) -> Any:
-    """Returns an array [H, W, C]. The channels are the axis of at most four, or else the library's usual one."""
-    is_tensor = hasattr(array, "detach")
-    if is_tensor:
+def pixels_of(array: Any, name: str, has_float_range: bool) -> Any:
+    """Returns an array [H, W, C]."""
+    if hasattr(array, "detach"):
         array = (array.detach().float() if array.is_floating_point() else array).cpu()
     pixels = numpy.asarray(array)
     if pixels.ndim not in (2, 3) or pixels.size == 0:
@@ -96,7 +106,7 @@ def _pixels(array: Any, name: str, has_float_range: bool) -> Any:
 
     if pixels.ndim == 2:
         pixels = pixels[:, :, None]
-    elif pixels.shape[0] <= 4 < pixels.shape[2] or (is_tensor and not pixels.shape[2] <= 4 < pixels.shape[0]):
+    elif _has_channels_first(pixels.shape, name):
         pixels = pixels.transpose(1, 2, 0)
 
     if pixels.dtype.kind != "f":
@@ -108,6 +118,22 @@ def _pixels(array: Any, name: str, has_float_range: bool) -> Any:
         found = f"{name} has values from {pixels.min():.3g} to {pixels.max():.3g}"
         raise InputError(f"{found}; give uint8, or floats from 0 to 1, because m2t resizes and normalises by itself")
     return (pixels.astype("float32", copy=False).clip(0, 1) * 255 + 0.5).astype("uint8")
+
+
+def _has_channels_first(shape: tuple[int, int, int], name: str) -> bool:
+    """The channels are the end with at most four values, or else the end beside a square or beside far longer sides."""
+    first, middle, last = shape
+    if (first <= _MOST_COLOURS) != (last <= _MOST_COLOURS):
+        return first <= _MOST_COLOURS
+
+    is_first = middle == last or 2 * first < min(middle, last)
+    is_last = middle == first or 2 * last < min(middle, first)
+    if is_first == is_last:
+        raise InputError(
+            f"{name} has the shape {list(shape)}, which does not show where its channels are; "
+            "give images as a list, each with at most four channels"
+        )
+    return is_first
 
 
 def _of_pixels(pixels: Any, name: str) -> Given:

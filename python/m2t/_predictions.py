@@ -9,14 +9,16 @@ import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from . import _programs
 from ._errors import InputError
-from ._gather import Images, gather
 from ._images import is_image
 from ._programs import AnyPath
 from ._weights import Side
+
+if TYPE_CHECKING:
+    from ._features import Images
 
 Labels: TypeAlias = AnyPath | Sequence[AnyPath] | Mapping[Any, str | int]
 
@@ -66,8 +68,8 @@ def predict(
 ) -> Predictions:
     """Labels `images` with a classifier that is fitted to `labels`, or with that of an export if there are none.
 
-    `images` is a folder, an archive, an image or a list of images: paths, or images of Pillow. The results for a list
-    have its order.
+    `images` is a folder, an archive, an image or a list of images: paths, images of Pillow, arrays or tensors. The
+    results for a list have its order.
 
     `labels` is a folder with one folder per class, a table, a labelling tool's export, a list of these, or a dict
     from an image to its class. A key of that is a path, a name within `images`, or a position in their list.
@@ -168,6 +170,8 @@ def _source(images: Images, scratch: Path) -> tuple[str, list[tuple[str, str]]]:
     """Returns the path for m2t. For single images, also each one's file and its name for the caller."""
     if isinstance(images, str | os.PathLike) and (os.path.isdir(images) or not is_image(images)):
         return os.fspath(images), []
+
+    from ._gather import gather
 
     folder = scratch.resolve() / "images"
     listed = []

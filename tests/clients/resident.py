@@ -4,6 +4,7 @@ Works in the current folder, which has photographs in set/ and tiny.toml; see te
 """
 
 import os
+import random
 import shutil
 import signal
 import subprocess
@@ -66,7 +67,7 @@ def every_form_of_an_image_has_the_features_of_its_file():
     for images in [*forms, "lossless"]:
         assert numpy.array_equal(m2t.embed("run", images), EXPECTED)
     assert numpy.array_equal(m2t.embed("run", tensors[1]), EXPECTED[1:2])
-    assert_close(m2t.embed("run", pixels.astype("uint16") * 257), EXPECTED)
+    assert_close(m2t.embed("run", pixels.astype("uint16") * 257, value_range=(0, 65535)), EXPECTED)
     assert_close(m2t.embed("run", pixels[0, :, :, 1]), m2t.embed("run", Image.fromarray(pixels[0, :, :, 1])))
 
     def frames():
@@ -78,7 +79,72 @@ def every_form_of_an_image_has_the_features_of_its_file():
     assert_close(m2t.embed("run", frames()), EXPECTED[numpy.arange(70) % len(FILES)])
     assert "floats from 0 to 1" in refusal(tensors / 64 - 2)
     assert "image 1 cannot be decoded" in refusal([pixels[0], numpy.zeros((9, 9, 7), "uint8")])
-    assert len(residents("embed")) == 1
+    # One for each range.
+    assert len(residents("embed")) == 2
+
+
+def an_image_has_one_row_in_any_form_order_and_company():
+    """Draws calls from photographs, a grey one and a panorama. Each row must be that of the image's file alone."""
+    pictures = [Image.open(file) for file in FILES]
+    pictures += [pictures[0].convert("L"), pictures[1].resize((160, 20)), pictures[2].resize((9, 30))]
+    forms = [
+        lambda picture, file: file,
+        lambda picture, file: picture,
+        lambda picture, file: numpy.asarray(picture),
+        lambda picture, file: numpy.asarray(picture.convert("RGB")).transpose(2, 0, 1) / 255,
+        lambda picture, file: torch.from_numpy(numpy.array(picture.convert("RGB"))).permute(2, 0, 1),
+    ]
+    Path("drawn").mkdir()
+    files = [f"drawn/{number}.png" for number in range(len(pictures))]
+    for picture, file in zip(pictures, files, strict=True):
+        picture.save(file)
+    alone = numpy.concatenate([m2t.embed("run", file) for file in files])
+
+    chance = random.Random(0)
+    for call in range(12):
+        numbers = chance.choices(range(len(files)), k=chance.choice([1, 2, 30, 70]))
+        assert_close(m2t.embed("run", [chance.choice(forms)(pictures[n], files[n]) for n in numbers]), alone[numbers])
+
+        Path(f"call{call}").mkdir()
+        for place, number in enumerate(numbers):
+            shutil.copy(files[number], f"call{call}/{place:02}.png")
+        assert_close(m2t.embed("run", f"call{call}"), alone[numbers])
+
+    # One panorama among so many is no reason for another rule.
+    for place in range(40):
+        shutil.copy(files[0], f"drawn/9-{place}.png")
+    Path(files[-1]).unlink()
+    assert_close(m2t.embed("run", "drawn")[7], alone[7])
+
+
+def an_ambiguous_range_or_layout_is_refused():
+    colours = numpy.asarray(Image.open(FILES[0]))
+    deep = colours[:, :, 0].astype("uint16") * 16
+    Path("deep").mkdir()
+    Image.fromarray(deep).save("deep/0.png")
+    for images in [[colours, deep], Image.fromarray(deep), "deep/0.png", "deep"]:
+        assert "value_range=" in refusal(images)
+    rows = [m2t.embed("run", images, value_range=(0, 65535))[-1] for images in [deep, [deep // 8, deep], "deep"]]
+    assert_close(rows[1:], [rows[0], rows[0]])
+
+    planes = colours.transpose(2, 0, 1)
+    for stack in [planes, numpy.zeros((10, 28, 28), "uint8"), torch.zeros(10, 28, 28)]:
+        assert "images=list(array)" in refusal(stack)
+    assert "where its channels are" in refusal([numpy.zeros((30, 40, 50), "uint8")])
+    assert len(m2t.embed("run", list(planes))) == 3
+
+    bands = numpy.concatenate([planes[::-1], planes, planes])
+    for image in [bands, bands.transpose(1, 2, 0), torch.from_numpy(bands)]:
+        assert_close(m2t.embed("run", [image], bands=[3, 2, 1]), EXPECTED[:1])
+
+
+def predict_takes_what_embed_takes():
+    files = sorted(Path("set/train").rglob("*.jpg"))[::3]
+    pixels = numpy.stack([numpy.asarray(m2t.load_image(file)) for file in files])
+    labels = {place: file.parent.name for place, file in enumerate(files) if place % 4}
+    forms = [list(map(Image.fromarray, pixels)), pixels, torch.from_numpy(pixels).permute(0, 3, 1, 2) / 255]
+    expected, *found = (m2t.predict("run", images, labels=labels) for images in forms)
+    assert [(own.classes, own.confidences) for own in found] == 2 * [(expected.classes, expected.confidences)]
 
 
 def sixteen_bits_round_the_features():
@@ -162,3 +228,6 @@ if __name__ == "__main__":
     a_killed_program_is_replaced()
     a_newer_checkpoint_and_a_replaced_file_are_noticed()
     no_program_outlives_a_killed_owner()
+    an_image_has_one_row_in_any_form_order_and_company()
+    an_ambiguous_range_or_layout_is_refused()
+    predict_takes_what_embed_takes()

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use m2t_common::protocol::manifest::STATE_FILE;
-use m2t_common::recipe::ValueRanges;
 use m2t_encoder::embedding::{Opened, Origin};
 use m2t_program::requests::{Requests, answer};
 use m2t_run_files::WeightsSource;
@@ -26,11 +25,8 @@ use given::{GivenImage, ViewMaker};
 enum Request {
     /// Whether the source still stands for the loaded encoder.
     IsCurrent,
-    /// The features of these images. `measured` has the ranges of the call's earlier images.
-    Images {
-        images: Vec<GivenImage>,
-        measured: ValueRanges,
-    },
+    /// The features of these images.
+    Images { images: Vec<GivenImage> },
     /// A file of features. The payload has its path, that of the data and those of any annotations, with zero bytes between them.
     Table { all_images: bool },
 }
@@ -60,10 +56,10 @@ pub fn serve(of: &FeaturesOf) -> anyhow::Result<()> {
     while let Some((request, payload)) = requests.receive()? {
         match serde_json::from_value(request)? {
             Request::IsCurrent => answer(&json!(stamp(&of.run) == opened_at), &[])?,
-            Request::Images { images, mut measured } => match maker.views(&images, payload, &mut measured) {
+            Request::Images { images } => match maker.views(&images, payload) {
                 Ok(views) => {
                     let features = of.checked(&opened.encoder.features(&views))?;
-                    answer(&json!({"measured": measured}), &bytes_of(&features))?;
+                    answer(&json!({}), &bytes_of(&features))?;
                 }
                 Err(refusal) => answer(&json!({"refusal": refusal}), &[])?,
             },
@@ -88,8 +84,9 @@ fn write_table(of: &FeaturesOf, opened: &mut Opened, paths: &[u8], all_images: b
         of: of.clone(),
     };
     options.of.encoder.annotated.annotations = paths.collect();
+    options.of.encoder.needs_given_range = true;
 
-    // What is measured on these images says nothing about the next.
+    // The framing of these images says nothing about the next.
     let view = opened.view.clone();
     write_with(&options, opened)?;
     opened.view = view;

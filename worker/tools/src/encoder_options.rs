@@ -14,6 +14,9 @@ use m2t_program::annotations::AnnotationArgs;
 use m2t_system::n_cores;
 use m2t_weights::export::ExportEncoder;
 
+/// The refusal of `m2t.embed`, after the name of the images.
+pub(super) const LACKS_RANGE: &str = "with more than 8 bits, for which the encoder has no range; give the values of black and white, as in value_range=(0, 4095)";
+
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct EncoderOptions {
     /// Take the run's best evaluated checkpoint, by its mIoU or else its k-NN accuracy, instead of its newest
@@ -38,6 +41,9 @@ pub struct EncoderOptions {
     pub gpu: Option<GpuName>,
     #[command(flatten)]
     pub annotated: AnnotationArgs,
+    /// Whether a range that the encoder lacks is refused, instead of measured on the images.
+    #[arg(skip)]
+    pub needs_given_range: bool,
 }
 
 /// An encoder, with the hardware that must stay open while it computes.
@@ -111,10 +117,11 @@ impl EncoderOptions {
         words
     }
 
-    /// Like [`Self::settle`], but keeps the reduced images of the run's own evaluations if they are large enough.
+    /// Like [`Self::settle`], but sees the images as the run's own evaluations do: reduced if they stay large enough, and with a few
+    /// strips cropped like the others, as in published protocols.
     pub(super) fn settle_for_evaluation(&self, opened: &mut Opened, sets: &[&Index]) -> anyhow::Result<()> {
         let reduce_to = opened.view.images.reduce_to;
-        self.settle(opened, sets)?;
+        opened.encoder.view.squeezes_strips = self.settle_on(opened, sets)?;
         if u64::from(reduce_to) >= opened.view.framing.resized_side(opened.view.pixels) {
             opened.encoder.view.decoding.reduce_to = reduce_to;
         }
@@ -124,6 +131,11 @@ impl EncoderOptions {
     /// Completes the encoder's rules for images. Ranges that they lack are measured on the first of the `sets` that has
     /// such images. Logs what people should know about all of them.
     pub(super) fn settle(&self, opened: &mut Opened, sets: &[&Index]) -> anyhow::Result<()> {
+        self.settle_on(opened, sets).map(drop)
+    }
+
+    /// Does [`Self::settle`], and returns whether strips are common among the images.
+    fn settle_on(&self, opened: &mut Opened, sets: &[&Index]) -> anyhow::Result<bool> {
         let Opened { encoder, view, .. } = opened;
         view.images = view.images.with_bands(self.bands);
         // The features are then those of an export, and images that are read once stay out of the cache.
@@ -133,7 +145,11 @@ impl EncoderOptions {
             view.measured = ValueRanges::default();
         }
         for index in sets {
-            view.measured = view.measured.or(survey::measure_ranges(index, &view.images)?);
+            let measured = view.measured.or(survey::measure_ranges(index, &view.images)?);
+            if self.needs_given_range && measured != view.measured {
+                m2t_common::refuse!("{} has images {LACKS_RANGE}", index.root().display());
+            }
+            view.measured = measured;
         }
         let rules = view.crop(encoder.view.threads).decoding;
         let all = Vec::from_iter(sets.iter().map(|index| survey::remarks(index, rules, "--range")));
@@ -143,7 +159,11 @@ impl EncoderOptions {
             );
         }
 
-        // The framing is part of the model, so an exported classifier keeps it. Among other images, it changes only for the strips.
+        // A strip is always squeezed, so that no image's features depend on the others.
+        encoder.view = view.crop(encoder.view.threads);
+        encoder.view.squeezes_strips = true;
+
+        // The framing is part of the model, so a classifier that is fitted to nothing but strips is exported with theirs.
         let has_strips = view.framing != Framing::WHOLE && all.iter().any(Remarks::has_strips);
         if has_strips {
             tracing::info!(
@@ -153,8 +173,6 @@ impl EncoderOptions {
                 view.framing = Framing::WHOLE;
             }
         }
-        encoder.view = view.crop(encoder.view.threads);
-        encoder.view.squeezes_strips = has_strips;
 
         for (index, remarks) in sets.iter().zip(all) {
             let data = index.root().display();
@@ -165,7 +183,7 @@ impl EncoderOptions {
                 tracing::warn!("{data}: {warning}");
             }
         }
-        Ok(())
+        Ok(has_strips)
     }
 }
 

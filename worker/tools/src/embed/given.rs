@@ -6,14 +6,15 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::Mutex;
 
 use m2t_common::error_chain;
-use m2t_common::recipe::ValueRanges;
-use m2t_data::decode::{Extent, RawLayout, extent};
+use m2t_data::decode::{DecodeRules, RawLayout, ValueKind, extent};
 use m2t_data::findings::{Appearance, Findings};
 use m2t_data::loader::CenterCrop;
-use m2t_data::{Canvas, Decoder, Image, survey};
+use m2t_data::{Canvas, Decoder, Image};
 use m2t_system::parallel::{lock, try_map};
 use serde::Deserialize;
 use tch::Tensor;
+
+use crate::encoder_options::LACKS_RANGE;
 
 #[derive(Deserialize)]
 pub(super) struct GivenImage {
@@ -34,22 +35,13 @@ pub(super) struct ViewMaker {
 impl ViewMaker {
     pub(super) fn new(crop: CenterCrop) -> Self {
         Self {
-            // An image has the same features among any others.
-            crop: CenterCrop {
-                squeezes_strips: true,
-                ..crop
-            },
+            crop,
             spare: Mutex::default(),
         }
     }
 
-    /// Returns [n, 3, pixels, pixels], or why an image has no view. Adds the ranges that neither the encoder nor `measured` has.
-    pub(super) fn views(
-        &self,
-        images: &[GivenImage],
-        mut payload: &[u8],
-        measured: &mut ValueRanges,
-    ) -> Result<Tensor, String> {
+    /// Returns [n, 3, pixels, pixels], or why an image has no view.
+    pub(super) fn views(&self, images: &[GivenImage], mut payload: &[u8]) -> Result<Tensor, String> {
         let crop = self.crop;
         let threads = crop.threads as usize;
         let parts = images
@@ -58,23 +50,7 @@ impl ViewMaker {
         let contents = try_map(threads, parts, || (), |(), (image, part)| image.content(part))?;
         let given = || images.iter().zip(&contents);
 
-        let mut rules = crop.decoding;
-        let known = rules.ranges.or(*measured);
-        if known.by_key().count() < 2 {
-            let measure = |(): &mut (), (image, bytes): (&GivenImage, &Cow<'_, [u8]>)| {
-                Ok::<_, String>(image.layout.map_or_else(
-                    || extent(bytes, rules.bands),
-                    |raw| raw.extent(bytes, rules.bands),
-                ))
-            };
-            let extents: Vec<Extent> = try_map(threads, given(), || (), measure)?
-                .into_iter()
-                .flatten()
-                .collect();
-            *measured = measured.or(survey::open_ranges(&extents, known));
-        }
-        rules.ranges = known.or(*measured);
-
+        let rules = crop.decoding;
         let side = i64::from(crop.pixels);
         let size = 3 * (crop.pixels as usize).pow(2);
         let mut views = vec![0.0; images.len() * size];
@@ -85,6 +61,10 @@ impl ViewMaker {
             places,
             memory,
             |(decoder, canvas), ((image, bytes), out)| {
+                if image.lacks_range(bytes, rules) {
+                    return Err(format!("{} is an image {LACKS_RANGE}", image.name));
+                }
+
                 let mut picture = lock(&self.spare).pop().unwrap_or_default();
                 let decoded = match image.layout {
                     Some(layout) => decoder.decode_raw(layout, bytes, &mut picture),
@@ -104,7 +84,7 @@ impl ViewMaker {
         for (image, appearance) in images.iter().zip(appearances) {
             findings.add(image.name.as_ref(), appearance);
         }
-        for warning in findings.warnings("--range") {
+        for warning in findings.warnings("value_range") {
             tracing::warn!("{warning}");
         }
         Ok(Tensor::from_slice(&views).view([-1, 3, side, side]))
@@ -112,6 +92,21 @@ impl ViewMaker {
 }
 
 impl GivenImage {
+    fn lacks_range(&self, bytes: &[u8], rules: DecodeRules) -> bool {
+        if rules.ranges.by_key().count() == 2 {
+            return false;
+        }
+
+        let values = self.layout.map_or_else(
+            || extent(bytes, rules.bands),
+            |raw| raw.extent(bytes, rules.bands),
+        );
+        values.is_some_and(|values| match values.kind {
+            ValueKind::Integer => rules.ranges.integer.is_none(),
+            ValueKind::Float => rules.ranges.float.is_none(),
+        })
+    }
+
     fn content<'a>(&self, part: &'a [u8]) -> Result<Cow<'a, [u8]>, String> {
         if self.layout.is_some() {
             return Ok(part.into());
