@@ -120,9 +120,11 @@ fn a_gpu_without_memory_for_a_check_trains_on_unchecked() {
     run.expect_exit(0);
     let said = run.output();
     assert_eq!(said.matches("no memory to verify").count(), 1, "{said}");
+    let (before, _) = said.split_once("no memory to verify").unwrap();
+    assert!(before.contains("gives up its resident images"), "{said}");
 
     let metrics = std::fs::read_to_string(gpus.output("run").join("metrics.jsonl")).unwrap();
-    assert_eq!(metrics.matches("\"generation\":1,").count(), 3, "{metrics}");
+    assert_eq!(metrics.matches("\"generation\":2,").count(), 3, "{metrics}");
     let checks =
         JournalState::of(&read_whole(&gpus.output("run").join("state").join(JOURNAL)).unwrap()).checks;
     assert_eq!(

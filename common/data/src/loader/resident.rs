@@ -16,7 +16,7 @@ use m2t_system::parallel::lock;
 use super::{ElementType, Replacement, SliceViews};
 
 /// Environment variable with the MiB that resident images may take, instead of what the step leaves.
-pub const ROOM_VARIABLE: &str = "M2T_GPU_IMAGES_MIB";
+const ROOM_VARIABLE: &str = "M2T_GPU_IMAGES_MIB";
 /// Batches of larger images would take gigabytes of pinned memory. `images.reduce_to` serves them better.
 const LARGEST_MEAN_BYTES: u64 = 4 << 20;
 /// An image that is not kept travels whole if it has at most so many times the bytes of its crops.

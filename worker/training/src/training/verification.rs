@@ -21,6 +21,7 @@ use tch::{Device, Tensor};
 
 use super::TrainingLoop;
 use crate::training::arithmetic::Trial;
+use crate::training::feed::resident::GpuViews;
 use crate::training::feed::{DeviceBatch, Feed};
 use crate::training::fingerprint::{Fingerprints, hash, hash_of_state, hash_of_text};
 use crate::training::group_exit::GroupExit;
@@ -197,11 +198,7 @@ impl TrainingLoop<'_> {
     /// Reports why a pair differs, and ends the group if the step may be wrong.
     fn inquire(&mut self, dispute: &Compared<'_>, check: &Check<'_>) -> Result<(), GroupExit> {
         let context = self.context;
-        // A resident image may be corrupt, or older than its file.
-        if let Some(images) = &context.gpu_views {
-            images.forget();
-        }
-
+        let _doubt = context.gpu_views.as_deref().map(GpuViews::doubt);
         let slice = context.slices[dispute.pair.slice];
         let samples = context.plan.sampler.samples_of(self.step(), slice);
         let files = samples

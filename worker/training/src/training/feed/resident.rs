@@ -36,7 +36,11 @@ pub struct GpuViews {
     /// Whether any store has kept an image.
     has_kept: Arc<AtomicBool>,
     has_given_way: AtomicBool,
+    is_in_doubt: AtomicBool,
 }
+
+/// Lasts for the inquiry into a verified step.
+pub struct Doubt<'a>(&'a GpuViews);
 
 /// The resident images of one data set.
 pub(super) struct ImageStore {
@@ -55,27 +59,32 @@ impl GpuViews {
             store: Mutex::default(),
             has_kept: Arc::default(),
             has_given_way: AtomicBool::new(false),
+            is_in_doubt: AtomicBool::new(false),
         }
     }
 
-    /// Whether resident images take any of the GPU's memory.
+    /// Whether resident images take any of the GPU's memory, and the device may leave its group to free it.
     pub fn can_give_way(&self) -> bool {
-        self.has_kept.load(Ordering::Relaxed) && !self.has_given_way.load(Ordering::Relaxed)
+        let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
+        is_set(&self.has_kept) && !is_set(&self.has_given_way) && !is_set(&self.is_in_doubt)
     }
 
     /// Gives up the resident images for good. The device must leave its group, because its feeds still use them.
     pub fn give_way(&self) -> GroupExit {
         self.has_given_way.store(true, Ordering::Relaxed);
-        self.forget();
+        *self.store.lock() = None;
 
         let reason = "this GPU lacks memory, so it gives up its resident images";
         tracing::warn!("{reason}; the loader decodes them in every epoch from now on");
         GroupExit::Broken(reason.to_owned())
     }
 
-    /// Lets later feeds read every image again.
-    pub fn forget(&self) {
+    /// Lets later feeds read every image again, because a resident one may be corrupt, or older than its file. Meanwhile the
+    /// images do not give way: a device that left its group would escape the inquiry.
+    pub fn doubt(&self) -> Doubt<'_> {
         *self.store.lock() = None;
+        self.is_in_doubt.store(true, Ordering::Relaxed);
+        Doubt(self)
     }
 
     /// Returns the store for a generation: that of the last one, if it still serves.
@@ -106,6 +115,12 @@ impl GpuViews {
             has_kept: Arc::clone(&self.has_kept),
         };
         Ok(Arc::clone(slot.insert(Arc::new(store))))
+    }
+}
+
+impl Drop for Doubt<'_> {
+    fn drop(&mut self) {
+        self.0.is_in_doubt.store(false, Ordering::Relaxed);
     }
 }
 

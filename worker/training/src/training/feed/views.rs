@@ -40,7 +40,7 @@ pub fn are_like_the_loaders(kernels: &ViewKernels) -> Result<bool, TorchError> {
 }
 
 /// Whether the kernels give the loader's bits for some views of this kind of each image.
-pub fn is_like_the_loaders(kernels: &ViewKernels, view: &View, images: &[Image]) -> Result<bool, TorchError> {
+fn is_like_the_loaders(kernels: &ViewKernels, view: &View, images: &[Image]) -> Result<bool, TorchError> {
     let normalization = Normalization::of(&view.augment);
     let uploaded = views::upload_images(&Vec::from_iter(images.iter().map(on_host)), kernels.device);
     let mut table = ViewTable::new(view.pixels);
@@ -70,7 +70,7 @@ pub fn is_like_the_loaders(kernels: &ViewKernels, view: &View, images: &[Image])
 }
 
 /// Returns an image of random colours with this width and height.
-pub fn noise((width, height): (u32, u32)) -> Image {
+fn noise((width, height): (u32, u32)) -> Image {
     let mut stream = RandomStream::new("noise", &[width.into(), height.into()]);
     let mut pixels = Vec::new();
     // Patches keep colours from averaging to grey when the image shrinks.
