@@ -12,7 +12,7 @@ use crate::regroup::assert_nothing_lost;
 const ROOM: &str = "M2T_GPU_IMAGES_MIB";
 const STAY: &str = "the decoded images stay in this GPU's memory";
 const UNUSED: &str = "the loader makes the views instead";
-const GIVES_WAY: &str = "gives up its resident images";
+const GIVES_WAY: &str = "gives up its resident images; the loader decodes them";
 /// Libtorch's norms are faster on the stand-in.
 const QUICK: &str = "--set run.fused_norms=false --set run.measured_images=0 --set run.evaluate=off --set run.online_probe=false";
 
@@ -149,8 +149,8 @@ fn a_gpu_with_resident_images_and_one_with_the_loaders_views_verify_each_other()
 #[test]
 fn resident_images_survive_a_killed_worker_and_give_way_to_a_step() {
     let machine = with_few_images();
-    let experiment =
-        experiment("off", "steps = 12") + "measured_images = 0\nfused_norms = false\nledger = \"full\"\n";
+    let experiment = experiment("off", "steps = 12")
+        + "measured_images = 0\nfused_norms = false\ncuda_graphs = false\nledger = \"full\"\n";
     let calm = course(&machine.finished(2, &experiment, "gpu:1"));
 
     let mut cluster = machine.cluster(2, 1, &experiment);

@@ -234,7 +234,7 @@ impl TrainerProcess {
         };
 
         if let Some(run) = &mut self.run {
-            run.state = None;
+            run.forget_state();
         }
         images.give_way()
     }

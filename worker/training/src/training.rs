@@ -14,6 +14,7 @@ pub mod objective;
 pub mod online_probe;
 pub mod optimizer;
 pub mod reduction;
+pub mod resident;
 pub mod slice_images;
 pub mod step;
 mod teacher_pass;

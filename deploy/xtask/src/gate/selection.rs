@@ -26,7 +26,7 @@ pub(super) const SOME_ON_GPUS: &str = "package(/^m2t-(encoder|trainer|training)$
     | test(/::float32_first_step$/) | test(/^(warm_lars_1rank_batch|infonce_.*|clipped_.*)::float64/) | test(/^autocast_/) \
     | test(gpu_views_of_every_kind) | test(the_search_finds_the_nearest) | test(a_step_of_bad_images) | test(images_that_cannot_be_decoded))";
 pub(super) const ALL_ON_GPUS: &str = "binary(=parity) | binary(=training) \
-    | (package(/^m2t-(encoder|training)$/) & test(/^(training::(step|feed|evaluating)|evaluation)::/))";
+    | (package(/^m2t-(encoder|training)$/) & test(/^(training::(step|resident|evaluating)|evaluation)::/))";
 
 /// The test programs that the core builds, beside the unit tests of the libraries.
 const CORE_PROGRAMS: [&str; 8] = [

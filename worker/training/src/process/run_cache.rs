@@ -78,6 +78,11 @@ impl RunCache {
             .or_else(|| self.objective.as_ref()?.encoder())
     }
 
+    /// Makes the next generation take its state from a peer or a checkpoint.
+    pub fn forget_state(&mut self) {
+        self.state = None;
+    }
+
     /// Takes the ranges of another machine's data, and forgets what was made with its own.
     pub fn adopt_ranges(&mut self, ranges: ValueRanges) {
         *self.data.measured.lock() = Some(ranges);

@@ -11,8 +11,8 @@ use m2t_torch::norm::kernels::Element;
 use m2t_torch::views::ViewKernels;
 
 use super::fused_norms::{FusedNorms, require_working};
-use crate::training::feed::resident::GpuViews;
-use crate::training::feed::views::are_like_the_loaders;
+use crate::training::resident::GpuViews;
+use crate::training::resident::views::are_like_the_loaders;
 
 /// The kernels of a process, with their images.
 #[derive(Default)]

@@ -11,7 +11,7 @@ use m2t_data::Index;
 
 use crate::link::EventSink;
 use crate::link::membership::Membership;
-use crate::training::feed::resident::GpuViews;
+use crate::training::resident::GpuViews;
 use crate::training::step::Share;
 
 pub struct GenerationContext<'a> {

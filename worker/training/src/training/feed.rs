@@ -1,8 +1,6 @@
 //! Loads the batches of one generation. Quiescing ends every wait for data, and dropping never blocks.
 
-pub mod resident;
 mod upload;
-pub mod views;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -75,7 +73,10 @@ impl Feed {
         let recipe = &config.recipe;
         let views = recipe.views()[..loading.n_views].to_vec();
         let kernels = match &context.gpu_views {
-            Some(gpu) => Some((Arc::clone(gpu), gpu.store(context)?)),
+            Some(gpu) => Some((
+                Arc::clone(gpu),
+                gpu.store(recipe, &context.index, &context.own_slices)?,
+            )),
             None => None,
         };
 

@@ -21,13 +21,13 @@ use tch::{Device, Tensor};
 
 use super::TrainingLoop;
 use crate::training::arithmetic::Trial;
-use crate::training::feed::resident::GpuViews;
 use crate::training::feed::{DeviceBatch, Feed};
 use crate::training::fingerprint::{Fingerprints, hash, hash_of_state, hash_of_text};
 use crate::training::group_exit::GroupExit;
 use crate::training::memory::{unless_out_of_memory, within_memory};
 use crate::training::objective::Loading;
 use crate::training::reduction::StepError;
+use crate::training::resident::GpuViews;
 use crate::training::slice_images::SliceImages;
 use crate::training::step::{Contribution, ReducedStep};
 

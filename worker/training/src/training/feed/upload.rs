@@ -17,9 +17,9 @@ use m2t_torch::views::{Scales, UploadedTable};
 use tch::{Device, Kind, Tensor};
 
 use super::DeviceBatch;
-use super::resident::{GpuViews, ImageStore};
-use super::views::scales;
 use crate::training::group_exit::GroupExit;
+use crate::training::resident::views::scales;
+use crate::training::resident::{GpuViews, ImageStore};
 
 /// Its thread ends with the loader, or once nobody takes its batches.
 pub(super) struct Uploader {

@@ -25,7 +25,7 @@ pub fn are_like_the_loaders(kernels: &ViewKernels) -> Result<bool, TorchError> {
         quarter_turn_p: 1.0,
         ..Augment::published()
     };
-    let images = SIZES.map(noise);
+    let images = SIZES.map(|(width, height)| noise(width, height));
 
     for side in SIDES {
         let view = View {
@@ -69,8 +69,8 @@ fn is_like_the_loaders(kernels: &ViewKernels, view: &View, images: &[Image]) -> 
     Ok(found.equal(&expected.to_kind(found.kind())))
 }
 
-/// Returns an image of random colours with this width and height.
-fn noise((width, height): (u32, u32)) -> Image {
+/// Returns an image of random colours.
+fn noise(width: u32, height: u32) -> Image {
     let mut stream = RandomStream::new("noise", &[width.into(), height.into()]);
     let mut pixels = Vec::new();
     // Patches keep colours from averaging to grey when the image shrinks.
@@ -95,7 +95,7 @@ pub(super) fn on_host(image: &Image) -> HostImage<'_> {
     }
 }
 
-pub(super) fn scales(Normalization(channels): Normalization) -> Scales {
+pub(in crate::training) fn scales(Normalization(channels): Normalization) -> Scales {
     Scales {
         mean: channels.map(|channel| channel.mean),
         per_level: channels.map(|channel| channel.per_level),

@@ -8,6 +8,8 @@
 //! ```
 //! A feed keeps the store that it began with, so a store's memory is free once its feeds have ended.
 
+pub mod views;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use itertools::{Itertools, izip};
 use m2t_common::recipe::View;
 use m2t_common::recipe::sampler::Sample;
+use m2t_common::{Recipe, Slice};
 use m2t_data::Index;
 use m2t_data::decode::DecodeRules;
 use m2t_data::loader::{DrawnImage, Pixels, Replacement, ResidentSet, SliceViews, room_for_images};
@@ -22,10 +25,9 @@ use m2t_torch::views::{DeviceImage, UploadedTable, ViewKernels, ViewTable, uploa
 use parking_lot::Mutex;
 use tch::Device;
 
-use super::views::{on_host, operations};
 use crate::link::input_error::InputError;
-use crate::training::context::GenerationContext;
 use crate::training::group_exit::GroupExit;
+use views::{on_host, operations};
 
 /// What a process needs to make views on its GPU.
 pub struct GpuViews {
@@ -87,11 +89,15 @@ impl GpuViews {
         Doubt(self)
     }
 
-    /// Returns the store for a generation: that of the last one, if it still serves.
-    pub(super) fn store(&self, context: &GenerationContext<'_>) -> anyhow::Result<Arc<ImageStore>> {
-        let recipe = &context.config.recipe;
+    /// Returns the store for a generation with these `slices`: that of the last one, if it still serves.
+    pub(super) fn store(
+        &self,
+        recipe: &Recipe,
+        index: &Arc<Index>,
+        slices: &[Slice],
+    ) -> anyhow::Result<Arc<ImageStore>> {
         let rules = DecodeRules::of(recipe);
-        let sizes = Vec::from_iter(context.own_slices.iter().map(|slice| slice.n_images()));
+        let sizes = Vec::from_iter(slices.iter().map(|slice| slice.n_images()));
         let mut room = room_for_images(recipe, self.memory, &sizes).map_err(InputError::new)?;
         if self.has_given_way.load(Ordering::Relaxed) {
             room = 0;
@@ -99,7 +105,7 @@ impl GpuViews {
 
         let mut slot = self.store.lock();
         if let Some(store) = &*slot
-            && Arc::ptr_eq(&store.index, &context.index)
+            && Arc::ptr_eq(&store.index, index)
             && store.rules == rules
             && store.set.n_kept_bytes() <= room
         {
@@ -108,8 +114,8 @@ impl GpuViews {
         }
 
         let store = ImageStore {
-            set: Arc::new(ResidentSet::new(room, context.index.n_samples())),
-            index: Arc::clone(&context.index),
+            set: Arc::new(ResidentSet::new(room, index.n_samples())),
+            index: Arc::clone(index),
             rules,
             images: Mutex::default(),
             has_kept: Arc::clone(&self.has_kept),

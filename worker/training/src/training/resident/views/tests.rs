@@ -35,9 +35,9 @@ fn odd_images() -> Vec<Image> {
         (97, 71),
         (900, 800),
     ];
-    let mut images = sizes.map(noise).to_vec();
+    let mut images = sizes.map(|(width, height)| noise(width, height)).to_vec();
 
-    let mut grey = noise((45, 33));
+    let mut grey = noise(45, 33);
     for pixel in grey.pixels.as_chunks_mut::<3>().0 {
         *pixel = [pixel[0]; 3];
     }
@@ -77,7 +77,7 @@ fn gpu_views_of_any_size_blur_and_jitter_are_the_loaders() {
     let Some(kernels) = kernels(Element::Float32) else {
         return;
     };
-    let images = [(120, 90), (300, 280)].map(noise);
+    let images = [(120, 90), (300, 280)].map(|(width, height)| noise(width, height));
 
     for (pixels, largest_sigma) in [
         (1, 2.0),
