@@ -58,11 +58,15 @@ bool fake::is_refused_workspace(size_t n_bytes) {
   return fault.rfind("other-plan", 0) == 0 || (fault.rfind("other-bits", 0) == 0 && !current_operator().is_deterministic);
 }
 
-bool fake::lacks_memory_for_check() {
+bool fake::lacks_memory_for_check(bool has_gradients) {
   const Operator& current = current_operator();
-  if (!has_trained || current.name != "aten::convolution_backward") return false;
+  if (!has_trained || current.name.find("convolution") == std::string_view::npos) return false;
 
-  if (::injected() == "no-memory-once") return unlink(path("gpu" + std::to_string(selected()) + ".fault").c_str()) == 0;
+  const auto hits_once = [](const char* fault) {
+    return ::injected() == fault && unlink(path("gpu" + std::to_string(selected()) + ".fault").c_str()) == 0;
+  };
+  if (current.name != "aten::convolution_backward") return !has_gradients && hits_once("no-memory-in-inference");
+  if (hits_once("no-memory-once")) return true;
 
   // The check of a step has twice its backward passes: of the device's own slice, and of another's. Any more are an inquiry.
   static std::atomic<int64_t> n_left_for_checks;

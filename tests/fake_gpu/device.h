@@ -82,7 +82,7 @@ std::string path(const std::string& name);
 // Returns the text in the fault file of a device.
 std::string injected(int number);
 // Whether `no-memory-for-checks` or a similar fault hits the current operator.
-bool lacks_memory_for_check();
+bool lacks_memory_for_check(bool has_gradients);
 // Appends the current operator to the file `gpuN.operators`, if that exists.
 void log_operator(int64_t n_bytes);
 // Once a process has a fault, it keeps it.

@@ -127,7 +127,7 @@ struct Wrapper final : c10::OperatorKernel {
     current = {schema.name(), at::globalContext().deterministicAlgorithms()};
     const auto leave = c10::make_scope_exit([&] { current = {}; });
     const bool lacks_memory = fake::is_capturing(current_stream()) && fake::injected(fake::selected()) == "no-memory-for-graphs";
-    TORCH_CHECK_WITH(OutOfMemoryError, !fake::lacks_memory_for_check() && !(lacks_memory && current.name == "aten::convolution_backward"), "CUDA out of memory");
+    TORCH_CHECK_WITH(OutOfMemoryError, !fake::lacks_memory_for_check(c10::GradMode::is_enabled()) && !(lacks_memory && current.name == "aten::convolution_backward"), "CUDA out of memory");
 
     const Stack arguments = torch::jit::last(*stack, schema.arguments().size()).vec();
     real.callBoxed(op, keys, stack);

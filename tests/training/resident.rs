@@ -172,3 +172,24 @@ fn resident_images_survive_a_killed_worker_and_give_way_to_a_step() {
     assert_eq!(course(&cluster), calm);
     assert_nothing_lost(&cluster);
 }
+
+/// The student is its own target, so only the measures compute without gradients.
+#[test]
+fn resident_images_give_way_to_a_measurement_without_a_restart() {
+    let machine = with_few_images();
+    let experiment = experiment("off", "steps = 8\nloss = \"infonce_student\"")
+        + "measured_images = 24\nkeep_every = 1\nfused_norms = false\ncuda_graphs = false\n";
+
+    let mut cluster = machine.cluster(1, 1, &experiment);
+    cluster.start_daemon("a", "gpu:1");
+    cluster.wait_for_step(2);
+    cluster.gpus("a").fail(0, "no-memory-in-inference");
+    cluster.expect_exit(0);
+
+    let said = cluster.daemon("a").output();
+    assert!(said.contains(GIVES_WAY) && !said.contains("restarting"), "{said}");
+    assert_eq!(
+        course(&cluster).0,
+        course(&machine.finished(1, &experiment, "gpu:1")).0
+    );
+}

@@ -200,7 +200,8 @@ impl TrainerProcess {
 
         let patience = RunTimeouts::of(config.recipe.run.heartbeat_timeout).startup_or_drain();
         let _reports = ProgressReports::start(Arc::clone(&self.events), config.generation, patience);
-        let end = cuda::catch_failure(|| self.train(config, membership));
+        // An operation that fails within `tch::no_grad` leaves gradients off.
+        let end = tch::with_grad(|| cuda::catch_failure(|| self.train(config, membership)));
         let end = end.unwrap_or_else(|error| Err(GroupExit::Failed(error.into())));
         let end = end.map_err(|exit| self.without_images(exit));
 
