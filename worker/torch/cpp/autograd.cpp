@@ -8,6 +8,7 @@
 #include <torch/csrc/autograd/function.h>
 
 #include <map>
+#include <set>
 #include <utility>
 
 namespace {
@@ -44,6 +45,8 @@ void add_fused(const variable_list& buffers, const variable_list& gradients, boo
 
 struct AccumulateGradients : torch::autograd::Node {
   variable_list buffers;
+  // Where the buffers of each use of the weights end. Two uses have the same buffers, so one kernel cannot add both.
+  std::vector<size_t> ends;
   std::function<void()> done;
   bool is_first_pass = true;
 
@@ -52,7 +55,12 @@ struct AccumulateGradients : torch::autograd::Node {
 
   variable_list apply(variable_list&& gradients) override {
     if (buffers.size() > 1) {
-      add_fused(buffers, gradients, std::exchange(is_first_pass, false));
+      size_t first = 0;
+      for (const size_t end : ends) {
+        const auto part = [&](const variable_list& all) { return variable_list(all.begin() + first, all.begin() + end); };
+        add_fused(part(buffers), part(gradients), std::exchange(is_first_pass, false));
+        first = end;
+      }
     } else if (gradients[0].defined()) {
       buffers[0].add_(gradients[0]);
     }
@@ -78,6 +86,23 @@ char* m2t_accumulate(at::Tensor* const* weights, const at::Tensor* const* buffer
       *weights[i] = weights[i]->variable_data();
       torch::autograd::create_gradient_edge(*weights[i], node);
     }
+    node->ends = {n};
+  });
+}
+
+// Replaces each of the `n` weights that comes from m2t_accumulate and is on a GPU by another alias, whose gradient goes to the same buffer.
+char* m2t_use_again(at::Tensor* const* weights, size_t n) {
+  return m2t::guarded([&] {
+    std::set<AccumulateGradients*> nodes;
+    for (at::Tensor* weight : c10::ArrayRef(weights, n)) {
+      const auto node = std::dynamic_pointer_cast<AccumulateGradients>(weight->grad_fn());
+      if (!node || !weight->is_cuda()) continue;
+      node->buffers.push_back(at::Tensor(node->buffers.at(weight->output_nr())));
+      *weight = weight->variable_data();
+      torch::autograd::create_gradient_edge(*weight, node);
+      nodes.insert(node.get());
+    }
+    for (AccumulateGradients* node : nodes) node->ends.push_back(node->buffers.size());
   });
 }
 

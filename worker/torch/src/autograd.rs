@@ -5,7 +5,7 @@ use std::ffi::c_void;
 use tch::Tensor;
 
 use crate::TorchError;
-use crate::shim::{checked, m2t_accumulate, m2t_gradients};
+use crate::shim::{checked, m2t_accumulate, m2t_gradients, m2t_use_again};
 
 type Callback = Box<dyn Fn() + Send + Sync>;
 
@@ -40,6 +40,18 @@ pub fn accumulate(
         )
     })?;
     Ok(aliases)
+}
+
+/// Returns aliases of the results of [`accumulate`] for a second forward pass before the same backward pass. On a GPU their gradients are added
+/// to the buffers in one more operation, where autograd would launch a sum for each weight. Other tensors come back as they are.
+#[must_use]
+pub fn use_again(weights: &[Tensor]) -> Vec<Tensor> {
+    let mut aliases: Vec<Tensor> = weights.iter().map(Tensor::shallow_clone).collect();
+    let places: Vec<_> = aliases.iter_mut().map(Tensor::as_mut_ptr).collect();
+
+    // SAFETY: the list holds that many live tensors, which nobody else uses.
+    checked(unsafe { m2t_use_again(places.as_ptr(), places.len()) }).expect("an alias takes no memory");
+    aliases
 }
 
 /// Returns the gradients of `leaves`, given outputs with their gradients. tch has this only for single numbers.

@@ -45,25 +45,28 @@ pub(super) fn with_patches(pooled: ImageLosses, patches: ImageLosses, share: f64
 }
 
 /// Returns one view's half of InfoNCE (arXiv 2002.05709, equation 1): the cross-entropy of finding an image's other view
-/// among both views of the slice's other images. For the predictions of several views, [n, B, z], it returns their sum.
-pub(super) fn info_nce(
-    prediction: &Tensor,
-    [same_view, other_view]: [&Tensor; 2],
-    temperature: f64,
-) -> ImageLosses {
-    let scaled = prediction / temperature;
-    let is_itself = Tensor::eye(same_view.size()[0], (Kind::Bool, prediction.device()));
-    let to_same = scaled
-        .matmul(&same_view.tr())
-        .masked_fill(&is_itself, f64::NEG_INFINITY);
-    let logits = Tensor::cat(&[scaled.matmul(&other_view.tr()), to_same], -1); // [B, 2B]
-
-    let mut of_positives = logits.log_softmax(-1, None).diagonal(0, -2, -1); // [B]
-    if of_positives.dim() == 2 {
-        of_positives = of_positives.sum_dim_intlist(0, false, None);
-    }
+/// among both views of the slice's other images.
+pub(super) fn info_nce(prediction: &Tensor, views: [&Tensor; 2], temperature: f64) -> ImageLosses {
+    let of_positives = log_probabilities(prediction, views, temperature);
     ImageLosses {
         mean: of_positives.mean(None) / -2.0,
         by_image: of_positives.detach() / -2.0,
     }
+}
+
+/// Returns the log-probability of finding each image's other view, `[B]`. Arguments of [n, B, z] give [n, B].
+pub(super) fn log_probabilities(
+    prediction: &Tensor,
+    [same_view, other_view]: [&Tensor; 2],
+    temperature: f64,
+) -> Tensor {
+    let scaled = prediction / temperature;
+    let n_images = scaled.size()[scaled.dim() - 2];
+    let is_itself = Tensor::eye(n_images, (Kind::Bool, prediction.device()));
+    let to_same = scaled
+        .matmul(&same_view.transpose(-2, -1))
+        .masked_fill(&is_itself, f64::NEG_INFINITY);
+    let logits = Tensor::cat(&[scaled.matmul(&other_view.transpose(-2, -1)), to_same], -1); // [B, 2B]
+
+    logits.log_softmax(-1, None).diagonal(0, -2, -1)
 }

@@ -7,12 +7,12 @@ use std::cell::LazyCell;
 use std::ops::Add;
 use std::sync::Arc;
 
-use itertools::izip;
 use m2t_common::network::Network;
 use m2t_common::network::layout::LayoutPrefix;
 use m2t_common::recipe::{Recipe, ViewKind};
 use m2t_encoder::model::norm::{BatchNorm, PartlyFixedNorm};
 use m2t_encoder::model::{Networks, head};
+use m2t_torch::autograd;
 use m2t_weights::state_spec::StateSpec;
 use tch::{Device, Tensor};
 
@@ -68,6 +68,7 @@ impl Objective for StudentContrast {
         let discarded = LazyCell::new(|| running.map(Tensor::copy));
 
         let mut outputs = Vec::new();
+        let mut projections = Vec::new();
         for group in &self.views.groups {
             let running = if group.kind == ViewKind::Large {
                 &running
@@ -87,35 +88,36 @@ impl Objective for StudentContrast {
                 .views
                 .dropping
                 .of_views(inputs, group.numbers.clone(), model.share_left);
+            let again = (group.kind != ViewKind::Large).then(|| autograd::use_again(model.student));
+            let weights = again.as_deref().unwrap_or(model.student);
             let features = self
                 .network
-                .features_dropping(&views, &dropped, model.student, &mut norm); // [n·B, d]
-            let z = head::forward(self.network.heads.projector, &features, model.student, &mut norm);
-            let z = self.views.prepared(self.network.widened(&z, model.student)); // [n·B, z]
-            let split = |rows: Tensor| match self.views.takes_together(group.kind, rows.device()) {
-                true => vec![rows.unflatten(0, [n, -1])],
-                false => rows.chunk(n, 0),
-            };
-            for (view, features, projection) in izip!(group.numbers.clone(), split(features), split(z)) {
-                let own = ViewOutputs {
-                    features,
-                    projection,
-                    prediction: None,
-                };
-                outputs.push((view, own));
-            }
+                .features_dropping(&views, &dropped, weights, &mut norm); // [n·B, d]
+            let z = head::forward(self.network.heads.projector, &features, weights, &mut norm);
+            let z = self.views.prepared(self.network.widened(&z, weights)); // [n·B, z]
+            let of_views = features.chunk(n, 0).into_iter().zip(z.chunk(n, 0));
+            outputs.extend(of_views.map(|(features, projection)| ViewOutputs {
+                features,
+                projection,
+                prediction: None,
+            }));
+            projections.push(z.unflatten(0, [n, -1]));
         }
 
-        let large = &outputs[self.views.groups[0].numbers.clone()];
-        let targets = Vec::from_iter(large.iter().map(|(_, own)| own.projection.shallow_clone()));
-        let losses = outputs
-            .iter()
-            .map(|(view, own)| self.views.loss(*view, own, &targets, &mut backward));
-        let loss = losses.reduce(Add::add).expect("a recipe has views");
+        let loss = if self.views.takes_all_at_once(projections[0].device()) {
+            self.views
+                .loss_of_all(&Tensor::cat(&projections, 0), &mut backward)
+        } else {
+            let large = &outputs[self.views.groups[0].numbers.clone()];
+            let targets = Vec::from_iter(large.iter().map(|view| view.projection.shallow_clone()));
+            let views = outputs.iter().enumerate();
+            let losses = views.map(|(view, own)| self.views.loss(view, own, &targets, &mut backward));
+            losses.reduce(Add::add).expect("a recipe has views")
+        };
         SliceOutput {
             loss: backward.last(&loss),
             statistics: StatisticsChanges::of_student(running, self.fixed.n_channels),
-            features: Some(outputs[1].1.features.detach()),
+            features: Some(outputs[1].features.detach()),
         }
     }
 }

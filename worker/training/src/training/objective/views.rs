@@ -4,15 +4,17 @@
 
 use std::ops::Add;
 
+use itertools::iproduct;
 use m2t_common::Rank;
 use m2t_common::network::Network;
 use m2t_common::recipe::{Loss, LossFunction, Recipe, ViewGroup, ViewKind};
 use m2t_encoder::model::unit;
+use m2t_torch::stream::constant;
 use tch::{Device, Tensor};
 
 use super::dropping::Dropping;
 use super::function::{ViewOutputs, terms_or_nan};
-use super::loss::{ImageLosses, distance, info_nce};
+use super::loss::{ImageLosses, distance, info_nce, log_probabilities};
 use super::{Backward, scaled};
 use crate::training::slice_images::{SliceImages, generated_views};
 
@@ -82,9 +84,9 @@ impl ComparedViews {
         self.function.is_none() && self.dropping.is_idle()
     }
 
-    /// Whether one call of [`Self::loss`] takes all views of this kind, [n, B, z], which saves a GPU most of their launches.
-    pub(super) fn takes_together(&self, kind: ViewKind, device: Device) -> bool {
-        device.is_cuda() && kind != ViewKind::Large && self.loss == Loss::InfonceStudent
+    /// Whether [`Self::loss_of_all`] takes the place of [`Self::loss`].
+    pub(super) fn takes_all_at_once(&self, device: Device) -> bool {
+        device.is_cuda() && self.loss == Loss::InfonceStudent
     }
 
     /// Returns the output of a head as the loss takes it. The built-in ones compare unit vectors.
@@ -132,14 +134,45 @@ impl ComparedViews {
         loss
     }
 
+    /// Returns the sum of all views' losses, from the student's projections [views, B, z]. All pairs of views are one batch, which
+    /// saves a GPU some thirty launches for each.
+    pub(super) fn loss_of_all(&self, projections: &Tensor, backward: &mut Backward<'_>) -> ImageLosses {
+        let device = projections.device();
+        let n_large = self.groups[0].numbers.len();
+        let pairs = Vec::from_iter(
+            iproduct!(0..self.shares.len(), 0..n_large).filter(|(view, target)| view != target),
+        );
+
+        let pick = |number: &dyn Fn(usize, usize) -> usize| {
+            let numbers = Vec::from_iter(pairs.iter().map(|&(view, target)| number(view, target) as i64));
+            projections.index_select(0, &constant(&numbers, device))
+        };
+        let seconds = pick(&|view, target| second_of(view, target, n_large));
+        let found = log_probabilities(
+            &pick(&|view, _| view),
+            [&seconds, &pick(&|_, target| target)],
+            self.temperature,
+        );
+
+        let factors = Vec::from_iter(pairs.iter().map(|(view, _)| self.shares[*view] / -2.0));
+        let by_pair = &found * constant(&factors, device).to_kind(found.kind()).unsqueeze(1); // [pairs, B]
+        for group in self.groups.iter().filter(|_| self.groups.len() > 1) {
+            let [first, end] = [group.numbers.start, group.numbers.end]
+                .map(|bound| pairs.partition_point(|(view, _)| *view < bound) as i64);
+            let own = by_pair.detach().slice(0, first, end, 1).mean_dim(1, false, None);
+            backward.log(&format!("{}_views", group.kind), &own.sum(None));
+        }
+
+        let by_image = by_pair.sum_dim_intlist(0, false, None);
+        ImageLosses {
+            mean: by_image.mean(None),
+            by_image: by_image.detach(),
+        }
+    }
+
     fn built_in(&self, view: usize, prediction: &Tensor, targets: &[Tensor]) -> ImageLosses {
         let against = |target: usize| {
-            // InfoNCE takes further negatives from a second large view.
-            let second = if view < targets.len() {
-                view
-            } else {
-                (target + 1) % targets.len()
-            };
+            let second = second_of(view, target, targets.len());
             match self.loss {
                 Loss::Distance => distance(prediction, &targets[target]),
                 _ => info_nce(prediction, [&targets[second], &targets[target]], self.temperature),
@@ -154,5 +187,14 @@ impl ComparedViews {
             mean: scaled(&sum.mean, self.shares[view]),
             by_image: scaled(&sum.by_image, self.shares[view]),
         }
+    }
+}
+
+/// Returns the second large view from which InfoNCE takes negatives.
+fn second_of(view: usize, target: usize, n_large: usize) -> usize {
+    if view < n_large {
+        view
+    } else {
+        (target + 1) % n_large
     }
 }
