@@ -110,7 +110,7 @@ fn a_step_on_resident_images_uploads_only_rows_and_launches_three_kernels_per_si
     let count = |gpus: &FakeGpus, n_steps: u32| {
         let options = format!(
             "-d gpu:1 --world 1 -b 80 --set pixels=32 --set views.small=4 --set views.small_pixels=16 --set steps={n_steps} \
-             {SMALL} {QUICK}"
+             --set run.cuda_graphs=false {SMALL} {QUICK}"
         );
         let counts = gpus.count(&mut gpus.train("run", &machine.data, &options));
         std::fs::remove_dir_all(gpus.output("run")).unwrap();
