@@ -99,8 +99,10 @@ fn the_kernels_for_views_compile_without_spills() {
                 .expect(&log);
             assert!(
                 about
-                    .trim_start()
-                    .starts_with("0 bytes stack frame, 0 bytes spill"),
+                    .lines()
+                    .next()
+                    .unwrap()
+                    .contains(" 0 bytes stack frame, 0 bytes spill"),
                 "{log}"
             );
         }
