@@ -143,7 +143,7 @@ pub fn remarks(index: &Index, rules: DecodeRules, range_option: &str) -> Remarks
     remarks
 }
 
-/// Returns why no new run may train on these images, whatever its views: some are masks, or most would be nearly black.
+/// Returns why no new run may train on these images, whatever its views: some are masks, or most are stacks or would be nearly black.
 pub fn refusal(index: &Index, recipe: &Recipe) -> Result<Option<String>, IndexError> {
     // Trainers measure the same, and report a file that cannot be read.
     let measured = measure_ranges(index, &recipe.images).unwrap_or_default();
@@ -160,8 +160,38 @@ pub fn refusal(index: &Index, recipe: &Recipe) -> Result<Option<String>, IndexEr
         }
     }
 
+    if let Some(stack) = common_stack(index, rules)? {
+        return Ok(Some(format!(
+            "most images are TIFF files with several pages, such as {}, of which training would see only the first; save each \
+             page as a file, or save channels as those of one page",
+            index.entry(stack).path().display()
+        )));
+    }
+
     let found = masks::find(index, rules)?;
     Ok(masks::refusal(index, &found, recipe.run.images_like_masks))
+}
+
+/// Returns a TIFF file with pages that would be left out, if a sample says that most images are such files.
+fn common_stack(index: &Index, rules: DecodeRules) -> Result<Option<Sample>, IndexError> {
+    let is_tiff =
+        |sample: &Sample| is_among(index.entry(*sample).below.extension().unwrap_or_default(), TIFF);
+    let tiffs = Vec::from_iter((0..index.n_samples()).map(Sample).filter(is_tiff));
+    let sampled = LOOKED_AT.pick(index, &tiffs);
+
+    let mut bytes = Vec::new();
+    let mut decoder = Decoder::new(rules);
+    let mut stacks = Vec::new();
+    for &sample in &sampled {
+        if index.try_read_file(sample, &mut bytes)?.is_ok()
+            && decoder.picture(&bytes).is_ok()
+            && decoder.traits().has_more_pages
+        {
+            stacks.push(sample);
+        }
+    }
+    let are_most = 2 * stacks.len() * tiffs.len() > sampled.len() * index.n_samples() as usize;
+    Ok(stacks.first().copied().filter(|_| are_most))
 }
 
 /// Returns `None` if none of a sample of the images can be decoded.

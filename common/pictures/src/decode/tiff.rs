@@ -15,7 +15,7 @@ use super::orientation::Orientation;
 use super::raster::{Alpha, Colors, PixelFormat, Raster};
 use super::{DecodeError, Image, Stored};
 use compression::Inflater;
-use page::{Page, Predictor};
+use page::{Page, Predictor, tag};
 
 const SUBFILE_TYPE: u16 = 254;
 const DESCRIPTION: u16 = 270;
@@ -41,6 +41,11 @@ pub(super) fn read(bytes: &[u8], bands: Bands, image: &mut Image) -> Result<Stor
     let page = Page::read(fields, bands)?;
     let channels = channel_pages(&page, &all, bands)?;
     let n_used = channels.len().max(1);
+    // Many writers do not mark the levels of a pyramid as reduced copies.
+    let is_smaller = |other: &Directory<'_>| {
+        [tag::WIDTH, tag::HEIGHT].map(|side| other.number(side) < fields.number(side)) == [true; 2]
+    };
+    let n_pictures = all.iter().filter(|other| !is_smaller(other)).count();
 
     let size = image.set_size(page.width, page.height)?;
     let orientation = Orientation::of(&fields);
@@ -58,7 +63,7 @@ pub(super) fn read(bytes: &[u8], bands: Bands, image: &mut Image) -> Result<Stor
             stack(channels)?
         },
         orientation,
-        has_more_pages: all.len() > n_used,
+        has_more_pages: n_pictures > n_used,
         has_channels_as_pages: n_used > 1,
         _turn: turn,
     })

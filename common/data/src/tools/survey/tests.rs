@@ -120,3 +120,49 @@ fn a_range_that_spoils_most_images_is_refused_unless_it_is_given() {
     let are_clipped = |ramp, n| remarks(&scans(&vec![ramp; n]).1, rules, "").are_clipped();
     assert!(are_clipped([0, 60_000], 8) && !are_clipped([0, 60_000], 1) && !are_clipped([0, 4000], 8));
 }
+
+/// Returns a greyscale TIFF file with a square page for each of `sides`.
+fn tiff(sides: &[u32]) -> Vec<u8> {
+    let mut file = b"II*\0".to_vec();
+    for side in sides {
+        let pixels = file.len() as u32 + 4;
+        file.extend((pixels + side * side).to_le_bytes());
+        file.extend((0..side * side).map(|x| (x * 7) as u8));
+        let fields = [
+            (256u16, *side),
+            (257, *side),
+            (258, 8),
+            (262, 1),
+            (273, pixels),
+            (279, side * side),
+        ];
+        file.extend((fields.len() as u16).to_le_bytes());
+        for (tag, value) in fields {
+            file.extend([&tag.to_le_bytes()[..], &[4, 0, 1, 0, 0, 0], &value.to_le_bytes()].concat());
+        }
+    }
+    file.extend([0; 4]);
+    file
+}
+
+#[test]
+fn stacks_of_pages_are_refused_but_pyramids_and_rare_stacks_are_not() {
+    let refused = |n_odd: usize, sides: &[u32]| {
+        let dir = tempfile::tempdir().unwrap();
+        for number in 0..12 {
+            let file = tiff(if number < n_odd { sides } else { &[32] });
+            fs::write(dir.path().join(format!("{number}.tif")), file).unwrap();
+        }
+        let recipe = m2t_common::recipe::load("demo", &[], None, |_| unreachable!());
+        refusal(&Index::read(dir.path()).unwrap(), &recipe.unwrap().recipe).unwrap()
+    };
+    for sides in [[32, 32, 32], [16, 32, 8]] {
+        assert!(
+            refused(10, &sides)
+                .unwrap()
+                .contains("several pages, such as 0.tif")
+        );
+    }
+    assert_eq!(refused(12, &[32, 16, 8]), None);
+    assert_eq!(refused(3, &[32, 32]), None);
+}
