@@ -41,7 +41,7 @@ cd "$1"
 for source in "$here"/*.cpp; do compile "$(basename "$source")"; done
 
 unwritten_functions '@libcu|@NVSHMEM|^(cusparseLt|nvshmem)' >unwritten_cuda.c
-link_library libcuda.so.1 {blocks,cudnn,device,driver,graph,kernels,libraries,memory,runtime,sums,views}.o -x c unwritten_cuda.c
+link_library libcuda.so.1 {blocks,cudnn,device,driver,kernels,libraries,memory,runtime,sums,views}.o -x c unwritten_cuda.c
 ln -sf libcuda.so.1 libfake_gpu.so
 ln -sf libcuda.so.1 libnvidia-ml.so.1
 

@@ -11,8 +11,6 @@
 #include <mutex>
 #include <sstream>
 
-#include "graph.h"
-
 namespace fake {
 namespace {
 
@@ -201,7 +199,7 @@ void launch(Stream& stream, const std::string& operation, const std::vector<Acce
   std::lock_guard lock(device.mutex);
   const uint64_t tick = ++stream.clock[&stream];
   for (const Access& access : accesses) {
-    if (access.n_bytes == 0 || is_of_replayed_graph(access.begin)) continue;
+    if (access.n_bytes == 0) continue;
     const PastAccess now{address(access.begin), address(access.begin) + access.n_bytes, access.writes, &stream, tick, operation};
     auto* entry = find(device.blocks, access.begin);
     if (!entry || now.end > entry->first + entry->second.n_bytes) report(operation + " uses memory that is not allocated");
@@ -258,7 +256,6 @@ void synchronize_device() {
 }
 
 void allocate(void* memory, size_t n_bytes, Stream& stream) {
-  note_allocation(memory, n_bytes, stream);
   if (is_dry()) {
     clear(memory, n_bytes);
   } else if (n_bytes != kWorkspaceBytes) {
@@ -268,10 +265,8 @@ void allocate(void* memory, size_t n_bytes, Stream& stream) {
   std::lock_guard lock(device.mutex);
   device.n_used += n_bytes;
   counts().peak_allocated = std::max<int64_t>(counts().peak_allocated, device.n_used);
-  // A graph's memory serves the stream that replays it.
-  device.blocks.emplace(address(memory), Block{n_bytes, is_capturing(stream) ? &pooled(0) : &stream});
+  device.blocks.emplace(address(memory), Block{n_bytes, &stream});
   // Earlier work of the stream may still use the same memory.
-  if (is_capturing(stream)) return;
   launch(stream, "an allocation", {{memory, n_bytes, true}});
 }
 

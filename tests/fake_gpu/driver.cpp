@@ -5,7 +5,6 @@
 #include <cstring>
 
 #include "device.h"
-#include "graph.h"
 #include "kernels.h"
 
 using namespace fake;
@@ -141,7 +140,5 @@ ENTRY int cuLaunchKernel(const Kernel* kernel, unsigned grid_x, unsigned grid_y,
   if (has_fault(*kernel, "refused")) return kOutOfResources;
   const GridSize grid{static_cast<int>(grid_x), static_cast<int>(grid_y)};
   if (kernel->launch_itself) return checked([&] { kernel->launch_itself(*kernel, grid, parameters[0], stream_of(stream)); });
-
-  const auto arguments = *static_cast<const m2t::gpu::Arguments*>(parameters[0]);
-  return checked([&] { run_or_capture(stream_of(stream), [=](Stream& on) { launch_kernel(*kernel, grid_x, grid_y, arguments, on); }); });
+  return checked([&] { launch_kernel(*kernel, grid_x, grid_y, *static_cast<const m2t::gpu::Arguments*>(parameters[0]), stream_of(stream)); });
 }

@@ -30,7 +30,6 @@ std::vector<Access> map_memory(const Kernel& kernel, m2t::gpu::Arguments& a) {
   for (auto* read : {&a.weight, &a.bias, &a.base_mean, &a.base_variance}) map(*read, is_normalise, vector, false);
   for (auto* written : {&a.batch_mean, &a.batch_variance, &a.running_mean, &a.running_variance}) map(*written, is_normalise, vector, true);
   for (auto* written : {&a.dweight, &a.dbias}) map(*written, is_input, vector, true);
-  map(a.share, is_normalise, sizeof(double), false);
   map(a.centre, !is_backward, vector, is_moments);
   map(a.sums, true, 2 * a.grid.n_slabs * vector, is_moments || is_sums);
   map(a.used, !is_moments, m2t::gpu::kUsedRows * vector, is_normalise);

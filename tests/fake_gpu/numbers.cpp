@@ -34,12 +34,19 @@ Tensor in_float64(const Tensor& x) { return x.to(at::kDouble); }
 bool holds_tensors(const c10::IValue& value) { return value.isTensorList() || value.isOptionalTensorList(); }
 
 // Returns arguments for the CPU, with each defined tensor replaced.
-Stack for_cpu(const Stack& values, Tensor (*replace)(const Tensor&)) {
-  Stack found = replaced(values, replace);
-  for (c10::IValue& value : found) {
-    if (value.isDevice()) value = c10::Device(c10::kCPU);
+Stack replaced(Stack values, Tensor (*replace)(const Tensor&)) {
+  for (c10::IValue& value : values) {
+    if (value.isTensor() && value.toTensor().defined()) {
+      value = replace(value.toTensor());
+    } else if (holds_tensors(value)) {
+      auto list = value.toList().copy();
+      for (size_t i = 0; i < list.size(); ++i) list.set(i, replaced({list.get(i)}, replace)[0]);
+      value = list;
+    } else if (value.isDevice()) {
+      value = c10::Device(c10::kCPU);
+    }
   }
-  return found;
+  return values;
 }
 
 // `arguments` keeps the tensors alive: a boxed call drops its own before it has copied several `out` results.
@@ -119,7 +126,7 @@ Stack multiply_by_reciprocal(const c10::OperatorHandle& division, Stack argument
 // For an operator that only CUDA has, it may return only the first results.
 Stack compute(const c10::OperatorHandle& op, const Stack& on_device) {
   const auto& [name, overload] = op.operator_name();
-  const Stack arguments = for_cpu(on_device, alias);
+  const Stack arguments = replaced(on_device, alias);
 
   if (name.rfind("aten::convolution", 0) == 0) return convolve(op, arguments);
   if (name.rfind("aten::cudnn_batch_norm", 0) == 0) return cudnn_batch_norm(name, arguments);
@@ -158,19 +165,6 @@ void make_up(const Tensor& result) {
 }
 
 }  // namespace
-
-Stack replaced(Stack values, Tensor (*replace)(const Tensor&)) {
-  for (c10::IValue& value : values) {
-    if (value.isTensor() && value.toTensor().defined()) {
-      value = replace(value.toTensor());
-    } else if (holds_tensors(value)) {
-      auto list = value.toList().copy();
-      for (size_t i = 0; i < list.size(); ++i) list.set(i, replaced({list.get(i)}, replace)[0]);
-      value = list;
-    }
-  }
-  return values;
-}
 
 std::vector<Tensor> tensors_of(c10::ArrayRef<c10::IValue> values) {
   std::vector<Tensor> found;

@@ -5,9 +5,6 @@
 
 namespace fake {
 
-// Returns the values with each defined tensor replaced.
-torch::jit::Stack replaced(torch::jit::Stack values, at::Tensor (*replace)(const at::Tensor&));
-
 // Returns the defined tensors in arguments or results, also those in lists.
 std::vector<at::Tensor> tensors_of(c10::ArrayRef<c10::IValue> values);
 

@@ -2,16 +2,12 @@
 // launches do nothing. The race checker then learns what the operator reads and writes, and the CPU fills in the numbers.
 #include <ATen/Context.h>
 #include <ATen/EmptyTensor.h>
-#include <ATen/cuda/CUDAGraph.h>
-#include <ATen/ops/from_blob.h>
 #include <c10/cuda/CUDACachingAllocator.h>
 #include <c10/util/ScopeExit.h>
 
 #include <set>
 
-#include "../../worker/torch/cpp/graph.h"
 #include "device.h"
-#include "graph.h"
 #include "numbers.h"
 
 namespace {
@@ -19,8 +15,6 @@ namespace {
 using at::Tensor;
 using c10::CachingDeviceAllocator::TraceEntry;
 using torch::jit::Stack;
-
-static_assert(sizeof(at::cuda::CUDAGraph) <= m2t::kGraphBytes && alignof(at::cuda::CUDAGraph) <= 16);
 
 // These have no CUDA kernel of their own. They reach the device without the dispatcher, or through cuDNN's operators.
 const std::set<std::string> kComposites{"aten::copy_", "aten::convolution", "aten::convolution_backward"};
@@ -59,7 +53,7 @@ int n_passes(const std::string& name, const Stack& arguments, size_t i) {
 }
 
 // Checks the order of the operator's accesses, and counts its work.
-void submit(const c10::FunctionSchema& schema, const Stack& arguments, const Stack& results, fake::Stream& stream) {
+void submit(const c10::FunctionSchema& schema, const Stack& arguments, const Stack& results) {
   const std::string& name = schema.name();
   std::vector<fake::Access> accesses;
   int64_t n_bytes = 0;
@@ -77,7 +71,7 @@ void submit(const c10::FunctionSchema& schema, const Stack& arguments, const Sta
     if (!schema.returns()[i].alias_info()) add(results[i], true, 1);
   }
 
-  fake::launch(stream, name == "aten::copy_" ? "a copy" : name, accesses);
+  fake::launch(current_stream(), name == "aten::copy_" ? "a copy" : name, accesses);
   if (name.rfind("aten::convolution", 0) == 0) n_bytes = 0;
   fake::count(fake::current_operator().n_launches, n_bytes);
   fake::log_operator(n_bytes);
@@ -95,24 +89,6 @@ void finish(const Stack& arguments) {
   }
 }
 
-// Returns a tensor at the same address, which does not keep its memory. A number of the host is copied, as a launch copies it.
-Tensor at_address(const Tensor& x) {
-  if (!x.is_cuda()) return x;
-  return at::for_blob(x.data_ptr(), x.sizes()).strides(x.strides()).options(x.options()).target_device(x.device()).make_tensor();
-}
-
-// Keeps the operator for the replays of the graph, which run none of its host code.
-void capture(const c10::OperatorHandle& op, const Stack& arguments, const Stack& results) {
-  auto replay = [op, captured = fake::current_operator(), arguments = fake::replaced(arguments, at_address),
-                       results = fake::replaced(results, at_address)](fake::Stream& stream) mutable {
-    fake::current_operator() = captured;
-    submit(op.schema(), arguments, results, stream);
-    fake::fill_in_numbers(op, arguments, results);
-    fake::current_operator() = {};
-  };
-  fake::run_or_capture(current_stream(), replay);
-}
-
 struct Wrapper final : c10::OperatorKernel {
   c10::SafeKernelFunction real;
 
@@ -126,21 +102,16 @@ struct Wrapper final : c10::OperatorKernel {
     const c10::FunctionSchema& schema = op.schema();
     current = {schema.name(), at::globalContext().deterministicAlgorithms()};
     const auto leave = c10::make_scope_exit([&] { current = {}; });
-    const bool lacks_memory = fake::is_capturing(current_stream()) && fake::injected(fake::selected()) == "no-memory-for-graphs";
-    TORCH_CHECK_WITH(OutOfMemoryError, !fake::lacks_memory_for_check(c10::GradMode::is_enabled()) && !(lacks_memory && current.name == "aten::convolution_backward"), "CUDA out of memory");
+    TORCH_CHECK_WITH(OutOfMemoryError, !fake::lacks_memory_for_check(c10::GradMode::is_enabled()), "CUDA out of memory");
 
     const Stack arguments = torch::jit::last(*stack, schema.arguments().size()).vec();
     real.callBoxed(op, keys, stack);
     if (current.n_launches == 0 && !current.has_copied) return;
 
     Stack results = torch::jit::pop(*stack, schema.returns().size());
-    if (fake::is_capturing(current_stream())) {
-      capture(op, arguments, results);
-    } else {
-      submit(schema, arguments, results, current_stream());
-      fake::fill_in_numbers(op, arguments, results);
-      finish(arguments);
-    }
+    submit(schema, arguments, results);
+    fake::fill_in_numbers(op, arguments, results);
+    finish(arguments);
     for (c10::IValue& result : results) stack->push_back(std::move(result));
   }
 };

@@ -10,7 +10,6 @@
 #include <utility>
 
 #include "device.h"
-#include "graph.h"
 
 struct CUevent_st {
   bool is_timed;
@@ -285,8 +284,6 @@ cudaError_t cudaPointerGetAttributes(cudaPointerAttributes* attributes, const vo
 }
 
 cudaError_t cudaMemcpyAsync(void* to, const void* from, size_t n_bytes, cudaMemcpyKind, cudaStream_t stream) {
-  const bool has_host = !fake::is_device(to) || !fake::is_device(from);
-  if (has_host && fake::is_capturing(stream_of(stream))) fake_unsupported("a graph that copies from or to the host");
   return checked([&] { copy(to, from, n_bytes, stream); });
 }
 
@@ -307,8 +304,15 @@ cudaError_t cudaStreamCreateWithPriority(cudaStream_t* stream, unsigned, int pri
   return checked([&] { *stream = reinterpret_cast<cudaStream_t>(&fake::pooled(priority < 0 ? ++last_high : ++last_low)); });
 }
 
+cudaError_t cudaThreadExchangeStreamCaptureMode(cudaStreamCaptureMode*) { return cudaSuccess; }
+cudaError_t cudaStreamIsCapturing(cudaStream_t, cudaStreamCaptureStatus* status) { return give(status, cudaStreamCaptureStatusNone); }
+
+cudaError_t cudaStreamGetCaptureInfo(cudaStream_t stream, cudaStreamCaptureStatus* status, unsigned long long*, cudaGraph_t*,
+                                     const cudaGraphNode_t**, const cudaGraphEdgeData**, size_t*) {
+  return cudaStreamIsCapturing(stream, status);
+}
+
 cudaError_t cudaStreamSynchronize(cudaStream_t stream) {
-  if (fake::is_capturing(stream_of(stream))) return failed(fake::break_capture());
   return checked([&] { wait_for(fake::record(stream_of(stream))); });
 }
 
@@ -336,13 +340,11 @@ cudaError_t cudaEventDestroy(cudaEvent_t event) {
   return checked([&] { delete event; });
 }
 
-cudaError_t cudaEventRecordWithFlags(cudaEvent_t event, cudaStream_t stream, unsigned flags) {
-  if (fake::is_capturing(stream_of(stream)) && flags != cudaEventRecordExternal) fake_unsupported("a graph of several streams");
-  const auto record = [=](fake::Stream& on) { *event = {event->is_timed, true, fake::record(on), std::chrono::steady_clock::now()}; };
-  return checked([&] { fake::run_or_capture(stream_of(stream), record); });
+cudaError_t cudaEventRecord(cudaEvent_t event, cudaStream_t stream) {
+  return checked([&] { *event = {event->is_timed, true, fake::record(stream_of(stream)), std::chrono::steady_clock::now()}; });
 }
 
-cudaError_t cudaEventRecord(cudaEvent_t event, cudaStream_t stream) { return cudaEventRecordWithFlags(event, stream, cudaEventRecordDefault); }
+cudaError_t cudaEventRecordWithFlags(cudaEvent_t event, cudaStream_t stream, unsigned) { return cudaEventRecord(event, stream); }
 
 // The device is as slow as it may be: an event is complete only once the host has waited for it.
 cudaError_t cudaEventQuery(cudaEvent_t event) {

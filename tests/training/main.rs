@@ -10,7 +10,6 @@ mod fused_norms;
 mod gpu;
 mod gpu_counts;
 mod gpu_faults;
-mod graphs;
 mod libraries;
 mod more_views;
 mod own_loss;

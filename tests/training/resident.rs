@@ -110,7 +110,7 @@ fn a_step_on_resident_images_uploads_only_rows_and_launches_three_kernels_per_si
     let count = |gpus: &FakeGpus, n_steps: u32| {
         let options = format!(
             "-d gpu:1 --world 1 -b 80 --set pixels=32 --set views.small=4 --set views.small_pixels=16 --set steps={n_steps} \
-             --set run.cuda_graphs=false {SMALL} {QUICK}"
+             {SMALL} {QUICK}"
         );
         let counts = gpus.count(&mut gpus.train("run", &machine.data, &options));
         std::fs::remove_dir_all(gpus.output("run")).unwrap();
@@ -150,7 +150,7 @@ fn a_gpu_with_resident_images_and_one_with_the_loaders_views_verify_each_other()
 fn resident_images_survive_a_killed_worker_and_give_way_to_a_step() {
     let machine = with_few_images();
     let experiment = experiment("off", "steps = 12")
-        + "measured_images = 0\nfused_norms = false\ncuda_graphs = false\nledger = \"full\"\n";
+        + "measured_images = 0\nfused_norms = false\nledger = \"full\"\n";
     let calm = course(&machine.finished(2, &experiment, "gpu:1"));
 
     let mut cluster = machine.cluster(2, 1, &experiment);
@@ -178,7 +178,7 @@ fn resident_images_survive_a_killed_worker_and_give_way_to_a_step() {
 fn resident_images_give_way_to_a_measurement_without_a_restart() {
     let machine = with_few_images();
     let experiment = experiment("off", "steps = 8\nloss = \"infonce_student\"")
-        + "measured_images = 24\nkeep_every = 1\nfused_norms = false\ncuda_graphs = false\n";
+        + "measured_images = 24\nkeep_every = 1\nfused_norms = false\n";
 
     let mut cluster = machine.cluster(1, 1, &experiment);
     cluster.start_daemon("a", "gpu:1");

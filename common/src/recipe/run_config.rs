@@ -107,8 +107,6 @@ pub struct RunConfig {
     pub tf32: bool,
     /// Whether GPUs may use m2t's own kernels for normalisations and gradient sums.
     pub fused_norms: bool,
-    /// Whether GPUs may replay the forward and backward passes as CUDA graphs.
-    pub cuda_graphs: bool,
     /// What follows a step that is not finite. Only `skip` can change the result.
     pub on_not_finite: OnNotFinite,
     /// What follows measures that show a collapse or a divergence.

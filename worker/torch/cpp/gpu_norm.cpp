@@ -108,9 +108,9 @@ void use_statistics(Pass& pass, const Layer& layer) {
   pass.arguments.base_variance = floats(layer.variance);
 }
 
-void use_batch(Pass& pass, const Shares& shares) {
-  pass.arguments.share = static_cast<const double*>(address(shares.share));
-  pass.arguments.variance_factor = static_cast<float>(shares.variance_factor);
+void use_batch(Pass& pass, Shares shares) {
+  pass.arguments.mean_share = static_cast<float>(shares.mean);
+  pass.arguments.variance_share = static_cast<float>(shares.variance);
   pass.sum(kMoments);
 }
 
@@ -132,7 +132,7 @@ class FusedNorm : public torch::autograd::Function<FusedNorm> {
     Pass pass = forward_pass(layer, y);
     const Tensor used = pass.per_channel(kUsedRows);
     if (momentum) {
-      use_batch(pass, {Tensor(), 1});
+      use_batch(pass, {1, 1});
       pass.arguments.running_mean = floats(layer.mean);
       pass.arguments.running_variance = floats(layer.variance);
       pass.arguments.momentum = static_cast<float>(*momentum);
@@ -215,7 +215,7 @@ Tensor normalise(const Layer& given) {
   return layer.x;
 }
 
-Tensor blended_norm(const Layer& given, const Shares& shares, Tensor* mean, Tensor* variance) {
+Tensor blended_norm(const Layer& given, Shares shares, Tensor* mean, Tensor* variance) {
   const Layer layer = with_dense_activations(given);
   Pass pass = forward_pass(layer, layer.x);
   use_batch(pass, shares);

@@ -23,10 +23,9 @@ struct Layer {
   bool is_rectified() const { return activation == Activation::kRelu; }
 };
 
-// What a layer adds of the batch's moments to its own mean and variance. An undefined share is 1.
+// What a layer adds of the batch's moments to its own mean and variance.
 struct Shares {
-  at::Tensor share;
-  double variance_factor;
+  double mean, variance;
 };
 
 // Whether the kernels are in use for this operation, and take these tensors.
@@ -34,7 +33,7 @@ bool serves(Operation operation, const Layer& layer);
 
 // These may overwrite x. The second replaces `mean` and `variance` by the batch's moments.
 at::Tensor normalise(const Layer& layer);
-at::Tensor blended_norm(const Layer& layer, const Shares& shares, at::Tensor* mean, at::Tensor* variance);
+at::Tensor blended_norm(const Layer& layer, Shares shares, at::Tensor* mean, at::Tensor* variance);
 
 // These have a backward pass. The first moves the layer's mean and variance towards the batch's.
 at::Tensor batch_norm(const Layer& layer, double momentum);

@@ -67,9 +67,7 @@ Tensor trainable_norm(const Layer& of, std::optional<double> momentum) {
 }
 
 // The CPU rounds the product before it adds. A GPU saves a kernel.
-void add_share(const Tensor& sum, const Tensor& x, const Tensor& share, double factor) {
-  sum.is_cpu() ? sum.add_(x * (share.item<double>() * factor)) : sum.addcmul_(x, share, factor);
-}
+void add_share(const Tensor& sum, const Tensor& x, double share) { sum.is_cpu() ? sum.add_(x * share) : sum.add_(x, share); }
 
 }  // namespace
 
@@ -99,22 +97,21 @@ char* m2t_normalise(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::Ten
 
 // As m2t_normalise, after it has added shares of the batch's moments to `mean` and `variance`, which it may overwrite.
 // Replaces `batch_mean` and `batch_variance` as m2t_moments does.
-char* m2t_blended_norm(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::Tensor* mean, at::Tensor* variance, at::Tensor* share,
-                       double variance_factor, double epsilon, at::Tensor* residual, uint8_t activation, at::Tensor* batch_mean,
+char* m2t_blended_norm(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, at::Tensor* mean, at::Tensor* variance, double mean_share,
+                       double variance_share, double epsilon, at::Tensor* residual, uint8_t activation, at::Tensor* batch_mean,
                        at::Tensor* batch_variance, at::Tensor** out) {
   return m2t::guarded([&] {
     at::NoGradGuard no_gradient;
     RECORD_FUNCTION("m2t::blended_norm", c10::ArrayRef<const c10::IValue>{});
     const Layer layer = checked_layer(x, weight, bias, mean, variance, epsilon, residual, activation);
     check_values_a_channel(*x, 1);
-    TORCH_CHECK(share->dim() == 0 && share->scalar_type() == at::kDouble && share->device() == x->device(), "a share is a float64 on the device of x");
     if (serves(Operation::kBlendedNorm, layer)) {
-      *out = new Tensor(m2t::gpu::blended_norm(layer, {*share, variance_factor}, batch_mean, batch_variance));
+      *out = new Tensor(m2t::gpu::blended_norm(layer, {mean_share, variance_share}, batch_mean, batch_variance));
       return;
     }
     find_moments(*x, batch_mean, batch_variance);
-    add_share(*mean, *batch_mean, *share, 1);
-    add_share(*variance, *batch_variance, *share, variance_factor);
+    add_share(*mean, *batch_mean, mean_share);
+    add_share(*variance, *batch_variance, variance_share);
     *out = new Tensor(plain_norm(layer));
   });
 }

@@ -11,7 +11,6 @@
 #include "gloo.cpp"
 #include "gloo_mesh.cpp"
 #include "gpu_norm.cpp"
-#include "graph.cpp"
 #include "libraries.cpp"
 #include "memory.cpp"
 #include "norm.cpp"

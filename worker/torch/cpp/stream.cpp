@@ -6,46 +6,24 @@
 #include <c10/core/Event.h>
 #include <c10/core/StreamGuard.h>
 
-#include "graph.h"
-
 namespace {
 
 const c10::impl::DeviceGuardImplInterface& cuda() { return *c10::impl::getDeviceGuardImpl(c10::kCUDA); }
 
 c10::Stream current_stream(int8_t gpu) { return cuda().getStream({c10::kCUDA, gpu}); }
 
-// In the order of `SideStream` in src/stream.rs.
-enum Side { kUpload, kReduction, kCapture };
-
-c10::Stream side_stream(int8_t gpu, uint8_t side) {
-  // A process keeps its streams, because libtorch caches memory for each one.
-  const auto take = [&] { return cuda().getStreamFromGlobalPool({c10::kCUDA, gpu}, /*isHighPriority=*/true); };
-  static const std::array<c10::Stream, 3> streams{take(), take(), take()};
-  TORCH_CHECK(streams[0].device_index() == gpu, "a process computes on one GPU");
-  return streams.at(side);
-}
-
-c10::Event* recorded(int8_t gpu, c10::EventFlag flag) {
-  c10::Event event(c10::kCUDA, flag);
-  const c10::Stream stream = current_stream(gpu);
-  if (stream != side_stream(gpu, kCapture)) {
-    event.record(stream);
-    return new c10::Event(std::move(event));
-  }
-
-  // The first record creates the event. With cudaEventRecordExternal, every replay of the graph records it again for other streams.
-  event.record(side_stream(gpu, kReduction));
-  const int code = m2t::cuda_function<int(void*, void*, unsigned)>("cudaEventRecordWithFlags")(event.eventId(), cuda().getStreamNativeHandle(stream), 1);
-  TORCH_CHECK(code == 0, "CUDA error: cudaEventRecordWithFlags returned ", code);
-  return new c10::Event(std::move(event));
-}
-
 }  // namespace
 
 extern "C" {
 
 char* m2t_stream_enter(int8_t gpu, uint8_t side, c10::StreamGuard** out) {
-  return m2t::guarded([&] { *out = new c10::StreamGuard(side_stream(gpu, side)); });
+  return m2t::guarded([&] {
+    // A process keeps its streams, because libtorch caches memory for each one.
+    const auto take = [&] { return cuda().getStreamFromGlobalPool({c10::kCUDA, gpu}, /*isHighPriority=*/true); };
+    static const std::array<c10::Stream, 2> streams{take(), take()};
+    TORCH_CHECK(streams[0].device_index() == gpu, "a process computes on one GPU");
+    *out = new c10::StreamGuard(streams.at(side));
+  });
 }
 
 void m2t_stream_leave(c10::StreamGuard* guard) { delete guard; }
@@ -59,11 +37,19 @@ char* m2t_record_stream(const at::Tensor* x) {
 }
 
 char* m2t_event_record(int8_t gpu, c10::Event** out) {
-  return m2t::guarded([&] { *out = recorded(gpu, c10::EventFlag::PYTORCH_DEFAULT); });
+  return m2t::guarded([&] {
+    c10::Event event(c10::kCUDA);
+    event.record(current_stream(gpu));
+    *out = new c10::Event(std::move(event));
+  });
 }
 
 char* m2t_event_record_timed(int8_t gpu, c10::Event** out) {
-  return m2t::guarded([&] { *out = recorded(gpu, c10::EventFlag::BACKEND_DEFAULT); });
+  return m2t::guarded([&] {
+    c10::Event event(c10::kCUDA, c10::EventFlag::BACKEND_DEFAULT);
+    event.record(current_stream(gpu));
+    *out = new c10::Event(std::move(event));
+  });
 }
 
 char* m2t_event_elapsed(const c10::Event* from, const c10::Event* to, double* milliseconds) {
@@ -93,21 +79,6 @@ char* m2t_storage_free(const at::Tensor* x) {
 
 char* m2t_storage_allocate(const at::Tensor* x) {
   return m2t::guarded([&] { x->storage().set_data_ptr_noswap(x->storage().allocator()->allocate(x->nbytes())); });
-}
-
-// Returns the bytes of all tensors, and their peak since the last call.
-char* m2t_allocated_bytes(int8_t gpu, int64_t* now, int64_t* peak) {
-  return m2t::guarded([&] {
-    auto* allocator = c10::getDeviceAllocator(c10::kCUDA);
-    const auto bytes = allocator->getDeviceStats(gpu).allocated_bytes[0];
-    *now = bytes.current;
-    *peak = bytes.peak;
-    allocator->resetPeakStats(gpu);
-  });
-}
-
-char* m2t_free_bytes(int8_t gpu, uint64_t* out) {
-  return m2t::guarded([&] { *out = c10::getDeviceAllocator(c10::kCUDA)->getMemoryInfo(gpu).first; });
 }
 
 char* m2t_failed_allocations(int8_t gpu, int64_t* out) {

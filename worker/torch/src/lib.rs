@@ -1,7 +1,7 @@
 //! Safe wrapper for libtorch and its collectives, with all C++ code; independent of models, steps and ranks.
 //!
 //! It adds what tch lacks: gradients as views of one buffer, with a hook for their completion ([`autograd`]),
-//! groups of devices ([`collective`]), optional CUDA ([`cuda`], [`stream`], [`graph`]), fused norms ([`norm`]), views on a GPU ([`views`]), narrow
+//! groups of devices ([`collective`]), optional CUDA ([`cuda`], [`stream`]), fused norms ([`norm`]), views on a GPU ([`views`]), narrow
 //! integers for exact sums ([`blocks`]), faster arithmetic and allocation on the CPU ([`convolution`], [`tokens`], [`flat`], [`memory`]), timing ([`profile`]) and version facts ([`facts`]).
 //!
 //! A program that uses this crate exits without libtorch's static destructors (`cpp/exit.cpp`), and can list its
@@ -14,7 +14,6 @@ pub mod convolution;
 pub mod cuda;
 pub mod facts;
 pub mod flat;
-pub mod graph;
 mod library;
 pub mod memory;
 pub mod norm;

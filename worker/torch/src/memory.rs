@@ -5,10 +5,8 @@ use tch::{Device, Tensor};
 
 use crate::TorchError;
 use crate::shim::{
-    checked, m2t_allocated_bytes, m2t_empty_cache, m2t_failed_allocations, m2t_free_bytes, m2t_keep_memory,
-    m2t_storage_allocate, m2t_storage_free,
+    checked, m2t_empty_cache, m2t_failed_allocations, m2t_keep_memory, m2t_storage_allocate, m2t_storage_free,
 };
-use crate::stream::ordinal;
 
 /// Caches freed blocks of 1 MiB and more for reuse, because every training step allocates the same sizes.
 /// Used and cached memory together stay within 9/8 of peak use. Takes effect with the next tensor.
@@ -48,33 +46,6 @@ pub fn with_offloaded<T>(tensors: &[Tensor], work: impl FnOnce() -> T) -> Result
         x.shallow_clone().f_copy_(&copy)?;
     }
     Ok(result)
-}
-
-/// Runs `work`, and returns the most bytes that a GPU's tensors had meanwhile beyond those before.
-pub fn peak_of<T>(device: Device, work: impl FnOnce() -> T) -> Result<(T, u64), TorchError> {
-    let allocated = || {
-        let [mut now, mut peak] = [0, 0];
-        if let Some(gpu) = ordinal(device) {
-            // SAFETY: the out-pointers refer to live locals.
-            checked(unsafe { m2t_allocated_bytes(gpu, &raw mut now, &raw mut peak) })?;
-        }
-        Ok::<_, TorchError>([now, peak])
-    };
-
-    let [before, _] = allocated()?;
-    let result = work();
-    let [_, peak] = allocated()?;
-    Ok((result, peak.abs_diff(before)))
-}
-
-/// Returns what the driver of a GPU has not given to anyone, which leaves out libtorch's cache.
-pub fn n_free_bytes(device: Device) -> Result<u64, TorchError> {
-    let mut n_bytes = 0;
-    if let Some(gpu) = ordinal(device) {
-        // SAFETY: the out-pointer refers to a live local.
-        checked(unsafe { m2t_free_bytes(gpu, &raw mut n_bytes) })?;
-    }
-    Ok(n_bytes)
 }
 
 /// Counts the out-of-memory errors of a GPU in this process, including those that libtorch caught itself.

@@ -11,7 +11,7 @@ pub mod selection;
 
 use std::ptr;
 
-use tch::{Device, Kind, Tensor};
+use tch::Tensor;
 
 use crate::TorchError;
 use crate::shim::{
@@ -32,14 +32,12 @@ pub struct Statistics<'a> {
     pub variance: &'a Tensor,
 }
 
-/// Statistics that consist of `base` and of a share of the batch's mean and *biased* variance.
-pub struct Blend<'a> {
+/// Statistics that consist of `base` and of shares of the batch's mean and *biased* variance.
+pub struct Blend {
     /// Mean and variance, `[C]` each. They may be overwritten.
     pub base: [Tensor; 2],
-    /// See [`share`].
-    pub share: &'a Tensor,
-    /// A further factor on the batch's variance.
-    pub variance_factor: f64,
+    pub mean_share: f64,
+    pub variance_share: f64,
 }
 
 #[derive(Clone, Copy)]
@@ -73,11 +71,6 @@ impl<'a> Epilogue<'a> {
         };
         (self.residual().map_or(ptr::null(), Tensor::as_ptr), activation)
     }
-}
-
-/// Returns the share of a [`Blend`]. It lies on the device, so that it can change between the replays of a CUDA graph.
-pub fn share(value: f64, device: Device) -> Tensor {
-    Tensor::scalar_tensor(value, (Kind::Double, device))
 }
 
 /// Returns mean and *biased* variance of `x`, which is `[B, C]` or `[B, C, H, W]`: `[C]` each, in float32 at least.
@@ -123,7 +116,7 @@ pub fn normalise(
 pub fn blended_norm(
     mut x: Tensor,
     affine: Affine<'_>,
-    blend: Blend<'_>,
+    blend: Blend,
     epsilon: f64,
     epilogue: Epilogue<'_>,
 ) -> Result<(Tensor, [Tensor; 2]), TorchError> {
@@ -141,8 +134,8 @@ pub fn blended_norm(
             affine.bias.as_ptr(),
             mean.as_mut_ptr(),
             variance.as_mut_ptr(),
-            blend.share.as_ptr(),
-            blend.variance_factor,
+            blend.mean_share,
+            blend.variance_share,
             epsilon,
             residual,
             activation,

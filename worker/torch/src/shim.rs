@@ -114,8 +114,8 @@ unsafe extern "C" {
         bias: *const C_tensor,
         mean: *mut C_tensor,
         variance: *mut C_tensor,
-        share: *const C_tensor,
-        variance_factor: f64,
+        mean_share: f64,
+        variance_share: f64,
         epsilon: f64,
         residual: *const C_tensor,
         activation: u8,
@@ -220,14 +220,7 @@ unsafe extern "C" {
     pub(crate) fn m2t_storage_free(x: *const C_tensor) -> *mut c_char;
     pub(crate) fn m2t_storage_allocate(x: *const C_tensor) -> *mut c_char;
     pub(crate) fn m2t_failed_allocations(gpu: i8, out: *mut i64) -> *mut c_char;
-    pub(crate) fn m2t_allocated_bytes(gpu: i8, now: *mut i64, peak: *mut i64) -> *mut c_char;
-    pub(crate) fn m2t_free_bytes(gpu: i8, out: *mut u64) -> *mut c_char;
     pub(crate) fn m2t_pinned(n_bytes: i64, out: *mut *mut C_tensor) -> *mut c_char;
-
-    pub(crate) fn m2t_graph_begin(beside: *mut c_void, out: *mut *mut c_void) -> *mut c_char;
-    pub(crate) fn m2t_graph_end(graph: *mut c_void) -> *mut c_char;
-    pub(crate) fn m2t_graph_replay(graph: *mut c_void) -> *mut c_char;
-    pub(crate) fn m2t_graph_free(graph: *mut c_void);
 
     pub(crate) fn m2t_profile_begin(gpu: i8) -> *mut c_char;
     pub(crate) fn m2t_profile_end(

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::ffi::c_void;
 use std::ptr::{self, NonNull};
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -22,8 +22,6 @@ use crate::{TorchError, put_bytes};
 pub enum SideStream {
     Upload,
     Reduction,
-    /// Only for [`crate::graph::Graph::capture`].
-    Capture,
 }
 
 /// Keeps a stream current on this thread.
@@ -31,20 +29,15 @@ pub enum SideStream {
 pub struct StreamGuard(*mut c_void);
 
 /// The end of the work that a stream had at one moment.
-#[derive(Clone, Debug)]
-pub struct Event(Option<Arc<RawEvent>>);
-
 #[derive(Debug)]
-struct RawEvent(NonNull<c_void>);
+pub struct Event(Option<NonNull<c_void>>);
 
 // SAFETY: an event belongs to its device, not to a thread, and this value is its only owner.
-unsafe impl Send for RawEvent {}
-// SAFETY: after its record, the shim only reads it.
-unsafe impl Sync for RawEvent {}
+unsafe impl Send for Event {}
 
 /// The moment at which a device has done the work that the current stream has now, on the device's clock. The host runs
 /// ahead of a GPU, so its own clock says nothing about the GPU's work.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Moment {
     event: Event,
     on_host: Instant,
@@ -76,25 +69,23 @@ impl Event {
             // SAFETY: the out-pointer refers to a live local.
             checked(unsafe { shim::m2t_event_record(gpu, &raw mut event) })?;
         }
-        Ok(Self::of(event))
-    }
-
-    fn of(raw: *mut c_void) -> Self {
-        Self(NonNull::new(raw).map(|raw| Arc::new(RawEvent(raw))))
+        Ok(Self(NonNull::new(event)))
     }
 
     /// Makes later work of the current stream wait for the event. The thread does not wait.
     pub fn wait(&self) -> Result<(), TorchError> {
-        let Some(event) = &self.0 else { return Ok(()) };
+        let Some(event) = self.0 else { return Ok(()) };
         // SAFETY: the event lives until `self` is dropped.
-        checked(unsafe { shim::m2t_event_wait(event.0.as_ptr()) })
+        checked(unsafe { shim::m2t_event_wait(event.as_ptr()) })
     }
 }
 
-impl Drop for RawEvent {
+impl Drop for Event {
     fn drop(&mut self) {
-        // SAFETY: the pointer comes from `m2t_event_record`, and this is its last use.
-        unsafe { shim::m2t_event_free(self.0.as_ptr()) }
+        if let Some(event) = self.0 {
+            // SAFETY: the pointer comes from `m2t_event_record`, and this is its last use.
+            unsafe { shim::m2t_event_free(event.as_ptr()) }
+        }
     }
 }
 
@@ -107,20 +98,20 @@ impl Moment {
             checked(unsafe { shim::m2t_event_record_timed(gpu, &raw mut event) })?;
         }
         Ok(Self {
-            event: Event::of(event),
+            event: Event(NonNull::new(event)),
             on_host: Instant::now(),
         })
     }
 
     /// Returns the time since `earlier`. Neither waits nor copies, so it is `None` unless the device has passed both.
     pub fn since(&self, earlier: &Self) -> Option<Duration> {
-        let (Some(from), Some(to)) = (&earlier.event.0, &self.event.0) else {
+        let (Some(from), Some(to)) = (earlier.event.0, self.event.0) else {
             return self.on_host.checked_duration_since(earlier.on_host);
         };
 
         let mut milliseconds = 0.0;
         // SAFETY: both events live as long as their moments, and the out-pointer refers to a live local.
-        checked(unsafe { shim::m2t_event_elapsed(from.0.as_ptr(), to.0.as_ptr(), &raw mut milliseconds) })
+        checked(unsafe { shim::m2t_event_elapsed(from.as_ptr(), to.as_ptr(), &raw mut milliseconds) })
             .ok()?;
         Duration::try_from_secs_f64(milliseconds / 1e3).ok()
     }

@@ -44,7 +44,7 @@ fn main() -> Result<()> {
 
     let _no_gradients = tch::no_grad_guard();
     let project = |views: &Tensor, history: &Statistics, weight: f64| {
-        let mut norm = TeacherNorm::new(history, &m2t_torch::norm::share(weight, history.mean.device()));
+        let mut norm = TeacherNorm::new(history, weight);
         (network.project(views, &state.teacher.views, &mut norm), norm)
     };
     let stored = &state.statistics.for_rank(Rank(0)).teacher;

@@ -24,14 +24,12 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::precision::{Deviation, against_cpu};
-use crate::link::mark::Mark;
 use crate::link::membership::Membership;
 use crate::process::fused_norms::FusedNorms;
 use crate::process::group::Meeting;
 use crate::training::arithmetic::{Arithmetic, N_IMAGES, RepeatableDevice, Trial};
 use crate::training::objective;
 use crate::training::slice_images::generated_views;
-use crate::training::step::graphs::Graphs;
 use crate::training::step::{ReductionTiming, Trainer};
 use recipe::RecipeOptions;
 
@@ -132,9 +130,6 @@ pub struct StepBenchResult {
     /// The norms that m2t's own kernels computed on a GPU.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fused_norms: Vec<String>,
-    /// Whether a GPU replayed the passes of the last step as a CUDA graph.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub cuda_graph: bool,
     /// With `--difference`: the largest one from the first device. Devices can check each other if it is 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub difference: Option<Difference>,
@@ -183,8 +178,7 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
 
     let objective = objective::pretraining(&recipe, &spec);
     let schedule = recipe.plan(N_IMAGES)?.schedule;
-    let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group)
-        .with_graphs(|| Graphs::new(&recipe.run, Mark::default()));
+    let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group);
     trainer.classes = vec![vec![1.0; recipe.training.batch_per_rank() as usize]];
     let mut inputs = generated_views(&recipe, rank, hardware.device());
     if recipe.has_patch_loss() || recipe.training.drops_anything() {
@@ -219,7 +213,7 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
         recipe: &recipe,
         schedule: &schedule,
         objective: &*objective,
-        device: &norms.repeatable(&hardware),
+        device: &norms.repeatable(hardware.device()),
         resident: &trainer.resident(),
     };
     let difference = options
@@ -240,7 +234,6 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
         peak_mib: peak_mib()?,
         instruction_set: facts::libtorch().instruction_set,
         fused_norms: norms.used.iter().map(ToString::to_string).collect(),
-        cuda_graph: trainer.replays_graphs(),
         difference: difference.transpose()?,
         trial_seconds: options.difference.then(|| seconds_of(trial)).transpose()?,
         against_cpu: if options.against_cpu {

@@ -182,7 +182,7 @@ impl TrainerProcess {
             recipe,
             schedule: &recipe.plan(data.index()?.n_samples())?.schedule,
             objective: &**objective,
-            device: &self.norms.repeatable(&self.hardware),
+            device: &self.norms.repeatable(self.hardware.device()),
             resident: &state.as_ref().map(State::vectors).unwrap_or_default(),
         })?;
         Ok(())
@@ -322,7 +322,7 @@ impl TrainerProcess {
 
         let mut context = GenerationContext::new(&config, index, membership, &*self.events)?;
         context.gpu_views.clone_from(&self.views.used);
-        let device = self.norms.repeatable(&self.hardware);
+        let device = self.norms.repeatable(self.hardware.device());
         generation::run(&context, run, &self.hardware, &device, &mut self.writer)
     }
 

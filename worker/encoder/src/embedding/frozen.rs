@@ -294,7 +294,7 @@ impl FrozenEncoder {
 
     /// Returns the statistics of `images`, in a pass whose normalisation gives them this `weight`.
     fn of_batch(&self, images: &Tensor, weight: f64) -> Statistics {
-        let mut norm = TeacherNorm::new(&self.statistics, &m2t_torch::norm::share(weight, self.device));
+        let mut norm = TeacherNorm::new(&self.statistics, weight);
         let _ = self.forward(images, &mut norm);
         norm.into_moments().batch
     }

@@ -106,8 +106,8 @@ pub struct BatchMoments {
 pub struct TeacherNorm {
     /// (1−α)·μ and (1−α)·σ². Each layer adds the share of its batch.
     blended: Statistics,
-    /// α(i) of the schedule, as a [`norm::share`].
-    alpha: Tensor,
+    /// α(i) of the schedule.
+    alpha: f64,
     /// Moments of the batch, by layer.
     means: Vec<Tensor>,
     variances: Vec<Tensor>,
@@ -115,11 +115,10 @@ pub struct TeacherNorm {
 }
 
 impl TeacherNorm {
-    pub fn new(history: &Statistics, alpha: &Tensor) -> Self {
-        let of_history: Tensor = 1.0 - alpha;
+    pub fn new(history: &Statistics, alpha: f64) -> Self {
         Self {
-            blended: history.map(|x| x * &of_history),
-            alpha: alpha.shallow_clone(),
+            blended: history.map(|x| x * (1.0 - alpha)),
+            alpha,
             means: history.mean.split_with_sizes(history.widths(), 0),
             variances: history.var.split_with_sizes(history.widths(), 0),
             counts: vec![0; history.layers.len()],
@@ -141,8 +140,8 @@ impl Normalise for TeacherNorm {
         let n = values_a_channel(&x);
         let blend = Blend {
             base: self.blended.layer(layer),
-            share: &self.alpha,
-            variance_factor: twice_unbiased(n),
+            mean_share: self.alpha,
+            variance_share: self.alpha * twice_unbiased(n),
         };
         let (y, moments) =
             norm::blended_norm(x, affine, blend, self.blended.epsilon(layer), epilogue).expect(SHAPES);

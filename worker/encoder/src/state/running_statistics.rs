@@ -41,10 +41,11 @@ impl RunningStatistics {
     }
 
     pub(super) fn map(&self, change: impl Fn(&Tensor) -> Tensor) -> Self {
+        let changed = |set: &StatisticsSet| set.with_values(set.views().each_ref().map(&change));
         match self {
-            Self::Shared(set) => Self::Shared(set.map(change)),
+            Self::Shared(set) => Self::Shared(changed(set)),
             Self::PerRank(sets) => {
-                Self::PerRank(sets.iter().map(|(rank, set)| (*rank, set.map(&change))).collect())
+                Self::PerRank(sets.iter().map(|(rank, set)| (*rank, changed(set))).collect())
             }
         }
     }
@@ -124,10 +125,6 @@ impl RunningStatistics {
 }
 
 impl StatisticsSet {
-    pub fn map(&self, change: impl Fn(&Tensor) -> Tensor) -> Self {
-        self.with_values(self.views().each_ref().map(change))
-    }
-
     /// Uses other vectors, in the order of [`Self::views`], for the same layers.
     fn with_values(&self, [mean, var, teacher_mean, teacher_var]: [Tensor; 4]) -> Self {
         Self {

@@ -89,9 +89,8 @@ struct Normalise {
       const double batch_mean = a.centre[c] + offset;
       // This comparison keeps NaN.
       const double batch_variance = spread < 0 ? 0 : spread;
-      const double share = a.share ? *a.share : 1;
-      mean += share * batch_mean;
-      variance += share * a.variance_factor * batch_variance;
+      mean += a.mean_share * batch_mean;
+      variance += a.variance_share * batch_variance;
       if (thread.slab == 0) write_statistics(a, c, batch_mean, batch_variance);
     }
     const float inverse = 1 / sqrtf(static_cast<float>(variance) + a.epsilon);

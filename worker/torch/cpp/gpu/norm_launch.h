@@ -53,7 +53,7 @@ struct Arguments {
   // Vectors of [channels].
   const float* weight;
   const float* bias;
-  // A layer normalises by base + share·batch, where the batch's variance is multiplied by `variance_factor`.
+  // A layer normalises by base + share·batch.
   const float* base_mean;
   const float* base_variance;
   float* batch_mean;
@@ -69,10 +69,7 @@ struct Arguments {
   // [kUsedRows, channels]: what the forward pass leaves for the backward pass.
   float* used;
 
-  // One number, which may change between the replays of a graph. Null stands for 1.
-  const double* share;
-
-  float variance_factor, momentum, epsilon;
+  float mean_share, variance_share, momentum, epsilon;
   // What follows the norm, and whether the gradient flows through the batch's moments.
   enum Then : int { kNothing, kRelu, kSilu } then;
   int is_by_batch;

@@ -8,8 +8,8 @@ use crate::TorchError;
 
 const EPSILON: f64 = 1e-5;
 const MOMENTUM: f64 = 0.1;
-const SHARE: f64 = 0.3;
-const VARIANCE_FACTOR: f64 = 1.25;
+const MEAN_SHARE: f64 = 0.3;
+const VARIANCE_SHARE: f64 = 0.4;
 /// Largest error of arithmetic in float32, as a share of the largest value of a result.
 const OF_FLOAT32: f64 = 1e-5;
 
@@ -132,8 +132,8 @@ impl Case {
             Operation::BlendedNorm => {
                 let blend = Blend {
                     base: own(),
-                    share: &super::share(SHARE, x.device()),
-                    variance_factor: VARIANCE_FACTOR,
+                    mean_share: MEAN_SHARE,
+                    variance_share: VARIANCE_SHARE,
                 };
                 super::blended_norm(x, affine, blend, EPSILON, epilogue)?
             }
@@ -206,8 +206,8 @@ impl Case {
             Operation::Normalise | Operation::FixedNorm => (own(), own()),
             Operation::BlendedNorm => {
                 let by = [
-                    mean + &batch_mean * SHARE,
-                    variance + &batch_variance * (SHARE * VARIANCE_FACTOR),
+                    mean + &batch_mean * MEAN_SHARE,
+                    variance + &batch_variance * VARIANCE_SHARE,
                 ];
                 (by, [batch_mean, batch_variance])
             }

@@ -62,7 +62,7 @@ void run_layer(long long rows, int channels, int features) {
   a.centre = centre.data();
   a.sums = sums.data();
   a.used = used.data();
-  a.variance_factor = a.is_by_batch = 1;
+  a.mean_share = a.variance_share = a.is_by_batch = 1;
   a.epsilon = 1e-5f;
   a.then = features & kRelu ? Arguments::kRelu : Arguments::kNothing;
   launch<Moments<T, W>>(kMoments, a);

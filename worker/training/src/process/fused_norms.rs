@@ -93,13 +93,10 @@ impl FusedNorms {
         Mark(self.marks.as_ref().map(|folder| folder.join(name)))
     }
 
-    pub fn repeatable(&self, hardware: &Hardware) -> RepeatableDevice {
+    /// `device` is that of the process.
+    pub fn repeatable(&self, device: tch::Device) -> RepeatableDevice {
         RepeatableDevice {
-            device: hardware.device(),
-            capture_mark: match hardware {
-                Hardware::Cpu => Mark::default(),
-                Hardware::Gpu(backend) => self.mark("capturing", &backend.context),
-            },
+            device,
             kernels: self.kernels,
             right: self.right.clone(),
             used: self.used.clone(),

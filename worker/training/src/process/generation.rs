@@ -38,7 +38,6 @@ use crate::training::group_exit::GroupExit;
 use crate::training::objective::{self, Objective};
 use crate::training::online_probe::ProbeEvaluator;
 use crate::training::step::Trainer;
-use crate::training::step::graphs::Graphs;
 use crate::training::writer::CheckpointWriter;
 use crate::training::{GenerationEnd, TrainingLoop};
 
@@ -94,8 +93,7 @@ pub fn run(
             state,
             objective,
             Arc::clone(&group),
-        )
-        .with_graphs(|| Graphs::new(&config.recipe.run, repeatable.capture_mark.clone()));
+        );
         let step = trainer.state().step;
         context.send(DeviceEvent::Ready { step });
 

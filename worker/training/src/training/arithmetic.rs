@@ -36,7 +36,6 @@ use tch::{Device, Kind, Tensor};
 use super::fingerprint::{hash, hash_of_state};
 use super::objective::{self, Objective};
 use super::step::{Contribution, Trainer};
-use crate::link::mark::Mark;
 
 /// The hash of a trial whose features are zero or whose results are not finite. It differs from that of a healthy trial,
 /// but two devices that have it need not compute alike.
@@ -80,8 +79,6 @@ pub struct RepeatableDevice {
     /// The fused norms that are right, and those that training uses because they are also fast.
     pub right: Vec<Operation>,
     pub used: Vec<Operation>,
-    /// See [`super::step::graphs::Graphs::new`].
-    pub capture_mark: Mark,
 }
 
 impl Arithmetic {
@@ -405,7 +402,6 @@ mod tests {
                 kernels: None,
                 right: Vec::new(),
                 used: Vec::new(),
-                capture_mark: Mark::default(),
             },
             resident: &[],
         };

@@ -57,7 +57,6 @@ impl From<StepError> for GroupExit {
         match error {
             StepError::Collective(error) => error.into(),
             StepError::Gradients(_)
-            | StepError::Graph(_)
             | StepError::Overflow
             | StepError::NotFinite { .. }
             | StepError::ReducerGone => Self::Failed(error.into()),

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use m2t_common::network::Network;
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::quality::LOSS_PREFIX;
+use m2t_common::recipe::schedule::Rates;
 use m2t_common::recipe::{EncoderKind, Method, Recipe};
 use m2t_common::{Slice, Step};
 use m2t_data::Index;
@@ -73,11 +74,6 @@ pub trait Objective: Debug + Send {
         inputs: &[Tensor],
         backward: Backward<'_>,
     ) -> SliceOutput;
-
-    /// Whether [`Self::forward_backward`] launches the same kernels in every step, and neither waits nor uploads, so that a GPU can replay it.
-    fn can_be_captured(&self) -> bool {
-        false
-    }
 
     /// Runs once per step, when the device has finished all passes so far.
     fn after_wait(&self) {}
@@ -143,9 +139,8 @@ pub struct StepModel<'a> {
     pub student: &'a [Tensor],
     pub teacher: &'a [Tensor],
     pub statistics: &'a StatisticsSet,
-    /// The weight of the batch in the teacher's statistics, as a [`m2t_torch::norm::share`].
-    pub statistics_momentum: &'a Tensor,
     pub step: Step,
+    pub rates: Rates,
     /// Of the schedule: 1 in the first step.
     pub share_left: f64,
 }
@@ -169,34 +164,6 @@ pub struct SliceLoss {
     by_image: Vec<Tensor>,
     /// What each term and each kind of view adds to the mean.
     pub parts: BTreeMap<String, Tensor>,
-}
-
-impl SliceOutput {
-    /// Returns the output that has `change` of each tensor.
-    pub fn map(&self, change: &impl Fn(&Tensor) -> Tensor) -> Self {
-        let parts = self.loss.parts.iter();
-        Self {
-            loss: SliceLoss {
-                mean: change(&self.loss.mean),
-                by_image: self.loss.by_image.iter().map(change).collect(),
-                parts: parts.map(|(name, part)| (name.clone(), change(part))).collect(),
-            },
-            statistics: StatisticsChanges {
-                student: self.statistics.student.map(change),
-                teacher: self.statistics.teacher.map(change),
-                n_fixed: self.statistics.n_fixed,
-            },
-            features: self.features.as_ref().map(change),
-        }
-    }
-
-    /// Returns the loss and the statistics, sharing memory.
-    pub fn tensors(&self) -> Vec<Tensor> {
-        let mut tensors = vec![self.loss.mean.shallow_clone()];
-        tensors.extend(self.statistics.student.vectors());
-        tensors.extend(self.statistics.teacher.vectors());
-        tensors
-    }
 }
 
 impl SliceLoss {

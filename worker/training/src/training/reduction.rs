@@ -38,8 +38,6 @@ pub enum StepError {
     Collective(#[from] TorchError),
     #[error("cannot attach a gradient to its buffer: {0}")]
     Gradients(#[source] TorchError),
-    #[error("a CUDA graph failed: {0}")]
-    Graph(#[source] TorchError),
     #[error(
         "{what} of rank {} is not finite; lower the learning rate, or check its images",
         ranks.iter().join(", ")

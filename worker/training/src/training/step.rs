@@ -10,13 +10,11 @@
 
 mod contribution;
 mod gradients;
-pub mod graphs;
 mod loss_scale;
 mod pass;
 mod reducing;
 mod weights;
 
-use std::cell::RefCell;
 use std::sync::Arc;
 
 use m2t_common::protocol::machine::StopRequest;
@@ -26,10 +24,10 @@ use m2t_common::quality::Measures;
 use m2t_common::recipe::schedule::Schedule;
 use m2t_common::recipe::{Recipe, WarmStart};
 use m2t_common::{Rank, Slice};
-use m2t_encoder::state::{State, StatisticsSet, activations, trained_part};
+use m2t_encoder::state::{State, activations, trained_part};
+use m2t_torch::TorchError;
 use m2t_torch::collective::Collective;
 use m2t_torch::stream::{Moment, upload_tensor};
-use m2t_torch::{TorchError, norm};
 use tch::{Kind, Tensor};
 
 use crate::training::objective::batch_statistics;
@@ -40,9 +38,8 @@ use crate::training::optimizer::{self, Optimizer, Update};
 use crate::training::reduction::buckets::{BucketReadiness, Buckets, GradientReducer, ReducerThread};
 use crate::training::reduction::{StepError, Summation};
 use gradients::GradientBuffers;
-use graphs::Graphs;
 use loss_scale::LossScale;
-use pass::{Operands, Pass};
+use pass::Pass;
 use weights::Weights;
 
 pub use contribution::Contribution;
@@ -74,7 +71,6 @@ pub struct Trainer<'a> {
     weights: Weights,
     gradients: GradientBuffers,
     reducer: ReducerThread,
-    graphs: RefCell<Option<Graphs>>,
 }
 
 /// A device's part of every batch.
@@ -177,7 +173,6 @@ impl<'a> Trainer<'a> {
             ),
             gradients: GradientBuffers::new(state, share.own.len(), &recipe.run, &summation),
             reducer: ReducerThread::spawn(),
-            graphs: RefCell::default(),
             optimizer: optimizer::of(training, spec),
             muon: Muon::of(training, spec, state.device()),
             warm_start: training.warm_start,
@@ -194,19 +189,6 @@ impl<'a> Trainer<'a> {
             n_images: recipe.global_batch(),
             objective,
         }
-    }
-
-    /// Lets a GPU replay its passes after a few steps, if the objective allows that.
-    #[must_use]
-    pub fn with_graphs(self, graphs: impl FnOnce() -> Option<Graphs>) -> Self {
-        if self.state.device().is_cuda() && self.objective.can_be_captured() {
-            self.graphs.replace(graphs());
-        }
-        self
-    }
-
-    pub fn replays_graphs(&self) -> bool {
-        self.graphs.borrow().as_ref().is_some_and(Graphs::are_replayed)
     }
 
     /// Lets the next step begin from `prepared` instead of the state, which stays as it is until the commit.
@@ -302,8 +284,17 @@ impl<'a> Trainer<'a> {
         self.gradients.make_room_for(local_index)?;
 
         let statistics = self.start().statistics.for_rank(slice.first_rank());
-        let operands = self.operands(inputs, statistics, at);
-        let mut output = self.run_pass(pending, &self.pass(slice, local_index, at), &operands)?;
+        let pass = self.pass(slice, local_index, at);
+
+        // The last pass of the last slice fills the buckets.
+        let is_last = local_index + 1 == self.slices.len();
+        let mut output = pass.run(&self.on_device(inputs), statistics, || {
+            if is_last {
+                let terms = self.gradients.terms(&self.summation);
+                let reducer = self.reducer.start(pass.buckets, terms, &self.summation);
+                pending.reducer = Some((reducer, pass.begin_last_backward()));
+            }
+        })?;
 
         if let Some(features) = output.features.take()
             && let Some(probe) = &self.start().online_probe
@@ -318,46 +309,13 @@ impl<'a> Trainer<'a> {
         Ok(())
     }
 
-    /// Replays a pass, or else runs it eagerly. The last backward pass of the last slice fills the buckets.
-    fn run_pass(
-        &self,
-        pending: &mut PendingStep,
-        pass: &Pass<'_>,
-        operands: &Operands,
-    ) -> Result<SliceOutput, StepError> {
-        let is_last = pending.outputs.len() + 1 == self.slices.len();
-        let start_reducer = || {
-            let terms = self.gradients.terms(&self.summation);
-            self.reducer.start(pass.buckets, terms, &self.summation)
-        };
-
-        let mut graphs = self.graphs.borrow_mut();
-        if let Some(graphs) = &mut *graphs
-            && let Some(captured) = graphs.prepare(pass, operands)?
-        {
-            pending.reducer = is_last.then(|| (start_reducer(), captured.last_backward_began.clone()));
-            let output = captured.replay(operands)?;
-            pending.readiness.mark_filled(&captured.filled);
-            return Ok(output);
-        }
-
-        let mut run = || {
-            pass.run(operands, || {
-                pending.reducer = is_last.then(|| (start_reducer(), pass.begin_last_backward()));
-            })
-        };
-        match &mut *graphs {
-            Some(graphs) => graphs.measure(pass, run)?,
-            None => run(),
-        }
-    }
-
     /// Returns the pass of a slice in the next step, which fills the buffer of the hosted slice `local_index`.
     fn pass(&self, slice: Slice, local_index: usize, at: &Schedule) -> Pass<'_> {
         Pass {
             objective: self.objective,
             state: self.start(),
             step: self.state.step,
+            rates: at.at(self.state.step),
             share_left: at.share_after(self.state.step),
             weights: &self.weights,
             slice,
@@ -367,31 +325,21 @@ impl<'a> Trainer<'a> {
         }
     }
 
-    fn operands(&self, inputs: &[Tensor], statistics: &StatisticsSet, at: &Schedule) -> Operands {
-        Operands {
-            inputs: inputs.iter().map(|input| self.on_device(input)).collect(),
-            statistics: statistics.map(Tensor::shallow_clone),
-            statistics_momentum: norm::share(at.at(self.state.step).statistics_momentum, self.state.device()),
-        }
-    }
-
     /// Returns the buckets of the next step.
     fn buckets(&self) -> &Buckets {
         let trains_encoder = self.warm_start.share_at(self.state.step).is_some();
         &self.buckets[usize::from(trains_encoder)]
     }
 
-    fn on_device(&self, input: &Tensor) -> Tensor {
-        if input.kind() == Kind::Bool {
-            return input.shallow_clone();
-        }
-
-        let input = upload_tensor(input, self.state.device());
-        if input.is_floating_point() {
-            input.to_kind(self.activations)
-        } else {
-            input
-        }
+    fn on_device(&self, inputs: &[Tensor]) -> Vec<Tensor> {
+        let moved = |input: &Tensor| match input.kind() {
+            Kind::Bool => input.shallow_clone(),
+            _ if input.is_floating_point() => {
+                upload_tensor(input, self.state.device()).to_kind(self.activations)
+            }
+            _ => upload_tensor(input, self.state.device()),
+        };
+        inputs.iter().map(moved).collect()
     }
 
     /// Updates optimizer, statistics and teacher. It cannot fail.
@@ -416,13 +364,7 @@ impl<'a> Trainer<'a> {
             if let Some(steps) = &reduced.matrix_steps {
                 muon::subtract(&trained_part(&state.spec, &state.student.flat), steps);
             }
-            batch_statistics::commit(
-                &mut state.statistics,
-                reduced.changes,
-                values.vectors,
-                world,
-                at.at(step).statistics_momentum,
-            );
+            batch_statistics::commit(&mut state.statistics, reduced.changes, values.vectors, world);
             state
                 .teacher
                 .ema_update(&state.student, at.teacher_momentum(step));

@@ -29,9 +29,9 @@ pub struct StatisticsChanges {
 pub enum StatisticsChange {
     /// Replaces them by these, or by the mean over all slices, weighted by their images.
     Replace(Statistics),
-    /// Blends them with the mean moments of the views, where α is the schedule's. For two: μ ← α·(m₁+m₂)/2 + (1−α)·μ and
+    /// Blends them with the mean moments of the views, where α is `weight`. For two: μ ← α·(m₁+m₂)/2 + (1−α)·μ and
     /// σ² ← α·(v₁+v₂)/2 + (1−α)·σ². The variance v is unbiased, times n/(n−1), as published.
-    Blend(Vec<BatchMoments>),
+    Blend { views: Vec<BatchMoments>, weight: f64 },
 }
 
 type Sums = std::vec::IntoIter<Tensor>;
@@ -60,13 +60,12 @@ impl StatisticsChanges {
 }
 
 /// Commits the changes of this device's slices. `sums` are those of [`StatisticsChanges::numbers`] over all
-/// slices, and `alpha` is the weight of the batch in a blend.
+/// slices.
 pub fn commit(
     statistics: &mut RunningStatistics,
     changes: Vec<(Slice, StatisticsChanges)>,
     sums: Vec<Tensor>,
     world: u32,
-    alpha: f64,
 ) {
     match statistics {
         RunningStatistics::Shared(shared) => {
@@ -75,9 +74,9 @@ pub fn commit(
             let (slice, kind) = changes.first().expect("a device hosts at least one slice");
             change_all_but(kind.n_fixed, shared, |shared| {
                 kind.teacher
-                    .commit_sums(&mut shared.teacher, &mut sums, *slice, world, alpha);
+                    .commit_sums(&mut shared.teacher, &mut sums, *slice, world);
                 kind.student
-                    .commit_sums(&mut shared.student, &mut sums, *slice, world, alpha);
+                    .commit_sums(&mut shared.student, &mut sums, *slice, world);
             });
         }
         RunningStatistics::PerRank(by_rank) => {
@@ -86,8 +85,8 @@ pub fn commit(
                     .get_mut(&slice.first_rank())
                     .expect("a device has the statistics of its own ranks");
                 change_all_but(changes.n_fixed, own, |own| {
-                    changes.teacher.commit(&mut own.teacher, alpha);
-                    changes.student.commit(&mut own.student, alpha);
+                    changes.teacher.commit(&mut own.teacher);
+                    changes.student.commit(&mut own.student);
                 });
             }
         }
@@ -108,22 +107,11 @@ fn change_all_but(n_fixed: i64, statistics: &mut StatisticsSet, change: impl FnO
 }
 
 impl StatisticsChange {
-    pub(super) fn map(&self, change: &impl Fn(&Tensor) -> Tensor) -> Self {
-        let changed = |view: &BatchMoments| BatchMoments {
-            batch: view.batch.map(change),
-            counts: view.counts.clone(),
-        };
-        match self {
-            Self::Replace(running) => Self::Replace(running.map(change)),
-            Self::Blend(views) => Self::Blend(views.iter().map(changed).collect()),
-        }
-    }
-
     /// Returns its means and variances, `[ΣC]` each, sharing memory.
     pub fn vectors(&self) -> Vec<Tensor> {
         let all = match self {
             Self::Replace(running) => vec![running],
-            Self::Blend(views) => views.iter().map(|view| &view.batch).collect(),
+            Self::Blend { views, .. } => views.iter().map(|view| &view.batch).collect(),
         };
         let vectors = all
             .into_iter()
@@ -136,7 +124,7 @@ impl StatisticsChange {
             Self::Replace(running) => {
                 vec![[&running.mean, &running.var].map(|x| scaled(&x.to_kind(Kind::Double), slice.weight()))]
             }
-            Self::Blend(views) => views
+            Self::Blend { views, .. } => views
                 .iter()
                 .map(|view| view_numbers(view, &before.mean))
                 .collect(),
@@ -149,35 +137,28 @@ impl StatisticsChange {
         vectors.into_iter().flatten().map(segmented).collect()
     }
 
-    fn commit_sums(
-        &self,
-        statistics: &mut Statistics,
-        sums: &mut Sums,
-        slice: Slice,
-        world: f64,
-        alpha: f64,
-    ) {
+    fn commit_sums(&self, statistics: &mut Statistics, sums: &mut Sums, slice: Slice, world: f64) {
         match self {
             Self::Replace(_) => {
                 statistics.mean.copy_(&(next(sums) / world));
                 statistics.var.copy_(&(next(sums) / world));
             }
-            Self::Blend(views) => {
+            Self::Blend { views, weight } => {
                 let pooled = |view| pooled(sums, &(counts(view, slice.weight()) * world), statistics);
                 let views = Vec::from_iter(views.iter().map(pooled));
-                blend(statistics, &views, alpha);
+                blend(statistics, &views, *weight);
                 // The sums of a constant channel may cancel to less than zero.
                 let _ = statistics.var.clamp_min_(0.0);
             }
         }
     }
 
-    fn commit(self, statistics: &mut Statistics, alpha: f64) {
+    fn commit(self, statistics: &mut Statistics) {
         match self {
             Self::Replace(running) => *statistics = running,
             // Pooling over one rank is the same mathematics, but would round differently.
-            Self::Blend(views) => {
-                blend(statistics, &Vec::from_iter(views.iter().map(own_moments)), alpha);
+            Self::Blend { views, weight } => {
+                blend(statistics, &Vec::from_iter(views.iter().map(own_moments)), weight);
             }
         }
     }
@@ -251,7 +232,10 @@ mod tests {
             batch: statistics.map(Tensor::zeros_like),
             counts: vec![4; statistics.widths().len()],
         };
-        let change = StatisticsChange::Blend(vec![view(), view()]);
+        let change = StatisticsChange::Blend {
+            views: vec![view(), view()],
+            weight: 1.0,
+        };
 
         // Four values of 1, whose sum of squares was rounded down.
         let sums = [4.0, 4.0 - 1e-15, 4.0, 4.0 - 1e-15].map(|sum| statistics.mean.full_like(sum));
@@ -259,7 +243,6 @@ mod tests {
             &mut statistics,
             &mut Vec::from(sums).into_iter(),
             Slice::new(0..4, 4),
-            1.0,
             1.0,
         );
         assert!(statistics.var.min().double_value(&[]) >= 0.0);

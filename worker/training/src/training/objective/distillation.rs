@@ -88,10 +88,6 @@ impl Objective for Distillation {
         inputs
     }
 
-    fn can_be_captured(&self) -> bool {
-        self.dropping.is_idle()
-    }
-
     fn forward_backward(
         &self,
         model: &StepModel<'_>,

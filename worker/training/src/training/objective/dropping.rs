@@ -47,11 +47,6 @@ impl Dropping {
         }
     }
 
-    /// Whether it drops nothing. Otherwise the host decides in each step what the device computes.
-    pub(super) fn is_idle(&self) -> bool {
-        self.branch_rates.is_empty() && self.n_patches.is_empty()
-    }
-
     pub(super) fn draws(&self, images: &SliceImages<'_>) -> Vec<Tensor> {
         self.draw([images.sampler.seed, images.view_epoch()], &images.loaded.samples)
     }

@@ -55,14 +55,14 @@ impl Momentum2Teacher {
         let history = &model.statistics.teacher;
         match self.teacher_norm {
             TeacherNormKind::Momentum => {
-                let weight = model.statistics_momentum;
+                let weight = model.rates.statistics_momentum;
                 let passes = views.iter().map(|view| {
                     let mut norm = self.partly_fixed(history, TeacherNorm::new(history, weight));
                     let k = self.target(model, view, &mut norm);
                     (k, norm.rest.into_moments())
                 });
                 let (k, views) = passes.unzip();
-                (k, StatisticsChange::Blend(views))
+                (k, StatisticsChange::Blend { views, weight })
             }
             TeacherNormKind::Batch => {
                 let running = history.map(Tensor::copy);
@@ -109,10 +109,6 @@ impl Objective for Momentum2Teacher {
             .predictors
             .get(1)
             .map_or(end, |second| second.first.weight.0)..end
-    }
-
-    fn can_be_captured(&self) -> bool {
-        self.views.can_be_captured()
     }
 
     fn forward_backward(

@@ -53,10 +53,6 @@ impl Objective for StudentContrast {
         self.views.generated_inputs(recipe, device)
     }
 
-    fn can_be_captured(&self) -> bool {
-        self.views.can_be_captured()
-    }
-
     fn forward_backward(
         &self,
         model: &StepModel<'_>,

@@ -79,11 +79,6 @@ impl ComparedViews {
         inputs
     }
 
-    /// A user's loss may wait for the GPU, as `svdvals` does.
-    pub(super) fn can_be_captured(&self) -> bool {
-        self.function.is_none() && self.dropping.is_idle()
-    }
-
     /// Whether [`Self::loss_of_all`] takes the place of [`Self::loss`].
     pub(super) fn takes_all_at_once(&self, device: Device) -> bool {
         device.is_cuda() && self.loss == Loss::InfonceStudent

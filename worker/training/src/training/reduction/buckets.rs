@@ -146,7 +146,7 @@ impl PreparedBucket {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct FilledBucket {
     index: usize,
     /// Completes when the device has written the gradients.
@@ -184,15 +184,6 @@ impl BucketReadiness {
     /// Stops counting. A reducer that still waits for a bucket fails.
     pub fn disarm(&self) {
         *self.armed.lock() = None;
-    }
-
-    /// Reports the buckets that a replay of a CUDA graph fills. Its capture has counted their gradients.
-    pub fn mark_filled(&self, buckets: &[FilledBucket]) {
-        if let Some(countdown) = &*self.armed.lock() {
-            for bucket in buckets {
-                let _ = countdown.filled.send(bucket.clone());
-            }
-        }
     }
 
     pub fn mark_ready(&self, parameter: usize, device: Device) {

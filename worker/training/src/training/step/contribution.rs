@@ -90,9 +90,9 @@ impl Trainer<'_> {
         self.group().check_health()?;
         self.weights.refresh();
         let pass = self.pass(slice, self.slices.len() - 1, at);
-        let operands = self.operands(inputs, statistics.for_rank(slice.first_rank()), at);
+        let statistics = statistics.for_rank(slice.first_rank());
 
-        let output = pass.run(&operands, || {})?;
+        let output = pass.run(&self.on_device(inputs), statistics, || {})?;
         Ok(Contribution::of(&output, &pass.gradient.flat))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use m2t_common::recipe::schedule::Rates;
 use m2t_common::{Slice, Step};
 use m2t_encoder::progress;
 use m2t_encoder::state::{Parameters, State, StatisticsSet};
@@ -18,6 +19,7 @@ pub(super) struct Pass<'a> {
     pub(super) objective: &'a dyn Objective,
     pub(super) state: &'a State,
     pub(super) step: Step,
+    pub(super) rates: Rates,
     /// Of the schedule: 1 in the first step.
     pub(super) share_left: f64,
     pub(super) weights: &'a Weights,
@@ -28,39 +30,28 @@ pub(super) struct Pass<'a> {
     pub(super) gradient: &'a Parameters,
 }
 
-/// What changes from one pass to the next, apart from the weights.
-#[derive(Debug)]
-pub(super) struct Operands {
-    /// As [`Objective::forward_backward`] takes them.
-    pub(super) inputs: Vec<Tensor>,
-    pub(super) statistics: StatisticsSet,
-    /// See [`StepModel::statistics_momentum`].
-    pub(super) statistics_momentum: Tensor,
-}
-
 impl Pass<'_> {
-    /// Runs the objective. `before_last` runs before its last backward pass.
+    /// Runs the objective on inputs that are on the device. `before_last` runs before its last backward pass.
     pub(super) fn run(
         &self,
-        operands: &Operands,
+        inputs: &[Tensor],
+        statistics: &StatisticsSet,
         before_last: impl FnOnce(),
     ) -> Result<SliceOutput, StepError> {
-        let shapes = Vec::from_iter(operands.inputs.iter().map(|input| (input.size(), input.kind())));
+        let shapes = Vec::from_iter(inputs.iter().map(|input| (input.size(), input.kind())));
         let _first = progress::first_time(self.device(), (shapes, self.buckets.n_frozen));
 
         let _ = self.gradient.flat.shallow_clone().zero_();
         let model = StepModel {
             student: &self.attach(&self.weights.student)?,
             teacher: &self.weights.teacher,
-            statistics: &operands.statistics,
-            statistics_momentum: &operands.statistics_momentum,
+            statistics,
+            rates: self.rates,
             step: self.step,
             share_left: self.share_left,
         };
         let backward = Backward::new(self.scale, before_last);
-        Ok(self
-            .objective
-            .forward_backward(&model, &operands.inputs, backward))
+        Ok(self.objective.forward_backward(&model, inputs, backward))
     }
 
     /// Reports the gradients that are complete before the last backward pass, and returns the moment at which that begins.
@@ -72,25 +63,7 @@ impl Pass<'_> {
         Moment::record(self.device())
     }
 
-    /// Returns what tells the passes of a step apart that cannot share a CUDA graph: their buffer, and their size.
-    pub(super) fn slot(&self) -> (usize, u32) {
-        (std::ptr::from_ref(self.gradient).addr(), self.slice.n_images())
-    }
-
-    /// Returns what else such a graph holds fixed. A trial step moves the tensors.
-    pub(super) fn constants(&self) -> Vec<u64> {
-        let networks = [&self.state.student, &self.state.teacher, self.gradient];
-        let vectors = networks.map(|network| network.flat.shallow_clone());
-        let addresses = vectors
-            .into_iter()
-            .chain(self.weights.copies())
-            .map(|vector| vector.data_ptr().addr() as u64);
-        addresses
-            .chain([self.scale.to_bits(), self.buckets.n_frozen as u64])
-            .collect()
-    }
-
-    pub(super) fn device(&self) -> Device {
+    fn device(&self) -> Device {
         self.state.device()
     }
 
@@ -123,21 +96,5 @@ impl Pass<'_> {
             attached.extend(autograd::accumulate(weights, buffers, ready).map_err(StepError::Gradients)?);
         }
         Ok(attached)
-    }
-}
-
-impl Operands {
-    pub(super) fn map(&self, change: impl Fn(&Tensor) -> Tensor) -> Self {
-        Self {
-            inputs: self.inputs.iter().map(&change).collect(),
-            statistics: self.statistics.map(&change),
-            statistics_momentum: change(&self.statistics_momentum),
-        }
-    }
-
-    /// Returns them all, sharing memory.
-    pub(super) fn tensors(&self) -> impl Iterator<Item = Tensor> {
-        let others = self.inputs.iter().chain([&self.statistics_momentum]);
-        others.map(Tensor::shallow_clone).chain(self.statistics.views())
     }
 }
