@@ -21,6 +21,7 @@ use rustls::sign::CertifiedKey;
 
 use super::ServerCertificate;
 use super::folder::{self, SecurityFolder};
+use super::keyfile;
 use crate::lock;
 
 const CERTIFICATE: &str = "root.pem";
@@ -47,8 +48,11 @@ impl ServerIdentity {
         let (root_pem, key_pem) = match (folder::read(&certificate)?, folder::read(&key)?) {
             (Some(root_pem), Some(key_pem)) => (root_pem, key_pem),
             (Some(_), None) => anyhow::bail!(incomplete(&certificate, &key)),
-            (None, Some(_)) => anyhow::bail!(incomplete(&key, &certificate)),
-            (None, None) => {
+            (None, Some(_)) if folder.file(keyfile::NAME).exists() => {
+                anyhow::bail!(incomplete(&key, &certificate))
+            }
+            // Without keys for tokens, no token depends on a root key that an interrupted start has left.
+            (None, _) => {
                 let key_pair = KeyPair::generate().context("could not create a key")?;
                 let root = root_params().self_signed(&key_pair);
                 let root_pem = root.context("could not create a certificate")?.pem();

@@ -11,7 +11,7 @@ use m2t_common::{UsageError, usage};
 use super::folder::{self, SecurityFolder};
 use crate::lock;
 
-const NAME: &str = "keys.json";
+pub(super) const NAME: &str = "keys.json";
 
 #[derive(Debug)]
 pub(super) struct KeyFile {

@@ -33,6 +33,24 @@ fn a_root_outlives_its_coordinator_and_what_it_signs_changes_daily() {
 }
 
 #[test]
+fn a_root_key_without_its_certificate_is_replaced_unless_tokens_depend_on_it() {
+    let (_state, folder) = folder();
+    let open_without_certificate = || {
+        fs::remove_file(folder.file("root.pem")).unwrap();
+        ServerIdentity::open(&folder, Vec::new())
+    };
+    ServerIdentity::open(&folder, Vec::new()).unwrap();
+
+    let repaired = open_without_certificate().unwrap();
+    let again = ServerIdentity::open(&folder, Vec::new()).unwrap();
+    assert_eq!(again.fingerprint(), repaired.fingerprint());
+
+    TokenStore::open(folder.clone(), None).unwrap();
+    let refused = open_without_certificate().unwrap_err().to_string();
+    assert!(refused.contains("root.pem is missing; restore it"), "{refused}");
+}
+
+#[test]
 fn half_an_identity_and_a_broken_one_are_refused_with_what_to_do() {
     let (_state, folder) = folder();
     ServerIdentity::open(&folder, Vec::new()).unwrap();
