@@ -91,7 +91,10 @@ ENTRY int cudnnGetBatchNormalizationTrainingExReserveSpaceSize(Handle, int, int,
 // libtorch lists the processes of a GPU in an out-of-memory error. It requires the other functions to exist.
 SUCCEEDS(nvmlInit_v2)
 SUCCEEDS(nvmlDeviceGetHandleByPciBusId_v2)
-ENTRY int nvmlDeviceGetComputeRunningProcesses(Handle, unsigned* n_processes, void*) { return answer(n_processes, 0u); }
+ENTRY int nvmlDeviceGetComputeRunningProcesses(Handle, unsigned* n_processes, void*) {
+  constexpr int kNoPermission = 4;
+  return fake::injected(fake::selected()) == "mig" ? kNoPermission : answer(n_processes, 0u);
+}
 UNSUPPORTED(nvmlDeviceGetNvLinkRemoteDeviceType)
 UNSUPPORTED(nvmlDeviceGetNvLinkRemotePciInfo_v2)
 UNSUPPORTED(nvmlSystemGetCudaDriverVersion_v2)

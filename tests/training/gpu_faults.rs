@@ -284,6 +284,22 @@ fn a_missing_engine_counts_as_memory_only_if_a_smaller_batch_works() {
 }
 
 #[test]
+fn a_lack_of_memory_on_a_mig_instance_is_refused_with_a_batch_that_fits() {
+    let machine = Machine::new();
+    let gpus = machine.gpus("a").dry().with("FAKE_GPU_MIB", 150);
+    gpus.fail(0, "mig");
+
+    let options = format!("-d gpu:1 --world 1 -b 128 --set pixels=128 --set steps=1 {SMALL}");
+    let mut run = Process::start("m2t train", &mut gpus.train("run", &machine.data, &options));
+    run.expect_exit(2);
+    let said = run.output();
+    assert!(
+        said.contains("ran out of memory with 128 images") && said.contains("would fit"),
+        "{said}"
+    );
+}
+
+#[test]
 fn a_variable_admits_a_gpu_whose_memory_is_in_use() {
     let machine = Machine::new();
     let gpus = machine.gpus("a");

@@ -76,9 +76,13 @@ pub enum CudaError {
     #[error("there is no GPU {wanted} here; this machine has {present}")]
     UnknownGpu { wanted: String, present: String },
     #[error(
-        "GPU {ordinal} already has {used_mib} MiB of its memory in use; find the process with nvidia-smi and end it, use another GPU, or set {MAX_USED_VARIABLE} to the MiB that may be in use, such as those of a desktop"
+        "{uuid} already has {used_mib} MiB of its memory in use; find the process with nvidia-smi and end it, use another GPU, or set {MAX_USED_VARIABLE} to the MiB that may be in use, such as those of a desktop"
     )]
-    InUse { ordinal: u32, used_mib: u64 },
+    InUse {
+        /// A trainer sees only its own GPU, whose number is then always 0.
+        uuid: String,
+        used_mib: u64,
+    },
     #[error("{MAX_USED_VARIABLE} is {0:?}; set it to a number of MiB, such as 4096")]
     MaxUsed(String),
     #[error("this libtorch has no kernels for GPU {ordinal} ({name}); {}", for_other_kernels(*capability))]
@@ -109,6 +113,8 @@ impl CudaError {
         let of_memory = [
             "CUDA out of memory",
             "CUDA error: out of memory",
+            // For its report of a lack of memory, the allocator asks NVML for the GPU's processes, which a MIG instance refuses.
+            "NVML_SUCCESS == r INTERNAL ASSERT FAILED",
             "_ALLOC_FAILED",
             "_ALLOCATION_FAILED",
             "Cuda(OutOfMemory)",

@@ -88,7 +88,7 @@ impl Context {
             return Ok(());
         }
         Err(CudaError::InUse {
-            ordinal: self.gpu.number,
+            uuid: self.gpu.uuid.clone(),
             used_mib,
         })
     }

@@ -169,7 +169,7 @@ fn memory_is_watched_and_that_of_others_is_told() {
     free(total - 24 * gib);
     let error = context.check_unused().unwrap_err().to_string();
     assert!(
-        error.starts_with("GPU 1 already has 24576 MiB of its memory in use"),
+        error.starts_with(&format!("{} already has 24576 MiB", context.gpu.uuid)),
         "{error}"
     );
 }
