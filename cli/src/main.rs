@@ -11,8 +11,10 @@ use m2t::{
     audit, data, demo, describe, doctor, help, launch, metrics, recipe, report, set_up, status, train,
 };
 use m2t_common::UsageError;
+use m2t_common::protocol::machine::RunOutcome;
 use m2t_common::recipe::key_of_option;
 use m2t_data::synth::{Synth, SynthError, generate};
+use m2t_machine::gpus::DriverNotReady;
 use m2t_program::log::{Messages, Results};
 
 const VERSION: &str = m2t_build_facts::version!("cli", "proto", "common");
@@ -185,6 +187,9 @@ fn main() -> ExitCode {
 
     run(cli.command).unwrap_or_else(|error| {
         m2t_program::log::write_stderr(&format!("m2t: {error:#}"));
+        if error.is::<DriverNotReady>() {
+            return ExitCode::from(RunOutcome::Failed.exit_code());
+        }
         ExitCode::from(if error.is::<UsageError>() { 2 } else { 1 })
     })
 }

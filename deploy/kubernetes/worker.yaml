@@ -26,8 +26,10 @@ spec:
         onPodConditions: [{type: DisruptionTarget, status: "True"}]
       - action: Ignore # 5: stopped by a signal, as by `kubectl delete pod`
         onExitCodes: {containerName: worker, operator: In, values: [5]}
-      - action: FailIndex # 2: refused; 4: drained or stopped by an operator; 6: the run collapsed, or took no step for too long
-        onExitCodes: {containerName: worker, operator: In, values: [2, 4, 6]}
+      - action: FailIndex # 2: refused, or no coordinator; 4: drained or stopped by an operator
+        onExitCodes: {containerName: worker, operator: In, values: [2, 4]}
+      - action: FailJob # 6: the run collapsed, or took no step for too long; this also removes pending pods
+        onExitCodes: {containerName: worker, operator: In, values: [6]}
   template:
     metadata:
       labels: {app.kubernetes.io/name: m2t, app.kubernetes.io/component: worker}
@@ -59,6 +61,7 @@ spec:
             - --coordinator=m2t-coordinator:7117
             - --name=m2t-worker-$(INDEX)
             - --devices=gpu:8
+            - --join-timeout=30m # frees the GPUs of a pod that is scheduled after the run has ended
           env:
             - name: INDEX
               valueFrom:

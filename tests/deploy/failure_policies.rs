@@ -93,9 +93,32 @@ fn no_pod_is_replaced_after_a_pause_that_nobody_ends() {
     cluster.start_daemon("a", "cpu:4");
 
     assert_eq!(coordinator.action_after(cluster.coordinator()), "FailJob");
-    assert_eq!(worker.action_after(cluster.daemon("a")), "FailIndex");
+    assert_eq!(worker.action_after(cluster.daemon("a")), "FailJob");
     cluster.coordinator().expect_exit(6);
     assert!(cluster.output().join("checkpoints/step-000000002").is_dir());
+}
+
+#[test]
+fn only_a_pod_that_never_reached_a_coordinator_gives_up() {
+    let worker = Job::of("kubernetes/worker.yaml");
+    assert!(read("kubernetes/worker.yaml").contains("- --join-timeout="));
+
+    let mut cluster = Cluster::new(ClusterSettings::fake());
+    cluster.control.hold(2);
+    cluster.start_coordinator();
+    cluster.options = vec!["--service", "--join-timeout=1s"];
+    cluster.start_daemon("a", "cpu:4");
+    cluster.wait_for_devices(4);
+    cluster.coordinator().signal(Signal::KILL);
+    cluster.coordinator().wait();
+
+    let mut late = cluster.daemon_process("b", "cpu:1", &[]);
+    assert_eq!(worker.action_after(&mut late), "FailIndex");
+    assert!(late.output().contains("(--join-timeout)"), "{}", late.output());
+
+    cluster.options = Vec::new();
+    cluster.start_coordinator();
+    cluster.wait_for_devices(4);
 }
 
 #[test]

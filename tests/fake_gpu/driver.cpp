@@ -12,6 +12,7 @@ using namespace fake;
 namespace {
 
 constexpr int kInvalidValue = 1, kNoDevice = 100, kInvalidContext = 201, kNotFound = 500, kNotReady = 600, kOutOfResources = 701;
+constexpr int kSystemNotReady = 802;
 constexpr int kCapabilityMajor = 75, kCapabilityMinor = 76;
 
 thread_local const int* context = nullptr;
@@ -31,7 +32,7 @@ const Kernel kOfLibtorch{"", "a kernel from NVRTC", 0, nullptr};
 }  // namespace
 
 ENTRY int cuDriverGetVersion(int* release) { return answer(release, 13000); }
-ENTRY int cuInit(unsigned) { return visible().empty() ? kNoDevice : 0; }
+ENTRY int cuInit(unsigned) { return injected(0) == "no-fabric-manager" ? kSystemNotReady : visible().empty() ? kNoDevice : 0; }
 ENTRY int cuDeviceGetCount(int* n) { return answer<int>(n, visible().size()); }
 ENTRY int cuDeviceGet(int* device, int ordinal) { return answer(device, ordinal); }
 ENTRY int cuDeviceGetName(char* name, int length, int) { return snprintf(name, length, "Stand-in GPU") < 0; }

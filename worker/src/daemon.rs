@@ -74,6 +74,8 @@ pub struct DaemonSettings {
     /// Value of `--spool`.
     pub spool: Option<PathBuf>,
     pub tenure: Tenure,
+    /// Value of `--join-timeout`.
+    pub join_timeout: Option<Duration>,
 }
 
 /// How long a daemon serves.
@@ -151,7 +153,13 @@ pub async fn run(settings: DaemonSettings) -> anyhow::Result<DaemonEnding> {
 
     let seed = settings.identity.instance;
     tokio::spawn(token::remind(settings.coordinator.clone()));
-    let stream = coordinator_stream::maintain(settings.coordinator, seed, events.clone(), settings.tenure);
+    let stream = coordinator_stream::maintain(
+        settings.coordinator,
+        seed,
+        events.clone(),
+        settings.tenure,
+        settings.join_timeout,
+    );
     let stream = tokio::spawn(stream);
 
     let copy = settings

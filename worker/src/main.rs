@@ -3,16 +3,17 @@
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::{CommandFactory, Parser};
 use m2t_common::MachineName;
 use m2t_common::protocol::machine::RunOutcome;
+use m2t_common::recipe::parse_duration;
 use m2t_coordinator_client::{AccessArgs, CoordinatorAddress, CoordinatorEndpoint};
 use m2t_data::Cache;
 use m2t_machine::devices::Devices;
-use m2t_machine::gpus::{AvailableDevices, ChosenDevices, is_driver_starting, probe_devices};
+use m2t_machine::gpus::{AvailableDevices, ChosenDevices, DriverNotReady, probe_devices};
 use m2t_machine::nccl;
 use m2t_machine::network::NetworkArgs;
 use m2t_machine::survey::Hardware;
@@ -23,10 +24,6 @@ use m2t_worker::daemon::{self, DaemonEnding, DaemonSettings, Tenure};
 use m2t_worker::supervisor::{ExitReason, MachineIdentity};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::rand::{GetRandomFlags, getrandom};
-
-/// Time for NVIDIA's Fabric Manager to set up the links between the GPUs.
-const DRIVER_TIMEOUT: Duration = Duration::from_mins(5);
-const DRIVER_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The coordinator uses the same codes.
 const EXIT_CODES: &str = "\
@@ -87,6 +84,9 @@ struct Cli {
     /// which needs m2t-coordinator --credentials. Only a signal or `m2t drain` ends the worker
     #[arg(long)]
     stay: bool,
+    /// Exit with 2 unless a coordinator has answered within this time after the start, such as 30m [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "stay")]
+    join_timeout: Option<Duration>,
     #[command(flatten)]
     network: NetworkArgs,
     #[command(flatten)]
@@ -133,14 +133,13 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
     };
 
     let count_hint = options.devices.as_ref().and_then(Devices::count_hint);
-    let (ChosenDevices { devices, warning }, present) =
-        match await_devices(options.devices.as_ref(), &trainer) {
-            Err(error) if is_driver_starting(&error) => {
-                tracing::error!("{error:#}");
-                return Ok(RunOutcome::Failed);
-            }
-            found => found?,
-        };
+    let (ChosenDevices { devices, warning }, present) = match find_devices(options.devices, &trainer) {
+        Err(error) if error.is::<DriverNotReady>() => {
+            tracing::error!("{error:#}");
+            return Ok(RunOutcome::Failed);
+        }
+        found => found?,
+    };
     if let Some(warning) = &warning {
         tracing::warn!("{warning}");
     }
@@ -198,6 +197,7 @@ fn run(options: Cli) -> anyhow::Result<RunOutcome> {
         } else {
             Tenure::OneRun
         },
+        join_timeout: options.join_timeout,
     }))?;
     // A preflight check on a slow disk may still be running. It must not delay the exit.
     runtime.shutdown_background();
@@ -217,31 +217,14 @@ fn unlock_memory() {
     let _ = setrlimit(Resource::Memlock, Rlimit { current, maximum });
 }
 
-/// Returns the devices to train on. Waits for a driver that is still starting, as it may be after a reboot.
-fn await_devices(
-    named: Option<&Devices>,
-    trainer: &Path,
-) -> anyhow::Result<(ChosenDevices, AvailableDevices)> {
-    let give_up_at = Instant::now() + DRIVER_TIMEOUT;
-    let mut is_told = false;
-    loop {
-        let chosen = match named {
-            Some(devices) => ChosenDevices::named(devices.clone()),
-            None => ChosenDevices::by_default(trainer),
-        };
-        match probe_devices(&chosen.devices, trainer) {
-            Err(error) if is_driver_starting(&error) && Instant::now() < give_up_at => {
-                if !std::mem::replace(&mut is_told, true) {
-                    tracing::info!(
-                        "waiting for up to {}: {error:#}",
-                        m2t_common::span(DRIVER_TIMEOUT)
-                    );
-                }
-                std::thread::sleep(DRIVER_POLL_INTERVAL);
-            }
-            present => return Ok((chosen, present?)),
-        }
-    }
+fn find_devices(named: Option<Devices>, trainer: &Path) -> anyhow::Result<(ChosenDevices, AvailableDevices)> {
+    let announce = |line: &str| tracing::info!("{line}");
+    let chosen = match named {
+        Some(devices) => ChosenDevices::named(devices),
+        None => ChosenDevices::by_default(trainer, announce)?,
+    };
+    let present = probe_devices(&chosen.devices, trainer, announce)?;
+    Ok((chosen, present))
 }
 
 /// Replaces this process, which keeps its id for whoever supervises it. Returns only if that fails.

@@ -14,7 +14,7 @@ use m2t_data::held_out;
 use m2t_data::{Cache, Index, Opener};
 use m2t_decision::{Decided, Observations, OtherData, Overview, RunRequest, Sources, StoredRun, Undecided};
 use m2t_machine::devices::Devices;
-use m2t_machine::gpus;
+use m2t_machine::gpus::{self, DriverNotReady};
 use m2t_machine::survey::{Hardware, Images, difference};
 use m2t_program::log::write_stderr;
 use m2t_program::rows::Row;
@@ -173,7 +173,10 @@ pub(crate) fn decide_without_images(
 /// The daemon checks the devices too, but only after the coordinator has started.
 fn probe(devices: Devices) -> anyhow::Result<Hardware> {
     let trainer = crate::sibling_program("m2t-trainer")?;
-    let present = gpus::probe_devices(&devices, &trainer).map_err(|error| usage!("{error}"))?;
+    let present = match gpus::probe_devices(&devices, &trainer, write_stderr) {
+        Err(error) if !error.is::<DriverNotReady>() => return Err(usage!("{error}").into()),
+        present => present?,
+    };
     Ok(Hardware::new(devices, &present, &trainer))
 }
 

@@ -185,7 +185,10 @@ impl EvalOptions {
         }
         let devices = match &self.shared.devices {
             Some(devices) => devices.clone(),
-            None => ChosenDevices::by_default(&crate::sibling_program("m2t-trainer")?).devices,
+            None => {
+                let trainer = crate::sibling_program("m2t-trainer")?;
+                ChosenDevices::by_default(&trainer, m2t_program::log::write_stderr)?.devices
+            }
         };
         if let Devices::Gpus(gpus) = devices {
             arguments.extend(gpus.first().map(|gpu| format!("--gpu={gpu}").into()));

@@ -12,6 +12,7 @@ use m2t_decision::request::folder_in_outputs;
 use m2t_decision::{RunRequest, StoredRun, Undecided, automatic_file};
 use m2t_machine::devices::Devices;
 use m2t_machine::gpus::ChosenDevices;
+use m2t_program::log::write_stderr;
 use m2t_run_files::begun_recipe;
 use m2t_system::n_cores;
 
@@ -44,7 +45,7 @@ impl<'a> Invocation<'a> {
     ) -> anyhow::Result<Self> {
         let ChosenDevices { devices, warning } = match &options.shared.devices {
             Some(devices) => ChosenDevices::named(devices.clone()),
-            None => ChosenDevices::by_default(&crate::sibling_program("m2t-trainer")?),
+            None => ChosenDevices::by_default(&crate::sibling_program("m2t-trainer")?, write_stderr)?,
         };
         Ok(Self {
             warning,
@@ -195,7 +196,7 @@ pub(super) fn require_data(options: &TrainOptions) -> Result<(), UsageError> {
 /// Says on standard error which run a published file is taken for, if `n_devices` leaves that open.
 pub(crate) fn tell_assumption(name: &str, n_devices: Option<u32>) {
     if let Some(assumption) = presets::assumption(name, n_devices) {
-        m2t_program::log::write_stderr(&format!("m2t: {assumption}"));
+        write_stderr(&format!("m2t: {assumption}"));
     }
 }
 

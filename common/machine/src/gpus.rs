@@ -2,10 +2,11 @@
 //! by one failing trainer after another.
 //!
 //! The daemon does not link libtorch. It runs `m2t-trainer gpus`, which has the same requirements as
-//! training.
+//! training. After a reboot the driver may still be starting, so every question waits for it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use m2t_common::protocol::gpu::{Capability, DRIVER_NOT_READY, GpuInfo};
@@ -14,6 +15,18 @@ use m2t_common::{DeviceIndex, GpuName};
 use m2t_trainer_client::{Trainer, TrainerError};
 
 use crate::devices::Devices;
+
+/// Time for NVIDIA's Fabric Manager to set up the links between the GPUs.
+const DRIVER_TIMEOUT: Duration = Duration::from_mins(5);
+const DRIVER_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Prints a line for the user.
+pub type Announce = fn(&str);
+
+/// The machine has GPUs that may work later, so a program fails instead of refusing its input.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct DriverNotReady(String);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AvailableDevices {
@@ -30,7 +43,11 @@ pub struct AvailableDevices {
 }
 
 /// Returns the machine's devices. Fails if a GPU is missing, or if the program `trainer` cannot train on it.
-pub fn probe_devices(devices: &Devices, trainer: &Path) -> anyhow::Result<AvailableDevices> {
+pub fn probe_devices(
+    devices: &Devices,
+    trainer: &Path,
+    announce: Announce,
+) -> anyhow::Result<AvailableDevices> {
     let mut kinds = BTreeMap::new();
     let mut gpus = BTreeMap::new();
     let mut capabilities = Vec::new();
@@ -39,7 +56,7 @@ pub fn probe_devices(devices: &Devices, trainer: &Path) -> anyhow::Result<Availa
     match devices {
         Devices::Cpu(n_shares) => kinds.extend((0..*n_shares).map(|i| (DeviceIndex(i), "cpu".to_owned()))),
         Devices::Gpus(names) => {
-            for gpu in query_trainer(devices, names, trainer)? {
+            for gpu in query_trainer(devices, names, trainer, announce)? {
                 have_tensor_cores &= gpu.has_tensor_cores();
                 let index = DeviceIndex(gpu.number);
                 if kinds.insert(index, gpu.name).is_some() {
@@ -78,11 +95,6 @@ pub fn probe_devices(devices: &Devices, trainer: &Path) -> anyhow::Result<Availa
     })
 }
 
-/// Whether the machine has GPUs that may work after a wait.
-pub fn is_driver_starting(error: &impl std::fmt::Display) -> bool {
-    error.to_string().contains(DRIVER_NOT_READY)
-}
-
 /// The devices of a machine, as the user has named them or m2t has chosen them.
 #[derive(Clone, Debug)]
 pub struct ChosenDevices {
@@ -100,15 +112,14 @@ impl ChosenDevices {
     }
 
     /// Chooses all GPUs that the program `trainer` can use or, without any, one CPU share.
-    pub fn by_default(trainer: &Path) -> Self {
-        match Trainer::at(trainer).all_gpus() {
+    pub fn by_default(trainer: &Path, announce: Announce) -> Result<Self, DriverNotReady> {
+        let answer = await_driver(DRIVER_TIMEOUT, announce, || Trainer::at(trainer).all_gpus())?;
+        Ok(match answer {
             Ok(found) if found.is_empty() => Self::named(Devices::Cpu(1)),
             Ok(found) => {
                 let numbers = found.iter().map(|gpu| GpuName::Number(gpu.number));
                 Self::named(Devices::Gpus(numbers.collect()))
             }
-            // The CPU is no substitute, and the check of this GPU gives the reason.
-            Err(error) if is_driver_starting(&error) => Self::named(Devices::Gpus(vec![GpuName::Number(0)])),
             // Without the program, nothing trains, and its start says why.
             Err(TrainerError::Start { .. }) => Self::named(Devices::Cpu(1)),
             Err(error) => Self {
@@ -117,13 +128,45 @@ impl ChosenDevices {
                     "this machine trains on its CPU, because its GPUs cannot be used: {error}"
                 )),
             },
-        }
+        })
     }
 }
 
-fn query_trainer(devices: &Devices, names: &[GpuName], trainer: &Path) -> anyhow::Result<Vec<GpuInfo>> {
+/// Repeats a question until the driver is ready, and returns the first other answer.
+fn await_driver<T>(
+    within: Duration,
+    announce: Announce,
+    ask: impl Fn() -> Result<T, TrainerError>,
+) -> Result<Result<T, TrainerError>, DriverNotReady> {
+    let give_up_at = Instant::now() + within;
+    let mut is_announced = false;
+    loop {
+        let reason = match ask() {
+            Err(TrainerError::Failed(reason)) if reason.contains(DRIVER_NOT_READY) => reason,
+            answer => return Ok(answer),
+        };
+        if Instant::now() >= give_up_at {
+            return Err(DriverNotReady(reason));
+        }
+
+        if !std::mem::replace(&mut is_announced, true) {
+            announce(&format!(
+                "waiting for up to {}: {reason}",
+                m2t_common::span(within)
+            ));
+        }
+        std::thread::sleep(DRIVER_POLL_INTERVAL);
+    }
+}
+
+fn query_trainer(
+    devices: &Devices,
+    names: &[GpuName],
+    trainer: &Path,
+    announce: Announce,
+) -> anyhow::Result<Vec<GpuInfo>> {
     let program = trainer.display();
-    match Trainer::at(trainer).gpus(names) {
+    match await_driver(DRIVER_TIMEOUT, announce, || Trainer::at(trainer).gpus(names))? {
         Ok(found) => Ok(found),
         Err(TrainerError::Start { cause, .. }) => {
             bail!("cannot ask {program} for this machine's GPUs: {cause}")
@@ -155,6 +198,10 @@ mod tests {
         path
     }
 
+    fn probe_devices(devices: &Devices, trainer: &Path) -> anyhow::Result<AvailableDevices> {
+        super::probe_devices(devices, trainer, |_| ())
+    }
+
     fn facts(number: u32) -> String {
         let uuid = format!("GPU-8a1fb2c3-0011-2233-4455-66778899aab{number}");
         let memory = 1000 * number;
@@ -170,7 +217,7 @@ mod tests {
             ("echo '[]'", "cpu:1"),
             ("exit 1", "cpu:1"),
         ] {
-            let chosen = ChosenDevices::by_default(&trainer(folder.path(), script));
+            let chosen = ChosenDevices::by_default(&trainer(folder.path(), script), |_| ()).unwrap();
             assert_eq!(Ok(chosen.devices), expected.parse(), "{script}");
             assert_eq!(chosen.warning.is_some(), script == "exit 1", "{script}");
         }
@@ -220,13 +267,25 @@ mod tests {
     }
 
     #[test]
-    fn a_driver_that_is_starting_is_no_reason_to_train_on_the_cpu() {
+    fn a_driver_that_is_starting_is_awaited_and_then_shows_all_gpus() {
         let folder = tempfile::tempdir().unwrap();
-        let program = trainer(folder.path(), &format!("echo '{DRIVER_NOT_READY}' >&2; exit 1"));
-        let chosen = ChosenDevices::by_default(&program);
-        assert!(is_driver_starting(
-            &probe_devices(&chosen.devices, &program).unwrap_err()
-        ));
+        let script = format!(
+            "mkdir \"$0.$2\" 2> /dev/null && {{ echo '{DRIVER_NOT_READY}' >&2; exit 1; }}; echo '[{},{}]'",
+            facts(0),
+            facts(1)
+        );
+        let program = trainer(folder.path(), &script);
+
+        let chosen = ChosenDevices::by_default(&program, |_| ()).unwrap();
+        assert_eq!(Ok(&chosen.devices), "gpu:2".parse().as_ref());
+        assert_eq!(probe_devices(&chosen.devices, &program).unwrap().gpus.len(), 2);
+    }
+
+    #[test]
+    fn the_wait_for_a_driver_has_a_limit() {
+        let ask = || Err::<(), _>(TrainerError::Failed(DRIVER_NOT_READY.to_owned()));
+        let error = await_driver(Duration::ZERO, |_| (), ask).unwrap_err();
+        assert_eq!(error.to_string(), DRIVER_NOT_READY);
     }
 
     #[test]

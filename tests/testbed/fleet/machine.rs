@@ -83,6 +83,7 @@ impl SimulatedMachine {
             self.number as u64,
             self.events(),
             m2t_worker::daemon::Tenure::OneRun,
+            None,
         );
         let _stream = JoinSet::from_iter([stream]);
         let start = Instant::now();

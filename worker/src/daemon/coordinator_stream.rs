@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use m2t_common::protocol::access::Role;
 use m2t_common::protocol::machine::{FromMachine, RunOutcome, ToMachine};
 use m2t_common::recipe::random::RandomStream;
-use m2t_common::{Backoff, error_chain};
+use m2t_common::{Backoff, error_chain, span};
 use m2t_coordinator_client::{Channel, ConnectError, CoordinatorAddress, CoordinatorEndpoint};
 use m2t_machine::task::{NoteWatch, Task};
 use m2t_proto::placements::KeptPlacement;
@@ -85,7 +85,9 @@ pub async fn maintain(
     seed: u64,
     events: Events,
     tenure: Tenure,
+    join_timeout: Option<Duration>,
 ) -> Option<Channel> {
+    let began = Instant::now();
     let mut jitter = RandomStream::new("reconnection jitter", &[seed]);
     let mut backoff = BACKOFF;
     let mut said: Option<(String, Instant)> = None;
@@ -134,7 +136,15 @@ pub async fn maintain(
         }
 
         // A machine that has joined may be training, and is dismissed by the coordinator.
-        if !was_let_in && let Some(ending) = leader.as_mut().and_then(LeaderWatch::ending) {
+        let overdue = join_timeout
+            .filter(|limit| began.elapsed() >= *limit)
+            .map(|limit| {
+                let limit = span(limit);
+                format!(
+                    "no coordinator at {coordinator} has answered within {limit} (--join-timeout): {reason}"
+                )
+            });
+        if !was_let_in && let Some(ending) = overdue.or_else(|| leader.as_mut()?.ending()) {
             events.send(Input::Message(ToMachine::Refuse { reason: ending }));
             return None;
         }
