@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use m2t_common::recipe::parse_duration;
 use m2t_common::recipe::presets::USUAL_DATA;
+use m2t_coordinator_core::ExpectedCluster;
 use m2t_decision::request::{RunRequest, with_default};
 use m2t_program::log::LogOptions;
 use m2t_run_files::journal::STATE;
@@ -128,6 +129,18 @@ pub struct Args {
 }
 
 impl Args {
+    pub(crate) fn is_minimum_given(&self) -> bool {
+        self.run.start_devices.or(self.run.min_devices).is_some()
+    }
+
+    /// Returns what the options say of the cluster before there is a recipe.
+    pub(crate) fn expected_cluster(&self) -> ExpectedCluster {
+        ExpectedCluster {
+            n_devices: self.run.world,
+            n_machines: self.machines,
+        }
+    }
+
     /// Returns the folder of the journal.
     pub(crate) fn state_of(&self, output: &Path) -> PathBuf {
         self.state.clone().unwrap_or_else(|| output.join(STATE))

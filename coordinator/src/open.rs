@@ -162,7 +162,7 @@ impl Site {
 
         let settings = CoreSettings {
             start_devices: limits.to_start,
-            is_minimum_given: args.run.start_devices.or(args.run.min_devices).is_some(),
+            is_minimum_given: args.is_minimum_given(),
             n_machines: args.machines,
             min_devices: limits.to_continue,
             replace_wait: args.replace_wait,

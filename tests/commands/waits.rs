@@ -54,6 +54,8 @@ fn a_minimum_that_is_given_is_enough_to_begin() {
     let fixture = CommandFixture::with_four_ranks(8);
     for (options, expected) in [
         ("", "devices 4 to begin, at least 1"),
+        ("--machines 2", "devices 4, or those of 2 machines, to begin"),
+        ("--machines 5", "the run begins with 2 devices or 3 machines"),
         ("--min-devices 2", "devices 2 to begin, at least 2"),
         (
             "--min-devices 2 --start-devices 3",

@@ -40,6 +40,9 @@ struct Shared {
   // Whether the first member has started the operation that is cut. Nobody notices the cut before that.
   std::atomic<bool> has_cut_begun;
   std::atomic<int> n_joined;
+  // The process of each member until it aborts or destroys its communicator, and its machine.
+  std::atomic<pid_t> processes[kMaxMembers];
+  size_t machines[kMaxMembers];
   // Chunks that an aborted member has run through. Nobody waits for them any more.
   std::atomic<uint64_t> n_run_through;
   std::atomic<uint64_t> n_chunks[kMaxMembers];
@@ -158,7 +161,32 @@ void follow(Communicator& group, Operation& operation) {
   if (operation.cut) group.shared->has_cut_begun = true;
 }
 
+// NCCL lists the active ports once per process (`ncclIbInit` in transport/net_ib.cc), and keeps using one that goes down.
+bool has_listed_the_port() {
+  static const bool was_active = injected(selected()) != "dead-port";
+  return was_active;
+}
+
+bool spans_machines(const Communicator& group) {
+  const size_t* machines = group.shared->machines;
+  return std::count(machines, machines + group.size, machines[group.rank]) < group.size;
+}
+
+// Without cuMem for host memory, the proxy thread outlives an abort until its local peers have closed their sockets
+// (`ncclProxyService` in proxy.cc).
+void wait_for_local_peers(const Communicator& group) {
+  const Shared& shared = *group.shared;
+  for (int member = 0; member < group.size; ++member) {
+    if (shared.machines[member] != shared.machines[group.rank]) continue;
+    for (pid_t process; (process = shared.processes[member]) != 0 && kill(process, 0) == 0;) usleep(10'000);
+  }
+}
+
 int start(Communicator* group, Stream* stream, Operation operation) {
+  const std::string fault = injected(selected());
+  if (fault == "freeze" && unlink(path("gpu" + std::to_string(selected()) + ".fault").c_str()) == 0) raise(SIGSTOP);
+  if ((fault == "no-rdma" || (fault == "dead-port" && has_listed_the_port())) && spans_machines(*group)) return kRemoteError;
+
   follow(*group, operation);
   launch(*stream, "NCCL", {{operation.from, operation.n_bytes, false}, {operation.to, operation.n_bytes, true}});
   count(1, 0);
@@ -220,6 +248,9 @@ ENTRY int ncclCommInitRankConfig(Communicator** group, int size, UniqueId id, in
   auto* shared = static_cast<Shared*>(mmap(nullptr, sizeof(Shared), PROT_READ | PROT_WRITE, MAP_SHARED, file, 0));
   close(file);
   if (rank == 0 && size > 1) shared->cut = next_cut();
+  shared->processes[rank] = getpid();
+  shared->machines[rank] = std::hash<std::string>{}(path(""));
+  has_listed_the_port();
   choose_network();
   *group = new Communicator{id, rank, size, shared};
   if (injected(selected()) == "no-nvml") (*group)->refusal = kSystemError;
@@ -247,6 +278,7 @@ ENTRY int ncclBroadcast(const void* from, void* to, size_t n, int type, int root
 }
 
 ENTRY int ncclCommDestroy(Communicator* group) {
+  group->shared->processes[group->rank] = 0;
   if (group->worker.joinable()) group->worker.join();
   shm_unlink(group->id.name);
   synchronize(group->last);
@@ -258,6 +290,8 @@ ENTRY int ncclCommDestroy(Communicator* group) {
 
 ENTRY int ncclCommAbort(Communicator* group) {
   group->is_aborted = true;
+  group->shared->processes[group->rank] = 0;
+  if (getenv("FAKE_GPU_NO_SYS_NICE")) wait_for_local_peers(*group);
   // NCCL waits for its proxy thread, and meanwhile the peers go on.
   if (group->sees_cut) usleep(100'000);
   return ncclCommDestroy(group);

@@ -66,6 +66,10 @@ impl Experiment {
             25 << 20,
             "a group warms up with a whole bucket"
         );
+        assert!(
+            all[0].is_broadcast,
+            "only a broadcast is sure to connect NCCL's ring"
+        );
         let largest = all.iter().map(|operation| operation.n_bytes).max().unwrap();
         let sums: Vec<usize> = (0..all.len()).filter(|i| all[*i].n_bytes == largest).collect();
         assert_eq!(sums.len(), 2, "{all:?}");
@@ -113,7 +117,8 @@ fn a_cut_in_any_collective_of_a_step_or_an_evaluation_changes_no_bit() {
 
 #[test]
 fn a_cut_in_any_collective_of_a_peer_recovery_changes_no_bit() {
-    const N_CUT: usize = 18;
+    const N_CUT: usize = 19;
+    const N_WARM_UP: usize = 3;
     let experiment = Experiment::new("off");
     let cycle = experiment.cycle();
     // The last device misses the end of a second step, so the next generation must send it the state.
@@ -127,6 +132,7 @@ fn a_cut_in_any_collective_of_a_peer_recovery_changes_no_bit() {
         .iter()
         .skip(1)
         .step_by(2)
+        .skip(N_WARM_UP)
         .map(|operation| operation.is_broadcast)
         .collect();
     // The cuts begin before the broadcasts, and end after their proof.
@@ -135,5 +141,5 @@ fn a_cut_in_any_collective_of_a_peer_recovery_changes_no_bit() {
         .iter()
         .rposition(|is_broadcast| *is_broadcast)
         .unwrap();
-    assert!(first > 0 && last + 2 < N_CUT, "{hit:?}");
+    assert!(first > 0 && last + 2 < of_recovery.len(), "{hit:?}");
 }

@@ -8,6 +8,7 @@ mod elastic;
 mod evaluation;
 mod fused_norms;
 mod gpu;
+mod gpu_clusters;
 mod gpu_counts;
 mod gpu_faults;
 mod libraries;

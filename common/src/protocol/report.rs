@@ -269,6 +269,11 @@ pub enum DeviceEvent {
     NoOnlineProbe {
         reason: String,
     },
+    /// The device is leaving its group and its GPU works, but NCCL's abort has not returned. The abort can wait for the machine's
+    /// other trainers, so this one must outlive a neighbour that hangs.
+    Aborting {
+        reason: String,
+    },
     /// The device left its group, keeps its state in memory and waits for the next generation.
     #[serde(rename = "held")]
     Quiesced {

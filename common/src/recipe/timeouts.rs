@@ -54,7 +54,8 @@ impl RunTimeouts {
         (self.timeout * 3).max(Duration::from_secs(10))
     }
 
-    /// [`Self::group_abort`] for GPUs, on which NCCL first waits for its kernels and proxy threads.
+    /// [`Self::group_abort`] for GPUs, on which NCCL first waits for its kernels and proxy threads. Those can wait for
+    /// a neighbour that hangs, so a trainer that reports a slow abort gets this time after its daemon has killed such neighbours.
     pub fn gpu_abort(self) -> Duration {
         self.group_abort().max(Duration::from_secs(15))
     }

@@ -56,6 +56,7 @@
 
 mod connections;
 mod effect;
+mod expected;
 mod input;
 mod notice;
 mod output;
@@ -78,6 +79,7 @@ use m2t_common::{Recipe, Timestamp};
 mod tests;
 
 pub use effect::{CommittedStep, Effect};
+pub use expected::ExpectedCluster;
 pub use input::{Backlog, DiskState, FoundCheckpoint, Input, RequestId, StreamEnds, StreamId};
 pub use m2t_common::records::journal::{DropReason, JournalRecord};
 pub use notice::{Notice, Severity};

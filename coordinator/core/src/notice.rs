@@ -74,6 +74,20 @@ pub enum Notice {
     CutOff { machine: MachineName, link: FailedLink },
     #[error("machine {machine} reaches the others again")]
     BackInReach { machine: MachineName },
+    #[error(
+        "groups keep failing before their first step, so all trainers restart and look for network ports again"
+    )]
+    TrainersRestart,
+    #[error("groups still fail before their first step; trying without {}", list(.machines))]
+    TryingWithout { machines: Vec<MachineName> },
+    #[error(
+        "machine {machine} is left out for {}, because the others train only without it; \
+         hint: check its RDMA ports (ibstat) and its log with NCCL_DEBUG=INFO, then run m2t readmit {machine}",
+        span(*pause)
+    )]
+    Isolated { machine: MachineName, pause: Duration },
+    #[error("machine {machine} trains with the others again")]
+    TrainsAgain { machine: MachineName },
     #[error("machine {machine} cannot read its data, and training waits for it: {reason}")]
     DataAway {
         machine: MachineName,

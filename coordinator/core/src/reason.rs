@@ -205,6 +205,8 @@ pub enum DrainReason {
     SaveState,
     #[error("the state is saved before any step is undone")]
     Rollback,
+    #[error("the state is saved before the trainers restart")]
+    Restart,
     #[error("the run was paused")]
     Pause,
     #[error("a machine is excluded")]

@@ -245,6 +245,7 @@ impl Core {
         if self.phase.name() == PhaseName::Training {
             self.settle_data();
             self.settle_risk();
+            self.settle_trials();
             self.settle_training();
         }
 
@@ -252,6 +253,7 @@ impl Core {
         // have stopped already.
         self.settle_drain();
         self.settle_writer();
+        self.settle_left_out();
         self.settle_regroup();
 
         if self.settle_rollback() {

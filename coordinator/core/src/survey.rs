@@ -27,7 +27,7 @@ pub use findings::Findings;
 
 use crate::connections::Connections;
 use crate::output::Output;
-use crate::{Effect, Input, JoinRefusal, Marks, Notice, Rare, RequestId, StreamId};
+use crate::{Effect, ExpectedCluster, Input, JoinRefusal, Marks, Notice, Rare, RequestId, StreamId};
 
 /// Time after which a machine that could not answer is asked again. A disk or a mount may only be late.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -46,8 +46,10 @@ pub struct SurveySettings {
 pub struct Quorum {
     pub n_machines: u32,
     pub n_devices: u32,
-    /// The devices that a person has asked for; 0 if nobody has. Half of the others are enough once no machine has come for long.
+    /// The devices that a person has asked for; 0 if nobody has. They are enough once no machine has come for long.
     pub n_given_devices: u32,
+    /// If nobody has asked for devices, half of this is enough then.
+    pub expected: ExpectedCluster,
     /// Time for which no further machine must have joined.
     pub quiet: Duration,
 }
@@ -361,7 +363,7 @@ impl Survey {
             }
         }
 
-        if self.out.now >= self.patience_over_at() && self.settings.quorum.halved().is_met_by(self.able()) {
+        if self.out.now >= self.patience_over_at() && self.settings.quorum.is_enough_at_last(self.able()) {
             self.conclude();
             return;
         }
@@ -452,11 +454,12 @@ impl SurveySettings {
 }
 
 impl Quorum {
-    fn halved(self) -> Self {
-        Self {
-            n_machines: self.n_machines.div_ceil(2),
-            n_devices: self.n_devices.div_ceil(2).max(self.n_given_devices),
-            ..self
+    fn is_enough_at_last<'a>(self, machines: impl Iterator<Item = &'a Respondent>) -> bool {
+        let sizes = Vec::from_iter(machines.map(Respondent::n_devices));
+        let n_devices: u32 = sizes.iter().sum();
+        match self.n_given_devices {
+            0 => self.expected.is_half_present(n_devices as usize, sizes.len()),
+            n_given => n_devices >= n_given,
         }
     }
 

@@ -8,6 +8,7 @@ mod ending;
 mod evaluations;
 mod first_state;
 mod forming;
+mod isolation;
 mod links;
 mod loading;
 mod membership;

@@ -98,6 +98,7 @@ fn quorum(args: &Args, grace: Duration) -> Quorum {
         n_machines: args.machines.unwrap_or(1),
         n_devices: n_devices.max(args.run.min_devices).unwrap_or(1),
         n_given_devices: args.run.start_devices.max(args.run.min_devices).unwrap_or(0),
+        expected: args.expected_cluster(),
         quiet,
     }
 }

@@ -4,10 +4,11 @@ use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use m2t_common::counted;
 use m2t_common::protocol::access::Role;
 use m2t_common::recipe::published::PublishedRun;
 use m2t_common::recipe::{automatic, presets};
-use m2t_coordinator_core::CoreSettings;
+use m2t_coordinator_core::{CoreSettings, ExpectedCluster};
 use m2t_decision::RunSetup;
 use m2t_program::log::{BRIEF, TERMINAL_ENV_VAR};
 use m2t_system::shell_word;
@@ -54,6 +55,11 @@ impl Ending {
 /// Whether `m2t train` shows these lines among the few rows that a terminal gets.
 pub(super) fn is_among_rows() -> bool {
     std::env::var_os(TERMINAL_ENV_VAR).is_some_and(|value| value == BRIEF)
+}
+
+/// A minimum that a person has given is never halved.
+fn describe_half(args: &Args, expected: ExpectedCluster) -> Option<String> {
+    expected.describe_half().filter(|_| !args.is_minimum_given())
 }
 
 /// Whether these lines reach a terminal, directly or through `m2t train`.
@@ -159,14 +165,16 @@ impl Greeting<'_> {
 
     fn describe_recipe(&self, args: &Args) -> Vec<String> {
         let Some(settings) = self.settings else {
-            return vec![match &args.run.experiment {
+            let experiment = match &args.run.experiment {
                 Some(name) if !args.run.is_automatic() => {
                     format!(
                         "experiment {name}, fitted to the images and devices when the machines have joined"
                     )
                 }
                 _ => "experiment automatic, chosen when the machines have joined".to_owned(),
-            }];
+            };
+            let half = describe_half(args, args.expected_cluster());
+            return [experiment].into_iter().chain(half).collect();
         };
 
         let run = &args.run;
@@ -177,11 +185,24 @@ impl Greeting<'_> {
         };
         let start = settings.start_devices;
         let min = settings.min_devices;
-        vec![
+        let or_fewer = settings
+            .n_machines
+            .filter(|_| min < start)
+            .map_or_else(String::new, |n| {
+                format!(", or those of {},", counted(n.into(), "machine"))
+            });
+        let expected = ExpectedCluster {
+            n_devices: Some(start),
+            n_machines: settings.n_machines,
+        };
+
+        let mut lines = vec![
             format!("experiment {experiment}"),
             describe_world(settings),
-            format!("devices {start} to begin, at least {min} to continue"),
-        ]
+            format!("devices {start}{or_fewer} to begin, at least {min} to continue"),
+        ];
+        lines.extend(describe_half(args, expected));
+        lines
     }
 
     /// Returns the published figure that the run aims at, and how it measures its own on the way.

@@ -36,6 +36,7 @@ one_of!(DeviceEvent = news::News {
     Quiesced { step, broken } = Held: DeviceHeld,
     Rendezvous[rendezvous] = Rendezvous,
     NotConnected { reason } = NotConnected: NotConnected,
+    Aborting { reason } = Aborting: DeviceAborting,
     OutOfMemory { n_images } = OutOfMemory: OutOfMemory,
     Ready { step } = Ready: DeviceReady,
     Stepped(report) = Stepped,

@@ -152,6 +152,9 @@ fn all_news() -> Vec<DeviceEvent> {
         DeviceEvent::Stepped(full_step_report()),
         DeviceEvent::Checkpointed(checkpoint()),
         DeviceEvent::OutOfMemory { n_images: 43 },
+        DeviceEvent::Aborting {
+            reason: "a peer is gone".into(),
+        },
         DeviceEvent::NotConnected {
             reason: "no peer access".into(),
         },

@@ -21,6 +21,8 @@ pub(super) struct Process {
     pub(super) stage: Stage,
     /// When it must have exited, after its connection was closed. `None` again once SIGKILL was sent.
     pub(super) kill_at: Option<Timestamp>,
+    /// Further time to leave its group. Zero unless it has reported that its abort waits, perhaps for a neighbour that hangs.
+    pub(super) abort_time: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +94,7 @@ impl Process {
             generation,
             stage,
             kill_at: None,
+            abort_time: Duration::ZERO,
         }
     }
 
@@ -150,15 +153,17 @@ impl Process {
     }
 
     pub(super) fn deadline(&self) -> Option<Timestamp> {
-        match self.stage {
-            Stage::Quiescing { until, .. } => Some(self.kill_at.map_or(until, |at| at.min(until))),
-            _ => self.kill_at,
-        }
+        let to_leave = match self.stage {
+            Stage::Quiescing { until, .. } => Some(until.after(self.abort_time)),
+            _ => None,
+        };
+        to_leave.into_iter().chain(self.kill_at).min()
     }
 
     pub(super) fn kill_if_overdue(&mut self, out: &mut Output) {
         let why = match self.stage {
-            Stage::Quiescing { until, within } if until <= out.now => {
+            Stage::Quiescing { until, within } if until.after(self.abort_time) <= out.now => {
+                let within = within + self.abort_time;
                 self.stage = Stage::Hung { within };
                 format!("it did not answer within {} s", within.as_secs_f64())
             }

@@ -151,6 +151,9 @@ impl Supervisor {
                     return;
                 }
                 _ if said.generation <= process.generation => {
+                    if matches!(said.event, DeviceEvent::Aborting { .. }) {
+                        process.abort_time = self.timeouts.gpu_abort();
+                    }
                     slot.receive(self.places.to_keep(device, said), &mut self.out)
                 }
                 _ => {

@@ -24,6 +24,7 @@ use m2t_common::{DeviceId, DeviceIndex, Generation};
 use m2t_data::Index;
 use m2t_encoder::hardware::Hardware;
 use m2t_torch::TorchError;
+use m2t_torch::collective::nccl::NcclTimeouts;
 use m2t_torch::collective::{Collective, ReduceOp};
 use m2t_training::link::EventSink;
 use m2t_training::link::membership::Membership;
@@ -46,8 +47,11 @@ struct Devices {
 
 impl EventSink for Devices {
     fn send(&self, generation: Generation, event: DeviceEvent) {
-        let DeviceEvent::Rendezvous { rendezvous } = event else {
-            panic!("{event:?}");
+        let rendezvous = match event {
+            DeviceEvent::Rendezvous { rendezvous } => rendezvous,
+            // On a busy machine, any abort may be slow.
+            DeviceEvent::Aborting { .. } => return,
+            other => panic!("{other:?}"),
         };
         assert_eq!(generation, self.starts[0].generation);
         self.heard.lock().unwrap().push(rendezvous.clone());
@@ -137,6 +141,14 @@ fn sum(group: &dyn Collective, value: i64) -> Result<i64, TorchError> {
     Ok(tensor.int64_value(&[0]))
 }
 
+fn timeouts(all: Duration) -> NcclTimeouts {
+    NcclTimeouts {
+        connecting: all,
+        operation: all,
+        parting: all,
+    }
+}
+
 fn until(condition: impl Fn() -> bool) {
     while !condition() {
         thread::sleep(Duration::from_millis(1));
@@ -220,10 +232,9 @@ fn a_hold_ends_an_operation_and_the_same_processes_meet_anew() {
             assert!(matches!(waiter.join().unwrap(), Err(TorchError::Aborted)));
         }
     });
-    for (group, config) in groups.iter().zip(&devices.starts) {
-        group::wait_until_released(config, &**group)
-            .map_err(|leave| format!("{leave:?}"))
-            .unwrap();
+    for group in &groups {
+        let exit = group::abort(&**group, GroupExit::Quiesced, timeouts(Duration::MAX), &drop);
+        assert!(matches!(exit, GroupExit::Quiesced), "{exit:?}");
     }
     assert_eq!(fake.calls_of("ncclCommAbort").len(), 3);
     let fewer = Devices::new(&hardware, 2);
@@ -239,22 +250,22 @@ fn a_gpu_that_is_not_let_go_ends_its_process_and_a_peer_that_does_not_come_does_
     let groups = devices.on_all(|device| devices.join(device).ok().unwrap());
     fake.tell(&["ncclCommAbort 0 hang"]);
     devices.memberships[0].quiesce();
-    let end = group::wait_until_released(&devices.starts[0], &*groups[0]);
-    let Err(GroupExit::Failed(error)) = end else {
+    let heard = Mutex::new(Vec::new());
+    let hear = |event| heard.lock().unwrap().push(event);
+    let broken = GroupExit::Broken("no peer".to_owned());
+    let end = group::abort(&*groups[0], broken, timeouts(Duration::from_secs(2)), &hear);
+    let GroupExit::Failed(error) = end else {
         panic!("{end:?}");
     };
     assert!(
         error
             .to_string()
-            .starts_with("the group of generation 7 did not release the GPU"),
+            .starts_with("no peer; the group did not release the GPU"),
         "{error}"
     );
-    fake.tell(&["ncclCommGetAsyncError 0 state 6", "ncclCommAbort 0 hang"]);
-    let stuck = Devices::new(&hardware, 2).join(0).map(drop);
-    let Err(GroupExit::Failed(error)) = stuck else {
-        panic!("{stuck:?}");
-    };
-    assert!(error.to_string().contains("end this process"), "{error}");
+    let reason = "no peer".to_owned();
+    assert_eq!(*heard.lock().unwrap(), [DeviceEvent::Aborting { reason }]);
+
     fake.tell(&["ncclCommInitRankConfig 0 fail 2"]);
     let own = Devices::new(&hardware, 2).join(0).map(drop);
     assert!(matches!(own, Err(GroupExit::NotConnected(_))), "{own:?}");

@@ -81,7 +81,7 @@ pub struct GroupOptions {
 }
 
 impl GroupOptions {
-    pub fn meeting(&self) -> anyhow::Result<Meeting> {
+    pub fn meeting(&self) -> anyhow::Result<Meeting<'static>> {
         let membership = Arc::new(Membership::new(Generation(0)));
         if self.index > 0 {
             let missing = "--meet is missing; set it to the address that the first device printed";
@@ -99,6 +99,7 @@ impl GroupOptions {
                 parting: TIMEOUT,
             },
             membership,
+            send: &drop,
         })
     }
 

@@ -98,6 +98,7 @@ impl Core {
         let is_out = |machine: &_| {
             set_aside.contains(machine)
                 || self.members.has_quarantined(machine)
+                || self.regroup.isolation.leaves_out(machine)
                 || !self.faulty_of(machine).is_empty()
         };
 

@@ -10,6 +10,7 @@ use crate::run::commits::evaluations::EvaluationProgress;
 use crate::run::group::{LiveGroup, MemberStage};
 use crate::run::idle::Idle;
 use crate::run::machine::IdleTrainer;
+use crate::run::phase::{GroupPhase, Phase};
 use crate::{Core, DrainReason, EndCause, JournalRecord, Notice};
 
 impl Core {
@@ -117,6 +118,7 @@ impl Core {
             DeviceEvent::Finished { step, state_digest } => {
                 self.device_finished(device, step, state_digest);
             }
+            DeviceEvent::Aborting { reason } => self.device_aborting(device, reason),
             DeviceEvent::ArithmeticDiffers(difference) => self.arithmetic_differed(&difference),
             DeviceEvent::Progress => self.postpone_deadline(),
             DeviceEvent::Standby
@@ -238,6 +240,19 @@ impl Core {
             let device = device.clone();
             let reason = broken.unwrap_or_else(|| "it reported no error".to_owned());
             self.end_generation(EndCause::CollectiveFailed { device, reason });
+        }
+    }
+
+    /// Handles a trainer whose abort waits for its neighbours. They abort too once the generation ends, or are killed.
+    fn device_aborting(&mut self, device: &DeviceId, reason: String) {
+        let device = device.clone();
+        self.end_generation(EndCause::CollectiveFailed { device, reason });
+
+        let timeouts = self.settings.timeouts();
+        let after_kill = timeouts.gpu_abort() + timeouts.machine_loss();
+        if let Phase::Generation(_, GroupPhase::Regrouping(survivors)) = &mut self.phase {
+            let until = self.out.now.after(survivors.within + after_kill);
+            survivors.until = survivors.until.max(until);
         }
     }
 

@@ -5,6 +5,7 @@ pub(crate) mod assignments;
 pub(crate) mod connect_failures;
 pub(crate) mod dataset;
 pub(crate) mod handshake;
+pub(crate) mod isolation;
 pub(crate) mod links;
 pub(crate) mod members;
 pub(crate) mod membership;

@@ -297,6 +297,10 @@ impl Core {
             _ if !is_member && let Some(link) = self.links.failed_link(name) => {
                 (MachineActivity::CutOff, format!("cut off: {link}"))
             }
+            _ if !is_member && self.regroup.isolation.leaves_out(name) => (
+                MachineActivity::CutOff,
+                "left out until its next trial: groups with it failed".to_owned(),
+            ),
             _ if let Some(why) = self.other_arithmetic(machine) => (
                 MachineActivity::CannotTakePart,
                 format!("cannot take part: {why}"),

@@ -78,13 +78,14 @@ fn a_failure_of_most_gpus_and_one_that_passes_blame_none() {
         fail_to_connect(&mut story, &ALL[..3]);
         await_next_generation(&mut story);
     }
-    for _ in 0..2 {
+    for step in 1..=2 {
         for _ in 0..2 {
             fail_to_connect(&mut story, &[(2, 1)]);
             await_next_generation(&mut story);
         }
         story.meet();
-        story.hold(&ALL, 0);
+        story.step();
+        story.hold(&ALL, step);
         await_next_generation(&mut story);
     }
     assert_eq!(n_placed(&story), 4);

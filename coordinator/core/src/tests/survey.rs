@@ -17,6 +17,10 @@ struct Bench {
 
 impl Bench {
     fn new(n_machines: u32, quiet_seconds: u64) -> Self {
+        Self::expecting(n_machines, None, quiet_seconds)
+    }
+
+    fn expecting(n_machines: u32, n_expected_devices: Option<u32>, quiet_seconds: u64) -> Self {
         let run = Welcome {
             recipe: recipe(),
             data: "/data".into(),
@@ -27,6 +31,10 @@ impl Bench {
         };
         let quorum = Quorum {
             n_given_devices: 0,
+            expected: crate::ExpectedCluster {
+                n_devices: n_expected_devices,
+                n_machines: Some(n_machines),
+            },
             n_machines,
             n_devices: 1,
             quiet: Duration::from_secs(quiet_seconds),
@@ -307,5 +315,33 @@ fn act_randomly(bench: &mut Bench, random: &mut RandomStream) -> Vec<String> {
             bench.wait(0)
         }
         _ => bench.wait(random.below(15_000)),
+    }
+}
+
+#[test]
+fn survey_and_core_begin_with_the_same_half_of_a_cluster() {
+    for (n_machines, n_devices, begins) in [(3, 2, true), (2, 4, true), (3, 4, false)] {
+        let mut bench = Bench::expecting(n_machines, Some(n_devices), 0);
+        bench.join(1, hello("a", 7, 1), usual());
+
+        let settings = CoreSettings {
+            start_devices: n_devices,
+            n_machines: Some(n_machines),
+            ..settings(1)
+        };
+        let mut story = Story::resumed_at(1_000, settings, Vec::new(), DiskState::default());
+        story.hello(1, "a", 1);
+        story.say(1, FromMachine::Ready(facts()));
+        story.warm(1, 1);
+
+        for (milliseconds, expected) in [(119_000, false), (2_000, begins)] {
+            bench.wait(milliseconds);
+            story.wait(milliseconds, &[1]);
+            let have_begun = [bench.devices().is_some(), story.core.status().generation.0 > 0];
+            assert_eq!(
+                have_begun, [expected; 2],
+                "{n_machines} machines, {n_devices} devices"
+            );
+        }
     }
 }

@@ -97,6 +97,24 @@ pub(crate) enum Action {
     LoseWriter,
     /// Leaves the run alone with this trouble until it ends.
     Neglect(Trouble),
+    Inject(GpuFault),
+    /// Injects a fault, and demands further steps while it lasts, with the mildest remedy that helps.
+    Survive(GpuFault),
+    /// Lets all programs work for this many seconds.
+    Wait(u64),
+}
+
+/// Faults that no probe sees. The number selects a machine or a device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum GpuFault {
+    /// The trainers that now run on a machine reach no other machine. New ones use another port.
+    DeadPort(u8),
+    /// No trainer of a machine reaches another machine.
+    NoRdma(u8),
+    /// No trainer reaches another machine for a minute.
+    Outage,
+    /// A trainer freezes in its group, and the aborts of its neighbours wait for its death.
+    Freeze(u8),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -208,6 +226,17 @@ const NEGLECTED: [(u64, Make); 6] = [
     (1, |_, _| Action::Neglect(Trouble::NoData)),
     (3, |_, _| Action::Neglect(Trouble::OneMachineLeft)),
 ];
+
+pub(crate) fn gpu_fault(draw: &mut RandomStream) -> GpuFault {
+    let index = draw.below(256) as u8;
+    let all = [
+        GpuFault::DeadPort(index),
+        GpuFault::NoRdma(index),
+        GpuFault::Outage,
+        GpuFault::Freeze(index),
+    ];
+    all[draw.below(4) as usize]
+}
 
 pub(crate) fn neglected(draw: &mut RandomStream) -> Action {
     pick(&NEGLECTED, draw)

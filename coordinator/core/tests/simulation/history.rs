@@ -36,6 +36,7 @@ pub(crate) struct Setting {
     pub(crate) total: u64,
     /// Whether steps take seconds, and no epoch ends with a checkpoint.
     pub(crate) is_large: bool,
+    pub(crate) has_gpus: bool,
     /// The seconds of `--time`. Such a run begins with a survey.
     pub(crate) time: Option<u64>,
 }
@@ -60,6 +61,10 @@ pub(crate) enum Kind {
     Unattended,
     /// A run with the default limits, whose machines die with the only copy of a checkpoint, or never get to train.
     Neglected,
+    /// GPUs whose RDMA network fails or whose trainers freeze, one fault at a time.
+    Rdma,
+    /// The same in the midst of chaos.
+    RdmaChaos,
 }
 
 #[derive(Clone, Debug)]
@@ -90,6 +95,7 @@ impl History {
                     on_collapse: "warn",
                     total: 12,
                     is_large: false,
+                    has_gpus: false,
                     time: None,
                 };
                 let n_actions = draw.below(400);
@@ -109,6 +115,7 @@ impl History {
             Kind::Timed => timed(draw),
             Kind::Unattended => unattended(spooling, draw),
             Kind::Neglected => neglected(draw),
+            Kind::Rdma | Kind::RdmaChaos => rdma(kind, spooling, draw),
             Kind::Uneven => uneven(spooling, draw),
             Kind::Gentle => {
                 let setting = Setting {
@@ -125,6 +132,7 @@ impl History {
                     on_collapse: "warn",
                     total: 70,
                     is_large: false,
+                    has_gpus: false,
                     time: None,
                 };
                 let mut actions = Vec::new();
@@ -159,7 +167,13 @@ impl History {
         world.finish_all_runs();
         let seen = world.end()?;
         // A gentle history always leaves a survivor, so no committed step may be repeated.
-        if self.kind == Kind::Gentle && seen.done != self.setting.total {
+        let is_miscounted = match self.kind {
+            Kind::Gentle => seen.done != self.setting.total,
+            // These faults also strike within a step, which then counts although not all devices have done it.
+            Kind::Rdma => seen.done > self.setting.total,
+            _ => false,
+        };
+        if is_miscounted {
             let what = format!("{} steps were done in a run of {}", seen.done, self.setting.total);
             let invariant = "no_step_twice";
             return Err(vec![Violation { invariant, what }]);
@@ -226,6 +240,7 @@ fn operated(seed: u64, spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<A
         // A measurement of the speeds takes 30 steps.
         total: if seed.is_multiple_of(5) { 90 } else { 24 },
         is_large: false,
+        has_gpus: false,
         time: None,
     };
 
@@ -258,6 +273,7 @@ fn uneven(spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<Action>) {
         on_collapse: "warn",
         total: 150,
         is_large: true,
+        has_gpus: false,
         time: None,
     };
 
@@ -287,6 +303,7 @@ fn timed(draw: &mut RandomStream) -> (Setting, Vec<Action>) {
         on_collapse: "warn",
         total: [40, 400][draw.below(2) as usize],
         is_large: false,
+        has_gpus: false,
         time: Some(10 + draw.below(150)),
     };
 
@@ -315,6 +332,7 @@ fn unattended(spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<Action>) {
         on_collapse: ["warn", "warn", "fail"][draw.below(3) as usize],
         total: 36,
         is_large: false,
+        has_gpus: false,
         time: None,
     };
 
@@ -349,6 +367,7 @@ fn neglected(draw: &mut RandomStream) -> (Setting, Vec<Action>) {
         on_collapse: "fail",
         total: 36,
         is_large: false,
+        has_gpus: false,
         time: None,
     };
 
@@ -357,6 +376,44 @@ fn neglected(draw: &mut RandomStream) -> (Setting, Vec<Action>) {
         actions.extend((0..draw.below(20)).map(|_| Action::Round));
         actions.extend((0..draw.below(3)).map(|_| action::chaos(draw)));
         actions.push(action::neglected(draw));
+    }
+    (setting, actions)
+}
+
+fn rdma(kind: Kind, spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<Action>) {
+    // In chaos, the disk of one machine may stay full.
+    let fewest = if kind == Kind::Rdma { 1 } else { 2 };
+    let setting = Setting {
+        n_machines: fewest + draw.below(4 - fewest as u64) as usize,
+        spooling,
+        has_weights: false,
+        min_devices: 1 + draw.below(2) as u32,
+        replace_wait: Duration::ZERO,
+        restarts: 3,
+        verify_every: 100,
+        keep_every: 0,
+        measure_every: 0,
+        pause_limit: 600,
+        on_collapse: "warn",
+        total: 60,
+        is_large: false,
+        has_gpus: true,
+        time: None,
+    };
+
+    let mut actions = Vec::new();
+    for _ in 0..1 + draw.below(3) {
+        actions.extend((0..draw.below(20)).map(|_| Action::Round));
+        if kind == Kind::Rdma {
+            actions.push(Action::Survive(action::gpu_fault(draw)));
+            continue;
+        }
+
+        actions.push(Action::Inject(action::gpu_fault(draw)));
+        for _ in 0..draw.below(12) {
+            actions.push(Action::Wait(draw.below(60)));
+            actions.extend((0..draw.below(12)).map(|_| action::chaos(draw)));
+        }
     }
     (setting, actions)
 }
@@ -387,6 +444,8 @@ impl fmt::Display for History {
             Kind::Timed => "timed",
             Kind::Unattended => "unattended",
             Kind::Neglected => "neglected",
+            Kind::Rdma => "rdma",
+            Kind::RdmaChaos => "rdma-chaos",
         };
         write!(f, "{kind}:{}", self.seed)
     }
@@ -408,13 +467,15 @@ impl std::str::FromStr for History {
                 "timed" => Kind::Timed,
                 "unattended" => Kind::Unattended,
                 "neglected" => Kind::Neglected,
+                "rdma" => Kind::Rdma,
+                "rdma-chaos" => Kind::RdmaChaos,
                 _ => return None,
             };
             Some(Self::new(kind, seed.parse().ok()?))
         };
         parse().ok_or_else(|| {
             format!(
-                "M2T_SEED is chaos, gentle, faulty, disputed, operated, uneven, timed, unattended or neglected with :NUMBER, not {text}"
+                "M2T_SEED is chaos, gentle, faulty, disputed, operated, uneven, timed, unattended, neglected, rdma or rdma-chaos with :NUMBER, not {text}"
             )
         })
     }

@@ -17,6 +17,11 @@ use crate::trainer::{Cluster, Process};
 
 pub(crate) const DEVICES: usize = 2;
 
+/// Milliseconds that a trainer has to leave its group unless the assignment says otherwise.
+const QUIESCE_TIME: u64 = 30_000;
+/// Milliseconds from the kill of a trainer until its GPU's driver has let it go. This is more than a heartbeat timeout.
+const EXIT_TIME: u64 = 8_000;
+
 /// A machine. `daemon` is `None` while it is down.
 #[derive(Debug)]
 pub(crate) struct Machine {
@@ -25,6 +30,7 @@ pub(crate) struct Machine {
     pub(crate) daemon: Option<Daemon>,
     next_instance: u64,
     pub(crate) has_spool: bool,
+    has_gpus: bool,
     /// What earlier daemons have left in the spool of each run.
     pub(crate) leftovers: BTreeMap<&'static str, Parcel>,
 }
@@ -44,6 +50,15 @@ pub(crate) struct Daemon {
     spool: Option<Spool>,
     /// What it listed when it was first welcomed.
     versions: Option<ObjectVersions>,
+    frozen: Option<Frozen>,
+}
+
+/// A trainer that is frozen in its group. No neighbour can leave that group before it has exited.
+#[derive(Debug)]
+struct Frozen {
+    slot: usize,
+    /// When it will have exited. `None` until it is asked to leave.
+    gone_at: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -65,6 +80,7 @@ impl Machine {
             daemon: None,
             next_instance: 1,
             has_spool: setting.spooling & (1 << index) != 0,
+            has_gpus: setting.has_gpus,
             leftovers: BTreeMap::new(),
         }
     }
@@ -90,7 +106,7 @@ impl Machine {
         daemon.admitted = false;
         let device = |index| DeviceInfo {
             index: DeviceIndex(index),
-            kind: "cpu".into(),
+            kind: if self.has_gpus { "H100" } else { "cpu" }.into(),
             uuid: None,
             memory: None,
         };
@@ -196,6 +212,16 @@ impl Machine {
         let Some(daemon) = &mut self.daemon else {
             return Vec::new();
         };
+        if let Some(frozen) = &daemon.frozen {
+            let is_gone = frozen.gone_at.is_some_and(|at| at <= cluster.now);
+            let slot = frozen.slot;
+            return if is_gone {
+                self.kill_trainer(slot, cluster)
+            } else {
+                Vec::new()
+            };
+        }
+
         let slot = &mut daemon.slots[which % DEVICES];
         let event = slot
             .process
@@ -274,8 +300,41 @@ impl Machine {
             (slot.of, slot.log) = (seen, Vec::new());
         }
         let reason = "killed".to_owned();
-        let said = vec![slot.say(DeviceEvent::Failed { reason })];
+        let mut said = vec![slot.say(DeviceEvent::Failed { reason })];
+        if daemon
+            .frozen
+            .take_if(|frozen| frozen.slot == which % DEVICES)
+            .is_some()
+        {
+            said.extend(daemon.follow_work(cluster));
+        }
         daemon.send(said)
+    }
+
+    /// Freezes a trainer if all of this machine are in a group.
+    pub(crate) fn freeze(&mut self, which: usize) {
+        let is_in_group = |slot: &DeviceSlot| slot.process.as_ref().is_some_and(Process::is_in_group);
+        if let Some(daemon) = self
+            .daemon
+            .as_mut()
+            .filter(|daemon| daemon.slots.iter().all(is_in_group))
+        {
+            let slot = which % DEVICES;
+            daemon.frozen.get_or_insert(Frozen { slot, gone_at: None });
+        }
+    }
+
+    pub(crate) fn lose_port(&mut self) {
+        self.processes().for_each(|process| process.has_dead_port = true);
+    }
+
+    pub(crate) fn repair_port(&mut self) {
+        self.processes().for_each(|process| process.has_dead_port = false);
+    }
+
+    fn processes(&mut self) -> impl Iterator<Item = &mut Process> {
+        let slots = self.daemon.iter_mut().flat_map(|daemon| &mut daemon.slots);
+        slots.filter_map(|slot| slot.process.as_mut())
     }
 }
 
@@ -301,6 +360,7 @@ impl Daemon {
             slots: vec![slot(0), slot(1)],
             spool,
             versions: None,
+            frozen: None,
         }
     }
 
@@ -309,6 +369,7 @@ impl Daemon {
     }
 
     fn end_all(&mut self, cluster: &mut Cluster) {
+        self.frozen = None;
         for slot in &mut self.slots {
             if let Some(mut process) = slot.process.take() {
                 process.die(cluster);
@@ -344,6 +405,33 @@ impl Daemon {
             self.end_all(cluster);
             return Vec::new();
         }
+
+        let said = match self.frozen {
+            Some(_) => self.wait_for_frozen(cluster),
+            None => self.follow_work(cluster),
+        };
+        self.send(said)
+    }
+
+    /// Asks the trainers to leave their group if the assignment demands that. Returns the reports of slow aborts.
+    fn wait_for_frozen(&mut self, cluster: &mut Cluster) -> Vec<FromMachine> {
+        let Some(frozen) = self.frozen.as_mut().filter(|frozen| frozen.gone_at.is_none()) else {
+            return Vec::new();
+        };
+        let within = match &self.work {
+            Work::Train(_) if self.slots[frozen.slot].started == self.seen => return Vec::new(),
+            Work::Quiesce { within } => within.as_millis() as u64,
+            _ => QUIESCE_TIME,
+        };
+
+        frozen.gone_at = Some(cluster.now + within + EXIT_TIME);
+        cluster.n_slow_aborts += 1;
+        let neighbour = &mut self.slots[(frozen.slot + 1) % DEVICES];
+        let reason = "the generation is over".to_owned();
+        vec![neighbour.say(DeviceEvent::Aborting { reason })]
+    }
+
+    fn follow_work(&mut self, cluster: &mut Cluster) -> Vec<FromMachine> {
         let mut said = Vec::new();
         for slot in &mut self.slots {
             said.extend(match &self.work {
@@ -366,7 +454,7 @@ impl Daemon {
                     .map(|slot| slot.message(DeviceEvent::Standby)),
             );
         }
-        self.send(said)
+        said
     }
 }
 

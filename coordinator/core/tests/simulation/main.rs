@@ -23,6 +23,7 @@ mod machine;
 mod mutations;
 mod network;
 mod observed;
+mod rdma;
 mod seen;
 mod shell;
 mod spool;
@@ -55,6 +56,8 @@ const TIMED: u64 = 750;
 const UNATTENDED: u64 = 1_000;
 /// Number of histories in which nobody comes to help. Each lasts for up to some hours.
 const NEGLECTED: u64 = 300;
+/// Number of histories of each kind in which GPUs lose their network, or trainers freeze.
+const RDMA: u64 = 500;
 /// Chaotic histories are split into parallel tests, each with every fourth seed.
 const PARTS: u64 = 4;
 
@@ -230,6 +233,24 @@ fn with_its_defaults_a_run_loses_no_spooled_step_and_holds_no_idle_machine() {
     let seen = live_through(Kind::Neglected, seeds);
     assert!(seen.rescued > n / 10, "{seen:?}");
     assert!(seen.idle_ended > n / 4, "{seen:?}");
+}
+
+#[test]
+fn dead_ports_and_frozen_trainers_cost_no_step_and_no_healthy_machine() {
+    let seeds = seeds(RDMA);
+    let n = seeds.len() as u64;
+    let seen = live_through(Kind::Rdma, seeds);
+    assert!(seen.restarted > n / 4 && seen.searched > n / 10, "{seen:?}");
+    assert!(seen.left_out > n / 20 && seen.slow_aborts > n / 10, "{seen:?}");
+}
+
+#[test]
+fn restarts_and_searches_keep_all_invariants_in_chaos() {
+    let seeds = seeds(RDMA);
+    let n = seeds.len() as u64;
+    let seen = live_through(Kind::RdmaChaos, seeds);
+    assert!(seen.restarted > n / 20 && seen.searched > n / 50, "{seen:?}");
+    assert!(seen.slow_aborts > n / 20, "{seen:?}");
 }
 
 #[test]

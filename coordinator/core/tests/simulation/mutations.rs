@@ -1,6 +1,7 @@
 //! Deliberate bugs, which show that each invariant catches one. They change the effects, deadlines and status
 //! that the core returns; the core itself has no test code.
 
+mod gpus;
 mod health;
 mod operations;
 mod storage;
@@ -17,6 +18,7 @@ use m2t_coordinator_core::{Effect, Input, JournalRecord, Notice, RunFailure};
 use crate::history::{History, Kind};
 use crate::observed::{Observed, is_order};
 use crate::variants::Variants;
+use gpus::GpuBug;
 pub(crate) use health::HealthBug;
 use operations::OperationBug;
 pub(crate) use storage::StorageBug;
@@ -72,6 +74,7 @@ pub(crate) enum Mutation {
     ClosesTooEarly,
     /// Never sends the rendezvous.
     KeepsTheMeetingPoint,
+    Gpu(GpuBug),
     Health(HealthBug),
     Operation(OperationBug),
     Storage(StorageBug),
@@ -80,7 +83,10 @@ pub(crate) enum Mutation {
 }
 
 /// Every mutation, and the invariant that must catch it.
-const CAUGHT_BY: [(Mutation, &str); 51] = [
+const CAUGHT_BY: [(Mutation, &str); 54] = [
+    (Mutation::Gpu(GpuBug::TriesNoRemedy), "gpu_fault_survived"),
+    (Mutation::Gpu(GpuBug::KeepsTheTrainers), "mildest_remedy"),
+    (Mutation::Gpu(GpuBug::OverlooksSlowAborts), "no_step_twice"),
     (Mutation::Health(HealthBug::WaitsForEver), "idle_bounded"),
     (Mutation::Storage(StorageBug::IgnoresLeftovers), "spool_kept"),
     (Mutation::Health(HealthBug::OverlooksTheCollapse), "healthy_kept"),
@@ -197,6 +203,7 @@ impl Mutation {
                 effects.iter_mut().for_each(|effect| self.forget(effect));
             }
             Self::LeavesUnanswered => effects.retain(|effect| !matches!(effect, Effect::Reply { .. })),
+            Self::Gpu(bug) => bug.tamper(effects),
             Self::Timing(bug) => bug.tamper(seen, effects),
             Self::Storage(bug) => bug.tamper(seen, effects),
             Self::Verification(bug) => bug.tamper(seen, effects),
@@ -220,6 +227,7 @@ impl Mutation {
         match self {
             Self::Verification(bug) => bug.distort(&mut heard),
             Self::Timing(bug) => bug.distort(&mut heard),
+            Self::Gpu(bug) => bug.distort(&mut heard),
             Self::Health(bug) => bug.distort(&mut heard),
             Self::Operation(bug) => bug.distort(&mut heard),
             _ => {}
@@ -460,6 +468,7 @@ fn each_bug_is_caught_by_its_invariant_and_by_no_other() {
                 Kind::Neglected
             }
             Mutation::Health(_) => Kind::Unattended,
+            Mutation::Gpu(_) => Kind::Rdma,
             _ => Kind::Chaos,
         };
 

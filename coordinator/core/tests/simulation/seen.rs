@@ -16,6 +16,12 @@ pub(crate) struct Seen {
     pub(crate) set_aside: u64,
     /// Machines that were left out because others could not reach them.
     pub(crate) cut_off: u64,
+    /// Restarts of all trainers, attempts without some machines, and machines that failed their trial.
+    pub(crate) restarted: u64,
+    pub(crate) searched: u64,
+    pub(crate) left_out: u64,
+    /// Reports of an abort that waits for a neighbour.
+    pub(crate) slow_aborts: u64,
     /// Checkpoints that travelled, or that the core did not want.
     pub(crate) delivered: u64,
     pub(crate) fetched: u64,
@@ -61,6 +67,10 @@ impl Seen {
         self.crashes += more.crashes;
         self.set_aside += more.set_aside;
         self.cut_off += more.cut_off;
+        self.restarted += more.restarted;
+        self.searched += more.searched;
+        self.left_out += more.left_out;
+        self.slow_aborts += more.slow_aborts;
         self.delivered += more.delivered;
         self.fetched += more.fetched;
         self.unwanted += more.unwanted;

@@ -13,6 +13,7 @@ use m2t_common::{DeviceId, Generation, MachineName, Step};
 use crate::arithmetic::{Arithmetic, Outcome, Spoilers, digest, spoilers};
 use crate::history::Setting;
 use crate::machine::{Machine, members};
+use crate::rdma::{self, Rdma};
 use crate::shell::BATCH_PER_RANK;
 use crate::storage::Storage;
 use crate::timing::STEP_TIME;
@@ -60,6 +61,8 @@ pub(crate) struct Cluster {
     pub(crate) cut: BTreeSet<(MachineName, MachineName)>,
     /// Whether every trainer fails to connect with its peers, although the machines reach each other.
     pub(crate) cannot_connect: bool,
+    pub(crate) rdma: Rdma,
+    pub(crate) n_slow_aborts: u64,
     /// Whether steps that are measured for the first time show a collapse, and whether the next step is not finite.
     pub(crate) is_collapsed: bool,
     pub(crate) is_diverged: bool,
@@ -90,6 +93,8 @@ pub(crate) struct Process {
     spoilers: Spoilers,
     /// Whether it has reported in its generation that it cannot read its data.
     lacks_data: bool,
+    /// Whether a port that it listed at its start is down.
+    pub(crate) has_dead_port: bool,
     retry_at: u64,
     stepped_at: u64,
     /// Time of its steps since the last checkpoint.
@@ -194,6 +199,7 @@ impl Process {
             stretches: Vec::new(),
             spoilers: Spoilers::new(),
             lacks_data: false,
+            has_dead_port: false,
             retry_at: 0,
             stepped_at: 0,
             unsaved: Duration::ZERO,
@@ -203,6 +209,10 @@ impl Process {
 
     pub(crate) fn is_done(&self) -> bool {
         matches!(self.stage, Stage::Done)
+    }
+
+    pub(crate) fn is_in_group(&self) -> bool {
+        matches!(self.stage, Stage::Meeting { .. } | Stage::Stepping { .. })
     }
 
     pub(crate) fn is_on_standby(&self) -> bool {
@@ -265,7 +275,7 @@ impl Process {
     }
 
     pub(crate) fn die(&mut self, cluster: &mut Cluster) {
-        if matches!(self.stage, Stage::Meeting { .. } | Stage::Stepping { .. }) {
+        if self.is_in_group() {
             cluster.groups.entry(self.generation).or_default().broken = true;
         }
         self.stage = Stage::Done;
@@ -273,6 +283,13 @@ impl Process {
 
     /// Takes its next possible action, and returns the resulting events.
     pub(crate) fn work(&mut self, cluster: &mut Cluster) -> Vec<DeviceEvent> {
+        if let Stage::Meeting { group, .. } | Stage::Stepping { group } = &self.stage
+            && rdma::is_used_by(group)
+            && (self.has_dead_port || cluster.rdma.fails_on(&self.device.machine, cluster.now))
+        {
+            return vec![self.leave(cluster, Some("a transfer failed".to_owned()))];
+        }
+
         match std::mem::replace(&mut self.stage, Stage::Idle) {
             Stage::Preparing => vec![DeviceEvent::Standby],
             Stage::Idle => Vec::new(),

@@ -1,5 +1,6 @@
 //! The simulated world: coordinator, machines, network, disk and clock.
 
+mod gpus;
 mod neglect;
 mod operations;
 mod time;
@@ -73,6 +74,7 @@ impl World {
             let done = self.cluster.n_done;
             let mut seen = Seen {
                 done,
+                slow_aborts: self.cluster.n_slow_aborts,
                 ..self.shell.seen
             };
             if let Some((other, _)) = &self.other {
@@ -194,6 +196,9 @@ impl World {
             Action::Disk(disk) => self.set_disk(disk),
             Action::Sync => self.sync(),
             Action::Neglect(trouble) => self.neglect(trouble),
+            Action::Inject(fault) => self.inject(fault),
+            Action::Survive(fault) => self.survive(fault),
+            Action::Wait(seconds) => self.wait(seconds),
             Action::LoseWriter => self.lose_writer(),
         }
     }
@@ -206,6 +211,7 @@ impl World {
         self.cluster.is_diverged = false;
         self.set_disk(Disk::AtOnce);
         self.cluster.cut.clear();
+        self.cluster.rdma.repair();
         let full = &mut self.cluster.storage.full;
         *full = full.pop_first().into_iter().collect();
         for _ in 0..2_000 {

@@ -352,6 +352,28 @@ fn a_trainer_that_makes_progress_has_more_time_to_leave_its_group() {
 }
 
 #[test]
+fn a_trainer_whose_abort_waits_outlives_a_frozen_neighbour_but_not_for_ever() {
+    let reason = "a peer is gone".to_owned();
+    let aborting = DeviceEvent::Aborting { reason };
+
+    for is_asked_first in [false, true] {
+        let mut bench = Bench::training();
+        if is_asked_first {
+            bench.say(hold(1));
+        }
+        assert_eq!(bench.said(0, 1, aborting.clone()), [news(1, 0, aborting.clone())]);
+        bench.say(hold(1));
+
+        bench.now = bench.now.after(WITHIN);
+        assert_eq!(acts(&bench.give(Input::Tick)), ["kill 1#1"]);
+        bench.now = bench.now.after(Duration::from_secs(14));
+        assert!(acts(&bench.give(Input::Tick)).is_empty());
+        bench.now = bench.now.after(Duration::from_secs(1));
+        assert_eq!(acts(&bench.give(Input::Tick)), ["kill 0#1"]);
+    }
+}
+
+#[test]
 fn one_that_waits_to_be_started_again_is_started_for_a_group_at_once() {
     let mut bench = Bench::admitted();
     bench.say(stand_by(0));

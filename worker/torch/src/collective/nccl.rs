@@ -160,14 +160,18 @@ impl Nccl {
         })
     }
 
-    /// Waits until all devices are connected. If that fails, [gives up](Self::give_up) the group.
+    /// Waits until all devices are connected. If that fails, aborts the group.
     pub fn wait_connected(&self) -> Result<(), TorchError> {
-        let formed = self.state.until_formed(self.timeouts.connecting);
-        formed.map_err(|error| self.give_up(error))
+        self.until_connected().map_err(|error| self.give_up(error))
+    }
+
+    /// Waits until all devices are connected. If that fails, the caller must abort the group.
+    pub fn until_connected(&self) -> Result<(), TorchError> {
+        self.state.until_formed(self.timeouts.connecting)
     }
 
     /// Aborts the group after `error`, and waits. Returns that error, or [`NcclError::Stuck`] if the abort fails too.
-    pub fn give_up(&self, error: TorchError) -> TorchError {
+    fn give_up(&self, error: TorchError) -> TorchError {
         self.abort();
         let reason = error.to_string();
         match self.wait_released(self.timeouts.parting) {

@@ -69,7 +69,7 @@ pub fn run(
     let feed = kept.objective.as_deref().map(start_feed).transpose()?;
 
     let group = group::join_group(context, hardware)?;
-    group::run_in(config, &*group, || {
+    group::run_in(context, hardware, &*group, || {
         if let Some(transfer) = transfer {
             transfer.share_backbone(&config.recipe, &mut kept.backbone, device, &*group)?;
             let spec = StateSpec::of(&config.recipe, kept.backbone.as_ref()).map_err(anyhow::Error::from)?;

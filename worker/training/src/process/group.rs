@@ -10,6 +10,7 @@
 use std::error::Error;
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use m2t_common::MachineName;
@@ -25,15 +26,18 @@ use m2t_torch::collective::{
 };
 use m2t_torch::cuda::catch_failure;
 use m2t_torch::{TorchError, memory};
-use tch::{Kind, Tensor};
+use tch::{Device, Kind, Tensor};
 
 use crate::link::membership::Membership;
 use crate::training::context::GenerationContext;
 use crate::training::group_exit::GroupExit;
 use crate::training::reduction::buckets;
 
+/// An abort that waits for no other process ends within this time. NCCL's proxy thread looks for it twice a second.
+const PROMPT_ABORT: Duration = Duration::from_secs(1);
+
 /// How device `index` of `size` meets the others.
-pub struct Meeting {
+pub struct Meeting<'a> {
     pub index: usize,
     pub size: usize,
     /// The machine of each device.
@@ -44,6 +48,8 @@ pub struct Meeting {
     pub timeouts: NcclTimeouts,
     /// Receives the first device's rendezvous.
     pub membership: Arc<Membership>,
+    /// Sends an event to the daemon.
+    pub send: &'a dyn Fn(DeviceEvent),
 }
 
 /// Joins the group of this device. Quiescing aborts it, from the thread that reads the daemon's messages.
@@ -55,7 +61,6 @@ pub fn join_group(
     let GenerationConfig {
         device, generation, ..
     } = config;
-    let timeouts = timeouts(config);
     let unplaced = || format!("device {device} is not in the placement of generation {generation}");
     let devices = config.placement.devices.iter();
     let meeting = Meeting {
@@ -67,15 +72,9 @@ pub fn join_group(
             ports: config.ports,
             generation: *generation,
         },
-        timeouts: NcclTimeouts {
-            connecting: match hardware {
-                Hardware::Cpu => timeouts.group_connect(),
-                Hardware::Gpu(_) => timeouts.gpu_connect(),
-            },
-            operation: timeouts.collective(),
-            parting: timeouts.gpu_abort(),
-        },
+        timeouts: timeouts(config, hardware),
         membership: Arc::clone(context.membership),
+        send: &|event| context.send(event),
     };
 
     meeting.join(hardware, |text| {
@@ -111,39 +110,67 @@ pub fn connect_alone(gpu: &NcclBackend, timeouts: RunTimeouts) -> anyhow::Result
 /// Does `work` in the group. If it fails, aborts the group, which informs the peers and ends all pending
 /// operations.
 pub fn run_in<T>(
-    config: &GenerationConfig,
+    context: &GenerationContext<'_>,
+    hardware: &Hardware,
     group: &dyn Collective,
     work: impl FnOnce() -> Result<T, GroupExit>,
 ) -> Result<T, GroupExit> {
     let end = catch_failure(work).unwrap_or_else(|error| Err(GroupExit::Failed(error.into())));
-    if let Err(exit) = &end {
-        group.abort();
-        let released = wait_until_released(config, group);
-        // A device that has failed reports the cause, whatever became of its group.
-        if !matches!(exit, GroupExit::Failed(_)) {
-            released?;
-        }
+    let timeouts = timeouts(context.config, hardware);
+    end.map_err(|exit| abort(group, exit, timeouts, &|event| context.send(event)))
+}
+
+/// Aborts the group after `exit`, and waits until it has released the hardware. Returns `exit`, or a failure if the process must end.
+///
+/// Without `SYS_NICE`, or below driver 560, `ncclCommAbort` waits until the machine's other members have aborted or died
+/// (`ncclProxyService` in NCCL 2.28). A slow abort is therefore reported. The coordinator then ends the generation, and the daemon
+/// kills the trainers that stay silent before it kills this one.
+pub fn abort(
+    group: &dyn Collective,
+    exit: GroupExit,
+    timeouts: NcclTimeouts,
+    send: &dyn Fn(DeviceEvent),
+) -> GroupExit {
+    group.abort();
+    if matches!(exit, GroupExit::Failed(_)) {
+        // A device that has failed reports the cause, whatever becomes of its group.
+        let _ = group.wait_released(timeouts.parting);
+        return exit;
     }
-    end
-}
+    if group.wait_released(PROMPT_ABORT) == DeviceRelease::Released {
+        return exit;
+    }
 
-/// Waits until an aborted group has released the hardware. After a timeout, this process must end.
-pub fn wait_until_released(config: &GenerationConfig, group: &dyn Collective) -> Result<(), GroupExit> {
-    let within = timeouts(config).gpu_abort();
-    match group.wait_released(within) {
-        DeviceRelease::Released => Ok(()),
-        DeviceRelease::Stuck => Err(GroupExit::Failed(anyhow!(
-            "the group of generation {} did not release the GPU within {within:?} after its abort; this process exits to free it",
-            config.generation
-        ))),
+    // If this GPU is the one that hangs, its trainer stays silent.
+    if let Some(Device::Cuda(ordinal)) = group.tensor_device()
+        && let Err(error) = catch_failure(|| tch::Cuda::synchronize(ordinal as i64))
+    {
+        return GroupExit::Failed(error.into());
+    }
+    let reason = exit.to_string();
+    send(DeviceEvent::Aborting { reason });
+
+    match group.wait_released(timeouts.operation) {
+        DeviceRelease::Released => exit,
+        DeviceRelease::Stuck => GroupExit::Failed(anyhow!(
+            "{exit}; the group did not release the GPU after its abort, so this process exits to free it"
+        )),
     }
 }
 
-fn timeouts(config: &GenerationConfig) -> RunTimeouts {
-    RunTimeouts::of(config.recipe.run.heartbeat_timeout)
+fn timeouts(config: &GenerationConfig, hardware: &Hardware) -> NcclTimeouts {
+    let timeouts = RunTimeouts::of(config.recipe.run.heartbeat_timeout);
+    NcclTimeouts {
+        connecting: match hardware {
+            Hardware::Cpu => timeouts.group_connect(),
+            Hardware::Gpu(_) => timeouts.gpu_connect(),
+        },
+        operation: timeouts.collective(),
+        parting: timeouts.gpu_abort(),
+    }
 }
 
-impl Meeting {
+impl Meeting<'_> {
     /// The first of several devices calls `announce` with the rendezvous for the others.
     pub fn join(
         &self,
@@ -174,20 +201,21 @@ impl Meeting {
         let group = Nccl::start_connecting(gpu, id, (self.index, self.size), self.timeouts)?;
         let group = self.until_quiesced(group)?;
 
-        // NCCL chooses an algorithm by the size of an operation, and allocates its connections at its first use.
+        // NCCL chooses an algorithm by the size of an operation, and allocates its connections at its first use. On many
+        // machines both sums take the tree, while a broadcast always takes the ring.
         let warm_up = || {
             group.all_reduce(&bucket, ReduceOp::Sum)?.wait()?;
+            group.broadcast(&bucket.narrow(0, 0, 1), 0)?.wait()?;
             group.barrier()?.wait()
         };
-        let connected = group.wait_connected();
-        match connected.and_then(|()| warm_up().map_err(|error| group.give_up(error))) {
+        let exit = match group.until_connected().and_then(|()| warm_up()) {
+            Ok(()) if self.membership.check().is_ok() => return Ok(group),
             // Quiescing may have begun as the group connected.
-            Ok(()) => Ok(self.membership.check().map(|()| group)?),
-            Err(own @ TorchError::Cuda(_)) => Err(own.into()),
-            Err(TorchError::Aborted) => Err(GroupExit::Quiesced),
-            Err(TorchError::Nccl(stuck @ NcclError::Stuck { .. })) => Err(GroupExit::Failed(stuck.into())),
-            Err(error) => Err(self.unconnected(&error)),
-        }
+            Ok(()) | Err(TorchError::Aborted) => GroupExit::Quiesced,
+            Err(own @ TorchError::Cuda(_)) => own.into(),
+            Err(error) => self.unconnected(&error),
+        };
+        Err(abort(&*group, exit, self.timeouts, self.send))
     }
 
     fn by_gloo(&self, announce: impl FnOnce(String)) -> Result<Gloo, GroupExit> {

@@ -108,6 +108,7 @@ impl StepHandler<'_> {
             *progressed = now;
         }
         self.regroup.n_fruitless = 0;
+        self.regroup.isolation.stepped();
         self.regroup.idle = Idle::default();
         self.evaluations.running = None;
         self.evaluations.teacher_pass = None;

@@ -56,9 +56,11 @@ impl Core {
     fn stop_request_for(&self, why: DrainReason) -> StopRequest {
         match why {
             DrainReason::LastStep => StopRequest::Continue,
-            DrainReason::Stop | DrainReason::Pause | DrainReason::Rollback | DrainReason::TooDamaged => {
-                StopRequest::Stop
-            }
+            DrainReason::Stop
+            | DrainReason::Pause
+            | DrainReason::Rollback
+            | DrainReason::Restart
+            | DrainReason::TooDamaged => StopRequest::Stop,
             _ if self.can_go_on_from_memory() => StopRequest::Quiesce,
             _ => StopRequest::Stop,
         }

@@ -8,7 +8,7 @@ use crate::reason::list;
 use crate::run::group::LiveGroup;
 use crate::run::machine::{Machine, MachineState};
 use crate::run::phase::Phase;
-use crate::{Core, JournalRecord, Notice};
+use crate::{Core, DrainReason, ExpectedCluster, JournalRecord, Notice};
 
 /// Machines that the description of a wait names.
 const N_OBSTACLES: usize = 8;
@@ -34,6 +34,7 @@ impl Core {
             return self.replace_lost_state();
         }
 
+        self.settle_restart();
         let n_devices = self.n_available();
         let now = self.out.now;
         let Phase::Gathering { n_available, since } = &mut self.phase else {
@@ -66,7 +67,7 @@ impl Core {
             let mut devices = self.available();
             if let Some((source, step)) = self.newest_kept_state() {
                 if !devices.contains(&source) {
-                    return self.save_state_of(&source, step);
+                    return self.save_state_of(&source, step, DrainReason::SaveState);
                 }
                 // If there are more devices than ranks, the source must take part.
                 devices.sort_by_key(|device| *device != source);
@@ -90,12 +91,11 @@ impl Core {
             return false;
         }
 
-        let n_machines = self.members.with_data().count();
-        2 * n_devices >= n_needed
-            || self
-                .settings
-                .n_machines
-                .is_some_and(|n| 2 * n_machines >= n as usize)
+        let expected = ExpectedCluster {
+            n_devices: u32::try_from(n_needed).ok(),
+            n_machines: self.settings.n_machines,
+        };
+        expected.is_half_present(n_devices, self.members.with_data().count())
     }
 
     /// Lowers the number of devices with which the run begins, if all expected machines have joined with fewer.
@@ -237,6 +237,7 @@ impl Core {
             _ if let Some(link) = self.links.failed_link(name) => {
                 format!("{name} is cut off: {link}: {}", link.cause)
             }
+            _ if self.regroup.isolation.leaves_out(name) => format!("{name} is left out"),
             _ if starting.is_empty() && machine.quarantined.is_empty() => return None,
             _ if starting.is_empty() => format!("{name} has a device in quarantine"),
             _ => format!("starting the trainers of {}", list(&starting)),

@@ -27,6 +27,7 @@ use crate::run::group::{LiveGroup, MemberStage};
 use crate::run::idle::Idle;
 use crate::run::machine::Machine;
 use crate::run::machines::connect_failures::ConnectFailures;
+use crate::run::machines::isolation::Isolation;
 use crate::run::machines::links::ProbeReason;
 use crate::run::machines::unequal_gpus::UnequalGpus;
 use crate::run::phase::{GroupPhase, Phase, Survivors};
@@ -56,6 +57,7 @@ pub(crate) struct Regroup {
     pub(crate) idle: Idle,
     pub(crate) connect_failures: ConnectFailures,
     pub(crate) unequal_gpus: UnequalGpus,
+    pub(crate) isolation: Isolation,
 }
 
 impl Core {
@@ -129,6 +131,7 @@ impl Core {
         }
         if is_fruitless && !is_mismatch {
             self.suspect_unequal_gpus();
+            self.isolate_fault();
         }
         if hangs && !is_probed {
             self.probe_links(ProbeReason::Hang);
@@ -339,7 +342,7 @@ impl Core {
         // The only devices with the newest state are leaving, set aside or cut off from the others. They cannot hand
         // it over, so one of them writes it to the disk, and the others continue from there.
         if !devices.contains(&source) {
-            return self.save_state_of(&source, step);
+            return self.save_state_of(&source, step, DrainReason::SaveState);
         }
 
         // The state of a machine that is leaving may have been needed when it asked.
@@ -349,6 +352,9 @@ impl Core {
             self.journal.is_unsettled() || (made_no_step && (self.regroup.stopping || self.journal.paused));
         if saves_alone && self.awaited().is_none() {
             return self.start_from_peer(source.clone(), step, &self.devices_to_save(&source));
+        }
+        if self.regroup.isolation.is_restart_due() && !self.must_wait() {
+            return self.save_for_restart(&source, step);
         }
 
         // If there are more devices than ranks, those with a state come first, because the
@@ -361,7 +367,7 @@ impl Core {
         if enough && !self.must_wait() {
             self.start_from_peer(source, step, &devices);
         } else if devices.len() < self.n_needed() && self.owes_checkpoint() && !self.must_wait() {
-            self.save_state_of(&source, step);
+            self.save_state_of(&source, step, DrainReason::SaveState);
         }
     }
 
@@ -403,9 +409,9 @@ impl Core {
     }
 
     /// Lets a device write the newest state to disk, because it cannot train on with the others.
-    pub(crate) fn save_state_of(&mut self, source: &DeviceId, step: Step) {
+    pub(crate) fn save_state_of(&mut self, source: &DeviceId, step: Step, why: DrainReason) {
         self.start_from_peer(source.clone(), step, &self.devices_to_save(source));
-        self.begin_drain(DrainReason::SaveState);
+        self.begin_drain(why);
 
         // Others that are leaving were only kept for their states.
         self.release_leaving();

@@ -17,17 +17,20 @@ impl Core {
         if self.journal.durability.has_generation()
             && let Some(stream) = self.stream_of(name)
         {
-            let generation = self.journal.generation;
             let work = self.work_of(name, stream);
-
-            // An idle machine ends its trainers.
-            if work == Work::Idle {
-                self.members.update(name, |machine| machine.idle.clear());
-            }
-
-            let message = ToMachine::Assign(Assignment { generation, work });
-            self.out.push(Effect::Send { stream, message });
+            self.send_work(name, stream, work);
         }
+    }
+
+    pub(crate) fn send_work(&mut self, name: &MachineName, stream: StreamId, work: Work) {
+        // An idle machine ends its trainers.
+        if work == Work::Idle {
+            self.members.update(name, |machine| machine.idle.clear());
+        }
+
+        let generation = self.journal.generation;
+        let message = ToMachine::Assign(Assignment { generation, work });
+        self.out.push(Effect::Send { stream, message });
     }
 
     pub(crate) fn assign_all(&mut self) {

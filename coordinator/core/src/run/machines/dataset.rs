@@ -205,7 +205,7 @@ impl Core {
 
     /// Whether a machine may train and reaches the others.
     pub(crate) fn may_join(&self, machine: &Machine) -> bool {
-        self.may_train(machine) && self.links.failed_link(machine.name()).is_none()
+        self.may_train(machine) && self.reaches_others(machine.name())
     }
 
     /// Whether a machine is connected, has the run's data set, computes the same bits, and is not set aside.

@@ -133,6 +133,11 @@ fn find_cut_off(
 }
 
 impl Core {
+    /// Whether neither probes nor failed groups keep a machine out.
+    pub(crate) fn reaches_others(&self, machine: &MachineName) -> bool {
+        self.links.failed_link(machine).is_none() && !self.regroup.isolation.leaves_out(machine)
+    }
+
     /// Asks all machines to probe each other.
     pub(crate) fn probe_links(&mut self, why: ProbeReason) {
         let machines = self.members.with_data();

@@ -90,6 +90,7 @@ impl Core {
     pub(crate) fn readmit(&mut self, machine: &MachineName) {
         self.members.forget_failures(machine);
         self.regroup.connect_failures.forget(machine);
+        self.readmit_suspect(machine);
         self.assign(machine);
     }
 

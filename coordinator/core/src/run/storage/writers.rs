@@ -156,6 +156,6 @@ impl Core {
 
     /// Whether a machine may form a group with others, though it may be leaving.
     fn may_share_state(&self, machine: &MachineName) -> bool {
-        !self.journal.set_aside.contains_key(machine) && self.links.failed_link(machine).is_none()
+        !self.journal.set_aside.contains_key(machine) && self.reaches_others(machine)
     }
 }

@@ -6,7 +6,7 @@ use m2t_common::Timestamp;
 use m2t_common::protocol::machine::Welcome;
 use m2t_common::protocol::survey::{MachineFacts, SurveyAnswer, SurveyTopic, Trial};
 use m2t_common::recipe::facts::{DataFacts, HeldOut, Processor};
-use m2t_coordinator_core::{Input, Quorum, Survey, SurveySettings};
+use m2t_coordinator_core::{ExpectedCluster, Input, Quorum, Survey, SurveySettings};
 
 use super::{N_SAMPLES, Shell};
 use crate::network::Network;
@@ -26,6 +26,10 @@ impl Shell {
             },
             quorum: Quorum {
                 n_given_devices: 0,
+                expected: ExpectedCluster {
+                    n_devices: None,
+                    n_machines: Some(2),
+                },
                 n_machines: 2,
                 n_devices: 1,
                 quiet: Duration::from_secs(5),

@@ -54,13 +54,17 @@ impl World {
                 return self.shell.fail("idle_bounded", what);
             }
 
-            self.round();
-            self.cluster.now += LEAP;
-            for machine in 0..self.machines.len() {
-                self.say(machine, vec![FromMachine::Heartbeat]);
-            }
-            self.deliver_all();
-            self.input(&Input::Tick);
+            self.leap();
         }
+    }
+
+    pub(super) fn leap(&mut self) {
+        self.round();
+        self.cluster.now += LEAP;
+        for machine in 0..self.machines.len() {
+            self.say(machine, vec![FromMachine::Heartbeat]);
+        }
+        self.deliver_all();
+        self.input(&Input::Tick);
     }
 }
