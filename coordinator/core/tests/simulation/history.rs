@@ -381,7 +381,7 @@ fn neglected(draw: &mut RandomStream) -> (Setting, Vec<Action>) {
 }
 
 fn rdma(kind: Kind, spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<Action>) {
-    // In chaos, the disk of one machine may stay full.
+    // In chaos, the disk of one machine may stay full. A pause limit would give up a state that can be neither written nor sent.
     let fewest = if kind == Kind::Rdma { 1 } else { 2 };
     let setting = Setting {
         n_machines: fewest + draw.below(4 - fewest as u64) as usize,
@@ -393,7 +393,7 @@ fn rdma(kind: Kind, spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<Acti
         verify_every: 100,
         keep_every: 0,
         measure_every: 0,
-        pause_limit: 600,
+        pause_limit: if kind == Kind::Rdma { 600 } else { 0 },
         on_collapse: "warn",
         total: 60,
         is_large: false,

@@ -15,10 +15,6 @@ impl Rdma {
     pub(crate) fn fails_on(&self, machine: &MachineName, now: u64) -> bool {
         now < self.down_until || self.dead.as_ref() == Some(machine)
     }
-
-    pub(crate) fn repair(&mut self) {
-        *self = Self::default();
-    }
 }
 
 pub(crate) fn is_used_by(group: &GroupSpec) -> bool {

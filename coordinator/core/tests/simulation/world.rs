@@ -211,7 +211,7 @@ impl World {
         self.cluster.is_diverged = false;
         self.set_disk(Disk::AtOnce);
         self.cluster.cut.clear();
-        self.cluster.rdma.repair();
+        self.repair_rdma();
         let full = &mut self.cluster.storage.full;
         *full = full.pop_first().into_iter().collect();
         for _ in 0..2_000 {

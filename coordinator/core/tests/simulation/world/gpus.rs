@@ -2,6 +2,8 @@
 
 use super::World;
 use crate::action::GpuFault;
+use crate::machine::Machine;
+use crate::rdma::Rdma;
 
 /// Milliseconds within which a run must step again.
 const RECOVERY: u64 = 600_000;
@@ -58,9 +60,11 @@ impl World {
         }
 
         // A spare's fault would show only during the next one.
-        self.cluster.rdma.repair();
-        self.machines
-            .iter_mut()
-            .for_each(crate::machine::Machine::repair_port);
+        self.repair_rdma();
+    }
+
+    pub(super) fn repair_rdma(&mut self) {
+        self.cluster.rdma = Rdma::default();
+        self.machines.iter_mut().for_each(Machine::repair_port);
     }
 }
