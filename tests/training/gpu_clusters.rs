@@ -61,6 +61,8 @@ fn the_neighbour_of_a_frozen_trainer_keeps_its_state() {
     let machine = Machine::new();
     let mut cluster = training(&machine, 2, &[("a", "gpu:2")]);
 
+    // From now on, the deadline of a step follows the measured ones.
+    cluster.wait_for_step(6);
     cluster.gpus("a").fail(1, "freeze");
     cluster
         .daemon("a")

@@ -6,7 +6,7 @@
 //!  no generation forms, and no machine comes ───────┘
 //! ```
 //! Each generation has its own deadlines, so the limit never interrupts one: the run ends between two generations. A step
-//! resets all clocks. Like that of a pause, they are not journalled.
+//! resets all clocks, and so does the one restart of the trainers (see `isolation`). Like that of a pause, they are not journalled.
 
 use m2t_common::Timestamp;
 use m2t_common::protocol::status::PhaseName;

@@ -118,8 +118,7 @@ impl Cluster {
         let quiesced = |broken| DeviceEvent::Quiesced { step, broken };
 
         let event = match core.phase() {
-            PhaseName::Regrouping | PhaseName::Gathering => return,
-            PhaseName::Failed => panic!("{}", core.reason()),
+            PhaseName::Regrouping | PhaseName::Gathering | PhaseName::Failed => return,
             _ if placed.len() > 1 && !placed.is_disjoint(&self.dead) => {
                 self.n_failures += 1;
                 self.wait(self.hang);
@@ -177,13 +176,13 @@ fn stream_of(device: &DeviceId) -> u64 {
     device.machine.to_string()[1..].parse().unwrap()
 }
 
-/// Every failure takes NCCL's whole time for connecting, and the default pause limit must suffice.
+/// Every failure takes nearly the whole time for forming a group, and the default pause limit must suffice.
 #[test]
 fn the_search_finds_any_dead_machine_in_few_attempts() {
     for (n_machines, dead) in [(3, 0), (3, 1), (3, 2), (5, 4), (16, 0), (16, 7), (16, 13)] {
         let mut cluster = Cluster::training(n_machines, 1);
         cluster.dead.insert(dead);
-        cluster.hang = 60_000;
+        cluster.hang = 119_000;
 
         cluster.pass_until("machine_left_out");
         cluster.pass(30);
@@ -233,6 +232,19 @@ fn an_outage_of_the_whole_network_costs_no_machine_and_a_short_one_no_trainer() 
             assert_eq!(cluster.count("machines_suspected").min(1), n_restarts);
         }
     }
+}
+
+#[test]
+fn a_network_that_stays_down_ends_the_run_after_one_restart() {
+    let mut cluster = Cluster::training(4, 1);
+    cluster.dead = (0..4).collect();
+
+    cluster.pass(1_200);
+    assert_eq!(cluster.story.core.phase(), PhaseName::Failed);
+    assert_eq!(
+        [cluster.count("trainers_restarted"), cluster.count("steps_lost")],
+        [1, 0]
+    );
 }
 
 #[test]

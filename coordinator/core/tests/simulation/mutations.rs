@@ -85,7 +85,7 @@ pub(crate) enum Mutation {
 /// Every mutation, and the invariant that must catch it.
 const CAUGHT_BY: [(Mutation, &str); 54] = [
     (Mutation::Gpu(GpuBug::TriesNoRemedy), "gpu_fault_survived"),
-    (Mutation::Gpu(GpuBug::KeepsTheTrainers), "mildest_remedy"),
+    (Mutation::Gpu(GpuBug::SuspectsAtOnce), "mildest_remedy"),
     (Mutation::Gpu(GpuBug::OverlooksSlowAborts), "no_step_twice"),
     (Mutation::Health(HealthBug::WaitsForEver), "idle_bounded"),
     (Mutation::Storage(StorageBug::IgnoresLeftovers), "spool_kept"),

@@ -19,12 +19,13 @@ use m2t_common::protocol::machine::Work;
 use m2t_common::protocol::status::PhaseName;
 use m2t_common::{Backoff, DeviceId, MachineName, Step, Timestamp};
 
+use crate::run::idle::Idle;
 use crate::run::machine::Machine;
 use crate::{Core, DrainReason, Notice};
 
 /// Generations that must have failed before trainers restart. The first ones find a bad GPU or link.
 const N_FAILURES: u32 = 3;
-/// At most this share of `run.pause_limit` passes before the restart. The rest is for the search.
+/// At most this share of `run.pause_limit` passes before the restart.
 const PAUSE_LIMIT_DIVISOR: u32 = 5;
 /// Time between the trials of a single machine. Each one that fails costs the others a regroup.
 const BACKOFF: Backoff = Backoff::new(Duration::from_mins(1), Duration::from_hours(1));
@@ -196,6 +197,8 @@ impl Core {
         }
 
         self.regroup.isolation.stage = Stage::Restarted;
+        // Slow failures may have used up most of `run.pause_limit`. This happens once between two steps, so the wait stays bounded.
+        self.regroup.idle = Idle::default();
         self.notify(Notice::TrainersRestart);
         for name in self.members.names() {
             self.restart_trainers(&name);

@@ -1,15 +1,15 @@
 //! Deliberate bugs that show only when GPUs lose their network, or a trainer freezes.
 
-use m2t_common::protocol::machine::{FromMachine, ToMachine, Work};
+use m2t_common::protocol::machine::FromMachine;
 use m2t_common::protocol::report::DeviceEvent;
-use m2t_coordinator_core::{Effect, Input};
+use m2t_coordinator_core::{Effect, Input, Notice};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GpuBug {
     /// Takes GPUs for CPUs, whose trainers it neither restarts nor suspects.
     TriesNoRemedy,
-    /// Announces a restart of the trainers, but ends none.
-    KeepsTheTrainers,
+    /// Suspects machines before it has tried new trainers.
+    SuspectsAtOnce,
     /// Does not wait for a trainer whose abort waits for a frozen neighbour.
     OverlooksSlowAborts,
 }
@@ -36,8 +36,13 @@ impl GpuBug {
         }
     }
 
-    pub(super) fn tamper(self, effects: &mut Vec<Effect>) {
-        let ends_trainers = |effect: &Effect| matches!(effect, Effect::Send { message: ToMachine::Assign(assignment), .. } if assignment.work == Work::Idle);
-        effects.retain(|effect| self != Self::KeepsTheTrainers || !ends_trainers(effect));
+    pub(super) fn tamper(self, effects: &mut [Effect]) {
+        for effect in effects {
+            if let (Self::SuspectsAtOnce, Effect::Notify { notice, .. }) = (self, effect)
+                && *notice == Notice::TrainersRestart
+            {
+                *notice = Notice::TryingWithout { machines: Vec::new() };
+            }
+        }
     }
 }
