@@ -318,7 +318,6 @@ impl<'a> Trainer<'a> {
             rates: at.at(self.state.step),
             share_left: at.share_after(self.state.step),
             weights: &self.weights,
-            slice,
             scale: slice.weight() * self.loss_scale.map_or(1.0, |scale| scale.attempt.scale),
             buckets: self.buckets(),
             gradient: self.gradients.of_slice(local_index),

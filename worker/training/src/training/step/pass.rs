@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use m2t_common::recipe::schedule::Rates;
-use m2t_common::{Slice, Step};
+use m2t_common::Step;
 use m2t_encoder::progress;
 use m2t_encoder::state::{Parameters, State, StatisticsSet};
 use m2t_torch::stream::Moment;
@@ -23,7 +23,6 @@ pub(super) struct Pass<'a> {
     /// Of the schedule: 1 in the first step.
     pub(super) share_left: f64,
     pub(super) weights: &'a Weights,
-    pub(super) slice: Slice,
     /// The factor on the gradient: the slice's weight, times the loss scale of float16.
     pub(super) scale: f64,
     pub(super) buckets: &'a Buckets,
