@@ -192,6 +192,7 @@ fn wholes() -> Vec<Whole> {
             blake3: "00".into(),
         }],
         network_digests: None,
+        measures: std::collections::BTreeMap::new(),
         chain: None,
         origin: None,
     };

@@ -164,6 +164,13 @@ fn adoptable<'a>(listed: &'a Listed, recipe: &Recipe) -> Option<&'a Manifest> {
     (is_own && check_extension(recipe, &manifest.recipe).is_ok()).then_some(manifest)
 }
 
+/// Returns the measures in a checkpoint's manifest for the core, if it has any.
+pub(crate) fn measures(name: &CheckpointName, output: &Path) -> Option<Input> {
+    let measures = CheckpointFolder::of(output).manifest(name).ok()?.measures;
+    let name = name.clone();
+    (!measures.is_empty()).then_some(Input::CheckpointMeasures { name, measures })
+}
+
 /// Verifies a checkpoint for the core. One that cannot be read is damaged only if the output folder is there.
 pub(crate) fn verdict(report: CheckpointReport, settings: &CoreSettings) -> Input {
     let Err(damage) = Checkpoints::of(&settings.output).verify(&report, &settings.recipe) else {

@@ -14,7 +14,7 @@ use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord};
 use m2t_decision::{RunSetup, Undecided};
 use m2t_run_files::journal::{JOURNAL, OUTDATED, STATE};
-use m2t_run_files::{MetricsLine, WeightsSource};
+use m2t_run_files::{WeightsSource, measure_log};
 use m2t_system::host_name;
 
 use crate::args::PageAddress;
@@ -237,7 +237,7 @@ fn read_progress(disk: &mut DiskState, output: &mut OutputFolder, recipe: &Recip
     disk.goodput = ledger.and_then(|ledger| ledger.goodput).unwrap_or_default();
     disk.initial_weights = init::weights_of(&output.folder);
     disk.evaluations = output.evaluations.all(|line| serde_json::from_str(line).ok())?;
-    disk.measures = MetricsLine::measure_history(&output.folder, recipe)?;
+    disk.measures = measure_log::history(&output.folder, recipe)?;
     Ok(())
 }
 

@@ -127,7 +127,7 @@ impl OutputFolder {
     /// Returns the measures of all written steps; `None` if they cannot be read.
     pub(crate) fn measure_history(&self) -> Option<MeasureHistory> {
         let recipe = serde_json::from_str(&self.recipe).ok()?;
-        MetricsLine::measure_history(&self.folder, &recipe).ok()
+        m2t_run_files::measure_log::history(&self.folder, &recipe).ok()
     }
 
     /// Returns the last step that metrics and log both contain, and removes what a crash left after it. If

@@ -44,6 +44,7 @@ mod snapshots;
 mod spools;
 mod stops;
 mod terminal;
+mod verdicts;
 mod waits;
 mod warm_start;
 mod warm_start_sources;

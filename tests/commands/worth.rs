@@ -81,9 +81,8 @@ fn a_run_at_a_crippling_size_is_worse_than_its_weights_in_plan_ending_report_and
     );
     let itself = offline(&fixture.run("m2t probe run --data set --against run --folds 3", 0));
     assert_eq!(itself["against"]["change"], "not_measurable");
-    let refused = fixture.run("m2t export run --to result.safetensors", 2);
-    let checkpoint = refused.split_whitespace().last().unwrap();
-    fixture.run(&format!("m2t export {checkpoint} --to result.safetensors"), 0);
+    // It has lost nothing at the size that the user chose.
+    fixture.expect("m2t export run --to result.safetensors", 0, worse);
     let card = std::fs::read_to_string(fixture.path("result.md")).unwrap();
     assert!(card.contains(worse), "{card}");
 

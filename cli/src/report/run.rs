@@ -6,7 +6,7 @@ use anyhow::Context;
 use m2t_common::Step;
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
-use m2t_common::quality::verdict::Stage;
+use m2t_common::quality::verdict::{MeasureHistory, Stage};
 use m2t_common::recipe::EncoderKind;
 use m2t_common::records::branch::{BRANCH_FILE, BranchPoint};
 use m2t_common::records::ledger::RunLedger;
@@ -15,7 +15,7 @@ use m2t_run_files::results::{self, RESULTS, ResultRecord};
 use m2t_run_files::series::Series;
 use m2t_run_files::{
     EVALUATIONS, EVENTS, EventSummary, MAX_BUCKETS, METRICS, MetricsLine, RecipeRecord, Warnings,
-    evaluations, linear,
+    evaluations, linear, measure_log,
 };
 
 /// Words in the cause of a regroup, and what the page says instead. The causes name machines, and quote errors with paths.
@@ -61,6 +61,7 @@ pub(super) struct RunReport {
     /// The checkpoint that a linear evaluation evaluates.
     pub(super) frozen: Option<(PathBuf, Manifest)>,
     pub(super) series: Series,
+    history: MeasureHistory,
     pub(super) regroups: Vec<Regroup>,
     pub(super) first_loss: Option<f64>,
     pub(super) last_loss: Option<f64>,
@@ -112,6 +113,9 @@ impl RunReport {
         let batch = run.number("batch").unwrap_or(0);
         MetricsLine::each(folder, &mut warnings, |line| run.add_step(line, batch))
             .with_context(|| of(METRICS))?;
+        if let Some(recipe) = run.full_recipe() {
+            run.history = measure_log::history(folder, recipe).with_context(|| of(METRICS))?;
+        }
         if let Some(account) = &run.account {
             run.last_step = account.step_reached(Step(run.last_step)).0;
         }
@@ -129,6 +133,7 @@ impl RunReport {
             evaluations: &self.evaluations,
             results: &self.results,
             measures: &self.series.measures,
+            history: &self.history,
             recipe: self.recipe.as_ref().and_then(|record| record.recipe.as_ref()),
             last_step: Step(self.last_step),
         }

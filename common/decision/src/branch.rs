@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use itertools::Itertools;
 use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::protocol::manifest::{CheckpointName, Manifest};
+use m2t_common::quality::MeasureLog;
 use m2t_common::records::branch::{BranchPoint, FORMAT, Inheritance};
 use m2t_common::{Recipe, Step, UsageError, refuse, usage};
 use m2t_run_files::checkpoints::{self, CheckpointFolder, read_manifest, run_of};
@@ -116,6 +117,7 @@ impl Parent {
             state_digest: self.manifest.state_digest.clone(),
             changed: recipe.differences(parents),
             earlier: m2t_run_files::branch::point(self.folder())?.map_or(Vec::new(), |own| own.history()),
+            measures: MeasureLog::new(),
             inherited,
         };
         let checkpoint = self.checkpoint.clone();

@@ -9,7 +9,7 @@ use m2t_common::records::branch::{BRANCH_FILE, BranchPoint, FORMAT};
 use m2t_common::{Recipe, UsageError, refuse, usage};
 
 use crate::checkpoints::{CheckpointFolder, VerifyDepth, read_manifest, run_of, verify};
-use crate::{EVALUATIONS, Warnings, if_found, is_input, record_names};
+use crate::{EVALUATIONS, Warnings, if_found, is_input, measure_log, record_names};
 
 /// Returns `None` unless the run in `folder` is a branch.
 pub fn point(folder: &Path) -> Result<Option<BranchPoint>, UsageError> {
@@ -41,14 +41,17 @@ pub fn begin(checkpoint: &Path, point: &BranchPoint, recipe: &Recipe, output: &P
     verify(draft.path(), &parents, VerifyDepth::Bytes)
         .map_err(|damage| io::Error::other(format!("it is damaged: {damage}")))?;
 
+    let mut point = point.clone();
+    point.measures.clone_from(&parents.measures);
     if let Some(parent) = run_of(checkpoint) {
+        point.measures.extend(measure_log::read(parent, point.step)?);
         for name in record_names(parent)?.iter().filter(|name| is_input(name)) {
             copy(&parent.join(name), &output.join(name))?;
         }
-        copy_evaluations(parent, point, output)?;
+        copy_evaluations(parent, &point, output)?;
     }
 
-    let json = serde_json::to_vec_pretty(point)?;
+    let json = serde_json::to_vec_pretty(&point)?;
     m2t_system::replace_own_file(&output.join(BRANCH_FILE), |file| file.write_all(&json))?;
     draft.commit(&Manifest {
         recipe_digest: recipe.digest(),

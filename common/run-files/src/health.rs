@@ -14,7 +14,7 @@ use m2t_common::{Recipe, Step, UsageError, refuse};
 use crate::checkpoints::{CheckpointFolder, find, is_checkpoint, run_of};
 use crate::imported::ImportRecord;
 pub use crate::imported::{Defect, DefectKind};
-use crate::{MetricsLine, Warnings, linear, quality};
+use crate::{Warnings, linear, measure_log, quality};
 
 /// By the sign test, chance explains the loss of fewer images in one of two tries, k-NN and probe, even if none was gained.
 const LEAST_LOST: u64 = 7;
@@ -32,6 +32,7 @@ impl Defect {
             kind,
             text,
             better: None,
+            is_of_size: false,
         }
     }
 
@@ -45,7 +46,9 @@ impl Defect {
         };
 
         let mut defect = of_weights.or_else(|| records.defect(manifest.step))?;
-        if let Some(step) = records.better_than(manifest.step, defect.kind) {
+        if !defect.is_of_size
+            && let Some(step) = records.better_than(manifest.step, defect.kind)
+        {
             let finding = defect.text.split("; hint: ").next().unwrap_or_default();
             defect.text = format!("{finding}; hint: use the run's healthy checkpoint of step {step}");
             defect.better = Some(CheckpointFolder::of(&records.run).path(&CheckpointName::new(step)));
@@ -61,11 +64,12 @@ impl Defect {
     }
 
     /// Refuses the checkpoint in `folder` as the result of the run that the user has `named`. A checkpoint that is named itself is
-    /// always given, and so are random weights, unless a run has tried to train them and has saved nothing else.
+    /// always given, and so are random weights, unless a run has tried to train them and has saved nothing else. So is an encoder
+    /// that has lost nothing at its own size, which the user may need.
     pub fn refuse_as_result(&self, named: &Path, folder: &Path) -> Result<(), UsageError> {
         let has_lost_steps = || named.join(crate::METRICS).exists() && find(named) == folder;
         let is_baseline = self.kind == DefectKind::Untrained && !has_lost_steps();
-        if is_baseline || is_checkpoint(named) || named.is_file() {
+        if is_baseline || self.is_of_size || is_checkpoint(named) || named.is_file() {
             return Ok(());
         }
         refuse!(
@@ -87,12 +91,12 @@ pub fn refuse_collapsed(named: &Path, folder: &Path, manifest: &Manifest) -> Res
     Ok(())
 }
 
-/// The verdict's standard error is too small for a handful of images. `lines` are those of step 0 and of one later step.
+/// Doubtful labels show no loss, and the verdict's standard error is too small for a handful of images. `lines` are those of step 0 and of one later step.
 fn is_loss_certain(lines: &[EvaluationLine]) -> bool {
     let starts = || lines.iter().filter(|line| line.step == Step(0));
     let mut ends = lines
         .iter()
-        .filter(|line| line.step > Step(0) && line.encoder == EncoderKind::Teacher);
+        .filter(|line| line.step > Step(0) && line.encoder == EncoderKind::Teacher && !line.is_doubtful());
     ends.any(|end| {
         end.method == Method::Segmentation
             || starts().any(|start| {
@@ -146,9 +150,11 @@ impl<'a> Records<'a> {
         let judgement = verdict::judge(&lines, &measures, self.recipe, circumstances);
 
         // An encoder that is better than its start has made up for an earlier collapse.
-        if judgement
-            .leading()
-            .is_some_and(|leading| leading.change == Change::Better)
+        if let Some(leading) = judgement.leading()
+            && leading.change == Change::Better
+            && !lines
+                .iter()
+                .any(|line| line.method == leading.method && line.is_doubtful())
         {
             return None;
         }
@@ -160,7 +166,16 @@ impl<'a> Records<'a> {
             VerdictKind::BelowStart if is_loss_certain(&lines) => DefectKind::BelowStart,
             VerdictKind::BelowStart => return None,
         };
-        Some(Defect::new(kind, verdict.text))
+
+        // While a run goes on, only its own start counts.
+        let has_lost = || {
+            let so_far = verdict::judge(&lines, &measures, self.recipe, Stage::Ongoing.into());
+            !so_far.verdicts.is_empty()
+        };
+        Some(Defect {
+            is_of_size: kind == DefectKind::BelowStart && !has_lost(),
+            ..Defect::new(kind, verdict.text)
+        })
     }
 
     /// Returns the step of the best evaluated checkpoint, or else of the newest that was measured as healthy.
@@ -181,6 +196,6 @@ impl<'a> Records<'a> {
     }
 
     fn measures(&self, last: Step) -> MeasureHistory {
-        MetricsLine::measure_history_upto(&self.run, self.recipe, last).unwrap_or_default()
+        measure_log::history_upto(&self.run, self.recipe, last).unwrap_or_default()
     }
 }

@@ -77,6 +77,9 @@ pub struct Defect {
     /// The checkpoint that the hint recommends.
     #[serde(skip)]
     pub(crate) better: Option<PathBuf>,
+    /// Whether it only falls short of the pretrained weights at another size, and not of its own start.
+    #[serde(skip)]
+    pub(crate) is_of_size: bool,
 }
 
 impl ImportRecord {

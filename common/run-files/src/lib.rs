@@ -21,6 +21,7 @@ mod init;
 pub mod journal;
 mod jsonl;
 pub mod linear;
+pub mod measure_log;
 mod measure_series;
 mod metrics;
 pub mod probe;

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use m2t_common::quality::verdict::MeasureHistory;
-use m2t_common::quality::{Measures, is_of_loss, is_shown};
-use m2t_common::{Recipe, Step};
+use m2t_common::Step;
+use m2t_common::quality::is_shown;
 use serde::Serialize;
 
 use crate::MetricsLine;
@@ -55,29 +54,6 @@ impl MeasureSeries {
         }
         self.0.retain(|_, curve| !curve.steps.is_empty());
     }
-
-    /// Returns the measures of the features.
-    pub fn by_step(&self) -> BTreeMap<u64, Measures> {
-        let mut all: BTreeMap<u64, Measures> = BTreeMap::new();
-        for (name, curve) in self.0.iter().filter(|(name, _)| !is_of_loss(name)) {
-            for (step, value) in curve.steps.iter().zip(&curve.values) {
-                all.entry(*step).or_default().insert(name.clone(), *value);
-            }
-        }
-        all
-    }
-
-    /// Returns what a verdict needs of these curves.
-    pub fn history(&self, recipe: &Recipe) -> MeasureHistory {
-        let mut history = MeasureHistory::default();
-        for (step, measures) in self.by_step() {
-            match step {
-                0 => history.initial = measures,
-                _ => history.add(Step(step), measures, recipe),
-            }
-        }
-        history
-    }
 }
 
 impl MeasureCurve {
@@ -103,6 +79,8 @@ impl MeasureCurve {
 
 #[cfg(test)]
 mod tests {
+    use m2t_common::quality::Measures;
+
     use super::*;
 
     fn filled(n_steps: u64) -> MeasureSeries {

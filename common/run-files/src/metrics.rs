@@ -1,14 +1,12 @@
 //! `metrics.jsonl`: one line per committed step.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, BufRead, BufReader};
+use std::io;
 use std::path::Path;
 
+use m2t_common::Step;
 use m2t_common::protocol::report::LoaderStage;
-use m2t_common::quality::verdict::MeasureHistory;
-use m2t_common::quality::{EFFECTIVE_RANK, Measures, NOT_FINITE};
-use m2t_common::{Recipe, Step};
+use m2t_common::quality::Measures;
 use serde::{Deserialize, Serialize};
 
 use super::events::EventSummary;
@@ -114,51 +112,6 @@ impl MetricsLine {
         }
         warnings.add_line_stats(METRICS, &lines.stats);
         Ok(())
-    }
-
-    /// Returns the measures of step 0, which the first line of a run has.
-    fn initial_measures(folder: &Path) -> io::Result<Measures> {
-        let Some(mut lines) = JsonlReader::<Self>::open(&folder.join(METRICS))? else {
-            return Ok(Measures::new());
-        };
-        Ok(lines
-            .read()?
-            .map(|line| line.initial_measures)
-            .unwrap_or_default())
-    }
-
-    /// Replays the measures of all steps, so that a restarted coordinator also knows of a past collapse.
-    pub fn measure_history(folder: &Path, recipe: &Recipe) -> io::Result<MeasureHistory> {
-        Self::measure_history_upto(folder, recipe, Step(u64::MAX))
-    }
-
-    pub(crate) fn measure_history_upto(
-        folder: &Path,
-        recipe: &Recipe,
-        last: Step,
-    ) -> io::Result<MeasureHistory> {
-        let Some(file) = crate::if_found(File::open(folder.join(METRICS)))? else {
-            return Ok(MeasureHistory::default());
-        };
-
-        let mut history = MeasureHistory {
-            initial: Self::initial_measures(folder)?,
-            ..MeasureHistory::default()
-        };
-        for line in BufReader::new(file).split(b'\n') {
-            let line = line?;
-            // Few lines have any, and parsing all of a long run would delay its start.
-            if let Ok(line) = str::from_utf8(&line)
-                && [EFFECTIVE_RANK, NOT_FINITE]
-                    .iter()
-                    .any(|name| line.contains(name))
-                && let Ok(line) = Self::parse(line)
-                && line.step <= last.0
-            {
-                history.add(Step(line.step), line.measures, recipe);
-            }
-        }
-        Ok(history)
     }
 
     /// Duration of the regroup before this step, in seconds.
@@ -275,44 +228,5 @@ impl<'a> LogLine<'a> {
             learning_rate: field("lr:")?,
             loss: field("loss:")?,
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use m2t_common::quality::{EFFECTIVE_RANK, FEATURE_SPREAD};
-    use m2t_common::recipe::resolve::{RecipeSource, resolve};
-
-    use super::*;
-
-    #[test]
-    fn the_history_of_measures_keeps_a_collapse_that_has_passed() {
-        let measures =
-            |spread| Measures::from([(FEATURE_SPREAD.into(), spread), (EFFECTIVE_RANK.into(), 400.0)]);
-        let mut lines = [1, 2, 3, 4].map(|step| MetricsLine {
-            step,
-            ..MetricsLine::default()
-        });
-        lines[0].initial_measures = measures(0.5);
-        lines[1].measures = measures(0.01);
-        lines[2].measures = measures(0.6);
-
-        let folder = tempfile::tempdir().unwrap();
-        let text = lines.map(|line| serde_json::to_string(&line).unwrap() + "\n");
-        std::fs::write(folder.path().join(METRICS), text.concat()).unwrap();
-
-        let recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &[], None).unwrap();
-        let expected = MeasureHistory {
-            initial: measures(0.5),
-            newest: measures(0.6),
-            newest_step: Step(3),
-            first_collapse: Some(Step(2)),
-            healthy_ranks: [(Step(2), None), (Step(3), Some(400.0))].into(),
-            collapsed_ranks: [].into(),
-        };
-        assert_eq!(
-            MetricsLine::measure_history(folder.path(), &recipe).unwrap(),
-            expected
-        );
     }
 }

@@ -9,7 +9,7 @@ use m2t_common::quality::evaluation::{EvaluationLine, Method, context_clause};
 use m2t_common::quality::shown;
 use m2t_common::quality::verdict::{
     self, Approach, Change, Circumstances, Closeness, Comparison, Course, Figure, Judgement, Leading,
-    MiouComparison, Stage, Verdict,
+    MeasureHistory, MiouComparison, Stage, Verdict,
 };
 use m2t_common::recipe::{EncoderKind, automatic};
 use m2t_common::records::ledger::RunLedger;
@@ -17,7 +17,7 @@ use m2t_common::{Recipe, Step};
 
 use crate::checkpoints::CheckpointFolder;
 use crate::results::{self, ResultRecord};
-use crate::{InitRecord, MeasureCurve, MeasureSeries, MetricsLine, Warnings};
+use crate::{InitRecord, MeasureCurve, MeasureSeries, MetricsLine, Warnings, measure_log};
 
 /// Name of the row that holds the command to export the encoder.
 pub const EXPORT: &str = "export";
@@ -42,7 +42,9 @@ pub struct Quality<'a> {
     pub evaluations: &'a [EvaluationLine],
     /// These include what commands have measured.
     pub results: &'a [ResultRecord],
+    /// The curves, which may be thinned out.
     pub measures: &'a MeasureSeries,
+    pub history: &'a MeasureHistory,
     /// Without it there are no verdicts.
     pub recipe: Option<&'a Recipe>,
     /// The step that the run has reached.
@@ -101,12 +103,7 @@ impl Quality<'_> {
             last_step: self.last_step,
             ..stage.into()
         };
-        verdict::judge(
-            self.evaluations,
-            &self.measures.history(recipe),
-            recipe,
-            circumstances,
-        )
+        verdict::judge(self.evaluations, self.history, recipe, circumstances)
     }
 
     /// Returns the verdict on whether the run was worth it; `None` if that is not known yet, or is no question.
@@ -155,8 +152,8 @@ impl Quality<'_> {
     /// Returns a warning if the newest measures are of an earlier state than the last.
     fn unmeasured(&self) -> Option<String> {
         let last_step = self.last_step.0;
-        let (measured, _) = self.measures.by_step().pop_last()?;
-        if measured >= last_step {
+        let measured = self.history.newest_step.0;
+        if measured >= last_step || *self.history == MeasureHistory::default() {
             return None;
         }
         Some(format!(
@@ -166,7 +163,7 @@ impl Quality<'_> {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("{} has no evaluated checkpoint, or only an mIoU that its verdict doubts; give a run's output folder whose recipe has run.evaluate, or leave out --best", .0.display())]
+#[error("{} has no evaluated checkpoint, or only results that its verdict doubts; give a run's output folder whose recipe has run.evaluate, or leave out --best", .0.display())]
 pub struct NoBest(PathBuf);
 
 /// Returns the folder of the checkpoint that `--best` means. Warns if that has the initial weights.
@@ -248,10 +245,12 @@ impl Ending {
 
         let recorded = crate::recipe(folder, &mut warnings).and_then(|record| record.recipe);
         let recipe = recorded.or_else(|| crate::checkpoint_recipe(folder));
+        let history = recipe.as_ref().map(|recipe| measure_log::history(folder, recipe));
         let quality = Quality {
             evaluations: &crate::evaluations(folder, &mut warnings)?,
             results: &results::read(folder, &mut warnings)?,
             measures: &measures,
+            history: &history.transpose()?.unwrap_or_default(),
             recipe: recipe.as_ref(),
             last_step: account.step_reached(logged),
         };

@@ -4,6 +4,7 @@ use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Generation, Step};
+use crate::quality::{self, MeasureLog};
 use crate::recipe::{Recipe, RecipeDigest};
 
 /// Version of the format that this program writes. It reads all earlier ones too.
@@ -35,6 +36,9 @@ pub struct Manifest {
     /// Absent for imported weights, without a coordinator, and if it was not recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
+    /// What its writer knew of the measures up to `step`. The metrics lack those whose reports never reached a coordinator.
+    #[serde(default, skip_serializing_if = "MeasureLog::is_empty")]
+    pub measures: MeasureLog,
 }
 
 /// Each covers the weights and statistics of a network, any backbone, and the text of the state's digest.
@@ -83,6 +87,9 @@ impl Manifest {
         checked.map_err(|problem| format!("its recipe is invalid: {problem}"))?;
         manifest.format = FORMAT;
         manifest.recipe_digest = manifest.recipe.digest();
+        manifest.measures.retain(|step, measures| {
+            *step <= manifest.step && measures.keys().all(|name| quality::is_name(name))
+        });
 
         let names = || manifest.files.iter().map(|file| file.name.as_str());
         let is_within = |name: &str| !name.contains('/') && !matches!(name, "" | "." | "..");

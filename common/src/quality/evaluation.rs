@@ -114,6 +114,9 @@ pub struct AccuracyContext {
     /// Images that the evaluation found in more than one class, with the same pixels.
     #[serde(default)]
     pub n_in_several_classes: u64,
+    /// Whether a run's classes look like something else, such as dates or cameras. The accuracy then decides nothing.
+    #[serde(default)]
+    pub has_doubtful_classes: bool,
 }
 
 impl AccuracyContext {
@@ -313,6 +316,19 @@ impl EvaluationLine {
         masks.is_some_and(|masks| {
             !masks.caveats.is_empty() || share(masks.n_copies, self.n_images) >= MANY_COPIES
         })
+    }
+
+    /// See [`AccuracyContext::has_doubtful_classes`].
+    pub fn has_doubtful_classes(&self) -> bool {
+        self.context.is_some_and(|context| context.has_doubtful_classes)
+    }
+
+    /// Whether m2t warns that the score may mean nothing, so that it can neither refuse an encoder nor excuse one.
+    pub fn is_doubtful(&self) -> bool {
+        let has_copies = self
+            .context
+            .is_some_and(|context| context.warning(self.n_images).is_some());
+        has_copies || self.has_doubtful_classes() || self.has_doubtful_masks()
     }
 
     pub fn new(

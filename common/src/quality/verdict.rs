@@ -2,6 +2,7 @@
 //! began from, and which state is the best. Status, ending, report and model card all take their words from [`judge`].
 
 mod closeness;
+mod collapse;
 mod comparison;
 mod finding;
 mod sentence;
@@ -13,11 +14,13 @@ use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::quality::evaluation::{EvaluationLine, Method};
-use crate::quality::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures, NOT_FINITE, UNCALIBRATED_RANK, is_of_loss};
+use crate::quality::{EFFECTIVE_RANK, MeasureLog, Measures, NOT_FINITE, UNCALIBRATED_RANK, is_of_loss};
 use crate::recipe::schedule::Schedule;
 use crate::recipe::{EncoderKind, EncoderStatistics};
 use crate::{Recipe, Step};
 pub use closeness::{Approach, Closeness};
+pub use collapse::doubt_normalisation;
+use collapse::{LEAST_RANK, lost_features, same_features};
 pub use comparison::{Change, Comparison, Figure, Leading, MiouComparison, MiouFigure};
 pub use sentence::{
     GAINFUL_STEPS, LABELS_NEEDED, clauses, is_too_small, start_name, without_baseline, without_evaluations,
@@ -25,35 +28,14 @@ pub use sentence::{
 pub use weighing::Outset;
 use weighing::Weighing;
 
-/// Features with less spread are collapsed. The thresholds are heuristics; see `docs/evaluation.md`.
-const LEAST_SPREAD: f64 = 0.1;
-/// So are features with a lower effective rank.
-const LEAST_RANK: f64 = 3.0;
-/// And those whose entropy, the logarithm of the rank, is less than this share of that at step 0. Healthy training
-/// raises the rank of a random encoder.
-const LEAST_ENTROPY_SHARE: f64 = 0.85;
-/// With its initial BatchNorm statistics, a deep random encoder has a rank near 1, because its residual sums grow in one
-/// direction. With statistics of the images it has a high rank, of which healthy runs have kept at least 0.74 of the entropy.
-const LEAST_ENTROPY_SHARE_OF_CALIBRATED: f64 = 0.5;
 /// Running statistics have settled once their initial values have less weight. A MobileNetV3 that trains well has a rank of 1
 /// at a weight of 0.03, and a third of its later rank at 0.001.
 const SETTLED_WEIGHT: f64 = 1e-6;
-/// A pretrained encoder rightly drops the directions that a narrow domain does not need. Sound runs have kept as little as
-/// 0.85 of the entropy, and collapsed ones 0.6 at most: on blood cells, a rank of 79 from 174, and of 16 from 138.
-const LEAST_ENTROPY_SHARE_OF_WEIGHTS: f64 = 0.72;
-/// LayerNorm does not centre the features over the images, so their common part may grow, which lowers both measures and loses nothing.
-/// On blood cells, DINOv2 gains accuracy while its spread falls to 0.09, and its rank to 17 from 77.
-const LEAST_SPREAD_WITH_LAYER_NORM: f64 = 0.03;
-const LEAST_ENTROPY_SHARE_WITH_LAYER_NORM: f64 = 0.5;
 
 /// A collapse that has lasted for this share of the schedule is no dip. Small data sets are measured every few steps.
 const LASTING_SHARE: f64 = 0.05;
 /// An encoder is recovering while its effective rank grows by more than this factor over two measurements.
 const RECOVERING_GROWTH: f64 = 1.05;
-/// A narrow encoder on few kinds of images has a low rank from its start. It is no failure while it keeps this share of that rank,
-/// and varies in more than one direction.
-const NARROW_SHARE: f64 = 0.8;
-const LEAST_NARROW_RANK: f64 = 1.5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[display(rename_all = "snake_case")]
@@ -110,6 +92,8 @@ impl From<Stage> for Circumstances {
 pub struct MeasureHistory {
     /// Those of step 0, if the run recorded them.
     pub initial: Measures,
+    /// Those of the steps after 0. All fields below follow from these two.
+    pub later: MeasureLog,
     /// The newest value of each measure after step 0.
     pub newest: Measures,
     /// The last step that has any.
@@ -123,22 +107,64 @@ pub struct MeasureHistory {
 }
 
 impl MeasureHistory {
-    /// Adds the measures of `step`, which must be later than all before.
+    /// Replays a log, so that the result depends on nothing else.
+    pub fn of(mut log: MeasureLog, recipe: &Recipe) -> Self {
+        let mut history = Self {
+            initial: log.remove(&Step(0)).unwrap_or_default(),
+            ..Self::default()
+        };
+        for (step, measures) in log {
+            history.add(step, measures, recipe);
+        }
+        history
+    }
+
+    /// Adds the measures of those steps that have none yet.
+    pub fn complete(&mut self, mut log: MeasureLog, recipe: &Recipe) {
+        let is_known = |step: &Step| match step.0 {
+            0 => !self.initial.is_empty(),
+            _ => self.later.contains_key(step),
+        };
+        log.retain(|step, _| !is_known(step));
+        if !log.is_empty() {
+            self.later.extend(log);
+            self.replay(recipe);
+        }
+    }
+
+    /// Forgets the steps after `after`, because they will be computed again.
+    pub fn truncate_after(&mut self, after: Step, recipe: &Recipe) {
+        if self.newest_step > after {
+            self.later.retain(|step, _| *step <= after);
+            self.replay(recipe);
+        }
+    }
+
+    fn replay(&mut self, recipe: &Recipe) {
+        let mut log = std::mem::take(&mut self.later);
+        log.entry(Step(0)).or_insert(std::mem::take(&mut self.initial));
+        *self = Self::of(log, recipe);
+    }
+
+    /// Adds the measures of a `step` after 0.
     pub fn add(&mut self, step: Step, mut measures: Measures, recipe: &Recipe) {
         measures.retain(|name, _| !is_of_loss(name));
         if measures.is_empty() {
             return;
         }
+        // A checkpoint may have brought them ahead of their reports.
+        if step <= self.newest_step {
+            return self.complete(MeasureLog::from([(step, measures)]), recipe);
+        }
 
+        self.later.insert(step, measures.clone());
         let measured_rank = measures.get(EFFECTIVE_RANK).copied();
         self.newest.remove(NOT_FINITE);
         self.newest.extend(measures);
         self.newest_step = step;
 
-        if self.collapse(recipe).is_some() {
-            self.first_collapse.get_or_insert(step);
-        }
         if self.has_failed(recipe) {
+            self.first_collapse.get_or_insert(step);
             self.collapsed_ranks.insert(step, measured_rank.unwrap_or(0.0));
         } else {
             self.collapsed_ranks.clear();
@@ -147,16 +173,6 @@ impl MeasureHistory {
         let is_healthy = collapse(&self.newest, &self.initial, recipe).is_none();
         let rank = self.newest.get(EFFECTIVE_RANK).filter(|_| is_healthy);
         self.healthy_ranks.insert(step, rank.copied());
-    }
-
-    /// Forgets which of the steps after `after` were healthy, because they will be computed again.
-    pub fn truncate_after(&mut self, after: Step) {
-        self.first_collapse = self.first_collapse.filter(|step| *step <= after);
-        self.healthy_ranks.retain(|step, _| *step <= after);
-        self.collapsed_ranks.retain(|step, _| *step <= after);
-        if self.newest_step > after {
-            self.newest.remove(NOT_FINITE);
-        }
     }
 
     /// Whether the state of `step` is known to have neither collapsed nor diverged. Unless it was measured itself, the
@@ -169,11 +185,7 @@ impl MeasureHistory {
 
     /// Whether the newest measures show a collapse that makes the encoder no result.
     pub fn has_failed(&self, recipe: &Recipe) -> bool {
-        let newest = |name| self.newest.get(name).copied().unwrap_or(0.0);
-        let keeps = |initial: &f64| newest(EFFECTIVE_RANK) >= (NARROW_SHARE * initial).max(LEAST_NARROW_RANK);
-        let is_narrow =
-            self.initial.get(EFFECTIVE_RANK).is_some_and(keeps) && newest(FEATURE_SPREAD) >= LEAST_SPREAD;
-        self.collapse(recipe).is_some() && (self.has_diverged() || !is_narrow)
+        self.collapse(recipe).is_some()
     }
 
     /// Whether the present collapse has outlasted three measurements after the warm-up, and shows no sign of recovery.
@@ -201,7 +213,12 @@ impl MeasureHistory {
         let initial = [UNCALIBRATED_RANK, EFFECTIVE_RANK].map(|name| self.initial.get(name));
         let earlier = self.healthy_ranks.range(..step).map(|(_, rank)| rank.as_ref());
         let ranks = earlier.chain([initial[0].or(initial[1])]).flatten();
-        let highest = ranks.copied().fold(2.0 * LEAST_RANK, f64::max);
+        let least = if self.initial.is_empty() {
+            2.0 * LEAST_RANK
+        } else {
+            0.0
+        };
+        let highest = ranks.copied().fold(least, f64::max);
 
         let is_higher = self
             .newest
@@ -226,7 +243,8 @@ impl MeasureHistory {
 
     /// Returns the verdict on a last state that looks collapsed before its statistics have settled.
     fn unsettled(&self, recipe: &Recipe) -> Option<Verdict> {
-        let finding = same_features(&self.newest, recipe).filter(|_| self.is_settling(recipe))?;
+        let finding =
+            same_features(&self.newest, &self.initial, recipe).filter(|_| self.is_settling(recipe))?;
         Some(Verdict {
             kind: VerdictKind::Collapsed,
             text: format!(
@@ -292,68 +310,15 @@ pub fn judge(
 
 /// Judges `measures` against the `initial` ones of step 0.
 fn collapse(measures: &Measures, initial: &Measures, recipe: &Recipe) -> Option<Verdict> {
-    let text = match same_features(initial, recipe).filter(|_| recipe.is_from_weights()) {
-        // Training is not the cause, and what it has repaired since would count as a gain.
-        Some(finding) => format!(
-            "the encoder was collapsed before the first step; {finding}; the weights probably expect another \
-             normalisation; hint: start again with --init WEIGHTS#input=caffe, #input=0..1, or their augment.mean and \
-             augment.std; hint: m2t report --pictures shows whether the images are misread instead"
-        ),
-        None if measures.contains_key(NOT_FINITE) => {
-            format!(
-                "the encoder has diverged; its features are not finite; {}",
-                cure(recipe)
-            )
-        }
-        None => {
-            let finding =
-                same_features(measures, recipe).or_else(|| fewer_directions(measures, initial, recipe))?;
-            format!("the encoder has collapsed; {finding}; {}", cure(recipe))
-        }
+    let finding = if measures.contains_key(NOT_FINITE) {
+        "diverged; its features are not finite".to_owned()
+    } else {
+        format!("collapsed; {}", lost_features(measures, initial, recipe)?)
     };
 
     Some(Verdict {
         kind: VerdictKind::Collapsed,
-        text,
-    })
-}
-
-fn same_features(measures: &Measures, recipe: &Recipe) -> Option<String> {
-    let spread = *measures.get(FEATURE_SPREAD)?;
-    let rank = *measures.get(EFFECTIVE_RANK)?;
-    let least_spread = if recipe.model.has_layer_norm() {
-        LEAST_SPREAD_WITH_LAYER_NORM
-    } else {
-        LEAST_SPREAD
-    };
-
-    (spread < least_spread || rank < LEAST_RANK).then(|| {
-        format!("it gives all images nearly the same features (spread {spread:.3}, effective rank {rank:.1})")
-    })
-}
-
-fn fewer_directions(measures: &Measures, initial: &Measures, recipe: &Recipe) -> Option<String> {
-    let rank = *measures.get(EFFECTIVE_RANK)?;
-    let initial_rank = *initial.get(EFFECTIVE_RANK)?;
-    let share = if recipe.model.has_layer_norm() {
-        LEAST_ENTROPY_SHARE_WITH_LAYER_NORM
-    } else if recipe.is_from_weights() {
-        LEAST_ENTROPY_SHARE_OF_WEIGHTS
-    } else {
-        LEAST_ENTROPY_SHARE
-    };
-    let least_rank = match initial.get(UNCALIBRATED_RANK) {
-        Some(uncalibrated) => {
-            let of_calibrated = initial_rank.powf(LEAST_ENTROPY_SHARE_OF_CALIBRATED);
-            of_calibrated.max(uncalibrated.min(initial_rank).powf(share))
-        }
-        None => initial_rank.powf(share),
-    };
-
-    (rank < least_rank).then(|| {
-        format!(
-            "its features vary in far fewer directions than at the start (effective rank {rank:.1}, from {initial_rank:.1})"
-        )
+        text: format!("the encoder has {finding}; {}", cure(recipe)),
     })
 }
 
@@ -440,7 +405,8 @@ fn below_start(
         circumstances,
     )?;
 
-    (weighing.leading().change == Change::Worse).then(|| Verdict {
+    let is_worse = weighing.leading().change == Change::Worse && !weighing.main.end.has_doubtful_classes();
+    is_worse.then(|| Verdict {
         kind: VerdictKind::BelowStart,
         text: sentence::with_advice(&weighing, recipe),
     })
@@ -470,8 +436,8 @@ impl<'a> Course<'a> {
 }
 
 /// Returns the evaluation of the best state among those that `has_checkpoint`, by the teacher's mIoU or k-NN accuracy; in a
-/// linear evaluation, by that of the head. Only states that were evaluated like the newest of them count. A doubtful mIoU
-/// chooses nothing.
+/// linear evaluation, by that of the head. Only states that were evaluated like the newest of them count. Doubtful masks and
+/// classes choose nothing.
 pub fn best(
     evaluations: &[EvaluationLine],
     has_checkpoint: impl Fn(Step) -> bool,
@@ -488,7 +454,7 @@ pub fn best(
         evaluations
             .iter()
             .filter(counts)
-            .filter(|line| has_checkpoint(line.step)),
+            .filter(|line| !line.has_doubtful_classes() && has_checkpoint(line.step)),
     );
 
     let newest = *kept.iter().max_by_key(|line| line.step)?;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Step;
 use crate::protocol::machine::{DatasetInfo, ObjectVersions};
+use crate::quality::MeasureLog;
 use crate::recipe::schedule::Stretch;
 
 pub const BRANCH_FILE: &str = "branch.json";
@@ -13,7 +14,7 @@ pub const BRANCH_FILE: &str = "branch.json";
 pub const FORMAT: u32 = 1;
 
 /// Content of `branch.json`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BranchPoint {
     pub format: u32,
     /// The value of `--init`, absolute.
@@ -27,6 +28,9 @@ pub struct BranchPoint {
     /// The parent's own [`Self::history`], if it is a branch too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier: Vec<String>,
+    /// The parent's measures up to `step`, so that the branch is judged as the parent would be.
+    #[serde(default, skip_serializing_if = "MeasureLog::is_empty")]
+    pub measures: MeasureLog,
     #[serde(flatten)]
     pub inherited: Inheritance,
 }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use m2t_common::protocol::manifest::{CheckpointName, FORMAT, Manifest, Origin, STATE_FILE};
 use m2t_common::protocol::report::{CheckpointCost, CheckpointReport};
+use m2t_common::quality::MeasureLog;
 use m2t_common::recipe::Recipe;
 use m2t_run_files::checkpoints::CheckpointFolder;
 pub use m2t_run_files::checkpoints::find;
@@ -36,6 +37,7 @@ pub struct CheckpointMetadata {
     pub recipe: Recipe,
     pub n_samples: u64,
     pub origin: Option<Origin>,
+    pub measures: MeasureLog,
 }
 
 /// Writes the tensors durably below `folder`, the run's `checkpoints/`. Calls `worked` after each tensor. The caller
@@ -87,6 +89,7 @@ fn write_folder(
         files: vec![written.entry.clone()],
         chain: None,
         origin: metadata.origin.clone(),
+        measures: metadata.measures.clone(),
     };
 
     // A group that has lost its coordinator may train on beside the generation that replaced it.

@@ -84,6 +84,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn large_statistics_and_masks_are_no_divergence() {
+        for (name, value, is_healthy) in [
+            ("bn1.running_var", 1e9_f32, true),
+            ("bn1.running_mean", -1e6, true),
+            ("attn.mask", f32::NEG_INFINITY, true),
+            ("conv1.weight", -6e4, true),
+            ("conv1.weight", 1e5, false),
+        ] {
+            let tensor = NamedBytes {
+                dtype: safetensors::Dtype::F32,
+                shape: vec![1],
+                bytes: value.to_le_bytes().into(),
+            };
+            assert_eq!(of_tensor(name, &tensor).is_none(), is_healthy, "{name} {value}");
+        }
+    }
+
+    #[test]
     fn a_variance_that_was_rounded_below_zero_is_healthy() {
         for (value, is_healthy) in [
             (-5.4e-19_f32, true),

@@ -277,6 +277,7 @@ pub fn import(import: &Import, initial: InitialState) -> Result<Imported, Import
         recipe,
         n_samples,
         origin: None,
+        measures: std::collections::BTreeMap::new(),
     };
     let folder = to.join(CHECKPOINTS);
     let checkpoint = folder.join(CheckpointName::new(snapshot.step).as_str());

@@ -7,6 +7,7 @@ use m2t_common::protocol::manifest::{CheckpointName, Origin};
 use m2t_common::protocol::operator_command::OperatorCommand;
 use m2t_common::protocol::pace::Goodput;
 use m2t_common::protocol::report::CheckpointReport;
+use m2t_common::quality::MeasureLog;
 use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::quality::verdict::MeasureHistory;
 use m2t_common::records::ledger::InitialWeights;
@@ -57,6 +58,11 @@ pub enum Input {
     /// The shell found the checkpoint of an
     /// [`Effect::VerifyCheckpoint`](crate::Effect::VerifyCheckpoint) complete.
     CheckpointVerified(CheckpointReport),
+    /// The measures in a checkpoint's manifest. Precedes [`Input::CheckpointVerified`], because their reports may have been lost.
+    CheckpointMeasures {
+        name: CheckpointName,
+        measures: MeasureLog,
+    },
     /// The shell found the checkpoint incomplete or damaged.
     CheckpointBroken {
         name: CheckpointName,

@@ -174,6 +174,7 @@ impl Core {
                 // One from a spool may be ahead of all reports.
                 self.progress.committed = self.progress.committed.max(self.journal.start_step());
             }
+            Input::CheckpointMeasures { name, measures } => self.checkpoint_measures(&name, measures),
             Input::CheckpointDelivered { generation, report } => {
                 self.checkpoint_delivered(generation, report);
             }

@@ -53,6 +53,7 @@ impl Fixture {
                 blake3: blake3::hash(state.as_bytes()).to_hex().to_string(),
             }],
             network_digests: None,
+            measures: std::collections::BTreeMap::new(),
             chain: None,
             origin: None,
         };

@@ -116,7 +116,15 @@ impl Running {
     fn verify(&self, report: CheckpointReport) {
         let settings = self.settings.clone();
         let driver = self.handle.clone();
-        tokio::task::spawn_blocking(move || driver.report(checkpoints::verdict(report, &settings)));
+        tokio::task::spawn_blocking(move || {
+            let verdict = checkpoints::verdict(report, &settings);
+            if let Input::CheckpointVerified(report) = &verdict
+                && let Some(measures) = checkpoints::measures(&report.name, &settings.output)
+            {
+                driver.report(measures);
+            }
+            driver.report(verdict);
+        });
     }
 
     /// Imports a run's initial weights on another thread, because they may have to be downloaded.

@@ -125,6 +125,7 @@ fn write_checkpoint(output: &Path, step: Step) {
             blake3: blake3::hash(&[]).to_hex().to_string(),
         }],
         network_digests: None,
+        measures: std::collections::BTreeMap::new(),
         chain: None,
         origin: None,
     };

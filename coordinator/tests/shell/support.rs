@@ -231,6 +231,7 @@ pub(crate) fn write_checkpoint(welcome: &Welcome, step: u64) -> CheckpointReport
             blake3: blake3::hash(state.as_bytes()).to_hex().to_string(),
         }],
         network_digests: None,
+        measures: std::collections::BTreeMap::new(),
         chain: None,
         origin: None,
     };

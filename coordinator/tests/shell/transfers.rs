@@ -28,6 +28,7 @@ fn manifest(pair: &Pair, step: u64) -> Manifest {
             blake3: hash,
         }],
         network_digests: None,
+        measures: std::collections::BTreeMap::new(),
         chain: None,
         origin: None,
     }

@@ -140,8 +140,7 @@ message!(
 value!((String, f64) => wire::Measure;
     |(name, value)| wire::Measure { name, value },
     |wire::Measure { name, value }, _| {
-        let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
-        if !(1..=64).contains(&name.len()) || !name.chars().all(is_plain) {
+        if !m2t_common::quality::is_name(&name) {
             return Err(invalid("Measure.name", "not 1 to 64 lower-case letters, digits and underscores"));
         }
         if !value.is_finite() {
@@ -260,7 +259,8 @@ message!(
 );
 
 message!(AccuracyContext = AccuracyContext {
-    standard_error, mean_class_top1, largest_class_share, n_also_trained, n_copies, n_left_out, n_in_several_classes
+    standard_error, mean_class_top1, largest_class_share, n_also_trained, n_copies, n_left_out, n_in_several_classes,
+    has_doubtful_classes
 } check_shares);
 
 message!(Segmentation = Segmentation {

@@ -615,6 +615,7 @@ fn evaluation(method: Method) -> Evaluation {
         duration: Duration::from_millis(1234),
         context: Some(AccuracyContext {
             n_in_several_classes: 2,
+            has_doubtful_classes: true,
             standard_error: 0.02,
             mean_class_top1: 0.2,
             largest_class_share: 0.3,

@@ -51,7 +51,6 @@ fn a_run_is_extended_and_continued_with_its_loss() {
     );
 
     fixture.run(&format!("{train} --extend --epochs 10 --output first"), 0);
-    // The features of this random ViT count as collapsed, so its checkpoint must be named.
     let last = fixture.run("m2t checkpoint path first", 0);
     let last = last.trim();
     fixture.run(

@@ -59,6 +59,7 @@ pub(crate) fn write(
             blake3: blake3::hash(&bytes).to_hex().to_string(),
         }],
         network_digests: None,
+        measures: std::collections::BTreeMap::new(),
         chain: None,
         origin: config.origin.clone(),
     };

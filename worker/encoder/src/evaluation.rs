@@ -71,6 +71,8 @@ pub struct Evaluator {
     /// If not 0, both sets are merged, and each of so many parts is held out once.
     n_folds: usize,
     n_classes: u32,
+    /// Whether the plan of its run warns that the folders may not be classes.
+    has_doubtful_classes: bool,
     classifiers: Vec<FeatureClassifier>,
     /// Further sets on which a linear head is tested. They have the same `memory`.
     further: Vec<Self>,
@@ -152,10 +154,17 @@ impl Evaluator {
     pub fn evaluate(&self, encoders: &[&dyn Embedder], pass: Pass<'_>) -> Result<Vec<Vec<Score>>, PassError> {
         let embedded = self.embed(encoders, pass)?;
         let group = pass.group;
-        if self.n_folds > 0 {
-            return self.cross_validate(&embedded, group);
+        let mut scores = match self.n_folds {
+            0 => self.classify(&embedded, group)?,
+            _ => self.cross_validate(&embedded, group)?,
+        };
+        for score in scores.iter_mut().flatten() {
+            score.context.has_doubtful_classes = self.has_doubtful_classes;
         }
+        Ok(scores)
+    }
 
+    fn classify(&self, embedded: &Embedded, group: &dyn Collective) -> Result<Vec<Vec<Score>>, PassError> {
         let mut scores = Vec::new();
         for features in &embedded.features {
             let mut of_encoder = Vec::new();
@@ -168,7 +177,7 @@ impl Evaluator {
                     accuracy: by.classify(features, self.n_classes, group)?,
                     images: images.collect(),
                 };
-                of_encoder.push(self.score(by.method(), own, Some(&embedded), group)?);
+                of_encoder.push(self.score(by.method(), own, Some(embedded), group)?);
             }
             scores.push(of_encoder);
         }

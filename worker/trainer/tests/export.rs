@@ -79,6 +79,7 @@ fn prepare(folder: &Path, settings: &str) -> PathBuf {
         recipe: recipe.clone(),
         n_samples: N_SAMPLES,
         origin: None,
+        measures: std::collections::BTreeMap::new(),
     };
     let snapshot = state.snapshot(WORLD, &SingleDevice::default()).unwrap();
     std::fs::create_dir(folder).unwrap();

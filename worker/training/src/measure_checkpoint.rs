@@ -59,6 +59,7 @@ pub fn measure(options: &CheckpointBenchOptions) -> anyhow::Result<CheckpointBen
         recipe: recipe.clone(),
         n_samples: 1_281_167,
         origin: None,
+        measures: std::collections::BTreeMap::new(),
     };
 
     let from = vec![1u8; state.n_frozen_bytes(world)];

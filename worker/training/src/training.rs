@@ -30,7 +30,7 @@ use m2t_common::Step;
 use m2t_common::protocol::machine::{StateSource, StopRequest};
 use m2t_common::protocol::report::{DATA_WAIT_THRESHOLD, DeviceEvent, RankSamples, ReplacedFile, StepReport};
 use m2t_common::protocol::trainer::OutputKind;
-use m2t_common::quality::Measures;
+use m2t_common::quality::{MeasureLog, Measures};
 use m2t_common::recipe::{Dtype, LedgerDetail, MAX_SKIPPED_STEPS, OnNotFinite};
 use m2t_data::{Batch, Index, LoadError};
 use m2t_encoder::embedding::Chunk;
@@ -52,7 +52,7 @@ use crate::training::step::{Attempt, Committed, Trainer};
 use arithmetic::{Arithmetic, RepeatableDevice};
 use memory::within_memory;
 use online_probe::ProbeEvaluator;
-use upkeep::{Upkeep, UpkeepClock};
+use upkeep::UpkeepClock;
 use verification::OwnStep;
 use writer::{CheckpointJob, CheckpointWriter, WritePolicy};
 
@@ -79,6 +79,8 @@ pub struct ProcessPast {
     /// Whether no mismatch may undo its last step, and no checkpoint has that yet.
     owes_fallback: bool,
     clock: UpkeepClock,
+    /// Those that led to its state, as far as it has taken or loaded them. Checkpoints carry them.
+    measures: MeasureLog,
 }
 
 pub struct TrainingLoop<'a> {
@@ -113,6 +115,8 @@ impl TrainingLoop<'_> {
             self.writer.preallocate(n_bytes);
         }
 
+        self.recall_measures()?;
+
         // A group that only saves its state must not need data for another step.
         let mut stop_request = self.agree()?;
         if stop_request == StopRequest::Continue && !self.is_last() && self.verifies() {
@@ -136,6 +140,10 @@ impl TrainingLoop<'_> {
         }
         if stop_request == StopRequest::Continue && !self.is_last() {
             self.agree_on_mean()?;
+        }
+
+        if stop_request == StopRequest::Continue || self.is_last() {
+            self.make_up_for_measurement()?;
         }
 
         let is_beginning = self.step() == Step(0) && stop_request == StopRequest::Continue;
@@ -185,7 +193,6 @@ impl TrainingLoop<'_> {
             report.initial_measures = std::mem::take(&mut initial_measures);
             // The step is committed, so it is reported even if the group breaks now.
             let completed = self.complete(&mut report);
-            let upkeep = *completed.as_ref().unwrap_or(&Upkeep::Done);
             m2t_program::log::set_context("step", report.step.0);
             self.context.send(DeviceEvent::Stepped(report));
             began = Instant::now();
@@ -195,7 +202,7 @@ impl TrainingLoop<'_> {
             let ends = self.is_last() || stop_request == StopRequest::Stop;
             let owed =
                 (goes_on && self.verifies() && self.past.owes_fallback).then_some(WritePolicy::Fallback);
-            if !ends && let Some(policy) = self.due_by_step(upkeep).or(by_time).or(owed) {
+            if !ends && let Some(policy) = self.due_by_step().or(by_time).or(owed) {
                 // The run may go back to it, and the check has not covered the commit.
                 if !is_verified || self.is_writer_confirmed()? {
                     self.checkpoint(policy)?;
@@ -230,7 +237,7 @@ impl TrainingLoop<'_> {
     }
 
     /// Adds to a report what needs the group.
-    fn complete(&mut self, report: &mut StepReport) -> Result<Upkeep, GroupExit> {
+    fn complete(&mut self, report: &mut StepReport) -> Result<(), GroupExit> {
         if self.context.config.recipe.is_desync_check(self.step()) {
             // The states of sound devices drift apart if their optimizers round differently.
             let is_comparable = !self.is_mixed() || self.hashes_of_states()?.iter().all_equal();
@@ -239,13 +246,10 @@ impl TrainingLoop<'_> {
             }
         }
 
-        let upkeep = self.agree_on_upkeep()?;
-        if upkeep == Upkeep::Done && self.is_measurement() {
-            let began = Instant::now();
+        if self.is_measurement() {
             report.measures.extend(self.measure()?);
-            self.past.clock.note_measurement(began, Instant::now());
         }
-        Ok(upkeep)
+        Ok(())
     }
 
     /// Runs a step. Returns `None` if it was dropped, and the run must not go on.
@@ -389,6 +393,7 @@ impl TrainingLoop<'_> {
                 recipe: config.recipe.clone(),
                 n_samples: config.n_samples,
                 origin: config.origin.clone(),
+                measures: self.past.measures.clone(),
             },
             policy,
         };

@@ -32,6 +32,7 @@ pub(super) fn write(checkpoints: &CheckpointFolder, step: u64) -> Manifest {
             blake3: blake3::hash(&state(step)).to_hex().to_string(),
         }],
         network_digests: None,
+        measures: std::collections::BTreeMap::new(),
         chain: None,
         origin: None,
     };

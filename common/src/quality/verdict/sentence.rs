@@ -232,6 +232,9 @@ fn outcome(weighing: &Weighing<'_>, recipe: &Recipe) -> Vec<String> {
     }
 
     let stage = weighing.circumstances.stage;
+    if weighing.doubts.contains(&Doubt::Classes) {
+        return unknown(&figures(&weighing.main, stage));
+    }
     if let Some(probe) = weighing.contradiction() {
         return vec![
             "k-NN and probe disagree on whether the encoder got better".to_owned(),
@@ -303,10 +306,13 @@ fn advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
     let has = |doubt| weighing.doubts.contains(&doubt);
     let is_of_masks = finding.end.method == Method::Segmentation;
 
-    // The arms overlap, so their order matters. A contradiction between k-NN and probe comes first, and then a
+    // The arms overlap, so their order matters. Doubtful classes come first, then a contradiction between k-NN and probe, and then a
     // comparison that could not be made. A gain is recommended only once no doubt applies. Without a gain, too few
     // labels (if the change is not measurable) and then a weak teacher come before any advice on the recipe.
     match (finding.change, finding.baselines.first(), weak_teacher) {
+        _ if has(Doubt::Classes) => {
+            "put some images into a folder per class, and compare with m2t knn".to_owned()
+        }
         _ if weighing.contradiction().is_some() && weighing.main.change == Change::Better => {
             "use it to search by similarity, but not for a classifier".to_owned()
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::*;
 use crate::Generation;
 use crate::quality::evaluation::{Evaluation, Outcomes};
+use crate::quality::{FEATURE_SPREAD, IMAGE_SPREAD};
 use crate::recipe::KnnSettings;
 use crate::recipe::resolve::{RecipeSource, resolve};
 
@@ -132,21 +133,82 @@ fn the_cure_for_a_collapse_names_only_keys_that_the_run_uses() {
     }
 }
 
+fn variety([spread, rank]: [f64; 2]) -> Measures {
+    Measures::from([(FEATURE_SPREAD.into(), spread), (EFFECTIVE_RANK.into(), rank)])
+}
+
 #[test]
-fn weights_that_begin_collapsed_point_to_the_normalisation_and_not_to_the_rate() {
-    let measures = |spread| {
-        Measures::from([
-            (FEATURE_SPREAD.to_owned(), spread),
-            (EFFECTIVE_RANK.to_owned(), 9.0),
-        ])
-    };
-    for later in [Measures::new(), measures(0.01), measures(0.6)] {
-        let text = collapse(&later, &measures(0.01), &recipe(64, WEIGHTS))
-            .unwrap()
-            .text;
-        assert!(text.contains("augment.mean") && !text.contains("lr256"), "{text}");
+fn only_what_was_lost_since_the_start_is_a_collapse() {
+    for (start, end, is_collapsed) in [
+        // A fixed camera, copies of one file, a plain texture, and a tiny module.
+        ([0.028, 2.1], [0.028, 2.1], false),
+        ([0.028, 2.1], [0.012, 1.4], false),
+        ([1e-7, 1.0], [0.0, 1.0], false),
+        ([0.102, 20.0], [0.098, 19.0], false),
+        ([0.3, 2.9], [0.3, 2.6], false),
+        ([0.028, 2.1], [0.002, 1.0], true),
+        ([0.102, 20.0], [0.6, 1.5], true),
+        ([0.3, 2.9], [0.3, 1.6], true),
+        ([0.6, 50.0], [0.09, 40.0], true),
+    ] {
+        for keys in ["", WEIGHTS] {
+            let verdict = collapse(&variety(end), &variety(start), &recipe(64, keys));
+            assert_eq!(verdict.is_some(), is_collapsed, "{keys} {start:?} {end:?}");
+        }
     }
-    assert_eq!(collapse(&measures(0.6), &measures(0.01), &recipe(64, "")), None);
+}
+
+#[test]
+fn the_noise_that_a_calibrated_start_magnifies_is_no_loss() {
+    for (images, end, is_collapsed) in [
+        (0.034, [0.052, 2.1], false),
+        (0.034, [0.001, 1.0], true),
+        (0.26, [0.052, 2.1], true),
+    ] {
+        let mut initial = variety([0.787, 38.8]);
+        initial.extend([(UNCALIBRATED_RANK.into(), 1.1), (IMAGE_SPREAD.into(), images)]);
+        let verdict = collapse(&variety(end), &initial, &recipe(64, ""));
+        assert_eq!(verdict.is_some(), is_collapsed, "{images} {end:?}");
+    }
+}
+
+#[test]
+fn a_normalisation_is_doubted_only_if_the_images_differ_and_their_features_do_not() {
+    for (keys, images, start, is_doubted) in [
+        (WEIGHTS, 0.7, [0.01, 9.0], true),
+        (WEIGHTS, 0.04, [0.01, 9.0], false),
+        (WEIGHTS, 0.7, [0.3, 2.9], false),
+        ("", 0.7, [0.01, 9.0], false),
+    ] {
+        let mut initial = variety(start);
+        initial.insert(IMAGE_SPREAD.into(), images);
+        let doubt = doubt_normalisation(&initial, &recipe(64, keys));
+        assert_eq!(doubt.is_some(), is_doubted, "{keys} {images} {start:?}");
+    }
+}
+
+#[test]
+fn a_history_depends_neither_on_repeated_steps_nor_on_the_order_of_its_measures() {
+    let recipe = recipe(64, "");
+    let ranks = [50.0, 40.0, 4.0, 3.5, 60.0, f64::NAN];
+    let mut log = history_of(&ranks[1..], &recipe).later;
+    log.insert(Step(0), variety([0.5, ranks[0]]));
+    let upto = |last| MeasureLog::from_iter(log.range(..=Step(last)).map(|(step, of)| (*step, of.clone())));
+    let straight = MeasureHistory::of(log.clone(), &recipe);
+
+    for step in [0, 10, 20, 30, 40] {
+        let mut history = straight.clone();
+        history.truncate_after(Step(step), &recipe);
+        assert_eq!(history, MeasureHistory::of(upto(step), &recipe));
+
+        let mut history = MeasureHistory::default();
+        history.add(Step(50), log[&Step(50)].clone(), &recipe);
+        history.complete(upto(step), &recipe);
+        for (step, measures) in log.range(Step(1)..) {
+            history.add(*step, measures.clone(), &recipe);
+        }
+        assert_eq!(history, straight);
+    }
 }
 
 #[test]
@@ -187,7 +249,7 @@ fn a_state_is_healthy_only_between_healthy_measures() {
     assert_eq!(healthy(&history), [0, 5, 10, 15, 20, 40, 60]);
     assert!(!history.has_diverged());
 
-    history.truncate_after(Step(15));
+    history.truncate_after(Step(15), &recipe);
     assert_eq!(healthy(&history), [0, 5, 10]);
     assert_eq!(history.first_collapse, None);
 }

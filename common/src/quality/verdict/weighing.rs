@@ -27,6 +27,9 @@ pub(super) enum Doubt {
     Collapsed,
     #[display("duplicates among the held-out images make this comparison unreliable")]
     Copies,
+    /// This one also makes a lower accuracy meaningless.
+    #[display("the folders may not be classes")]
+    Classes,
     /// A distillation can learn the teacher's features of its images by heart.
     #[display("it trained on the evaluation's images, which may explain the gain")]
     TrainedOn,
@@ -91,6 +94,7 @@ impl<'a> Weighing<'a> {
             let n_images = main.end.n_images;
             let is_learnt = recipe.training.distill.is_some() && context.is_mostly_trained_on(n_images);
             let share = context.largest_class_share;
+            doubts.extend(context.has_doubtful_classes.then_some(Doubt::Classes));
             doubts.extend(context.warning(n_images).map(|_| Doubt::Copies));
             doubts.extend((is_learnt && main.change == Change::Better).then_some(Doubt::TrainedOn));
             doubts.extend((main.end.top1 <= share).then_some(Doubt::Guess(share)));
@@ -109,7 +113,7 @@ impl<'a> Weighing<'a> {
     pub(super) fn change(&self) -> Change {
         // The order of the arms matters: a contradiction or a doubt overrides the leading finding.
         match self.leading().change {
-            _ if self.contradiction().is_some() => Change::Unknown,
+            _ if self.contradiction().is_some() || self.doubts.contains(&Doubt::Classes) => Change::Unknown,
             Change::Better if !self.doubts.is_empty() => Change::Unknown,
             change => change,
         }

@@ -14,7 +14,7 @@ use m2t_common::recipe::{EncoderKind, Length};
 use m2t_common::{Step, counted};
 use m2t_run_files::imported::{ImportRecord, model_name};
 use m2t_run_files::results::{self, ResultRecord};
-use m2t_run_files::{MeasureSeries, MetricsLine, Warnings, evaluations, linear};
+use m2t_run_files::{MetricsLine, Warnings, evaluations, linear, measure_log};
 use m2t_system::OutputError;
 
 use super::about::card_beginning;
@@ -295,10 +295,8 @@ fn results(run: &Path, manifest: &Manifest, subject: Subject<'_>) -> Option<Stri
     let recipe = &manifest.recipe;
     let mut metrics = None;
     let mut skipped = Warnings::default();
-    let mut measures = MeasureSeries::default();
     let _ = MetricsLine::each(run, &mut skipped, |line| {
         if line.step <= upto.0 {
-            measures.add(line);
             metrics = Some((line.step, line.loss, line.learning_rate));
         }
     });
@@ -329,7 +327,8 @@ fn results(run: &Path, manifest: &Manifest, subject: Subject<'_>) -> Option<Stri
 
     // The evaluations of other states say nothing about this one.
     lines.retain(|line| [Step(0), upto].contains(&line.step));
-    let judgement = verdict::judge(&lines, &measures.history(recipe), recipe, circumstances);
+    let measures = measure_log::history_upto(run, recipe, upto).unwrap_or_default();
+    let judgement = verdict::judge(&lines, &measures, recipe, circumstances);
 
     if records.is_empty() && subject.defect.is_some() {
         return metrics.map(|_| format!("{rows}\nThe loss does not show whether an encoder is healthy.\n"));

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::status::{PauseCause, PhaseName};
-use m2t_common::quality::verdict::Change;
 use m2t_common::recipe::OnCollapse;
 use m2t_common::{Step, Timestamp, span};
 
@@ -57,14 +56,10 @@ impl Core {
         plan.is_some_and(|plan| self.evaluations.measures.stays_collapsed(&plan.schedule))
     }
 
-    /// Fails a run whose last state has collapsed, unless that is more accurate than its start. Returns whether it did.
+    /// Fails a run whose last state has collapsed. Returns whether it did.
     pub(crate) fn fail_if_collapsed(&mut self) -> bool {
         let recipe = &self.settings.recipe;
         if recipe.run.on_collapse == OnCollapse::Warn || !self.evaluations.measures.has_failed(recipe) {
-            return false;
-        }
-        let leading = self.judgement().leading();
-        if leading.is_some_and(|leading| leading.change == Change::Better) {
             return false;
         }
 

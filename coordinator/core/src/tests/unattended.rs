@@ -281,7 +281,7 @@ fn a_rank_that_was_low_from_the_start_is_no_failure() {
     for (initial, rank, has_failed) in [
         (2.9, 2.6, false),
         (2.9, 1.6, true),
-        (1.1, 1.1, true),
+        (1.1, 1.1, false),
         (50.0, 2.6, true),
     ] {
         let mut history = MeasureHistory {

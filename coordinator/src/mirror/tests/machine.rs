@@ -76,6 +76,7 @@ impl State {
                 blake3: hash(self.digest.as_bytes()),
             }],
             network_digests: None,
+            measures: std::collections::BTreeMap::new(),
             chain: None,
             origin: None,
         })

@@ -122,6 +122,7 @@ impl Accuracy {
             n_copies: copies.n_near,
             n_left_out: copies.n_left_out,
             n_in_several_classes: copies.n_in_several_classes,
+            has_doubtful_classes: false,
         }
     }
 }

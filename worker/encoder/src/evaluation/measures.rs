@@ -6,10 +6,11 @@
 
 use anyhow::anyhow;
 use m2t_common::quality::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures, NOT_FINITE};
+use m2t_data::loader::CenterCrop;
 use tch::{Kind, Tensor};
 
 use super::neighbours::{ChunkFeatures, on_every_device};
-use crate::embedding::{Embedder, ImageSet, Pass, PassError};
+use crate::embedding::{Chunk, ChunkImages, Embedder, ImageSet, Pass, PassError};
 use crate::model::unit;
 
 /// Returns the features [n, d] of the `images` that can be decoded. Every device of the group must call this.
@@ -22,6 +23,26 @@ pub fn features(encoder: &dyn Embedder, images: &ImageSet, pass: Pass<'_>) -> Re
     })?;
 
     Ok(on_every_device(&chunks, images.n_images(), pass.group)?.0)
+}
+
+/// Returns the measure [`m2t_common::quality::IMAGE_SPREAD`]. Every device of the group must call this.
+pub fn image_spread(images: &ImageSet, view: CenterCrop, pass: Pass<'_>) -> Result<f64, PassError> {
+    let pixels = features(&Thumbnails(view), images, pass)?.to_kind(Kind::Double);
+    let variances = pixels.var_dim([0].as_slice(), false, false);
+    Ok(variances.mean(Kind::Double).double_value(&[]).sqrt())
+}
+
+/// An encoder averages over positions, so it hardly tells images apart that differ only in noise or fine texture.
+struct Thumbnails(CenterCrop);
+
+impl Embedder for Thumbnails {
+    fn view(&self) -> CenterCrop {
+        self.0
+    }
+
+    fn embed_chunk(&self, _: &Chunk, loaded: &ChunkImages) -> anyhow::Result<Tensor> {
+        Ok(loaded.images.adaptive_avg_pool2d([4, 4]).flatten(1, -1))
+    }
 }
 
 /// For each image, the nearest tenth of the others by centred features, as [n, n] with a 1 for each neighbour.

@@ -10,7 +10,7 @@ use m2t_common::recipe::{EvaluationMode, Recipe, RunConfig, USUAL_FOLDS};
 use m2t_data::duplicates::Duplicates;
 use m2t_data::held_out::{self, HeldOutError, Judges};
 use m2t_data::matching::Matching;
-use m2t_data::{Cache, Index};
+use m2t_data::{Cache, Index, classes};
 
 use super::grouping::{Folders, Grouping, Member};
 use super::{Evaluator, FeatureClassifier};
@@ -111,7 +111,11 @@ impl Evaluator {
         }
 
         let mut settings = EvaluationSettings::of(&recipe.run);
-        match Judges::of(recipe, train).with(recipe, train, labelled) {
+        let judges = Judges::of(recipe, train).with(recipe, train, labelled);
+        let are_few = matches!(judges, Judges::FewApart | Judges::FewWithin);
+        let has_doubtful_classes = classes::doubt(if are_few { labelled } else { train }).is_some();
+
+        let evaluator = match judges {
             Judges::Apart => Self::new(settings, train, labelled),
             Judges::Within => {
                 // The images without a class come first.
@@ -134,7 +138,11 @@ impl Evaluator {
                 }
                 Ok(evaluator)
             }
-        }
+        }?;
+        Ok(Self {
+            has_doubtful_classes,
+            ..evaluator
+        })
     }
 
     /// Creates the test of a linear head on one or more sets.
@@ -201,6 +209,7 @@ impl Evaluator {
             classifiers: settings.classifiers,
             n_trained: Arc::new(0.into()),
             may_be_copied: false,
+            has_doubtful_classes: false,
             keeps_duplicates: settings.keeps_duplicates,
             photographs: Arc::default(),
             n_folds: u64::from(n_folds).min(n) as usize,

@@ -212,6 +212,7 @@ mod tests {
                 blake3: String::new(),
             }],
             network_digests: None,
+            measures: std::collections::BTreeMap::new(),
             chain: None,
             origin: None,
         };

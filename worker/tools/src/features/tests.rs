@@ -51,6 +51,7 @@ fn stage() -> (TempDir, State) {
         recipe,
         n_samples: 69,
         origin: None,
+        measures: std::collections::BTreeMap::new(),
     };
     std::fs::create_dir(folder.path().join("run")).unwrap();
     checkpoint::write(

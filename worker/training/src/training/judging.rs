@@ -4,11 +4,11 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use m2t_common::Step;
-use m2t_common::protocol::machine::StopRequest;
+use m2t_common::protocol::machine::{StateSource, StopRequest};
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::quality::{
-    EFFECTIVE_RANK, Measures, NOT_FINITE, TEACHER_NEIGHBOURS, TEACHER_NEIGHBOURS_ERROR, UNCALIBRATED_RANK,
-    teacher_neighbours_at,
+    EFFECTIVE_RANK, IMAGE_SPREAD, Measures, NOT_FINITE, TEACHER_NEIGHBOURS, TEACHER_NEIGHBOURS_ERROR,
+    UNCALIBRATED_RANK, teacher_neighbours_at, verdict,
 };
 use m2t_common::recipe::{EncoderKind, LEAST_COMPARED};
 use m2t_data::LoadError;
@@ -18,6 +18,9 @@ use m2t_encoder::embedding::{
 };
 use m2t_encoder::evaluation::measures::{self, Neighbourhoods};
 use m2t_encoder::progress;
+use m2t_encoder::state::checkpoint;
+use m2t_run_files::checkpoints::CheckpointFolder;
+use m2t_torch::collective::ReduceOp;
 
 use super::TrainingLoop;
 use super::context::GenerationContext;
@@ -28,6 +31,8 @@ use crate::link::input_error::BACKOFF;
 
 /// Interval between progress events during an evaluation.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// A checkpoint carries the measures of so many states: step 0, and the newest.
+const MOST_CARRIED: usize = 256;
 
 impl TrainingLoop<'_> {
     /// Evaluates the encoders with the group, if that is due. Returns the stop request that interrupted the
@@ -147,25 +152,59 @@ impl TrainingLoop<'_> {
         Ok(StopRequest::Continue)
     }
 
-    pub(super) fn is_measurement(&self) -> bool {
-        self.context
-            .config
-            .recipe
-            .is_measurement(self.step(), &self.context.plan)
+    /// Takes over the measures of the checkpoint from which the generation starts, or forgets those of steps that it repeats.
+    pub(super) fn recall_measures(&mut self) -> Result<(), GroupExit> {
+        let GenerationContext {
+            config, membership, ..
+        } = self.context;
+        if let StateSource::Checkpoint(name) = &config.start_from {
+            let folder = CheckpointFolder::of(&config.output).path(name);
+            let manifest = membership.run_detached(move || checkpoint::manifest(&folder).ok())?;
+            self.past.measures = manifest.map(|manifest| manifest.measures).unwrap_or_default();
+        }
+
+        let step = self.step();
+        self.past.measures.retain(|measured, _| *measured <= step);
+        Ok(())
+    }
+
+    /// Repeats a measurement that a failure may have interrupted. Its step has been reported, so the coordinator gets the
+    /// result with the next checkpoint. All devices must call this.
+    pub(super) fn make_up_for_measurement(&mut self) -> Result<(), GroupExit> {
+        if self.step() == Step(0) || !self.is_measurement() {
+            return Ok(());
+        }
+
+        let group = self.trainer.group();
+        let is_missing = group.index() == 0 && !self.past.measures.contains_key(&self.step());
+        if group.combine(&[i64::from(is_missing)], ReduceOp::Max)? != [0] {
+            self.measure()?;
+        }
+        Ok(())
     }
 
     /// Measures the teacher's features with the group. Training never waits for measures: if the images
     /// cannot be read, there are none.
-    pub(super) fn measure(&self) -> Result<Measures, GroupExit> {
+    pub(super) fn measure(&mut self) -> Result<Measures, GroupExit> {
         let step = self.step();
         let measured = self.measure_teacher();
         if let Err(error) = &measured {
             tracing::warn!("the features of step {step} are not measured: {error:#}");
         }
-        match measured {
-            Err(PassError::Collective(error)) => Err(error.into()),
-            measured => Ok(measured.unwrap_or_default()),
+        let measures = match measured {
+            Ok(measures) => measures,
+            Err(PassError::Collective(error)) => return Err(error.into()),
+            Err(_) => return Ok(Measures::new()),
+        };
+
+        let known = &mut self.past.measures;
+        known.insert(step, measures.clone());
+        if known.len() > MOST_CARRIED
+            && let Some(oldest) = known.keys().copied().find(|step| *step > Step(0))
+        {
+            known.remove(&oldest);
         }
+        Ok(measures)
     }
 
     /// Loads a chunk, and waits for data that are away unless the run is to stop.
@@ -235,6 +274,14 @@ impl TrainingLoop<'_> {
             let uncalibrated_rank = all[EFFECTIVE_RANK];
             all = measures::of_features(&measures::features(&calibrated, &images, pass)?)?;
             all.insert(UNCALIBRATED_RANK.to_owned(), uncalibrated_rank);
+        }
+
+        if self.step() == Step(0) {
+            let spread = measures::image_spread(&images, teacher.view, pass)?;
+            all.insert(IMAGE_SPREAD.to_owned(), spread);
+            if let Some(doubt) = verdict::doubt_normalisation(&all, recipe).filter(|_| group.index() == 0) {
+                tracing::warn!("{doubt}");
+            }
         }
 
         all.extend(self.compare_with_frozen_teacher(teacher, pass)?);

@@ -1,19 +1,16 @@
 //! When checkpoints and measurements are due.
 //!
-//! Both follow each epoch. If epochs are short, that would take much of the run, so a long run *rations* them: measurements
-//! with their checkpoints get 2 % of its time, and other checkpoints 1 %. What the user has asked for is never left out.
-//! Neither changes the state, so the weights do not depend on the clock.
+//! Both follow each epoch. If epochs are short, that would take much of the run, so a long run *rations* them. What the user has
+//! asked for is never left out, and neither changes the state.
 //!
-//! Clocks differ, so the first device decides. It asks for a checkpoint with the sums of a step, and for a rationed
-//! measurement with a sum of its own.
+//! Checkpoints get 1 % of the time. Clocks differ, so the first device decides, and asks for one with the sums of a step.
+//! Measurements are rationed by the number of images, because verdicts rest on them and must not depend on a clock or a restart.
 
 use std::time::{Duration, Instant};
 
 use m2t_common::Step;
 use m2t_common::protocol::status::alone_interval;
 use m2t_common::recipe::automatic;
-use m2t_torch::TorchError;
-use m2t_torch::collective::ReduceOp;
 
 use super::TrainingLoop;
 use super::writer::WritePolicy;
@@ -22,18 +19,13 @@ use super::writer::WritePolicy;
 const FEW_EPOCHS: u64 = 20;
 /// A run on CPUs repeats its metrics bit for bit. It keeps to that for so many epochs, of which few are short enough to matter.
 const FULL_EPOCHS_OF_CPUS: u64 = 100;
-/// After a rationed measurement or checkpoint, the group trains so many times as long as that has held it up.
-const WORK_PER_MEASUREMENT: u32 = 50;
+/// Between rationed measurements, the group trains on so many images for each measured one. Decoding them holds a GPU up far more.
+const IMAGES_PER_MEASURED_OF_GPUS: u64 = 256;
+const IMAGES_PER_MEASURED_OF_CPUS: u64 = 10;
+/// After a rationed checkpoint, the group trains so many times as long as that has held it up.
 const WORK_PER_CHECKPOINT: u32 = 100;
 /// Writing and verifying a checkpoint also take a core and the disk, while training continues.
 const LEAST_CHECKPOINT_GAP: Duration = Duration::from_secs(10);
-
-/// What becomes of the measurement and the epoch's checkpoint that the recipe has after a step, if it has any.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Upkeep {
-    Done,
-    LeftOut,
-}
 
 /// It outlives generations, so that frequent regroups cannot put a checkpoint off.
 #[derive(Debug, Default)]
@@ -42,29 +34,15 @@ pub(super) struct UpkeepClock {
     pub(super) saved_at: Option<Instant>,
     /// How long the last checkpoint held training up.
     pub(super) stall: Duration,
-    /// The end of the last measurement. That of step 0 does not count, because it calibrates, and warms the device up.
-    measured_at: Option<Instant>,
-    measuring: Duration,
 }
 
 impl UpkeepClock {
-    pub(super) fn note_measurement(&mut self, began: Instant, ended: Instant) {
-        self.measured_at = Some(ended);
-        self.measuring = ended - began;
-    }
-
     fn checkpoint_age(&self, now: Instant) -> Duration {
         self.saved_at.map_or(Duration::MAX, |at| now - at)
     }
 
     fn affords_checkpoint(&self, now: Instant) -> bool {
         self.checkpoint_age(now) >= LEAST_CHECKPOINT_GAP.max(self.stall * WORK_PER_CHECKPOINT)
-    }
-
-    /// A measurement brings a checkpoint, so that a healthy one remains after a collapse.
-    fn affords_measurement(&self, now: Instant) -> bool {
-        let gap = (self.measuring + self.stall) * WORK_PER_MEASUREMENT;
-        self.measured_at.is_none_or(|at| now - at >= gap)
     }
 }
 
@@ -91,41 +69,46 @@ impl TrainingLoop<'_> {
     }
 
     /// Checkpoints are due after an epoch and every `checkpoint_every` steps. No later one stands in for a kept epoch.
-    pub(super) fn due_by_step(&self, upkeep: Upkeep) -> Option<WritePolicy> {
+    pub(super) fn due_by_step(&self) -> Option<WritePolicy> {
         let step = self.step();
         if self.is_kept(step) {
             return Some(WritePolicy::Required);
         }
 
         let every = self.context.config.recipe.run.checkpoint_every;
-        let is_of_epoch = self.ends_epoch(step) && upkeep == Upkeep::Done;
+        // A measurement brings a checkpoint, so that a healthy one remains after a collapse.
+        let is_of_epoch = self.ends_epoch(step) && (!self.is_rationed(step) || self.is_measurement());
         let is_due = is_of_epoch || (every > 0 && step.0.is_multiple_of(every));
         is_due.then_some(WritePolicy::BestEffort)
     }
 
-    /// Decides on the step that was just committed. All devices must call this, and get the same answer.
-    pub(super) fn agree_on_upkeep(&self) -> Result<Upkeep, TorchError> {
+    /// Whether the state of this step is measured. All devices get the same answer.
+    pub(super) fn is_measurement(&self) -> bool {
         let step = self.step();
         let recipe = &self.context.config.recipe;
-        if !self.is_rationed(step) {
-            return Ok(Upkeep::Done);
-        }
-        if !self.is_measurement() {
-            return Ok(Upkeep::LeftOut);
-        }
-        // Only the user and the automatic recipe change this key.
-        if recipe.run.measure_every > 1 && recipe.name != automatic::NAME {
-            return Ok(Upkeep::Done);
+        let plan = &self.context.plan;
+        if !recipe.is_measurement(step, plan) {
+            return false;
         }
 
-        let group = self.trainer.group();
-        let is_afforded = group.index() == 0 && self.past.clock.affords_measurement(Instant::now());
-        Ok(
-            match group.combine(&[i64::from(is_afforded)], ReduceOp::Max)?[0] {
-                0 => Upkeep::LeftOut,
-                _ => Upkeep::Done,
-            },
-        )
+        // Only the user and the automatic recipe change this key.
+        let is_asked_for = recipe.run.measure_every > 1 && recipe.name != automatic::NAME;
+        let interval = recipe.run.measure_every * plan.sampler.steps_per_epoch();
+        // Any others are the few of a run that a deadline has shortened.
+        let is_regular = step.0 > interval && step.0.is_multiple_of(interval);
+        if is_asked_for || !is_regular || !self.is_rationed(step) {
+            return true;
+        }
+
+        let n_samples = plan.sampler.n_samples;
+        let per_measured = if self.trainer.state().device().is_cuda() {
+            IMAGES_PER_MEASURED_OF_GPUS
+        } else {
+            IMAGES_PER_MEASURED_OF_CPUS
+        };
+        let n_needed = per_measured * n_samples.min(recipe.run.measured_images.into());
+        let n_intervals = n_needed.div_ceil(recipe.run.measure_every * n_samples);
+        (step.0 / interval).is_multiple_of(n_intervals)
     }
 
     /// Does not depend on the clock, nor on the device of a group.
@@ -157,52 +140,41 @@ impl TrainingLoop<'_> {
 mod tests {
     use super::*;
 
-    /// Takes 1,000 epochs as the training loop does. Returns the share of the time that upkeep took, and the numbers of
-    /// measurements and checkpoints.
-    fn simulate(epoch: Duration, measuring: Duration, stall: Duration) -> (f64, [u32; 2]) {
+    /// Takes 1,000 epochs as the training loop does. Returns the share of the time that checkpoints took, and their number.
+    fn simulate(epoch: Duration, stall: Duration) -> (f64, u32) {
         let began = Instant::now();
         let mut now = began;
         let mut clock = UpkeepClock {
             saved_at: Some(now),
-            ..UpkeepClock::default()
+            stall,
         };
 
-        let mut counts = [0, 0];
+        let mut n_checkpoints = 0;
         for _ in 0..1000 {
             now += epoch;
-            let is_wanted = clock.affords_checkpoint(now);
-            let is_measured = clock.affords_measurement(now);
-            if is_measured {
-                clock.note_measurement(now, now + measuring);
-                now += measuring;
-                counts[0] += 1;
-            }
-            if is_measured || is_wanted {
+            if clock.affords_checkpoint(now) {
                 clock.saved_at = Some(now);
-                clock.stall = stall;
                 now += stall;
-                counts[1] += 1;
+                n_checkpoints += 1;
             }
         }
-        (1.0 - (1000 * epoch).div_duration_f64(now - began), counts)
+        (1.0 - (1000 * epoch).div_duration_f64(now - began), n_checkpoints)
     }
 
     #[test]
-    fn upkeep_takes_at_most_three_percent_of_short_epochs() {
+    fn checkpoints_take_at_most_one_percent_of_short_epochs() {
         let ms = Duration::from_millis;
-        for (epoch, measuring, stall) in [(500, 200, 30), (500, 20, 300), (500, 2000, 100), (50, 100, 1)] {
-            let (share, [n_measurements, _]) = simulate(ms(epoch), ms(measuring), ms(stall));
+        for (epoch, stall) in [(500, 30), (500, 300), (50, 1)] {
+            let (share, n_checkpoints) = simulate(ms(epoch), ms(stall));
             assert!(
-                (0.015..=0.031).contains(&share) && n_measurements >= 5,
-                "{epoch} {measuring} {stall}: {share}, {n_measurements}"
+                share <= 0.01 && n_checkpoints >= 4,
+                "{epoch} {stall}: {share}, {n_checkpoints}"
             );
         }
     }
 
     #[test]
-    fn long_epochs_lose_nothing_and_slow_measurements_cost_no_checkpoints() {
-        let seconds = Duration::from_secs;
-        assert_eq!(simulate(seconds(600), seconds(2), seconds(1)).1, [1000, 1000]);
-        assert_eq!(simulate(seconds(10), seconds(20), Duration::ZERO).1, [10, 1000]);
+    fn long_epochs_lose_no_checkpoint() {
+        assert_eq!(simulate(Duration::from_secs(600), Duration::from_secs(1)).1, 1000);
     }
 }

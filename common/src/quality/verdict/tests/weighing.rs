@@ -61,9 +61,43 @@ fn neighbours_and_probe_give_one_verdict() {
 }
 
 #[test]
+fn folders_that_may_not_be_classes_show_no_change_and_choose_no_state() {
+    let recipe = recipe(224, WEIGHTS);
+    for (n_correct, has_doubtful_classes, change) in [
+        (100, false, Change::Worse),
+        (100, true, Change::Unknown),
+        (300, true, Change::Unknown),
+    ] {
+        let mut lines = from_200_to(n_correct);
+        for line in &mut lines {
+            line.context = Some(AccuracyContext {
+                standard_error: 0.02,
+                mean_class_top1: 0.5,
+                largest_class_share: 0.1,
+                n_also_trained: 0,
+                n_copies: 0,
+                n_left_out: 0,
+                n_in_several_classes: 0,
+                has_doubtful_classes,
+            });
+        }
+
+        let found = compare(&lines, &recipe, Stage::Ended).unwrap();
+        assert_eq!(found.change, change, "{}", found.text);
+        assert_eq!(found.text.contains("may not be classes"), has_doubtful_classes);
+        assert_eq!(
+            below_start(&lines, &recipe, Stage::Ended).is_none(),
+            has_doubtful_classes
+        );
+        assert_eq!(best(&lines, |_| true).is_none(), has_doubtful_classes);
+    }
+}
+
+#[test]
 fn a_gain_that_has_another_explanation_is_not_called_better() {
     let sound = AccuracyContext {
         n_in_several_classes: 0,
+        has_doubtful_classes: false,
         standard_error: 0.02,
         mean_class_top1: 0.75,
         largest_class_share: 0.25,

@@ -165,6 +165,7 @@ fn takes_the_teachers_encoder_of_a_runs_newest_checkpoint() {
             recipe: recipe.clone(),
             n_samples: 100,
             origin: None,
+            measures: std::collections::BTreeMap::new(),
         };
         for step in [3, 5] {
             let state = state(&recipe, step);

@@ -3,12 +3,13 @@
 //! An evaluation is not part of a step. After a regroup at its step it may run twice, but it counts once. No
 //! step is committed meanwhile, so its completed rounds show that the group does not hang.
 
+use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::report::{StepReport, TeacherPass};
 use m2t_common::quality::evaluation::{Evaluation, EvaluationLine, Method};
 use m2t_common::quality::verdict::{
     self, Circumstances, Judgement, MeasureHistory, Outset, Stage, Verdict, VerdictKind,
 };
-use m2t_common::quality::{self, Measures};
+use m2t_common::quality::{self, MeasureLog, Measures};
 use m2t_common::recipe::{EncoderKind, EvaluationMode};
 use m2t_common::{Recipe, Step};
 
@@ -28,6 +29,8 @@ pub(crate) struct Evaluations {
     pub(crate) is_collapse_told: bool,
     /// Whether it has reported that the online probe has no held-out images.
     is_lack_told: bool,
+    /// Whether it has formed a generation only to evaluate the last state.
+    pub(crate) is_last_repeated: bool,
     /// The step of a collapsed or diverged state, until the last healthy checkpoint is named.
     pub(crate) unadvised: Option<Step>,
 }
@@ -80,11 +83,11 @@ impl Evaluations {
     }
 
     /// Forgets the evaluations after step `after`, because the next generation repeats them.
-    pub(crate) fn truncate_after(&mut self, after: Step) {
+    pub(crate) fn truncate_after(&mut self, after: Step, recipe: &Recipe) {
         self.running = None;
         self.teacher_pass = None;
         self.lines.retain(|line| line.step <= after);
-        self.measures.truncate_after(after);
+        self.measures.truncate_after(after, recipe);
         self.unadvised = self.unadvised.filter(|step| *step <= after);
     }
 
@@ -161,6 +164,15 @@ impl Core {
         self.out.push(Effect::WriteEvaluation(Box::new(line)));
         if !was_below && let Some(verdict) = self.below_start() {
             self.notify(Notice::Judged { verdict });
+        }
+    }
+
+    /// Takes the measures of a checkpoint that is about to count.
+    pub(crate) fn checkpoint_measures(&mut self, name: &CheckpointName, measures: MeasureLog) {
+        if self.checkpoints.verifying.contains(name) {
+            self.evaluations
+                .measures
+                .complete(measures, &self.settings.recipe);
         }
     }
 

@@ -24,7 +24,9 @@ impl Core {
 
         if self.is_all_on_disk() {
             self.bind_dataset();
-            if let Some((step, digest)) = self.last_on_disk(self.progress.last_step()) {
+            if let Some((step, digest)) = self.last_on_disk(self.progress.last_step())
+                && !self.can_make_up_for_evaluation(step)
+            {
                 return self.finish(step, digest);
             }
         }
@@ -73,6 +75,7 @@ impl Core {
                 devices.sort_by_key(|device| *device != source);
                 self.start_from_peer(source, step, &devices);
             } else if let Some(on_disk) = self.journal.state_on_disk() {
+                self.evaluations.is_last_repeated = self.is_all_on_disk();
                 self.form_generation(&devices, on_disk);
             } else {
                 self.replace_lost_state();
@@ -81,6 +84,24 @@ impl Core {
             self.refuse_other_data();
             self.refuse_other_arithmetic();
         }
+    }
+
+    /// Whether a generation is to evaluate the `last` state, because that result was lost with a worker. A run that has its
+    /// checkpoint gets one attempt, and waits for no machine that is not there.
+    fn can_make_up_for_evaluation(&self, last: Step) -> bool {
+        let lines = &self.evaluations.lines;
+        let recipe = &self.settings.recipe;
+        let is_due = self
+            .progress
+            .plan
+            .as_ref()
+            .is_some_and(|plan| recipe.is_evaluation(last, plan));
+        let can_succeed = !lines.is_empty() || recipe.training.linear.is_some();
+        let is_lost = is_due && can_succeed && lines.iter().all(|line| line.step < last);
+
+        is_lost
+            && !self.evaluations.is_last_repeated
+            && (self.n_available() >= self.n_needed() || self.is_anyone_joining())
     }
 
     /// Whether half of the expected devices or machines are available, so that the run begins if no others come.

@@ -108,7 +108,6 @@ impl Core {
 
         self.rollback = RollbackStage::Idle;
         if to < committed {
-            self.evaluations.measures.newest.clear();
             self.notify(Notice::WentBack { to, saved });
         } else {
             self.notify(Notice::Accepted { upto: to });
@@ -119,7 +118,7 @@ impl Core {
     pub(crate) fn rewind(&mut self, to: Step) {
         self.samples.close(to, &self.progress, &mut self.out);
         self.out.push(Effect::TruncateAfter { after: to });
-        self.evaluations.truncate_after(to);
+        self.evaluations.truncate_after(to, &self.settings.recipe);
         self.journal.logged_on_disk = self.journal.logged_on_disk.min(to);
         self.progress.rewind(to);
         self.pacing.note(Change::Rewound);

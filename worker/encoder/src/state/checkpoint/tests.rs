@@ -38,6 +38,7 @@ fn metadata() -> CheckpointMetadata {
         recipe,
         n_samples: 5_000,
         origin: None,
+        measures: std::collections::BTreeMap::new(),
     }
 }
 

@@ -47,6 +47,7 @@ fn run(recipe: &Recipe) -> (TempDir, State) {
         recipe: recipe.clone(),
         n_samples: 100,
         origin: None,
+        measures: std::collections::BTreeMap::new(),
     };
     let snapshot = state.snapshot(WORLD, &SingleDevice::default()).unwrap();
     checkpoint::write(

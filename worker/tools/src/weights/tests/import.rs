@@ -49,6 +49,7 @@ fn run(recipe: &Recipe) -> (TempDir, Snapshot) {
         recipe: recipe.clone(),
         n_samples: 100,
         origin: None,
+        measures: std::collections::BTreeMap::new(),
     };
     checkpoint::write(
         &output.path().join("checkpoints"),

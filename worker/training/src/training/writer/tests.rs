@@ -25,6 +25,7 @@ fn metadata() -> CheckpointMetadata {
         recipe: resolve(RecipeSource::Experiment { name, toml }, &[], None).unwrap(),
         n_samples: 5_000,
         origin: None,
+        measures: std::collections::BTreeMap::new(),
     }
 }
 
