@@ -141,6 +141,7 @@ pub fn check(options: &CheckOptions, out: &mut impl Write) -> anyhow::Result<Exi
     let index = with_archive_bar(|progress| {
         Opener::new(&cache)
             .anew()
+            .tested_on(&search.val)
             .without(&options.annotated.annotations)
             .with_progress(progress)
             .open(&data_paths::join(&options.dir))

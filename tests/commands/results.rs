@@ -211,6 +211,44 @@ fn a_grid_ends_alike_on_one_device_and_on_three_with_a_killed_machine_and_is_tes
 }
 
 #[test]
+fn knn_and_probe_give_each_test_set_its_own_accuracy() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    pretrain(&fixture, "run", "");
+    link(
+        &fixture,
+        files(&fixture, "set/val")[..3].iter().flatten(),
+        "sketch",
+    );
+
+    for command in ["knn", "probe"] {
+        let line = format!("m2t {command} run --data set --val set/val --val sketch");
+        let [printed, _] = crate::fixture::succeed(&mut fixture.command(&line));
+        let results = printed
+            .lines()
+            .map(|line| line.parse::<serde_json::Value>().unwrap());
+        let sets = Vec::from_iter(results.map(|result| format!("{} {}", result["val"], result["n"])));
+        assert_eq!(sets, ["\"set/val\" 16", "\"sketch\" 12"]);
+    }
+    fixture.expect("m2t metrics run --results", 0, "set → sketch");
+}
+
+#[test]
+fn a_grid_refuses_one_image_per_class_and_a_finished_one_another_list() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    pretrain(&fixture, "run", "");
+    let classes = files(&fixture, "set/train");
+    let firsts = classes.iter().map(|class| format!("{}\n", class[0].display()));
+    fixture.write("one.txt", &String::from_iter(firsts));
+
+    let eval = format!("m2t eval run --head grid --epochs 1 {HERE} -o head --data set");
+    fixture.expect(&format!("{eval} --data one.txt"), 2, "m2t probe");
+    fixture.run(&eval, 0);
+    fixture.expect(&format!("{eval} --data one.txt"), 2, "its lists do not select");
+}
+
+#[test]
 fn a_stopped_evaluation_refuses_another_run_in_the_place_of_its_source() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();

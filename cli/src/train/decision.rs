@@ -233,6 +233,11 @@ fn surplus_of_evaluation(index: &Index, data: &Path, recipe: &Recipe, stored: &S
         return None;
     }
 
+    if index.ignores_lists() {
+        return Some(format!(
+            "its lists do not select the {n_images} images that the head was trained on"
+        ));
+    }
     if index.notes_on_late_files().next().is_some() {
         return Some(format!(
             "it has more than the {n_images} images that the head was trained on"

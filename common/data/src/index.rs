@@ -11,6 +11,7 @@
 pub mod annotated;
 mod cache;
 mod columns;
+mod combine;
 pub mod few_labels;
 pub mod given;
 pub mod held_out;
@@ -30,6 +31,7 @@ mod source;
 mod subset;
 pub(crate) mod versions;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -91,6 +93,8 @@ pub(crate) struct About {
     pub(crate) held_out: Option<PathBuf>,
     /// The lists of held-out splits that were named with the other paths, in the order of preference.
     held_out_lists: Vec<PathBuf>,
+    /// The images before a list of classes selected among them.
+    all_classes: Option<Arc<IndexColumns>>,
     notes: Vec<Note>,
     /// The paths that were merged, if there are several.
     parts: Vec<Arc<Self>>,
@@ -216,7 +220,7 @@ impl Index {
 
     /// Returns the number and the name of each class.
     pub fn class_list(&self) -> ClassList {
-        ClassList::new(&Vec::from_iter(self.classes()), &self.columns.legend())
+        self.columns.class_list()
     }
 
     /// Returns the samples in the order of their labels, which is the same for folders, shards and tables.
@@ -225,6 +229,30 @@ impl Index {
         let mut samples = Vec::from_iter((0..self.n_samples()).map(Sample));
         samples.sort_by_cached_key(|sample| classes.label(self.entry(*sample).class));
         self.pick(samples.into_iter())
+    }
+
+    /// Returns the samples in an order in which every class has one outside the places that are `kept_out`, if the others suffice.
+    /// Only the samples of classes that would have none change places.
+    pub fn sparing_classes(&self, kept_out: &BTreeSet<Sample>) -> Self {
+        let class = |sample: Sample| self.entry(sample).class as usize;
+        let mut order = Vec::from_iter((0..self.n_samples()).map(Sample));
+        let mut n_trained = vec![0u64; self.n_classes() as usize];
+        for sample in order.iter().filter(|sample| !kept_out.contains(sample)) {
+            n_trained[class(*sample)] += 1;
+        }
+
+        let shuffled = self.some(self.n_samples()).into_iter();
+        let mut trained = shuffled.filter(|sample| !kept_out.contains(sample));
+        for &sample in kept_out {
+            if n_trained[class(sample)] == 0
+                && let Some(spare) = trained.find(|other| n_trained[class(*other)] > 1)
+            {
+                n_trained[class(sample)] += 1;
+                n_trained[class(spare)] -= 1;
+                order.swap(sample.0 as usize, spare.0 as usize);
+            }
+        }
+        self.pick(order.into_iter())
     }
 
     pub fn entry(&self, sample: Sample) -> EntryRef<'_> {
@@ -249,6 +277,11 @@ impl Index {
     /// Returns the notes that count the files which arrived after the run began.
     pub fn notes_on_late_files(&self) -> impl Iterator<Item = &Note> {
         self.notes_starting_with(scan::LATE_NOTE)
+    }
+
+    /// Whether these are the images of a run, although a new run would select others from the same paths.
+    pub fn ignores_lists(&self) -> bool {
+        self.notes_starting_with(run_lists::LISTS_NOTE).next().is_some()
     }
 
     /// Returns the held-out part that the data hold beside these images.

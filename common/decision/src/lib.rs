@@ -280,6 +280,7 @@ impl Undecided {
         resolved.recipe.check_size().map_err(UsageError::of)?;
         if self.stored.begun.is_none() {
             refuse_wasted_run(&resolved, &facts)?;
+            linear::require_spare_images(&resolved.recipe, &facts)?;
         }
         let mut init = self.init.clone();
         if let (Some(record), Some(Weights::New(_))) = (&mut init, &facts.weights) {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use m2t_common::protocol::manifest::Manifest;
-use m2t_common::recipe::{Base, Facts, Request};
+use m2t_common::recipe::{Base, Facts, LinearHead, Request};
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_run_files::{DataLocation, WeightsSource, checkpoints, health, linear, quality};
 use m2t_trainer_client::Trainer;
@@ -194,6 +194,26 @@ impl Fit {
         }
         Ok(sets)
     }
+}
+
+/// Refuses a grid that could not keep its images out of training without losing a class.
+pub(crate) fn require_spare_images(recipe: &Recipe, facts: &Facts) -> Result<(), UsageError> {
+    let is_grid = recipe.training.linear.as_ref().is_some_and(LinearHead::is_grid);
+    let Some(data) = facts.data.filter(|_| is_grid) else {
+        return Ok(());
+    };
+
+    let n_spare = data.n_samples.saturating_sub(data.n_classes.into());
+    if n_spare < recipe.training.kept_out {
+        refuse!(
+            "a grid chooses its head on {} of the {} training images, which leaves too few for the {} classes; hint: m2t probe \
+             learns from all of them",
+            recipe.training.kept_out,
+            data.n_samples,
+            data.n_classes
+        );
+    }
+    Ok(())
 }
 
 /// Refuses another path for the images of an evaluation that has begun, in a program that cannot compare the images themselves.

@@ -151,6 +151,31 @@ impl ClassList {
         by_name
     }
 
+    /// Whether matching would take each class for its neighbour: one set counts from 0 and the other from 1, or a title stands before
+    /// the names of one.
+    pub fn is_shifted_against(&self, other: &Self) -> bool {
+        if self.has_names() && other.has_names() {
+            return self.has_title_for(other) || other.has_title_for(self);
+        }
+
+        match [self, other].map(|set| set.numbers().minmax().into_option()) {
+            [Some((0, last)), Some((1, later))] | [Some((1, later)), Some((0, last))] => last < later,
+            _ => false,
+        }
+    }
+
+    /// Whether the first name has images and is unknown to `other`, while the last has none and `other` has some.
+    fn has_title_for(&self, other: &Self) -> bool {
+        let Some(last) = self.outputs.iter().rposition(|name| !name.is_empty()) else {
+            return false;
+        };
+        let has_images = |label: usize| self.classes.iter().any(|class| class.label as usize == label);
+        has_images(0)
+            && !other.outputs.contains(&self.outputs[0])
+            && !has_images(last)
+            && other.names().any(|name| name == self.outputs[last])
+    }
+
     /// A folder called 7 among named ones has that name.
     fn matching_names(&self, other: &Self) -> Vec<Option<u32>> {
         if !self.has_names() {

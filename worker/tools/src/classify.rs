@@ -56,7 +56,7 @@ pub enum FeatureSource {
     Teacher,
 }
 
-#[derive(clap::Args)]
+#[derive(Clone, clap::Args)]
 pub struct ClassifyOptions {
     /// Output folder of a run, for its newest checkpoint; folder of a checkpoint; or a backbone file or other pretrained
     /// model: a file, a folder, or hf://owner/name on the Hugging Face hub
@@ -72,7 +72,7 @@ pub struct ClassifyOptions {
     /// Images to learn classes from, with one folder per class; or the folder or archive that holds train and val. May be given several times
     #[arg(long, visible_alias = "train", value_name = "DIR", required = true)]
     data: Vec<PathBuf>,
-    /// Images to classify, with the same classes. May be given several times [default: a folder such as val or test beside the others]
+    /// Images to classify, with the same classes. May be given several times, for an accuracy on each [default: a folder such as val or test beside the others]
     #[arg(long, value_name = "DIR")]
     val: Vec<PathBuf>,
     /// Merge train and val, split them into N parts, and hold out each part once
@@ -86,11 +86,17 @@ pub struct ClassifyOptions {
     against: Option<PathBuf>,
     #[command(flatten)]
     encoder: EncoderOptions,
+    /// The position in `val` of the set to classify, if each gets its own result.
+    #[arg(skip)]
+    test_set: Option<usize>,
 }
 
 /// Printed as a line of JSON.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct KnnResult {
+    /// The test set, if there are several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub val: Option<String>,
     pub features: FeatureSource,
     pub method: Method,
     /// Share of held-out images classified correctly, 0 to 1.
@@ -147,7 +153,15 @@ impl fmt::Display for KnnResult {
         };
         let top1 = 100.0 * self.top1;
         let n = self.n;
-        write!(f, "{method} accuracy {top1:.1} % on {n} images; {}", self.context)
+        let place = self
+            .val
+            .as_ref()
+            .map_or_else(String::new, |val| format!(" in {val}"));
+        write!(
+            f,
+            "{method} accuracy {top1:.1} % on {n} images{place}; {}",
+            self.context
+        )
     }
 }
 
@@ -206,6 +220,34 @@ fn relation(difference: Difference) -> (Change, &'static str) {
 }
 
 impl ClassifyOptions {
+    /// Returns the options for each result. Each `--val` gets one, unless a cross-validation merges all images.
+    pub fn per_test_set(&self) -> anyhow::Result<Vec<Self>> {
+        if self.val.len() < 2 || self.folds > 0 {
+            return Ok(vec![self.clone()]);
+        }
+        if let Some(missing) = self.val.iter().find(|val| !Index::exists(val)) {
+            m2t_common::refuse!(
+                "{} does not exist; name the held-out images with --val",
+                missing.display()
+            );
+        }
+
+        let of_set = |set| Self {
+            test_set: Some(set),
+            ..self.clone()
+        };
+        Ok((0..self.val.len()).map(of_set).collect())
+    }
+
+    /// Returns the paths of the images to classify.
+    fn tested(&self) -> &[PathBuf] {
+        self.test_set.map_or(&self.val[..], |set| &self.val[set..=set])
+    }
+
+    fn name_of_test_set(&self) -> Option<String> {
+        self.test_set.map(|set| self.val[set].display().to_string())
+    }
+
     fn open_own(&self) -> anyhow::Result<CommandEncoder> {
         self.encoder.open(&self.run, self.side(), false)
     }
@@ -237,8 +279,8 @@ impl ClassifyOptions {
         words.extend(self.encoder.bands.map(|bands| format!("bands {bands}")));
         words.extend(self.encoder.range.map(|_| "its own range".to_owned()));
 
-        let [train, test] =
-            [&self.data, &self.val].map(|paths| data_paths::absolute(&data_paths::join_any(paths)?).ok());
+        let [train, test] = [&self.data[..], self.tested()]
+            .map(|paths| data_paths::absolute(&data_paths::join_any(paths)?).ok());
         let data = data_name(train.as_deref(), test.as_deref());
         let protocol = |line: &_| protocol_of(line, &manifest.recipe, words);
         let record = ResultRecord::of_command(manifest, &result(manifest.step), settings, data, protocol);
@@ -255,7 +297,32 @@ impl ClassifyOptions {
     }
 
     fn open_labelled(&self) -> anyhow::Result<Index> {
-        Ok(data_notes::open(&self.data, &self.encoder.annotated.annotations)?.labelled())
+        Ok(data_notes::open(&self.data, &self.val, &self.encoder.annotated.annotations)?.labelled())
+    }
+
+    /// Returns `None` if a cross-validation has only the images of `train`.
+    fn open_tested(&self, train: &Index) -> anyhow::Result<Option<Index>> {
+        let cache = Cache::usual();
+        let opener = Opener::new(&cache).without(&self.encoder.annotated.annotations);
+        let val = match data_paths::join_any(self.tested()) {
+            Some(val) => opener.held_out().open(&val)?.labelled(),
+            None => match held_out::beside(train, &cache) {
+                Err(HeldOutError::Missing(_) | HeldOutError::TrainedOn(_)) if self.folds > 0 => {
+                    return Ok(None);
+                }
+                Err(HeldOutError::Missing(folder)) => m2t_common::refuse!(
+                    "there are no held-out images: the folder {} does not exist; name one with --val, or cross-validate with --folds 5",
+                    folder.display()
+                ),
+                found => found?,
+            },
+        };
+
+        let matching = Matching::new(train, &val);
+        matching.refuse_shift()?;
+        let val = matching.checked()?;
+        data_notes::tell(&val);
+        Ok(Some(val))
     }
 
     /// Opens the encoder of `--against` for these images.
@@ -312,21 +379,7 @@ fn classify_with(
     mut own: CommandEncoder,
     train: &Index,
 ) -> anyhow::Result<KnnResult> {
-    let cache = Cache::usual();
-    let opener = Opener::new(&cache).without(&options.encoder.annotated.annotations);
-    let val = match data_paths::join_any(&options.val) {
-        Some(val) => Some(opener.held_out().open(&val)?.labelled()),
-        None => match held_out::beside(train, &cache) {
-            Err(HeldOutError::Missing(_) | HeldOutError::TrainedOn(_)) if options.folds > 0 => None,
-            Err(HeldOutError::Missing(folder)) => m2t_common::refuse!(
-                "there are no held-out images: the folder {} does not exist; name one with --val, or cross-validate with --folds 5",
-                folder.display()
-            ),
-            found => Some(found?),
-        },
-    };
-    let val = val.map(|val| Matching::new(train, &val).checked()).transpose()?;
-    val.iter().for_each(data_notes::tell);
+    let val = options.open_tested(train)?;
     let indexes: Vec<_> = std::iter::once(train).chain(&val).collect();
     options.encoder.settle_for_evaluation(&mut own.opened, &indexes)?;
 
@@ -401,6 +454,7 @@ fn classify_with(
         FeatureClassifier::Probe { .. } => None,
     };
     Ok(KnnResult {
+        val: options.name_of_test_set(),
         features: options.features,
         method: score.method,
         top1: score.counts.top1(),

@@ -10,9 +10,10 @@ use m2t_data::{Cache, Index, IndexError, Note, Opener, classes, data_paths, few_
 const ALL_IMAGES: &str = "--all-images, or all_images=True in Python, gives each image a row";
 
 /// Opens the training images that have a class, or all if none has. A folder `unlabelled` is no class.
-pub(crate) fn open(data: &[PathBuf], annotations: &[PathBuf]) -> Result<Index, IndexError> {
+pub(crate) fn open(data: &[PathBuf], val: &[PathBuf], annotations: &[PathBuf]) -> Result<Index, IndexError> {
     let cache = Cache::usual();
     let all = Opener::new(&cache)
+        .tested_on(val)
         .without(annotations)
         .open(&data_paths::join(data))?;
     let labelled = few_labels::within(&all, &cache)?;

@@ -271,10 +271,15 @@ fn run(command: Command) -> anyhow::Result<()> {
             Ok(writeln!(Results, "{}", snapshot.digest())?)
         }
         Command::Knn { of, k, temperature } => {
-            let settings = KnnSettings { k, temperature };
-            print_accuracy(&classify(&of, FeatureClassifier::Knn(settings))?)
+            let by = FeatureClassifier::Knn(KnnSettings { k, temperature });
+            let sets = of.per_test_set()?;
+            sets.iter().try_for_each(|of| print_accuracy(&classify(of, by)?))
         }
-        Command::Probe { of, ridge, masks } => print_probed(&probe(&of, ridge, &masks)?),
+        Command::Probe { of, ridge, masks } => {
+            let sets = of.per_test_set()?;
+            sets.iter()
+                .try_for_each(|of| print_probed(&probe(of, ridge, &masks)?))
+        }
         Command::Doctor => print_json(&doctor::torch_info()),
         Command::Libtorch => Ok(writeln!(Results, "{}", doctor::libtorch_build())?),
         Command::Measure(options) => print_json(&measure(&options, announce)?),

@@ -31,7 +31,7 @@ use crate::storage::volume::Volume;
 /// Number of files whose sizes are compared, evenly spread over the index.
 const SAMPLED: u64 = 4096;
 /// Changes whenever a new version finds other images in a folder. Older indices are then not used.
-const RULES: &[u8] = b"9";
+const RULES: &[u8] = b"10";
 /// Age after which an unused index is removed.
 const UNUSED: Duration = Duration::from_secs(90 * 24 * 3600);
 /// Age after which a partial file of a killed process is removed.
@@ -60,10 +60,11 @@ impl Key {
             volume: location.volume.clone(),
             folder: location.volume.canonical(&location.folder)?,
             variant: format!(
-                "{archives:?} {inner:?} {takes_masks} {purpose:?} {} {} {files} {:?}",
+                "{archives:?} {inner:?} {takes_masks} {purpose:?} {} {} {files} {:?} {:?}",
                 location.is_part(),
                 location.names_archives(),
-                location.annotations
+                location.annotations,
+                location.other_archives
             ),
         })
     }

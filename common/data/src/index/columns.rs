@@ -33,6 +33,7 @@ use std::path::Path;
 use bytes::{Buf, Bytes};
 use m2t_common::note::Note;
 use m2t_common::protocol::machine::DatasetInfo;
+use m2t_labels::class_list::ClassList;
 
 use crate::base::Times;
 use crate::names::PathSet;
@@ -96,6 +97,10 @@ impl EntryRef<'_> {
 }
 
 impl IndexColumns {
+    pub(crate) fn class_list(&self) -> ClassList {
+        ClassList::new(&Vec::from_iter(self.classes()), &self.legend())
+    }
+
     /// The error says what is wrong with the bytes.
     pub(crate) fn parse(bytes: Bytes) -> Result<Self, &'static str> {
         let mut rest = bytes.clone();

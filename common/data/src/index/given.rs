@@ -148,6 +148,7 @@ pub(super) fn of_files(files: &[PathBuf]) -> Result<Index, IndexError> {
         purpose: Purpose::All,
         held_out: None,
         held_out_lists: Vec::new(),
+        all_classes: None,
         notes: Vec::new(),
     };
     Ok(Index::new(columns, Arc::new(source), about))

@@ -71,7 +71,8 @@ impl Judges {
                 .iter()
                 .map(|place| relative_to(train.root(), place));
             let found = is_default(recipe).then(|| data_paths::join(&places.collect_vec()));
-            for place in found.map(Some).into_iter().chain([None]) {
+            let places = found.map(Some).into_iter().chain([None]);
+            for (place, opener) in places.cartesian_product([opener, opener.only_adding()]) {
                 match self.open_with(recipe, train, opener, place) {
                     Ok(Some(index)) if index.facts().fingerprint == inventory.fingerprint => {
                         return Ok(Some(index));
@@ -117,7 +118,11 @@ impl Judges {
                 if is_benchmark(recipe, train, &held_out) {
                     return Ok(Some(held_out));
                 }
-                Matching::new(train, &held_out).checked().map(Some)
+                let matching = Matching::new(train, &held_out);
+                if !opener.is_within_run() {
+                    matching.refuse_shift()?;
+                }
+                matching.checked().map(Some)
             }
         }
     }
@@ -151,7 +156,9 @@ pub fn further(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Vec<Inde
 /// Opens labelled images on which a classifier of the classes of `train` is tested.
 pub fn test_set(place: &Path, train: &Index, cache: &Cache) -> Result<Index, HeldOutError> {
     let held_out = Opener::new(cache).held_out().open(place)?.labelled();
-    Matching::new(train, &held_out).checked()
+    let matching = Matching::new(train, &held_out);
+    matching.refuse_shift()?;
+    matching.checked()
 }
 
 /// Opens the images on which an online probe is tested. It learns the labels of `train`, so no part of that can serve.
@@ -227,7 +234,13 @@ fn of_all_paths(
     }
 
     let mut paths = Vec::from_iter(first.as_ref().ok().cloned());
-    for part in &train.about.parts {
+    let is_listed = paths.first().is_some_and(|path| lists::is_list(path));
+    for (part, location) in train.about.parts.iter().zip(&train.about.locations) {
+        // A list that selects from a data set may have its own held-out list.
+        if location.is_narrowed && is_listed {
+            continue;
+        }
+
         let named = place_of(evaluate_on, part);
         if evaluate_on == Path::new(DEFAULT) {
             if let Some(path) = usual_path_of(part, train)?
@@ -253,6 +266,8 @@ fn of_all_paths(
 fn can_join(path: &Path, train: &Index, opener: Opener<'_>) -> Result<bool, IndexError> {
     let problem = match opener.held_out().open(path) {
         Err(error @ (IndexError::Bucket(_) | IndexError::Store(_))) => return Err(error),
+        // The other paths may have the rest.
+        Err(IndexError::MissingShards(_)) => return Ok(true),
         Err(error) => error.to_string(),
         Ok(images) => match Matching::new(train, &images).unknown().first() {
             Some(class) if train.has_labels() => format!("no training image has the class {class}"),
@@ -309,7 +324,11 @@ fn usual_path_of(part: &About, train: &Index) -> Result<Option<PathBuf>, IndexEr
         .filter_map(lists::held_out_beside)
         .partition(|list| of_folder.is_none() || lists::part_of(list) <= of_folder);
 
-    let is_given = |location: &Location| given.iter().any(|given| is_same(given, location));
+    let is_given = |location: &Location| {
+        given
+            .iter()
+            .any(|given| !given.is_narrowed && is_same(given, location))
+    };
     for path in [preferred, found, others].concat() {
         match Location::resolve(&path, &train.about.cache) {
             Ok(locations) if !locations.iter().any(is_given) => return Ok(Some(path)),

@@ -41,6 +41,11 @@ pub enum HeldOutError {
         held_out: PathBuf,
         counts: [u32; 2],
     },
+    #[error(
+        "the classes of {train} and {held_out} seem shifted by one: each lacks the other's first or last class; hint: number \
+         both from 0, and put no title into a classnames.txt"
+    )]
+    Shifted { train: PathBuf, held_out: PathBuf },
     #[error("the held-out images cannot be used")]
     Index(#[from] IndexError),
 }

@@ -1,5 +1,6 @@
 //! Gives held-out images the classes of the training images. [`m2t_labels::class_list::ClassList::matching`] decides which classes are the same.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use itertools::Itertools;
@@ -29,7 +30,6 @@ pub struct Matching<'a> {
 
 impl<'a> Matching<'a> {
     pub fn new(train: &'a Index, held_out: &'a Index) -> Self {
-        let known = train.class_list();
         let is_numbered = |part: &Index| {
             part.class_list().outputs() != part.classes().collect_vec() || !part.class_list().has_names()
         };
@@ -38,9 +38,8 @@ impl<'a> Matching<'a> {
             _ => std::slice::from_ref(held_out),
         };
 
-        let of_part = |part: &Index| known.matching(&part.class_list(), kinship(train, part));
         Self {
-            classes: parts.iter().map(of_part).collect(),
+            classes: parts.iter().map(|part| classes_in(train, part)).collect(),
             train,
             held_out,
             parts,
@@ -49,6 +48,20 @@ impl<'a> Matching<'a> {
 
     pub fn shares_a_class(&self) -> bool {
         self.shared().next().is_some()
+    }
+
+    /// Fails if each held-out class would be taken for its neighbour.
+    pub fn refuse_shift(&self) -> Result<(), HeldOutError> {
+        let all = self.train.about.all_classes.as_ref();
+        let known = all.unwrap_or(&self.train.columns).class_list();
+        let mut parts = self.parts.iter();
+        match parts.find(|part| known.is_shifted_against(&part.class_list())) {
+            Some(part) => Err(HeldOutError::Shifted {
+                train: self.train.roots(),
+                held_out: part.roots(),
+            }),
+            None => Ok(()),
+        }
     }
 
     /// Returns the held-out images as they are, with a warning if the training images lack some of their classes.
@@ -91,15 +104,28 @@ impl<'a> Matching<'a> {
         }
 
         let names = self.train.classes().collect_vec();
+        // The parts may overlap, and have images that a list has left out.
+        let all = (0..self.held_out.n_samples()).map(Sample);
+        let files = all.map(|sample| self.held_out.locate(sample).into_os_string());
+        let mut files = (self.parts.len() > 1).then(|| files.collect::<HashSet<_>>());
+
         let mut members = Vec::new();
         for (number, (part, classes)) in self.parts.iter().zip(&self.classes).enumerate() {
             for (sample, entry) in (0..).map(Sample).zip(part.entries()) {
-                members.extend(classes[entry.class as usize].map(|class| Member {
+                let Some(class) = classes[entry.class as usize] else {
+                    continue;
+                };
+                if let Some(files) = &mut files
+                    && !files.remove(part.locate(sample).as_os_str())
+                {
+                    continue;
+                }
+                members.push(Member {
                     part: number,
                     sample,
                     class: names[class as usize],
                     below: entry.below.to_owned(),
-                }));
+                });
             }
         }
         Ok(in_classes_of(self.train, self.held_out, self.parts, members))
@@ -109,8 +135,12 @@ impl<'a> Matching<'a> {
         self.classes.iter().flatten().flatten().copied().unique()
     }
 
-    /// Returns the held-out classes that the training images lack.
+    /// Returns the held-out classes that the training images lack, unless a list of classes leaves them out on purpose.
     pub(super) fn unknown(&self) -> Vec<&'a str> {
+        if self.train.about.all_classes.is_some() {
+            return Vec::new();
+        }
+
         let names = self.parts.iter().flat_map(Index::classes);
         let pairs = names.zip(self.classes.iter().flatten());
         let unknown = pairs.filter(|(name, class)| class.is_none() && !name.is_empty());
@@ -150,6 +180,24 @@ impl<'a> Matching<'a> {
             },
         }
     }
+}
+
+/// Returns, for each class of `held_out`, the same class of `train`.
+fn classes_in(train: &Index, held_out: &Index) -> Vec<Option<u32>> {
+    let others = held_out.class_list();
+    let kinship = kinship(train, held_out);
+
+    // Numbers may count the classes of the whole data set, or only those that a list has selected.
+    if let Some(all) = &train.about.all_classes {
+        let among_all = all.class_list().matching(&others, kinship);
+        if among_all.iter().any(Option::is_some) {
+            let names = all.classes().collect_vec();
+            let selected: HashMap<&str, u32> = train.classes().zip(0..).collect();
+            let if_selected = |class: Option<u32>| selected.get(names[class? as usize]).copied();
+            return among_all.into_iter().map(if_selected).collect();
+        }
+    }
+    train.class_list().matching(&others, kinship)
 }
 
 fn kinship(train: &Index, held_out: &Index) -> Kinship {

@@ -1,7 +1,5 @@
 //! Indices that are made of others: several `--data` as one, and the labelled images of one.
 
-use std::collections::HashSet;
-use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -70,28 +68,20 @@ impl Index {
     }
 }
 
-/// Merges the parts as if their files were copied into one folder. A file that two parts contain counts once.
-pub(super) fn all(parts: &[Index]) -> Index {
-    let mut about = joined(parts);
-    about
-        .parts
-        .extend(parts.iter().map(|part| Arc::clone(&part.about)));
+/// Merges the parts as if their files were copied into one folder. `is_new` says whether a sample of a part is a file that has not
+/// come before.
+pub(super) fn all(parts: &[Index], mut is_new: impl FnMut(usize, Sample) -> bool) -> Index {
+    let mut about = about_all(parts);
     let mut rows = Rows::default();
-    let mut seen = HashSet::new();
-    for (number, part) in (0..).zip(parts) {
-        let location = &part.about.locations[0];
-        let given = &location.folder;
-        let folder = location.volume.canonical(given).unwrap_or_default();
+    for (number, part) in parts.iter().enumerate() {
         for sample in (0..part.n_samples()).map(Sample) {
-            let path = part.locate(sample);
-            let path = folder.join(path.strip_prefix(given).unwrap_or(&path));
-            if seen.insert(blake3::hash(path.as_os_str().as_bytes())) {
-                add(&mut rows, part, number, sample);
+            if is_new(number, sample) {
+                add(&mut rows, part, number as u32, sample);
             }
         }
     }
 
-    let n_twice = parts.iter().map(Index::n_samples).sum::<u64>() - seen.len() as u64;
+    let n_twice = parts.iter().map(Index::n_samples).sum::<u64>() - rows.rows.len() as u64;
     if n_twice > 0 {
         let images = counted(n_twice, "image");
         about.notes.push(Note::Info(format!(
@@ -99,6 +89,15 @@ pub(super) fn all(parts: &[Index]) -> Index {
         )));
     }
     assemble(rows, parts, about)
+}
+
+/// Describes the paths of all `parts` together, and each of them.
+pub(super) fn about_all(parts: &[Index]) -> About {
+    let mut about = joined(parts);
+    about
+        .parts
+        .extend(parts.iter().map(|part| Arc::clone(&part.about)));
+    about
 }
 
 /// Returns an index of some samples of the `parts`, with other classes and names. It has the notes of all parts.

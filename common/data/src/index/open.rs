@@ -9,19 +9,20 @@ use m2t_common::note::Note;
 use m2t_system::parallel;
 
 use super::cache::Key;
+use super::combine::Rule;
 use super::reduced::ReducedCopies;
 use super::scan::{self, Request, Scanned};
 use super::source::{BucketSource, FolderSource, PackSource, PlacesSource, Source};
-use super::{About, EntryRef, Index, IndexColumns, IndexOrigin, merge, shards};
+use super::{About, EntryRef, Index, IndexColumns, IndexOrigin, shards};
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
 use crate::base::file_names::shell_word;
+use crate::names::PathSet;
 use crate::names::archive_name::ArchiveName;
 use crate::names::layout::{Purpose, Selection};
 use crate::names::left_out::LeftOut;
 use crate::names::location::{Location, below};
-use crate::names::tree::{Progress, Spool};
-use crate::names::{PathSet, lists};
+use crate::names::tree::{Progress, Spool, Tree};
 use crate::storage::bucket::{Block, RemoteFile};
 
 const MIB: u64 = 1 << 20;
@@ -36,8 +37,7 @@ pub struct Opener<'a> {
     known: &'a [PathSet],
     /// Where the user says that the annotations are.
     annotations: &'a [PathBuf],
-    /// Whether a list such as `val.txt` counts like the other paths.
-    takes_all_lists: bool,
+    rule: Rule<'a>,
     request: Request<'a>,
 }
 
@@ -55,7 +55,7 @@ impl<'a> Opener<'a> {
             is_anew: false,
             known: &[],
             annotations: &[],
-            takes_all_lists: false,
+            rule: Rule::default(),
             request,
         }
     }
@@ -81,11 +81,26 @@ impl<'a> Opener<'a> {
     }
 
     /// Merges a list such as `val.txt` with the other paths, instead of holding it out.
-    pub fn all_lists(self) -> Self {
-        Self {
-            takes_all_lists: true,
-            ..self
-        }
+    pub fn all_lists(mut self) -> Self {
+        self.rule.takes_all_lists = true;
+        self
+    }
+
+    /// Takes the paths of `--val`. If there are any, a list such as `val.txt` is held out only if it is among them.
+    pub fn tested_on(mut self, val: &'a [PathBuf]) -> Self {
+        self.rule.val = val;
+        self
+    }
+
+    /// Lets no list of paths select or remove images, because a stored run may have begun so.
+    pub(super) fn only_adding(mut self) -> Self {
+        self.rule.only_adds = true;
+        self
+    }
+
+    /// Whether the images are those that a run has recorded.
+    pub(super) fn is_within_run(self) -> bool {
+        !self.known.is_empty()
     }
 
     /// Leaves out the masks at these paths, which are absolute.
@@ -101,7 +116,7 @@ impl<'a> Opener<'a> {
     /// Leaves out neither masks nor held-out lists, so that a run's listing can select from all images.
     pub(super) fn unfiltered(mut self) -> Self {
         self.request.takes_masks = true;
-        self.all_lists().without(&[])
+        self.all_lists().only_adding().without(&[])
     }
 
     /// Takes masks for images if `train` does, so that both have the same classes.
@@ -129,29 +144,30 @@ impl<'a> Opener<'a> {
     /// pack contains its own index.
     pub fn open(self, data: &Path) -> Result<Index, IndexError> {
         let mut paths = Location::paths_of(data);
-        let held_out = self.take_held_out_lists(&mut paths);
+        let held_out = match self.request.purpose {
+            Purpose::Training => self.rule.take_held_out_lists(&mut paths),
+            Purpose::HeldOut | Purpose::All => Vec::new(),
+        };
         let locations = Location::resolve_paths(paths, self.cache, self.known)?;
 
         let subsets = locations
             .first()
             .map(|first| first.subsets.clone())
             .unwrap_or_default();
-        let parts = locations
-            .into_iter()
-            .map(|location| self.open_one(location.with_annotations(self.annotations)));
-        let parts: Vec<Index> = parts.try_collect().map_err(|error| match subsets.first() {
-            Some(subset) => subset.without_images(error),
-            None => error,
-        })?;
-        let mut index = parts
-            .into_iter()
-            .exactly_one()
-            .unwrap_or_else(|parts| merge::all(&parts.collect_vec()));
+        let parts = self
+            .open_each(&locations)
+            .map_err(|error| match subsets.first() {
+                Some(subset) => subset.without_images(error),
+                None => error,
+            })?;
+        let mut index = self.rule.combine(&parts).selected_by(&subsets)?;
 
-        if !subsets.is_empty() {
-            index = index.selected_by(&subsets)?;
+        // The faults of a held-out list are reported when an evaluation opens it.
+        for list in held_out.iter().filter(|_| !self.rule.only_adds) {
+            if let Ok(images) = self.held_out().within(&[]).open(list) {
+                index = self.rule.leave_out(index, &images)?;
+            }
         }
-
         if let Some(joined) = m2t_bucket::data_paths::join_any(&held_out) {
             let about = Arc::make_mut(&mut index.about);
             let note = format!("the held-out images are left out: {}", joined.display());
@@ -174,20 +190,6 @@ impl<'a> Opener<'a> {
         Ok(index)
     }
 
-    /// Removes the lists of held-out splits from `paths`, unless nothing else is there to train on. Returns them in the order in
-    /// which a run prefers them.
-    fn take_held_out_lists(self, paths: &mut Vec<PathBuf>) -> Vec<PathBuf> {
-        let is_held_out = |path: &PathBuf| lists::is_held_out(path) && path.is_file();
-        if self.takes_all_lists || self.request.purpose != Purpose::Training || paths.iter().all(is_held_out)
-        {
-            return Vec::new();
-        }
-
-        let mut held_out = Vec::from_iter(paths.extract_if(.., |path| is_held_out(path)));
-        held_out.sort_by_key(|list| lists::part_of(list));
-        held_out
-    }
-
     /// Returns the samples of a listing as they are, if each is the file `CLASS/PATH` in `folder` and has its listed size.
     pub(super) fn open_as_listed(self, folder: &Path, listed: IndexColumns) -> Option<Index> {
         let location = Location::resolve(folder, self.cache)
@@ -205,6 +207,25 @@ impl<'a> Opener<'a> {
         // No walk has taken these files, so an inventory of them must not hide any others.
         Arc::make_mut(&mut index.about).paths.clear();
         Some(index)
+    }
+
+    /// A set of shards may be spread over the `locations`.
+    fn open_each(self, locations: &[Location]) -> Result<Vec<Index>, IndexError> {
+        let mut archives: Arc<[PathBuf]> = Arc::default();
+        let mut parts = Vec::new();
+        for location in locations {
+            let mut location = location.clone().with_annotations(self.annotations);
+            let mut part = self.open_one(location.clone());
+            if matches!(part, Err(IndexError::MissingShards(_))) && locations.len() > 1 {
+                if archives.is_empty() {
+                    archives = archives_at(locations)?;
+                }
+                location.other_archives = Arc::clone(&archives);
+                part = self.open_one(location);
+            }
+            parts.push(part?);
+        }
+        Ok(parts)
     }
 
     fn open_one(self, location: Location) -> Result<Index, IndexError> {
@@ -306,6 +327,7 @@ impl<'a> Opener<'a> {
             origin,
             held_out: held_out.map(|held_out| location.top.join(held_out)),
             held_out_lists: Vec::new(),
+            all_classes: None,
             locations: vec![location],
             paths: Vec::new(),
             lists: None,
@@ -362,6 +384,19 @@ impl Index {
             picked: None,
         }
     }
+}
+
+fn archives_at(locations: &[Location]) -> Result<Arc<[PathBuf]>, IndexError> {
+    let mut paths = Vec::new();
+    for location in locations {
+        let tree = Tree::list(location)?;
+        paths.extend(
+            tree.archives
+                .iter()
+                .map(|archive| tree.folder.join(&archive.path)),
+        );
+    }
+    Ok(paths.into())
 }
 
 /// Tells people whether their data fit into the cache, and what it costs if they do not. `None` for data on a disk.

@@ -29,6 +29,10 @@ use super::{Index, IndexColumns, Opener, listing};
 use crate::base::error::IndexError;
 use crate::names::location::Location;
 
+/// The note of a run whose paths would now select other images.
+pub(super) const LISTS_NOTE: &str =
+    "the run keeps the images that it began with; its lists would give a new run others";
+
 /// Digits of a hash in the name of a file.
 const N_DIGITS: usize = 16;
 /// Levels of folders in which the split of a listing is looked for. Downloads have `train/train`.
@@ -51,7 +55,11 @@ impl Opener<'_> {
         bound: Option<BoundData<'_>>,
     ) -> Result<Index, IndexError> {
         let annotations = recipe.run.annotation_options().paths_at(data);
-        let opener = self.without(&annotations);
+        let val = match recipe.run.named_held_out(data) {
+            Some(_) => Location::paths_of(&recipe.run.evaluate_on),
+            None => Vec::new(),
+        };
+        let opener = self.without(&annotations).tested_on(&val);
         let Some(bound) = bound else {
             return opener.open_to_train(data, recipe);
         };
@@ -79,6 +87,16 @@ impl Opener<'_> {
     fn open_listed(self, data: &Path, recipe: &Recipe, bound: BoundData<'_>) -> Result<Index, IndexError> {
         let select = |index| listed_part(&index, bound).unwrap_or(index);
         let found = self.open_to_train(data, recipe).map(select);
+        if bound.lacks_samples(&found)
+            && Location::paths_of(data).len() > 1
+            && let Ok(mut added) = self.only_adding().open_to_train(data, recipe).map(select)
+            && added.facts() == *bound.info
+        {
+            let note = Note::Warning(LISTS_NOTE.to_owned());
+            Arc::make_mut(&mut added.about).notes.push(note);
+            return Ok(added);
+        }
+
         let is_unfiltered =
             |index: &Index| !index.leaves_out_masks() && index.about.held_out_lists.is_empty();
         if !bound.lacks_samples(&found) || found.as_ref().is_ok_and(is_unfiltered) {

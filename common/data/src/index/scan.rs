@@ -208,7 +208,7 @@ fn refuse_unreadable(tree: &mut Tree, selection: &Selection) -> Result<(), Index
 
 /// The entries of `tree` must be selected images with their sizes.
 fn require_readable(tree: &Tree, selection: &Selection, left_out: &LeftOut) -> Result<(), IndexError> {
-    if let Some(link) = left_out.lost_link(tree.entries.len()) {
+    if let Some(link) = left_out.lost_link(&selection.path(), tree) {
         return Err(IndexError::BrokenLinks(selection.path().join(link)));
     }
     match tree.entries.iter().find(|image| image.size > MAX_LOOSE_IMAGE) {

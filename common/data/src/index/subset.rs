@@ -1,6 +1,6 @@
-//! Selects the images that a list of names means, in whatever form the data set has them.
+//! Selects the images that a list of names or of classes means, in whatever form the data set has them.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::path::Path;
 use std::sync::Arc;
@@ -8,15 +8,29 @@ use std::sync::Arc;
 use itertools::Itertools;
 use m2t_common::note::Note;
 use m2t_common::recipe::sampler::Sample;
-use m2t_labels::class_list::is_wordnet_id;
+use m2t_labels::class_list::{ClassList, Kinship, is_wordnet_id};
 
 use super::Index;
 use crate::base::error::IndexError;
-use crate::names::lists::Subset;
+use crate::names::lists::{SEPARATORS, Subset};
 
 impl Index {
+    /// Applies the lists of images, and then those of classes.
+    pub(super) fn selected_by(mut self, subsets: &[Arc<Subset>]) -> Result<Self, IndexError> {
+        let subsets = subsets.iter().map(Arc::as_ref);
+        let (of_classes, of_images): (Vec<&Subset>, Vec<&Subset>) =
+            subsets.partition(|subset| subset.is_of_classes);
+        if !of_images.is_empty() {
+            self = self.with_images_of(&of_images)?;
+        }
+        if !of_classes.is_empty() {
+            self = self.with_classes_of(&of_classes)?;
+        }
+        Ok(self)
+    }
+
     /// Returns the images that any of the `subsets` names, with the labels that they have in the whole set.
-    pub(super) fn selected_by(&self, subsets: &[Arc<Subset>]) -> Result<Self, IndexError> {
+    fn with_images_of(&self, subsets: &[&Subset]) -> Result<Self, IndexError> {
         let mut selected = Vec::new();
         for subset in subsets {
             selected.extend(self.meant_by(subset)?);
@@ -31,6 +45,79 @@ impl Index {
             self.n_samples()
         ));
         Ok(self.only_with_all_labels(&selected, note))
+    }
+
+    /// Returns what a copy with only the classes that any of the `subsets` names would give.
+    fn with_classes_of(&self, subsets: &[&Subset]) -> Result<Self, IndexError> {
+        let mut classes = HashSet::new();
+        for subset in subsets {
+            classes.extend(self.classes_meant_by(subset)?);
+        }
+
+        let lists = subsets.iter().map(|subset| subset.list.display()).join(" with ");
+        if classes.is_empty() {
+            return Err(IndexError::Table(format!(
+                "no image has a class of the list {lists}; name other classes"
+            )));
+        }
+        let note = Note::Info(format!(
+            "{lists} selects {} of the {} classes, in all splits",
+            classes.len(),
+            self.n_class_folders()
+        ));
+
+        let all = (0..self.n_samples()).map(Sample);
+        let mut index = self.only(
+            all.filter(|sample| classes.contains(&self.entry(*sample).class)),
+            note,
+        );
+        Arc::make_mut(&mut index.about).all_classes = Some(Arc::clone(&self.columns));
+        Ok(index)
+    }
+
+    /// A line has the name or the number of a class, or begins with its WordNet id. Fails if one means no class.
+    fn classes_meant_by(&self, subset: &Subset) -> Result<Vec<u32>, IndexError> {
+        let own = self.class_list();
+        // A label may have no images, and two may have one name.
+        let mut known: HashMap<&str, Vec<u32>> = own
+            .outputs()
+            .iter()
+            .map(|name| (name.as_str(), Vec::new()))
+            .collect();
+        for (class, spelled) in (0..).zip(self.classes()) {
+            for name in [spelled, own.outputs()[own.label(class) as usize].as_str()] {
+                known.entry(name).or_default().push(class);
+            }
+        }
+        known.remove("");
+
+        let mut classes = Vec::new();
+        for line in &subset.names {
+            let line = line.to_string_lossy();
+            let name = line.trim_end_matches(SEPARATORS);
+            let id = name.split(SEPARATORS).next().filter(|word| is_wordnet_id(word));
+            let spellings = m2t_labels::spellings(name);
+            let mut readings = [name, spellings[0].as_str(), spellings[1].as_str()]
+                .into_iter()
+                .chain(id);
+
+            let by_name = readings.find_map(|name| known.get(name).cloned());
+            let by_imagenet = || {
+                Some(vec![
+                    own.matching(&ClassList::new(&[id?], &[]), Kinship::Unknown)[0]?,
+                ])
+            };
+            let Some(meant) = by_name.or_else(by_imagenet) else {
+                return Err(IndexError::Table(format!(
+                    "the list {} names {name:?}, which is no file of an image, and no class in {}; write one image or \
+                     one class on each line",
+                    subset.list.display(),
+                    self.root().display()
+                )));
+            };
+            classes.extend(meant);
+        }
+        Ok(classes)
     }
 
     /// Fails unless each name means exactly one image.

@@ -1,8 +1,10 @@
 //! Which files are indexed, their order, and the errors for folders that cannot be used.
 
+mod combined;
 mod downloads;
 mod kept;
 mod limits;
+mod ordinary;
 mod scale;
 
 use std::fs::{self, File};

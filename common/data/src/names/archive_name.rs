@@ -17,6 +17,9 @@ pub(crate) enum Format {
     Other,
 }
 
+/// So many images beside archives are previews. With more, the archives are backups, or were unpacked.
+pub(crate) const MAX_PREVIEWS: usize = 8;
+
 const ENDINGS: [(&str, Format); 12] = [
     (".tar", Format::Tar),
     (".zip", Format::Zip),
@@ -65,12 +68,18 @@ impl ArchiveName {
         })
     }
 
-    /// Returns the number of the shard and their total, if the name has both, as `train-00001-of-00294` does.
-    pub(crate) fn shard(&self) -> Option<(u64, u64)> {
+    /// Returns the number of a shard, and their total if the name has it, as `train-00001-of-00294` does.
+    pub(crate) fn shard(&self) -> Option<(u64, Option<u64>)> {
         let is_other = |letter: char| !letter.is_ascii_digit();
-        let (before, after) = self.stem.rsplit_once("-of-")?;
-        let number = before.rsplit(is_other).next()?.parse().ok()?;
-        Some((number, after.split(is_other).next()?.parse().ok()?))
+        let last_number = |text: &str| text.rsplit(is_other).next()?.parse::<u64>().ok();
+        if let Some((before, after)) = self.stem.rsplit_once("-of-")
+            && let Some(total) = after.split(is_other).next().and_then(|total| total.parse().ok())
+        {
+            return Some((last_number(before)?, Some(total)));
+        }
+
+        let is_shard = without_shard_number(&self.stem) != self.stem;
+        Some((last_number(&self.stem).filter(|_| is_shard)?, None))
     }
 }
 

@@ -30,6 +30,19 @@ const MAX_LABEL: u64 = 64;
 /// Tables are looked for in so many folders from the images' upwards. Kaggle has its table in the fifth.
 const SEARCHED_LEVELS: usize = 5;
 const LEVELS_OF_NAMES: usize = 2;
+/// The last word of a title above the names of classes.
+const TITLES: [&str; 10] = [
+    "label",
+    "name",
+    "names",
+    "class",
+    "classes",
+    "classname",
+    "classnames",
+    "labels",
+    "category",
+    "categories",
+];
 const IMAGENET_PREFIX: &str = "ILSVRC2012_val_";
 const TINY_PREFIX: &str = "val_";
 
@@ -118,7 +131,28 @@ fn class_names(tree: &mut Tree, labels: &[(usize, u64)]) -> Result<Vec<String>, 
         let problem = format!("they have no name for the label {label}");
         return Err(IndexError::Labels { path, problem });
     }
+
+    let used = labels.iter().map(|(_, label)| *label).minmax().into_option();
+    if let Some((0, last)) = used
+        && last + 1 < names.len() as u64
+        && is_title(&names[0])
+        && tree.known.is_none()
+    {
+        return Err(IndexError::Table(format!(
+            "{} begins with the title {:?}, which would shift every class; remove that line",
+            path.display(),
+            names[0]
+        )));
+    }
     Ok(names)
+}
+
+fn is_title(line: &str) -> bool {
+    let words = line.split(|letter: char| !letter.is_alphabetic());
+    let last = words.rev().find(|word| !word.is_empty()).unwrap_or_default();
+    line.starts_with('#')
+        || line.ends_with(':')
+        || TITLES.iter().any(|title| last.eq_ignore_ascii_case(title))
 }
 
 fn find_table(tree: &mut Tree, images: &[usize]) -> Result<Option<Table>, IndexError> {

@@ -8,9 +8,10 @@ use m2t_common::counted;
 use m2t_common::note::Note;
 use m2t_pictures::formats::{ForeignFormat, NameKind, name_kind};
 
-use super::archive_name::ArchiveName;
+use super::archive_name::{ArchiveName, MAX_PREVIEWS};
 use super::layout::{Purpose, Selection};
 use super::tree::{Kind, Tree};
+use crate::storage::place::Framing;
 
 /// Files with which data sets such as CUB and Food-101 mark their held-out images.
 const LISTS_OF_PARTS: [&str; 4] = [
@@ -22,6 +23,30 @@ const LISTS_OF_PARTS: [&str; 4] = [
 
 /// So many broken links are an accident in a data set of any size.
 const STRAY_LINKS: usize = 2;
+
+/// Words in the names of links that tools and people leave beside their data.
+const WORKING_WORDS: [&str; 20] = [
+    "best",
+    "cache",
+    "checkpoint",
+    "checkpoints",
+    "ckpt",
+    "current",
+    "env",
+    "last",
+    "latest",
+    "log",
+    "logs",
+    "mlruns",
+    "output",
+    "outputs",
+    "results",
+    "runs",
+    "tensorboard",
+    "tmp",
+    "venv",
+    "wandb",
+];
 
 /// Kinds of entries that a note names; it only counts the others.
 const MAX_KINDS: usize = 8;
@@ -73,10 +98,19 @@ impl LeftOut {
         self.packs.extend(more.packs);
     }
 
-    /// Returns a broken link if a real part of the data is gone: an archive, several classes, or more than 1 % beside `n_images`.
-    pub(crate) fn lost_link(&self, n_images: usize) -> Option<&PathBuf> {
-        let is_archive = |link: &&PathBuf| link.file_name().and_then(ArchiveName::parse).is_some();
-        let is_class = |link: &&PathBuf| link.iter().count() == 1 && link.extension().is_none();
+    /// Returns a broken link in `root` if a real part of the data is gone: an archive that would be read, several classes, or more
+    /// than 1 % beside the images of `tree`.
+    pub(crate) fn lost_link(&self, root: &Path, tree: &Tree) -> Option<&PathBuf> {
+        let n_images = tree.entries.len();
+        let mut loose = tree
+            .entries
+            .iter()
+            .filter(|image| image.place.framing == Framing::File);
+        let reads_archives = loose.nth(MAX_PREVIEWS).is_none();
+
+        let is_archive =
+            |link: &&PathBuf| reads_archives && link.file_name().and_then(ArchiveName::parse).is_some();
+        let is_class = |link: &&PathBuf| may_be_class(root, link);
         let is_image = |link: &&PathBuf| name_kind(link) == NameKind::Image;
 
         let links = || self.links.iter();
@@ -146,6 +180,20 @@ impl LeftOut {
 
         notes
     }
+}
+
+/// A link to a file, one that leads in a circle, and one such as `wandb-latest` stand for no class.
+fn may_be_class(root: &Path, link: &Path) -> bool {
+    let name = link.to_string_lossy().to_lowercase();
+    let mut words = name.split(|letter: char| !letter.is_alphabetic());
+    let path = root.join(link);
+    let is_of_file = |path: &Path| path.extension().is_some();
+
+    link.iter().count() == 1
+        && !is_of_file(link)
+        && !words.any(|word| WORKING_WORDS.contains(&word))
+        && !path.read_link().is_ok_and(|target| is_of_file(&target))
+        && !path.exists()
 }
 
 fn foreign(path: &Path) -> Option<ForeignFormat> {

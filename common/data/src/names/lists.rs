@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
+use itertools::Itertools;
 use m2t_labels as labels;
 use m2t_labels::class_list::is_wordnet_id;
 use m2t_labels::part_name::{Part, PartName, held_out_among};
@@ -16,10 +17,11 @@ use crate::storage::archive::members::class_name;
 /// Endings of a file that has the path of an image on each line, and perhaps its class.
 const LISTS: [&str; 3] = ["txt", "lst", "list"];
 /// What may stand between the path of an image and its class.
-const SEPARATORS: [char; 4] = ['\t', ' ', ',', ';'];
+pub(crate) const SEPARATORS: [char; 4] = ['\t', ' ', ',', ';'];
 
 /// Bytes of a line that a message quotes.
 const MAX_QUOTED: usize = 200;
+const NO_FILE: &str = "which is no file of an image; write the path of one on each line";
 const MORE_COLUMNS: &str =
     "which has more than an image and its class; leave out the other columns, or put the class in quotes";
 
@@ -34,27 +36,30 @@ pub(crate) struct List {
     labels_by_word: HashMap<String, String>,
 }
 
-/// A list whose lines are no files, and so select images of a data set by their names.
+/// A list whose lines are no files, and so select images or classes of a data set by their names.
 #[derive(Debug)]
 pub(crate) struct Subset {
     pub(crate) list: PathBuf,
     pub(crate) names: Vec<PathBuf>,
+    pub(crate) is_of_classes: bool,
 }
 
 impl Subset {
-    /// Returns `None` unless each line is only the name of an image, and none is a file.
+    /// Returns `None` unless each line is only the name of an image, or each that of a class, and none is a file.
     pub(crate) fn of(list: &List, file: &Path) -> Option<Self> {
         let names = Vec::from_iter(
             list.faults
                 .iter()
                 .map(|(line, _)| PathBuf::from(line.replace('\\', "/"))),
         );
-        let are_names = list.images.is_empty()
-            && !names.is_empty()
-            && names.iter().all(|name| is_image(name) && name.is_relative());
+        let is_of_images = names.iter().all(|name| is_image(name) && name.is_relative());
+        let is_class = |(line, fault): &(String, &str)| *fault == NO_FILE && may_be_class(line);
+        let is_of_classes = list.faults.iter().all(is_class);
+        let are_names = list.images.is_empty() && !names.is_empty() && (is_of_images || is_of_classes);
         are_names.then(|| Self {
             list: file.to_owned(),
             names,
+            is_of_classes,
         })
     }
 
@@ -108,10 +113,7 @@ impl List {
         let found = readings.find_map(|(path, rest)| Some((images_meant(path, within, roots)?, rest)));
 
         let Some((files, rest)) = found else {
-            return self.refuse(
-                line,
-                "which is no file of an image; write the path of one on each line",
-            );
+            return self.refuse(line, NO_FILE);
         };
         if files.len() > 1 {
             self.refuse(line, "which is both here and beside it; write whole paths");
@@ -142,7 +144,11 @@ impl List {
         let is_number = |word: &&str| word.parse::<f64>().is_ok();
         let gap = &rest[..rest.len() - written.len()];
         let separates = |sign: char| sign == '\t' || (sign != ' ' && gap.contains(sign));
-        if label.split(SEPARATORS).filter(is_number).count() > 1
+        // A name such as `BMW 3 Series 2012` has words between its numbers.
+        let words = label.split(SEPARATORS).filter(|word| !word.is_empty());
+        if words
+            .tuple_windows()
+            .any(|(one, next)| is_number(&one) && is_number(&next))
             || is_image(label.as_ref())
             || label.trim_end_matches(SEPARATORS).contains(separates)
         {
@@ -171,6 +177,18 @@ pub(crate) fn is_list(path: &Path) -> bool {
 /// Whether `path` is a list whose name is that of a held-out split, such as `val.txt`.
 pub(crate) fn is_held_out(path: &Path) -> bool {
     is_list(path) && matches!(part_of(path), Some(Part::HeldOut(_)))
+}
+
+/// Whether `path` is a list that names classes instead of images.
+pub(crate) fn is_of_classes(path: &Path) -> bool {
+    let bytes = is_list(path).then(|| read_table(path).ok()).flatten();
+    let lines = bytes.and_then(|bytes| labels::lines("", &bytes).ok());
+    lines.is_some_and(|lines| !lines.is_empty() && lines.iter().all(|line| may_be_class(line)))
+}
+
+fn may_be_class(line: &str) -> bool {
+    let mut words = line.split(SEPARATORS);
+    !line.contains(['/', '\\']) && !words.any(|word| is_image(unquoted(word).as_ref()))
 }
 
 /// Returns the split that the name of a list states.

@@ -8,6 +8,7 @@
 //! shards/train-{0000..0145}.tar   a pattern
 //! list.txt, 1.jpg                 images, as if they were alone in the deepest folder that has them all
 //! 1percent.txt                    names of images in the other paths, or else in the data set beside the list
+//! imagenet100.txt                 names of classes there
 //! s3://bucket/shards/train        any of these in a bucket
 //! /a + /b                         several of these; see `m2t_bucket::data_paths`
 //! ```
@@ -50,6 +51,10 @@ pub(crate) struct Location {
     pub(crate) list: Option<PathBuf>,
     /// The lists that select among the images of all locations.
     pub(crate) subsets: Vec<Arc<Subset>>,
+    /// Whether a list of paths selects among its images.
+    pub(crate) is_narrowed: bool,
+    /// The archives at all paths, if this one alone lacks shards.
+    pub(crate) other_archives: Arc<[PathBuf]>,
     /// The path under which people know the top of the listing.
     pub(crate) top: PathBuf,
     /// The folder below the top that is meant.
@@ -248,6 +253,8 @@ impl Location {
             labels: Arc::default(),
             list: None,
             subsets: Vec::new(),
+            is_narrowed: false,
+            other_archives: Arc::default(),
         }
     }
 }

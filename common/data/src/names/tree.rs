@@ -77,6 +77,8 @@ pub(crate) struct Tree {
     inflations: HashMap<PathBuf, archives::Inflation>,
     /// See [`Location::names_archives`].
     pub(crate) names_archives: bool,
+    /// See [`Location::other_archives`].
+    pub(crate) other_archives: Vec<PathBuf>,
     /// See [`Location::annotations`]. Those of grafted files are absolute.
     pub(crate) annotations: Vec<PathBuf>,
     /// The absolute path of the top, if files from elsewhere were grafted and paths must be compared with theirs. Otherwise empty.
@@ -110,6 +112,7 @@ impl Tree {
         tree.known.clone_from(&location.known);
         tree.annotations.clone_from(&location.annotations);
         tree.names_archives = location.names_archives();
+        tree.other_archives = location.other_archives.to_vec();
 
         if location.archives.is_empty() && location.files.is_empty() {
             tree.walk()?;

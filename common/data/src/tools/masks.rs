@@ -8,13 +8,16 @@ mod groups;
 
 use itertools::Itertools;
 use m2t_common::recipe::sampler::Sample;
-use m2t_pictures::decode::{DecodeRules, Decoder};
+use m2t_pictures::decode::{DecodeRules, Decoder, Image};
 use m2t_pictures::look::{FEW_COLORS, LOOKED_AT, Look};
 
 use crate::base::error::IndexError;
 use crate::base::spread;
 use crate::index::{Index, IndexOrigin};
 use groups::{Clue, Group, Groups};
+
+/// The darkest level of white paper.
+const PAPER: u8 = 224;
 
 struct Viewer<'a> {
     index: &'a Index,
@@ -133,10 +136,14 @@ impl Viewer<'_> {
     /// Compares a picture with another of the data set, because drawings and digits are as plain as masks.
     fn is_mask(&mut self, clue: Clue, sample: Sample, other: Option<Sample>) -> Result<bool, IndexError> {
         let Some(other) = other else { return Ok(false) };
-        let Some(own) = self.look(sample)?.filter(|own| own.n_colors <= FEW_COLORS) else {
+        let Some(picture) = self.picture(sample)? else {
             return Ok(false);
         };
-        let Some(other) = self.look(other)? else {
+        let own = Look::of(&picture);
+        if own.n_colors > FEW_COLORS || (clue == Clue::Partner && is_sketch(&picture)) {
+            return Ok(false);
+        }
+        let Some(other) = self.picture(other)?.as_ref().map(Look::of) else {
             return Ok(false);
         };
 
@@ -149,9 +156,26 @@ impl Viewer<'_> {
     }
 
     /// Returns `None` for a damaged file.
-    fn look(&mut self, sample: Sample) -> Result<Option<Look>, IndexError> {
+    fn picture(&mut self, sample: Sample) -> Result<Option<Image>, IndexError> {
         let read = self.index.try_read_file(sample, &mut self.bytes)?;
-        let image = read.ok().and_then(|()| self.decoder.picture(&self.bytes).ok());
-        Ok(image.as_ref().map(Look::of))
+        Ok(read.ok().and_then(|()| self.decoder.picture(&self.bytes).ok()))
     }
+}
+
+/// Whether a picture has thin strokes on white paper. A mask has areas, or a dark background.
+fn is_sketch(picture: &Image) -> bool {
+    let is_ink = |pixel: &[u8; 3]| pixel.iter().any(|level| *level < PAPER);
+    let pixels = picture.pixels.as_chunks::<3>().0;
+    let width = picture.width.max(1) as usize;
+
+    let runs = pixels
+        .chunks(width)
+        .flat_map(|row| row.split(|pixel| !is_ink(pixel)));
+    let strokes = runs
+        .map(<[_]>::len)
+        .filter(|n| *n > 0)
+        .sorted_unstable()
+        .collect_vec();
+    let is_thin = |usual: &usize| *usual <= (width / 32).max(4);
+    2 * strokes.iter().sum::<usize>() < pixels.len() && strokes.get(strokes.len() / 2).is_some_and(is_thin)
 }

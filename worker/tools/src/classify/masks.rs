@@ -35,6 +35,9 @@ pub struct MaskOptions {
 /// Printed as a line of JSON.
 #[derive(Serialize)]
 pub struct MaskResult {
+    /// The test set, if there are several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    val: Option<String>,
     features: FeatureSource,
     method: Method,
     #[serde(flatten)]
@@ -73,7 +76,7 @@ pub(super) fn find(
     own: &CommandEncoder,
 ) -> Result<Option<Annotations>, UsageError> {
     let data = data_paths::join(&options.data);
-    let val = data_paths::join_any(&options.val);
+    let val = data_paths::join_any(options.tested());
     let rules = own.opened.view.images;
     let given = options.encoder.annotated.options();
     let found = Annotations::open(&data, val.as_deref(), &rules, &given, &Cache::usual());
@@ -144,6 +147,7 @@ impl MaskOptions {
         score.segmentation.influences.clear();
         let classes = evaluator.classes.into_iter().zip(score.classes);
         Ok(MaskResult {
+            val: options.name_of_test_set(),
             features: options.features,
             method: Method::Segmentation,
             segmentation: score.segmentation,

@@ -134,14 +134,20 @@ impl RunData {
                 tracing::warn!("data folder {}: {note}", folder.display());
             }
 
-            // A grid then trains alike on every form of a data set.
+            // A grid then trains alike on every form of a data set, and on every class.
             let is_grid = self
                 .recipe
                 .training
                 .linear
                 .as_ref()
                 .is_some_and(LinearHead::is_grid);
-            Ok(Arc::new(if is_grid { index.in_label_order() } else { index }))
+            if !is_grid {
+                return Ok(Arc::new(index));
+            }
+            let kept_out = self.recipe.plan(index.n_samples())?.sampler.kept_out();
+            Ok(Arc::new(
+                index.in_label_order().sparing_classes(&kept_out.collect()),
+            ))
         })
     }
 

@@ -12,13 +12,10 @@ use m2t_labels::part_name::PartName;
 use super::{Request, counts};
 use crate::base::error::IndexError;
 use crate::names::annotations::masks;
-use crate::names::archive_name::Format;
+use crate::names::archive_name::{Format, MAX_PREVIEWS};
 use crate::names::layout::{Purpose, Selection, some_of};
 use crate::names::tree::{Entry, Kind, Tree};
 use crate::storage::place::Framing;
-
-/// So many images beside archives are previews. With more, the archives are backups, or were unpacked.
-const MAX_PREVIEWS: usize = 8;
 
 /// Narrows the selection and reads the archives in it, until none is left.
 pub(super) fn select_and_read(

@@ -16,6 +16,8 @@ fn select(paths: &[String], purpose: Purpose) -> Result<Selection, IndexError> {
         annotations: Vec::new(),
         list: None,
         subsets: Vec::new(),
+        is_narrowed: false,
+        other_archives: Default::default(),
         files: [].into(),
         labels: Default::default(),
         volume: crate::storage::volume::Volume::default(),
