@@ -149,8 +149,8 @@ fn a_gpu_with_resident_images_and_one_with_the_loaders_views_verify_each_other()
 #[test]
 fn resident_images_survive_a_killed_worker_and_give_way_to_a_step() {
     let machine = with_few_images();
-    let experiment = experiment("off", "steps = 12")
-        + "measured_images = 0\nfused_norms = false\nledger = \"full\"\n";
+    let experiment =
+        experiment("off", "steps = 12") + "measured_images = 0\nfused_norms = false\nledger = \"full\"\n";
     let calm = course(&machine.finished(2, &experiment, "gpu:1"));
 
     let mut cluster = machine.cluster(2, 1, &experiment);

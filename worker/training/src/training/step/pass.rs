@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use m2t_common::recipe::schedule::Rates;
 use m2t_common::Step;
+use m2t_common::recipe::schedule::Rates;
 use m2t_encoder::progress;
 use m2t_encoder::state::{Parameters, State, StatisticsSet};
 use m2t_torch::stream::Moment;
