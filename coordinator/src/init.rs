@@ -19,7 +19,7 @@ use m2t_program::log::warn_user;
 use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
 use m2t_run_files::imported::ImportRecord;
 use m2t_run_files::{
-    IMPORTED, INIT, InitRecord, WeightsSource, begun_recipe, branch, if_found, imported_weights,
+    IMPORTED, INIT, InitRecord, WeightsSource, begun_recipe, branch_start, if_found, imported_weights,
 };
 use m2t_trainer_client::{Trainer, TrainerError};
 
@@ -35,7 +35,7 @@ pub(crate) fn has_whole_checkpoint(folder: &Path) -> std::io::Result<bool> {
 /// Gives a new branch its first checkpoint. The caller has locked `folder`.
 pub(crate) fn branch(setup: &RunSetup, folder: &Path) -> anyhow::Result<()> {
     if matches!(setup.start.way, Way::Begin(_)) {
-        branch::forget(folder)?;
+        branch_start::forget(folder)?;
     }
     let Some(NewBranch { checkpoint, point }) = &setup.branch else {
         return Ok(());
@@ -47,7 +47,7 @@ pub(crate) fn branch(setup: &RunSetup, folder: &Path) -> anyhow::Result<()> {
         );
     }
 
-    branch::begin(checkpoint, point, &setup.recipe, folder).map_err(|error| {
+    branch_start::begin(checkpoint, point, &setup.recipe, folder).map_err(|error| {
         usage!(
             "cannot copy {} to {}: {error}",
             checkpoint.display(),

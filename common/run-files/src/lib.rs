@@ -8,6 +8,7 @@
 //! that memory does not grow with the run. Only `m2t audit` is strict.
 
 pub mod branch;
+pub mod branch_start;
 pub mod chain;
 pub mod charts;
 pub mod checkpoints;

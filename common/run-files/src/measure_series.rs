@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use m2t_common::Step;
-use m2t_common::quality::is_shown;
+use m2t_common::quality::{is_of_loss, is_shown};
 use serde::Serialize;
 
 use crate::MetricsLine;
@@ -34,6 +34,15 @@ impl Serialize for MeasureSeries {
 impl MeasureSeries {
     pub fn shown(&self) -> impl Iterator<Item = (&String, &MeasureCurve)> {
         self.0.iter().filter(|(name, _)| is_shown(name))
+    }
+
+    /// Returns the last step whose features were measured.
+    pub(crate) fn last_measured(&self) -> Option<u64> {
+        let of_features = self.0.iter().filter(|(name, _)| !is_of_loss(name));
+        of_features
+            .filter_map(|(_, curve)| curve.steps.last())
+            .max()
+            .copied()
     }
 
     /// Adds a step, which must be later than all before.

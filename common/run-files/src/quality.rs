@@ -152,8 +152,9 @@ impl Quality<'_> {
     /// Returns a warning if the newest measures are of an earlier state than the last.
     fn unmeasured(&self) -> Option<String> {
         let last_step = self.last_step.0;
-        let measured = self.history.newest_step.0;
-        if measured >= last_step || *self.history == MeasureHistory::default() {
+        let of_history = (*self.history != MeasureHistory::default()).then_some(self.history.newest_step.0);
+        let measured = of_history.max(self.measures.last_measured())?;
+        if measured >= last_step {
             return None;
         }
         Some(format!(
