@@ -26,7 +26,7 @@ def gather(images: Any, folder: Path) -> dict[str, str]:
                 raise InputError(f"{shown} is no file of an image; give a list of such files, or one folder")
             (folder / name).symlink_to(os.path.abspath(image))
         else:
-            raise InputError(f"image {number} is of type {type(image).__name__}; give paths, images of Pillow or arrays")
+            raise InputError(f"image {number} is of type {type(image).__name__}; give paths, PIL images or arrays")
         given[name] = shown
     if not given:
         raise InputError("the list of images is empty")

@@ -237,7 +237,7 @@ fn runs_verify_and_audit_clean_and_a_finished_one_stays_as_it_is() {
         }
         let all = RUNS.join(" outputs/");
         let said = folder.run(&format!("m2t report outputs/{all} --no-pictures"));
-        let methods = ["k-NN accuracy: ", "linear probe: ", "linear evaluation: "];
+        let methods = ["k-NN accuracy", "linear probe", "linear evaluation"];
         let is_ranking = |line: &&str| methods.iter().any(|method| line.starts_with(method));
         let others = said.lines().filter(|line| !is_ranking(line));
         assert_eq!(others.count(), 1, "no part is skipped: {said}");

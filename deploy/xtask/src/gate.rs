@@ -321,7 +321,8 @@ impl Gate<'_> {
         let script = self.workspace.root.join("tests/fake_gpu/run.sh");
         let mut on_gpus = self.workspace.command(script, "");
         on_gpus.arg(self.nextest().get_program()).env("M2T_TEST_GPU", "0");
-        self.test_workspace("tests on GPUs", &mut with_nextest_options(on_gpus), filter);
+        let mut nextest = with_nextest_options(on_gpus);
+        self.test_workspace("tests on GPUs", nextest.arg("--run-ignored=all"), filter);
     }
 
     fn test_workspace(&mut self, name: &'static str, nextest: &mut Command, filter: &str) {

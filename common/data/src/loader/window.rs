@@ -246,7 +246,7 @@ impl Window {
         for (view, part) in parts.iter_mut().enumerate().take(n_views) {
             canvas.set_side(settings.views[view].pixels);
             timed(&mut times.augment, || {
-                self.draw(claim, size, view).render(image, canvas)
+                self.draw(claim, size, view).render(image, canvas);
             });
             timed(&mut times.write, || settings.element.write(canvas, part));
         }

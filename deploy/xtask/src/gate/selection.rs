@@ -24,7 +24,7 @@ pub(super) const WITHOUT_PROCESSES: &str = "!((package(m2t-tests) & kind(test) &
 /// Tests of the trainer that compute on the GPU which `M2T_TEST_GPU` names. The other tests of GPUs start their own.
 pub(super) const SOME_ON_GPUS: &str = "package(/^m2t-(encoder|trainer|training)$/) & (test(/^resnet18_(lars|sgd)_1rank::(float64|bfloat16)/) \
     | test(/::float32_first_step$/) | test(/^(warm_lars_1rank_batch|infonce_.*|clipped_.*)::float64/) | test(/^autocast_/) \
-    | test(gpu_views_of_every_kind) | test(the_search_finds_the_nearest) | test(a_step_of_bad_images) | test(images_that_cannot_be_decoded))";
+    | test(gpu_views_) | test(the_search_finds_the_nearest) | test(a_step_of_bad_images) | test(images_that_cannot_be_decoded))";
 pub(super) const ALL_ON_GPUS: &str = "binary(=parity) | binary(=training) \
     | (package(/^m2t-(encoder|training)$/) & test(/^(training::(step|resident|evaluating)|evaluation)::/))";
 

@@ -129,7 +129,7 @@ impl Muon {
         for job in self.jobs.iter().filter(|job| has_image(job.image)) {
             match job.stacks[..] {
                 [block] if !steps.device().is_cuda() && block.n_blocks == 1 => {
-                    self.compute(block, inputs, &steps)
+                    self.compute(block, inputs, &steps);
                 }
                 _ => self.compute_in_tiles(job, inputs, &steps),
             }

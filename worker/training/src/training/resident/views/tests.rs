@@ -6,12 +6,11 @@ use m2t_torch::norm::kernels::Element;
 
 use super::*;
 
-fn kernels(element: Element) -> Option<ViewKernels> {
+fn kernels(element: Element) -> ViewKernels {
     let Hardware::Gpu(gpu) = Hardware::of_tests() else {
-        println!("skipped: M2T_TEST_GPU names no GPU");
-        return None;
+        panic!("M2T_TEST_GPU names no GPU");
     };
-    Some(ViewKernels::load(&gpu.context, element).unwrap())
+    ViewKernels::load(&gpu.context, element).unwrap()
 }
 
 fn turned(windows: Windows) -> Augment {
@@ -51,10 +50,9 @@ fn odd_images() -> Vec<Image> {
 }
 
 #[test]
+#[ignore = "needs a GPU; the gate runs it on the stand-in"]
 fn gpu_views_of_every_kind_window_and_odd_image_are_the_loaders() {
-    let Some(kernels) = kernels(Element::Float32) else {
-        return;
-    };
+    let kernels = kernels(Element::Float32);
     let kinds = ViewKinds {
         large: 1,
         small: 1,
@@ -73,10 +71,9 @@ fn gpu_views_of_every_kind_window_and_odd_image_are_the_loaders() {
 }
 
 #[test]
+#[ignore = "needs a GPU; the gate runs it on the stand-in"]
 fn gpu_views_of_any_size_blur_and_jitter_are_the_loaders() {
-    let Some(kernels) = kernels(Element::Float32) else {
-        return;
-    };
+    let kernels = kernels(Element::Float32);
     let images = [(120, 90), (300, 280)].map(|(width, height)| noise(width, height));
 
     for (pixels, largest_sigma) in [
@@ -106,8 +103,9 @@ fn gpu_views_of_any_size_blur_and_jitter_are_the_loaders() {
 }
 
 #[test]
+#[ignore = "needs a GPU; the gate runs it on the stand-in"]
 fn gpu_views_are_rounded_to_each_type_as_by_libtorch() {
-    for kernels in Element::ALL.into_iter().filter_map(kernels) {
+    for kernels in Element::ALL.map(kernels) {
         assert!(are_like_the_loaders(&kernels).unwrap(), "{:?}", kernels.element);
     }
 }
