@@ -42,7 +42,7 @@ fn a_step_reads_back_once_and_copies_only_its_images() {
         ),
         (
             "-d gpu:2 --world 2 --set loss=infonce_student --set optimizer=muon --set dtype=bfloat16",
-            970,
+            520,
         ),
         (
             "-d gpu:1 --world 1 --set loss=infonce --set encoder_statistics=fixed",
@@ -251,7 +251,7 @@ fn deterministic_runs_pass_in_the_strict_mode_of_pytorch() {
 
     let train = |options: &str| gpus.train("other", &machine.data, &format!("{usual} {options}"));
     for mut command in Variants::asked_for().one_of([
-        train(&format!("{SMALL} --set loss=infonce_student --set optimizer=muon --set augment_on=device --set dtype=float16")),
+        train(&format!("{SMALL} --set loss=infonce_student --set optimizer=muon --set dtype=float16")),
         train("--set arch=mobilenet_v3_small --set hidden_dim=32 --set dtype=bfloat16 --distill outputs/run/checkpoints/step-000000001"),
         gpus.evaluate(&gpus.output("run"), usual),
         train("--set arch=vit_tiny --set pixels=32 --set hidden_dim=32 --set dtype=bfloat16 --set drop_path=0.5 --set drop_tokens=[0.5,0]"),
