@@ -77,7 +77,7 @@ pub struct Defect {
     /// The checkpoint that the hint recommends.
     #[serde(skip)]
     pub(crate) better: Option<PathBuf>,
-    /// Whether it only falls short of the pretrained weights at another size, and not of its own start.
+    /// Whether the encoder trails only the pretrained weights at another resolution, and not its own start.
     #[serde(skip)]
     pub(crate) is_of_size: bool,
 }

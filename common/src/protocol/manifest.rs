@@ -36,7 +36,7 @@ pub struct Manifest {
     /// Absent for imported weights, without a coordinator, and if it was not recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
-    /// What its writer knew of the measures up to `step`. The metrics lack those whose reports never reached a coordinator.
+    /// The measures up to `step`, as the trainer knew them. The metrics lack any that never reached a coordinator.
     #[serde(default, skip_serializing_if = "MeasureLog::is_empty")]
     pub measures: MeasureLog,
 }

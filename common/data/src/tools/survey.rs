@@ -75,11 +75,7 @@ pub fn measure_ranges(index: &Index, images: &ImageRules) -> Result<ValueRanges,
         return Ok(ValueRanges::default());
     }
 
-    let may_be_deep = |sample: &Sample| {
-        let extension = index.entry(*sample).below.extension().unwrap_or_default();
-        [PNG, TIFF, PNM].iter().any(|format| is_among(extension, format))
-    };
-    let candidates: Vec<Sample> = (0..index.n_samples()).map(Sample).filter(may_be_deep).collect();
+    let candidates = with_formats(index, &[PNG, TIFF, PNM]);
     let sampled = MEASURED.pick(index, &candidates);
 
     let measure = |bytes: &mut Vec<u8>, sample| match index.read_file(sample, bytes) {
@@ -93,6 +89,15 @@ pub fn measure_ranges(index: &Index, images: &ImageRules) -> Result<ValueRanges,
     let extents = parallel::try_map(THREADS, sampled.into_iter(), Vec::new, measure)?;
     let extents: Vec<Extent> = extents.into_iter().flatten().collect();
     Ok(open_ranges(&extents, fixed))
+}
+
+/// Returns the samples whose extension belongs to one of `formats`.
+fn with_formats(index: &Index, formats: &[&[&str]]) -> Vec<Sample> {
+    let has_format = |sample: &Sample| {
+        let extension = index.entry(*sample).below.extension().unwrap_or_default();
+        formats.iter().any(|format| is_among(extension, format))
+    };
+    (0..index.n_samples()).map(Sample).filter(has_format).collect()
 }
 
 /// Returns the ranges of pictures with these `extents`, for the kinds of values that have no `fixed` one.
@@ -174,9 +179,7 @@ pub fn refusal(index: &Index, recipe: &Recipe) -> Result<Option<String>, IndexEr
 
 /// Returns a TIFF file with pages that would be left out, if a sample says that most images are such files.
 fn common_stack(index: &Index, rules: DecodeRules) -> Result<Option<Sample>, IndexError> {
-    let is_tiff =
-        |sample: &Sample| is_among(index.entry(*sample).below.extension().unwrap_or_default(), TIFF);
-    let tiffs = Vec::from_iter((0..index.n_samples()).map(Sample).filter(is_tiff));
+    let tiffs = with_formats(index, &[TIFF]);
     let sampled = LOOKED_AT.pick(index, &tiffs);
 
     let mut bytes = Vec::new();

@@ -17,7 +17,7 @@ const LEAST_ENTROPY_SHARE: f64 = 0.85;
 /// With its initial BatchNorm statistics, a deep random encoder has a rank near 1, because its residual sums grow in one
 /// direction. With statistics of the images it has a high rank, of which healthy runs have kept at least 0.74 of the entropy.
 const LEAST_ENTROPY_SHARE_OF_CALIBRATED: f64 = 0.5;
-/// A pretrained encoder rightly drops the directions that a narrow domain does not need. Sound runs have kept as little as
+/// A pretrained encoder rightly drops the directions that a narrow domain does not need. Healthy runs have kept as little as
 /// 0.85 of the entropy, and collapsed ones 0.6 at most: on blood cells, a rank of 79 from 174, and of 16 from 138.
 const LEAST_ENTROPY_SHARE_OF_WEIGHTS: f64 = 0.72;
 /// LayerNorm does not centre the features over the images, so their common part may grow, which lowers both measures and loses nothing.

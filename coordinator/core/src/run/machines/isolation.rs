@@ -258,7 +258,7 @@ impl Core {
         self.regroup.isolation.on_trial = Some(suspects);
     }
 
-    /// Gives a machine that is left out its trial now.
+    /// Tries an excluded machine again at once.
     pub(crate) fn readmit_suspect(&mut self, machine: &MachineName) {
         let left_out = &mut self.regroup.isolation.left_out;
         if let Some(own) = left_out
