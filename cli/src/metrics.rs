@@ -63,7 +63,7 @@ pub fn run(options: &MetricsOptions, out: &mut impl Write) -> anyhow::Result<Exi
         return print_results(&options.runs, out);
     }
 
-    let names = m2t_run_files::names(&options.runs);
+    let names = m2t_run_files::names::names(&options.runs);
     let mut csv = options
         .csv
         .as_deref()

@@ -7,8 +7,9 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use itertools::Itertools;
+use m2t_common::recipe::keys::Key;
 use m2t_common::recipe::{
-    Base, Facts, ResolvedEntry, ResolvedRecipe, RunConfig, automatic, decide, load, presets, resume,
+    Base, Facts, ResolvedEntry, ResolvedRecipe, automatic, decide, load, presets, resume,
 };
 use m2t_common::{UsageError, refuse, usage};
 use m2t_data::Index;
@@ -312,7 +313,11 @@ fn line(entry: &ResolvedEntry) -> String {
 
 fn value_of(resolved: &ResolvedRecipe, key: &str) -> String {
     let entry = resolved.entries.iter().find(|entry| entry.key == key);
-    entry.map_or_else(|| "not set".to_owned(), ResolvedEntry::value_text)
+    match entry {
+        Some(_) if key == "loss_function" => resolved.recipe.training.loss_label(),
+        Some(entry) => entry.value_text(),
+        None => "not set".to_owned(),
+    }
 }
 
 fn as_json(ResolvedRecipe { recipe, entries, .. }: &ResolvedRecipe) -> serde_json::Value {
@@ -400,12 +405,12 @@ fn diff(names: [&str; 2], out: &mut impl Write) -> anyhow::Result<ExitCode> {
 
     let [first, second, third] =
         [0, 1, 2].map(|column| widest(rows.iter().map(|row| &row[column])).min(MAX_ALIGNED));
-    let can_change_result = |key: &str| RunConfig::AFFECTING_RESULT.contains(&key);
+    let can_change_result = |key: &str| !Key::of(key).is_kept() && Key::of(key).changes_weights();
     for [key, mine, theirs] in &rows {
         let mut line = format!("{key:first$}  {mine:second$}  {theirs:third$}");
         if can_change_result(key) {
             line += "  (can change the result)";
-        } else if key.starts_with("run.") {
+        } else if !Key::of(key).is_kept() {
             line += "  (does not change the result)";
         }
         writeln!(out, "{}", line.trim_end())?;

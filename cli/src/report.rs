@@ -44,7 +44,7 @@ pub struct ReportOptions {
     /// Output folders of the runs; several are compared side by side
     #[arg(value_name = "RUN", required = true)]
     runs: Vec<PathBuf>,
-    /// File for the page. A name that ends in .md or .csv gets only the table of results
+    /// File for the page. A name that ends in .md, .csv or .tex gets only the table of results
     #[arg(
         short = 'o',
         long,
@@ -80,6 +80,13 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
 
     let n = options.runs.len();
     let to = options.to.display();
+    if options
+        .to
+        .extension()
+        .is_some_and(|ending| !["html", "htm"].contains(&&*ending.to_string_lossy().to_lowercase()))
+    {
+        refuse!("m2t writes no report in the format of {to}; end the name in .html, .md, .csv or .tex");
+    }
     if n > MAX_RUNS {
         refuse!(
             "{n} runs are too many to tell apart in a plot; give at most {MAX_RUNS}, or write only the table with --to table.md"
@@ -126,12 +133,7 @@ pub fn run(options: &ReportOptions, out: &mut impl Write) -> anyhow::Result<Exit
         )?;
     }
 
-    for ranking in ranking::of(&runs) {
-        for finding in &ranking.findings {
-            writeln!(out, "{}: {}", ranking.title, finding.text)?;
-        }
-    }
-
+    conclude(&runs, out)?;
     warn(&runs);
     Ok(ExitCode::SUCCESS)
 }
@@ -148,7 +150,7 @@ fn write_table(
 
     let runs = read(&options.runs)?;
     let table = ResultTable::of(&runs);
-    if table.is_empty() {
+    if table.rows.is_empty() {
         refuse!("no run has a result yet; hint: m2t eval, m2t knn and m2t probe measure one");
     }
     let text = table.text(format)?;
@@ -158,22 +160,23 @@ fn write_table(
     for run in runs.iter().filter(|run| run.final_results().next().is_none()) {
         writeln!(out, "{} has no result, so the table leaves it out", run.name)?;
     }
+    conclude(&runs, out)?;
     warn(&runs);
     Ok(ExitCode::SUCCESS)
 }
 
 fn read(folders: &[PathBuf]) -> anyhow::Result<Vec<RunReport>> {
-    // The page is passed on, so runs of the same name are told apart by their position, and not by their paths.
-    let lasts = folders
-        .iter()
-        .map(|folder| m2t_run_files::short_name(folder))
-        .collect_vec();
-    let name = |(number, last): (usize, &String)| match lasts.iter().filter(|other| *other == last).count() {
-        1 => last.clone(),
-        _ => format!("{last} ({})", number + 1),
-    };
-    let named = folders.iter().zip(lasts.iter().enumerate().map(name));
+    let named = folders.iter().zip(m2t_run_files::names::names(folders));
     named.map(|(run, name)| RunReport::read(run, name)).try_collect()
+}
+
+fn conclude(runs: &[RunReport], out: &mut impl Write) -> std::io::Result<()> {
+    for ranking in ranking::of(runs) {
+        for finding in &ranking.findings {
+            writeln!(out, "{}: {}", ranking.title, finding.text)?;
+        }
+    }
+    Ok(())
 }
 
 fn warn(runs: &[RunReport]) {

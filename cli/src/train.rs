@@ -65,6 +65,9 @@ pub fn train(options: &TrainOptions, out: &mut impl Write) -> anyhow::Result<Exi
     if options.live.print_output {
         return print_output(options, out);
     }
+    if options.live.print_sizes {
+        return print_sizes(options, out);
+    }
 
     let outcome = run_programs(options)?;
     if outcome.code == ExitCode::SUCCESS && outcome.decision.recipe().training.linear.is_none() {
@@ -101,6 +104,20 @@ fn print_output(options: &TrainOptions, out: &mut impl Write) -> anyhow::Result<
     }
 
     writeln!(out, "{}", invocation.output.display())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn print_sizes(options: &TrainOptions, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let invocation = Invocation::on_this_machine(options, MachinePosition::of_environment()?)?;
+    let stored = StoredRun::read(&invocation.output)?.or_parent(invocation.request.branch())?;
+    let decision = Decision::preview(&invocation, &stored)?;
+
+    let recipe = decision.recipe();
+    let mut sizes = serde_json::json!({ "batch_size": recipe.global_batch() });
+    for name in ["low_dim", "feature_dim", "views", "large_views"] {
+        sizes[name] = recipe.size_for_loss(name).into();
+    }
+    writeln!(out, "{sizes}")?;
     Ok(ExitCode::SUCCESS)
 }
 

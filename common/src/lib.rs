@@ -66,6 +66,27 @@ macro_rules! refuse {
     ($($message:tt)+) => { return Err($crate::usage!($($message)+).into()) };
 }
 
+/// Escapes text for Markdown. An underscore within a word is no markup.
+pub fn as_markdown(text: &str) -> String {
+    let chars = Vec::from_iter(text.chars());
+    let is_word = |place: Option<usize>| {
+        place
+            .and_then(|place| chars.get(place))
+            .is_some_and(|c| c.is_alphanumeric())
+    };
+
+    let mut escaped = String::new();
+    for (place, &c) in chars.iter().enumerate() {
+        if "\\`*[]<>|&~$".contains(c)
+            || (c == '_' && !(is_word(place.checked_sub(1)) && is_word(Some(place + 1))))
+        {
+            escaped.push('\\');
+        }
+        escaped.push(if c.is_control() { ' ' } else { c });
+    }
+    escaped
+}
+
 /// Formats a number of things whose plural is regular: "1 step", "2 steps".
 pub fn counted(n: u64, thing: &str) -> String {
     format!("{n} {thing}{}", if n == 1 { "" } else { "s" })

@@ -11,6 +11,8 @@ pub mod automatic;
 pub mod cadence;
 pub mod facts;
 pub mod gpu_memory;
+pub mod history;
+pub mod keys;
 pub mod presets;
 pub mod published;
 pub mod random;
@@ -32,11 +34,13 @@ mod error;
 mod gpu_speed;
 mod idle;
 mod images;
+mod input_file;
 mod judging_cost;
 mod layers;
 mod linear_head;
 mod loss_function;
 mod method;
+mod named_losses;
 mod origin;
 mod public;
 mod request;
@@ -53,6 +57,7 @@ mod views;
 mod warm_start;
 mod written;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use derive_more::Display;
@@ -70,10 +75,12 @@ pub use distillation::{Distillation, Framing, TeacherCost, TeacherFacts, Teacher
 pub use error::RecipeError;
 pub use facts::Facts;
 pub use images::{Auto, Bands, ImageRules, RangeSetting, ValueRange, ValueRanges};
+pub use input_file::InputFile;
 pub use layers::MAX_FILE;
 pub use linear_head::{GridHead, LinearHead};
-pub use loss_function::{LossArgument, LossFunction, LossNode};
-pub use method::{Loss, Method, TeacherNormKind};
+pub use loss_function::{LossArgument, LossFunction, LossNode, LossTensor};
+pub use method::{Loss, LossSees, Method, TeacherNormKind};
+pub use named_losses::NAMED_LOSSES;
 pub use origin::WeightsOrigin;
 pub use origin::{InitialBlocks, InitialFilters};
 pub use request::{Base, Request};
@@ -108,6 +115,9 @@ pub struct Recipe {
     /// checkpoints keep them. They follow from recipe and data, so the digest does not cover them.
     #[serde(default, skip_serializing_if = "ValueRanges::is_empty")]
     pub measured: ValueRanges,
+    /// Absent until a run has taken the recipe. The digest does not cover it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<history::History>,
     pub run: RunConfig,
 }
 
@@ -250,6 +260,11 @@ pub struct Training {
     /// The text of a [`LossFunction`], or nothing.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub loss_function: String,
+    /// The values of that function's numbers.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub loss_options: BTreeMap<String, serde_json::Number>,
+    /// The images of one call of the loss.
+    pub loss_sees: LossSees,
     /// τ, by which InfoNCE divides the cosines.
     pub temperature: f64,
     /// The student's optimizer.

@@ -14,6 +14,7 @@ use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_coordinator_core::{Core, CoreSettings, DiskState, JournalRecord};
 use m2t_decision::{RunSetup, Undecided};
 use m2t_run_files::journal::{JOURNAL, OUTDATED, STATE};
+use m2t_run_files::mirror_location;
 use m2t_run_files::{WeightsSource, measure_log};
 use m2t_system::host_name;
 
@@ -21,6 +22,7 @@ use crate::args::PageAddress;
 use crate::journal::{Journal, RedbJournal};
 use crate::lost_journal::{missing_records, set_damaged_aside};
 use crate::mirror::{self, Mirror, Store};
+use crate::output::failed;
 use crate::output::{self, LockedFolder, OutputFolder};
 use crate::run_history::RunHistory;
 use crate::security::{self, Security};
@@ -135,7 +137,7 @@ pub(crate) fn prepare_with(
     Ok(match decision {
         Decision::Made(setup) => {
             if let Some(savepoint) = savepoint {
-                savepoint.take(&site.folder, &state)?;
+                savepoint.take(&site.folder, &state, setup.start.way)?;
             }
             PreparedRun::Opened(Box::new(OpenedRun {
                 savepoint: savepoint.cloned().unwrap_or_default(),
@@ -153,8 +155,9 @@ pub(crate) fn prepare_with(
 
 impl Site {
     /// Compares the run with its journal, and only then writes to its folder.
-    pub(crate) fn open(self, args: &Args, setup: RunSetup) -> anyhow::Result<OpenedRun> {
+    pub(crate) fn open(self, args: &Args, mut setup: RunSetup) -> anyhow::Result<OpenedRun> {
         tracing::debug!("the run {}", setup.start.way);
+        teacher::provide_loss(&mut setup.recipe, &self.folder.path)?;
         init::branch(&setup, &self.folder.path)?;
         let mut output = OutputFolder::open(self.folder)?;
         let limits = device_limits(args, &setup.recipe, &output.folder)?;
@@ -299,13 +302,20 @@ fn open_mirror(
     output: &Path,
     recipe: &Recipe,
 ) -> anyhow::Result<Option<(LockedFolder, Mirror)>> {
-    let Some(store) = store else {
-        return Ok(None);
+    // A finished run that stays so has nothing to add to its mirror.
+    let trains = args.run.extend || !output.join(m2t_run_files::SEAL).exists();
+    let store = match store {
+        Some(store) => store,
+        None if trains && let Some(earlier) = mirror_location::read(output)? => mirror::bucket(&earlier)?,
+        None => return Ok(None),
     };
 
     let mut locked = LockedFolder::take(output)?;
     let state = args.state_of(output);
     let mirror = Mirror::open(store, &mut locked, &state, recipe.run.heartbeat_timeout)?;
+    if let Some(address) = &args.run.mirror {
+        mirror_location::write(output, address).map_err(failed("write", output))?;
+    }
     Ok(Some((locked, mirror)))
 }
 

@@ -18,11 +18,13 @@ use m2t_common::protocol::machine::{RunOutcome, StateSource};
 use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, STATE_FILE};
 use m2t_common::protocol::operator_command::CommandReply;
 use m2t_common::records::COORDINATOR_FILE;
+use m2t_common::records::branch::BRANCH_FILE;
 use m2t_coordinator_core::{Core, Effect, JournalRecord};
+use m2t_decision::Way;
 use m2t_run_files::checkpoints::{CHECKPOINTS, CheckpointFolder};
 use m2t_run_files::journal::{JOURNAL, OUTDATED, STATE};
 use m2t_run_files::{
-    DATA_LOCATION, EVENTS, SEAL, Warnings, account, begun_recipe, if_found, probe, record_names,
+    DATA_LOCATION, EVENTS, SEAL, Warnings, account, begun_recipe, branch, if_found, probe, record_names,
 };
 use m2t_system::{folder_of, paths_in, sync_folder};
 
@@ -48,8 +50,8 @@ struct SavedRun {
 }
 
 impl Savepoint {
-    /// Saves the run in `folder`, if one has begun there. A disk without room for that does not keep the run from starting.
-    pub(crate) fn take(&self, folder: &LockedFolder, state: &Path) -> Result<(), DiskError> {
+    /// Saves the run in `folder`, if one has begun there, or else the empty folder of a new branch. A disk without room for that does not keep the run from starting.
+    pub(crate) fn take(&self, folder: &LockedFolder, state: &Path, way: Way) -> Result<(), DiskError> {
         let run = SavedRun {
             output: folder.path.clone(),
             state: state.to_owned(),
@@ -60,7 +62,7 @@ impl Savepoint {
         if run.output.join(RESTORING).exists() {
             run.put_back().map_err(failed("write", &run.output))?;
         }
-        if begun_recipe(&run.output).is_none() {
+        if begun_recipe(&run.output).is_none() && way != Way::Branch {
             return Ok(());
         }
 
@@ -133,6 +135,11 @@ impl SavedRun {
     fn put_back(&self) -> io::Result<()> {
         let saved = self.output.join(RESTORING);
         self.put_checkpoints_back(&saved)?;
+        let is_new_branch = !saved.join(BRANCH_FILE).exists() && self.output.join(BRANCH_FILE).exists();
+        if is_new_branch && let Ok(Some(point)) = branch::point(&self.output) {
+            if_found(CheckpointFolder::of(&self.output).delete(&CheckpointName::new(point.step)))?;
+            if_found(fs::remove_file(self.output.join(EVENTS)))?;
+        }
 
         let mut names = records_in(&self.output)?;
         names.extend(records_in(&saved)?);

@@ -1,18 +1,20 @@
-//! Provides a run's copy of its frozen model: the teacher of `--distill`, or the encoder of a linear evaluation.
+//! Provides a run's copy of the teacher of `--distill`, of the encoder of a linear evaluation, or of a loss with large tensors.
 //!
 //! Trainers read that copy, machines without the output folder fetch it, and the mirror keeps it. The run needs the
 //! source again only if the copy is lost. The source must then have the digest in the recipe.
 
+use std::io::Write;
 use std::path::Path;
 
+use m2t_common::protocol::manifest::Manifest;
 use m2t_common::recipe::EncoderKind;
-use m2t_common::recipe::WeightsOrigin;
+use m2t_common::recipe::{LossFunction, WeightsOrigin};
 use m2t_common::{Recipe, Step, refuse, usage};
 use m2t_decision::{EncoderCheckpoint, RunSetup};
 use m2t_program::log::warn_user;
 use m2t_run_files::health::Defect;
 use m2t_run_files::imported::ImportRecord;
-use m2t_run_files::{WeightsSource, linear};
+use m2t_run_files::{WeightsSource, history, input_file, linear};
 use m2t_trainer_client::{Trainer, WeightsReader};
 
 /// The caller has locked `folder`.
@@ -32,7 +34,7 @@ pub(crate) fn provide(setup: &RunSetup, folder: &Path) -> anyhow::Result<()> {
         .map(|teacher| teacher.source.as_str())
         .or(own_weights.map(WeightsSource::as_str))
         .unwrap_or(&recipe.run.distill_source);
-    if m2t_run_files::teacher::is_whole(folder, distill) {
+    if input_file::is_whole(folder, &distill.file()) {
         if given.is_none() && own_weights.is_none() {
             warn_if_changed(source, &distill.digest, folder);
         }
@@ -53,6 +55,29 @@ pub(crate) fn provide(setup: &RunSetup, folder: &Path) -> anyhow::Result<()> {
     }
     tracing::info!("the run distils {source}");
     Ok(())
+}
+
+/// Copies the file of a loss with large tensors, and points the recipe to the copy. The caller has locked `folder`.
+pub(crate) fn provide_loss(recipe: &mut Recipe, folder: &Path) -> anyhow::Result<()> {
+    let Some(file) = recipe.input_file().filter(|_| recipe.training.loss.is_function()) else {
+        return Ok(());
+    };
+
+    let copy = folder.join(&file.name);
+    let source = std::mem::replace(&mut recipe.run.loss_source, copy.clone());
+    if input_file::is_whole(folder, &file) {
+        return Ok(());
+    }
+
+    let shown = source.display();
+    let content = m2t_system::read_at_most(&source, LossFunction::MOST_FILE_BYTES)
+        .map_err(|error| usage!("cannot read the loss {shown}: {error}; give its file with --loss"))?;
+    if blake3::hash(&content).to_string() != file.digest {
+        refuse!("{shown} is not the file of the recipe's loss; give that with --loss");
+    }
+    Ok(m2t_system::replace_own_file(&copy, |copy| {
+        copy.write_all(&content)
+    })?)
 }
 
 /// The caller has locked `folder`.
@@ -80,7 +105,11 @@ pub(crate) fn provide_encoder(recipe: &Recipe, folder: &Path) -> anyhow::Result<
                 .for_each(|warning| warn_user(warning));
         }
 
-        linear::copy_encoder(&original.folder, folder)
+        let manifest = Manifest {
+            recipe: history::recipe_of(&original.folder, &original.manifest),
+            ..*original.manifest.clone()
+        };
+        linear::copy_encoder(&original.folder, &manifest, folder)
             .map_err(|error| usage!("cannot copy the encoder {source} to {shown}: {error}"))?;
         copy = linear::whole_copy(folder, recipe);
     }

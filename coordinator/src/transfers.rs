@@ -167,10 +167,12 @@ impl wire::checkpoints_server::Checkpoints for Transfers {
     }
 
     async fn fetch_teacher(&self, _: Request<wire::FetchTeacherRequest>) -> Answer<Self::FetchTeacherStream> {
-        let Some(distill) = &self.recipe()?.training.distill else {
-            return Err(Status::invalid_argument("the run distils no teacher"));
+        let Some(file) = self.recipe()?.input_file() else {
+            return Err(Status::invalid_argument(
+                "the run has neither a teacher nor a loss in a file",
+            ));
         };
-        let file = self.output.join(distill.file_name());
+        let file = self.output.join(file.name);
         self.stream(move |outgoing| send_teacher(&file, outgoing)).await
     }
 }

@@ -11,28 +11,40 @@ from typing import Any
 from ._programs import AnyPath
 
 
-def save_loss(loss: Callable[..., Any], path: AnyPath, *, low_dim: int = 256, feature_dim: int = 2048) -> Path:
+def save_loss(
+    loss: Callable[..., Any],
+    path: AnyPath,
+    *,
+    low_dim: int = 256,
+    feature_dim: int = 2048,
+    batch_size: int | None = None,
+    views: int = 2,
+    large_views: int = 2,
+) -> Path:
     """Saves a loss for the recipe key `loss_function`, and returns the file's path.
 
-    The parameters of `loss` name what it needs of a view: `features`, `projection`, `prediction` and `target`. Each
-    has a row per image, and none is normalised. It returns a dict of scalar terms, whose sum is minimised.
+    `loss` is a function, a module, or the class of a module, whose constructor may take `low_dim` and `feature_dim`.
+    Its parameters name what it needs: `features`, `projection`, `prediction` and `target` of a pair of views, or
+    `projections`, `predictions` and `targets` of all views, and `progress`. Numbers with a default become keys of the
+    recipe. It returns a dict of scalar terms, whose sum is minimised. Its parameters and buffers become a part of the run.
 
-    The file works for any number of images and any widths. Only a function that fixes a width, by a constant or by
-    `math.sqrt(width)`, needs the run's `low_dim`, or the width of its features as `feature_dim`.
+    The file works for any sizes. The keywords matter only for a loss that fixes a size, as `len(x)`, `math.sqrt(width)`
+    and a loop over the views do.
 
-    Raises InputError, with the line of your code, if the function draws random numbers, keeps state, has shapes or
-    branches that depend on values, or uses an operator that m2t lacks. Raises FileExistsError if `path` is another
-    file than an unedited loss.
+    Raises InputError, with the line of your code, if the loss keeps state outside tensors, has shapes or branches that
+    depend on values, or uses an operator that m2t lacks. Raises FileExistsError if `path` is another file than an
+    unedited loss.
     """
     from m2t_backbone import _outputs
 
-    from ._loss_tracer import record
+    from ._loss_file import content
 
-    text = record(loss, name_of(loss), low_dim, feature_dim)
+    sizes = {"low_dim": low_dim, "feature_dim": feature_dim, "views": views, "large_views": large_views}
+    recorded = content(loss, name_of(loss), sizes | ({"images": batch_size} if batch_size else {}))
     to = Path(path)
     with tempfile.TemporaryDirectory(prefix=".m2t-", dir=to.parent) as scratch:
         draft = Path(scratch, to.name)
-        draft.write_text(text, encoding="ascii")
+        draft.write_bytes(recorded)
         _outputs.replace(draft, to, "a loss")
     return to
 
@@ -41,4 +53,13 @@ def name_of(loss: Callable[..., Any]) -> str:
     """Returns a name that suits a file and a metric."""
     function = getattr(loss, "func", loss)
     name = getattr(function, "__name__", type(function).__name__)
+    name = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name) if isinstance(function, type) else name
     return re.sub(r"[^a-z0-9_]+", "_", name.lower()).strip("_")[:40] or "loss"
+
+
+def stand_in(loss: Callable[..., Any]) -> str:
+    """Returns the text of a loss that runs at any size, and for which m2t chooses the same recipe."""
+    from ._loss_tracer import OF_ALL_VIEWS, parameters_of
+
+    taken = [name for name in parameters_of(loss) if name in OF_ALL_VIEWS]
+    return ";".join(["m2t-loss 2 stand_in", "features", *(["views", *taken] if taken else []), "term own %0", "end"])

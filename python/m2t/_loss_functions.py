@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import itertools
+import math
 import operator
 from collections.abc import Callable
 from typing import Any
@@ -16,12 +17,20 @@ from ._loss_graph import SHAPE, VALUES, Unsupported
 
 aten = torch.ops.aten
 _SET_DATA = vars(torch._C.TensorBase)["data"].__set__
+_REQUIRES_GRAD = vars(torch._C.TensorBase)["requires_grad"].__get__
 
 
 class Substitutes(TorchFunctionMode):
+    def __init__(self, learns: Callable[[Any], bool]) -> None:
+        """`learns` says whether a tensor would require a gradient in training."""
+        super().__init__()
+        self._learns = learns
+
     def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
         if function in (torch.Tensor.numpy, torch.Tensor.__array__, torch.Tensor.tolist):
             raise Unsupported(VALUES)
+        if function == _REQUIRES_GRAD:
+            return self._learns(*args)
         # Neither reaches the recorder as an operator, so the file would lack it.
         if function in (torch.Tensor.detach_, torch.detach_, _SET_DATA):
             raise Unsupported("changes a tensor's place in the graph; write x = x.detach(), and assign to no x.data")
@@ -68,6 +77,52 @@ def _cross_entropy(input: Any, target: Any, **options: Any) -> Any:
         target = target * (1 - smoothing) + smoothing / input.shape[1]
     losses = -(input.log_softmax(1) * target).sum(1)
     return losses if options["reduction"] == "none" else getattr(losses, options["reduction"])()
+
+
+def _batch_norm(input: Any, running_mean: Any, running_var: Any, **options: Any) -> Any:
+    if running_mean is not None and options["training"]:
+        others = [0, *range(2, input.dim())]
+        with torch.no_grad():
+            running_mean.lerp_(input.mean(others), options["momentum"])
+            running_var.lerp_(input.var(others), options["momentum"])
+        running_mean = running_var = None
+    return functional.batch_norm(input, running_mean, running_var, **options)
+
+
+def _linspace(start: Any, end: Any, steps: Any, **options: Any) -> Any:
+    if isinstance(steps, int):
+        return torch.linspace(start, end, steps, **options)
+    return (start + torch.arange(steps) / (steps - 1) * (end - start)).to(options.get("dtype") or torch.float32)
+
+
+def _pad(input: Any, pad: Any, mode: str = "constant", value: Any = None) -> Any:
+    if mode != "constant":
+        raise Unsupported(f"pads in the mode {mode}, which m2t lacks")
+    for place, n in enumerate(pad):
+        dim, is_end = -1 - place // 2, place % 2
+        if n < 0:
+            input = input.narrow(dim, 0 if is_end else -n, input.shape[dim] + n)
+        elif n > 0:
+            border = input.new_full([*input.shape[:dim], n, *input.shape[input.dim() + dim + 1 :]], value or 0)
+            input = torch.cat([input, border] if is_end else [border, input], dim)
+    return input
+
+
+def _dropout(input: Any, p: Any = 0.5, training: bool = True, inplace: bool = False) -> Any:
+    if not training:
+        return input
+    kept = (torch.rand(input.shape) >= p) / (1 - p)
+    return input.mul_(kept) if inplace else input * kept
+
+
+def _normal(shape: Any, dtype: Any = None, **placement: Any) -> Any:
+    quantiles = (2 * torch.rand(shape, dtype=torch.float64) - 1).erfinv() * math.sqrt(2)
+    return quantiles.to(dtype or torch.float32)
+
+
+def _randint(*arguments: Any, dtype: Any = None, **placement: Any) -> Any:
+    low, high, shape = (0, *arguments)[-3:]
+    return (torch.rand(shape, dtype=torch.float64) * (high - low) + low).floor().to(dtype or torch.int64)
 
 
 def _tensor(data: Any, **options: Any) -> Any:
@@ -166,10 +221,26 @@ _FUNCTIONS: dict[Any, Callable[..., Any]] = {
     torch.cov: _cov,
     torch.Tensor.cov: _cov,
     torch.corrcoef: _corrcoef,
+    torch.linspace: _linspace,
+    functional.pad: _pad,
+    functional.dropout: _dropout,
+    functional.batch_norm: _batch_norm,
     functional.one_hot: _one_hot,
     functional.cross_entropy: _cross_entropy,
 }
+# All other random operators in terms of `rand`.
+DRAWS: dict[str, Callable[..., Any]] = {
+    "randn": _normal,
+    "randint": _randint,
+    "rand_like": lambda x, dtype=None, **placement: torch.rand(x.shape, dtype=dtype or x.dtype),
+    "randn_like": lambda x, dtype=None, **placement: _normal(x.shape, dtype or x.dtype),
+    "randperm": lambda n, **placement: torch.rand(n, dtype=torch.float64).argsort(),
+    "bernoulli": lambda x, p=None: (torch.rand(x.shape) < (x if p is None else p)).to(x.dtype),
+    "uniform": lambda x, low=0, high=1: torch.rand(x.shape, dtype=x.dtype) * (high - low) + low,
+    "normal_functional": lambda x, mean=0, std=1: _normal(x.shape, x.dtype) * std + mean,
+}
 OPERATORS: dict[str, Callable[..., Any]] = {
+    **DRAWS,
     "split": _split,
     "split_with_sizes": _split_with_sizes,
     "unbind": lambda x, dim=0: [x.select(dim, index) for index in range(x.shape[dim])],

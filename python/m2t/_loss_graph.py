@@ -12,13 +12,13 @@ import torch
 
 SYMBOLIC = (torch.SymInt, torch.SymFloat, torch.SymBool)
 
-RANDOM = "draws random numbers, so a step could not be repeated on another machine"
-STATE = "keeps state between calls, which no checkpoint would hold"
+RANDOM = "draws random numbers that no other machine could repeat; use torch.rand or torch.randn, without a seed"
+STATE = "keeps state between calls, which no checkpoint would hold; keep it in a tensor of a fixed shape"
 VALUES = "reads a tensor's value in Python, so its operators would depend on the images; use torch.where"
 SHAPE = "makes a tensor whose shape depends on values; multiply by the mask, or use masked_fill or torch.where"
 FIXED = (
-    "fixes the number of images, which differs between slices; use x.shape[0] instead of len(x), and give it to "
-    "neither int(), range(), math nor a comparison"
+    "fixes the number of images; give save_loss the run's batch_size, or use x.shape[0] instead of len(x), and give "
+    "that to neither int(), range(), math nor a comparison"
 )
 
 _ARITHMETIC = {"Add": "add", "Mul": "mul", "Max": "maximum", "Min": "minimum", "And": "and", "Or": "or"}
@@ -63,6 +63,8 @@ class Graph:
         """Every float type but float64 stands for that of the run's state."""
         if dtype.is_complex:
             raise Unsupported("uses complex numbers, which m2t lacks")
+        if dtype.is_floating_point and dtype.itemsize < 4:
+            raise Unsupported(f"rounds to {dtype}, but m2t computes a loss in float32 or float64; leave out the cast")
         kinds = {torch.bool: "bool", torch.float64: "double"}
         return self(kinds.get(dtype, "float" if dtype.is_floating_point else "long"), value)
 

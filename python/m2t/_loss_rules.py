@@ -21,7 +21,7 @@ RULES: dict[str, Rule] = {}
 
 _UNARY = (
     "abs neg exp expm1 log log1p sqrt rsqrt reciprocal sin cos tan acos asin atan sinh cosh tanh erf erfinv "
-    "lgamma digamma sign floor ceil round trunc relu sigmoid"
+    "sinc lgamma digamma sign floor ceil round trunc relu sigmoid"
 )
 _COMPARISONS = ("eq", "ne", "lt", "le", "gt", "ge")
 _END = 2**40
@@ -139,6 +139,7 @@ def _arange(g: Graph, y: Any, *bounds: Any, dtype: Any = None) -> Any:
     return numbers if len(bounds) == 1 else g("add", numbers, bounds[0])
 
 
+RULES["rand"] = lambda g, y, size, dtype=None: g.cast(g("uniform", *y.shape), y.dtype)
 RULES["eye"] = lambda g, y, *sizes, dtype=None: g.cast(g("eye", *y.shape), y.dtype)
 
 # --- reductions ---
@@ -288,12 +289,20 @@ def _index_put(g: Graph, y: Any, x: Any, indices: list[Any], values: Any, accumu
 RULES["mm"] = RULES["bmm"] = lambda g, y, a, b: g("matmul", a, b)
 RULES["_cdist_forward"] = lambda g, y, a, b, p, mode: g("cdist", a, b, p, mode or 0)
 RULES["_linalg_slogdet"] = lambda g, y, x: (g("det_sign", x), g("log_abs_det", x), None, None)
-RULES["_linalg_det"] = lambda g, y, x: (g("mul", g("det_sign", x), g("exp", g("log_abs_det", x))), None, None)
+RULES["_linalg_det"] = lambda g, y, x: (g("det", x), None, None)
 RULES["_linalg_svd"] = lambda g, y, x, *_, driver=None: (None, g("svdvals", x), None)
 RULES["_linalg_eigh"] = lambda g, y, x, part="L", compute_v=True: (g("eigvalsh", x, part == "U"), None)
 RULES["linalg_inv_ex"] = lambda g, y, x, check_errors=False: (g("inverse", x), None)
 RULES["linalg_cholesky_ex"] = lambda g, y, x, upper=False, check_errors=False: (g("cholesky", x, upper), None)
-RULES["_linalg_solve_ex"] = lambda g, y, a, b, check_errors=False: (g("matmul", g("inverse", a), b), None, None, None)
+
+
+@rule("_linalg_solve_ex")
+def _solve(g: Graph, y: Any, a: Any, b: Any, check_errors: bool = False) -> Any:
+    if b.dim() == a.dim() - 1 > 1 and y[0].dim() == b.dim():
+        # A vector for each matrix.
+        x = g("reshape", g("matmul", g("inverse", a), g("reshape", b, *b.shape, 1)), *y[0].shape)
+        return x, None, None, None
+    return g("matmul", g("inverse", a), b), None, None, None
 
 
 @rule("linalg_solve_triangular")

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import datetime
+import json
 import os
 import shutil
 import tempfile
@@ -70,7 +72,7 @@ def train(
 
     `distill` may also be a model of any library, with `preprocess`; see `save_features`.
 
-    `loss` is a PyTorch function, or a file of `save_loss`. Its `target` comes from the momentum teacher, or with
+    `loss` is a name of `m2t.losses`, such as "dino", a PyTorch loss, or a file of `save_loss`. Its `target` comes from the momentum teacher, or with
     `targets="student"` from the student's own other view. A recipe with `loss = "infonce_student"` has the latter.
 
     The run's warnings are warnings of Python, but never become errors.
@@ -119,7 +121,7 @@ def train(
         words = [*_programs.sets({"augment": of_module}), *words]
 
     files = _TemporaryFiles()
-    words = [*_loss_options(loss, targets, set or {}, files), *words]
+    words = [*_target_options(loss, targets), *words]
     models: dict[str, Any] = {"init": init, "distill": distill}
     if module is not None:
         from . import _backbone
@@ -141,22 +143,37 @@ def train(
         else:
             _teacher.write(distill, preprocess, [f"--run={folder}", *words], models["distill"], progress=progress)
 
+    if loss is not None:
+        file = _saved_loss(loss, files.folder(), command) if callable(loss) else loss
+        command = [*_programs.sets({"loss_function": file}), *command]
+
     process = TrainProcess(command, is_shown=progress)
     weakref.finalize(process, files.remove)
     run = Training(process, with_init=of_layers)
     return run.wait() if wait else run
 
 
-def _loss_options(
-    loss: AnyPath | Callable[..., Any] | None, targets: str | None, keys: Mapping[str, Any], files: _TemporaryFiles
-) -> list[str]:
+def _target_options(loss: AnyPath | Callable[..., Any] | None, targets: str | None) -> list[str]:
     methods = {None: {}, "teacher": {"loss": "function"}, "student": {"loss": "function_student"}}
     if targets not in methods or (targets and loss is None):
         raise InputError('targets is "teacher" or "student", and needs a loss')
-    if callable(loss):
-        widths = {"low_dim": keys["low_dim"]} if "low_dim" in keys else {}
-        loss = _loss.save_loss(loss, files.folder() / f"{_loss.name_of(loss)}.loss", **widths)
-    return [] if loss is None else _programs.sets({"loss_function": loss, **methods[targets]})
+    return _programs.sets(methods[targets])
+
+
+def _saved_loss(loss: Callable[..., Any], folder: Path, command: Sequence[str]) -> AnyPath:
+    """Asks for the run's sizes only if the loss depends on them, because that lists the images."""
+    if getattr(loss, "__module__", "").startswith("m2t.losses") and isinstance(loss, type):
+        return _loss.name_of(loss)
+
+    file = folder / f"{_loss.name_of(loss)}.loss"
+    with contextlib.suppress(InputError):
+        if b"\nrequire " not in _loss.save_loss(loss, file).read_bytes():
+            return file
+
+    stand_in = _programs.sets({"loss_function": _loss.stand_in(loss)})
+    words = [word for word in command if not word.startswith("--set=loss_options.")]
+    sizes = _programs.call(["train", "--print-sizes", *stand_in, *words]).splitlines()[-1]
+    return _loss.save_loss(loss, file, **json.loads(sizes))
 
 
 def _output_of(command: Sequence[str]) -> Path:

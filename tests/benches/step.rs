@@ -196,7 +196,7 @@ fn race_backbone(name: &str, options: &Options, runs: u32) -> Result<()> {
     let mut ours = Vec::new();
     let mut built_in = Vec::new();
     for _ in 0..runs {
-        ours.extend(step(&format!("--backbone={}", file.display()))?);
+        ours.extend(step(&format!("--init={}", file.display()))?);
         if name == "resnet18" {
             built_in.extend(step("--set=arch=resnet18")?);
         }

@@ -75,7 +75,7 @@ fn attention_is_fused_in_any_layout_unless_only_its_mask_trains() {
     let gpus = FakeGpus::new(folder.path().to_owned());
     let mut measure = gpus.command(&Binaries::get().path("m2t-trainer"));
     let options = "measure --gpu=0 --batch=4 --steps=1 --set=pixels=8 --set=hidden_dim=8 --set=loss=infonce_student \
-                   --set=run.fused_norms=false --backbone";
+                   --set=run.fused_norms=false --init";
     gpus.operators(measure.args(options.split_whitespace()).arg(backbone));
 
     let operators = std::fs::read_to_string(folder.path().join("gpu0.operators")).unwrap();

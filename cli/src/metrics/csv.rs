@@ -1,12 +1,15 @@
 //! CSV files: one line per step, and one line per evaluation in a second file. The columns keep their order
 //! in every version, and new ones come last. Unknown values stay empty.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use csv::Writer;
+use itertools::Itertools;
 use m2t_common::UsageError;
+use m2t_common::quality::LOSS_PREFIX;
 use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_data::labels::as_no_formula;
 use m2t_run_files::{MetricsLine, Warnings};
@@ -32,6 +35,8 @@ pub(super) struct Csv {
     steps: Writer<ExportFile>,
     evaluations: Writer<ExportFile>,
     has_miou: bool,
+    /// The parts of the runs' losses, which are the last columns of the steps.
+    terms: BTreeSet<String>,
     files: [PathBuf; 2],
 }
 
@@ -43,13 +48,27 @@ impl Csv {
             OUTPUT.check(file).map_err(UsageError::of)?;
         }
 
-        let steps = begin(path, STEPS)?;
+        let mut terms = BTreeSet::new();
+        for run in runs {
+            MetricsLine::each(run, &mut Warnings::default(), |line| {
+                terms.extend(line.measures.keys().filter(|name| is_term(name)).cloned());
+            })?;
+        }
+
+        let steps = begin(
+            path,
+            &[STEPS]
+                .into_iter()
+                .chain(terms.iter().map(String::as_str))
+                .join(","),
+        )?;
         let has_miou = runs.iter().any(|run| evaluates_masks(run));
         let evaluations = begin(&beside, &[EVALUATIONS, if has_miou { MIOU } else { "" }].concat())?;
         Ok(Self {
             steps,
             evaluations,
             has_miou,
+            terms,
             files: [path.to_owned(), beside],
         })
     }
@@ -70,7 +89,11 @@ impl Csv {
         ];
         // As text, so that numbers have no exponent, and read back to the same bits.
         let values = values.map(|value| value.as_ref().map(f64::to_string));
-        self.steps.serialize((place, values))
+        let terms = self
+            .terms
+            .iter()
+            .map(|name| line.measures.get(name).map(f64::to_string));
+        self.steps.serialize((place, values, terms.collect_vec()))
     }
 
     pub(super) fn evaluation(
@@ -108,6 +131,10 @@ impl Drop for Csv {
             let _ = OUTPUT.mark(file);
         }
     }
+}
+
+fn is_term(name: &str) -> bool {
+    name.starts_with(LOSS_PREFIX) && m2t_common::quality::is_name(name)
 }
 
 fn evaluates_masks(run: &Path) -> bool {

@@ -1,19 +1,22 @@
 //! `--tensorboard`: a thread that exports the metrics while the run trains. Its failure ends no run.
 
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 
 use m2t_common::usage;
 use m2t_program::log::write_stderr;
+use m2t_run_files::names::ends_of;
 use m2t_run_files::{EventSummary, Warnings};
 
 use super::{POLL_INTERVAL, RunExport, safe};
 
 /// The folder of the event file in the output folder, unless another is named.
 const USUAL_LOGS: &str = "tensorboard";
+/// Has the path of the run whose events a folder holds.
+const OWNER: &str = ".m2t-run";
 
 pub(crate) struct LiveExport {
     /// A message begins the export, and the end of the channel finishes it.
@@ -22,10 +25,10 @@ pub(crate) struct LiveExport {
 }
 
 impl LiveExport {
-    /// Writes no file yet. Fails if the folder `logs` cannot be made.
+    /// Writes no event yet. Fails if the folder `logs` cannot be made.
     pub(crate) fn prepare(run: &Path, logs: Option<&Path>) -> anyhow::Result<Self> {
         let run = run.to_owned();
-        let name = m2t_run_files::names(std::slice::from_ref(&run)).concat();
+        let name = m2t_run_files::names::names(std::slice::from_ref(&run)).concat();
         let folder = match logs {
             None => run.join(USUAL_LOGS),
             Some(logs) => {
@@ -35,7 +38,7 @@ impl LiveExport {
                         logs.display()
                     )
                 })?;
-                logs.join(safe(&name))
+                own_folder(logs, &run)?
             }
         };
 
@@ -63,6 +66,25 @@ impl LiveExport {
         // A panic has printed its message.
         let _ = self.thread.join();
     }
+}
+
+/// Returns the folder in `logs` with the shortest name for `run` that no other run has taken.
+fn own_folder(logs: &Path, run: &Path) -> std::io::Result<PathBuf> {
+    let run = std::path::absolute(run)?.components().collect::<PathBuf>();
+    let owner = run.as_os_str().as_encoded_bytes();
+    let mut folders = ends_of(&run).map(|end| logs.join(safe(&end.to_string_lossy())));
+    let is_free = |folder: &PathBuf| {
+        std::fs::read(folder.join(OWNER))
+            .ok()
+            .is_none_or(|other| other == owner)
+    };
+    let folder = folders
+        .find(is_free)
+        .unwrap_or_else(|| logs.join(safe(&run.to_string_lossy())));
+
+    std::fs::create_dir_all(&folder)?;
+    std::fs::write(folder.join(OWNER), owner)?;
+    Ok(folder)
 }
 
 /// Prints a line when it begins, and ends with its standard input.

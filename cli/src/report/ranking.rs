@@ -1,11 +1,14 @@
-//! Which of several runs is measurably better, for each data set and protocol. Only results that share both are ranked.
+//! Which setting is measurably better, for each data set and protocol. A lead must exceed the chance of the images, and that of the seeds.
 
 use itertools::Itertools;
 use m2t_common::quality::evaluation::{Difference, EvaluationLine, Method};
 use serde::Serialize;
 
 use super::run::RunReport;
-use super::table::Column;
+use super::table::{Column, Draw, ResultTable, Row, mean, scatter};
+
+/// Student's t that chance exceeds in 5 % of the cases, for 1 to 10 degrees of freedom.
+const CRITICAL_T: [f64; 10] = [12.71, 4.3, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26, 2.23];
 
 /// All runs on one data set by one protocol.
 #[derive(Serialize)]
@@ -34,6 +37,13 @@ struct Entry<'a> {
     line: &'a EvaluationLine,
 }
 
+/// A row of the table in one column.
+struct Setting<'a> {
+    name: String,
+    row: &'a Row<'a>,
+    draws: Vec<Draw<'a>>,
+}
+
 /// Returns a ranking for each column of the table, by method.
 pub(super) fn of(runs: &[RunReport]) -> Vec<Ranking> {
     let methods = [
@@ -43,9 +53,10 @@ pub(super) fn of(runs: &[RunReport]) -> Vec<Ranking> {
         Method::Linear,
         Method::Online,
     ];
+    let table = ResultTable::of(runs);
     let mut rankings = methods
         .into_iter()
-        .flat_map(|method| Ranking::by(method, runs))
+        .flat_map(|method| Ranking::by(method, runs, &table))
         .collect_vec();
     if let Some((first, text)) = rankings.first_mut().zip(different_methods(runs)) {
         first.findings.insert(
@@ -88,9 +99,12 @@ pub(super) fn title(method: Method) -> &'static str {
 }
 
 impl Ranking {
-    fn by(method: Method, runs: &[RunReport]) -> Vec<Self> {
-        let results = runs.iter().flat_map(RunReport::final_results);
-        let columns = Column::all(results.filter(|record| record.evaluation.method == method));
+    fn by(method: Method, runs: &[RunReport], table: &ResultTable<'_>) -> Vec<Self> {
+        let columns = table
+            .columns
+            .iter()
+            .filter(|column| column.method == method)
+            .collect_vec();
         let groups = columns.iter().map(|column| entries(column, runs)).collect_vec();
 
         let mut rankings = Vec::new();
@@ -102,9 +116,14 @@ impl Ranking {
                 findings: Vec::new(),
             };
             if columns.len() > 1 || method == Method::Linear {
-                ranking.title += &format!(" ({}: {})", column.data, column.protocol);
+                ranking.title += &format!(" ({})", column.title());
             }
-            ranking.add(group);
+            for entry in group {
+                let leader = Some(&group[0]).filter(|leader| leader.place != entry.place);
+                ranking.cells[entry.place] =
+                    Some(entry.cell(leader.and_then(|leader| entry.line.difference_from(leader.line))));
+            }
+            ranking.conclude(&settings(column, table), runs);
             rankings.push(ranking);
         }
 
@@ -113,7 +132,11 @@ impl Ranking {
             .first_mut()
             .filter(|_| groups.iter().all(|group| group.len() < n_evaluated))
         {
-            let names = groups.iter().map(|group| names(group)).unique().join(" / ");
+            let names = groups
+                .iter()
+                .map(|group| listed(group.iter().map(|entry| &entry.run.name)))
+                .unique()
+                .join(" / ");
             first.findings.push(Finding {
                 text: format!(
                     "not comparable, because the images or the evaluation's settings differ: {names}"
@@ -124,49 +147,83 @@ impl Ranking {
         rankings
     }
 
-    /// `group` begins with its most accurate run.
-    fn add(&mut self, group: &[Entry<'_>]) {
-        let Some((leader, others)) = group.split_first() else {
+    /// `settings` begin with the most accurate one.
+    fn conclude(&mut self, settings: &[Setting<'_>], runs: &[RunReport]) {
+        let Some((leader, others)) = settings.split_first().filter(|(_, others)| !others.is_empty()) else {
             return;
         };
-        self.cells[leader.place] = Some(leader.cell(None));
-        if others.is_empty() {
-            return;
-        }
 
         // The leader was picked for its accuracy, so chance had a try with every pair.
-        let n_pairs = group.len() * others.len() / 2;
-        let mut beaten = Vec::new();
-        let mut close = Vec::new();
-        for other in others {
-            let difference = other.line.difference_from(leader.line);
-            self.cells[other.place] = Some(other.cell(difference));
-            if difference.is_some_and(|difference| difference.is_measurable(n_pairs)) {
-                beaten.push(*other);
-            } else {
-                close.push(*other);
-            }
-        }
+        let n_pairs = settings.len() * others.len() / 2;
+        let (beaten, close): (Vec<_>, Vec<_>) = others.iter().partition(|other| leader.beats(other, n_pairs));
+        let [of_beaten, of_close] =
+            [&beaten, &close].map(|all| listed(all.iter().map(|setting| &setting.name)));
 
-        let name = &leader.run.name;
+        let name = &leader.name;
         let caveat = leader.caveat();
         let text = match caveat {
-            _ if beaten.is_empty() => format!("{name} is not measurably better than {}", names(&close)),
-            Some(caveat) => format!("{name} scores higher than {}, but {caveat}", names(&beaten)),
-            None if close.is_empty() => format!("{name} is measurably better than {}", names(&beaten)),
-            None => format!(
-                "{name} is measurably better than {}, but not than {}",
-                names(&beaten),
-                names(&close)
-            ),
+            _ if beaten.is_empty() => format!("{name} is not measurably better than {of_close}"),
+            Some(caveat) => format!("{name} scores higher than {of_beaten}, but {caveat}"),
+            None if close.is_empty() => format!("{name} is measurably better than {of_beaten}"),
+            None => format!("{name} is measurably better than {of_beaten}, but not than {of_close}"),
         };
 
         let is_decided = !beaten.is_empty() && caveat.is_none();
         if is_decided && close.is_empty() {
-            self.winners.push(leader.place);
+            self.winners.extend(
+                runs.iter()
+                    .positions(|run| leader.row.runs().any(|own| std::ptr::eq(own, run))),
+            );
         }
         self.findings.push(Finding { text, is_decided });
     }
+}
+
+impl Setting<'_> {
+    fn median(&self) -> &Draw<'_> {
+        &self.draws[self.draws.len() / 2]
+    }
+
+    /// The images decide for the median seeds, and Student's t-test for the means if there are several.
+    fn beats(&self, other: &Self, n_pairs: usize) -> bool {
+        let by_images = self.median().line.difference_from(other.median().line);
+        let freedom = self.draws.len() + other.draws.len() - 2;
+        let by_seeds = freedom == 0 || {
+            let variance = (scatter(&self.draws) + scatter(&other.draws)) / freedom as f64;
+            let error = (variance / self.draws.len() as f64 + variance / other.draws.len() as f64).sqrt();
+            mean(&self.draws) - mean(&other.draws) > CRITICAL_T[freedom.min(CRITICAL_T.len()) - 1] * error
+        };
+        by_seeds && by_images.is_some_and(|lead| lead.gain > 0.0 && lead.is_measurable(n_pairs))
+    }
+
+    /// Returns another explanation of a lead than a better encoder.
+    fn caveat(&self) -> Option<&'static str> {
+        let Draw { line, run, .. } = self.median();
+        let context = line.context?;
+        if context.warning(line.n_images).is_some() {
+            Some("many of the held-out images are duplicates of training images")
+        } else if run.distils() && context.is_mostly_trained_on(line.n_images) {
+            Some("it was distilled on the held-out images")
+        } else {
+            None
+        }
+    }
+}
+
+/// Returns the rows that have a result in `column`, the most accurate first.
+fn settings<'a>(column: &Column, table: &'a ResultTable<'a>) -> Vec<Setting<'a>> {
+    let setting = |row: &'a Row<'a>| {
+        let draws = row.draws(column);
+        let name = match draws.len() {
+            0 => return None,
+            1 => table.label(row),
+            n => format!("{} ({n} seeds)", table.label(row)),
+        };
+        Some(Setting { name, row, draws })
+    };
+    let all = table.rows.iter().filter_map(setting);
+    all.sorted_by(|one, other| mean(&other.draws).total_cmp(&mean(&one.draws)))
+        .collect()
 }
 
 /// Returns the runs that have a result in `column`, the most accurate first.
@@ -185,8 +242,8 @@ fn entries<'a>(column: &Column, runs: &'a [RunReport]) -> Vec<Entry<'a>> {
         .collect()
 }
 
-fn names(entries: &[Entry<'_>]) -> String {
-    let names = entries.iter().map(|entry| &entry.run.name).collect_vec();
+fn listed<'a>(names: impl Iterator<Item = &'a String>) -> String {
+    let names = names.collect_vec();
     match &names[..] {
         [earlier @ .., last] if !earlier.is_empty() => format!("{} and {last}", earlier.iter().join(", ")),
         _ => names.iter().join(""),
@@ -194,18 +251,6 @@ fn names(entries: &[Entry<'_>]) -> String {
 }
 
 impl Entry<'_> {
-    /// Returns another explanation of a lead than a better encoder.
-    fn caveat(&self) -> Option<&'static str> {
-        let context = self.line.context?;
-        if context.warning(self.line.n_images).is_some() {
-            Some("many of the held-out images are duplicates of training images")
-        } else if self.run.distils() && context.is_mostly_trained_on(self.line.n_images) {
-            Some("it was distilled on the held-out images")
-        } else {
-            None
-        }
-    }
-
     fn cell(&self, difference: Option<Difference>) -> String {
         let mut text = format!("{:.1} %", 100.0 * self.line.score());
         if let Some(difference) = difference {

@@ -3,19 +3,19 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use m2t_common::Step;
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::quality::verdict::{MeasureHistory, Stage};
 use m2t_common::recipe::EncoderKind;
 use m2t_common::records::branch::{BRANCH_FILE, BranchPoint};
 use m2t_common::records::ledger::RunLedger;
+use m2t_common::{Recipe, Step};
 use m2t_run_files::quality::Quality;
 use m2t_run_files::results::{self, RESULTS, ResultRecord};
 use m2t_run_files::series::Series;
 use m2t_run_files::{
-    EVALUATIONS, EVENTS, EventSummary, MAX_BUCKETS, METRICS, MetricsLine, RecipeRecord, Warnings,
-    evaluations, linear, measure_log,
+    DataLocation, EVALUATIONS, EVENTS, EventSummary, MAX_BUCKETS, METRICS, MetricsLine, RecipeRecord,
+    Warnings, evaluations, history, linear, measure_log, names,
 };
 
 /// Words in the cause of a regroup, and what the page says instead. The causes name machines, and quote errors with paths.
@@ -48,6 +48,19 @@ pub(super) struct Regroup {
     pub(super) seconds: Option<f64>,
 }
 
+/// What a run's results are about: its own encoder, or the one that it evaluates.
+#[derive(Default)]
+pub(super) struct EncoderOfRun {
+    /// With its whole history.
+    pub(super) recipe: Option<Recipe>,
+    /// Of the run that trained it, if that is still there.
+    pub(super) folder: PathBuf,
+    /// Name, fingerprint and size of its training images.
+    pub(super) data: Option<String>,
+    pub(super) fingerprint: String,
+    pub(super) n_samples: u64,
+}
+
 #[derive(Default)]
 pub(super) struct RunReport {
     pub(super) name: String,
@@ -60,6 +73,7 @@ pub(super) struct RunReport {
     pub(super) results: Vec<ResultRecord>,
     /// The checkpoint that a linear evaluation evaluates.
     pub(super) frozen: Option<(PathBuf, Manifest)>,
+    pub(super) encoder: EncoderOfRun,
     pub(super) series: Series,
     history: MeasureHistory,
     pub(super) regroups: Vec<Regroup>,
@@ -109,6 +123,8 @@ impl RunReport {
                 linear::encoder_manifest(folder, recipe)?,
             ))
         });
+
+        run.encoder = run.read_encoder();
 
         let batch = run.number("batch").unwrap_or(0);
         MetricsLine::each(folder, &mut warnings, |line| run.add_step(line, batch))
@@ -185,10 +201,45 @@ impl RunReport {
             .filter(move |record| record.evaluation.method == Method::Linear && !is_head)
     }
 
-    /// Returns the recipe of the encoder that the results are about.
-    pub(super) fn encoder_recipe(&self) -> Option<&m2t_common::Recipe> {
-        let frozen = self.frozen.as_ref().map(|(_, manifest)| &manifest.recipe);
-        frozen.or(self.full_recipe())
+    fn read_encoder(&self) -> EncoderOfRun {
+        let trained_in = match &self.frozen {
+            Some(_) => linear::source_run(&self.folder),
+            None => Some(self.folder.clone()),
+        };
+        let location = trained_in.as_deref().and_then(DataLocation::of);
+        let folder = trained_in.as_ref().unwrap_or(&self.folder);
+        let mut encoder = EncoderOfRun {
+            data: location.map(|location| names::title(&location.path)),
+            folder: folder.canonicalize().unwrap_or_else(|_| folder.clone()),
+            ..EncoderOfRun::default()
+        };
+
+        if let Some((checkpoint, manifest)) = &self.frozen {
+            encoder.recipe = Some(history::recipe_of(checkpoint, manifest));
+            encoder.fingerprint = manifest
+                .origin
+                .as_ref()
+                .map(|origin| origin.data.clone())
+                .unwrap_or_default();
+            encoder.n_samples = manifest.n_samples;
+        } else if let Some(recipe) = self.full_recipe() {
+            let history = Some(history::of_run(&self.folder, recipe));
+            encoder.recipe = Some(Recipe {
+                history,
+                ..recipe.clone()
+            });
+            encoder.fingerprint = self.fingerprint().unwrap_or_default().to_owned();
+            encoder.n_samples = self.account.as_ref().map_or(0, |account| account.n_samples);
+        }
+        encoder
+    }
+
+    /// Identifies the encoder of a step, by the digest of its state if that is known.
+    pub(super) fn state_at(&self, step: Step) -> String {
+        let mut results = self.results.iter().filter(|record| record.step() == step);
+        let recorded = results.find_map(|record| record.state_digest.as_deref());
+        let digest = recorded.or_else(|| self.account.as_ref()?.state_digest_at(step));
+        digest.map_or_else(|| self.encoder.folder.display().to_string(), str::to_owned)
     }
 
     /// Without one, the state's "teacher" is only an average of the trained encoder.

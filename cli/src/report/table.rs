@@ -1,336 +1,281 @@
-//! The table of results: a row for each recipe and step, and a column for each data set and protocol. Runs that differ only in their
-//! seed share a row.
+//! The table of results: a row for each experiment, and a column for each data set and protocol.
 //!
-//! No cell and no order depends on the name of a run's folder, or on the order of the arguments.
+//! The encoders of a row have one history, apart from their seeds. No cell depends on the order of the arguments.
 
-use std::collections::BTreeMap;
-use std::path::Path;
+mod columns;
+mod text;
+
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use itertools::Itertools;
-use m2t_common::Step;
-use m2t_data::labels::as_no_formula;
-use m2t_run_files::imported::ImportRecord;
+use m2t_common::quality::evaluation::EvaluationLine;
+use m2t_common::recipe::history::{Experiment, Settings};
+use m2t_common::recipe::keys::Key;
+use m2t_run_files::names::{distinct_names, without_seeds};
 use m2t_run_files::results::ResultRecord;
-use serde::Serialize;
 
 use super::run::RunReport;
 
-/// These change only the random numbers or the rounding.
-const OF_CHANCE: [&str; 2] = ["seed", "threads_per_device"];
+pub(super) use columns::Column;
+pub(super) use text::TableFormat;
 
-pub(super) struct ResultTable {
-    /// The keys in which the rows differ.
+pub(super) struct ResultTable<'a> {
+    /// The keys that explain how the rows differ.
     keys: Vec<String>,
-    columns: Vec<Column>,
-    rows: Vec<Row>,
+    pub(super) columns: Vec<Column>,
+    pub(super) rows: Vec<Row<'a>>,
 }
 
-/// The table as text, which the page shows as it is.
-#[derive(Serialize)]
-pub(super) struct Cells {
-    titles: Vec<String>,
-    rows: Vec<Vec<String>>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum TableFormat {
-    Markdown,
-    Csv,
-}
-
-/// A data set with a protocol.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Column {
-    pub(super) data: String,
-    pub(super) protocol: String,
-    images: String,
-}
-
-struct Row {
+pub(super) struct Row<'a> {
     name: String,
     settings: Settings,
-    n_seeds: usize,
-    /// The score of each seed, by column.
-    scores: Vec<Vec<f64>>,
+    /// One for each seed.
+    encoders: Vec<Encoder<'a>>,
 }
 
-/// All that decides an encoder except for its seed, by key.
-type Settings = BTreeMap<String, String>;
+/// The results of one encoder, each with the run that has it. That may also be a copy of its run, or a linear evaluation.
+type Encoder<'a> = Vec<(&'a RunReport, &'a ResultRecord)>;
 
-/// One step of one run.
-struct Member<'a> {
-    name: &'a str,
-    seed: u64,
-    results: Vec<&'a ResultRecord>,
+/// One of the figures that a cell averages.
+#[derive(Clone, Copy)]
+pub(super) struct Draw<'a> {
+    pub(super) score: f64,
+    pub(super) run: &'a RunReport,
+    pub(super) line: &'a EvaluationLine,
 }
 
-impl TableFormat {
-    pub(super) fn of(file: &Path) -> Option<Self> {
-        match file.extension()?.to_ascii_lowercase().to_str()? {
-            "md" => Some(Self::Markdown),
-            "csv" => Some(Self::Csv),
-            _ => None,
-        }
-    }
-}
-
-impl Column {
-    /// Returns the columns of these results. Of several names for the same images, the first in the alphabet counts.
-    pub(super) fn all<'a>(results: impl Iterator<Item = &'a ResultRecord>) -> Vec<Self> {
-        let each = results.map(|record| Self {
-            data: record.data.clone(),
-            protocol: record.protocol.clone(),
-            images: record.images.clone(),
-        });
-        let mut columns = each
-            .sorted()
-            .unique_by(|column| (column.images.clone(), column.protocol.clone()))
-            .collect_vec();
-
-        for namesakes in
-            columns.chunk_by_mut(|one, other| (&one.data, &one.protocol) == (&other.data, &other.protocol))
-        {
-            if namesakes.len() > 1 {
-                namesakes
-                    .iter_mut()
-                    .for_each(|column| column.data += &format!(" [{:.6}]", column.images));
-            }
-        }
-        columns
-    }
-
-    pub(super) fn has(&self, record: &ResultRecord) -> bool {
-        (&self.images, &self.protocol) == (&record.images, &record.protocol)
-    }
-
-    fn title(&self) -> String {
-        format!("{}: {}", self.data, self.protocol)
-    }
-}
-
-impl ResultTable {
-    pub(super) fn of(runs: &[RunReport]) -> Self {
-        let mut groups: BTreeMap<(Settings, Step), Vec<Member<'_>>> = BTreeMap::new();
-        for run in runs {
-            let Some(recipe) = run.encoder_recipe() else {
-                continue;
-            };
-            for (step, results) in run.final_results().into_group_map_by(|record| record.step()) {
-                let member = Member {
-                    name: recipe.public_name(),
-                    seed: recipe.training.seed,
-                    results,
-                };
-                groups.entry((settings(run), step)).or_default().push(member);
-            }
+impl<'a> ResultTable<'a> {
+    pub(super) fn of(runs: &'a [RunReport]) -> Self {
+        let mut rows = rows_of(runs);
+        let folders = rows.iter().map(Row::folder).collect_vec();
+        for (row, name) in rows.iter_mut().zip(distinct_names(&folders)) {
+            row.name = row.model_name().unwrap_or(name);
         }
 
-        let columns = Column::all(runs.iter().flat_map(RunReport::final_results));
-        let mut rows = Vec::new();
-        for ((mut settings, step), members) in groups {
-            settings.insert("step".to_owned(), step.to_string());
-            rows.push(Row::of(settings, &members, &columns));
-        }
-
-        let differs = |key: &&String| !rows.iter().map(|row| row.settings.get(*key)).all_equal();
-        let keys = rows
-            .iter()
-            .flat_map(|row| row.settings.keys())
-            .sorted()
-            .dedup()
-            .filter(differs)
-            .cloned()
-            .collect_vec();
+        let keys = explaining_keys(&rows);
         rows.sort_by(|one, other| {
             let by_key = |key: &String| by_value(one.settings.get(key), other.settings.get(key));
+            let is_trained = |row: &Row<'_>| row.settings.contains_key("step");
+            let first = is_trained(one).cmp(&is_trained(other));
             keys.iter()
                 .map(by_key)
-                .fold(one.name.cmp(&other.name), std::cmp::Ordering::then)
+                .fold(first, Ordering::then)
+                .then(one.name.cmp(&other.name))
         });
-        Self { keys, columns, rows }
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.rows.is_empty()
-    }
-
-    /// Each figure is in %, with the standard error of the mean over seeds.
-    pub(super) fn cells(&self) -> Cells {
-        let figure = |row: &Row, scores: &[f64]| {
-            let Some((mean, error)) = mean_and_error(scores) else {
-                return "–".to_owned();
-            };
-            let error = error.map_or_else(String::new, |error| format!(" ± {error:.1}"));
-            let fewer = (scores.len() < row.n_seeds).then(|| format!(" (n = {})", scores.len()));
-            format!("{mean:.1}{error}{}", fewer.unwrap_or_default())
-        };
-        self.cells_with(
-            |column| vec![column.title()],
-            |row, scores| vec![figure(row, scores)],
-        )
-    }
-
-    pub(super) fn text(&self, format: TableFormat) -> anyhow::Result<Vec<u8>> {
-        match format {
-            TableFormat::Markdown => Ok(self.markdown().into_bytes()),
-            TableFormat::Csv => self.csv(),
-        }
-    }
-
-    fn markdown(&self) -> String {
-        let Cells { titles, rows } = self.cells();
-        let line =
-            |cells: &[String]| format!("| {} |\n", cells.iter().map(|cell| as_markdown(cell)).join(" | "));
-        let rule = format!("|{}\n", " --- |".repeat(titles.len()));
-        line(&titles) + &rule + &rows.iter().map(|row| line(row)).join("")
-    }
-
-    /// A spreadsheet gets mean, error and number of seeds in cells of their own.
-    fn csv(&self) -> anyhow::Result<Vec<u8>> {
-        let titles = |column: &Column| {
-            Vec::from(["", " (standard error)", " (seeds)"].map(|what| column.title() + what))
-        };
-        let number = |value: Option<f64>| value.map_or_else(String::new, |value| format!("{value:.3}"));
-        let figures = |_: &Row, scores: &[f64]| {
-            let (mean, error) = mean_and_error(scores).unzip();
-            vec![number(mean), number(error.flatten()), scores.len().to_string()]
-        };
-        let Cells { titles, rows } = self.cells_with(titles, figures);
-
-        let mut writer = csv::Writer::from_writer(Vec::new());
-        for row in std::iter::once(titles).chain(rows) {
-            writer.write_record(row.iter().map(|cell| as_no_formula(cell)))?;
-        }
-        Ok(writer.into_inner()?)
-    }
-
-    fn cells_with(
-        &self,
-        titles: impl Fn(&Column) -> Vec<String>,
-        figures: impl Fn(&Row, &[f64]) -> Vec<String>,
-    ) -> Cells {
-        let cells = |row: &Row| {
-            let mut cells = vec![row.name.clone()];
-            cells.extend(
-                self.keys
-                    .iter()
-                    .map(|key| row.settings.get(key).cloned().unwrap_or_default()),
-            );
-            cells.push(row.n_seeds.to_string());
-            cells.extend(row.scores.iter().flat_map(|scores| figures(row, scores)));
-            cells
-        };
-
-        let first = [&["recipe".to_owned()], &self.keys[..], &["seeds".to_owned()]].concat();
-        Cells {
-            titles: first
-                .into_iter()
-                .chain(self.columns.iter().flat_map(titles))
-                .collect(),
-            rows: self.rows.iter().map(cells).collect(),
-        }
-    }
-}
-
-impl Row {
-    /// A seed counts once, because a copy of a run, or its linear evaluation, is no further draw. Several heads on one
-    /// encoder count by their mean.
-    fn of(settings: Settings, members: &[Member<'_>], columns: &[Column]) -> Self {
-        let scores = |column: &Column| {
-            let mut all = Vec::new();
-            for member in members {
-                let own = member.results.iter().filter(|record| column.has(record));
-                all.extend(own.map(|record| (member.seed, record.evaluation.score())));
-            }
-            all.sort_by(|one, other| one.0.cmp(&other.0).then(one.1.total_cmp(&other.1)));
-            all.dedup();
-            let of_seeds = all.chunk_by(|one, other| one.0 == other.0);
-            of_seeds
-                .map(|heads| heads.iter().map(|(_, score)| score).sum::<f64>() / heads.len() as f64)
-                .collect()
-        };
         Self {
-            name: members
-                .iter()
-                .map(|member| member.name)
-                .min()
-                .unwrap_or_default()
-                .to_owned(),
-            n_seeds: members.iter().map(|member| member.seed).unique().count(),
-            scores: columns.iter().map(scores).collect(),
-            settings,
+            keys,
+            columns: Column::all(runs),
+            rows,
+        }
+    }
+
+    /// Returns the name of a row, with its keys if another has the same name.
+    pub(super) fn label(&self, row: &Row<'_>) -> String {
+        let namesakes = self
+            .rows
+            .iter()
+            .filter(|other| other.name == row.name)
+            .collect_vec();
+        let differs = |key: &&String| !namesakes.iter().map(|other| other.settings.get(*key)).all_equal();
+        let keys = self.keys.iter().filter(differs);
+        let values = keys.filter_map(|key| {
+            Some(format!(
+                "{key} {}",
+                row.settings.get(key).filter(|value| !value.is_empty())?
+            ))
+        });
+        match values.collect_vec()[..] {
+            [] => row.name.clone(),
+            ref values => format!("{} ({})", row.name, values.join(", ")),
         }
     }
 }
 
-fn settings(run: &RunReport) -> Settings {
-    let mut settings = Settings::new();
-    for (key, value) in run
-        .encoder_recipe()
-        .iter()
-        .flat_map(|recipe| recipe.result_keys())
-    {
-        let text = value.to_string().replace('"', "");
-        let is_digest = key.ends_with("digest");
-        if !OF_CHANCE.contains(&key.as_str()) {
-            settings.insert(key, if is_digest { format!("{text:.8}") } else { text });
+impl<'a> Row<'a> {
+    /// Returns a figure for each encoder, lowest first. The heads of several seeds on one encoder count by their mean, or each by
+    /// itself if there is no other encoder.
+    pub(super) fn draws(&self, column: &Column) -> Vec<Draw<'a>> {
+        let of_encoder = |encoder: &Encoder<'a>| {
+            let own = encoder.iter().filter(|(_, record)| column.has(record));
+            let heads =
+                own.sorted_by(|one, other| one.1.evaluation.score().total_cmp(&other.1.evaluation.score()));
+            let draws = heads
+                .unique_by(|(_, record)| record.seed)
+                .map(|&(run, record)| Draw {
+                    score: record.evaluation.score(),
+                    run,
+                    line: &record.evaluation,
+                });
+            Some(draws.collect_vec()).filter(|heads| !heads.is_empty())
+        };
+
+        let mut encoders = self.encoders.iter().filter_map(of_encoder).collect_vec();
+        if encoders.len() == 1 {
+            return encoders.remove(0);
+        }
+        let means = encoders.iter().map(|heads| Draw {
+            score: mean(heads),
+            ..heads[heads.len() / 2]
+        });
+        means
+            .sorted_by(|one, other| one.score.total_cmp(&other.score))
+            .collect()
+    }
+
+    pub(super) fn runs(&self) -> impl Iterator<Item = &'a RunReport> {
+        self.encoders.iter().flatten().map(|(run, _)| *run)
+    }
+
+    fn folder(&self) -> PathBuf {
+        let first = |encoder: &Encoder<'_>| encoder.iter().map(|(run, _)| run.encoder.folder.clone()).min();
+        without_seeds(&self.encoders.iter().filter_map(first).collect_vec())
+    }
+
+    /// Returns the name of a baseline from the hub.
+    fn model_name(&self) -> Option<String> {
+        let init = self
+            .settings
+            .get("init")
+            .filter(|_| !self.settings.contains_key("step"))?;
+        let (name, _digest) = init.split_once(' ')?;
+        name.contains('/').then(|| name.to_owned())
+    }
+
+    /// Whether the user has chosen a key's value. Otherwise it follows from the preset, or from other keys.
+    fn has_given(&self, key: &str) -> bool {
+        let has_changed = self
+            .settings
+            .get(key)
+            .is_some_and(|value| value.contains(Experiment::THEN));
+        let is_given = |run: &RunReport| {
+            let history = run
+                .encoder
+                .recipe
+                .as_ref()
+                .and_then(|recipe| recipe.history.as_ref());
+            history
+                .and_then(|history| history.given.as_ref())
+                .is_none_or(|given| given.contains(key))
+        };
+        has_changed || self.runs().any(is_given)
+    }
+
+    /// A row lacks the keys that have no effect on it, and a baseline those of training.
+    fn differing_keys<'b>(&'b self, other: &'b Self) -> impl Iterator<Item = &'b String> {
+        let differs =
+            |(key, value): &(&String, &String)| other.settings.get(*key).is_some_and(|other| other != *value);
+        self.settings.iter().filter(differs).map(|(key, _)| key)
+    }
+}
+
+pub(super) fn mean(draws: &[Draw<'_>]) -> f64 {
+    draws.iter().map(|draw| draw.score).sum::<f64>() / draws.len() as f64
+}
+
+/// Returns the sum of the squared distances from the mean.
+pub(super) fn scatter(draws: &[Draw<'_>]) -> f64 {
+    let mean = mean(draws);
+    draws.iter().map(|draw| (draw.score - mean).powi(2)).sum()
+}
+
+/// Encoders with the same history and seed can still differ, as on GPUs. Such a repeat is no further seed, and gets a row of its own.
+fn rows_of(runs: &[RunReport]) -> Vec<Row<'_>> {
+    let mut encoders: BTreeMap<(Experiment, String), Encoder<'_>> = BTreeMap::new();
+    for run in runs {
+        for record in run.final_results() {
+            if let Some(experiment) = experiment_of(run, record) {
+                let state = if experiment.is_baseline() {
+                    String::new()
+                } else {
+                    run.state_at(record.step())
+                };
+                encoders
+                    .entry((experiment, state))
+                    .or_default()
+                    .push((run, record));
+            }
         }
     }
 
-    let (data, import) = match &run.frozen {
-        Some((folder, manifest)) => (
-            manifest.origin.as_ref().map(|origin| origin.data.as_str()),
-            ImportRecord::of_checkpoint(folder),
-        ),
-        None => (run.fingerprint(), ImportRecord::of(&run.folder)),
+    let mut rows: BTreeMap<Settings, Vec<Encoder<'_>>> = BTreeMap::new();
+    for (experiment, repeats) in &encoders
+        .into_iter()
+        .chunk_by(|((experiment, _), _)| experiment.clone())
+    {
+        for (number, (_, encoder)) in (1..).zip(repeats) {
+            let mut settings = experiment.settings.clone();
+            settings.insert("repeat".to_owned(), format!("{number}"));
+            rows.entry(settings).or_default().push(encoder);
+        }
+    }
+
+    let row = |(settings, encoders)| Row {
+        name: String::new(),
+        settings,
+        encoders,
     };
-    settings.extend(data.map(|hash| ("data".to_owned(), format!("{hash:.8}"))));
-    let history = run.branch.as_ref().map(|point| point.history().join(", "));
-    let history = history.filter(|text| !text.is_empty());
-    settings.extend(history.map(|text| ("branch".to_owned(), text.replace('"', ""))));
-    // Random weights of a module are only another seed.
-    let import = import.filter(|import| !import.is_random());
-    settings.extend(import.map(|import| {
-        (
-            "init".to_owned(),
-            super::run::weights_name(&import.source, &import.blake3),
-        )
-    }));
-    settings
+    rows.into_iter().map(row).collect()
+}
+
+/// The resolution of a test belongs to the row, so that encoders of different sizes share their columns.
+fn experiment_of(run: &RunReport, record: &ResultRecord) -> Option<Experiment> {
+    let recipe = run.encoder.recipe.as_ref()?;
+    let mut experiment = recipe.experiment(record.step(), &run.encoder.fingerprint, run.encoder.n_samples);
+    let tested = record
+        .evaluation
+        .pixels
+        .unwrap_or(recipe.training.pixels)
+        .to_string();
+    let is_baseline = experiment.is_baseline();
+
+    let settings = &mut experiment.settings;
+    if is_baseline {
+        settings.insert("pixels".to_owned(), tested);
+        return Some(experiment);
+    }
+    let is_as_trained = settings.get("pixels") == Some(&tested);
+    settings.insert(
+        "test pixels".to_owned(),
+        if is_as_trained { String::new() } else { tested },
+    );
+    if record.is_best {
+        settings.insert("step".to_owned(), "best".to_owned());
+    }
+    Some(experiment)
+}
+
+/// Returns the keys that differ by a user's choice or name the method, and then those without which two rows would look the same.
+fn explaining_keys(rows: &[Row<'_>]) -> Vec<String> {
+    let is_telling = |key: &str| Key::find(key).is_none() || ["arch", "loss", "pixels"].contains(&key);
+    // The name of a baseline says what its weights are.
+    let are_compared = |key: &str, pair: [&Row<'_>; 2]| {
+        key != "init" || pair.iter().all(|row| row.settings.contains_key("step"))
+    };
+
+    let mut keys = BTreeSet::new();
+    for [one, other] in rows.iter().array_combinations() {
+        let chosen = one
+            .differing_keys(other)
+            .filter(|key| is_telling(key) || one.has_given(key) || other.has_given(key));
+        keys.extend(chosen.filter(|key| are_compared(key, [one, other])));
+    }
+    for [one, other] in rows.iter().array_combinations() {
+        let has_own_name = one.name != other.name
+            && !(one.settings.contains_key("step") && other.settings.contains_key("step"));
+        if !has_own_name && !one.differing_keys(other).any(|key| keys.contains(key)) {
+            keys.extend(one.differing_keys(other));
+        }
+    }
+    keys.into_iter()
+        .cloned()
+        .sorted_by_key(|key| Key::find(key).is_none())
+        .collect()
 }
 
 /// Sorts numbers as numbers.
-fn by_value(one: Option<&String>, other: Option<&String>) -> std::cmp::Ordering {
+fn by_value(one: Option<&String>, other: Option<&String>) -> Ordering {
     let number = |value: Option<&String>| value.and_then(|value| value.parse().ok()).unwrap_or(f64::NAN);
     number(one).total_cmp(&number(other)).then(one.cmp(&other))
-}
-
-/// Both are in %. One score has no error.
-fn mean_and_error(scores: &[f64]) -> Option<(f64, Option<f64>)> {
-    let n = scores.len() as f64;
-    let mean = scores.iter().sum::<f64>() / n;
-    let squares: f64 = scores.iter().map(|score| (score - mean).powi(2)).sum();
-    let error = (scores.len() > 1).then(|| 100.0 * (squares / (n - 1.0) / n).sqrt());
-    (!scores.is_empty()).then_some((100.0 * mean, error))
-}
-
-/// An underscore within a word is no markup.
-fn as_markdown(text: &str) -> String {
-    let chars = text.chars().collect_vec();
-    let is_word = |place: Option<usize>| {
-        place
-            .and_then(|place| chars.get(place))
-            .is_some_and(|c| c.is_alphanumeric())
-    };
-
-    let mut escaped = String::new();
-    for (place, &c) in chars.iter().enumerate() {
-        if "\\`*[]<>|&~$".contains(c)
-            || (c == '_' && !(is_word(place.checked_sub(1)) && is_word(Some(place + 1))))
-        {
-            escaped.push('\\');
-        }
-        escaped.push(if c.is_control() { ' ' } else { c });
-    }
-    escaped
 }

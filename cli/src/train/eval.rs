@@ -12,12 +12,12 @@ use clap::{Args, ValueEnum};
 use m2t_common::recipe::presets::USUAL_DATA;
 use m2t_common::{Recipe, Step, UsageError, refuse};
 use m2t_data::{Index, held_out};
-use m2t_decision::request::{RECIPE, folder_in_outputs, with_default};
+use m2t_decision::request::{RECIPE, folder_in_outputs, plain_name, with_default};
 use m2t_decision::{EncoderCheckpoint, Fit, LinearEvaluation, RunRequest};
 use m2t_machine::devices::Devices;
 use m2t_machine::gpus::ChosenDevices;
 use m2t_program::log::write_stderr;
-use m2t_run_files::{DataLocation, Warnings, account, checkpoints};
+use m2t_run_files::{DataLocation, Warnings, WeightsSource, account, checkpoints};
 
 use super::options::{SharedTrainOptions, TrainOptions};
 use super::train;
@@ -60,8 +60,8 @@ failed and cannot continue; 4 the run was stopped by hand.";
     mut_arg("distill", |arg| arg.hide(true))
 )]
 pub struct EvalOptions {
-    /// Output folder of a run, for its newest checkpoint, or folder of one checkpoint [default: the folder in
-    /// outputs/ that --experiment-name names]
+    /// Output folder of a run, for its newest checkpoint; folder of one checkpoint; or any weights that --init takes [default:
+    /// the folder in outputs/ that --experiment-name names]
     run: Option<PathBuf>,
     /// Take the run's best evaluated checkpoint, by its mIoU or else its k-NN accuracy, instead of its newest
     #[arg(long)]
@@ -106,9 +106,7 @@ enum HeadPreset {
 /// Runs the evaluation, and writes the last and the best accuracy to `out`.
 pub fn eval(options: &EvalOptions, out: &mut impl std::io::Write) -> anyhow::Result<ExitCode> {
     if options.request.init.is_some() || options.request.distill.is_some() {
-        refuse!(
-            "m2t eval takes no weights as m2t train --init and --distill do; name the encoder as RUN, or give other weights to m2t train -f linear_byol --init"
-        );
+        refuse!("m2t eval takes no weights as m2t train --init and --distill do; name the encoder as RUN");
     }
 
     if let Some(head) = &options.run
@@ -125,7 +123,10 @@ pub fn eval(options: &EvalOptions, out: &mut impl std::io::Write) -> anyhow::Res
     let draws = options
         .cache_features
         .map(|draws| format!("linear.draws={draws}"));
-    request.set.splice(..0, [side].into_iter().chain(draws));
+    let best = options.best.then(|| "run.best_encoder=true".to_owned());
+    request
+        .set
+        .splice(..0, [side].into_iter().chain(draws).chain(best));
 
     let folder = match linear.open() {
         Ok(encoder) => {
@@ -214,8 +215,11 @@ impl EvalOptions {
         };
 
         crate::start_log();
+        let source = WeightsSource::parse(&run.to_string_lossy());
         Ok(if self.best {
             LinearEvaluation::of_best(&run, fit)
+        } else if is_model(&source) {
+            LinearEvaluation::of_weights(source, fit)
         } else {
             LinearEvaluation::of_run(&run, fit)
         })
@@ -228,7 +232,14 @@ impl EvalOptions {
         }
 
         let EncoderCheckpoint { folder, manifest, .. } = encoder;
-        let run = checkpoints::run_of(folder).and_then(|run| run.file_name()?.to_str());
+        let model = self
+            .run
+            .as_deref()
+            .filter(|run| is_model(&WeightsSource::parse(&run.to_string_lossy())));
+        let model = model.map(|model| plain_name(&model.file_name().unwrap_or_default().to_string_lossy()));
+        let run = model
+            .as_deref()
+            .or_else(|| checkpoints::run_of(folder)?.file_name()?.to_str());
         // A checkpoint that was copied out of its run is named after its recipe.
         self.usual_folder(run.unwrap_or(&manifest.recipe.name), request)
     }
@@ -265,6 +276,17 @@ impl EvalOptions {
         }
         Some(folder)
     }
+}
+
+/// Whether `source` is anything but a run or a checkpoint, which may be gone.
+fn is_model(source: &WeightsSource) -> bool {
+    let path = source.location();
+    let is_run = m2t_run_files::require_run(path).is_ok()
+        || checkpoints::is_checkpoint(&checkpoints::find_unverified(path));
+    let has_files = path.is_file() || m2t_weights::import::has_model(path);
+    source.options().next().is_some()
+        || (!is_run && has_files)
+        || m2t_weights::import::public_name(source.as_str()).is_some()
 }
 
 /// Takes the images of a run with `recipe`, unless the user has named others or has those of the published recipe.

@@ -84,6 +84,9 @@ pub(super) struct LiveOptions {
     /// Only print the output folder, after restoring it from its mirror; for the Python module
     #[arg(long, hide = true)]
     pub(super) print_output: bool,
+    /// Only print the sizes that a loss would get, as JSON; for the Python module
+    #[arg(long, hide = true)]
+    pub(super) print_sizes: bool,
 }
 
 /// This machine's part in a run of `m2t train` or `m2t eval`.

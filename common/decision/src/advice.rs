@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use m2t_common::Recipe;
+use m2t_common::{Recipe, Step};
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::{SEAL, checkpoint_recipe};
 use m2t_system::shell_word;
@@ -64,7 +64,7 @@ pub fn advice_for_other_recipe(folder: &Path, recipe: &Recipe) -> Option<String>
     }
 
     let goes_on = own.training.length == recipe.training.length && !folder.join(SEAL).exists();
-    if goes_on && own.forbids_branch(recipe).is_none() {
+    if goes_on && own.forbids_branch(recipe, Step(1)).is_none() {
         return Some(new_run_from(folder, "#branch"));
     }
 

@@ -8,6 +8,8 @@ use itertools::Itertools;
 use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::protocol::manifest::{CheckpointName, Manifest};
 use m2t_common::quality::MeasureLog;
+use m2t_common::recipe::keys::{Changer, Key};
+use m2t_common::recipe::schedule::Stretch;
 use m2t_common::records::branch::{BranchPoint, FORMAT, Inheritance};
 use m2t_common::{Recipe, Step, UsageError, refuse, usage};
 use m2t_run_files::checkpoints::{self, CheckpointFolder, read_manifest, run_of};
@@ -87,26 +89,17 @@ impl Parent {
     pub(crate) fn branch(&self, recipe: &Recipe) -> Result<NewBranch, UsageError> {
         let Manifest { step, n_samples, .. } = self.manifest;
         let parents = &self.manifest.recipe;
-        if let Some(what) = parents.forbids_branch(recipe) {
+        if let Some(reason) = parents.forbids_branch(recipe, step) {
             let anew = shell_word(format!("{}#continue", self.source.location().display()));
-            refuse!(
-                "a branch keeps its parent's state and batches, so it cannot change {what}; leave that as it was, or start a new schedule with --init {anew}"
-            );
+            refuse!("a branch {reason}; leave that as it was, or start a new schedule with --init {anew}");
         }
 
+        let changed = recipe.differences(parents);
         let mut inherited = self.inherited.clone();
-        if recipe.training.length != parents.training.length {
-            inherited.stretches.clear();
-        }
         if step > Step(0) {
-            let plan = recipe.plan(n_samples).map_err(UsageError::of)?;
-            let last = plan.stretched(&inherited.stretches).schedule.total_steps;
-            if last <= step.0 {
-                refuse!(
-                    "{} is at step {step}, and the branch would end at step {last}; name an earlier checkpoint, or give more --epochs",
-                    self.checkpoint.display()
-                );
-            }
+            inherited.stretches = self.stretches_for(recipe, n_samples, &changed)?;
+        } else if recipe.training.length != parents.training.length {
+            inherited.stretches.clear();
         }
 
         let point = BranchPoint {
@@ -115,13 +108,56 @@ impl Parent {
             parent: model_name(&self.folder().to_string_lossy()),
             step,
             state_digest: self.manifest.state_digest.clone(),
-            changed: recipe.differences(parents),
-            earlier: m2t_run_files::branch::point(self.folder())?.map_or(Vec::new(), |own| own.history()),
+            changed,
+            earlier: Vec::new(),
             measures: MeasureLog::new(),
             inherited,
         };
         let checkpoint = self.checkpoint.clone();
         Ok(NewBranch { checkpoint, point })
+    }
+
+    /// Returns how the branch moves through its schedule. Refuses one that has no step left, or that only seems to change the rates.
+    fn stretches_for(
+        &self,
+        recipe: &Recipe,
+        n_samples: u64,
+        changed: &[(String, String, String)],
+    ) -> Result<Vec<Stretch>, UsageError> {
+        let step = self.manifest.step;
+        let mut stretches = self.inherited.stretches.clone();
+        let parents = self
+            .manifest
+            .recipe
+            .plan(n_samples)
+            .map_err(UsageError::of)?
+            .schedule
+            .stretched(&stretches);
+        let own = recipe.plan(n_samples).map_err(UsageError::of)?.schedule;
+        if recipe.training.length != self.manifest.recipe.training.length {
+            match parents.cooldown(&own, step) {
+                Some(cooldown) => stretches.push(cooldown),
+                None => stretches.clear(),
+            }
+        }
+
+        let own = own.stretched(&stretches);
+        if own.total_steps <= step.0 {
+            refuse!(
+                "{} is at step {step}, and the branch would end at step {}; name an earlier checkpoint, or give more --epochs",
+                self.checkpoint.display(),
+                own.total_steps
+            );
+        }
+        let of_schedule = changed
+            .iter()
+            .find(|(key, ..)| Key::of(key).changer == Changer::Extension);
+        if let Some((key, ..)) = of_schedule.filter(|_| own.is_same_after(&parents, step)) {
+            refuse!(
+                "a branch cannot change `{key}` so, because that has no effect after step {step}; leave it as it was"
+            );
+        }
+        Ok(stretches)
     }
 }
 

@@ -10,6 +10,7 @@
 
 mod advice;
 mod branch;
+mod history;
 mod linear;
 mod overview;
 pub mod request;
@@ -17,6 +18,7 @@ mod sources;
 mod start;
 mod stored;
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::Path;
 
@@ -51,6 +53,10 @@ pub struct Undecided {
     start: Start,
     /// Present for a linear evaluation whose keys m2t fills in.
     linear: Option<Fit>,
+    /// The recipe of that evaluation's encoder.
+    encoder: Option<Recipe>,
+    /// The keys that the user sets.
+    given: BTreeSet<String>,
 }
 
 pub struct Decided {
@@ -89,12 +95,14 @@ impl Undecided {
 
         Ok(Self {
             provisional: stored.resolve(&request, &facts)?.recipe,
+            given: request.given_keys(),
             request,
             facts,
             init,
             stored: stored.clone(),
             start: Start::default(),
             linear: None,
+            encoder: None,
         })
     }
 
@@ -170,6 +178,7 @@ impl Undecided {
         let chosen = start::choose(&request, &self.stored);
         self.start = chosen.map_err(|refusal| UsageError::new(advice::explain(&refusal, &self.stored)))?;
         if !matches!(self.start.way, Way::Begin(_)) {
+            self.refuse_missing_keys(run)?;
             self.facts.teacher = request.teacher.and_then(|given| given.facts);
             if let Some(teacher) = &self.facts.teacher {
                 let source = request::set_path("run.distill_source", Path::new(&teacher.source))?;
@@ -286,6 +295,7 @@ impl Undecided {
         if let (Some(record), Some(Weights::New(_))) = (&mut init, &facts.weights) {
             record.sets.clone_from(&resolved.for_weights);
         }
+        resolved.recipe.history = Some(self.history(&resolved.recipe, &facts));
         let parent = self.stored.parent.as_ref();
         Ok(Decided {
             branch: parent.map(|parent| parent.branch(&resolved.recipe)).transpose()?,

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use m2t_common::protocol::manifest::Manifest;
+use m2t_common::recipe::keys::{InHead, Key};
 use m2t_common::recipe::{Base, Facts, LinearHead, Request};
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_run_files::{DataLocation, WeightsSource, checkpoints, health, linear, quality};
@@ -48,6 +49,16 @@ impl LinearEvaluation {
     /// Returns the evaluation of a run's newest checkpoint, or of a checkpoint. It may be gone if the evaluation has begun.
     pub fn of_run(run: &Path, fit: Fit) -> Self {
         Self::of_checkpoint(run, EncoderCheckpoint::find(run), fit)
+    }
+
+    /// Returns the evaluation of weights that no run has: whatever `--init` takes.
+    pub fn of_weights(source: WeightsSource, fit: Fit) -> Self {
+        let encoder = EncoderCheckpoint::open(&source).map_err(|error| error.to_string());
+        Self {
+            source,
+            encoder: Some(encoder),
+            fit,
+        }
     }
 
     /// Like [`Self::of_run`], for the run's best checkpoint.
@@ -113,8 +124,11 @@ impl LinearEvaluation {
             Some(_) => vec![set_path("run.encoder", &encoder.source)?],
             None => encoder.sets()?,
         };
+        let given = request.given_keys();
         request.sets.splice(..0, sets);
         let mut undecided = Undecided::new(request, stored)?;
+        undecided.given = given;
+        undecided.encoder = Some(encoder.manifest.recipe.clone());
         undecided.linear = Some(self.fit);
         let Some(before) = begun(stored) else {
             return Ok(undecided);
@@ -302,14 +316,12 @@ impl EncoderCheckpoint {
         let recipe = &self.manifest.recipe;
         let mut sets = vec![
             format!("pixels={}", recipe.training.pixels),
-            format!("augment.mean={:?}", recipe.augment.mean),
-            format!("augment.std={:?}", recipe.augment.std),
-            format!("images.background={:?}", recipe.images.background),
-            format!("images.bands={}", recipe.images.bands),
             format!("linear.digest={:?}", self.manifest.state_digest),
             set_path("run.encoder", &self.source)?,
         ];
-        sets.extend(recipe.augment.framing().sets());
+        let mut inherited = recipe.keys();
+        inherited.retain(|key, _| Key::of(key).in_head == InHead::Inherited);
+        sets.extend(inherited.iter().map(|(key, value)| format!("{key}={value}")));
         sets.extend(recipe.model.encoder_sets());
 
         let ranges = recipe.value_ranges().by_key();

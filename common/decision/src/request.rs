@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 use clap::{Arg, value_parser};
 use m2t_bucket::data_paths;
 use m2t_common::recipe::presets::{self, USUAL_DATA};
-use m2t_common::recipe::{Base, EvaluationMode, Facts, Request, ValueOrigin, automatic, decide};
+use m2t_common::recipe::{
+    Base, EvaluationMode, Facts, LossFunction, NAMED_LOSSES, Request, ValueOrigin, automatic, decide,
+};
 use m2t_common::{UsageError, refuse, usage};
 use m2t_program::annotations::AnnotationArgs;
 use m2t_program::time::TimeBudget;
@@ -64,6 +66,10 @@ pub struct RunRequest {
     /// folder, a run, or hf://owner/name on the Hugging Face hub; or any model's features of the images, as a file
     #[arg(long, value_name = "MODEL", help_heading = RECIPE)]
     pub distill: Option<WeightsSource>,
+    /// Train with another loss: simclr, moco_v3, dino, swav, barlow_twins, vicreg or lejepa, each with heads and views that suit it; or
+    /// a file of m2t.save_loss. This sets the key loss_function
+    #[arg(long, value_name = "NAME|FILE", help_heading = RECIPE)]
+    pub loss: Option<PathBuf>,
     /// Images per step over all machines [default: the recipe's]
     #[arg(short, long = "batch-size", alias = "batch_size", value_name = "N", help_heading = RECIPE)]
     pub batch: Option<u64>,
@@ -101,6 +107,9 @@ pub struct RunRequest {
     /// Keep a copy of the run in a bucket. If the output folder is empty or damaged, continue from that copy
     #[arg(long, value_name = "s3://BUCKET/FOLDER")]
     pub mirror: Option<String>,
+    /// Whether [`Self::completed`] found neither a recipe nor inputs.
+    #[arg(skip)]
+    pub names_only_folder: bool,
 }
 
 #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
@@ -125,6 +134,7 @@ impl RunRequest {
             ("--experiment-name", texts(&self.experiment_name)),
             ("--init", texts(&self.init)),
             ("--distill", texts(&self.distill)),
+            ("--loss", paths(&self.loss)),
             ("--batch-size", texts(self.batch)),
             ("--epochs", texts(self.epochs)),
             ("--lr", texts(self.lr)),
@@ -160,10 +170,10 @@ impl RunRequest {
                 .to_string();
         }
 
-        let mut set = self.set.clone();
+        let mut set = self.set_with_loss()?;
         let of_sets = Request {
             base: Base::Automatic,
-            sets: self.set.clone(),
+            sets: set.clone(),
             world: None,
         };
         if let Some((file, _)) = of_sets.loss_file() {
@@ -176,6 +186,7 @@ impl RunRequest {
         Ok(Self {
             experiment,
             set,
+            loss: None,
             data: Vec::from_iter(data.transpose()?),
             val: Vec::from_iter(self.held_out()?),
             output: Some(output.to_owned()),
@@ -194,10 +205,12 @@ impl RunRequest {
             return self;
         };
 
+        let continued = self.continued_data();
         if self.experiment.is_none() {
             let file = output.join(m2t_run_files::RECIPE);
             let names_inputs = !self.data.is_empty() || self.init.is_some() || self.distill.is_some();
-            if begun_recipe(&output).is_some() || self.branch().is_some() {
+            self.names_only_folder = !names_inputs;
+            if begun_recipe(&output).is_some() || self.branch().is_some() || continued.is_some() {
                 self.experiment = Some(automatic::NAME.to_owned());
             } else if !names_inputs && self.world.is_none() && file.is_file() {
                 self.experiment = Some(file.display().to_string());
@@ -205,11 +218,17 @@ impl RunRequest {
         }
 
         let of_parent = || Parent::open(self.branch()?).ok()?.data_location();
-        let location = DataLocation::of(&output).or_else(of_parent);
+        let location = DataLocation::of(&output).or_else(of_parent).or(continued);
         let location = location.filter(|_| self.data.is_empty());
         let own = location.filter(|own| own.path.exists() || !Path::new(USUAL_DATA).exists());
         self.data.extend(own.map(|own| own.path));
         self
+    }
+
+    /// Returns the images of the run that `--init` takes the weights of, if the command would have no others.
+    fn continued_data(&self) -> Option<DataLocation> {
+        let lacks_data = self.data.is_empty() && !Path::new(USUAL_DATA).exists();
+        DataLocation::of(self.init.as_ref().filter(|_| lacks_data)?.location())
     }
 
     /// Refuses the options that have no effect in a `command` which starts no run.
@@ -301,7 +320,7 @@ impl RunRequest {
             );
         }
 
-        let mut sets = self.set.clone();
+        let mut sets = self.set_with_loss()?;
         sets.extend(self.batch.map(|batch| format!("batch={batch}")));
         sets.extend(self.epochs.map(|epochs| format!("epochs={epochs}")));
         // As TOML writes numbers: 1.0 and 1e-7.
@@ -320,6 +339,17 @@ impl RunRequest {
         Ok(request)
     }
 
+    fn set_with_loss(&self) -> Result<Vec<String>, UsageError> {
+        let mut sets = self.set.clone();
+        sets.extend(
+            self.loss
+                .as_deref()
+                .map(|loss| set_path("loss_function", loss))
+                .transpose()?,
+        );
+        Ok(sets)
+    }
+
     /// Reads the file that `loss_function` names. A run that has begun needs it no longer.
     fn read_loss(&self, request: &mut Request, stored: &StoredRun) -> Result<(), UsageError> {
         let Some((named, origin)) = request.loss_file() else {
@@ -334,17 +364,26 @@ impl RunRequest {
             .resumed()
             .filter(|recipe| recipe.training.loss.is_function());
         let file = path.display();
-        let text = match own {
+        let content = match own {
             Some(recipe) if !path.exists() && stored.parent.is_none() => {
-                recipe.training.loss_function.clone()
+                recipe.training.loss_function.clone().into()
             }
-            _ if !path.is_file() => refuse!("{origin}: there is no file {file}; write it with m2t.save_loss"),
-            _ => m2t_system::read_text_at_most(&path, m2t_common::recipe::MAX_FILE)
+            _ if !path.is_file() => refuse!(
+                "{origin}: there is no file {file}; write it with m2t.save_loss, or name one of {}",
+                NAMED_LOSSES.map(|(name, _)| name).join(", ")
+            ),
+            _ => m2t_system::read_at_most(&path, LossFunction::MOST_FILE_BYTES)
                 .map_err(|error| usage!("could not read the loss {file}: {error}"))?,
         };
         request
-            .include_loss(&text)
-            .map_err(|problem| usage!("the loss {file} {problem}"))
+            .include_loss(&content)
+            .map_err(|problem| usage!("the loss {file} {problem}"))?;
+
+        if !LossFunction::split_file(&content).1.is_empty() {
+            let source = std::path::absolute(&path).map_err(UsageError::of)?;
+            request.sets.push(set_path("run.loss_source", &source)?);
+        }
+        Ok(())
     }
 
     /// Returns the held-out images as one absolute path.
@@ -369,7 +408,7 @@ pub fn with_default(default: &str) -> impl FnOnce(Arg) -> Arg {
 }
 
 /// Makes a name fit for a folder in `outputs/`.
-fn plain_name(name: &str) -> String {
+pub fn plain_name(name: &str) -> String {
     let is_special = |c: char| !c.is_alphanumeric() && !matches!(c, '.' | '_' | '-');
     match name.replace(is_special, "_").trim_start_matches(['.', '-']) {
         "" => automatic::NAME.to_owned(),

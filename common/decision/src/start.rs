@@ -138,7 +138,6 @@ fn compare_weights(
 
     let import = stored.import.as_ref();
     let is_normalisation = |set: &&String| set.starts_with("augment.");
-    // Releases before 0.4 recorded no keys.
     let recorded = import.map(|import| &import.sets).filter(|sets| !sets.is_empty());
     let imported = recorded.unwrap_or(&weights.sets);
     let normalisation = weights.sets.iter().filter(is_normalisation);

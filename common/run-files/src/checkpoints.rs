@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, Manifest, STATE_FILE};
+use m2t_common::recipe::keys::{Changer, Key};
 use m2t_common::records::ownership::{Contradiction, Ownership};
 use m2t_common::{Recipe, Step};
 
@@ -22,7 +23,7 @@ use crate::{METRICS, Warnings, if_found};
 pub use listing::{Listed, Listing};
 pub use newest::{find, find_by, find_unverified, is_checkpoint, run_of};
 pub use pieces::{PIECE_BYTES, Pieces};
-pub(crate) use verify::checksum;
+pub use verify::checksum;
 pub use verify::{CheckpointDamage, VerifyDepth, check_file, check_found, read_manifest, verify};
 
 pub const CHECKPOINTS: &str = "checkpoints";
@@ -235,7 +236,8 @@ pub fn begun_recipe(folder: &Path) -> Option<Recipe> {
         // A checkpoint may be older than the newest keys of `[run]`, and one from a mirror older than an extension. Any other
         // difference means that `recipe.json` was edited.
         let is_extended = account.is_some_and(|run| !run.extended.is_empty());
-        let may_differ = |(key, ..): &(String, _, _)| is_extended && Recipe::SCHEDULE.contains(&key.as_str());
+        let may_differ =
+            |(key, ..): &(String, _, _)| is_extended && Key::of(key).changer == Changer::Extension;
         let newest = written.filter(|written| written.differences(&saved).iter().all(may_differ));
         let measured = saved.measured;
         return Some(Recipe {

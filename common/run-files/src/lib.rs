@@ -17,21 +17,24 @@ mod data_location;
 mod evaluations;
 mod events;
 pub mod health;
+pub mod history;
 pub mod imported;
 mod init;
+pub mod input_file;
 pub mod journal;
 mod jsonl;
 pub mod linear;
 pub mod measure_log;
 mod measure_series;
 mod metrics;
+pub mod mirror_location;
+pub mod names;
 pub mod probe;
 pub mod quality;
 mod recipe;
 pub mod results;
 pub mod seal;
 pub mod series;
-pub mod teacher;
 mod weights_source;
 
 use std::collections::BTreeSet;
@@ -111,9 +114,9 @@ fn is_input(name: &str) -> bool {
     let is_hash = |text: &str| text.bytes().all(|digit| digit.is_ascii_hexdigit());
     let of_data = name.strip_prefix("data-").and_then(|rest| rest.split_once('.'));
     let is_listing = matches!(of_data, Some((hash, "inventory" | "annotations" | "listing.gz" | "versions")) if is_hash(hash));
-    let is_teacher = m2t_common::recipe::Distillation::digest_of_file(name).is_some();
+    let is_needed = m2t_common::recipe::InputFile::digest_of(name).is_some();
 
-    is_listing || is_teacher || imported::digest_of_form(name).is_some() || name == IMPORTED
+    is_listing || is_needed || imported::digest_of_form(name).is_some() || name == IMPORTED
 }
 
 /// Returns the names of the files in `folder` that describe the run.
@@ -167,24 +170,6 @@ pub fn account(folder: &Path, warnings: &mut Warnings) -> Option<RunLedger> {
     let read = std::fs::read(folder.join(LEDGER_FILE)).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
     read.map_err(|e| warnings.add(format!("{LEDGER_FILE} was skipped: {e}")))
         .ok()
-}
-
-/// Names each run by its folder, or by the whole path if two folders have the same name.
-pub fn names(folders: &[PathBuf]) -> Vec<String> {
-    let shorts: Vec<String> = folders.iter().map(|folder| short_name(folder)).collect();
-    let n_named = |name: &String| shorts.iter().filter(|other| *other == name).count();
-    let name = |(folder, short): (&PathBuf, &String)| match n_named(short) {
-        1 => short.clone(),
-        _ => folder.display().to_string(),
-    };
-    folders.iter().zip(&shorts).map(name).collect()
-}
-
-/// Returns the last part of the folder's path.
-pub fn short_name(folder: &Path) -> String {
-    let whole = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
-    let name = whole.file_name().unwrap_or(whole.as_os_str());
-    name.to_string_lossy().into_owned()
 }
 
 #[cfg(test)]

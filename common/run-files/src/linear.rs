@@ -4,7 +4,7 @@
 //! fetch it, and the mirror keeps it.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use m2t_bucket::data_paths;
@@ -15,6 +15,7 @@ use m2t_common::recipe::published::LinearResult;
 
 use crate::checkpoints::{self, VerifyDepth};
 use crate::evaluations::all_evaluations;
+use crate::names::distinct_names;
 use crate::{IMPORTED, Warnings};
 
 pub const ENCODER: &str = "frozen-encoder";
@@ -41,22 +42,22 @@ pub fn whole_copy(output: &Path, recipe: &Recipe) -> Option<Manifest> {
     Some(manifest)
 }
 
-/// Copies a checkpoint into `output`, with the record of the weights that its run began with. The manifest comes last.
-pub fn copy_encoder(checkpoint: &Path, output: &Path) -> io::Result<()> {
+/// Copies a checkpoint into `output`, with the record of the weights that its run began with. The `manifest` comes last.
+pub fn copy_encoder(checkpoint: &Path, manifest: &Manifest, output: &Path) -> io::Result<()> {
     let copy = output.join(ENCODER);
     fs::create_dir_all(&copy)?;
 
     let import = checkpoints::run_of(checkpoint)
         .map(|run| run.join(IMPORTED))
         .filter(|file| file.exists());
-    for file in import
-        .into_iter()
-        .chain([STATE_FILE, MANIFEST_FILE].map(|name| checkpoint.join(name)))
-    {
+    for file in import.into_iter().chain([checkpoint.join(STATE_FILE)]) {
         let mut original = File::open(&file)?;
         let to = copy.join(file.file_name().unwrap_or_default());
         m2t_system::replace_own_file(&to, |file| io::copy(&mut original, file).map(drop))?;
     }
+
+    let json = serde_json::to_vec_pretty(manifest)?;
+    m2t_system::replace_own_file(&copy.join(MANIFEST_FILE), |file| file.write_all(&json))?;
     m2t_system::sync_folder(output)
 }
 
@@ -101,17 +102,14 @@ pub fn accuracy_summary(folder: &Path) -> Option<String> {
     let recipe = crate::begun_recipe(folder);
     let sets = recipe
         .as_ref()
-        .map(|recipe| data_paths::split(&recipe.run.evaluate_on));
+        .map(|recipe| distinct_names(&data_paths::split(&recipe.run.evaluate_on)));
     let mut text = format!("last  {}\n", accuracy(last));
     for line in further.iter().filter(|line| line.step == last.step) {
         let set = line
             .test
             .as_ref()
             .and_then(|test| sets.as_ref()?.get(test.set as usize));
-        text += &format!(
-            "      {}\n",
-            accuracy_on(line, set.map_or("".as_ref(), PathBuf::as_path))
-        );
+        text += &format!("      {}\n", accuracy_on(line, set.map_or("", String::as_str)));
     }
 
     let grid = recipe
@@ -179,9 +177,8 @@ fn beside_published(folder: &Path, last: &EvaluationLine) -> Option<String> {
     result.comparison()
 }
 
-/// Like [`accuracy`], for the test `set` at this path.
-pub fn accuracy_on(line: &EvaluationLine, set: &Path) -> String {
-    let name = set.file_name().unwrap_or_default().display();
+/// Like [`accuracy`], for the test set of this name.
+pub fn accuracy_on(line: &EvaluationLine, name: &str) -> String {
     let n_classes = line.test.as_ref().and_then(|test| test.n_classes);
     let among = n_classes.map_or_else(String::new, |n| format!(", among its {n} classes"));
     format!(

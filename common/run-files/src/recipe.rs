@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use m2t_common::recipe::MAX_FILE;
+use m2t_common::recipe::keys::Key;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::recipe::stored_keys;
 use m2t_common::{Recipe, UsageError, usage};
@@ -35,7 +36,7 @@ pub struct KeyDifference {
 impl KeyDifference {
     /// Whether the key cannot change the result of the run.
     pub fn is_operation(&self) -> bool {
-        self.key.starts_with("run.")
+        Key::find(&self.key).is_some_and(|key| !key.is_kept() && !key.changes_weights())
     }
 }
 

@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::manifest::{CheckpointName, Manifest};
-use m2t_common::quality::evaluation::{Evaluation, EvaluationLine, Method};
+use m2t_common::quality::evaluation::{Evaluation, EvaluationLine, Method, are_same_images};
 use m2t_common::recipe::{KnnSettings, Recipe};
 use m2t_common::{Generation, Step};
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,8 @@ use crate::checkpoints::CheckpointFolder;
 use crate::evaluations::all_evaluations;
 use crate::{DataLocation, JsonlReader, SEAL, Warnings, linear};
 
-pub use protocol::{data_name, protocol_of, protocol_of_head};
+use protocol::data_name;
+pub use protocol::{protocol_of, protocol_of_head};
 
 pub const RESULTS: &str = "results.jsonl";
 const FORMAT: u32 = 1;
@@ -35,28 +36,41 @@ pub struct ResultRecord {
     pub state_digest: Option<String>,
     /// Names the training images of the classifier and any other test set, by the last parts of their paths.
     pub data: String,
-    /// A hash of these images. Results are comparable if they have the same hash and the same protocol.
+    /// The path of the test set, or else of the training images; absent if it was not recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<PathBuf>,
+    /// Hashes of the names and of the content of these images. Results are comparable if images and protocol are the same.
     pub images: String,
     /// The method, and whatever differed from its defaults.
     pub protocol: String,
+    /// The seed of a linear head; absent if it is 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub seed: u64,
+    /// Whether the checkpoint was chosen as its run's best; absent if not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_best: bool,
     /// The figures. Their `step` is the encoder's.
     pub evaluation: EvaluationLine,
 }
 
 impl ResultRecord {
-    /// Makes the record of a command that has evaluated the `encoder` of a checkpoint. The `protocol` follows from the figures.
+    /// Makes the record of a command that has evaluated the `encoder` of a checkpoint. The paths are absolute, and the `protocol` follows from the figures.
     pub fn of_command(
         encoder: &Manifest,
         evaluation: &Evaluation,
         settings: KnnSettings,
-        data: String,
+        [train, test]: [Option<PathBuf>; 2],
         protocol: impl FnOnce(&EvaluationLine) -> String,
     ) -> Self {
         let plan = encoder.recipe.plan(encoder.n_samples).ok();
         let epoch = plan.map_or(0, |plan| plan.sampler.epoch(encoder.step));
         let line = EvaluationLine::new(evaluation, (epoch, Generation(0)), settings);
+        let data = data_name(train.as_deref(), test.as_deref());
         Self {
             format: FORMAT,
+            location: printable(test.or(train)),
+            seed: 0,
+            is_best: false,
             state_digest: Some(encoder.state_digest.clone()),
             images: images_of(&line, &data),
             protocol: protocol(&line),
@@ -65,9 +79,13 @@ impl ResultRecord {
         }
     }
 
-    /// Whether the figures of both may be compared.
-    pub fn is_comparable(&self, other: &Self) -> bool {
-        (&self.images, &self.protocol) == (&other.images, &other.protocol)
+    /// Whether both are the same measurement. If the content of the images is not known, their name must be the same too.
+    fn repeats(&self, other: &Self) -> bool {
+        let has_content = self.images == other.images && self.images.contains('-');
+        let has_images =
+            has_content || (are_same_images(&self.images, &other.images) && self.data == other.data);
+        let how = |record: &Self| (record.step(), record.seed, record.is_best);
+        has_images && self.protocol == other.protocol && how(self) == how(other)
     }
 
     pub fn step(&self) -> Step {
@@ -75,11 +93,11 @@ impl ResultRecord {
     }
 }
 
-/// Reads all results of the run in `folder`, by step. Of two for the same step, images and protocol, the later counts.
+/// Reads all results of the run in `folder`, by step. If a measurement was repeated, the later one counts.
 pub fn read(folder: &Path, warnings: &mut Warnings) -> io::Result<Vec<ResultRecord>> {
     let mut all: Vec<ResultRecord> = Vec::new();
     for record in [measured_by_run(folder)?, recorded(folder, warnings)?].concat() {
-        all.retain(|known| known.step() != record.step() || !known.is_comparable(&record));
+        all.retain(|known| !known.repeats(&record));
         all.push(record);
     }
 
@@ -200,12 +218,29 @@ fn measured_by_run(folder: &Path) -> io::Result<Vec<ResultRecord>> {
                 .as_ref()
                 .map(|linear| linear.digest.clone()),
             data: data_name(train.as_deref(), test_set.as_deref()),
+            location: printable(
+                train
+                    .as_ref()
+                    .map(|train| train.join(test_set.clone().unwrap_or_default())),
+            ),
+            seed: of_head.as_ref().map_or(0, |_| recipe.training.seed),
+            is_best: recipe.run.best_encoder,
             images: images_of(&line, &format!("{fingerprint} {test_set:?}")),
             protocol: protocol_of(&line, of_encoder, words),
             evaluation: line,
         }
     };
     Ok(lines.into_iter().map(record).collect())
+}
+
+/// JSON cannot hold other paths.
+fn printable(path: Option<PathBuf>) -> Option<PathBuf> {
+    path.filter(|path| path.to_str().is_some())
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// Returns the held-out images of `line`, if the user has named them.

@@ -218,18 +218,13 @@ fn a_recipe_of_another_version_is_shown_as_it_stands() {
 }
 
 #[test]
-fn runs_are_called_by_their_folders_and_by_their_paths_where_these_are_equal() {
+fn runs_are_called_by_as_much_of_their_paths_as_tells_them_apart() {
     let root = tempfile::tempdir().unwrap();
     let folders = ["a/run", "b/run", "other"].map(|name| root.path().join(name));
     for folder in &folders {
         fs::create_dir_all(folder).unwrap();
     }
-    let names = names(&folders);
-    assert_eq!(names[2], "other");
-    assert!(
-        names[0].ends_with("a/run") && names[1].ends_with("b/run"),
-        "{names:?}"
-    );
+    assert_eq!(names::names(&folders), ["a/run", "b/run", "other"]);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use crate::ids::{Generation, Step};
 use crate::recipe::{EncoderKind, KnnSettings};
 pub use chance::{Difference, shown_error};
 pub use head_test::{HeadChoice, HeadTest};
-pub use outcomes::Outcomes;
+pub use outcomes::{Outcomes, are_same_images};
 pub use segmentation::{ClassPixels, NOT_MAP, Segmentation};
 
 /// From this share of copies among the held-out images on, an accuracy gets a warning. Public data sets have a few.
@@ -393,8 +393,8 @@ impl EvaluationLine {
         let both = self.outcomes.as_ref().zip(other.outcomes.as_ref());
         let masks = self.segmentation.as_ref().zip(other.segmentation.as_ref());
         setting(self) == setting(other)
-            && masks.is_none_or(|(own, others)| own.images == others.images)
-            && both.is_none_or(|(own, others)| own.images == others.images)
+            && masks.is_none_or(|(own, others)| are_same_images(&own.images, &others.images))
+            && both.is_none_or(|(own, others)| are_same_images(&own.images, &others.images))
     }
 
     /// Returns `None` if the two are not comparable. Lines without outcomes get the larger error

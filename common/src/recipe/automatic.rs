@@ -2,7 +2,6 @@
 
 use std::fmt::Write;
 
-use super::loss_function;
 use super::resolved::{ResolvedEntry, ResolvedRecipe, ValueOrigin};
 
 /// Name of the recipe, and stem of the file in the output folder that records it.
@@ -17,10 +16,7 @@ pub fn record(resolved: &ResolvedRecipe) -> String {
             origin if origin.is_users() => "as given",
             _ => continue,
         };
-        let line = match key.as_str() {
-            loss_function::KEY => format!("{key} = {:?}", resolved.recipe.training.loss_function),
-            _ => format!("{key} = {value}"),
-        };
+        let line = format!("{key} = {value}");
         writeln!(text, "{line:<38} # {reason}").expect("a String takes what is written");
     }
     text

@@ -32,7 +32,7 @@ const SYNONYMS: [(&str, &[&str]); 5] = [
 ];
 
 /// The tables of some methods and networks, and the keys outside tables, that have no default.
-const OPTIONAL_TABLES: [&str; 3] = ["linear", "distill", "backbone"];
+const OPTIONAL_TABLES: [&str; 4] = ["linear", "distill", "backbone", "loss_options"];
 const OPTIONAL_KEYS: [&str; 3] = ["steps", "loss_function", "stores_frozen_state"];
 
 /// Further unknown keys that a message lists.
@@ -136,7 +136,12 @@ fn diagnose(layers: &Layers, key: &str, error: &ReadError, others: &[(String, Re
         ReadError::Type if matches!(key, "run.annotations" | "run.ignore_classes") => {
             format!("{key} = {written} must be a list of texts in quotes, such as [\"11\"]")
         }
-        ReadError::Type if key == "loss_function" => format!("{key} = {written} must be the path of a file"),
+        ReadError::Type if key == "loss_function" => {
+            format!("{key} = {written} must be the name of a method or the path of a file")
+        }
+        ReadError::Type | ReadError::Other(_) if key.starts_with("loss_options") => {
+            format!("{key} = {written} must be a number")
+        }
         ReadError::Type => format!("{key} = {written} must be {}", expected(default, &written)),
         ReadError::Other(message) => format!("{key}: {message}"),
     };

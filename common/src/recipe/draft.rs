@@ -7,11 +7,13 @@ use serde::Serialize;
 
 use super::error::RecipeError;
 use super::facts::{DataFacts, Facts, Situation, Weights};
+use super::keys::Key;
 use super::layers::{Layers, leaves, parse_set};
 use super::request::Base;
 use super::resolved::{Choice, ResolvedRecipe, ValueOrigin};
 use super::validate::{Checked, Validator};
 use super::{Framing, Length, Recipe, TeacherView, diagnostics, written};
+use crate::upgrade;
 
 pub(super) struct Draft<'a> {
     pub(super) base: &'a Base,
@@ -145,12 +147,13 @@ impl<'a> Draft<'a> {
     /// Takes keys as values of `--set`.
     fn adopt(&mut self, sets: &[String], reason: &str) -> Result<(), RecipeError> {
         for set in sets {
-            let Some(table) = parse_set(set) else {
+            let Some(mut table) = parse_set(set) else {
                 let problem =
                     format!("{set:?} is not of the form key=value; correct it, or begin another run");
                 return Err(RecipeError::at(ValueOrigin::Chosen(reason.to_owned()), problem));
             };
 
+            upgrade::recipe::keys(&mut table);
             for (key, value) in leaves(&table) {
                 let is_overridden = self.has_new_weights() && self.layers.value(&key) != Some(&value);
                 let instead = self.users_set(&key).filter(|_| is_overridden);
@@ -254,6 +257,11 @@ impl<'a> Draft<'a> {
 
     /// A value that does not fit its key stays hidden from the rules, and [`Self::finish`] refuses it.
     fn put(&mut self, choice: Choice, origin: fn(String) -> ValueOrigin) {
+        assert!(
+            Key::find(&choice.key).is_some(),
+            "a rule sets {}, which is no key",
+            choice.key
+        );
         self.layers.put(&choice.key, choice.value, &origin(choice.reason));
         if let Ok(recipe) = written::typed(&self.layers) {
             self.recipe = recipe;

@@ -109,6 +109,9 @@ pub struct Pretrained {
     pub framing: Option<Framing>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earlier: Option<Box<EarlierRun>>,
+    /// What a history says of them.
+    #[serde(default)]
+    pub start: super::history::FirstWeights,
 }
 
 /// The run that `--init RUN#continue` names.

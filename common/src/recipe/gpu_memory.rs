@@ -18,6 +18,8 @@ const PARAMETER_COPIES: f64 = 7.0;
 const MUON_COPIES: f64 = 0.5;
 /// The backward pass keeps the input and the output of each norm.
 const KEPT_PER_ACTIVATION: f64 = 2.0;
+/// Scores, their softmax, and the gradients of both.
+const SCORE_COPIES: f64 = 4.0;
 /// For the views, and the temporary tensors of the first layers.
 const BYTES_PER_PIXEL: f64 = 130.0;
 /// For a view that waits: its values in float32, and the bytes of this step and of the next.
@@ -32,6 +34,8 @@ pub struct GpuStep {
     /// For an image of the slice that is being computed, and for one of another slice.
     image_bytes: f64,
     waiting_image_bytes: f64,
+    /// For a loss that sees the whole batch, whatever the slices are.
+    loss_bytes: f64,
     /// The slices that the GPU hosts.
     pub n_slices: u64,
     /// Whether it keeps the gradient of each slice, however large.
@@ -64,6 +68,7 @@ impl GpuStep {
                 * dtype.parameter_bytes(),
             image_bytes: views.at_once(method, pixels, per_view) + of_further_views,
             waiting_image_bytes: WAITING_BYTES_PER_PIXEL * n_pixels,
+            loss_bytes: 0.0,
             n_slices: 1,
             is_deterministic: false,
             teacher_bytes: 0,
@@ -96,7 +101,39 @@ impl GpuStep {
                 training.pixels,
                 training.dtype,
             )
+            .with_loss(recipe, &training.views)
         }
+    }
+
+    /// Adds what a loss on the whole batch takes: the activations of all `views` at once, the gathered outputs, and matrices of scores.
+    #[must_use]
+    pub(super) fn with_loss(mut self, recipe: &Recipe, views: &ViewKinds) -> Self {
+        if !recipe.gathers_outputs() {
+            return self;
+        }
+        let training = &recipe.training;
+        let at_once = Self::new(
+            &recipe.model,
+            Method::StudentContrast,
+            views,
+            training.pixels,
+            training.dtype,
+        );
+        self.image_bytes = at_once.image_bytes;
+
+        let state = recipe.loss_state();
+        let n_state: f64 = state
+            .iter()
+            .map(|own| own.shape.iter().product::<i64>() as f64)
+            .sum();
+        // A view is scored against the other images, or against prototypes or a queue.
+        let batch = f64::from(training.batch);
+        let sides = state.iter().flat_map(|own| &own.shape).map(|side| *side as f64);
+        let n_scores = sides.fold(views.large as f64 * batch, f64::max) + f64::from(recipe.model.low_dim);
+        let n_rows = batch * (views.large + views.small + views.cutout) as f64;
+        self.loss_bytes = (SCORE_COPIES * n_rows * n_scores + PARAMETER_COPIES * n_state)
+            * training.dtype.parameter_bytes();
+        self
     }
 
     /// Returns the bytes that a card needs for slices of `n_images`, with the [`ALLOWANCE`].
@@ -110,7 +147,7 @@ impl GpuStep {
         let n_copies = PARAMETER_COPIES + MUON_COPIES * f64::from(self.optimizer == OptimizerKind::Muon);
         let weights = n_copies * self.parameter_bytes + self.teacher_bytes as f64;
         let images = n_images as f64 * (self.image_bytes + n_further * self.waiting_image_bytes);
-        ALLOWANCE.saturating_add((weights + further_gradients + images) as u64)
+        ALLOWANCE.saturating_add((weights + further_gradients + images + self.loss_bytes) as u64)
     }
 
     /// Returns the largest of `sizes` for the slices of a GPU that has `memory` bytes, and hosts `n_hosted` images.

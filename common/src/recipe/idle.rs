@@ -2,24 +2,9 @@
 //!
 //! Stored digests depend on this list, so a change for an existing key needs a new format of manifests.
 
+use super::keys::{InHead, Key};
 use super::schedule::LearningRateSchedule;
-use super::{Dtype, OptimizerKind, Recipe, TeacherNormKind, WeightDecayOn};
-
-/// The keys of the heads, the teacher and the encoder's training, which a linear evaluation lacks.
-const OF_PRETRAINING: [&str; 12] = [
-    "hidden_dim",
-    "low_dim",
-    "projector_layers",
-    "projector_lr_share",
-    "encoder_lr_share",
-    "encoder_statistics",
-    "frozen_steps",
-    "frozen_share",
-    "parameter_momentum",
-    "final_parameter_momentum",
-    "statistics_momentum",
-    "teacher_norm",
-];
+use super::{Dtype, Loss, OptimizerKind, Recipe, TeacherNormKind, WeightDecayOn};
 
 impl Recipe {
     /// Returns the key whose value leaves `key` without an effect, if any does.
@@ -29,12 +14,13 @@ impl Recipe {
         let optimizer = training.optimizer;
 
         let (cause, is_idle) = match key {
-            _ if training.linear.is_some() && OF_PRETRAINING.contains(&key) => ("linear.side", true),
+            _ if training.linear.is_some() && Key::of(key).in_head == InHead::Unused => ("linear.side", true),
             "teacher_norm" | "statistics_momentum" if training.distill.is_some() => ("distill.digest", true),
             "teacher_norm" | "statistics_momentum" if self.method().has_own_targets() => ("loss", true),
             "statistics_momentum" => ("teacher_norm", training.teacher_norm == TeacherNormKind::Batch),
             "temperature" => ("loss", !training.loss.is_contrastive()),
             "loss_function" => ("loss", !training.loss.is_function()),
+            "loss_sees" => ("loss", training.loss == Loss::Distance),
             "initial_loss_scale" => ("dtype", training.dtype != Dtype::Float16),
             "milestones" => (
                 "lr_schedule",

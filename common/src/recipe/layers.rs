@@ -10,7 +10,9 @@ use toml::de::DeTable;
 use toml::{Table, Value};
 
 use super::suggestion::choices;
-use super::{Base, RecipeError, Request, ValueOrigin, loss_function, presets};
+use super::{
+    Base, LossFunction, RecipeError, Request, ValueOrigin, automatic, loss_function, named_losses, presets,
+};
 use crate::upgrade;
 
 /// Bytes of an experiment file or a `recipe.json`.
@@ -28,8 +30,6 @@ pub(super) struct Layers {
     origins: BTreeMap<String, ValueOrigin>,
     /// See [`crate::Recipe::base`].
     pub(super) base: Option<String>,
-    /// Whether an earlier release wrote the experiment file, so that its values need not be the user's choices.
-    pub(super) has_generated_file: bool,
 }
 
 impl Layers {
@@ -56,19 +56,44 @@ impl Layers {
         Ok(())
     }
 
-    /// The function keeps the targets of the loss that it replaces, and with them the shapes of the state.
+    /// A function of one pair of views keeps the targets of the loss that it replaces, and so does any in a run that has begun. The
+    /// others have a teacher if they take anything of it.
     fn select_loss_function(&mut self) {
         let origin = self.origin(loss_function::KEY);
-        let text_of = |key| self.value(key).and_then(Value::as_str).unwrap_or_default();
-        if text_of(loss_function::KEY).is_empty() || origin.precedence() <= self.origin("loss").precedence() {
+        if let Some(text) = named_losses::text(self.text(loss_function::KEY)) {
+            self.put(loss_function::KEY, text.into(), &origin);
+        }
+        if self.text(loss_function::KEY).is_empty() || origin.precedence() <= self.origin("loss").precedence()
+        {
             return;
         }
 
-        let loss = match text_of("loss").ends_with("_student") {
-            true => "function_student",
-            false => "function",
+        let lacked_teacher = self.text("loss").ends_with("_student");
+        let lacks_teacher = match LossFunction::parse(self.text(loss_function::KEY)) {
+            Ok(function) if function.takes_all_views() && self.origin("loss") != ValueOrigin::Stored => {
+                !function.uses("targets") && !function.uses("predictions")
+            }
+            _ => lacked_teacher,
+        };
+        let loss = if lacks_teacher {
+            "function_student"
+        } else {
+            "function"
         };
         self.put("loss", loss.into(), &origin);
+    }
+
+    /// Returns nothing unless the key has a text.
+    pub(super) fn text(&self, key: &str) -> &str {
+        self.value(key).and_then(Value::as_str).unwrap_or_default()
+    }
+
+    /// Returns the keys that the user has set.
+    pub(super) fn users_keys(&self) -> impl Iterator<Item = &String> {
+        let given = self.origins.iter().filter(|(_, origin)| origin.is_users());
+        given
+            .map(|(key, _)| key)
+            .filter(|key| !self.value(key).is_some_and(Value::is_table))
     }
 
     /// Adds a preset on top. If the layers have one already, it adds only what differs between the two.
@@ -109,7 +134,9 @@ impl Layers {
         let document = DeTable::parse(toml).map_err(refuse)?;
         let mut own: Table = toml.parse().map_err(refuse)?;
         check_size(&own, at(0))?;
-        self.has_generated_file = upgrade::recipe::experiment(&mut own, toml);
+        if name == automatic::NAME {
+            upgrade::recipe::keys(&mut own);
+        }
         let origin = |key: &str| at(position(document.get_ref(), key).unwrap_or(0));
 
         if let Some(base) = own.remove("base") {
@@ -275,9 +302,7 @@ pub(super) fn parse_set(text: &str) -> Option<Table> {
     // This key is also accepted without its table.
     let key = if key == "ledger" { "run.ledger" } else { key };
     let parse = |value: &str| format!("{key} = {value}").parse().ok();
-    let mut table = parse(value).or_else(|| parse(&Value::from(value).to_string()))?;
-    upgrade::recipe::keys(&mut table);
-    Some(table)
+    parse(value).or_else(|| parse(&Value::from(value).to_string()))
 }
 
 /// Returns the byte at which a document has `key`. Dots separate tables, unless the document quotes them.

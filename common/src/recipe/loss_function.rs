@@ -12,23 +12,59 @@
 //! ```
 //! Users set the key `loss_function` to the file's path, and a run replaces that by the text, with semicolons between the lines. So
 //! whatever carries the recipe also carries the loss. People and digests see the [`label`]. Only the trainer knows the operators.
+//!
+//! Version 2 adds numbers and state. Its first graph computes the state's first values, and the second counts its nodes anew.
+//! ```text
+//! key rate 0.1              the key loss_options.rate with its default; the operator `number 0` reads the first key
+//! full 0.0 256
+//! buffer centre %0 low_dim  or `parameter`: name, first value and shape, in numbers, sizes and keys
+//! forward
+//! state 0                   the first tensor of the state
+//! …
+//! update 0 %7               the value that this buffer has after the step
+//! ```
+//! Large tensors follow `end` as little-endian float32, and `stored` reads them. The text in a recipe then has the line `file DIGEST`.
+
+mod fitting;
 
 use itertools::Itertools;
+use serde_json::Number;
 
-use super::{Loss, Training};
+pub use fitting::LossTensor;
+pub(super) use fitting::settle_options;
 
 pub(super) const KEY: &str = "loss_function";
 const MAGIC: &str = "m2t-loss ";
+const END: &[u8] = b"\nend\n";
 const MOST_TERMS: usize = 16;
 /// Larger integers could overflow in libtorch's arithmetic on sizes.
 const LARGEST_INTEGER: u64 = 1 << 40;
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct LossFunction {
     pub name: String,
     pub nodes: Vec<LossNode>,
     /// The name and the node of each term.
     pub terms: Vec<(String, usize)>,
+    /// The numbers that a recipe can set, with their values.
+    pub keys: Vec<(String, Number)>,
+    /// Computes the first values of the state.
+    pub start: Vec<LossNode>,
+    pub state: Vec<DeclaredTensor>,
+    /// The place in the state and the node of each buffer that a step changes.
+    pub updates: Vec<(usize, usize)>,
+    /// BLAKE3 of the file, if that has tensors.
+    pub file: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct DeclaredTensor {
+    name: String,
+    pub is_parameter: bool,
+    /// Of [`LossFunction::start`].
+    pub node: usize,
+    /// Numbers, or the names of sizes and keys.
+    shape: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -50,6 +86,41 @@ impl LossFunction {
     /// A recipe must fit into an environment variable and into a manifest.
     const MOST_BYTES: usize = 48 << 10;
 
+    /// With its tensors.
+    pub const MOST_FILE_BYTES: u64 = (1 << 30) + Self::MOST_BYTES as u64;
+
+    /// Splits the content of a file into its text and its tensors.
+    pub fn split_file(content: &[u8]) -> (&[u8], &[u8]) {
+        let head = &content[..content.len().min(2 * Self::MOST_BYTES)];
+        let end = head.windows(END.len()).position(|bytes| bytes == END);
+        let (text, tensors) = content.split_at(end.map_or(content.len(), |end| end + END.len()));
+        (
+            text,
+            if tensors.trim_ascii().is_empty() {
+                &[]
+            } else {
+                tensors
+            },
+        )
+    }
+
+    /// Returns the value of `loss_function` for the content of a file. The error is a clause about the file.
+    pub fn text_of_file(content: &[u8]) -> Result<String, String> {
+        let (text, tensors) = Self::split_file(content);
+        let text = String::from_utf8_lossy(text);
+        let text = text.trim_start_matches('\u{feff}').trim_end();
+        let mut lines = text.lines().map(str::to_owned).collect_vec();
+        if Self::parse(text)?
+            .start
+            .iter()
+            .any(|node| node.operator == "stored")
+            && !tensors.is_empty()
+        {
+            lines.insert(1, format!("file {}", blake3::hash(content).to_hex()));
+        }
+        Ok(lines.join(";"))
+    }
+
     /// The error is a clause about the file.
     pub fn parse(text: &str) -> Result<Self, String> {
         if !is_text(text) {
@@ -66,14 +137,16 @@ impl LossFunction {
         let [header, lines @ .., "end"] = &lines[..] else {
             return Err("is cut off; save it again".to_owned());
         };
-        let Some(name) = header.strip_prefix("m2t-loss 1 ").filter(|name| is_name(name)) else {
+        let name = header
+            .strip_prefix("m2t-loss 1 ")
+            .or(header.strip_prefix("m2t-loss 2 "));
+        let Some(name) = name.filter(|name| is_name(name)) else {
             return Err("is damaged, or from a newer m2t; save it again with this release".to_owned());
         };
 
         let mut function = Self {
             name: name.to_owned(),
-            nodes: Vec::new(),
-            terms: Vec::new(),
+            ..Self::default()
         };
         for (number, line) in (2..).zip(lines) {
             function
@@ -83,12 +156,35 @@ impl LossFunction {
         if !(1..=MOST_TERMS).contains(&function.terms.len()) {
             return Err(format!("must have 1 to {MOST_TERMS} terms"));
         }
+        if function
+            .state
+            .iter()
+            .any(|tensor| tensor.node >= function.start.len())
+        {
+            return Err("lacks the first values of its state; save it again".to_owned());
+        }
         Ok(function)
     }
 
     /// Whether it has this operator or input.
     pub fn uses(&self, operator: &str) -> bool {
         self.nodes.iter().any(|node| node.operator == operator)
+    }
+
+    /// Whether it is called once per step, and not for each pair of views.
+    pub fn takes_all_views(&self) -> bool {
+        self.uses("views")
+    }
+
+    /// Whether the first values or the shapes of the state depend on a key.
+    pub(super) fn starts_from(&self, key: &str) -> bool {
+        let Some(place) = self.keys.iter().position(|(name, _)| name == key) else {
+            return false;
+        };
+        let reads = |node: &LossNode| {
+            node.operator == "number" && node.arguments == [LossArgument::Integer(place as i64)]
+        };
+        self.start.iter().any(reads)
     }
 
     fn add(&mut self, line: &str) -> Option<()> {
@@ -99,12 +195,37 @@ impl LossFunction {
         let (code, comment) = line.split_once(" # ").unwrap_or((line, ""));
         match code.split(' ').collect_vec()[..] {
             ["term", name, node] => {
-                let LossArgument::Node(node) = self.argument(node)? else {
-                    return None;
-                };
+                let node = self.node(node)?;
                 // The losses of the kinds of views have such names.
                 let is_taken = name.ends_with("_views") || self.terms.iter().any(|(other, _)| other == name);
                 (is_name(name) && !is_taken).then(|| self.terms.push((name.to_owned(), node)))
+            }
+            ["key", name, default] => {
+                let default = default.parse().ok()?;
+                let is_new = self.keys.iter().all(|(other, _)| other != name);
+                (is_name(name) && is_new).then(|| self.keys.push((name.to_owned(), default)))
+            }
+            ["file", digest] => {
+                self.file = Some(blake3::Hash::from_hex(digest).ok()?.to_string());
+                Some(())
+            }
+            [kind @ ("parameter" | "buffer"), name, node, ref shape @ ..] => {
+                let tensor = DeclaredTensor {
+                    name: name.to_owned(),
+                    is_parameter: kind == "parameter",
+                    node: self.node(node)?,
+                    shape: shape.iter().map(ToString::to_string).collect(),
+                };
+                let is_new = self.start.is_empty() && self.state.iter().all(|other| other.name != name);
+                (is_name(name) && is_new).then(|| self.state.push(tensor))
+            }
+            ["forward"] => {
+                let is_first = self.start.is_empty() && self.terms.is_empty() && self.updates.is_empty();
+                is_first.then(|| self.start = std::mem::take(&mut self.nodes))
+            }
+            ["update", place, node] => {
+                let update = (place.parse::<usize>().ok()?, self.node(node)?);
+                (!self.state.get(update.0)?.is_parameter).then(|| self.updates.push(update))
             }
             [operator, ref words @ ..] if is_name(operator) => {
                 let arguments = words
@@ -122,41 +243,19 @@ impl LossFunction {
         }
     }
 
+    fn node(&self, word: &str) -> Option<usize> {
+        let number = word.strip_prefix('%')?.parse().ok();
+        number.filter(|node| *node < self.nodes.len())
+    }
+
     fn argument(&self, word: &str) -> Option<LossArgument> {
-        if let Some(node) = word.strip_prefix('%') {
-            let earlier = node.parse().ok().filter(|node| *node < self.nodes.len());
-            return earlier.map(LossArgument::Node);
+        if word.starts_with('%') {
+            return self.node(word).map(LossArgument::Node);
         }
         match word.parse::<i64>() {
             Ok(integer) if integer.unsigned_abs() <= LARGEST_INTEGER => Some(LossArgument::Integer(integer)),
             _ => word.parse().ok().map(LossArgument::Float),
         }
-    }
-}
-
-impl Training {
-    /// Returns the user's loss, if the run has one. The error is a clause about the value of `loss_function`.
-    pub fn function(&self) -> Result<Option<LossFunction>, String> {
-        if !self.loss.is_function() {
-            return Ok(None);
-        }
-        if self.loss_function.is_empty() {
-            return Err("must name a file of m2t.save_loss".to_owned());
-        }
-
-        let function = LossFunction::parse(&self.loss_function)?;
-        if self.loss == Loss::FunctionStudent && function.uses("prediction") {
-            return Err(
-                "takes a prediction, but a student without a teacher has no predictor; take its projection"
-                    .to_owned(),
-            );
-        }
-        Ok(Some(function))
-    }
-
-    /// Returns the name and the digest of the user's loss.
-    pub fn loss_label(&self) -> String {
-        label(&self.loss_function)
     }
 }
 

@@ -74,7 +74,7 @@ pub enum Loss {
     /// The squared distance to the teacher's projection. As published.
     #[default]
     Distance,
-    /// InfoNCE against the teacher's projections of the rank's images.
+    /// InfoNCE against the teacher's projections.
     Infonce,
     /// InfoNCE between the student's own projections.
     InfonceStudent,
@@ -102,6 +102,15 @@ impl Loss {
             other => other,
         }
     }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LossSees {
+    /// All images of the step, on any number of ranks.
+    Batch,
+    /// Those of one rank, so that ranks exchange nothing but gradients.
+    Rank,
 }
 
 /// The statistics by which the teacher's BatchNorm layers normalise during training.

@@ -2,6 +2,7 @@
 
 use itertools::Itertools;
 
+use super::keys::{Effect, Key};
 use super::presets::IMAGENET_IMAGES;
 use super::resolve::{RecipeSource, resolve};
 use super::{EncoderKind, Recipe, automatic};
@@ -21,18 +22,6 @@ const IMAGENET_HELD_OUT: u64 = 50_000;
 
 /// An experiment file that differs from every published run in more keys is another experiment.
 const MOST_DIFFERENCES: usize = 3;
-/// These change only rounding and random numbers, or identify what a linear evaluation is given.
-const IGNORED: [&str; 7] = [
-    "seed",
-    "reduction",
-    "threads_per_device",
-    "augment_on",
-    "teacher_statistics",
-    "linear.digest",
-    "linear.classes",
-];
-/// These change how the method is computed, but not the method. A result may still stand beside the published one.
-const OF_HARDWARE: [&str; 2] = ["dtype", "run.elastic"];
 
 /// The published run that is nearest to a recipe.
 #[derive(Clone, Debug, PartialEq)]
@@ -94,8 +83,14 @@ impl PublishedRun {
     }
 
     fn is_same_method(&self) -> bool {
-        let mut keys = self.differences.iter().map(|difference| &*difference.key);
-        keys.all(|key| OF_HARDWARE.contains(&key))
+        self.differences.iter().all(Difference::keeps_method)
+    }
+}
+
+impl Difference {
+    /// Whether a result may still stand beside the published one.
+    fn keeps_method(&self) -> bool {
+        Key::find(&self.key).is_some_and(|key| key.effect == Effect::Arithmetic)
     }
 }
 
@@ -136,7 +131,7 @@ impl LinearResult<'_> {
         }
 
         let of_head = differences(self.head, HEAD);
-        if of_head.iter().any(|own| !OF_HARDWARE.contains(&&*own.key)) {
+        if !of_head.iter().all(Difference::keeps_method) {
             return None;
         }
 
@@ -166,7 +161,14 @@ fn differences(recipe: &Recipe, preset: &str) -> Vec<Difference> {
 
     let mut all = Vec::new();
     for (key, own, theirs) in recipe.differences(&published) {
-        if !IGNORED.contains(&key.as_str()) {
+        // The published runs had local statistics and the presets have global ones, so either counts.
+        let is_free =
+            key == "teacher_statistics" || ["linear.digest", "linear.classes"].contains(&key.as_str());
+        if matches!(
+            Key::of(&key).effect,
+            Effect::Method | Effect::Arithmetic | Effect::Evaluation
+        ) && !is_free
+        {
             all.push(difference(&key, &own, &theirs));
         }
     }

@@ -1,9 +1,10 @@
 //! What the user asked for: a recipe to begin with, and the keys of the command line.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::path::Path;
 
-use itertools::Itertools;
+use serde_json::json;
 
 use super::error::RecipeError;
 use super::layers::Layers;
@@ -28,10 +29,24 @@ impl Request {
         is_path.then(|| (path.to_owned(), layers.origin(loss_function::KEY)))
     }
 
-    /// Replaces that path by the file's text. The error is a clause about the file.
-    pub fn include_loss(&mut self, text: &str) -> Result<(), String> {
-        LossFunction::parse(text)?;
-        let line = toml::Value::from(text.trim_end().lines().join(";"));
+    /// Returns the keys that the user sets.
+    pub fn given_keys(&self) -> BTreeSet<String> {
+        let mut layers = Layers::of_defaults();
+        match layers.request(self) {
+            Ok(()) => layers.users_keys().cloned().collect(),
+            Err(_) => BTreeSet::new(),
+        }
+    }
+
+    /// Whether the defaults, the base and the user's keys give `key` the value that it has in `recipe`.
+    pub fn agrees_on(&self, key: &str, recipe: &Recipe) -> bool {
+        let mut layers = Layers::of_defaults();
+        layers.request(self).is_ok() && json!(layers.value(key)) == json!(recipe.whole_keys().get(key))
+    }
+
+    /// Replaces the path of a loss by the `content` of its file. The error is a clause about the file.
+    pub fn include_loss(&mut self, content: &[u8]) -> Result<(), String> {
+        let line = toml::Value::from(LossFunction::text_of_file(content)?);
         self.sets.push(format!("{}={line}", loss_function::KEY));
         Ok(())
     }

@@ -4,13 +4,12 @@ use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use toml::Value;
 
-use super::{Recipe, RecipeError};
+use super::{Recipe, RecipeError, loss_function};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ResolvedRecipe {
     pub recipe: Recipe,
-    /// All keys in the order of the defaults. Written as lines of TOML, they resolve to the same recipe, unless it has
-    /// a user's loss, of which they have only name and digest.
+    /// All keys in the order of the defaults. Written as lines of TOML, they resolve to the same recipe.
     pub entries: Vec<ResolvedEntry>,
     /// The keys for pretrained weights, as values of `--set`. A new run records them in `init.json`.
     pub for_weights: Vec<String>,
@@ -81,7 +80,11 @@ impl ResolvedRecipe {
     /// Returns the keys that m2t chose for the data, the devices or the pretrained weights.
     pub fn chosen(&self) -> impl Iterator<Item = Choice> {
         self.entries.iter().filter_map(|entry| match &entry.origin {
-            ValueOrigin::Chosen(reason) => Some(Choice::new(&entry.key, &entry.value, reason)),
+            ValueOrigin::Chosen(reason) => Some(Choice::new(
+                &entry.key,
+                loss_function::shown(&entry.key, entry.value.clone()),
+                reason,
+            )),
             _ => None,
         })
     }

@@ -29,6 +29,7 @@ use super::draft::Draft;
 /// Each file sees the keys of those before it.
 pub(super) fn apply(draft: &mut Draft<'_>) {
     head_grid::apply(draft);
+    method::suit_named_loss(draft);
     patches::apply(draft);
     continuation::apply(draft);
     windows::apply(draft);

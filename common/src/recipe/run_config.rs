@@ -183,6 +183,12 @@ pub struct RunConfig {
     /// For a linear evaluation: folder of the checkpoint with the encoder, on every machine.
     #[serde(default, skip_serializing_if = "is_default")]
     pub encoder: PathBuf,
+    /// Whether that checkpoint was chosen as its run's best.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub best_encoder: bool,
+    /// The file with the tensors that the loss begins with, if its text lacks any.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub loss_source: PathBuf,
     /// For a distillation: the value of `--distill`. The coordinator reads it again only if the run's copy is lost.
     #[serde(default, skip_serializing_if = "is_default")]
     pub distill_source: String,
@@ -266,17 +272,10 @@ impl RunConfig {
         }
     }
 
-    /// The keys that can change the result although a resumed run may change them: by its rounding, its BatchNorm groups, or
-    /// skipped steps.
-    pub const AFFECTING_RESULT: [&str; 7] = [
-        "cpu_kernels",
-        "run.mixed_arithmetic",
-        "run.elastic",
-        "run.deterministic",
-        "run.tf32",
-        "run.fused_norms",
-        "run.on_not_finite",
-    ];
+    /// Whether a device computes the same bits each time.
+    pub fn repeats_bits(&self, is_gpu: bool) -> bool {
+        self.deterministic || !is_gpu
+    }
 
     pub fn uses_tf32(&self) -> bool {
         self.tf32 && !self.deterministic

@@ -52,7 +52,7 @@ pub struct Schedule {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stretching {
-    /// T.
+    /// The length that the recipe names.
     planned_steps: u64,
     /// Oldest first.
     stretches: Vec<Stretch>,
@@ -66,6 +66,9 @@ pub struct Stretch {
     /// Whether the schedule first returns to where a run of `last` steps is at `from`. An extension by time begins so.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reopens: bool,
+    /// T, if it is not the recipe's length. A shortened branch ends its parent's schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub planned: Option<Step>,
 }
 
 impl Stretch {
@@ -77,6 +80,7 @@ impl Stretch {
             from,
             last,
             reopens: false,
+            planned: None,
         }
     }
 
@@ -117,7 +121,10 @@ impl Schedule {
     /// Returns the recipe's schedule with these stretches, oldest first, in place of any others.
     #[must_use]
     pub fn stretched(&self, stretches: &[Stretch]) -> Self {
-        let planned_steps = self.planned_steps();
+        let planned_steps = self
+            .stretching
+            .as_ref()
+            .map_or(self.total_steps, |own| own.planned_steps);
         let stretching = Stretching {
             planned_steps,
             stretches: stretches.to_vec(),
@@ -129,10 +136,13 @@ impl Schedule {
         }
     }
 
-    /// Returns T, the length that the recipe names.
+    /// Returns T, the length that the recipe or a stretch names.
     pub fn planned_steps(&self) -> u64 {
-        let stretching = self.stretching.as_ref();
-        stretching.map_or(self.total_steps, |stretching| stretching.planned_steps)
+        let Some(stretching) = &self.stretching else {
+            return self.total_steps;
+        };
+        let of_parent = stretching.stretches.iter().find_map(|stretch| stretch.planned);
+        of_parent.map_or(stretching.planned_steps, |last| last.0)
     }
 
     /// Returns the share of the schedule that lies after `step`, 0 to 1.

@@ -1,6 +1,8 @@
 //! The most bytes that a checkpoint of a recipe can have. The coordinator takes no more from a machine.
 
-use super::{Distillation, Dtype, Method, Model, Recipe, RecipeError, TeacherStatistics, ViewKinds};
+use super::{
+    Distillation, Dtype, LossTensor, Method, Model, Recipe, RecipeError, TeacherStatistics, ViewKinds,
+};
 
 /// More than the name, shape and position of a tensor take in the file's header.
 const HEADER_BYTES_A_TENSOR: u64 = 160;
@@ -81,7 +83,12 @@ impl Recipe {
             .model
             .summary()
             .map_or(0, |backbone| backbone.n_bytes + n_tensors * backbone.longest_name);
-        (n_parameters + n_statistics).saturating_mul(n_bytes)
+        // Counts the buffers of a loss as parameters.
+        let of_loss = |tensor: &LossTensor| {
+            n_copies * (tensor.shape.iter().product::<i64>() as u64 + HEADER_BYTES_A_TENSOR)
+        };
+        let n_of_loss: u64 = self.loss_state().iter().map(of_loss).sum();
+        (n_parameters + n_statistics + n_of_loss).saturating_mul(n_bytes)
             + n_tensors * HEADER_BYTES_A_TENSOR
             + of_backbone
     }

@@ -6,12 +6,13 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_json::{Value, json};
 use toml::Table;
 
+use super::keys::Key;
 use super::layers::{Layers, lookup};
 use super::{Recipe, RecipeDigest, ValueOrigin, loss_function};
 use crate::upgrade;
 
 /// The fields of a recipe that are no keys.
-pub(super) const NO_KEYS: [&str; 3] = ["name", "base", "measured"];
+pub(super) const NO_KEYS: [&str; 4] = ["name", "base", "measured", "history"];
 
 impl Serialize for Recipe {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -39,16 +40,6 @@ impl<'de> Deserialize<'de> for Recipe {
 }
 
 impl Recipe {
-    /// The keys that may change when a finished run trains on.
-    pub const SCHEDULE: [&str; 6] = [
-        "epochs",
-        "steps",
-        "warmup_epochs",
-        "milestones",
-        "lr_schedule",
-        "lr256",
-    ];
-
     /// Returns all keys with their values. Dots separate tables. A user's loss has only its name and digest.
     pub fn keys(&self) -> BTreeMap<String, Value> {
         flat(json!(self))
@@ -57,6 +48,7 @@ impl Recipe {
     /// Like [`Self::keys`], with the whole loss, so that another recipe can take them.
     pub(super) fn whole_keys(&self) -> BTreeMap<String, Value> {
         let mut keys = self.keys();
+        keys.remove("stores_frozen_state");
         if let Some(label) = keys.get_mut(loss_function::KEY) {
             *label = json!(self.training.loss_function);
         }
@@ -102,9 +94,9 @@ impl Recipe {
             .collect()
     }
 
-    /// Whether a run must keep `key`. The kernels change only its rounding, as another processor does.
+    /// Whether a run must keep `key`.
     fn decides_result(&self, key: &str) -> bool {
-        !key.starts_with("run.") && key != "cpu_kernels" && self.idle_by(key).is_none()
+        Key::of(key).is_kept() && self.idle_by(key).is_none()
     }
 }
 

@@ -79,8 +79,7 @@ impl Recipe {
             }
         }
 
-        self.training
-            .function()
+        self.check_function()
             .map_err(|problem| format!("the value of loss_function {problem}"))?;
         if let Some((key, problem)) = self.training.views.misfit(&self.model, self.training.pixels) {
             return Err(format!("the value of {key} {problem}"));

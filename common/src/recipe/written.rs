@@ -29,6 +29,8 @@ pub(super) fn typed(layers: &Layers) -> Result<Recipe, RecipeError> {
 
 /// Fails with the first key or value that is wrong. Keys without an effect get the values that they had `before` the request.
 pub(super) fn finish(mut layers: Layers, name: &str, before: &Layers) -> Result<ResolvedRecipe, RecipeError> {
+    typed(&layers)?;
+    loss_function::settle_options(&mut layers, before)?;
     let given = typed(&layers)?;
     given.check(&Validator(&layers))?;
     let mut idle = settle_idle_keys(&given, &mut layers, before);
@@ -75,9 +77,8 @@ fn settle_idle_keys(given: &Recipe, layers: &mut Layers, before: &Layers) -> Vec
         }
 
         let origin = layers.origin(&key);
-        let is_generated = layers.has_generated_file && matches!(origin, ValueOrigin::File { .. });
         let is_overridden = layers.origin(cause).precedence() > origin.precedence();
-        if !origin.is_users() || is_neutral || is_generated || is_overridden {
+        if !origin.is_users() || is_neutral || is_overridden {
             layers.put(&key, former.clone(), &before.origin(&key));
             continue;
         }
@@ -116,7 +117,11 @@ fn entries(recipe: &Recipe, layers: &Layers) -> Vec<ResolvedEntry> {
 
     let entry = |(key, value): (String, Value)| ResolvedEntry {
         origin: layers.origin(&key),
-        value: loss_function::shown(&key, value),
+        value: if key == loss_function::KEY {
+            recipe.training.loss_value().into()
+        } else {
+            value
+        },
         key,
     };
     keys.into_iter().map(entry).collect()
@@ -155,6 +160,13 @@ impl Recipe {
             let problem =
                 "needs a teacher that sees the tiles, which a file of features does not; leave out the key";
             return check.refuse("augment.windows", &[], problem);
+        }
+        if training.warm_start.stores_frozen_state && check.0.origin("stores_frozen_state").is_users() {
+            return check.refuse(
+                "stores_frozen_state",
+                &[],
+                "describes the checkpoints of a stored run; leave out the key",
+            );
         }
         if self.run.folds == 1 {
             return check.refuse(
@@ -263,8 +275,8 @@ impl Recipe {
         if has_one_view && let Some((key, _)) = of_several_views.into_iter().find(|(_, is_set)| *is_set) {
             let problem = "needs a method that compares two views, which a distillation or a linear evaluation does not; leave out the key";
             check.refuse(key, &[], problem)
-        } else if let Err(problem) = training.function() {
-            check.refuse(loss_function::KEY, &["loss"], problem)
+        } else if let Err(problem) = self.check_function() {
+            check.refuse(loss_function::KEY, &["loss", "loss_sees"], problem)
         } else if training.optimizer == OptimizerKind::Sgd
             && training.weight_decay_on == WeightDecayOn::Matrices
         {

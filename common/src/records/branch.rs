@@ -25,7 +25,7 @@ pub struct BranchPoint {
     pub state_digest: String,
     /// The keys that decide the result and differ, as (key, own value, the parent's).
     pub changed: Vec<(String, String, String)>,
-    /// The parent's own [`Self::history`], if it is a branch too.
+    /// The changes of earlier branches, if the recipe has no history.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier: Vec<String>,
     /// The parent's measures up to `step`, so that the branch is judged as the parent would be.
@@ -43,15 +43,6 @@ pub struct Inheritance {
     pub versions: Vec<ObjectVersions>,
     /// How deadlines had fitted the schedule up to the branch point, oldest first.
     pub stretches: Vec<Stretch>,
-}
-
-impl BranchPoint {
-    /// Says how the run's first steps differ from its recipe, oldest first, as in "lr256 0.3 up to step 400".
-    pub fn history(&self) -> Vec<String> {
-        let changed = self.changed.iter();
-        let own = changed.map(|(key, _, parents)| format!("{key} {parents} up to step {}", self.step));
-        self.earlier.iter().cloned().chain(own).collect()
-    }
 }
 
 impl fmt::Display for BranchPoint {

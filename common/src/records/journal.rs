@@ -357,8 +357,14 @@ impl JournalState {
 
     fn stretch(&mut self, from: Step, last: Option<Step>, reopens: bool) {
         if let Some(last) = last {
+            let planned = self.stretches.iter().find_map(|stretch| stretch.planned);
             self.stretches.retain(|stretch| stretch.from < from);
-            self.stretches.push(Stretch { from, last, reopens });
+            self.stretches.push(Stretch {
+                from,
+                last,
+                reopens,
+                planned,
+            });
             self.was_stretched = true;
         }
     }

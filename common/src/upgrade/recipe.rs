@@ -1,5 +1,5 @@
-//! Recipes of earlier releases: the nested JSON that runs stored up to 0.16, and the retired keys, which also occur in experiment
-//! files, `automatic.toml`, `init.json` and command lines.
+//! Recipes of earlier releases: the nested JSON that runs stored up to 0.16, and the retired keys, which also occur in
+//! `automatic.toml` and `init.json`.
 
 use toml::{Table, Value};
 
@@ -51,10 +51,6 @@ const DROPPED: [&str; 8] = [
     "run.verify_strictly",
 ];
 
-/// Parts of the first line of what `m2t recipe` printed, and of `automatic.toml`.
-const PRINTED: [&str; 2] = ["every key; who wrote its value", "all keys, each with the origin"];
-const RECORDED: &str = "The same command reads it again";
-
 /// Returns the digest that a recipe in the nested form was stored with, or `None` for today's form. The table must have the order
 /// of its file.
 pub fn nested_digest(stored: &Table) -> Option<String> {
@@ -66,6 +62,14 @@ pub fn nested_digest(stored: &Table) -> Option<String> {
 
 /// Gives a stored recipe the keys that users type.
 pub fn stored(recipe: &mut Table) {
+    flatten(recipe);
+    // Up to 0.17, every loss saw one rank.
+    if recipe.get("loss").is_some_and(|loss| *loss != "distance".into()) {
+        recipe.entry("loss_sees").or_insert("rank".into());
+    }
+}
+
+fn flatten(recipe: &mut Table) {
     let Some(Value::Table(training)) = recipe.remove("training") else {
         return;
     };
@@ -104,19 +108,6 @@ pub fn stored(recipe: &mut Table) {
         fill(recipe, OMITTED.parse().expect("the omitted keys are valid TOML"));
     }
     keys(recipe);
-}
-
-/// Upgrades the keys of an experiment file with this `text`. Returns whether an earlier release wrote the file, and may
-/// have given values to keys without an effect.
-pub fn experiment(file: &mut Table, text: &str) -> bool {
-    keys(file);
-
-    let title = text.lines().next().unwrap_or_default();
-    let is_printed = PRINTED.iter().any(|words| title.contains(words));
-    if is_printed {
-        file.entry("cpu_kernels").or_insert("libtorch".into());
-    }
-    is_printed || title.contains(RECORDED)
 }
 
 /// Replaces retired keys and values by their successors, if they have any.

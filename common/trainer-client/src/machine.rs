@@ -99,7 +99,7 @@ impl Trainer {
         });
         let mut model = recipe.model.clone();
         if model.backbone.take().is_some() {
-            command.args(init.map(|file| format!("--backbone={file}")));
+            command.args(init.map(|file| format!("--init={file}")));
         }
         for (table, keys) in [
             ("", json!(model)),

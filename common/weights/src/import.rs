@@ -68,7 +68,7 @@ use tensor_mapping::TensorMapping;
 
 pub use help::IMPORT as HELP;
 pub use inputs::InputKind;
-pub use location::public_name;
+pub use location::{has_model, public_name};
 
 /// Files by which the output folder of a run is recognised.
 const RUN_FILES: [&str; 4] = [CHECKPOINTS, "ledger.json", "metrics.jsonl", "state"];
@@ -257,6 +257,9 @@ pub fn import(import: &Import, initial: InitialState) -> Result<Imported, Import
     if step == Step(0) && import.recipe.is_none() && recipe.run.weights_pixels == 0 && !request.is_random {
         recipe.run.weights_pixels = m2t_common::recipe::weights_pixels(source.pixels, recipe.model.stem);
     }
+    if step == Step(0) {
+        recipe.history.get_or_insert_default().start = Some(source.first_weights(request, &location));
+    }
     if recipe.training.linear.is_some() {
         return Err(ImportError::LinearHead { recipe: recipe.name });
     }
@@ -315,6 +318,7 @@ pub fn describe(import: &Import) -> Result<Description, ImportError> {
     mapping.check(&source).map_err(misfit)?;
 
     let facts = Pretrained {
+        start: source.first_weights(request, &location),
         blake3: source.blake3,
         used_blake3: source.used_blake3,
         sets,

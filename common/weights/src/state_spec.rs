@@ -1,9 +1,10 @@
 //! What the state of a recipe consists of.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use m2t_common::network::heads::{Classifier, ClassifierGrid, Heads};
-use m2t_common::network::layout::{LayoutPrefix, ParameterLayout};
+use m2t_common::network::layout::{LayoutPrefix, ParameterLayout, ParameterRole};
 use m2t_common::network::{DEFINITION, Network};
 use m2t_common::recipe::{Distillation, Dtype, GridHead, LinearHead, Recipe, WarmStart};
 
@@ -27,6 +28,10 @@ pub struct StateSpec {
     pub buffers: &'static [&'static str],
     /// Whether the state has a loss scale, as that of a run in float16 does.
     pub has_loss_scale: bool,
+    /// The parameters of a user's loss, which end the layout.
+    pub loss_parameters: Range<usize>,
+    /// The layout of its buffers.
+    pub loss_buffers: ParameterLayout,
     /// `None` for a linear head.
     pub network: Option<Arc<Network>>,
 }
@@ -48,6 +53,8 @@ impl StateSpec {
             grid: Vec::new(),
             buffers: recipe.training.optimizer.buffers(),
             has_loss_scale: recipe.training.dtype == Dtype::Float16,
+            loss_parameters: 0..0,
+            loss_buffers: ParameterLayout::default(),
             network: None,
         };
         if let Some(linear) = &recipe.training.linear {
@@ -72,6 +79,16 @@ impl StateSpec {
         } else {
             heads.without_predictor
         };
+        let n_of_networks = spec.layout.parameters.len();
+        for tensor in recipe.loss_state() {
+            let layout = if tensor.is_parameter {
+                &mut spec.layout
+            } else {
+                &mut spec.loss_buffers
+            };
+            layout.parameter(tensor.name, &tensor.shape, ParameterRole::Other);
+        }
+        spec.loss_parameters = n_of_networks..spec.layout.parameters.len();
         spec.teacher = heads.teacher;
         spec.encoder = heads.encoder;
         spec.network = Some(network);

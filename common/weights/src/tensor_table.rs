@@ -2,12 +2,12 @@
 //!
 //! Names are timm's in the encoder and the published ones in the heads, after `student.`,
 //! `teacher.` or the name of an optimizer's buffer. Statistics are a layer's `running_mean` and `running_var`,
-//! after `rank3.` if each rank has its own. A run in float16 also has [`LOSS_SCALE`].
+//! after `rank3.` if each rank has its own. A run in float16 also has [`LOSS_SCALE`]. The tensors of a user's loss are the student's.
 
 use std::collections::BTreeMap;
 
 use itertools::iproduct;
-use m2t_common::network::layout::{LayoutPrefix, ParameterLayout, STATISTICS, sides};
+use m2t_common::network::layout::{LayoutPrefix, Parameter, ParameterLayout, STATISTICS, sides};
 use m2t_common::recipe::{EncoderKind, Recipe, TeacherStatistics};
 use safetensors::Dtype;
 
@@ -30,7 +30,7 @@ pub struct TensorRow<V> {
     pub vector: V,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 enum Holds {
     /// The first parameters of the layout.
     Parameters(usize),
@@ -38,6 +38,8 @@ enum Holds {
     ParametersAfter(LayoutPrefix),
     /// One value per channel of the first normalisation layers, with this name.
     Channels(usize, &'static str),
+    /// The tensors of another layout.
+    Buffers(Vec<Parameter>),
     /// One number, whose whole name is the prefix.
     Number,
     /// The same for a matrix of this shape.
@@ -60,7 +62,7 @@ pub fn rows<V>(
     [student, teacher]: [V; 2],
     buffers: impl Iterator<Item = (&'static str, V)>,
     statistics: StatisticsVectors<V>,
-    loss_scale: Option<V>,
+    [loss_scale, loss_buffers]: [Option<V>; 2],
 ) -> Vec<TensorRow<V>> {
     let all = spec.layout.prefix();
     let teachers = spec.teacher;
@@ -89,6 +91,13 @@ pub fn rows<V>(
     if let Some(vector) = loss_scale {
         add(LOSS_SCALE, Holds::Number, vector);
     }
+    if let Some(vector) = loss_buffers {
+        add(
+            "student",
+            Holds::Buffers(spec.loss_buffers.parameters.clone()),
+            vector,
+        );
+    }
     rows
 }
 
@@ -97,7 +106,13 @@ pub(crate) fn of_spec(spec: &StateSpec, recipe: &Recipe) -> Vec<TensorEntry> {
     let buffers = spec.buffers.iter().map(|name| (*name, ()));
     let statistics = rank_prefixes(recipe).map(|prefix| (prefix, [(); 4]));
     let loss_scale = spec.has_loss_scale.then_some(());
-    let rows = rows(spec, [(); 2], buffers, statistics.collect(), loss_scale);
+    let rows = rows(
+        spec,
+        [(); 2],
+        buffers,
+        statistics.collect(),
+        [loss_scale, Some(())],
+    );
     entries(&spec.layout, &rows)
 }
 
@@ -181,6 +196,9 @@ pub fn entries<V>(layout: &ParameterLayout, rows: &[TensorRow<V>]) -> Vec<Tensor
                     let name = format!("{}.{what}", layer.name);
                     entries.push(entry(&name, layer.offset, &[layer.channels]));
                 }
+            }
+            Holds::Buffers(ref buffers) => {
+                entries.extend(buffers.iter().map(|p| entry(&p.name, p.offset, &p.shape)));
             }
             Holds::Number => entries.push(whole(&[1])),
             Holds::Matrix(shape) => entries.push(whole(&shape)),

@@ -16,7 +16,7 @@ use std::path::Path;
 use anyhow::Context;
 use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE};
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
-use m2t_common::recipe::{Distillation, automatic};
+use m2t_common::recipe::{InputFile, automatic};
 use m2t_common::records::journal::JournalState;
 use m2t_common::records::ledger::{LEDGER_FILE, RunLedger, SAMPLES_FILE};
 use m2t_common::{Generation, Recipe, Step};
@@ -138,7 +138,7 @@ impl<'a> Comparison<'a> {
             RECIPE => self.is_as_sealed(name, own) && self.is_recipe_of_run(own),
             LEDGER_FILE => self.is_as_sealed(name, own) && serde_json::from_slice::<RunLedger>(own).is_ok(),
             INIT | IMPORTED => newest.is_none(),
-            _ if let Some(digest) = Distillation::digest_of_file(name) => hash(own) == digest,
+            _ if let Some(digest) = InputFile::digest_of(name) => hash(own) == digest,
             _ if let Some(digest) = m2t_run_files::imported::digest_of_form(name) => hash(own) == digest,
             _ if name.ends_with(".toml") => newest.is_none() || self.computes_the_same(own, theirs),
             // A run may still change its data before the first step.

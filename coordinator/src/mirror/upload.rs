@@ -16,7 +16,7 @@ use anyhow::Context;
 use m2t_bucket::BucketError;
 use m2t_common::Generation;
 use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, STATE_FILE};
-use m2t_common::recipe::Distillation;
+use m2t_common::recipe::InputFile;
 use m2t_common::records::journal::JournalState;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::{SEAL, if_found, is_record, record_names};
@@ -439,7 +439,7 @@ struct KnownTeacher(Option<(Stamp, Vec<String>)>);
 impl Stamp {
     /// Returns `None` unless the file `name` in `output` is a teacher, or the encoder of a linear evaluation.
     fn of_teacher(output: &Path, name: &str) -> Option<Self> {
-        if Distillation::digest_of_file(name).is_none() && name != m2t_run_files::linear::ENCODER_STATE {
+        if InputFile::digest_of(name).is_none() && name != m2t_run_files::linear::ENCODER_STATE {
             return None;
         }
 

@@ -22,7 +22,9 @@ fn changed_run() -> (tempfile::TempDir, LockedFolder, Savepoint) {
 
 fn savepoint_of(locked: &LockedFolder) -> Savepoint {
     let savepoint = Savepoint::default();
-    savepoint.take(locked, &locked.path.join(STATE)).unwrap();
+    savepoint
+        .take(locked, &locked.path.join(STATE), Way::Resume)
+        .unwrap();
     savepoint
 }
 

@@ -145,5 +145,12 @@ message!(
         start_from
     }
 );
-message!(Stretch = Stretch { from, last, reopens });
+message!(
+    Stretch = Stretch {
+        from,
+        last,
+        reopens,
+        planned
+    }
+);
 enumeration!(StopRequest = Boundary { Stop; Continue = GoOn, Quiesce = Hold });

@@ -332,6 +332,7 @@ fn group() -> GroupSpec {
             from: Step(2),
             last: Step(90),
             reopens: true,
+            planned: Some(Step(90)),
         }],
         placement: Placement {
             devices: vec![placed("a", &[0, 1]), placed("b", &[2])],

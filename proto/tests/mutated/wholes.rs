@@ -273,6 +273,7 @@ fn to_machine() -> Vec<ToMachine> {
                 from: Step(2),
                 last: Step(90),
                 reopens: true,
+                planned: Some(Step(90)),
             }],
             placement: Placement {
                 devices: vec![placed(0, &[0, 1]), placed(1, &[2])],

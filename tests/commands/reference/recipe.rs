@@ -9,9 +9,10 @@ use std::fmt::Write;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use m2t_common::recipe::keys::{self, Changer, Effect, KEYS};
 use m2t_common::recipe::presets::{DEFAULTS, find, names};
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::recipe::{RecipeError, RunConfig, resolve};
+use m2t_common::recipe::{RecipeError, resolve};
 
 use super::types::describe;
 
@@ -68,8 +69,17 @@ const FIELDS: [(&str, &str, &str); 4] = [
 
 pub(super) fn page(root: &Path) -> Result<String> {
     let documented = documented(root)?;
-    let affecting = RunConfig::AFFECTING_RESULT.map(|key| format!("`{key}`"));
-    let mut text = format!("{HEAD}{}.\n", affecting.join(", "));
+    let mut text = HEAD.to_owned();
+    let listed = |is_meant: fn(&&keys::Key) -> bool| {
+        Vec::from_iter(KEYS.iter().filter(is_meant).map(|key| format!("`{}`", key.name))).join(", ")
+    };
+    let _ = write!(
+        text,
+        "{}.\n\nAn extension may also change {}. A [branch](training.md#branches) may change all keys but {}.\n",
+        listed(|key| !key.is_kept() && key.changes_weights()),
+        listed(|key| key.changer == Changer::Extension),
+        listed(|key| key.changer == Changer::NewRun && key.effect != Effect::Nothing),
+    );
     for line in DEFAULTS.lines().skip_while(|line| !line.starts_with("# ---")) {
         if let Some(title) = line.strip_prefix("# ---") {
             let title = title.trim_end_matches('-').trim();
@@ -94,6 +104,7 @@ pub(super) fn page(root: &Path) -> Result<String> {
          `linear.draws` with `--cache-features`.\n\n\
          `--init` with a [backbone file](backbones.md) sets `arch = \"backbone\"` and the table `[backbone]`, which describes it. \
          `#random` sets `run.random_weights`, and other weights set `run.weights_pixels`, the image size that they were made for.\n\n\
+         `loss_function` names a [method or a loss of your own](experiments.md), whose numbers are the keys of `[loss_options]`.\n\n\
          `run.images_like_masks` accepts so many training images that [look like masks](masks.md#warnings).\n\n\
          `--distill` sets `distill.digest`, `low_dim`, `run.distill_source`, `run.distill_licence` and \
          `run.distill_multiply_adds`. `distill.pixels`, the side of the images that the teacher sees, follows from \

@@ -361,7 +361,8 @@ impl Evaluator {
                 of_images = of_images.wrapping_mul(31) ^ ((image as i64) << 32) ^ first as i64;
             }
         }
-        format!("{:016x}", of_images ^ self.n_folds as i64)
+        self.memory
+            .identity_with(&self.held_out, of_images ^ self.n_folds as i64)
     }
 }
 

@@ -7,6 +7,7 @@
 
 pub mod checkpoint;
 pub mod frozen;
+mod loss;
 mod matched;
 mod online_probe;
 pub mod parameters;
@@ -44,6 +45,8 @@ pub struct State {
     pub statistics: RunningStatistics,
     /// In float16, the factor on the next step's loss, `[1]`.
     pub loss_scale: Option<Tensor>,
+    /// The buffers of a user's loss, in the layout [`StateSpec::loss_buffers`]. Its parameters are the student's last.
+    pub loss_buffers: Option<Tensor>,
     /// Outside the digest and the snapshots.
     pub online_probe: Option<OnlineProbe>,
     pub spec: Arc<StateSpec>,
@@ -61,6 +64,7 @@ impl State {
             Tensor::zeros([spec.layout.prefix().n_elements], options)
         };
         initial::structure_encoder(recipe, spec, &flat);
+        let _ = loss::parameters_in(spec, &flat).zero_();
         Self::from_parameters(recipe, spec, ranks, &flat.to_device(device))
     }
 
@@ -108,6 +112,9 @@ impl State {
             loss_scale: spec
                 .has_loss_scale
                 .then(|| Tensor::full([1], initial_scale, options)),
+            loss_buffers: Some(spec.loss_buffers.prefix().n_elements)
+                .filter(|n| *n > 0)
+                .map(|n| Tensor::zeros([n], options)),
             online_probe: None,
             spec: Arc::clone(spec),
         }
@@ -146,6 +153,7 @@ impl State {
             buffers: buffers.collect(),
             statistics: self.statistics.map(&change),
             loss_scale: self.loss_scale.as_ref().map(&change),
+            loss_buffers: self.loss_buffers.as_ref().map(&change),
             online_probe: self.online_probe.as_ref().map(|probe| OnlineProbe {
                 table: change(&probe.table),
             }),
@@ -204,9 +212,10 @@ impl State {
         let parameters = [&self.student, &self.teacher].map(|side| side.flat.shallow_clone());
         let buffers = self.buffers.iter();
         let buffers = buffers.map(|(name, buffer)| (*name, buffer.shallow_clone()));
-        let loss_scale = self.loss_scale.as_ref().map(Tensor::shallow_clone);
+        let of_loss =
+            [&self.loss_scale, &self.loss_buffers].map(|vector| vector.as_ref().map(Tensor::shallow_clone));
 
-        tensor_table::rows(&self.spec, parameters, buffers, statistics, loss_scale)
+        tensor_table::rows(&self.spec, parameters, buffers, statistics, of_loss)
     }
 
     /// Returns the digest of a snapshot; `None` with local statistics.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use m2t_common::protocol::manifest::{CheckpointName, Manifest};
-use m2t_common::recipe::Distillation;
+use m2t_common::recipe::InputFile;
 use m2t_coordinator_client::CoordinatorEndpoint;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_system::folder_of;
@@ -151,16 +151,16 @@ impl Courier {
         Ok(())
     }
 
-    /// Fetches the frozen teacher of a distillation into `folder`. Blocks.
-    pub(super) fn fetch_teacher(&self, distill: &Distillation, folder: &Path) -> anyhow::Result<()> {
-        let distill = distill.clone();
+    /// Fetches a frozen teacher or a loss into `folder`. Blocks.
+    pub(super) fn fetch_input(&self, input: &InputFile, folder: &Path) -> anyhow::Result<()> {
+        let name = &input.name;
+        let input = input.clone();
         let folder = folder.to_owned();
         let calls = Arc::clone(&self.calls);
         let moved = Moved::default();
-        let fetch =
-            async move { watched(calls.fetch_teacher(&distill, &folder, &moved), &moved, || {}).await };
+        let fetch = async move { watched(calls.fetch_input(&input, &folder, &moved), &moved, || {}).await };
         let fetched = self.runtime.block_on(self.runtime.spawn(fetch))?;
-        fetched.map_err(|error| anyhow::anyhow!("cannot fetch the teacher: {error}"))
+        fetched.map_err(|error| anyhow::anyhow!("cannot fetch {name}: {error}"))
     }
 }
 
@@ -173,8 +173,8 @@ async fn replenish(calls: &Calls, spool: &SpoolFolders, progress: impl Fn()) -> 
                 .fetch(None, &CheckpointFolder::at(folder_of(encoder)), &moved)
                 .await?;
         }
-        match &spool.teacher {
-            Some(distill) => calls.fetch_teacher(distill, &spool.output, &moved).await,
+        match &spool.input {
+            Some(input) => calls.fetch_input(input, &spool.output, &moved).await,
             None => Ok(()),
         }
     };

@@ -40,19 +40,16 @@ struct Original {
 pub(super) struct DifferentCopy(String);
 
 impl DifferentCopy {
-    fn of(copy: &Index, original: &Index) -> anyhow::Result<Self> {
-        let mut listed = tempfile::NamedTempFile::new()?;
-        listed.write_all(&listing::encode(original))?;
-        let difference = listing::compare(copy, listed.path())?;
-
-        Ok(Self(format!(
+    fn of(copy: &Index, original: &Index) -> Self {
+        let difference = listing::compare_indices(copy, original);
+        Self(format!(
             "--data {} ({} images) differs from {} ({} images): {}",
             copy.root().display(),
             copy.n_samples(),
             original.root().display(),
             original.n_samples(),
             difference.as_deref().unwrap_or("their fingerprints differ"),
-        )))
+        ))
     }
 }
 
@@ -119,7 +116,7 @@ impl LocalCopy {
             if let Some(original) = original.as_ref().filter(|_| run.bound.is_none())
                 && original.facts() != info
             {
-                return Err(DifferentCopy::of(&own, original)?.into());
+                return Err(DifferentCopy::of(&own, original).into());
             }
             let is_recorded = copied.is_some() || record.is_some_and(|file| named.write(&file).is_ok());
             // Without the record, each later run on data that this machine cannot see would read the copy.

@@ -107,8 +107,9 @@ impl Spool {
             Some(_) => Some(self.courier.fetch_encoder(&folder.path.join("encoder"))?),
             None => None,
         };
-        if let Some(distill) = &run.recipe.training.distill {
-            self.courier.fetch_teacher(distill, &folder.path)?;
+        let input = run.recipe.input_file();
+        if let Some(input) = &input {
+            self.courier.fetch_input(input, &folder.path)?;
         }
 
         let why = if self.is_chosen {
@@ -122,7 +123,7 @@ impl Spool {
         let folders = SpoolFolders {
             output: folder.path.clone(),
             encoder,
-            teacher: run.recipe.training.distill.clone(),
+            input,
         };
         Ok((folder, folders))
     }

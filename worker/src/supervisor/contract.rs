@@ -12,7 +12,7 @@ use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::sockets::PortRange;
 use m2t_common::protocol::survey::SurveyTopic;
 use m2t_common::protocol::trainer::{FromTrainer, ToTrainer};
-use m2t_common::recipe::Distillation;
+use m2t_common::recipe::InputFile;
 use m2t_common::{DeviceIndex, Generation, MachineName, Recipe};
 
 #[derive(Clone, Debug)]
@@ -100,8 +100,8 @@ pub struct SpoolFolders {
     pub output: PathBuf,
     /// A copy of the encoder, in a linear evaluation.
     pub encoder: Option<PathBuf>,
-    /// The frozen teacher of a distillation, of which `output` has a copy.
-    pub teacher: Option<Distillation>,
+    /// The frozen teacher or the loss of which `output` has a copy.
+    pub input: Option<InputFile>,
 }
 
 /// A checkpoint that is to travel between a spool and the coordinator. A fetch also replaces the spool's frozen network if

@@ -154,7 +154,7 @@ impl Supervisor {
     }
 
     fn must_fetch(&self, start: &StateSource, generation: Generation) -> bool {
-        let has_network = |spool: &SpoolFolders| spool.encoder.is_some() || spool.teacher.is_some();
+        let has_network = |spool: &SpoolFolders| spool.encoder.is_some() || spool.input.is_some();
         let is_needed = |spool| has_network(spool) || matches!(start, StateSource::Checkpoint(_));
         self.spool().is_some_and(is_needed) && generation > self.fetches.fetched
     }

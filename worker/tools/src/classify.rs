@@ -23,7 +23,7 @@ use m2t_data::{Cache, Index, Opener, data_paths};
 use m2t_encoder::embedding::{Opened, Origin, Pass};
 use m2t_encoder::evaluation::{EvaluationSettings, Evaluator, FeatureClassifier, Score};
 use m2t_run_files::checkpoints;
-use m2t_run_files::results::{self, ResultRecord, data_name, protocol_of};
+use m2t_run_files::results::{self, ResultRecord, protocol_of};
 use serde::Serialize;
 
 use super::data_notes;
@@ -279,11 +279,12 @@ impl ClassifyOptions {
         words.extend(self.encoder.bands.map(|bands| format!("bands {bands}")));
         words.extend(self.encoder.range.map(|_| "its own range".to_owned()));
 
-        let [train, test] = [&self.data[..], self.tested()]
+        let paths = [&self.data[..], self.tested()]
             .map(|paths| data_paths::absolute(&data_paths::join_any(paths)?).ok());
-        let data = data_name(train.as_deref(), test.as_deref());
         let protocol = |line: &_| protocol_of(line, &manifest.recipe, words);
-        let record = ResultRecord::of_command(manifest, &result(manifest.step), settings, data, protocol);
+        let mut record =
+            ResultRecord::of_command(manifest, &result(manifest.step), settings, paths, protocol);
+        record.is_best = self.encoder.best && source == self.run;
         results::add(run, &[record]);
     }
 

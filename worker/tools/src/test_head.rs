@@ -13,7 +13,7 @@ use m2t_data::run_lists::BoundData;
 use m2t_data::{Cache, Index, Opener, data_paths, held_out};
 use m2t_encoder::embedding::Pass;
 use m2t_encoder::evaluation::Evaluator;
-use m2t_run_files::results::{self, ResultRecord, data_name, protocol_of, protocol_of_head};
+use m2t_run_files::results::{self, ResultRecord, protocol_of, protocol_of_head};
 use m2t_run_files::{DataLocation, SEAL, checkpoints, linear};
 use m2t_system::n_cores;
 use tch::{Kind, Tensor};
@@ -91,21 +91,29 @@ pub fn test(options: &TestHeadOptions) -> anyhow::Result<Vec<String>> {
 
     let frozen = checkpoints::read_manifest(&trained.encoder)?;
     let head = protocol_of_head(&recipe, &frozen.recipe, trained.manifest.n_samples);
+    let names = m2t_run_files::names::distinct_names(&options.val);
     let mut lines = Vec::new();
     let mut records = Vec::new();
     for score in scores {
-        let set = &options.val[score.test.as_ref().map_or(0, |test| test.set as usize)];
+        let set = score.test.as_ref().map_or(0, |test| test.set as usize);
         let evaluation = score.into_evaluation(
             frozen.step,
             trained.side.into(),
             Some(trained.pixels()),
             began.elapsed(),
         );
-        let data = data_name(place.as_deref(), Some(&data_paths::absolute(set)?));
+        let paths = [place.clone(), Some(data_paths::absolute(&options.val[set])?)];
         let protocol = |line: &_| protocol_of(line, &frozen.recipe, vec![head.clone()]);
-        let record = ResultRecord::of_command(&frozen, &evaluation, KnnSettings::USUAL, data, protocol);
+        let record = ResultRecord {
+            seed: recipe.training.seed,
+            is_best: recipe.run.best_encoder,
+            ..ResultRecord::of_command(&frozen, &evaluation, KnnSettings::USUAL, paths, protocol)
+        };
 
-        lines.push(format!("test  {}", linear::accuracy_on(&record.evaluation, set)));
+        lines.push(format!(
+            "test  {}",
+            linear::accuracy_on(&record.evaluation, &names[set])
+        ));
         lines.extend(
             linear::warnings(&record.evaluation)
                 .iter()

@@ -12,7 +12,7 @@ use std::path::Path;
 use m2t_common::recipe::random::RandomStream;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::recipe::{Loss, LossFunction};
-use m2t_training::training::objective::function::{ViewOutputs, admit, terms};
+use m2t_training::training::objective::function::{LossContext, LossSetting, ViewOutputs, admit};
 use tch::Tensor;
 
 const STORED: &str = include_str!("fixtures/losses.txt");
@@ -45,7 +45,7 @@ fn losses_have_the_terms_and_gradients_of_pytorch_or_are_refused_with_their_line
                 projection: leaves[1].shallow_clone(),
                 prediction: Some(leaves[2].shallow_clone()),
             };
-            let own = match terms(&function, &view, &leaves[3]) {
+            let own = match setting_for(&view).terms(&function, &view.with_target(&leaves[3])) {
                 Ok(own) => own,
                 Err(error) => {
                     wrong.push(format!("{} {case}: {error:#.200}", function.name));
@@ -124,6 +124,17 @@ fn a_damaged_file_is_refused_or_runs() {
         let error = admit(&recipe, 6).unwrap_err().to_string();
         assert!(error.contains(words), "{error}");
     }
+}
+
+/// Returns the context of a run in float64 that has the sizes of `view`.
+fn setting_for(view: &ViewOutputs) -> LossContext {
+    let [n_images, low_dim] = [0, 1].map(|dim| view.projection.size()[dim]);
+    let setting = LossSetting {
+        sizes: BTreeMap::from([("low_dim", low_dim), ("feature_dim", view.features.size()[1])]),
+        seed: 0,
+        kind: view.projection.kind(),
+    };
+    setting.at(m2t_common::Step(0), 1.0, n_images, tch::Device::Cpu)
 }
 
 fn files(text: &str) -> impl Iterator<Item = &str> {

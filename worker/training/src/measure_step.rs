@@ -173,6 +173,7 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
     let group = options.group.meeting()?.join(&hardware, announce)?;
 
     let mut state = State::initial(&recipe, &spec, &[rank], hardware.device());
+    crate::training::loss_start::fill(&recipe, &state, None)?;
     if let Some(n_classes) = options.probe_classes {
         state.add_online_probe(&recipe, n_classes);
     }

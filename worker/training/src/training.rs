@@ -8,6 +8,7 @@ pub mod feed;
 pub mod fingerprint;
 pub mod group_exit;
 mod judging;
+pub mod loss_start;
 mod matching;
 mod memory;
 pub mod objective;
@@ -154,6 +155,15 @@ impl TrainingLoop<'_> {
         };
         if is_beginning {
             self.match_statistics()?;
+            let config = self.context.config;
+            if let Some(state) = loss_start::prepared(
+                &config.recipe,
+                self.trainer.start(),
+                &config.output,
+                self.trainer.group(),
+            )? {
+                self.trainer.begin_from(state);
+            }
         }
 
         if !matches!(self.context.config.start_from, StateSource::Peer { .. }) {

@@ -93,6 +93,11 @@ pub fn compare(index: &Index, listing: &Path) -> Result<Option<String>, ListingE
     Ok(difference(&index.columns, &read(listing)?))
 }
 
+/// Like [`compare`], with another index in the listing's place.
+pub fn compare_indices(here: &Index, there: &Index) -> Option<String> {
+    difference(&here.columns, &there.columns)
+}
+
 /// Names the first differing class, or else file, and counts the differing files if there are several.
 fn difference(here: &IndexColumns, there: &IndexColumns) -> Option<String> {
     let mut first = merge_join_by(here.classes(), there.classes(), Ord::cmp).find_map(|pair| match pair {

@@ -83,6 +83,7 @@ fn weights(source: &str) -> Pretrained {
     };
 
     Pretrained {
+        start: m2t_common::recipe::history::FirstWeights::default(),
         blake3: "file".to_owned(),
         used_blake3: source.starts_with(MODULE).then(|| "used".to_owned()),
         sets,

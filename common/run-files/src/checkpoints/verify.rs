@@ -74,7 +74,7 @@ pub fn check_found(entry: &FileEntry, size: u64, blake3: &str) -> Result<(), Che
 }
 
 /// Returns the BLAKE3 hash of a file in hexadecimal digits.
-pub(crate) fn checksum(path: &Path) -> io::Result<String> {
+pub fn checksum(path: &Path) -> io::Result<String> {
     let mut hasher = blake3::Hasher::new();
     hasher.update_reader(fs::File::open(path)?)?;
     Ok(hasher.finalize().to_hex().to_string())

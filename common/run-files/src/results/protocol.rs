@@ -5,42 +5,13 @@ use std::path::Path;
 use m2t_bucket::data_paths;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::recipe::facts::{DataFacts, HeldOut};
+use m2t_common::recipe::keys::{Effect, InHead, Key};
 use m2t_common::recipe::{Base, EncoderKind, Facts, KnnSettings, LinearHead, Recipe, Request, decide};
 
-/// Keys and tables that are no part of a head's protocol. They describe its encoder or its data, or change only chance and rounding.
-const NOT_OF_PROTOCOL: [&str; 17] = [
-    "arch",
-    "channels",
-    "stem",
-    "backbone",
-    "pixels",
-    "linear.side",
-    "linear.digest",
-    "linear.classes",
-    "measured",
-    "images.integer_range",
-    "images.float_range",
-    "images.reduce_to",
-    "seed",
-    "threads_per_device",
-    "cpu_kernels",
-    "reduction",
-    "augment_on",
-];
-/// A head takes these keys from its encoder, unless the user sets them.
-const INHERITED: [&str; 6] = [
-    "augment.mean",
-    "augment.std",
-    "augment.evaluation_crop",
-    "augment.evaluation_squeezed",
-    "images.background",
-    "images.bands",
-];
-/// Folders whose parent names the data set.
-const SPLITS: [&str; 5] = ["train", "val", "valid", "validation", "test"];
+use crate::names;
 
 /// Returns a name such as `imagenet`, or `imagenet → imagenet-r`. The `test` set is `None` if it lies beside the training images.
-pub fn data_name(train: Option<&Path>, test: Option<&Path>) -> String {
+pub(super) fn data_name(train: Option<&Path>, test: Option<&Path>) -> String {
     let train = train.map_or_else(|| "the run's images".to_owned(), title);
     let train = train.strip_suffix("/train").unwrap_or(&train);
     match test.map(title) {
@@ -54,19 +25,7 @@ pub fn data_name(train: Option<&Path>, test: Option<&Path>) -> String {
 }
 
 fn title(joined: &Path) -> String {
-    let name = |path: &Path| {
-        path.file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned()
-    };
-    let of_path = |path: &Path| match (path.parent().map(name), name(path)) {
-        (Some(parent), split) if SPLITS.contains(&&*split) && !parent.is_empty() => {
-            format!("{parent}/{split}")
-        }
-        (_, own) => own,
-    };
-    Vec::from_iter(data_paths::split(joined).iter().map(|path| of_path(path))).join(" + ")
+    Vec::from_iter(data_paths::split(joined).iter().map(|path| names::title(path))).join(" + ")
 }
 
 /// Names the method of `line` and all that is unusual about it. `encoder` is the recipe that trained the encoder. The `words`
@@ -108,8 +67,13 @@ pub fn protocol_of(line: &EvaluationLine, encoder: &Recipe, mut words: Vec<Strin
     words.join(", ")
 }
 
-/// Names the preset of a linear head, and the keys that differ from those that it has for this `encoder` on `n_samples` images.
+/// Names the preset of a linear head, and the keys that differ from those that it has for this `encoder` on `n_samples` images. A head
+/// that has begun keeps its name, whatever becomes of the preset.
 pub fn protocol_of_head(head: &Recipe, encoder: &Recipe, n_samples: u64) -> String {
+    if let Some(recorded) = head.history.as_ref().and_then(|history| history.protocol.clone()) {
+        return recorded;
+    }
+
     let is_grid = head.training.linear.as_ref().is_some_and(LinearHead::is_grid);
     let preset = match head.base.as_deref().filter(|base| !base.is_empty()) {
         Some(base) => base,
@@ -141,7 +105,7 @@ pub fn protocol_of_head(head: &Recipe, encoder: &Recipe, n_samples: u64) -> Stri
         .map(|resolved| resolved.recipe.result_keys())
         .unwrap_or_default();
     let mut inherited = encoder.keys();
-    inherited.retain(|key, _| INHERITED.contains(&key.as_str()));
+    inherited.retain(|key, _| Key::of(key).in_head == InHead::Inherited);
     usual.extend(inherited);
 
     let mut own = head.result_keys();
@@ -153,8 +117,12 @@ pub fn protocol_of_head(head: &Recipe, encoder: &Recipe, n_samples: u64) -> Stri
 
     let mut words = vec![preset.to_owned()];
     for (key, value) in &own {
-        let table = key.split_once('.').map_or(key.as_str(), |(table, _)| table);
-        let is_of_protocol = !NOT_OF_PROTOCOL.contains(&key.as_str()) && !NOT_OF_PROTOCOL.contains(&table);
+        let row = Key::of(key);
+        let is_of_protocol = row.in_head != InHead::Given
+            && matches!(
+                row.effect,
+                Effect::Method | Effect::Arithmetic | Effect::Evaluation
+            );
         if is_of_protocol && usual.get(key) != Some(value) {
             words.push(format!("{key} {}", value.to_string().replace('"', "")));
         }

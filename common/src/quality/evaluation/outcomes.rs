@@ -11,7 +11,7 @@ use super::chance::{self, Difference};
 /// The result of each held-out image that counts, in the order of their paths. Duplicates follow the first of their group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcomes {
-    /// A hash of the training and held-out images. Only results with equal hashes are compared.
+    /// Hashes of the names and of the content of the training and held-out images. Only results on the same images are compared.
     pub images: String,
     /// A bit for each image, 1 if its class was ranked first, as hexadecimal bytes. The first image has the highest bit.
     pub correct: String,
@@ -108,6 +108,13 @@ impl Outcomes {
         // The sum of no numbers is −0.
         Some((correction * squares).abs().sqrt() / n)
     }
+}
+
+/// Whether two hashes of images may be those of the same ones. Each is `NAMES-CONTENT`, or only `NAMES` if the content is not known.
+pub fn are_same_images(one: &str, other: &str) -> bool {
+    let lacks_content =
+        |short: &str, long: &str| long.split_once('-').is_some_and(|(names, _)| names == short);
+    one == other || lacks_content(one, other) || lacks_content(other, one)
 }
 
 /// Packs up to eight results, the first into the highest bit.

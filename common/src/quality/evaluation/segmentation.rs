@@ -7,6 +7,7 @@ use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use super::chance::{self, Difference, shown_error};
+use super::outcomes::are_same_images;
 
 /// What every mIoU on boxes comes with.
 pub const NOT_MAP: &str = "the labels are boxes painted as masks, so this is not a detector's mAP";
@@ -112,7 +113,10 @@ impl Segmentation {
     /// Returns `None` unless both have the influences of the same images.
     pub fn difference_from(&self, other: &Self) -> Option<Difference> {
         let n_images = self.influences.len();
-        if self.images != other.images || n_images != other.influences.len() || n_images == 0 {
+        if !are_same_images(&self.images, &other.images)
+            || n_images != other.influences.len()
+            || n_images == 0
+        {
             return None;
         }
 

@@ -99,7 +99,8 @@ fn gpu_step(draft: &Draft<'_>, method: Method) -> Option<GpuStep> {
         &views,
         draft.recipe.training.pixels,
         draft.recipe.training.dtype,
-    );
+    )
+    .with_loss(&draft.recipe, &views);
     step.n_slices = GpuStep::N_SLICES_AFTER_LOSS.min(draft.automatic()?.devices.n_devices.into());
     step.is_deterministic = draft.recipe.run.deterministic;
     step.optimizer = draft.recipe.training.optimizer;

@@ -7,41 +7,9 @@ use serde_json::json;
 use super::rates::rate_growth;
 use crate::recipe::Recipe;
 use crate::recipe::draft::Draft;
+use crate::recipe::keys::{Continued, Key};
 
 const REASON: &str = "as in the earlier run";
-/// The keys of the method.
-const KEPT: [&str; 21] = [
-    "pixels",
-    "loss",
-    "temperature",
-    "teacher_norm",
-    "optimizer",
-    "momentum",
-    "weight_decay",
-    "weight_decay_on",
-    "clip_grad_norm",
-    "trust_coefficient",
-    "parameter_momentum",
-    "final_parameter_momentum",
-    "statistics_momentum",
-    "projector_lr_share",
-    "encoder_lr_share",
-    "encoder_statistics",
-    "frozen_share",
-    "augment_on",
-    "drop_path",
-    "drop_tokens",
-    "adam_beta2",
-];
-/// Those of them that were chosen for the optimizer. Like the rate, they could ruin a run with another one.
-const OF_OPTIMIZER: [&str; 4] = [
-    "momentum",
-    "weight_decay",
-    "trust_coefficient",
-    "encoder_lr_share",
-];
-/// The keys of `[augment]` and `[images]` that a new run chooses again.
-const RENEWED: [&str; 2] = ["augment.windows", "images.reduce_to"];
 
 pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     let earlier = &draft.facts.earlier()?.recipe;
@@ -53,17 +21,24 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     let keeps_optimizer = keeps_optimizer(draft, earlier);
     for (key, value) in keys {
         let key = key.as_str();
-        let is_kept = match key.split_once('.') {
-            None if key == "loss_function" => earlier.training.loss.is_function(),
-            None => KEPT.contains(&key) && (keeps_optimizer || !OF_OPTIMIZER.contains(&key)),
-            Some(("views", _)) => !earlier.training.views.are_two(),
-            Some((table, _)) => ["augment", "images"].contains(&table) && !RENEWED.contains(&key),
+        let is_kept = match Key::of(key).continued {
+            // They follow `pixels` as long as no view has them.
+            _ if key.starts_with("views.") => !earlier.training.views.are_two(),
+            _ if key.starts_with("loss_") => {
+                earlier.idle_by(key).is_none() && !draft.is_users("loss_function")
+            }
+            Continued::Kept => true,
+            Continued::WithOptimizer => keeps_optimizer,
+            Continued::Renewed => false,
         };
         if is_kept {
             draft.choose_for_weights(key, value, REASON);
         }
     }
 
+    if earlier.input_file().is_some() && earlier.training.loss.is_function() {
+        draft.choose("run.loss_source", &earlier.run.loss_source, REASON);
+    }
     draft.choose_for_weights("run.continuation", true, "given with --init");
     draft.choose_for_weights("run.weights_pixels", earlier.training.pixels, REASON);
     draft.choose_for_weights("frozen_steps", 0, "the heads are trained");

@@ -2,7 +2,7 @@
 
 use super::length::{n_steps, usual_steps};
 use crate::recipe::draft::Draft;
-use crate::recipe::{Loss, ResolvedRecipe, WeightsOrigin};
+use crate::recipe::{Loss, ResolvedRecipe, WeightsOrigin, named_losses};
 
 /// From so many steps on, GPUs take the published method, and that method takes settings like the published ones.
 pub(super) const LONG: u64 = 30_000;
@@ -12,6 +12,17 @@ const LEAST_CONTRASTED: u64 = 4;
 const OF_MOMENTUM_TEACHER: [&str; 3] = ["teacher_norm", "statistics_momentum", "parameter_momentum"];
 /// A higher `lr256` is meant for the published method, and would ruin a run with AdamW.
 pub const MOST_OF_ADAMW: f64 = 0.02;
+
+/// Gives a method that the user has picked by name its heads and views. Precedes the rules that need their cost.
+pub(super) fn suit_named_loss(draft: &mut Draft<'_>) -> Option<()> {
+    let name = named_losses::name(&draft.recipe.training.loss_function)?;
+    if draft.facts.earlier().is_none() && draft.recipe.training.loss.is_function() {
+        for (key, value) in named_losses::suited_keys(name) {
+            draft.overrule(&key, value, &format!("suits {name}"));
+        }
+    }
+    Some(())
+}
 
 pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     let situation = draft.automatic().filter(|_| !draft.distils())?;

@@ -11,10 +11,10 @@ use m2t_common::protocol::manifest::Manifest;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::quality::verdict::{self, Circumstances, Leading, Stage};
 use m2t_common::recipe::{EncoderKind, Length};
-use m2t_common::{Step, counted};
+use m2t_common::{Step, as_markdown, counted};
 use m2t_run_files::imported::{ImportRecord, model_name};
 use m2t_run_files::results::{self, ResultRecord};
-use m2t_run_files::{MetricsLine, Warnings, evaluations, linear, measure_log};
+use m2t_run_files::{MetricsLine, Warnings, evaluations, history, linear, measure_log};
 use m2t_system::OutputError;
 
 use super::about::card_beginning;
@@ -36,7 +36,9 @@ pub(super) fn place(file: &Path, format: ExportFormat) -> Result<PathBuf, Output
 
     let card = match title(&short) {
         _ if format.is_folder() => file.join(CARD),
-        Some(other) if other != name => file.with_file_name(format!("{name}.md")),
+        Some(other) if other != name && other != as_markdown(&name) => {
+            file.with_file_name(format!("{name}.md"))
+        }
         _ => short,
     };
     // A new folder has no card yet.
@@ -81,9 +83,10 @@ pub(super) fn of_model(subject: Subject<'_>, name: Option<&str>, blake3: &str) -
     let name = named(name);
     let file = file_name(subject.export);
     format!(
-        "{}\n# {file}\n\n{}This is the encoder of {name} (BLAKE3 `{blake3}`), as m2t {} read it. m2t has not trained it, and \
+        "{}\n# {}\n\n{}This is the encoder of {name} (BLAKE3 `{blake3}`), as m2t {} read it. m2t has not trained it, and \
          the licence of that model covers it.\n\n{}",
         card_beginning(None),
+        as_markdown(&file),
         warning(subject),
         env!("CARGO_PKG_VERSION"),
         usage::section(subject, &file, "")
@@ -122,8 +125,9 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Pat
     let mut training = String::new();
     let mut recipe = String::new();
     if is_trained {
-        training = training_rows(manifest);
+        training = training_rows(manifest) + &history_rows(manifest, checkpoint);
         let mut shown = manifest.recipe.public();
+        shown.history = None;
         shown.training.loss_function = shown.training.loss_label();
         let json = serde_json::to_string_pretty(&shown).expect("a recipe is plain data");
         recipe = format!("\n## Recipe\n\n```json\n{json}\n```\n");
@@ -143,11 +147,12 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Pat
     let usage = usage::section(subject, &file, &remark);
 
     format!(
-        "{}\n# {file}\n\n{}This is {what}, {made}.\n\n\
+        "{}\n# {}\n\n{}This is {what}, {made}.\n\n\
          ## Origin\n\n| | |\n| --- | --- |\n{training}{origin}\n\
          ## Results\n\n{results}\n\
          {usage}{recipe}",
         card_beginning(Some((manifest.recipe.model.arch, method))),
+        as_markdown(&file),
         warning(subject)
     )
 }
@@ -232,7 +237,7 @@ fn training_rows(manifest: &Manifest) -> String {
     if timed.is_some() {
         row(
             "length",
-            "fitted to a deadline; the length in the recipe below only shapes the schedule",
+            "fitted to a deadline or to a shorter branch; the length in the recipe below only shapes the schedule",
         );
     }
 
@@ -269,6 +274,18 @@ fn training_rows(manifest: &Manifest) -> String {
     }
 
     rows
+}
+
+/// The recipe of the card is that of the last steps, so the card names all keys that had other values before.
+fn history_rows(manifest: &Manifest, checkpoint: &Path) -> String {
+    let experiment = history::experiment_of(checkpoint, manifest);
+    let row = |(key, values): (&String, &String)| {
+        format!(
+            "| changed on the way | {} |\n",
+            as_markdown(&format!("{key}: {values}"))
+        )
+    };
+    experiment.changes().map(row).collect()
 }
 
 fn origin_rows(manifest: &Manifest, imported: Option<&ImportRecord>) -> String {

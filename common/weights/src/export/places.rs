@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::manifest::MANIFEST_FILE;
+use m2t_run_files::checkpoints::checksum;
 use m2t_run_files::imported::ImportRecord;
 use m2t_run_files::{WeightsSource, quality};
 use m2t_system::{OutputError, folder_of};
@@ -48,6 +49,7 @@ impl Places {
         if let Some(import) = ImportRecord::of_checkpoint(&folder) {
             let source = WeightsSource::parse(&import.source);
             keep_source(source.location(), export, "what the run began with")?;
+            keep_copy(&import.blake3, export)?;
         }
         Ok(Self { format, card, folder })
     }
@@ -62,6 +64,18 @@ fn keep_source(source: &Path, export: &Export, what: &str) -> Result<(), OutputE
         return Err(OutputError::Refused(problem));
     }
     Ok(())
+}
+
+/// Those weights may also have moved, so their digest counts.
+fn keep_copy(blake3: &str, export: &Export) -> Result<(), OutputError> {
+    let mut files = m2t_system::paths_in(&export.to).chain([export.to.clone()]);
+    match files.find(|file| file.is_file() && checksum(file).is_ok_and(|found| found == blake3)) {
+        Some(file) => Err(OutputError::Refused(format!(
+            "{} is what the run began with, so it is not replaced; give another name",
+            file.display()
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Returns the format, after checking that it fits the place and the other options.

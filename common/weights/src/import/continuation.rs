@@ -18,7 +18,7 @@ use crate::source_tensors::{SourceTensors, take_prefix};
 pub(super) fn earlier_run(manifest: &Manifest, checkpoint: &Path) -> EarlierRun {
     let recipe = manifest.recipe.clone();
     let teacher = recipe.training.distill.as_ref().map(|distill| {
-        match run_of(checkpoint).filter(|run| m2t_run_files::teacher::is_whole(run, distill)) {
+        match run_of(checkpoint).filter(|run| m2t_run_files::input_file::is_whole(run, &distill.file())) {
             Some(run) => run.join(distill.file_name()).to_string_lossy().into_owned(),
             None => recipe.run.distill_source.clone(),
         }

@@ -202,7 +202,7 @@ pub fn public_name(source: &str) -> Option<String> {
 }
 
 /// Whether a folder has files of timm or transformers, and no checkpoint of m2t.
-pub(super) fn has_model(folder: &Path) -> bool {
+pub fn has_model(folder: &Path) -> bool {
     let has_own =
         [CONFIG, ADAPTER].iter().any(|name| folder.join(name).exists()) || weights_in(folder).is_some();
     let has_inner = snapshot_in(folder).is_some() || last_of_trainer(folder).is_some();

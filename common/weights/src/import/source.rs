@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use m2t_common::network::{Model, Network};
 use m2t_common::recipe::facts::EarlierRun;
+use m2t_common::recipe::history::{Experiment, FirstWeights};
 use m2t_common::recipe::{Framing, ImageRules, Recipe, ValueRanges, WeightsOrigin};
 use m2t_run_files::imported::OriginalWeights;
 
 use super::inputs::{self, Inputs};
+use super::location::public_name;
 use super::location::{Holder, Location};
 use super::processor::Normalisation;
 use super::selection::SourceKind;
@@ -70,6 +72,8 @@ pub(super) struct ImportSource {
     /// These two are set by `#continue`.
     pub(super) earlier: Option<EarlierRun>,
     pub(super) lineage: Vec<String>,
+    /// Present for a checkpoint.
+    experiment: Option<Experiment>,
     is_random: bool,
 }
 
@@ -192,6 +196,24 @@ impl ImportSource {
             || self.kind.to_string(),
             |_| "an earlier run with its heads".to_owned(),
         )
+    }
+
+    /// Returns what a history says of these weights.
+    pub(super) fn first_weights(&self, request: &Request, location: &Location) -> FirstWeights {
+        let options = [
+            request.key.as_ref().map(|key| format!("#key={key}")),
+            request.prefix.as_ref().map(|prefix| format!("#prefix={prefix}")),
+            request.heads.map(|heads| format!("#heads={heads}")),
+            request.continues.then(|| "#continue".to_owned()),
+        ];
+        let options: String = options.into_iter().flatten().collect();
+        let blake3 = self.used_blake3.as_ref().unwrap_or(&self.blake3);
+
+        match self.experiment.clone() {
+            _ if request.is_random => FirstWeights::random(blake3),
+            Some(earlier) => FirstWeights::of_run(earlier, &options),
+            None => FirstWeights::of_file(public_name(&location.source).as_deref(), blake3, &options),
+        }
     }
 
     /// Returns the network, or a clause that says why it is unknown.

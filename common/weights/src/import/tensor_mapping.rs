@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use m2t_common::network::heads::{FURTHER_PREDICTOR, PATCH_HEAD};
 use m2t_common::network::layout::ParameterRole;
 use m2t_common::network::tensors::{converted, floats};
-use m2t_common::recipe::{OptimizerKind, Recipe};
+use m2t_common::recipe::{LossTensor, OptimizerKind, Recipe};
 use m2t_common::some_of;
 use safetensors::Dtype;
 
@@ -96,6 +96,8 @@ impl TensorMapping {
                 None if from == LOSS_SCALE => {}
                 // A run may continue another with or without a loss on patches, and with other kinds of views.
                 None if is_of_optional_head(from) && request.continues => {}
+                // The first step initialises a loss that the file lacks.
+                None if is_of_loss(from) => {}
                 None => mapping.missing.push(format!("{from} {shape:?}")),
                 Some(found) if found.shape == *shape => mapping.taken.push(target),
                 Some(found) => shapes.push(format!("{from} {:?} instead of {shape:?}", found.shape)),
@@ -107,7 +109,9 @@ impl TensorMapping {
             let named = format!("{name} {:?}", tensor.shape);
             match source.kind {
                 _ if name.ends_with(".num_batches_tracked") => n_counts += 1,
-                _ if name == LOSS_SCALE || is_of_optional_head(name) => mapping.aside.push(named),
+                _ if name == LOSS_SCALE || is_of_optional_head(name) || is_of_loss(name) => {
+                    mapping.aside.push(named);
+                }
                 // The classifier of an encoder that was trained with labels.
                 SourceKind::Encoder if CLASSIFIERS.iter().any(|head| name.starts_with(head)) => {
                     mapping.aside.push(named);
@@ -149,6 +153,10 @@ impl TensorMapping {
         }
         Ok(())
     }
+}
+
+fn is_of_loss(name: &str) -> bool {
+    name.contains(&format!(".{}", LossTensor::PREFIX))
 }
 
 fn is_of_optional_head(name: &str) -> bool {
@@ -276,7 +284,14 @@ fn targets(kind: SourceKind, recipe: &Recipe, spec: &StateSpec) -> Vec<TensorTar
         SourceKind::Encoder => network(spec.encoder, "", &["student", "teacher"]),
         SourceKind::Published => {
             let student = network(spec.layout.prefix(), PUBLISHED[0], &["student"]);
-            [student, network(spec.teacher, PUBLISHED[1], &["teacher"])].concat()
+            let buffers = spec.loss_buffers.tensors(spec.loss_buffers.prefix());
+            let of_loss = network_targets(recipe, buffers, PUBLISHED[0], &["student"]);
+            [
+                student,
+                of_loss,
+                network(spec.teacher, PUBLISHED[1], &["teacher"]),
+            ]
+            .concat()
         }
     }
 }

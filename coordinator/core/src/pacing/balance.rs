@@ -111,7 +111,7 @@ impl Balance {
     fn is_placement_part_of_result(run: &RunView<'_>) -> bool {
         let recipe = run.recipe;
         let has_gpus = run.cluster.has_gpus();
-        let is_repeatable = !run.journal.is_elastic && (recipe.run.deterministic || !has_gpus);
+        let is_repeatable = !run.journal.is_elastic && recipe.run.repeats_bits(has_gpus);
         is_repeatable && recipe.training.reduction == Reduction::Float
     }
 

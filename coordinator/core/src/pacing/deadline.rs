@@ -201,7 +201,10 @@ fn stretch_to(last: Step, from: Step, run: &RunView<'_>) -> Stretch {
     if reopens {
         run.marks.set(Rare::Reopened);
     }
-    Stretch { from, last, reopens }
+    Stretch {
+        reopens,
+        ..Stretch::new(from, last)
+    }
 }
 
 /// Returns another last step for a run whose deadline was refused or removed. That never shortens a fitted schedule.

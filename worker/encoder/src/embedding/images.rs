@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
 use m2t_common::recipe::sampler::Sample;
@@ -16,6 +16,9 @@ use tch::Tensor;
 
 /// Images per forward pass. Part of the result, because libtorch may sum other batch sizes in another order.
 pub const CHUNK: u64 = 64;
+/// Files whose content identifies a set, and how many of them a thread reads.
+const N_HASHED: u64 = 256;
+const N_HASHED_PER_THREAD: usize = 16;
 
 #[derive(Clone, Debug)]
 pub struct ImageSet {
@@ -25,6 +28,7 @@ pub struct ImageSet {
     /// Damaged images that the log has named; `None` if it names none.
     named: Option<Arc<Mutex<BTreeSet<Sample>>>>,
     views: SetViews,
+    content: Arc<OnceLock<Option<i64>>>,
 }
 
 /// What is loaded of each image of a set.
@@ -139,6 +143,7 @@ impl ImageSet {
             is_held_out: false,
             named: Some(Arc::default()),
             views: SetViews::Centre,
+            content: Arc::default(),
         }
     }
 
@@ -262,6 +267,44 @@ impl ImageSet {
             .collect()
     }
 
+    /// Returns a hash of all classes, and of the bytes of some files; `None` if one of these cannot be read.
+    ///
+    /// A corrupted copy of a data set can have the same names and sizes. Reading a sample costs the same for any set, also in a bucket.
+    pub fn content(&self) -> Option<i64> {
+        let hash_of = |samples: &[Sample]| {
+            let mut bytes = Vec::new();
+            let mut sum = 0u64;
+            for sample in samples {
+                self.index.read_file(*sample, &mut bytes).ok()?;
+                sum = sum.wrapping_add(first_bits(
+                    blake3::Hasher::new()
+                        .update(&sample.0.to_le_bytes())
+                        .update(&bytes),
+                ));
+            }
+            Some(sum)
+        };
+
+        *self.content.get_or_init(|| {
+            let mut hasher = blake3::Hasher::new();
+            for entry in self.index.entries() {
+                hasher.update(&entry.class.to_le_bytes());
+            }
+
+            let samples = self.index.some(N_HASHED);
+            std::thread::scope(|scope| {
+                let threads = Vec::from_iter(
+                    samples
+                        .chunks(N_HASHED_PER_THREAD)
+                        .map(|part| scope.spawn(|| hash_of(part))),
+                );
+                let mut sums = threads.into_iter().map(|thread| thread.join().ok().flatten());
+                sums.try_fold(first_bits(&hasher), |all, sum| Some(all.wrapping_add(sum?)))
+                    .map(u64::cast_signed)
+            })
+        })
+    }
+
     /// Returns a hash of the images' names and sizes, with which devices compare their images.
     pub fn fingerprint(&self) -> i64 {
         let mut hasher = blake3::Hasher::new();
@@ -271,8 +314,20 @@ impl ImageSet {
             hasher.update(&entry.size.to_le_bytes());
         }
 
-        let mut first = [0; 8];
-        hasher.finalize_xof().fill(&mut first);
-        i64::from_le_bytes(first) >> 1
+        first_bits(&hasher).cast_signed() >> 1
     }
+
+    /// Returns the `images` of a result on this set and `other`, whose names have this hash.
+    pub fn identity_with(&self, other: &Self, of_names: i64) -> String {
+        match self.content().zip(other.content()) {
+            Some((own, other)) => format!("{of_names:016x}-{:016x}", own ^ other.rotate_left(1)),
+            None => format!("{of_names:016x}"),
+        }
+    }
+}
+
+fn first_bits(hasher: &blake3::Hasher) -> u64 {
+    let mut first = [0; 8];
+    hasher.finalize_xof().fill(&mut first);
+    u64::from_le_bytes(first)
 }

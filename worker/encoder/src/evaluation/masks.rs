@@ -293,7 +293,10 @@ impl MaskEvaluator {
                 n_copies: groups.iter().flatten().filter(|image| is_copy[**image]).count() as u64,
                 caveats: self.doubts.clone(),
                 ..Segmentation::of(
-                    format!("{:016x}", self.fingerprint() ^ (patches.seen.hash + seen.hash)),
+                    self.training.images.identity_with(
+                        &self.held_out.images,
+                        self.fingerprint() ^ (patches.seen.hash + seen.hash),
+                    ),
                     &pixels,
                 )
             },

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use m2t_common::protocol::manifest::{CheckpointName, Manifest};
-use m2t_common::recipe::Distillation;
+use m2t_common::recipe::InputFile;
 use m2t_common::{Generation, error_chain};
 use m2t_coordinator_client::{Channel, CoordinatorEndpoint};
 use m2t_proto::WireError;
@@ -124,16 +124,16 @@ impl Calls {
         Ok(name)
     }
 
-    /// Fetches the frozen teacher into the folder `spool`. A whole copy there is kept.
-    pub(super) async fn fetch_teacher(
+    /// Fetches a frozen teacher or a loss into the folder `spool`. A whole copy there is kept.
+    pub(super) async fn fetch_input(
         &self,
-        distill: &Distillation,
+        input: &InputFile,
         spool: &Path,
         moved: &Moved,
     ) -> Result<(), TransferError> {
         let folder = spool.to_owned();
-        let teacher = distill.clone();
-        let is_whole = spawn_blocking(move || m2t_run_files::teacher::is_whole(&folder, &teacher));
+        let wanted = input.clone();
+        let is_whole = spawn_blocking(move || m2t_run_files::input_file::is_whole(&folder, &wanted));
         if is_whole.await.expect(NO_PANIC) {
             return Ok(());
         }
@@ -143,7 +143,7 @@ impl Calls {
         let unwritten = |error| unwritten(&CheckpointFolder::at(spool), &error);
         std::fs::create_dir_all(spool).map_err(unwritten)?;
         // These blocking writes are rare, and hold up only this machine's transfers.
-        let mut file = File::create(spool.join(distill.file_name())).map_err(unwritten)?;
+        let mut file = File::create(spool.join(&input.name)).map_err(unwritten)?;
 
         while let Some(piece) = pieces.message().await? {
             let content = piece.into_content()?;
@@ -151,7 +151,7 @@ impl Calls {
             file.write_all(&content).map_err(unwritten)?;
         }
 
-        if m2t_run_files::teacher::is_whole(spool, distill) {
+        if m2t_run_files::input_file::is_whole(spool, input) {
             return Ok(());
         }
         let problem = "the coordinator's copy is damaged; start the coordinator again, which restores it";

@@ -23,7 +23,7 @@ fn folders() -> SpoolFolders {
     SpoolFolders {
         output: "/spool".into(),
         encoder: None,
-        teacher: None,
+        input: None,
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
-use m2t_common::recipe::{Base, Facts, MAX_FILE, Recipe, Request, ValueOrigin, decide, resume};
+use m2t_common::recipe::{Base, Facts, Recipe, Request, ValueOrigin, decide, resume};
 use m2t_common::{UsageError, refuse, usage};
 use m2t_run_files::{RECIPE, checkpoint_recipe, read_recipe};
 use m2t_weights::import::{Import, describe};
@@ -26,7 +26,7 @@ pub struct RecipeOptions {
     #[arg(long = "set", value_name = "KEY=VALUE")]
     sets: Vec<String>,
     /// Measure the network of these weights, or of this backbone file, with generated weights
-    #[arg(long, visible_alias = "backbone", value_name = "WEIGHTS")]
+    #[arg(long, value_name = "WEIGHTS")]
     init: Option<PathBuf>,
     /// Images per step over all ranks of the run
     #[arg(short, long, value_name = "N", conflicts_with = "batch")]
@@ -126,7 +126,8 @@ fn read_loss(request: &mut Request, experiment: &Path) -> Result<(), UsageError>
         Some((named, ValueOrigin::File { .. })) => experiment.with_file_name(named),
         Some((named, _)) => named.into(),
     };
-    let text = m2t_system::read_text_at_most(&path, MAX_FILE).map_err(|error| error.to_string());
+    let text = m2t_system::read_at_most(&path, m2t_common::recipe::LossFunction::MOST_FILE_BYTES)
+        .map_err(|error| error.to_string());
     let included = text.and_then(|text| request.include_loss(&text));
     included.map_err(|problem| usage!("cannot use the loss {}: {problem}", path.display()))
 }

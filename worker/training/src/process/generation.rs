@@ -58,7 +58,16 @@ pub fn run(
     if let Some(state) = &kept.state {
         kept.backbone.clone_from(&state.spec.network);
     }
-    for n_images in context.slices.iter().map(|slice| slice.n_images()).unique() {
+    let whole = config
+        .recipe
+        .gathers_outputs()
+        .then_some(config.recipe.training.batch);
+    for n_images in context
+        .slices
+        .iter()
+        .map(|slice| whole.unwrap_or(slice.n_images()))
+        .unique()
+    {
         objective::function::admit(&config.recipe, n_images).map_err(InputError::mark)?;
     }
     let evaluator = open_evaluator(context, kept, device)?;

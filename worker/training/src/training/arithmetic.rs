@@ -248,6 +248,7 @@ impl Trial<'_> {
         recipe.training.warm_start.frozen_steps = 0;
         let spec = StateSpec::of(&recipe, self.objective.encoder())?;
         let mut state = State::initial(&recipe, &spec, &[Rank(0)], self.device.device);
+        super::loss_start::fill(&recipe, &state, None)?;
         // Trials are compared with those of other generations, which may have other stretches.
         let schedule = &self.schedule.stretched(&[]);
         state.step = Step(schedule.total_steps / 2);
@@ -273,7 +274,7 @@ impl Trial<'_> {
 impl RepeatableDevice {
     /// Whether training itself repeats its bits.
     pub fn always_repeats(&self, run: &RunConfig) -> bool {
-        run.deterministic || !self.device.is_cuda()
+        run.repeats_bits(self.device.is_cuda())
     }
 
     /// Runs `work` with deterministic algorithms, which cuDNN chooses by its heuristics. libtorch caches their plans apart

@@ -98,7 +98,11 @@ impl Fingerprints {
             let pieces = vectors
                 .iter()
                 .map(|vector| vector.narrow(0, part.offset, part.length));
-            tensors.push(hash(&Vec::from_iter(pieces)));
+            let exchanged = contribution
+                .exchanged
+                .iter()
+                .filter(|_| part.source == Source::Loss);
+            tensors.push(hash(Vec::from_iter(pieces).iter().chain(exchanged)));
         }
         tensors.push(hash(&contribution.matrix_steps));
 
@@ -142,6 +146,7 @@ pub fn hash_of_state(state: &State) -> i64 {
     let large = state.vectors();
     let mut vectors = Vec::from_iter(&large);
     vectors.extend(&state.loss_scale);
+    vectors.extend(&state.loss_buffers);
 
     if let RunningStatistics::Shared(StatisticsSet { student, teacher }) = &state.statistics {
         vectors.extend([&student.mean, &student.var, &teacher.mean, &teacher.var]);
@@ -235,6 +240,7 @@ mod tests {
 
         let [before, after] = [1e-9, 1e-9f32.next_up()].map(|last| {
             let contribution = Contribution {
+                exchanged: Vec::new(),
                 matrix_steps: Vec::new(),
                 teacher_statistics: Vec::new(),
                 student_statistics: Vec::new(),

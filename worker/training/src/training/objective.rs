@@ -13,6 +13,7 @@ mod loss;
 pub mod momentum2_teacher;
 pub mod student_contrast;
 mod views;
+pub mod whole_batch;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -38,6 +39,7 @@ use distillation::Distillation;
 use linear_probe::LinearProbe;
 use momentum2_teacher::Momentum2Teacher;
 use student_contrast::StudentContrast;
+use whole_batch::ViewObjective;
 
 pub use loss::ImageLosses;
 
@@ -74,6 +76,11 @@ pub trait Objective: Debug + Send {
         inputs: &[Tensor],
         backward: Backward<'_>,
     ) -> SliceOutput;
+
+    /// Returns the objective in the form that a loss on the whole batch needs, if it compares views.
+    fn of_views(&self) -> Option<&dyn ViewObjective> {
+        None
+    }
 
     /// Runs once per step, when the device has finished all passes so far.
     fn after_wait(&self) {}
@@ -164,6 +171,8 @@ pub struct SliceLoss {
     by_image: Vec<Tensor>,
     /// What each term and each kind of view adds to the mean.
     pub parts: BTreeMap<String, Tensor>,
+    /// What other slices get of it if the loss sees the whole batch: its outputs, and from the first slice the loss's next buffers.
+    pub exchanged: Vec<Tensor>,
 }
 
 impl SliceLoss {
@@ -207,6 +216,7 @@ impl<'a> Backward<'a> {
                 mean: Tensor::from(0f64),
                 by_image: Vec::new(),
                 parts: BTreeMap::new(),
+                exchanged: Vec::new(),
             },
             scale,
             before_last: Box::new(before_last),

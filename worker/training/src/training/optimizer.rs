@@ -13,11 +13,16 @@ use m2t_common::network::layout::{ALIGNMENT, Parameter, ParameterLayout};
 use m2t_common::recipe::{OptimizerKind, Training, WarmStart};
 use m2t_torch::flat::Clipping;
 use m2t_weights::state_spec::StateSpec;
-use tch::{Kind, Tensor};
+use tch::{Device, Kind, Tensor};
 
 pub trait Optimizer: Debug + Send {
     /// Updates parameters and buffers in place. It cannot fail.
     fn update(&self, update: Update<'_>);
+
+    /// Returns the part of its work that the devices share before the commit, if it has any.
+    fn matrix_steps(&self) -> Option<&muon::MatrixSteps> {
+        None
+    }
 }
 
 /// The flat vectors of a step, all of one layout.
@@ -31,6 +36,8 @@ pub struct Update<'a> {
     /// Not yet applied to the gradient.
     pub clipping: Clipping,
     pub learning_rate: f64,
+    /// The result of [`Optimizer::matrix_steps`].
+    pub matrix_steps: Option<&'a Tensor>,
     /// They cover the layout, in its order.
     pub parts: Vec<Part>,
 }
@@ -117,13 +124,11 @@ fn row_norms(flat: &Tensor) -> Tensor {
     rows(flat).norm_scalaropt_dim(2.0, 1, false).to_kind(Kind::Double)
 }
 
-/// With Muon, the result leaves the steps of the [`muon::matrices`] to the caller.
-pub fn of(training: &Training, spec: &StateSpec) -> Box<dyn Optimizer> {
+pub fn of(training: &Training, spec: &StateSpec, device: Device) -> Box<dyn Optimizer> {
     match training.optimizer {
         OptimizerKind::Sgd => Box::new(sgd::Sgd::new(training)),
         OptimizerKind::Lars => Box::new(lars::Lars::new(training)),
-        OptimizerKind::AdamW | OptimizerKind::Muon => {
-            Box::new(adamw::AdamW::new(training, &muon::matrices(training, spec)))
-        }
+        OptimizerKind::AdamW => Box::new(adamw::AdamW::new(training, &[])),
+        OptimizerKind::Muon => Box::new(muon::Muon::new(training, spec, device)),
     }
 }

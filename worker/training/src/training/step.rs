@@ -9,6 +9,7 @@
 //! loss and statistics count by its [`Slice::weight`], which is 1 for a whole rank.
 
 mod contribution;
+mod gathering;
 mod gradients;
 mod loss_scale;
 mod pass;
@@ -33,10 +34,10 @@ use tch::{Kind, Tensor};
 use crate::training::objective::batch_statistics;
 use crate::training::objective::{Objective, SliceOutput};
 use crate::training::online_probe::Examples;
-use crate::training::optimizer::muon::{self, Muon};
 use crate::training::optimizer::{self, Optimizer, Update};
 use crate::training::reduction::buckets::{BucketReadiness, Buckets, GradientReducer, ReducerThread};
 use crate::training::reduction::{StepError, Summation};
+use gathering::Gathering;
 use gradients::GradientBuffers;
 use loss_scale::LossScale;
 use pass::Pass;
@@ -60,11 +61,12 @@ pub struct Trainer<'a> {
     activations: Kind,
     loss_scale: Option<LossScale>,
     optimizer: Box<dyn Optimizer>,
-    muon: Option<Muon>,
     warm_start: WarmStart,
     projector_lr_share: f64,
     clip_grad_norm: f64,
     summation: Summation,
+    /// Present if the loss sees the whole batch.
+    gathering: Option<Gathering>,
     /// For the `frozen_steps`, and for all later ones.
     buckets: [Buckets; 2],
     has_momentum_teacher: bool,
@@ -163,7 +165,9 @@ impl<'a> Trainer<'a> {
         });
 
         let has_momentum_teacher = recipe.method().has_momentum_teacher();
+        let gathering = || Gathering::new(Arc::clone(&summation.group), recipe.global_batch(), &share.own);
         Self {
+            gathering: recipe.gathers_outputs().then(gathering),
             buckets,
             has_momentum_teacher,
             weights: Weights::of(
@@ -173,8 +177,7 @@ impl<'a> Trainer<'a> {
             ),
             gradients: GradientBuffers::new(state, share.own.len(), &recipe.run, &summation),
             reducer: ReducerThread::spawn(),
-            optimizer: optimizer::of(training, spec),
-            muon: Muon::of(training, spec, state.device()),
+            optimizer: optimizer::of(training, spec, state.device()),
             warm_start: training.warm_start,
             projector_lr_share: training.projector_lr_share,
             clip_grad_norm: training.clip_grad_norm,
@@ -202,7 +205,7 @@ impl<'a> Trainer<'a> {
     }
 
     /// Returns the state that the next step begins from.
-    fn start(&self) -> &State {
+    pub fn start(&self) -> &State {
         self.prepared.as_ref().unwrap_or(self.state)
     }
 
@@ -255,6 +258,16 @@ impl<'a> Trainer<'a> {
     /// Runs the forward and backward passes of all hosted slices.
     fn compute(&mut self, batch: &[Vec<Tensor>], at: &Schedule) -> Result<PendingStep, StepError> {
         let mut pending = self.begin();
+        if let Some(gathering) = &self.gathering {
+            gathering.begin();
+            for (&slice, inputs) in self.slices.iter().zip(batch).skip(1) {
+                self.group().check_health()?;
+                let statistics = self.start().statistics.for_rank(slice.first_rank());
+                self.pass(slice, 0, at)
+                    .add_outputs(&self.on_device(inputs), statistics)?;
+            }
+        }
+
         for inputs in batch {
             self.group().check_health()?; // no work for a step that cannot finish
             self.forward_backward(&mut pending, inputs, at)?; // the last one also starts the reduction
@@ -314,6 +327,8 @@ impl<'a> Trainer<'a> {
         Pass {
             objective: self.objective,
             state: self.start(),
+            slice,
+            gathering: self.gathering.as_ref(),
             step: self.state.step,
             rates: at.at(self.state.step),
             share_left: at.share_after(self.state.step),
@@ -356,17 +371,18 @@ impl<'a> Trainer<'a> {
                 parameters: &mut trained_part(&state.spec, &state.student.flat),
                 buffers: state.buffers.iter_mut().map(|(_, buffer)| buffer).collect(),
                 clipping: reduced.clipping,
+                matrix_steps: reduced.matrix_steps.as_ref(),
                 gradient: &mut reduced.gradient,
                 learning_rate: at.at(step).learning_rate,
                 parts: optimizer::parts(&state.spec, &self.warm_start, self.projector_lr_share, step),
             });
-            if let Some(steps) = &reduced.matrix_steps {
-                muon::subtract(&trained_part(&state.spec, &state.student.flat), steps);
-            }
             batch_statistics::commit(&mut state.statistics, reduced.changes, values.vectors, world);
             state
                 .teacher
                 .ema_update(&state.student, at.teacher_momentum(step));
+            if let Some((buffers, next)) = state.loss_buffers.as_mut().zip(reduced.loss_buffers) {
+                buffers.copy_(&next);
+            }
             if let Some((probe, examples)) = state.online_probe.as_mut().zip(reduced.examples) {
                 probe.learn(&examples.rows, at.share_after(step));
             }

@@ -48,6 +48,7 @@ impl ImportSource {
             );
         }
 
+        self.experiment = Some(m2t_run_files::history::experiment_of(folder, &manifest));
         if request.continues {
             self.earlier = Some(continuation::earlier_run(&manifest, folder));
             self.lineage = continuation::lineage(&manifest, folder);

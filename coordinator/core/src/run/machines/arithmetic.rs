@@ -53,7 +53,7 @@ impl Core {
     }
 
     fn repeats_bits(&self, machine: &Machine) -> bool {
-        self.settings.recipe.run.deterministic || !machine.hello.has_gpus()
+        self.settings.recipe.run.repeats_bits(machine.hello.has_gpus())
     }
 
     fn of_machine(&self, machine: &Machine) -> Option<String> {

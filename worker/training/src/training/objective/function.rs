@@ -5,11 +5,15 @@
 
 mod operators;
 
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use anyhow::{Context, bail, ensure};
+use m2t_common::Step;
+use m2t_common::recipe::random::RandomStream;
 use m2t_common::recipe::{LossArgument, LossFunction, LossNode, Recipe};
 use m2t_torch::TorchError;
+use m2t_torch::stream::upload;
 use tch::{Device, Kind, TchError, Tensor};
 
 use operators::{Call, Value};
@@ -32,122 +36,314 @@ impl ViewOutputs {
     }
 }
 
-/// Fails unless the recipe's loss runs forwards and backwards for a slice of `n_images`.
+/// What the calls of a loss in one step share.
+#[derive(Debug)]
+pub struct LossContext {
+    sizes: BTreeMap<&'static str, i64>,
+    /// The share of the run that is done.
+    progress: f64,
+    random: RandomStream,
+    options: (Kind, Device),
+    /// In the order of the file. A call replaces the buffers that it changes, and writes to none.
+    pub state: Vec<Tensor>,
+    /// The large tensors of the file, for the first values of the state.
+    stored: Option<Tensor>,
+}
+
+/// The tensors of one call, by the names of its parameters.
+pub type LossInputs = Vec<(&'static str, Tensor)>;
+
+/// What a recipe says about the calls of its loss.
+#[derive(Clone, Debug)]
+pub struct LossSetting {
+    /// See [`Recipe::size_for_loss`].
+    pub sizes: BTreeMap<&'static str, i64>,
+    pub seed: u64,
+    pub kind: Kind,
+}
+
+impl LossSetting {
+    pub fn of(recipe: &Recipe) -> Self {
+        let size = |name| Some((name, recipe.size_for_loss(name)?));
+        Self {
+            sizes: ["low_dim", "feature_dim", "views", "large_views"]
+                .into_iter()
+                .filter_map(size)
+                .collect(),
+            seed: recipe.training.seed,
+            kind: m2t_encoder::state::kind(recipe),
+        }
+    }
+
+    /// Returns the context of a step, without a state. Its random numbers are the same on every device.
+    pub fn at(&self, step: Step, share_left: f64, n_images: i64, device: Device) -> LossContext {
+        let mut sizes = self.sizes.clone();
+        sizes.insert("images", n_images);
+        LossContext {
+            sizes,
+            progress: 1.0 - share_left,
+            random: RandomStream::new("loss", &[self.seed, step.0]),
+            options: (self.kind, device),
+            state: Vec::new(),
+            stored: None,
+        }
+    }
+}
+
+impl ViewOutputs {
+    /// Returns the inputs of a loss that is called for each pair of views.
+    pub fn with_target(&self, target: &Tensor) -> LossInputs {
+        let all = [
+            ("features", &self.features),
+            ("projection", &self.projection),
+            ("target", target),
+        ];
+        let all = all.into_iter().chain(
+            self.prediction
+                .as_ref()
+                .map(|prediction| ("prediction", prediction)),
+        );
+        all.map(|(name, tensor)| (name, tensor.shallow_clone())).collect()
+    }
+}
+
+/// Returns the inputs of a loss that takes all views at once.
+pub fn of_all_views(views: &[ViewOutputs], targets: &[Tensor]) -> LossInputs {
+    let stack = |part: fn(&ViewOutputs) -> Option<&Tensor>| {
+        Some(Tensor::stack(
+            &views.iter().map(part).collect::<Option<Vec<_>>>()?,
+            0,
+        ))
+    };
+    let all = [
+        ("features", stack(|view| Some(&view.features))),
+        ("projections", stack(|view| Some(&view.projection))),
+        ("predictions", stack(|view| view.prediction.as_ref())),
+        ("targets", Some(Tensor::stack(targets, 0))),
+    ];
+    all.into_iter()
+        .filter_map(|(name, tensor)| Some((name, tensor?)))
+        .collect()
+}
+
+/// Returns the first values of the loss's state, on the CPU. Without the `stored` tensors of its file, noise takes their place.
+pub fn first_state(
+    recipe: &Recipe,
+    function: &LossFunction,
+    stored: Option<Tensor>,
+) -> anyhow::Result<Vec<Tensor>> {
+    let mut context = LossContext {
+        random: RandomStream::new("first state of the loss", &[recipe.training.seed]),
+        stored,
+        ..LossSetting::of(recipe).at(Step(0), 1.0, recipe.training.batch.into(), Device::Cpu)
+    };
+    let values = context.evaluate(function, &function.start, &Vec::new())?;
+
+    let mut state = Vec::new();
+    for (declared, tensor) in function.state.iter().zip(recipe.loss_state()) {
+        state.push(
+            values[declared.node]
+                .tensor
+                .f_to_kind(context.options.0)?
+                .f_reshape(tensor.shape)?,
+        );
+    }
+    Ok(state)
+}
+
+/// Fails unless the recipe's loss runs forwards and backwards on `n_images`.
 pub fn admit(recipe: &Recipe, n_images: u32) -> anyhow::Result<()> {
     let Some(function) = recipe.training.function().map_err(anyhow::Error::msg)? else {
         return Ok(());
     };
 
-    let kind = m2t_encoder::state::kind(recipe);
-    let widths = [recipe.model.feature_width(), recipe.model.low_dim.into()];
-    let noise = |width: i64, phase: f64| {
-        let numbers = Tensor::arange(i64::from(n_images) * width, (Kind::Double, Device::Cpu));
-        let values = (numbers + phase).square().sin().view([-1, width]);
-        values.to_kind(kind).set_requires_grad(true)
-    };
-    let view = ViewOutputs {
-        features: noise(widths[0], 0.1),
-        projection: noise(widths[1], 0.2),
-        prediction: Some(noise(widths[1], 0.3)),
-    };
-    let target = noise(widths[1], 0.4).set_requires_grad(recipe.method().has_own_targets());
-
     // An error of libtorch must not look like one that may pass.
-    tch::with_grad(|| try_passes(&function, &view, &target)).map_err(|error| {
+    tch::with_grad(|| try_passes(recipe, &function, n_images.into())).map_err(|error| {
         anyhow::anyhow!(
             "the loss {} cannot run on {n_images} images with low_dim = {} and feature_dim = {}: {}",
             function.name,
-            widths[1],
-            widths[0],
+            recipe.model.low_dim,
+            recipe.model.feature_width(),
             describe(error)
         )
     })
 }
 
-fn try_passes(function: &LossFunction, view: &ViewOutputs, target: &Tensor) -> anyhow::Result<()> {
-    let total = terms(function, view, target)?.sum(None);
+fn try_passes(recipe: &Recipe, function: &LossFunction, n_images: i64) -> anyhow::Result<()> {
+    let mut context = LossSetting::of(recipe).at(Step(0), 0.5, n_images, Device::Cpu);
+    let first = first_state(recipe, function, None)?
+        .into_iter()
+        .zip(&function.state);
+    context.state = first
+        .map(|(tensor, declared)| tensor.copy().set_requires_grad(declared.is_parameter))
+        .collect();
+
+    let mut phase = 0.0;
+    let mut noise = |width: &str| {
+        phase += 0.1;
+        let numbers = Tensor::arange(n_images * context.sizes[width], (Kind::Double, Device::Cpu));
+        let values = (numbers + phase).square().sin().view([n_images, -1]);
+        values.to_kind(context.options.0).set_requires_grad(true)
+    };
+    let views = Vec::from_iter((0..context.sizes["views"]).map(|_| ViewOutputs {
+        features: noise("feature_dim"),
+        projection: noise("low_dim"),
+        prediction: Some(noise("low_dim")),
+    }));
+    let learns = recipe.method().has_own_targets();
+    let targets =
+        Vec::from_iter((0..context.sizes["large_views"]).map(|_| noise("low_dim").set_requires_grad(learns)));
+
+    let inputs = if function.takes_all_views() {
+        of_all_views(&views, &targets)
+    } else {
+        views[0].with_target(&targets[1])
+    };
+    let total = context.terms(function, &inputs)?.sum(None);
     ensure!(total.requires_grad(), "no term has a gradient");
     Ok(total.f_backward()?)
 }
 
-/// Returns the terms as a vector. If the values of a step make an operator fail, they are NaN, as if it had computed that.
-///
-/// # Panics
-/// If the GPU fails, as tch does.
-pub(super) fn terms_or_nan(function: &LossFunction, view: &ViewOutputs, target: &Tensor) -> Tensor {
-    terms(function, view, target).unwrap_or_else(|error| {
-        let text = format!("{error:#}");
-        assert!(m2t_torch::cuda::CudaError::in_message(&text).is_none(), "{text}");
-        tracing::warn!("the loss {} fails: {}", function.name, describe(error));
-        target.new_full(
-            [function.terms.len() as i64],
-            f64::NAN,
-            (target.kind(), target.device()),
-        )
-    })
-}
+impl LossContext {
+    /// Returns the terms as a vector. If the values of a step make an operator fail, they are NaN, as if it had computed that.
+    ///
+    /// # Panics
+    /// If the GPU fails, as tch does.
+    pub(super) fn terms_or_nan(&mut self, function: &LossFunction, inputs: &LossInputs) -> Tensor {
+        self.terms(function, inputs).unwrap_or_else(|error| {
+            let text = format!("{error:#}");
+            assert!(m2t_torch::cuda::CudaError::in_message(&text).is_none(), "{text}");
+            tracing::warn!("the loss {} fails: {}", function.name, describe(error));
+            Tensor::full([function.terms.len() as i64], f64::NAN, self.options)
+        })
+    }
 
-/// Returns the terms as a vector, in the kind of `target`.
-pub fn terms(function: &LossFunction, view: &ViewOutputs, target: &Tensor) -> anyhow::Result<Tensor> {
-    let writes_in_place = function.uses("copy");
-    let mut values: Vec<Value> = Vec::new();
-    for (number, node) in function.nodes.iter().enumerate() {
-        let value = match input(&node.operator, view, target) {
-            // Other views and the backward pass still need the inputs.
-            Some(input) if writes_in_place && !input.is_number => Value::of_tensor(input.tensor.copy()),
-            Some(input) => input,
-            None => {
-                run(node, &values, target).with_context(|| format!("node {number}, {}", node.operator))?
-            }
+    /// Returns the terms as a vector, in the kind of the state.
+    pub fn terms(&mut self, function: &LossFunction, inputs: &LossInputs) -> anyhow::Result<Tensor> {
+        let values = self.evaluate(function, &function.nodes, inputs)?;
+        let kind = self.options.0;
+
+        let mut terms = Vec::new();
+        for (name, node) in &function.terms {
+            let Value { tensor, is_number } = &values[*node];
+            ensure!(
+                !is_number && tensor.numel() == 1,
+                "the term {name} is no scalar tensor"
+            );
+            terms.push(tensor.f_to_kind(kind)?.f_reshape([1])?);
+        }
+        for &(place, node) in &function.updates {
+            let Value { tensor, is_number } = &values[node];
+            let buffer = self
+                .state
+                .get_mut(place)
+                .filter(|_| !is_number)
+                .context("an update has no buffer")?;
+            *buffer = tensor.f_detach()?.f_to_kind(kind)?.f_reshape(buffer.size())?;
+        }
+        Ok(Tensor::f_cat(&terms, 0)?)
+    }
+
+    fn evaluate(
+        &mut self,
+        function: &LossFunction,
+        nodes: &[LossNode],
+        inputs: &LossInputs,
+    ) -> anyhow::Result<Vec<Value>> {
+        let writes_in_place = nodes.iter().any(|node| node.operator == "copy");
+        let mut values: Vec<Value> = Vec::new();
+        for (number, node) in nodes.iter().enumerate() {
+            let call = self.call(node, &values);
+            let place = || format!("node {number}, {}", node.operator);
+            let value = match self
+                .input(function, &node.operator, &call, inputs)
+                .with_context(place)?
+            {
+                // Other views, the backward pass and the state still need the inputs.
+                Some(input) if writes_in_place && !input.is_number => Value::of_tensor(input.tensor.copy()),
+                Some(input) => input,
+                None => run(node, &call).with_context(place)?,
+            };
+            values.push(value);
+        }
+        Ok(values)
+    }
+
+    /// Returns `None` for an operator that reads only its arguments.
+    fn input(
+        &mut self,
+        function: &LossFunction,
+        name: &str,
+        call: &Call,
+        inputs: &LossInputs,
+    ) -> anyhow::Result<Option<Value>> {
+        let (kind, device) = self.options;
+        if let Some((_, tensor)) = inputs.iter().find(|(own, _)| *own == name) {
+            return Ok(Some(Value::of_tensor(tensor.to_kind(kind))));
+        }
+        if let Some(size) = self.sizes.get(name) {
+            return Ok(Some(Value::of_number(Tensor::from(*size))));
+        }
+
+        let place = || anyhow::Ok(usize::try_from(call.integer(0)?)?);
+        let mut noise = |shape: Vec<i64>| {
+            // Neither 0 nor 1, whose normal quantiles are infinite.
+            let draw = |_| ((self.random.bits() >> 12) as f64 + 0.5) * 2f64.powi(-52);
+            let n: i64 = shape.iter().map(|side| *side.max(&0)).product();
+            upload(&Vec::from_iter((0..n).map(draw)), device).f_reshape(shape)
         };
-        values.push(value);
+        Ok(Some(match name {
+            "number" => {
+                let (_, number) = function.keys.get(place()?).context("there is no such key")?;
+                let whole = number.as_i64().map(Tensor::from);
+                Value::of_number(whole.unwrap_or_else(|| Tensor::from(number.as_f64().unwrap_or(f64::NAN))))
+            }
+            "progress" => Value::of_tensor(Tensor::full([0; 0], self.progress, self.options)),
+            "state" => Value::of_tensor(
+                self.state
+                    .get(place()?)
+                    .context("the state has no such tensor")?
+                    .shallow_clone(),
+            ),
+            "uniform" => Value::of_tensor(noise(call.shape(0)?)?),
+            "stored" => {
+                let shape = call.shape(1)?;
+                let tensor = match &self.stored {
+                    Some(all) => all
+                        .f_narrow(0, call.integer(0)?, shape.iter().product())?
+                        .f_reshape(shape)?,
+                    None => noise(shape)?,
+                };
+                Value::of_tensor(tensor.f_to_kind(kind)?)
+            }
+            _ => return Ok(None),
+        }))
     }
 
-    let mut terms = Vec::new();
-    for (name, node) in &function.terms {
-        let Value { tensor, is_number } = &values[*node];
-        ensure!(
-            !is_number && tensor.numel() == 1,
-            "the term {name} is no scalar tensor"
-        );
-        terms.push(tensor.f_to_kind(target.kind())?.f_reshape([1])?);
+    fn call(&self, node: &LossNode, values: &[Value]) -> Call {
+        let (kind, device) = self.options;
+        // These take their numbers with all digits, where arithmetic takes the kind of the run.
+        let is_exact = ["constant", "double"].contains(&node.operator.as_str());
+        let literal_kind = if is_exact { Kind::Double } else { kind };
+        let argument = |argument: &LossArgument| match *argument {
+            LossArgument::Node(node) => Value {
+                tensor: values[node].tensor.shallow_clone(),
+                is_number: values[node].is_number,
+            },
+            LossArgument::Integer(number) => Value::of_number(Tensor::from(number)),
+            LossArgument::Float(number) => Value::of_number(Tensor::from(number).to_kind(literal_kind)),
+        };
+
+        let arguments = node.arguments.iter().map(argument).collect();
+        Call {
+            arguments,
+            kind,
+            device,
+        }
     }
-    Ok(Tensor::f_cat(&terms, 0)?)
 }
 
-fn input(name: &str, view: &ViewOutputs, target: &Tensor) -> Option<Value> {
-    let tensor = |x: &Tensor| Value::of_tensor(x.to_kind(target.kind()));
-    let size = |x: &Tensor, dim: usize| Value::of_number(Tensor::from(x.size()[dim]));
-    Some(match name {
-        "features" => tensor(&view.features),
-        "projection" => tensor(&view.projection),
-        "prediction" => tensor(view.prediction.as_ref()?),
-        "target" => tensor(target),
-        "images" => size(target, 0),
-        "low_dim" => size(target, 1),
-        "feature_dim" => size(&view.features, 1),
-        _ => return None,
-    })
-}
-
-fn run(node: &LossNode, values: &[Value], like: &Tensor) -> anyhow::Result<Value> {
-    // These take their numbers with all digits, where arithmetic takes the kind of the run.
-    let is_exact = ["constant", "double"].contains(&node.operator.as_str());
-    let literal_kind = if is_exact { Kind::Double } else { like.kind() };
-    let argument = |argument: &LossArgument| match *argument {
-        LossArgument::Node(node) => Value {
-            tensor: values[node].tensor.shallow_clone(),
-            is_number: values[node].is_number,
-        },
-        LossArgument::Integer(number) => Value::of_number(Tensor::from(number)),
-        LossArgument::Float(number) => Value::of_number(Tensor::from(number).to_kind(literal_kind)),
-    };
-
-    let call = Call {
-        arguments: node.arguments.iter().map(argument).collect(),
-        kind: like.kind(),
-        device: like.device(),
-    };
+fn run(node: &LossNode, call: &Call) -> anyhow::Result<Value> {
     if node.operator == "require" && call.integer(0)? == 0 {
         bail!(
             "it needs {}; change that size, or save the loss for this one, as with m2t.save_loss(…, feature_dim=N)",

@@ -86,7 +86,7 @@ impl LinearProbe {
     fn training_features(&self, images: &Tensor, recipe: &Recipe) -> Tensor {
         let n = images.size()[0];
         let b = i64::from(recipe.training.batch_per_rank());
-        let repeats_bits = recipe.run.deterministic || !images.device().is_cuda();
+        let repeats_bits = recipe.run.repeats_bits(images.device().is_cuda());
         if n == b || self.cache.get().is_none() || !repeats_bits {
             return self.encoder.features(images);
         }

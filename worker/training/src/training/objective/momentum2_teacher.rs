@@ -9,7 +9,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use m2t_common::network::Network;
-use m2t_common::network::heads::Head;
 use m2t_common::network::layout::LayoutPrefix;
 use m2t_common::recipe::{Recipe, TeacherNormKind};
 use m2t_encoder::model::norm::{BatchNorm, PartlyFixedNorm, Statistics, TeacherNorm};
@@ -20,6 +19,7 @@ use tch::{Device, Tensor};
 use super::batch_statistics::{StatisticsChange, StatisticsChanges};
 use super::function::ViewOutputs;
 use super::views::ComparedViews;
+use super::whole_batch::{SliceForward, ViewObjective};
 use super::{Backward, Objective, SliceOutput, StepModel};
 use crate::training::slice_images::SliceImages;
 
@@ -82,6 +82,58 @@ impl Momentum2Teacher {
         Target { features, projection }
     }
 
+    /// Runs the student on a view, which changes the `running` statistics.
+    fn student(
+        &self,
+        model: &StepModel<'_>,
+        inputs: &[Tensor],
+        view: usize,
+        running: &Statistics,
+    ) -> ViewOutputs {
+        let kind = self
+            .views
+            .groups
+            .partition_point(|group| group.numbers.end <= view);
+        let heads = &self.network.heads;
+        let mut norm = self.partly_fixed(&model.statistics.student, BatchNorm { running });
+        let dropped = self
+            .views
+            .dropping
+            .of_views(inputs, view..view + 1, model.share_left);
+
+        let features = self
+            .network
+            .features_dropping(&inputs[view], &dropped, model.student, &mut norm);
+        let projection = head::forward(heads.projector, &features, model.student, &mut norm);
+        let prediction = head::forward(heads.predictors[kind], &projection, model.student, &mut norm); // [B, z]
+        ViewOutputs {
+            prediction: Some(
+                self.views
+                    .prepared(self.network.widened(&prediction, model.student)),
+            ),
+            features,
+            projection,
+        }
+    }
+
+    /// Returns the views in the order of their backward passes. A large view comes last, because only the last pass hides the
+    /// exchange of gradients.
+    fn passes(&self) -> impl DoubleEndedIterator<Item = usize> {
+        self.views
+            .groups
+            .iter()
+            .rev()
+            .flat_map(|group| group.numbers.clone())
+    }
+
+    fn changes(&self, student: Statistics, teacher: StatisticsChange) -> StatisticsChanges {
+        StatisticsChanges {
+            student: StatisticsChange::Replace(student),
+            teacher,
+            n_fixed: self.fixed.n_channels,
+        }
+    }
+
     fn partly_fixed<'a, N>(&self, fixed: &'a Statistics, rest: N) -> PartlyFixedNorm<'a, N> {
         let n_fixed = self.fixed.n_norms;
         PartlyFixedNorm { n_fixed, fixed, rest }
@@ -124,52 +176,67 @@ impl Objective for Momentum2Teacher {
         // Only large views count in the running statistics, because only they resemble the images of an evaluation.
         let running = model.statistics.student.map(Tensor::copy);
         let discarded = LazyCell::new(|| running.map(Tensor::copy));
-        let loss_of_view = |(view, predictor): (usize, Head), backward: &mut Backward<'_>| {
+        let mut context = self.views.context(model, &k[0]);
+        let mut loss_of_view = |view: usize, backward: &mut Backward<'_>| {
             let running = if large.contains(&view) {
                 &running
             } else {
                 &*discarded
             };
-            let mut norm = self.partly_fixed(&model.statistics.student, BatchNorm { running });
-            let dropped = self
-                .views
-                .dropping
-                .of_views(inputs, view..view + 1, model.share_left);
-            let features = self
-                .network
-                .features_dropping(&inputs[view], &dropped, model.student, &mut norm);
-            let projection = head::forward(self.network.heads.projector, &features, model.student, &mut norm);
-            let prediction = head::forward(predictor, &projection, model.student, &mut norm); // [B, z]
-            let outputs = ViewOutputs {
-                prediction: Some(
-                    self.views
-                        .prepared(self.network.widened(&prediction, model.student)),
-                ),
-                features,
-                projection,
-            };
-            self.views.loss(view, &outputs, &k, backward)
+            let outputs = self.student(model, inputs, view, running);
+            self.views.loss(view, &outputs, &k, (&mut context, backward))
         };
 
-        // Each view has its own backward pass, so that only one view's activations are in memory. A large view comes last,
-        // because only the last pass hides the exchange of gradients.
-        let kinds = self.views.groups.iter().zip(&self.network.heads.predictors).rev();
-        let mut passes = kinds.flat_map(|(group, head)| group.numbers.clone().map(|view| (view, *head)));
+        // Each view has its own backward pass, so that only one view's activations are in memory.
+        let mut passes = self.passes();
         let last = passes.next_back().expect("a recipe has views");
-        for pass in passes {
-            let loss = loss_of_view(pass, &mut backward);
+        for view in passes {
+            let loss = loss_of_view(view, &mut backward);
             backward.part(&loss);
         }
         let loss = loss_of_view(last, &mut backward);
 
         SliceOutput {
             loss: backward.last(&loss),
-            statistics: StatisticsChanges {
-                student: StatisticsChange::Replace(running),
-                teacher,
-                n_fixed: self.fixed.n_channels,
-            },
+            statistics: self.changes(running, teacher),
             features: Some(targets.swap_remove(1).features),
+        }
+    }
+
+    fn of_views(&self) -> Option<&dyn ViewObjective> {
+        Some(self)
+    }
+}
+
+impl ViewObjective for Momentum2Teacher {
+    fn views(&self) -> &ComparedViews {
+        &self.views
+    }
+
+    fn forward(&self, model: &StepModel<'_>, inputs: &[Tensor]) -> SliceForward {
+        let large = self.views.groups[0].numbers.clone();
+        let (targets, teacher) = tch::no_grad(|| self.targets(model, &inputs[large.clone()]));
+
+        let running = model.statistics.student.map(Tensor::copy);
+        let discarded = running.map(Tensor::copy);
+        let of_view = |view| {
+            self.student(
+                model,
+                inputs,
+                view,
+                if large.contains(&view) {
+                    &running
+                } else {
+                    &discarded
+                },
+            )
+        };
+        SliceForward {
+            views: (0..self.passes().count()).map(of_view).collect(),
+            passes: self.passes().map(|view| view..view + 1).collect(),
+            features: targets[1].features.shallow_clone(),
+            targets: targets.into_iter().map(|target| target.projection).collect(),
+            statistics: self.changes(running, teacher),
         }
     }
 }

@@ -4,7 +4,6 @@
 //! The teacher makes no forward pass. All views share one backward pass, so their activations are in memory together.
 
 use std::cell::LazyCell;
-use std::ops::Add;
 use std::sync::Arc;
 
 use m2t_common::network::Network;
@@ -19,6 +18,7 @@ use tch::{Device, Tensor};
 use super::batch_statistics::StatisticsChanges;
 use super::function::ViewOutputs;
 use super::views::ComparedViews;
+use super::whole_batch::{SliceForward, ViewObjective};
 use super::{Backward, Objective, SliceOutput, StepModel};
 use crate::training::slice_images::SliceImages;
 
@@ -38,27 +38,9 @@ impl StudentContrast {
             network,
         }
     }
-}
 
-impl Objective for StudentContrast {
-    fn encoder(&self) -> Option<&Arc<Network>> {
-        Some(self.network.encoder())
-    }
-
-    fn inputs(&self, images: &SliceImages<'_>) -> Vec<Tensor> {
-        self.views.inputs(images)
-    }
-
-    fn generated_inputs(&self, recipe: &Recipe, device: Device) -> Vec<Tensor> {
-        self.views.generated_inputs(recipe, device)
-    }
-
-    fn forward_backward(
-        &self,
-        model: &StepModel<'_>,
-        inputs: &[Tensor],
-        mut backward: Backward<'_>,
-    ) -> SliceOutput {
+    /// Runs the student on all views. Also returns the projections of each kind of views as one tensor [n, B, z].
+    fn project(&self, model: &StepModel<'_>, inputs: &[Tensor]) -> (SliceForward, Vec<Tensor>) {
         // Only large views count in the running statistics, because only they resemble the images of an evaluation.
         let running = model.statistics.student.map(Tensor::copy);
         let discarded = LazyCell::new(|| running.map(Tensor::copy));
@@ -100,20 +82,66 @@ impl Objective for StudentContrast {
             projections.push(z.unflatten(0, [n, -1]));
         }
 
+        let forward = SliceForward {
+            passes: Vec::from_iter(std::iter::once(0..outputs.len())),
+            features: outputs[1].features.detach(),
+            views: outputs,
+            targets: Vec::new(),
+            statistics: StatisticsChanges::of_student(running, self.fixed.n_channels),
+        };
+        (forward, projections)
+    }
+}
+
+impl Objective for StudentContrast {
+    fn encoder(&self) -> Option<&Arc<Network>> {
+        Some(self.network.encoder())
+    }
+
+    fn inputs(&self, images: &SliceImages<'_>) -> Vec<Tensor> {
+        self.views.inputs(images)
+    }
+
+    fn generated_inputs(&self, recipe: &Recipe, device: Device) -> Vec<Tensor> {
+        self.views.generated_inputs(recipe, device)
+    }
+
+    fn forward_backward(
+        &self,
+        model: &StepModel<'_>,
+        inputs: &[Tensor],
+        mut backward: Backward<'_>,
+    ) -> SliceOutput {
+        let (forward, projections) = self.project(model, inputs);
         let loss = if self.views.takes_all_at_once(projections[0].device()) {
             self.views
                 .loss_of_all(&Tensor::cat(&projections, 0), &mut backward)
         } else {
-            let large = &outputs[self.views.groups[0].numbers.clone()];
+            let large = &forward.views[self.views.groups[0].numbers.clone()];
             let targets = Vec::from_iter(large.iter().map(|view| view.projection.shallow_clone()));
-            let views = outputs.iter().enumerate();
-            let losses = views.map(|(view, own)| self.views.loss(view, own, &targets, &mut backward));
-            losses.reduce(Add::add).expect("a recipe has views")
+            let mut context = self.views.context(model, &targets[0]);
+            self.views
+                .loss_of_views(&forward.views, &targets, &mut context, &mut backward)
         };
+
         SliceOutput {
             loss: backward.last(&loss),
-            statistics: StatisticsChanges::of_student(running, self.fixed.n_channels),
-            features: Some(outputs[1].features.detach()),
+            statistics: forward.statistics,
+            features: Some(forward.features),
         }
+    }
+
+    fn of_views(&self) -> Option<&dyn ViewObjective> {
+        Some(self)
+    }
+}
+
+impl ViewObjective for StudentContrast {
+    fn views(&self) -> &ComparedViews {
+        &self.views
+    }
+
+    fn forward(&self, model: &StepModel<'_>, inputs: &[Tensor]) -> SliceForward {
+        self.project(model, inputs).0
     }
 }

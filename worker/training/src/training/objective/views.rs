@@ -13,20 +13,21 @@ use m2t_torch::stream::constant;
 use tch::{Device, Tensor};
 
 use super::dropping::Dropping;
-use super::function::{ViewOutputs, terms_or_nan};
+use super::function::{LossContext, LossSetting, ViewOutputs, of_all_views};
 use super::loss::{ImageLosses, distance, info_nce, log_probabilities};
-use super::{Backward, scaled};
+use super::{Backward, StepModel, scaled};
 use crate::training::slice_images::{SliceImages, generated_views};
 
 #[derive(Debug)]
-pub(super) struct ComparedViews {
+pub struct ComparedViews {
     /// The large views come first.
     pub(super) groups: Vec<ViewGroup>,
     /// For each view, the factor on the sum of its losses against all targets.
     shares: Vec<f64>,
     pub(super) dropping: Dropping,
     loss: Loss,
-    function: Option<LossFunction>,
+    pub(super) function: Option<LossFunction>,
+    setting: LossSetting,
     temperature: f64,
 }
 
@@ -62,6 +63,7 @@ impl ComparedViews {
             dropping: Dropping::new(recipe, network),
             loss: training.loss,
             function: training.function().expect("a recipe is checked when it is read"),
+            setting: LossSetting::of(recipe),
             temperature: training.temperature,
         }
     }
@@ -92,32 +94,54 @@ impl ComparedViews {
         }
     }
 
+    /// Returns what the calls of a user's loss share, for these outputs [n, z] of a view.
+    pub(super) fn context(&self, model: &StepModel<'_>, outputs: &Tensor) -> LossContext {
+        self.setting
+            .at(model.step, model.share_left, outputs.size()[0], outputs.device())
+    }
+
+    /// Returns the loss of all views. The `targets` are the projections of the large ones.
+    pub(super) fn loss_of_views(
+        &self,
+        views: &[ViewOutputs],
+        targets: &[Tensor],
+        context: &mut LossContext,
+        backward: &mut Backward<'_>,
+    ) -> ImageLosses {
+        if let Some(function) = self
+            .function
+            .as_ref()
+            .filter(|function| function.takes_all_views())
+        {
+            let terms = context.terms_or_nan(function, &of_all_views(views, targets));
+            return of_terms(function, &terms, &views[0], backward);
+        }
+
+        let losses = views
+            .iter()
+            .enumerate()
+            .map(|(view, own)| self.loss(view, own, targets, (context, backward)));
+        losses.reduce(Add::add).expect("a recipe has views")
+    }
+
     /// Returns what a view adds to the loss of the slice, and logs its parts. `targets` are the projections of the large views.
     pub(super) fn loss(
         &self,
         view: usize,
         outputs: &ViewOutputs,
         targets: &[Tensor],
-        backward: &mut Backward<'_>,
+        (context, backward): (&mut LossContext, &mut Backward<'_>),
     ) -> ImageLosses {
         let loss = match &self.function {
             None => self.built_in(view, outputs.last(), targets),
             Some(function) => {
                 let others = (0..targets.len()).filter(|target| *target != view);
-                let all = others.map(|target| terms_or_nan(function, outputs, &targets[target]));
+                let all = others
+                    .map(|target| context.terms_or_nan(function, &outputs.with_target(&targets[target])));
                 let terms = all
                     .reduce(Add::add)
                     .expect("a recipe has two large views or more");
-                let terms = scaled(&terms, self.shares[view]);
-                for ((name, _), term) in function.terms.iter().zip(terms.detach().unbind(0)) {
-                    backward.log(name, &term);
-                }
-
-                // An empty sum gives every layer a gradient, if only of zeros, so that no bucket waits for an unused predictor.
-                let mean = terms.sum(None) + outputs.last().narrow(0, 0, 0).sum(None);
-                // A statistic of the slice belongs to all its images alike.
-                let by_image = mean.detach().expand([outputs.projection.size()[0]], false);
-                ImageLosses { mean, by_image }
+                of_terms(function, &scaled(&terms, self.shares[view]), outputs, backward)
             }
         };
 
@@ -183,6 +207,24 @@ impl ComparedViews {
             by_image: scaled(&sum.by_image, self.shares[view]),
         }
     }
+}
+
+/// Logs the terms of a user's loss, and returns their sum.
+fn of_terms(
+    function: &LossFunction,
+    terms: &Tensor,
+    outputs: &ViewOutputs,
+    backward: &mut Backward<'_>,
+) -> ImageLosses {
+    for ((name, _), term) in function.terms.iter().zip(terms.detach().unbind(0)) {
+        backward.log(name, &term);
+    }
+
+    // An empty sum gives every layer a gradient, if only of zeros, so that no bucket waits for an unused predictor.
+    let mean = terms.sum(None) + outputs.last().narrow(0, 0, 0).sum(None);
+    // A statistic of the slice belongs to all its images alike.
+    let by_image = mean.detach().expand([outputs.projection.size()[0]], false);
+    ImageLosses { mean, by_image }
 }
 
 /// Returns the second large view from which InfoNCE takes negatives.

@@ -101,7 +101,7 @@ impl Optimizer for AdamW {
                 match omitted {
                     Omitted::Nothing => {}
                     Omitted::Decay => factors.retained = 1.0,
-                    Omitted::Step => factors.epsilon = f64::INFINITY,
+                    Omitted::Step => factors.rate = 0.0,
                 }
 
                 let vectors = [&mut *update.parameters, mean, square, update.gradient];

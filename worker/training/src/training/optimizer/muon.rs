@@ -16,6 +16,9 @@ use m2t_torch::flat::Clipping;
 use m2t_weights::state_spec::StateSpec;
 use tch::{Device, Kind, Tensor};
 
+use super::adamw::AdamW;
+use super::{Optimizer, Update};
+
 /// Each iteration of Newton and Schulz maps a singular value s to a·s + b·s³ + c·s⁵.
 const COEFFICIENTS: [f64; 3] = [3.4445, -4.775, 2.0315];
 const N_ITERATIONS: usize = 5;
@@ -31,6 +34,37 @@ const GPU_JOB_TILES: i64 = 1024;
 
 #[derive(Debug)]
 pub struct Muon {
+    adamw: AdamW,
+    matrices: Option<MatrixSteps>,
+}
+
+impl Muon {
+    pub fn new(training: &Training, spec: &StateSpec, device: Device) -> Self {
+        Self {
+            adamw: AdamW::new(training, &matrices(training, spec)),
+            matrices: MatrixSteps::of(training, spec, device),
+        }
+    }
+}
+
+impl Optimizer for Muon {
+    fn update(&self, update: Update<'_>) {
+        let parameters = update.parameters.shallow_clone();
+        let steps = update.matrix_steps;
+        self.adamw.update(update);
+        if let Some(steps) = steps {
+            subtract(&parameters, steps);
+        }
+    }
+
+    fn matrix_steps(&self) -> Option<&MatrixSteps> {
+        self.matrices.as_ref()
+    }
+}
+
+/// Computes the steps of the matrices.
+#[derive(Debug)]
+pub struct MatrixSteps {
     /// They do not depend on the placement, because a GPU's products round by their number.
     jobs: Vec<Job>,
     /// Of the encoder's part of the flat vectors.
@@ -89,8 +123,8 @@ pub fn matrices<'a>(training: &Training, spec: &'a StateSpec) -> Vec<&'a Paramet
         .collect()
 }
 
-/// Subtracts [`Muon::steps`] from the trained parameters. Every device rounds a subtraction alike.
-pub fn subtract(parameters: &Tensor, steps: &Tensor) {
+/// Subtracts [`MatrixSteps::steps`] from the trained parameters. Every device rounds a subtraction alike.
+fn subtract(parameters: &Tensor, steps: &Tensor) {
     // A CPU first widens the steps, which it should do in its cache.
     let length = steps.size()[0];
     let piece = if steps.device().is_cuda() { length } else { 1 << 16 };
@@ -102,7 +136,7 @@ pub fn subtract(parameters: &Tensor, steps: &Tensor) {
     }
 }
 
-impl Muon {
+impl MatrixSteps {
     /// Returns `None` if there are no [`matrices`].
     pub fn of(training: &Training, spec: &StateSpec, device: Device) -> Option<Self> {
         let mut stacks = Vec::from_iter(matrices(training, spec).into_iter().flat_map(blocks_of));

@@ -5,6 +5,7 @@ use m2t_common::recipe::schedule::Schedule;
 use m2t_encoder::state::RunningStatistics;
 use tch::Tensor;
 
+use super::gathering::Gathering;
 use super::{PendingStep, ReducedStep, Trainer};
 use crate::training::objective::SliceOutput;
 use crate::training::reduction::StepError;
@@ -16,6 +17,8 @@ pub struct Contribution {
     pub teacher_statistics: Vec<Tensor>,
     pub student_statistics: Vec<Tensor>,
     pub loss: Tensor,
+    /// See [`crate::training::objective::SliceLoss::exchanged`].
+    pub exchanged: Vec<Tensor>,
     pub gradient: Tensor,
     /// The part of Muon's steps that the slice's device computes, from the mean gradient.
     pub matrix_steps: Vec<Tensor>,
@@ -32,6 +35,7 @@ impl Contribution {
             teacher_statistics: output.statistics.teacher.vectors(),
             student_statistics: output.statistics.student.vectors(),
             loss: output.loss.value().shallow_clone(),
+            exchanged: output.loss.exchanged.iter().map(Tensor::shallow_clone).collect(),
             gradient: gradient.shallow_clone(),
             matrix_steps: Vec::new(),
         }
@@ -53,8 +57,8 @@ impl Trainer<'_> {
     /// Returns the [`Contribution::matrix_steps`] of any slice, as the commit would take them.
     pub(super) fn matrix_steps(&self, slice: Slice, reduced: Option<&ReducedStep>) -> Vec<Tensor> {
         let steps = reduced.and_then(|reduced| reduced.matrix_steps.as_ref());
-        self.muon
-            .as_ref()
+        self.optimizer
+            .matrix_steps()
             .zip(steps)
             .map_or_else(Vec::new, |(muon, steps)| muon.of_slice(steps, slice))
     }
@@ -62,7 +66,7 @@ impl Trainer<'_> {
     /// Computes the [`Contribution::matrix_steps`] of any slice again.
     pub fn recompute_matrix_steps(&self, slice: Slice, reduced: &ReducedStep, at: &Schedule) -> Vec<Tensor> {
         let inputs = self.muon_inputs(&reduced.gradient, &reduced.clipping, at);
-        let Some((muon, inputs)) = self.muon.as_ref().zip(inputs) else {
+        let Some((muon, inputs)) = self.optimizer.matrix_steps().zip(inputs) else {
             return Vec::new();
         };
         muon.of_slice(
@@ -89,6 +93,7 @@ impl Trainer<'_> {
     ) -> Result<Contribution, StepError> {
         self.group().check_health()?;
         self.weights.refresh();
+        self.gathering.iter().for_each(Gathering::forget_loss);
         let pass = self.pass(slice, self.slices.len() - 1, at);
         let statistics = statistics.for_rank(slice.first_rank());
 

@@ -29,7 +29,7 @@ impl GradientBuffers {
         let are_large = n_further_bytes as u64 > SEPARATE_GRADIENT_BYTES;
 
         // A GPU that is not deterministic computes its slices again for a check.
-        let repeats_bits = run.deterministic || !state.device().is_cuda();
+        let repeats_bits = run.repeats_bits(state.device().is_cuda());
         let is_compared = repeats_bits && run.verify_every > 0 && summation.group.size() > 1;
         let may_add = summation.reduction == Reduction::Float || (are_large && !repeats_bits);
         let are_shared = n_slices > 1 && may_add && !is_compared;

@@ -11,6 +11,7 @@ use m2t_torch::flat::{self, Clipping};
 use m2t_torch::stream::Moment;
 use tch::{Kind, Tensor};
 
+use super::gathering::Gathering;
 use super::loss_scale::LossScale;
 use super::{PendingStep, Trainer};
 use crate::training::objective::SliceOutput;
@@ -25,8 +26,9 @@ use crate::training::reduction::statistics::{ReducedValues, Requests, SliceValue
 pub struct ReducedStep {
     pub(super) gradient: Tensor,
     pub(super) clipping: Clipping,
-    /// See [`muon::Muon::steps`], for all matrices.
+    /// See [`muon::MatrixSteps::steps`], for all matrices.
     pub(super) matrix_steps: Option<Tensor>,
+    pub(super) loss_buffers: Option<Tensor>,
     pub(super) timing: ReductionTiming,
     pub(super) values: ReducedValues,
     pub(super) changes: Vec<(Slice, StatisticsChanges)>,
@@ -161,6 +163,7 @@ impl Trainer<'_> {
             gradient,
             clipping,
             matrix_steps,
+            loss_buffers: self.gathering.as_ref().and_then(Gathering::buffers),
             timing,
             values,
             examples,
@@ -170,7 +173,7 @@ impl Trainer<'_> {
 
     /// Computes Muon's steps for this device's images, and gets the others from its peers. They count only after a proof.
     fn share_matrix_steps(&self, inputs: Option<muon::Inputs<'_>>) -> Result<Option<Tensor>, StepError> {
-        let Some((muon, inputs)) = self.muon.as_ref().zip(inputs) else {
+        let Some((muon, inputs)) = self.optimizer.matrix_steps().zip(inputs) else {
             return Ok(None);
         };
         // A trial step has only one rank of the batch.

@@ -1,4 +1,4 @@
-//! All operators that a user's loss may run. None draws random numbers or does I/O, and no shape depends on a tensor's values.
+//! All operators that a user's loss may run. None reads more than its arguments, and no shape depends on a tensor's values.
 //!
 //! `python/m2t/_loss_rules.py` writes ATen's operators with these. Reductions keep their dimensions.
 
@@ -185,6 +185,7 @@ impl Call {
             }
             "cholesky" => unless_failed(x.f_linalg_cholesky_ex(self.integer(1)? != 0, false)?)?,
             "inverse" => unless_failed(Tensor::f_linalg_inv_ex(x, false)?)?,
+            "det" => Tensor::f_linalg_det(x)?,
             "det_sign" => Tensor::f_linalg_slogdet(x)?.0,
             "log_abs_det" => Tensor::f_linalg_slogdet(x)?.1,
             "svdvals" => x.f_svd(true, true)?.1,
@@ -234,7 +235,7 @@ impl Call {
         (first..self.arguments.len()).map(|i| self.integer(i)).collect()
     }
 
-    fn shape(&self, first: usize) -> Result<Vec<i64>> {
+    pub(super) fn shape(&self, first: usize) -> Result<Vec<i64>> {
         let shape = self.integers(first)?;
         admit(&shape)?;
         Ok(shape)
@@ -254,6 +255,7 @@ fn unary(operator: &str) -> Option<Unary> {
         "reciprocal" => Tensor::f_reciprocal,
         "sin" => Tensor::f_sin,
         "cos" => Tensor::f_cos,
+        "sinc" => Tensor::f_sinc,
         "tan" => Tensor::f_tan,
         "acos" => Tensor::f_acos,
         "asin" => Tensor::f_asin,

@@ -20,7 +20,7 @@ const SHAPES: [&[i64]; 7] = [
     &[8, 4, 3, 3],
 ];
 
-fn muon(most_tiles: i64, kernels: CpuKernels) -> (Muon, ParameterLayout) {
+fn muon(most_tiles: i64, kernels: CpuKernels) -> (MatrixSteps, ParameterLayout) {
     let mut layout = ParameterLayout::default();
     for shape in SHAPES {
         layout.parameter(String::new(), shape, ParameterRole::Linear);
@@ -28,7 +28,7 @@ fn muon(most_tiles: i64, kernels: CpuKernels) -> (Muon, ParameterLayout) {
 
     let mut stacks = Vec::from_iter(layout.parameters.iter().flat_map(blocks_of));
     stacks.sort_by_key(|stack| stack.short);
-    let muon = Muon {
+    let muon = MatrixSteps {
         jobs: jobs(&stacks, most_tiles, 12),
         n_elements: layout.prefix().n_elements,
         momentum: 0.5,
@@ -37,7 +37,7 @@ fn muon(most_tiles: i64, kernels: CpuKernels) -> (Muon, ParameterLayout) {
     (muon, layout)
 }
 
-fn steps(muon: &Muon, images: Range<u64>, gradient: &Tensor) -> Tensor {
+fn steps(muon: &MatrixSteps, images: Range<u64>, gradient: &Tensor) -> Tensor {
     let inputs = Inputs {
         gradient,
         clipping: &Clipping::None,

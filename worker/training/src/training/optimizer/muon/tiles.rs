@@ -5,7 +5,7 @@
 use m2t_torch::stream::constant;
 use tch::Tensor;
 
-use super::{BLOCK_SIDE, Inputs, Job, Muon, STEP_SIZE, Stack};
+use super::{BLOCK_SIDE, Inputs, Job, MatrixSteps, STEP_SIZE, Stack};
 
 impl Stack {
     pub(super) fn n_tiles(self) -> i64 {
@@ -52,7 +52,7 @@ impl Job {
     }
 }
 
-impl Muon {
+impl MatrixSteps {
     pub(super) fn compute_in_tiles(&self, job: &Job, inputs: Inputs<'_>, steps: &Tensor) {
         let Inputs { gradient, .. } = inputs;
         let device = gradient.device();

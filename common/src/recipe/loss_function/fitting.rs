@@ -1,0 +1,202 @@
+//! A user's loss within a recipe: its numbers, the shapes of its state, and the images that it sees.
+
+use itertools::Itertools;
+use toml::{Table, Value};
+
+use super::{KEY, LossFunction, label};
+use crate::recipe::layers::Layers;
+use crate::recipe::validate::{Checked, Validator};
+use crate::recipe::{Loss, LossSees, Recipe, Training, ValueOrigin, named_losses};
+
+const OPTIONS: &str = "loss_options";
+/// Of all tensors of a state together, which have 1 GiB in float32.
+const MOST_ELEMENTS: f64 = (1 << 28) as f64;
+
+/// A parameter or a buffer of a loss.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LossTensor {
+    /// In a network, such as `loss.dino.centre`.
+    pub name: String,
+    pub is_parameter: bool,
+    pub shape: Vec<i64>,
+}
+
+impl LossTensor {
+    pub const PREFIX: &str = "loss.";
+}
+
+impl Training {
+    /// Returns the user's loss, if the run has one, with the recipe's numbers. The error is a clause about the value of `loss_function`.
+    pub fn function(&self) -> Result<Option<LossFunction>, String> {
+        if !self.loss.is_function() {
+            return Ok(None);
+        }
+        if self.loss_function.is_empty() {
+            return Err("must name a method or a file of m2t.save_loss".to_owned());
+        }
+
+        let mut function = LossFunction::parse(&self.loss_function)?;
+        for (name, value) in &mut function.keys {
+            *value = self.loss_options.get(name).unwrap_or(value).clone();
+        }
+        Ok(Some(function))
+    }
+
+    /// Returns the name and the digest of the user's loss.
+    pub fn loss_label(&self) -> String {
+        label(&self.loss_function)
+    }
+
+    /// Returns the shortest value of `loss_function` that gives another run this loss.
+    pub fn loss_value(&self) -> &str {
+        named_losses::name(&self.loss_function).unwrap_or(&self.loss_function)
+    }
+}
+
+impl Recipe {
+    /// Whether the slices of a step exchange their outputs, so that the loss sees them all. A single rank is the whole batch as it is.
+    pub fn gathers_outputs(&self) -> bool {
+        let training = &self.training;
+        let has_slices = training.world > 1 || self.run.elastic;
+        let needs_batch = || {
+            training
+                .function()
+                .ok()
+                .flatten()
+                .is_some_and(|own| own.needs_batch())
+        };
+        training.loss != Loss::Distance
+            && training.loss_sees == LossSees::Batch
+            && (has_slices || needs_batch())
+    }
+
+    /// Returns a size that a loss may depend on, other than its number of images.
+    pub fn size_for_loss(&self, name: &str) -> Option<i64> {
+        Some(match name {
+            "low_dim" => self.model.low_dim.into(),
+            "feature_dim" => self.model.feature_width(),
+            "views" => self.view_groups().last()?.numbers.end as i64,
+            "large_views" => self.training.views.large as i64,
+            _ => return None,
+        })
+    }
+
+    /// Returns the state of the loss, in the order of its file.
+    pub fn loss_state(&self) -> Vec<LossTensor> {
+        let function = self.training.function().ok().flatten();
+        function
+            .and_then(|function| self.state_of(&function))
+            .unwrap_or_default()
+    }
+
+    /// Returns `None` if a side is unknown or not positive.
+    fn state_of(&self, function: &LossFunction) -> Option<Vec<LossTensor>> {
+        let side = |word: &String| {
+            let of_key = || function.keys.iter().find(|(name, _)| name == word)?.1.as_i64();
+            let side = word
+                .parse()
+                .ok()
+                .or_else(|| self.size_for_loss(word))
+                .or_else(of_key);
+            side.filter(|side| *side > 0)
+        };
+
+        let mut state = Vec::new();
+        for tensor in &function.state {
+            state.push(LossTensor {
+                name: format!("{}{}.{}", LossTensor::PREFIX, function.name, tensor.name),
+                is_parameter: tensor.is_parameter,
+                shape: tensor.shape.iter().map(side).collect::<Option<_>>()?,
+            });
+        }
+        Some(state)
+    }
+
+    /// The error is a clause about the value of `loss_function`.
+    pub(in crate::recipe) fn check_function(&self) -> Result<(), String> {
+        let Some(function) = self.training.function()? else {
+            return Ok(());
+        };
+        let n_elements = |tensor: &LossTensor| tensor.shape.iter().map(|side| *side as f64).product::<f64>();
+        let size = self
+            .state_of(&function)
+            .map(|state| state.iter().map(n_elements).sum::<f64>());
+
+        let problem = if self.training.loss == Loss::FunctionStudent
+            && (function.uses("prediction") || function.uses("predictions"))
+        {
+            "takes a prediction, but a student without a teacher has no predictor; take its projection"
+        } else if function.needs_batch() && self.training.loss_sees == LossSees::Rank {
+            "has state or takes all views, so it needs the whole batch; set loss_sees = \"batch\""
+        } else if size.is_none_or(|size| size > MOST_ELEMENTS) {
+            "has a state that is empty or larger than 1 GiB; correct its sizes in [loss_options]"
+        } else if function.file.is_none() && function.start.iter().any(|node| node.operator == "stored") {
+            "lacks its tensors; save it again"
+        } else {
+            return Ok(());
+        };
+        Err(problem.to_owned())
+    }
+}
+
+impl LossFunction {
+    fn needs_batch(&self) -> bool {
+        self.takes_all_views() || !self.state.is_empty()
+    }
+}
+
+/// Gives `[loss_options]` exactly the keys of the loss. Those of a loss that the run had `before` do not pass to another.
+pub(in crate::recipe) fn settle_options(layers: &mut Layers, before: &Layers) -> Checked {
+    let function = LossFunction::parse(layers.text(KEY)).ok();
+    let keys = function
+        .filter(|_| layers.text("loss").starts_with("function"))
+        .map(|own| own.keys)
+        .unwrap_or_default();
+    let is_replaced = layers.text(KEY) != before.text(KEY);
+    let check = Validator(layers);
+
+    let mut settled = Vec::new();
+    let written = layers
+        .value(OPTIONS)
+        .and_then(Value::as_table)
+        .cloned()
+        .unwrap_or_default();
+    for (name, value) in written {
+        let key = format!("{OPTIONS}.{name}");
+        let origin = layers.origin(&key);
+        let Some((_, default)) = keys.iter().find(|(own, _)| *own == name) else {
+            if origin.is_users() && origin.precedence() >= layers.origin(KEY).precedence() {
+                let known = keys.iter().map(|(name, _)| name).join(", ");
+                let known = if known.is_empty() { "none" } else { &known };
+                return check.refuse(&key, &[], format!("is no number of this loss, which has {known}"));
+            }
+            continue;
+        };
+
+        let value = match value {
+            _ if origin == ValueOrigin::Stored && is_replaced => continue,
+            Value::Integer(whole) if default.is_f64() => Value::Float(whole as f64),
+            Value::Float(_) if !default.is_f64() => return check.refuse(&key, &[], "must be a whole number"),
+            value => value,
+        };
+        settled.push((key, value, origin));
+    }
+
+    layers.table.remove(OPTIONS);
+    let defaults = Table::from_iter(keys.into_iter().filter_map(|(name, default)| {
+        let value = default
+            .as_i64()
+            .map(Value::from)
+            .or(default.as_f64().map(Value::from));
+        Some((name, value?))
+    }));
+    if !defaults.is_empty() {
+        layers.lay(Table::from_iter([(OPTIONS.to_owned(), defaults.into())]), |_| {
+            ValueOrigin::Default
+        });
+    }
+    for (key, value, origin) in settled {
+        layers.put(&key, value, &origin);
+    }
+    Ok(())
+}

@@ -1,0 +1,19 @@
+"""Barlow Twins (Zbontar et al. 2021, arXiv 2103.03230): make two views' cross-correlation the identity."""
+
+from torch import Tensor, nn
+
+from .pairs import mean_of_pairs
+
+
+class BarlowTwins(nn.Module):
+    def forward(self, projections: Tensor, large_views: int, redundancy: float = 0.0051) -> dict[str, Tensor]:
+        variance = projections.var(1, correction=0, keepdim=True)
+        views = (projections - projections.mean(1, keepdim=True)) / (variance + 1e-5).sqrt()
+
+        correlations = views.transpose(1, 2)[:, None] @ views[:large_views] / views.shape[1]  # [views, large, d, d]
+        diagonals = correlations.diagonal(0, 2, 3)
+        off_diagonal = correlations.square().sum((2, 3)) - diagonals.square().sum(2)
+        return {
+            "invariance": mean_of_pairs((1 - diagonals).square().sum(2)),
+            "redundancy": redundancy * mean_of_pairs(off_diagonal),
+        }
