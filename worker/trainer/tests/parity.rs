@@ -37,6 +37,18 @@ const WITH_OWN_KERNELS: [&str; 5] = [
     "warm_sgd_3ranks_global",
     "byol_lars_2ranks_local",
 ];
+/// The cases in `tests/fixtures/whole_batch`.
+const ON_THE_WHOLE_BATCH: [&str; 9] = [
+    "simclr",
+    "moco_v3",
+    "dino",
+    "swav",
+    "barlow_twins",
+    "vicreg",
+    "lejepa",
+    "infonce",
+    "infonce_student",
+];
 const TOLERANCE: f64 = 1e-6;
 const TOLERANCE_OF_FLOAT32: f64 = 1e-3;
 const TOLERANCE_OF_BFLOAT16: f64 = 3e-2;
@@ -96,6 +108,14 @@ fn trials() -> Vec<Trial> {
     for name in ["autocast_sgd", "autocast_infonce_adamw"] {
         trials.push(Trial::test(format!("{name}::float16"), move || float16(name)));
     }
+    for (number, name) in ON_THE_WHOLE_BATCH.into_iter().enumerate() {
+        trials.push(Trial::test(format!("whole_batch_{name}::float64"), move || {
+            whole_batch(number, name)
+        }));
+    }
+    trials.push(Trial::test("whole_batch_dino::mixed_devices", || {
+        mixed_devices(&fixture("whole_batch", "dino"))
+    }));
     trials
 }
 
@@ -134,7 +154,25 @@ fn cases() -> Vec<PathBuf> {
     cases
 }
 
+fn fixture(folder: &str, name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/{folder}/{name}.json"))
+}
+
 fn float64(path: &Path) -> Result<(), Failed> {
+    float64_in(path, placements(&Case::read(path)))
+}
+
+/// The exchange is the same for all losses, so their placements on several devices take turns.
+fn whole_batch(number: usize, name: &str) -> Result<(), Failed> {
+    let path = fixture("whole_batch", name);
+    let mut ways = Ways::of(Case::read(&path).slices().len());
+    if !Variants::asked_for().takes(number + 1, 3) {
+        ways.truncate(1);
+    }
+    float64_in(&path, ways)
+}
+
+fn float64_in(path: &Path, placements: Vec<Ways>) -> Result<(), Failed> {
     let case = Case::read(path);
     let settings = device::Settings {
         dtype: Dtype::Float64,
@@ -143,7 +181,7 @@ fn float64(path: &Path) -> Result<(), Failed> {
         n_steps: case.steps(),
     };
     let mut digests = Vec::new();
-    for way in placements(&case) {
+    for way in placements {
         let outcome = device::run(path, settings, &way);
         print_and_check(&case, way.name(), &outcome, TOLERANCE)?;
         digests.push((way.name().to_owned(), outcome.digest));
@@ -238,7 +276,7 @@ fn bfloat16(path: &Path) -> Result<(), Failed> {
 }
 
 fn float16(name: &str) -> Result<(), Failed> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/float16/{name}.json"));
+    let path = fixture("float16", name);
     let case = Case::read(&path);
 
     for kernels in [CpuKernels::Libtorch, CpuKernels::M2t2] {

@@ -3,7 +3,8 @@
 //! u(name, i) = top 24 bits of splitmix64 at index i of the stream that starts at fnv1a64(name) + seed,
 //! divided by 2²⁴, minus 0.5: exact in float32. A tensor = f32(shift) + f32(scale)·u, in float32, then
 //! widened; row-major. A case with `warm_start` also gives the encoder statistics by this formula; `warm_start.py` writes
-//! these cases, `more_views.py` those with further views, `muon.py` that of Muon, and `dropping.py` that of a ViT.
+//! these cases, `more_views.py` those with further views, `muon.py` that of Muon, `dropping.py` that of a ViT, and `whole_batch.py`
+//! those of losses on the whole batch.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,8 +15,8 @@ use m2t_common::network::{Arch, Stem};
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::recipe::schedule::{LearningRateSchedule, Schedule};
 use m2t_common::recipe::{
-    Dtype, Loss, OptimizerKind, Recipe, Reduction, TeacherNormKind, TeacherStatistics, WarmStart,
-    WeightDecayOn,
+    Dtype, Loss, LossSees, LossTensor, NAMED_LOSSES, OptimizerKind, Recipe, Reduction, TeacherNormKind,
+    TeacherStatistics, WarmStart, WeightDecayOn,
 };
 use m2t_encoder::model;
 use m2t_encoder::state::State;
@@ -65,8 +66,13 @@ struct Settings {
     lr: f64,
     #[serde(default)]
     loss: Loss,
+    /// The text of a loss, or the name of a method.
     #[serde(default)]
     loss_function: String,
+    #[serde(default)]
+    loss_options: BTreeMap<String, serde_json::Number>,
+    /// One rank, unless the case says otherwise.
+    loss_sees: Option<LossSees>,
     temperature: Option<f64>,
     optimizer: OptimizerKind,
     weight_decay: f64,
@@ -176,7 +182,10 @@ impl Case {
         recipe.training.dtype = dtype;
         recipe.training.reduction = reduction;
         recipe.training.loss = case.loss;
-        recipe.training.loss_function.clone_from(&case.loss_function);
+        let named = NAMED_LOSSES.iter().find(|(name, _)| *name == case.loss_function);
+        recipe.training.loss_function = named.map_or(&*case.loss_function, |(_, file)| file).to_owned();
+        recipe.training.loss_options.clone_from(&case.loss_options);
+        recipe.training.loss_sees = case.loss_sees.unwrap_or(LossSees::Rank);
         recipe.training.temperature = case.temperature.unwrap_or(recipe.training.temperature);
         recipe.training.optimizer = case.optimizer;
         recipe.training.weight_decay = case.weight_decay;
@@ -217,6 +226,13 @@ impl Case {
             model::view_of_parameter(&flat, parameter).copy_(&values);
         }
         flat
+    }
+
+    pub(crate) fn set_loss_buffers(&self, state: &State) {
+        if let Some(flat) = &state.loss_buffers {
+            flat.shallow_clone()
+                .copy_(&self.parameters(&state.spec.loss_buffers, flat.kind()));
+        }
     }
 
     /// Gives both encoders the statistics of a pretrained one, in a case of a warm start.
@@ -376,6 +392,7 @@ fn values(snapshot: &Snapshot, name: &str) -> Tensor {
 fn spread(parameter: &Parameter) -> (f64, f64) {
     let shape = &parameter.shape;
     match parameter.role {
+        _ if parameter.name.starts_with(LossTensor::PREFIX) => (1.0, 0.0),
         ParameterRole::Convolution => ((24.0 / (shape[0] * shape[2] * shape[3]) as f64).sqrt(), 0.0),
         ParameterRole::Linear | ParameterRole::ClassifierWeight => (2.0 / (shape[1] as f64).sqrt(), 0.0),
         ParameterRole::LinearBias { .. }

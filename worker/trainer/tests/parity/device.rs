@@ -221,6 +221,7 @@ fn train(path: &Path, settings: Settings, slices: &[usize], group: &Arc<dyn Coll
     let ranks = Vec::from_iter(share.own.iter().map(|slice| slice.first_rank()));
     let mut state = State::from_parameters(&recipe, &spec, &ranks, &flat);
     case.set_statistics(&state);
+    case.set_loss_buffers(&state);
     let objective = pretraining(&recipe, &spec);
     let mut trainer = Trainer::of_share(&recipe, share, &mut state, &*objective, Arc::clone(group));
     let schedule = case.schedule();

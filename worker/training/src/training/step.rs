@@ -165,7 +165,7 @@ impl<'a> Trainer<'a> {
         });
 
         let has_momentum_teacher = recipe.method().has_momentum_teacher();
-        let gathering = || Gathering::new(Arc::clone(&summation.group), recipe.global_batch(), &share.own);
+        let gathering = || Gathering::new(&summation, recipe.global_batch(), &share.own);
         Self {
             gathering: recipe.gathers_outputs().then(gathering),
             buckets,

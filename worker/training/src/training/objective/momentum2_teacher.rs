@@ -213,9 +213,24 @@ impl ViewObjective for Momentum2Teacher {
         &self.views
     }
 
-    fn forward(&self, model: &StepModel<'_>, inputs: &[Tensor]) -> SliceForward {
+    fn forward(
+        &self,
+        model: &StepModel<'_>,
+        inputs: &[Tensor],
+        earlier: Option<SliceForward>,
+    ) -> SliceForward {
         let large = self.views.groups[0].numbers.clone();
-        let (targets, teacher) = tch::no_grad(|| self.targets(model, &inputs[large.clone()]));
+        let (targets, features, teacher) = if let Some(earlier) = earlier {
+            (earlier.targets, earlier.features, earlier.statistics.teacher)
+        } else {
+            let (targets, teacher) = tch::no_grad(|| self.targets(model, &inputs[large.clone()]));
+            let features = targets[1].features.shallow_clone();
+            (
+                targets.into_iter().map(|target| target.projection).collect(),
+                features,
+                teacher,
+            )
+        };
 
         let running = model.statistics.student.map(Tensor::copy);
         let discarded = running.map(Tensor::copy);
@@ -234,8 +249,8 @@ impl ViewObjective for Momentum2Teacher {
         SliceForward {
             views: (0..self.passes().count()).map(of_view).collect(),
             passes: self.passes().map(|view| view..view + 1).collect(),
-            features: targets[1].features.shallow_clone(),
-            targets: targets.into_iter().map(|target| target.projection).collect(),
+            features,
+            targets,
             statistics: self.changes(running, teacher),
         }
     }

@@ -141,7 +141,7 @@ impl ViewObjective for StudentContrast {
         &self.views
     }
 
-    fn forward(&self, model: &StepModel<'_>, inputs: &[Tensor]) -> SliceForward {
+    fn forward(&self, model: &StepModel<'_>, inputs: &[Tensor], _: Option<SliceForward>) -> SliceForward {
         self.project(model, inputs).0
     }
 }

@@ -19,8 +19,14 @@ use super::{Backward, SliceLoss, SliceOutput, StepModel};
 pub trait ViewObjective {
     fn views(&self) -> &ComparedViews;
 
-    /// Runs teacher and student on all views of a slice, and keeps the student's activations.
-    fn forward(&self, model: &StepModel<'_>, inputs: &[Tensor]) -> SliceForward;
+    /// Runs teacher and student on all views of a slice, and keeps the student's activations. After an `earlier` pass of the slice, the
+    /// teacher need not run again.
+    fn forward(
+        &self,
+        model: &StepModel<'_>,
+        inputs: &[Tensor],
+        earlier: Option<SliceForward>,
+    ) -> SliceForward;
 }
 
 pub struct SliceForward {
@@ -43,6 +49,18 @@ pub struct BatchLoss {
     pub parameter_gradients: Vec<Tensor>,
     /// The next [`State::loss_buffers`].
     pub buffers: Option<Tensor>,
+}
+
+impl SliceForward {
+    #[must_use]
+    pub fn without_activations(self) -> Self {
+        Self {
+            views: Vec::new(),
+            // They may be a view of all tokens.
+            features: self.features.copy(),
+            ..self
+        }
+    }
 }
 
 impl ComparedViews {

@@ -53,7 +53,7 @@ impl Pass<'_> {
         };
 
         let views = objective.views();
-        let forward = objective.forward(&model, inputs);
+        let forward = objective.forward(&model, inputs, gathering.take_earlier(self.slice));
         let compute = |table: &Tensor| views.batch_loss(table, &forward, &model, self.state);
         let (loss, exchanged) = gathering.loss(self.slice, views.rows(&forward), compute)?;
         if is_first(self.slice) {
@@ -82,8 +82,8 @@ impl Pass<'_> {
             let _first = progress::first_time(self.device(), (shapes, "forward"));
 
             let student = self.attach(&self.weights.student)?;
-            let forward = objective.forward(&self.model(&student, statistics), inputs);
-            gathering.add(self.slice, objective.views().rows(&forward));
+            let forward = objective.forward(&self.model(&student, statistics), inputs, None);
+            gathering.add(self.slice, objective.views().rows(&forward), forward);
         }
         Ok(())
     }

@@ -105,11 +105,16 @@ impl Trainer<'_> {
         let statistics = statistics.send()?;
         let examples = pending.examples.take();
         let shared = examples.as_ref().map(|own| own.share(self.group())).transpose()?;
+        let gathering = self.gathering.as_ref();
+        let (loss_buffers, sent) = gathering.map_or(Ok(None), Gathering::share_buffers)?.unzip();
 
         let (mut gradient, effort) = reducer.finish(last_bucket)?;
-        let n_bytes = effort.n_bytes + statistics.n_bytes() + examples.as_ref().map_or(0, Examples::n_bytes);
+        let n_bytes = effort.n_bytes
+            + statistics.n_bytes()
+            + examples.as_ref().map_or(0, Examples::n_bytes)
+            + gathering.map_or(0, Gathering::n_bytes);
         let sum = statistics.finish()?;
-        shared.map(Handle::wait).transpose()?;
+        shared.into_iter().chain(sent).try_for_each(Handle::wait)?;
         let mut timing = ReductionTiming {
             busy: effort.busy + tail_began.elapsed(),
             exposed: began.elapsed(),
@@ -143,6 +148,8 @@ impl Trainer<'_> {
             return Err(StepError::Overflow);
         }
         if !values.is_finite() {
+            gathering.map_or(Ok(()), Gathering::require_finite)?;
+
             // Blame only the slices whose loss is not finite, because the gradients of sound slices may overflow too.
             let mut checked = if self.loss_scale.is_some() && !values.is_overflow() {
                 own.require_finite(&sum, &self.summation)
@@ -163,7 +170,7 @@ impl Trainer<'_> {
             gradient,
             clipping,
             matrix_steps,
-            loss_buffers: self.gathering.as_ref().and_then(Gathering::buffers),
+            loss_buffers,
             timing,
             values,
             examples,

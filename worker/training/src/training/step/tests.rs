@@ -1,5 +1,7 @@
 //! A step that is interrupted before its commit and repeated gives the digest of an undisturbed run.
 
+mod whole_batch;
+
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use m2t_common::Step;
