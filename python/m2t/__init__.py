@@ -4,10 +4,11 @@
     features = m2t.embed(run, "photographs/val")
     run.export("encoder.onnx")
 
-torch is imported only when an encoder is loaded.
+torch is imported only when an encoder is loaded, or a loss is used.
 """
 
-from importlib import metadata
+from importlib import import_module, metadata
+from types import ModuleType
 
 from ._errors import Error, InputError, Stopped
 from ._features import embed
@@ -51,3 +52,9 @@ try:
     __version__: str = metadata.version("m2t")
 except metadata.PackageNotFoundError:  # imported from a clone
     __version__ = "0+unknown"
+
+
+def __getattr__(name: str) -> ModuleType:
+    if name == "losses":
+        return import_module(".losses", __name__)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -25,8 +25,9 @@ def save_loss(
 
     `loss` is a function, a module, or the class of a module, whose constructor may take `low_dim` and `feature_dim`.
     Its parameters name what it needs: `features`, `projection`, `prediction` and `target` of a pair of views, or
-    `projections`, `predictions` and `targets` of all views, and `progress`. Numbers with a default become keys of the
-    recipe. It returns a dict of scalar terms, whose sum is minimised. Its parameters and buffers become a part of the run.
+    `projections`, `predictions` and `targets` of all views, and `progress`. Numbers with a default become keys of
+    the recipe. It returns a dict of scalar terms, whose sum is minimised. Its parameters and buffers become a part of
+    the run, and `loss` itself stays as it is.
 
     The file works for any sizes. The keywords matter only for a loss that fixes a size, as `len(x)`, `math.sqrt(width)`
     and a loop over the views do.
@@ -59,7 +60,10 @@ def name_of(loss: Callable[..., Any]) -> str:
 
 def stand_in(loss: Callable[..., Any]) -> str:
     """Returns the text of a loss that runs at any size, and for which m2t chooses the same recipe."""
-    from ._loss_tracer import OF_ALL_VIEWS, parameters_of
+    from ._loss_call import OF_ALL_VIEWS, parameters_of
+    from ._loss_file import numbers_of
 
+    keys = [f"key {name} {float(default)!r}" for name, default in numbers_of(loss).items()]
     taken = [name for name in parameters_of(loss) if name in OF_ALL_VIEWS]
-    return ";".join(["m2t-loss 2 stand_in", "features", *(["views", *taken] if taken else []), "term own %0", "end"])
+    nodes = ["features", *(["views", *taken] if taken else [])]
+    return ";".join(["m2t-loss 2 stand_in", *keys, *nodes, "term own %0", "end"])

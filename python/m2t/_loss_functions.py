@@ -11,30 +11,10 @@ from typing import Any
 
 import torch
 from torch.nn import functional
-from torch.overrides import TorchFunctionMode
 
-from ._loss_graph import SHAPE, VALUES, Unsupported
+from ._loss_graph import SHAPE, Unsupported
 
 aten = torch.ops.aten
-_SET_DATA = vars(torch._C.TensorBase)["data"].__set__
-_REQUIRES_GRAD = vars(torch._C.TensorBase)["requires_grad"].__get__
-
-
-class Substitutes(TorchFunctionMode):
-    def __init__(self, learns: Callable[[Any], bool]) -> None:
-        """`learns` says whether a tensor would require a gradient in training."""
-        super().__init__()
-        self._learns = learns
-
-    def __torch_function__(self, function: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
-        if function in (torch.Tensor.numpy, torch.Tensor.__array__, torch.Tensor.tolist):
-            raise Unsupported(VALUES)
-        if function == _REQUIRES_GRAD:
-            return self._learns(*args)
-        # Neither reaches the recorder as an operator, so the file would lack it.
-        if function in (torch.Tensor.detach_, torch.detach_, _SET_DATA):
-            raise Unsupported("changes a tensor's place in the graph; write x = x.detach(), and assign to no x.data")
-        return _FUNCTIONS.get(function, function)(*args, **(kwargs or {}))
 
 
 def _cdist(x1: Any, x2: Any, p: float = 2.0, compute_mode: str = "use_mm_for_euclid_dist_if_necessary") -> Any:
@@ -205,7 +185,9 @@ def _binary_cross_entropy(x: Any, target: Any, weight: Any = None, reduction: in
     return losses if reduction == 0 else losses.mean() if reduction == 1 else losses.sum()
 
 
-_FUNCTIONS: dict[Any, Callable[..., Any]] = {
+FUNCTIONS: dict[Any, Callable[..., Any]] = {
+    # torch.distributions checks the values of its arguments with this.
+    torch._is_all_true: lambda valid: True,
     torch.cdist: _cdist,
     torch.pdist: _pdist,
     torch.Tensor.fill_diagonal_: _fill_diagonal,

@@ -13,7 +13,10 @@ import torch
 SYMBOLIC = (torch.SymInt, torch.SymFloat, torch.SymBool)
 
 RANDOM = "draws random numbers that no other machine could repeat; use torch.rand or torch.randn, without a seed"
-STATE = "keeps state between calls, which no checkpoint would hold; keep it in a tensor of a fixed shape"
+STATE = (
+    "keeps state between calls, which no checkpoint would hold; keep it in a tensor that exists before the first call, "
+    "and keeps its shape and dtype"
+)
 VALUES = "reads a tensor's value in Python, so its operators would depend on the images; use torch.where"
 SHAPE = "makes a tensor whose shape depends on values; multiply by the mask, or use masked_fill or torch.where"
 FIXED = (

@@ -72,8 +72,9 @@ def train(
 
     `distill` may also be a model of any library, with `preprocess`; see `save_features`.
 
-    `loss` is a name of `m2t.losses`, such as "dino", a PyTorch loss, or a file of `save_loss`. Its `target` comes from the momentum teacher, or with
-    `targets="student"` from the student's own other view. A recipe with `loss = "infonce_student"` has the latter.
+    `loss` is the name of a method of `m2t.losses`, such as "dino", a PyTorch loss, or a file of `save_loss`. Its
+    `target` comes from the momentum teacher, or with `targets="student"` from the student's own other view. A recipe
+    with `loss = "infonce_student"` has the latter.
 
     The run's warnings are warnings of Python, but never become errors.
     Without `progress`, nothing else is shown. Without `wait`, the call
@@ -162,7 +163,7 @@ def _target_options(loss: AnyPath | Callable[..., Any] | None, targets: str | No
 
 def _saved_loss(loss: Callable[..., Any], folder: Path, command: Sequence[str]) -> AnyPath:
     """Asks for the run's sizes only if the loss depends on them, because that lists the images."""
-    if getattr(loss, "__module__", "").startswith("m2t.losses") and isinstance(loss, type):
+    if isinstance(loss, type) and loss.__module__.startswith("m2t.losses."):
         return _loss.name_of(loss)
 
     file = folder / f"{_loss.name_of(loss)}.loss"
@@ -171,8 +172,7 @@ def _saved_loss(loss: Callable[..., Any], folder: Path, command: Sequence[str]) 
             return file
 
     stand_in = _programs.sets({"loss_function": _loss.stand_in(loss)})
-    words = [word for word in command if not word.startswith("--set=loss_options.")]
-    sizes = _programs.call(["train", "--print-sizes", *stand_in, *words]).splitlines()[-1]
+    sizes = _programs.call(["train", "--print-sizes", *stand_in, *command]).splitlines()[-1]
     return _loss.save_loss(loss, file, **json.loads(sizes))
 
 

@@ -1,6 +1,7 @@
 """Published methods as losses. `m2t.train(loss="dino")` and `m2t train --loss dino` pick one by name.
 
-Each is an ordinary loss of `m2t.save_loss`, so a copy of its file is a start for your own. Importing this imports torch.
+Each is an ordinary loss of `m2t.save_loss`, so a copy of its file is a start for your own.
+Importing this imports torch.
 """
 
 from .barlow_twins import BarlowTwins

@@ -1,6 +1,7 @@
 //! Users' losses as the trainer runs them: against PyTorch, and with damaged files.
 //!
-//! `fixtures/losses.txt` has the losses of `clients/losses.py` as torch 2.16 saved them, which every release must read.
+//! `fixtures/losses.txt` has the losses of `clients/losses.py` as torch 2.16 saved them, and `fixtures/losses_2/` has some of
+//! `clients/loss_steps.py` in version 2 of the format. Every release must read both.
 
 #[expect(unreachable_pub, reason = "the module is shared with other tests")]
 #[path = "../../../tests/testbed/python.rs"]
@@ -9,28 +10,34 @@ mod python;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use m2t_common::Step;
 use m2t_common::recipe::random::RandomStream;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
-use m2t_common::recipe::{Loss, LossFunction};
-use m2t_training::training::objective::function::{LossContext, LossSetting, ViewOutputs, admit};
-use tch::Tensor;
+use m2t_common::recipe::{Loss, LossFunction, NAMED_LOSSES, Recipe};
+use m2t_training::training::objective::function::{
+    LossContext, LossSetting, ViewOutputs, admit, first_state, of_all_views,
+};
+use serde::Deserialize;
+use tch::{Device, Kind, Tensor};
 
 const STORED: &str = include_str!("fixtures/losses.txt");
 const INPUTS: [&str; 4] = ["features", "projection", "prediction", "target"];
+const N_IMAGES: u32 = 6;
+
+/// A loss of `clients/loss_steps.py`.
+#[derive(Deserialize)]
+struct Case {
+    name: String,
+    n_small_views: u32,
+    keys: BTreeMap<String, serde_json::Number>,
+}
 
 #[test]
 fn losses_have_the_terms_and_gradients_of_pytorch_or_are_refused_with_their_line() {
     let folder = tempfile::tempdir().unwrap();
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients/losses.py");
-    let Some(mut client) = python::python(&script) else {
+    if run_client("losses.py", folder.path()).is_none() {
         return;
-    };
-    let output = client.current_dir(folder.path()).output().unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    }
 
     let expected = BTreeMap::from_iter(Tensor::read_npz(folder.path().join("expected.npz")).unwrap());
     let saved = std::fs::read_to_string(folder.path().join("losses.txt")).unwrap();
@@ -66,12 +73,262 @@ fn losses_have_the_terms_and_gradients_of_pytorch_or_are_refused_with_their_line
 }
 
 #[test]
+fn three_steps_have_the_terms_gradients_and_state_of_pytorch_and_lightly() {
+    let folder = tempfile::tempdir().unwrap();
+    write_noise(&folder.path().join("noise.npz"));
+    if run_client("loss_steps.py", folder.path()).is_none() {
+        return;
+    }
+    let read = |name: &str| std::fs::read(folder.path().join(name)).unwrap();
+    let cases: Vec<Case> = serde_json::from_slice(&read("cases.json")).unwrap();
+    let expected = BTreeMap::from_iter(Tensor::read_npz(folder.path().join("expected.npz")).unwrap());
+
+    let mut all = stored_with_state();
+    for Case { name, .. } in &cases {
+        let named = NAMED_LOSSES.iter().find(|(own, _)| own == name);
+        let content = named.map_or_else(
+            || read(&format!("{name}.loss")),
+            |(_, text)| text.as_bytes().to_vec(),
+        );
+        all.push((name.clone(), content));
+    }
+
+    let mut wrong = Vec::new();
+    for (name, content) in &all {
+        let case = cases.iter().find(|case| case.name == *name).unwrap();
+        match differences(case, content, &expected) {
+            Ok(found) => wrong.extend(found),
+            Err(error) => wrong.push(format!("{name}: {error:#.300}")),
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn the_named_losses_are_what_the_python_module_saves() {
+    let folder = tempfile::tempdir().unwrap();
+    if run_client("named_losses.py", folder.path()).is_none() {
+        return;
+    }
+
+    assert_eq!(folder.path().read_dir().unwrap().count(), NAMED_LOSSES.len());
+    for (name, text) in NAMED_LOSSES {
+        assert!(
+            std::fs::read_to_string(folder.path().join(format!("{name}.loss"))).unwrap() == text,
+            "{name}.loss differs from its source. A changed file is another loss for stopped runs. To rewrite the files, run\n\
+             .python/python worker/trainer/tests/clients/named_losses.py common/src/recipe/named_losses"
+        );
+    }
+}
+
+#[test]
 fn a_damaged_file_is_refused_or_runs() {
-    let sets = ["arch=resnet18", "channels=4", "low_dim=16"].map(str::to_owned);
+    assert_damage_is_harmless(&Vec::from_iter(files(STORED)), 4000);
+}
+
+#[test]
+fn a_damaged_file_with_keys_and_state_is_refused_or_runs() {
+    // Few prototypes and directions keep the test short.
+    let small = |text: &str| {
+        ["4096", "3000", "256"]
+            .iter()
+            .fold(text.to_owned(), |text, n| text.replace(n, "12"))
+    };
+    let mut all = Vec::from_iter(NAMED_LOSSES.map(|(_, text)| small(text)));
+    for (_, content) in stored_with_state() {
+        all.push(small(&String::from_utf8_lossy(
+            LossFunction::split_file(&content).0,
+        )));
+    }
+    assert_damage_is_harmless(&Vec::from_iter(all.iter().map(String::as_str)), 3000);
+}
+
+#[test]
+fn a_file_that_exceeds_a_limit_is_refused_with_its_reason() {
+    let mut recipe = recipe_with(0);
+    for (start, node, words) in [
+        ("", "from_file %0", "no such operator"),
+        ("", "eye 99999 99999", "too large"),
+        ("", "reshape %0 %0", "a tensor stands for a number"),
+        ("", "uniform 99999 99999", "too large"),
+        ("", "stored 0 -1099511627776 -1099511627776", "is negative"),
+        ("", "state 0", "no such tensor"),
+        ("", "number 0", "no such key"),
+        (
+            "full 0.0 2;buffer own %0 3;forward;",
+            "state 0",
+            "is invalid for input of size 2",
+        ),
+        ("full 0.0 2;buffer own %0 0;forward;", "state 0", "no valid shape"),
+        ("state 0;buffer own %0 2;forward;", "state 0", "no such tensor"),
+    ] {
+        recipe.training.loss_function = format!("m2t-loss 2 own;{start}projection;{node};term own %1;end");
+        let error = admit(&recipe, N_IMAGES).unwrap_err().to_string();
+        assert!(error.contains(words), "{error}");
+    }
+}
+
+/// Runs a client in `folder`. Returns `None` if there is no Python.
+fn run_client(name: &str, folder: &Path) -> Option<()> {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/clients")
+        .join(name);
+    let mut client = python::python(&script)?;
+    let output = client.arg(folder).current_dir(folder).output().unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Some(())
+}
+
+/// Returns a recipe in float64 with the sizes of `clients/loss_steps.py`.
+fn recipe_with(n_small_views: u32) -> Recipe {
+    let views = format!("views.small={n_small_views}");
+    let sets = [
+        "arch=resnet18",
+        "channels=4",
+        "low_dim=16",
+        "dtype=float64",
+        &views,
+    ]
+    .map(str::to_owned);
     let mut recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &sets, None).unwrap();
     recipe.training.loss = Loss::Function;
-    let all = Vec::from_iter(files(STORED));
-    let mut words = Vec::from_iter(STORED.split([' ', '\n']));
+    recipe.training.batch = N_IMAGES;
+    recipe
+}
+
+fn context_at(recipe: &Recipe, step: u64) -> LossContext {
+    LossSetting::of(recipe).at(Step(step), 1.0 - step as f64 / 4.0, N_IMAGES.into(), Device::Cpu)
+}
+
+/// Writes the first numbers that a loss draws for its first state, and in each step.
+fn write_noise(path: &Path) {
+    let mut recipe = recipe_with(0);
+    recipe.training.loss_function =
+        "m2t-loss 2 noise;uniform 8192;buffer drawn %0 8192;forward;uniform 8192;sum %0 0;term own %1;update 0 %0;end".to_owned();
+    let function = recipe.training.function().unwrap().unwrap();
+    let first = first_state(&recipe, &function, None).unwrap().remove(0);
+
+    let mut arrays = vec![("start".to_owned(), first.shallow_clone())];
+    for step in 0..3 {
+        let mut context = context_at(&recipe, step);
+        context.state.push(first.shallow_clone());
+        assert_eq!(context.terms(&function, &Vec::new()).unwrap().size(), [1]);
+        let drawn = context.state.remove(0);
+        assert!(arrays.iter().all(|(_, earlier)| !earlier.equal(&drawn)));
+        assert!((drawn.mean(None).double_value(&[]) - 0.5).abs() < 0.02);
+        arrays.push((step.to_string(), drawn));
+    }
+    Tensor::write_npz(&arrays, path).unwrap();
+}
+
+/// Takes three steps of SGD with the loss in a file, and returns the names of the results that are not the `expected` ones.
+fn differences(
+    case: &Case,
+    content: &[u8],
+    expected: &BTreeMap<String, Tensor>,
+) -> anyhow::Result<Vec<String>> {
+    let mut recipe = recipe_with(case.n_small_views);
+    recipe.training.loss_function = LossFunction::text_of_file(content).unwrap();
+    recipe.training.loss_options = case.keys.clone();
+    let function = recipe.training.function().unwrap().unwrap();
+    admit(&recipe, N_IMAGES)?;
+
+    let (_, bytes) = LossFunction::split_file(content);
+    let stored = Tensor::from_data_size(bytes, &[bytes.len() as i64 / 4], Kind::Float);
+    let mut state = first_state(&recipe, &function, Some(stored))?;
+    let declared = recipe.loss_state();
+
+    let mut wrong = Vec::new();
+    for step in 0..3 {
+        let key = |name: &str| format!("{}.{step}.{name}", case.name);
+        let leaves = ["features", "projections", "predictions"]
+            .map(|name| expected[&key(name)].copy().set_requires_grad(true));
+        let views = Vec::from_iter((0..leaves[0].size()[0]).map(|view| ViewOutputs {
+            features: leaves[0].get(view),
+            projection: leaves[1].get(view),
+            prediction: Some(leaves[2].get(view)),
+        }));
+        let targets = expected[&key("targets")].unbind(0);
+        let inputs = if function.takes_all_views() {
+            of_all_views(&views, &targets)
+        } else {
+            views[0].with_target(&targets[1])
+        };
+
+        let mut context = context_at(&recipe, step);
+        for (tensor, declared) in state.iter().zip(&declared) {
+            context
+                .state
+                .push(tensor.copy().set_requires_grad(declared.is_parameter));
+        }
+        let terms = context.terms(&function, &inputs)?;
+        terms.sum(None).f_backward()?;
+        state = Vec::from_iter(
+            context
+                .state
+                .iter()
+                .map(|own| own.detach() - gradient_of(own) * 0.125),
+        );
+
+        // The losses of lightly have a single term.
+        let is_summed = expected[&key("terms")].numel() == 1;
+        let mut results = vec![
+            (key("terms"), if is_summed { terms.sum(None) } else { terms }),
+            (
+                key("gradients"),
+                Tensor::cat(
+                    &leaves.each_ref().map(gradient_of).map(|own| own.flatten(0, -1)),
+                    0,
+                ),
+            ),
+        ];
+        for (tensor, declared) in state.iter().zip(&declared) {
+            let (_, name) = declared.name.rsplit_once('.').unwrap();
+            // The client has checked that all tensors that change have such a name.
+            if expected.contains_key(&key(&format!("state.{name}"))) {
+                results.push((key(&format!("state.{name}")), tensor.flatten(0, -1)));
+            }
+        }
+
+        // A loss that is saved in float32 has rounded constants. Integers must be exact.
+        for (name, own) in results {
+            let tolerance = 1e-6 * expected[&name].abs().max().double_value(&[]).min(1e5);
+            if !own.allclose(&expected[&name], 0.0, tolerance + 1e-12, false) {
+                wrong.push(name);
+            }
+        }
+    }
+    Ok(wrong)
+}
+
+fn gradient_of(leaf: &Tensor) -> Tensor {
+    let gradient = leaf.grad();
+    if gradient.defined() {
+        gradient
+    } else {
+        leaf.zeros_like()
+    }
+}
+
+/// Returns the name and the content of each file in `fixtures/losses_2`.
+fn stored_with_state() -> Vec<(String, Vec<u8>)> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/losses_2");
+    let read = |name: &str| {
+        (
+            name.to_owned(),
+            std::fs::read(folder.join(format!("{name}.loss"))).unwrap(),
+        )
+    };
+    ["queue", "neighbours", "centres", "draws"].map(read).into()
+}
+
+fn assert_damage_is_harmless(all: &[&str], n_trials: u64) {
+    let mut recipe = recipe_with(0);
+    let mut words = Vec::from_iter(all.iter().flat_map(|text| text.split([' ', '\n'])));
     words.extend(
         [
             "-1",
@@ -88,7 +345,7 @@ fn a_damaged_file_is_refused_or_runs() {
     );
 
     let mut counts = [0; 2];
-    for seed in 0..4000 {
+    for seed in 0..n_trials {
         let mut stream = RandomStream::new("damage", &[seed]);
         let mut draw = |n: usize| stream.below(n as u64) as usize;
         let mut lines = Vec::from_iter(
@@ -111,19 +368,9 @@ fn a_damaged_file_is_refused_or_runs() {
 
         let lines = Vec::from_iter(lines.iter().map(|line| line.join(" ")));
         recipe.training.loss_function = lines.join(";");
-        counts[usize::from(admit(&recipe, 6).is_ok())] += 1;
+        counts[usize::from(admit(&recipe, N_IMAGES).is_ok())] += 1;
     }
     assert!(counts.iter().all(|n| *n > 200), "{counts:?}");
-
-    for (node, words) in [
-        ("from_file %0", "no such operator"),
-        ("eye 99999 99999", "too large"),
-        ("reshape %0 %0", "a tensor stands for a number"),
-    ] {
-        recipe.training.loss_function = format!("m2t-loss 1 own;projection;{node};term own %1;end");
-        let error = admit(&recipe, 6).unwrap_err().to_string();
-        assert!(error.contains(words), "{error}");
-    }
 }
 
 /// Returns the context of a run in float64 that has the sizes of `view`.
@@ -134,7 +381,7 @@ fn setting_for(view: &ViewOutputs) -> LossContext {
         seed: 0,
         kind: view.projection.kind(),
     };
-    setting.at(m2t_common::Step(0), 1.0, n_images, tch::Device::Cpu)
+    setting.at(Step(0), 1.0, n_images, Device::Cpu)
 }
 
 fn files(text: &str) -> impl Iterator<Item = &str> {

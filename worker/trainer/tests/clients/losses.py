@@ -16,12 +16,14 @@ from torch.nn import functional as F
 
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(Path(__file__).parents[4] / "python"))
+import hidden_state  # noqa: E402
 import m2t  # noqa: E402
 
 LOSSES, REFUSED = [], []
 # Images, width of the features, and width of the projections.
 CASES = [(2, 12, 16), (5, 24, 8), (33, 20, 16)]
 WEIGHTS = torch.tensor([0.5, 0.25, 2.0])
+LONG = torch.linspace(0, 1, 1024)
 QUEUE = types.SimpleNamespace(last=None)
 STEP = 0
 
@@ -204,6 +206,22 @@ def far_diagonals(projection, target):
     return {"positives": positives.square().mean(), "lower": similar[rows, columns].mean()}
 
 
+@loss
+def corners(projection, target):
+    n, width = projection.shape
+    x = projection[:, :3]
+    standardise = torch.nn.BatchNorm1d(width, affine=False)
+    singular = torch.diag(x[0] * torch.tensor([1.0, 1.0, 0.0]))
+    return {
+        "twins": (standardise(projection).T @ standardise(target) / n - torch.eye(width)).square().sum(),
+        "solved": torch.linalg.solve(torch.eye(3) + x[:, :, None] * x[:, None], target[:, :3]).square().mean(),
+        "singular": torch.det(singular) + torch.sinc(projection - projection[:1]).mean(),
+        "ramp": (torch.linspace(0, 1, n)[:, None] * projection).sum() + projection[0] @ torch.linspace(-1, 2, width),
+        "of_numpy": (x @ torch.from_numpy(numpy.arange(3.0)).to(x.dtype)).mean() * numpy.sqrt(2),
+        "padded": (F.pad(projection, (2, -2, 1, 0), value=0.5) * F.pad(target, (0, 0, 0, 1))).sum(),
+    }
+
+
 @refused("write x = x.detach()")
 def detached_in_place(projection, target):
     fixed = 2 * target
@@ -223,21 +241,22 @@ def unnamed(projection):
 
 
 @refused("draws random numbers")
-def noisy(projection):
-    return (projection + torch.randn_like(projection)).mean()  # here
+def own_generator(projection):
+    return (projection + torch.randn(1, generator=torch.Generator())).mean()  # here
+
+
+@refused("draws random numbers")  # here
+def seeded(projection):
+    torch.manual_seed(0)
+    return (projection + torch.randn(1)).mean()
 
 
 @refused("draws random numbers")
-def dropped(projection):
-    return F.dropout(projection, 0.1).mean()  # here
-
-
-@refused("differs from call to call")
 def of_python(projection):
     return projection.mean() * random.random()  # here
 
 
-@refused("differs from call to call")
+@refused("draws random numbers")
 def of_numpy(projection):
     return projection.mean() * numpy.random.rand()  # here
 
@@ -293,9 +312,14 @@ def scheduled(projection):
     return projection.mean() * (STEP > 1000)
 
 
-@refused("a parameter of its own")
-def learned(projection, scale=torch.ones((), requires_grad=True)):  # noqa: B008
-    return projection.mean() * scale  # here
+@refused("leave out the cast")
+def rounded(projection):
+    return projection.bfloat16().float().mean()  # here
+
+
+@refused("unroll fewer iterations")  # here
+def unrolled(projection):
+    return sum(projection.mean() * LONG.sum() for _ in range(3))
 
 
 class Reversed(torch.autograd.Function):
@@ -349,6 +373,7 @@ if __name__ == "__main__":
             if not (words and words in str(error) and str(error).endswith("# here")):
                 wrong.append(str(error))
     Path("losses.txt").write_text("".join(texts))
+    wrong += hidden_state.mistakes()
     assert not wrong, "\n".join(wrong)
 
     torch.manual_seed(0)

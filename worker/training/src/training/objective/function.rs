@@ -137,10 +137,12 @@ pub fn first_state(
         stored,
         ..LossSetting::of(recipe).at(Step(0), 1.0, recipe.training.batch.into(), Device::Cpu)
     };
+    let tensors = recipe.loss_state();
+    ensure!(tensors.len() == function.state.len(), "its state has no valid shape");
     let values = context.evaluate(function, &function.start, &Vec::new())?;
 
     let mut state = Vec::new();
-    for (declared, tensor) in function.state.iter().zip(recipe.loss_state()) {
+    for (declared, tensor) in function.state.iter().zip(tensors) {
         state.push(
             values[declared.node]
                 .tensor
@@ -289,7 +291,7 @@ impl LossContext {
         let mut noise = |shape: Vec<i64>| {
             // Neither 0 nor 1, whose normal quantiles are infinite.
             let draw = |_| ((self.random.bits() >> 12) as f64 + 0.5) * 2f64.powi(-52);
-            let n: i64 = shape.iter().map(|side| *side.max(&0)).product();
+            let n: i64 = shape.iter().product();
             upload(&Vec::from_iter((0..n).map(draw)), device).f_reshape(shape)
         };
         Ok(Some(match name {
@@ -305,9 +307,9 @@ impl LossContext {
                     .context("the state has no such tensor")?
                     .shallow_clone(),
             ),
-            "uniform" => Value::of_tensor(noise(call.shape(0)?)?),
+            "uniform" => Value::of_tensor(noise(call.new_shape(0)?)?),
             "stored" => {
-                let shape = call.shape(1)?;
+                let shape = call.new_shape(1)?;
                 let tensor = match &self.stored {
                     Some(all) => all
                         .f_narrow(0, call.integer(0)?, shape.iter().product())?

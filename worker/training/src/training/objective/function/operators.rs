@@ -60,7 +60,7 @@ impl Call {
                 self.scalar(0)?,
                 (self.number(0)?.kind(), self.device),
             )?,
-            "arange" => Tensor::f_arange(self.shape(0)?.iter().product::<i64>(), (Kind::Int64, self.device))?,
+            "arange" => Tensor::f_arange(self.new_shape(0)?.iter().product::<i64>(), (Kind::Int64, self.device))?,
             "eye" => {
                 admit(&self.integers(0)?)?;
                 Tensor::f_eye_m(self.integer(0)?, self.integer(1)?, (self.kind, self.device))?
@@ -150,7 +150,7 @@ impl Call {
 
             // The count is given, so no GPU is asked for it.
             "true_positions" => {
-                let count = self.shape(1)?.iter().product();
+                let count = self.new_shape(1)?.iter().product();
                 x.f_reshape([-1])?.f_nonzero_static(count, -1)?.f_reshape([-1])?
             }
             "gather" => x.f_gather(self.integer(1)?, self.tensor(2)?, false)?,
@@ -235,7 +235,14 @@ impl Call {
         (first..self.arguments.len()).map(|i| self.integer(i)).collect()
     }
 
-    pub(super) fn shape(&self, first: usize) -> Result<Vec<i64>> {
+    /// Returns a shape that leaves no side to be inferred.
+    pub(super) fn new_shape(&self, first: usize) -> Result<Vec<i64>> {
+        let shape = self.shape(first)?;
+        ensure!(shape.iter().all(|side| *side >= 0), "a side of {shape:?} is negative");
+        Ok(shape)
+    }
+
+    fn shape(&self, first: usize) -> Result<Vec<i64>> {
         let shape = self.integers(first)?;
         admit(&shape)?;
         Ok(shape)
