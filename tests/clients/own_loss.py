@@ -3,7 +3,7 @@
 Works in the current folder; see tests/commands/python.rs.
 """
 
-import json
+import re
 import subprocess
 from pathlib import Path
 
@@ -22,6 +22,19 @@ def published(prediction, target):
 
 def of_eight(projection, target):
     return (projection @ torch.eye(8) - target).square().mean()
+
+
+class Centred(torch.nn.Module):
+    """Fits only a run of its own sizes, because of its buffer, `len` and the loop."""
+
+    def __init__(self):
+        super().__init__()
+        self.register_buffer("centre", torch.zeros(8))
+
+    def forward(self, projections, targets, weight=1.0):
+        distances = sum((view - targets[0] + self.centre).square().sum() / len(view) for view in projections)
+        self.centre = self.centre + 1
+        return {"distance": weight * distances, "centre": self.centre.mean()}
 
 
 def refusal(output, keys, **options):
@@ -58,7 +71,7 @@ assert notes.read_text() == "mine"
 Path("idea/idea.toml").write_text('loss_function = "published.loss"\n' + Path("tiny.toml").read_text())
 options = TRAIN | {"experiment": "idea/idea.toml", "output": "longer"}
 m2t.train("set", set=KEYS, **options)
-assert "published@" in subprocess.check_output(["m2t", "recipe", "idea/idea.toml"], text=True)
+assert "m2t-loss 1 published;" in subprocess.check_output(["m2t", "recipe", "idea/idea.toml"], text=True)
 file.unlink()
 run = m2t.train("set", set=KEYS | {"steps": 4}, extend=True, **options)
 assert run.metrics()["loss"][:3] == m2t.Run("two").metrics()["loss"] and "loss_cosine" in run.metrics()["measures"][3]
@@ -66,9 +79,10 @@ assert run.metrics()["loss"][:3] == m2t.Run("two").metrics()["loss"] and "loss_c
 run.export("encoder.safetensors")
 m2t.report(["two-built-in", "longer"], "report.html")
 recipe = subprocess.check_output(["m2t", "recipe", "longer"], text=True)
-label = json.loads(recipe.split("loss_function = ")[1].split()[0])
-for text in (recipe, Path("report.html").read_text(), Path("encoder.md").read_text()):
-    assert label.startswith("published@") and label in text and "m2t-loss" not in text, text
+assert "m2t-loss 1 published;" in recipe, recipe
+pages = Path("report.html").read_text() + Path("encoder.md").read_text()
+label = re.search("published@[0-9a-f]{16}", Path("encoder.md").read_text())[0]
+assert label in Path("report.html").read_text() and "m2t-loss" not in pages, pages
 
 assert "loss_function" in refusal("two", {"low_dim": 8}, loss=of_eight)
 assert "no predictor" in refusal("student", {}, loss=published, targets="student")
@@ -77,3 +91,14 @@ assert "not a file of m2t.save_loss" in refusal("other", {}, loss="tiny.toml")
 m2t.save_loss(of_eight, "eight.loss", low_dim=8)
 assert "it needs low_dim = 8" in refusal("wide", {"low_dim": 16}, loss="eight.loss")
 m2t.train("set", output="wide", loss="eight.loss", targets="student", set=KEYS | {"low_dim": 8}, **TRAIN)
+
+# The run gives its sizes to the loss, also when the same call continues it.
+keys = KEYS | {"low_dim": 8, "views.small": 1, "loss_options": {"weight": 0.5}}
+m2t.train("set", output="sized", loss=Centred(), set=keys, **TRAIN)
+run = m2t.train("set", output="sized", loss=Centred(), set=keys | {"steps": 4}, extend=True, **TRAIN)
+assert [measures["loss_centre"] for measures in run.metrics()["measures"]] == [1, 2, 3, 4], run.metrics()
+
+keys = KEYS | {"steps": 2, "loss_options.n_prototypes": 32}
+methods = {"by-name": "dino", "by-class": m2t.losses.Dino}
+one, other = (m2t.train("set", output=name, loss=loss, set=keys, **TRAIN).metrics() for name, loss in methods.items())
+assert one["loss"] == other["loss"] and one["measures"][1]["loss_cross_entropy"] > 0, (one, other)

@@ -55,7 +55,9 @@ def main(clone: Path, version: str) -> None:
     release = pinned.removeprefix("torch==").rpartition(".")[0]
     assert "torch>=2.9" in about.get_all("Requires-Dist")
     assert about["Summary"] and about.get_payload().startswith("# m2t")
-    module = {f"m2t/{file.name}" for file in (clone / "python/m2t").iterdir() if file.is_file()}
+    files = (file for file in (clone / "python/m2t").rglob("*") if file.is_file() and "__pycache__" not in file.parts)
+    module = {str(file.relative_to(clone / "python")) for file in files}
+    assert "m2t/losses/dino.py" in module
     assert {name for name in wheel.namelist() if name.startswith("m2t/")} == module
     data = f"m2t-{version}.data"
     for name in [*(f"{data}/scripts/{name}" for name in PROGRAMS), f"{data}/data/libexec/m2t/m2t-trainer"]:
