@@ -129,11 +129,12 @@ class Recording:
 
         if isinstance(loss, type):
             given = {name: self._numbers[name] for name in inspect.signature(loss).parameters if name in self._numbers}
+            older = {id(tensor) for _, tensor in Surroundings(loss).tensors} | set(map(id, self._numbers.values()))
             self._bind_numbers(recorder)
             with self._sizes.fakes, recorder, Substitutes(recorder):
                 loss = loss(**given)
             for name, tensor in Surroundings(loss).tensors:
-                if isinstance(tensor, FakeTensor) and not any(tensor is key for key in self._numbers.values()):
+                if id(tensor) not in older and (isinstance(tensor, FakeTensor) or tensor.requires_grad):
                     self.state.add(tensor, name)
 
         # A run knows the shapes of the state before it knows its batch.
@@ -200,8 +201,9 @@ class Recording:
         next_values = {key: recorder.known(tensor) for key, tensor in outside.written.items()}
         for change in changes:
             old = change.old
-            # A loss for pairs has no state, but it may keep a tensor for a log.
-            may_be_state = self._takes_all_views or id(old) in outside.read
+            # A loss for pairs may keep a tensor for a log, and `weight_norm` keeps what it has computed of parameters.
+            is_computed = isinstance(old, torch.Tensor) and not old.is_leaf
+            may_be_state = id(old) in outside.read or (self._takes_all_views and not is_computed)
             is_left_over = isinstance(old, FakeTensor) and self.state.place(old) is None
             if is_left_over or not (may_be_state and is_alike(old, change.new)):
                 self.changed.append(change.name)

@@ -6,6 +6,7 @@ import contextlib
 import dataclasses
 import inspect
 import itertools
+import logging
 import math
 import re
 from collections.abc import Callable, Iterator, Mapping
@@ -27,7 +28,7 @@ _OF_VERSION_2 = re.compile(r"^(key|forward|views|progress|uniform|det|sinc)\b", 
 
 
 def content(loss: Callable[..., Any], name: str, sizes: Mapping[str, int]) -> bytes:
-    with torch.random.fork_rng(devices=[]):
+    with torch.random.fork_rng(devices=[]), _without_log():
         search = _Search(loss, name)
         recording = search.repeatable(search.with_keys(search.working(sizes)))
 
@@ -52,6 +53,18 @@ def numbers_of(loss: Callable[..., Any]) -> dict[str, float]:
         if is_free and is_number and of_constructor.get(name, parameter).default == default:
             numbers[name] = default
     return numbers
+
+
+@contextlib.contextmanager
+def _without_log() -> Iterator[None]:
+    """PyTorch logs the stack of each wrong shape, also in a recording that is only an attempt."""
+    logger = logging.getLogger("torch._subclasses.fake_tensor")
+    was_disabled = logger.disabled
+    logger.disabled = True
+    try:
+        yield
+    finally:
+        logger.disabled = was_disabled
 
 
 class _Search:

@@ -60,7 +60,11 @@ def _cross_entropy(input: Any, target: Any, **options: Any) -> Any:
 
 
 def _batch_norm(input: Any, running_mean: Any, running_var: Any, **options: Any) -> Any:
-    if running_mean is not None and options["training"]:
+    if running_mean is not None and not options["training"]:
+        x = (input.movedim(1, -1) - running_mean) / (running_var + options["eps"]).sqrt()
+        x = x if options["weight"] is None else x * options["weight"]
+        return (x if options["bias"] is None else x + options["bias"]).movedim(-1, 1)
+    if running_mean is not None:
         others = [0, *range(2, input.dim())]
         with torch.no_grad():
             running_mean.lerp_(input.mean(others), options["momentum"])

@@ -120,7 +120,22 @@ class Replaced(nn.Module):
         return loss
 
 
+class Layers(nn.Module):
+    """Has DINO's last layer, and a BatchNorm with frozen statistics."""
+
+    def __init__(self):
+        super().__init__()
+        self.last = nn.utils.weight_norm(nn.Linear(LOW_DIM, 8, bias=False))
+        self.last.weight_g.requires_grad = False
+        self.norm = nn.BatchNorm1d(LOW_DIM).eval()
+        self.norm.running_mean, self.norm.running_var = wave(LOW_DIM), wave(LOW_DIM) + 2
+
+    def forward(self, projections):
+        return self.last(self.norm(projections.mT).mT).logsumexp(2).mean()
+
+
 PRETRAINED = wave(80, LOW_DIM)
+OFFSETS = {torch.float32: wave(80), torch.float64: wave(80).double()}
 
 
 class Constructed(nn.Module):
@@ -129,12 +144,13 @@ class Constructed(nn.Module):
     def __init__(self, low_dim, feature_dim, gain=2.0):
         super().__init__()
         self.prototypes = nn.Parameter(PRETRAINED.to(torch.get_default_dtype(), copy=True))
+        self.offsets = nn.Parameter(OFFSETS[torch.get_default_dtype()])
         self.head = nn.Linear(feature_dim, low_dim)
         self.head.bias.data = torch.ones(low_dim) * gain
         self.register_buffer("unused", torch.empty(0))
 
     def forward(self, features, projections):
-        return ((self.head(features) - projections) @ self.prototypes.T).logsumexp(2).mean()
+        return ((self.head(features) - projections) @ self.prototypes.T + self.offsets).logsumexp(2).mean()
 
 
 class Draws(nn.Module):
@@ -151,6 +167,7 @@ OWN = {
     "neighbours": (Neighbours, {"length": 80, "margin": 2.5}),
     "centres": (lambda: Centres(), {}),
     "replaced": (lambda: Replaced(), {}),
+    "layers": (lambda: Layers(), {}),
     "constructed": (Constructed, {"gain": 3.0}),
     "draws": (lambda: Draws(), {"noise": 2.0, "n_drawn": 5}),
 }
@@ -215,7 +232,7 @@ def steps(loss, n_views, keys, noise):
             terms = call(module.forward, inputs | pair | keys | {"large_views": 2, "progress": torch.tensor(step / 4)})
 
         terms = torch.stack([term.sum() for term in (terms.values() if isinstance(terms, dict) else [terms])])
-        parameters = list(module.parameters())
+        parameters = [parameter for parameter in module.parameters() if parameter.requires_grad]
         leaves = [*views.values(), *parameters]
         gradients = torch.autograd.grad(terms.sum(), leaves, materialize_grads=True)
         with torch.no_grad():
@@ -242,7 +259,7 @@ def save(loss, name):
 
 
 if __name__ == "__main__":
-    warnings.simplefilter("ignore", UserWarning)
+    warnings.simplefilter("ignore")
     torch.manual_seed(0)
     noise = dict(numpy.load("noise.npz"))
     saved = OWN | {f"lightly_{name}": (make, {}) for name, make in lightly_losses.WRAPPED.items()}
