@@ -60,7 +60,10 @@ impl Call {
                 self.scalar(0)?,
                 (self.number(0)?.kind(), self.device),
             )?,
-            "arange" => Tensor::f_arange(self.new_shape(0)?.iter().product::<i64>(), (Kind::Int64, self.device))?,
+            "arange" => Tensor::f_arange(
+                self.new_shape(0)?.iter().product::<i64>(),
+                (Kind::Int64, self.device),
+            )?,
             "eye" => {
                 admit(&self.integers(0)?)?;
                 Tensor::f_eye_m(self.integer(0)?, self.integer(1)?, (self.kind, self.device))?
@@ -238,7 +241,10 @@ impl Call {
     /// Returns a shape that leaves no side to be inferred.
     pub(super) fn new_shape(&self, first: usize) -> Result<Vec<i64>> {
         let shape = self.shape(first)?;
-        ensure!(shape.iter().all(|side| *side >= 0), "a side of {shape:?} is negative");
+        ensure!(
+            shape.iter().all(|side| *side >= 0),
+            "a side of {shape:?} is negative"
+        );
         Ok(shape)
     }
 
