@@ -218,7 +218,7 @@ fn memory_estimates_cover_other_networks_and_methods() {
     let gpus = machine.gpus("a").dry();
 
     for sets in Variants::asked_for().one_of([
-        "arch=resnet18 dtype=bfloat16 loss=infonce_student optimizer=adamw",
+        "arch=resnet18 dtype=bfloat16 loss=infonce_student loss_sees=rank optimizer=adamw",
         "arch=mobilenet_v3_small optimizer=muon",
         "arch=mobilenet_v3_large dtype=bfloat16",
     ]) {

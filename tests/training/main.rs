@@ -19,6 +19,7 @@ mod resident;
 mod survival;
 mod transformers;
 mod verification;
+mod whole_batch;
 
 use std::path::PathBuf;
 

@@ -29,6 +29,7 @@ fn three_devices_with_a_killed_machine_end_with_the_bits_of_one() {
     for (name, keys) in Variants::asked_for().one_of([
         ("vicreg", "loss = \"function_student\""),
         ("koleo", "views.small = 1\nviews.small_pixels = 16"),
+        ("koleo", "loss_sees = \"rank\""),
     ]) {
         let experiment = experiment(name, &format!("{keys}\nsteps = 12")) + "verify_every = 2\n";
         assert_failure_changes_no_bit(&Machine::new(), experiment);
