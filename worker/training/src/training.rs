@@ -1,15 +1,16 @@
 //! The training loop of a device in its group. It ends after the last step, by a stop request or a failure.
 
-mod agreement;
+pub mod agreement;
 pub mod arithmetic;
 pub mod context;
 pub mod evaluating;
 pub mod feed;
 pub mod fingerprint;
 pub mod group_exit;
-mod judging;
+pub mod judging;
 pub mod loss_start;
 mod matching;
+pub mod member;
 mod memory;
 pub mod objective;
 pub mod online_probe;
@@ -19,43 +20,35 @@ pub mod resident;
 pub mod slice_images;
 pub mod step;
 mod teacher_pass;
-mod upkeep;
+pub mod upkeep;
 mod verification;
 pub mod writer;
 
-use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use itertools::Itertools;
 use m2t_common::Step;
 use m2t_common::protocol::machine::{StateSource, StopRequest};
 use m2t_common::protocol::report::{DATA_WAIT_THRESHOLD, DeviceEvent, RankSamples, ReplacedFile, StepReport};
-use m2t_common::protocol::trainer::OutputKind;
 use m2t_common::quality::{MeasureLog, Measures};
 use m2t_common::recipe::{Dtype, LedgerDetail, MAX_SKIPPED_STEPS, OnNotFinite};
-use m2t_data::{Batch, Index, LoadError};
-use m2t_encoder::embedding::Chunk;
-use m2t_encoder::embedding::teacher::Teacher;
-use m2t_encoder::evaluation::Evaluator;
-use m2t_encoder::evaluation::masks::MaskEvaluator;
-use m2t_encoder::state::checkpoint::CheckpointMetadata;
+use m2t_data::{Batch, Index};
 use m2t_torch::collective::ReduceOp;
-use m2t_torch::{TorchError, flat};
+use m2t_torch::flat;
 use tch::Tensor;
 
-use crate::link::input_error::InputError;
-use crate::training::context::GenerationContext;
 use crate::training::feed::{DeviceBatch, Feed};
 use crate::training::group_exit::GroupExit;
 use crate::training::reduction::StepError;
-use crate::training::slice_images::SliceImages;
-use crate::training::step::{Attempt, Committed, Trainer};
-use arithmetic::{Arithmetic, RepeatableDevice};
+use crate::training::step::{Attempt, Committed};
+use agreement::Agreement;
+use arithmetic::Arithmetic;
+use judging::Judge;
+use member::GroupMember;
 use memory::within_memory;
-use online_probe::ProbeEvaluator;
-use upkeep::UpkeepClock;
-use verification::OwnStep;
-use writer::{CheckpointJob, CheckpointWriter, WritePolicy};
+use upkeep::{Calendar, Checkpoints, UpkeepClock};
+use verification::{OwnStep, Verifier};
+use writer::WritePolicy;
 
 /// With a weight this large, a step that is not finite shows a divergence, and not a bad batch. Those of trained networks
 /// stay below a few hundred.
@@ -76,34 +69,16 @@ pub enum GenerationEnd {
 #[derive(Default)]
 pub struct ProcessPast {
     pub arithmetic: Arithmetic,
-    has_trained: bool,
-    /// Whether no mismatch may undo its last step, and no checkpoint has that yet.
-    owes_fallback: bool,
-    clock: UpkeepClock,
-    /// Those that led to its state, as far as it has taken or loaded them. Checkpoints carry them.
-    measures: MeasureLog,
+    pub has_trained: bool,
+    pub clock: UpkeepClock,
+    pub measures: MeasureLog,
 }
 
 pub struct TrainingLoop<'a> {
-    pub context: &'a GenerationContext<'a>,
-    pub trainer: Trainer<'a>,
-    pub writer: &'a mut CheckpointWriter,
-    /// `None` if the recipe disables periodic evaluations.
-    pub evaluator: Option<&'a Evaluator>,
-    /// `None` unless the recipe evaluates on masks. An error fails each evaluation, but not the run.
-    pub mask_evaluator: Option<&'a anyhow::Result<MaskEvaluator>>,
-    /// `None` unless the recipe has an online probe.
-    pub probe_evaluator: Option<&'a ProbeEvaluator>,
-    /// `None` unless the run distils.
-    pub teacher: Option<&'a Teacher>,
-    pub device: &'a RepeatableDevice,
-    /// The model of its GPU or processor.
-    pub model: String,
-    pub past: &'a mut ProcessPast,
-    /// The newest hash of the state, with its step.
-    pub hashed: Cell<Option<(Step, i64)>>,
-    /// A number for each device, equal on those that compute alike. Empty until the devices have compared themselves.
-    pub classes: Vec<i64>,
+    pub member: GroupMember<'a>,
+    pub agreement: Agreement<'a>,
+    pub judge: Judge<'a>,
+    pub checkpoints: Checkpoints<'a>,
     /// Number of steps in a row that were not finite.
     pub n_skipped: u32,
 }
@@ -111,65 +86,102 @@ pub struct TrainingLoop<'a> {
 impl TrainingLoop<'_> {
     /// Trains to the end of the generation. If it fails, only committed steps have been reported.
     pub fn run(&mut self, feed: &mut Feed) -> Result<GenerationEnd, GroupExit> {
-        if self.trainer.group().index() == 0 {
-            let n_bytes = self.trainer.state().n_frozen_bytes(self.world());
-            self.writer.preallocate(n_bytes);
+        if self.member.group().index() == 0 {
+            let n_bytes = self.member.trainer.state().n_frozen_bytes(self.member.world());
+            self.checkpoints.writer.preallocate(n_bytes);
         }
 
-        self.recall_measures()?;
+        self.judge.recall_measures(&self.member)?;
 
         // A group that only saves its state must not need data for another step.
-        let mut stop_request = self.agree()?;
-        if stop_request == StopRequest::Continue && !self.is_last() && self.verifies() {
-            self.compare_arithmetic()?;
+        let mut stop_request = self.member.agree()?;
+        if stop_request == StopRequest::Continue && !self.member.is_last() && self.member.verifies() {
+            self.agreement.compare_arithmetic(&self.member)?;
             self.save_accepted_steps()?;
         }
 
-        if stop_request == StopRequest::Continue || self.is_last() {
-            stop_request = stop_request.max(self.look_for_copies()?);
+        if stop_request == StopRequest::Continue || self.member.is_last() {
+            stop_request = stop_request.max(self.judge.look_for_copies(&self.member)?);
         }
-        let evaluates_first = self.is_evaluation_the_shorter_pass();
+        let evaluates_first = self.judge.is_evaluation_the_shorter_pass(&self.member);
         if stop_request == StopRequest::Continue && evaluates_first {
-            stop_request = self.evaluate()?;
+            stop_request = self.judge.evaluate(&self.member)?;
         }
         if stop_request == StopRequest::Continue {
-            stop_request = self.fill_teachers_cache()?;
+            stop_request = teacher_pass::fill_teachers_cache(&self.member)?;
         }
-        if !evaluates_first && (stop_request == StopRequest::Continue || self.is_last()) {
+        if !evaluates_first && (stop_request == StopRequest::Continue || self.member.is_last()) {
             // The evaluation of this step may have been interrupted in an earlier generation.
-            stop_request = stop_request.max(self.evaluate()?);
+            stop_request = stop_request.max(self.judge.evaluate(&self.member)?);
         }
-        if stop_request == StopRequest::Continue && !self.is_last() {
-            self.agree_on_mean()?;
+        if stop_request == StopRequest::Continue && !self.member.is_last() {
+            teacher_pass::agree_on_mean(&self.member)?;
         }
 
-        if stop_request == StopRequest::Continue || self.is_last() {
+        if stop_request == StopRequest::Continue || self.member.is_last() {
             self.make_up_for_measurement()?;
         }
 
-        let is_beginning = self.step() == Step(0) && stop_request == StopRequest::Continue;
-        let initial_measures = if is_beginning && self.is_measurement() {
-            self.measure()?
+        let is_beginning = self.member.step() == Step(0) && stop_request == StopRequest::Continue;
+        let initial_measures = if is_beginning && self.calendar().is_measurement() {
+            self.judge.measure(&self.member)?
         } else {
             Measures::new()
         };
         if is_beginning {
-            self.match_statistics()?;
-            let config = self.context.config;
-            if let Some(state) = loss_start::prepared(
-                &config.recipe,
-                self.trainer.start(),
-                &config.output,
-                self.trainer.group(),
-            )? {
-                self.trainer.begin_from(state);
-            }
+            self.prepare_first_step()?;
         }
 
-        if !matches!(self.context.config.start_from, StateSource::Peer { .. }) {
-            self.past.clock.saved_at = Some(Instant::now());
+        if !matches!(self.member.context.config.start_from, StateSource::Peer { .. }) {
+            self.checkpoints.clock.saved_at = Some(Instant::now());
         }
         self.take_steps(feed, stop_request, initial_measures)
+    }
+
+    /// Sets up the state that the first step begins from, if that differs from the state of step 0.
+    fn prepare_first_step(&mut self) -> Result<(), GroupExit> {
+        if let Some(matched) = matching::matched(&self.member)? {
+            self.member.trainer.begin_from(matched);
+        }
+
+        let GroupMember { context, trainer, .. } = &mut self.member;
+        let config = context.config;
+        if let Some(state) =
+            loss_start::prepared(&config.recipe, trainer.start(), &config.output, trainer.group())?
+        {
+            trainer.begin_from(state);
+        }
+        Ok(())
+    }
+
+    /// Saves the state that the group begins with, if it has steps that no mismatch may undo and that no checkpoint has.
+    fn save_accepted_steps(&mut self) -> Result<(), GroupExit> {
+        let is_from_memory = matches!(self.member.context.config.start_from, StateSource::Peer { .. });
+        let own = is_from_memory && self.checkpoints.clock.owes_fallback;
+
+        if self.member.group().combine(&[i64::from(own)], ReduceOp::Max)?[0] > 0
+            && self.agreement.is_writer_confirmed(&self.member)?
+        {
+            self.checkpoints
+                .checkpoint(&self.member, self.judge.measures, WritePolicy::Fallback)?;
+        }
+        self.checkpoints.clock.owes_fallback = false;
+        Ok(())
+    }
+
+    /// Repeats a measurement that a failure may have interrupted. Its step has been reported, so the coordinator gets the
+    /// result with the next checkpoint. All devices must call this.
+    fn make_up_for_measurement(&mut self) -> Result<(), GroupExit> {
+        if self.member.step() == Step(0) || !self.calendar().is_measurement() {
+            return Ok(());
+        }
+
+        let group = self.member.group();
+        let is_missing = group.index() == 0 && !self.judge.measures.contains_key(&self.member.step());
+        if group.combine(&[i64::from(is_missing)], ReduceOp::Max)? != [0] {
+            self.judge.measure(&self.member)?;
+        }
+        Ok(())
     }
 
     fn take_steps(
@@ -180,13 +192,16 @@ impl TrainingLoop<'_> {
     ) -> Result<GenerationEnd, GroupExit> {
         let mut began = Instant::now();
         let mut step_time = Duration::ZERO;
-        while !self.is_last() && stop_request == StopRequest::Continue {
-            let loaded = within_memory(self.context, &[], || feed.batch(|event| self.context.send(event)))?;
-            let by_time = self.due_by_time(step_time);
-            self.trainer.wants_checkpoint = by_time.is_some() && self.trainer.group().index() == 0;
+        while !self.member.is_last() && stop_request == StopRequest::Continue {
+            let loaded = within_memory(self.member.context, &[], || {
+                feed.batch(|event| self.member.context.send(event))
+            })?;
+            let by_time = self.calendar().due_by_time(self.checkpoints.clock, step_time);
+            self.member.trainer.wants_checkpoint = by_time.is_some() && self.member.group().index() == 0;
             let Some(committed) = self
-                .trial()
-                .watching_plans(&self.context.own_slices, || self.train_on(&loaded))??
+                .agreement
+                .trial(&self.member)
+                .watching_plans(&self.member.context.own_slices, || self.train_on(&loaded))??
             else {
                 return self.end();
             };
@@ -204,60 +219,62 @@ impl TrainingLoop<'_> {
             // The step is committed, so it is reported even if the group breaks now.
             let completed = self.complete(&mut report);
             m2t_program::log::set_context("step", report.step.0);
-            self.context.send(DeviceEvent::Stepped(report));
+            self.member.context.send(DeviceEvent::Stepped(report));
             began = Instant::now();
 
             // `end` writes the last checkpoint. After a regroup, the next generation writes a fallback that is owed.
-            let goes_on = !self.is_last() && stop_request == StopRequest::Continue;
-            let ends = self.is_last() || stop_request == StopRequest::Stop;
-            let owed =
-                (goes_on && self.verifies() && self.past.owes_fallback).then_some(WritePolicy::Fallback);
-            if !ends && let Some(policy) = self.due_by_step().or(by_time).or(owed) {
+            let goes_on = !self.member.is_last() && stop_request == StopRequest::Continue;
+            let ends = self.member.is_last() || stop_request == StopRequest::Stop;
+            let owed = (goes_on && self.member.verifies() && self.checkpoints.clock.owes_fallback)
+                .then_some(WritePolicy::Fallback);
+            if !ends && let Some(policy) = self.calendar().due_by_step().or(by_time).or(owed) {
                 // The run may go back to it, and the check has not covered the commit.
-                if !is_verified || self.is_writer_confirmed()? {
-                    self.checkpoint(policy)?;
+                if !is_verified || self.agreement.is_writer_confirmed(&self.member)? {
+                    self.checkpoints
+                        .checkpoint(&self.member, self.judge.measures, policy)?;
                 } else {
                     tracing::warn!(
                         "step {} gets no checkpoint: the devices' states differ, and the next check rules on them",
-                        self.step()
+                        self.member.step()
                     );
                 }
-                self.past.owes_fallback = false;
+                self.checkpoints.clock.owes_fallback = false;
             }
 
             completed?;
-            if goes_on || self.is_last() {
-                stop_request = stop_request.max(self.evaluate()?);
+            if goes_on || self.member.is_last() {
+                stop_request = stop_request.max(self.judge.evaluate(&self.member)?);
             }
         }
 
-        if stop_request == StopRequest::Quiesce && !self.is_last() {
+        if stop_request == StopRequest::Quiesce && !self.member.is_last() {
             return Ok(GenerationEnd::LeftGroup { broken: None });
         }
         self.end()
     }
 
     fn note_commit(&mut self) {
-        let every = self.context.config.recipe.run.verify_every;
-        let is_final = !self.verifies() || self.step().0.is_multiple_of(every);
+        let every = self.member.recipe().run.verify_every;
+        let is_final = !self.member.verifies() || self.member.step().0.is_multiple_of(every);
 
-        self.past.has_trained = true;
+        *self.agreement.has_trained = true;
         // If every step is verified, none is ever in doubt.
-        self.past.owes_fallback = is_final && every > 1;
+        self.checkpoints.clock.owes_fallback = is_final && every > 1;
     }
 
     /// Adds to a report what needs the group.
     fn complete(&mut self, report: &mut StepReport) -> Result<(), GroupExit> {
-        if self.context.config.recipe.is_desync_check(self.step()) {
+        if self.member.recipe().is_desync_check(self.member.step()) {
             // The states of sound devices drift apart if their optimizers round differently.
-            let is_comparable = !self.is_mixed() || self.hashes_of_states()?.iter().all_equal();
+            let is_comparable = !self.agreement.is_mixed()
+                || self.agreement.hashes_of_states(&self.member)?.iter().all_equal();
             if is_comparable {
-                report.state_digest = Some(format!("{:016x}", self.state_hash()));
+                report.state_digest = Some(format!("{:016x}", self.agreement.state_hash(&self.member)));
             }
         }
 
-        if self.is_measurement() {
-            report.measures.extend(self.measure()?);
+        if self.calendar().is_measurement() {
+            report.measures.extend(self.judge.measure(&self.member)?);
         }
         Ok(())
     }
@@ -265,41 +282,49 @@ impl TrainingLoop<'_> {
     /// Runs a step. Returns `None` if it was dropped, and the run must not go on.
     fn train_on(&mut self, loaded: &DeviceBatch) -> Result<Option<Committed>, GroupExit> {
         let DeviceBatch { batch, uploaded } = loaded;
-        let inputs = within_memory(self.context, &[], || self.inputs(batch, uploaded))?;
-        if self.trainer.state().online_probe.is_some() {
-            self.trainer.classes = self.of_each_slice(batch, uploaded, online_probe::classes);
+        let inputs = within_memory(self.member.context, &[], || self.member.inputs(batch, uploaded))?;
+        if self.member.trainer.state().online_probe.is_some() {
+            self.member.trainer.classes = self.member.of_each_slice(batch, uploaded, online_probe::classes);
         }
 
-        let schedule = &self.context.plan.schedule;
-        let stop_request = self.context.membership.stop_request_in(self.step().next());
+        let schedule = &self.member.context.plan.schedule;
+        let stop_request = self
+            .member
+            .context
+            .membership
+            .stop_request_in(self.member.step().next());
         let Attempt {
             contributions,
             reduced,
-        } = within_memory(self.context, &[], || self.attempt(&inputs, stop_request))?;
+        } = within_memory(self.member.context, &[], || self.attempt(&inputs, stop_request))?;
 
         let own = OwnStep {
             loaded,
             inputs: &inputs,
             contributions,
         };
-        let check = self.verify(&own, &reduced)?;
+        let mut verifier = Verifier {
+            member: &mut self.member,
+            agreement: &mut self.agreement,
+        };
+        let check = verifier.verify(&own, &reduced)?;
         let Err(error @ StepError::NotFinite { .. }) = reduced else {
             self.n_skipped = 0;
-            let committed = self.trainer.commit(reduced?, schedule);
+            let committed = self.member.trainer.commit(reduced?, schedule);
             return Ok(Some(Committed { check, ..committed }));
         };
 
         // All devices have this error, and decide alike.
         self.n_skipped += 1;
-        let skips = self.context.config.recipe.run.on_not_finite == OnNotFinite::Skip;
+        let skips = self.member.recipe().run.on_not_finite == OnNotFinite::Skip;
         let is_skipped = skips && self.n_skipped <= MAX_SKIPPED_STEPS;
-        let largest = flat::largest(&self.trainer.state().student.flat)?.double_value(&[0]);
-        let mut reason = describe(&error, batch, &self.context.index, largest);
+        let largest = flat::largest(&self.member.trainer.state().student.flat)?.double_value(&[0]);
+        let mut reason = describe(&error, batch, &self.member.context.index, largest);
         if let Some(reason) = &mut reason
             && largest < DIVERGED_WEIGHT
             && !skips
         {
-            *reason += match self.context.config.recipe.training.loss_function.is_empty() {
+            *reason += match self.member.recipe().training.loss_function.is_empty() {
                 false => "; the weights look normal, so check your loss for a log, root or division at 0",
                 true => {
                     "; the weights look normal, so check these images, or leave them out with --set run.on_not_finite=skip"
@@ -307,12 +332,12 @@ impl TrainingLoop<'_> {
             };
         }
         if let Some(reason) = &mut reason
-            && self.context.config.recipe.training.dtype == Dtype::Float16
+            && self.member.recipe().training.dtype == Dtype::Float16
         {
             *reason += "; float16 ends at 65,504, so a run with --set dtype=float32 may not have this fault";
         }
-        self.context.send(DeviceEvent::NotFinite {
-            step: self.step().next(),
+        self.member.context.send(DeviceEvent::NotFinite {
+            step: self.member.step().next(),
             reason,
             is_skipped,
         });
@@ -320,17 +345,18 @@ impl TrainingLoop<'_> {
             return Ok(None);
         }
 
-        self.context.membership.request_stop(stop_request);
-        let stop_request = self.agree()?;
-        let skipped = self.trainer.skip(stop_request);
+        self.member.context.membership.request_stop(stop_request);
+        let stop_request = self.member.agree()?;
+        let skipped = self.member.trainer.skip(stop_request);
         Ok(Some(Committed { check, ..skipped }))
     }
 
     /// Computes and reduces a step. A sum that fails is an error at once, because it too may have lacked memory.
     fn attempt(&mut self, inputs: &[Vec<Tensor>], stop_request: StopRequest) -> Result<Attempt, GroupExit> {
-        let attempt = self
-            .trainer
-            .attempt(inputs, &self.context.plan.schedule, stop_request)?;
+        let attempt =
+            self.member
+                .trainer
+                .attempt(inputs, &self.member.context.plan.schedule, stop_request)?;
         match attempt.reduced {
             Err(StepError::Collective(error)) => Err(error.into()),
             _ => Ok(attempt),
@@ -339,82 +365,31 @@ impl TrainingLoop<'_> {
 
     /// Sends the final event when the last checkpoint is on the disk.
     fn end(&mut self) -> Result<GenerationEnd, GroupExit> {
-        let step = self.step();
-        self.save()?;
+        let step = self.member.step();
+        self.checkpoints.save(&self.member, self.judge.measures)?;
         // All wait for the checkpoint. If the device that writes it is lost, the others still have the state.
-        self.trainer.group().barrier()?.wait()?;
+        self.member.group().barrier()?.wait()?;
 
-        let end = if self.is_last() {
+        let end = if self.member.is_last() {
             let snapshot = self
+                .member
                 .trainer
                 .state()
-                .snapshot(self.world(), self.trainer.group())?;
+                .snapshot(self.member.world(), self.member.group())?;
             let state_digest = snapshot.digest();
             DeviceEvent::Finished { step, state_digest }
         } else {
             DeviceEvent::Stopped { step }
         };
-        self.context.send(end);
+        self.member.context.send(end);
         Ok(GenerationEnd::Done)
     }
 
-    /// Makes sure that the output folder has a checkpoint of this step.
-    fn save(&mut self) -> Result<(), GroupExit> {
-        let GenerationContext {
-            config, membership, ..
-        } = self.context;
-        let step = self.step();
-        let is_loaded = matches!(&config.start_from, StateSource::Checkpoint(name) if name.step() == step);
-        let is_spooled = config.output_kind == OutputKind::Spool;
-        if !is_loaded {
-            self.checkpoint(WritePolicy::Required)?;
+    fn calendar(&self) -> Calendar<'_> {
+        Calendar {
+            member: &self.member,
+            judge: &self.judge,
         }
-
-        self.writer.flush(membership)?;
-        let travels = is_spooled && !is_loaded && self.trainer.group().index() == 0;
-        if travels && let Some(loss) = membership.delivery(step)? {
-            // The state stays in memory, and the next generation writes it again.
-            return Err(GroupExit::Broken(loss));
-        }
-        Ok(())
-    }
-
-    /// On the first device, passes a copy of the state to the writer. The others contribute their part.
-    fn checkpoint(&mut self, policy: WritePolicy) -> Result<(), GroupExit> {
-        let config = self.context.config;
-        let group = self.trainer.group();
-        let state = self.trainer.state();
-        let world = self.world();
-        self.past.clock.saved_at = Some(Instant::now());
-        if group.index() > 0 {
-            return Ok(state.statistics.gather(world, group).map(drop)?);
-        }
-
-        let began = Instant::now();
-        let frozen = state.freeze(world, group, &self.writer.buffers)?;
-        self.past.clock.stall = began.elapsed();
-        let job = CheckpointJob {
-            generation: config.generation,
-            output: config.output.clone(),
-            probe: config.probe.clone(),
-            frozen,
-            stall: self.past.clock.stall,
-            metadata: CheckpointMetadata {
-                recipe: config.recipe.clone(),
-                n_samples: config.n_samples,
-                origin: config.origin.clone(),
-                measures: self.past.measures.clone(),
-            },
-            policy,
-        };
-        Ok(self.writer.write(job, self.context.membership)?)
-    }
-
-    /// Returns the strongest request of any device. All devices must call this.
-    fn agree(&self) -> Result<StopRequest, TorchError> {
-        let own = self.context.membership.stop_request() as i64;
-        let strongest = self.trainer.group().combine(&[own], ReduceOp::Max)?;
-        Ok(StopRequest::of_number(strongest[0]))
     }
 
     fn report(&self, committed: Committed, batch: &Batch, duration: Duration) -> StepReport {
@@ -431,12 +406,12 @@ impl TrainingLoop<'_> {
                 samples: loaded.samples[part.images].to_vec(),
             })
         });
-        let is_full = self.context.config.recipe.run.ledger == LedgerDetail::Full;
+        let is_full = self.member.recipe().run.ledger == LedgerDetail::Full;
         let samples = if is_full { consumed.collect() } else { Vec::new() };
         let is_worth_a_word = batch.waited.as_secs_f64() > DATA_WAIT_THRESHOLD * duration.as_secs_f64();
 
         StepReport {
-            step: self.step(),
+            step: self.member.step(),
             loss: committed.loss,
             loss_by_rank: committed.loss_by_rank,
             gradient_norm: committed.gradient_norm,
@@ -445,6 +420,7 @@ impl TrainingLoop<'_> {
             data_wait: batch.waited,
             peer_wait: committed.timing.peer_wait,
             gpu_wait: self
+                .agreement
                 .device
                 .device
                 .is_cuda()
@@ -458,72 +434,6 @@ impl TrainingLoop<'_> {
             measures: committed.loss_parts,
             initial_measures: Measures::new(),
         }
-    }
-
-    /// Returns what the objective reads of each slice's images. A teacher's targets come last.
-    fn inputs(&self, batch: &Batch, uploaded: &[Vec<Tensor>]) -> Result<Vec<Vec<Tensor>>, GroupExit> {
-        let load = |chunk: &Chunk| self.load_patiently(chunk);
-        let inputs = self.of_each_slice(batch, uploaded, |images| {
-            let mut inputs = self.trainer.objective.inputs(images);
-            if let Some(teacher) = self.teacher {
-                let centres = self
-                    .trainer
-                    .objective
-                    .n_patches()
-                    .map(|side| images.patch_centres(side));
-                inputs.push(teacher.targets(&images.tiles(), centres.as_ref(), &load)?);
-            }
-            Ok(inputs)
-        });
-
-        let inputs: anyhow::Result<_> = inputs.into_iter().collect();
-        inputs.map_err(|error| self.without_inputs(error))
-    }
-
-    fn of_each_slice<T>(
-        &self,
-        batch: &Batch,
-        uploaded: &[Vec<Tensor>],
-        read: impl Fn(&SliceImages<'_>) -> T,
-    ) -> Vec<T> {
-        let all = batch.slices.iter().enumerate().map(|(i, loaded)| {
-            read(&SliceImages {
-                recipe: &self.context.config.recipe,
-                sampler: self.context.plan.sampler,
-                index: &self.context.index,
-                batch,
-                loaded,
-                uploaded: uploaded.get(i).map_or(&[], Vec::as_slice),
-            })
-        });
-        all.collect()
-    }
-
-    /// Classifies an error as the feed does.
-    fn without_inputs(&self, error: anyhow::Error) -> GroupExit {
-        if let Err(quiesced) = self.context.membership.check() {
-            return quiesced.into();
-        }
-
-        match error.downcast::<LoadError>() {
-            Ok(away) if away.is_transient() => {
-                GroupExit::Broken(format!("this device stops without its data: {away}"))
-            }
-            Ok(error) => error.into(),
-            Err(error) => GroupExit::Failed(InputError::mark(error)),
-        }
-    }
-
-    fn step(&self) -> Step {
-        self.trainer.state().step
-    }
-
-    fn is_last(&self) -> bool {
-        self.step().0 >= self.context.plan.schedule.total_steps
-    }
-
-    fn world(&self) -> u32 {
-        self.context.config.recipe.training.world
     }
 }
 

@@ -3,7 +3,6 @@
 //! Unless the trainer itself fails, it keeps the last committed state in [`RunCache::state`]. An interrupted
 //! transfer from a peer leaves `None` there.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -31,13 +30,17 @@ use crate::link::membership::Membership;
 use crate::process::peer_recovery::{self, StateTransfer};
 use crate::process::run_cache::{RunCache, RunData};
 use crate::process::{self, group};
+use crate::training::agreement::Agreement;
 use crate::training::arithmetic::RepeatableDevice;
 use crate::training::context::GenerationContext;
 use crate::training::feed::Feed;
 use crate::training::group_exit::GroupExit;
+use crate::training::judging::Judge;
+use crate::training::member::GroupMember;
 use crate::training::objective::{self, Objective};
 use crate::training::online_probe::ProbeEvaluator;
 use crate::training::step::Trainer;
+use crate::training::upkeep::Checkpoints;
 use crate::training::writer::CheckpointWriter;
 use crate::training::{GenerationEnd, TrainingLoop};
 
@@ -107,18 +110,27 @@ pub fn run(
         context.send(DeviceEvent::Ready { step });
 
         let mut training = TrainingLoop {
-            context,
-            trainer,
-            writer,
-            evaluator: evaluator.as_ref(),
-            mask_evaluator: mask_evaluator.as_ref(),
-            probe_evaluator: probe_evaluator.as_ref(),
-            teacher: kept.teacher.as_ref(),
-            device: repeatable,
-            model: hardware.model(),
-            past: &mut kept.past,
-            hashed: Cell::default(),
-            classes: Vec::new(),
+            member: GroupMember {
+                context,
+                trainer,
+                teacher: kept.teacher.as_ref(),
+            },
+            agreement: Agreement::new(
+                repeatable,
+                hardware.model(),
+                &mut kept.past.arithmetic,
+                &mut kept.past.has_trained,
+            ),
+            judge: Judge {
+                evaluator: evaluator.as_ref(),
+                mask_evaluator: mask_evaluator.as_ref(),
+                probe_evaluator: probe_evaluator.as_ref(),
+                measures: &mut kept.past.measures,
+            },
+            checkpoints: Checkpoints {
+                writer,
+                clock: &mut kept.past.clock,
+            },
             n_skipped: 0,
         };
         training.run(&mut feed)

@@ -7,48 +7,68 @@ use m2t_common::Step;
 use m2t_common::protocol::machine::{StateSource, StopRequest};
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::quality::{
-    EFFECTIVE_RANK, IMAGE_SPREAD, Measures, NOT_FINITE, TEACHER_NEIGHBOURS, TEACHER_NEIGHBOURS_ERROR,
-    UNCALIBRATED_RANK, teacher_neighbours_at, verdict,
+    EFFECTIVE_RANK, IMAGE_SPREAD, MeasureLog, Measures, NOT_FINITE, TEACHER_NEIGHBOURS,
+    TEACHER_NEIGHBOURS_ERROR, UNCALIBRATED_RANK, teacher_neighbours_at, verdict,
 };
 use m2t_common::recipe::{EncoderKind, LEAST_COMPARED};
-use m2t_data::LoadError;
 use m2t_data::loader::CenterCrop;
 use m2t_encoder::embedding::{
     Chunk, ChunkImages, Embedder, Encoder, ImageSet, Pass, PassError, PassObserver,
 };
+use m2t_encoder::evaluation::Evaluator;
+use m2t_encoder::evaluation::masks::MaskEvaluator;
 use m2t_encoder::evaluation::measures::{self, Neighbourhoods};
 use m2t_encoder::progress;
 use m2t_encoder::state::checkpoint;
 use m2t_run_files::checkpoints::CheckpointFolder;
-use m2t_torch::collective::ReduceOp;
 
-use super::TrainingLoop;
 use super::context::GenerationContext;
 use super::evaluating::{MaskEvaluation, StateEvaluation};
 use super::group_exit::GroupExit;
-use super::online_probe::ProbeEvaluation;
-use crate::link::input_error::BACKOFF;
+use super::member::GroupMember;
+use super::online_probe::{ProbeEvaluation, ProbeEvaluator};
 
 /// Interval between progress events during an evaluation.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// A checkpoint carries the measures of so many states: step 0, and the newest.
 const MOST_CARRIED: usize = 256;
 
-impl TrainingLoop<'_> {
+pub struct Judge<'a> {
+    /// `None` if the recipe disables periodic evaluations.
+    pub evaluator: Option<&'a Evaluator>,
+    /// `None` unless the recipe evaluates on masks. An error fails each evaluation, but not the run.
+    pub mask_evaluator: Option<&'a anyhow::Result<MaskEvaluator>>,
+    /// `None` unless the recipe has an online probe.
+    pub probe_evaluator: Option<&'a ProbeEvaluator>,
+    /// Those that led to the state, as far as this process has taken or loaded them. Checkpoints carry them.
+    pub measures: &'a mut MeasureLog,
+}
+
+impl Judge<'_> {
+    /// Whether the teacher can be judged in less than half the time of its pass, so that a user who learns that it is weak
+    /// can stop early. The pass keeps what the evaluation has computed.
+    pub(super) fn is_evaluation_the_shorter_pass(&self, member: &GroupMember<'_>) -> bool {
+        let (Some(_), Some(evaluator)) = (member.teacher, self.evaluator) else {
+            return false;
+        };
+        let n_judged = evaluator.memory.n_images() + evaluator.held_out.n_images();
+        member.step() == Step(0) && 2 * n_judged < member.context.index.n_samples()
+    }
+
     /// Evaluates the encoders with the group, if that is due. Returns the stop request that interrupted the
     /// evaluation, if any. The evaluation of the last step is never interrupted.
-    pub(super) fn evaluate(&self) -> Result<StopRequest, GroupExit> {
-        let step = self.step();
-        let recipe = &self.context.config.recipe;
-        let is_known = step == Step(0) && self.context.config.is_start_evaluated;
-        if is_known || !self.evaluates_at(step) {
+    pub(super) fn evaluate(&self, member: &GroupMember<'_>) -> Result<StopRequest, GroupExit> {
+        let step = member.step();
+        let recipe = member.recipe();
+        let is_known = step == Step(0) && member.context.config.is_start_evaluated;
+        if is_known || !self.evaluates_at(member, step) {
             return Ok(StopRequest::Continue);
         }
 
-        let of_probe = self.probe_evaluation();
-        let group = self.trainer.group();
+        let of_probe = self.probe_evaluation(member);
+        let group = member.group();
         let n_references = recipe.baseline_sizes().len()
-            + usize::from(self.teacher.is_some())
+            + usize::from(member.teacher.is_some())
             + usize::from(recipe.calibrates_baseline());
         let n_passes = match (&recipe.training.linear, self.evaluator) {
             (Some(linear), Some(evaluator)) => evaluator.n_passes_of_head() + u64::from(linear.is_grid()),
@@ -58,22 +78,22 @@ impl TrainingLoop<'_> {
         let of_classes = self.evaluator.map(|evaluator| StateEvaluation {
             evaluator,
             recipe,
-            objective: self.trainer.objective,
-            teacher: self.teacher,
-            state: self.trainer.state(),
-            train: &self.context.index,
+            objective: member.trainer.objective,
+            teacher: member.teacher,
+            state: member.trainer.state(),
+            train: &member.context.index,
         });
         let of_masks = self.mask_evaluator.map(|evaluator| MaskEvaluation {
             evaluator,
             recipe,
-            teacher: self.teacher,
-            state: self.trainer.state(),
-            train: &self.context.index,
+            teacher: member.teacher,
+            state: member.trainer.state(),
+            train: &member.context.index,
         });
         let n_passes =
             of_classes.map_or(0, |_| n_passes) + of_masks.as_ref().map_or(0, MaskEvaluation::n_passes);
         let observer = &ProgressReporter::new(
-            self,
+            member,
             n_passes + of_probe.as_ref().map_or(0, ProbeEvaluation::n_passes),
         );
         let pass = Pass { group, observer };
@@ -97,24 +117,24 @@ impl TrainingLoop<'_> {
 
         observer.finish();
         if group.index() == 0 {
-            events.into_iter().for_each(|event| self.context.send(event));
+            events.into_iter().for_each(|event| member.context.send(event));
         }
         Ok(StopRequest::Continue)
     }
 
     /// Whether an evaluation is due at `step`, and has something to evaluate with.
-    pub(super) fn evaluates_at(&self, step: Step) -> bool {
+    pub(super) fn evaluates_at(&self, member: &GroupMember<'_>, step: Step) -> bool {
         let has_evaluator = self.evaluator.is_some() || self.mask_evaluator.is_some();
-        self.context.config.recipe.is_evaluation(step, &self.context.plan)
-            && (has_evaluator || self.probe_evaluation().is_some())
+        member.recipe().is_evaluation(step, &member.context.plan)
+            && (has_evaluator || self.probe_evaluation(member).is_some())
     }
 
     /// The online probe has nothing to show before its first step.
-    fn probe_evaluation(&self) -> Option<ProbeEvaluation<'_>> {
-        let state = self.trainer.state();
+    fn probe_evaluation<'b>(&'b self, member: &'b GroupMember<'_>) -> Option<ProbeEvaluation<'b>> {
+        let state = member.trainer.state();
         Some(ProbeEvaluation {
             evaluator: self.probe_evaluator?,
-            recipe: &self.context.config.recipe,
+            recipe: member.recipe(),
             probe: state.online_probe.as_ref().filter(|_| state.step > Step(0))?,
             state,
         })
@@ -122,22 +142,22 @@ impl TrainingLoop<'_> {
 
     /// Lets the evaluator look for its labelled images among those that the run trains on. Returns the stop request that
     /// interrupted it, if any.
-    pub(super) fn look_for_copies(&self) -> Result<StopRequest, GroupExit> {
+    pub(super) fn look_for_copies(&self, member: &GroupMember<'_>) -> Result<StopRequest, GroupExit> {
         let Some(evaluator) = self.evaluator.filter(|evaluator| evaluator.may_be_copied) else {
             return Ok(StopRequest::Continue);
         };
 
         let GenerationContext {
             config, plan, index, ..
-        } = self.context;
+        } = member.context;
         let trained = || {
             ImageSet::all(index)
                 .pick(plan.sampler.trained_in(plan.schedule.total_steps))
                 .quiet()
         };
 
-        let group = self.trainer.group();
-        let observer = &ProgressReporter::new(self, 2);
+        let group = member.group();
+        let observer = &ProgressReporter::new(member, 2);
         match evaluator.look_for_copies(trained, CenterCrop::of(&config.recipe), Pass { group, observer }) {
             Err(PassError::Interrupted(stop_request)) => return Ok(stop_request),
             Err(PassError::Collective(error)) => return Err(error.into()),
@@ -153,41 +173,26 @@ impl TrainingLoop<'_> {
     }
 
     /// Takes over the measures of the checkpoint from which the generation starts, or forgets those of steps that it repeats.
-    pub(super) fn recall_measures(&mut self) -> Result<(), GroupExit> {
+    pub(super) fn recall_measures(&mut self, member: &GroupMember<'_>) -> Result<(), GroupExit> {
         let GenerationContext {
             config, membership, ..
-        } = self.context;
+        } = member.context;
         if let StateSource::Checkpoint(name) = &config.start_from {
             let folder = CheckpointFolder::of(&config.output).path(name);
             let manifest = membership.run_detached(move || checkpoint::manifest(&folder).ok())?;
-            self.past.measures = manifest.map(|manifest| manifest.measures).unwrap_or_default();
+            *self.measures = manifest.map(|manifest| manifest.measures).unwrap_or_default();
         }
 
-        let step = self.step();
-        self.past.measures.retain(|measured, _| *measured <= step);
-        Ok(())
-    }
-
-    /// Repeats a measurement that a failure may have interrupted. Its step has been reported, so the coordinator gets the
-    /// result with the next checkpoint. All devices must call this.
-    pub(super) fn make_up_for_measurement(&mut self) -> Result<(), GroupExit> {
-        if self.step() == Step(0) || !self.is_measurement() {
-            return Ok(());
-        }
-
-        let group = self.trainer.group();
-        let is_missing = group.index() == 0 && !self.past.measures.contains_key(&self.step());
-        if group.combine(&[i64::from(is_missing)], ReduceOp::Max)? != [0] {
-            self.measure()?;
-        }
+        let step = member.step();
+        self.measures.retain(|measured, _| *measured <= step);
         Ok(())
     }
 
     /// Measures the teacher's features with the group. Training never waits for measures: if the images
     /// cannot be read, there are none.
-    pub(super) fn measure(&mut self) -> Result<Measures, GroupExit> {
-        let step = self.step();
-        let measured = self.measure_teacher();
+    pub(super) fn measure(&mut self, member: &GroupMember<'_>) -> Result<Measures, GroupExit> {
+        let step = member.step();
+        let measured = self.measure_teacher(member);
         if let Err(error) = &measured {
             tracing::warn!("the features of step {step} are not measured: {error:#}");
         }
@@ -197,7 +202,7 @@ impl TrainingLoop<'_> {
             Err(_) => return Ok(Measures::new()),
         };
 
-        let known = &mut self.past.measures;
+        let known = &mut *self.measures;
         known.insert(step, measures.clone());
         if known.len() > MOST_CARRIED
             && let Some(oldest) = known.keys().copied().find(|step| *step > Step(0))
@@ -207,59 +212,17 @@ impl TrainingLoop<'_> {
         Ok(measures)
     }
 
-    /// Loads a chunk, and waits for data that are away unless the run is to stop.
-    pub(super) fn load_patiently(&self, chunk: &Chunk) -> anyhow::Result<ChunkImages> {
-        let context = self.context;
-        let mut backoff = BACKOFF;
-        let mut is_away = false;
-        let loaded = loop {
-            let chunk = chunk.clone();
-            let loaded = context.membership.run_detached(move || chunk.load())?;
-            let Err(reason) = &loaded else {
-                break loaded;
-            };
-            let is_transient = reason.downcast_ref().is_some_and(LoadError::is_transient);
-            if !is_transient || self.stop_request_between_steps() != StopRequest::Continue {
-                break loaded;
-            }
-
-            if !is_away {
-                let reason = Some(format!("{reason:#}"));
-                context.send(DeviceEvent::DataAway { reason });
-            }
-            is_away = true;
-
-            progress::made();
-            let pause = backoff.next_pause();
-            context
-                .membership
-                .run_detached(move || std::thread::sleep(pause))?;
-        };
-
-        if is_away {
-            context.send(DeviceEvent::DataAway { reason: None });
-        }
-        loaded
-    }
-
-    fn stop_request_between_steps(&self) -> StopRequest {
-        if self.is_last() {
-            return StopRequest::Continue;
-        }
-        self.context.membership.stop_request()
-    }
-
-    fn measure_teacher(&self) -> Result<Measures, PassError> {
-        let recipe = &self.context.config.recipe;
-        let group = self.trainer.group();
-        let state = self.trainer.state();
-        let statistics = state.statistics.of_rank_0(self.world(), group)?;
+    fn measure_teacher(&self, member: &GroupMember<'_>) -> Result<Measures, PassError> {
+        let recipe = member.recipe();
+        let group = member.group();
+        let state = member.trainer.state();
+        let statistics = state.statistics.of_rank_0(member.world(), group)?;
         let teacher = Encoder::of_state(recipe, state, EncoderKind::Teacher, &statistics);
 
         let n_images = recipe.run.measured_images.into();
-        let images = ImageSet::sampled(&self.context.index, n_images).quiet();
+        let images = ImageSet::sampled(&member.context.index, n_images).quiet();
 
-        let observer = &Impatient(self.context);
+        let observer = &Impatient(member.context);
         let pass = Pass { group, observer };
         let mut all = measures::of_features(&measures::features(&teacher, &images, pass)?)?;
         if all.contains_key(NOT_FINITE) {
@@ -267,7 +230,7 @@ impl TrainingLoop<'_> {
         }
 
         // A random encoder has no BatchNorm statistics yet, which every later state has.
-        if self.step() == Step(0) && recipe.model.has_batch_norm() && !recipe.is_from_weights() {
+        if member.step() == Step(0) && recipe.model.has_batch_norm() && !recipe.is_from_weights() {
             let mut calibrated = Encoder::of_state(recipe, state, EncoderKind::Teacher, &statistics);
             calibrated.calibrate_on(&images, pass)?;
 
@@ -276,7 +239,7 @@ impl TrainingLoop<'_> {
             all.insert(UNCALIBRATED_RANK.to_owned(), uncalibrated_rank);
         }
 
-        if self.step() == Step(0) {
+        if member.step() == Step(0) {
             let spread = measures::image_spread(&images, teacher.view, pass)?;
             all.insert(IMAGE_SPREAD.to_owned(), spread);
             if let Some(doubt) = verdict::doubt_normalisation(&all, recipe).filter(|_| group.index() == 0) {
@@ -284,17 +247,18 @@ impl TrainingLoop<'_> {
             }
         }
 
-        all.extend(self.compare_with_frozen_teacher(teacher, pass)?);
+        all.extend(self.compare_with_frozen_teacher(member, teacher, pass)?);
         Ok(all)
     }
 
     /// Measures how many of the frozen teacher's neighbours `encoder` finds; at step 0, at the baselines' sizes too.
     fn compare_with_frozen_teacher(
         &self,
+        member: &GroupMember<'_>,
         mut encoder: Encoder,
         pass: Pass<'_>,
     ) -> Result<Measures, PassError> {
-        let (Some(frozen), Some(images)) = (self.teacher, self.compared_images()) else {
+        let (Some(frozen), Some(images)) = (member.teacher, self.compared_images(member)) else {
             return Ok(Measures::new());
         };
         let Some(frozen) = frozen.for_evaluation(&images, encoder.view, pass.group)? else {
@@ -308,8 +272,8 @@ impl TrainingLoop<'_> {
         let [share, mut error] = wanted.shared_with(&of(&encoder)?)?;
         let mut all = Measures::from([(TEACHER_NEIGHBOURS.to_owned(), share)]);
 
-        if self.step() == Step(0) {
-            for pixels in self.context.config.recipe.baseline_sizes() {
+        if member.step() == Step(0) {
+            for pixels in member.recipe().baseline_sizes() {
                 encoder.view.pixels = pixels;
                 let [share, own_error] = wanted.shared_with(&of(&encoder)?)?;
                 all.insert(teacher_neighbours_at(pixels), share);
@@ -322,13 +286,13 @@ impl TrainingLoop<'_> {
     }
 
     /// Returns images that the run does not train on, if it is to be compared on some.
-    fn compared_images(&self) -> Option<ImageSet> {
-        let mut unseen = ImageSet::all(&self.context.index).pick(self.context.plan.sampler.kept_out());
+    fn compared_images(&self, member: &GroupMember<'_>) -> Option<ImageSet> {
+        let mut unseen = ImageSet::all(&member.context.index).pick(member.context.plan.sampler.kept_out());
         if unseen.n_images() == 0 {
             unseen = self.evaluator?.unseen()?.clone();
         }
 
-        let n = self.context.config.recipe.run.compared_images;
+        let n = member.recipe().run.compared_images;
         let images = unseen.pick(unseen.index().some(n.into())).quiet();
         (images.n_images() >= LEAST_COMPARED).then_some(images)
     }
@@ -355,7 +319,7 @@ impl PassObserver for Impatient<'_> {
 }
 
 struct ProgressReporter<'a> {
-    training: &'a TrainingLoop<'a>,
+    member: &'a GroupMember<'a>,
     /// Passes over the images, and those that are complete.
     n_passes: u64,
     n_passed: Cell<u64>,
@@ -364,9 +328,9 @@ struct ProgressReporter<'a> {
 }
 
 impl<'a> ProgressReporter<'a> {
-    fn new(training: &'a TrainingLoop<'a>, n_passes: u64) -> Self {
+    fn new(member: &'a GroupMember<'a>, n_passes: u64) -> Self {
         Self {
-            training,
+            member,
             n_passes,
             n_passed: Cell::new(0),
             last_report: Cell::new(Instant::now()),
@@ -375,9 +339,9 @@ impl<'a> ProgressReporter<'a> {
 
     /// A file of features may lack the images, and a failure ends the passes early.
     fn finish(&self) {
-        if self.training.trainer.group().index() == 0 && self.n_passed.get() < self.n_passes {
-            let step = self.training.step();
-            self.training
+        if self.member.group().index() == 0 && self.n_passed.get() < self.n_passes {
+            let step = self.member.step();
+            self.member
                 .context
                 .send(DeviceEvent::Evaluating { step, done: 1, of: 1 });
         }
@@ -390,10 +354,10 @@ impl PassObserver for ProgressReporter<'_> {
         let of = self.n_passes * n_rounds;
         self.n_passed.set(done / n_rounds);
 
-        let is_first = self.training.trainer.group().index() == 0;
+        let is_first = self.member.group().index() == 0;
         if is_first && (round == n_rounds || self.last_report.get().elapsed() > PROGRESS_INTERVAL) {
-            let step = self.training.step();
-            self.training
+            let step = self.member.step();
+            self.member
                 .context
                 .send(DeviceEvent::Evaluating { step, done, of });
             self.last_report.set(Instant::now());
@@ -401,10 +365,10 @@ impl PassObserver for ProgressReporter<'_> {
     }
 
     fn stop_request(&self) -> StopRequest {
-        self.training.stop_request_between_steps()
+        self.member.stop_request_between_steps()
     }
 
     fn load(&self, chunk: &Chunk) -> anyhow::Result<ChunkImages> {
-        self.training.load_patiently(chunk)
+        self.member.load_patiently(chunk)
     }
 }

@@ -1,4 +1,4 @@
-//! When checkpoints and measurements are due.
+//! Takes checkpoints, and tells when they and measurements are due.
 //!
 //! Both follow each epoch. If epochs are short, that would take much of the run, so a long run *rations* them. What the user has
 //! asked for is never left out, and neither changes the state.
@@ -9,11 +9,18 @@
 use std::time::{Duration, Instant};
 
 use m2t_common::Step;
+use m2t_common::protocol::machine::StateSource;
 use m2t_common::protocol::status::alone_interval;
+use m2t_common::protocol::trainer::OutputKind;
+use m2t_common::quality::MeasureLog;
 use m2t_common::recipe::automatic;
+use m2t_encoder::state::checkpoint::CheckpointMetadata;
 
-use super::TrainingLoop;
-use super::writer::WritePolicy;
+use super::context::GenerationContext;
+use super::group_exit::GroupExit;
+use super::judging::Judge;
+use super::member::GroupMember;
+use super::writer::{CheckpointJob, CheckpointWriter, WritePolicy};
 
 /// A run on GPUs with so many epochs at most rations nothing.
 const FEW_EPOCHS: u64 = 20;
@@ -29,11 +36,24 @@ const LEAST_CHECKPOINT_GAP: Duration = Duration::from_secs(10);
 
 /// It outlives generations, so that frequent regroups cannot put a checkpoint off.
 #[derive(Debug, Default)]
-pub(super) struct UpkeepClock {
+pub struct UpkeepClock {
     /// `None` if this device has received a state of unknown age.
     pub(super) saved_at: Option<Instant>,
     /// How long the last checkpoint held training up.
-    pub(super) stall: Duration,
+    stall: Duration,
+    /// Whether no mismatch may undo the last step, and no checkpoint has that yet.
+    pub(super) owes_fallback: bool,
+}
+
+pub struct Checkpoints<'a> {
+    pub writer: &'a mut CheckpointWriter,
+    pub clock: &'a mut UpkeepClock,
+}
+
+/// Tells what is due at a member's step.
+pub(super) struct Calendar<'a> {
+    pub(super) member: &'a GroupMember<'a>,
+    pub(super) judge: &'a Judge<'a>,
 }
 
 impl UpkeepClock {
@@ -46,14 +66,72 @@ impl UpkeepClock {
     }
 }
 
-impl TrainingLoop<'_> {
+impl Checkpoints<'_> {
+    /// Makes sure that the output folder has a checkpoint of this step.
+    pub(super) fn save(&mut self, member: &GroupMember<'_>, measures: &MeasureLog) -> Result<(), GroupExit> {
+        let GenerationContext {
+            config, membership, ..
+        } = member.context;
+        let step = member.step();
+        let is_loaded = matches!(&config.start_from, StateSource::Checkpoint(name) if name.step() == step);
+        let is_spooled = config.output_kind == OutputKind::Spool;
+        if !is_loaded {
+            self.checkpoint(member, measures, WritePolicy::Required)?;
+        }
+
+        self.writer.flush(membership)?;
+        let travels = is_spooled && !is_loaded && member.group().index() == 0;
+        if travels && let Some(loss) = membership.delivery(step)? {
+            // The state stays in memory, and the next generation writes it again.
+            return Err(GroupExit::Broken(loss));
+        }
+        Ok(())
+    }
+
+    /// On the first device, passes a copy of the state to the writer. The others contribute their part.
+    pub(super) fn checkpoint(
+        &mut self,
+        member: &GroupMember<'_>,
+        measures: &MeasureLog,
+        policy: WritePolicy,
+    ) -> Result<(), GroupExit> {
+        let config = member.context.config;
+        let group = member.group();
+        let state = member.trainer.state();
+        let world = member.world();
+        self.clock.saved_at = Some(Instant::now());
+        if group.index() > 0 {
+            return Ok(state.statistics.gather(world, group).map(drop)?);
+        }
+
+        let began = Instant::now();
+        let frozen = state.freeze(world, group, &self.writer.buffers)?;
+        self.clock.stall = began.elapsed();
+        let job = CheckpointJob {
+            generation: config.generation,
+            output: config.output.clone(),
+            probe: config.probe.clone(),
+            frozen,
+            stall: self.clock.stall,
+            metadata: CheckpointMetadata {
+                recipe: config.recipe.clone(),
+                n_samples: config.n_samples,
+                origin: config.origin.clone(),
+                measures: measures.clone(),
+            },
+            policy,
+        };
+        Ok(self.writer.write(job, member.context.membership)?)
+    }
+}
+
+impl Calendar<'_> {
     /// Returns how to write a checkpoint after the next step, if this device's clock asks for one.
-    pub(super) fn due_by_time(&self, step_time: Duration) -> Option<WritePolicy> {
-        let config = self.context.config;
-        let clock = &self.past.clock;
+    pub(super) fn due_by_time(&self, clock: &UpkeepClock, step_time: Duration) -> Option<WritePolicy> {
+        let config = self.member.context.config;
         let now = Instant::now();
 
-        let next = self.step().next();
+        let next = self.member.step().next();
         let is_afforded = self.ends_epoch(next) && self.is_rationed(next) && clock.affords_checkpoint(now);
         // The step after the next must not end too late.
         let age = clock.checkpoint_age(now + 2 * step_time);
@@ -70,12 +148,12 @@ impl TrainingLoop<'_> {
 
     /// Checkpoints are due after an epoch and every `checkpoint_every` steps. No later one stands in for a kept epoch.
     pub(super) fn due_by_step(&self) -> Option<WritePolicy> {
-        let step = self.step();
+        let step = self.member.step();
         if self.is_kept(step) {
             return Some(WritePolicy::Required);
         }
 
-        let every = self.context.config.recipe.run.checkpoint_every;
+        let every = self.member.recipe().run.checkpoint_every;
         // A measurement brings a checkpoint, so that a healthy one remains after a collapse.
         let is_of_epoch = self.ends_epoch(step) && (!self.is_rationed(step) || self.is_measurement());
         let is_due = is_of_epoch || (every > 0 && step.0.is_multiple_of(every));
@@ -84,9 +162,9 @@ impl TrainingLoop<'_> {
 
     /// Whether the state of this step is measured. All devices get the same answer.
     pub(super) fn is_measurement(&self) -> bool {
-        let step = self.step();
-        let recipe = &self.context.config.recipe;
-        let plan = &self.context.plan;
+        let step = self.member.step();
+        let recipe = self.member.recipe();
+        let plan = &self.member.context.plan;
         if !recipe.is_measurement(step, plan) {
             return false;
         }
@@ -101,7 +179,7 @@ impl TrainingLoop<'_> {
         }
 
         let n_samples = plan.sampler.n_samples;
-        let per_measured = if self.trainer.state().device().is_cuda() {
+        let per_measured = if self.member.trainer.state().device().is_cuda() {
             IMAGES_PER_MEASURED_OF_GPUS
         } else {
             IMAGES_PER_MEASURED_OF_CPUS
@@ -113,26 +191,27 @@ impl TrainingLoop<'_> {
 
     /// Does not depend on the clock, nor on the device of a group.
     fn is_rationed(&self, step: Step) -> bool {
-        let plan = &self.context.plan;
+        let plan = &self.member.context.plan;
         let per_epoch = plan.sampler.steps_per_epoch();
-        let is_long = if self.trainer.state().device().is_cuda() {
+        let is_long = if self.member.trainer.state().device().is_cuda() {
             plan.schedule.total_steps > FEW_EPOCHS * per_epoch
         } else {
             step.0 > FULL_EPOCHS_OF_CPUS * per_epoch
         };
 
-        let is_asked_for =
-            step.0 >= plan.schedule.total_steps || self.is_kept(step) || self.evaluates_at(step);
+        let is_asked_for = step.0 >= plan.schedule.total_steps
+            || self.is_kept(step)
+            || self.judge.evaluates_at(self.member, step);
         is_long && !is_asked_for
     }
 
     fn ends_epoch(&self, step: Step) -> bool {
-        self.context.plan.sampler.step_in_epoch(step) == 0
+        self.member.context.plan.sampler.step_in_epoch(step) == 0
     }
 
     fn is_kept(&self, step: Step) -> bool {
-        let per_epoch = self.context.plan.sampler.steps_per_epoch();
-        self.context.config.recipe.run.keeps_epoch_at(step, per_epoch)
+        let per_epoch = self.member.context.plan.sampler.steps_per_epoch();
+        self.member.recipe().run.keeps_epoch_at(step, per_epoch)
     }
 }
 
@@ -147,6 +226,7 @@ mod tests {
         let mut clock = UpkeepClock {
             saved_at: Some(now),
             stall,
+            owes_fallback: false,
         };
 
         let mut n_checkpoints = 0;

@@ -19,11 +19,12 @@ use m2t_encoder::state::running_statistics::add_as_integers;
 use m2t_torch::cuda::catch_failure;
 use tch::{Device, Tensor};
 
-use super::TrainingLoop;
+use crate::training::agreement::Agreement;
 use crate::training::arithmetic::Trial;
 use crate::training::feed::{DeviceBatch, Feed};
 use crate::training::fingerprint::{Fingerprints, hash, hash_of_state, hash_of_text};
 use crate::training::group_exit::GroupExit;
+use crate::training::member::GroupMember;
 use crate::training::memory::{unless_out_of_memory, within_memory};
 use crate::training::objective::Loading;
 use crate::training::reduction::StepError;
@@ -33,6 +34,11 @@ use crate::training::step::{Contribution, ReducedStep};
 
 /// Slices that one step looks into, because each costs all devices a pass.
 const MOST_INQUIRIES: usize = 4;
+
+pub(super) struct Verifier<'a, 'b> {
+    pub(super) member: &'a mut GroupMember<'b>,
+    pub(super) agreement: &'a mut Agreement<'b>,
+}
 
 /// What this device has read and computed in the step.
 pub(super) struct OwnStep<'a> {
@@ -73,7 +79,7 @@ impl Compared<'_> {
     }
 }
 
-impl TrainingLoop<'_> {
+impl Verifier<'_, '_> {
     /// Verifies the step if that is due, and ends the group if it must be discarded. All devices must call this.
     ///
     /// A group's last step is always verified, because its devices may never be checked again. So is a step that is not
@@ -83,23 +89,23 @@ impl TrainingLoop<'_> {
         own: &OwnStep<'_>,
         reduced: &Result<ReducedStep, StepError>,
     ) -> Result<Option<PassedCheck>, GroupExit> {
-        let config = self.context.config;
-        let step = self.step().next();
+        let config = self.member.context.config;
+        let step = self.member.step().next();
         let every = config.recipe.run.verify_every;
 
         let stops = reduced
             .as_ref()
             .is_ok_and(|reduced| reduced.stop_request() > StopRequest::Continue);
-        let is_last = stops || step.0 == self.context.plan.schedule.total_steps;
+        let is_last = stops || step.0 == self.member.context.plan.schedule.total_steps;
         let is_due = match reduced {
             Ok(_) => is_last || step.0.is_multiple_of(every),
             Err(error) => matches!(error, StepError::NotFinite { .. }),
         };
-        if !is_due || !self.verifies() {
+        if !is_due || !self.member.verifies() {
             return Ok(None);
         }
 
-        let pairs = pairs(&config.placement, &self.classes, step.0 / every);
+        let pairs = pairs(&config.placement, &self.agreement.classes, step.0 / every);
         let agreed = if pairs.is_empty() {
             pairs
         } else {
@@ -115,14 +121,14 @@ impl TrainingLoop<'_> {
         pairs: &[Pair],
         reduced: Option<&ReducedStep>,
     ) -> Result<Vec<Pair>, GroupExit> {
-        let mut resident = self.trainer.resident();
+        let mut resident = self.member.trainer.resident();
         resident.extend(reduced.into_iter().flat_map(ReducedStep::resident));
 
-        let spec = &self.trainer.state().spec;
+        let spec = &self.member.trainer.state().spec;
         let check = Check {
             reduced,
             fingerprints: Fingerprints::new(&spec.trained, spec.teacher.n_norms),
-            statistics: self.trainer.statistics_of_all()?,
+            statistics: self.member.trainer.statistics_of_all()?,
             targets: self.targets_of_all(own)?,
             resident,
         };
@@ -134,7 +140,7 @@ impl TrainingLoop<'_> {
             .iter()
             .filter(|pair| !is_skipped[pair.owner] && !is_skipped[pair.checker]);
 
-        let n_slices = self.context.slices.len();
+        let n_slices = self.member.context.slices.len();
         let first = self.exchange(&first, n_slices, &check)?;
         let second = self.exchange(&second, n_slices, &check)?;
         let all = pairs.map(|&pair| Compared {
@@ -164,7 +170,7 @@ impl TrainingLoop<'_> {
         pairs: &[Pair],
         check: &Check<'_>,
     ) -> Result<[ByRow; 2], GroupExit> {
-        let position = self.trainer.group().index();
+        let position = self.member.group().index();
         let as_owner = if pairs.iter().any(|pair| pair.owner == position) {
             self.own_fingerprints(own, check)?
         } else {
@@ -172,7 +178,7 @@ impl TrainingLoop<'_> {
         };
 
         let checked = pairs.iter().filter(|pair| pair.checker == position);
-        let slices = Vec::from_iter(checked.map(|pair| self.context.slices[pair.slice]));
+        let slices = Vec::from_iter(checked.map(|pair| self.member.context.slices[pair.slice]));
         Ok([as_owner, self.load_and_compute(&slices, check)?])
     }
 
@@ -181,13 +187,13 @@ impl TrainingLoop<'_> {
         if computed.is_none() {
             tracing::warn!(
                 "this GPU has no memory to verify step {}, and trains unchecked; lower the batch",
-                self.step().next()
+                self.member.step().next()
             );
         }
 
-        let flags = self.trainer.group().gather(&[i64::from(computed.is_none())])?;
+        let flags = self.member.group().gather(&[i64::from(computed.is_none())])?;
         let is_skipped = Vec::from_iter(flags.iter().map(|flag| flag[0] != 0));
-        for (position, class, &is_skipped) in izip!(0.., &mut self.classes, &is_skipped) {
+        for (position, class, &is_skipped) in izip!(0.., &mut self.agreement.classes, &is_skipped) {
             if is_skipped {
                 *class = position;
             }
@@ -197,15 +203,15 @@ impl TrainingLoop<'_> {
 
     /// Reports why a pair differs, and ends the group if the step may be wrong.
     fn inquire(&mut self, dispute: &Compared<'_>, check: &Check<'_>) -> Result<(), GroupExit> {
-        let context = self.context;
+        let context = self.member.context;
         let _doubt = context.gpu_views.as_deref().map(GpuViews::doubt);
         let slice = context.slices[dispute.pair.slice];
-        let samples = context.plan.sampler.samples_of(self.step(), slice);
+        let samples = context.plan.sampler.samples_of(self.member.step(), slice);
         let files = samples
             .iter()
             .map(|sample| context.index.entry(*sample).path().display().to_string());
         let inquiry = Inquiry {
-            step: self.step().next(),
+            step: self.member.step().next(),
             rank: slice.first_rank(),
             files: &Vec::from_iter(files),
             tensors: &check.fingerprints.names(),
@@ -214,7 +220,7 @@ impl TrainingLoop<'_> {
 
         if let Some(mismatch) = inquiry.fault() {
             // A culprit takes part in no later generation that would do this.
-            if let Some(network) = self.teacher.and_then(Teacher::network) {
+            if let Some(network) = self.member.teacher.and_then(Teacher::network) {
                 network.discard_cache_of_machine(context.config);
             }
             context.send(DeviceEvent::Mismatch(mismatch.clone()));
@@ -236,8 +242,11 @@ impl TrainingLoop<'_> {
         dispute: &Compared<'_>,
         check: &Check<'_>,
     ) -> Result<Vec<Testimony>, GroupExit> {
-        let slice = self.context.slices[dispute.pair.slice];
-        let had_lacked_memory = self.past.arithmetic.may_have_other_plans(self.trial(), slice)?;
+        let slice = self.member.context.slices[dispute.pair.slice];
+        let had_lacked_memory = self
+            .agreement
+            .arithmetic
+            .may_have_other_plans(self.agreement.trial(self.member), slice)?;
         let computed = unless_out_of_memory(|| self.load_and_compute(&[slice], check))?;
 
         // A lack of memory excuses no earlier result. So one of the pair that cannot compute the slice again answers for its
@@ -245,32 +254,34 @@ impl TrainingLoop<'_> {
         let (own, has_lacked_memory) = match &computed {
             Some(computed) => (
                 computed.values().next(),
-                self.past.arithmetic.may_have_other_plans(self.trial(), slice)?,
+                self.agreement
+                    .arithmetic
+                    .may_have_other_plans(self.agreement.trial(self.member), slice)?,
             ),
-            None => (dispute.result_of(self.trainer.group().index()), had_lacked_memory),
+            None => (dispute.result_of(self.member.group().index()), had_lacked_memory),
         };
         let has_equal_files = dispute.of_owner.files == dispute.of_checker.files;
         let trial = Trial {
             resident: &check.resident,
-            ..self.trial()
+            ..self.agreement.trial(self.member)
         };
-        let has_changed = has_equal_files && self.past.arithmetic.has_changed(trial)?;
+        let has_changed = has_equal_files && self.agreement.arithmetic.has_changed(trial)?;
 
-        let group = self.trainer.group();
+        let group = self.member.group();
         let own = ByRow::from_iter(own.map(|fingerprint| (group.index(), fingerprint.clone())));
         let fingerprints = self.exchange(&own, group.size(), check)?;
-        let state = hash_of_state(self.trainer.state());
-        let training = &self.context.config.recipe.training;
+        let state = hash_of_state(self.member.trainer.state());
+        let training = &self.member.recipe().training;
         let has_shapes_of_trial = slice.n_images() == training.batch_per_rank() && !training.drops_anything();
         let model = if has_shapes_of_trial {
             0
         } else {
-            hash_of_text(&self.model)
+            hash_of_text(&self.agreement.model)
         };
         let facts = group.gather(&[has_changed.into(), state, has_lacked_memory.into(), model])?;
 
         // A device whose plans may have changed is in a class of its own from now on.
-        for (position, class, facts) in izip!(0.., &mut self.classes, &facts) {
+        for (position, class, facts) in izip!(0.., &mut self.agreement.classes, &facts) {
             if facts[2] != 0 && *class != position {
                 *class = position;
                 if position == group.index() as i64 {
@@ -283,8 +294,8 @@ impl TrainingLoop<'_> {
 
         let mut testimonies = Vec::new();
         for (placed, &arithmetic, now, facts) in izip!(
-            &self.context.config.placement.devices,
-            &self.classes,
+            &self.member.context.config.placement.devices,
+            &self.agreement.classes,
             fingerprints,
             facts
         ) {
@@ -309,35 +320,41 @@ impl TrainingLoop<'_> {
     }
 
     fn targets_of_all(&self, own: &OwnStep<'_>) -> Result<Option<Tensor>, GroupExit> {
-        if self.teacher.is_none() {
+        if self.member.teacher.is_none() {
             return Ok(None);
         }
 
-        let recipe = &self.context.config.recipe;
+        let recipe = self.member.recipe();
         let width = own.inputs[0].last().map_or(0, |targets| targets.size()[1]);
-        let shape = [(self.world() * recipe.training.batch_per_rank()).into(), width];
+        let shape = [
+            (self.member.world() * recipe.training.batch_per_rank()).into(),
+            width,
+        ];
         let all = Tensor::zeros(shape, (m2t_encoder::state::kind(recipe), Device::Cpu));
-        for (slice, inputs) in izip!(&self.context.own_slices, own.inputs) {
+        for (slice, inputs) in izip!(&self.member.context.own_slices, own.inputs) {
             rows_of(&all, *slice).copy_(&inputs[inputs.len() - 1]);
         }
-        Ok(Some(add_as_integers(&all, self.trainer.group())?))
+        Ok(Some(add_as_integers(&all, self.member.group())?))
     }
 
     /// Takes the results of the step itself if another device can repeat them, and otherwise computes the slices again.
     fn own_fingerprints(&mut self, own: &OwnStep<'_>, check: &Check<'_>) -> Result<ByRow, GroupExit> {
         let DeviceBatch { batch, uploaded } = own.loaded;
         if batch.slices.iter().any(|slice| slice.precomputed.is_some()) {
-            return self.load_and_compute(&self.context.own_slices, check);
+            return self.load_and_compute(&self.member.context.own_slices, check);
         }
-        if own.contributions.is_empty() || !self.device.always_repeats(&self.context.config.recipe.run) {
+        if own.contributions.is_empty() || !self.agreement.device.always_repeats(&self.member.recipe().run) {
             return self.compute_repeatably(own.loaded, check);
         }
 
-        let files = self.of_each_slice(batch, uploaded, files_of);
+        let files = self.member.of_each_slice(batch, uploaded, files_of);
         let mut fingerprints = ByRow::new();
-        for (&slice, files, inputs, contribution) in
-            izip!(&self.context.own_slices, files, own.inputs, &own.contributions)
-        {
+        for (&slice, files, inputs, contribution) in izip!(
+            &self.member.context.own_slices,
+            files,
+            own.inputs,
+            &own.contributions
+        ) {
             let views = hash(&inputs[..inputs.len() - usize::from(check.targets.is_some())]);
             let fingerprint = check.fingerprints.of(files, views, contribution);
             fingerprints.insert(self.row_of(slice), fingerprint);
@@ -350,17 +367,21 @@ impl TrainingLoop<'_> {
             return Ok(ByRow::new());
         }
 
-        let context = self.context;
+        let context = self.member.context;
         // The slice's own device may just have cached its features.
         let loading = Loading {
             precomputed: PrecomputedFeatures::default(),
-            ..self.trainer.objective.loading(context.config, &context.index)
+            ..self
+                .member
+                .trainer
+                .objective
+                .loading(context.config, &context.index)
         };
-        let step = self.step().0;
+        let step = self.member.step().0;
         let mut feed = Feed::of(
             context,
             loading,
-            self.device.device,
+            self.agreement.device.device,
             slices.to_vec(),
             step..step + 1,
         )?;
@@ -370,11 +391,11 @@ impl TrainingLoop<'_> {
     }
 
     fn compute_repeatably(&mut self, loaded: &DeviceBatch, check: &Check<'_>) -> Result<ByRow, GroupExit> {
-        let context = self.context;
+        let context = self.member.context;
         let slices = Vec::from_iter(loaded.batch.slices.iter().map(|views| views.slice));
 
         // In this order, the device returns to its usual algorithms even if its memory runs out.
-        let trial = self.trial();
+        let trial = self.agreement.trial(self.member);
         let compute =
             || catch_failure(|| within_memory(context, &slices, || self.compute_again(loaded, check)));
         let result =
@@ -383,21 +404,25 @@ impl TrainingLoop<'_> {
     }
 
     fn compute_again(&mut self, loaded: &DeviceBatch, check: &Check<'_>) -> Result<ByRow, GroupExit> {
-        let objective = self.trainer.objective;
-        let schedule = &self.context.plan.schedule;
+        let objective = self.member.trainer.objective;
+        let schedule = &self.member.context.plan.schedule;
         let read =
             |images: &SliceImages<'_>| (images.loaded.slice, files_of(images), objective.inputs(images));
 
         let mut fingerprints = ByRow::new();
-        for (slice, files, mut inputs) in self.of_each_slice(&loaded.batch, &loaded.uploaded, read) {
+        for (slice, files, mut inputs) in self.member.of_each_slice(&loaded.batch, &loaded.uploaded, read) {
             let views = hash(&inputs);
             inputs.extend(check.targets.as_ref().map(|all| rows_of(all, slice).copy()));
 
-            let mut contribution = self
-                .trainer
-                .recompute(slice, &inputs, &check.statistics, schedule)?;
+            let mut contribution =
+                self.member
+                    .trainer
+                    .recompute(slice, &inputs, &check.statistics, schedule)?;
             if let Some(reduced) = check.reduced {
-                contribution.matrix_steps = self.trainer.recompute_matrix_steps(slice, reduced, schedule);
+                contribution.matrix_steps = self
+                    .member
+                    .trainer
+                    .recompute_matrix_steps(slice, reduced, schedule);
             }
 
             let fingerprint = check.fingerprints.of(files, views, &contribution);
@@ -407,16 +432,21 @@ impl TrainingLoop<'_> {
     }
 
     fn row_of(&self, slice: Slice) -> usize {
-        let found = self.context.slices.iter().position(|other| *other == slice);
+        let found = self
+            .member
+            .context
+            .slices
+            .iter()
+            .position(|other| *other == slice);
         found.expect("a check computes the slices of its generation")
     }
 
     fn exchange(&self, own: &ByRow, n_rows: usize, check: &Check<'_>) -> Result<Vec<Fingerprint>, GroupExit> {
-        let sizes = self.context.slices.iter().map(|slice| slice.n_images());
+        let sizes = self.member.context.slices.iter().map(|slice| slice.n_images());
         let n_files = sizes.max().unwrap_or(0) as usize;
         Ok(check
             .fingerprints
-            .exchange(own, n_rows, n_files, self.trainer.group())?)
+            .exchange(own, n_rows, n_files, self.member.group())?)
     }
 }
 
