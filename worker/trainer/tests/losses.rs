@@ -3,6 +3,8 @@
 //! `fixtures/losses.txt` has the losses of `clients/losses.py` as torch 2.16 saved them, and `fixtures/losses_2/` has some of
 //! `clients/loss_steps.py` in version 2 of the format. Every release must read both.
 
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
 #[expect(unreachable_pub, reason = "the module is shared with other tests")]
 #[path = "../../../tests/testbed/python.rs"]
 mod python;
