@@ -138,7 +138,10 @@ pub fn first_state(
         ..LossSetting::of(recipe).at(Step(0), 1.0, recipe.training.batch.into(), Device::Cpu)
     };
     let tensors = recipe.loss_state();
-    ensure!(tensors.len() == function.state.len(), "its state has no valid shape");
+    ensure!(
+        tensors.len() == function.state.len(),
+        "its state has no valid shape"
+    );
     let values = context.evaluate(function, &function.start, &Vec::new())?;
 
     let mut state = Vec::new();
