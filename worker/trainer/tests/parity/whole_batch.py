@@ -107,7 +107,9 @@ class WholeBatch(RunWithViews):
         self.optimizer.zero_grad()
         seen = {}
         by_slice = [self.outputs(step, i, alpha, seen) for i in range(len(self.slices))]
-        student, teacher = ([torch.cat(view) for view in zip(*side, strict=True)] for side in zip(*by_slice, strict=True))
+        student, teacher = (
+            [torch.cat(view) for view in zip(*side, strict=True)] for side in zip(*by_slice, strict=True)
+        )
 
         loss = getattr(self, self.name)(step, student, teacher).sum()
         loss.backward()
@@ -197,7 +199,9 @@ class WholeBatch(RunWithViews):
             self.student["loss.dino.teacher_prototypes"] = self.teacher_prototypes
             self.student["loss.dino.centre"] = self.dino_loss.center
         # All ranks have the same statistics.
-        return {name: sums for name, sums in super().state().items() if not name.startswith(("rank1", "rank2", "rank3"))}
+        return {
+            name: sums for name, sums in super().state().items() if not name.startswith(("rank1", "rank2", "rank3"))
+        }
 
 
 def cosines(views, prototypes):

@@ -184,7 +184,7 @@ impl Objective for Momentum2Teacher {
                 &*discarded
             };
             let outputs = self.student(model, inputs, view, running);
-            self.views.loss(view, &outputs, &k, (&mut context, backward))
+            self.views.loss(view, &outputs, &k, &mut context, backward)
         };
 
         // Each view has its own backward pass, so that only one view's activations are in memory.

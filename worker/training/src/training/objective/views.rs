@@ -120,7 +120,7 @@ impl ComparedViews {
         let losses = views
             .iter()
             .enumerate()
-            .map(|(view, own)| self.loss(view, own, targets, (context, backward)));
+            .map(|(view, own)| self.loss(view, own, targets, context, backward));
         losses.reduce(Add::add).expect("a recipe has views")
     }
 
@@ -130,7 +130,8 @@ impl ComparedViews {
         view: usize,
         outputs: &ViewOutputs,
         targets: &[Tensor],
-        (context, backward): (&mut LossContext, &mut Backward<'_>),
+        context: &mut LossContext,
+        backward: &mut Backward<'_>,
     ) -> ImageLosses {
         let loss = match &self.function {
             None => self.built_in(view, outputs.last(), targets),
