@@ -405,12 +405,13 @@ fn diff(names: [&str; 2], out: &mut impl Write) -> anyhow::Result<ExitCode> {
 
     let [first, second, third] =
         [0, 1, 2].map(|column| widest(rows.iter().map(|row| &row[column])).min(MAX_ALIGNED));
-    let can_change_result = |key: &str| !Key::of(key).is_kept() && Key::of(key).changes_weights();
+    let is_free = |key: &str| Key::find(key).is_some_and(|key| !key.is_kept());
+    let can_change_result = |key: &str| is_free(key) && Key::of(key).changes_weights();
     for [key, mine, theirs] in &rows {
         let mut line = format!("{key:first$}  {mine:second$}  {theirs:third$}");
         if can_change_result(key) {
             line += "  (can change the result)";
-        } else if !Key::of(key).is_kept() {
+        } else if is_free(key) {
             line += "  (does not change the result)";
         }
         writeln!(out, "{}", line.trim_end())?;

@@ -209,7 +209,7 @@ class Run:
 
 
 def report(runs: Sequence[AnyPath], to: AnyPath = "report.html", *, pictures: bool = False) -> Path:
-    """Compares runs as `m2t report` does, and returns `to`. A name that ends in .md or .csv gets their table."""
+    """Compares runs as `m2t report` does, and returns `to`. A name that ends in .md, .csv or .tex gets their table."""
     folders = [os.fspath(run) for run in _programs.paths(runs)]
     _programs.call(["report", *_programs.options(to=to, pictures=pictures), "--", *folders])
     return Path(to)

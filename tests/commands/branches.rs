@@ -104,7 +104,7 @@ fn a_branch_needs_neither_its_parent_nor_its_journal() {
         fixture.run(&format!("m2t knn {run} --data set"), 0);
     }
     fixture.run("m2t report branch straight --to table.csv", 0);
-    fixture.expect("cat table.csv", 0, "lr256 0.05 up to step 3");
+    fixture.expect("cat table.csv", 0, "0.05 → 0.01 at step 3");
 
     let logs = fs::read_dir(fixture.path("branch/tensorboard")).unwrap();
     let events = Vec::from_iter(logs.flat_map(|file| fs::read(file.unwrap().path()).unwrap()));
@@ -128,8 +128,9 @@ fn a_branch_changes_only_what_leaves_state_and_batches_alone() {
         ("-b 32", "`batch`"),
         ("--seed 9", "`seed`"),
         ("--world 1", "`world`"),
-        ("--set low_dim=4", "the network"),
+        ("--set low_dim=4", "`low_dim`"),
         ("--set optimizer=adamw", "`optimizer`"),
+        ("--set optimizer=lars", "`optimizer`"),
         ("--set dtype=float64", "`dtype`"),
         ("--set loss=infonce_student", "momentum teacher"),
         ("--set views.small=1 --set views.small_pixels=8", "kinds of views"),
@@ -153,7 +154,7 @@ fn a_branch_changes_only_what_leaves_state_and_batches_alone() {
     fixture.expect(deleted, 2, "its run has those of the steps 3, 6, 8");
     assert!(!fixture.path("refused").exists());
 
-    let keys = "loss=infonce optimizer=lars weight_decay=0.01 parameter_momentum=0.5 teacher_norm=batch \
+    let keys = "loss=infonce weight_decay=0.01 parameter_momentum=0.5 teacher_norm=batch \
         augment.hue=0.05 dtype=bfloat16 pixels=24 steps=5";
     let sets = keys.replace(' ', " --set ");
     fixture.run(

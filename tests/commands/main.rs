@@ -20,6 +20,7 @@ mod hostile;
 mod imagenet;
 mod images;
 mod inputs;
+mod keys;
 mod labels;
 mod launch;
 mod libtorch;

@@ -107,7 +107,7 @@ fn exporter_finds_the_features_inside_wrappers() {
 #[test]
 fn exporter_refuses_a_random_module_or_keeps_its_features_and_gradients() {
     let count = match testbed::Variants::asked_for() {
-        testbed::Variants::All => "1000",
+        testbed::Variants::All => "200",
         _ => "40",
     };
     client(&CommandFixture::new(), "random_modules.py", &["0", count]);

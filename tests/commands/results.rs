@@ -38,7 +38,7 @@ fn link<'a>(fixture: &CommandFixture, images: impl IntoIterator<Item = &'a std::
 }
 
 #[test]
-fn two_recipes_with_two_seeds_give_one_table_whatever_their_folders_are_called() {
+fn two_recipes_with_two_seeds_give_one_table_that_needs_only_their_folders() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();
     link(
@@ -60,7 +60,12 @@ fn two_recipes_with_two_seeds_give_one_table_whatever_their_folders_are_called()
     });
     fixture.write("set/50percent.txt", &String::from_iter(names));
 
-    let runs = [("a", 0.1, 0), ("b", 0.1, 1), ("c", 0.02, 0), ("d", 0.02, 1)];
+    let runs = [
+        ("high0", 0.1, 0),
+        ("high1", 0.1, 1),
+        ("low0", 0.02, 0),
+        ("low1", 0.02, 1),
+    ];
     let mut scores = Vec::new();
     for (run, rate, seed) in runs {
         pretrain(&fixture, run, &format!("--lr {rate} --seed {seed}"));
@@ -75,9 +80,9 @@ fn two_recipes_with_two_seeds_give_one_table_whatever_their_folders_are_called()
                     .unwrap(),
         );
     }
-    fixture.run("m2t knn a --data set", 0);
+    fixture.run("m2t knn high0 --data set", 0);
 
-    fixture.run("m2t report a b c d --to table.md", 0);
+    fixture.run("m2t report high0 high1 low0 low1 --to table.md", 0);
     let table = fs::read_to_string(fixture.path("table.md")).unwrap();
     let rows = Vec::from_iter(
         table
@@ -86,7 +91,7 @@ fn two_recipes_with_two_seeds_give_one_table_whatever_their_folders_are_called()
     );
     let head = "linear_grid, epochs 2";
     let titles = [
-        "recipe".to_owned(),
+        "name".to_owned(),
         "lr256".to_owned(),
         "seeds".to_owned(),
         format!("50percent.txt → set/val: {head}"),
@@ -102,36 +107,30 @@ fn two_recipes_with_two_seeds_give_one_table_whatever_their_folders_are_called()
             (one - other).abs() / 2.0
         )
     };
-    assert_eq!(
-        rows[2][..4],
-        ["custom", "0.02", "2", &mean([scores[2], scores[3]])]
-    );
-    assert_eq!(
-        rows[3][..4],
-        ["custom", "0.1", "2", &mean([scores[0], scores[1]])]
-    );
+    assert_eq!(rows[2][..4], ["low", "0.02", "2", &mean([scores[2], scores[3]])]);
+    assert_eq!(rows[3][..4], ["high", "0.1", "2", &mean([scores[0], scores[1]])]);
     assert!(
         rows.len() == 4 && rows[2][6] == "–" && rows[3][6].ends_with("(n = 1)"),
         "{table}"
     );
 
-    fixture.run("m2t report a b c d --to page.html", 0);
+    fixture.run("m2t report high0 high1 low0 low1 --to page.html", 0);
     let page = fs::read_to_string(fixture.path("page.html")).unwrap();
     assert!(page.contains(&serde_json::json!(rows[3]).to_string()));
-    fixture.run("m2t report a b c d --to table.csv", 0);
+    fixture.run("m2t report high0 high1 low0 low1 --to table.csv", 0);
     assert!(
         fs::read_to_string(fixture.path("table.csv"))
             .unwrap()
             .contains("set: k-NN (standard error)")
     );
 
-    for (from, to) in [("a", "z"), ("d", "0"), ("far", "gone"), ("set", "moved")] {
+    for (from, to) in [("far", "gone"), ("set", "moved")] {
         fs::rename(fixture.path(from), fixture.path(to)).unwrap();
     }
-    fixture.run("m2t report 0 c z b --to table.md", 0);
+    fixture.run("m2t report low1 high0 low0 high1 --to table.md", 0);
     assert_eq!(fs::read_to_string(fixture.path("table.md")).unwrap(), table);
 
-    fixture.run("m2t export z --to z.safetensors", 0);
+    fixture.run("m2t export high0 --to z.safetensors", 0);
     let card = fs::read_to_string(fixture.path("z.md")).unwrap();
     assert!(
         card.contains(&format!("{:.2} % of 16 images", scores[0])) && !card.contains("not evaluated"),
@@ -262,4 +261,52 @@ fn a_stopped_evaluation_refuses_another_run_in_the_place_of_its_source() {
     fs::remove_dir_all(fixture.path("run")).unwrap();
     pretrain(&fixture, "run", "--set steps=2");
     fixture.expect(&eval, 2, "another state of the encoder");
+}
+
+#[test]
+fn a_baseline_shares_the_columns_and_corrupted_copies_of_a_test_set_get_their_own() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    pretrain(&fixture, "mine", "--set pixels=16");
+    pretrain(&fixture, "other", "--seed 7");
+    fixture.run("m2t export other --to public.pth --no-card", 0);
+
+    // The same names and sizes, and other pixels.
+    for (kind, value) in [("fog", 0), ("snow", 255)] {
+        for (class, images) in files(&fixture, "set/val").iter().enumerate() {
+            let name = images[0].parent().unwrap().file_name().unwrap().display();
+            fs::create_dir_all(fixture.path(&format!("{kind}/5/{name}"))).unwrap();
+            let pixels = (0..8 * 8 * 3).map(|place| (place * (class + 1) % 200) as u8 ^ value);
+            let image = Vec::from_iter(b"P6 8 8 255\n".iter().copied().chain(pixels));
+            fs::write(fixture.path(&format!("{kind}/5/{name}/0.ppm")), image).unwrap();
+        }
+    }
+
+    for (encoder, head) in [("mine", "head"), ("public.pth", "public")] {
+        let options = format!("--head grid --data set --set pixels=16 --epochs 1 {HERE} -o {head}");
+        fixture.run(&format!("m2t eval {encoder} {options}"), 0);
+        fixture.expect(
+            &format!("m2t eval {head} --val fog/5 --val snow/5 -d cpu:1"),
+            0,
+            "in snow/5",
+        );
+    }
+    for format in ["md", "tex"] {
+        fixture.run(&format!("m2t report mine head public --to table.{format}"), 0);
+    }
+
+    let table = fs::read_to_string(fixture.path("table.md")).unwrap();
+    let lines = Vec::from_iter(table.lines());
+    let columns =
+        ["set → fog/5", "set → snow/5", "set"].map(|data| format!(" {data}: linear_grid, epochs 1 |"));
+    assert!(
+        lines[0].starts_with("| name | seeds |") && columns.iter().all(|title| lines[0].contains(title)),
+        "{table}"
+    );
+    assert!(
+        lines.len() == 4 && lines[2].starts_with("| public | 1 |") && !table.contains('–'),
+        "{table}"
+    );
+    fixture.expect("cat table.tex", 0, "& seeds & linear\\_grid, epochs 1 &");
+    fixture.expect("m2t report mine --to table.pdf", 2, ".tex");
 }

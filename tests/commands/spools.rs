@@ -98,4 +98,16 @@ fn an_automatic_run_keeps_its_recipe_through_its_mirror() {
         2 * newest(&fixture, "first").step.0
     );
     fixture.run("m2t audit second", 0);
+
+    // The folder remembers its mirror, but a copy of it must not write there unasked.
+    let (unmirrored, _) = train.split_once(" set/train").unwrap();
+    let again = format!("{unmirrored} --listen 127.0.0.1:0 --epochs 3 --extend --output");
+    fixture.run("cp -r second copy", 0);
+    fixture.expect(&format!("{again} copy"), 2, "give --mirror");
+    fixture.run(&format!("{again} second"), 0);
+    fixture.expect(&format!("{train} --epochs 3 --output third"), 0, "finished");
+    assert_eq!(
+        newest(&fixture, "third").state_digest,
+        newest(&fixture, "second").state_digest
+    );
 }

@@ -42,23 +42,23 @@ impl Release {
         releases
     }
 
-    /// Returns the newest release, and the others whose turn it is.
+    /// Returns the releases to open: the newest, and the others whose turn it is.
     pub(crate) fn in_turn() -> Vec<Self> {
-        Self::in_turn_among(Self::all())
-    }
-
-    /// The same among the releases that stored a certain file or folder.
-    pub(crate) fn in_turn_with(name: &str) -> Vec<Self> {
         let mut releases = Self::all();
-        releases.retain(|release| release.has(name));
-        Self::in_turn_among(releases)
-    }
-
-    fn in_turn_among(mut releases: Vec<Self>) -> Vec<Self> {
         let newest = releases.pop().expect("a release is stored");
         let mut taken = Variants::asked_for().one_of(releases);
         taken.push(newest);
         taken
+    }
+
+    /// Returns the releases to continue, which is slow: the first that stored a certain file or folder, and the newest.
+    /// The first lacks all later records, and has the oldest version of each format.
+    pub(crate) fn first_and_newest_with(name: &str) -> Vec<Self> {
+        let mut releases = Self::all();
+        let newest = releases.pop().expect("a release is stored");
+        assert!(newest.has(name), "{} lacks {name}", newest.version);
+        let first = releases.into_iter().find(|release| release.has(name));
+        first.into_iter().chain([newest]).collect()
     }
 
     fn has(&self, name: &str) -> bool {

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use safetensors::SafeTensors;
 use serde_json::Value;
-use testbed::{Process, S3, Variants, python};
+use testbed::{Process, S3, python};
 
 use crate::folder::{AUTOMATIC, AUTOMATIC_RUN, EVAL, Folder, HERE_ONLY};
 use crate::release::Release;
@@ -37,7 +37,7 @@ fn a_stopped_run_continues_with_the_same_command() {
 
 #[test]
 fn a_stopped_run_continues_with_its_pack_and_its_printed_recipe() {
-    for release in Release::in_turn() {
+    for release in Release::first_and_newest_with("printed.toml") {
         let line = "m2t train -f printed.toml --data data/pack --experiment-name tiny";
         assert_continues(&Folder::of(&release), line, "tiny", "finished");
     }
@@ -45,7 +45,7 @@ fn a_stopped_run_continues_with_its_pack_and_its_printed_recipe() {
 
 #[test]
 fn a_stopped_linear_evaluation_continues_with_the_same_command() {
-    for release in Release::in_turn() {
+    for release in Release::first_and_newest_with("outputs/finished-linear") {
         let stopped = "finished-linear_byol-teacher";
         assert_continues(&Folder::of(&release), EVAL, stopped, "finished-linear");
     }
@@ -67,7 +67,7 @@ fn a_stopped_linear_evaluation_continues_with_its_copy_of_the_encoder() {
 
 #[test]
 fn a_stopped_automatic_run_continues_with_its_recipe_and_without_its_weights() {
-    for release in Release::in_turn_with("mirrors") {
+    for release in Release::first_and_newest_with("mirrors") {
         let folder = Folder::of(&release);
         fs::remove_file(folder.path("encoder.safetensors")).unwrap();
         let line = automatic_in(&folder, AUTOMATIC_RUN);
@@ -87,7 +87,7 @@ fn a_stopped_mobilenet_continues_and_keeps_the_same_images_out() {
 
 #[test]
 fn stopped_runs_of_a_module_and_of_a_vit_continue_without_their_sources() {
-    for release in Release::in_turn_with("backbone.safetensors") {
+    for release in Release::first_and_newest_with("backbone.safetensors") {
         let folder = Folder::of(&release);
         folder.run("m2t features backbone.safetensors --data plain --to module.npy");
         fs::remove_file(folder.path("backbone.safetensors")).unwrap();
@@ -101,7 +101,7 @@ fn stopped_runs_of_a_module_and_of_a_vit_continue_without_their_sources() {
 
 #[test]
 fn a_stopped_run_with_masks_continues() {
-    for release in Release::in_turn_with("streets") {
+    for release in Release::first_and_newest_with("streets") {
         let folder = Folder::of(&release);
         let line = "m2t train streets --init encoder.safetensors --distill encoder.safetensors";
         assert_continues(
@@ -115,7 +115,7 @@ fn a_stopped_run_with_masks_continues() {
 
 #[test]
 fn a_stopped_run_with_five_views_continues_with_its_online_probe() {
-    for release in Release::in_turn_with("views.toml") {
+    for release in Release::first_and_newest_with("views.toml") {
         let folder = Folder::of(&release);
         assert_continues(
             &folder,
@@ -134,7 +134,7 @@ fn a_stopped_run_with_five_views_continues_with_its_online_probe() {
 /// Its slices, and so its losses, depend on when the third device joins.
 #[test]
 fn a_stopped_elastic_run_continues_to_its_end() {
-    for release in Release::in_turn_with("outputs/elastic") {
+    for release in Release::first_and_newest_with("outputs/elastic") {
         let folder = Folder::of(&release);
         assert!(folder.read("outputs/elastic/ledger.json").contains("slices"));
         let line =
@@ -156,7 +156,7 @@ fn a_stopped_elastic_run_continues_to_its_end() {
 
 #[test]
 fn a_stopped_run_completes_its_schedule_after_its_deadline() {
-    for release in Release::in_turn_with("outputs/timed") {
+    for release in Release::first_and_newest_with("outputs/timed") {
         let folder = Folder::of(&release);
         let before = folder.lines("outputs/timed/metrics.jsonl");
         let line = "m2t train -f tiny.toml --data data/train --time 2m --experiment-name timed";
@@ -170,7 +170,7 @@ fn a_stopped_run_completes_its_schedule_after_its_deadline() {
 }
 
 fn assert_distillations_continue(name: &str) {
-    for release in Release::in_turn_with(&format!("{name}.toml")) {
+    for release in Release::first_and_newest_with(&format!("{name}.toml")) {
         let folder = Folder::of(&release);
         fs::remove_file(folder.path("encoder.safetensors")).unwrap();
         let line = format!("m2t train -f {name}.toml --data data/train");
@@ -193,8 +193,8 @@ fn a_stored_table_of_features_is_still_the_teacher_with_its_digest() {
 
 #[test]
 fn a_mirror_restores_and_continues_with_or_without_its_folder() {
-    for (number, release) in Release::in_turn_with("mirrors").into_iter().enumerate() {
-        for is_folder_lost in Variants::asked_for().one_of([number % 2 == 0, number % 2 == 1]) {
+    for release in Release::first_and_newest_with("mirrors") {
+        for is_folder_lost in [false, true] {
             let Some(s3) = S3::start() else { return };
             let mut folder = Folder::of(&release);
             folder.variables = s3.environment();

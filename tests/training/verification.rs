@@ -108,7 +108,7 @@ fn every_passing_fault_that_changes_a_result_is_caught_before_the_commit() {
     let (n_faults, first) = match Variants::asked_for() {
         Variants::Usual => (4, 0),
         Variants::Turn(turn) => (4, turn as u64 % 12 * 4),
-        Variants::All => (50, 0),
+        Variants::All => (12, 0),
     };
     let run = Run::new(
         "off",

@@ -220,6 +220,8 @@ fn a_continued_run_keeps_the_state_of_its_loss_and_pretrained_weights_get_a_new_
     let continued = train(&first, "continued", &format!("{usual} --init output#continue"));
     assert!(of_dino(&continued, 0) == trained);
     assert!(of_dino(&continued, 1)[..2] == trained[..2]);
+    let fixed = format!("{usual} --init output#continue --set=loss_options.centre_momentum=1");
+    assert!(of_dino(&train(&first, "fixed", &fixed), 1) == trained);
 
     let options =
         "--init output --loss dino --set=loss_options.n_prototypes=32 --set=hidden_dim=32 --set=low_dim=16";

@@ -105,10 +105,11 @@ impl Ranking {
             .iter()
             .filter(|column| column.method == method)
             .collect_vec();
-        let groups = columns.iter().map(|column| entries(column, runs)).collect_vec();
+        let groups = columns.iter().map(|column| settings(column, table)).collect_vec();
 
         let mut rankings = Vec::new();
-        for (column, group) in columns.iter().zip(&groups) {
+        for (column, settings) in columns.iter().zip(&groups) {
+            let group = entries(column, runs);
             let mut ranking = Self {
                 title: title(method).to_owned(),
                 cells: vec![None; runs.len()],
@@ -118,23 +119,28 @@ impl Ranking {
             if columns.len() > 1 || method == Method::Linear {
                 ranking.title += &format!(" ({})", column.title());
             }
-            for entry in group {
+            for entry in &group {
                 let leader = Some(&group[0]).filter(|leader| leader.place != entry.place);
                 ranking.cells[entry.place] =
                     Some(entry.cell(leader.and_then(|leader| entry.line.difference_from(leader.line))));
             }
-            ranking.conclude(&settings(column, table), runs);
+            ranking.conclude(settings, runs);
             rankings.push(ranking);
         }
 
-        let n_evaluated = groups.iter().flatten().map(|entry| entry.place).unique().count();
+        let n_evaluated = groups
+            .iter()
+            .flatten()
+            .map(|setting| std::ptr::from_ref(setting.row))
+            .unique()
+            .count();
         if let Some(first) = rankings
             .first_mut()
             .filter(|_| groups.iter().all(|group| group.len() < n_evaluated))
         {
             let names = groups
                 .iter()
-                .map(|group| listed(group.iter().map(|entry| &entry.run.name)))
+                .map(|group| listed(group.iter().map(|setting| &setting.name)))
                 .unique()
                 .join(" / ");
             first.findings.push(Finding {
@@ -153,9 +159,8 @@ impl Ranking {
             return;
         };
 
-        // The leader was picked for its accuracy, so chance had a try with every pair.
-        let n_pairs = settings.len() * others.len() / 2;
-        let (beaten, close): (Vec<_>, Vec<_>) = others.iter().partition(|other| leader.beats(other, n_pairs));
+        let (beaten, close): (Vec<_>, Vec<_>) =
+            others.iter().partition(|other| leader.beats(other, settings));
         let [of_beaten, of_close] =
             [&beaten, &close].map(|all| listed(all.iter().map(|setting| &setting.name)));
 
@@ -184,15 +189,18 @@ impl Setting<'_> {
         &self.draws[self.draws.len() / 2]
     }
 
-    /// The images decide for the median seeds, and Student's t-test for the means if there are several.
-    fn beats(&self, other: &Self, n_pairs: usize) -> bool {
-        let by_images = self.median().line.difference_from(other.median().line);
-        let freedom = self.draws.len() + other.draws.len() - 2;
+    /// The images decide for the median seeds, and Student's t-test for the means. It takes the scatter of the seeds of `all` settings.
+    fn beats(&self, other: &Self, all: &[Self]) -> bool {
+        let freedom: usize = all.iter().map(|setting| setting.draws.len() - 1).sum();
         let by_seeds = freedom == 0 || {
-            let variance = (scatter(&self.draws) + scatter(&other.draws)) / freedom as f64;
+            let variance = all.iter().map(|setting| scatter(&setting.draws)).sum::<f64>() / freedom as f64;
             let error = (variance / self.draws.len() as f64 + variance / other.draws.len() as f64).sqrt();
             mean(&self.draws) - mean(&other.draws) > CRITICAL_T[freedom.min(CRITICAL_T.len()) - 1] * error
         };
+
+        // The leader was picked for its accuracy, so chance had a try with every pair.
+        let n_pairs = all.len() * (all.len() - 1) / 2;
+        let by_images = self.median().line.difference_from(other.median().line);
         by_seeds && by_images.is_some_and(|lead| lead.gain > 0.0 && lead.is_measurable(n_pairs))
     }
 

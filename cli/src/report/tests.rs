@@ -11,6 +11,7 @@ use m2t_common::UsageError;
 use super::*;
 
 mod comparison;
+mod histories;
 
 #[derive(Parser)]
 struct Tool {

@@ -1,6 +1,6 @@
 //! The augmented views of a picture: [`ViewParameters::draw`] draws the random parameters, and
-//! [`ViewParameters::apply`] applies them. The operations are those of the published pipeline
-//! (mathematics.md, "Two views"), in 8 bits like Pillow and torchvision.
+//! [`ViewParameters::apply`] applies them. The operations are those of the published pipeline, in 8 bits like
+//! Pillow and torchvision.
 //!
 //! The crop is drawn last, because its number of random draws depends on the picture's size. All other
 //! parameters therefore depend on the key alone, even if another picture replaces a damaged file.

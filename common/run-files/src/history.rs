@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use m2t_common::Recipe;
+use m2t_common::Step;
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::recipe::Length;
 use m2t_common::recipe::history::{Experiment, FirstWeights, History};
 use m2t_common::recipe::schedule::Stretch;
-use m2t_common::{Step, upgrade};
 
 use crate::imported::ImportRecord;
-use crate::{InitRecord, Warnings, WeightsSource, branch, linear};
+use crate::{InitRecord, Warnings, WeightsSource, branch, linear, upgrade};
 
 /// Returns the history of the run in `folder`, which has this recipe.
 pub fn of_run(folder: &Path, recipe: &Recipe) -> History {
@@ -23,7 +23,7 @@ pub fn of_run(folder: &Path, recipe: &Recipe) -> History {
         let point = branch::point(folder).ok().flatten();
         History {
             start: first_weights(folder),
-            changes: upgrade::history::changes(point.as_ref(), &ledger.extended, length),
+            changes: upgrade::changes(point.as_ref(), &ledger.extended, length),
             ..History::default()
         }
     });

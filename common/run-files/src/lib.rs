@@ -35,6 +35,7 @@ mod recipe;
 pub mod results;
 pub mod seal;
 pub mod series;
+mod upgrade;
 mod weights_source;
 
 use std::collections::BTreeSet;

@@ -29,13 +29,12 @@ pub(super) fn name(loss: &str) -> Option<&'static str> {
     names.find(|name| !loss.is_empty() && text(name).is_some_and(|text| text == loss))
 }
 
-/// Returns the heads and views that suit a method.
-pub(super) fn suited_keys(name: &str) -> Vec<(String, Value)> {
+/// Returns the heads and views that suit a method. Of two values for a key, the later counts.
+pub(super) fn suited_keys(name: &str, is_short: bool) -> Vec<(String, Value)> {
     let all: Table = include_str!("named_losses/keys.toml")
         .parse()
         .expect("the keys are valid TOML");
-    all.get(name)
-        .and_then(Value::as_table)
-        .map(leaves)
-        .unwrap_or_default()
+    let of_short_runs = all["short"].get(name).filter(|_| is_short);
+    let tables = all.get(name).into_iter().chain(of_short_runs);
+    tables.filter_map(Value::as_table).flat_map(leaves).collect()
 }

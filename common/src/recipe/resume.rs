@@ -9,14 +9,18 @@ use super::layers::Layers;
 use super::request::{Base, Request};
 use super::resolved::{ResolvedRecipe, ValueOrigin};
 use super::rules::{batch, warm_up};
-use super::{Length, Recipe, Windows, automatic, presets, written};
+use super::{Length, Recipe, Windows, presets, written};
+use crate::upgrade;
 
 /// A preset that the run began with changes nothing, because its values may have given way. Another one brings the keys in which
 /// the two differ.
 pub fn resume(stored: &Recipe, request: &Request) -> Result<ResolvedRecipe, RecipeError> {
     let mut before = Layers::of_defaults();
     before.lay(written::table(stored), |_| ValueOrigin::Stored);
-    before.base = stored.base.clone().or_else(|| assumed_base(stored, request));
+    before.base = stored.base.clone().or_else(|| {
+        let is_preset = presets::find(&stored.name).is_some();
+        upgrade::recipe::assumed_base(&stored.name, is_preset, matches!(request.base, Base::Preset(_)))
+    });
 
     let mut layers = before.clone();
     layers.request(request)?;
@@ -62,12 +66,4 @@ pub fn resume(stored: &Recipe, request: &Request) -> Result<ResolvedRecipe, Reci
     }
 
     written::finish(layers, &stored.name, &before)
-}
-
-/// A run that has not recorded its preset is named after it, or after a file, which is taken to have kept its base.
-fn assumed_base(stored: &Recipe, request: &Request) -> Option<String> {
-    if presets::find(&stored.name).is_some() {
-        return Some(stored.name.clone());
-    }
-    (stored.name == automatic::NAME || matches!(request.base, Base::Preset(_))).then(String::new)
 }

@@ -152,11 +152,6 @@ impl DistributedSampler {
         step.0 % self.steps_per_epoch()
     }
 
-    /// Returns the positions of `rank` within each global batch, `[r·b, (r+1)·b)`.
-    pub fn positions_in_batch(&self, rank: Rank) -> std::ops::Range<u64> {
-        Slice::of_rank(rank, self.batch_per_rank).positions()
-    }
-
     /// Returns the epoch of `step`, and the samples of `rank` in batch order.
     pub fn samples(&self, step: Step, rank: Rank) -> (u64, Vec<Sample>) {
         let slice = Slice::of_rank(rank, self.batch_per_rank);

@@ -142,9 +142,9 @@ fn a_file_with_only_a_base_is_that_preset() {
 }
 
 #[test]
-fn the_defaults_have_at_most_121_keys() {
+fn the_defaults_have_at_most_122_keys() {
     let recipe = meant("", &[]).unwrap();
-    assert!(recipe.keys().len() <= 121, "{}", recipe.keys().len());
+    assert!(recipe.keys().len() <= 122, "{}", recipe.keys().len());
     assert_eq!(recipe.run.replaced_limit, REPLACED_LIMIT);
 }
 

@@ -30,10 +30,10 @@ pub(super) fn typed(layers: &Layers) -> Result<Recipe, RecipeError> {
 /// Fails with the first key or value that is wrong. Keys without an effect get the values that they had `before` the request.
 pub(super) fn finish(mut layers: Layers, name: &str, before: &Layers) -> Result<ResolvedRecipe, RecipeError> {
     typed(&layers)?;
-    loss_function::settle_options(&mut layers, before)?;
+    let mut idle = loss_function::settle_options(&mut layers, before)?;
     let given = typed(&layers)?;
     given.check(&Validator(&layers))?;
-    let mut idle = settle_idle_keys(&given, &mut layers, before);
+    idle.extend(settle_idle_keys(&given, &mut layers, before));
     if let Err(error) = given.check_dropping(&Validator(&layers)) {
         idle.push(error.to_string());
     }
@@ -78,7 +78,7 @@ fn settle_idle_keys(given: &Recipe, layers: &mut Layers, before: &Layers) -> Vec
 
         let origin = layers.origin(&key);
         let is_overridden = layers.origin(cause).precedence() > origin.precedence();
-        if !origin.is_users() || is_neutral || is_overridden {
+        if !origin.is_users() || origin.is_automatic_file() || is_neutral || is_overridden {
             layers.put(&key, former.clone(), &before.origin(&key));
             continue;
         }

@@ -160,3 +160,11 @@ fn fill(table: &mut Table, missing: Table) {
         }
     }
 }
+
+/// A run that has not recorded its preset is named after it, or after a file, which is taken to have kept its base.
+pub(crate) fn assumed_base(name: &str, is_preset: bool, is_preset_asked_for: bool) -> Option<String> {
+    if is_preset {
+        return Some(name.to_owned());
+    }
+    (name == "automatic" || is_preset_asked_for).then(String::new)
+}

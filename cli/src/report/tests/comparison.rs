@@ -87,6 +87,38 @@ fn names_the_better_run_only_if_chance_does_not_explain_its_lead_on_the_same_ima
 }
 
 #[test]
+fn the_seeds_of_all_settings_tell_how_large_a_lead_must_be() {
+    let runs = [
+        ("high", "lr256=0.1", 300),
+        ("mid-1", "lr256=0.2 seed=1", 200),
+        ("mid-2", "lr256=0.2 seed=2", 170),
+        ("low-1", "lr256=0.3 seed=1", 150),
+        ("low-2", "lr256=0.3 seed=2", 160),
+        ("low-3", "lr256=0.3 seed=3", 155),
+    ];
+    let root = made_runs(&runs.map(|(name, keys, _)| (name, keys)));
+    for (name, _, n_right) in runs {
+        evaluate(&root.path().join(name), "knn", "these", 0..n_right);
+    }
+
+    let (said, _) = report(&root, "high mid-1 mid-2");
+    assert!(
+        said.contains("high is not measurably better than mid (2 seeds)"),
+        "{said}"
+    );
+    let (said, _) = report(&root, "high mid-1 mid-2 low-1 low-2 low-3");
+    assert!(
+        said.contains("high is measurably better than mid (2 seeds) and low (3 seeds)\n"),
+        "{said}"
+    );
+
+    // A setting can be compared although one of its seeds has another test set.
+    evaluate(&root.path().join("low-3"), "knn", "those", 0..155);
+    let (said, _) = report(&root, "high low-1 low-2 low-3");
+    assert!(!said.contains("not comparable"), "{said}");
+}
+
+#[test]
 fn equal_numbers_of_images_do_not_make_runs_comparable() {
     let root = made_runs(&[("one", "lr256=0.3"), ("other", "lr256=0.3")]);
     for (fingerprint, expected) in [("a", "not measurably better"), ("b", "not comparable")] {
@@ -181,7 +213,7 @@ fn a_further_evaluation_leaves_the_comparison_on_shared_images_as_it_is() {
         ("table.md", "| =x\\|\\<y\\>: linear_grid | own: linear_grid |\n"),
         (
             "table.md",
-            "| 0.1 | 1 | – | 50.0 |\n| 8x_v100_100e | 0.3 | 1 | 25.0 | 75.0 |\n",
+            "| b | 0.1 | 1 | – | 50.0 |\n| a | 0.3 | 1 | 25.0 | 75.0 |\n",
         ),
         ("table.csv", "seeds,'=x|<y>: linear_grid,"),
     ] {
@@ -189,4 +221,27 @@ fn a_further_evaluation_leaves_the_comparison_on_shared_images_as_it_is() {
         let table = fs::read_to_string(path(file)).unwrap();
         assert!(table.contains(expected), "{table}");
     }
+}
+
+#[test]
+fn settings_are_compared_over_their_seeds() {
+    let keys = [("base", 0.3), ("wide", 0.2), ("weak", 0.1)]
+        .into_iter()
+        .cartesian_product(0..3);
+    let runs = keys
+        .map(|((name, rate), seed)| (format!("{name}/seed{seed}"), format!("lr256={rate} seed={seed}")))
+        .collect_vec();
+    let root = made_runs(
+        &runs
+            .iter()
+            .map(|(name, keys)| (name.as_str(), keys.as_str()))
+            .collect_vec(),
+    );
+    for ((name, _), n_correct) in runs.iter().zip([300, 302, 304, 150, 250, 330, 200, 204, 208]) {
+        evaluate(&root.path().join(name), "knn", "these", 0..n_correct);
+    }
+
+    let (said, _) = report(&root, &runs.iter().map(|(name, _)| name).join(" "));
+    let expected = "base (3 seeds) is measurably better than weak (3 seeds), but not than wide (3 seeds)";
+    assert!(said.contains(expected), "{said}");
 }

@@ -412,3 +412,18 @@ fn a_pretrained_vit_warms_up_at_a_large_batch_and_keeps_its_rate() {
     assert_eq!([chosen(64).warmup_epochs, chosen(2048).warmup_epochs], [0, 2]);
     assert!((8.0 * chosen(2048).lr256 / 2.828e-3 - 1.0).abs() < 0.02);
 }
+
+#[test]
+fn a_method_by_name_gets_few_prototypes_only_on_cpus_and_keeps_the_users() {
+    let mut situation = laptop(5000);
+    let on_cpus = chosen(&situation, "loss_function=dino").keys();
+    assert_eq!(on_cpus["loss_options.n_prototypes"], 128);
+    assert_eq!(on_cpus["initial_blocks"], "dirac");
+
+    let given = chosen(&situation, "loss_function=dino loss_options.n_prototypes=512");
+    assert_eq!(given.keys()["loss_options.n_prototypes"], 512);
+
+    situation.processor = Processor::Gpu;
+    let on_gpus = chosen(&situation, "loss_function=dino").keys();
+    assert_eq!(on_gpus["loss_options.n_prototypes"], 4096);
+}

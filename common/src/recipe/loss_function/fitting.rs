@@ -5,8 +5,8 @@ use toml::{Table, Value};
 
 use super::{KEY, LossFunction, label};
 use crate::recipe::layers::Layers;
-use crate::recipe::validate::{Checked, Validator};
-use crate::recipe::{Loss, LossSees, Recipe, Training, ValueOrigin, named_losses};
+use crate::recipe::validate::Validator;
+use crate::recipe::{Loss, LossSees, Recipe, RecipeError, Training, ValueOrigin, named_losses};
 
 const OPTIONS: &str = "loss_options";
 /// Of all tensors of a state together, which have 1 GiB in float32.
@@ -146,8 +146,14 @@ impl LossFunction {
 }
 
 /// Gives `[loss_options]` exactly the keys of the loss. Those of a loss that the run had `before` do not pass to another.
-pub(in crate::recipe) fn settle_options(layers: &mut Layers, before: &Layers) -> Checked {
+///
+/// Returns a sentence on each option of a recipe without such a loss. They count as idle, because a continued run may yet bring one.
+pub(in crate::recipe) fn settle_options(
+    layers: &mut Layers,
+    before: &Layers,
+) -> Result<Vec<String>, RecipeError> {
     let function = LossFunction::parse(layers.text(KEY)).ok();
+    let has_function = function.is_some();
     let keys = function
         .filter(|_| layers.text("loss").starts_with("function"))
         .map(|own| own.keys)
@@ -156,6 +162,7 @@ pub(in crate::recipe) fn settle_options(layers: &mut Layers, before: &Layers) ->
     let check = Validator(layers);
 
     let mut settled = Vec::new();
+    let mut idle = Vec::new();
     let written = layers
         .value(OPTIONS)
         .and_then(Value::as_table)
@@ -168,7 +175,10 @@ pub(in crate::recipe) fn settle_options(layers: &mut Layers, before: &Layers) ->
             if origin.is_users() && origin.precedence() >= layers.origin(KEY).precedence() {
                 let known = keys.iter().map(|(name, _)| name).join(", ");
                 let known = if known.is_empty() { "none" } else { &known };
-                return check.refuse(&key, &[], format!("is no number of this loss, which has {known}"));
+                match check.refuse(&key, &[], format!("is no number of this loss, which has {known}")) {
+                    Err(error) if !has_function => idle.push(error.to_string()),
+                    refusal => refusal?,
+                }
             }
             continue;
         };
@@ -176,7 +186,10 @@ pub(in crate::recipe) fn settle_options(layers: &mut Layers, before: &Layers) ->
         let value = match value {
             _ if origin == ValueOrigin::Stored && is_replaced => continue,
             Value::Integer(whole) if default.is_f64() => Value::Float(whole as f64),
-            Value::Float(_) if !default.is_f64() => return check.refuse(&key, &[], "must be a whole number"),
+            Value::Float(_) if !default.is_f64() => {
+                check.refuse(&key, &[], "must be a whole number")?;
+                continue;
+            }
             value => value,
         };
         settled.push((key, value, origin));
@@ -198,5 +211,5 @@ pub(in crate::recipe) fn settle_options(layers: &mut Layers, before: &Layers) ->
     for (key, value, origin) in settled {
         layers.put(&key, value, &origin);
     }
-    Ok(())
+    Ok(idle)
 }

@@ -17,7 +17,10 @@ pub const MOST_OF_ADAMW: f64 = 0.02;
 pub(super) fn suit_named_loss(draft: &mut Draft<'_>) -> Option<()> {
     let name = named_losses::name(&draft.recipe.training.loss_function)?;
     if draft.facts.earlier().is_none() && draft.recipe.training.loss.is_function() {
-        for (key, value) in named_losses::suited_keys(name) {
+        let is_short = draft
+            .automatic()
+            .is_some_and(|situation| !situation.devices.processor.is_gpu());
+        for (key, value) in named_losses::suited_keys(name, is_short) {
             draft.overrule(&key, value, &format!("suits {name}"));
         }
     }

@@ -6,7 +6,7 @@ use super::method::{LONG, contrasts};
 use super::tokens::has_sparse_views;
 use crate::network::BlockKind;
 use crate::recipe::draft::Draft;
-use crate::recipe::{InitialBlocks, InitialFilters, OptimizerKind, TeacherNormKind};
+use crate::recipe::{InitialBlocks, InitialFilters, OptimizerKind, TeacherNormKind, named_losses};
 
 /// The batch at which the rates were tuned.
 const TUNED_BATCH: f64 = 64.0;
@@ -98,7 +98,9 @@ fn choose_patch_filters(draft: &mut Draft<'_>) -> Option<()> {
 /// Cosine filters alone lose accuracy on blood cells, so of the convnets only those that can have Dirac blocks get them.
 fn choose_dirac(draft: &mut Draft<'_>) -> Option<()> {
     let has_basic_blocks = draft.recipe.model.arch.resnet()?.block == BlockKind::Basic;
-    if draft.automatic()?.is_pretrained || !draft.recipe.method().has_own_targets() || !has_basic_blocks {
+    let is_named = named_losses::name(&draft.recipe.training.loss_function).is_some();
+    let gains = is_named || draft.recipe.method().has_own_targets();
+    if draft.automatic()?.is_pretrained || !gains || !has_basic_blocks {
         return None;
     }
 

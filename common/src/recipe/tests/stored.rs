@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::meant;
 use crate::protocol::manifest::Manifest;
 use crate::recipe::resolve::RecipeSource;
-use crate::recipe::{Base, CpuKernels, Recipe, Request, Windows, resolve, resolve_with_origins, resume};
+use crate::recipe::{Base, Recipe, Request, ResolvedRecipe, resolve, resolve_with_origins, resume};
 
 /// A manifest of release 0.16, whose recipe is nested.
 const NESTED: &str =
@@ -22,6 +22,11 @@ fn preset(name: &str) -> Base {
 fn file(toml: &str) -> Base {
     let (name, toml) = ("mine".to_owned(), toml.to_owned());
     Base::Experiment { name, toml }
+}
+
+fn automatic(toml: &str) -> ResolvedRecipe {
+    let name = "automatic";
+    resolve_with_origins(RecipeSource::Experiment { name, toml }, &[], None).unwrap()
 }
 
 #[test]
@@ -117,7 +122,7 @@ fn a_stored_recipe_gets_the_defaults_of_newer_keys_and_a_manifest_notices_a_lost
 }
 
 #[test]
-fn retired_keys_mean_their_successors() {
+fn retired_keys_mean_their_successors_in_a_stored_file_and_nothing_elsewhere() {
     for (old, new) in [
         (
             "cpu_kernels = 'm2t'\nomit_frozen_state = false\nimages = { listing = 1, decoding = 1 }",
@@ -150,19 +155,15 @@ fn retired_keys_mean_their_successors() {
             "augment.windows = 'tiles'",
         ),
     ] {
-        assert_eq!(meant(old, &[]).unwrap(), meant(new, &[]).unwrap(), "{old}");
+        assert_eq!(automatic(old).recipe, automatic(new).recipe, "{old}");
+        assert!(meant(old, &[]).is_err(), "{old}");
     }
-    assert_eq!(
-        meant("", &["augment.crop_window=true"]).unwrap().augment.windows,
-        Windows::Random
-    );
+    assert!(meant("", &["augment.crop_window=true"]).is_err());
 }
 
 #[test]
-fn a_file_that_an_earlier_release_printed_keeps_its_kernels_and_may_have_idle_keys() {
-    let toml =
-        "# mine: all keys, each with the origin of its value\noptimizer = 'adamw'\ntrust_coefficient = 0.05";
-    let resolved = resolve_with_origins(RecipeSource::Experiment { name: "mine", toml }, &[], None).unwrap();
+fn a_stored_automatic_file_may_have_idle_keys() {
+    let resolved = automatic("optimizer = 'adamw'\ntrust_coefficient = 0.05");
     resolved.refuse_idle_keys().unwrap();
-    assert_eq!(resolved.recipe.training.cpu_kernels, CpuKernels::Libtorch);
+    assert_eq!(resolved.recipe, automatic("optimizer = 'adamw'").recipe);
 }

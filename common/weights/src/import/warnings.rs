@@ -25,6 +25,8 @@ const TOLERANCE: f64 = 3.0;
 const OF_BYTES: f64 = 25.0;
 /// Deviations of photographs with values from 0 to 1.
 const OF_UNIT: Range<f64> = 0.15..0.45;
+/// Their means. Normalised images of little contrast, such as scans and plain textures, deviate as much, but mostly have others.
+const MEAN_OF_UNIT: Range<f64> = 0.1..0.9;
 
 /// Returns these warnings after the source's own. Call it when the tensors are known to fit the recipe.
 pub(super) fn all(request: &Request, source: &ImportSource, recipe: &Recipe) -> Vec<String> {
@@ -46,9 +48,11 @@ pub(super) fn refuse_other_scale(
     let used = Normalisation::of_recipe(&recipe.augment);
     let is_assumed =
         source.normalisation.is_none() && is_same(used, InputKind::Imagenet.inputs().normalisation);
+    let has_unit_mean = learnt_mean(source).is_some_and(|mean| MEAN_OF_UNIT.contains(&mean));
+    let is_other = |deviation| deviation > OF_BYTES || (has_unit_mean && OF_UNIT.contains(&deviation));
     if is_assumed
         && !request.is_random
-        && learnt_deviation(source).is_some_and(|learnt| learnt > OF_BYTES || OF_UNIT.contains(&learnt))
+        && learnt_deviation(source).is_some_and(is_other)
         && let Some(problem) = other_scale(request, source, used)
     {
         let usual = request.spelled("input=imagenet");
@@ -182,19 +186,38 @@ fn other_scale(request: &Request, source: &ImportSource, used: Normalisation) ->
     ))
 }
 
+fn values(source: &ImportSource, name: &str) -> Option<Vec<f64>> {
+    floats(&(source.tensors.get(name)?.read)().ok()?)
+}
+
+fn stem(source: &ImportSource) -> Option<&'static str> {
+    OWN_STEMS
+        .into_iter()
+        .find(|name| source.tensors.contains_key(*name))
+}
+
+/// Estimates the mean of the values that the encoder was trained on, as the plain image that best explains the means that the first
+/// BatchNorm has recorded.
+fn learnt_mean(source: &ImportSource) -> Option<f64> {
+    let means = values(source, "bn1.running_mean")?;
+    let filters = values(source, stem(source)?)?;
+    let filters = filters.chunks_exact(filters.len().checked_div(means.len()).filter(|n| *n > 0)?);
+    let sums = filters.map(|filter| filter.iter().sum::<f64>()).collect_vec();
+
+    let product: f64 = sums.iter().zip(&means).map(|(sum, mean)| sum * mean).sum();
+    Some(product / sums.iter().map(|sum| sum * sum).sum::<f64>())
+}
+
 /// Estimates the standard deviation of the values that the encoder was trained on: the variance that the first BatchNorm
 /// has recorded, over that which its convolution makes of photographs with a variance of 1.
 fn learnt_deviation(source: &ImportSource) -> Option<f64> {
-    let read = |name: &str| floats(&(source.tensors.get(name)?.read)().ok()?);
-    let variances = read("bn1.running_var")?;
+    let variances = values(source, "bn1.running_var")?;
     // They were never measured, or were folded into the weights.
     if variances.iter().all_equal() {
         return None;
     }
 
-    let stem = OWN_STEMS
-        .into_iter()
-        .find(|name| source.tensors.contains_key(*name))?;
+    let stem = stem(source)?;
     let &[_, 3, height, width] = &source.tensors.get(stem)?.shape[..] else {
         return None;
     };
@@ -211,6 +234,9 @@ fn learnt_deviation(source: &ImportSource) -> Option<f64> {
             .map(|((one, other), correlation)| one * other * correlation)
             .sum()
     };
-    let expected: f64 = read(stem)?.chunks_exact(places.len()).map(variance).sum();
+    let expected: f64 = values(source, stem)?
+        .chunks_exact(places.len())
+        .map(variance)
+        .sum();
     Some((variances.iter().sum::<f64>() / expected).sqrt()).filter(|deviation| deviation.is_normal())
 }

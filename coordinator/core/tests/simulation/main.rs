@@ -224,6 +224,7 @@ fn a_run_that_goes_wrong_keeps_a_healthy_checkpoint_and_frees_its_machines() {
     assert!(seen.pauses_ended > n / 10, "{seen:?}");
     assert!(seen.collapses_ended > n / 10, "{seen:?}");
     assert!(seen.healthy_named > n / 10, "{seen:?}");
+    assert!(seen.measures_rescued > 0, "{seen:?}");
 }
 
 #[test]

@@ -52,6 +52,8 @@ pub(crate) struct Seen {
     pub(crate) collapses_ended: u64,
     pub(crate) idle_ended: u64,
     pub(crate) healthy_named: u64,
+    /// Checkpoints with measures that the metrics lacked.
+    pub(crate) measures_rescued: u64,
     /// Histories that took each rare branch.
     pub(crate) rare: [u64; Rare::ALL.len()],
 }
@@ -90,6 +92,7 @@ impl Seen {
         self.collapses_ended += more.collapses_ended;
         self.idle_ended += more.idle_ended;
         self.healthy_named += more.healthy_named;
+        self.measures_rescued += more.measures_rescued;
         for (all, more) in self.rare.iter_mut().zip(more.rare) {
             *all += more;
         }

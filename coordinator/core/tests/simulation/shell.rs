@@ -66,8 +66,8 @@ pub(crate) struct Shell {
     pub(crate) disk: Disk,
     /// Last step of the metrics file.
     metrics: Step,
-    /// Of the steps that the metrics file has, or had before they were undone.
-    measures: BTreeMap<Step, Measures>,
+    /// Of the steps that the metrics file or a checkpoint has, or had before they were undone.
+    pub(crate) measures: BTreeMap<Step, Measures>,
     observed: Observed,
     /// Length of the journal when it was last reloaded, and the status of the core that was rebuilt from it.
     reloaded: (usize, Status),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use m2t_common::protocol::machine::{GroupSpec, StateSource, StopRequest};
 use m2t_common::protocol::report::{DeviceEvent, Rendezvous, StepReport};
 use m2t_common::protocol::status::ALONE_INTERVAL;
-use m2t_common::quality::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
+use m2t_common::quality::{EFFECTIVE_RANK, FEATURE_SPREAD, MeasureLog, Measures};
 use m2t_common::recipe::schedule::Stretch;
 use m2t_common::{DeviceId, Generation, MachineName, Step};
 
@@ -170,11 +170,14 @@ impl Cluster {
         }
 
         let rank = if self.is_collapsed { 1.0 } else { HEALTHY_RANK };
-        let rank = *self.ranks.entry(step).or_insert(rank);
-        Measures::from([
-            (EFFECTIVE_RANK.to_owned(), rank),
-            (FEATURE_SPREAD.to_owned(), 0.5),
-        ])
+        measures_with(*self.ranks.entry(step).or_insert(rank))
+    }
+
+    pub(crate) fn measures_up_to(&self, last: Step) -> MeasureLog {
+        let ranks = self.ranks.range(..=last.0);
+        ranks
+            .map(|(step, rank)| (Step(*step), measures_with(*rank)))
+            .collect()
     }
 
     fn last_step(&self, group: &GroupSpec) -> u64 {
@@ -585,4 +588,11 @@ fn report(step: u64) -> StepReport {
         data_wait: Duration::from_millis(1),
         ..StepReport::default()
     }
+}
+
+fn measures_with(rank: f64) -> Measures {
+    Measures::from([
+        (EFFECTIVE_RANK.to_owned(), rank),
+        (FEATURE_SPREAD.to_owned(), 0.5),
+    ])
 }

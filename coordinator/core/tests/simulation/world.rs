@@ -9,6 +9,7 @@ mod transfers;
 use std::collections::BTreeSet;
 
 use m2t_common::protocol::machine::{FromMachine, RunOutcome, ToMachine};
+use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::operator_command::OperatorCommand;
 use m2t_common::protocol::status::{MachineActivity, PhaseName};
 use m2t_common::{DeviceId, Step, Timestamp};
@@ -392,12 +393,28 @@ impl World {
 
     fn verify(&mut self) {
         if let Some(report) = self.shell.verifying.pop() {
-            self.input(&self.cluster.storage.verify(report));
+            let verdict = self.cluster.storage.verify(report);
+            if let Input::CheckpointVerified(report) = &verdict {
+                self.read_measures(&report.name);
+            }
+            self.input(&verdict);
         } else if std::mem::take(&mut self.shell.is_importing) {
             self.cluster.storage.store(&checkpoint(0), None);
             self.input(&Input::WeightsImported(Ok(checkpoint(0))));
         } else {
             self.restore_undone();
+        }
+    }
+
+    /// A checkpoint has the measures of all its steps, also of those whose reports were lost.
+    fn read_measures(&mut self, name: &CheckpointName) {
+        let measures = self.cluster.measures_up_to(name.step());
+        if !measures.is_empty() {
+            let is_new = |step| !self.shell.measures.contains_key(step);
+            self.shell.seen.measures_rescued += u64::from(measures.keys().any(is_new));
+            self.shell.measures.extend(measures.clone());
+            let name = name.clone();
+            self.input(&Input::CheckpointMeasures { name, measures });
         }
     }
 

@@ -31,6 +31,10 @@ fn trained_on(deviation: f32) -> Tensors {
     tensors.insert("conv1.weight".to_owned(), of_values(&[2, 3, 7, 7], filters));
     let variances = [0.9, 1.1].into_iter().map(|share| share * deviation.powi(2));
     tensors.insert("bn1.running_var".to_owned(), of_values(&[2], variances));
+    tensors.insert(
+        "bn1.running_mean".to_owned(),
+        of_values(&[2], [0.45; 2].into_iter()),
+    );
     tensors
 }
 
@@ -132,6 +136,21 @@ fn recognises_weights_for_another_scale_and_advises_the_right_one() {
         let run = imported(&advised(&refusal), &INIT);
         assert_eq!(run.recipe.augment.std, [std; 3]);
         assert_eq!(run.record.warnings, [""; 0]);
+    }
+}
+
+/// With ImageNet's normalisation, dark scans, grey textures and bright slides deviate as little as values from 0 to 1.
+#[test]
+fn takes_weights_that_were_trained_on_images_of_little_contrast() {
+    for mean in [-1.6, 0.0, 1.7] {
+        let mut tensors = trained_on(0.25);
+        tensors.insert(
+            "bn1.running_mean".to_owned(),
+            of_values(&[2], [mean; 2].into_iter()),
+        );
+        let folder = Folder::new();
+        let run = imported(&folder.write("file", safetensors(&tensors)), &INIT);
+        assert_eq!(run.recipe.augment.std, [0.229, 0.224, 0.225]);
     }
 }
 

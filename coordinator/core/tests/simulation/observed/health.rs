@@ -6,7 +6,7 @@ use std::time::Duration;
 use m2t_common::protocol::machine::FromMachine;
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::protocol::status::PhaseName;
-use m2t_common::quality::EFFECTIVE_RANK;
+use m2t_common::quality::{EFFECTIVE_RANK, Measures};
 use m2t_common::{Step, Timestamp};
 use m2t_coordinator_core::{Effect, Input};
 
@@ -24,7 +24,7 @@ pub(crate) struct Health {
     /// When this coordinator started or last got a step, and the longest time without one.
     stepped_at: Option<Timestamp>,
     pub(crate) longest_wait: Duration,
-    /// Whether each measured step is healthy: as devices have reported it, and as the metrics have it.
+    /// Whether each measured step is healthy: as devices have reported it, and as the metrics or a checkpoint have it.
     reported: BTreeMap<Step, bool>,
     pub(crate) logged: BTreeMap<Step, bool>,
 }
@@ -48,6 +48,14 @@ impl Health {
             ) => {
                 let ranks = measures.healthy_ranks.iter();
                 self.logged = ranks.map(|(step, rank)| (*step, rank.is_some())).collect();
+            }
+            Event::Input(Input::CheckpointMeasures { measures, .. }) => {
+                let is_healthy = |of_step: &Measures| of_step[EFFECTIVE_RANK] >= HEALTHY_RANK;
+                self.logged.extend(
+                    measures
+                        .iter()
+                        .map(|(step, of_step)| (*step, is_healthy(of_step))),
+                );
             }
             Event::Effect(Effect::WriteMetrics(line)) => {
                 self.logged.extend(self.reported.get_key_value(&line.report.step));

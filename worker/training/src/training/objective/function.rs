@@ -44,8 +44,8 @@ pub struct LossContext {
     progress: f64,
     random: RandomStream,
     options: (Kind, Device),
-    /// In the order of the file. A call replaces the buffers that it changes, and writes to none.
-    pub state: Vec<Tensor>,
+    /// Parameters and buffers, in the order of the file. A call replaces the buffers that it changes, and writes to none.
+    pub variables: Vec<Tensor>,
     /// The large tensors of the file, for the first values of the state.
     stored: Option<Tensor>,
 }
@@ -84,7 +84,7 @@ impl LossSetting {
             progress: 1.0 - share_left,
             random: RandomStream::new("loss", &[self.seed, step.0]),
             options: (self.kind, device),
-            state: Vec::new(),
+            variables: Vec::new(),
             stored: None,
         }
     }
@@ -179,7 +179,7 @@ fn try_passes(recipe: &Recipe, function: &LossFunction, n_images: i64) -> anyhow
     let first = first_state(recipe, function, None)?
         .into_iter()
         .zip(&function.state);
-    context.state = first
+    context.variables = first
         .map(|(tensor, declared)| tensor.copy().set_requires_grad(declared.is_parameter))
         .collect();
 
@@ -240,7 +240,7 @@ impl LossContext {
         for &(place, node) in &function.updates {
             let Value { tensor, is_number } = &values[node];
             let buffer = self
-                .state
+                .variables
                 .get_mut(place)
                 .filter(|_| !is_number)
                 .context("an update has no buffer")?;
@@ -305,7 +305,7 @@ impl LossContext {
             }
             "progress" => Value::of_tensor(Tensor::full([0; 0], self.progress, self.options)),
             "state" => Value::of_tensor(
-                self.state
+                self.variables
                     .get(place()?)
                     .context("the state has no such tensor")?
                     .shallow_clone(),

@@ -124,7 +124,7 @@ impl ComparedViews {
             .map(|own| own.is_parameter)
             .collect_vec();
         let mut sources = [buffers.iter(), parameters.iter()];
-        context.state.extend(
+        context.variables.extend(
             are_parameters
                 .iter()
                 .filter_map(|is| Some(sources[usize::from(*is)].next()?.shallow_clone())),
@@ -138,7 +138,7 @@ impl ComparedViews {
         };
         let mut loss = backward.last(&losses);
 
-        let changed = izip!(&context.state, are_parameters).filter(|(_, is_parameter)| !is_parameter);
+        let changed = izip!(&context.variables, are_parameters).filter(|(_, is_parameter)| !is_parameter);
         let buffers = next_buffers(state, changed.map(|(buffer, _)| buffer));
         if let Some(buffers) = &buffers {
             // A buffer that is not finite would outlast its step, so it makes the loss NaN.

@@ -1,11 +1,11 @@
 //! The history of a run that 0.17 or an earlier release began, from what its other records say.
 
-use crate::Step;
-use crate::recipe::history::{RecipeChange, Settings};
-use crate::records::branch::BranchPoint;
+use m2t_common::Step;
+use m2t_common::recipe::history::{RecipeChange, Settings};
+use m2t_common::records::branch::BranchPoint;
 
 /// `length` is the key `epochs` or `steps`, whose value before an extension was not recorded.
-pub fn changes(branch: Option<&BranchPoint>, extended: &[Step], length: &str) -> Vec<RecipeChange> {
+pub(crate) fn changes(branch: Option<&BranchPoint>, extended: &[Step], length: &str) -> Vec<RecipeChange> {
     let change = |step, key: &str, value: &str| RecipeChange {
         step,
         before: Settings::from([(key.to_owned(), value.replace('"', ""))]),
