@@ -151,3 +151,24 @@ fn stored_results_open_and_a_stored_grid_and_branch_continue() {
     let places = ["zebra", "mouse", "ant"].map(|name| head.find(&format!("\"{name}")).unwrap());
     assert!(places.is_sorted(), "{places:?}");
 }
+
+/// The sample is a branch of DINO that stopped after four of its six steps. It has a history, measures and the state of its loss.
+#[test]
+fn a_stored_branch_continues_with_its_history_its_measures_and_the_state_of_its_loss() {
+    let fixture = CommandFixture::new();
+    for (stored, name) in [("history-1", "run"), ("results-1/pack", "pack")] {
+        let stored = format!("{}/released/{stored}", env!("CARGO_MANIFEST_DIR"));
+        crate::fixture::succeed(fixture.command("cp -r").args([&stored, name]));
+    }
+    let before = crate::spools::newest(&fixture, "run");
+
+    fixture.run("m2t train -o run --data pack -d cpu:1 --listen 127.0.0.1:0", 0);
+    let loss = fixture.json("run/metrics.jsonl")[0]["loss"].as_f64().unwrap();
+    assert!((loss - 5.3638).abs() < 0.01, "the run that did not stop had 5.3638, not {loss}");
+    let mut measures = crate::spools::newest(&fixture, "run").measures;
+    measures.retain(|step, _| *step <= before.step);
+    assert_eq!((measures.len(), measures), (3, before.measures));
+
+    fixture.run("m2t export run --to encoder.safetensors", 0);
+    fixture.expect("cat encoder.md", 0, "centre_momentum: 0.9 → 0.5 at step 2");
+}

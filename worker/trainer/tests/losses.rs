@@ -217,9 +217,9 @@ fn write_noise(path: &Path) {
     let mut arrays = vec![("start".to_owned(), first.shallow_clone())];
     for step in 0..3 {
         let mut context = context_at(&recipe, step);
-        context.state.push(first.shallow_clone());
+        context.variables.push(first.shallow_clone());
         assert_eq!(context.terms(&function, &Vec::new()).unwrap().size(), [1]);
-        let drawn = context.state.remove(0);
+        let drawn = context.variables.remove(0);
         assert!(arrays.iter().all(|(_, earlier)| !earlier.equal(&drawn)));
         assert!((drawn.mean(None).double_value(&[]) - 0.5).abs() < 0.02);
         arrays.push((step.to_string(), drawn));
