@@ -264,14 +264,14 @@ fn differences(
         let mut context = context_at(&recipe, step);
         for (tensor, declared) in state.iter().zip(&declared) {
             context
-                .state
+                .variables
                 .push(tensor.copy().set_requires_grad(declared.is_parameter));
         }
         let terms = context.terms(&function, &inputs)?;
         terms.sum(None).f_backward()?;
         state = Vec::from_iter(
             context
-                .state
+                .variables
                 .iter()
                 .map(|own| own.detach() - gradient_of(own) * 0.125),
         );
