@@ -39,6 +39,7 @@ mod judging_cost;
 mod layers;
 mod linear_head;
 mod loss_function;
+mod loss_options;
 mod method;
 mod named_losses;
 mod origin;

@@ -164,7 +164,10 @@ fn a_stored_branch_continues_with_its_history_its_measures_and_the_state_of_its_
 
     fixture.run("m2t train -o run --data pack -d cpu:1 --listen 127.0.0.1:0", 0);
     let loss = fixture.json("run/metrics.jsonl")[0]["loss"].as_f64().unwrap();
-    assert!((loss - 5.3638).abs() < 0.01, "the run that did not stop had 5.3638, not {loss}");
+    assert!(
+        (loss - 5.3638).abs() < 0.01,
+        "the run that did not stop had 5.3638, not {loss}"
+    );
     let mut measures = crate::spools::newest(&fixture, "run").measures;
     measures.retain(|step, _| *step <= before.step);
     assert_eq!((measures.len(), measures), (3, before.measures));

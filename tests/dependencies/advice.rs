@@ -21,6 +21,7 @@ const PRINTERS: &[(&str, &[&str])] = &[
     ("common/pictures", &[TRAIN, COORDINATOR]),
     ("common/program", RUNS),
     ("common/run-files", &["m2t eval", "m2t export"]),
+    ("common/run-files/src/mirror_location.rs", RUNS),
     ("common/set-up", &["m2t set-up"]),
     ("common/src", RUNS),
     ("common/src/protocol/access", &[WORKER, "m2t status"]),

@@ -189,14 +189,19 @@ impl Setting<'_> {
         &self.draws[self.draws.len() / 2]
     }
 
-    /// The images decide for the median seeds, and Student's t-test for the means. It takes the scatter of the seeds of `all` settings.
+    /// The images decide for the median seeds, and Student's t-test for the means. If the two have few seeds, those of `all` settings
+    /// may show that their scatter is no larger than it seems.
     fn beats(&self, other: &Self, all: &[Self]) -> bool {
-        let freedom: usize = all.iter().map(|setting| setting.draws.len() - 1).sum();
-        let by_seeds = freedom == 0 || {
-            let variance = all.iter().map(|setting| scatter(&setting.draws)).sum::<f64>() / freedom as f64;
+        let (of_pair, of_all) = (seed_variance([self, other]), seed_variance(all));
+        let is_significant = |variance: f64, freedom: usize| {
             let error = (variance / self.draws.len() as f64 + variance / other.draws.len() as f64).sqrt();
             mean(&self.draws) - mean(&other.draws) > CRITICAL_T[freedom.min(CRITICAL_T.len()) - 1] * error
         };
+        let by_seeds = of_pair
+            .zip(of_all)
+            .is_none_or(|((own, freedom), (common, more))| {
+                is_significant(own, freedom) || is_significant(own.max(common), more)
+            });
 
         // The leader was picked for its accuracy, so chance had a try with every pair.
         let n_pairs = all.len() * (all.len() - 1) / 2;
@@ -216,6 +221,14 @@ impl Setting<'_> {
             None
         }
     }
+}
+
+/// Returns the variance of a seed's score with its degrees of freedom, unless each setting has only one seed.
+fn seed_variance<'a>(settings: impl IntoIterator<Item = &'a Setting<'a>>) -> Option<(f64, usize)> {
+    let draws = settings.into_iter().map(|setting| &setting.draws).collect_vec();
+    let freedom: usize = draws.iter().map(|draws| draws.len() - 1).sum();
+    let sum: f64 = draws.iter().map(|draws| scatter(draws)).sum();
+    (freedom > 0).then(|| (sum / freedom as f64, freedom))
 }
 
 /// Returns the rows that have a result in `column`, the most accurate first.

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use super::resolved::{ResolvedEntry, ResolvedRecipe, ValueOrigin};
 
 /// Name of the recipe, and stem of the file in the output folder that records it.
-pub const NAME: &str = "automatic";
+pub const NAME: &str = super::presets::AUTOMATIC;
 
 /// Returns the user's keys and m2t's choices as an experiment file, with the reason for each value.
 pub fn record(resolved: &ResolvedRecipe) -> String {

@@ -10,9 +10,7 @@ use toml::de::DeTable;
 use toml::{Table, Value};
 
 use super::suggestion::choices;
-use super::{
-    Base, LossFunction, RecipeError, Request, ValueOrigin, automatic, loss_function, named_losses, presets,
-};
+use super::{Base, LossFunction, RecipeError, Request, ValueOrigin, loss_function, named_losses, presets};
 use crate::upgrade;
 
 /// Bytes of an experiment file or a `recipe.json`.
@@ -134,7 +132,7 @@ impl Layers {
         let document = DeTable::parse(toml).map_err(refuse)?;
         let mut own: Table = toml.parse().map_err(refuse)?;
         check_size(&own, at(0))?;
-        if name == automatic::NAME {
+        if name == presets::AUTOMATIC {
             upgrade::recipe::keys(&mut own);
         }
         let origin = |key: &str| at(position(document.get_ref(), key).unwrap_or(0));

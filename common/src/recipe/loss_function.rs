@@ -31,7 +31,6 @@ use itertools::Itertools;
 use serde_json::Number;
 
 pub use fitting::LossTensor;
-pub(super) use fitting::settle_options;
 
 pub(super) const KEY: &str = "loss_function";
 const MAGIC: &str = "m2t-loss ";

@@ -4,7 +4,6 @@
 use toml::{Table, Value};
 
 use super::LossFunction;
-use super::layers::leaves;
 
 /// Name and file.
 pub const NAMED_LOSSES: [(&str, &str); 7] = [
@@ -29,12 +28,12 @@ pub(super) fn name(loss: &str) -> Option<&'static str> {
     names.find(|name| !loss.is_empty() && text(name).is_some_and(|text| text == loss))
 }
 
-/// Returns the heads and views that suit a method. Of two values for a key, the later counts.
-pub(super) fn suited_keys(name: &str, is_short: bool) -> Vec<(String, Value)> {
+/// Returns the heads and views that suit a method. A later table lies over an earlier one.
+pub(super) fn suited_keys(name: &str, is_short: bool) -> Vec<Table> {
     let all: Table = include_str!("named_losses/keys.toml")
         .parse()
         .expect("the keys are valid TOML");
     let of_short_runs = all["short"].get(name).filter(|_| is_short);
     let tables = all.get(name).into_iter().chain(of_short_runs);
-    tables.filter_map(Value::as_table).flat_map(leaves).collect()
+    tables.filter_map(Value::as_table).cloned().collect()
 }

@@ -9,6 +9,9 @@ use toml::Table;
 
 use super::error::RecipeError;
 
+/// The name of a recipe that m2t has chosen, in place of a preset's.
+pub(super) const AUTOMATIC: &str = "automatic";
+
 /// All keys with their defaults. Users find them in `deploy/config/defaults.toml`.
 pub const DEFAULTS: &str = include_str!("defaults.toml");
 const PRESETS: &str = include_str!("presets.toml");

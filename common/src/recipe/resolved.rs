@@ -106,11 +106,6 @@ impl ValueOrigin {
         matches!(self, Self::File { .. } | Self::Set(_) | Self::World(_))
     }
 
-    /// Returns whether the value stands in `automatic.toml`, which m2t has written.
-    pub(super) fn is_automatic_file(&self) -> bool {
-        matches!(self, Self::File { name, .. } if name.strip_suffix(".toml") == Some(super::automatic::NAME))
-    }
-
     /// Returns the position in the stack. The highest layer wins.
     pub(super) fn precedence(&self) -> u8 {
         match self {

@@ -11,7 +11,7 @@ use super::stored::NO_KEYS;
 use super::validate::{Checked, Validator};
 use super::{
     Dtype, Length, Loss, OptimizerKind, Recipe, Reduction, TeacherStatistics, Training, WeightDecayOn,
-    Windows, diagnostics, loss_function, presets,
+    Windows, diagnostics, loss_function, loss_options, presets,
 };
 use crate::network::{Arch, BackboneSummary, PUBLISHED_CHANNELS, Stem};
 use crate::recipe::schedule::LearningRateSchedule;
@@ -30,7 +30,7 @@ pub(super) fn typed(layers: &Layers) -> Result<Recipe, RecipeError> {
 /// Fails with the first key or value that is wrong. Keys without an effect get the values that they had `before` the request.
 pub(super) fn finish(mut layers: Layers, name: &str, before: &Layers) -> Result<ResolvedRecipe, RecipeError> {
     typed(&layers)?;
-    let mut idle = loss_function::settle_options(&mut layers, before)?;
+    let mut idle = loss_options::settle(&mut layers, before)?;
     let given = typed(&layers)?;
     given.check(&Validator(&layers))?;
     idle.extend(settle_idle_keys(&given, &mut layers, before));
@@ -78,7 +78,8 @@ fn settle_idle_keys(given: &Recipe, layers: &mut Layers, before: &Layers) -> Vec
 
         let origin = layers.origin(&key);
         let is_overridden = layers.origin(cause).precedence() > origin.precedence();
-        if !origin.is_users() || origin.is_automatic_file() || is_neutral || is_overridden {
+        let is_generated = matches!(&origin, ValueOrigin::File { name, .. } if name.strip_suffix(".toml") == Some(presets::AUTOMATIC));
+        if !origin.is_users() || is_generated || is_neutral || is_overridden {
             layers.put(&key, former.clone(), &before.origin(&key));
             continue;
         }

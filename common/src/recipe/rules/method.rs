@@ -2,6 +2,7 @@
 
 use super::length::{n_steps, usual_steps};
 use crate::recipe::draft::Draft;
+use crate::recipe::layers::leaves;
 use crate::recipe::{Loss, ResolvedRecipe, WeightsOrigin, named_losses};
 
 /// From so many steps on, GPUs take the published method, and that method takes settings like the published ones.
@@ -20,7 +21,7 @@ pub(super) fn suit_named_loss(draft: &mut Draft<'_>) -> Option<()> {
         let is_short = draft
             .automatic()
             .is_some_and(|situation| !situation.devices.processor.is_gpu());
-        for (key, value) in named_losses::suited_keys(name, is_short) {
+        for (key, value) in named_losses::suited_keys(name, is_short).iter().flat_map(leaves) {
             draft.overrule(&key, value, &format!("suits {name}"));
         }
     }

@@ -362,7 +362,7 @@ fn neglected(draw: &mut RandomStream) -> (Setting, Vec<Action>) {
         restarts: 3,
         verify_every: 100,
         keep_every: 0,
-        measure_every: 0,
+        measure_every: 2,
         pause_limit: defaults.pause_limit.as_secs(),
         on_collapse: "fail",
         total: 36,

@@ -224,7 +224,6 @@ fn a_run_that_goes_wrong_keeps_a_healthy_checkpoint_and_frees_its_machines() {
     assert!(seen.pauses_ended > n / 10, "{seen:?}");
     assert!(seen.collapses_ended > n / 10, "{seen:?}");
     assert!(seen.healthy_named > n / 10, "{seen:?}");
-    assert!(seen.measures_rescued > 0, "{seen:?}");
 }
 
 #[test]
@@ -234,6 +233,7 @@ fn with_its_defaults_a_run_loses_no_spooled_step_and_holds_no_idle_machine() {
     let seen = live_through(Kind::Neglected, seeds);
     assert!(seen.rescued > n / 10, "{seen:?}");
     assert!(seen.idle_ended > n / 4, "{seen:?}");
+    assert!(seen.measures_rescued > 0, "{seen:?}");
 }
 
 #[test]

@@ -18,7 +18,7 @@ use tch::{Device, Tensor};
 
 use super::batch_statistics::{StatisticsChange, StatisticsChanges};
 use super::function::ViewOutputs;
-use super::views::ComparedViews;
+use super::views::{ComparedViews, Comparison};
 use super::whole_batch::{SliceForward, ViewObjective};
 use super::{Backward, Objective, SliceOutput, StepModel};
 use crate::training::slice_images::SliceImages;
@@ -184,7 +184,12 @@ impl Objective for Momentum2Teacher {
                 &*discarded
             };
             let outputs = self.student(model, inputs, view, running);
-            self.views.loss(view, &outputs, &k, &mut context, backward)
+            let comparison = Comparison {
+                view,
+                outputs: &outputs,
+                targets: &k,
+            };
+            self.views.loss(&comparison, &mut context, backward)
         };
 
         // Each view has its own backward pass, so that only one view's activations are in memory.

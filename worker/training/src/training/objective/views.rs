@@ -31,6 +31,13 @@ pub struct ComparedViews {
     temperature: f64,
 }
 
+/// One view of the student, and the projections of the large views.
+pub(super) struct Comparison<'a> {
+    pub(super) view: usize,
+    pub(super) outputs: &'a ViewOutputs,
+    pub(super) targets: &'a [Tensor],
+}
+
 impl ComparedViews {
     pub(super) fn new(recipe: &Recipe, network: &Network) -> Self {
         let training = &recipe.training;
@@ -117,22 +124,29 @@ impl ComparedViews {
             return of_terms(function, &terms, &views[0], backward);
         }
 
-        let losses = views
-            .iter()
-            .enumerate()
-            .map(|(view, own)| self.loss(view, own, targets, context, backward));
+        let losses = views.iter().enumerate().map(|(view, outputs)| {
+            let comparison = Comparison {
+                view,
+                outputs,
+                targets,
+            };
+            self.loss(&comparison, context, backward)
+        });
         losses.reduce(Add::add).expect("a recipe has views")
     }
 
-    /// Returns what a view adds to the loss of the slice, and logs its parts. `targets` are the projections of the large views.
+    /// Returns what a view adds to the loss of the slice, and logs its parts.
     pub(super) fn loss(
         &self,
-        view: usize,
-        outputs: &ViewOutputs,
-        targets: &[Tensor],
+        comparison: &Comparison<'_>,
         context: &mut LossContext,
         backward: &mut Backward<'_>,
     ) -> ImageLosses {
+        let &Comparison {
+            view,
+            outputs,
+            targets,
+        } = comparison;
         let loss = match &self.function {
             None => self.built_in(view, outputs.last(), targets),
             Some(function) => {
