@@ -113,7 +113,7 @@ fn named(name: &str) -> &str {
         "i32" | "u32" | "u64" | "Rank" | "DeviceIndex" | "Generation" | "Step" => "whole number",
         "f64" => "number",
         "bool" => "true or false",
-        "String" | "MachineName" | "CheckpointName" => "text",
+        "String" | "PathBuf" | "MachineName" | "CheckpointName" => "text",
         "Timestamp" => "milliseconds since 1970, UTC",
         "Duration" => "seconds",
         "Measures" => "object of numbers by name",

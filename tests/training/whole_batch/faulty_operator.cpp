@@ -2,6 +2,10 @@
    -DSYMBOL names it. */
 #include <dlfcn.h>
 
+#ifndef SYMBOL
+#define SYMBOL "_ZN2at4_ops4atan4callERKNS_6TensorE"
+#endif
+
 /* As with at::Tensor, the destructor makes a function build its result in the caller's memory. */
 struct Tensor {
     void *implementation;

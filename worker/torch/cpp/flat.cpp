@@ -49,8 +49,10 @@ void adapt_on_gpu(at::Tensor* const* vectors, c10::ArrayRef<ElementRange> ranges
 
   // The factors include the corrections of the bias. After so many steps, the kernel's own are 1.
   const std::vector<at::Tensor> steps(ranges.size(), at::full({}, 1e30, vectors[0]->options().dtype(at::kFloat)));
-  const double decay = by.rate == 0 ? 0 : (1 - by.retained) / by.rate;
-  at::_fused_adamw_(p, g, mean, square, {}, steps, by.rate, by.beta1, by.beta2, decay, by.epsilon, /*amsgrad=*/false, /*maximize=*/false, scale);
+  // The kernel multiplies the decay by the rate, so only an infinite epsilon makes it decay without a step.
+  const double rate = by.rate == 0 ? 1 : by.rate;
+  const double epsilon = by.rate == 0 ? INFINITY : by.epsilon;
+  at::_fused_adamw_(p, g, mean, square, {}, steps, rate, by.beta1, by.beta2, (1 - by.retained) / rate, epsilon, /*amsgrad=*/false, /*maximize=*/false, scale);
 }
 
 }  // namespace

@@ -1,6 +1,6 @@
 //! A user's loss within a recipe: its numbers, the shapes of its state, and the images that it sees.
 
-use super::{KEY, LossFunction, label};
+use super::{LossFunction, label};
 use crate::recipe::{Loss, LossSees, Recipe, Training, named_losses};
 
 /// Of all tensors of a state together, which have 1 GiB in float32.
