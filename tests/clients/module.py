@@ -95,7 +95,7 @@ def errors_carry_the_programs_sentence(run: m2t.Run) -> None:
     with raises(m2t.InputError, "invalid value 'many' for '--epochs"):
         m2t.train("set", epochs="many", progress=False, **TINY)
     with raises(m2t.InputError, "was started with another recipe"):
-        m2t.train("set", output=run, seed=99, progress=False, **TINY)
+        m2t.train("set", output=run, seed=99, set=KEYS, progress=False, **TINY)
     with raises(m2t.InputError, "set holds no checkpoint"):
         m2t.load_encoder("set")
     with raises(ValueError, "tiny.toml holds no encoder"):

@@ -170,8 +170,8 @@ fn the_automatic_recipe_is_printed_and_checked_without_a_run() {
     fixture.run(&format!("m2t train set {small} --listen 127.0.0.1:0"), 0);
     let difference = fixture.run("m2t recipe diff printed.toml outputs/set", 0);
     assert!(!difference.contains("key "), "{difference}");
-    // A new run would be longer, and have one rank.
-    let checked = fixture.run("m2t doctor set -d cpu:1", 0);
+    // A new run would have one rank.
+    let checked = fixture.run(&format!("m2t doctor set {}", small.replace("cpu:2", "cpu:1")), 0);
     assert!(checked.contains("3 steps of 16 images in 2 ranks"), "{checked}");
 
     fixture.run("m2t export outputs/set --to start.safetensors", 0);

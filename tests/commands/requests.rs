@@ -96,7 +96,8 @@ fn an_automatic_recipe_is_previewed_with_the_options_and_the_folder_of_train() {
     assert_eq!((&preview["batch"], &preview["seed"]), (&16.into(), &7.into()));
     fixture.run(&format!("m2t train {options} {HERE}"), 0);
     assert_eq!(recipe(&fixture, "run/automatic.toml"), preview);
-    assert_eq!(recipe(&fixture, "set -d cpu:1 -o run"), preview);
+    assert_eq!(recipe(&fixture, &options), preview);
+    fixture.expect("m2t recipe set -d cpu:1 -o run", 2, "began with batch = 16");
     fixture.expect(
         "m2t doctor set -d cpu:1 -b 12 --epochs 2",
         0,

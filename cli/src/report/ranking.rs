@@ -192,7 +192,8 @@ impl Setting<'_> {
     /// The images decide for the median seeds, and Student's t-test for the means. If the two have few seeds, those of `all` settings
     /// may show that their scatter is no larger than it seems.
     fn beats(&self, other: &Self, all: &[Self]) -> bool {
-        let (of_pair, of_all) = (seed_variance([self, other]), seed_variance(all));
+        let of_pair = seed_variance([self, other]);
+        let of_all = seed_variance(all);
         let is_significant = |variance: f64, freedom: usize| {
             let error = (variance / self.draws.len() as f64 + variance / other.draws.len() as f64).sqrt();
             mean(&self.draws) - mean(&other.draws) > CRITICAL_T[freedom.min(CRITICAL_T.len()) - 1] * error

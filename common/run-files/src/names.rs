@@ -16,12 +16,18 @@ pub fn names(folders: &[PathBuf]) -> Vec<String> {
     distinct_names(&Vec::from_iter(folders.iter().map(whole)))
 }
 
-/// Equal paths get equal names.
+/// Equal paths get equal names. The folders that hold all of them tell none apart, so they stay private.
 pub fn distinct_names(paths: &[PathBuf]) -> Vec<String> {
     let name = |path: &PathBuf| {
-        let is_own = |end: &PathBuf| paths.iter().all(|other| other == path || !other.ends_with(end));
-        let end = ends_of(path).find(is_own);
-        end.unwrap_or_else(|| path.clone()).display().to_string()
+        let holds_all = |folder: &&Path| paths.iter().all(|other| other.starts_with(folder));
+        let depth = path.ancestors().take_while(|folder| !holds_all(folder)).count();
+        let is_own = |end: &&PathBuf| paths.iter().all(|other| other == path || !other.ends_with(end));
+
+        let mut ends = ends_of(path);
+        let mut allowed = Vec::from_iter(ends.next());
+        allowed.extend(ends.take_while(|end| end.iter().count() <= depth));
+        let end = allowed.iter().find(is_own).or(allowed.last());
+        end.unwrap_or(path).display().to_string()
     };
     paths.iter().map(name).collect()
 }
@@ -102,6 +108,7 @@ mod tests {
             ),
             ("c/fog/5 c/snow/5", "fog/5 snow/5"),
             ("one/x/clean two/x/clean noisy", "one/x/clean two/x/clean noisy"),
+            ("client/run client/again/run", "run again/run"),
             ("imagenet/val imagenet/val", "imagenet/val imagenet/val"),
         ] {
             assert_eq!(distinct_names(&paths(given)).join(" "), expected);

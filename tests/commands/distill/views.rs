@@ -58,7 +58,16 @@ fn a_target_describes_the_tile_that_its_view_shows_on_any_devices_and_with_any_c
 fn a_teacher_sees_what_its_processor_keeps_unless_the_run_began_with_the_centre() {
     let fixture = with_teacher();
     let view = |run: &str, keys: &str| {
-        fixture.run(&format!("{TRAIN} --distill vit --output {run} {keys}"), 0);
+        // Only a command without a recipe takes the keys that its run began with.
+        let train = TRAIN.replace(
+            "-f small.toml",
+            if keys.contains("--extend") {
+                ""
+            } else {
+                "-f small.toml"
+            },
+        );
+        fixture.run(&format!("{train} --distill vit --output {run} {keys}"), 0);
         let manifest = newest(&fixture, run);
         let distill = manifest.recipe.training.distill.unwrap();
         ((distill.view, distill.crop), manifest.state_digest)

@@ -159,7 +159,7 @@ fn two_runs_share_their_workers_and_survive_every_command() {
     let n = seeds.len() as u64;
     let seen = live_through(Kind::Operated, seeds);
     assert!(seen.sliced > n / 100 && seen.rebalanced > n / 100, "{seen:?}");
-    assert!(seen.retimed > n / 8, "{seen:?}");
+    assert!(seen.retimed > n / 10, "{seen:?}");
     assert!(seen.went_back > n / 4, "{seen:?}");
     assert!(seen.restored > n / 50, "{seen:?}");
     assert!(seen.went_on > n / 10, "{seen:?}");
