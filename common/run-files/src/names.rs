@@ -19,7 +19,11 @@ pub fn names(folders: &[PathBuf]) -> Vec<String> {
 /// Equal paths get equal names. The folders that hold all of them tell none apart, so they stay private.
 pub fn distinct_names(paths: &[PathBuf]) -> Vec<String> {
     let name = |path: &PathBuf| {
-        let holds_all = |folder: &&Path| paths.iter().all(|other| other.starts_with(folder));
+        let holds_all = |folder: &&Path| {
+            paths
+                .iter()
+                .all(|other| other.starts_with(folder) && other != folder)
+        };
         let depth = path.ancestors().take_while(|folder| !holds_all(folder)).count();
         let is_own = |end: &&PathBuf| paths.iter().all(|other| other == path || !other.ends_with(end));
 
@@ -109,6 +113,7 @@ mod tests {
             ("c/fog/5 c/snow/5", "fog/5 snow/5"),
             ("one/x/clean two/x/clean noisy", "one/x/clean two/x/clean noisy"),
             ("client/run client/again/run", "run again/run"),
+            ("run run/run", "run run/run"),
             ("imagenet/val imagenet/val", "imagenet/val imagenet/val"),
         ] {
             assert_eq!(distinct_names(&paths(given)).join(" "), expected);

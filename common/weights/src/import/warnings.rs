@@ -25,8 +25,8 @@ const TOLERANCE: f64 = 3.0;
 const OF_BYTES: f64 = 25.0;
 /// Deviations of photographs with values from 0 to 1.
 const OF_UNIT: Range<f64> = 0.15..0.45;
-/// Their means. Normalised images of little contrast, such as scans and plain textures, deviate as much, but mostly have others.
-const MEAN_OF_UNIT: Range<f64> = 0.1..0.9;
+/// Values from 0 to 1 that deviate so much have no other means. Normalised scans and plain textures deviate alike, but mostly do.
+const MEAN_OF_UNIT: Range<f64> = 0.01..0.99;
 
 /// Returns these warnings after the source's own. Call it when the tensors are known to fit the recipe.
 pub(super) fn all(request: &Request, source: &ImportSource, recipe: &Recipe) -> Vec<String> {
@@ -48,8 +48,8 @@ pub(super) fn refuse_other_scale(
     let used = Normalisation::of_recipe(&recipe.augment);
     let is_assumed =
         source.normalisation.is_none() && is_same(used, InputKind::Imagenet.inputs().normalisation);
-    let has_unit_mean = learnt_mean(source).is_some_and(|mean| MEAN_OF_UNIT.contains(&mean));
-    let is_other = |deviation| deviation > OF_BYTES || (has_unit_mean && OF_UNIT.contains(&deviation));
+    let has_unit_mean = || learnt_mean(source).is_some_and(|mean| MEAN_OF_UNIT.contains(&mean));
+    let is_other = |deviation| deviation > OF_BYTES || (OF_UNIT.contains(&deviation) && has_unit_mean());
     if is_assumed
         && !request.is_random
         && learnt_deviation(source).is_some_and(is_other)

@@ -233,7 +233,7 @@ fn with_its_defaults_a_run_loses_no_spooled_step_and_holds_no_idle_machine() {
     let seen = live_through(Kind::Neglected, seeds);
     assert!(seen.rescued > n / 10, "{seen:?}");
     assert!(seen.idle_ended > n / 4, "{seen:?}");
-    assert!(seen.measures_rescued > 0, "{seen:?}");
+    assert!(seen.measures_rescued > 0 && seen.evaluated_again > 0, "{seen:?}");
 }
 
 #[test]

@@ -54,6 +54,8 @@ pub(crate) struct Seen {
     pub(crate) healthy_named: u64,
     /// Checkpoints with measures that the metrics lacked.
     pub(crate) measures_rescued: u64,
+    /// Last evaluations that were lost with a worker, and that a generation of their own repeated.
+    pub(crate) evaluated_again: u64,
     /// Histories that took each rare branch.
     pub(crate) rare: [u64; Rare::ALL.len()],
 }
@@ -93,6 +95,7 @@ impl Seen {
         self.idle_ended += more.idle_ended;
         self.healthy_named += more.healthy_named;
         self.measures_rescued += more.measures_rescued;
+        self.evaluated_again += more.evaluated_again;
         for (all, more) in self.rare.iter_mut().zip(more.rare) {
             *all += more;
         }

@@ -9,6 +9,7 @@ use m2t_common::protocol::machine::{RunOutcome, StateSource};
 use m2t_common::protocol::report::CheckpointReport;
 use m2t_common::protocol::status::Status;
 use m2t_common::quality::Measures;
+use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::quality::verdict::MeasureHistory;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{OnCollapse, resolve};
@@ -68,6 +69,10 @@ pub(crate) struct Shell {
     metrics: Step,
     /// Of the steps that the metrics file or a checkpoint has, or had before they were undone.
     pub(crate) measures: BTreeMap<Step, Measures>,
+    /// The step after which the newest generation began, unless that is the start.
+    begun_at: Option<Step>,
+    /// The file of evaluations.
+    evaluations: Vec<EvaluationLine>,
     observed: Observed,
     /// Length of the journal when it was last reloaded, and the status of the core that was rebuilt from it.
     reloaded: (usize, Status),
@@ -146,6 +151,8 @@ impl Shell {
             disk: Disk::AtOnce,
             metrics: Step(0),
             measures: BTreeMap::new(),
+            evaluations: Vec::new(),
+            begun_at: None,
             mutation,
             fuse: None,
             verifying: Vec::new(),
@@ -210,6 +217,7 @@ impl Shell {
             samples: self.metrics,
             metrics: self.metrics,
             measures: self.measures_up_to(self.metrics),
+            evaluations: self.evaluations.clone(),
             ..cluster.storage.open(self.has_weights.then(storage::weights))
         };
         self.input(now, &Input::Started(disk), network, cluster);
@@ -421,6 +429,7 @@ impl Shell {
                 {
                     self.seen.sliced += u64::from(placement.is_elastic());
                     self.seen.generations += 1;
+                    self.begun_at = Some(start_from.step()).filter(|step| *step > Step(0));
                     match start_from {
                         StateSource::Initial => {}
                         StateSource::Checkpoint(_) => self.seen.from_checkpoint += 1,
@@ -455,10 +464,13 @@ impl Shell {
             }
             Effect::UndoAfter { after } => cluster.storage.undo_after(after),
             Effect::Notify { notice, .. } => self.notice(&notice),
-            Effect::TruncateAfter { .. }
-            | Effect::WriteSamples(_)
-            | Effect::WriteEvaluation(_)
-            | Effect::Reply { .. } => {}
+            Effect::TruncateAfter { after } => self.evaluations.retain(|line| line.step <= after),
+            Effect::WriteEvaluation(line) => {
+                let is_saved = cluster.storage.disk.contains(&line.step.0);
+                self.seen.evaluated_again += u64::from(is_saved && self.begun_at == Some(line.step));
+                self.evaluations.push(*line);
+            }
+            Effect::WriteSamples(_) | Effect::Reply { .. } => {}
             Effect::Exit(outcome) | Effect::GiveUp(outcome) => self.ended = Some(outcome),
         }
     }

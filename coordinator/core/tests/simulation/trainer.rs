@@ -6,7 +6,9 @@ use std::time::Duration;
 use m2t_common::protocol::machine::{GroupSpec, StateSource, StopRequest};
 use m2t_common::protocol::report::{DeviceEvent, Rendezvous, StepReport};
 use m2t_common::protocol::status::ALONE_INTERVAL;
+use m2t_common::quality::evaluation::{Evaluation, Method};
 use m2t_common::quality::{EFFECTIVE_RANK, FEATURE_SPREAD, MeasureLog, Measures};
+use m2t_common::recipe::EncoderKind;
 use m2t_common::recipe::schedule::Stretch;
 use m2t_common::{DeviceId, Generation, MachineName, Step};
 
@@ -393,8 +395,10 @@ impl Process {
         self.state = Some(step.0);
         self.stepped_at = cluster.now;
         shared.at.insert(self.device.clone(), step.0);
+        let mut events = vec![DeviceEvent::Ready { step }];
+        events.extend(self.evaluation(&group, step, cluster));
         self.stage = Stage::Stepping { group };
-        vec![DeviceEvent::Ready { step }]
+        events
     }
 
     fn step(&mut self, group: GroupSpec, cluster: &mut Cluster) -> Vec<DeviceEvent> {
@@ -510,6 +514,7 @@ impl Process {
         let ends_epoch = (at + 1).is_multiple_of(n_epochs * CHECKPOINT_EVERY) && !cluster.is_large;
         let is_due_by_time = group.is_left_alone && self.unsaved + report.duration >= ALONE_INTERVAL;
         let mut event = vec![DeviceEvent::Stepped(report)];
+        event.extend(self.evaluation(&group, Step(at + 1), cluster));
         if ends_epoch || needs_fallback || is_due_by_time {
             self.unsaved = Duration::ZERO;
             event.extend(self.checkpoint(&group, at + 1, cluster));
@@ -566,6 +571,28 @@ impl Process {
             DeviceEvent::Stopped { step }
         });
         event
+    }
+
+    /// A run that measures its features also evaluates its first and its last state.
+    fn evaluation(&self, group: &GroupSpec, step: Step, cluster: &Cluster) -> Option<DeviceEvent> {
+        let is_due = cluster.measure_every > 0 && [0, cluster.last_step(group)].contains(&step.0);
+        let evaluation = Evaluation {
+            step,
+            encoder: EncoderKind::Teacher,
+            method: Method::Knn,
+            n_images: 10,
+            n_correct: 5,
+            n_correct5: 9,
+            segmentation: None,
+            test: None,
+            n_memory: 24,
+            duration: Duration::from_secs(1),
+            context: None,
+            pixels: None,
+            outcomes: None,
+        };
+        (is_due && group.placement.first() == Some(&self.device))
+            .then_some(DeviceEvent::Evaluated(evaluation))
     }
 
     fn checkpoint(&self, group: &GroupSpec, at: u64, cluster: &mut Cluster) -> Option<DeviceEvent> {

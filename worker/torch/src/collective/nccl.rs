@@ -11,7 +11,8 @@
 //! 6. Operations run on their own stream, between events on libtorch's stream (`runner`).
 //! 7. A peer's abort lets an operation end on wrong bytes, so results count only after a [`Proof`].
 //!
-//! The CPU waits for the end of each operation, because a step may commit only when its sums are complete.
+//! A thread waits for the end of an operation before it queues work on the result. If it ran ahead, a call of CUDA could block
+//! behind an operation that has failed, and the thread would never learn that it must abort. Operations that begin together cost one wait.
 //!
 //! No crate `nccl-rs` is published. The safe communicator of `cudarc` 0.19 has no abort to call: its calls block,
 //! and it aborts only when it is dropped. A regroup must end a collective that hangs. The raw bindings of `cudarc` have the

@@ -141,16 +141,21 @@ fn recognises_weights_for_another_scale_and_advises_the_right_one() {
 
 /// With ImageNet's normalisation, dark scans, grey textures and bright slides deviate as little as values from 0 to 1.
 #[test]
-fn takes_weights_that_were_trained_on_images_of_little_contrast() {
-    for mean in [-1.6, 0.0, 1.7] {
+fn tells_images_of_little_contrast_from_values_from_0_to_1_by_their_mean() {
+    let import = |mean: f32| {
         let mut tensors = trained_on(0.25);
         tensors.insert(
             "bn1.running_mean".to_owned(),
             of_values(&[2], [mean; 2].into_iter()),
         );
         let folder = Folder::new();
-        let run = imported(&folder.write("file", safetensors(&tensors)), &INIT);
-        assert_eq!(run.recipe.augment.std, [0.229, 0.224, 0.225]);
+        try_import(&folder.write("file", safetensors(&tensors)), &INIT).map(|run| run.recipe.augment.std)
+    };
+    for mean in [-1.6, 0.0, 1.7] {
+        assert_eq!(import(mean), Ok([0.229, 0.224, 0.225]));
+    }
+    for mean in [0.07, 0.93] {
+        assert!(import(mean).unwrap_err().contains("input=0..1"), "{mean}");
     }
 }
 
