@@ -1,6 +1,6 @@
 //! The location of images that are named one by one: the deepest folder that has them all.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,11 +13,19 @@ use crate::storage::volume::Volume;
 
 /// Returns `None` without images. A run that has `known` files keeps their folder, wherever the later ones are.
 pub(super) fn location(named: List, list: Option<PathBuf>, known: Option<&PathSet>) -> Option<Location> {
+    // The disk is asked once per folder.
+    let mut first_in_folder = HashMap::new();
+    let mut whole_of = |file: &Path| {
+        let first = first_in_folder.entry(m2t_system::folder_of(file).to_owned());
+        first
+            .or_insert_with(|| whole(file))
+            .with_file_name(file.file_name().unwrap_or_default())
+    };
     let images = Vec::from_iter(
         named
             .images
             .into_iter()
-            .map(|(file, class)| (whole(&file), class)),
+            .map(|(file, class)| (whole_of(&file), class)),
     );
     let files = Vec::from_iter(images.iter().map(|(file, _)| file.as_path()));
 
