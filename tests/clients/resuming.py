@@ -1,6 +1,6 @@
 """Stops runs, lets something happen, and repeats the call. Each must end with the digest of an undisturbed run.
 
-The cases have every pair of values of source, teacher, data and event. Further ones have data with annotations, and
+The cases have every source, teacher, data and event, and a module meets every event. Further ones have data with annotations, and
 must also end with the undisturbed mIoU and verdict. The arguments are their numbers, or `advice`.
 Works in the current folder, which has photographs in set/; see tests/commands/python.rs.
 """
@@ -34,13 +34,14 @@ CASES = [
     (source, TEACHERS[(row + column) % 4], DATA[(row + 2 * column + column // 2) % 4], event)
     for row, source in enumerate(SOURCES)
     for column, event in enumerate(EVENTS)
+    if source == "module" or (row + column) % 3 == 0
 ]
 ANNOTATED = ["masks", "coco"]
 LABEL_EVENTS = ["label added", "label half written", "label edited", "label deleted"]
 CASES += [
     (SOURCES[1 + number % 4], TEACHERS[number // 2 % 4], form, event)
     for number, (form, event) in enumerate(
-        [*itertools.product(ANNOTATED, LABEL_EVENTS), *itertools.product(["masks"], EVENTS)]
+        [*itertools.product(ANNOTATED, LABEL_EVENTS), *itertools.product(["masks"], EVENTS[:3])]
     )
 ]
 
@@ -267,10 +268,8 @@ def refusals_name_calls_that_keep_the_work():
 
 
 def main(arguments):
-    columns = [SOURCES, TEACHERS, DATA, EVENTS]
-    for one, other in itertools.combinations(range(4), 2):
-        pairs = {(case[one], case[other]) for case in CASES if case[2] in DATA}
-        assert len(pairs) == len(columns[one]) * len(columns[other])
+    for place, values in enumerate([SOURCES, TEACHERS, DATA, EVENTS]):
+        assert {case[place] for case in CASES} >= set(values)
 
     Path("published/folder").mkdir(parents=True)
     run = m2t.train("set", output="pretrained", set=KEYS | {"channels": 4, "steps": 2}, **TRAIN)

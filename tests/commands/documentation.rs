@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 use testbed::Binaries;
 
 use crate::fixture::CommandFixture;
@@ -26,6 +27,8 @@ fn the_documented_commands_work() {
     let Some(mut interpreter) = fixture.python("block.py") else {
         return;
     };
+    keep_to_one_core();
+
     // Ten classes, which just fill the pages' largest batch of 64.
     let photographs = "m2t data synth photographs --train-per-class 7 --val-per-class 2 --pixels 32";
     run(&fixture, photographs, &mut shell(&fixture, photographs));
@@ -44,6 +47,13 @@ fn the_documented_commands_work() {
         }
     }
     assert!(n_blocks > 10, "only {n_blocks} blocks found");
+}
+
+/// The commands then compute with one thread. Two would spin in oneDNN's barriers while other tests have the cores.
+fn keep_to_one_core() {
+    let mut one = CpuSet::new();
+    one.set(sched_getcpu());
+    sched_setaffinity(None, &one).unwrap();
 }
 
 fn run(fixture: &CommandFixture, name: &str, command: &mut Command) {

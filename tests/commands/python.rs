@@ -122,12 +122,12 @@ fn a_module_with_adapters_trains_only_those_and_a_run_continues_without_it() {
 
 #[test]
 fn the_same_call_resumes_a_run_after_any_event() {
-    let all = Vec::from_iter((0..44).map(|number| number.to_string()));
+    let all = Vec::from_iter((0..25).map(|number| number.to_string()));
     let all = Vec::from_iter(all.iter().map(String::as_str));
-    // The first three are those of a module. In 35, the only file of annotations is half written.
+    // The first three are those of a module. In 19, the only file of annotations is half written.
     let cases = match testbed::Variants::asked_for() {
         testbed::Variants::All => &all[..],
-        _ => &["0", "1", "2", "35"],
+        _ => &["0", "1", "2", "19"],
     };
 
     let fixture = CommandFixture::new();

@@ -301,7 +301,7 @@ fn checkpoints_exports_and_imports_hold_the_same_encoder() {
 
 #[test]
 fn the_python_module_reads_exports_and_metrics() {
-    for release in Release::in_turn() {
+    for release in Release::first_and_newest_with("encoder.safetensors") {
         let Some(mut client) = python(&root().join("tests/released/client.py")) else {
             return;
         };

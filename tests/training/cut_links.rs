@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use tempfile::TempDir;
-use testbed::{Binaries, Cluster, ClusterSettings, Collective, Cut, Process, Variants};
+use testbed::{Binaries, Cluster, ClusterSettings, Collective, Cut, Process};
 
 use crate::course;
 use crate::evaluation::figures;
@@ -92,7 +92,7 @@ impl Experiment {
     }
 }
 
-/// The gate cuts every operation of a step. Of an evaluation it cuts the first of each size, and every fourth.
+/// Cuts every operation of a step. Of an evaluation it cuts the first of each size, and every fourth.
 #[test]
 fn a_cut_in_any_collective_of_a_step_or_an_evaluation_changes_no_bit() {
     let n_of_step = Experiment::new("off").cycle().len();
@@ -107,7 +107,7 @@ fn a_cut_in_any_collective_of_a_step_or_an_evaluation_changes_no_bit() {
     offsets.retain(|&offset| {
         let is_of_step = offset + 2 >= cycle.len();
         let has_new_size = (n_of_step - 2..offset).all(|earlier| size_at(earlier) != size_at(offset));
-        is_of_step || has_new_size || Variants::asked_for().takes(offset, 4)
+        is_of_step || has_new_size || offset.is_multiple_of(4)
     });
     let cuts = Vec::from_iter(offsets.iter().map(|&offset| Cut::Send { anchor, offset }));
     let hit = experiment.survives(cuts.len() + 4, &cuts);

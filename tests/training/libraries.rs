@@ -8,7 +8,7 @@ use std::process::Command;
 
 use m2t_set_up::torch_release;
 use tempfile::TempDir;
-use testbed::{Binaries, FakeGpus, Process, Variants, python};
+use testbed::{Binaries, FakeGpus, Process, python};
 
 use crate::evaluation::pictures;
 use crate::gpu::SMALL;
@@ -89,14 +89,12 @@ fn every_libtorch_trains_with_its_own_libraries_and_the_users_driver_or_warns() 
 
     for (row, source) in SOURCES.into_iter().enumerate() {
         for (column, (environment, from_user)) in ENVIRONMENTS.into_iter().enumerate() {
-            // Each turn has every source and every environment.
-            if Variants::asked_for().takes(row + column, SOURCES.len()) {
+            // These pairs have every source and every environment.
+            if (row + column).is_multiple_of(SOURCES.len()) {
                 machine.assert_trains_on_gpu(source, environment, from_user);
             }
         }
-        if Variants::asked_for().takes(row, SOURCES.len()) {
-            machine.assert_warns(source);
-        }
+        machine.assert_warns(source);
     }
 }
 

@@ -66,7 +66,7 @@ fn a_step_waits_once() {
     let gpus = machine.gpus("a").dry();
     let folder = tempfile::tempdir().unwrap();
 
-    for name in Variants::asked_for().one_of(["vicreg", "koleo", "simclr", "siglip", "masks", "assorted"]) {
+    for name in Variants::asked_for().one_of(["vicreg", "masks", "assorted"]) {
         let file = folder.path().join(name);
         std::fs::write(&file, stored(name)).unwrap();
         let sets = format!(

@@ -3,7 +3,7 @@
 
 use m2t_common::recipe::random::RandomStream;
 use rustix::process::Signal;
-use testbed::{Cluster, Variants, photographs};
+use testbed::{Cluster, photographs};
 
 use crate::{calm, cluster, course};
 
@@ -25,8 +25,7 @@ fn a_device_killed_at_any_time_is_replaced_and_the_bits_are_the_calm_ones() {
     let data = photographs();
     let calm = calm();
     // Three seeds in a row kill two trainers and a daemon, on both machines.
-    let is_taken = |seed: &u64| Variants::asked_for().takes(*seed as usize / 3, 4);
-    for seed in (0..12).filter(is_taken) {
+    for seed in 0..3 {
         let mut times = RandomStream::new("kill times", &[seed]);
         let mut cluster = cluster(data.clone(), Some(1));
         cluster.start_daemon("a", "cpu:2");

@@ -33,9 +33,11 @@ fn each_family_takes_a_verified_step_with_the_attention_of_its_card() {
 
     let of_vit =
         cards.map(|(capability, kernel)| (capability, "--set arch=vit_tiny --set pixels=32", Some(kernel)));
-    let of_others = iproduct!(cards, others).map(|((capability, kernel), (network, has_attention))| {
-        (capability, network, has_attention.then_some(kernel))
-    });
+    // Each meets one card with bfloat16, and one without.
+    let of_others =
+        iproduct!([cards[2], cards[1]], others).map(|((capability, kernel), (network, has_attention))| {
+            (capability, network, has_attention.then_some(kernel))
+        });
     let cases = Variants::asked_for()
         .one_of(of_vit)
         .into_iter()

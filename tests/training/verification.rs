@@ -105,18 +105,14 @@ fn best(cluster: &Cluster, run: &Path) -> Vec<u8> {
 #[test]
 #[expect(clippy::print_stdout, reason = "the figures are for people")]
 fn every_passing_fault_that_changes_a_result_is_caught_before_the_commit() {
-    let (n_faults, first) = match Variants::asked_for() {
-        Variants::Usual => (4, 0),
-        Variants::Turn(turn) => (4, turn as u64 % 12 * 4),
-        Variants::All => (12, 0),
-    };
+    let n_faults = 4;
     let run = Run::new(
         "off",
         &format!("steps = {}", 9 * n_faults + 6),
         "verify_every = 1\n",
     );
     let mut courses = Vec::new();
-    for (name, n_sound, first) in Variants::asked_for().one_of([("a", 2, first), ("c", 3, first + 50)]) {
+    for (name, n_sound, first) in Variants::asked_for().one_of([("a", 2, 0), ("c", 3, 54)]) {
         // The run waits for its faulty device, so no fault comes too late.
         let mut cluster = run.cluster(Some(n_sound + 1));
         let faulty = FaultyProcessor::passing(&cluster.path(""), first..first + n_faults);

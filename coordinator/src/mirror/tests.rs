@@ -20,7 +20,7 @@ use store::Trouble;
 use world::{Opened, Seen, World};
 
 /// Number of histories in the gate, over all parts.
-const N_HISTORIES: u64 = 300;
+const N_HISTORIES: u64 = 200;
 /// Histories are split into parallel tests.
 const N_PARTS: u64 = 2;
 

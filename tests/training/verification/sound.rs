@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use itertools::iproduct;
 use testbed::{Cluster, FaultyProcessor, Process, Variants};
 
 use super::{ALARMS, Run};
@@ -33,7 +32,7 @@ enum Arrival {
 
 #[test]
 fn a_damaged_copy_is_named_and_costs_no_step() {
-    try_cells(Oddity::DamagedCopy, 7);
+    try_cells(Oddity::DamagedCopy, 1);
 }
 
 #[test]
@@ -43,11 +42,9 @@ fn other_arithmetic_is_left_out_and_costs_no_step() {
 
 fn try_cells(oddity: Oddity, first: usize) {
     use Arrival::{AfterAnExtension, AfterAnUpgrade, AtTheStart, Late, Returning};
-    let mut cells = Vec::from_iter(iproduct!(
-        [Late, Returning, AtTheStart, AfterAnExtension, AfterAnUpgrade],
-        SHAPES
-    ));
-    cells.rotate_left(first);
+    // Each arrival meets another shape under each oddity.
+    let arrivals = [Late, Returning, AtTheStart, AfterAnExtension, AfterAnUpgrade];
+    let cells = arrivals.into_iter().zip(SHAPES.into_iter().cycle().skip(first));
 
     for (arrival, (usual, n_each)) in Variants::asked_for().one_of(cells) {
         eprintln!("{oddity:?} {arrival:?}, beside {usual:?} with {n_each} devices each");

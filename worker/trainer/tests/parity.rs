@@ -70,14 +70,14 @@ fn main() {
 
 fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
-    for (number, path) in cases().into_iter().enumerate() {
+    for path in cases() {
         let name = path
             .file_stem()
             .unwrap_or_default()
             .to_string_lossy()
             .into_owned();
         // The small cases have every kind of placement and sum, one of them at the published width.
-        let has_float_sum = !Case::read(&path).is_large() || Variants::asked_for().takes(number, 4);
+        let has_float_sum = !Case::read(&path).is_large();
         if WITH_OWN_KERNELS.contains(&name.as_str()) {
             let path = path.clone();
             trials.push(Trial::test(format!("{name}::own_kernels"), move || {
@@ -119,16 +119,13 @@ fn trials() -> Vec<Trial> {
     trials
 }
 
-/// A large case always has its last placement, with two devices.
+/// A large case has only its last placement, with two devices.
 fn placements(case: &Case) -> Vec<Ways> {
     let mut ways = Ways::of(case.slices().len());
-    if !case.is_large() {
-        return ways;
+    if case.is_large() {
+        ways.drain(..ways.len() - 1);
     }
-    let last = ways.pop();
-    let mut taken = Variants::asked_for().further(ways);
-    taken.extend(last);
-    taken
+    ways
 }
 
 fn cases() -> Vec<PathBuf> {

@@ -95,6 +95,8 @@ pub(crate) enum Action {
     Sync,
     /// Lets the trainers take a few actions while nothing is delivered, and kills all daemons.
     LoseWriter,
+    /// The same until they have reached the last step.
+    LoseLastWriter,
     /// Leaves the run alone with this trouble until it ends.
     Neglect(Trouble),
     Inject(GpuFault),
@@ -218,7 +220,8 @@ const UNATTENDED: [(u64, Make); 9] = [
 ];
 
 /// What happens on the first day of a cluster.
-const NEGLECTED: [(u64, Make); 6] = [
+const NEGLECTED: [(u64, Make); 7] = [
+    (3, |_, _| Action::LoseLastWriter),
     (6, |_, _| Action::LoseWriter),
     (2, |index, _| Action::Dismiss(index)),
     (2, |index, _| Action::PowerOff(index)),

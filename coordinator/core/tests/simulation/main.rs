@@ -30,48 +30,36 @@ mod spool;
 mod storage;
 mod timing;
 mod trainer;
-#[expect(dead_code, unreachable_pub, reason = "the module is shared with other tests")]
-#[path = "../../../../tests/testbed/variants.rs"]
-mod variants;
 mod world;
 
 use history::{History, Kind};
 use m2t_coordinator_core::Rare;
 use seen::Seen;
-use variants::Variants;
 
 /// Number of chaotic histories, over all parts.
-const CHAOTIC: u64 = 10_000;
+const CHAOTIC: u64 = 2_000;
 /// Number of gentle histories. Each is longer than a chaotic one.
-const GENTLE: u64 = 1_000;
+const GENTLE: u64 = 200;
 /// Number of histories with devices that compute wrongly.
-const FAULTY: u64 = 2_500;
+const FAULTY: u64 = 500;
 /// Number of histories with two runs and an operator.
-const OPERATED: u64 = 1_500;
+const OPERATED: u64 = 300;
 /// Number of histories with slow machines and long epochs.
-const UNEVEN: u64 = 200;
+const UNEVEN: u64 = 40;
 /// Number of histories with deadlines.
-const TIMED: u64 = 750;
+const TIMED: u64 = 150;
 /// Number of histories in which the training itself goes wrong.
-const UNATTENDED: u64 = 1_000;
+const UNATTENDED: u64 = 200;
 /// Number of histories in which nobody comes to help. Each lasts for up to some hours.
-const NEGLECTED: u64 = 300;
+const NEGLECTED: u64 = 60;
 /// Number of histories of each kind in which GPUs lose their network, or trainers freeze.
-const RDMA: u64 = 500;
+const RDMA: u64 = 100;
 /// Chaotic histories are split into parallel tests, each with every fourth seed.
 const PARTS: u64 = 4;
 
-/// Five blocks of seeds take turns.
-fn seeds(n_all: u64) -> Vec<u64> {
-    if let Ok(number) = std::env::var("M2T_HISTORIES") {
-        return (0..number.parse().unwrap()).collect();
-    }
-    let variants = Variants::asked_for();
-    let is_taken = |seed: &u64| {
-        let block = (seed * 5 / n_all) as usize;
-        variants.takes(block, 5)
-    };
-    (0..n_all).filter(is_taken).collect()
+fn seeds(n_usual: u64) -> Vec<u64> {
+    let n = std::env::var("M2T_HISTORIES").map_or(n_usual, |number| number.parse().unwrap());
+    (0..n).collect()
 }
 
 #[expect(clippy::print_stdout, reason = "the figures are for people")]

@@ -17,7 +17,6 @@ use m2t_coordinator_core::{Effect, Input, JournalRecord, Notice, RunFailure};
 
 use crate::history::{History, Kind};
 use crate::observed::{Observed, is_order};
-use crate::variants::Variants;
 use gpus::GpuBug;
 pub(crate) use health::HealthBug;
 use operations::OperationBug;
@@ -473,8 +472,8 @@ fn each_bug_is_caught_by_its_invariant_and_by_no_other() {
         };
 
         for seed in 0..10 * HISTORIES {
-            // Once the bug is caught, the other histories take turns.
-            if n_caught > 0 && (seed >= HISTORIES || !Variants::asked_for().takes(seed as usize, 12)) {
+            // Once the bug is caught, a few more histories show that no other invariant catches it.
+            if n_caught > 0 && (seed >= HISTORIES || !seed.is_multiple_of(12)) {
                 continue;
             }
 

@@ -55,10 +55,10 @@ impl World {
     }
 
     /// Trains until a spool has the only copy of a checkpoint, and then kills all daemons.
-    pub(super) fn lose_writer(&mut self) {
-        for action in 0..4 * DEVICES * self.machines.len() {
+    pub(super) fn lose_writer(&mut self, n_rounds: usize) {
+        for action in 0..n_rounds * DEVICES * self.machines.len() {
             let machine = action % self.machines.len();
-            let device = action / self.machines.len();
+            let device = action / self.machines.len() % DEVICES;
             let news = self.machines[machine].work(device, &mut self.cluster);
             self.say(machine, news);
         }
