@@ -218,16 +218,17 @@ fn photographs_that_were_rewritten_in_place_are_trained_on() {
         let line = format!("m2t train -f tiny.toml -d cpu:1 --data photos --experiment-name {name}");
         let mut trained = desk.fixture.start(&line);
         trained.expect_exit(0);
+        crate::spools::newest(&desk.fixture, &format!("outputs/{name}")).state_digest
     };
-    train("before");
+    let before = train("before");
     // A cached index is trusted two seconds after the last change of a folder.
     std::thread::sleep(std::time::Duration::from_secs(3));
-    train("cached");
+    assert_eq!(train("cached"), before);
     for entry in fs::read_dir(desk.fixture.path("photos/a")).unwrap() {
         let path = entry.unwrap().path();
         fs::write(&path, [fs::read(&path).unwrap(), vec![0]].concat()).unwrap();
     }
-    train("after");
+    assert_eq!(train("after"), before, "a further byte changes no pixel");
 }
 
 #[test]

@@ -61,15 +61,17 @@ fn a_run_works_under_any_temporary_folder() {
     let fixture = CommandFixture::with_four_ranks(8);
     let long = "x".repeat(130);
     std::fs::create_dir(fixture.path(&long)).unwrap();
-    for folder in [long.as_str(), "missing"] {
+    let digests = [(long.as_str(), "one"), ("missing", "two")].map(|(folder, run)| {
         let folder = fixture.path(folder);
         let mut train = fixture.start(&format!(
-            "TMPDIR={} m2t train -f tiny.toml --data {} --listen 127.0.0.1:0 --set run.evaluate=off",
+            "TMPDIR={} m2t train -f tiny.toml --data {} --listen 127.0.0.1:0 --set run.evaluate=off -o {run}",
             folder.display(),
             data.display()
         ));
         train.expect_exit(0);
-    }
+        crate::spools::newest(&fixture, run).state_digest
+    });
+    assert_eq!(digests[0], digests[1]);
 }
 
 #[test]

@@ -139,10 +139,12 @@ fn two_runs_start_at_the_same_moment() {
         );
         fixture.start(&line)
     };
-    let mut runs = ["one", "two", "three"].map(start);
-    for run in &mut runs {
+    let names = ["one", "two", "three"];
+    for mut run in names.map(start) {
         run.expect_exit(0);
     }
+    let digests = names.map(|name| crate::spools::newest(&fixture, &format!("outputs/{name}")).state_digest);
+    assert!(digests.iter().all(|digest| *digest == digests[0]), "{digests:?}");
 }
 
 #[test]
