@@ -221,8 +221,8 @@ const UNATTENDED: [(u64, Make); 9] = [
 
 /// What happens on the first day of a cluster.
 const NEGLECTED: [(u64, Make); 7] = [
-    (3, |_, _| Action::LoseLastWriter),
-    (6, |_, _| Action::LoseWriter),
+    (2, |_, _| Action::LoseLastWriter),
+    (4, |_, _| Action::LoseWriter),
     (2, |index, _| Action::Dismiss(index)),
     (2, |index, _| Action::PowerOff(index)),
     (3, |_, _| Action::Neglect(Trouble::NoGroupForms)),

@@ -105,9 +105,10 @@ impl Shell {
             _ => setting.pause_limit,
         };
         let on_collapse = setting.on_collapse;
+        let evaluate = if setting.measure_every > 0 { "light" } else { "off" };
         let toml = format!(
             "{NETWORK}world = 4\nbatch = 16\nsteps = {total}\nwarmup_epochs = 1\n[run]\nkeep_checkpoints = 2\nrestarts = {restarts}\nverify_every = {every}\nkeep_every = {keep_every}\n\
-             pause_limit = \"{pause_limit}s\"\non_collapse = \"{on_collapse}\""
+             pause_limit = \"{pause_limit}s\"\non_collapse = \"{on_collapse}\"\nevaluate = \"{evaluate}\""
         );
         let toml = toml.as_str();
         let settings = CoreSettings {
