@@ -1,7 +1,7 @@
 """Stops runs, lets something happen, and repeats the call. Each must end with the digest of an undisturbed run.
 
-The cases have every source, teacher, data and event, and a module meets every event. Further ones have data with annotations, and
-must also end with the undisturbed mIoU and verdict. The arguments are their numbers, or `advice`.
+The cases have every source, teacher, data and event, and a module meets every event. Further ones have data with
+annotations, and must also end with the undisturbed mIoU and verdict. The arguments are their numbers, or `advice`.
 Works in the current folder, which has photographs in set/; see tests/commands/python.rs.
 """
 
