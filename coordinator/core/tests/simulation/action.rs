@@ -93,10 +93,8 @@ pub(crate) enum Action {
     Disk(Disk),
     /// Lets a slow disk take everything that waits.
     Sync,
-    /// Lets the trainers take a few actions while nothing is delivered, and kills all daemons.
-    LoseWriter,
-    /// The same until they have reached the last step.
-    LoseLastWriter,
+    /// Lets the trainers take this many actions each while nothing is delivered, and kills all daemons.
+    LoseWriter(usize),
     /// Leaves the run alone with this trouble until it ends.
     Neglect(Trouble),
     Inject(GpuFault),
@@ -221,8 +219,9 @@ const UNATTENDED: [(u64, Make); 9] = [
 
 /// What happens on the first day of a cluster.
 const NEGLECTED: [(u64, Make); 7] = [
-    (2, |_, _| Action::LoseLastWriter),
-    (4, |_, _| Action::LoseWriter),
+    // These are enough to reach the last step.
+    (2, |_, _| Action::LoseWriter(72)),
+    (4, |_, _| Action::LoseWriter(4)),
     (2, |index, _| Action::Dismiss(index)),
     (2, |index, _| Action::PowerOff(index)),
     (3, |_, _| Action::Neglect(Trouble::NoGroupForms)),

@@ -48,7 +48,7 @@ pub(crate) struct Shared {
 pub(crate) struct Cluster {
     pub(crate) groups: BTreeMap<Generation, Shared>,
     /// The length in the recipe.
-    pub(crate) total: u64,
+    total: u64,
     is_large: bool,
     /// Whether steps report the time that has passed.
     is_timed: bool,

@@ -200,8 +200,7 @@ impl World {
             Action::Inject(fault) => self.inject(fault),
             Action::Survive(fault) => self.survive(fault),
             Action::Wait(seconds) => self.wait(seconds),
-            Action::LoseWriter => self.lose_writer(4),
-            Action::LoseLastWriter => self.lose_writer(2 * self.cluster.total as usize),
+            Action::LoseWriter(n_rounds) => self.lose_writer(n_rounds),
         }
     }
 
