@@ -36,7 +36,7 @@ pub(crate) use selection::FEATURES;
 
 const BUILD: &str = "build --release --workspace --bins";
 const DURATION: &str =
-    "On two cores, the tests take 4 to 7 minutes. In a fresh clone, the build adds 8 to 15 minutes.";
+    "On two cores, the tests take up to 20 minutes. In a fresh clone, the build adds as many.";
 
 #[derive(clap::Args)]
 #[command(group = clap::ArgGroup::new("tier"))]

@@ -29,7 +29,7 @@ const PROGRAMS: &str = "--workspace --bin m2t --bin m2t-coordinator --bin m2t-tr
 /// The programs, and those that only tests and benchmarks run.
 const WITH_TOOLS: &str = "--workspace --bins";
 const DEMO_DURATION: &str =
-    "On two cores, the demo takes 1 to 4 minutes. In a fresh clone, the build adds 8 to 15 minutes.";
+    "On two cores, the demo takes 1 to 4 minutes. In a fresh clone, the build adds up to 20 minutes.";
 const BENCH_USAGE: &str = "\
 Usage: cargo xtask bench NAME [OPTIONS]
 
