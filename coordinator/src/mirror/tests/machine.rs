@@ -188,6 +188,14 @@ impl Machine {
         }));
     }
 
+    /// Loses the state in memory.
+    pub(super) fn fail(&mut self, reason: &str) {
+        self.state = None;
+        let reason = reason.to_owned();
+        self.report(DeviceEvent::Failed { reason });
+        self.report(DeviceEvent::Standby);
+    }
+
     fn take(&mut self, assignment: Assignment) {
         let Work::Train(group) = assignment.work else {
             if self.state.take().is_some() {
@@ -208,9 +216,7 @@ impl Machine {
             self.state = None;
         }
         let Some(step) = self.state.as_ref().map(|state| state.step) else {
-            let reason = "the checkpoint is damaged".to_owned();
-            self.report(DeviceEvent::Failed { reason });
-            return self.report(DeviceEvent::Standby);
+            return self.fail("the checkpoint is damaged");
         };
         let rendezvous = Rendezvous(b"here".to_vec());
         self.report(DeviceEvent::Rendezvous { rendezvous });
