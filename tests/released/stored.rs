@@ -1,8 +1,8 @@
 //! What a release stored opens, and its stopped runs continue and audit clean.
 //!
 //! Each stopped run has a twin that the release ran to its end. A continued run must have the twin's steps and evaluations, and
-//! its first loss must be near the twin's, which shows that the state and the batch were read as they were meant. It need not
-//! reach the twin's bits.
+//! its first loss must be near the twin's, which shows that the weights and the batch were read as they were meant. It must keep
+//! the optimizer's state too, but need not reach the twin's bits.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,6 +20,10 @@ use crate::root;
 const ROUNDING: f64 = 1e-4;
 /// The same for the first loss of a continued run, whose images a later release may also decode better.
 const SAME_STATE: f64 = 0.05;
+/// Beginnings of the names in a checkpoint. A name belongs to the first that fits.
+const PARTS: [&str; 4] = ["student.", "teacher.", "momentum.square.", "momentum."];
+/// Least share of such a part that is left after a step.
+const LEAST_KEPT: f64 = 0.6;
 const RUNS: [&str; 4] = [
     "finished",
     "tiny",
@@ -315,7 +319,13 @@ fn the_python_module_reads_exports_and_metrics() {
 pub(crate) fn assert_continues(folder: &Folder, line: &str, stopped: &str, twin: &str) {
     let metrics = |run: &str| folder.lines(&format!("outputs/{run}/metrics.jsonl"));
     let before = metrics(stopped);
-    folder.run(&format!("{line} {HERE_ONLY} --set run.mixed_arithmetic=allow"));
+    let stored = state_at(folder, stopped, before.len());
+    let next = before.len() + 1;
+    folder.run(&format!(
+        "{line} {HERE_ONLY} --set run.mixed_arithmetic=allow \
+         --set run.checkpoint_every={next} --set run.keep_checkpoints=100"
+    ));
+    assert_carries_on(&stored, &state_at(folder, stopped, next));
 
     let after = metrics(stopped);
     let expected = metrics(twin);
@@ -336,6 +346,33 @@ pub(crate) fn assert_continues(folder: &Folder, line: &str, stopped: &str, twin:
     }
     assert_eq!(evaluations(stopped, &counts), evaluations(twin, &counts));
     folder.run(&format!("m2t audit outputs/{stopped}"));
+}
+
+fn state_at(folder: &Folder, run: &str, step: usize) -> BTreeMap<String, Vec<u8>> {
+    tensors(&folder.path(&format!(
+        "outputs/{run}/checkpoints/step-{step:09}/state.safetensors"
+    )))
+}
+
+/// One step keeps most of each part of a state. The first loss would not show that the optimizer has begun anew.
+fn assert_carries_on(stored: &BTreeMap<String, Vec<u8>>, next: &BTreeMap<String, Vec<u8>>) {
+    let mut products = BTreeMap::<_, [f64; 2]>::new();
+    for (name, before) in stored {
+        let Some(part) = PARTS.into_iter().find(|part| name.starts_with(part)) else {
+            continue;
+        };
+        let [with_next, with_itself] = products.entry(part).or_default();
+        for (before, after) in floats(before).into_iter().zip(floats(&next[name])) {
+            *with_next += before * after;
+            *with_itself += before * before;
+        }
+    }
+
+    assert!(products.contains_key("momentum."), "{products:?}");
+    for (part, [with_next, with_itself]) in products {
+        let share = with_next / with_itself;
+        assert!(share > LEAST_KEPT, "a step keeps {share} of {part}*");
+    }
 }
 
 fn assert_near(found: &[f64], expected: &[f64], tolerance: f64) {
