@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use m2t_common::Step;
+use m2t_common::protocol::manifest::{CheckpointName, STATE_FILE};
+use m2t_run_files::checkpoints::CheckpointFolder;
 use safetensors::SafeTensors;
 use serde_json::Value;
 use testbed::{Process, S3, python};
@@ -349,9 +352,9 @@ pub(crate) fn assert_continues(folder: &Folder, line: &str, stopped: &str, twin:
 }
 
 fn state_at(folder: &Folder, run: &str, step: usize) -> BTreeMap<String, Vec<u8>> {
-    tensors(&folder.path(&format!(
-        "outputs/{run}/checkpoints/step-{step:09}/state.safetensors"
-    )))
+    let checkpoints = CheckpointFolder::of(&folder.path(&format!("outputs/{run}")));
+    let name = CheckpointName::new(Step(step as u64));
+    tensors(&checkpoints.path(&name).join(STATE_FILE))
 }
 
 /// One step keeps most of each part of a state. The first loss would not show that the optimizer has begun anew.
