@@ -1,8 +1,8 @@
 //! What a release stored opens, and its stopped runs continue and audit clean.
 //!
 //! Each stopped run has a twin that the release ran to its end. A continued run must have the twin's steps and evaluations, and
-//! its first loss must be near the twin's, which shows that the weights and the batch were read as they were meant. It must keep
-//! the optimizer's state too, but need not reach the twin's bits.
+//! its first loss must be near the twin's, which shows that m2t reads the weights and the batch correctly. The run must also keep
+//! its optimizer state, but need not be bit-identical to the twin.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,9 +23,9 @@ use crate::root;
 const ROUNDING: f64 = 1e-4;
 /// The same for the first loss of a continued run, whose images a later release may also decode better.
 const SAME_STATE: f64 = 0.05;
-/// Beginnings of the names in a checkpoint. A name belongs to the first that fits.
+/// Prefixes of tensor names. A tensor belongs to the first prefix that matches.
 const PARTS: [&str; 4] = ["student.", "teacher.", "momentum.square.", "momentum."];
-/// Least share of such a part that is left after a step.
+/// A step keeps about 0.9 of the momentum, and all of the weights. After a reset, about 0.2 remains at most.
 const LEAST_KEPT: f64 = 0.6;
 const RUNS: [&str; 4] = [
     "finished",
@@ -328,7 +328,7 @@ pub(crate) fn assert_continues(folder: &Folder, line: &str, stopped: &str, twin:
         "{line} {HERE_ONLY} --set run.mixed_arithmetic=allow \
          --set run.checkpoint_every={next} --set run.keep_checkpoints=100"
     ));
-    assert_carries_on(&stored, &state_at(folder, stopped, next));
+    assert_keeps_state(&stored, &state_at(folder, stopped, next));
 
     let after = metrics(stopped);
     let expected = metrics(twin);
@@ -357,8 +357,8 @@ fn state_at(folder: &Folder, run: &str, step: usize) -> BTreeMap<String, Vec<u8>
     tensors(&checkpoints.path(&name).join(STATE_FILE))
 }
 
-/// One step keeps most of each part of a state. The first loss would not show that the optimizer has begun anew.
-fn assert_carries_on(stored: &BTreeMap<String, Vec<u8>>, next: &BTreeMap<String, Vec<u8>>) {
+/// Projects the next step's state onto the stored one. The first loss alone would not reveal a reset optimizer.
+fn assert_keeps_state(stored: &BTreeMap<String, Vec<u8>>, next: &BTreeMap<String, Vec<u8>>) {
     let mut products = BTreeMap::<_, [f64; 2]>::new();
     for (name, before) in stored {
         let Some(part) = PARTS.into_iter().find(|part| name.starts_with(part)) else {

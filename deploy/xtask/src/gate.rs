@@ -36,7 +36,7 @@ pub(crate) use selection::FEATURES;
 
 const BUILD: &str = "build --release --workspace --bins";
 const DURATION: &str =
-    "On two cores, the tests take up to 20 minutes. In a fresh clone, the build adds as many.";
+    "On two cores, the tests take up to 20 minutes. In a fresh clone, the build adds up to 20 more.";
 
 #[derive(clap::Args)]
 #[command(group = clap::ArgGroup::new("tier"))]
