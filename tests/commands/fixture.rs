@@ -3,8 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use m2t_common::protocol::manifest::Manifest;
+use m2t_run_files::checkpoints;
 use tempfile::TempDir;
-use testbed::{Binaries, Process, pretend_data};
+use testbed::{Binaries, Process, made_once, pretend_data};
 
 /// Covers all parts of the training in seconds. The 323 fake images make 20 steps of 16 per epoch.
 pub(crate) const TINY: &str = r#"
@@ -48,6 +50,62 @@ const OFFLINE: [(&str, &str); 6] = [
     ("WANDB_MODE", "offline"),
 ];
 
+const FEW_PHOTOGRAPHS: &str = "--classes 4 --train-per-class 12 --val-per-class 4 --pixels 40";
+
+/// A finished run on [`CommandFixture::few_photographs`]. It is trained once per build, and tests copy it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Parent {
+    /// [`TINY`] without evaluations. It keeps the checkpoints of the steps 3, 6 and 8.
+    Plain,
+    /// The same weights, with k-NN and probe of teacher and student after each epoch of three steps.
+    Evaluated,
+    /// The automatic recipe with a narrow ResNet at 40 pixels: two epochs of three steps in one rank, with evaluations.
+    Automatic,
+}
+
+impl Parent {
+    /// Returns the options of `m2t train` that repeat the run.
+    pub(crate) fn options(self) -> &'static str {
+        match self {
+            Self::Plain => "-f tiny.toml --data set/train --set run.keep_checkpoints=9",
+            Self::Evaluated => {
+                "-f tiny.toml --data set/train --set run.keep_checkpoints=9 --set run.evaluate=full"
+            }
+            Self::Automatic => {
+                "set --epochs 2 --set channels=8 --set hidden_dim=16 --set low_dim=8 --set dtype=float32 \
+                 --set threads_per_device=1"
+            }
+        }
+    }
+
+    fn folder(self) -> PathBuf {
+        let programs = ["m2t", "m2t-coordinator", "m2t-worker", "m2t-trainer"];
+        let built = programs.map(|name| Binaries::get().path(name).metadata().unwrap().modified().unwrap());
+        let inputs = format!("{built:?} {} {TINY} {FEW_PHOTOGRAPHS}", self.options());
+        let name = format!(
+            "parent-{self:?}-{}",
+            &blake3::hash(inputs.as_bytes()).to_hex()[..16]
+        );
+
+        made_once(&name, |folder| {
+            // The run records where its images are, so they must outlive this fixture.
+            let images = made_once(&format!("{name}-set"), |set| {
+                testbed::copy_photographs(FEW_PHOTOGRAPHS, set);
+            });
+            let options = self.options().split_whitespace();
+            let options = options.map(|word| match word {
+                "set" => images.clone(),
+                "set/train" => images.join("train"),
+                word => word.into(),
+            });
+
+            let fixture = CommandFixture::new();
+            let mut train = fixture.command("m2t train -d cpu:1 --listen 127.0.0.1:0");
+            succeed(train.args(options).arg("--output").arg(folder));
+        })
+    }
+}
+
 /// A folder with the experiment `tiny.toml` and a fake data set `data`.
 pub(crate) struct CommandFixture {
     pub(crate) folder: TempDir,
@@ -65,6 +123,28 @@ impl CommandFixture {
         let fixture = Self::new();
         fixture.write("tiny.toml", &with_four_ranks(n_steps));
         fixture
+    }
+
+    /// Has [`Self::few_photographs`], and a copy of `parent` as the folder `run`.
+    pub(crate) fn with_parent(parent: Parent, run: &str) -> Self {
+        let fixture = Self::new();
+        fixture.few_photographs();
+        fixture.copy_parent(parent, run);
+        fixture
+    }
+
+    /// The copy's records name shared images, which no test may change. They equal [`Self::few_photographs`].
+    pub(crate) fn copy_parent(&self, parent: Parent, run: &str) {
+        succeed(self.command("cp -rT").arg(parent.folder()).arg(run));
+    }
+
+    /// Returns the digest of the state in the newest checkpoint of `run`.
+    pub(crate) fn digest(&self, run: &str) -> String {
+        self.newest(run).state_digest
+    }
+
+    pub(crate) fn newest(&self, run: &str) -> Manifest {
+        checkpoints::read_manifest(&checkpoints::find(&self.path(run))).unwrap()
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -97,10 +177,7 @@ impl CommandFixture {
 
     /// Makes `set/train` and `set/val`, with 12 and 4 photographs in each of four classes.
     pub(crate) fn few_photographs(&self) {
-        testbed::copy_photographs(
-            "--classes 4 --train-per-class 12 --val-per-class 4 --pixels 40",
-            &self.path("set"),
-        );
+        testbed::copy_photographs(FEW_PHOTOGRAPHS, &self.path("set"));
     }
 
     /// Reads a file of JSON, or of lines of JSON.
