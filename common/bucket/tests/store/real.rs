@@ -1,18 +1,10 @@
 //! The blocking interface against a real S3 server.
 
-#![allow(clippy::unwrap_used)]
-
-#[path = "../../../tests/testbed/python.rs"]
-#[allow(unreachable_pub, reason = "the testbed exports it")]
-mod python;
-#[path = "../../../tests/testbed/s3.rs"]
-#[allow(dead_code, unreachable_pub, reason = "the testbed exports it")]
-mod s3;
-
 use std::time::Duration;
 
 use m2t_bucket::{Bucket, BucketError};
-use s3::{S3, StoreFault};
+
+use crate::s3::{S3, StoreFault};
 
 fn open(s3: &S3, url: &str) -> Bucket {
     Bucket::open_with(&url.parse().unwrap(), &s3.access()).unwrap()

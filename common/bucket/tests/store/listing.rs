@@ -1,9 +1,7 @@
 //! A listing is whole or refused, whatever happens to the answers of the store.
 //!
-//! The store is a model with pages of three keys, so that a thousand listings of many pages take seconds. `store.rs` lists
+//! The store is a model with pages of three keys, so that a thousand listings of many pages take seconds. `real.rs` lists
 //! a real one.
-
-#![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Write};

@@ -1,7 +1,5 @@
 //! Credentials that expire, come from a program, or are missing, against a server that only judges keys.
 
-#![allow(clippy::unwrap_used)]
-
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
