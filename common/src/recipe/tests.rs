@@ -5,6 +5,7 @@ mod idle;
 mod images;
 mod origins;
 mod refusals;
+mod schedules;
 mod stored;
 
 use super::resolve::RecipeSource;

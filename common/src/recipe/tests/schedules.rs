@@ -1,11 +1,9 @@
 //! Compares learning rate and both momenta of each published run with the published values, at selected steps
 //! on ImageNet (N = 1,281,167). `schedules.csv` was made with the published implementation.
 
-#![expect(clippy::print_stdout, reason = "the worst error is to be seen")]
-
-use m2t_common::Step;
-use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::recipe::{OptimizerKind, presets, resolve};
+use crate::Step;
+use crate::recipe::resolve::RecipeSource;
+use crate::recipe::{OptimizerKind, presets, resolve};
 
 const IMAGENET: u64 = 1_281_167;
 const TOLERANCE: f64 = 1e-12;
@@ -13,7 +11,6 @@ const TOLERANCE: f64 = 1e-12;
 #[test]
 fn every_preset_keeps_the_published_schedule() {
     let mut unseen = presets::names();
-    let mut worst = 0f64;
     for line in include_str!("schedules.csv").lines().skip(1) {
         let fields: Vec<&str> = line.split(',').collect();
         let [
@@ -71,9 +68,7 @@ fn every_preset_keeps_the_published_schedule() {
                 error <= TOLERANCE,
                 "{run} at step {step}: {name} is {got}, published {expected}"
             );
-            worst = worst.max(error);
         }
     }
     assert!(unseen.is_empty(), "no published numbers for {unseen:?}");
-    println!("schedules: worst relative error {worst:.1e}");
 }
