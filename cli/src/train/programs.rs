@@ -51,10 +51,12 @@ impl Leader {
         };
         // The other machines may have fewer devices than this one, or may never come.
         let waits_for_all = position.of > 1 && run.start_devices.is_none();
+        let n_devices = position.n_devices(devices);
         if !waits_for_all {
             run.start_devices
-                .get_or_insert(position.n_devices(devices).min(setup.recipe.training.world));
+                .get_or_insert(n_devices.min(setup.recipe.training.world));
         }
+        let is_alone = position.of == 1 && run.start_devices <= Some(n_devices);
 
         let insecure = options.shared.access.insecure;
         let access = |file| AccessArgs {
@@ -75,7 +77,7 @@ impl Leader {
         // machines read the address in the output folder.
         coordinator.flag("--loopback", listen.is_none() && !is_open);
         coordinator.flag("--all-interfaces", listen.is_none() && is_open);
-        coordinator.option("--machines", waits_for_all.then_some(position.of));
+        coordinator.option("--machines", (waits_for_all || is_alone).then_some(position.of));
         coordinator
             .environment
             .extend(run.deadline.budget().map(m2t_program::time::TimeBudget::variable));

@@ -94,7 +94,7 @@ fn the_published_command_is_a_coordinator_and_a_daemon() {
         let (coordinator, daemon) = led(&arguments, ALONE);
         assert_eq!(
             coordinator,
-            "--experiment 8x_v100_100e --data / --output outputs/my_run --batch-size 256 --start-devices 2 --listen 127.0.0.1:0"
+            "--experiment 8x_v100_100e --data / --output outputs/my_run --batch-size 256 --start-devices 2 --listen 127.0.0.1:0 --machines 1"
         );
         assert_eq!(
             daemon,

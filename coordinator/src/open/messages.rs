@@ -187,7 +187,7 @@ impl Greeting<'_> {
         let min = settings.min_devices;
         let or_fewer = settings
             .n_machines
-            .filter(|_| min < start)
+            .filter(|n| min < start && (*n > 1 || run.start_devices.is_none()))
             .map_or_else(String::new, |n| {
                 format!(", or those of {},", counted(n.into(), "machine"))
             });

@@ -177,7 +177,33 @@ fn a_run_begins_once_its_machines_have_joined_with_fewer_devices() {
         story.hello(2, "b", 1);
         story.say(2, FromMachine::Ready(facts()));
         story.warm(2, 1);
-        story.wait(4_000, &[1, 2]);
         assert_eq!(story.core.status().phase, phase, "{n_machines} machines");
+    }
+}
+
+#[test]
+fn a_lone_machine_with_fewer_devices_than_ranks_begins_and_continues_at_once() {
+    let alone = CoreSettings {
+        n_machines: Some(1),
+        ..settings(1)
+    };
+    let mut story = Story::resumed_at(1_000, alone.clone(), Vec::new(), DiskState::default());
+    story.join(1, "a");
+    assert_eq!(story.core.phase(), PhaseName::Forming);
+
+    let killed = story.journal.clone();
+    story.input(Input::Stop);
+    for device in 0..2 {
+        story.news(1, device, DeviceEvent::Stopped { step: Step(0) });
+    }
+
+    for journal in [killed, story.journal] {
+        let mut story = Story::resumed_at(9_000, alone.clone(), journal, DiskState::default());
+        story.join(1, "a");
+        let status = story.core.status();
+        assert_eq!(
+            (status.phase, status.generation),
+            (PhaseName::Forming, Generation(2))
+        );
     }
 }

@@ -6,7 +6,7 @@ use m2t_common::{DeviceId, Generation, Placement, Step};
 
 use crate::reason::list;
 use crate::run::group::LiveGroup;
-use crate::run::machine::{Machine, MachineState};
+use crate::run::machine::{IdleTrainer, Machine, MachineState};
 use crate::run::phase::Phase;
 use crate::{Core, DrainReason, ExpectedCluster, JournalRecord, Notice};
 
@@ -16,7 +16,7 @@ const N_OBSTACLES: usize = 8;
 impl Core {
     /// Forms a generation once there are enough devices. If all wanted devices are available, it forms at
     /// once. If only the minimum is available, it forms after a grace period in which no device came or went
-    /// and no machine was joining.
+    /// and no machine was joining, or as soon as all expected machines are ready.
     pub(crate) fn settle_gathering(&mut self) {
         if let Some(failure) = self.refusal() {
             return self.fail(failure);
@@ -50,7 +50,7 @@ impl Core {
         let since = *since;
         let grace_over = now >= since.after(self.settings.grace());
         let patience_over = now >= since.after(self.settings.patience());
-        let nobody_comes = grace_over && !self.is_anyone_joining();
+        let nobody_comes = (grace_over || self.has_all_machines()) && !self.is_anyone_joining();
         if nobody_comes && let Some(failure) = self.all_set_aside() {
             return self.fail(failure);
         }
@@ -117,6 +117,19 @@ impl Core {
             n_machines: self.settings.n_machines,
         };
         expected.is_half_present(n_devices, self.members.with_data().count())
+    }
+
+    /// Whether all expected machines are ready, none is replacing a trainer that failed, and none has yet to return
+    /// to a restarted coordinator.
+    fn has_all_machines(&self) -> bool {
+        let is_whole = |machine: &&Machine| {
+            machine.data().is_some() && machine.idle.values().all(|idle| *idle != IdleTrainer::Failed)
+        };
+        let n_expected = self.settings.n_machines;
+        let mut known = self.journal.roster.attached.keys();
+
+        n_expected.is_some_and(|n| self.members.machines().filter(is_whole).count() >= n as usize)
+            && known.all(|name| self.members.get(name).is_some())
     }
 
     /// Lowers the number of devices with which the run begins, if all expected machines have joined with fewer.
