@@ -1,7 +1,7 @@
 //! Fuzz test: mutated protocol lines, manifests, statuses and recipes must not cause a panic or use much
 //! memory. `M2T_MUTANTS` sets the number of mutants.
 //!
-//! This is a program with a single test, because the allocator counts the memory of all tests in a process. A
+//! This is a separate program, because the allocator counts the memory of all tests in a process. A
 //! failure names the number of the mutant, which reproduces it.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -335,9 +335,7 @@ fn read(bytes: &[u8]) -> bool {
     is_something
 }
 
-#[test]
-fn mutants_are_read_or_refused_in_bounded_memory() {
-    let n = how_many(20_000);
+fn read_mutants(n: u64) {
     let wholes = wholes();
     for (name, bytes) in &wholes {
         assert!(
@@ -347,4 +345,16 @@ fn mutants_are_read_or_refused_in_bounded_memory() {
         );
     }
     read_all(&MEMORY, MOST, (&wholes, n), read);
+}
+
+#[test]
+fn mutants_are_read_or_refused_in_bounded_memory() {
+    read_mutants(how_many(3_000));
+}
+
+mod soak {
+    #[test]
+    fn many_mutants_are_read_or_refused() {
+        super::read_mutants(50_000);
+    }
 }

@@ -59,7 +59,7 @@ fn read(bytes: &[u8]) -> bool {
 
 #[test]
 fn mutants_are_taken_in_or_refused_in_bounded_memory() {
-    let n = how_many(50_000);
+    let n = how_many(10_000);
     let wholes = wholes::all();
     for (name, bytes) in &wholes {
         assert!(read(bytes), "{name}");

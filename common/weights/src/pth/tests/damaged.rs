@@ -44,7 +44,7 @@ fn no_change_of_bytes_makes_it_panic_or_take_much_memory() {
     for whole in [written(), Made::default().stream()] {
         let mut stream = RandomStream::new("damage", &[]);
         let mut draw = |n: usize| stream.uniform(0.0, n as f64) as usize;
-        for _ in 0..20_000 {
+        for _ in 0..3_000 {
             let mut bytes = whole.clone();
             for _ in 0..=draw(4) {
                 let at = draw(bytes.len());

@@ -1,39 +1,18 @@
-//! Decodes hostile pictures: each has the expected outcome, in bounded memory. This is a separate program,
-//! because the allocator would also count the memory of other tests.
-
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-#![expect(clippy::print_stdout, reason = "a test prints what it measured")]
-
-#[expect(unreachable_pub, reason = "the module is shared with other tests")]
-#[path = "../../../tests/testbed/hostile_images.rs"]
-mod hostile_images;
-#[expect(unreachable_pub, reason = "the module is shared with other tests")]
-#[path = "../../../tests/testbed/python.rs"]
-mod python;
+//! Decodes hostile pictures: each has the expected outcome, in bounded memory.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
 use m2t_pictures::decode::decode;
-use peak_alloc::PeakAlloc;
 
-#[global_allocator]
-static MEMORY: PeakAlloc = PeakAlloc;
+use crate::{MEASURING, hostile_images, peak_of_decoding};
 
 /// Maximum memory for each byte of the file and of the decoded picture. A progressive JPEG needs two bytes
 /// per coefficient, in addition to the picture.
 const MOST_PER_BYTE: usize = 3;
 /// Memory that a decoder needs for any picture, such as tables and row buffers.
 const MOST_AT_REST: usize = 1 << 20;
-
-/// Returns the picture, and the peak memory of decoding in bytes, including the picture.
-fn peak_of_decoding(bytes: &[u8]) -> (Option<m2t_pictures::decode::Image>, usize) {
-    let before = MEMORY.current_usage();
-    MEMORY.reset_peak_usage();
-    let result = decode(bytes).ok();
-    (result, MEMORY.peak_usage().saturating_sub(before))
-}
 
 /// Headers that claim the largest possible pictures, without any data.
 fn promises() -> Vec<(&'static str, Vec<u8>)> {
@@ -58,9 +37,9 @@ fn promises() -> Vec<(&'static str, Vec<u8>)> {
 
 #[test]
 fn each_hostile_picture_has_its_fate_in_bounded_memory() {
+    let _alone = MEASURING.lock();
     for (name, bytes) in promises() {
         let (image, peak) = peak_of_decoding(&bytes);
-        println!("{name}: refused with {peak} bytes");
         assert!(image.is_none() && peak < MOST_AT_REST, "{name}: {peak} bytes");
     }
     let scratch = tempfile::tempdir().unwrap();
@@ -72,16 +51,15 @@ fn each_hostile_picture_has_its_fate_in_bounded_memory() {
     let expected: BTreeMap<String, String> = serde_json::from_str(&expected).unwrap();
     let n_files = fs::read_dir(folder).unwrap().count() - 1;
     assert_eq!(n_files, expected.len(), "a fate for each file");
+    let largest = largest_honest(folder);
     for (name, fate) in expected {
         let bytes = fs::read(folder.join(&name)).unwrap();
         let (image, peak) = peak_of_decoding(&bytes);
         let bound = match &image {
             Some(image) => MOST_AT_REST + MOST_PER_BYTE * (bytes.len() + image.pixels.len()),
             // Some files are refused only after most of the picture was decoded.
-            None => MOST_AT_REST + MOST_PER_BYTE * (bytes.len() + largest_honest(folder)),
+            None => MOST_AT_REST + MOST_PER_BYTE * (bytes.len() + largest),
         };
-        let made = image.as_ref().map(|image| (image.width, image.height));
-        println!("{name}: {made:?}, {peak} bytes of {bound} allowed");
         match fate.as_str() {
             "decodes to RGB" => assert!(image.is_some(), "{name}"),
             "decodes or is replaced; never crashes" => {}
