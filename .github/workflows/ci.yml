@@ -34,8 +34,6 @@ jobs:
       # Tests of networks, disks and services need root.
       - name: Run the gate
         env:
-          # All pushes to a pull request run the same slow tests, so none skips a test that has failed.
-          M2T_TEST_TURN: ${{ github.event.pull_request.id }}
           M2T_CI_CACHE_GB: 9
         run: |
           mkdir -p ~/.cache/m2t-ci

@@ -18,8 +18,8 @@ jobs:
       - name: Install the toolchain of rust-toolchain.toml
         run: rustup toolchain install
       # Tests of networks, disks and services need root.
-      - name: Run the gate with all variants of its tests
-        run: sudo -E env "PATH=$PATH" "HOME=$HOME" .ci/run --full
+      - name: Run the gate with its soak tests
+        run: sudo -E env "PATH=$PATH" "HOME=$HOME" .ci/run --soak
 
   # The build runs the code of dependencies, so it gets no permission to write.
   packages:

@@ -6,7 +6,6 @@
 mod alerts;
 mod ci_cache;
 mod config;
-mod cpu_time;
 mod failure_policies;
 mod gpu_check;
 mod manifests;

@@ -20,12 +20,12 @@ const TARGET: &str = "aarch64-unknown-linux-gnu";
 const PROGRAMS: [&str; 4] = ["m2t", "m2t-coordinator", "m2t-trainer", "m2t-worker"];
 /// Test programs by cargo's options, and filters for their tests.
 const TESTS: [(&str, &str); 4] = [
-    ("-pm2t-data --lib", "processors:: the_same_bits"),
+    ("-pm2t-pictures --lib", "processors:: the_same_bits"),
     (
         "-pm2t-torch --lib",
         "convolution::tests::each_method norm::tests flat::tests",
     ),
-    ("-pm2t-torch --test kernels", "cpu_kernels"),
+    ("-pm2t-torch --test integration", "cpu_kernels"),
     ("-pm2t-trainer --test parity", "warm_lars_1rank_batch::float64"),
 ];
 

@@ -1,48 +1,52 @@
-//! `cargo xtask test`: the tiers of checks. They change no file of the checkout.
+//! `cargo xtask test`: the checks. They change no file of the checkout.
 //!
-//! | tier | for | needs |
+//! | part | for | needs |
 //! | --- | --- | --- |
 //! | `CRATE [FILTER]` | an edit | libtorch |
-//! | `--changed` | one change | Python packages |
 //! | no option: the core | anyone with a clone | libtorch |
-//! | `--rest`, after the core | CI | Python packages, system packages, root |
+//! | `--rest` after the core, or `--all` for both | CI | Python packages, system packages, root |
 //!
 //! A failed check does not stop the later ones, so that one run shows everything there is to fix.
 
-mod budget;
-mod changed;
-pub(crate) mod cpu_time;
+pub(crate) mod cost;
 mod one_crate;
+mod results;
 mod selection;
 mod stages;
-mod test_counts;
 
+use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 use m2t_set_up::Variant;
 
-use crate::lint::{CLIPPY, Linter};
+use crate::WrongUsage;
+use crate::lint::Sources;
 use crate::set_up::{self, Python};
 use crate::workspace::{self, Workspace};
-use budget::Budget;
-use changed::Change;
+use cost::StartLog;
 use one_crate::Crate;
+use results::Results;
 use stages::{Background, Stages};
-use test_counts::TestCounts;
 
 pub(crate) use selection::FEATURES;
 
+/// The time of the gate follows the number of real runs. Unlike a time, this count is the same on every machine.
+const MOST_TRAINERS: u64 = 600;
 const BUILD: &str = "build --release --workspace --bins";
 const DURATION: &str =
-    "On two cores, the tests take up to 20 minutes. In a fresh clone, the build adds up to 20 more.";
+    "On two cores, the tests take about 10 minutes. In a fresh clone, the build adds up to 20 more.";
+
+// Files in the build folder.
+const JUNIT: &str = "nextest/gate/junit.xml";
+const JUNIT_OF_CORE: &str = "core-tests.xml";
+const COSTS: &str = "test-costs.txt";
 
 #[derive(clap::Args)]
-#[command(group = clap::ArgGroup::new("tier"))]
 pub(crate) struct Options {
     /// Build only this crate, incrementally, and run its unit tests: m2t-data, data or common/data
-    #[arg(value_name = "CRATE", group = "tier")]
+    #[arg(value_name = "CRATE")]
     package: Option<String>,
     /// A test program of the crate, or a part of the names of tests; test programs are searched if no unit test matches
     filter: Option<String>,
@@ -50,24 +54,11 @@ pub(crate) struct Options {
     #[arg(long)]
     all: bool,
     /// Run what the last `cargo xtask test` has left to CI
-    #[arg(long, group = "tier")]
+    #[arg(long, conflicts_with_all = ["package", "all", "soak"])]
     rest: bool,
-    /// Run the linters, and the tests for the files that differ from COMMIT [default: HEAD]
-    #[arg(long, value_name = "COMMIT", group = "tier", num_args = 0..=1, default_missing_value = "HEAD", conflicts_with = "all")]
-    changed: Option<String>,
-    /// Run only formatting, clippy and the tests of the pure crates
-    #[arg(long, group = "tier")]
-    quick: bool,
-    /// Run formatting, all linters, and the tests that start no real processes
-    #[arg(long, group = "tier")]
-    medium: bool,
-    /// Run only the tests of parity, transactions, evaluation and training, on stand-in GPUs
-    #[arg(long, group = "tier")]
-    gpu: bool,
-    /// Run the whole gate with every release, placement, seed and cut of the slowest tests, which take turns in CI, and
-    /// build the documentation
-    #[arg(long, group = "tier")]
-    full: bool,
+    /// Also run the slow tests in modules named `soak`, and build the documentation; implies --all
+    #[arg(long)]
+    soak: bool,
     /// Also check dependencies for known vulnerabilities; downloads their database, and implies --all
     #[arg(long)]
     advisories: bool,
@@ -77,20 +68,14 @@ pub(crate) struct Options {
     /// With --all or --rest: run this shell command while the tests are built
     #[arg(long, value_name = "COMMAND")]
     prepare: Option<String>,
-    /// Also run this shell command at the end, and fail if it fails; may be repeated
+    /// With --all or --rest: run this shell command after the tests, and fail if it fails; may be repeated
     #[arg(long, value_name = "COMMAND")]
     also: Vec<String>,
 }
 
 impl Options {
-    fn is_run_by_ci(&self) -> bool {
-        let is_part =
-            self.package.is_some() || self.changed.is_some() || self.quick || self.medium || self.gpu;
-        self.rest || !(is_part || self.is_whole())
-    }
-
     fn is_whole(&self) -> bool {
-        self.all || self.full || self.no_skips || self.advisories
+        self.all || self.soak || self.no_skips || self.advisories
     }
 }
 
@@ -100,30 +85,18 @@ struct Gate<'a> {
     /// Folder of cargo-nextest and cargo-deny.
     tools: PathBuf,
     stages: Stages,
-    counts: TestCounts,
-    /// They run until all other stages are over.
-    linters: Option<Result<Background>>,
+    results: Results,
     /// Says what has not run.
-    left_out: String,
+    left_out: &'static str,
 }
 
 pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> {
-    if options.is_run_by_ci() && !options.rest {
-        eprintln!("{DURATION}");
-    }
-
-    let budget = if options.is_run_by_ci() {
-        Some(Budget::of(workspace)?)
-    } else {
-        None
-    };
-    let mut stages = Stages::begin(budget);
+    let mut stages = Stages::begin();
     let package = options.package.as_ref();
     let package = package.map(|name| Crate::find(workspace, name)).transpose()?;
-    let commit = options.changed.as_ref();
-    let change = commit
-        .map(|commit| Change::since(workspace, commit))
-        .transpose()?;
+    if package.is_none() && !options.rest && !options.is_whole() {
+        eprintln!("{DURATION}");
+    }
 
     set_up::libtorch_while_compiling(workspace, Variant::Cpu, crate::RELEASE)?;
     let tools = set_up::gate_tools(workspace)?;
@@ -134,58 +107,36 @@ pub(crate) fn run(workspace: &Workspace, options: &Options) -> Result<ExitCode> 
         options,
         tools,
         stages,
-        counts: TestCounts::default(),
-        linters: None,
-        left_out: String::new(),
+        results: Results::default(),
+        left_out: "",
     };
     if let Some(package) = package {
         gate.one_crate(&package);
-    } else if let Some(change) = change {
-        gate.changed(&change);
-    } else if options.quick {
-        gate.format();
-        gate.check("clippy", &mut workspace.cargo(CLIPPY));
-        gate.test("tests", gate.nextest().args(selection::PURE_CRATES));
-    } else if options.medium {
-        gate.format();
-        gate.build_tests();
-        gate.start_linters(None);
-        gate.test_workspace("tests", &mut gate.nextest(), selection::WITHOUT_PROCESSES);
-    } else if options.gpu {
-        gate.check("build", &mut workspace.cargo(BUILD));
-        gate.test_on_gpus(selection::ALL_ON_GPUS);
     } else if options.rest {
-        gate.rest(Some(selection::of_rest(workspace)?));
+        let filters = gate.take_over_from_core()?;
+        gate.rest(&filters);
     } else if options.is_whole() {
         gate.format();
-        gate.rest(None);
+        gate.rest(&[]);
     } else {
         gate.core();
     }
 
-    if !options.also.is_empty() {
-        gate.also();
-    }
-    if let Some(linters) = gate.linters.take() {
-        gate.stages
-            .record("linters", linters.and_then(Background::finish));
-    }
     if options.no_skips {
-        gate.stages.record("no skips", gate.counts.ensure_no_skips());
+        gate.stages.record("no skips", gate.results.ensure_no_skips());
     }
-    Ok(gate.summarise())
+    gate.summarise()
 }
 
 impl Gate<'_> {
     fn one_crate(&mut self, package: &Crate) {
         let filter = self.options.filter.as_deref();
-        let names_program = filter.is_some_and(|name| package.has_program(name));
-        if !self.options.all && !self.options.no_skips && !names_program {
+        if !self.options.is_whole() && !filter.is_some_and(|name| package.has_program(name)) {
             let mut nextest = self.nextest();
             nextest.args(package.unit_tests(filter)).arg("--no-tests=pass");
-            let ran = self.run_tests(&mut nextest);
-            if ran.is_err() || !self.counts.is_empty() {
-                self.left_out = "These were unit tests; --all adds the crate's test programs.\n".to_owned();
+            let ran = self.run_tests(&mut nextest, &[]);
+            if ran.is_err() || !self.results.is_empty() {
+                self.left_out = "These were unit tests; --all adds the crate's test programs.\n";
                 return self.stages.record("unit tests", ran);
             }
         }
@@ -194,69 +145,65 @@ impl Gate<'_> {
         if package.tests_all_programs() {
             self.check("build", self.workspace.cargo(BUILD).args(package.incremental()));
         }
-        self.test("tests", self.nextest().args(package.all_tests(filter)));
-    }
-
-    fn changed(&mut self, change: &Change) {
-        self.format();
-        self.set_up_gpus();
-        self.build_tests();
-        self.start_linters(change.unaffected_linter());
-
-        self.test_workspace("tests", &mut self.nextest(), &change.filter());
-        self.left_out = change.summary();
+        self.test("tests", self.nextest().args(package.all_tests(filter)), &[]);
     }
 
     fn core(&mut self) {
+        let Workspace { target, .. } = self.workspace;
         self.format();
-        self.check("build", &mut self.workspace.cargo(BUILD));
-        let mut build = self.workspace.cargo("test --release --no-run");
+        self.check("build", self.workspace.cargo(BUILD).arg("--timings"));
+        let mut build = self.workspace.cargo("test --release --no-run --timings");
         self.check("build of core tests", build.args(selection::core_targets()));
 
         let mut nextest = self.nextest();
-        nextest.args(selection::core_targets()).arg(selection::of_core());
-        nextest.env("M2T_PYTHON", "none");
-        self.test("core tests", &mut nextest);
+        nextest.args(selection::core_targets()).env("M2T_PYTHON", "none");
+        self.test(
+            "core tests",
+            &mut nextest,
+            &[format!("!({})", selection::NOT_IN_CORE)],
+        );
 
-        let noted = selection::note_rest(self.workspace, self.counts.skipped());
-        if noted.is_err() {
-            self.stages.record("note", noted);
-        }
-        self.left_out = selection::LEFT_TO_CI.to_owned();
+        // Without results, the stage has failed, and --rest refuses to run.
+        let _ = fs::rename(target.join(JUNIT), target.join(JUNIT_OF_CORE));
+        self.left_out = selection::LEFT_TO_CI;
     }
 
-    /// Without a `selection` of tests, it runs all.
-    fn rest(&mut self, selection: Option<String>) {
+    /// Adds the results of the core, and returns the filters of the tests that are left.
+    fn take_over_from_core(&mut self) -> Result<Vec<String>> {
+        let junit = self.workspace.target.join(JUNIT_OF_CORE);
+        let ended = fs::metadata(&junit).and_then(|found| found.modified()).ok();
+        if ended < Sources::find(&self.workspace.root, &[])?.last_change() {
+            let refusal = "--rest runs what `cargo xtask test` has left, which has not run on these sources; run that first, or use --all";
+            bail!(WrongUsage(refusal.to_owned()));
+        }
+
+        self.results.add_junit(&fs::read_to_string(junit)?)?;
+        Ok(selection::rest(self.results.take_skipped().iter()))
+    }
+
+    /// Without `filters`, it runs all tests.
+    fn rest(&mut self, filters: &[String]) {
         self.build_tests();
         // Before clippy, for whose lock on the build folder nextest would wait.
-        self.test_on_gpus(selection::SOME_ON_GPUS);
-        self.start_linters(None);
+        self.test_on_gpus();
+        let linters = self.start_linters();
+        self.test("tests", self.nextest().arg("--workspace"), filters);
 
-        let mut nextest = self.nextest();
-        nextest.envs(self.options.full.then_some(("M2T_TEST_FULL", "1")));
-        let turn = std::env::var("M2T_TEST_TURN")
-            .ok()
-            .and_then(|turn| turn.parse().ok());
-        if let Some(turn) = turn.filter(|_| !self.options.full) {
-            let waiting = selection::out_of_turn(turn);
-            nextest.arg(format!("--filterset=!test(/{waiting}/)"));
-            self.left_out = format!("Left to other turns, and to --full: {waiting}\n");
+        if !self.options.also.is_empty() {
+            let ran = Vec::from_iter(self.options.also.iter().map(|line| self.also(line)));
+            self.stages.record("also", ran.into_iter().collect());
         }
+        self.check_dependencies();
+        self.stages
+            .record("linters", linters.and_then(Background::finish));
 
-        self.test("tests", nextest.arg("--workspace").args(selection));
-
-        if self.options.full {
+        if self.options.soak {
             let mut docs = self.workspace.cargo("doc --release --workspace --no-deps");
             self.check("docs", docs.env("RUSTDOCFLAGS", "-D warnings"));
+        } else {
+            let verdict = self.results.ensure_at_most_trainers(MOST_TRAINERS);
+            self.stages.record("number of trainers", verdict);
         }
-
-        let mut deny = self.workspace.command(
-            self.tools.join("cargo-deny"),
-            "--workspace --all-features check licenses bans sources",
-        );
-        // Optional, because a new entry in their database would fail an unchanged commit.
-        deny.args(self.options.advisories.then_some("advisories"));
-        self.check("dependencies", &mut deny);
     }
 
     /// Meanwhile installs the Python packages of the tests, and runs the command of `--prepare`.
@@ -270,7 +217,10 @@ impl Gate<'_> {
 
         std::thread::scope(|scope| {
             let python = scope.spawn(|| set_up::python(workspace, Python::Tests));
-            self.check("build of tests", workspace.cargo(BUILD).arg("--tests"));
+            self.check(
+                "build of tests",
+                workspace.cargo(BUILD).args(["--tests", "--timings"]),
+            );
             // The tests that need the packages are then skipped.
             if let Ok(Err(error)) = python.join() {
                 eprintln!("{error:#}");
@@ -284,29 +234,34 @@ impl Gate<'_> {
     }
 
     /// At a low priority, they take the CPU time that waiting tests leave.
-    fn start_linters(&mut self, left_out: Option<Linter>) {
+    fn start_linters(&self) -> Result<Background> {
         let Workspace { root, target } = self.workspace;
         let mut lint = self.workspace.command("nice", "-n 10");
         lint.arg(target.join("release/xtask")).args(["lint", "--clippy"]);
-        lint.args(left_out.map(|linter| format!("--skip={}", linter.name())));
         lint.env("CARGO_MANIFEST_DIR", root.join("deploy/xtask"));
-        self.linters = Some(Background::start(&mut lint, target.join("linters.log")));
+        Background::start(&mut lint, target.join("linters.log"))
     }
 
-    fn also(&mut self) {
-        let mut result = Ok(());
-        for line in &self.options.also {
-            result = result.and(workspace::run(self.workspace.command("sh", "-c").arg(line)));
-        }
-        self.stages.record("also", result);
+    fn also(&mut self, line: &str) -> Result<()> {
+        let mut shell = self.workspace.command("sh", "-c");
+        let starts = StartLog::of(shell.arg(line))?;
+        let ran = workspace::run(&mut shell);
+        self.results.add_command(line, starts.count()?);
+        ran
+    }
+
+    fn check_dependencies(&mut self) {
+        let mut deny = self.workspace.command(
+            self.tools.join("cargo-deny"),
+            "--workspace --all-features check licenses bans sources",
+        );
+        // Optional, because a new entry in their database would fail an unchanged commit.
+        deny.args(self.options.advisories.then_some("advisories"));
+        self.check("dependencies", &mut deny);
     }
 
     fn format(&mut self) {
         self.check("fmt", &mut self.workspace.cargo("fmt --all --check"));
-    }
-
-    fn nextest(&self) -> Command {
-        with_nextest_options(self.workspace.command(self.tools.join("cargo-nextest"), ""))
     }
 
     fn set_up_gpus(&mut self) {
@@ -315,38 +270,65 @@ impl Gate<'_> {
         }
     }
 
-    fn test_on_gpus(&mut self, filter: &str) {
+    fn test_on_gpus(&mut self) {
         self.set_up_gpus();
 
         let script = self.workspace.root.join("tests/fake_gpu/run.sh");
-        let mut on_gpus = self.workspace.command(script, "");
-        on_gpus.arg(self.nextest().get_program()).env("M2T_TEST_GPU", "0");
-        let mut nextest = with_nextest_options(on_gpus);
-        self.test_workspace("tests on GPUs", nextest.arg("--run-ignored=all"), filter);
+        let mut nextest = self.workspace.command(script, "");
+        nextest
+            .arg(self.tools.join("cargo-nextest"))
+            .env("M2T_TEST_GPU", "0");
+        self.add_options(&mut nextest);
+        nextest.args(["--workspace", "--run-ignored=all"]);
+
+        let mut filters = vec![selection::ON_GPUS.to_owned()];
+        filters.extend(self.options.soak.then(|| selection::ON_GPUS_IN_SOAK.to_owned()));
+        self.test("tests on GPUs", &mut nextest, &filters);
     }
 
-    fn test_workspace(&mut self, name: &'static str, nextest: &mut Command, filter: &str) {
-        self.test(name, nextest.args(["--workspace", "--filterset", filter]));
+    fn nextest(&self) -> Command {
+        let mut nextest = self.workspace.command(self.tools.join("cargo-nextest"), "");
+        self.add_options(&mut nextest);
+        nextest
     }
 
-    fn test(&mut self, name: &'static str, nextest: &mut Command) {
-        let ran = self.run_tests(nextest);
+    fn add_options(&self, nextest: &mut Command) {
+        nextest
+            .args(["nextest", "run", "--release", "--profile", "gate"])
+            .args(self.options.soak.then_some("--ignore-default-filter"))
+            // Tests of real processes also wait.
+            .args(["--test-threads", &(workspace::n_cores() + 2).to_string()])
+            // Page faults take a sixth of the tests' time unless malloc asks for huge pages. The simulations and the start of
+            // libtorch save as much if it keeps more freed blocks at hand.
+            .env(
+                "GLIBC_TUNABLES",
+                "glibc.malloc.hugetlb=1:glibc.malloc.tcache_count=1000",
+            )
+            // Threads that spin while they wait would take the cores from other tests.
+            .env("OMP_WAIT_POLICY", "passive");
+    }
+
+    fn test(&mut self, name: &'static str, nextest: &mut Command, filters: &[String]) {
+        let ran = self.run_tests(nextest, filters);
         self.stages.record(name, ran);
     }
 
-    fn run_tests(&mut self, nextest: &mut Command) -> Result<()> {
-        let junit = self.workspace.target.join("nextest/gate/junit.xml");
+    /// Prints the command without its `filters`, which may name hundreds of tests.
+    fn run_tests(&mut self, nextest: &mut Command, filters: &[String]) -> Result<()> {
+        let junit = self.workspace.target.join(JUNIT);
         // There is none before the first run.
-        let _ = std::fs::remove_file(&junit);
+        let _ = fs::remove_file(&junit);
 
+        eprintln!("$ {}", workspace::typed(nextest));
         let xtask = self.workspace.target.join("release/xtask");
-        nextest.arg(format!(
-            "--config=target.'cfg(unix)'.runner=[{xtask:?}, 'cpu-time']"
-        ));
+        nextest.arg(format!("--config=target.'cfg(unix)'.runner=[{xtask:?}, 'cost']"));
+        nextest.args(filters.iter().map(|filter| format!("--filterset={filter}")));
+        let status = nextest.status().context("cannot run nextest")?;
 
-        let passed = workspace::run(nextest);
-        let results = std::fs::read_to_string(&junit).context("nextest left no results");
-        passed.and(results.and_then(|xml| self.counts.add_junit(&xml)))
+        let results = fs::read_to_string(&junit).context("nextest left no results")?;
+        self.results.add_junit(&results)?;
+        ensure!(status.success(), "nextest failed ({status})");
+        Ok(())
     }
 
     fn check(&mut self, name: &'static str, command: &mut Command) {
@@ -354,29 +336,14 @@ impl Gate<'_> {
     }
 
     /// The last line counts the tests in a form that CI systems read.
-    fn summarise(&self) -> ExitCode {
-        print!("\n{}\n{}", self.stages.table(), self.counts.times());
-        print!("{}{}", self.counts.skips(), self.left_out);
-        if let Ok(turn) = std::env::var("M2T_TEST_TURN") {
-            println!("variants: those of M2T_TEST_TURN={turn}");
-        }
-        println!("{}\n{}", self.stages.verdict(), self.counts.closing_line());
-        ExitCode::from(u8::from(self.stages.has_failed()))
-    }
-}
+    fn summarise(&self) -> Result<ExitCode> {
+        let costs = self.workspace.target.join(COSTS);
+        fs::write(&costs, self.results.costs(usize::MAX))?;
 
-fn with_nextest_options(mut command: Command) -> Command {
-    command
-        .args(["nextest", "run", "--release", "--profile", "gate"])
-        // Tests of real processes mostly wait.
-        .args(["--test-threads", &(workspace::n_cores() + 4).to_string()])
-        // Page faults take a sixth of the tests' time unless malloc asks for huge pages. The simulations and the start of
-        // libtorch save as much if it keeps more freed blocks at hand.
-        .env(
-            "GLIBC_TUNABLES",
-            "glibc.malloc.hugetlb=1:glibc.malloc.tcache_count=1000",
-        )
-        // Threads that spin while they wait would take the cores from other tests.
-        .env("OMP_WAIT_POLICY", "passive");
-    command
+        print!("\n{}\n{}", self.stages.table(), self.results.costs(15));
+        println!("{} lists all costs.\n", costs.display());
+        print!("{}{}", self.results.skips(), self.left_out);
+        println!("{}\n{}", self.stages.verdict(), self.results.closing_line());
+        Ok(ExitCode::from(u8::from(self.stages.has_failed())))
+    }
 }

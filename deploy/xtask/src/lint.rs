@@ -23,7 +23,7 @@ const WARNINGS: &str = "-Wall -Wextra -Werror";
 const SHIM_FLAGS: &str = "-std=c++17 -Iworker/torch/cpp -DM2T_X86 -DUSE_C10D_GLOO -DM2T_KERNELS=kernels_plain -DM2T_CONVOLUTIONS=convolutions_plain";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Linter {
+enum Linter {
     Ruff,
     Mypy,
     Shellcheck,
@@ -46,12 +46,9 @@ struct Lint<'a> {
 }
 
 /// Checks `files`, or the whole clone if there are none.
-pub(crate) fn run(workspace: &Workspace, files: &[PathBuf], left_out: &[Linter]) -> Result<ExitCode> {
+pub(crate) fn run(workspace: &Workspace, files: &[PathBuf]) -> Result<ExitCode> {
     let lint = Lint::new(workspace, files)?;
-    let linters = Linter::ALL
-        .into_iter()
-        .filter(|linter| !left_out.contains(linter));
-    let results = Vec::from_iter(linters.map(|linter| (linter.name(), lint.check(linter))));
+    let results = Linter::ALL.map(|linter| (linter.name(), lint.check(linter)));
     for (name, result) in &results {
         match result {
             Ok(Verdict::Passed) => println!("{name}: passed"),
@@ -65,10 +62,10 @@ pub(crate) fn run(workspace: &Workspace, files: &[PathBuf], left_out: &[Linter])
 }
 
 impl Linter {
-    pub(crate) const ALL: [Self; 5] = [Self::Ruff, Self::Mypy, Self::Shellcheck, Self::Deno, Self::Cc];
+    const ALL: [Self; 5] = [Self::Ruff, Self::Mypy, Self::Shellcheck, Self::Deno, Self::Cc];
 
     /// Returns its name in the gate's summary and in the list of exempt files.
-    pub(crate) fn name(self) -> String {
+    fn name(self) -> String {
         let value = self.to_possible_value().expect("no variant is skipped");
         value.get_name().to_owned()
     }

@@ -54,15 +54,12 @@ enum Task {
         #[arg(long)]
         compile: bool,
     },
-    /// Run the tests that need only the clone, those of one crate, or the whole gate
+    /// Run the core of the tests, those of one crate, or the whole gate
     Test(gate::Options),
     /// Run only the linters of Python, shell, JavaScript, C and C++
     Lint {
         /// Files to check [default: all of the clone]
         files: Vec<PathBuf>,
-        /// Leave out this linter; may be repeated
-        #[arg(long, value_name = "LINTER")]
-        skip: Vec<lint::Linter>,
         /// Then run clippy on the whole workspace
         #[arg(long)]
         clippy: bool,
@@ -90,9 +87,9 @@ enum Task {
         #[arg(long, value_name = "DIR")]
         programs: Option<PathBuf>,
     },
-    /// Run a test for nextest, and print its CPU time
+    /// Run a test for nextest, and print what it cost
     #[command(hide = true, disable_help_flag = true)]
-    CpuTime {
+    Cost {
         program: OsString,
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
@@ -154,9 +151,9 @@ fn run(task: Task) -> Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         Task::Test(options) => gate::run(&workspace, &options),
-        Task::CpuTime { program, arguments } => gate::cpu_time::measure(&program, &arguments),
-        Task::Lint { files, skip, clippy } => {
-            let code = lint::run(&workspace, &files, &skip)?;
+        Task::Cost { program, arguments } => gate::cost::measure(&program, &arguments),
+        Task::Lint { files, clippy } => {
+            let code = lint::run(&workspace, &files)?;
             if clippy {
                 workspace::run(&mut workspace.cargo(lint::CLIPPY))?;
             }
@@ -202,7 +199,7 @@ fn run(task: Task) -> Result<ExitCode> {
             } else {
                 "chaos_with_real"
             };
-            let mut test = test_program(&workspace, "chaos")?;
+            let mut test = test_program(&workspace, "cluster")?;
             exec(test.args(["--", "--nocapture", name]).env("M2T_CHAOS", options))
         }
         Task::Arm(options) => arm::run(&workspace, &options),

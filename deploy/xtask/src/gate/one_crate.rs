@@ -8,7 +8,6 @@ use super::selection::FEATURES;
 use crate::WrongUsage;
 use crate::workspace::{self, Workspace};
 
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Crate {
     name: String,
     folder: PathBuf,
@@ -16,28 +15,9 @@ pub(super) struct Crate {
 
 impl Crate {
     pub(super) fn find(workspace: &Workspace, typed: &str) -> Result<Self> {
-        Ok(Self::among(Self::all(workspace)?, &workspace.root, typed)?)
-    }
-
-    pub(super) fn all(workspace: &Workspace) -> Result<Vec<Self>> {
-        Self::in_tree(workspace, "--depth 0")
-    }
-
-    /// Returns the innermost crate whose folder has the file.
-    pub(super) fn owner<'a>(members: &'a [Self], file: &Path) -> Option<&'a Self> {
-        let above = members.iter().filter(|member| file.starts_with(&member.folder));
-        above.max_by_key(|member| member.folder.as_os_str().len())
-    }
-
-    /// Returns its name, and those of the crates that depend on it.
-    pub(super) fn with_dependents(&self, workspace: &Workspace) -> Result<Vec<String>> {
-        let found = Self::in_tree(workspace, &format!("--invert {}", self.name))?;
-        Ok(found.into_iter().map(|member| member.name).collect())
-    }
-
-    fn in_tree(workspace: &Workspace, options: &str) -> Result<Vec<Self>> {
-        let mut tree = workspace.cargo(&format!("tree --workspace --prefix none --color never {options}"));
-        Ok(Self::parse(&workspace::output(&mut tree)?))
+        let mut tree = workspace.cargo("tree --workspace --prefix none --color never --depth 0");
+        let members = Self::parse(&workspace::output(&mut tree)?);
+        Ok(Self::among(members, &workspace.root, typed)?)
     }
 
     /// Reads a line `NAME VERSION (FOLDER)` for each crate.

@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use super::budget::{Budget, FILE};
-use super::cpu_time;
+use super::cost::cpu_time_of_children;
 use crate::workspace::typed;
 
 pub(super) struct Stages {
@@ -16,8 +15,6 @@ pub(super) struct Stages {
     /// When the current stage began.
     last: Moment,
     finished: Vec<Stage>,
-    /// `None` in the tiers that CI does not run.
-    budget: Option<Budget>,
 }
 
 struct Stage {
@@ -35,12 +32,11 @@ struct Moment {
 }
 
 impl Stages {
-    pub(super) fn begin(budget: Option<Budget>) -> Self {
+    pub(super) fn begin() -> Self {
         Self {
             begun: Instant::now(),
             last: Moment::now(),
             finished: Vec::new(),
-            budget,
         }
     }
 
@@ -53,15 +49,7 @@ impl Stages {
             processor: end.processor.saturating_sub(self.last.processor),
             result,
         });
-
-        if let Some(budget) = &mut self.budget
-            && budget.run_reference().is_ok()
-        {
-            budget
-                .samples
-                .push(Moment::now().processor.saturating_sub(end.processor));
-        }
-        self.last = Moment::now();
+        self.last = end;
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -69,53 +57,14 @@ impl Stages {
     }
 
     pub(super) fn table(&self) -> String {
-        let title = if self.budget.is_some() {
-            "used / allowed"
-        } else {
-            ""
-        };
-        let mut text = format!("{:<20}{:>13}{:>13}{title:>16}\n", "stage", "time", "CPU time");
-        let mut excesses = String::new();
-
-        for Stage {
-            name,
-            time,
-            processor,
-            result,
-        } in &self.finished
-        {
-            let multiples = self
-                .budget
-                .as_ref()
-                .and_then(|budget| budget.multiples(name, *processor));
-            let share =
-                multiples.map_or_else(String::new, |(used, allowed)| format!("{used} / {allowed:>4}"));
-            let outcome = match result {
+        let mut text = format!("{:<20}{:>13}{:>13}\n", "stage", "time", "CPU time");
+        for stage in &self.finished {
+            let [time, processor] = [stage.time, stage.processor].map(minutes);
+            let outcome = match &stage.result {
                 Ok(()) => "passed".to_owned(),
                 Err(error) => format!("FAILED: {error:#}"),
             };
-            text += &format!(
-                "{name:<20}{:>13}{:>13}{share:>16}  {outcome}\n",
-                minutes(*time),
-                minutes(*processor)
-            );
-
-            if let Some((used, allowed)) = multiples.filter(|(used, allowed)| used > allowed) {
-                excesses += &format!(
-                    "OVER BUDGET: `{name}` took {used} times the reference, and {FILE} allows {allowed}\n"
-                );
-            }
-        }
-
-        if let Some(unit) = self.budget.as_ref().and_then(Budget::unit) {
-            text += &format!(
-                "used and allowed are multiples of a fixed compilation, which took {unit:.2?} of CPU time\n"
-            );
-            text += if excesses.is_empty() {
-                "every stage is within its budget\n"
-            } else {
-                &excesses
-            };
+            text += &format!("{:<20}{time:>13}{processor:>13}  {outcome}\n", stage.name);
         }
         text
     }
@@ -130,7 +79,7 @@ impl Moment {
     fn now() -> Self {
         Self {
             clock: Instant::now(),
-            processor: cpu_time::of_children(),
+            processor: cpu_time_of_children(),
         }
     }
 }
@@ -139,10 +88,9 @@ fn minutes(duration: Duration) -> String {
     format!("{} min {:02} s", duration.as_secs() / 60, duration.as_secs() % 60)
 }
 
-// A stage that runs beside others. Its output goes to a file, and is printed when the stage is over.
-//
-// Linux counts the CPU time of a child when its parent waits for it, so the stages in between are not charged for it.
-
+/// A stage that runs beside others. Its output goes to a file, and is printed when the stage is over.
+///
+/// Linux counts the CPU time of a child when its parent waits for it, so the stages in between are not charged for it.
 pub(super) struct Background {
     typed: String,
     log: PathBuf,
@@ -176,41 +124,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_rounded_down_to_seconds() {
-        assert_eq!(minutes(Duration::from_millis(61_500)), "1 min 01 s");
-    }
-
-    #[test]
-    fn a_stage_over_its_budget_is_named_and_fails_nothing() {
-        let mut budget = Budget::parse(
-            "# Multiples\nbuild 60\ncore tests   40\n",
-            std::process::Command::new("true"),
-        )
-        .unwrap();
-        budget.samples = Vec::from([2, 9, 2].map(Duration::from_secs));
-
-        let mut stages = Stages::begin(Some(budget));
-        for name in ["build", "core tests"] {
-            let time = Duration::from_secs(100);
-            stages.finished.push(Stage {
-                name,
-                time,
-                processor: time,
-                result: Ok(()),
-            });
-        }
-
-        let table = stages.table();
-        assert!(
-            table.contains("50 /   60  passed") && table.contains("OVER BUDGET: `core tests` took 50 times"),
-            "{table}"
-        );
-        assert!(!table.contains("`build`") && !stages.has_failed());
-    }
-
-    #[test]
     fn one_failed_stage_fails_the_gate() {
-        let mut stages = Stages::begin(None);
+        let mut stages = Stages::begin();
         stages.record("fmt", Ok(()));
         assert!(!stages.has_failed() && stages.verdict().starts_with("gate: passed"));
         stages.record("clippy", Err(anyhow::anyhow!("a warning")));
@@ -223,14 +138,9 @@ mod tests {
             "{table}"
         );
     }
-}
-
-#[cfg(test)]
-mod background_tests {
-    use super::*;
 
     #[test]
-    fn keeps_the_output_and_the_exit_code() {
+    fn a_background_stage_keeps_the_output_and_the_exit_code() {
         let folder = tempfile::tempdir().unwrap();
         let log = folder.path().join("log");
         for code in [0, 3] {

@@ -1,38 +1,35 @@
-//! Counts nextest's results. A test that prints a line which begins with `skipped:` has not passed, but is skipped.
+//! Collects nextest's results, and what the tests cost. A test that prints a line which begins with `skipped:` has not passed, but is skipped.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use quick_junit::{Report, TestCase, TestCaseStatus};
 
-use super::cpu_time;
+use super::cost::Cost;
 
 /// Begins the lacks that no installation can supply.
 const HARDWARE: &str = "the processor lacks";
-const N_LISTED_PROGRAMS: usize = 10;
-const N_LISTED_TESTS: usize = 20;
 /// Of the tests that are skipped for one lack, so many are named.
 const N_NAMED: usize = 5;
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct TestCounts {
+pub(super) struct Results {
     n_passed: u64,
     n_failed: u64,
     /// What each skipped test lacks.
     skipped: Vec<(Test, Vec<String>)>,
-    /// A test that runs on CPUs and on GPUs has the sum of both.
-    cpu_times: BTreeMap<Test, Duration>,
+    /// A test that runs on CPUs and on GPUs is here twice.
+    costs: Vec<(Test, Cost)>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Test {
     /// As nextest names it: `m2t-tests::cluster`.
     pub(super) program: String,
     pub(super) name: String,
 }
 
-impl TestCounts {
+impl Results {
     pub(super) fn add_junit(&mut self, xml: &str) -> Result<()> {
         let report = Report::deserialize_from_str(xml).context("cannot read nextest's results")?;
         for case in report.test_suites.iter().flat_map(|suite| &suite.test_cases) {
@@ -40,9 +37,8 @@ impl TestCounts {
                 program: case.classname.as_deref().unwrap_or_default().to_owned(),
                 name: case.name.as_str().to_owned(),
             };
-            if let Some(time) = case.system_err.as_deref().and_then(cpu_time::in_output) {
-                *self.cpu_times.entry(test.clone()).or_default() += time;
-            }
+            let cost = case.system_err.as_deref().and_then(Cost::in_output);
+            self.costs.extend(cost.map(|cost| (test.clone(), cost)));
 
             let lacks = lacks_of(case);
             match &case.status {
@@ -58,16 +54,30 @@ impl TestCounts {
         Ok(())
     }
 
+    /// Adds the cost of a check that nextest has not run.
+    pub(super) fn add_command(&mut self, line: &str, cost: Cost) {
+        let program = "--also".to_owned();
+        let name = line.to_owned();
+        self.costs.push((Test { program, name }, cost));
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    pub(super) fn skipped(&self) -> impl Iterator<Item = &Test> {
-        self.skipped.iter().map(|(test, _)| test)
+    /// Returns the skipped tests, which no longer count as such.
+    pub(super) fn take_skipped(&mut self) -> Vec<Test> {
+        self.skipped.drain(..).map(|(test, _)| test).collect()
     }
 
+    /// Allows only skips that no installation or permission could avoid.
     pub(super) fn ensure_no_skips(&self) -> Result<()> {
-        let n_skips = self.n_avoidable_skips();
+        let is_avoidable = |lacks: &[String]| lacks.iter().any(|lack| !lack.starts_with(HARDWARE));
+        let n_skips = self
+            .skipped
+            .iter()
+            .filter(|(_, lacks)| is_avoidable(lacks))
+            .count();
         ensure!(
             n_skips == 0,
             "{n_skips} skipped; the list below says what they lack"
@@ -75,27 +85,41 @@ impl TestCounts {
         Ok(())
     }
 
-    /// Counts the skipped tests that would run on this hardware if something were installed or permitted.
-    fn n_avoidable_skips(&self) -> usize {
-        let is_avoidable = |lacks: &[String]| lacks.iter().any(|lack| !lack.starts_with(HARDWARE));
-        self.skipped
-            .iter()
-            .filter(|(_, lacks)| is_avoidable(lacks))
-            .count()
+    pub(super) fn ensure_at_most_trainers(&self, limit: u64) -> Result<()> {
+        let n_trainers = self.total().n_trainers;
+        ensure!(
+            n_trainers > 0,
+            "no trainer was counted; the count needs the loader of glibc"
+        );
+        ensure!(
+            n_trainers <= limit,
+            "the tests started {n_trainers} trainers, and the limit is {limit}; test a feature in one process, or share a run"
+        );
+        Ok(())
     }
 
-    /// Lists the test programs and the tests that took the most CPU time.
-    pub(super) fn times(&self) -> String {
-        let mut sums: BTreeMap<&str, Duration> = BTreeMap::new();
-        let mut tests = BTreeSet::new();
-        for (Test { program, name }, time) in &self.cpu_times {
-            *sums.entry(program).or_default() += *time;
-            tests.insert((*time, format!("{program} {name}")));
+    fn total(&self) -> Cost {
+        self.costs.iter().map(|(_, cost)| *cost).sum()
+    }
+
+    /// Lists the `n` test programs and the `n` tests with the most CPU time, and the total.
+    pub(super) fn costs(&self, n: usize) -> String {
+        let mut by_program: BTreeMap<&str, Vec<Cost>> = BTreeMap::new();
+        let mut tests = Vec::new();
+        for (Test { program, name }, cost) in &self.costs {
+            by_program.entry(program).or_default().push(*cost);
+            tests.push((*cost, format!("{program} {name}")));
         }
 
-        let programs = sums.into_iter().map(|(program, sum)| (sum, program.to_owned()));
-        ranking("test programs", &programs.collect(), N_LISTED_PROGRAMS)
-            + &ranking("tests", &tests, N_LISTED_TESTS)
+        let sums = by_program
+            .into_iter()
+            .map(|(program, costs)| (costs.into_iter().sum(), program.to_owned()));
+        format!(
+            "test programs, with all that they start:\n{}\ntests:\n{}\n{}  in total\n",
+            ranking(sums.collect(), n),
+            ranking(tests, n),
+            self.total()
+        )
     }
 
     /// Lists each lack, and below it the first tests that were skipped for it.
@@ -131,16 +155,10 @@ impl TestCounts {
     }
 }
 
-fn ranking(what: &str, times: &BTreeSet<(Duration, String)>, n_listed: usize) -> String {
-    if times.is_empty() {
-        return String::new();
-    }
-
-    let mut text = format!("{what} by CPU time, children included:\n");
-    for (time, name) in times.iter().rev().take(n_listed) {
-        text += &format!("{:>8.1} s  {name}\n", time.as_secs_f64());
-    }
-    text + "\n"
+fn ranking(mut rows: Vec<(Cost, String)>, n: usize) -> String {
+    rows.sort();
+    let first = rows.iter().rev().take(n);
+    first.map(|(cost, name)| format!("{cost}  {name}\n")).collect()
 }
 
 fn lacks_of(case: &TestCase) -> Vec<String> {
@@ -165,11 +183,11 @@ fn lack_in(line: &str) -> Option<&str> {
 mod tests {
     use super::*;
 
-    fn counted(cases: &[(&str, &str)]) -> TestCounts {
+    fn counted(cases: &[(&str, &str)]) -> Results {
         let case = |(name, body): &(&str, &str)| format!(r#"<testcase name="{name}">{body}</testcase>"#);
         let cases: String = cases.iter().map(case).collect();
         let xml = format!(r#"<testsuites name="gate"><testsuite name="a">{cases}</testsuite></testsuites>"#);
-        let mut counts = TestCounts::default();
+        let mut counts = Results::default();
         counts.add_junit(&xml).unwrap();
         counts
     }
@@ -197,7 +215,7 @@ mod tests {
             counts.skips(),
             "1 skipped: no 'a'\n    page\n3 skipped: no b\n    page\n    unit\n    alone\n"
         );
-        assert_eq!(counts.n_avoidable_skips(), 3);
+        assert!(counts.ensure_no_skips().is_err());
     }
 
     #[test]
@@ -207,33 +225,34 @@ mod tests {
             "<system-out>skipped: the processor lacks AVX-512</system-out>",
         )]);
         assert_eq!(counts.closing_line(), "tests: 0 passed, 0 failed, 1 skipped");
-        assert_eq!(counts.n_avoidable_skips(), 0);
+        counts.ensure_no_skips().unwrap();
     }
 
     #[test]
-    fn the_twenty_tests_with_the_most_cpu_time_are_listed() {
-        let mut counts = TestCounts::default();
-        assert_eq!(counts.times(), "");
-        for seconds in 1..=22 {
-            let output = format!("<system-err>a log\nCPU time in ms: {seconds}500\n</system-err>");
-            let case =
-                format!(r#"<testcase name="t{seconds}" classname="m2t::a" time="99">{output}</testcase>"#);
-            let xml =
-                format!(r#"<testsuites name="gate"><testsuite name="a">{case}</testsuite></testsuites>"#);
-            counts.add_junit(&xml).unwrap();
-        }
-        let slowest = counts.times();
-        let lines: Vec<&str> = slowest.trim_end().lines().collect();
-        assert_eq!(lines[1], "   264.0 s  m2t::a");
+    fn costs_are_ranked_and_summed_and_too_many_trainers_fail() {
+        let counts = counted(&[
+            (
+                "short",
+                "<system-err>cost: 0.50 s CPU 9.00 s wall 3 programs 1 trainers</system-err>",
+            ),
+            (
+                "long",
+                "<system-err>a log\ncost:    2.00 s CPU 3.00 s wall 7 programs 4 trainers</system-err>",
+            ),
+        ]);
+
+        let costs = Vec::from_iter(counts.costs(1).split_whitespace().map(str::to_owned)).join(" ");
+        let expected = "tests: 2.00 s CPU 3.00 s wall 7 programs 4 trainers long \
+                        2.50 s CPU 12.00 s wall 10 programs 5 trainers in total";
+        assert!(costs.ends_with(expected), "{costs}");
         assert_eq!(
-            lines[3..5],
-            ["tests by CPU time, children included:", "    22.5 s  m2t::a t22"]
+            [4, 5].map(|limit| counts.ensure_at_most_trainers(limit).is_ok()),
+            [false, true]
         );
-        assert_eq!(lines[23..], ["     3.5 s  m2t::a t3"]);
     }
 
     #[test]
     fn other_files_are_no_results() {
-        assert!(TestCounts::default().add_junit("<html>").is_err());
+        assert!(Results::default().add_junit("<html>").is_err());
     }
 }

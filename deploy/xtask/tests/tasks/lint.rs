@@ -1,8 +1,5 @@
 //! Each linter fails a new file with a fault, and passes the same file without it.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-#![expect(clippy::print_stdout, reason = "a skipped test says so")]
-
 use std::process::Command;
 
 /// Returns whether the file passes, and all output.
