@@ -1,11 +1,8 @@
-//! Compares the trainer with float64 results of the published algorithm, for several placements of the ranks.
+//! Compares the trainer with float64 results of the published algorithm, and of other methods in PyTorch.
 //!
-//! The cases are in `tests/fixtures/parity`, and in the folders of `M2T_PARITY_FIXTURES` (separated by
-//! colons). Each case runs on one device, on one device per rank in processes connected by Gloo, and, from
-//! three ranks on, in an uneven placement. Errors must stay below 1e-6, and with the exact sum all placements
-//! must give the same digest. The worst error is printed. `M2T_TEST_GPU=0` runs all cases on one GPU.
-//! The placements and sums of large cases take turns, as `tests/testbed/variants.rs` describes.
-//! `parity/case.rs` has the format of the fixtures.
+//! Every case in `tests/fixtures/parity` and `tests/fixtures/whole_batch` runs in float64, where errors must stay below
+//! 1e-6. One case of each kind also runs in other placements, precisions and kernels. `parity/case.rs` has the format of the
+//! fixtures. `M2T_PARITY_FIXTURES` names a copy of `tests/fixtures`, and `M2T_TEST_GPU=0` runs the cases on that GPU.
 
 #![expect(
     clippy::unwrap_used,
@@ -17,38 +14,68 @@
 mod case;
 #[path = "parity/device.rs"]
 mod device;
-#[expect(dead_code, unreachable_pub, reason = "the module is shared with other tests")]
-#[path = "../../../tests/testbed/variants.rs"]
-mod variants;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use case::Case;
-use device::{Outcome, Ways};
-use libtest_mimic::{Arguments, Failed, Trial};
+use device::Settings;
+use itertools::Itertools;
+use libtest_mimic::{Arguments, Trial};
 use m2t_common::recipe::{CpuKernels, Dtype, Reduction};
-use variants::Variants;
 
-/// They have both kinds of block, and the published width as well as a small one.
-const WITH_OWN_KERNELS: [&str; 5] = [
+/// The folders of the fixtures, with the beginnings of their tests' names.
+const FOLDERS: [(&str, &str); 3] = [("parity", ""), ("whole_batch", "whole_batch_"), ("float16", "")];
+/// These have the published width, and take many seconds each. `resnet18_sgd_1rank` represents them in the gate.
+const SOAK: [&str; 5] = [
+    "resnet18_lars_1rank",
+    "resnet18_lars_2ranks_global",
+    "resnet18_sgd_4ranks_global",
+    "resnet18_sgd_4ranks_local",
+    "resnet50_lars_2ranks_global",
+];
+/// One case for each thing that devices exchange. Their test `float64` runs in all placements.
+const IN_ALL_PLACEMENTS: [&str; 7] = [
+    "history_sgd_3ranks_global",
+    "warm_lars_2ranks_local",
+    "elastic_sgd_2ranks_global",
     "infonce_muon_2ranks_global",
+    "whole_batch_dino",
+    "whole_batch_infonce_student",
+    "resnet18_sgd_4ranks_global",
+];
+/// A name, a test, and its cases.
+type Further = (&'static str, fn(&Case), &'static [&'static str]);
+const FURTHER_TESTS: [Further; 6] = [
+    (
+        "own_kernels",
+        own_kernels,
+        &["warm_sgd_3ranks_global", "resnet50_lars_2ranks_global"],
+    ),
+    (
+        "mixed_devices",
+        mixed_devices,
+        &["infonce_muon_2ranks_global", "whole_batch_dino"],
+    ),
+    (
+        "float_sum",
+        float_sum,
+        &["clipped_adamw_2ranks_global", "elastic_sgd_2ranks_global"],
+    ),
+    ("float32_first_step", float32, &ROUNDED),
+    ("bfloat16_first_step", bfloat16, &ROUNDED),
+    ("float16", float16, &["autocast_sgd", "autocast_infonce_adamw"]),
+];
+/// One case for each kind of layer, norm and loss.
+const ROUNDED: [&str; 7] = [
     "resnet18_sgd_1rank",
     "resnet50_lars_2ranks_global",
-    "warm_sgd_3ranks_global",
+    "dropping_vit_2ranks_global",
     "byol_lars_2ranks_local",
+    "five_views_infonce_2ranks_global",
+    "elastic_sgd_2ranks_global",
+    "vicreg_lars_2ranks_global",
 ];
-/// The cases in `tests/fixtures/whole_batch`.
-const ON_THE_WHOLE_BATCH: [&str; 9] = [
-    "simclr",
-    "moco_v3",
-    "dino",
-    "swav",
-    "barlow_twins",
-    "vicreg",
-    "lejepa",
-    "infonce",
-    "infonce_student",
-];
+
 const TOLERANCE: f64 = 1e-6;
 const TOLERANCE_OF_FLOAT32: f64 = 1e-3;
 const TOLERANCE_OF_BFLOAT16: f64 = 3e-2;
@@ -58,245 +85,125 @@ const TOLERANCE_OF_FLOAT16: f64 = 4.0;
 fn main() {
     // Must come before the first use of libtorch.
     m2t_encoder::hardware::Hardware::of_tests();
-    if let Some(job) = device::job_from_parent() {
-        device::be_one_of_several(&job);
-        return;
-    }
     let mut arguments = Arguments::from_args();
-    // The devices of one case use every core, so cases do not run in parallel.
+    // libtorch's settings belong to the process.
     arguments.test_threads = Some(1);
     libtest_mimic::run(&arguments, trials()).exit();
 }
 
 fn trials() -> Vec<Trial> {
-    let mut trials = Vec::new();
-    for path in cases() {
-        let name = path
-            .file_stem()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned();
-        // The small cases have every kind of placement and sum, one of them at the published width.
-        let has_float_sum = !Case::read(&path).is_large();
-        if WITH_OWN_KERNELS.contains(&name.as_str()) {
-            let path = path.clone();
-            trials.push(Trial::test(format!("{name}::own_kernels"), move || {
-                own_kernels(&path)
-            }));
-        }
-        if name.contains("muon") {
-            let path = path.clone();
-            trials.push(Trial::test(format!("{name}::mixed_devices"), move || {
-                mixed_devices(&path)
-            }));
-        }
-        let (exact, float, single, mixed) = (path.clone(), path.clone(), path.clone(), path);
-        trials.push(Trial::test(format!("{name}::float64"), move || float64(&exact)));
-        if has_float_sum {
-            trials.push(Trial::test(format!("{name}::float_sum"), move || {
-                float_sum(&float)
-            }));
-        }
-        trials.push(Trial::test(format!("{name}::float32_first_step"), move || {
-            float32(&single)
-        }));
-        trials.push(Trial::test(format!("{name}::bfloat16_first_step"), move || {
-            bfloat16(&mixed)
-        }));
-    }
+    let cases = cases();
+    let in_float64 = cases.iter().filter(|(name, _)| !name.starts_with("autocast_"));
+    let mut trials = Vec::from_iter(in_float64.map(|case| trial(case, "float64", float64)));
 
-    for name in ["autocast_sgd", "autocast_infonce_adamw"] {
-        trials.push(Trial::test(format!("{name}::float16"), move || float16(name)));
+    for (kind, test, names) in FURTHER_TESTS {
+        let find = |name| cases.iter().find(|case| case.0 == name).expect(name);
+        trials.extend(names.iter().map(|name| trial(find(*name), kind, test)));
     }
-    for (number, name) in ON_THE_WHOLE_BATCH.into_iter().enumerate() {
-        trials.push(Trial::test(format!("whole_batch_{name}::float64"), move || {
-            whole_batch(number, name)
-        }));
-    }
-    trials.push(Trial::test("whole_batch_dino::mixed_devices", || {
-        mixed_devices(&fixture("whole_batch", "dino"))
-    }));
     trials
 }
 
-/// A large case has only its last placement, with two devices.
-fn placements(case: &Case) -> Vec<Ways> {
-    let mut ways = Ways::of(case.slices().len());
-    if case.is_large() {
-        ways.drain(..ways.len() - 1);
-    }
-    ways
-}
+fn cases() -> Vec<(String, PathBuf)> {
+    let own = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
+    let root = PathBuf::from(std::env::var_os("M2T_PARITY_FIXTURES").unwrap_or_else(|| own.into()));
 
-fn cases() -> Vec<PathBuf> {
-    let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/parity");
-    let more = std::env::var("M2T_PARITY_FIXTURES").unwrap_or_default();
-    // A test program that was copied to another machine has no fixtures of its own.
-    let own = Some(own).filter(|own| more.is_empty() || own.is_dir());
-    let folders = own
-        .into_iter()
-        .chain(more.split(':').filter(|f| !f.is_empty()).map(PathBuf::from));
     let mut cases = Vec::new();
-    for folder in folders {
-        let entries =
-            std::fs::read_dir(&folder).unwrap_or_else(|e| panic!("no fixtures in {}: {e}", folder.display()));
-        cases.extend(
-            entries
-                .map(|entry| entry.unwrap().path())
-                .filter(|p| p.extension().is_some_and(|e| e == "json")),
-        );
+    for (folder, prefix) in FOLDERS {
+        let folder = root.join(folder);
+        let entries = std::fs::read_dir(&folder);
+        for entry in entries.unwrap_or_else(|error| panic!("no fixtures in {}: {error}", folder.display())) {
+            let path = entry.unwrap().path();
+            cases.push((format!("{prefix}{}", path.file_stem().unwrap().display()), path));
+        }
     }
     cases.sort();
-    assert!(!cases.is_empty(), "no parity case found");
     cases
 }
 
-fn fixture(folder: &str, name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/{folder}/{name}.json"))
+fn trial(case: &(String, PathBuf), kind: &str, test: fn(&Case)) -> Trial {
+    let (name, path) = case.clone();
+    let module = if SOAK.contains(&&*name) { "soak::" } else { "" };
+    Trial::test(format!("{module}{name}::{kind}"), move || {
+        test(&Case::read(name, &path));
+        Ok(())
+    })
 }
 
-fn float64(path: &Path) -> Result<(), Failed> {
-    float64_in(path, placements(&Case::read(path)))
-}
-
-/// The exchange is the same for all losses, so their placements on several devices take turns.
-fn whole_batch(number: usize, name: &str) -> Result<(), Failed> {
-    let path = fixture("whole_batch", name);
-    let mut ways = Ways::of(Case::read(&path).slices().len());
-    if !Variants::asked_for().takes(number + 1, 3) {
-        ways.truncate(1);
+fn float64(case: &Case) {
+    let mut placements = device::placements(case);
+    if !IN_ALL_PLACEMENTS.contains(&&*case.name) {
+        placements.truncate(1);
     }
-    float64_in(&path, ways)
+    compare(case, Settings::of(case), &placements, TOLERANCE);
 }
 
-fn float64_in(path: &Path, placements: Vec<Ways>) -> Result<(), Failed> {
-    let case = Case::read(path);
-    let settings = device::Settings {
-        dtype: Dtype::Float64,
-        reduction: Reduction::Exact,
-        kernels: CpuKernels::Libtorch,
-        n_steps: case.steps(),
-    };
-    let mut digests = Vec::new();
-    for way in placements {
-        let outcome = device::run(path, settings, &way);
-        print_and_check(&case, way.name(), &outcome, TOLERANCE)?;
-        digests.push((way.name().to_owned(), outcome.digest));
-    }
-    if digests.iter().any(|(_, digest)| *digest != digests[0].1) {
-        return Err(format!("the digest depends on the placement: {digests:?}").into());
-    }
-    Ok(())
-}
-
-/// Its last placement has several devices wherever the case has several ranks.
-fn own_kernels(path: &Path) -> Result<(), Failed> {
-    let case = Case::read(path);
-    let settings = device::Settings {
-        dtype: Dtype::Float64,
-        reduction: Reduction::Exact,
-        kernels: CpuKernels::M2t2,
-        n_steps: case.steps(),
-    };
-    let way = Ways::of(case.slices().len()).pop().unwrap();
-    print_and_check(&case, way.name(), &device::run(path, settings, &way), TOLERANCE)
+fn own_kernels(case: &Case) {
+    let mut settings = Settings::of(case);
+    settings.kernels = CpuKernels::M2t2;
+    compare(case, settings, &last_placement(case), TOLERANCE);
 }
 
 /// The devices must end with one digest. In float64, no rounding to bfloat16 hides a difference.
-fn mixed_devices(path: &Path) -> Result<(), Failed> {
-    let case = Case::read(path);
-    let way = Ways::of(case.slices().len()).pop().unwrap();
-    for (dtype, tolerance) in [
-        (Dtype::Float64, TOLERANCE),
-        (Dtype::Float32, TOLERANCE_OF_BFLOAT16),
-    ] {
-        let settings = device::Settings {
-            dtype,
-            reduction: Reduction::Exact,
-            kernels: CpuKernels::Libtorch,
-            n_steps: case.steps() - 1,
-        };
-        print_and_check(
-            &case,
-            "mixed devices",
-            &device::run_mixed(path, settings, &way),
-            tolerance,
-        )?;
-    }
-    Ok(())
+fn mixed_devices(case: &Case) {
+    let mut settings = Settings::of(case);
+    settings.is_mixed = true;
+    settings.n_steps -= 1;
+    compare(case, settings, &last_placement(case), TOLERANCE);
+
+    settings.dtype = Dtype::Float32;
+    compare(case, settings, &last_placement(case), TOLERANCE_OF_BFLOAT16);
 }
 
-fn float_sum(path: &Path) -> Result<(), Failed> {
-    let case = Case::read(path);
-    let settings = device::Settings {
-        dtype: Dtype::Float64,
-        reduction: Reduction::Float,
-        kernels: CpuKernels::Libtorch,
-        n_steps: case.steps(),
-    };
-    for way in placements(&case) {
-        print_and_check(&case, way.name(), &device::run(path, settings, &way), TOLERANCE)?;
-    }
-    Ok(())
+fn float_sum(case: &Case) {
+    let mut settings = Settings::of(case);
+    settings.reduction = Reduction::Float;
+    compare(case, settings, &last_placement(case), TOLERANCE);
 }
 
-fn float32(path: &Path) -> Result<(), Failed> {
-    let case = Case::read(path);
-    let settings = device::Settings {
-        dtype: Dtype::Float32,
-        reduction: Reduction::Exact,
-        kernels: CpuKernels::Libtorch,
-        n_steps: 1,
-    };
-    let outcome = device::run(path, settings, &Ways::of(case.slices().len())[0]);
-    print_and_check(&case, "float32, first step", &outcome, TOLERANCE_OF_FLOAT32)
-}
-
-fn bfloat16(path: &Path) -> Result<(), Failed> {
-    let case = Case::read(path);
-    let settings = device::Settings {
-        dtype: Dtype::Bfloat16,
-        reduction: Reduction::Exact,
-        kernels: CpuKernels::Libtorch,
-        n_steps: 1,
-    };
-    let mut digests = Vec::new();
-    for way in placements(&case) {
-        let outcome = device::run(path, settings, &way);
-        print_and_check(&case, "bfloat16, first step", &outcome, TOLERANCE_OF_BFLOAT16)?;
-        digests.push(outcome.digest);
-    }
-    if digests.iter().any(|digest| *digest != digests[0]) {
-        return Err(format!("the digest depends on the placement: {digests:?}").into());
-    }
-    Ok(())
-}
-
-fn float16(name: &str) -> Result<(), Failed> {
-    let path = fixture("float16", name);
-    let case = Case::read(&path);
-
-    for kernels in [CpuKernels::Libtorch, CpuKernels::M2t2] {
-        let settings = device::Settings {
-            dtype: Dtype::Float16,
-            reduction: Reduction::Exact,
-            kernels,
-            n_steps: case.steps(),
-        };
-        let outcome = device::run(&path, settings, &Ways::of(1)[0]);
-        print_and_check(&case, "float16, in spreads", &outcome, TOLERANCE_OF_FLOAT16)?;
-    }
-    Ok(())
-}
-
-fn print_and_check(case: &Case, way: &str, outcome: &Outcome, tolerance: f64) -> Result<(), Failed> {
-    let worst = outcome.worst_step.max(outcome.worst_state);
-    println!(
-        "{}: {way}: worst error {worst:.1e} (steps {:.1e}, state {:.1e} at {})",
-        case.name, outcome.worst_step, outcome.worst_state, outcome.worst_entry
+fn float32(case: &Case) {
+    let settings = Settings::first_step(case, Dtype::Float32);
+    compare(
+        case,
+        settings,
+        &device::placements(case)[..1],
+        TOLERANCE_OF_FLOAT32,
     );
-    if worst.is_nan() || worst >= tolerance {
-        return Err(format!("worst error {worst:.1e} is not below {tolerance:.0e}").into());
+}
+
+fn bfloat16(case: &Case) {
+    let settings = Settings::first_step(case, Dtype::Bfloat16);
+    compare(case, settings, &device::placements(case), TOLERANCE_OF_BFLOAT16);
+}
+
+fn float16(case: &Case) {
+    let mut settings = Settings::of(case);
+    settings.dtype = Dtype::Float16;
+    for kernels in [CpuKernels::Libtorch, CpuKernels::M2t2] {
+        settings.kernels = kernels;
+        compare(case, settings, &device::placements(case), TOLERANCE_OF_FLOAT16);
     }
-    Ok(())
+}
+
+/// It has several devices wherever the case has several slices.
+fn last_placement(case: &Case) -> [device::Placement; 1] {
+    [device::placements(case).pop().unwrap()]
+}
+
+/// Requires every device to be near the fixture, and all devices of all placements to end with one digest.
+fn compare(case: &Case, settings: Settings, placements: &[device::Placement], tolerance: f64) {
+    let mut digests = Vec::new();
+    for placement in placements {
+        for outcome in device::run(case, settings, placement) {
+            let device::Outcome { error, place, digest } = outcome;
+            println!("{}: {placement:?}: worst error {error:.1e} in {place}", case.name);
+            assert!(error < tolerance, "{error:.1e} is not below {tolerance:.0e}");
+            digests.push((placement, digest));
+        }
+    }
+
+    let are_equal = digests.iter().map(|(_, digest)| digest).all_equal();
+    assert!(
+        are_equal,
+        "the digest depends on the device or the placement: {digests:?}"
+    );
 }

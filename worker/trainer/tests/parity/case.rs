@@ -118,15 +118,11 @@ fn published_stem() -> Stem {
 }
 
 impl Case {
-    pub(crate) fn read(path: &Path) -> Self {
+    pub(crate) fn read(name: String, path: &Path) -> Self {
         let text = std::fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
         let mut case: Self =
             serde_json::from_str(&text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-        case.name = path
-            .file_stem()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned();
+        case.name = name;
         assert_eq!(case.steps.len(), case.case.steps, "{}", case.name);
         case
     }
@@ -145,13 +141,6 @@ impl Case {
             start += u64::from(size);
         }
         slices
-    }
-
-    /// Whether a run of this case takes many seconds.
-    pub(crate) fn is_large(&self) -> bool {
-        let case = &self.case;
-        case.channels == published_channels()
-            && (case.ranks > 2 || case.hidden_dim > 1024 || case.arch == Arch::VitTiny)
     }
 
     pub(crate) fn steps(&self) -> usize {
