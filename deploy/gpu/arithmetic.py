@@ -74,8 +74,11 @@ def parity(job: Job) -> Figures:
     if not (programs / "parity").exists():
         raise Skipped("the parity program is missing; pack.sh builds it")
 
-    said = job.run("parity", "float64", M2T_TEST_GPU=job.options.gpu, M2T_PARITY_FIXTURES=str(programs / "fixtures"))
+    settings = {"M2T_TEST_GPU": job.options.gpu, "M2T_PARITY_FIXTURES": str(programs / "fixtures")}
+    said = job.run("parity", f"{job.options.parity}::float64", **settings)
     errors = [float(error) for error in re.findall(r"worst error (\S+)", said)]
+    if not errors:
+        raise Failed(f"the name of no case ends with {job.options.parity}")
     return {"worst_error": max(errors), "n_runs": len(errors)}
 
 

@@ -5,7 +5,9 @@ Each result is printed as a line of JSON as soon as it is known, and appended to
 At the end, standard error gets a summary in Markdown. Precision and batch follow the card. Run it in the folder that
 pack.sh makes, or beside an installed m2t, or set M2T_BINARIES to the folder of the programs.
 
-Exit codes: 0 no check failed; 1 a check failed, a signal came, or there is no GPU; 2 wrong arguments.
+A check also fails if a trainer does without one of m2t's own kernels.
+
+Exit codes: 0 no check failed; 1 a check failed, the time ran out, a signal came, or there is no GPU; 2 wrong arguments.
 """
 
 import argparse
@@ -18,10 +20,8 @@ import time
 from pathlib import Path
 
 import plan
-import sizing
-from gpu_load import driver
-from job import Card, Failed, Figures, Job, Session, Skipped
-from peers import N_CORES
+from card import find_card
+from job import Failed, Job, Session, Skipped
 from results import Results
 from summary import summary
 
@@ -29,7 +29,7 @@ HERE = Path(__file__).resolve().parent
 # The programs are in the first of these that has them.
 PLACES = [HERE / "bin", HERE / "../../target/release", HERE / "../../target/dist", *map(Path, os.get_exec_path())]
 # Loading CUDA from a cold disk takes most of it.
-SECONDS_TO_FIND_CARD = 120
+SECONDS_TO_FIND_CARD = 180
 
 
 def main() -> int:
@@ -41,10 +41,13 @@ def main() -> int:
         session = Session(options, options.programs, Path(folder), began + SECONDS_TO_FIND_CARD)
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, lambda *_: setattr(session, "until", 0))
+        job = Job(session, SECONDS_TO_FIND_CARD)
         try:
-            session.card, facts = find_card(session)
+            session.card, facts = find_card(job)
         except (Failed, Skipped) as error:
             sys.exit(str(error))
+        finally:
+            job.close()
 
         # The checks share the GPU.
         os.environ["M2T_GPU_MAX_USED_MIB"] = str(session.card.memory >> 20)
@@ -52,9 +55,10 @@ def main() -> int:
         results = Results(session)
         results.add("card", facts)
         plan.carry_out(session, results)
+        is_cut_short = time.monotonic() > session.until
 
     print(f"{summary(results.lines)}\nIt took {time.monotonic() - began:.0f} s. Logs: {results.log}", file=sys.stderr)
-    return int(not session.until or any("failed" in line for line in results.lines))
+    return int(is_cut_short or any("failed" in line for line in results.lines))
 
 
 def arguments() -> argparse.Namespace:
@@ -64,10 +68,11 @@ def arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("gpu", nargs="?", default="0", help="number of the GPU [default: 0]")
     add("--only", default=",".join(plan.GROUPS), metavar="NAME,…", help="checks or groups to run [default: all groups]")
-    add("--seconds", type=float, default=580, help="time limit of all checks [default: 580]")
+    add("--seconds", type=float, default=570, help="time limit of all checks [default: 570]")
     add("--run-seconds", type=float, default=8, help="time for which a whole run is measured [default: 8]")
     add("--batch", type=int, help="images per step of ResNet-50 [default: 128, or fewer to fit the GPU's memory]")
-    add("--steps", type=int, help="steps per measurement of m2t [default: by network and card]")
+    add("--steps", type=int, help="steps per measurement, and per resident epoch [default: by network and card]")
+    add("--parity", default="", metavar="CASE", help="compare only the cases whose names end so [default: all]")
     add("--set", action="append", default=[], metavar="KEY=VALUE", help="change a key of m2t's recipes")
     add("--init", metavar="WEIGHTS", help="weights of the warm starts [default: generated]")
     add("--distill", metavar="MODEL", help="teacher of the distillation [default: generated]")
@@ -101,24 +106,6 @@ def prepare_environment() -> None:
     if (torch := importlib.util.find_spec("torch")) and torch.origin:
         folders = (os.environ.get("LD_LIBRARY_PATH"), str(Path(torch.origin).with_name("lib")))
         os.environ["LD_LIBRARY_PATH"] = ":".join(filter(None, folders))
-
-
-def find_card(session: Session) -> tuple[Card, Figures]:
-    """Returns the GPU, and facts about the machine."""
-    job = Job(session, SECONDS_TO_FIND_CARD)
-    try:
-        [gpu] = job.answer(job.start("m2t-trainer", "gpus", session.options.gpu))
-        doctor = job.answer(job.start("m2t-trainer", "doctor", CUDA_VISIBLE_DEVICES=gpu["uuid"]))
-    finally:
-        job.close()
-
-    status = doctor["cuda"]["usable"]["gpus"][0]
-    dtype = sizing.dtype_for(gpu["capability"], gpu["name"])
-    batch = session.options.batch or sizing.batch_for(status["memory"])
-    card = Card(gpu["name"], gpu["uuid"], gpu["capability"], status["memory"], dtype, batch)
-
-    facts = {"driver": driver(), "libtorch": doctor["libtorch"], "memory_mib": card.memory >> 20, "n_cores": N_CORES}
-    return card, facts | ({"trouble": status["trouble"]} if status.get("trouble") else {})
 
 
 if __name__ == "__main__":

@@ -3,9 +3,14 @@
 set -euo pipefail
 
 here=$(dirname "${BASH_SOURCE[0]}")
+python=${M2T_PYTHON:-python3}
 # A folder of pack.sh has the programs in an archive.
 if [[ -e $here/programs.tar.xz && ! $here/bin/unpacked -nt $here/programs.tar.xz ]]; then
-    tar --use-compress-program 'xz --threads 0' -xf "$here/programs.tar.xz" -C "$here"
+    if command -v xz >/dev/null; then
+        xz --threads 0 -d <"$here/programs.tar.xz" | tar --no-same-owner -xC "$here"
+    else
+        "$python" -W ignore -m tarfile -e "$here/programs.tar.xz" "$here"
+    fi
     touch "$here/bin/unpacked"
 fi
-exec "${M2T_PYTHON:-python3}" -B "$here/check.py" "$@"
+exec "$python" -B "$here/check.py" "$@"

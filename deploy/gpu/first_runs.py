@@ -42,8 +42,8 @@ def features(job: Job) -> Figures:
     job.synthesize(16, 64)
 
     def losses(name: str, *teacher: str) -> list[float]:
-        recipe = ("-f", PRESET, "--world", 1, "-b", 8, "--set=steps=2", "--set=warmup_epochs=0", *job.keys())
-        job.output(job.train(name, "--data", "data/train", *recipe, *teacher))
+        recipe = ("-f", PRESET, "--world", 1, "-b", 8, "--set=arch=resnet18", "--set=steps=2", "--set=warmup_epochs=0")
+        job.output(job.train(name, "--data", "data/train", *recipe, *job.keys(), *teacher))
         return [step["loss"] for step in job.records(f"{name}/metrics.jsonl")]
 
     losses("teacher")

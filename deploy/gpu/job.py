@@ -41,6 +41,8 @@ class Card:
     dtype: str
     # Images per step of ResNet-50.
     batch: int
+    # How many trainers and compilers the machine runs at once.
+    n_processes: int
 
 
 @dataclass

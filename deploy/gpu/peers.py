@@ -10,14 +10,13 @@ import sysconfig
 from collections.abc import Iterator
 from pathlib import Path
 
-import sizing
+from card import N_CORES
 from gpu_load import GpuLoad
 from job import Failed, Figures, Job, Process, Session, Skipped
 from photographs import photographs
 from speed import STEPS
 
 PEER = Path(__file__).resolve().with_name("pytorch_peer.py")
-N_CORES = len(os.sched_getaffinity(0))
 
 
 class Peers:
@@ -32,7 +31,7 @@ class Peers:
 
     def compile(self, names: list[str]) -> None:
         """Starts to compile as many of these steps as the machine has room for."""
-        n_compilers = min(len(names), sizing.compilers_for(self.session.card.memory, N_CORES))
+        n_compilers = min(len(names), max(1, self.session.card.n_processes // 2))
         for number, name in enumerate(names):
             if lack := self.lack_for(name) or self.lack_of_compiler():
                 self.caveats[name] = lack

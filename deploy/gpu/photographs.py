@@ -1,6 +1,7 @@
 """A generated data set whose files are as large as ImageNet's: about 110 kB for 500 × 375 pixels."""
 
 import importlib.util
+import itertools
 import os
 from pathlib import Path
 
@@ -11,7 +12,7 @@ SIZE = (500, 375)
 SIDE = 432
 N_CLASSES = 4
 N_PER_CLASS = 8
-# Links make an epoch so many steps long, so that no measurement includes its end.
+# An epoch of so many steps outlasts a measurement.
 N_STEPS = 1000
 # Standard deviation of the grain, in grey levels.
 GRAIN = 9
@@ -19,18 +20,29 @@ GRAIN = 9
 FROM_FILES = {"M2T_GPU_IMAGES_MIB": "0"}
 
 
-def photographs(job: Job) -> Path:
-    """Returns the folder of the training images. The first check that asks writes them."""
-    folder = job.session.folder / "photographs"
+def photographs(job: Job, n_steps: int = N_STEPS) -> Path:
+    """Returns a folder of links with an epoch of so many steps. The first check that asks makes it."""
+    folder = job.session.folder / f"photographs-{n_steps}"
     if not folder.exists():
-        write(job, job.folder / "photographs")
-        (job.folder / "photographs").rename(folder)
-    return folder / "train"
+        for number, file in zip(range(n_steps * job.card.batch), itertools.cycle(originals(job))):
+            link = job.folder / "links" / file.parent.name / f"{number}.jpg"
+            link.parent.mkdir(parents=True, exist_ok=True)
+            os.link(file, link)
+        (job.folder / "links").rename(folder)
+    return folder
 
 
-def file_kb(folder: Path) -> int:
-    sizes = [file.stat().st_size for file in folder.glob("*/?????.jpg")]
+def file_kb(job: Job) -> int:
+    sizes = [file.stat().st_size for file in originals(job)]
     return round(sum(sizes) / len(sizes) / 1000)
+
+
+def originals(job: Job) -> list[Path]:
+    folder = job.session.folder / "originals"
+    if not folder.exists():
+        write(job, job.folder / "originals")
+        (job.folder / "originals").rename(folder)
+    return list(folder.glob("train/*/*"))
 
 
 def write(job: Job, folder: Path) -> None:
@@ -38,13 +50,10 @@ def write(job: Job, folder: Path) -> None:
     numbers = ("--classes", N_CLASSES, "--train-per-class", N_PER_CLASS, "--val-per-class", 1)
     job.run("m2t", "data", "synth", folder, *numbers, "--pixels", round(scale * SIDE))
 
-    files = list(folder.glob("train/*/*"))
-    for file in files:
-        # Without Pillow, the files keep a third of the bytes, and decode faster.
-        if importlib.util.find_spec("PIL"):
+    # Without Pillow, the files keep a third of the bytes, and decode faster.
+    if importlib.util.find_spec("PIL"):
+        for file in folder.glob("train/*/*"):
             add_grain(file, (round(scale * SIZE[0]), round(scale * SIZE[1])))
-        for copy in range(N_STEPS * job.card.batch // len(files)):
-            os.link(file, file.with_name(f"{copy}-{file.name}"))
 
 
 def add_grain(file: Path, size: tuple[int, int]) -> None:

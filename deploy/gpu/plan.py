@@ -12,10 +12,9 @@ from dataclasses import dataclass
 
 import arithmetic
 import first_runs
-import sizing
 import speed
 from job import Figures, Job, Session
-from peers import N_CORES, Peers
+from peers import Peers
 from recovery import recovery
 from results import Results
 
@@ -32,8 +31,8 @@ SIDE_BY_SIDE = {
     "nccl": Check(arithmetic.nccl),
     "step": Check(arithmetic.step),
     "parity": Check(arithmetic.parity),
-    "automatic": Check(first_runs.automatic),
     "features": Check(first_runs.features),
+    "automatic": Check(first_runs.automatic),
     "attention": Check(arithmetic.attention),
     "distill": Check(first_runs.distill),
     "warm_start": Check(first_runs.warm_start),
@@ -45,7 +44,7 @@ SIDE_BY_SIDE = {
 }
 GROUPS = {
     "correctness": [*SIDE_BY_SIDE, "recovery"],
-    "m2t": [*speed.STEPS, "run"],
+    "m2t": [*speed.STEPS, "run", "resident_run"],
     "pytorch": [f"{name}_pytorch" for name in [*speed.STEPS, "run"]],
 }
 OPTIONAL = ["settings"]
@@ -64,13 +63,14 @@ def carry_out(session: Session, results: Results) -> None:
 
     def take(name: str, check: Callable[[Job], Figures]) -> None:
         if name in chosen:
-            results.take(name, check, SHARE_OF_ONE * session.options.seconds)
+            results.take(name, check, SHARE_OF_ONE * session.options.seconds, shares_gpu=name in GROUPS["correctness"])
 
     try:
         until = time.monotonic() + SHARE_OF_COMPILING * session.options.seconds
         peers.compile([name for name in speed.STEPS if f"{name}_pytorch" in needed])
-        side_by_side(take, chosen, sizing.trainers_for(session.card.memory, N_CORES, len(peers.processes)))
-        take("recovery", recovery)
+        n_trainers = session.card.n_processes - len(peers.processes)
+        side_by_side(take, chosen, n_trainers)
+        take("recovery", functools.partial(recovery, n_trainers))
         peers.await_compilers(until)
 
         for name, step in speed.STEPS.items():
@@ -81,6 +81,7 @@ def carry_out(session: Session, results: Results) -> None:
             peers.end(name)
             if name == "resnet50":
                 take("run", speed.run)
+                take("resident_run", speed.resident_run)
         take("settings", speed.settings)
     finally:
         results.add_log("pytorch", peers.starter.close())

@@ -4,7 +4,6 @@ import itertools
 import json
 import time
 
-import sizing
 from job import ANY_FEATURES, PRESET, SOCKETS, Failed, Figures, Job, Process
 from photographs import FROM_FILES, photographs
 
@@ -18,8 +17,9 @@ FAULTS = {
 }  # fmt: skip
 
 
-def recovery(job: Job) -> Figures:
-    batch = min(job.card.batch, sizing.batch_for((job.card.memory - sizing.COMPILER_BYTES) // 2))
+def recovery(n_trainers: int, job: Job) -> Figures:
+    """The workers share the GPU, which has room for `n_trainers` with the card's batch."""
+    batch = job.card.batch if n_trainers > 1 else max(2, job.card.batch // 4)
     job.figures["batch_per_worker"] = batch
     recipe = ("-f", PRESET, "--world", 2, "-b", 2 * batch, f"--set=run.verify_every={N_STEPS - 1}", ANY_FEATURES)
     place = ("--data", photographs(job), "--output", "run", "--listen", "127.0.0.1:0", "--http", "off")

@@ -8,6 +8,7 @@ import time
 import traceback
 from collections.abc import Callable
 
+from fallbacks import fallbacks
 from job import Failed, Figures, Job, Session, Skipped
 
 
@@ -24,7 +25,7 @@ class Results:
         self.jsonl = session.options.results / f"{name}.jsonl"
         self.log = session.options.results / f"{name}.log"
 
-    def take(self, name: str, check: Callable[[Job], Figures], seconds: float) -> None:
+    def take(self, name: str, check: Callable[[Job], Figures], seconds: float, *, shares_gpu: bool) -> None:
         """Runs a check within so many seconds. Whatever goes wrong ends only this check."""
         began = time.monotonic()
         job = Job(self.session, seconds)
@@ -41,7 +42,12 @@ class Results:
             figures = job.figures | {"failed": f"{type(error).__name__}: {error}"}
             trace = traceback.format_exc()
 
-        self.add_log(name, job.close() + trace)
+        log = job.close()
+        if warnings := fallbacks(log, shares_gpu=shares_gpu):
+            figures.pop("skipped", None)
+            figures["failed"] = " | ".join(filter(None, [figures.get("failed"), *warnings]))
+
+        self.add_log(name, log + trace)
         self.add(name, figures | {"seconds": round(time.monotonic() - began, 1)})
 
     def add(self, name: str, figures: Figures) -> None:

@@ -1,4 +1,4 @@
-"""Times m2t's steps, and a whole run. Nothing else may use the GPU or the cores meanwhile."""
+"""Times m2t's steps, and whole runs. Nothing else may use the GPU or the cores meanwhile."""
 
 import contextlib
 import re
@@ -7,11 +7,14 @@ import time
 from dataclasses import dataclass
 
 from gpu_load import GpuLoad
-from job import PRESET, Failed, Figures, Job
+from job import PRESET, Failed, Figures, Job, Process, Skipped
 from photographs import FROM_FILES, file_kb, photographs
 
 # The first steps of a whole run find batches that the loader has made in advance.
 N_UNTIMED_STEPS = 10
+# About an epoch of Imagenette.
+N_RESIDENT_STEPS = 64
+RESIDENT = "the decoded images stay in this GPU's memory"
 
 
 @dataclass(frozen=True)
@@ -79,10 +82,28 @@ def settings(job: Job) -> Figures:
 
 def run(job: Job) -> Figures:
     """Times one GPU's share of the published run by the wall clock, with its loader and its coordinator."""
-    data = photographs(job)
-    job.figures |= STEPS["resnet50"].size(job) | {"file_kb": file_kb(data)}
-    recipe = ("-f", PRESET, "--world", 1, "-b", job.card.batch, *job.keys())
-    process = job.train("run", "--data", data, *recipe, **FROM_FILES)
+    process = job.train("run", "--data", photographs(job), *published(job), **FROM_FILES)
+    return time_run(job, process, N_UNTIMED_STEPS)
+
+
+def resident_run(job: Job) -> Figures:
+    """Times the same run on a set that stays in the GPU's memory. The first epoch decodes it, and is not timed."""
+    n_steps = job.options.steps or N_RESIDENT_STEPS
+    process = job.train("run", "--data", photographs(job, n_steps), *published(job), "--epochs", 1000)
+    figures = time_run(job, process, n_steps + min(n_steps, N_UNTIMED_STEPS))
+
+    if RESIDENT not in process.said():
+        raise Skipped("the images did not stay in the GPU's memory; lower --steps to make them fewer")
+    return figures
+
+
+def published(job: Job) -> tuple[object, ...]:
+    return ("-f", PRESET, "--world", 1, "-b", job.card.batch, *job.keys())
+
+
+def time_run(job: Job, process: Process, n_untimed: int) -> Figures:
+    """Times the run in the folder `run`, and then stops and audits it."""
+    job.figures |= STEPS["resnet50"].size(job) | {"file_kb": file_kb(job)}
 
     def count_beyond(n_steps: int) -> int:
         """Waits until more steps than these are done, and returns their number."""
@@ -93,7 +114,7 @@ def run(job: Job) -> Figures:
     with contextlib.closing(GpuLoad(job.card.uuid)) as load:
         count_beyond(0)
         job.figures["first_step_seconds"] = round(time.monotonic() - process.began, 1)
-        first = count_beyond(N_UNTIMED_STEPS)
+        first = count_beyond(n_untimed)
         began = time.monotonic()
         job.wait(process, lambda: time.monotonic() > began + job.options.run_seconds)
         last = count_beyond(count_beyond(0))

@@ -12,6 +12,7 @@ WAYS = {
     "compiled_graph": "compiled, as a CUDA graph",
 }
 HEADER = ["", "m2t, images/s", "GPU busy", "PyTorch, images/s", "GPU busy", "its fastest way", "m2t / PyTorch"]
+RUNS = {"run": "whole run of ResNet-50", "resident_run": "run of ResNet-50 on resident images"}
 N_OPERATIONS = 5
 
 
@@ -24,7 +25,7 @@ def summary(lines: Sequence[Figures]) -> str:
 
 
 def speed_table(checks: Mapping[str, Figures]) -> list[str]:
-    titles = {name: f"step of {step.title}" for name, step in STEPS.items()} | {"run": "whole run of ResNet-50"}
+    titles = {name: f"step of {step.title}" for name, step in STEPS.items()} | RUNS
     rows = []
     for name, title in titles.items():
         ours = measured(checks, name)
@@ -46,9 +47,10 @@ def findings(checks: Mapping[str, Figures]) -> list[str]:
     step = measured(checks, "resnet50")
     if step:
         found.append(f"Fused norms in use: {', '.join(step['fused_norms']) or 'none'}.")
-    if step and (run := measured(checks, "run")):
-        share = run["images_per_second"] / step["images_per_second"]
-        found.append(f"The whole run has {share:.0%} of its step's speed, and waits {run['data_wait']:.0%} for data.")
+    for name, title in RUNS.items():
+        if step and (run := measured(checks, name)):
+            share = run["images_per_second"] / step["images_per_second"]
+            found.append(f"The {title} has {share:.0%} of its step's speed, and waits {run['data_wait']:.0%} for data.")
     if "worst_error" in checks.get("parity", {}):
         found.append("Largest error of {n_runs} runs in float64: {worst_error:.1e}.".format_map(checks["parity"]))
     if "next_step_seconds" in checks.get("recovery", {}):
