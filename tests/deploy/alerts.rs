@@ -85,6 +85,7 @@ fn a_healthy_run_with_two_ranks_a_device_raises_no_alert_up_to_and_after_its_end
     cluster.control.hold(45);
     let prometheus = watch(&mut cluster, &setup, 1);
     prometheus.wait_for("count_over_time(up[1h]) > 4 and m2t_step == 45");
+    prometheus.wait_for("m2t_steps_committed_total{job=\"m2t\"} == 45");
     cluster.control.release();
     cluster.expect_exit(0);
     prometheus.wait_for(LONG_GONE);
@@ -129,18 +130,6 @@ fn failing_trainers_raise_alerts_until_the_run_has_failed() {
 }
 
 #[test]
-fn a_lost_machine_raises_an_alert_with_its_name() {
-    let Some(setup) = Setup::new() else { return };
-    let mut cluster = endless(1, "");
-    let prometheus = watch(&mut cluster, &setup, 1);
-
-    cluster.daemon("b").kill();
-    let alerts = fires(&prometheus, "M2tMachineLost");
-    assert_eq!(alerts[0]["machine"], "b");
-    prometheus.wait_for("m2t_machines_missing == 1 and m2t_speed_ratio == 0.5");
-}
-
-#[test]
 fn a_diverged_run_raises_an_alert_that_outlasts_its_coordinator() {
     let Some(setup) = Setup::new() else { return };
     let mut cluster = endless(2, "");
@@ -165,11 +154,15 @@ fn a_diverged_run_raises_an_alert_that_outlasts_its_coordinator() {
 }
 
 #[test]
-fn a_lost_machine_and_its_late_successor_with_an_old_token_raise_alerts() {
+fn lost_machines_and_a_late_successor_with_an_old_token_raise_alerts() {
     let Some(setup) = Setup::new() else { return };
-    let mut cluster = endless(2, "");
+    let mut cluster = endless(1, "");
     let prometheus = watch(&mut cluster, &setup, 1);
     cluster.daemon("b").kill();
+    assert_eq!(fires(&prometheus, "M2tMachineLost")[0]["machine"], "b");
+    prometheus.wait_for("m2t_machines_missing == 1 and m2t_speed_ratio == 0.5");
+
+    cluster.daemon("a").kill();
     fires(&prometheus, "M2tWaitsForDevices");
     prometheus.wait_for("max_over_time(m2t_phase{phase=\"training\"}[11s]) == 0 and ignoring(phase) count_over_time(up[1h]) > 12");
     let mut command = cluster.program("m2t-coordinator");

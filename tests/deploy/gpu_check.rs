@@ -1,31 +1,26 @@
 //! `deploy/gpu/check.sh` on a stand-in GPU, and without any.
 
-use std::path::Path;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
 use testbed::{Binaries, FakeGpus};
 
+use crate::deploy;
+use crate::tools::succeed;
+
 const CHECK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/gpu/check.sh");
 const SMALL: &str = "--run-seconds 0 --image-pixels 32 --steps 1 --set arch=resnet18 --set channels=8 --set hidden_dim=32 --set pixels=16";
-
-/// A card, as the stand-in plays it.
-struct Card {
-    capability: &'static str,
-    mib: &'static str,
-    fault: &'static str,
-}
-
-const A100: Card = Card {
-    capability: "80",
-    mib: "40960",
-    fault: "",
-};
-const T4: Card = Card {
-    capability: "75",
-    mib: "15360",
-    fault: "no-bfloat16",
-};
+/// With both, the check does not ask m2t for them.
+const GIVEN: &str = "--batch 4 --set dtype=bfloat16";
+/// Hides the sources and the programs of the clone `$0`, and runs a command. Only the stand-in and libtorch remain.
+const ELSEWHERE: &str = r#"for folder in "$0"/*/ "$M2T_BINARIES"; do
+    [ "$folder" = "$0/target/" ] || mount -t tmpfs none "$folder" || exit
+done
+unset M2T_BINARIES
+exec "$@""#;
 
 /// What a call of the script has left.
 #[derive(Debug)]
@@ -37,22 +32,23 @@ struct Checked {
     log: String,
 }
 
-fn check(card: &Card, options: &str) -> Checked {
+fn programs() -> PathBuf {
+    Binaries::get().path("m2t").parent().unwrap().to_owned()
+}
+
+fn check(fault: &str, options: &str) -> Checked {
     let folder = tempfile::tempdir().unwrap();
     let gpus = FakeGpus::new(folder.path().to_owned());
-    gpus.fail(0, card.fault);
-    let mut command = gpus.command(CHECK.as_ref());
-    command.envs([
-        ("FAKE_GPU_CAPABILITY", card.capability),
-        ("FAKE_GPU_MIB", card.mib),
-    ]);
-    command.env("M2T_BINARIES", Binaries::get().path("m2t").parent().unwrap());
-    command
-        .args(["--seconds", "1800", "--results"])
-        .arg(folder.path());
-    let output = command.args(options.split_whitespace()).output().unwrap();
+    gpus.fail(0, fault);
+    run(&mut gpus.command(CHECK.as_ref()), folder.path(), options)
+}
 
-    let read = |name| std::fs::read_to_string(folder.path().join(name)).unwrap_or_default();
+fn run(script: &mut Command, folder: &Path, options: &str) -> Checked {
+    script.env("M2T_BINARIES", programs()).current_dir(folder);
+    script.args(["--results", "."]).args(["--seconds", "1800"]);
+    let output = script.args(options.split_whitespace()).output().unwrap();
+
+    let read = |name| fs::read_to_string(folder.join(name)).unwrap_or_default();
     let kept = read("stand-in-gpu.jsonl");
     assert_eq!(kept, String::from_utf8_lossy(&output.stdout));
     let lines = kept.lines().map(|line| line.parse::<Value>().unwrap());
@@ -82,110 +78,111 @@ impl Checked {
 }
 
 #[test]
-fn each_check_gives_a_line_with_the_card() {
-    let only = "nccl,step,parity,features,kill,difference,two_processes,recovery,m2t,pytorch";
-    let checked = check(
-        &A100,
-        &format!("{SMALL} --set stem=small --batch 4 --only {only}"),
-    );
+fn the_pack_passes_on_a_t4_where_the_clone_cannot_be_seen() {
+    let namespace = Command::new("unshare").args(["-rm", "true"]).status();
+    if !namespace.is_ok_and(|status| status.success()) {
+        return testbed::skip("unshare cannot make a mount namespace here");
+    }
+    let folder = tempfile::tempdir().unwrap();
+    // Compressing the programs would take longer than all the rest.
+    let xz = folder.path().join("xz");
+    fs::write(&xz, "#!/bin/sh\nexec cat\n").unwrap();
+    fs::set_permissions(&xz, PermissionsExt::from_mode(0o755)).unwrap();
+    let path = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
+
+    let mut pack = Command::new(deploy("gpu/pack.sh"));
+    pack.arg(folder.path().join("pack")).env("PATH", &path);
+    let packed = pack.env("M2T_BINARIES", programs()).output().unwrap();
+    if String::from_utf8_lossy(&packed.stderr).contains("parity is not built") {
+        return testbed::skip(
+            "the test program parity is not built; run `cargo xtask test m2t-trainer` first",
+        );
+    }
+    assert!(packed.status.success(), "{packed:?}");
+
+    let gpus = FakeGpus::new(folder.path().to_owned()).with("FAKE_GPU_CAPABILITY", 75);
+    gpus.fail(0, "no-bfloat16");
+    let mut script = gpus.command("unshare".as_ref());
+    script.args(["-rm", "sh", "-c", ELSEWHERE]).env("PATH", &path);
+    script
+        .arg(deploy("..").canonicalize().unwrap())
+        .arg("pack/check.sh");
+    let only = "--only parity,resnet50,resident_run,run_pytorch --parity whole_batch_simclr";
+    let checked = run(&mut script, folder.path(), &format!("{SMALL} {only}"));
 
     checked.assert_has(&[
-        "/card/n_cores",
-        "/nccl/made_anew_seconds",
-        "/step/fused_norms/0",
-        "/parity/skipped",
-        "/features/losses_with_features/0",
-        "/kill/aborted_seconds",
-        "/difference/relative",
-        "/two_processes/losses/3",
-        "/recovery/next_step_seconds",
-        "/recovery/regroup/noticed",
-        "/recovery/audit",
+        "/parity/worst_error",
         "/resnet50/operations/9/name",
-        "/resnet50_small/images_per_second",
-        "/resnet18/images_per_second",
-        "/vit_base/images_per_second",
-        "/run/data_wait",
         "/run_pytorch/skipped",
     ]);
     checked.assert_says(&[
-        "Stand-in GPU in bfloat16",
-        "| whole run of ResNet-50, 4 images of 32 pixels |",
-        "Fused norms in use: evaluation, teacher, student, warm start.",
-        "12 of 18 checks passed.",
-    ]);
-}
-
-#[test]
-fn a_t4_passes_in_float16_with_a_batch_that_suits_its_memory() {
-    let only = "step,difference,attention,vit,resnet50,run,settings";
-    let checked = check(&T4, &format!("{SMALL} --only {only}"));
-
-    checked.assert_has(&[
-        "/step/losses/unfused",
-        "/attention/deterministic/gradient",
-        "/vit/losses/1",
-        "/settings/run.deterministic=true",
-    ]);
-    checked.assert_says(&[
         "Stand-in GPU in float16",
-        "| step of ResNet-50, 64 images",
-        "Fused norms in use: evaluation",
-        "7 of 7 checks passed.",
+        "| run of ResNet-50 on resident images, 128 images of 32 pixels |",
+        "Fused norms in use: evaluation, teacher, student, warm start.",
+        "3 of 4 checks passed.",
     ]);
 }
 
 #[test]
-fn the_first_runs_of_a_user_pass_on_a_t4() {
-    let runs = "automatic,distill,warm_start,contrastive";
-    let checked = check(&T4, &format!("--only {runs} --image-pixels 32 --set channels=8"));
+fn a_run_whose_kernels_fall_back_fails_and_keeps_its_figures_and_its_log() {
+    let checked = check("no-compiler", &format!("{SMALL} {GIVEN} --only resident_run"));
 
-    for run in runs.split(',') {
-        checked.assert_has(&[&format!("/{run}/losses/1")]);
-        assert_eq!(checked.lines[run]["dtype"], "float16");
-    }
+    assert_eq!(checked.code, Some(1));
+    checked.assert_says(&[
+        "resident_run failed: ",
+        "fused norms are not used",
+        "fused gradient sums are not used",
+        "the GPU's kernels for views are not used",
+    ]);
+    assert!(checked.lines["resident_run"]["images_per_second"].is_f64());
+    assert!(checked.log.contains("--set=arch=resnet18"), "{}", checked.log);
 }
 
 #[test]
-fn a_wrong_attention_kernel_fails_the_check() {
-    let card = Card {
-        fault: "wrong-attention",
-        ..A100
-    };
-    let checked = check(&card, "--only attention --image-pixels 32");
+fn slower_kernels_are_a_fallback_only_where_the_gpu_is_not_shared() {
+    let script = r#"
+from fallbacks import fallbacks
+slower = "teacher (only 0.90 times as fast as libtorch)"
+wrong = "student (the output differs from libtorch's by 9.0 times the rounding)"
+for verdicts in f"{slower}, {slower}", f"{slower}, {wrong}":
+    log = f"WARN fused norms are not used, and libtorch computes instead, for: {verdicts}\n"
+    print([len(fallbacks(log, shares_gpu=shares)) for shares in (False, True)])"#;
+    assert_eq!(python(script), "[1, 0]\n[1, 1]\n");
+}
+
+#[test]
+fn a_wrong_attention_kernel_fails_its_check_and_the_others_continue() {
+    let checked = check(
+        "wrong-attention",
+        &format!("{GIVEN} --only attention,nccl --image-pixels 32"),
+    );
 
     assert_eq!(checked.code, Some(1));
     checked.assert_says(&[
         "attention failed: the training kernels differ",
         "attention.attention",
+        "1 of 2 checks passed.",
     ]);
 }
 
 #[test]
-fn a_check_that_fails_keeps_its_log_and_the_others_continue() {
-    let checked = check(&A100, "--only step,nccl --set arch=vgg");
+fn checks_for_which_no_time_is_left_do_not_pass() {
+    let checked = check("", &format!("{GIVEN} --only nccl --seconds 0"));
     assert_eq!(checked.code, Some(1));
-    checked.assert_says(&["1 of 2 checks passed.", "step failed", "vgg"]);
-    assert!(checked.log.contains("--set=arch=vgg"), "{}", checked.log);
-
-    let checked = check(&A100, "--only nccl --seconds 0");
     checked.assert_says(&["nccl skipped: the time for all checks is over"]);
 }
 
-#[test]
-fn batch_and_concurrency_follow_the_memory_and_the_cores() {
-    let said = python(
-        "from sizing import *
-print([batch_for(gib << 30) for gib in (2, 8, 15, 24, 80)])
-print(*[dtype_for(75, name) for name in ('Tesla T4', 'NVIDIA T400 4GB', 'GeForce GTX 1650')])
-for gib, n_cores in (4, 8), (24, 16), (140, 2), (140, 16):
-    n_compilers = min(4, compilers_for(gib << 30, n_cores))
-    print(n_compilers, trainers_for(gib << 30, n_cores, n_compilers))",
-    );
-    assert_eq!(
-        said,
-        "[8, 32, 64, 128, 128]\nfloat16 float32 float32\n1 1\n2 1\n1 1\n4 12\n"
-    );
+mod soak {
+    use super::*;
+
+    #[test]
+    fn every_check_passes() {
+        let only = "--only correctness,m2t,settings --set stem=small";
+        let checked = check("", &format!("{SMALL} {GIVEN} {only}"));
+
+        checked.assert_has(&["/parity/skipped", "/recovery/regroup/noticed", "/run/data_wait"]);
+        checked.assert_says(&["20 of 21 checks passed."]);
+    }
 }
 
 #[test]
@@ -215,25 +212,17 @@ print(verdict(), verdict("gpu_quarantined"), verdict(steps=(1, 3)), verdict(size
 }
 
 #[test]
-fn without_a_gpu_everything_says_so_in_a_sentence() {
-    let trainer = Binaries::get().path("m2t-trainer");
-    let (folder, trainer) = (
-        trainer.parent().unwrap().to_str().unwrap(),
-        trainer.to_str().unwrap(),
-    );
-    for (program, arguments, binaries, code, expected) in [
-        (trainer, "gpus 0", folder, 1, "NVIDIA driver"),
-        (trainer, "run --gpu 0 start.json", folder, 1, "NVIDIA driver"),
-        (trainer, "measure --gpu 0", folder, 1, "NVIDIA driver"),
-        (CHECK, "0", folder, 1, "NVIDIA driver"),
-        (CHECK, "0", "/nowhere", 2, "there is no m2t-trainer in /nowhere"),
-        (CHECK, "all", folder, 2, "all is not the number of a GPU"),
-        (CHECK, "--only speed", folder, 2, "there is no check speed"),
+fn without_a_gpu_or_with_wrong_arguments_the_check_says_so_in_a_sentence() {
+    let folder = programs();
+    let folder = folder.to_str().unwrap();
+    for (arguments, binaries, code, expected) in [
+        ("0", folder, 1, "NVIDIA driver"),
+        ("0", "/nowhere", 2, "there is no m2t-trainer in /nowhere"),
+        ("all", folder, 2, "all is not the number of a GPU"),
+        ("--only speed", folder, 2, "there is no check speed"),
     ] {
-        let mut command = Command::new(program);
-        command
-            .env("CUDA_VISIBLE_DEVICES", "")
-            .env("M2T_BINARIES", binaries);
+        let mut command = Command::new(CHECK);
+        command.envs([("CUDA_VISIBLE_DEVICES", ""), ("M2T_BINARIES", binaries)]);
         let output = command.args(arguments.split(' ')).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(
@@ -279,10 +268,10 @@ fn pytorch_times_a_step_and_a_run_with_its_loader() {
         &data,
     );
     let orders = folder.path().join("orders");
-    std::fs::write(&orders, format!("step\nrun 0 {}/train\n", data.display())).unwrap();
+    fs::write(&orders, format!("step\nrun 0 {}/train\n", data.display())).unwrap();
 
     peer.args("resnet18 2 8 --dtype float32 --device cpu".split(' '));
-    let output = peer.stdin(std::fs::File::open(orders).unwrap()).output().unwrap();
+    let output = peer.stdin(fs::File::open(orders).unwrap()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 
     let said = String::from_utf8(output.stdout).unwrap();
@@ -296,12 +285,6 @@ fn pytorch_times_a_step_and_a_run_with_its_loader() {
 
 /// Runs a script beside `check.py`, and returns what it prints.
 fn python(script: &str) -> String {
-    let folder = Path::new(CHECK).parent().unwrap();
-    let output = Command::new("python3")
-        .args(["-B", "-c", script])
-        .current_dir(folder)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).unwrap()
+    let mut python = Command::new("python3");
+    succeed(python.args(["-B", "-c", script]).current_dir(deploy("gpu")))
 }

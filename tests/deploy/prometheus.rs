@@ -120,28 +120,7 @@ pub(crate) fn replaced(text: &str, old: &str, new: &str) -> String {
 }
 
 #[test]
-fn a_prometheus_with_a_viewers_token_sees_a_run() {
-    let Some(setup) = Setup::new() else { return };
-    let mut cluster = Cluster::new(ClusterSettings::fake());
-    cluster.control.hold(13);
-    cluster.start_coordinator();
-    cluster.start_daemon("a", "cpu:2");
-    cluster.start_daemon("b", "cpu:2");
-    cluster.wait_for_step(13);
-    let with_token = setup.start(&cluster);
-    let target = with_token.wait_for("up == 1").remove(0);
-    with_token.wait_for("m2t_steps_committed_total{job=\"m2t\"} == 13");
-    with_token.wait_for("m2t_phase{phase=\"training\"} == 1");
-
-    let token = std::fs::read_to_string(cluster.token_file("viewer")).unwrap();
-    let without = setup.start_at(target["instance"].as_str().unwrap(), &token.trim()[..60]);
-    without.wait_for("up == 0");
-    cluster.control.release();
-    cluster.expect_exit(0);
-}
-
-#[test]
-fn an_address_that_the_certificate_lacks_is_scraped_over_tls() {
+fn an_address_that_the_certificate_lacks_is_scraped_over_tls_and_only_with_a_token() {
     let Some(mut setup) = Setup::new() else { return };
     let mut cluster = Cluster::new(ClusterSettings::fake());
     cluster.serve_page_at("0.0.0.0:0");
@@ -157,7 +136,7 @@ fn an_address_that_the_certificate_lacks_is_scraped_over_tls() {
     let page = cluster.page();
     let (_, port) = page.trim_end_matches('/').rsplit_once(':').unwrap();
     let token = std::fs::read_to_string(cluster.token_file("viewer")).unwrap();
-    setup
-        .start_at(&format!("127.0.0.2:{port}"), &token)
-        .wait_for("up == 1");
+    let target = format!("127.0.0.2:{port}");
+    setup.start_at(&target, &token).wait_for("up == 1");
+    setup.start_at(&target, &token[..60]).wait_for("up == 0");
 }

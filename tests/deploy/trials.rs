@@ -1,4 +1,5 @@
-//! Runs the scripts of `tests/trials` for systemd and Slurm. Each takes a minute or two.
+//! Runs the scripts of `tests/trials` for systemd and Slurm. Each takes a minute or two, so they are a soak.
+//! `units.rs` and `scripts.rs` check the same files without running them.
 
 use std::process::Command;
 
@@ -29,12 +30,14 @@ fn make(script: &str) {
     }
 }
 
-#[test]
-fn a_unit_that_is_killed_is_started_again_and_rejoins() {
-    make("systemd.sh");
-}
+mod soak {
+    #[test]
+    fn a_unit_that_is_killed_is_started_again_and_rejoins() {
+        super::make("systemd.sh");
+    }
 
-#[test]
-fn a_job_that_is_requeued_resumes_at_its_step() {
-    make("slurm.sh");
+    #[test]
+    fn a_job_that_is_requeued_resumes_at_its_step() {
+        super::make("slurm.sh");
+    }
 }
