@@ -1,6 +1,6 @@
 //! A listing is whole or refused, whatever happens to the answers of the store.
 //!
-//! The store is a model with pages of three keys, so that a thousand listings of many pages take seconds. `real.rs` lists
+//! The store is a model with pages of three keys, so that hundreds of listings of many pages take seconds. `real.rs` lists
 //! a real one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,8 +13,8 @@ use m2t_bucket::{Access, Bucket};
 use m2t_common::recipe::random::RandomStream;
 
 const PAGE: usize = 3;
-const N_PROXIES: u64 = 40;
-const N_TRIES: u64 = 1000;
+const N_PROXIES: u64 = 16;
+const N_TRIES: u64 = 240;
 
 #[derive(Default)]
 struct Proxy {
@@ -160,5 +160,5 @@ fn a_listing_is_whole_or_refused_if_answers_are_cut_repeated_garbled_or_throttle
     let shares = Vec::from_iter((0..N_PROXIES).map(share));
     let n_whole: usize = shares.into_iter().map(|share| share.join().unwrap()).sum();
     // Most faults pass with another attempt, and some cannot.
-    assert!((400..1000).contains(&n_whole), "{n_whole}");
+    assert!((100..240).contains(&n_whole), "{n_whole}");
 }

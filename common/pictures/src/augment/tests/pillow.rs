@@ -1,8 +1,5 @@
 //! Every operation must give exactly the pixels of Pillow and torchvision.
 
-#![expect(clippy::print_stdout, reason = "a test prints what it measured")]
-
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde::Deserialize;
@@ -135,32 +132,6 @@ impl Operation {
             Self::Chain(chain) => ViewParameters::from(chain).render(image, canvas),
         }
     }
-
-    fn name(&self) -> &'static str {
-        match self {
-            Self::ResizedCrop(_) => "resized_crop",
-            Self::Brightness { .. } => "brightness",
-            Self::Contrast { .. } => "contrast",
-            Self::Saturation { .. } => "saturation",
-            Self::Hue { .. } => "hue",
-            Self::GaussianBlur { .. } => "gaussian_blur",
-            Self::Grayscale => "grayscale",
-            Self::Solarize { .. } => "solarize",
-            Self::HorizontalFlip => "horizontal_flip",
-            Self::VerticalFlip => "vertical_flip",
-            Self::Turn { .. } => "turn",
-            Self::Chain(_) => "chain",
-        }
-    }
-}
-
-/// Worst mean and maximum difference in levels, and worst share of values that differ by more than 3.
-#[derive(Default)]
-struct Worst {
-    n: u32,
-    mean: f64,
-    max: u8,
-    far: f64,
 }
 
 fn load(folder: &Path, name: &str) -> Image {
@@ -181,33 +152,10 @@ fn compare(folder: &Path) {
     let index = std::fs::read(folder.join("index.json")).unwrap();
     let cases: Vec<Case> = serde_json::from_slice(&index).unwrap();
     assert!(!cases.is_empty());
-    let mut worst: BTreeMap<&str, Worst> = BTreeMap::new();
-    let mut failed = Vec::new();
     for case in cases {
         let (from, expected) = (load(folder, &case.from), load(folder, &case.file));
         let mut canvas = Canvas::new(expected.width, Normalization::default());
-        let name = case.operation.name();
         case.operation.perform(&from, &mut canvas);
-        let n = expected.pixels.len() as f64;
-        let made = canvas.interleaved();
-        let differences = made.iter().zip(&expected.pixels).map(|(a, b)| a.abs_diff(*b));
-        let mean = differences.clone().map(f64::from).sum::<f64>() / n;
-        let far = differences.clone().filter(|d| *d > 3).count() as f64 / n;
-        let max = differences.max().unwrap();
-        if max > 0 {
-            failed.push(format!(
-                "{}: mean {mean:.4}, max {max}, {far:.5} beyond 3",
-                case.file
-            ));
-        }
-        let worst = worst.entry(name).or_default();
-        worst.n += 1;
-        worst.mean = worst.mean.max(mean);
-        worst.max = worst.max.max(max);
-        worst.far = worst.far.max(far);
+        assert!(canvas.interleaved() == expected.pixels, "{}", case.file);
     }
-    for (name, Worst { n, mean, max, far }) in worst {
-        println!("{name:16} {n:2} pictures: worst mean {mean:.5}, max {max}, beyond 3 levels {far:.6}");
-    }
-    assert!(failed.is_empty(), "{failed:#?}");
 }
