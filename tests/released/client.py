@@ -9,9 +9,6 @@ import json
 import sys
 from pathlib import Path
 
-import torch
-from safetensors.torch import load_file
-
 # Keeps the clone free of bytecode.
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(Path(__file__).parents[2] / "python"))
@@ -42,6 +39,9 @@ def describe(name: str, member: object) -> None:
 
 
 def read() -> None:
+    import torch
+    from safetensors.torch import load_file
+
     weights = load_file("encoder.safetensors")
     for file in ("encoder.safetensors", "encoder.pth"):
         encoder = m2t.load_encoder(file)

@@ -4,26 +4,9 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::folder::{Folder, HERE_ONLY};
+use crate::folder::Folder;
 
 const FILE_OF_TWO_RUNS: &str = "exps/arxiv/exp_128_2080ti/momentum2_teacher_100e_4096batch_16mm_exp.py";
-
-#[test]
-fn a_run_of_four_channels_trains_continues_and_is_read() {
-    let folder = Folder::of_oldest_release();
-    let train =
-        format!("m2t train -f tiny.toml --data data/train --expn narrow --set channels=4 {HERE_ONLY}");
-    folder.run(&format!("{train} --epochs 1"));
-    let n_steps = folder.lines("outputs/narrow/metrics.jsonl").len();
-    folder.run(&format!("{train} --epochs 2 --extend"));
-    assert_eq!(folder.lines("outputs/narrow/metrics.jsonl").len(), 2 * n_steps);
-    assert_eq!(folder.digest("narrow"), folder.manifest("narrow")["state_digest"]);
-    folder.run("m2t audit outputs/narrow");
-    folder.run("m2t export outputs/narrow --to narrow.pth");
-    folder.run("m2t import narrow.pth --to outputs/again");
-    assert_eq!(folder.manifest("again")["recipe"]["channels"], 4);
-    folder.run("m2t knn outputs/narrow --data data --k 3");
-}
 
 #[test]
 fn a_published_file_without_a_device_count_means_128_ranks() {

@@ -92,7 +92,6 @@ impl Folder {
             .env_remove("RUST_LOG")
             .envs(self.variables.clone())
             .env("M2T_TOKENS", self.path(".tokens"))
-            .env("M2T_CACHE", self.path(".cache"))
             .current_dir(self.root.path());
         command
     }

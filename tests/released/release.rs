@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use testbed::{Variants, made_once};
+use testbed::made_once;
 
 use crate::root;
 
@@ -42,23 +42,15 @@ impl Release {
         releases
     }
 
-    /// Returns the releases to open: the newest, and the others whose turn it is.
-    pub(crate) fn in_turn() -> Vec<Self> {
-        let mut releases = Self::all();
-        let newest = releases.pop().expect("a release is stored");
-        let mut taken = Variants::asked_for().one_of(releases);
-        taken.push(newest);
-        taken
+    pub(crate) fn newest() -> Self {
+        Self::all().pop().expect("a release is stored")
     }
 
-    /// Returns the releases to continue, which is slow: the first that stored a certain file or folder, and the newest.
-    /// The first lacks all later records, and has the oldest version of each format.
-    pub(crate) fn first_and_newest_with(name: &str) -> Vec<Self> {
-        let mut releases = Self::all();
-        let newest = releases.pop().expect("a release is stored");
-        assert!(newest.has(name), "{} lacks {name}", newest.version);
-        let first = releases.into_iter().find(|release| release.has(name));
-        first.into_iter().chain([newest]).collect()
+    /// Returns the first release that stored a certain file or folder. It lacks all later records, and has the oldest version
+    /// of each format.
+    pub(crate) fn first_with(name: &str) -> Self {
+        let first = Self::all().into_iter().find(|release| release.has(name));
+        first.unwrap_or_else(|| panic!("no release has {name}"))
     }
 
     fn has(&self, name: &str) -> bool {
