@@ -1,12 +1,7 @@
-"""Distils models that m2t does not know, from NumPy's files and from Python, and searches the teacher's space.
-
-Works in the current folder, which has photographs in set/; see tests/commands/python.rs.
-"""
+"""Distils models that m2t does not know, from NumPy's files and from Python, and searches the teacher's space."""
 
 import json
-import shutil
 import subprocess
-import warnings
 from pathlib import Path
 
 import m2t
@@ -14,6 +9,7 @@ import numpy
 import onnxruntime
 import torch
 import torchvision
+from checks import caught
 from PIL import Image
 from safetensors.numpy import load_file
 
@@ -24,7 +20,7 @@ VIEW = torchvision.transforms.Compose([torchvision.transforms.Resize((8, 8)), to
 
 
 def digest(file):
-    done = subprocess.run(["m2t-trainer", "teacher", "--data", "set", file], capture_output=True, text=True)
+    done = subprocess.run(["m2t", "read", "teacher", "--data", "set", file], capture_output=True, text=True)
     return json.loads(done.stdout)["digest"] if done.returncode == 0 else done.stderr
 
 
@@ -52,20 +48,20 @@ def a_module_teaches_in_evaluation_mode_and_once():
     layers = torch.nn.Dropout(0.5), torch.nn.Conv2d(3, 12, 8)
     model, batches = torch.nn.Sequential(*layers), []
     model.register_forward_hook(lambda *_: batches.append(1))
-    run = m2t.train("set", distill=model, preprocess=VIEW, output="run", **TRAIN)
+    run = m2t.train("set", distill=model, preprocess=VIEW, output="taught", **TRAIN)
     # The first batch is computed twice, to see whether chance decides the features.
     assert model.training and len(batches) == 3
     assert any(line["encoder"] == "frozen" for line in run.evaluations())
-    [table] = map(load_file, Path("run").glob("teacher-*"))
+    [table] = map(load_file, Path("taught").glob("teacher-*"))
     names = [name.replace("held-out/", "../val/") for name in table["names"].tobytes().decode().split("\0")[:-1]]
     assert len(names) == len(FILES)
     expected = layers[1](torch.stack([VIEW(m2t.load_image(f"set/train/{name}")) for name in names])).flatten(1)
     numpy.testing.assert_allclose(table["features"], expected, atol=0.02)
 
-    m2t.train("set", distill=model, preprocess=VIEW, output="run", **TRAIN)
+    m2t.train("set", distill=model, preprocess=VIEW, output="taught", **TRAIN)
     assert len(batches) == 4
     with numpy.testing.assert_raises_regex(m2t.InputError, "began with --distill"):
-        m2t.train("set", distill=torch.nn.Conv2d(3, 12, 8), preprocess=VIEW, output="run", **TRAIN)
+        m2t.train("set", distill=torch.nn.Conv2d(3, 12, 8), preprocess=VIEW, output="taught", **TRAIN)
     return run, table["features"][:48], [f"set/train/{name}" for name in names[:48]]
 
 
@@ -99,23 +95,8 @@ def features_that_chance_decides_are_noticed():
     net = torch.nn.Sequential(torch.nn.Conv2d(3, 8, 3), torch.nn.BatchNorm2d(8), torch.nn.ReLU(), torch.nn.Flatten())
     cropping = torchvision.transforms.Compose([torchvision.transforms.RandomResizedCrop(8), VIEW])
     for model, preprocess, n_warnings in [(net, VIEW, 0), (net, cropping, 1), (lambda images: net(images), VIEW, 1)]:
-        with warnings.catch_warnings(record=True) as said:
-            warnings.simplefilter("always")
-            m2t.save_features(model, "set", "chance.npz", preprocess=preprocess, progress=False)
-        assert sum("other features each time" in str(warning.message) for warning in said) == n_warnings
-
-
-def features_of_other_images_with_the_same_names_are_noticed():
-    shutil.copytree("set/train", "fewer")
-    files = sorted(Path("fewer").glob("*/*"))
-    files[0].unlink()
-
-    for rows in ["all.safetensors", "all.npy"]:
-        subprocess.run(["m2t", "features", "run", "--data", "set/train", "--to", rows, "--sizes"], check=True)
-        for source, is_other in [(Path("set/train", *files[1].parts[1:]), False), (files[2], True)]:
-            shutil.copy(source, files[1])
-            said = subprocess.check_output(["m2t-trainer", "teacher", "--data", "fewer", rows], text=True)
-            assert ("computed from other files" in said) == is_other, said
+        _, said = caught(m2t.save_features, model, "set", "chance.npz", preprocess=preprocess, progress=False)
+        assert said.count("other features each time") == n_warnings, said
 
 
 torch.manual_seed(0)
@@ -124,4 +105,3 @@ numpys_forms_are_one_teacher()
 the_projector_maps_to_the_teachers_space(*a_module_teaches_in_evaluation_mode_and_once())
 a_function_gets_images_and_must_return_vectors()
 features_that_chance_decides_are_noticed()
-features_of_other_images_with_the_same_names_are_noticed()

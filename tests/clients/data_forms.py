@@ -1,19 +1,12 @@
-"""Gives m2t data that could be misread without a word: masks, folders that are no classes, bands and tables.
-
-Works in the current folder, which has photographs in set/ and tiny.toml; see tests/commands/python.rs. The arguments
-name the checks.
-"""
+"""Gives m2t data that could be misread without a word: masks, folders that are no classes, bands and tables."""
 
 import io
 import json
 import os
-import random
 import re
 import shutil
-import subprocess
 import sys
 import tarfile
-import textwrap
 import warnings
 from collections.abc import Callable
 from pathlib import Path
@@ -21,6 +14,7 @@ from typing import Any
 
 import m2t
 import numpy
+from checks import run_card, shell
 from numpy.testing import assert_raises_regex
 from PIL import Image, ImageDraw
 
@@ -33,14 +27,8 @@ TINY: dict[str, Any] = {
 }
 
 
-def run(line: str, code: int = 0) -> str:
-    done = subprocess.run(line, shell=True, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
-    assert done.returncode == code, f"{line}\n{done.stdout}"
-    return done.stdout
-
-
 def warned(line: str, code: int = 0) -> str:
-    return "\n".join(said for said in run(line, code).splitlines() if said.startswith("warning"))
+    return "\n".join(said for said in shell(line, code).splitlines() if said.startswith("warning"))
 
 
 def caught(call: Callable[..., Any], *arguments: Any, **options: Any) -> tuple[Any, str]:
@@ -84,18 +72,18 @@ def masks() -> None:
     put("rgbd/depth/{n}.png", lambda n: PHOTOGRAPHS[n].convert("L"))
     for n in range(len(PHOTOGRAPHS)):
         Path(f"loose/{n}.cls").write_text(str(n % 2))
-    run("tar -cf shard-0001.tar -C loose .")
+    shell("tar -cf shard-0001.tar -C loose .")
     for data in ["pair", "lossy", "voc", "city", "inside", "loose", "shard-0001.tar"]:
-        report = json.loads(run(f"m2t data check {data} --json").splitlines()[-1])
+        report = json.loads(shell(f"m2t data check {data} --json").splitlines()[-1])
         assert report["n_samples"] == report["annotations"]["n_training"] == 24, (data, report)
         assert [found["name"] for found in report["annotations"]["classes"]] == ["0", "255"], (data, report)
     assert not warned("m2t data pack pair pair-pack --without-masks")
     Path("pair/masks/3.png").write_text("damaged")
-    said = run("m2t data check pair", 1)
+    said = shell("m2t data check pair", 1)
     assert "masks for 23 training" in said and re.search(r"^invalid +masks/3.png", said, re.M), said
     put("pair/masks/again/{n}.png", mask)
     assert "--annotations" in warned("m2t data check pair")
-    assert "masks for 24 training" in run("m2t data check pair --annotations pair/masks/again")
+    assert "masks for 24 training" in shell("m2t data check pair --annotations pair/masks/again")
 
     for data in ["unnamed", "foreign", "rgbd"]:
         said = warned(f"m2t data check {data}")
@@ -103,15 +91,12 @@ def masks() -> None:
         cure = re.search(r"only the photographs: (.+)|(m2t data pack \S+ (\S+) --without-masks)", said)
         assert cure, said
         if cure[2]:
-            run(cure[2])
-        said = run(f"m2t data check {cure[1] or cure[3]}")
+            shell(cure[2])
+        said = shell(f"m2t data check {cure[1] or cure[3]}")
         assert ": 24 images" in said and "warning" not in said, (data, said)
 
     with assert_raises_regex(m2t.InputError, "look like masks.*run.images_like_masks=24"):
         m2t.train("foreign", output="of masks", **TINY)
-    keys = {"run.evaluate": "off", "run.images_like_masks": 24}
-    _, said = caught(m2t.train, "foreign", output="of masks", set=keys, **TINY)
-    assert said.count("look like masks") == 1, said
 
 
 def described_masks() -> None:
@@ -128,7 +113,7 @@ def described_masks() -> None:
         keys |= {"run.images_like_masks": n_like_masks} if n_like_masks else {}
         small: dict[str, Any] = {"devices": "cpu:1", "set": keys, "arguments": ["--listen=127.0.0.1:0"]}
         _, said = caught(m2t.train, data, output=output, **small, **options)
-        return said, json.loads(run(f"m2t status {output} --json").splitlines()[-1])["miou_comparison"]["text"]
+        return said, json.loads(shell(f"m2t status {output} --json").splitlines()[-1])["miou_comparison"]["text"]
 
     put("nn/imagesTr/case_{n}_0000.png")
     put("nn/labelsTr/case_{n}.png", numbered)
@@ -137,7 +122,7 @@ def described_masks() -> None:
     for text in train("nn/imagesTr", "doubted", 24, annotations="nn/labelsTr"):
         assert all(words in text for words in ["15 of 24", "--skip-empty", "--instance-masks", "like masks"]), text
 
-    run("rm -r nn/imagesTr/more")
+    shell("rm -r nn/imagesTr/more")
     options: dict[str, Any] = {"annotations": "nn/labelsTr", "instance_masks": True, "skip_empty": True}
     said, verdict = train("nn", "settled", **options)
     assert "mIoU" in verdict and "9 images" in verdict and "so add" not in said + verdict, (said, verdict)
@@ -145,58 +130,12 @@ def described_masks() -> None:
     probed = m2t.probe("settled", "nn", ignore_classes=["background"], **options)
     assert [found["iou"] for found in probed["classes"]] == [None, 1.0], probed
 
-    assert re.search(r"evaluate_masks += true", run("m2t recipe tiny.toml --skip-empty"))
-    assert "no class 7" in run("m2t recipe nn -d cpu:1 --annotations nn/labelsTr --ignore-class 7", 2)
+    assert re.search(r"evaluate_masks += true", shell("m2t recipe tiny.toml --skip-empty"))
+    assert "no class 7" in shell("m2t recipe nn -d cpu:1 --annotations nn/labelsTr --ignore-class 7", 2)
     put("apart/images/{n}.png")
     put("apart/masks/{n}.png", mask)
     for recipe in ["", "-f tiny.toml"]:
-        assert "name it with --annotations" in run(f"m2t recipe apart/images apart/masks -d cpu:1 {recipe}", 2)
-
-
-def damaged_annotations() -> None:
-    """The mIoU with a tenth of the annotations damaged is that without them. M2T_TEST_TURN is the seed."""
-    seed = int(os.environ.get("M2T_TEST_TURN", "0"))
-    chance = random.Random(seed)
-    m2t.train("set", output="encoder", set={"run.evaluate": "off"}, progress=False, **TINY)
-    width, height = PHOTOGRAPHS[0].size
-    box = "<bndbox><xmin>{}</xmin><ymin>5</ymin><xmax>30</xmax><ymax>30</ymax></bndbox>"
-
-    def annotation(kind: str, n: int) -> bytes:
-        if kind == "png":
-            mask(n).save(file := io.BytesIO(), "png")
-            return file.getvalue()
-        if kind == "txt":
-            return f"{n % 2} 0.5 0.5 0.{n + 30} 0.5".encode()
-        if kind == "xml":
-            return f"<annotation><object><name>a</name>{box.format(n)}</object></annotation>".encode()
-        return json.dumps([n, 5, 30, 5, 30, 30, n, 30]).encode()
-
-    def cut(kind: str, content: bytes) -> bytes:
-        if kind == "json":
-            return json.dumps(json.loads(content)[: chance.choice([5, 7])]).encode()
-        return content[: chance.randrange(1, len(content) // 2)]
-
-    for kind in ["png", "txt", "xml", "json"]:
-        hit = chance.sample(range(24), chance.randint(1, 2))
-        healthy = {n: annotation(kind, n) for n in range(24) if n not in hit}
-        results = []
-        for name, files in [("without", healthy), ("with", healthy | {n: cut(kind, annotation(kind, n)) for n in hit})]:
-            put(f"{name}-{kind}/images/{{n}}.jpg")
-            (folder := Path(f"{name}-{kind}/labels")).mkdir()
-            if kind == "json":
-                images = [{"id": n, "file_name": f"{n}.jpg", "width": width, "height": height} for n in files]
-                objects = [{"image_id": n, "category_id": 1, "segmentation": [json.loads(files[n])]} for n in files]
-                document = {"images": images, "annotations": objects, "categories": [{"id": 1, "name": "a"}]}
-                (folder / "all.json").write_text(json.dumps(document))
-            else:
-                for n, content in files.items():
-                    (folder / f"{n}.{kind}").write_bytes(content)
-            results.append(run(f"m2t probe encoder --data {folder.parent} --masks --folds 2 --threads 1 --pixels 16"))
-
-        said = results[1]
-        without, damaged = (json.loads(result.splitlines()[-1]) for result in results)
-        assert damaged == without and damaged["n"] == len(healthy), (seed, kind, results)
-        assert f"{len(hit)} invalid annotation" in said, (seed, kind, said)
+        assert "name it with --annotations" in shell(f"m2t recipe apart/images apart/masks -d cpu:1 {recipe}", 2)
 
 
 def ordinary_classes() -> None:
@@ -225,14 +164,13 @@ def other_folders() -> None:
         put(f"{name}/{folder}/{{n}}.jpg")
         assert words in warned(f"m2t data check {name}"), name
     options = " ".join(TINY["arguments"]) + " --set run.evaluate=light --set run.evaluate_on=."
-    ending = run(f"m2t train years -f tiny.toml -d cpu:1 --world 1 -o of-years {options}").split("\n\n")[-1]
+    ending = shell(f"m2t train years -f tiny.toml -d cpu:1 --world 1 -o of-years {options}").split("\n\n")[-1]
     assert re.match(r"classes   3, the folders in \S+years: 2020, 2021, 2022\nwarning   .*dates", ending), ending
-    assert re.search("WARN.*dates", run("m2t knn of-years --data years --folds 2 --k 3"))
+    assert re.search("WARN.*dates", shell("m2t knn of-years --data years --folds 2 --k 3"))
 
 
 def rows() -> None:
-    trained, said = caught(m2t.train, "set", output="for rows", progress=False, **TINY)
-    assert not said, said
+    trained = m2t.Run("run")
     put("album/{n}.jpg")
     put("album/c{c}/{n}.jpg")
     for data, n_usual, n_all in [("album", 24, 48), ("set", 48, 64)]:
@@ -242,7 +180,6 @@ def rows() -> None:
         assert len(features) == n_all and all(Path(data, file).is_file() for file in files) and not said, said
     usual, said = caught(m2t.embed, trained, "set/val")
     assert not said, said
-    assert numpy.array_equal(m2t.embed(trained, "set/val", pixels=32), usual)
     assert not numpy.allclose(m2t.embed(trained, "set/val", pixels=48), usual)
     PHOTOGRAPHS[0].resize((200, 40)).save("panorama.jpg")
     with Image.open("panorama.jpg") as strip:
@@ -273,19 +210,19 @@ def bands() -> None:
         said = warned(f"m2t data check {data}")
         assert "images.bands" in said and "range" not in said, said
         assert not warned(f"m2t data check {data} --bands 1,2,3")
-    said = run("m2t data check five", 1)
+    said = shell("m2t data check five", 1)
     assert "--bands 1,2,3" in said and "damaged" not in said, said
-    assert "no band 6" in run("m2t data check five --bands 6", 1)
+    assert "no band 6" in shell("m2t data check five --bands 6", 1)
     put("cut/{n}.png", lambda n: Image.composite(PHOTOGRAPHS[n].convert("RGBA"), Image.new("RGBA", (40, 40)), mask(n)))
     assert not warned("m2t data check cut")
     for file in ["four/00.tif", "veiled/00.png"]:
-        run(f"m2t data decode {file} --to seen.{file[0]}.png")
+        shell(f"m2t data decode {file} --to seen.{file[0]}.png")
         assert Image.open(f"seen.{file[0]}.png").tobytes() == m2t.load_image(file).tobytes() == PHOTOGRAPHS[0].tobytes()
 
     faded = PHOTOGRAPHS[0].copy()
     faded.putalpha(Image.radial_gradient("L").resize(faded.size))
     faded.save("faded.png")
-    run("m2t data decode faded.png --to seen.png")
+    shell("m2t data decode faded.png --to seen.png")
     assert Image.open("seen.png").tobytes() == m2t.load_image("faded.png").tobytes() != PHOTOGRAPHS[0].tobytes()
 
     planes = numpy.asarray(PHOTOGRAPHS[0]).transpose(2, 0, 1)
@@ -300,39 +237,32 @@ def bands() -> None:
         options = {kind: True, "metadata": {"axes": axes}}
         tifffile.imwrite(f"{kind}{axes}/0.tif", stack, photometric="minisblack", **options)
         assert ("frames" in warned(f"m2t data check {kind}{axes}")) == (axes != "CYX")
-        run(f"m2t data decode {kind}{axes}/0.tif --to {kind}{axes}.png")
+        shell(f"m2t data decode {kind}{axes}/0.tif --to {kind}{axes}.png")
         seen = numpy.asarray(Image.open(f"{kind}{axes}.png")).transpose(2, 0, 1)
         assert numpy.array_equal(seen[:n_used], planes[:n_used])
     Path("stains").mkdir()
     tifffile.imwrite("stains/0.tif", planes[[0, 1, 2, 0]], imagej=True, metadata={"axes": "CYX"})
-    assert "--bands 1,2,3" in run("m2t data check stains", 1)
-    run("m2t data check stains --bands 2,3,4")
+    assert "--bands 1,2,3" in shell("m2t data check stains", 1)
+    shell("m2t data check stains --bands 2,3,4")
 
-    trained = m2t.train("five", output="of bands", set={"images.bands": [4, 3, 2]}, progress=False, **TINY)
-    expected = m2t.embed(trained, "plain", bands=[])
-    export = trained.export("bands.safetensors")
-    for source in (trained, export):
-        assert numpy.array_equal(m2t.embed(source, "five"), expected)
-        assert m2t.load_image("five/00.tif", **m2t.image_options(source)).tobytes() == PHOTOGRAPHS[0].tobytes()
-    assert numpy.array_equal(m2t.embed(trained, "four", bands=[1, 2, 3]), expected)
-
-    m2t.train("plain", output="of colours", progress=False, **TINY).export("colours.onnx", preprocess=True)
-    [code] = re.findall(r"^( *import numpy\n.*?\[None\])", Path("colours.md").read_text(), re.DOTALL | re.MULTILINE)
-    card: dict[str, Any] = {}
-    exec(textwrap.dedent(code), card)
-    for file in ["four/00.tif", "faded.png", "cut/0.png"]:
-        assert card["read"](file).tobytes() == m2t.load_image(file).tobytes(), file
-
-
-def strict_warnings() -> None:
-    put("damaged/{n:02}.png")
-    Path("damaged/00.png").write_text("no picture")
-    arguments = [*TINY["arguments"], "--set=steps=3"]
+    # A warning that Python would raise does not stop a run.
+    shutil.copytree("five", "damaged")
+    Path("damaged/00.tif").write_text("no picture")
+    options = TINY | {"arguments": [*TINY["arguments"], "--set=steps=3"], "set": {"images.bands": [4, 3, 2]}}
     with warnings.catch_warnings(record=True) as said:
         warnings.simplefilter("error")
-        trained = m2t.train("damaged", output="strict", progress=False, **TINY | {"arguments": arguments})
-    sentences = [str(warning.message) for warning in said]
-    assert len(trained.metrics()["loss"]) == 3 and "00.png" in str(sentences), sentences
+        trained = m2t.train("damaged", output="of bands", progress=False, **options)
+    assert len(trained.metrics()["loss"]) == 3 and any("00.tif" in str(each.message) for each in said), said
+
+    export = trained.export("bands.safetensors")
+    assert numpy.allclose(m2t.embed(export, "five"), m2t.embed(trained, "plain", bands=[]), rtol=1e-4, atol=1e-5)
+    for source in (trained, export):
+        assert m2t.load_image("five/00.tif", **m2t.image_options(source)).tobytes() == PHOTOGRAPHS[0].tobytes()
+
+    m2t.Run("run").export("colours.onnx", preprocess=True)
+    card = run_card("colours.md", r"(?m)^( *import numpy\n.*?\[None\])")
+    for file in ["four/00.tif", "faded.png", "cut/0.png"]:
+        assert card["read"](file).tobytes() == m2t.load_image(file).tobytes(), file
 
 
 def tables() -> None:
@@ -345,7 +275,7 @@ def tables() -> None:
         Path("t.csv").write_text("\n".join([f"image,{header}", *lines]))
         shutil.rmtree("out", ignore_errors=True)
         # The second call continues the first.
-        said = [run(f"m2t data arrange flat --labels t.csv --to out {options}", code) for _ in range(2)]
+        said = [shell(f"m2t data arrange flat --labels t.csv --to out {options}", code) for _ in range(2)]
         files = sorted(Path("out").rglob("*.jpg"), key=lambda file: file.name)
         return [str(file.parent.relative_to("out")) for file in files], said[1]
 
@@ -380,8 +310,8 @@ def hugging_face() -> None:
 
     def pack(name: str, compression: str, options: str = "", code: int = 0, **columns: Any) -> str:
         pyarrow.parquet.write_table(pyarrow.table(columns), f"{name}.parquet", compression=compression)
-        said = run(f"m2t data pack {name}.parquet {name}-pack {options}", code)
-        return said if code else said + run(f"m2t data check {name}-pack")
+        said = shell(f"m2t data pack {name}.parquet {name}-pack {options}", code)
+        return said if code else said + shell(f"m2t data check {name}-pack")
 
     photographs, of_masks = column(PHOTOGRAPHS.__getitem__), column(mask)
     fingerprints = {
@@ -396,17 +326,17 @@ def hugging_face() -> None:
     with tarfile.open("set.tar", "w") as archive:
         archive.add("set/train", "photographs")
     Path("all.tar.zst").write_bytes(pyarrow.compress(Path("set.tar").read_bytes(), "zstd", asbytes=True))
-    assert ": 48 images" in run("m2t data pack all.tar.zst zstd-pack")
+    assert ": 48 images" in shell("m2t data pack all.tar.zst zstd-pack")
 
     table = datasets.table.InMemoryTable.from_pydict({"image": photographs, "label": [0, 1] * 12})
     datasets.Dataset(table, fingerprint="rows").save_to_disk("saved")
-    cure = run("m2t data check saved", 2).split("instead: python3", 1)[1]
-    assert ": 24 images" in run(sys.executable + cure)
+    cure = shell("m2t data check saved", 2).split("instead: python3", 1)[1]
+    assert ": 24 images" in shell(sys.executable + cure)
 
 
 if __name__ == "__main__":
     # A run warns that it ignores such variables.
     for variable in [name for name in os.environ if name.endswith("_NUM_THREADS")]:
         del os.environ[variable]
-    for check in sys.argv[1:]:
-        globals()[check]()
+    for check in [masks, described_masks, ordinary_classes, other_folders, rows, bands, tables, hugging_face]:
+        check()

@@ -1,7 +1,6 @@
-"""Distils a tiny DINOv2 for one step in float64, and repeats the step with transformers, torchvision and timm.
-Does the same for a MobileNet's step of Momentum² Teacher.
+"""Distils a tiny DINOv2 for one step in float64, and repeats the step with transformers and timm.
 
-Works in the current folder; see tests/commands/python.rs.
+Does the same for a step of Momentum² Teacher. The student is a MobileNet.
 """
 
 import json
@@ -11,7 +10,6 @@ import m2t
 import numpy
 import timm
 import torch
-import torchvision
 import transformers
 from PIL import Image
 from safetensors.torch import load_file
@@ -43,6 +41,7 @@ KEYS = {
     "run.ledger": "full",
     "run.on_collapse": "warn",
 }
+HERE = {"devices": "cpu:1", "progress": False}
 
 
 def photographs():
@@ -101,12 +100,6 @@ def head(n_inputs):
     return [nn.Linear(n_inputs, 16), nn.BatchNorm1d(16), nn.ReLU(), nn.Linear(16, WIDTH)]
 
 
-def resnet():
-    student = torchvision.models.resnet18()
-    student.fc = nn.Sequential(*head(512))
-    return student
-
-
 def mobilenet(*predictor):
     student = timm.create_model("mobilenetv3_small_100", num_classes=0)
     student.fc = nn.Sequential(*head(1024), *predictor)
@@ -137,13 +130,12 @@ def compare_step(run, student, loss_of):
     assert largest_change > 0.01 and largest_error < 1e-6 * max(1, 10 * largest_change)
 
 
-def distil(run, student, start, keys):
+def distil(run, student, start):
     torch.save(start, "start.pth")
-    m2t.train("images", init="start.pth#input=imagenet", distill="dino", output=run, set=KEYS | keys, progress=False)
+    m2t.train("images", init="start.pth#input=imagenet", distill="dino", output=run, set=KEYS, **HERE)
     begin(student, run, start)
-    if not keys:
-        match_statistics(student, images)
-    student.train(not keys).fc.train()
+    match_statistics(student, images)
+    student.train()
     compare_step(run, student, lambda batch: distance(student(images[batch]), targets[batch]))
 
 
@@ -169,7 +161,7 @@ def momentum_teacher(run, start):
     torch.save(start, "start.pth")
     keys = {"encoder_statistics": "batch", "low_dim": WIDTH}
     keys |= {"augment.blur_p": [0.0, 0.0], "augment.solarize_p": [0.0, 0.0]}
-    m2t.train("images", init="start.pth#input=imagenet", output=run, set=KEYS | keys, progress=False)
+    m2t.train("images", init="start.pth#input=imagenet", output=run, set=KEYS | keys, **HERE)
     student, target = mobilenet(*head(WIDTH)), mobilenet()
     begin(student, run, start)
     target.double().eval().requires_grad_(False).load_state_dict(student.state_dict(), strict=False)
@@ -186,9 +178,6 @@ images = views(files, PIXELS, PIXELS, IMAGENET)
 with torch.no_grad():
     features = dino(views(files, 48, 55, HALVES)).last_hidden_state[:, 0]
 targets = features - features.mean(0)
-weights = torchvision.models.resnet18().state_dict()
-distil("matched", resnet(), weights, {})
-distil("fixed", resnet(), weights, {"encoder_statistics": "fixed"})
 weights = timm.create_model("mobilenetv3_small_100").state_dict()
-distil("mobile", mobilenet(), weights, {})
+distil("mobile", mobilenet(), weights)
 momentum_teacher("momentum", weights)

@@ -1,7 +1,4 @@
-"""Trains on a terminal that keeps everything that is drawn, as that of a notebook does.
-
-Works in the current folder, which has photographs in set/ and tiny.toml; see tests/commands/python.rs.
-"""
+"""Trains on a terminal that keeps everything that is drawn, as that of a notebook does."""
 
 import os
 import pty

@@ -1,14 +1,11 @@
-"""Trains with losses that are PyTorch functions: the published one, its terms, the run's own copy, and refusals.
-
-Works in the current folder; see tests/commands/python.rs.
-"""
+"""Trains with losses that are PyTorch functions: the published one, its terms, the run's own copy, and refusals."""
 
 import re
-import subprocess
 from pathlib import Path
 
 import m2t
 import torch
+from checks import shell
 from torch.nn import functional
 
 TRAIN = {"experiment": "tiny.toml", "devices": "cpu:1", "progress": False}
@@ -45,20 +42,7 @@ def refusal(output, keys, **options):
     raise AssertionError(f"{output} has trained")
 
 
-for name, views in {"two": {}, "five": {"views.small": 2, "views.cutout": 1}}.items():
-    built_in = m2t.train("set", output=f"{name}-built-in", set=KEYS | views, **TRAIN).metrics()
-    own = m2t.train("set", output=name, loss=published, set=KEYS | views, **TRAIN).metrics()
-    for key in ("loss", "gradient_norm"):
-        assert all(abs(a / b - 1) < 1e-9 for a, b in zip(built_in[key], own[key], strict=True)), (built_in, own)
-    for loss, measures in zip(own["loss"], own["measures"], strict=True):
-        assert abs(measures["loss_constant"] + measures["loss_cosine"] - loss) < 1e-9, measures
-        assert abs(measures["loss_constant"] - (6 if views else 4)) < 1e-9, measures
-
-for metrics in (built_in, own):
-    kinds = [metrics["measures"][-1][f"loss_{kind}_views"] for kind in ("large", "small", "cutout")]
-    assert abs(sum(kinds) - metrics["loss"][-1]) < 1e-9 and len(set(kinds)) == 3, kinds
-
-# An experiment file names the loss beside it, and the run continues without that.
+# An experiment file names the loss beside it.
 Path("idea").mkdir()
 file = m2t.save_loss(published, "idea/published.loss")
 notes = file.with_name("notes.txt")
@@ -70,35 +54,45 @@ except FileExistsError:
 assert notes.read_text() == "mine"
 Path("idea/idea.toml").write_text('loss_function = "published.loss"\n' + Path("tiny.toml").read_text())
 options = TRAIN | {"experiment": "idea/idea.toml", "output": "longer"}
-m2t.train("set", set=KEYS, **options)
-assert "m2t-loss 1 published;" in subprocess.check_output(["m2t", "recipe", "idea/idea.toml"], text=True)
+five = KEYS | {"views.small": 2, "views.cutout": 1}
+m2t.train("set", set=five, **options)
+assert "m2t-loss 1 published;" in shell("m2t recipe idea/idea.toml")
+
+# The run continues without that file, and has the steps of the built-in loss.
 file.unlink()
-run = m2t.train("set", set=KEYS | {"steps": 4}, extend=True, **options)
-assert run.metrics()["loss"][:3] == m2t.Run("two").metrics()["loss"] and "loss_cosine" in run.metrics()["measures"][3]
+run = m2t.train("set", set=five | {"steps": 4}, extend=True, **options)
+built_in, own = m2t.train("set", output="built-in", set=five, **TRAIN).metrics(), run.metrics()
+for key in ("loss", "gradient_norm"):
+    assert all(abs(a / b - 1) < 1e-9 for a, b in zip(built_in[key], own[key][:3], strict=True)), (built_in, own)
+assert len(own["loss"]) == 4
+for loss, measures in zip(own["loss"], own["measures"], strict=True):
+    assert abs(measures["loss_constant"] + measures["loss_cosine"] - loss) < 1e-9, measures
+    assert abs(measures["loss_constant"] - 6) < 1e-9, measures
+for metrics in (built_in, own):
+    kinds = [metrics["measures"][-1][f"loss_{kind}_views"] for kind in ("large", "small", "cutout")]
+    assert abs(sum(kinds) - metrics["loss"][-1]) < 1e-9 and len(set(kinds)) == 3, kinds
 
 run.export("encoder.safetensors")
-m2t.report(["two-built-in", "longer"], "report.html")
-recipe = subprocess.check_output(["m2t", "recipe", "longer"], text=True)
-assert "m2t-loss 1 published;" in recipe, recipe
+m2t.report(["built-in", "longer"], "report.html", pictures=False)
+assert "m2t-loss 1 published;" in shell("m2t recipe longer")
 pages = Path("report.html").read_text() + Path("encoder.md").read_text()
 label = re.search("published@[0-9a-f]{16}", Path("encoder.md").read_text())[0]
 assert label in Path("report.html").read_text() and "m2t-loss" not in pages, pages
 
-assert "loss_function" in refusal("two", {"low_dim": 8}, loss=of_eight)
+assert "loss_function" in refusal("built-in", five | {"low_dim": 8}, loss=of_eight)
 assert "no predictor" in refusal("student", {}, loss=published, targets="student")
 assert "no file missing.loss" in refusal("missing", {}, loss="missing.loss")
 assert "not a file of m2t.save_loss" in refusal("other", {}, loss="tiny.toml")
 m2t.save_loss(of_eight, "eight.loss", low_dim=8)
 assert "it needs low_dim = 8" in refusal("wide", {"low_dim": 16}, loss="eight.loss")
-m2t.train("set", output="wide", loss="eight.loss", targets="student", set=KEYS | {"low_dim": 8}, **TRAIN)
 
-# The run gives its sizes to the loss, also when the same call continues it.
+# The run gives its sizes to the loss, also when the same call finds it again.
 keys = KEYS | {"low_dim": 8, "views.small": 1, "loss_options": {"weight": 0.5}}
-m2t.train("set", output="sized", loss=Centred(), set=keys, **TRAIN)
-run = m2t.train("set", output="sized", loss=Centred(), set=keys | {"steps": 4}, extend=True, **TRAIN)
-assert [measures["loss_centre"] for measures in run.metrics()["measures"]] == [1, 2, 3, 4], run.metrics()
+for _ in range(2):
+    run = m2t.train("set", output="sized", loss=Centred(), targets="student", set=keys, **TRAIN)
+    assert [measures["loss_centre"] for measures in run.metrics()["measures"]] == [1, 2, 3], run.metrics()
 
-keys = KEYS | {"steps": 2, "loss_options.n_prototypes": 32}
-methods = {"by-name": "dino", "by-class": m2t.losses.Dino}
-one, other = (m2t.train("set", output=name, loss=loss, set=keys, **TRAIN).metrics() for name, loss in methods.items())
-assert one["loss"] == other["loss"] and one["measures"][1]["loss_cross_entropy"] > 0, (one, other)
+# A class of m2t.losses stands for its name.
+keys = KEYS | {"steps": 1, "loss_options.n_prototypes": 32}
+one, other = (m2t.train("set", output="dino", loss=loss, set=keys, **TRAIN) for loss in ("dino", m2t.losses.Dino))
+assert one.metrics() == other.metrics() and one.metrics()["measures"][0]["loss_cross_entropy"] > 0

@@ -1,4 +1,7 @@
-"""Holds that the benchmarks' peers get m2t's network and settings. Arguments: a recipe, and a state of its run."""
+"""Holds that the benchmarks' peers have m2t's network and settings, and lightly its losses.
+
+Works in the current folder, which has the run `race` and same.toml; see tests/commands/peers.rs.
+"""
 
 import inspect
 import json
@@ -6,7 +9,12 @@ import sys
 from pathlib import Path
 
 import safetensors.torch
+import tomllib
+import torch
+from checks import assert_close, shell
 from lightly.transforms import SimCLRTransform
+from PIL import ImageOps
+from torchvision.transforms.functional import pil_to_tensor, to_pil_image
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "baselines"))
 
@@ -48,5 +56,30 @@ def same_settings_as_lightly(recipe):
     assert recipe["parameter_momentum"] == recipe["final_parameter_momentum"] == lightly_accuracy.TEACHER_MOMENTUM
 
 
-same_settings_as_lightly(json.loads(Path(sys.argv[1]).read_text()))
-same_network_as_recovery_worker(safetensors.torch.load_file(sys.argv[2]))
+def same_losses_as_lightly(n_steps):
+    """There is one batch. Its views are the images themselves and their solarised forms, so m2t can take the same."""
+    torch.manual_seed(1)
+    coarse = torch.rand(lightly_accuracy.BATCH, 3, 4, 4)
+    images = [*map(to_pil_image, torch.nn.functional.interpolate(coarse, lightly_accuracy.PIXELS, mode="bilinear"))]
+    Path("batch").mkdir()
+    for number, image in enumerate(images):
+        image.save(f"batch/{number}.png")
+    levels = [torch.stack([*map(pil_to_tensor, view)]) for view in (images, map(ImageOps.solarize, images))]
+    # m2t rounds its inputs in this way. One other bit can flip a ReLU, which moves the loss by 0.01 within four steps.
+    views = [(view.float() * (1 / 255)).double() for view in levels]
+
+    byol = lightly_accuracy.Byol(4)
+    byol.save(Path("lightly.safetensors"))
+    for network in (byol.student, byol.predictor, byol.teacher):
+        network.double()
+    theirs = [byol.step(views, step / n_steps) for step in range(n_steps)]
+
+    options = f"-f same.toml --data batch --set steps={n_steps} --output same"
+    shell(f"m2t import lightly.safetensors {options} && m2t train {options} -d cpu:1 --listen 127.0.0.1:0")
+    ours = [json.loads(line)["loss"] for line in Path("same/metrics.jsonl").read_text().splitlines()]
+    assert_close(ours, theirs, "losses", 1e-7)
+
+
+same_settings_as_lightly(tomllib.loads(shell("m2t recipe lightly_cifar10 2>/dev/null")))
+same_network_as_recovery_worker(safetensors.torch.load_file("race/checkpoints/step-000000001/state.safetensors"))
+same_losses_as_lightly(4)

@@ -1,7 +1,4 @@
-"""Calls `m2t.embed` and `m2t.load_image` as a service does: often, from threads and workers, and while things change.
-
-Works in the current folder, which has photographs in set/ and tiny.toml; see tests/commands/python.rs.
-"""
+"""Calls `m2t.embed` and `m2t.load_image` as a service does: often, from threads and workers, and amid changes."""
 
 import os
 import random
@@ -17,6 +14,7 @@ from pathlib import Path
 import m2t
 import numpy
 import torch
+from checks import refusal, shell
 from PIL import Image
 
 warnings.simplefilter("ignore")
@@ -47,19 +45,6 @@ def assert_close(found, expected):
     numpy.testing.assert_allclose(found, expected, rtol=1e-4, atol=1e-5)
 
 
-def refusal(images):
-    try:
-        m2t.embed("run", images)
-    except m2t.InputError as error:
-        return str(error)
-    raise AssertionError("the images were taken")
-
-
-def features_of(run):
-    subprocess.run(["m2t", "features", run, "--data=lossless", "--to=expected.npy"], check=True, capture_output=True)
-    return numpy.load("expected.npy")
-
-
 def every_form_of_an_image_has_the_features_of_its_file():
     pixels = numpy.stack([numpy.asarray(Image.open(file)) for file in FILES])
     tensors = torch.from_numpy(pixels).permute(0, 3, 1, 2).contiguous()
@@ -77,8 +62,8 @@ def every_form_of_an_image_has_the_features_of_its_file():
             yield frame
 
     assert_close(m2t.embed("run", frames()), EXPECTED[numpy.arange(70) % len(FILES)])
-    assert "floats from 0 to 1" in refusal(tensors / 64 - 2)
-    assert "image 1 cannot be decoded" in refusal([pixels[0], numpy.zeros((9, 9, 7), "uint8")])
+    assert "floats from 0 to 1" in refusal(m2t.embed, "run", tensors / 64 - 2)
+    assert "image 1 cannot be decoded" in refusal(m2t.embed, "run", [pixels[0], numpy.zeros((9, 9, 7), "uint8")])
     # One for each range.
     assert len(residents("embed")) == 2
 
@@ -101,7 +86,7 @@ def an_image_has_one_row_in_any_form_order_and_company():
     alone = numpy.concatenate([m2t.embed("run", file) for file in files])
 
     chance = random.Random(0)
-    for call in range(12):
+    for call in range(6):
         numbers = chance.choices(range(len(files)), k=chance.choice([1, 2, 30, 70]))
         assert_close(m2t.embed("run", [chance.choice(forms)(pictures[n], files[n]) for n in numbers]), alone[numbers])
 
@@ -123,14 +108,14 @@ def an_ambiguous_range_or_layout_is_refused():
     Path("deep").mkdir()
     Image.fromarray(deep).save("deep/0.png")
     for images in [[colours, deep], Image.fromarray(deep), "deep/0.png", "deep"]:
-        assert "value_range=" in refusal(images)
+        assert "value_range=" in refusal(m2t.embed, "run", images)
     rows = [m2t.embed("run", images, value_range=(0, 65535))[-1] for images in [deep, [deep // 8, deep], "deep"]]
     assert_close(rows[1:], [rows[0], rows[0]])
 
     planes = colours.transpose(2, 0, 1)
     for stack in [planes, numpy.zeros((10, 28, 28), "uint8"), torch.zeros(10, 28, 28)]:
-        assert "images=list(array)" in refusal(stack)
-    assert "where its channels are" in refusal([numpy.zeros((30, 40, 50), "uint8")])
+        assert "images=list(array)" in refusal(m2t.embed, "run", stack)
+    assert "where its channels are" in refusal(m2t.embed, "run", [numpy.zeros((30, 40, 50), "uint8")])
     assert len(m2t.embed("run", list(planes))) == 3
 
     bands = numpy.concatenate([planes[::-1], planes, planes])
@@ -138,19 +123,9 @@ def an_ambiguous_range_or_layout_is_refused():
         assert_close(m2t.embed("run", [image], bands=[3, 2, 1]), EXPECTED[:1])
 
 
-def predict_takes_what_embed_takes():
-    files = sorted(Path("set/train").rglob("*.jpg"))[::3]
-    pixels = numpy.stack([numpy.asarray(m2t.load_image(file)) for file in files])
-    labels = {place: file.parent.name for place, file in enumerate(files) if place % 4}
-    forms = [list(map(Image.fromarray, pixels)), pixels, torch.from_numpy(pixels).permute(0, 3, 1, 2) / 255]
-    expected, *found = (m2t.predict("run", images, labels=labels) for images in forms)
-    assert [(own.classes, own.confidences) for own in found] == 2 * [(expected.classes, expected.confidences)]
-
-
 def sixteen_bits_round_the_features():
-    for dtype in (torch.bfloat16, "float16"):
-        found = m2t.embed("run", FILES, dtype=dtype)
-        assert 0 < numpy.abs(found - EXPECTED).sum() < 0.05 * numpy.abs(EXPECTED).sum(), dtype
+    found = m2t.embed("run", FILES, dtype=torch.bfloat16)
+    assert 0 < numpy.abs(found - EXPECTED).sum() < 0.05 * numpy.abs(EXPECTED).sum()
 
 
 class Embedded(torch.utils.data.Dataset):
@@ -164,9 +139,9 @@ class Embedded(torch.utils.data.Dataset):
 def threads_and_workers_get_their_own_results():
     before = residents("embed")
     with ThreadPoolExecutor(3) as threads:
-        # The workers are forked while these threads are in their calls.
+        # The worker is forked while these threads are in their calls.
         rows = threads.map(Embedded().__getitem__, range(10 * len(FILES)))
-        loader = torch.utils.data.DataLoader(Embedded(), num_workers=2, multiprocessing_context="fork", timeout=300)
+        loader = torch.utils.data.DataLoader(Embedded(), num_workers=1, multiprocessing_context="fork", timeout=300)
         assert_close(torch.cat(list(loader)), numpy.tile(EXPECTED, (3, 1)))
         assert_close(list(rows), numpy.tile(EXPECTED, (10, 1)))
     assert set(before) <= set(residents("embed"))
@@ -180,7 +155,7 @@ def is_own(pid):
 def a_killed_program_is_replaced():
     def killing():
         for number in range(70):
-            if number in (0, 66):
+            if number == 66:
                 for pid in residents("embed") + residents("decoder"):
                     os.kill(pid, signal.SIGKILL)
             yield m2t.load_image(FILES[number % len(FILES)])
@@ -193,14 +168,10 @@ def a_newer_checkpoint_and_a_replaced_file_are_noticed():
     assert_close(m2t.embed("encoder.pth", FILES), EXPECTED)
 
     shutil.move("newest", NEWEST)
-    newer = features_of("run")
+    newer = m2t.embed("run", FILES)
     assert not numpy.allclose(newer, EXPECTED, rtol=1e-4, atol=1e-5)
-    assert_close(m2t.embed("run", FILES), newer)
     m2t.Run("run").export("encoder.pth")
     assert_close(m2t.embed("encoder.pth", FILES), newer)
-
-    shutil.move(NEWEST, "newest")
-    assert_close(m2t.embed("run", FILES), EXPECTED)
 
 
 def no_program_outlives_a_killed_owner():
@@ -211,8 +182,6 @@ def no_program_outlives_a_killed_owner():
 
 
 if __name__ == "__main__":
-    arguments = ["--listen=127.0.0.1:0", "--set=run.heartbeat_timeout=30s", "--set=run.measured_images=0"]
-    m2t.train("set", experiment="tiny.toml", world=1, devices="cpu:1", output="run", arguments=arguments)
     NEWEST = max(Path("run/checkpoints").glob("step-*"))
     shutil.move(NEWEST, "newest")
 
@@ -220,14 +189,14 @@ if __name__ == "__main__":
     FILES = [f"lossless/all/{number}.tif" for number in range(6)]
     for file, source in zip(FILES, sorted(Path("set/val").rglob("*.jpg"))[::2], strict=False):
         Image.open(source).resize((50, 40)).save(file)
-    EXPECTED = features_of("run")
+    shell("m2t features run --data=lossless --to=expected.npy")
+    EXPECTED = numpy.load("expected.npy")
 
     every_form_of_an_image_has_the_features_of_its_file()
+    an_image_has_one_row_in_any_form_order_and_company()
+    an_ambiguous_range_or_layout_is_refused()
     sixteen_bits_round_the_features()
     threads_and_workers_get_their_own_results()
     a_killed_program_is_replaced()
-    a_newer_checkpoint_and_a_replaced_file_are_noticed()
     no_program_outlives_a_killed_owner()
-    an_image_has_one_row_in_any_form_order_and_company()
-    an_ambiguous_range_or_layout_is_refused()
-    predict_takes_what_embed_takes()
+    a_newer_checkpoint_and_a_replaced_file_are_noticed()

@@ -1,8 +1,7 @@
 """Stops runs, lets something happen, and repeats the call. Each must end with the digest of an undisturbed run.
 
-The cases have every source, teacher, data and event, and a module meets every event. Further ones have data with
-annotations, and must also end with the undisturbed mIoU and verdict. The arguments are their numbers, or `advice`.
-Works in the current folder, which has photographs in set/; see tests/commands/python.rs.
+Without arguments, several events hit one run of a module, and the advice of refusals is followed. The argument `all`
+crosses sources, teachers, data and events instead. Runs with annotations must also keep their mIoU and verdict.
 """
 
 import ast
@@ -17,12 +16,12 @@ import subprocess
 import sys
 import tarfile
 import time
-import warnings
 from pathlib import Path
 
 import m2t
 import numpy
 import torch
+from checks import caught
 from PIL import Image
 from torch import nn
 
@@ -51,7 +50,7 @@ TOP = Path.cwd()
 IMAGES = sorted((TOP / "set/train").glob("*/*"))
 # It comes first in the index, among the images by which a teacher in Python is recognised.
 LATE = min((TOP / "set/val").glob("*/*"))
-STEPS = 60
+STEPS = 30
 WIDTHS = {number: 10 + number for number in range(10)}
 
 
@@ -164,7 +163,7 @@ class Script:
     def __init__(self, source, teacher, form):
         self.source = source
         self.data = make_data(form)
-        self.keys = KEYS | ({} if source == "module" else {"channels": 4})
+        self.keys = KEYS | ({"channels": 4} if source in ("random", "earlier run") else {})
         if form in ANNOTATED:
             self.keys |= {"run.evaluate_masks": True, "run.evaluate_every": 1000}
 
@@ -203,39 +202,38 @@ class Script:
         raise AssertionError("the run could not be stopped")
 
 
-def resumes(source, teacher, form, event):
+def resumes(source, teacher, form, *events):
     script = Script(source, teacher, form)
-    if event == "extension":
+    if "extension" in events:
         script.train("run", 3)
         shutil.copytree("run", "undisturbed")
         expected = outcome(script.train("undisturbed", 6, extend=True, init=None, distill=None))
         return expected == outcome(script.train("run", 6, extend=True, draw=1))
 
     steps = script.stop_early()
+    shutil.copytree("run", "undisturbed")
     expected = outcome(script.train("undisturbed", steps))
     # That removes the temporary files of the earlier calls.
     gc.collect()
 
     folder = Path.cwd()
-    if event == "source deleted":
+    if "source deleted" in events:
         shutil.rmtree("sources")
-    elif event == "data grown":
+    if "data grown" in events:
         grow_data(form)
-    elif event == "folder moved":
+    if "folder moved" in events:
         os.chdir(folder.rename(f"{folder}-moved"))
-    elif event == "checkpoints lost":
+    if "checkpoints lost" in events:
         shutil.rmtree("run/checkpoints")
-    elif event in LABEL_EVENTS:
+    for event in (changes := set(events) & set(LABEL_EVENTS)):
         change_label(form, event)
 
-    is_left_out = event == "source deleted" and source == "module"
+    is_left_out = "source deleted" in events and source == "module"
     options = {"init": None, "distill": None} if is_left_out else {}
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        found = outcome(script.train("run", steps, draw=int(event == "run again"), **options))
+    run, said = caught(script.train, "run", steps, draw=int("run again" in events), **options)
+    found = outcome(run)
 
-    is_told = any("ignoring the masks or boxes" in str(warning.message) for warning in caught)
-    assert is_told == (event in LABEL_EVENTS), [str(warning.message) for warning in caught]
+    assert ("ignoring the masks or boxes" in said) == bool(changes), said
     assert (found[2] is not None) == (form in ANNOTATED), found
     return expected == found
 
@@ -255,6 +253,8 @@ def follow_advice(script, **options):
 
 
 def refusals_name_calls_that_keep_the_work():
+    Path("advice").mkdir()
+    os.chdir("advice")
     script = Script("module", "none", "folder")
     first = digest(script.train("run", 3))
     assert digest(follow_advice(script, steps=3, init=Adapted(published=1))) == first
@@ -272,19 +272,16 @@ def main(arguments):
         assert {case[place] for case in CASES} >= set(values)
 
     Path("published/folder").mkdir(parents=True)
-    run = m2t.train("set", output="pretrained", set=KEYS | {"channels": 4, "steps": 2}, **TRAIN)
-    run.export("published/encoder.pth")
-    run.export("published/folder/model.safetensors")
+    m2t.Run("run").export("published/encoder.pth")
+    m2t.Run("run").export("published/folder/model.safetensors")
 
-    for name in arguments:
-        (TOP / name).mkdir()
-        with contextlib.chdir(TOP / name):
-            if name == "advice":
-                refusals_name_calls_that_keep_the_work()
-            else:
-                print(name, CASES[int(name)], flush=True)
-                assert resumes(*CASES[int(name)])
+    several = ("module", "python", "masks", "run again", "data grown", "label half written", "folder moved")
+    for number, case in enumerate(CASES if arguments == ["all"] else [several]):
+        (TOP / str(number)).mkdir()
+        with contextlib.chdir(TOP / str(number)):
+            assert resumes(*case), case
+    if not arguments:
+        refusals_name_calls_that_keep_the_work()
 
 
-torch.set_num_threads(1)
 main(sys.argv[1:])

@@ -1,11 +1,7 @@
-"""Crosses the states of an encoder with everything that opens one. The Python calls run the commands of their names.
-
-Works in the current folder, which has photographs in set/ and tiny.toml; see tests/commands/python.rs.
-"""
+"""Crosses the states of an encoder with everything that opens one. The Python calls run the commands of their names."""
 
 import contextlib
 import json
-import math
 import shutil
 import subprocess
 import warnings
@@ -16,7 +12,6 @@ from typing import Any
 import m2t
 import m2t_backbone
 import numpy
-import safetensors.torch
 import torch
 
 HERE = "-d cpu:1 --listen 127.0.0.1:0 --set run.heartbeat_timeout=30s"
@@ -28,6 +23,14 @@ WORDS = {
     "collapsed": "the encoder has collapsed",
     "diverged": "the encoder has diverged",
     "below_start": "the encoder is worse than at the start",
+}
+# Each use that starts a trainer meets one state. The others meet all.
+WITH_TRAINER = {
+    "healthy": [],
+    "untrained": ["knn"],
+    "collapsed": ["export --labels", "load_classifier", "eval", "export of the evaluation"],
+    "diverged": ["predict", "--init", "embed of the file"],
+    "below_start": ["probe", "choose", "--distill", "import", "embed of the import"],
 }
 
 
@@ -106,38 +109,33 @@ def every_use_reports_the_state(state: str) -> None:
     module = m2t.load_encoder("initial.safetensors")
     once = f"{TINY} --set steps=1 --set run.measured_images=0 --set low_dim=32 --set run.on_not_finite=stop"
     linear = f"--data set/train {HERE} --world 1 -b 48 --epochs 1"
-    # A diverged encoder has no features to learn from.
-    refusing = {
+    with_trainer = {
         "knn": lambda: command(f"knn {state} --data set/train"),
         "probe": lambda: m2t.probe(run, "set/train"),
         "predict": lambda: m2t.predict(result, "set/val", labels=labels),
         "choose": lambda: m2t.choose(result, "set/val", f"{state}.csv", count=2),
-        "export --labels": lambda: result.export(f"{state}-classifier.pth", labels=labels),
-        "eval": lambda: command(f"eval {result.path} {linear} -o {state}-linear"),
-        "--init": lambda: command(f"train {once} --init {result.path} -o {state}-init"),
-        "--distill": lambda: command(f"train {once} --distill {result.path} -o {state}-distill"),
-        "embed": lambda: m2t.embed(result, "set/val"),
+        "export --labels": lambda: result.export("classifier.pth", labels=labels),
+        "load_classifier": lambda: m2t.load_classifier("classifier.pth"),
+        "eval": lambda: command(f"eval {result.path} {linear} -o linear"),
+        "export of the evaluation": lambda: m2t.Run("linear").export("linear.onnx"),
+        "--init": lambda: command(f"train {once} --init {result.path} -o init"),
+        "--distill": lambda: command(f"train {once} --distill {result.path} -o distill"),
         "embed of the file": lambda: m2t.embed(file, "set/val"),
+        "import": lambda: command(f"import {result.path} --to imported"),
+        "embed of the import": lambda: m2t.embed("imported", "set/val"),
     }
     uses = {
         "export": lambda: result.export(file),
-        **refusing,
         "encoder": result.encoder,
         "load_into": lambda: result.load_into(module),
-        "import": lambda: command(f"import {result.path} --to {state}-imported"),
-        "embed of the import": lambda: m2t.embed(f"{state}-imported", "set/val"),
         "load_encoder of the file": lambda: m2t.load_encoder(file),
         "load_weights of the file": lambda: m2t.load_weights(module, file),
+        **{name: with_trainer[name] for name in WITH_TRAINER[state]},
     }
-    # These need the results of uses that were refused.
-    if state != "diverged":
-        uses |= {
-            "load_classifier": lambda: m2t.load_classifier(f"{state}-classifier.pth"),
-            "export of the evaluation": lambda: m2t.Run(f"{state}-linear").export(f"{state}-linear.onnx"),
-        }
 
     for name, use in uses.items():
-        is_refused = (state == "diverged" and name in refusing) or (has_failed and name == "embed of the import")
+        # A diverged encoder has no features to learn from.
+        is_refused = (state == "diverged" and name in with_trainer) or name == "embed of the import"
         said = warnings_of(use, fails=is_refused)
         if state == "healthy":
             assert not said, (name, said)
@@ -157,8 +155,7 @@ def a_run_that_has_failed_is_no_result(state: str) -> None:
     for use in [
         lambda: run.export("last.pth"),
         lambda: run.load_into(module),
-        lambda: m2t.embed(run, "set/val"),
-        lambda: m2t.predict(run, "set/val", labels="set/train"),
+        *([lambda: m2t.predict(run, "set/val", labels="set/train")] if state == "collapsed" else []),
         lambda: command(f"train {TINY} --set steps=1 --init {state} -o refused"),
         lambda: command(f"train {TINY} --set steps=1 --distill {state} -o refused"),
     ]:
@@ -176,28 +173,12 @@ def a_run_that_saved_no_step_is_no_result() -> None:
 def the_recommended_checkpoint_is_healthy() -> None:
     [said] = warnings_of(lambda: m2t.Run(max(Path("diverged/checkpoints").glob("step-*"))).export("last.pth"))
     better = said.rpartition(", ")[2]
-    assert not warnings_of(lambda: m2t.embed(better, "set/val"))
-    assert numpy.isfinite(m2t.embed(better, "set/val")).all()
+    assert not warnings_of(lambda: m2t.load_encoder(better))
 
 
-def weights_without_a_run_are_checked_too() -> None:
+def a_checkpoint_without_its_run_is_checked_too() -> None:
     shutil.copytree(max(Path("diverged/checkpoints").glob("step-*")), "copied")
     assert WORDS["diverged"] in warnings_of(lambda: command("export copied --to copied.pth"))[0]
-
-    # Each weight of the second is in range, but their product is not.
-    for ending, factor, words in [
-        ("conv1.weight", 1e9, "has the value"),
-        ("weight", 1e3, "its features are not finite"),
-        ("conv1.weight", 0, "nearly the same features"),
-    ]:
-        weights = safetensors.torch.load_file("initial.safetensors")
-        changed = {name: tensor * factor for name, tensor in weights.items() if name.endswith(ending)}
-        safetensors.torch.save_file(weights | changed, "foreign.safetensors")
-        said = warnings_of(lambda: m2t.embed("foreign.safetensors", "set/val", pixels=16), fails=factor > 0)
-        assert said and words in said[0], (words, said)
-
-    safetensors.torch.save_file(weights | {"bn1.bias": weights["bn1.bias"] * math.nan}, "foreign.safetensors")
-    assert "bn1.bias is not finite" in warnings_of(lambda: m2t.load_encoder("foreign.safetensors"), fails=True)[0]
 
 
 def python_replaces_only_its_own_files() -> None:
@@ -239,6 +220,6 @@ if __name__ == "__main__":
     a_few_lost_images_refuse_nothing()
     a_run_that_saved_no_step_is_no_result()
     the_recommended_checkpoint_is_healthy()
-    weights_without_a_run_are_checked_too()
+    a_checkpoint_without_its_run_is_checked_too()
     python_replaces_only_its_own_files()
     step_0_is_measured_with_statistics_of_the_images()

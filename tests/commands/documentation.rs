@@ -3,12 +3,11 @@
 //! A block that needs more than one machine without a GPU has a comment above it: `<!-- not run in CI: needs … -->`.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
-use testbed::Binaries;
 
 use crate::fixture::CommandFixture;
+use crate::python::together;
 
 const MARK: &str = "<!-- not run in CI: needs ";
 /// Pages that are generated from the code.
@@ -24,29 +23,32 @@ const GENERATED: [&str; 6] = [
 #[test]
 fn the_documented_commands_work() {
     let fixture = CommandFixture::new();
-    let Some(mut interpreter) = fixture.python("block.py") else {
+    let Some(mut interpreter) = together(&fixture, "torchvision") else {
         return;
     };
     keep_to_one_core();
 
     // Ten classes, which just fill the pages' largest batch of 64.
-    let photographs = "m2t data synth photographs --train-per-class 7 --val-per-class 2 --pixels 32";
-    run(&fixture, photographs, &mut shell(&fixture, photographs));
+    let options = "--train-per-class 7 --val-per-class 2 --pixels 32";
+    testbed::copy_photographs(options, &fixture.path("photographs"));
+
     let mut n_blocks = 0;
     for page in pages() {
         let text = std::fs::read_to_string(&page).unwrap();
-        for (language, block) in blocks(&text) {
-            let name = format!("{}: {}", page.display(), block.lines().next().unwrap_or_default());
-            if language == "python" {
-                fixture.write("block.py", block);
-                run(&fixture, &name, &mut interpreter);
-            } else {
-                run(&fixture, &name, &mut shell(&fixture, block));
-            }
+        for (number, (language, block)) in blocks(&text).into_iter().enumerate() {
+            let ending = if language == "python" { "py" } else { "sh" };
+            let script = format!(
+                "blocks/{}-{}.{ending}",
+                page.file_stem().unwrap().display(),
+                number + 1
+            );
+            fixture.write(&script, block);
+            interpreter.args(["--", ".", &script]);
             n_blocks += 1;
         }
     }
     assert!(n_blocks > 10, "only {n_blocks} blocks found");
+    assert!(interpreter.status().unwrap().success(), "a block has failed");
 }
 
 /// The commands then compute with one thread. Two would spin in oneDNN's barriers while other tests have the cores.
@@ -54,31 +56,6 @@ fn keep_to_one_core() {
     let mut one = CpuSet::new();
     one.set(sched_getcpu());
     sched_setaffinity(None, &one).unwrap();
-}
-
-fn run(fixture: &CommandFixture, name: &str, command: &mut Command) {
-    let output = command
-        .current_dir(fixture.folder.path())
-        .env("M2T_TOKENS", fixture.path("tokens"))
-        .output()
-        .unwrap();
-    assert!(
-        output.status.success(),
-        "{name}\n{}{}",
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr)
-    );
-}
-
-fn shell(fixture: &CommandFixture, block: &str) -> Command {
-    let programs = Binaries::get().path("m2t");
-    let path = std::env::var("PATH").unwrap();
-    let mut command = Command::new("bash");
-    command
-        .args(["-euo", "pipefail", "-c", block])
-        .env("PATH", format!("{}:{path}", programs.parent().unwrap().display()))
-        .env("HOME", fixture.folder.path());
-    command
 }
 
 /// Returns the README, then the reference pages by name.

@@ -45,4 +45,3 @@ for step in range(n_steps):
 for own, theirs in zip(logits(features[0, 0], mean, var), given["logits"], strict=True):
     assert own.abs().max() > 1e-5
     torch.testing.assert_close(theirs, own.detach(), rtol=1e-9, atol=1e-12)
-print(len(heads), "heads agree")

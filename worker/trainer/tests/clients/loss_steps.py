@@ -1,27 +1,23 @@
 """Saves losses with state, and writes what PyTorch computes for them in three steps of SGD in float64.
 
 Works in the current folder, where noise.npz has the uniform numbers that the trainer will draw. Writes NAME.loss,
-cases.json and expected.npz; see losses.rs.
+cases.json and expected.npz; see integration/losses.rs.
 """
 
 import inspect
 import json
 import math
 import re
-import sys
 import warnings
 from pathlib import Path
 
+import lightly_losses
+import m2t
 import numpy
 import torch
 from torch import nn
 from torch.nn import functional as F
 from torch.utils._python_dispatch import TorchDispatchMode
-
-sys.dont_write_bytecode = True
-sys.path.insert(0, str(Path(__file__).parents[4] / "python"))
-import lightly_losses  # noqa: E402
-import m2t  # noqa: E402
 
 N_IMAGES, LOW_DIM, FEATURE_DIM = 6, 16, 32
 

@@ -1,23 +1,19 @@
 """Saves many losses to losses.txt, and their terms and gradients in float64 to expected.npz. Checks the refusals too.
 
-Works in the current folder; see losses.rs.
+Works in the current folder; see integration/losses.rs.
 """
 
 import itertools
 import math
 import random
-import sys
 import types
 from pathlib import Path
 
+import hidden_state
+import m2t
 import numpy
 import torch
 from torch.nn import functional as F
-
-sys.dont_write_bytecode = True
-sys.path.insert(0, str(Path(__file__).parents[4] / "python"))
-import hidden_state  # noqa: E402
-import m2t  # noqa: E402
 
 LOSSES, REFUSED = [], []
 # Images, width of the features, and width of the projections.

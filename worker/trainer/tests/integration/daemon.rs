@@ -1,15 +1,16 @@
-//! A fake daemon: starts trainers, exchanges messages with them, and records when they answer.
+//! A fake daemon: starts trainers, and exchanges messages with them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::sync::mpsc::{Receiver, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use m2t_common::protocol::machine::{StateSource, StopRequest};
+use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::placement::{Placement, PreferredRanks};
 use m2t_common::protocol::report::{DeviceEvent, Rendezvous};
 use m2t_common::protocol::trainer::{FromTrainer, GenerationConfig, Prepare, ToTrainer};
@@ -23,8 +24,10 @@ pub(crate) const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// Timeout for any one answer, far above what a busy machine needs.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-const EXPERIMENT: &str = "arch = \"resnet18\"\nchannels = 8\nstem = \"small\"\nhidden_dim = 16\nlow_dim = 8\npixels = 32\n\
-    world = 3\nbatch = 12\nlr256 = 0.5\nsteps = 24\nwarmup_epochs = 0\nreduction = \"exact\"\ncpu_kernels = \"m2t2\"\n";
+/// No test reaches the end of this run, however late its messages are.
+const EXPERIMENT: &str = "arch = \"resnet18\"\nchannels = 4\nstem = \"small\"\nhidden_dim = 16\nlow_dim = 8\npixels = 16\n\
+    world = 3\nbatch = 12\nlr256 = 0.5\nsteps = 100000\nwarmup_epochs = 0\nreduction = \"exact\"\ncpu_kernels = \"m2t2\"\n";
+pub(crate) const STEPS_PER_EPOCH: u64 = 10;
 
 pub(crate) struct Run {
     folder: TempDir,
@@ -33,13 +36,13 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(sets: &[String]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let made = generate(&Synth {
             classes: 2,
             train_per_class: 60,
             val_per_class: 1,
-            pixels: 48,
+            pixels: 32,
             ..Synth::new(folder.path().join("data"))
         });
         let source = RecipeSource::Experiment {
@@ -49,7 +52,7 @@ impl Run {
         std::fs::create_dir(folder.path().join("output")).unwrap();
         Self {
             folder,
-            recipe: resolve(source, &[], None).unwrap(),
+            recipe: resolve(source, sets, None).unwrap(),
             n_samples: made.unwrap().train,
         }
     }
@@ -58,9 +61,9 @@ impl Run {
         self.folder.path().join("data/train")
     }
 
-    pub(crate) fn checkpoints(&self) -> usize {
-        let entries = std::fs::read_dir(self.folder.path().join("output/checkpoints"));
-        entries.map_or(0, Iterator::count)
+    pub(crate) fn has_checkpoint(&self, step: Step) -> bool {
+        let checkpoints = self.folder.path().join("output/checkpoints");
+        checkpoints.join(CheckpointName::new(step).as_str()).exists()
     }
 
     pub(crate) fn start(
@@ -71,28 +74,44 @@ impl Run {
         from: &StateSource,
     ) -> GenerationConfig {
         GenerationConfig {
-            start_digest: None,
-            stop_request: StopRequest::Continue,
-            is_start_evaluated: false,
-            n_mismatches: 0,
-            is_left_alone: false,
-            stretches: Vec::new(),
-            generation: Generation(generation),
-            device: id(device),
-            placement: placement.clone(),
-            recipe: self.recipe.clone(),
             data: self.data(),
-            bound: None,
             n_samples: self.n_samples,
             output: self.folder.path().join("output"),
-            output_kind: Default::default(),
-            probe: None,
-            versions: Vec::new(),
             start_from: from.clone(),
-            address: HERE,
-            ports: None,
-            origin: None,
+            ..config(&self.recipe, generation, placement, device)
         }
+    }
+}
+
+/// Returns the start of a device from the initial state, with eight samples and without folders.
+pub(crate) fn config(
+    recipe: &Recipe,
+    generation: u64,
+    placement: &Placement,
+    device: u32,
+) -> GenerationConfig {
+    GenerationConfig {
+        start_digest: None,
+        stop_request: StopRequest::Continue,
+        is_start_evaluated: false,
+        n_mismatches: 0,
+        is_left_alone: false,
+        stretches: Vec::new(),
+        generation: Generation(generation),
+        device: id(device),
+        placement: placement.clone(),
+        recipe: recipe.clone(),
+        data: PathBuf::new(),
+        bound: None,
+        n_samples: 8,
+        output: PathBuf::new(),
+        output_kind: Default::default(),
+        probe: None,
+        versions: Vec::new(),
+        start_from: StateSource::Initial,
+        address: HERE,
+        ports: None,
+        origin: None,
     }
 }
 
@@ -118,14 +137,16 @@ pub(crate) fn from_peer(device: u32, step: Step) -> StateSource {
 
 pub(crate) struct Device {
     pub(crate) number: u32,
+    /// The loss and the norm of the gradient of each step that it has reported.
+    pub(crate) steps: BTreeMap<Step, [f64; 2]>,
     process: Child,
     lines: UnixStream,
-    heard: Receiver<(Instant, FromTrainer)>,
+    heard: Receiver<FromTrainer>,
 }
 
 impl Device {
     /// Starts the program without sending a message.
-    pub(crate) fn spawn(run: &Run, number: u32) -> Self {
+    fn spawn(run: &Run, number: u32) -> Self {
         let socket = tempfile::Builder::new()
             .prefix("link")
             .make_in(run.folder.path(), |path| UnixListener::bind(path))
@@ -146,13 +167,14 @@ impl Device {
                 if line.event == DeviceEvent::Progress {
                     continue; // It comes whenever a busy machine is slow.
                 }
-                if said.send((Instant::now(), line)).is_err() {
+                if said.send(line).is_err() {
                     return;
                 }
             }
         });
         Self {
             number,
+            steps: BTreeMap::new(),
             process,
             lines: connection.recv_timeout(PATIENCE).expect("the trainer connects"),
             heard,
@@ -168,11 +190,11 @@ impl Device {
             bound: None,
             output: "".into(),
         })));
-        assert_eq!(device.hear(), (Generation(0), DeviceEvent::Standby));
+        assert_eq!(device.hear_event(0), DeviceEvent::Standby);
         device
     }
 
-    pub(crate) fn tell(&mut self, line: &ToTrainer) {
+    fn tell(&mut self, line: &ToTrainer) {
         let mut text = serde_json::to_vec(line).unwrap();
         text.push(b'\n');
         self.lines.write_all(&text).unwrap();
@@ -202,68 +224,60 @@ impl Device {
         });
     }
 
-    pub(crate) fn hear(&mut self) -> (Generation, DeviceEvent) {
-        let (_, said) = self.hear_when();
-        (said.generation, said.event)
-    }
-
-    fn hear_when(&mut self) -> (Instant, FromTrainer) {
+    fn hear(&mut self) -> FromTrainer {
         let heard = self.heard.recv_timeout(PATIENCE);
-        heard.unwrap_or_else(|error| panic!("device {} does not answer: {error}", self.number))
+        let said = heard.unwrap_or_else(|error| panic!("device {} does not answer: {error}", self.number));
+        if let DeviceEvent::Stepped(report) = &said.event {
+            self.steps
+                .insert(report.step, [report.loss, report.gradient_norm]);
+        }
+        said
     }
 
     /// Waits for an event that is neither a step nor a checkpoint.
-    pub(crate) fn hear_event(&mut self) -> (Instant, FromTrainer) {
+    pub(crate) fn hear_event(&mut self, generation: u64) -> DeviceEvent {
         loop {
-            let (when, said) = self.hear_when();
+            let said = self.hear();
             if !matches!(said.event, DeviceEvent::Stepped(_) | DeviceEvent::Checkpointed(_)) {
-                return (when, said);
+                assert_eq!(said.generation, Generation(generation), "{said:?}");
+                return said.event;
             }
         }
     }
 
     pub(crate) fn hear_step(&mut self, step: u64) {
         loop {
-            match self.hear() {
-                (_, DeviceEvent::Stepped(report)) if report.step.0 >= step => return,
-                (_, DeviceEvent::Stepped(_) | DeviceEvent::Checkpointed(_)) => {}
-                (generation, event) => panic!("generation {generation}: expected step {step}: {event:?}"),
+            match self.hear().event {
+                DeviceEvent::Stepped(report) if report.step.0 >= step => return,
+                DeviceEvent::Stepped(_) | DeviceEvent::Checkpointed(_) => {}
+                event => panic!("device {}: expected step {step}: {event:?}", self.number),
             }
         }
     }
 
-    /// Waits until the device has quiesced with a state. Returns its step, the cause, and the time.
-    pub(crate) fn hear_held(&mut self, generation: u64) -> (Step, Option<String>, Instant) {
-        let (when, said) = self.hear_event();
-        let DeviceEvent::Quiesced { step, broken } = said.event else {
-            panic!("device {}: not quiesced: {said:?}", self.number);
-        };
-        assert_eq!(said.generation, Generation(generation));
-        (step, broken, when)
-    }
-
-    /// Waits for the end of the run and of the process. Returns the state's digest.
-    pub(crate) fn hear_finished(mut self) -> String {
-        let (_, said) = self.hear_event();
-        let DeviceEvent::Finished { state_digest, .. } = said.event else {
-            panic!("device {}: not finished: {said:?}", self.number);
-        };
-        assert!(self.process.wait().unwrap().success());
-        state_digest
+    /// Waits until the device has quiesced with a state. Returns its step, and why its group broke.
+    pub(crate) fn hear_held(&mut self, generation: u64) -> (Step, Option<String>) {
+        match self.hear_event(generation) {
+            DeviceEvent::Quiesced { step, broken } => (step, broken),
+            event => panic!("device {}: not quiesced: {event:?}", self.number),
+        }
     }
 
     /// Waits until the process has stopped at a step boundary. Returns the step.
-    pub(crate) fn hear_stopped(mut self) -> Step {
-        let (_, said) = self.hear_event();
-        let DeviceEvent::Stopped { step } = said.event else {
-            panic!("device {}: not stopped: {said:?}", self.number);
+    pub(crate) fn hear_stopped(&mut self, generation: u64) -> Step {
+        let event = self.hear_event(generation);
+        let DeviceEvent::Stopped { step } = event else {
+            panic!("device {}: not stopped: {event:?}", self.number);
         };
         assert!(self.process.wait().unwrap().success());
         step
     }
 
-    pub(crate) fn kill(mut self) {
-        self.process.kill().unwrap();
+    pub(crate) fn hear_rendezvous(&mut self, generation: u64) -> Rendezvous {
+        match self.hear_event(generation) {
+            DeviceEvent::Rendezvous { rendezvous } => rendezvous,
+            event => panic!("expected a rendezvous: {event:?}"),
+        }
     }
 }
 
@@ -275,16 +289,10 @@ impl Drop for Device {
     }
 }
 
-/// Starts a generation on these devices, and connects them. Returns its first step, and the duration.
-pub(crate) fn meet(
-    run: &Run,
-    generation: u64,
-    devices: &mut [Device],
-    from: &StateSource,
-) -> (Step, Duration) {
-    let began = Instant::now();
+/// Starts a generation on these devices, and connects them. Returns its first step.
+pub(crate) fn meet(run: &Run, generation: u64, devices: &mut [Device], from: &StateSource) -> Step {
     begin(run, generation, devices, from);
-    (gather(generation, devices), began.elapsed())
+    gather(generation, devices)
 }
 
 /// Starts a generation without connecting its devices.
@@ -301,27 +309,18 @@ pub(crate) fn gather(generation: u64, devices: &mut [Device]) -> Step {
     if let [first, others @ ..] = devices
         && !others.is_empty()
     {
-        let rendezvous = hear_rendezvous(first);
+        let rendezvous = first.hear_rendezvous(generation);
         for device in others {
             device.join(generation, &rendezvous);
         }
     }
-    let ready = devices.iter_mut().map(|device| {
-        let (_, said) = device.hear_event();
-        assert_eq!(said.generation, Generation(generation));
-        match said.event {
+    let ready = devices
+        .iter_mut()
+        .map(|device| match device.hear_event(generation) {
             DeviceEvent::Ready { step } => step,
             other => panic!("device {}: not ready: {other:?}", device.number),
-        }
-    });
+        });
     let steps: Vec<Step> = ready.collect();
     assert!(steps.iter().all(|step| *step == steps[0]), "{steps:?}");
     steps[0]
-}
-
-pub(crate) fn hear_rendezvous(device: &mut Device) -> Rendezvous {
-    match device.hear_event().1.event {
-        DeviceEvent::Rendezvous { rendezvous } => rendezvous,
-        other => panic!("expected a rendezvous: {other:?}"),
-    }
 }

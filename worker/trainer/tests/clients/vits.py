@@ -1,15 +1,7 @@
-"""Compares the features of vision transformers in each layout with those of their own library, from the image on.
-
-Works in the current folder; see tests/commands/python.rs. Arguments name models to compare in place of the tiny ones,
-such as facebook/dinov2-small or timm/vit_small_patch14_dinov2.lvd142m.
-"""
+"""Compares the features of vision transformers in each layout with those of their own library, from the image on."""
 
 import json
-import re
 import shutil
-import subprocess
-import sys
-import warnings
 from pathlib import Path
 
 import m2t
@@ -17,29 +9,14 @@ import numpy
 import timm
 import torch
 import transformers as t
+from checks import assert_close, caught, draw_images, refusal, run_card
 from PIL import Image
 from safetensors.torch import load_file, save_file
+from tools import IMAGENET, embed, run, shaken
 
 TINY = {"hidden_size": 24, "num_hidden_layers": 3, "num_attention_heads": 3, "patch_size": 8, "image_size": 48}
 OF_TIMM = {"embed_dim": 64, "depth": 2, "num_heads": 1, "img_size": 56}
-IMAGENET = {"image_mean": [0.485, 0.456, 0.406], "image_std": [0.229, 0.224, 0.225]}
 BILINEAR = Image.Resampling.BILINEAR
-
-
-def make_images():
-    """Without loss, so that all decoders agree. Both orientations, so that a wrong resize or crop shows."""
-    files = [Path(f"{number}.png") for number in range(3)]
-    for number, size in enumerate([(96, 96), (128, 64), (64, 96)]):
-        coarse = numpy.random.default_rng(number).integers(0, 256, (9, 9, 3), dtype=numpy.uint8)
-        Image.fromarray(coarse).resize(size, Image.Resampling.BICUBIC).save(files[number])
-    return files
-
-
-def shaken(model):
-    """Biases, scales and tokens begin as constants, which would hide a mix-up."""
-    for parameter in model.parameters():
-        parameter.add_(0.2 * torch.randn_like(parameter))
-    return model.eval()
 
 
 def views(pixels, resize, inputs=IMAGENET):
@@ -47,18 +24,13 @@ def views(pixels, resize, inputs=IMAGENET):
 
 
 def compare(source, expected, **options):
-    found = m2t.embed(source, FILES, **options)
-    print(source, options, "differs by", abs(found - expected.numpy()).max())
-    numpy.testing.assert_allclose(found, expected.numpy(), atol=1e-4, rtol=0, err_msg=f"{source} {options}")
+    assert_close(embed(source, **options), expected, (source, options))
 
 
 def compare_export(source, expected, *options, tolerance=1e-4):
     """The code of the card leads from each file to its features."""
-    subprocess.run(["m2t", "export", source, "--to", "vit.onnx", *options], check=True)
-    names = {}
-    exec("\n".join(re.findall(r"```python\n(.*?)```", Path("vit.md").read_text(), re.DOTALL)), names)
-    found = numpy.stack([names["embed"](file) for file in FILES])
-    numpy.testing.assert_allclose(found, expected.numpy(), atol=tolerance, rtol=0, err_msg=f"{source} {options}")
+    run("export", source, "--to", "vit.onnx", *options)
+    assert_close(numpy.stack([*map(run_card("vit.md")["embed"], FILES)]), expected, (source, options), tolerance)
 
 
 def class_tokens(model, images):
@@ -123,9 +95,7 @@ def in_other_files(model, processor):
         compare(source, expected)
     large = shaken(t.Dinov2Model(t.Dinov2Config(**TINY | {"image_size": 518, "patch_size": 14})))
     large.save_pretrained("bare")
-    with warnings.catch_warnings(record=True) as said:
-        compare("bare", class_tokens(large, views(224, 256)))
-    assert any("assumes 224 pixels" in str(warning.message) for warning in said)
+    assert "assumes 224 pixels" in caught(compare, "bare", class_tokens(large, views(224, 256)))[1]
 
 
 def by_timm(model, **changes):
@@ -169,28 +139,23 @@ def of_dinov2s_own_code():
     plain = shaken(timm.create_model("vit_tiny_patch16_224", **OF_TIMM | {"num_heads": 2, "img_size": 64}))
     save_file(plain.state_dict(), "plain.safetensors")
     compare("plain.safetensors#input=imagenet#heads=2", plain.forward_features(views(64, 73))[:, 0])
-    with warnings.catch_warnings(record=True) as said:
-        m2t.embed("plain.safetensors#input=imagenet", FILES)
-    assert any("#heads=1" in str(warning.message) for warning in said)
+    assert "#heads=1" in caught(embed, "plain.safetensors#input=imagenet")[1]
     wide = timm.models.VisionTransformer(16, 16, embed_dim=1088, depth=1, num_heads=16, mlp_ratio=0.125, num_classes=0)
     save_file(wide.state_dict(), "wide.safetensors")
-    with numpy.testing.assert_raises_regex(m2t.InputError, "does not state its attention heads"):
-        m2t.embed("wide.safetensors#input=imagenet", FILES)
-    assert m2t.embed("wide.safetensors#input=imagenet#heads=16", FILES).shape[1] == 1088
+    assert "does not state its attention heads" in refusal(embed, "wide.safetensors#input=imagenet")
+    assert embed("wide.safetensors#input=imagenet#heads=16").shape[1] == 1088
     save_file(load_file("plain.safetensors") | {"norm_pre.weight": torch.ones(64)}, "other.safetensors")
-    with numpy.testing.assert_raises_regex(m2t.InputError, "does not know: norm_pre.weight; m2t computes"):
-        m2t.embed("other.safetensors", FILES)
+    assert "does not know: norm_pre.weight; m2t computes" in refusal(embed, "other.safetensors")
+
+    # The file of MoCo v3 does not state its heads, which are twice as many as usual.
+    moco = timm.create_model("vit_small_patch16_224", depth=1, num_heads=12, img_size=32, num_classes=0).eval()
+    torch.save({f"module.base_encoder.{name}": value for name, value in moco.state_dict().items()}, "moco.pth")
+    run("export", "moco.pth", "--to", "moco.safetensors")
+    assert_close(m2t.load_encoder("moco.safetensors")(views(32, 32)), moco(views(32, 32)), "MoCo")
 
 
-FILES = make_images()
-torch.manual_seed(0)
-torch.set_grad_enabled(False)
-for name in sys.argv[1:]:
-    if name.startswith("timm/"):
-        compare(name, by_timm(timm.create_model(f"hf-hub:{name}", pretrained=True).eval()))
-    else:
-        compare(name, class_tokens(t.AutoModel.from_pretrained(name).eval(), processed(name)))
-if not sys.argv[1:]:
-    of_transformers()
-    of_timm()
-    of_dinov2s_own_code()
+# Both orientations, so that a wrong resize or crop shows.
+FILES = draw_images("images", [(96, 96), (128, 64), (64, 96)])
+of_transformers()
+of_timm()
+of_dinov2s_own_code()

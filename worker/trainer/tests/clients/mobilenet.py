@@ -1,12 +1,6 @@
-"""MobileNetV3 from timm and from torchvision has their features in m2t, and each export has those of its run.
-
-Works in the current folder; see tests/commands/python.rs.
-"""
+"""MobileNetV3 from timm and from torchvision has their features in m2t, and each export has those of its run."""
 
 import json
-import re
-import subprocess
-import textwrap
 from pathlib import Path
 
 import m2t
@@ -16,30 +10,13 @@ import safetensors.torch
 import timm
 import torch
 import torchvision
-from PIL import Image
+from checks import OF_CLASSIFIER, caught, draw_images, run_card
+from tools import embed, import_run, run
 
 PIXELS = 64
 MEAN, STD = [0.485, 0.456, 0.406], [0.229, 0.224, 0.225]
 
 
-def command(*words, code=0):
-    done = subprocess.run(["m2t", *words], capture_output=True, text=True)
-    assert done.returncode == code, done.stderr
-    return done.stdout + done.stderr
-
-
-def photographs():
-    random = numpy.random.default_rng(0)
-    files = [Path(f"images/{number // 8}/{number:02}.png") for number in range(16)]
-    for file in files:
-        file.parent.mkdir(parents=True, exist_ok=True)
-        coarse = Image.fromarray(random.integers(0, 256, (8, 8, 3), dtype=numpy.uint8))
-        coarse.resize((80, 80), Image.Resampling.BILINEAR).save(file)
-    view = m2t.Preprocessing(PIXELS, 73, MEAN, STD)
-    return torch.stack([view(file) for file in files])
-
-
-@torch.no_grad()
 def as_if_trained(model):
     """Small weights give small variances, so that the epsilon of the norms matters."""
     for name, parameter in model.named_parameters():
@@ -53,8 +30,7 @@ def as_if_trained(model):
 def assert_close(found, expected, what):
     found, expected = numpy.asarray(found), numpy.asarray(expected)
     error = abs(found - expected).max() / abs(expected).max()
-    print(what, "error", error)
-    assert found.shape == expected.shape and expected.std(0).max() > 1e-3 and error < 1e-4, what
+    assert found.shape == expected.shape and expected.std(0).max() > 1e-3 and error < 1e-4, (what, error)
 
 
 def save_folder(model, folder, architecture):
@@ -69,11 +45,11 @@ def both_libraries_are_read():
         of_timm = as_if_trained(timm.create_model(f"mobilenetv3_{size}_100"))
         save_folder(of_timm, size, f"mobilenetv3_{size}_100")
         expected = of_timm.forward_head(of_timm.forward_features(images), pre_logits=True)
-        assert_close(m2t.embed(size, "images"), expected, f"timm's {size}")
+        assert_close(embed(size), expected, f"timm's {size}")
         theirs = as_if_trained(getattr(torchvision.models, f"mobilenet_v3_{size}")())
         torch.save({"model": {f"module.{name}": value for name, value in theirs.state_dict().items()}}, f"{size}.pth")
         theirs.classifier[3] = torch.nn.Identity()
-        found = m2t.embed(f"{size}.pth#input=imagenet", "images", pixels=PIXELS)
+        found = embed(f"{size}.pth#input=imagenet", pixels=PIXELS)
         assert_close(found, theirs(images), f"torchvision's {size}")
 
     # The layer after the pooling is then one that passes the 576 features on.
@@ -82,34 +58,26 @@ def both_libraries_are_read():
     theirs.classifier = torch.nn.Sequential(torch.nn.Linear(576, 256), torch.nn.ReLU(), torch.nn.Linear(256, 4))
     for file, part in [("own_head.pth", theirs), ("convolutions.pth", theirs.features)]:
         torch.save(part.state_dict(), file)
-        with numpy.testing.assert_warns(UserWarning):
-            assert_close(m2t.embed(f"{file}#input=imagenet", "images", pixels=PIXELS), expected, file)
+        found, said = caught(embed, f"{file}#input=imagenet", pixels=PIXELS)
+        assert_close(found, expected, file)
+        assert said, file
 
     features = ["--data", "images", "--to", "rows.npy", "--pixels", "32"]
     save_folder(of_timm, "padded", "tf_mobilenetv3_small_100")
-    refusal = command("features", "padded", *features, code=2)
+    refusal = run("features", "padded", *features, code=2)
     assert '"tf_mobilenetv3_small_100"' in refusal and "variants only mobilenetv3_" in refusal
     torch.save(of_timm.state_dict(), "bare.pth")
-    assert "tf_mobilenetv3_small_100 would be wrong" in command("features", "bare.pth", *features)
+    assert "tf_mobilenetv3_small_100 would be wrong" in run("features", "bare.pth", *features)
     Path("bare.pth").rename("tf_mobilenetv3.pth")
-    assert "TensorFlow's padding" in command("features", "tf_mobilenetv3.pth", *features, code=2)
-
-
-def by_card(card, pattern, name):
-    code = "\n".join(re.findall(pattern, Path(card).read_text(), re.DOTALL))
-    names = {}
-    exec(textwrap.dedent(code), names)
-    return names[name]
+    assert "TensorFlow's padding" in run("features", "tf_mobilenetv3.pth", *features, code=2)
 
 
 def every_export_equals_its_run():
-    keys = {"pixels": PIXELS, "batch": 8, "steps": 2, "world": 1, "hidden_dim": 16, "run.evaluate": "off"}
-    keys["threads_per_device"] = 1
-    run = m2t.train("images", init="small.pth#input=imagenet", distill="large", output="run", set=keys, progress=False)
-    expected, projected = m2t.embed(run, "images"), m2t.embed(run, "images", projector=True)
+    import_run("small.pth#input=imagenet", "run", {"pixels": PIXELS})
+    expected, projected = embed("run"), embed("run", projector=True)
     if hasattr(torch.jit, "script"):  # torch 2.16 has none.
-        assert_close(torch.jit.script(run.encoder())(images), expected, "the run in TorchScript")
-    command("export", "run", "--to", "own.onnx", "--labels", "images")
+        assert_close(torch.jit.script(m2t.load_encoder("run"))(images), expected, "the run in TorchScript")
+    run("export", "run", "--to", "own.onnx", "--labels", "images")
     [logits] = onnxruntime.InferenceSession("own.onnx").run(["logits"], {"images": images.numpy()})
     for name, options in [
         ("a.safetensors", []),
@@ -117,25 +85,23 @@ def every_export_equals_its_run():
         ("c", ["--format", "timm"]),
     ]:
         card = "c/README.md" if name == "c" else Path(name).with_suffix(".md")
-        command("export", "run", "--to", name, *options)
-        embed = by_card(card, r"```python\n(.*?)```", "embed")
-        assert_close([embed(file) for file in sorted(Path("images").glob("*/*"))], expected, f"{name} by its card")
+        run("export", "run", "--to", name, *options)
+        assert_close([*map(run_card(card)["embed"], files)], expected, f"{name} by its card")
         assert_close(m2t.load_encoder(name)(images), expected, f"{name} in Python")
-        assert_close(m2t.embed(name, "images"), expected, f"{name} in m2t")
-        command("export", "run", "--to", name, *options, "--labels", "images")
-        assert_close(by_card(card, r"\n\n(    classes = .*?)\n\n", "model")(images), logits, f"{name} as a classifier")
+        assert_close(embed(name), expected, f"{name} in m2t")
+        run("export", "run", "--to", name, *options, "--labels", "images")
+        assert_close(run_card(card, OF_CLASSIFIER)["model"](images), logits, f"{name} as a classifier")
         assert_close(m2t.load_classifier(name)(images), logits, f"{name} as a classifier in Python")
-    command("export", "run", "--to", "projected.pth", "--projector")
+    run("export", "run", "--to", "projected.pth", "--projector")
     assert_close(m2t.load_encoder("projected.pth")(images), projected, "with the projector")
-    command("export", "run", "--to", "encoder.onnx")
+    run("export", "run", "--to", "encoder.onnx")
     [features] = onnxruntime.InferenceSession("encoder.onnx").run(["features"], {"images": images.numpy()})
     assert_close(features, expected, "ONNX")
-    assert "does not read ONNX" in command("features", "encoder.onnx", "--data", "images", "--to", "x.npy", code=2)
-    assert "has no network with arch" in command("export", "run", "--to", "d", "--format", "transformers", code=2)
+    assert "does not read ONNX" in run("features", "encoder.onnx", "--data", "images", "--to", "x.npy", code=2)
+    assert "has no network with arch" in run("export", "run", "--to", "d", "--format", "transformers", code=2)
 
 
-torch.manual_seed(0)
-torch.set_grad_enabled(False)
-images = photographs()
+files = [*draw_images("images/0", [(80, 80)] * 4), *draw_images("images/1", [(80, 80)] * 4)]
+images = torch.stack([*map(m2t.Preprocessing(PIXELS, 73, MEAN, STD), files)])
 both_libraries_are_read()
 every_export_equals_its_run()

@@ -18,7 +18,7 @@ use safetensors::SafeTensors;
 use serde_json::{Value, json};
 use tch::{Device, Kind, Tensor};
 
-use crate::python::{python, workspace};
+use crate::python::workspace;
 
 const KEY: &str = "m2t_backbone";
 
@@ -26,24 +26,10 @@ fn stored() -> PathBuf {
     workspace().join("tests/released/backbone-1")
 }
 
-#[test]
-fn features_and_gradients_equal_those_of_the_module() {
-    let Some(mut client) = python(&workspace().join("tests/clients/backbone_modules.py")) else {
-        return;
-    };
-    let folder = tempfile::tempdir().unwrap();
-    let names = std::env::var("M2T_BACKBONES").unwrap_or("tiny".to_owned());
-    assert!(
-        client
-            .arg(folder.path())
-            .args(names.split(','))
-            .status()
-            .unwrap()
-            .success()
-    );
-
+/// Compares the files that `backbone_modules.py` has saved in `folder`.
+pub(crate) fn assert_equal_to_modules(folder: &Path) {
     let mut n_compared = 0;
-    for entry in fs::read_dir(folder.path()).unwrap() {
+    for entry in fs::read_dir(folder).unwrap() {
         let file = entry.unwrap().path();
         if file.extension().unwrap() == "safetensors" {
             let (recipe, state) = imported(&file).unwrap();

@@ -1,13 +1,7 @@
-"""Every family, in every layout that m2t reads, comes back from a run at another resolution as it came.
-
-Works in the current folder, which has photographs in set/; see tests/commands/python.rs. The sources that the arguments
-name, or all for `all`, train with a learning rate of zero. The others are only imported, which gives the same state.
-"""
+"""Every family, in every layout that m2t reads, comes back from a run at another resolution as it came."""
 
 import json
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 
 import m2t
@@ -15,7 +9,9 @@ import timm
 import torch
 import torchvision
 import transformers as t
+from checks import assert_close, draw_images
 from safetensors.torch import load_file, save_file
+from tools import IMAGENET, embed, import_run, run, shaken
 
 PIXELS = 48
 VIT = {"hidden_size": 24, "num_hidden_layers": 2, "num_attention_heads": 3, "patch_size": 8, "image_size": PIXELS}
@@ -48,63 +44,17 @@ OF_TIMM = {
     "convnext_atto": {"dims": [8, 16, 16, 24], "depths": [1, 1, 1, 1], "num_classes": 5},
     "mobilenetv3_small_100": {"num_classes": 5},
 }
-KEYS = ["pixels=32", "hidden_dim=8"]
-UNMOVED = [
-    "steps=2",
-    "frozen_steps=0",
-    "lr256=0",
-    "encoder_statistics=fixed",
-    "run.measured_images=0",
-    "run.evaluate=off",
-]
-PHOTOGRAPH = sorted(Path("set/val").glob("*/*"))[0]
-
-
-def run(*arguments, code=0):
-    done = subprocess.run(["m2t", *arguments], capture_output=True, text=True, check=False)
-    assert done.returncode == code, (arguments, done.stderr)
-    return done.stdout + done.stderr
-
-
-def shaken(model):
-    """Biases, scales, tokens and statistics begin as constants, which would hide a mix-up."""
-    for name, tensor in model.state_dict().items():
-        if tensor.is_floating_point():
-            tensor.add_(0.1 * (torch.rand_like if "running_var" in name else torch.randn_like)(tensor))
-    return model.eval()
 
 
 def begin(source, name):
     """Returns the folder of a run that began with `source`."""
-    folder = f"{name}-run"
-    if name in sys.argv or "all" in sys.argv:
-        sets = [f"--set={key}" for key in KEYS + UNMOVED]
-        run(
-            "train",
-            "set",
-            "--init",
-            source,
-            "-d",
-            "cpu:1",
-            "--batch-size=8",
-            "--listen=127.0.0.1:0",
-            *sets,
-            "-o",
-            folder,
-        )
-    else:
-        run("import", source, *(f"--set={key}" for key in KEYS), "--to", folder)
-    return folder
+    return import_run(source, f"{name}-run", {"pixels": 32})
 
 
 def assert_same(found, expected, what):
     assert found.keys() == expected.keys(), (what, found.keys() ^ expected.keys())
     for name, tensor in expected.items():
         assert torch.equal(found[name], tensor), (what, name)
-
-
-def assert_close(found, expected, what):
-    torch.testing.assert_close(torch.as_tensor(found), expected, atol=1e-4, rtol=0, msg=lambda said: f"{what}: {said}")
 
 
 def without(tensors, *prefixes):
@@ -118,7 +68,7 @@ def read_json(path):
 def token_of(source):
     """Returns m2t's features of the square, the encoder in Python, and its input."""
     encoder = m2t.load_encoder(source)
-    return m2t.embed(source, ["square.png"]), encoder, encoder.preprocessing("square.png")[None]
+    return embed(source), encoder, encoder.preprocessing(SQUARE)[None]
 
 
 def check_transformers(name, kind, config, processor):
@@ -216,8 +166,8 @@ def check_file(name, tensors, options="", saved=None, encoder=None):
     if encoder:
         run("export", folder, "--to", f"{name}-encoder.pth")
         assert_same(torch.load(f"{name}-encoder.pth"), encoder, name)
-        before, after = (m2t.embed(own, ["square.png"], pixels=32) for own in [folder, f"{name}-encoder.pth"])
-        assert_close(after, torch.from_numpy(before), name)
+        before, after = (embed(own, pixels=32) for own in [folder, f"{name}-encoder.pth"])
+        assert_close(after, before, name)
 
 
 def check_files():
@@ -231,10 +181,8 @@ def check_files():
     model = shaken(timm.create_model("vit_small_plus_patch16_dinov3_qkvb", **TIMM_DINOV3))
     dinov3 = in_dinov3s_code(model)
     check_file("meta-dinov3", dinov3, encoder=dinov3)
-    images = m2t.Preprocessing(PIXELS, PIXELS, timm.data.IMAGENET_DEFAULT_MEAN, timm.data.IMAGENET_DEFAULT_STD)(
-        "square.png"
-    )
-    assert_close(m2t.embed("meta-dinov3-encoder.pth", ["square.png"], pixels=PIXELS), model(images[None]), "DINOv3")
+    images = m2t.Preprocessing(PIXELS, PIXELS, *IMAGENET.values())(SQUARE)
+    assert_close(embed("meta-dinov3-encoder.pth", pixels=PIXELS), model(images[None]), "DINOv3")
 
     classless = shaken(timm.create_model("deit3_small_patch16_224", **TIMM_VIT | {"num_heads": 2})).state_dict()
     check_file("classless", classless, "#heads=2", encoder=without(classless, "head."))
@@ -243,8 +191,8 @@ def check_files():
     check_file("mobilenet", shaken(mobilenet).state_dict())
     narrow = shaken(t.ResNetModel(t.ResNetConfig(**RESNET))).state_dict()
     check_file("bgr", {f"module.{name}": tensor for name, tensor in narrow.items()}, "#input=caffe")
-    before, after = (m2t.embed(own, ["square.png"], pixels=32) for own in ["bgr-run", "bgr-whole.pth#input=caffe"])
-    assert_close(after, torch.from_numpy(before), "BGR")
+    before, after = (embed(own, pixels=32) for own in ["bgr-run", "bgr-whole.pth#input=caffe"])
+    assert_close(after, before, "BGR")
 
     assert not list(Path("bgr-run").glob("source-*"))
     torch.save(narrow, "bgr.pth")
@@ -279,7 +227,7 @@ def check_later_runs():
         run("export", f"later{number}", "--to", "later.pth")
         assert_same(torch.load("later.pth"), source, earlier)
 
-    shutil.copytree(run("checkpoint", "path", "pooler-run").strip(), "alone")
+    shutil.copytree("pooler-run/checkpoints/step-000000000", "alone")
     assert "position embeddings are resized to 4 × 4" in run("export", "alone", "--to", "alone.pth")
     assert "give the output folder" in run("export", "alone", "--like-source", "--to", "alone.pth", code=2)
 
@@ -289,10 +237,8 @@ def check_later_runs():
     run("export", "pooler-run", "--pixels=32", "--to", "damaged.pth")
 
 
-torch.manual_seed(0)
-torch.set_grad_enabled(False)
 IMAGES = torch.randn(1, 3, PIXELS, PIXELS)
-m2t.load_image(PHOTOGRAPH).resize((PIXELS, PIXELS)).save("square.png")
+[SQUARE] = draw_images("images", [(PIXELS, PIXELS)])
 
 for key, parts in OF_TRANSFORMERS.items():
     check_transformers(key, *parts)

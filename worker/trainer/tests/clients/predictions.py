@@ -1,14 +1,8 @@
-"""Labels images with a few labels, and opens the same classifier with the libraries of each format.
-
-Works in the current folder; see tests/commands/python.rs.
-"""
+"""Labels images with a few labels, and opens the same classifier with the libraries of each format."""
 
 import csv
 import json
-import re
 import shutil
-import subprocess
-import textwrap
 from pathlib import Path
 
 import m2t
@@ -17,16 +11,12 @@ import pandas
 import safetensors.torch
 import torch
 import torchvision
+from checks import OF_CLASSIFIER, run_card
 from PIL import Image
+from tools import import_run, run
 
 # Names that a spreadsheet, a CSV reader or Markdown would take for something else.
 NAMES = ["'007", '=1+1,"```"']
-
-
-def command(*words, code=0):
-    done = subprocess.run(["m2t", *words], capture_output=True, text=True)
-    assert done.returncode == code, done.stderr
-    return done.stdout + done.stderr
 
 
 def arrange():
@@ -37,16 +27,12 @@ def arrange():
             file.parent.mkdir(parents=True, exist_ok=True)
             Image.fromarray(random.integers(0, most, (37, 37, 3)).astype("uint8")).save(file)
     Path("new/broken.png").write_bytes(b"no image")
-    torch.manual_seed(0)
     safetensors.torch.save_file(torchvision.models.resnet18().state_dict(), "source.safetensors")
-    keys = ["hidden_dim=8", "low_dim=8", "world=1", "batch=8", "pixels=32"]
-    command("import", "source.safetensors", "--to", "run", *(f"--set={key}" for key in keys))
+    import_run("source.safetensors", "run", {"pixels": 32})
 
 
 def by_card(card):
-    [code] = re.findall(r"\n\n(    classes = .*?)\n\n\S", card.read_text(), re.DOTALL)
-    names = {}
-    exec(textwrap.dedent(code), names)
+    names = run_card(card, OF_CLASSIFIER)
     assert names["classes"] == [names["classify"](f"new/@{number}.png") for number in range(2)] == NAMES
     return names
 
@@ -55,22 +41,22 @@ def every_format_is_the_classifier_of_predict():
     found = m2t.predict("run", "new", labels="few")
     assert found.files == ["@0.png", "@1.png", "broken.png"] and found.classes == [*NAMES, None], found
     assert found.confidences[2] is None and found.accuracy == 1
-    run = m2t.Run("run")
-    view = run.encoder().preprocessing
+    imported = m2t.Run("run")
+    view = imported.encoder().preprocessing
     images = torch.stack([view(f"new/{file}") for file in found.files[:2]])
     logits = {}
     for file in ("a.safetensors", "b.pth"):
-        logits[file] = by_card(run.export(file, labels="few").with_suffix(".md"))["model"](images)
-    session = by_card(run.export("c.onnx", labels="few").with_suffix(".md"))["session"]
+        logits[file] = by_card(imported.export(file, labels="few").with_suffix(".md"))["model"](images)
+    session = by_card(imported.export("c.onnx", labels="few").with_suffix(".md"))["session"]
     logits["onnx"] = torch.from_numpy(session.run(["logits"], {"images": images.numpy()})[0])
     assert json.loads(session.get_modelmeta().custom_metadata_map["classes"]) == NAMES
-    model = by_card(run.export("d", format="timm", labels="few") / "README.md")["model"]
+    model = by_card(imported.export("d", format="timm", labels="few") / "README.md")["model"]
     logits["timm"] = model(images)
     assert model.pretrained_cfg["label_names"] == NAMES
-    model = by_card(run.export("e", format="transformers", labels="few") / "README.md")["model"].model
+    model = by_card(imported.export("e", format="transformers", labels="few") / "README.md")["model"].model
     logits["transformers"] = model(images).logits
     assert list(model.config.id2label.values()) == NAMES
-    by_bytes = by_card(run.export("f.onnx", labels="few", preprocess=True).with_suffix(".md"))
+    by_bytes = by_card(imported.export("f.onnx", labels="few", preprocess=True).with_suffix(".md"))
     pixels = numpy.concatenate([by_bytes["read"](f"new/{file}") for file in found.files[:2]])
     logits["preprocess"] = torch.from_numpy(by_bytes["session"].run(["logits"], {"images": pixels})[0])
     logits["python"] = m2t.load_classifier("b.pth")(images)
@@ -90,12 +76,12 @@ def pretrained_weights_are_exported_with_the_classifier_of_predict():
     Path("few.json").write_text(json.dumps({str(file): file.parent.name for file in Path("few").glob("*/*")}))
     found = m2t.predict("source.safetensors", "new", labels="few.json", spread=True, pool="few", pixels=32)
     options = ["--labels", "few.json", "--pool", "few", "--spread", "--pixels", "32"]
-    command("export", "source.safetensors", "--to", "g.onnx", *options)
+    run("export", "source.safetensors", "--to", "g.onnx", *options)
 
     names = by_card(Path("g.md"))
     [[logits]] = names["session"].run(["logits"], {"images": names["read"]("new/@0.png")})
     assert abs(torch.from_numpy(logits).softmax(0)[0] - found.confidences[0]) < 2e-3
-    assert "is the model itself" in command("export", "source.safetensors", "--to", "source.safetensors", code=2)
+    assert "is the model itself" in run("export", "source.safetensors", "--to", "source.safetensors", code=2)
 
 
 def lists_pictures_and_dicts_give_a_table():
@@ -105,6 +91,12 @@ def lists_pictures_and_dicts_give_a_table():
     table = pandas.DataFrame(m2t.predict("run", images, labels=labels, spread=True))
     assert list(table["class"]) == ["blue"] * 6 + ["red"] * 6 + ["blue"], table
     assert list(table["file"][5:7]) == [str(files[5]), "image 6"] and table["second_class"][0] == "red"
+
+    pixels = numpy.stack([Image.open(file) for file in files])
+    forms = [list(map(Image.fromarray, pixels)), pixels, torch.from_numpy(pixels).permute(0, 3, 1, 2) / 255]
+    labels = {place: file.parent.name for place, file in enumerate(files) if place % 4}
+    expected, *found = (m2t.predict("run", form, labels=labels) for form in forms)
+    assert [(own.classes, own.confidences) for own in found] == 2 * [(expected.classes, expected.confidences)]
 
     chosen = m2t.choose("run", "few", "chosen.csv", count=2)
     assert sorted(Path(file).parent.name for file in chosen) == NAMES
@@ -117,7 +109,7 @@ def versions_of_a_photograph_stay_in_one_fold() -> None:
         folder.mkdir(parents=True, exist_ok=True)
         for version in range(4):
             shutil.copy(file, folder / f"{number}-{version}.png")
-    said = command("predict", "run", "new", "--labels", "versions", "--to", "versions.csv", "--json")
+    said = run("predict", "run", "new", "--labels", "versions", "--to", "versions.csv", "--json")
     summary = next(json.loads(line) for line in said.splitlines() if line.startswith("{"))
     assert "include 36 duplicates" in said and summary["accuracy"] < 0.8, said
 
@@ -125,20 +117,20 @@ def versions_of_a_photograph_stay_in_one_fold() -> None:
 def the_table_has_no_formula_and_replaces_no_other_file():
     line = ["predict", "run", "--labels", "few", "new", "--to"]
     for _ in range(2):
-        said = command(*line, "predictions.csv")
+        said = run(*line, "predictions.csv")
     assert "3 images; no class for 1" in said and "by cross-validation" in said, said
     assert "copies" not in said, said
     shutil.copy(Path("few", NAMES[0], "0.png"), Path("few", NAMES[0], "again.png"))
-    assert "13 labelled images include 1 duplicate" in command(*line, "predictions.csv")
+    assert "13 labelled images include 1 duplicate" in run(*line, "predictions.csv")
     with open("predictions.csv", newline="") as file:
         assert not any(cell.startswith(tuple("=+-@")) for row in csv.reader(file) for cell in row)
     Path("labels.csv").write_text("file,class,confidence\n")
-    assert "is not a table of predictions" in command(*line, "labels.csv", code=2)
+    assert "is not a table of predictions" in run(*line, "labels.csv", code=2)
     for name in NAMES:
         Path("one", name).mkdir(parents=True)
         shutil.copy(min(Path("few", name).iterdir()), Path("one", name))
-    assert "label at least two" in command("predict", "run", "new", "--labels", "one", "--to", "x.csv", code=2)
-    assert "leave out" in command("export", "run", "--labels", "few", "--what", "all", "--to", "x.pth", code=2)
+    assert "label at least two" in run("predict", "run", "new", "--labels", "one", "--to", "x.csv", code=2)
+    assert "leave out" in run("export", "run", "--labels", "few", "--what", "all", "--to", "x.pth", code=2)
 
 
 arrange()

@@ -1,13 +1,13 @@
 """Which features, maps, normalisation and BatchNorm modes the exporter finds, also inside wrappers. Trains nothing."""
 
 import json
-import warnings
 
 import m2t_backbone
 import timm
 import torch
 import torchvision
 import transformers
+from checks import caught
 from m2t_backbone._evaluation import evaluate
 from safetensors import safe_open
 from stored_graph import read_node
@@ -30,9 +30,7 @@ class Task(nn.Module):
 
 def saved(module, expected=None, scale=1, pixels=16, **options):
     """Returns the description and the warnings. The graph must give the features of the function `expected`."""
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        m2t_backbone.save(module, "module.safetensors", pixels=pixels, **options)
+    _, said = caught(m2t_backbone.save, module, "module.safetensors", pixels=pixels, **options)
     about = json.loads(safe_open("module.safetensors", "pt").metadata()["m2t_backbone"])
 
     if expected:
@@ -41,7 +39,7 @@ def saved(module, expected=None, scale=1, pixels=16, **options):
         tensors = {name: tensor.double() for name, tensor in module.eval().state_dict().items()}
         found = evaluate(graph, images.double(), tensors, is_training=False)
         torch.testing.assert_close(found.float(), expected(images), rtol=1e-4, atol=1e-5)
-    return about, " ".join(str(warning.message) for warning in caught)
+    return about, said
 
 
 def refusal(module, **options):

@@ -3,17 +3,7 @@
 //! The trainer trains each head on generated images with two ranks, up to its last published epoch. A Python
 //! client (`clients/linear_head.py`) trains it on the same features, and classifies the same held-out images.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::print_stdout,
-    reason = "a test fails by panicking, and prints its errors"
-)]
-
-#[expect(unreachable_pub, reason = "the module is shared with other tests")]
-#[path = "../../../tests/testbed/python.rs"]
-mod python;
-
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use m2t_common::Rank;
@@ -25,14 +15,13 @@ use m2t_encoder::embedding::Encoder;
 use m2t_encoder::evaluation::accuracy::Accuracy;
 use m2t_encoder::model::labels;
 use m2t_encoder::state::State;
-use m2t_torch::bytes_of;
 use m2t_torch::collective::{Collective, SingleDevice};
 use m2t_training::training::objective::linear_probe::LinearProbe;
 use m2t_training::training::step::Trainer;
 use m2t_weights::state_spec::StateSpec;
-use safetensors::Dtype;
-use safetensors::tensor::TensorView;
 use tch::{Device, Kind, Tensor};
+
+use crate::clients::run_clients;
 
 const WORLD: u32 = 2;
 const CLASSES: u32 = 8;
@@ -43,29 +32,22 @@ const N_HELD_OUT: i64 = 997;
 const PIXELS: i64 = 16;
 
 #[test]
-fn both_published_heads_come_out_as_in_pytorch() {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients/linear_head.py");
-    let Some(mut client) = python::python(&script) else {
-        return;
-    };
+fn the_published_heads_and_each_head_of_a_grid_come_out_as_in_pytorch() {
     m2t_torch::set_threads(1);
     let folder = tempfile::tempdir().unwrap();
-    for head in ["linear_byol", "linear_moco"] {
-        client.arg(train(folder.path(), head));
-    }
-    let ended = client.output().expect("Python runs");
-    let said = String::from_utf8_lossy(&ended.stdout);
-    println!("{said}{}", String::from_utf8_lossy(&ended.stderr));
-    assert!(ended.status.success(), "the client disagrees");
-    assert_eq!(said.matches("top-1").count(), 2, "{said}");
+    train(folder.path(), "linear_byol");
+    train(folder.path(), "linear_moco");
+    train_grid(folder.path());
+
+    let scripts = [
+        "linear_head.py ../linear_byol ../linear_moco",
+        "head_grid.py ../linear_grid",
+    ];
+    run_clients(folder.path(), "torch._dynamo", &scripts);
 }
 
-#[test]
-fn each_head_of_a_grid_agrees_with_pytorch_in_float64() {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients/head_grid.py");
-    let Some(mut client) = python::python(&script) else {
-        return;
-    };
+/// Trains a grid for three steps in float64, and writes its inputs and results to a file.
+fn train_grid(folder: &Path) {
     let sets = [
         "arch=vit_tiny",
         "pixels=32",
@@ -84,12 +66,7 @@ fn each_head_of_a_grid_agrees_with_pytorch_in_float64() {
     .unwrap();
     let grid = recipe.training.linear.as_ref().unwrap();
     let ranks: Vec<Rank> = (0..WORLD).map(Rank).collect();
-    let mut state = State::initial(
-        &recipe,
-        &StateSpec::of(&recipe, None).unwrap(),
-        &ranks,
-        Device::Cpu,
-    );
+    let mut state = initial(&recipe, &ranks);
 
     // The features are given, so any encoder serves.
     let probe = LinearProbe::new(&recipe, grid, encoder().1);
@@ -115,39 +92,19 @@ fn each_head_of_a_grid_agrees_with_pytorch_in_float64() {
 
     let statistics = &state.statistics.for_rank(Rank(0)).student;
     let logits = Tensor::stack(&probe.logits(&state, statistics, &features.get(0).get(0)), 0);
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("grid.safetensors");
-    write(
-        &file,
-        &[("features", features), ("labels", right), ("logits", logits)],
-    );
+    let tensors = [("features", features), ("labels", right), ("logits", logits)];
+    Tensor::write_safetensors(&tensors, folder.join("linear_grid")).unwrap();
+}
 
-    let ended = client.arg(file).output().expect("Python runs");
-    let said = String::from_utf8_lossy(&ended.stdout);
-    assert!(
-        said.contains("24 heads agree"),
-        "{said}{}",
-        String::from_utf8_lossy(&ended.stderr)
-    );
+fn initial(recipe: &Recipe, ranks: &[Rank]) -> State {
+    State::initial(recipe, &StateSpec::of(recipe, None).unwrap(), ranks, Device::Cpu)
 }
 
 fn encoder() -> (Recipe, Encoder) {
     let toml = "arch = \"resnet18\"\nchannels = 8\nstem = \"small\"\ncpu_kernels = \"m2t2\"\nhidden_dim = 16\nlow_dim = 8\npixels = 16\nworld = 2\nbatch = 32\nsteps = 1\nwarmup_epochs = 0\n";
-    let recipe = resolve(
-        RecipeSource::Experiment {
-            name: "encoder",
-            toml,
-        },
-        &[],
-        None,
-    )
-    .unwrap();
-    let state = State::initial(
-        &recipe,
-        &StateSpec::of(&recipe, None).unwrap(),
-        &[Rank(0)],
-        Device::Cpu,
-    );
+    let name = "encoder";
+    let recipe = resolve(RecipeSource::Experiment { name, toml }, &[], None).unwrap();
+    let state = initial(&recipe, &[Rank(0)]);
     let encoder = Encoder::of_state(
         &recipe,
         &state,
@@ -184,16 +141,11 @@ fn images(n: i64, stream: &mut RandomStream) -> (Tensor, Vec<u32>) {
 }
 
 /// Trains a head to its last epoch, and writes its inputs and results to a file.
-fn train(folder: &Path, head: &str) -> PathBuf {
+fn train(folder: &Path, head: &str) {
     let (of, encoder) = encoder();
     let recipe = recipe(head, &of);
     let ranks: Vec<Rank> = (0..WORLD).map(Rank).collect();
-    let mut state = State::initial(
-        &recipe,
-        &StateSpec::of(&recipe, None).unwrap(),
-        &ranks,
-        Device::Cpu,
-    );
+    let mut state = initial(&recipe, &ranks);
     let (weight, bias) = (state.student.views[0].copy(), state.student.views[1].copy());
     let group: Arc<dyn Collective> = Arc::new(SingleDevice::default());
     let probe = LinearProbe::new(&recipe, recipe.training.linear.as_ref().unwrap(), encoder);
@@ -228,37 +180,17 @@ fn train(folder: &Path, head: &str) -> PathBuf {
         Tensor::stack(tensors, 0).view(&*size)
     };
     let width = held_out.size()[1];
-    let file = folder.join(format!("{head}.safetensors"));
-    write(
-        &file,
-        &[
-            ("features", stacked(&features, &[width])),
-            ("labels", stacked(&right, &[])),
-            ("rates", Tensor::from_slice(&rates)),
-            ("weight", weight),
-            ("bias", bias),
-            ("held_out", held_out),
-            ("held_out_labels", labels(&held_out_classes)),
-            ("logits", logits),
-            ("counts", Tensor::from_slice(&counts)),
-        ],
-    );
-    file
-}
-
-fn write(file: &Path, tensors: &[(&str, Tensor)]) {
-    let bytes: Vec<Vec<u8>> = tensors
-        .iter()
-        .map(|(_, tensor)| bytes_of(&tensor.contiguous()))
-        .collect();
-    let views = tensors.iter().zip(&bytes).map(|((name, tensor), bytes)| {
-        let shape = tensor.size().iter().map(|&side| side as usize).collect();
-        let dtype = match tensor.kind() {
-            Kind::Int64 => Dtype::I64,
-            Kind::Double => Dtype::F64,
-            _ => Dtype::F32,
-        };
-        (*name, TensorView::new(dtype, shape, bytes).unwrap())
-    });
-    std::fs::write(file, safetensors::serialize(views, None).unwrap()).unwrap();
+    let tensors = [
+        ("features", stacked(&features, &[width])),
+        ("labels", stacked(&right, &[])),
+        ("rates", Tensor::from_slice(&rates)),
+        ("weight", weight),
+        ("bias", bias),
+        ("held_out", held_out),
+        ("held_out_labels", labels(&held_out_classes)),
+        ("logits", logits),
+        ("counts", Tensor::from_slice(&counts)),
+    ];
+    let tensors = tensors.map(|(name, tensor)| (name, tensor.contiguous()));
+    Tensor::write_safetensors(&tensors, folder.join(head)).unwrap();
 }

@@ -1,26 +1,16 @@
 //! Groups of GPUs as trainers form them: the exchange of the id, quiescing at each stage, and aborts that
 //! hang. The GPUs and NCCL are the fakes of m2t-torch's tests; devices are threads.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-#[allow(dead_code, reason = "other tests use more of these fakes")]
-#[path = "../../torch/tests/nccl/fake.rs"]
-mod fake;
-
-use std::net::{IpAddr, Ipv4Addr};
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use fake::Fake;
-use m2t_common::protocol::machine::{StateSource, StopRequest};
+use m2t_common::Generation;
 use m2t_common::protocol::placement::{Placement, PreferredRanks};
 use m2t_common::protocol::report::{DeviceEvent, Rendezvous};
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::resolve;
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::{DeviceId, DeviceIndex, Generation};
 use m2t_data::Index;
 use m2t_encoder::hardware::Hardware;
 use m2t_torch::TorchError;
@@ -32,6 +22,9 @@ use m2t_training::process::group;
 use m2t_training::training::context::GenerationContext;
 use m2t_training::training::group_exit::GroupExit;
 use tch::Tensor;
+
+use crate::daemon::{config, id};
+use crate::fake::Fake;
 
 /// The shortest timeout that recipes allow, so that waits end quickly.
 const EXPERIMENT: &str = "world = 4\nbatch = 8\n[run]\nheartbeat_timeout = \"100ms\"\n";
@@ -63,48 +56,16 @@ impl EventSink for Devices {
 
 impl Devices {
     fn new(hardware: &Hardware, size: u32) -> Self {
-        let id = |index| DeviceId {
-            machine: "here".parse().unwrap(),
-            index: DeviceIndex(index),
-        };
-        let devices: Vec<DeviceId> = (0..size).map(id).collect();
+        let devices = Vec::from_iter((0..size).map(id));
         let source = RecipeSource::Experiment {
             name: "group",
             toml: EXPERIMENT,
         };
-        let config = GenerationConfig {
-            start_digest: None,
-            stop_request: StopRequest::Continue,
-            is_start_evaluated: false,
-            n_mismatches: 0,
-            is_left_alone: false,
-            stretches: Vec::new(),
-            generation: Generation(7),
-            device: id(0),
-            placement: Placement::place(4, &devices, &PreferredRanks::new()).unwrap(),
-            recipe: resolve(source, &[], None).unwrap(),
-            data: PathBuf::new(),
-            bound: None,
-            n_samples: 8,
-            output: PathBuf::new(),
-            output_kind: Default::default(),
-            probe: None,
-            versions: Vec::new(),
-            start_from: StateSource::Initial,
-            address: IpAddr::V4(Ipv4Addr::LOCALHOST),
-            ports: None,
-            origin: None,
-        };
-        let start_of = |device: &DeviceId| GenerationConfig {
-            device: device.clone(),
-            ..config.clone()
-        };
+        let recipe = resolve(source, &[], None).unwrap();
+        let placement = Placement::place(4, &devices, &PreferredRanks::new()).unwrap();
         Self {
-            starts: devices.iter().map(start_of).collect(),
-            memberships: devices
-                .iter()
-                .map(|_| Arc::new(Membership::new(config.generation)))
-                .collect(),
+            starts: Vec::from_iter((0..size).map(|device| config(&recipe, 7, &placement, device))),
+            memberships: Vec::from_iter((0..size).map(|_| Arc::new(Membership::new(Generation(7))))),
             hardware: hardware.clone(),
             index: index_of_one_file(),
             heard: Mutex::default(),
@@ -162,10 +123,7 @@ fn gpus_meet_by_an_id_in_hexadecimal_and_shares_of_the_cpu_by_an_address() {
     for hardware in [&gpu, &Hardware::Cpu] {
         let devices = Devices::new(hardware, 3);
         let sums = devices.on_all(|device| {
-            let group = devices
-                .join(device)
-                .map_err(|leave| format!("{leave:?}"))
-                .unwrap();
+            let group = devices.join(device).unwrap();
             assert_eq!((group.index(), group.size()), (device, 3));
             let total = sum(&*group, 1 << device).unwrap();
             group.barrier().unwrap().wait().unwrap();
@@ -188,7 +146,7 @@ fn gpus_meet_by_an_id_in_hexadecimal_and_shares_of_the_cpu_by_an_address() {
 fn a_gpu_alone_needs_no_nccl() {
     let fake = Fake::new();
     let devices = Devices::new(&Hardware::Gpu(fake.backend()), 1);
-    let group = devices.join(0).map_err(|leave| format!("{leave:?}")).unwrap();
+    let group = devices.join(0).unwrap();
     assert_eq!(sum(&*group, 5).unwrap(), 5);
     assert!(fake.calls().is_empty(), "{:?}", fake.calls());
 }
@@ -211,12 +169,7 @@ fn a_hold_ends_an_operation_and_the_same_processes_meet_anew() {
     let fake = Fake::new();
     let hardware = Hardware::Gpu(fake.backend());
     let devices = Devices::new(&hardware, 3);
-    let groups = devices.on_all(|device| {
-        devices
-            .join(device)
-            .map_err(|leave| format!("{leave:?}"))
-            .unwrap()
-    });
+    let groups = devices.on_all(|device| devices.join(device).unwrap());
     let n_of_connecting = fake.calls_of("ncclAllReduce").len();
     // The third device never starts the operation.
     thread::scope(|scope| {
@@ -238,7 +191,7 @@ fn a_hold_ends_an_operation_and_the_same_processes_meet_anew() {
     }
     assert_eq!(fake.calls_of("ncclCommAbort").len(), 3);
     let fewer = Devices::new(&hardware, 2);
-    let sums = fewer.on_all(|device| sum(&*fewer.join(device).ok().unwrap(), 1).unwrap());
+    let sums = fewer.on_all(|device| sum(&*fewer.join(device).unwrap(), 1).unwrap());
     assert_eq!(sums, [2, 2]);
 }
 
@@ -247,7 +200,7 @@ fn a_gpu_that_is_not_let_go_ends_its_process_and_a_peer_that_does_not_come_does_
     let fake = Fake::new();
     let hardware = Hardware::Gpu(fake.backend());
     let devices = Devices::new(&hardware, 2);
-    let groups = devices.on_all(|device| devices.join(device).ok().unwrap());
+    let groups = devices.on_all(|device| devices.join(device).unwrap());
     fake.tell(&["ncclCommAbort 0 hang"]);
     devices.memberships[0].quiesce();
     let heard = Mutex::new(Vec::new());

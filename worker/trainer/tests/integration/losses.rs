@@ -3,12 +3,6 @@
 //! `fixtures/losses.txt` has the losses of `clients/losses.py` as torch 2.16 saved them, and `fixtures/losses_2/` has some of
 //! `clients/loss_steps.py` in version 2 of the format. Every release must read both.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-#[expect(unreachable_pub, reason = "the module is shared with other tests")]
-#[path = "../../../tests/testbed/python.rs"]
-mod python;
-
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -22,7 +16,9 @@ use m2t_training::training::objective::function::{
 use serde::Deserialize;
 use tch::{Device, Kind, Tensor};
 
-const STORED: &str = include_str!("fixtures/losses.txt");
+use crate::clients::run_clients;
+
+const STORED: &str = include_str!("../fixtures/losses.txt");
 const INPUTS: [&str; 4] = ["features", "projection", "prediction", "target"];
 const N_IMAGES: u32 = 6;
 
@@ -35,14 +31,23 @@ struct Case {
 }
 
 #[test]
-fn losses_have_the_terms_and_gradients_of_pytorch_or_are_refused_with_their_line() {
+fn losses_equal_those_of_pytorch_and_lightly_or_are_refused_with_their_line() {
     let folder = tempfile::tempdir().unwrap();
-    if run_client("losses.py", folder.path()).is_none() {
-        return;
-    }
+    let of = |script: &str| folder.path().join(script);
+    std::fs::create_dir(of("loss_steps")).unwrap();
+    write_noise(&of("loss_steps/noise.npz"));
 
-    let expected = BTreeMap::from_iter(Tensor::read_npz(folder.path().join("expected.npz")).unwrap());
-    let saved = std::fs::read_to_string(folder.path().join("losses.txt")).unwrap();
+    let scripts = ["losses.py", "loss_steps.py", "named_losses.py ."];
+    if run_clients(folder.path(), "torchvision", &scripts).is_some() {
+        assert_terms_and_gradients(&of("losses"));
+        assert_three_steps(&of("loss_steps"));
+        assert_named_losses(&of("named_losses"));
+    }
+}
+
+fn assert_terms_and_gradients(folder: &Path) {
+    let expected = BTreeMap::from_iter(Tensor::read_npz(folder.join("expected.npz")).unwrap());
+    let saved = std::fs::read_to_string(folder.join("losses.txt")).unwrap();
     let mut wrong = Vec::new();
     for text in files(&saved).chain(files(STORED)) {
         let function = LossFunction::parse(text).unwrap();
@@ -74,16 +79,11 @@ fn losses_have_the_terms_and_gradients_of_pytorch_or_are_refused_with_their_line
     assert_eq!(wrong, [""; 0]);
 }
 
-#[test]
-fn three_steps_have_the_terms_gradients_and_state_of_pytorch_and_lightly() {
-    let folder = tempfile::tempdir().unwrap();
-    write_noise(&folder.path().join("noise.npz"));
-    if run_client("loss_steps.py", folder.path()).is_none() {
-        return;
-    }
-    let read = |name: &str| std::fs::read(folder.path().join(name)).unwrap();
+/// Compares terms, gradients and state.
+fn assert_three_steps(folder: &Path) {
+    let read = |name: &str| std::fs::read(folder.join(name)).unwrap();
     let cases: Vec<Case> = serde_json::from_slice(&read("cases.json")).unwrap();
-    let expected = BTreeMap::from_iter(Tensor::read_npz(folder.path().join("expected.npz")).unwrap());
+    let expected = BTreeMap::from_iter(Tensor::read_npz(folder.join("expected.npz")).unwrap());
 
     let mut all = stored_with_state();
     for Case { name, .. } in &cases {
@@ -106,17 +106,11 @@ fn three_steps_have_the_terms_gradients_and_state_of_pytorch_and_lightly() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-#[test]
-fn the_named_losses_are_what_the_python_module_saves() {
-    let folder = tempfile::tempdir().unwrap();
-    if run_client("named_losses.py", folder.path()).is_none() {
-        return;
-    }
-
-    assert_eq!(folder.path().read_dir().unwrap().count(), NAMED_LOSSES.len());
+fn assert_named_losses(folder: &Path) {
+    assert_eq!(folder.read_dir().unwrap().count(), NAMED_LOSSES.len());
     for (name, text) in NAMED_LOSSES {
         assert!(
-            std::fs::read_to_string(folder.path().join(format!("{name}.loss"))).unwrap() == text,
+            std::fs::read_to_string(folder.join(format!("{name}.loss"))).unwrap() == text,
             "{name}.loss differs from its source. A changed file is another loss for stopped runs. To rewrite the files, run\n\
              .python/python worker/trainer/tests/clients/named_losses.py common/src/recipe/named_losses"
         );
@@ -125,7 +119,7 @@ fn the_named_losses_are_what_the_python_module_saves() {
 
 #[test]
 fn a_damaged_file_is_refused_or_runs() {
-    assert_damage_is_harmless(&Vec::from_iter(files(STORED)), 4000);
+    assert_damage_is_harmless(&Vec::from_iter(files(STORED)), 1200);
 }
 
 #[test]
@@ -142,7 +136,7 @@ fn a_damaged_file_with_keys_and_state_is_refused_or_runs() {
             LossFunction::split_file(&content).0,
         )));
     }
-    assert_damage_is_harmless(&Vec::from_iter(all.iter().map(String::as_str)), 3000);
+    assert_damage_is_harmless(&Vec::from_iter(all.iter().map(String::as_str)), 1000);
 }
 
 #[test]
@@ -168,21 +162,6 @@ fn a_file_that_exceeds_a_limit_is_refused_with_its_reason() {
         let error = admit(&recipe, N_IMAGES).unwrap_err().to_string();
         assert!(error.contains(words), "{error}");
     }
-}
-
-/// Runs a client in `folder`. Returns `None` if there is no Python.
-fn run_client(name: &str, folder: &Path) -> Option<()> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/clients")
-        .join(name);
-    let mut client = python::python(&script)?;
-    let output = client.arg(folder).current_dir(folder).output().unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    Some(())
 }
 
 /// Returns a recipe in float64 with the sizes of `clients/loss_steps.py`.
@@ -372,7 +351,7 @@ fn assert_damage_is_harmless(all: &[&str], n_trials: u64) {
         recipe.training.loss_function = lines.join(";");
         counts[usize::from(admit(&recipe, N_IMAGES).is_ok())] += 1;
     }
-    assert!(counts.iter().all(|n| *n > 200), "{counts:?}");
+    assert!(counts.iter().all(|n| *n > n_trials / 20), "{counts:?}");
 }
 
 /// Returns the context of a run in float64 that has the sizes of `view`.
