@@ -207,6 +207,8 @@ pub enum DrainReason {
     Rollback,
     #[error("the state is saved before the trainers restart")]
     Restart,
+    #[error("this group is too small to train, and only tests the network")]
+    Test,
     #[error("the run was paused")]
     Pause,
     #[error("a machine is excluded")]

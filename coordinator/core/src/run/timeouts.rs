@@ -17,7 +17,8 @@ impl Core {
         let phase = match &self.phase {
             Phase::Gathering { .. } if self.journal.is_unsettled() => None,
             Phase::Gathering { n_available, since } => {
-                let enough = *n_available >= self.n_needed() && self.checkpoints.verifying.is_empty();
+                let has_devices = *n_available >= self.n_needed() || self.is_test_due();
+                let enough = has_devices && self.checkpoints.verifying.is_empty();
                 let is_decided = (enough && !self.must_wait()) || self.all_set_aside().is_some();
                 let wait = if self.is_anyone_joining() || self.awaited_spool().is_some() {
                     self.settings.patience()

@@ -125,8 +125,12 @@ impl Cluster {
                 quiesced(Some("no route".to_owned()))
             }
             PhaseName::Forming => DeviceEvent::Ready { step },
-            PhaseName::Training => DeviceEvent::Stepped(report(step.0 + 1)),
+            PhaseName::Training => {
+                assert!(members.len() >= core.settings.min_devices as usize);
+                DeviceEvent::Stepped(report(step.0 + 1))
+            }
             _ if core.phase.drains_for(crate::DrainReason::Grow) => quiesced(None),
+            _ if core.phase.drains_for(crate::DrainReason::Test) => quiesced(None),
             _ => {
                 self.report(
                     &members[..1],
@@ -157,6 +161,17 @@ impl Cluster {
             assert!(self.story.now < limit.0, "{}", self.story.phase_and_reason());
             self.pass(1);
         }
+    }
+
+    fn pass_until_it_trains_without(&mut self, left_out: &[u64]) {
+        let expected = BTreeSet::from_iter((0..self.n_machines).filter(|stream| !left_out.contains(stream)));
+        let limit = self.story.now_after(4 * 3_600_000);
+        while self.placed() != expected || self.story.core.phase() != PhaseName::Training {
+            let is_in_time = self.story.now < limit.0 && self.story.core.phase() != PhaseName::Failed;
+            assert!(is_in_time, "{left_out:?}: {}", self.story.phase_and_reason());
+            self.pass(1);
+        }
+        self.assert_trains_without(left_out);
     }
 
     fn assert_trains_without(&self, left_out: &[u64]) {
@@ -192,14 +207,46 @@ fn the_search_finds_any_dead_machine_in_few_attempts() {
     }
 }
 
+/// Each row has the machines, those that the run needs, and the dead ones.
 #[test]
-fn the_search_keeps_the_minimum_of_devices() {
-    let mut cluster = Cluster::training(8, 7 * N_GPUS);
-    cluster.dead.insert(2);
+fn the_search_finds_the_healthy_machines_whichever_others_are_dead() {
+    for (n_machines, n_needed, dead) in [
+        (4, 1, &[0, 2][..]),
+        (4, 2, &[1, 2]),
+        (8, 1, &[0, 1, 2, 4, 5, 7]),
+        (8, 7, &[2]),
+        (8, 5, &[0, 3, 6]),
+        (16, 12, &[1, 2, 9, 15]),
+        // The first round ends before it comes to the only healthy pair.
+        (10, 1, &[0, 1, 3, 4, 5, 6, 7, 8]),
+    ] {
+        let mut cluster = Cluster::training(n_machines, n_needed * N_GPUS);
+        cluster.dead.extend(dead);
+        cluster.hang = 119_000;
 
-    cluster.pass_until("machine_left_out");
-    cluster.pass(30);
-    cluster.assert_trains_without(&[2]);
+        cluster.pass_until_it_trains_without(dead);
+        assert_eq!(cluster.count("trainers_restarted"), 1);
+    }
+}
+
+#[test]
+fn a_machine_that_is_left_out_does_not_spoil_the_search_for_a_second_one() {
+    let mut cluster = Cluster::training(5, 2 * N_GPUS);
+    cluster.dead.insert(1);
+    cluster.pass_until_it_trains_without(&[1]);
+
+    cluster.dead.insert(3);
+    cluster.pass_until_it_trains_without(&[1, 3]);
+}
+
+#[test]
+fn a_machine_trains_alone_if_no_two_reach_each_other_and_gives_way_to_a_repaired_pair() {
+    let mut cluster = Cluster::training(4, 1);
+    cluster.dead = (0..4).collect();
+    cluster.pass_until_it_trains_without(&[1, 2, 3]);
+
+    cluster.dead = BTreeSet::from([0, 2]);
+    cluster.pass_until_it_trains_without(&[0, 2]);
 }
 
 #[test]
@@ -235,16 +282,22 @@ fn an_outage_of_the_whole_network_costs_no_machine_and_a_short_one_no_trainer() 
 }
 
 #[test]
-fn a_network_that_stays_down_ends_the_run_after_one_restart() {
-    let mut cluster = Cluster::training(4, 1);
-    cluster.dead = (0..4).collect();
+fn a_network_that_leaves_too_few_machines_ends_the_run_after_one_restart() {
+    for (n_machines, n_needed, n_dead, most_failures) in [(4, 2, 4, 20), (8, 6, 3, 35), (12, 2, 12, 50)] {
+        let mut cluster = Cluster::training(n_machines, n_needed * N_GPUS);
+        cluster.dead = (0..n_dead).collect();
+        cluster.hang = 119_000;
 
-    cluster.pass(1_200);
-    assert_eq!(cluster.story.core.phase(), PhaseName::Failed);
-    assert_eq!(
-        [cluster.count("trainers_restarted"), cluster.count("steps_lost")],
-        [1, 0]
-    );
+        let limit = cluster.story.now + most_failures * cluster.hang;
+        while cluster.story.core.phase() != PhaseName::Failed {
+            assert!(cluster.story.now < limit, "{n_machines} machines");
+            cluster.pass(1);
+        }
+        assert_eq!(
+            [cluster.count("trainers_restarted"), cluster.count("steps_lost")],
+            [1, 0]
+        );
+    }
 }
 
 #[test]

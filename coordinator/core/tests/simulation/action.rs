@@ -100,6 +100,8 @@ pub(crate) enum Action {
     Inject(GpuFault),
     /// Injects a fault, and demands further steps while it lasts, with the mildest remedy that helps.
     Survive(GpuFault),
+    /// The machines whose bits are set lose their RDMA network for good, and the run must finish.
+    FinishWithout(u8),
     /// Lets all programs work for this many seconds.
     Wait(u64),
 }
@@ -109,7 +111,7 @@ pub(crate) enum Action {
 pub(crate) enum GpuFault {
     /// The trainers that now run on a machine reach no other machine. New ones use another port.
     DeadPort(u8),
-    /// No trainer of a machine reaches another machine.
+    /// No trainer of the machines whose bits are set reaches another machine.
     NoRdma(u8),
     /// No trainer reaches another machine for a minute.
     Outage,

@@ -17,6 +17,7 @@ use crate::world::World;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Setting {
     pub(crate) n_machines: usize,
+    pub(crate) world: u32,
     /// Bit i is set if machine i lacks the shared disk.
     pub(crate) spooling: u8,
     /// Whether the run begins with `--init`.
@@ -40,6 +41,25 @@ pub(crate) struct Setting {
     /// The seconds of `--time`. Such a run begins with a survey.
     pub(crate) time: Option<u64>,
 }
+
+const USUAL: Setting = Setting {
+    n_machines: 2,
+    world: 4,
+    spooling: 0,
+    has_weights: false,
+    min_devices: 1,
+    replace_wait: Duration::ZERO,
+    restarts: 3,
+    verify_every: 100,
+    keep_every: 0,
+    measure_every: 0,
+    pause_limit: 0,
+    on_collapse: "warn",
+    is_large: false,
+    has_gpus: false,
+    time: None,
+    total: 12,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -65,7 +85,25 @@ pub(crate) enum Kind {
     Rdma,
     /// The same in the midst of chaos.
     RdmaChaos,
+    /// A larger cluster, of which some machines lose their RDMA network for good.
+    DeadPorts,
 }
+
+/// The names of the kinds in `M2T_SEED`.
+const NAMES: [(Kind, &str); 12] = [
+    (Kind::Chaos, "chaos"),
+    (Kind::Gentle, "gentle"),
+    (Kind::Faulty, "faulty"),
+    (Kind::Disputed, "disputed"),
+    (Kind::Operated, "operated"),
+    (Kind::Uneven, "uneven"),
+    (Kind::Timed, "timed"),
+    (Kind::Unattended, "unattended"),
+    (Kind::Neglected, "neglected"),
+    (Kind::Rdma, "rdma"),
+    (Kind::RdmaChaos, "rdma-chaos"),
+    (Kind::DeadPorts, "dead-ports"),
+];
 
 #[derive(Clone, Debug)]
 pub(crate) struct History {
@@ -90,13 +128,8 @@ impl History {
                     restarts: [0, 1, 3][draw.below(3) as usize],
                     verify_every: [5, 1, 4, 100][seed as usize % 4],
                     keep_every: [0, 0, 0, 1, 2][seed as usize / 4 % 5],
-                    measure_every: 0,
-                    pause_limit: 0,
-                    on_collapse: "warn",
                     total: 12,
-                    is_large: false,
-                    has_gpus: false,
-                    time: None,
+                    ..USUAL
                 };
                 let n_actions = draw.below(400);
                 let mut actions: Vec<Action> = (0..n_actions).map(|_| action::chaos(draw)).collect();
@@ -116,24 +149,17 @@ impl History {
             Kind::Unattended => unattended(spooling, draw),
             Kind::Neglected => neglected(draw),
             Kind::Rdma | Kind::RdmaChaos => rdma(kind, spooling, draw),
+            Kind::DeadPorts => dead_ports(spooling, draw),
             Kind::Uneven => uneven(spooling, draw),
             Kind::Gentle => {
                 let setting = Setting {
                     n_machines: 3,
                     spooling,
                     has_weights: seed % 3 == 1,
-                    min_devices: 1,
-                    replace_wait: Duration::ZERO,
-                    restarts: 3,
                     verify_every: 10,
                     keep_every: [0, 5][seed as usize % 2],
-                    measure_every: 0,
-                    pause_limit: 0,
-                    on_collapse: "warn",
                     total: 70,
-                    is_large: false,
-                    has_gpus: false,
-                    time: None,
+                    ..USUAL
                 };
                 let mut actions = Vec::new();
                 for _ in 0..1 + draw.below(3) {
@@ -170,7 +196,7 @@ impl History {
         let is_miscounted = match self.kind {
             Kind::Gentle => seen.done != self.setting.total,
             // These faults also strike within a step, which then counts although not all devices have done it.
-            Kind::Rdma => seen.done > self.setting.total,
+            Kind::Rdma | Kind::DeadPorts => seen.done > self.setting.total,
             _ => false,
         };
         if is_miscounted {
@@ -231,17 +257,11 @@ fn operated(seed: u64, spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<A
         has_weights: seed % 3 == 1,
         min_devices: 1 + draw.below(3) as u32,
         replace_wait: Duration::from_secs([0, 600][draw.below(2) as usize]),
-        restarts: 3,
         verify_every: [6, 100][seed as usize % 2],
         keep_every: [0, 2][seed as usize / 2 % 2],
-        measure_every: 0,
-        pause_limit: 0,
-        on_collapse: "warn",
         // A measurement of the speeds takes 30 steps.
         total: if seed.is_multiple_of(5) { 90 } else { 24 },
-        is_large: false,
-        has_gpus: false,
-        time: None,
+        ..USUAL
     };
 
     let mut actions = Vec::new();
@@ -262,19 +282,11 @@ fn uneven(spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<Action>) {
     let setting = Setting {
         n_machines,
         spooling,
-        has_weights: false,
-        min_devices: 1,
-        replace_wait: Duration::ZERO,
-        restarts: 3,
         verify_every: 500,
         keep_every: 4,
-        measure_every: 0,
-        pause_limit: 0,
-        on_collapse: "warn",
         total: 150,
         is_large: true,
-        has_gpus: false,
-        time: None,
+        ..USUAL
     };
 
     let mut actions = Vec::new();
@@ -291,20 +303,11 @@ fn uneven(spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<Action>) {
 fn timed(draw: &mut RandomStream) -> (Setting, Vec<Action>) {
     let setting = Setting {
         n_machines: 2,
-        spooling: 0,
-        has_weights: false,
-        min_devices: 1,
-        replace_wait: Duration::ZERO,
-        restarts: 3,
         verify_every: 500,
         keep_every: 4,
-        measure_every: 0,
-        pause_limit: 0,
-        on_collapse: "warn",
         total: [40, 400][draw.below(2) as usize],
-        is_large: false,
-        has_gpus: false,
         time: Some(10 + draw.below(150)),
+        ..USUAL
     };
 
     let mut actions = Vec::new();
@@ -322,18 +325,12 @@ fn unattended(spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<Action>) {
         n_machines: 2,
         spooling,
         has_weights: draw.below(3) == 0,
-        min_devices: 1,
-        replace_wait: Duration::ZERO,
-        restarts: 3,
         verify_every: [5, 100][draw.below(2) as usize],
-        keep_every: 0,
         measure_every: [3, 3, 4, 12][draw.below(4) as usize],
         pause_limit: [0, 3, 3][draw.below(3) as usize],
         on_collapse: ["warn", "warn", "fail"][draw.below(3) as usize],
         total: 36,
-        is_large: false,
-        has_gpus: false,
-        time: None,
+        ..USUAL
     };
 
     let mut actions = Vec::new();
@@ -356,19 +353,12 @@ fn neglected(draw: &mut RandomStream) -> (Setting, Vec<Action>) {
     let setting = Setting {
         n_machines: 3,
         spooling: [u8::MAX, 1][draw.below(2) as usize],
-        has_weights: false,
         min_devices: [1, 1, 3, 4][draw.below(4) as usize],
-        replace_wait: Duration::ZERO,
-        restarts: 3,
-        verify_every: 100,
-        keep_every: 0,
         measure_every: 2,
         pause_limit: defaults.pause_limit.as_secs(),
         on_collapse: "fail",
         total: 36,
-        is_large: false,
-        has_gpus: false,
-        time: None,
+        ..USUAL
     };
 
     let mut actions = Vec::new();
@@ -383,23 +373,25 @@ fn neglected(draw: &mut RandomStream) -> (Setting, Vec<Action>) {
 fn rdma(kind: Kind, spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<Action>) {
     // In chaos, the disk of one machine may stay full. A pause limit would give up a state that can be neither written nor sent.
     let fewest = if kind == Kind::Rdma { 1 } else { 2 };
-    let setting = Setting {
+    // Only a run that needs more than two machines tests groups that are too small to train.
+    let is_wide = kind == Kind::RdmaChaos && draw.below(2) == 0;
+    let mut setting = Setting {
         n_machines: fewest + draw.below(4 - fewest as u64) as usize,
         spooling,
-        has_weights: false,
         min_devices: 1 + draw.below(2) as u32,
-        replace_wait: Duration::ZERO,
-        restarts: 3,
-        verify_every: 100,
-        keep_every: 0,
-        measure_every: 0,
         pause_limit: if kind == Kind::Rdma { 600 } else { 0 },
-        on_collapse: "warn",
         total: 60,
-        is_large: false,
         has_gpus: true,
-        time: None,
+        ..USUAL
     };
+    if is_wide {
+        setting = Setting {
+            n_machines: 5,
+            world: 8,
+            min_devices: 5,
+            ..setting
+        };
+    }
 
     let mut actions = Vec::new();
     for _ in 0..1 + draw.below(3) {
@@ -415,6 +407,30 @@ fn rdma(kind: Kind, spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<Acti
             actions.extend((0..draw.below(12)).map(|_| action::chaos(draw)));
         }
     }
+    (setting, actions)
+}
+
+/// Draws any set of dead machines, and a minimum of devices that the others have.
+fn dead_ports(spooling: u8, draw: &mut RandomStream) -> (Setting, Vec<Action>) {
+    let n_machines = 3 + draw.below(6) as usize;
+    let dead = draw.below(1 << n_machines) as u8;
+    let world = [4, 8, 8][draw.below(3) as usize];
+    // Even a dead machine can train alone.
+    let n_healthy = (n_machines - dead.count_ones() as usize).max(1);
+    let n_left = world.min((n_healthy * crate::machine::DEVICES) as u32);
+    let setting = Setting {
+        n_machines,
+        world,
+        spooling,
+        min_devices: [1, n_left, 1 + draw.below(n_left.into()) as u32][draw.below(3) as usize],
+        pause_limit: [15, 600][draw.below(2) as usize],
+        total: 60,
+        has_gpus: true,
+        ..USUAL
+    };
+
+    let mut actions = vec![Action::Round; draw.below(30) as usize];
+    actions.push(Action::FinishWithout(dead));
     (setting, actions)
 }
 
@@ -434,20 +450,8 @@ fn add_disputes(actions: &mut Vec<Action>, draw: &mut RandomStream) {
 /// Formats the history as `M2T_SEED` expects it.
 impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = match self.kind {
-            Kind::Chaos => "chaos",
-            Kind::Gentle => "gentle",
-            Kind::Faulty => "faulty",
-            Kind::Disputed => "disputed",
-            Kind::Operated => "operated",
-            Kind::Uneven => "uneven",
-            Kind::Timed => "timed",
-            Kind::Unattended => "unattended",
-            Kind::Neglected => "neglected",
-            Kind::Rdma => "rdma",
-            Kind::RdmaChaos => "rdma-chaos",
-        };
-        write!(f, "{kind}:{}", self.seed)
+        let (_, name) = NAMES.iter().find(|(kind, _)| *kind == self.kind).unwrap();
+        write!(f, "{name}:{}", self.seed)
     }
 }
 
@@ -456,27 +460,11 @@ impl std::str::FromStr for History {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let parse = || {
-            let (kind, seed) = text.split_once(':')?;
-            let kind = match kind {
-                "chaos" => Kind::Chaos,
-                "gentle" => Kind::Gentle,
-                "faulty" => Kind::Faulty,
-                "disputed" => Kind::Disputed,
-                "operated" => Kind::Operated,
-                "uneven" => Kind::Uneven,
-                "timed" => Kind::Timed,
-                "unattended" => Kind::Unattended,
-                "neglected" => Kind::Neglected,
-                "rdma" => Kind::Rdma,
-                "rdma-chaos" => Kind::RdmaChaos,
-                _ => return None,
-            };
-            Some(Self::new(kind, seed.parse().ok()?))
+            let (asked, seed) = text.split_once(':')?;
+            let (kind, _) = NAMES.iter().find(|(_, name)| *name == asked)?;
+            Some(Self::new(*kind, seed.parse().ok()?))
         };
-        parse().ok_or_else(|| {
-            format!(
-                "M2T_SEED is chaos, gentle, faulty, disputed, operated, uneven, timed, unattended, neglected, rdma or rdma-chaos with :NUMBER, not {text}"
-            )
-        })
+        let names = NAMES.map(|(_, name)| name).join(", ");
+        parse().ok_or_else(|| format!("M2T_SEED is one of {names} with :NUMBER, not {text}"))
     }
 }

@@ -45,8 +45,8 @@
 //! `world` also checks `progress` (a repaired run finishes, even if one machine cannot write), `silence` (replies come to an
 //! end), `one_schedule` (no state in memory passes for one with other rates), `stop_ends` (a stop ends within a bound, in every phase)
 //! and `idle_bounded` (with the default limits, every wait without a step ends within a bound).
-//! On GPUs it checks `gpu_fault_survived` (steps follow a dead port or a frozen trainer) and `mildest_remedy` (no trainer restarts for
-//! a short outage, and no machine is left out if new trainers help).
+//! On GPUs it checks `gpu_fault_survived` (steps follow dead ports or a frozen trainer) and `mildest_remedy` (no trainer restarts for
+//! a short outage, no machine is left out if new trainers help, and no healthy one is blamed).
 //! `timing` has the checks that need a clock.
 
 mod assignments;

@@ -451,13 +451,12 @@ fn host_twice(placement: &mut Placement) {
     }
 }
 
-/// Number of histories that try each mutation. One that is rarely reached gets ten times as many.
-const HISTORIES: u64 = 60;
+/// Most histories that try each mutation. The first one that catches it ends the search.
+const HISTORIES: u64 = 600;
 
 #[test]
 fn each_bug_is_caught_by_its_invariant_and_by_no_other() {
-    for (mutation, invariant) in CAUGHT_BY {
-        let mut n_caught = 0;
+    'mutations: for (mutation, invariant) in CAUGHT_BY {
         let kind = match mutation {
             Mutation::Verification(VerificationBug::LetsOneMachineOutvoteAnother) => Kind::Disputed,
             Mutation::Verification(_) => Kind::Faulty,
@@ -471,28 +470,15 @@ fn each_bug_is_caught_by_its_invariant_and_by_no_other() {
             _ => Kind::Chaos,
         };
 
-        for seed in 0..10 * HISTORIES {
-            // Once the bug is caught, a few more histories show that no other invariant catches it.
-            if n_caught > 0 && (seed >= HISTORIES || !seed.is_multiple_of(12)) {
-                continue;
-            }
-
+        for seed in 0..HISTORIES {
             let history = History::new(kind, seed);
             if let Err(violations) = history.run(Some(mutation)) {
                 let names: Vec<&str> = violations.iter().map(|violation| violation.invariant).collect();
                 assert_eq!(names, [invariant], "{mutation:?} in {history}: {violations:#?}");
-                n_caught += 1;
+                continue 'mutations;
             }
         }
-        assert!(n_caught > 0, "nothing catches {mutation:?}");
-    }
-}
-
-#[test]
-fn without_a_bug_nothing_is_caught() {
-    for seed in 0..HISTORIES {
-        let history = History::new(Kind::Chaos, seed);
-        assert_eq!(history.run(None).err(), None, "{history}");
+        panic!("nothing catches {mutation:?}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 mod survey;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use m2t_common::protocol::machine::{RunOutcome, StateSource};
@@ -14,7 +14,7 @@ use m2t_common::quality::verdict::MeasureHistory;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{OnCollapse, resolve};
 use m2t_common::records::ledger::{Deadline, RunLedger};
-use m2t_common::{DeviceId, Generation, Step, Timestamp};
+use m2t_common::{DeviceId, Generation, MachineName, Step, Timestamp};
 use m2t_coordinator_core::{
     Core, CoreSettings, DiskState, Effect, EndCause, HaltCause, Input, JournalRecord, Notice, RunFailure,
     Survey, extend,
@@ -89,6 +89,8 @@ pub(crate) struct Shell {
     /// Violations by the first faulty event.
     pub(crate) broken: Vec<Violation>,
     pub(crate) seen: Seen,
+    /// Machines that have failed a trial of their own.
+    pub(crate) blamed: BTreeSet<MachineName>,
     recovering: bool,
 }
 
@@ -104,10 +106,12 @@ impl Shell {
             Some(Mutation::Health(HealthBug::EndsEveryPause)) => 1,
             _ => setting.pause_limit,
         };
-        let on_collapse = setting.on_collapse;
+        let Setting {
+            world, on_collapse, ..
+        } = setting;
         let evaluate = if setting.measure_every > 0 { "light" } else { "off" };
         let toml = format!(
-            "{NETWORK}world = 4\nbatch = 16\nsteps = {total}\nwarmup_epochs = 1\n[run]\nkeep_checkpoints = 2\nrestarts = {restarts}\nverify_every = {every}\nkeep_every = {keep_every}\n\
+            "{NETWORK}world = {world}\nbatch = 16\nsteps = {total}\nwarmup_epochs = 1\n[run]\nkeep_checkpoints = 2\nrestarts = {restarts}\nverify_every = {every}\nkeep_every = {keep_every}\n\
              pause_limit = \"{pause_limit}s\"\non_collapse = \"{on_collapse}\"\nevaluate = \"{evaluate}\""
         );
         let toml = toml.as_str();
@@ -163,6 +167,7 @@ impl Shell {
             ended: None,
             crashed: false,
             broken: Vec::new(),
+            blamed: BTreeSet::new(),
             seen: Seen::default(),
             recovering: false,
         }
@@ -501,7 +506,10 @@ impl Shell {
             Notice::CutOff { .. } => self.seen.cut_off += 1,
             Notice::TrainersRestart => self.seen.restarted += 1,
             Notice::TryingWithout { .. } => self.seen.searched += 1,
-            Notice::Isolated { .. } => self.seen.left_out += 1,
+            Notice::Isolated { machine, .. } => {
+                self.seen.left_out += 1;
+                self.blamed.insert(machine.clone());
+            }
             Notice::Damaged { .. } => self.seen.damaged += 1,
             Notice::ImportingAgain { .. } => self.seen.imported += 1,
             Notice::Unable { .. } => self.seen.other_versions += 1,

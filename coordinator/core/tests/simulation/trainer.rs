@@ -49,6 +49,7 @@ pub(crate) struct Cluster {
     pub(crate) groups: BTreeMap<Generation, Shared>,
     /// The length in the recipe.
     total: u64,
+    world: u32,
     is_large: bool,
     /// Whether steps report the time that has passed.
     is_timed: bool,
@@ -123,6 +124,7 @@ impl Cluster {
     pub(crate) fn new(run: &'static str, setting: &Setting) -> Self {
         let mut cluster = Self {
             total: setting.total,
+            world: setting.world,
             is_large: setting.is_large,
             is_timed: setting.time.is_some(),
             measure_every: setting.measure_every,
@@ -144,7 +146,7 @@ impl Cluster {
     /// device, and ten times that in a large run.
     fn timed_report(&self, group: &GroupSpec, device: &DeviceId, step: u64) -> StepReport {
         if self.slow.is_empty() && !self.is_large {
-            return report(step);
+            return report(step, self.world);
         }
 
         let scale = if self.is_large { 10 } else { 1 };
@@ -161,7 +163,7 @@ impl Cluster {
         StepReport {
             duration,
             peer_wait: duration.checked_sub(own),
-            ..report(step)
+            ..report(step, self.world)
         }
     }
 
@@ -605,11 +607,11 @@ impl Process {
     }
 }
 
-fn report(step: u64) -> StepReport {
+fn report(step: u64, world: u32) -> StepReport {
     StepReport {
         step: Step(step),
         loss: 1.0 / step as f64,
-        loss_by_rank: vec![1.0; 4],
+        loss_by_rank: vec![1.0; world as usize],
         gradient_norm: 1.0,
         duration: Duration::from_millis(100),
         data_wait: Duration::from_millis(1),

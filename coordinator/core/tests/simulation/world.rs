@@ -199,6 +199,7 @@ impl World {
             Action::Neglect(trouble) => self.neglect(trouble),
             Action::Inject(fault) => self.inject(fault),
             Action::Survive(fault) => self.survive(fault),
+            Action::FinishWithout(dead) => self.finish_without(dead),
             Action::Wait(seconds) => self.wait(seconds),
             Action::LoseWriter(n_rounds) => self.lose_writer(n_rounds),
         }

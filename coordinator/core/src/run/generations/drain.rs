@@ -61,6 +61,7 @@ impl Core {
             | DrainReason::Rollback
             | DrainReason::Restart
             | DrainReason::TooDamaged => StopRequest::Stop,
+            DrainReason::Test if self.keeps_state_in_memory() => StopRequest::Quiesce,
             _ if self.can_go_on_from_memory() => StopRequest::Quiesce,
             _ => StopRequest::Stop,
         }

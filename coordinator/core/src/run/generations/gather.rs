@@ -60,7 +60,9 @@ impl Core {
             self.settings.min_devices = self.settings.min_devices.min(self.settings.start_devices);
         }
 
-        let enough = n_devices >= self.settings.n_wanted()
+        let is_test = self.is_test_due();
+        let enough = is_test
+            || n_devices >= self.settings.n_wanted()
             || (n_devices >= self.n_needed() && (nobody_comes || patience_over));
         // The generation may have to start from a checkpoint that is still being delivered or verified.
         let has_newest =
@@ -79,6 +81,10 @@ impl Core {
                 self.form_generation(&devices, on_disk);
             } else {
                 self.replace_lost_state();
+            }
+
+            if is_test {
+                self.begin_drain(DrainReason::Test);
             }
         } else if !enough && nobody_comes {
             self.refuse_other_data();

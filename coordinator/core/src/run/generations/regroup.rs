@@ -96,6 +96,9 @@ impl Core {
         if self.progress.committed <= group.start() {
             self.ended_without_step(&cause);
         }
+        if self.phase.drains_for(DrainReason::Test) && matches!(cause, EndCause::Drained { .. }) {
+            self.pass_test();
+        }
         if is_on_disk || !matches!(cause, EndCause::CollectiveFailed { .. }) {
             self.notify(Notice::Ended { generation, cause });
         }
@@ -183,6 +186,7 @@ impl Core {
             DrainReason::Rebalance,
             DrainReason::Replicate,
             DrainReason::Retime,
+            DrainReason::Test,
         ];
         let is_planned = planned.into_iter().any(|why| self.phase.drains_for(why));
         let replace_wait = if is_planned && matches!(cause, EndCause::Drained { .. }) {
@@ -252,7 +256,9 @@ impl Core {
                 | EndCause::CollectiveFailed { .. }
                 | EndCause::Mismatch { .. }
         );
-        by_surroundings && self.progress.committed <= group.start()
+        let has_test_hung =
+            self.phase.drains_for(DrainReason::Test) && matches!(cause, EndCause::NotDrained { .. });
+        (by_surroundings || has_test_hung) && self.progress.committed <= group.start()
     }
 
     /// Whether the next generation must wait, although there are devices for it.
@@ -368,6 +374,9 @@ impl Core {
             self.start_from_peer(source, step, &devices);
         } else if devices.len() < self.n_needed() && self.owes_checkpoint() && !self.must_wait() {
             self.save_state_of(&source, step, DrainReason::SaveState);
+        } else if self.is_test_due() && !self.must_wait() {
+            self.start_from_peer(source, step, &devices);
+            self.begin_drain(DrainReason::Test);
         }
     }
 

@@ -8,9 +8,15 @@
 //!    ▲                                                                                 │    └─────┘ machines stay out
 //!    └──────────────────────────────── a step, in any stage ───────────────────────────┘
 //! ```
-//! Leaving out half of the machines finds a group in two attempts. While that trains, the suspects return on trial. Those that break
+//! The search looks for any group that works (see `search`). While that trains, the suspects return on trial. Those that break
 //! the group again are halved, until single machines remain. These get further trials, later and later, so an outage of the whole
-//! network costs no machine for good. Nothing here is journalled, because a new coordinator can search again.
+//! network costs no machine for good.
+//!
+//! A group with fewer devices than the run needs is only *tested*: it connects, and drains before its first step. Trials then enlarge
+//! it until it may train. The first round of the search and its trials are finite, so they do not count against `run.pause_limit`.
+//! Nothing here is journalled, because a new coordinator can search again.
+
+mod search;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,12 +28,14 @@ use m2t_common::{Backoff, DeviceId, MachineName, Step, Timestamp};
 use crate::run::idle::Idle;
 use crate::run::machine::Machine;
 use crate::{Core, DrainReason, Notice};
+use search::{Candidates, LONGEST_ROUND};
 
 /// Generations that must have failed before trainers restart. The first ones find a bad GPU or link.
 const N_FAILURES: u32 = 3;
 /// At most this share of `run.pause_limit` passes before the restart.
 const PAUSE_LIMIT_DIVISOR: u32 = 5;
-/// Time between the trials of a single machine. Each one that fails costs the others a regroup.
+/// Time between the trials of a single machine, and between the rounds of the search while a machine trains alone. Each one that
+/// fails costs the others a regroup.
 const BACKOFF: Backoff = Backoff::new(Duration::from_mins(1), Duration::from_hours(1));
 
 #[derive(Debug, Default)]
@@ -36,6 +44,25 @@ pub(crate) struct Isolation {
     left_out: Vec<Suspects>,
     /// Suspects that may take part, and have not done a step yet. Only one set at a time, so that a failure tells which.
     on_trial: Option<Suspects>,
+    rounds: Rounds,
+    /// Further failures that reset the clock of `run.pause_limit`. Only a step can renew them.
+    n_excused: usize,
+}
+
+/// The rounds of the search since several machines last worked together.
+#[derive(Debug)]
+struct Rounds {
+    n_pairs_tried: usize,
+    backoff: Backoff,
+}
+
+impl Default for Rounds {
+    fn default() -> Self {
+        Self {
+            n_pairs_tried: 0,
+            backoff: BACKOFF,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -62,6 +89,8 @@ struct Suspects {
     /// When their trial begins, or when it ends without a result because no group needs them.
     until: Timestamp,
     backoff: Backoff,
+    /// Whether they take part only because the other machines have become too few.
+    is_last_resort: bool,
 }
 
 impl Suspects {
@@ -70,7 +99,12 @@ impl Suspects {
             machines,
             until: Timestamp(0),
             backoff: BACKOFF,
+            is_last_resort: false,
         }
+    }
+
+    fn are_untried(&self) -> bool {
+        self.until == Timestamp(0)
     }
 }
 
@@ -86,6 +120,7 @@ impl Isolation {
 
     pub(crate) fn stepped(&mut self) {
         self.stage = Stage::Healthy;
+        self.n_excused = 0;
     }
 }
 
@@ -99,10 +134,21 @@ impl Core {
         }
 
         if let Some(suspects) = self.regroup.isolation.on_trial.take() {
-            if suspects.machines.iter().any(|name| placed.contains(name)) {
+            let others = Vec::from_iter(placed.iter().filter(|name| !suspects.machines.contains(name)));
+            let n_devices = devices
+                .iter()
+                .filter(|it| others.contains(&&it.device.machine))
+                .count();
+
+            if others.len() == placed.len() {
+                self.regroup.isolation.left_out.push(suspects);
+            } else if !suspects.is_last_resort || n_devices >= self.n_needed() {
+                // A machine that has trained alone may itself be the faulty one.
+                if others.len() < 2 && self.trainable().count() > 2 {
+                    return self.search_again(&placed);
+                }
                 return self.fail_trial(suspects);
             }
-            self.regroup.isolation.left_out.push(suspects);
         }
 
         self.regroup.isolation.stage = match std::mem::take(&mut self.regroup.isolation.stage) {
@@ -115,10 +161,11 @@ impl Core {
                 Stage::Failing { n_failures, since }
             }
             Stage::Failing { .. } | Stage::RestartDue => {
+                self.excuse_a_round();
                 self.regroup.not_before = self.out.now;
                 Stage::RestartDue
             }
-            Stage::Saving | Stage::Restarted => self.search(self.candidates(placed)),
+            Stage::Saving | Stage::Restarted => self.begin_round(&placed),
             Stage::Searching { untried } => self.search(untried),
         };
     }
@@ -132,43 +179,91 @@ impl Core {
         formed < Some(since.after(share.min(self.settings.patience())))
     }
 
-    /// Splits the machines of a group into the largest sets without which the run can train.
-    fn candidates(&self, placed: BTreeSet<MachineName>) -> Vec<Vec<MachineName>> {
-        let n_devices = |name: &MachineName| self.members.get(name).map_or(0, |it| it.devices().count());
-        let able = Vec::from_iter(self.members.machines().filter(|machine| self.may_join(machine)));
-        let n_able: usize = able.iter().map(|machine| machine.devices().count()).sum();
-        let can_spare = |machines: &[MachineName]| {
-            machines.iter().map(n_devices).sum::<usize>() + self.n_needed() <= n_able
-        };
+    /// Returns the machines that could train, including those that are left out.
+    fn trainable(&self) -> impl Iterator<Item = &Machine> {
+        let machines = self.members.machines();
+        machines.filter(|machine| self.may_train(machine) && self.links.failed_link(machine.name()).is_none())
+    }
 
-        // The smallest machines stay out first.
-        let mut placed = Vec::from_iter(placed);
-        placed.sort_by_key(|name| std::cmp::Reverse(n_devices(name)));
+    /// Returns the machines that could train and are not left out.
+    fn admitted(&self) -> impl Iterator<Item = &Machine> {
+        self.members.machines().filter(|machine| self.may_join(machine))
+    }
 
-        // A machine that trains alone shows nothing about its network.
-        let largest = placed.len().div_ceil(2).min(able.len().saturating_sub(2));
-        let size = (2..=largest).rfind(|size| placed.chunks(*size).all(can_spare));
-        let sets = placed.chunks(size.unwrap_or(1)).filter(|set| can_spare(set));
-        sets.map(<[MachineName]>::to_vec).collect()
+    fn candidates(&self) -> Candidates {
+        let with_size = |machine: &Machine| (machine.name().clone(), machine.devices().count());
+        Candidates::new(self.admitted().map(with_size).collect(), self.n_needed())
+    }
+
+    /// Halving the suspects takes fewer than two trials per machine.
+    fn excuse_a_round(&mut self) {
+        self.regroup.isolation.n_excused = LONGEST_ROUND + 2 * self.trainable().count();
+    }
+
+    fn excuse_failure(&mut self) {
+        if self.regroup.isolation.n_excused > 0 && !self.is_ending() {
+            self.regroup.isolation.n_excused -= 1;
+            self.regroup.idle = Idle::default();
+            self.regroup.not_before = self.out.now;
+        }
+    }
+
+    fn search_again(&mut self, placed: &BTreeSet<MachineName>) {
+        if matches!(self.regroup.isolation.stage, Stage::Healthy) {
+            self.excuse_a_round();
+        }
+        self.regroup.isolation.stage = self.begin_round(placed);
+    }
+
+    fn begin_round(&mut self, placed: &BTreeSet<MachineName>) -> Stage {
+        let mut round = Vec::new();
+        let mut n_pairs_tried = self.regroup.isolation.rounds.n_pairs_tried;
+        if n_pairs_tried == 0 {
+            round = self.candidates().spare_sets(placed);
+        }
+
+        // Earlier suspects stay out of the large groups. They may have been repaired, so they take part in the pairs.
+        let earlier = std::mem::take(&mut self.regroup.isolation.left_out);
+        for set in &mut round {
+            set.extend(earlier.iter().flat_map(|suspects| suspects.machines.clone()));
+        }
+        for set in self.candidates().small_groups(&mut n_pairs_tried) {
+            if !round.contains(&set) {
+                round.push(set);
+            }
+        }
+
+        self.regroup.isolation.rounds.n_pairs_tried = n_pairs_tried;
+        round.reverse();
+        self.search(round)
     }
 
     /// Leaves out the next machines. After the last ones, all get another attempt.
     fn search(&mut self, mut untried: Vec<Vec<MachineName>>) -> Stage {
         self.regroup.isolation.left_out.clear();
         let Some(machines) = untried.pop() else {
+            self.regroup.isolation.n_excused = 0;
             return Stage::Restarted;
         };
 
-        self.regroup
-            .isolation
-            .left_out
-            .push(Suspects::new(machines.clone()));
+        let mut suspects = Suspects::new(machines.clone());
+        let n_others = self.admitted().filter(|it| !machines.contains(it.name())).count();
+        if n_others == 1 && machines.len() > 1 {
+            let pause = self.regroup.isolation.rounds.backoff.next_pause();
+            suspects.until = self.out.now.after(pause);
+        }
+
+        self.regroup.isolation.left_out.push(suspects);
+        self.excuse_failure();
         self.regroup.not_before = self.out.now;
         self.notify(Notice::TryingWithout { machines });
         Stage::Searching { untried }
     }
 
     fn fail_trial(&mut self, mut suspects: Suspects) {
+        self.excuse_failure();
+        suspects.is_last_resort = false;
+
         if let [machine] = &suspects.machines[..] {
             let machine = machine.clone();
             let pause = suspects.backoff.next_pause();
@@ -220,6 +315,11 @@ impl Core {
             return;
         }
         let now = self.progress.last_step_at;
+        let has_searched =
+            self.regroup.isolation.on_trial.is_some() || !self.regroup.isolation.left_out.is_empty();
+        if has_searched && self.journal.placement.only_machine().is_none() {
+            self.regroup.isolation.rounds = Rounds::default();
+        }
 
         if let Some(mut suspects) = self.regroup.isolation.on_trial.take() {
             let cleared = suspects
@@ -235,7 +335,8 @@ impl Core {
         }
 
         let left_out = &mut self.regroup.isolation.left_out;
-        if let Some(due) = left_out.iter().position(|suspects| suspects.until <= now) {
+        let first = (0..left_out.len()).min_by_key(|&index| left_out[index].until);
+        if let Some(due) = first.filter(|&index| left_out[index].until <= now) {
             let suspects = left_out.remove(due);
             self.begin_trial(suspects);
         }
@@ -270,18 +371,56 @@ impl Core {
         }
     }
 
-    /// Lets all suspects take part if the other machines have become too few.
+    /// While the other machines are too few, begins the trial of the next suspects. Once all have had theirs, all take part.
     pub(crate) fn settle_left_out(&mut self) {
-        if self.regroup.isolation.left_out.is_empty() || self.phase.group().is_some() {
-            return;
+        while self.phase.group().is_none() && self.needs_suspects() && !self.has_group_to_test() {
+            let left_out = &mut self.regroup.isolation.left_out;
+            if let Some(next) = left_out.iter().position(Suspects::are_untried) {
+                let suspects = left_out.remove(next);
+                self.begin_trial(suspects);
+                continue;
+            }
+
+            for mut suspects in std::mem::take(left_out) {
+                suspects.is_last_resort = true;
+                self.begin_trial(suspects);
+            }
+            self.regroup.isolation.n_excused = 0;
         }
-        let able = self.members.machines().filter(|machine| self.may_join(machine));
-        if able.flat_map(Machine::devices).count() >= self.n_needed() {
-            return;
+    }
+
+    fn needs_suspects(&self) -> bool {
+        !self.regroup.isolation.left_out.is_empty()
+            && self.admitted().flat_map(Machine::devices).count() < self.n_needed()
+    }
+
+    /// Whether a test of the admitted machines would tell something new, and could lead to a group that may train.
+    fn has_group_to_test(&self) -> bool {
+        let isolation = &self.regroup.isolation;
+        let is_unknown = isolation.on_trial.is_some() || matches!(isolation.stage, Stage::Searching { .. });
+        is_unknown
+            && self.admitted().count() > 1
+            && self.trainable().flat_map(Machine::devices).count() >= self.n_needed()
+    }
+
+    /// Whether the next generation is a test, and all its devices are on standby.
+    pub(crate) fn is_test_due(&self) -> bool {
+        self.needs_suspects()
+            && self.has_group_to_test()
+            && self.n_available() == self.admitted().flat_map(Machine::devices).count()
+    }
+
+    /// Notes that the machines of a tested group reach each other.
+    pub(crate) fn pass_test(&mut self) {
+        let isolation = &mut self.regroup.isolation;
+        isolation.rounds = Rounds::default();
+        if matches!(isolation.stage, Stage::Searching { .. }) {
+            isolation.stage = Stage::Restarted;
         }
 
-        for suspects in std::mem::take(&mut self.regroup.isolation.left_out) {
-            self.begin_trial(suspects);
+        let cleared = isolation.on_trial.take().map(|suspects| suspects.machines);
+        for machine in cleared.unwrap_or_default() {
+            self.notify(Notice::TrainsAgain { machine });
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Faults of GPU machines that no probe sees. A run must survive each with the mildest remedy that helps.
 
+use m2t_common::protocol::machine::RunOutcome;
+
 use super::World;
 use crate::action::GpuFault;
 use crate::machine::Machine;
@@ -7,6 +9,8 @@ use crate::rdma::Rdma;
 
 /// Milliseconds within which a run must step again.
 const RECOVERY: u64 = 600_000;
+/// The same for a whole run, whichever machines are dead.
+const COMPLETION: u64 = 3_600_000;
 const OUTAGE: u64 = 60_000;
 
 impl World {
@@ -14,8 +18,9 @@ impl World {
         let n = self.machines.len();
         match fault {
             GpuFault::DeadPort(index) => self.machines[usize::from(index) % n].lose_port(),
-            GpuFault::NoRdma(index) => {
-                self.cluster.rdma.dead = Some(self.machines[usize::from(index) % n].name.clone());
+            GpuFault::NoRdma(bits) => {
+                let dead = (0..n).filter(|index| (bits >> index) & 1 == 1);
+                self.cluster.rdma.dead = dead.map(|index| self.machines[index].name.clone()).collect();
             }
             GpuFault::Outage => self.cluster.rdma.down_until = self.cluster.now + OUTAGE,
             GpuFault::Freeze(index) => self.machines[usize::from(index) % n].freeze(usize::from(index) / n),
@@ -61,6 +66,25 @@ impl World {
 
         // A spare's fault would show only during the next one.
         self.repair_rdma();
+    }
+
+    pub(super) fn finish_without(&mut self, dead: u8) {
+        self.inject(GpuFault::NoRdma(dead));
+        let deadline = self.cluster.now + COMPLETION;
+        while !self.shell.is_down() && self.cluster.now < deadline {
+            self.leap();
+        }
+
+        let dead = &self.cluster.rdma.dead;
+        if self.shell.ended != Some(RunOutcome::Finished) {
+            let status = self.shell.status();
+            let what = format!("without {dead:?}: {:?}: {}", status.phase, status.reason);
+            self.shell.fail("gpu_fault_survived", what);
+        }
+        if !self.shell.blamed.is_subset(dead) || (dead.is_empty() && self.shell.seen.searched > 0) {
+            let what = format!("{:?} are left out, but {dead:?} are dead", self.shell.blamed);
+            self.shell.fail("mildest_remedy", what);
+        }
     }
 
     pub(super) fn repair_rdma(&mut self) {
