@@ -5,8 +5,8 @@
 //! and ends with a stop or with a crash between any two operations. `invariants` is checked after each operation. At
 //! the end the faults cease, and the run must finish.
 //!
-//! A history follows from its seed. For more than the gate runs:
-//! `M2T_HISTORIES=10000 cargo test --release -p m2t-coordinator --lib mirror::tests`. `M2T_SEED=4711` replays one.
+//! A history follows from its seed. For more than the soak runs:
+//! `M2T_HISTORIES=10000 cargo test --release -p m2t-coordinator --lib mirror::tests::soak`. `M2T_SEED=4711` replays one.
 
 mod coordinator;
 mod faults;
@@ -25,22 +25,16 @@ use coordinator::Coordinator;
 use store::Trouble;
 use world::{Opened, Seen, World};
 
-/// Number of histories in the gate, over all parts.
-const N_HISTORIES: u64 = 200;
-/// Histories are split into parallel tests.
-const N_PARTS: u64 = 2;
-
 fn number_in(variable: &str) -> Option<u64> {
     Some(std::env::var(variable).ok()?.parse().unwrap())
 }
 
 #[expect(clippy::print_stdout, reason = "the figures are for people")]
-fn live_through(part: u64) {
-    let n_histories = number_in("M2T_HISTORIES").unwrap_or(N_HISTORIES);
-    let seeds = number_in("M2T_SEED").map_or(0..n_histories, |seed| seed..seed + 1);
+fn live_through(n: u64) {
+    let seeds = number_in("M2T_SEED").map_or(0..n, |seed| seed..seed + 1);
     let mut seen = Seen::default();
     let mut violations = Vec::new();
-    for seed in seeds.filter(|seed| seed % N_PARTS == part) {
+    for seed in seeds {
         let mut world = World::new(seed, &mut seen);
         if let Err(violation) = world.live() {
             if violations.is_empty() {
@@ -53,7 +47,6 @@ fn live_through(part: u64) {
     println!("{seen:?}");
     if number_in("M2T_SEED").is_none() {
         // The histories get far enough to mean something.
-        let n = n_histories / N_PARTS;
         assert!(seen.finished > n * 9 / 10 && seen.extended > n / 20, "{seen:?}");
         assert!(seen.crashes > n && seen.crashes_in_requests > n / 10, "{seen:?}");
         assert!(seen.crashes_in_restorations > n / 50, "{seen:?}");
@@ -63,13 +56,15 @@ fn live_through(part: u64) {
 }
 
 #[test]
-fn folder_and_mirror_survive_two_faults_at_a_time_part_1() {
-    live_through(0);
+fn folder_and_mirror_survive_two_faults_at_a_time() {
+    live_through(80);
 }
 
-#[test]
-fn folder_and_mirror_survive_two_faults_at_a_time_part_2() {
-    live_through(1);
+mod soak {
+    #[test]
+    fn folder_and_mirror_survive_many_more_histories() {
+        super::live_through(super::number_in("M2T_HISTORIES").unwrap_or(600));
+    }
 }
 
 #[test]

@@ -6,6 +6,9 @@
 )]
 
 mod access;
+mod hostile;
+#[path = "../../../common/tests/mutated/mutator.rs"]
+mod mutator;
 mod page;
 mod reflection;
 mod support;

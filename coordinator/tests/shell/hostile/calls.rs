@@ -12,9 +12,9 @@ use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::{MEMORY, TURN, wholes};
 use crate::mutator::{Whole, how_many, mutant};
 use crate::support::{Pair, Running, committed, folder, start, wait_until};
-use crate::{MEMORY, TURN, wholes};
 
 /// Number of mutants between two valid requests.
 const BETWEEN: u64 = 50;

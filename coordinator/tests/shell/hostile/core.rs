@@ -14,8 +14,9 @@ use m2t_coordinator_core::{Core, CoreSettings, DiskState, Effect, Input, Request
 use m2t_proto::wire;
 use prost::Message;
 
+use super::{MEMORY, TURN, wholes};
 use crate::mutator::{Whole, how_many, mutant};
-use crate::{MEMORY, TURN, support, wholes};
+use crate::support;
 
 /// Inputs of a history after its daemons have joined.
 const LENGTH: u64 = 60;

@@ -3,19 +3,10 @@
 //!
 //! `M2T_MUTANTS` sets the number of mutants. A failure names the mutant's number, which reproduces it.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "tests; clippy knows only the functions marked as such"
-)]
 #![expect(clippy::print_stdout, reason = "a test prints what it measured")]
 
 mod calls;
 mod core;
-#[path = "../../../common/tests/mutated/mutator.rs"]
-mod mutator;
-#[expect(dead_code, reason = "the shell's tests use all of it")]
-#[path = "../shell/support.rs"]
-mod support;
 #[expect(dead_code, reason = "the tests of the messages use all of it")]
 #[path = "../../../proto/tests/mutated/wholes.rs"]
 mod wholes;
@@ -27,5 +18,5 @@ use peak_alloc::PeakAlloc;
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;
 
-/// Lets one test run at a time, because the allocator measures the memory of the whole process.
+/// Lets one of these tests run at a time, because the allocator measures the memory of the whole process.
 static TURN: Mutex<()> = Mutex::new(());
