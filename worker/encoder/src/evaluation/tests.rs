@@ -2,14 +2,15 @@
 
 mod made_up;
 
+use itertools::Itertools;
 use m2t_common::recipe::KnnSettings;
 use tch::{Kind, Tensor};
 
-use super::FeatureClassifier;
 use super::accuracy::Accuracy;
 use super::logistic::Logistic;
 use super::neighbours::{ChunkFeatures, DeviceFeatures, Neighbour, vote};
 use super::probe::RidgeSums;
+use super::{EvaluationSettings, Evaluator, FeatureClassifier};
 use crate::embedding::{ChunkLabels, Pass};
 use crate::progress;
 
@@ -112,4 +113,30 @@ fn regression_finds_the_shares_whatever_the_scale_of_a_feature() {
         .logits(&features)
         .softmax(1, Kind::Float);
     assert!(found.allclose(&shares, 0.0, 0.005, false), "{found}");
+}
+
+#[test]
+fn a_light_evaluation_keeps_a_rare_class_and_gives_up_classes_to_know_several_images_of_each() {
+    // The sizes of the classes, the limit, and the known images of each class that remains.
+    for (sizes, limit, expected) in [(vec![30, 30, 1], 3, vec![1; 3]), (vec![5; 50], 100, vec![5; 20])] {
+        let folder = tempfile::tempdir().unwrap();
+        for (class, n_images) in sizes.into_iter().enumerate() {
+            let class = folder.path().join(format!("class{class}"));
+            std::fs::create_dir(&class).unwrap();
+            for image in 0..n_images {
+                std::fs::write(class.join(format!("{image}.jpg")), "never read").unwrap();
+            }
+        }
+
+        let index = m2t_data::Index::read(folder.path()).unwrap();
+        let settings = EvaluationSettings {
+            classifiers: Vec::new(),
+            limits: Some([limit; 2]),
+            keeps_duplicates: false,
+            n_folds: 0,
+        };
+        let known = Evaluator::new(settings, &index, &index).unwrap().memory;
+        let labels = (0..known.n_chunks()).flat_map(|chunk| known.labels(chunk));
+        assert_eq!(labels.counts().into_values().collect_vec(), expected);
+    }
 }
