@@ -142,7 +142,8 @@ fn different_losses_get_their_own_charts_in_one_file() {
     ]);
     assert_eq!(titles(&report(&root, "a b").1, "loss"), ["Loss"]);
 
-    let (_, data) = report(&root, "a b c --plots plots");
+    let (said, data) = report(&root, "a b c --plots plots");
+    assert!(said.contains("the training methods differ"), "{said}");
     let titles = titles(&data, "loss");
     assert!(titles.len() == 2 && titles[1].contains("InfoNCE"), "{titles:?}");
     assert_eq!(lines(&data, "loss")[2], json!([]));
@@ -216,11 +217,14 @@ fn a_further_evaluation_leaves_the_comparison_on_shared_images_as_it_is() {
             "| b | 0.1 | 1 | – | 50.0 |\n| a | 0.3 | 1 | 25.0 | 75.0 |\n",
         ),
         ("table.csv", "seeds,'=x|<y>: linear_grid,"),
+        ("table.tex", "& seeds & linear\\_grid & linear\\_grid \\\\\n"),
     ] {
         call(&[&path("a"), &path("b"), "--to", &path(file)]).unwrap();
         let table = fs::read_to_string(path(file)).unwrap();
         assert!(table.contains(expected), "{table}");
     }
+    let refusal = call(&[&path("a"), "--to", &path("table.pdf")]).unwrap_err();
+    assert!(refusal.to_string().contains(".tex"), "{refusal}");
 }
 
 #[test]
@@ -244,4 +248,26 @@ fn settings_are_compared_over_their_seeds() {
     let (said, _) = report(&root, &runs.iter().map(|(name, _)| name).join(" "));
     let expected = "base (3 seeds) is measurably better than weak (3 seeds), but not than wide (3 seeds)";
     assert!(said.contains(expected), "{said}");
+
+    // The table has the mean over the seeds that have a result, and its standard error.
+    evaluate(&root.path().join("weak/seed2"), "probe", "these", 0..200);
+    let path = |name: &str| root.path().join(name).display().to_string();
+    let folders = runs.iter().map(|(name, _)| path(name)).collect_vec();
+    for (file, expected) in [
+        ("table.md", "| 75.5 ± 0.3 |"),
+        ("table.md", "| 50.5 ± 0.5 (n = 2) |"),
+        ("table.csv", ",75.500,0.289,3"),
+    ] {
+        let to = path(file);
+        call(
+            &folders
+                .iter()
+                .map(String::as_str)
+                .chain(["--to", &to])
+                .collect_vec(),
+        )
+        .unwrap();
+        let table = fs::read_to_string(to).unwrap();
+        assert!(table.contains(expected), "{table}");
+    }
 }
