@@ -1,5 +1,9 @@
 //! Every source, teacher and form of data, after every event.
 
+mod commands;
+
+use std::sync::LazyLock;
+
 use itertools::iproduct;
 use m2t_common::network::BackboneSummary;
 use m2t_common::protocol::machine::DatasetInfo;
@@ -55,14 +59,14 @@ const EVENTS: [Event; 6] = [
 ];
 
 fn recipe(teacher: Option<&str>) -> Recipe {
-    let mut sets = Vec::new();
-    if let Some(source) = teacher {
-        sets = vec![
-            format!("distill.digest={:?}", "0".repeat(64)),
-            format!("run.distill_source={source:?}"),
-        ];
-    }
-    resolve(RecipeSource::Preset("demo"), &sets, None).unwrap()
+    static RECIPES: LazyLock<[Recipe; 2]> = LazyLock::new(|| {
+        let sets = [format!("distill.digest={:?}", "0".repeat(64))];
+        [&[][..], &sets].map(|sets| resolve(RecipeSource::Preset("demo"), sets, None).unwrap())
+    });
+
+    let mut recipe = RECIPES[usize::from(teacher.is_some())].clone();
+    recipe.run.distill_source = teacher.unwrap_or_default().to_owned();
+    recipe
 }
 
 fn module() -> Box<BackboneSummary> {
@@ -204,7 +208,8 @@ fn the_same_command_continues_its_run_after_every_event() {
 
 #[test]
 fn other_weights_teachers_and_images_are_refused_with_advice_that_works() {
-    for (source, distill, data, event) in iproduct!(SOURCES, TEACHERS, DATA, EVENTS) {
+    // The form of the data only appears in the message.
+    for ((source, distill, event), data) in iproduct!(SOURCES, TEACHERS, EVENTS).zip(DATA.iter().cycle()) {
         let case = format!("{source:?} {distill:?} {data} {event:?}");
         let stored = stored(source, distill, event);
         let same = || request(source, distill, event);
