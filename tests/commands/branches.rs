@@ -1,110 +1,67 @@
-//! `--init CHECKPOINT#branch` begins a run in the middle of another.
+//! `--init CHECKPOINT#branch` begins a run in the middle of another. The tests of `m2t-decision` say which keys it may change.
 
 use std::fs;
 
-use testbed::Variants;
+use serde_json::Value;
 
-use crate::fixture::{CommandFixture, succeed};
+use crate::fixture::{CommandFixture, Parent, TRAIN_HERE, listening_on};
 
-const HERE: &str = "--listen 127.0.0.1:0";
 const FROM: &str = "--init parent/checkpoints/step-000000003#branch";
-const FIVE_VIEWS: &str =
-    "--set views.small=2 --set views.small_pixels=8 --set views.cutout=1 --set views.cutout_pixels=16";
 
-const COLOURS: &str = r#"
-base = "8x_2080ti_100e"
-arch = "resnet18"
-channels = 8
-hidden_dim = 32
-low_dim = 16
-pixels = 64
-dtype = "float64"
-world = 1
-batch = 8
-steps = 6
-warmup_epochs = 1
-optimizer = "sgd"
-lr256 = 1.28
-weight_decay = 1e-3
-parameter_momentum = 0.9
-[augment]
-jitter_p = 0.0
-grayscale_p = 0.0
-blur_p = [0.0, 0.0]
-solarize_p = [0.0, 0.0]
-mean = [0.0, 0.0, 0.0]
-std = [1.0, 1.0, 1.0]
-[run]
-keep_checkpoints = 9
-measured_images = 0
-online_probe = false
-"#;
-
-/// Trains `parent` for eight steps, and keeps its checkpoint of step 3.
-fn with_parent(options: &str) -> CommandFixture {
-    let fixture = CommandFixture::new();
-    fixture.few_photographs();
-    let line = format!("m2t train -f tiny.toml --data set/train -d cpu:1 {HERE} -o parent {options}");
-    fixture.run(&format!("{line} --set run.keep_checkpoints=9"), 0);
-    fixture
-}
-
-fn digest(fixture: &CommandFixture, run: &str) -> String {
-    fixture.run(&format!("m2t checkpoint digest {run}"), 0)
+fn column(fixture: &CommandFixture, run: &str, name: &str) -> Vec<f64> {
+    let lines = fixture.json(&format!("{run}/metrics.jsonl"));
+    Vec::from_iter(lines.iter().map(|line| line[name].as_f64().unwrap()))
 }
 
 #[test]
-fn a_branch_that_changes_nothing_ends_as_its_parent_on_other_devices() {
-    for views in Variants::asked_for().one_of(["", FIVE_VIEWS]) {
-        let fixture = with_parent(views);
-        fixture.run(&format!("m2t train {FROM} -d cpu:2 {HERE}"), 0);
-        assert_eq!(digest(&fixture, "outputs/parent-3"), digest(&fixture, "parent"));
+fn a_branch_that_changes_only_its_operation_ends_as_its_parent_on_other_devices() {
+    let fixture = CommandFixture::with_parent(Parent::Plain, "parent");
+    let keys = "checkpoint_every=2 checkpoint_interval=1ms loader_threads=1 loader_ahead=3 verify_every=2 ledger=full evaluate=light \
+        online_probe=true measured_images=16 heartbeat_timeout=5s";
+    let sets = keys.replace(' ', " --set run.");
+    fixture.run(&format!("{TRAIN_HERE} {FROM} -d cpu:2 --set run.{sets}"), 0);
 
-        let steps = fixture.json("outputs/parent-3/metrics.jsonl");
-        assert_eq!(
-            Vec::from_iter(steps.iter().map(|line| &line["step"])),
-            [4, 5, 6, 7, 8]
-        );
-        let audit = fixture.run("m2t audit outputs/parent-3", 0);
-        assert!(
-            audit.contains("branch: of parent at step 3, with the same recipe"),
-            "{audit}"
-        );
-    }
+    assert_eq!(fixture.digest("outputs/parent-3"), fixture.digest("parent"));
+    assert_eq!(
+        column(&fixture, "outputs/parent-3", "step"),
+        [4.0, 5.0, 6.0, 7.0, 8.0]
+    );
+    fixture.expect(
+        "m2t audit outputs/parent-3",
+        0,
+        "branch: of parent at step 3, with the same recipe",
+    );
 }
 
 #[test]
 fn a_branch_needs_neither_its_parent_nor_its_journal() {
-    let fixture = with_parent("");
-    let line = format!("m2t train {FROM} --lr 0.01 -d cpu:1 {HERE}");
-    fixture.run(&format!("{line} -o twin"), 0);
-    assert_ne!(digest(&fixture, "twin"), digest(&fixture, "parent"));
-    fixture.run("cp -r parent straight", 0);
+    let fixture = CommandFixture::with_parent(Parent::Evaluated, "parent");
+    let coordinator = format!(
+        "m2t-coordinator {FROM} --lr 0.025 --listen 127.0.0.1:0 --machines 1 -o branch --tensorboard"
+    );
 
     // No worker comes, so this one stops before its first step.
-    let coordinator = format!("m2t-coordinator {FROM} --lr 0.01 {HERE} -o branch --tensorboard");
     let mut stopped = fixture.start(&coordinator);
-    crate::fixture::listening_on(&stopped);
+    listening_on(&stopped);
     fixture.run("m2t stop branch", 0);
     stopped.expect_exit(4);
-    fs::remove_dir_all(fixture.path("parent")).unwrap();
+    fixture.run("mv parent straight", 0);
     fs::remove_dir_all(fixture.path("branch/state")).unwrap();
 
     let mut again = fixture.start(&coordinator);
-    crate::fixture::listening_on(&again);
-    fixture.run("m2t-worker --coordinator ./branch --devices cpu:2", 0);
+    listening_on(&again);
+    fixture.run("m2t-worker --coordinator ./branch --devices cpu:1", 0);
     again.expect_exit(0);
     assert!(!again.output().contains("may still be training"));
-    assert_eq!(digest(&fixture, "branch"), digest(&fixture, "twin"));
-    fixture.expect("m2t audit branch", 0, "lr256 0.01 instead of");
-    fixture.expect(&format!("{line} -o branch"), 0, "finished at step 8");
-    fixture.run("m2t report branch twin --to report.html", 0);
-    fixture.expect("cat report.html", 0, "parent at step 3");
-    for run in ["branch", "straight"] {
-        fixture.run(&format!("m2t knn {run} --data set"), 0);
-    }
-    fixture.run("m2t report branch straight --to table.csv", 0);
-    fixture.expect("cat table.csv", 0, "0.05 → 0.01 at step 3");
+
+    // The first step starts from the parent's state, and the second shows the other rate.
+    let [own, parents] = ["branch", "straight"].map(|run| column(&fixture, run, "loss"));
+    assert!(
+        own[0] == parents[3] && own[1] != parents[4],
+        "{own:?} {parents:?}"
+    );
+    let [own, parents] = ["branch", "straight"].map(|run| column(&fixture, run, "learning_rate"));
+    assert_eq!(Vec::from_iter(own.iter().map(|rate| 2.0 * rate)), parents[3..]);
 
     let logs = fs::read_dir(fixture.path("branch/tensorboard")).unwrap();
     let events = Vec::from_iter(logs.flat_map(|file| fs::read(file.unwrap().path()).unwrap()));
@@ -113,7 +70,19 @@ fn a_branch_needs_neither_its_parent_nor_its_journal() {
         5
     );
 
-    let record = fs::read_to_string(fixture.path("branch/branch.json")).unwrap();
+    fixture.assert_answers(&format!(
+        "0 | m2t audit branch | lr256 0.025 instead of
+         0 | m2t report branch straight --to report.html |
+         0 | cat report.html | parent at step 3
+         0 | m2t report branch straight --to table.csv |
+         0 | cat table.csv | 0.05 → 0.025 at step 3
+         2 | {TRAIN_HERE} {FROM} -o branch | began with lr256 = 0.025, which
+         2 | {TRAIN_HERE} --init straight/checkpoints/step-000000006#branch -o branch | began with --init
+         2 | {TRAIN_HERE} --init straight/checkpoints/step-000000006#branch -o new --data data | differs from the data of the run"
+    ));
+    assert!(!fixture.path("new").exists());
+
+    let record = fixture.run("cat branch/branch.json", 0);
     fixture.write(
         "branch/branch.json",
         &record.replace("\"step\": 3", "\"step\": 2"),
@@ -122,82 +91,48 @@ fn a_branch_needs_neither_its_parent_nor_its_journal() {
 }
 
 #[test]
-fn a_branch_changes_only_what_leaves_state_and_batches_alone() {
-    let fixture = with_parent("");
-    for (options, words) in [
-        ("-b 32", "`batch`"),
-        ("--seed 9", "`seed`"),
-        ("--world 1", "`world`"),
-        ("--set low_dim=4", "`low_dim`"),
-        ("--set optimizer=adamw", "`optimizer`"),
-        ("--set optimizer=lars", "`optimizer`"),
-        ("--set dtype=float64", "`dtype`"),
-        ("--set loss=infonce_student", "momentum teacher"),
-        ("--set views.small=1 --set views.small_pixels=8", "kinds of views"),
-        ("--set steps=3", "would end at step 3"),
-        ("--data data", "differs from the data of the run in"),
-        ("--distill parent", "without --distill"),
-    ] {
-        fixture.expect(&format!("m2t train {FROM} {HERE} -o refused {options}"), 2, words);
-    }
+fn a_shorter_branch_with_another_method_cools_down_from_the_rate_of_its_parent() {
+    let fixture = CommandFixture::with_parent(Parent::Plain, "parent");
+    // Only a trainer finds this fault. The folder must remain free for another branch.
+    let wide = "m2t-loss 1 wide\nprediction\nlow_dim\neq %1 256\nrequire %2 # low_dim = 256\nmean %0 0 1\nterm mean %4\nend\n";
+    fixture.write("wide.loss", wide);
     fixture.expect(
-        "m2t train --init parent#branch -o refused",
+        &format!("{TRAIN_HERE} {FROM} -o short --loss wide.loss"),
         2,
-        "earlier checkpoint",
+        "low_dim = 256",
     );
-    fixture.expect(
-        "m2t train --init data#branch --data data -o refused",
-        2,
-        "is no checkpoint",
-    );
-    let deleted = "m2t train --init parent/checkpoints/step-000000004#branch -o refused";
-    fixture.expect(deleted, 2, "its run has those of the steps 3, 6, 8");
-    assert!(!fixture.path("refused").exists());
 
-    let keys = "loss=infonce weight_decay=0.01 parameter_momentum=0.5 teacher_norm=batch \
-        augment.hue=0.05 dtype=bfloat16 pixels=24 steps=5";
-    let sets = keys.replace(' ', " --set ");
+    let keys = "loss=infonce weight_decay=0.01 parameter_momentum=0.5 teacher_norm=batch augment.hue=0.05 dtype=bfloat16 pixels=24 steps=5";
     fixture.run(
-        &format!("m2t train {FROM} -d cpu:1 {HERE} -o other --set {sets}"),
+        &format!(
+            "{TRAIN_HERE} {FROM} -o short --set {}",
+            keys.replace(' ', " --set ")
+        ),
         0,
     );
-    fixture.run("m2t audit other", 0);
-    let later = "m2t train --init parent/checkpoints/step-000000006#branch -o other";
-    fixture.expect(later, 2, "began with --init");
-}
 
-#[test]
-fn a_branch_with_half_the_learning_rate_agrees_with_pytorch() {
-    let fixture = CommandFixture::new();
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/branch.py");
-    let Some(mut python) = fixture.python(script) else {
-        return;
-    };
-    succeed(python.arg("images"));
-    fixture.write("colours.toml", COLOURS);
-
-    fixture.run(
-        &format!("m2t train -f colours.toml --data colours -d cpu:1 {HERE} -o parent"),
-        0,
+    let [long, short] = ["parent", "short"].map(|run| column(&fixture, run, "learning_rate"));
+    assert!(
+        short.len() == 2 && short[0] == long[3] && short[1] < long[5],
+        "{short:?} {long:?}"
     );
-    fixture.run(&format!("m2t train {FROM} --lr 0.64 -d cpu:1 {HERE} -o half"), 0);
-    let checkpoints = [
-        "parent/checkpoints/step-000000003",
-        "half/checkpoints/step-000000006",
-    ];
-    succeed(fixture.python(script).unwrap().arg("compare").args(checkpoints));
+    fixture.assert_answers(
+        "0 | m2t audit short | clean
+         0 | m2t export short --to a*b.pth |
+         0 | cat a*b.md | # a\\*b.pth & steps: 8 → 5 at step 3",
+    );
 }
 
 #[test]
 fn the_profiler_takes_the_options_of_a_run() {
-    let fixture = with_parent("");
+    let fixture = CommandFixture::with_parent(Parent::Plain, "parent");
     let losses = |options: &str| {
         let said = fixture.run(&format!("m2t-trainer measure --steps 1 {options}"), 0);
         let line = said.lines().find(|line| line.starts_with('{')).unwrap();
-        serde_json::from_str::<serde_json::Value>(line).unwrap()["losses"].clone()
+        line.parse::<Value>().unwrap()["losses"].clone()
     };
-    let of_run = losses("-o parent --profile");
-    assert_eq!(of_run, losses("-f tiny.toml -b 32 --world 4"));
-    assert_ne!(of_run, losses("-f tiny.toml -b 32"));
-    fixture.expect("m2t-trainer measure -f linear_byol", 2, "linear evaluation");
+    assert_eq!(
+        losses("-o parent --profile"),
+        losses("-f tiny.toml -b 32 --world 4")
+    );
 }

@@ -1,12 +1,16 @@
 //! A temporary folder in which tests run command lines.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use m2t_common::protocol::manifest::Manifest;
 use m2t_run_files::checkpoints;
 use tempfile::TempDir;
+use testbed::fake::{CONTROL_VARIABLE, Control};
 use testbed::{Binaries, Process, made_once, pretend_data};
+use tokio::net::TcpSocket;
 
 /// Covers all parts of the training in seconds. The 323 fake images make 20 steps of 16 per epoch.
 pub(crate) const TINY: &str = r#"
@@ -35,6 +39,9 @@ pub(crate) fn with_four_ranks(n_steps: usize) -> String {
     longer.replace("world = 2", "world = 4")
 }
 
+/// Trains on this machine, with one device.
+pub(crate) const TRAIN_HERE: &str = "m2t train -d cpu:1 --listen 127.0.0.1:0";
+
 /// Options of `m2t train DATA` for a run of a few seconds, and for a narrow ResNet.
 pub(crate) const BRIEF: &str =
     "-d cpu:1 -b 8 --set steps=3 --set threads_per_device=1 --set run.measured_images=0 --listen 127.0.0.1:0";
@@ -49,6 +56,11 @@ const OFFLINE: [(&str, &str); 6] = [
     ("WANDB_ERROR_REPORTING", "false"),
     ("WANDB_MODE", "offline"),
 ];
+
+/// The folder of [`CommandFixture::fake_trainers`].
+const FAKES: &str = "with-fake-trainers";
+/// Traces of crashes and of the build, which no user may see.
+const NEVER_SHOWN: &str = "!panicked & !backtrace & !frame # & !.rs: & !.cpp: & !/rustc/ & !internal error";
 
 const FEW_PHOTOGRAPHS: &str = "--classes 4 --train-per-class 12 --val-per-class 4 --pixels 40";
 
@@ -100,7 +112,7 @@ impl Parent {
             });
 
             let fixture = CommandFixture::new();
-            let mut train = fixture.command("m2t train -d cpu:1 --listen 127.0.0.1:0");
+            let mut train = fixture.command(TRAIN_HERE);
             succeed(train.args(options).arg("--output").arg(folder));
         })
     }
@@ -136,6 +148,53 @@ impl CommandFixture {
     /// The copy's records name shared images, which no test may change. They equal [`Self::few_photographs`].
     pub(crate) fn copy_parent(&self, parent: Parent, run: &str) {
         succeed(self.command("cp -rT").arg(parent.folder()).arg(run));
+    }
+
+    /// From now on the programs of this fixture start fake trainers, which take a step every 25 ms.
+    pub(crate) fn fake_trainers(&self) -> Control {
+        let control = Control::new(self.path(FAKES));
+        let fake = Binaries::get().path("m2t-fake-trainer");
+        let script = format!(
+            "#!/bin/sh\n{CONTROL_VARIABLE}={:?} exec {fake:?} \"$@\"\n",
+            control.folder()
+        );
+        self.write_program(&format!("{FAKES}/m2t-trainer"), &script);
+        control.pace(Duration::from_millis(25));
+
+        // The programs look for the trainer beside their own file, and would follow a link.
+        let programs = ["m2t", "m2t-coordinator", "m2t-worker"].map(|name| Binaries::get().path(name));
+        succeed(self.command("cp").args(programs).arg(FAKES));
+        control
+    }
+
+    pub(crate) fn write_program(&self, name: &str, script: &str) {
+        self.write(name, script);
+        std::fs::set_permissions(self.path(name), PermissionsExt::from_mode(0o755)).unwrap();
+    }
+
+    /// Returns the number of steps that `run` has logged.
+    pub(crate) fn n_steps(&self, run: &str) -> usize {
+        let metrics = std::fs::read_to_string(self.path(run).join("metrics.jsonl"));
+        metrics.unwrap_or_default().matches('\n').count()
+    }
+
+    pub(crate) fn await_steps(&self, run: &str, n_more: usize) {
+        let goal = self.n_steps(run) + n_more;
+        testbed::wait_for("more steps", || (self.n_steps(run) >= goal).then_some(()));
+    }
+
+    /// Runs each row of a table: `EXIT CODE | COMMAND LINE | WORDS`, with the words of [`assert_says`].
+    /// Returns what the commands printed.
+    pub(crate) fn assert_answers(&self, table: &str) -> Vec<String> {
+        let mut answers = Vec::new();
+        for row in table.trim().lines() {
+            let columns = Vec::from_iter(row.split('|').map(str::trim));
+            let [code, line, words] = columns.try_into().expect(row);
+            let said = self.run(line, code.parse().unwrap());
+            assert_says(&said, words);
+            answers.push(said);
+        }
+        answers
     }
 
     /// Returns the digest of the state in the newest checkpoint of `run`.
@@ -194,7 +253,10 @@ impl CommandFixture {
             variables.push((name.to_owned(), value.to_owned()));
             words.next();
         }
-        let programs = Binaries::get().path("m2t").with_file_name("");
+        let programs = match self.path(FAKES) {
+            fakes if fakes.join("m2t").exists() => fakes,
+            _ => Binaries::get().path("m2t").with_file_name(""),
+        };
         let others = std::env::var("PATH").unwrap_or_default();
         let mut command = Command::new(words.next().unwrap());
         testbed::remove_arithmetic_variables(&mut command);
@@ -258,6 +320,25 @@ pub(crate) fn succeed(command: &mut Command) -> [String; 2] {
     let said = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     assert!(output.status.success(), "{command:?}\n{}", said.concat());
     said
+}
+
+/// Requires each of the `words`, which ` & ` separates. Those that begin with `!` must be absent, as must any trace of a crash.
+#[track_caller]
+pub(crate) fn assert_says(said: &str, words: &str) {
+    for word in words.split(" & ").chain(NEVER_SHOWN.split(" & ")).map(str::trim) {
+        match word.strip_prefix('!') {
+            Some(word) => assert!(!said.contains(word), "{word:?} is in\n{said}"),
+            None => assert!(said.contains(word), "{word:?} is not in\n{said}"),
+        }
+    }
+}
+
+/// Returns an address on loopback that refuses connections as long as the socket lives.
+pub(crate) fn closed_port() -> (TcpSocket, String) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = socket.local_addr().unwrap().to_string();
+    (socket, address)
 }
 
 pub(crate) fn listening_on(process: &Process) -> String {

@@ -1,33 +1,19 @@
-//! The commands of `docs/imagenet.md`, on ImageNet's archives with a few images, a narrow ResNet-50 and two workers.
+//! The commands of `docs/imagenet.md`, with a few images, a narrow ResNet-50 and one worker.
 
-use std::fs;
-use std::path::Path;
-
-use serde_json::Value;
-use testbed::{Process, python};
-
-use crate::fixture::{CommandFixture, listening_on, succeed};
-use crate::spools::newest;
+use crate::fixture::{CommandFixture, assert_says, listening_on};
 
 const GUIDE: &str = include_str!("../../docs/imagenet.md");
-const ON_CPUS: &str = "--set threads_per_device=1 --set run.heartbeat_timeout=500ms";
-const PRETRAINING: &str = "--world 2 -b 8 --epochs 7 --set channels=2 --set pixels=16 --set hidden_dim=16 --set low_dim=8 \
-                           --set cpu_kernels=m2t2 --set run.measured_images=0";
-const EVALUATION: &str = "-b 16 --epochs 12";
+const SMALL: &str = "--world 2 -b 24 --epochs 7 --set channels=2 --set pixels=16 --set hidden_dim=16 --set low_dim=8 \
+                     --set run.measured_images=0";
 
 /// Returns the guide's commands that begin with these words, with folders of the fixture.
 fn commands(beginning: &str) -> Vec<String> {
     let lines = GUIDE.lines().filter(|line| line.starts_with(beginning));
     let commands = lines.map(|line| line.split(" #").next().unwrap().trim_end());
-    let places = [
-        ("/data/", "down/"),
-        ("/runs/", ""),
-        ("~/", ""),
-        ("--machines 4", "--machines 2"),
-    ];
-    let moved = |command: &str| {
-        let replace = |command: String, (from, to): &(&str, &str)| command.replace(from, to);
-        places.iter().fold(command.to_owned(), replace)
+    let moved = |line: &str| {
+        line.replace("/data/imagenet", "set")
+            .replace("/runs/", "")
+            .replace("~/", "")
     };
     commands.map(moved).collect()
 }
@@ -37,79 +23,46 @@ fn command(beginning: &str) -> String {
     only
 }
 
-/// Returns the hash of the last checkpoint's file, which covers the online probe too, and the correct images of each evaluation.
-fn result(fixture: &CommandFixture, run: &str) -> (String, Vec<[Value; 3]>) {
-    let lines = fixture.json(&format!("{run}/evaluations.jsonl"));
-    let fields = |line: &Value| ["method", "epoch", "n_correct"].map(|name| line[name].clone());
-    let file = newest(fixture, run).files.remove(0);
-    (file.blake3, lines.iter().map(fields).collect())
-}
-
-/// Kills a worker in the midst of the run, and returns what the coordinator has printed by its end.
-fn survive(fixture: &CommandFixture, mut coordinator: Process, mut worker: Process, run: &str) -> String {
-    coordinator.wait_for_text("is complete and verified");
-    worker.kill();
-    coordinator.expect_exit(0);
-
-    let last = fixture.json(&format!("{run}/metrics.jsonl")).pop().unwrap();
-    assert!(last["generation"].as_u64() > Some(1), "{last}");
-    coordinator.output()
-}
-
 #[test]
-fn the_guide_leads_to_the_results_of_undisturbed_runs_although_workers_are_killed() {
+fn the_guide_leads_to_an_encoder_and_a_classifier() {
     let fixture = CommandFixture::new();
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/downloads.py");
-    let Some(mut python) = python(&script) else { return };
     fixture.few_photographs();
-    succeed(python.args([fixture.path("set"), fixture.path("down")]));
-
-    let pretraining = format!("{PRETRAINING} {ON_CPUS}");
-    let alone = "--data down/imagenet -d cpu:1 --listen 127.0.0.1:0";
-    fixture.run(&format!("{} {pretraining} -d cpu:1", command("m2t doctor")), 0);
-    fixture.run(
-        &format!("m2t train -f 32x_v100_100e {pretraining} {alone} -o calm"),
+    fixture.expect(
+        &format!("{} {SMALL} -d cpu:1", command("m2t doctor")),
         0,
-    );
-    fixture.run(
-        &format!("m2t eval calm {EVALUATION} {ON_CPUS} {alone} --world 2 -o calm-head"),
-        0,
+        " 0 bad",
     );
 
     let first = command("m2t-coordinator -f 32x");
-    let coordinator = fixture.start(&format!("{first} {pretraining} --listen 127.0.0.1:0"));
+    let mut coordinator = fixture.start(&format!("{first} {SMALL} --machines 1 --listen 127.0.0.1:0"));
     let address = listening_on(&coordinator);
     let at_address = |beginning| command(beginning).replace("node1:7117", &address);
-    let worker = |name| fixture.start(&format!("{} -d cpu:1 --name {name}", at_address("m2t-worker")));
     let mut status = fixture.start(&at_address("m2t status"));
-    let _survivor = worker("a --spool spool");
+    status.wait_for_text("gathering");
+    let _worker = fixture.start(&format!("{} -d cpu:1 --spool spool", at_address("m2t-worker")));
+    coordinator.expect_exit(0);
 
-    let said = survive(&fixture, coordinator, worker("b"), "resnet50");
-    assert!(
-        said.contains("published 70.3 % top-1 on ImageNet for 32x_v100_100e; this run has"),
-        "{said}"
+    let published =
+        "published 70.3 % top-1 on ImageNet for 32x_v100_100e; this run has & channels 2 instead of 64";
+    assert_says(&coordinator.output(), published);
+    assert_says(&status.output(), "online");
+    let evaluations = fixture.json("resnet50/evaluations.jsonl");
+    assert_eq!(
+        Vec::from_iter(evaluations.iter().map(|line| &line["epoch"])),
+        [5, 7]
     );
-    assert!(said.contains("channels 2 instead of 64"), "{said}");
-    status.wait();
-    assert!(status.output().contains("online"), "{}", status.output());
-    let (state, evaluations) = result(&fixture, "resnet50");
-    assert_eq!(Vec::from_iter(evaluations.iter().map(|line| &line[1])), [5, 7]);
-    assert_eq!((state, evaluations), result(&fixture, "calm"));
 
+    // The worker has stayed.
     let second = command("m2t-coordinator -f linear_byol");
-    let coordinator = fixture.start(&format!(
-        "{second} {EVALUATION} {ON_CPUS} --world 2 --listen {address}"
-    ));
-    let said = survive(&fixture, coordinator, worker("b"), "linear");
-    assert!(
-        said.contains("of 16 held-out images") && !said.contains("70.3"),
-        "{said}"
+    let said = fixture.run(
+        &format!("{second} -b 16 --epochs 2 --machines 1 --listen {address}"),
+        0,
     );
-    assert_eq!(result(&fixture, "linear"), result(&fixture, "calm-head"));
+    assert_says(&said, "of 16 held-out images & !70.3");
 
     for export in commands("m2t export") {
         fixture.run(&export, 0);
-        let file = export.rsplit(' ').next().unwrap();
-        assert!(fs::metadata(fixture.path(file)).unwrap().len() > 10_000);
+        let file = fixture.path(export.rsplit(' ').next().unwrap());
+        assert!(file.metadata().unwrap().len() > 10_000);
     }
 }

@@ -1,48 +1,45 @@
 //! A daemon loads libtorch for the name of its build only if a library has changed.
 
-use std::fs;
-use std::net::TcpListener;
-use std::os::unix::fs::PermissionsExt;
-
-use testbed::Binaries;
-
-use crate::fixture::CommandFixture;
+use crate::fixture::{CommandFixture, closed_port};
 
 #[test]
-fn the_build_is_asked_for_once_and_again_after_a_library_has_changed() {
+fn the_trainers_list_of_libraries_changes_with_one_of_them() {
     let fixture = CommandFixture::new();
-    // A library of the trainer that this test can change.
     fixture.write("empty.c", "int nothing;");
     let compile = || fixture.run("cc -shared -o empty.so empty.c", 0);
-    let trainer = Binaries::get().path("m2t-trainer");
-    let script = format!("#!/bin/sh\necho \"$1\" >>asked\nLD_PRELOAD=./empty.so exec {trainer:?} \"$@\"\n");
-    fixture.write("trainer", &script);
-    fs::set_permissions(fixture.path("trainer"), fs::Permissions::from_mode(0o755)).unwrap();
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = silent.local_addr().unwrap();
-    let n_loads_after_a_start = || {
+    let libraries = || fixture.run("LD_PRELOAD=./empty.so m2t-trainer __libraries", 0);
+
+    compile();
+    let first = libraries();
+    assert!(
+        first.contains("libtorch_cpu.so") && libraries() == first,
+        "{first}"
+    );
+    compile();
+    assert_ne!(libraries(), first);
+}
+
+#[test]
+fn the_build_is_asked_for_once_per_list_of_libraries() {
+    let fixture = CommandFixture::new();
+    let (_socket, address) = closed_port();
+    let n_loads_after_a_start = |library: &str| {
+        fixture.write_program(
+            "trainer",
+            &format!("#!/bin/sh\necho $1 >>asked\necho $1 of {library} libtorch_cpu.so\n"),
+        );
         let line = format!(
-            "M2T_CACHE=cache m2t-worker --coordinator {address} --devices cpu:1 --insecure --trainer ./trainer"
+            "M2T_CACHE=cache m2t-worker --coordinator {address} -d cpu:1 --insecure --trainer ./trainer"
         );
         fixture.start(&line).wait_for_text("with 1 device");
-        fs::read_to_string(fixture.path("asked"))
-            .unwrap()
-            .matches("libtorch")
-            .count()
+        fixture.run("cat asked", 0).matches("libtorch").count()
     };
-    compile();
-    assert_eq!(n_loads_after_a_start(), 1);
-    assert_eq!(n_loads_after_a_start(), 1);
-    let build = fixture.run("m2t-trainer libtorch", 0);
-    assert_eq!(fixture.json("cache/libtorch.json")[0]["build"], build.trim());
-    compile();
-    assert_eq!(n_loads_after_a_start(), 2);
-    fixture.write("cache/libtorch.json", "{");
-    assert_eq!(n_loads_after_a_start(), 3);
 
-    // A trainer with other libraries does not displace the answer.
-    fixture.write("trainer", &script.replace("./empty.so", ""));
-    assert_eq!(n_loads_after_a_start(), 4);
-    fixture.write("trainer", &script);
-    assert_eq!(n_loads_after_a_start(), 4);
+    assert_eq!(["a", "a", "b", "a"].map(n_loads_after_a_start), [1, 1, 2, 2]);
+    assert_eq!(
+        fixture.json("cache/libtorch.json")[0]["build"],
+        "libtorch of b libtorch_cpu.so"
+    );
+    fixture.write("cache/libtorch.json", "{");
+    assert_eq!(n_loads_after_a_start("a"), 3);
 }

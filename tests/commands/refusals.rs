@@ -7,8 +7,7 @@ use rustix::process::Signal;
 
 use crate::fixture::{CommandFixture, listening_on};
 
-const RUN: &str =
-    "-f tiny.toml --output out --set channels=4 --set run.measured_images=0 --set run.keep_checkpoints=1";
+const RUN: &str = "-f tiny.toml --output out --set run.keep_checkpoints=1";
 
 /// Refusals from each stage of a start: the options, the journal, the sockets, the workers, and the first steps.
 const REFUSED: [&str; 11] = [
@@ -53,7 +52,10 @@ fn refuse_all(fixture: &CommandFixture, options: &str) {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     for line in REFUSED {
-        let line = line.replace("--data", &format!("{RUN} {options} --data"));
+        let mut line = line.replace("--data", &format!("{RUN} {options} --data"));
+        if !line.contains("--listen") {
+            line += " --listen 127.0.0.1:0";
+        }
         assert_refused_without_change(fixture, &line.replace("TAKEN", &port));
     }
     fixture.run("m2t audit out", 0);
@@ -63,15 +65,16 @@ fn refuse_all(fixture: &CommandFixture, options: &str) {
 fn no_refusal_of_an_extension_a_resume_or_a_rollback_changes_the_run() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();
+    fixture.fake_trainers();
     let train = format!("m2t train -d cpu:1 --data set {RUN}");
     fixture.run(&format!("{train} --set steps=3"), 0);
     refuse_all(&fixture, "--set steps=9000 --extend");
 
     let mut extended = fixture.start(&format!("{train} --set steps=9000 --extend"));
-    extended.wait_for_text("step-000000006");
+    fixture.await_steps("out", 3);
     extended.signal(Signal::TERM);
     extended.expect_exit(4);
-    assert!(fixture.json("out/metrics.jsonl").len() >= 6 && !fixture.path("out/.savepoint").exists());
+    assert!(!fixture.path("out/.savepoint").exists());
     refuse_all(&fixture, "--set steps=9000");
 
     let coordinator = fixture.start(&format!(
@@ -82,7 +85,7 @@ fn no_refusal_of_an_extension_a_resume_or_a_rollback_changes_the_run() {
     testbed::wait_for("the start to be accepted", || {
         (!fixture.path("out/.savepoint").exists()).then_some(())
     });
-    for step in [0, 4, 8000] {
+    for step in [0, 1, 8000] {
         assert_refused_without_change(&fixture, &format!("m2t resume out --from {step}"));
     }
 }

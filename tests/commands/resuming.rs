@@ -6,8 +6,8 @@ use m2t_common::recipe::load;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::events::{await_steps, streets};
-use crate::fixture::{CommandFixture, listening_on};
+use crate::events::streets;
+use crate::fixture::{CommandFixture, TRAIN_HERE, listening_on, succeed};
 
 /// A value other than the default for each key of `[run]`. Those for masks need other images.
 const OF_CLASSES: &str = r#"checkpoint_every=5 checkpoint_interval="7m" keep_checkpoints=9 keep_every=2 loader_threads=1 loader_ahead=3
@@ -32,20 +32,29 @@ fn assert_kept(fixture: &CommandFixture, data: &str, sets: &str) {
         }
     };
 
-    let mut first =
-        format!("-f tiny.toml --data {data} -d cpu:1 -b 8 --world 1 --set channels=4 --set steps=100000");
+    fixture.fake_trainers();
+    let mut first = format!("-f tiny.toml --data {data} -b 8 --world 1 --set steps=100000");
     first.extend(sets.split_whitespace().map(|set| format!(" --set run.{set}")));
     for options in [first.as_str(), ""] {
-        let mut run = fixture.start(&format!("m2t train -o out --listen 127.0.0.1:0 {options}"));
-        await_steps(fixture, 1);
+        let mut run = fixture.start(&format!("{TRAIN_HERE} -o out {options}"));
+        fixture.await_steps("out", 1);
         run.signal(Signal::TERM);
         run.expect_exit(4);
         assert_stored();
     }
 
-    let coordinator = fixture.start("m2t-coordinator -o out --listen 127.0.0.1:0");
-    listening_on(&coordinator);
+    listening_on(&fixture.start("m2t-coordinator -o out --listen 127.0.0.1:0"));
     assert_stored();
+}
+
+/// Has copies of these samples in `tests/released`, under other names.
+fn with_stored(samples: &[(&str, &str)]) -> CommandFixture {
+    let fixture = CommandFixture::new();
+    for (sample, name) in samples {
+        let sample = format!("{}/released/{sample}", env!("CARGO_MANIFEST_DIR"));
+        succeed(fixture.command("cp -rT").args([&sample, *name]));
+    }
+    fixture
 }
 
 #[test]
@@ -63,65 +72,38 @@ fn the_folder_alone_resumes_a_run_with_its_keys() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();
     assert_kept(&fixture, "set/train", OF_CLASSES);
+    assert_kept(&streets(), "set", OF_MASKS);
 }
 
 #[test]
-fn the_folder_alone_resumes_a_run_with_its_keys_for_masks() {
-    assert_kept(&streets(), "streets", OF_MASKS);
-}
-
-#[test]
-fn a_refusal_names_the_keys_that_users_type_and_a_later_start_keeps_a_changed_key() {
+fn an_extension_keeps_a_changed_key_and_adopts_neither_new_images_nor_the_checkpoint_of_another_run() {
     let fixture = CommandFixture::new();
-    fixture.few_photographs();
-    let train = "m2t train -o out -d cpu:1 --listen 127.0.0.1:0";
-    let first = "-f tiny.toml --data set/train --set channels=4 --set run.measured_images=0 --set steps=2";
-    fixture.expect(
-        &format!("{train} {first} --set adam_beta2=0.9"),
-        2,
-        "adam_beta2 = 0.9 has no effect",
-    );
-    fixture.expect("m2t-coordinator -o out", 2, "holds no run to continue");
-    fixture.run(&format!("{train} {first}"), 0);
-
-    let differences = "batch (now 8, was 16), lr_schedule (now \"cosine\", was \"warmup_cosine\");";
-    fixture.expect(&format!("{train} -b 8 --set lr_schedule=cosine"), 2, differences);
-    fixture.run(
-        &format!("{train} --extend --set steps=3 --set run.keep_checkpoints=9"),
-        0,
-    );
-    fixture.run(&format!("{train} --extend --set steps=4"), 0);
+    fixture.fake_trainers();
+    let first = format!("{TRAIN_HERE} -f tiny.toml --data data --set run.checkpoint_every=0");
+    fixture.assert_answers(&format!(
+        r#"2 | m2t-coordinator -o out --listen 127.0.0.1:0 | holds no run to continue
+         0 | {first} -o out --set steps=2 |
+         0 | {first} -o other --set steps=4 |
+         2 | {TRAIN_HERE} -o out -b 8 --set lr_schedule=cosine | batch (now 8, was 16), lr_schedule (now "cosine", was "warmup_cosine");
+         2 | m2t-coordinator -o out --listen 127.0.0.1:0 --seed 3 | seed (now 3, was 0) & another output folder
+         0 | cp -r other/checkpoints/step-000000004 out/checkpoints |
+         0 | m2t checkpoint path out | out/checkpoints/step-000000002 & step-000000004 is passed over
+         0 | cp data/odd/0001.jpg data/odd/new.jpg |
+         0 | {TRAIN_HERE} -o out --extend --set steps=4 --set run.keep_checkpoints=9 | finished at step 4 & ignores 1 new file
+         0 | diff -r other/checkpoints/step-000000004 out/checkpoints/step-000000004.damaged |
+         0 | {TRAIN_HERE} -o out --extend --set steps=5 | finished at step 5
+         0 | cat out/ledger.json | "extended":[2,4]
+         0 | m2t audit out | clean: 5 steps"#
+    ));
     assert_eq!(fixture.json("out/recipe.json")[0]["run"]["keep_checkpoints"], 9);
-}
-
-#[test]
-fn an_imported_encoder_gets_the_recipe_of_init() {
-    let fixture = CommandFixture::new();
-    fixture.few_photographs();
-    let recipe = "-f tiny.toml --data set/train --set channels=4 --set run.measured_images=0 --set steps=2";
-    let train = "m2t train -d cpu:1 --listen 127.0.0.1:0";
-    fixture.run(&format!("{train} {recipe} -o first"), 0);
-    fixture.run(&format!("{train} {recipe} --init first -o given"), 0);
-    fixture.run(&format!("m2t import first {recipe} -o imported"), 0);
-    fixture.run(&format!("{train} --data set/train -o imported"), 0);
-
-    let [given, imported] =
-        ["given", "imported"].map(|run| fixture.run(&format!("m2t checkpoint digest {run}"), 0));
-    assert_eq!(given, imported);
 }
 
 /// The stored run stopped after two of its four steps.
 #[test]
 fn a_stored_checkpoint_of_format_2_continues() {
-    let fixture = CommandFixture::new();
+    let fixture = with_stored(&[("checkpoint-2", "run")]);
     fixture.few_photographs();
-    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/released/checkpoint-2");
-    crate::fixture::succeed(fixture.command("cp -r").args([stored, "run"]));
-
-    fixture.run(
-        "m2t train -o run --data set/train -d cpu:1 --listen 127.0.0.1:0",
-        0,
-    );
+    fixture.run(&format!("{TRAIN_HERE} -o run --data set/train"), 0);
     let metrics = fixture.json("run/metrics.jsonl");
     assert_eq!(Vec::from_iter(metrics.iter().map(|line| &line["step"])), [3, 4]);
 }
@@ -129,23 +111,20 @@ fn a_stored_checkpoint_of_format_2_continues() {
 /// The samples are packs and a listing of version 2, a run's results, and a grid of heads and a branch that have stopped.
 #[test]
 fn stored_results_open_and_a_stored_grid_and_branch_continue() {
-    let fixture = CommandFixture::new();
-    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/released/results-1/.");
-    crate::fixture::succeed(fixture.command("cp -r").args([stored, "."]));
-
-    fixture.run("m2t report parent --to table.csv", 0);
-    fixture.expect("cat table.csv", 0, "grid");
-    fixture.expect("m2t metrics parent --results", 0, "\"n_images\":6");
-
+    let fixture = with_stored(&[("results-1", ".")]);
+    fixture.assert_answers(&format!(
+        r#"0 | m2t report parent --to table.csv |
+         0 | cat table.csv | grid
+         0 | m2t metrics parent --results | "n_images":6
+         0 | {TRAIN_HERE} -f grid/recipe.json -o grid --data pack |
+         0 | {TRAIN_HERE} -f branch/recipe.json -o branch --data pack |
+         0 | m2t audit branch | branch: of parent at step 2, lr256 0.01
+         0 | m2t export grid --to head.safetensors |"#
+    ));
     for (run, first) in [("grid", 5), ("branch", 3)] {
-        fixture.run(
-            &format!("m2t train -f {run}/recipe.json -o {run} --data pack -d cpu:1 --listen 127.0.0.1:0"),
-            0,
-        );
         assert_eq!(fixture.json(&format!("{run}/metrics.jsonl"))[0]["step"], first);
     }
-    fixture.expect("m2t audit branch", 0, "branch: of parent at step 2, lr256 0.01");
-    fixture.run("m2t export grid --to head.safetensors", 0);
+
     let head = std::fs::read(fixture.path("head.safetensors")).unwrap();
     let head = String::from_utf8_lossy(&head);
     let places = ["zebra", "mouse", "ant"].map(|name| head.find(&format!("\"{name}")).unwrap());
@@ -155,20 +134,16 @@ fn stored_results_open_and_a_stored_grid_and_branch_continue() {
 /// The sample is a branch of DINO that stopped after four of its six steps. It has a history, measures and the state of its loss.
 #[test]
 fn a_stored_branch_continues_with_its_history_its_measures_and_the_state_of_its_loss() {
-    let fixture = CommandFixture::new();
-    for (stored, name) in [("history-1", "run"), ("results-1/pack", "pack")] {
-        let stored = format!("{}/released/{stored}", env!("CARGO_MANIFEST_DIR"));
-        crate::fixture::succeed(fixture.command("cp -r").args([&stored, name]));
-    }
-    let before = crate::spools::newest(&fixture, "run");
+    let fixture = with_stored(&[("history-1", "run"), ("results-1/pack", "pack")]);
+    let before = fixture.newest("run");
+    fixture.run(&format!("{TRAIN_HERE} -o run --data pack"), 0);
 
-    fixture.run("m2t train -o run --data pack -d cpu:1 --listen 127.0.0.1:0", 0);
     let loss = fixture.json("run/metrics.jsonl")[0]["loss"].as_f64().unwrap();
     assert!(
         (loss - 5.3638).abs() < 0.01,
-        "the run that did not stop had 5.3638, not {loss}"
+        "without the stop it was 5.3638, not {loss}"
     );
-    let mut measures = crate::spools::newest(&fixture, "run").measures;
+    let mut measures = fixture.newest("run").measures;
     measures.retain(|step, _| *step <= before.step);
     assert_eq!((measures.len(), measures), (3, before.measures));
 

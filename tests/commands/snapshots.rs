@@ -44,8 +44,10 @@ fn your_cluster_prints_its_snapshot() {
     listening_on(&coordinator);
     let mut transcript = status(&fixture, "run");
 
-    let _workers = ["node1", "node2"]
-        .map(|name| fixture.start(&format!("m2t-worker --coordinator run -d cpu:1 --name {name}")));
+    let worker = |name| fixture.start(&format!("m2t-worker --coordinator run -d cpu:1 --name {name}"));
+    let _first = worker("node1");
+    coordinator.wait_for_text("1 machine with 1 device; the recipe waits for 2 machines");
+    let _second = worker("node2");
     coordinator.expect_exit(0);
     transcript += &section(&fixture, command, &coordinator.output());
     transcript += &status(&fixture, "run");

@@ -3,39 +3,20 @@
 use rustix::process::Signal;
 use testbed::Terminal;
 
-use crate::fixture::CommandFixture;
+use crate::fixture::{CommandFixture, Parent};
 
-const TINY: &str = "m2t train -f tiny.toml --data set/train -d cpu:1 --listen 127.0.0.1:0";
+const TINY: &str = "m2t train -f tiny.toml --data data -d cpu:1 --listen 127.0.0.1:0";
 const COLUMNS: u16 = 100;
 
 fn start(fixture: &CommandFixture, line: &str) -> Terminal {
     Terminal::start(fixture.command(line), (COLUMNS, 80))
 }
 
-/// Returns the trainers that work in the fixture's folder.
-fn trainers(fixture: &CommandFixture) -> Vec<i32> {
-    let folder = fixture.folder.path().canonicalize().unwrap();
-    let of_fixture = |entry: std::fs::DirEntry| {
-        let name = std::fs::read_to_string(entry.path().join("comm")).ok()?;
-        let is_ours = name.trim() == "m2t-trainer" && entry.path().join("cwd").read_link().ok()? == folder;
-        entry.file_name().to_str()?.parse().ok().filter(|_| is_ours)
-    };
-    let processes = std::fs::read_dir("/proc").unwrap().flatten();
-    processes.filter_map(of_fixture).collect()
-}
-
 #[test]
 fn two_epochs_from_weights_fit_on_one_screen() {
-    let fixture = CommandFixture::new();
-    fixture.few_photographs();
-    let mut verbose = start(
-        &fixture,
-        &format!("{TINY} --set steps=1 --output first --verbose"),
-    );
-    verbose.wait_for("INFO generation 1 trains");
-    verbose.expect_exit(0);
-
-    let small = "--set hidden_dim=16 --set low_dim=8 --listen 127.0.0.1:0";
+    let fixture = CommandFixture::with_parent(Parent::Plain, "first");
+    let small =
+        "-d cpu:1 --set run.heartbeat_timeout=10s --set hidden_dim=16 --set low_dim=8 --listen 127.0.0.1:0";
     let mut terminal = start(
         &fixture,
         &format!("m2t train set --init first --epochs 2 {small}"),
@@ -66,11 +47,11 @@ fn two_epochs_from_weights_fit_on_one_screen() {
 #[test]
 fn shows_a_killed_trainer_a_stop_a_resumption_and_an_error() {
     let fixture = CommandFixture::new();
-    fixture.few_photographs();
-    let endless = format!("{TINY} --set steps=100000 --output run");
+    let control = fixture.fake_trainers();
+    let endless = format!("{TINY} --name a --set steps=100000 --output run");
     let mut terminal = start(&fixture, &endless);
     terminal.wait_for("images/s");
-    testbed::signal(trainers(&fixture)[0], Signal::KILL);
+    testbed::signal(control.pid("a:0").unwrap(), Signal::KILL);
     terminal.wait_for("warning   ");
     terminal.wait_for("signal 9");
     terminal.wait_for("training continues");
@@ -82,6 +63,8 @@ fn shows_a_killed_trainer_a_stop_a_resumption_and_an_error() {
     resumed.wait_for("resuming  from step ");
     resumed.signal(Signal::INT);
     resumed.expect_exit(4);
+
+    start(&fixture, &format!("{TINY} --output other --verbose")).wait_for("INFO generation 1 trains");
 
     let mut refused = start(&fixture, &format!("{endless} --seed 5"));
     refused.expect_exit(2);

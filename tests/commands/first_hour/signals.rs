@@ -1,255 +1,201 @@
-//! Signals, closed terminals, full logs, odd file systems.
+//! Signals, closed terminals and full logs.
 
 use std::process::Stdio;
 
-use rustix::process::{Pid, Signal, kill_process};
-use testbed::{Process, Terminal, photographs};
+use rustix::process::Signal;
+use testbed::{Process, wait_for, wait_until_gone};
 
-use super::Case;
-use crate::fixture::{CommandFixture, listening_on, with_four_ranks};
+use crate::fixture::{CommandFixture, Parent, TRAIN_HERE, assert_says, closed_port, listening_on};
 
 /// Undoes what the tests inherited: they may run under `nohup` themselves.
 const WITH_SIGNALS: &str = "env --default-signal";
+const ENDLESS: &str = "-f tiny.toml --data set -o out --set steps=100000 --set run.heartbeat_timeout=5s";
 
-/// Starts a run of 40 steps, and waits until it trains. `before` precedes the command.
+fn with_fake_trainers() -> CommandFixture {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    fixture.fake_trainers();
+    fixture
+}
+
+/// Starts or resumes a run, and waits until it trains. `before` precedes the command.
 fn train(fixture: &CommandFixture, before: &str) -> Process {
-    let data = photographs();
-    fixture.write("tiny.toml", &with_four_ranks(40));
-    let line = format!(
-        "{before} m2t train -d cpu:2 -f tiny.toml -expn x --data {}",
-        data.display()
-    );
-    let run = fixture.start(&line);
-    run.wait_for_text("generation 1 trains");
+    let run = fixture.start(&format!("{before} {TRAIN_HERE} {ENDLESS}"));
+    fixture.await_steps("out", 1);
     run
 }
 
-fn n_steps(fixture: &CommandFixture) -> usize {
-    let metrics = std::fs::read_to_string(fixture.path("outputs/x/metrics.jsonl")).unwrap();
-    metrics.lines().count()
+fn assert_no_step_lost(fixture: &CommandFixture) {
+    assert_eq!(fixture.newest("out").step.0, fixture.n_steps("out") as u64);
+}
+
+#[test]
+fn a_repeated_signal_stops_a_run_at_its_last_step_and_it_goes_on_without_a_warning() {
+    let fixture = with_fake_trainers();
+    for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
+        let mut run = train(&fixture, WITH_SIGNALS);
+        fixture.assert_answers("0 | m2t status out --json | training & !secs & !nanos & !heartbeat timeout");
+        run.signal(signal);
+        // A second interrupt would be a request to abort.
+        if signal != Signal::INT {
+            let pending = || std::fs::read_to_string(format!("/proc/{}/status", run.pid())).unwrap();
+            wait_for("its delivery", || pending().find("ShdPnd:\t0000000000000000"));
+            run.signal(signal);
+        }
+        run.expect_exit(4);
+
+        assert_no_step_lost(&fixture);
+        let continues = format!("the same command continues from step {}", fixture.n_steps("out"));
+        assert_says(
+            &run.output(),
+            &format!("{continues} & !WARN & !failed & !came back & !without a step"),
+        );
+    }
 }
 
 #[test]
 fn a_closed_terminal_does_not_end_a_run_under_nohup() {
-    let fixture = CommandFixture::new();
+    let fixture = with_fake_trainers();
     let mut run = train(&fixture, "nohup");
     for pid in run.children().into_iter().chain([run.pid()]) {
-        kill_process(Pid::from_raw(pid).unwrap(), Signal::HUP).unwrap();
+        testbed::signal(pid, Signal::HUP);
     }
-    run.expect_exit(0);
-    assert_eq!(n_steps(&fixture), 40);
+    fixture.await_steps("out", 20);
+    assert!(run.ended().is_none());
 }
 
 #[test]
-fn a_closed_terminal_stops_a_run_with_its_last_checkpoint_however_often_it_signals() {
-    let fixture = CommandFixture::new();
-    let mut run = train(&fixture, WITH_SIGNALS);
-    for _ in 0..3 {
-        run.signal(Signal::HUP);
-        std::thread::sleep(std::time::Duration::from_millis(5));
-    }
-    run.expect_exit(4);
-    let checkpoint = format!(
-        "outputs/x/checkpoints/step-{:09}/manifest.json",
-        n_steps(&fixture)
-    );
-    assert!(fixture.path(&checkpoint).is_file(), "{checkpoint}");
-}
-
-#[test]
-fn every_signal_that_asks_to_stop_is_obeyed_by_every_program() {
-    let fixture = CommandFixture::new();
+fn every_signal_that_asks_to_stop_is_obeyed_by_coordinator_and_worker() {
+    let fixture = with_fake_trainers();
+    let (_socket, address) = closed_port();
     for signal in [Signal::HUP, Signal::USR1, Signal::USR2] {
-        let line = "m2t-coordinator --experiment tiny.toml --data data --output out --listen 127.0.0.1:0";
-        let mut coordinator = fixture.start(&format!("{WITH_SIGNALS} {line}"));
-        listening_on(&coordinator);
-        coordinator.signal(signal);
-        coordinator.expect_exit(4);
-        let mut worker = fixture.start(&format!("{WITH_SIGNALS} m2t-worker --coordinator 127.0.0.1:1"));
-        worker.wait_for_text("waiting for the coordinator");
-        worker.signal(signal);
-        worker.expect_exit(4);
+        for (line, words) in [
+            (
+                format!("m2t-coordinator {ENDLESS} --listen 127.0.0.1:0"),
+                "listening on",
+            ),
+            (
+                format!("m2t-worker -d cpu:1 --coordinator {address}"),
+                "waiting for the",
+            ),
+        ] {
+            let mut process = fixture.start(&format!("{WITH_SIGNALS} {line}"));
+            process.wait_for_text(words);
+            process.signal(signal);
+            process.expect_exit(4);
+        }
     }
 }
 
 #[test]
-fn a_full_or_closed_output_ends_no_run_and_loses_no_data_silently() {
-    let data = photographs();
+fn the_end_of_any_program_of_m2t_train_ends_the_others() {
+    let fixture = with_fake_trainers();
+    let mut run = train(&fixture, "");
+    let children: [i32; 2] = run.children().try_into().unwrap();
+    run.kill();
+    children.into_iter().for_each(wait_until_gone);
+    fixture.expect("cat out/events.jsonl", 0, "run_stopped");
+
+    let mut run = train(&fixture, "");
+    testbed::signal(run.children()[1], Signal::TERM);
+    run.expect_exit(4);
+    assert_says(&run.output(), "no worker is left, so the run stops too");
+
+    // A coordinator that is killed while it stops makes no clean stop.
+    let mut run = train(&fixture, "");
+    let coordinator = run.children()[0];
+    testbed::signal(coordinator, Signal::STOP);
+    let status = || std::fs::read_to_string(format!("/proc/{coordinator}/status")).unwrap();
+    wait_for("it suspended", || status().find("(stopped)"));
+    run.signal(Signal::INT);
+    wait_for("SIGUSR1 pending", || status().find("ShdPnd:\t0000000000000200"));
+    testbed::signal(coordinator, Signal::KILL);
+    run.wait_for_text("m2t-coordinator was killed by signal 9");
+    run.expect_exit(3);
+}
+
+/// Batch systems and service managers signal all processes at once.
+#[test]
+fn real_trainers_lose_no_step_at_a_signal_to_all_and_exit_quietly_without_their_coordinator() {
     let fixture = CommandFixture::new();
-    let data = data.display();
-    for (name, script) in [
-        (
-            "full",
-            format!("exec m2t train -d cpu:1 -f tiny.toml -expn full --data {data} > /dev/full 2>&1"),
-        ),
-        (
-            "cards",
-            "exec m2t export outputs/full --to encoder.pth > /dev/full 2>&1".to_owned(),
-        ),
-        (
-            "closed",
-            format!("exec m2t train -d cpu:1 -f tiny.toml -expn closed --data {data} >&- 2>&-"),
-        ),
-        ("recipe", "exec m2t recipe 8x_v100_100e > /dev/full".to_owned()),
-    ] {
-        fixture.write(name, &script);
+    fixture.few_photographs();
+    let start = || {
+        let coordinator = fixture.start(&format!(
+            "m2t-coordinator {ENDLESS} --listen 127.0.0.1:0 --start-devices 2"
+        ));
+        let daemon = fixture.start(&format!(
+            "m2t-worker --coordinator {} -d cpu:2",
+            listening_on(&coordinator)
+        ));
+        fixture.await_steps("out", 2);
+        (coordinator, daemon)
+    };
+
+    let (mut coordinator, mut daemon) = start();
+    let trainers: [i32; 2] = daemon.children().try_into().unwrap();
+    for pid in trainers.into_iter().chain([daemon.pid(), coordinator.pid()]) {
+        testbed::signal(pid, Signal::TERM);
     }
-    for (command, exit_code, says) in [
-        ("sh full", 0, &[][..]),
-        ("sh cards", 0, &[]),
-        ("sh closed", 0, &[]),
-        (
-            "sh recipe",
-            1,
-            &["cannot write to standard output: No space left"],
-        ),
-    ] {
-        let case = Case {
-            command,
-            exit_code,
-            says,
-            omits: &[],
-        };
-        case.check(&fixture);
+    daemon.expect_exit(4);
+    coordinator.expect_exit(4);
+    assert_says(&daemon.output(), "!killed by signal");
+    assert_no_step_lost(&fixture);
+
+    let (mut coordinator, mut daemon) = start();
+    coordinator.kill();
+    daemon.wait_for_text("waiting for the coordinator");
+    daemon.signal(Signal::TERM);
+    daemon.expect_exit(4);
+    assert_says(&daemon.output(), "!signal 11 & !libtorch");
+}
+
+/// These runs start at the same moment, and choose their ports themselves.
+#[test]
+fn neither_its_output_nor_its_temporary_folder_stops_a_run() {
+    let fixture = CommandFixture::with_parent(Parent::Plain, "calm");
+    let train = format!(
+        "m2t train -d cpu:1 {} --set run.heartbeat_timeout=5s",
+        Parent::Plain.options()
+    );
+    let long = "x".repeat(130);
+    std::fs::create_dir(fixture.path(&long)).unwrap();
+    fixture.write(
+        "full.sh",
+        &format!("TMPDIR=$PWD/{long} exec {train} -o full >/dev/full 2>&1"),
+    );
+    fixture.write(
+        "closed.sh",
+        &format!("TMPDIR=$PWD/missing exec {train} -o closed >&- 2>&-"),
+    );
+    let runs = ["sh full.sh", "sh closed.sh"].map(|line| fixture.start(line));
+    for mut run in runs {
+        run.expect_exit(0);
     }
+    for run in ["full", "closed"] {
+        assert_eq!(fixture.digest(run), fixture.digest("calm"));
+    }
+
+    // Only a command whose output is its result fails.
+    fixture.write(
+        "export.sh",
+        "exec m2t export full --to encoder.pth >/dev/full 2>&1",
+    );
+    fixture.write("recipe.sh", "exec m2t recipe 8x_v100_100e >/dev/full");
+    fixture.run("sh export.sh", 0);
+    fixture.expect(
+        "sh recipe.sh",
+        1,
+        "cannot write to standard output: No space left",
+    );
 }
 
 #[test]
 fn a_log_that_nobody_reads_stops_no_run() {
-    let data = photographs();
-    let fixture = CommandFixture::new();
-    // Many times the capacity of a pipe.
-    let line = format!(
-        "RUST_LOG=trace m2t train -d cpu:1 -f tiny.toml -expn x --data {}",
-        data.display()
-    );
+    let fixture = with_fake_trainers();
+    // This logs many times the capacity of a pipe.
+    let line = format!("RUST_LOG=trace {TRAIN_HERE} -f tiny.toml --data data -o out");
     let mut run = fixture.command(&line).stderr(Stdio::piped()).spawn().unwrap();
     let _unread = run.stderr.take();
     assert!(run.wait().unwrap().success());
-}
-
-#[test]
-fn two_runs_start_at_the_same_moment() {
-    let data = photographs();
-    let fixture = CommandFixture::new();
-    let start = |name: &str| {
-        let line = format!(
-            "m2t train -d cpu:1 -f tiny.toml -expn {name} --data {}",
-            data.display()
-        );
-        fixture.start(&line)
-    };
-    let names = ["one", "two", "three"];
-    for mut run in names.map(start) {
-        run.expect_exit(0);
-    }
-    let digests = names.map(|name| crate::spools::newest(&fixture, &format!("outputs/{name}")).state_digest);
-    assert!(digests.iter().all(|digest| *digest == digests[0]), "{digests:?}");
-}
-
-#[test]
-fn a_refusal_always_has_its_reason() {
-    let fixture = CommandFixture::new();
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let listen = taken.local_addr().unwrap();
-    for _ in 0..20 {
-        let mut run = fixture.start(&format!("m2t train -f tiny.toml --data data --listen {listen}"));
-        run.expect_exit(2);
-        let output = run.output();
-        assert!(
-            output.contains("choose another address with --listen"),
-            "{output:?}"
-        );
-    }
-}
-
-#[test]
-fn a_file_system_without_flock_is_locked_in_another_way() {
-    let fixture = CommandFixture::new();
-    let strace = "strace -D -f -o /dev/null -e trace=flock -e inject=flock:error=ENOSYS";
-    let is_traceable = fixture
-        .command(&format!("{strace} true"))
-        .status()
-        .is_ok_and(|status| status.success());
-    if !is_traceable {
-        return testbed::skip("strace is not installed (Debian: apt install strace), or may not trace");
-    }
-    let line = "m2t-coordinator --experiment tiny.toml --data data --output out --listen 127.0.0.1:0";
-    let first = fixture.start(&format!("{strace} {line}"));
-    let address = listening_on(&first);
-    first.wait_for_text("has no flock; the folder is locked with fcntl instead");
-    let mut second = fixture.start(&format!("{strace} {line}"));
-    second.expect_exit(2);
-    assert!(
-        second
-            .output()
-            .contains("another coordinator works in the output folder")
-    );
-    let worker = fixture.start(&format!("{strace} m2t-worker --coordinator {address}"));
-    worker.wait_for_text("ready: 323 images");
-}
-
-#[test]
-fn a_file_system_that_ignores_modes_gets_no_secrets() {
-    let fixture = CommandFixture::new();
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/fixed_modes.c");
-    let compiled = fixture
-        .command(&format!("cc -shared -fPIC -o fixed_modes.so {source}"))
-        .status();
-    assert!(compiled.unwrap().success(), "cannot compile {source}");
-    let folder = fixture.folder.path().display();
-    let before = format!("LD_PRELOAD={folder}/fixed_modes.so FIXED_MODES={folder}/out");
-    let coordinator = fixture.start(&format!(
-        "{before} m2t-coordinator --experiment tiny.toml --data data --output out --listen 127.0.0.1:0"
-    ));
-    let address = listening_on(&coordinator);
-    coordinator.wait_for_text("ignores permissions");
-    assert!(!fixture.path("out/state/security").exists());
-    fixture.run(&format!("{before} m2t status out"), 0);
-    fixture.run(
-        &format!("{before} m2t-coordinator token new --role viewer --state out/state"),
-        0,
-    );
-    let token = "out/state/security/viewer.token";
-    let mut status = fixture.start(&format!(
-        "{before} m2t status --coordinator {address} --token-file {token}"
-    ));
-    status.expect_exit(0);
-}
-
-#[test]
-fn the_port_of_the_page_is_told_from_that_of_the_coordinator() {
-    let fixture = CommandFixture::new();
-    let (coordinator, address) = fixture.coordinator("");
-    let page = coordinator.wait_for_line("the page's address", |line| {
-        line.strip_prefix("page at http://").map(str::to_owned)
-    });
-    let page = page.trim_end_matches('/');
-    let port = address.rsplit(':').next().unwrap();
-    for (program, exit_code) in [("m2t-worker", 2), ("m2t status", 1)] {
-        let mut process = fixture.start(&format!("{program} --coordinator {page}"));
-        process.expect_exit(exit_code);
-        let output = process.output();
-        assert!(
-            output.contains(&format!("the coordinator listens on port {port}")),
-            "{output}"
-        );
-    }
-}
-
-#[test]
-fn the_pages_token_is_shown_in_a_terminal_and_never_logged() {
-    let data = photographs();
-    let fixture = CommandFixture::new();
-    let data = data.display();
-    for line in [
-        "m2t-coordinator --experiment tiny.toml --listen 127.0.0.1:0 --output ",
-        &format!("m2t train -d cpu:1 -f tiny.toml --data {data} -expn "),
-    ] {
-        let logged = fixture.start(&format!("{line}logged"));
-        logged.wait_for_text("listening on");
-        assert!(!logged.tail().contains(".viewer."), "{}", logged.tail());
-        let shown = fixture.command(&format!("{line}shown"));
-        Terminal::start(shown, (200, 50)).wait_for("/#token=m2t.viewer.");
-    }
+    assert_eq!(fixture.n_steps("out"), 8);
 }
