@@ -1,136 +1,132 @@
 //! m2t's own kernels on the stand-in GPU, through the driver's launch, against the formulas in float64.
 //!
-//! Each test runs this program again on the stand-in, which gives blocks and threads a new order for every launch.
-//! One more test pins the bits of the CPU's kernels.
-
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+//! Such a test runs again on the stand-in, which gives blocks and threads a new order for every launch. The others
+//! compile and run the programs in `kernels/`, which call the kernels for GPUs and CPUs directly.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use itertools::iproduct;
-use libtest_mimic::{Arguments, Trial};
 use m2t_common::recipe::random::RandomStream;
 use m2t_torch::cuda::{self, Context};
 use m2t_torch::norm::comparison::{Case, Ending};
 use m2t_torch::norm::kernels::{Element, NormKernels, Operation};
 use tch::{Device, Kind, Tensor};
 
-const STAND_IN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fake_gpu");
-/// Names the test that this process is to run on the stand-in.
-const ROLE: &str = "M2T_KERNELS_TEST";
+const STAND_IN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fake_gpu/run.sh");
 const GPU: Device = Device::Cuda(0);
 
-/// Whether a test runs under AddressSanitizer and UndefinedBehaviorSanitizer.
-#[derive(Clone, Copy)]
-enum Build {
-    Plain,
-    Sanitized,
+#[test]
+fn seeded_shapes_agree_with_float64() {
+    // Twice each combination of element, operation and ending.
+    on_stand_in(|| seeded_shapes(96));
 }
 
-const TESTS: [(&str, Build, fn()); 4] = [
-    (
-        "seeded_shapes_agree_with_float64_under_sanitizers",
-        Build::Sanitized,
-        seeded_shapes,
-    ),
-    ("no_bit_depends_on_the_order_of_threads", Build::Plain, any_order),
-    ("hard_values_agree_with_float64", Build::Plain, hard_values),
-    (
-        "values_that_are_not_finite_reach_the_results",
-        Build::Plain,
-        not_finite,
-    ),
-];
+#[test]
+fn no_bit_depends_on_the_order_of_threads() {
+    on_stand_in(any_order);
+}
 
-/// Tests that are programs in `tests/kernels/`, with their compiler's flags.
-const PROGRAMS: [(&str, &str, &str); 2] = [
-    ("indices_beyond_32_bits_are_right", "huge", "-fsanitize=undefined"),
-    ("results_keep_their_released_bits", "bits", "-ffp-contract=off"),
-];
+#[test]
+fn hard_values_agree_with_float64() {
+    on_stand_in(hard_values);
+}
 
-fn main() {
-    if let Ok(name) = std::env::var(ROLE) {
-        let context = Context::retain(&cuda::load().unwrap(), 0).unwrap();
-        m2t_torch::set_threads(1);
-        for element in Element::ALL {
-            NormKernels::load(&context, element)
-                .unwrap()
-                .use_for(&Operation::ALL);
-        }
-        return TESTS.iter().find(|test| test.0 == name).unwrap().2();
-    }
-    let mut trials = Vec::from(TESTS.map(|(name, build, _)| {
-        Trial::test(name, move || {
-            succeed(on_stand_in(build).env(ROLE, name));
-            Ok(())
-        })
-    }));
-    trials.extend(PROGRAMS.map(|(name, program, flags)| {
-        Trial::test(name, move || {
-            let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/kernels/{program}.cpp"));
-            succeed(&mut Command::new(compile(&source, program, flags)));
-            Ok(())
-        })
-    }));
-    trials.push(Trial::test("cpu_kernels_keep_their_released_bits", || {
-        cpu_bits();
-        Ok(())
-    }));
-    libtest_mimic::run(&Arguments::from_args(), trials).exit();
+#[test]
+fn values_that_are_not_finite_reach_the_results() {
+    on_stand_in(not_finite);
+}
+
+#[test]
+fn indices_beyond_32_bits_are_right() {
+    succeed(&mut Command::new(compile(
+        "huge",
+        "tests/kernels/huge.cpp -fsanitize=undefined",
+    )));
+}
+
+#[test]
+fn results_keep_their_released_bits() {
+    succeed(&mut Command::new(compile(
+        "bits",
+        "tests/kernels/bits.cpp -ffp-contract=off",
+    )));
 }
 
 /// Links the libraries that build.rs made, so that its compiler and its flags are tested, too.
-fn cpu_bits() {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kernels/cpu_bits.cpp");
-    let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kernels-cpu_bits");
-
-    let mut command = compiler();
-    command.args(["-std=c++17", "-O1", "-L", env!("OUT_DIR")]);
-    command
-        .arg(source)
-        .arg("-o")
-        .arg(&program)
-        .arg("-lm2t_kernels_plain");
+#[test]
+fn cpu_kernels_keep_their_released_bits() {
+    let mut arguments = "tests/kernels/cpu_bits.cpp -lm2t_kernels_plain".to_owned();
     if cfg!(target_arch = "x86_64") {
-        command.args(["-DM2T_X86", "-lm2t_kernels_avx2", "-lm2t_kernels_avx512"]);
+        arguments += " -DM2T_X86 -lm2t_kernels_avx2 -lm2t_kernels_avx512";
     }
-    succeed(&mut command);
 
     // `cargo xtask arm` names an emulator.
+    let emulator = std::env::var_os("M2T_EMULATOR");
     succeed(
         Command::new("env")
-            .args(std::env::var_os("M2T_EMULATOR"))
-            .arg(program),
+            .args(emulator)
+            .arg(compile("cpu_bits", &arguments)),
     );
 }
 
-fn on_stand_in(build: Build) -> Command {
-    let mut command = Command::new(format!("{STAND_IN}/run.sh"));
-    if let Build::Sanitized = build {
-        let source = Path::new(STAND_IN).join("blocks.cpp");
-        let blocks = compile(&source, "blocks.so", "-fsanitize=address,undefined -shared -fPIC");
-        let runtime = compiler()
-            .arg("-print-file-name=libasan.so")
-            .output()
-            .unwrap()
-            .stdout;
-        let runtime = String::from_utf8(runtime).unwrap();
+mod soak {
+    use super::*;
+
+    #[test]
+    fn a_thousand_shapes_of_norms_agree_with_float64_under_sanitizers() {
+        if crate::is_running_again() {
+            return on_stand_in(|| seeded_shapes(1000));
+        }
+        let blocks = compile(
+            "blocks.so",
+            "../../tests/fake_gpu/blocks.cpp -fsanitize=address,undefined -shared -fPIC",
+        );
+        let runtime = compiler().arg("-print-file-name=libasan.so").output().unwrap();
+        let runtime = String::from_utf8(runtime.stdout).unwrap();
+
         // The sanitizer's fixed addresses can collide with random ones. libtorch never frees its globals.
-        command.args([
-            "setarch",
-            "-R",
-            "env",
-            "ASAN_OPTIONS=detect_leaks=0:alloc_dealloc_mismatch=0:quarantine_size_mb=16",
-        ]);
+        let mut command = Command::new(STAND_IN);
+        command.args(["setarch", "-R", "env"]);
+        command.arg("ASAN_OPTIONS=detect_leaks=0:alloc_dealloc_mismatch=0:quarantine_size_mb=16");
         command.arg(format!(
             "LD_PRELOAD={} {} libfake_gpu.so",
             runtime.trim(),
             blocks.display()
         ));
+        passes_again(&mut command);
     }
-    command.arg(std::env::current_exe().unwrap());
-    command
+
+    /// With the vectors of this processor.
+    #[test]
+    fn a_thousand_convolutions_stay_within_their_memory_and_near_float64() {
+        let arguments = "cpp/convolutions.cpp tests/kernels/shapes.cpp -march=native -fsanitize=address -Icpp \
+                         -DM2T_CONVOLUTIONS=convolutions_plain";
+        // The check for leaks needs ptrace, which containers may forbid.
+        let said = succeed(Command::new(compile("shapes", arguments)).env("ASAN_OPTIONS", "detect_leaks=0"));
+        let error: f64 = said.parse().unwrap();
+        assert!(error > 0.0 && error < 1e-5, "{error}");
+    }
+}
+
+/// Runs the calling test again on the stand-in, where this call loads the kernels and runs `body`.
+fn on_stand_in(body: fn()) {
+    if !crate::is_running_again() {
+        return passes_again(&mut Command::new(STAND_IN));
+    }
+
+    let context = Context::retain(&cuda::load().unwrap(), 0).unwrap();
+    m2t_torch::set_threads(1);
+    for element in Element::ALL {
+        let kernels = NormKernels::load(&context, element).unwrap();
+        kernels.use_for(&Operation::ALL);
+    }
+    body();
+}
+
+fn passes_again(launcher: &mut Command) {
+    let said = succeed(launcher.args(crate::this_test_again()));
+    assert!(said.contains(" 1 passed"), "{said}");
 }
 
 fn compiler() -> Command {
@@ -139,18 +135,28 @@ fn compiler() -> Command {
     command
 }
 
-fn compile(source: &Path, name: &str, flags: &str) -> PathBuf {
+/// Paths in `arguments` start in the folder of this crate.
+fn compile(name: &str, arguments: &str) -> PathBuf {
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("kernels-{name}"));
     let mut command = compiler();
-    command
-        .args(["-std=c++17", "-O1", "-fno-sanitize-recover=all"])
-        .args(flags.split(' '));
-    succeed(command.arg(source).arg("-o").arg(&program));
+    command.current_dir(env!("CARGO_MANIFEST_DIR"));
+    command.args([
+        "-std=c++17",
+        "-O1",
+        "-fno-sanitize-recover=all",
+        "-L",
+        env!("OUT_DIR"),
+    ]);
+    succeed(command.args(arguments.split(' ')).arg("-o").arg(&program));
     program
 }
 
-fn succeed(command: &mut Command) {
-    assert!(command.status().unwrap().success(), "{command:?} failed");
+/// Returns the standard output.
+fn succeed(command: &mut Command) -> String {
+    let output = command.stderr(Stdio::inherit()).output().unwrap();
+    let said = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success(), "{command:?} failed: {said}");
+    said
 }
 
 /// Draws odd and narrow widths and those of networks, and from one row to enough for several slabs.
@@ -185,9 +191,9 @@ fn assert_agrees(case: &Case, operation: Operation) {
     );
 }
 
-fn seeded_shapes() {
+fn seeded_shapes(n_shapes: u32) {
     let all: Vec<_> = iproduct!(Element::ALL, Operation::ALL, Ending::ALL).collect();
-    for (seed, &(element, mut operation, ending)) in (0..1000).zip(all.iter().cycle()) {
+    for (seed, &(element, mut operation, ending)) in (0..n_shapes).zip(all.iter().cycle()) {
         let shape = shape(&mut RandomStream::new("shapes of norms", &[seed.into()]));
         // One value has no unbiased variance.
         if operation == Operation::BatchNorm && shape.iter().product::<i64>() == shape[1] {

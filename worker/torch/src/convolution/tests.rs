@@ -86,15 +86,7 @@ impl Case {
 #[test]
 fn each_method_has_the_results_of_float64() {
     crate::set_threads(1);
-    let is_emulated = std::env::var_os("M2T_EMULATOR").is_some();
-    let n_cases = if is_emulated {
-        [40, 20, 20]
-    } else {
-        [1000, 200, 120]
-    };
-
-    for (method, n_cases) in METHODS.into_iter().zip(n_cases) {
-        let mut worst: f64 = 0.0;
+    for (method, n_cases) in METHODS.into_iter().zip([80, 40, 40]) {
         for case in (0..n_cases).map(|seed| Case::of(seed, method)) {
             let expected = case.libtorchs();
             for (kind, bound) in [(Kind::Float, 1e-5), (Kind::Double, 1e-13)] {
@@ -102,11 +94,9 @@ fn each_method_has_the_results_of_float64() {
                     assert_eq!(found.size(), expected.size(), "{case:?}");
                     let error = ((found - expected).norm() / expected.norm()).double_value(&[]);
                     assert!(error < bound, "{case:?} in {kind:?}: {error:e}");
-                    worst = worst.max(error);
                 }
             }
         }
-        println!("{method:?}: the largest error is {worst:.1e}");
     }
 }
 

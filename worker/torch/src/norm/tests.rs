@@ -267,54 +267,31 @@ fn a_nan_stays_one_through_the_cut() {
     }
 }
 
-/// Only those of this processor: libtorch does not check the set it is given.
+/// libtorch and the shim choose the instruction set once per process. On ARM, the shim has only one. In the gate,
+/// `tests/kernels/cpu_bits.cpp` pins the bits of every set.
 #[cfg(target_arch = "x86_64")]
-fn instruction_sets() -> Vec<&'static str> {
-    let mut sets = vec!["default"];
-    if is_x86_feature_detected!("avx2") && is_x86_feature_detected!("fma") {
-        sets.push("avx2");
-    }
+mod soak {
+    #[test]
+    fn every_instruction_set_passes() {
+        // libtorch does not check the set that it is given.
+        let has_avx2 = is_x86_feature_detected!("avx2") && is_x86_feature_detected!("fma");
+        let has_avx512 = is_x86_feature_detected!("avx512bw")
+            && is_x86_feature_detected!("avx512vl")
+            && is_x86_feature_detected!("avx512dq");
 
-    let wide = ["avx512f", "avx512bw", "avx512vl", "avx512dq"];
-    let here = [
-        is_x86_feature_detected!("avx512f"),
-        is_x86_feature_detected!("avx512bw"),
-        is_x86_feature_detected!("avx512vl"),
-        is_x86_feature_detected!("avx512dq"),
-    ];
-    if here.iter().all(|here| *here) {
-        sets.push("avx512");
-    } else {
-        println!("skipped: the processor lacks one of {wide:?}, so the kernels for AVX-512 did not run");
-    }
-    sets
-}
+        for (set, is_present) in [("default", true), ("avx2", has_avx2), ("avx512", has_avx512)] {
+            if !is_present {
+                println!("skipped: the processor lacks {set}, so those kernels did not run");
+                continue;
+            }
+            let mut again = std::process::Command::new(std::env::current_exe().unwrap());
+            again.args(["norm::tests", "flat::tests", "convolution::tests::each_method"]);
+            again.args(["--skip=soak::", "--test-threads=1"]);
+            let output = again.env("ATEN_CPU_CAPABILITY", set).output().unwrap();
 
-/// libtorch and the shim choose the instruction set once per process. On ARM, the shim has only one.
-#[cfg(target_arch = "x86_64")]
-#[test]
-fn every_instruction_set_passes() {
-    const INNER: &str = "M2T_INSTRUCTION_SET_TEST";
-    if std::env::var_os(INNER).is_some() {
-        return;
-    }
-    for set in instruction_sets() {
-        let program = std::env::current_exe().unwrap();
-        let output = std::process::Command::new(program)
-            .args([
-                "norm::tests",
-                "flat::tests",
-                "convolution::tests::each_method",
-                "--test-threads=1",
-            ])
-            .envs([("ATEN_CPU_CAPABILITY", set), (INNER, "1")])
-            .output()
-            .unwrap();
-        let said = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success(), "{set}: {said}");
-        assert!(
-            said.contains("there_and_back_it_is_libtorchs ... ok"),
-            "{set}: {said}"
-        );
+            let said = String::from_utf8_lossy(&output.stdout);
+            let has_run = said.contains("there_and_back_it_is_libtorchs ... ok");
+            assert!(output.status.success() && has_run, "{set}: {said}");
+        }
     }
 }

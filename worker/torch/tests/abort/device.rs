@@ -9,11 +9,11 @@
 //!                  looping                  the first operation is done
 //!                  broke WHY COUNT          an operation failed after COUNT others
 //! enough                                    ends all loops after the same operation: broke never COUNT
-//! abort_in MICROS  aborted MICROS           on two threads at once; the answer is the duration of the call
+//! abort_in MICROS  aborted                  on two threads at once
 //! rest             resting                  waits for the end of the loop, if any
-//! drop             dropped MICROS
+//! drop             dropped
 //! count            THREADS DESCRIPTORS      of this process
-//! settle T D       THREADS DESCRIPTORS      when they are T and D, or after five seconds
+//! settle T D       THREADS DESCRIPTORS      when they are T and D, or after half a minute
 //! ```
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -38,8 +38,9 @@ struct State {
     enough: Arc<AtomicBool>,
 }
 
-pub(crate) fn obey() {
+pub(crate) fn obey() -> ! {
     m2t_torch::set_threads(1);
+    println!("ready");
     let mut state = State::default();
     for line in std::io::stdin().lines() {
         let line = line.unwrap();
@@ -48,6 +49,7 @@ pub(crate) fn obey() {
             println!("{answer}");
         }
     }
+    std::process::exit(0)
 }
 
 impl State {
@@ -66,18 +68,11 @@ impl State {
             ["connect", index, size] => {
                 let place = (index.parse().unwrap(), size.parse().unwrap());
                 let store = self.store.take().unwrap();
-                self.group = Some(Arc::new(
-                    Gloo::connect(
-                        store,
-                        HERE,
-                        place,
-                        GlooTimeouts {
-                            connecting: TIMEOUT,
-                            operation: TIMEOUT,
-                        },
-                    )
-                    .unwrap(),
-                ));
+                let timeouts = GlooTimeouts {
+                    connecting: TIMEOUT,
+                    operation: TIMEOUT,
+                };
+                self.group = Some(Arc::new(Gloo::connect(store, HERE, place, timeouts).unwrap()));
                 "connected".to_owned()
             }
             ["sum", value] => self.sum(value.parse().unwrap()),
@@ -99,9 +94,8 @@ impl State {
             }
             ["drop"] => {
                 self.rest();
-                let begun = Instant::now();
                 self.group = None;
-                format!("dropped {}", begun.elapsed().as_micros())
+                "dropped".to_owned()
             }
             ["count"] => count(),
             ["settle", n_threads, n_descriptors] => settle(&format!("{n_threads} {n_descriptors}")),
@@ -125,12 +119,11 @@ impl State {
         while received.elapsed() < moment {
             std::hint::spin_loop();
         }
-        let begun = Instant::now();
         thread::scope(|scope| {
             scope.spawn(|| group.abort());
             group.abort();
         });
-        format!("aborted {}", begun.elapsed().as_micros())
+        "aborted".to_owned()
     }
 
     fn rest(&mut self) {
@@ -186,7 +179,7 @@ fn settle(wanted: &str) -> String {
     let begun = Instant::now();
     loop {
         let now = count();
-        if now == wanted || begun.elapsed() > Duration::from_secs(5) {
+        if now == wanted || begun.elapsed() > Duration::from_secs(30) {
             return now;
         }
         thread::yield_now();

@@ -9,9 +9,6 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-/// Environment variable that makes a process a device.
-pub(crate) const ROLE: &str = "M2T_ABORT_DEVICE";
-
 /// For one answer: far above what a busy machine needs, far below the group's timeout.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -24,13 +21,17 @@ pub(crate) struct Device {
 }
 
 impl Device {
+    /// Starts the calling test `n` times more. In those processes, this call is a device until its input ends.
     pub(crate) fn start(n: usize) -> Vec<Self> {
+        if crate::is_running_again() {
+            super::device::obey();
+        }
         (0..n).map(|_| Self::one()).collect()
     }
 
     fn one() -> Self {
-        let mut process = Command::new(std::env::current_exe().unwrap())
-            .env(ROLE, "yes")
+        let mut process = Command::new("env")
+            .args(crate::this_test_again())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -39,7 +40,9 @@ impl Device {
         let output = BufReader::new(process.stdout.take().unwrap());
         let (sender, lines) = channel();
         thread::spawn(move || {
-            for line in output.lines().map_while(Result::ok) {
+            // The harness of the tests prints first.
+            let lines = output.lines().map_while(Result::ok);
+            for line in lines.skip_while(|line| !line.ends_with("ready")).skip(1) {
                 if sender.send(line).is_err() {
                     break;
                 }

@@ -9,8 +9,8 @@ use m2t_torch::collective::nccl::NcclTimeouts;
 use m2t_torch::collective::{Collective, DeviceRelease, Handle, Nccl, ReduceOp};
 use tch::Tensor;
 
-use crate::fake::{Fake, NEVER, PATIENT, SOON};
-use crate::operations::{on_all, sum};
+use super::fake::{Fake, NEVER, PATIENT, SOON};
+use super::operations::{on_all, sum};
 
 /// Aborts while threads wait for operations that can never end. Returns the errors of these threads.
 fn abort_while_waiting(group: &[Nccl], abort: impl FnOnce()) -> Vec<TorchError> {

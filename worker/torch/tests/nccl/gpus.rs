@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use m2t_common::GpuName;
 use m2t_torch::cuda::{self, Context, CudaError, PeakMemory};
 
-use crate::fake::Fake;
+use super::fake::Fake;
 
 fn failure(fake: &Fake) -> CudaError {
     fake.driver().map(|driver| driver.release()).unwrap_err()

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use m2t_torch::collective::Nccl;
 use m2t_torch::collective::nccl::{Library, NVLS_VARIABLE, NcclBackend, PATH_VARIABLE, UniqueId, Version};
 
-use crate::fake::{Fake, PATIENT};
+use super::fake::{Fake, PATIENT};
 
 fn refusal(places: &[PathBuf]) -> String {
     Library::open(places)
@@ -81,8 +81,7 @@ fn an_id_that_cannot_be_made_says_why() {
 /// Runs this test again as a separate process, with the variables set.
 #[test]
 fn the_environment_names_the_library() {
-    const AGAIN: &str = "M2T_TEST_NCCL_AGAIN";
-    if std::env::var_os(AGAIN).is_some() {
+    if crate::is_running_again() {
         match Library::load() {
             Ok(library) => println!("loaded {}", library.version()),
             Err(error) => println!("refused: {error}"),
@@ -91,14 +90,9 @@ fn the_environment_names_the_library() {
     }
     let fake = Fake::new();
     let run = |nvls: Option<&str>| {
-        let mut again = Command::new(std::env::current_exe().unwrap());
+        let mut again = Command::new("env");
         again
-            .args([
-                "--exact",
-                "libraries::the_environment_names_the_library",
-                "--nocapture",
-            ])
-            .env(AGAIN, "1")
+            .args(crate::this_test_again())
             .env(PATH_VARIABLE, fake.path("libnccl.so.2"))
             .env_remove(NVLS_VARIABLE);
         let output = again

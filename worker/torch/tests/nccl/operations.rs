@@ -7,7 +7,7 @@ use m2t_torch::collective::nccl::NcclTimeouts;
 use m2t_torch::collective::{Collective, Handle, Nccl, ReduceOp};
 use tch::{Device, Kind, Tensor};
 
-use crate::fake::{Fake, PATIENT, SOON};
+use super::fake::{Fake, PATIENT, SOON};
 
 /// Runs `body` for all members at once, each on its own thread.
 pub(crate) fn on_all<T: Send>(group: &[Nccl], body: impl Fn(&Nccl) -> T + Sync) -> Vec<T> {

@@ -4,8 +4,8 @@ use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, Handle, ReduceOp};
 use tch::Tensor;
 
-use crate::fake::Fake;
-use crate::operations::on_all;
+use super::fake::Fake;
+use super::operations::on_all;
 
 #[test]
 fn a_proof_holds_and_brings_the_numbers_along() {

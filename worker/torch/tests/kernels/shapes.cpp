@@ -5,7 +5,7 @@
 #include <random>
 #include <vector>
 
-#include "../kernels/alone.h"
+#include "alone.h"
 #include "convolutions.h"
 
 namespace {
