@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::edges::packages;
 use crate::root;
 use crate::sources::assert_none;
 
@@ -21,20 +20,40 @@ fn selected(options: &str) -> BTreeSet<String> {
     lines.map(str::to_owned).collect()
 }
 
-#[test]
-fn the_programs_and_each_crate_get_the_features_of_the_whole_workspace() {
+/// Returns what each set of cargo's `options` selects that the whole workspace does not.
+fn deviations(options: &[String]) -> Vec<String> {
     let all = selected("--workspace");
-    let others = |options: &str| {
+    let mut found = Vec::new();
+    for options in options {
         let own = selected(options);
-        Vec::from_iter(
+        found.extend(
             own.difference(&all)
                 .map(|line| format!("{options} selects {line}")),
-        )
-    };
-    assert_none(&others("--workspace --edges no-dev"));
-    for package in packages() {
-        assert_none(&others(&format!("-p {} -p m2t-features", package.name)));
+        );
     }
+    found
+}
+
+fn with_features(package: &str) -> String {
+    format!("-p {package} -p m2t-features")
+}
+
+#[test]
+fn the_programs_and_single_crates_get_the_features_of_the_whole_workspace() {
+    let mut options = Vec::from(["m2t", "m2t-common", "m2t-trainer"].map(with_features));
+    options.push("--workspace --edges no-dev".to_owned());
+    assert_none(&deviations(&options));
     // Checks the comparison itself.
-    assert!(!others("-p m2t-common").is_empty());
+    assert!(!deviations(&["-p m2t-common".to_owned()]).is_empty());
+}
+
+mod soak {
+    use super::{assert_none, deviations, with_features};
+
+    #[test]
+    fn each_crate_gets_the_features_of_the_whole_workspace() {
+        let packages = crate::edges::packages();
+        let options = Vec::from_iter(packages.iter().map(|package| with_features(&package.name)));
+        assert_none(&deviations(&options));
+    }
 }

@@ -10,18 +10,21 @@ pub(crate) const FEATURES: &str = "-pm2t-features";
 /// These tests run a second time, on the stand-in GPU that `M2T_TEST_GPU` names. The other tests of GPUs start their own.
 pub(super) const ON_GPUS: &str = "(binary(=parity) & test(/::(float32_first_step|float16)$/)) \
     | (binary(=parity) & test(/^(resnet18|infonce|clipped)_.*::(float64|bfloat16_first_step)$/)) \
-    | (package(m2t-training) & test(/^training::(resident|evaluating)::/)) \
+    | (package(m2t-training) & test(/^training::(resident::|.*bad_images|.*cannot_be_decoded)/)) \
     | (package(m2t-encoder) & test(/^evaluation::tests::made_up::/))";
-pub(super) const ON_GPUS_IN_SOAK: &str =
-    "binary(=parity) | (package(/^m2t-(encoder|training)$/) & test(/^(training::step|evaluation)::/))";
+pub(super) const ON_GPUS_IN_SOAK: &str = "binary(=parity) | (package(/^m2t-(encoder|training)$/) & test(/^(training::(step|evaluating)|evaluation)::/))";
 
 /// The test programs that the core builds, beside the unit tests of the libraries.
-const CORE_PROGRAMS: [&str; 4] = ["cluster", "dependencies", "released", "training"];
-/// Their unit tests are optimised, and so take long to compile.
+const CORE_PROGRAMS: [&str; 4] = ["cluster", "commands", "dependencies", "training"];
+/// Their unit tests take long to compile, and many need Python.
 const NOT_BUILT_IN_CORE: [&str; 2] = ["m2t-data", "m2t-pictures"];
 /// What the core builds, but does not run.
-pub(super) const NOT_IN_CORE: &str =
-    "(binary(=training) & !test(/^regroup::/)) | (binary(=cluster) & test(/^(netns|page|mirror)::/))";
+pub(super) const NOT_IN_CORE: &str = "(binary(=cluster) & test(/^(mirror|netns|page)::/)) \
+    | (binary(=commands) & !test(/^(doctor|first_hour::published|reference|wrong)::/)) \
+    | (binary(=training) & !test(/^regroup::/)) \
+    | (package(m2t-coordinator) & test(/^mirror::/)) \
+    | (package(m2t-torch) & test(/^cuda::/)) \
+    | (package(m2t-training) & test(/^process::tests::/) & !test(::published::))";
 
 pub(super) const LEFT_TO_CI: &str = "\
 `cargo xtask test --rest` runs what is left: the skipped tests, the other test programs, the linters and the check of licences.
