@@ -31,6 +31,8 @@ const N_FILES: u32 = 240;
 /// Number of steps before counting begins, so that every buffer has processed the largest picture.
 const WARM_UP: u64 = 64;
 const COUNTED: u64 = 100;
+/// Number of images over which memory must not grow.
+const N_IMAGES: u64 = 10_000;
 
 /// Kinds of JPEG, and zune-jpeg's allocations for each: a list of the components; per component, a row of
 /// blocks, and all blocks if progressive; with chroma subsampling, also one row, and four per component.
@@ -212,12 +214,6 @@ fn decoding_allocates_nothing_of_its_own() {
     }
 }
 
-/// Number of images over which memory must not grow.
-fn n_images() -> u64 {
-    let asked = std::env::var("M2T_IMAGES").ok();
-    asked.map_or(10_000, |asked| asked.parse().unwrap())
-}
-
 /// Returns the resident memory of this process in bytes.
 fn resident() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
@@ -245,7 +241,7 @@ fn the_steady_state_allocates_nothing_for_an_image_and_memory_is_flat() {
     assert_eq!(few, many, "allocations of a batch do not grow with its images");
 
     let mut loader = Loader::start(settings(&index, 24)).unwrap();
-    let n = n_images() / 24;
+    let n = N_IMAGES / 24;
     let [used, resides] = most_in_use(&mut loader, n / 4);
     most_in_use(&mut loader, n / 2);
     let [used_later, resides_later] = most_in_use(&mut loader, n / 4);
