@@ -368,3 +368,6 @@ fn warn(spec: &StateSpec) {
         );
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,4 +1,4 @@
-//! A step that is interrupted before its commit and repeated gives the digest of an undisturbed run.
+//! The parts of a step on one device. What holds for every kind of step in a group is in the table of `process/tests.rs`.
 
 mod whole_batch;
 
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use m2t_common::Step;
 use m2t_common::recipe::resolve::{RecipeSource, resolve, resolve_with_origins};
-use m2t_common::recipe::{CpuKernels, Dtype, OptimizerKind, Reduction, TeacherStatistics};
+use m2t_common::recipe::{Dtype, OptimizerKind, Reduction, TeacherStatistics};
 use m2t_encoder::hardware::Hardware;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Handle, Operation, Proof, SingleDevice};
@@ -318,112 +318,64 @@ impl Bench {
     }
 }
 
-/// Runs to the end and returns the digest. `attempt` interrupts the second step.
-fn with_an_aborted_step(recipe: &Recipe, attempt: impl Fn(&mut Bench)) -> String {
-    let mut bench = Bench::new(recipe);
-    bench.step().unwrap();
-    let before = bench.digest();
-    attempt(&mut bench);
-    bench.break_at(-1);
-    assert_eq!(bench.digest(), before, "an aborted step changed the state");
-    bench.finish_run()
-}
-
-fn every_way() -> Vec<Recipe> {
-    let ways = [
-        (TeacherStatistics::Global, Reduction::Exact),
-        (TeacherStatistics::Global, Reduction::Exact16),
-        (TeacherStatistics::Global, Reduction::Float),
-        (TeacherStatistics::Local, Reduction::Exact),
+fn every_way() -> [Recipe; 3] {
+    let mut ways = [
+        recipe(TeacherStatistics::Global, Reduction::Exact16),
+        recipe(TeacherStatistics::Global, Reduction::Float),
+        recipe(TeacherStatistics::Local, Reduction::Exact),
     ];
-    let mut ways = ways
-        .map(|(statistics, reduction)| recipe(statistics, reduction))
-        .to_vec();
-    ways[1].training.optimizer = OptimizerKind::Muon;
-    let mut mixed = ways[0].clone();
-    mixed.training.dtype = Dtype::Bfloat16;
-
-    // At this size, m2t's kernels take half the time. The recipe with mixed precision covers those of libtorch.
-    for way in &mut ways {
-        way.training.cpu_kernels = CpuKernels::M2t2;
-    }
-    ways.push(mixed);
+    ways[0].training.optimizer = OptimizerKind::Muon;
+    ways[2].training.dtype = Dtype::Bfloat16;
     ways
 }
 
 #[test]
 fn a_step_dropped_between_its_parts_never_was() {
     for recipe in every_way() {
-        let calm = Bench::new(&recipe).finish_run();
-        for n_lanes in 0..=WORLD as usize {
-            let dropped_after_lanes = |bench: &mut Bench| drop(bench.pending(n_lanes));
-            assert_eq!(
-                with_an_aborted_step(&recipe, dropped_after_lanes),
-                calm,
-                "after {n_lanes} ranks"
-            );
-        }
-        let dropped_before_commit = |bench: &mut Bench| {
-            let schedule = bench.schedule.clone();
-            let (trainer, pending) = bench.pending(WORLD as usize);
-            drop(trainer.reduce(pending, &schedule, StopRequest::Continue).unwrap());
-        };
-        assert_eq!(
-            with_an_aborted_step(&recipe, dropped_before_commit),
-            calm,
-            "before the commit"
-        );
-    }
-}
+        let mut bench = Bench::new(&recipe);
+        bench.step().unwrap();
+        let before = bench.digest();
 
-#[test]
-fn a_step_whose_group_breaks_at_any_operation_never_was() {
-    for recipe in every_way() {
-        let calm = Bench::new(&recipe).finish_run();
-        let mut n_operations = 0;
-        loop {
-            let mut went_through = false;
-            let mut bench = Bench::new(&recipe);
-            bench.step().unwrap();
-            let before = bench.digest();
-            bench.break_at(n_operations);
-            match bench.step() {
-                Ok(_) => went_through = true,
-                Err(error) => assert!(error.to_string().contains("broken on purpose"), "{error}"),
-            }
-            bench.break_at(-1);
-            if went_through {
-                break;
-            }
-            assert_eq!(bench.digest(), before, "broken at operation {n_operations}");
-            assert_eq!(bench.finish_run(), calm, "broken at operation {n_operations}");
-            n_operations += 1;
+        for n_ranks in 0..=WORLD as usize {
+            drop(bench.pending(n_ranks));
+            assert_eq!(bench.digest(), before, "after {n_ranks} ranks");
         }
-        // Gradients and statistics need maxima and integers each, or one float sum each. Muon shares its steps.
-        let expected = if recipe.training.reduction == Reduction::Float {
-            2
-        } else {
-            4
-        };
-        let of_muon = i64::from(recipe.training.optimizer == OptimizerKind::Muon);
-        assert_eq!(n_operations, expected + of_muon);
+
+        let schedule = bench.schedule.clone();
+        let (trainer, pending) = bench.pending(WORLD as usize);
+        trainer.reduce(pending, &schedule, StopRequest::Continue).unwrap();
+        drop(trainer);
+        assert_eq!(bench.digest(), before, "before the commit");
+        assert_eq!(bench.finish_run(), Bench::new(&recipe).finish_run());
     }
 }
 
 #[test]
 fn a_step_of_bad_images_is_refused_by_rank_and_never_was() {
-    for recipe in every_way() {
-        let calm = Bench::new(&recipe).finish_run();
-        let not_finite = |bench: &mut Bench| {
-            let mut batch = batch(bench.state.step);
-            let _ = batch[1][0].fill_(f64::NAN);
-            let error = bench.step_of(&batch, StopRequest::Continue).unwrap_err();
-            assert!(
-                matches!(&error, StepError::NotFinite { ranks, .. } if ranks == &[Rank(1)]),
-                "{error}"
-            );
-        };
-        assert_eq!(with_an_aborted_step(&recipe, not_finite), calm);
+    let overflowing = in_float16(1 << 24);
+    for recipe in every_way().iter().chain([&overflowing]) {
+        let mut bench = Bench::new(recipe);
+        let before = bench.digest();
+        let mut spoilt = batch(Step(0));
+        let _ = spoilt[1][0].fill_(f64::NAN);
+
+        let error = bench.step_of(&spoilt, StopRequest::Continue).unwrap_err();
+        assert!(
+            matches!(&error, StepError::NotFinite { ranks, .. } if ranks == &[Rank(1)]),
+            "{error}"
+        );
+        assert_eq!(bench.digest(), before);
+    }
+}
+
+/// Gradients and statistics need maxima and integers each, or one float sum each. Muon shares its steps.
+#[test]
+fn a_step_starts_the_fewest_operations() {
+    for (recipe, n_operations) in every_way().iter().zip([5, 2, 4]) {
+        let mut bench = Bench::new(recipe);
+        bench.break_at(n_operations);
+        bench.step().unwrap();
+        assert_eq!(bench.group.0.load(Ordering::SeqCst), 0);
     }
 }
 
@@ -500,34 +452,6 @@ fn a_wish_for_the_boundary_reaches_the_commit_and_changes_nothing_else() {
     }
 }
 
-#[test]
-fn a_state_restored_from_its_snapshot_goes_on_to_the_same_bits() {
-    for recipe in every_way() {
-        let mut whole = Bench::new(&recipe);
-        whole.step().unwrap();
-        let snapshot = whole.state.snapshot(WORLD, &SingleDevice::default()).unwrap();
-        let mut resumed = Bench::new(&recipe);
-        resumed.state.restore(&snapshot).unwrap();
-        assert_eq!(resumed.digest(), whole.digest());
-        assert_eq!(resumed.finish_run(), whole.finish_run());
-    }
-}
-
-#[test]
-fn a_trainer_that_stays_and_a_new_one_for_each_step_reach_the_same_bits() {
-    for recipe in every_way() {
-        let mut bench = Bench::new(&recipe);
-        let schedule = bench.schedule.clone();
-        let mut trainer = bench.trainer();
-        for step in (0..N_STEPS).map(Step) {
-            trainer
-                .step(&batch(step), &schedule, StopRequest::Continue)
-                .unwrap();
-        }
-        assert_eq!(bench.digest(), Bench::new(&recipe).finish_run());
-    }
-}
-
 fn in_float16(initial_loss_scale: u64) -> Recipe {
     let mut recipe = recipe(TeacherStatistics::Global, Reduction::Exact);
     recipe.training.dtype = Dtype::Float16;
@@ -557,21 +481,6 @@ fn a_group_that_breaks_between_overflows_keeps_its_scale() {
     // An attempt has fewer than ten operations.
     bench.break_at(20);
     assert!(matches!(bench.step(), Err(StepError::Collective(_))));
-    assert_eq!(bench.digest(), before);
-}
-
-#[test]
-fn a_loss_that_is_not_finite_is_no_overflow() {
-    let mut bench = Bench::new(&in_float16(1 << 24));
-    let before = bench.digest();
-    let mut spoilt = batch(Step(0));
-    let _ = spoilt[1][0].fill_(f64::NAN);
-
-    let error = bench.step_of(&spoilt, StopRequest::Continue).unwrap_err();
-    assert!(
-        matches!(&error, StepError::NotFinite { ranks, .. } if ranks == &[Rank(1)]),
-        "{error}"
-    );
     assert_eq!(bench.digest(), before);
 }
 

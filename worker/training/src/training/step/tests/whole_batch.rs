@@ -28,26 +28,6 @@ fn untrained_dino(keys: &str) -> Bench {
 }
 
 #[test]
-fn a_group_that_breaks_at_any_operation_leaves_the_buffers_alone() {
-    let mut bench = dino("");
-    let before = bench.digest();
-
-    // The table, two operations each for gradients and statistics, and the buffers.
-    for n_operations in 0..6 {
-        bench.break_at(n_operations);
-        assert!(
-            matches!(bench.step(), Err(StepError::Collective(_))),
-            "{n_operations}"
-        );
-        assert_eq!(bench.digest(), before, "{n_operations}");
-    }
-    bench.break_at(6);
-    bench.step().unwrap();
-    bench.break_at(-1);
-    assert_eq!(bench.finish_run(), dino("").finish_run());
-}
-
-#[test]
 fn bad_images_blame_only_their_rank_and_their_skipped_step_leaves_the_buffers_alone() {
     let mut bench = dino("");
     let before = hash(&bench.state.loss_vectors());

@@ -1,0 +1,63 @@
+//! The table of promises: every kind of step is held against everything that a run promises.
+//!
+//! A row is a kind of step, and a new kind needs only another row. A column is a function of `promises.rs`. Each cell is a test, such as
+//! `process::tests::published::resume`. The trainers are threads, and the tests take the place of their daemons and their coordinator.
+
+mod checks;
+mod evaluations;
+mod experiment;
+mod pair;
+mod promises;
+mod run;
+
+use m2t_encoder::hardware::Hardware;
+
+use experiment::Experiment;
+
+macro_rules! table {
+    ($($kind:ident: $experiment:expr,)*) => {$(
+        mod $kind {
+            use super::*;
+
+            table!(@cells $experiment => aborted_step lost_machine joining_machine elastic_slices slow_device verified_step resume);
+
+            #[test]
+            #[ignore = "needs a GPU; the gate runs it on the stand-in"]
+            fn on_a_gpu() {
+                promises::on_a_gpu(Hardware::of_tests(), &$experiment);
+            }
+        }
+    )*};
+    (@cells $experiment:expr => $($promise:ident)*) => {$(
+        #[test]
+        fn $promise() {
+            promises::$promise(&$experiment);
+        }
+    )*};
+}
+
+// The rows also share out the optimizers and the sums.
+table! {
+    published: Experiment::of("run.online_probe=true"),
+    more_views: Experiment::of("views.small=1 views.small_pixels=8 views.cutout=1 optimizer=lars"),
+    matched_statistics: Experiment::of("encoder_statistics=matched frozen_share=0.3"),
+    overflowing_float16: Experiment::of("dtype=float16 initial_loss_scale=16777216"),
+    distillation: Experiment::distillation(),
+    linear_head: Experiment::linear_head(),
+}
+
+/// These files of `m2t.save_loss` have most of the operators that a loss can use.
+#[test]
+#[ignore = "needs a GPU; the gate runs it on the stand-in"]
+fn losses_of_users_on_a_gpu() {
+    let files = include_str!("../../../trainer/tests/fixtures/losses.txt").split_inclusive("\nend\n");
+    let names = ["koleo", "masks", "assorted"].map(|name| format!("m2t-loss 1 {name}\n"));
+
+    for name in names {
+        let file = files.clone().find(|file| file.starts_with(&name)).unwrap();
+        promises::on_a_gpu(
+            Hardware::of_tests(),
+            &Experiment::of("low_dim=16 optimizer=adamw lr256=0.01").with_loss(file),
+        );
+    }
+}
