@@ -1,7 +1,11 @@
 //! Features of generated photographs: those of the network, in index order, and the same in every format.
 
+mod accuracies;
+mod predictions;
+
 use std::fs;
 
+use clap::{Args, Parser};
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::{Rank, Step};
 use m2t_data::loader::{CenterCrop, center_views};
@@ -61,6 +65,18 @@ fn stage() -> (TempDir, State) {
     )
     .unwrap();
     (folder, state)
+}
+
+/// Parses the options of a command, in which `@` stands for the folder.
+fn parse<T: Args>(folder: &TempDir, line: &str) -> T {
+    #[derive(Parser)]
+    struct Line<T: Args> {
+        #[command(flatten)]
+        options: T,
+    }
+
+    let line = format!("m2t {line}").replace('@', &format!("{}/", folder.path().display()));
+    Line::parse_from(line.split_whitespace()).options
 }
 
 fn question(folder: &TempDir, to: &str, side: ExportEncoder) -> FeaturesOptions {
@@ -246,4 +262,71 @@ fn what_cannot_be_done_is_said_and_an_older_file_stays() {
     let mut nothing = question(&folder, "b.npy", ExportEncoder::Teacher);
     nothing.of.run = path("nowhere");
     assert!(format!("{:#}", write(&nothing).unwrap_err()).contains("nowhere"));
+}
+
+#[test]
+fn stored_checkpoints_give_the_features_of_transformers() {
+    let folder = tempfile::tempdir().unwrap();
+    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released/network-1");
+    std::os::unix::fs::symlink(stored, folder.path().join("stored")).unwrap();
+    let expected = fs::read(format!("{stored}/features.json")).unwrap();
+    let expected: serde_json::Value = serde_json::from_slice(&expected).unwrap();
+
+    for name in ["dinov2", "dinov3", "convnextv2"] {
+        write(&parse(
+            &folder,
+            &format!("@stored/{name} --data @stored/images --to @a.npy"),
+        ))
+        .unwrap();
+        let found = floats(&fs::read(folder.path().join("a.npy")).unwrap()[128..]);
+        let expected: [f32; 8] = serde_json::from_value(expected[name].clone()).unwrap();
+        let mut pairs = found[found.len() - 8..].iter().zip(expected);
+        assert!(pairs.all(|(a, b)| (a - b).abs() < 1e-4), "{name}: {found:?}");
+    }
+}
+
+#[test]
+fn no_command_replaces_an_edited_or_foreign_file() {
+    let (folder, _) = stage();
+    let images = "@photographs/val";
+    let features = |to: &str| {
+        write(&parse(
+            &folder,
+            &format!("@run --data {images} --sizes --to @{to}"),
+        ))
+        .map(drop)
+    };
+    let choose = || {
+        crate::choose::write(&parse(
+            &folder,
+            &format!("@run {images} --to @a.csv --page @a.html"),
+        ))
+    };
+    let command = |name: &str| match name {
+        "a.safetensors" => features(name),
+        "a.csv" | "a.html" => choose().map(drop),
+        _ => features("a.npy"),
+    };
+
+    for ending in [
+        "safetensors",
+        "npy",
+        "labels.npy",
+        "classes.txt",
+        "files.txt",
+        "sizes.txt",
+        "csv",
+        "html",
+    ] {
+        let name = format!("a.{ending}");
+        command(&name).unwrap();
+        let file = folder.path().join(&name);
+        for words in ["was edited", "exists and is not"] {
+            fs::write(&file, "mine").unwrap();
+            let said = format!("{:#}", command(&name).unwrap_err());
+            assert!(said.contains(&format!("{name} {words}")), "{said}");
+            assert_eq!(fs::read(&file).unwrap(), b"mine");
+            fs::remove_file(&file).unwrap();
+        }
+    }
 }

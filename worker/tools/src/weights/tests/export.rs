@@ -1,40 +1,20 @@
-//! Content and metadata of exports, and refusals. `worker/trainer/tests/export.rs` loads them in torchvision and timm.
+//! Content and metadata of exports, and refusals. `worker/trainer/tests/integration/libraries.rs` loads them in other libraries.
 
-use std::collections::{BTreeMap, HashMap};
-use std::fs;
+use std::collections::HashMap;
 use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
 
-use m2t_common::recipe::resolve::{RecipeSource, resolve};
-use m2t_common::recipe::{Dtype as RecipeDtype, Recipe};
-use m2t_common::{Rank, Step};
+use m2t_common::Rank;
 use m2t_encoder::state::State;
-use m2t_encoder::state::checkpoint::{self, CheckpointMetadata};
 use m2t_torch::collective::SingleDevice;
-use m2t_weights::export::{ExportEncoder, ExportFormat, ExportScope};
-use m2t_weights::pth::Archive;
-use m2t_weights::snapshot::NamedBytes;
+use m2t_weights::export::ExportFormat;
+use safetensors::SafeTensors;
 use safetensors::tensor::TensorView;
-use safetensors::{Dtype, SafeTensors};
 use tch::Device;
-use tempfile::TempDir;
 
-use super::super::*;
-
-const WORLD: u32 = 2;
-
-fn recipe(settings: &str) -> Recipe {
-    let toml = format!(
-        "arch = \"resnet18\"\nchannels = 8\nhidden_dim = 8\nlow_dim = 4\npixels = 32\nworld = {WORLD}\nbatch = 8\nsteps = 9\n\
-         warmup_epochs = 0\n{settings}"
-    );
-    let name = "small";
-    resolve(RecipeSource::Experiment { name, toml: &toml }, &[], None).unwrap()
-}
+use super::*;
 
 /// Writes a run with one checkpoint, whose statistics differ by rank and network.
 fn run(recipe: &Recipe) -> (TempDir, State) {
-    let output = tempfile::tempdir().unwrap();
     let ranks = [Rank(0), Rank(1)];
     let mut state = State::initial(recipe, &m2t_encoder::state::spec(recipe), &ranks, Device::Cpu);
     state.step = Step(7);
@@ -43,47 +23,19 @@ fn run(recipe: &Recipe) -> (TempDir, State) {
             let _ = vector.fill_((10 * (i + 1) + j) as f64);
         }
     }
-    let metadata = CheckpointMetadata {
-        recipe: recipe.clone(),
-        n_samples: 100,
-        origin: None,
-        measures: std::collections::BTreeMap::new(),
-    };
     let snapshot = state.snapshot(WORLD, &SingleDevice::default()).unwrap();
-    checkpoint::write(
-        &output.path().join("checkpoints"),
-        &snapshot.tensor_refs(),
-        &metadata,
-    )
-    .unwrap();
-    (output, state)
+    (run_with(recipe, &snapshot), state)
 }
 
 fn order(run: &Path, to: &Path, side: ExportEncoder) -> Export {
-    Export {
-        run: run.to_owned(),
-        to: to.to_owned(),
-        format: None,
-        what: ExportScope::Encoder,
-        side: Some(side),
-        names: None,
-        no_card: true,
-        like_source: false,
-        best: false,
-        projector: false,
-        pixels: None,
-        preprocess: false,
-    }
+    // The parser would refuse an empty name itself.
+    let mut order: Export = parse(run, "any".as_ref(), &format!("--no-card --side {side}"));
+    to.clone_into(&mut order.to);
+    order
 }
 
 fn order_all(run: &Path, to: &Path) -> Export {
-    Export {
-        what: ExportScope::All,
-        side: None,
-        no_card: false,
-        like_source: false,
-        ..order(run, to, ExportEncoder::Teacher)
-    }
+    parse(run, to, "--what all")
 }
 
 type Read = (BTreeMap<String, (Vec<usize>, Vec<f32>)>, HashMap<String, String>);
@@ -141,32 +93,16 @@ fn the_encoder_alone_goes_out_and_says_where_it_is_from() {
         about["state_digest"],
         state.snapshot(WORLD, &SingleDevice::default()).unwrap().digest()
     );
-    assert!(
-        exported
-            .summary
-            .contains("teacher's resnet18 at step 7, 120 tensors"),
-        "{exported:?}"
-    );
+    assert_has(&exported.summary, &["teacher's resnet18 at step 7, 120 tensors"]);
 }
 
 #[test]
 fn statistics_are_those_of_the_side_and_of_rank_0() {
-    for (settings, side, mean, var) in [
-        ("", ExportEncoder::Student, 10.0, 11.0),
-        ("", ExportEncoder::Teacher, 12.0, 13.0),
-        (
-            "teacher_statistics = \"local\"",
-            ExportEncoder::Student,
-            10.0,
-            11.0,
-        ),
-        (
-            "teacher_statistics = \"local\"",
-            ExportEncoder::Teacher,
-            12.0,
-            13.0,
-        ),
-    ] {
+    let sides = [
+        (ExportEncoder::Student, 10.0, 11.0),
+        (ExportEncoder::Teacher, 12.0, 13.0),
+    ];
+    for (settings, (side, mean, var)) in itertools::iproduct!(["", "teacher_statistics = 'local'"], sides) {
         let (output, _) = run(&recipe(settings));
         let file = output.path().join("encoder.safetensors");
         export(&order(output.path(), &file, side)).unwrap();
@@ -183,9 +119,7 @@ fn statistics_are_those_of_the_side_and_of_rank_0() {
 
 #[test]
 fn float64_goes_out_as_float32() {
-    let mut double = recipe("");
-    double.training.dtype = RecipeDtype::Float64;
-    let (output, state) = run(&double);
+    let (output, state) = run(&recipe("dtype = 'float64'"));
     let file = output.path().join("encoder.safetensors");
     export(&order(output.path(), &file, ExportEncoder::Student)).unwrap();
     let expected = state.student.views[0].to_kind(tch::Kind::Float).reshape([-1]);
@@ -237,18 +171,15 @@ fn what_is_no_sound_checkpoint_is_refused_and_the_older_file_stays() {
     let old = fs::read(&file).unwrap();
     for nothing in [folder.path(), Path::new("/nowhere")] {
         let refused = export(&order(nothing, &file, ExportEncoder::Teacher)).unwrap_err();
-        assert!(
-            refused.to_string().contains("holds no checkpoint; give"),
-            "{refused}"
-        );
+        assert_has(&refused.to_string(), &["holds no checkpoint; give"]);
     }
     let state = output.path().join("checkpoints/step-000000007/state.safetensors");
     fs::write(&state, "damaged").unwrap();
     let refused =
         anyhow::Error::from(export(&order(output.path(), &file, ExportEncoder::Teacher)).unwrap_err());
-    assert!(
-        format!("{refused:#}").contains("step-000000007 is not a valid checkpoint"),
-        "{refused}"
+    assert_has(
+        &format!("{refused:#}"),
+        &["step-000000007 is not a valid checkpoint"],
     );
     assert!(fs::read(&file).unwrap() == old);
 }
@@ -285,14 +216,6 @@ fn an_export_verifies_its_own_network_or_without_its_digest_everything() {
     assert_eq!(exports_with_damage("none"), [true, true]);
 }
 
-fn read_pth(file: &Path) -> BTreeMap<String, NamedBytes> {
-    let archive = Archive::parse(std::fs::read(file).unwrap()).unwrap();
-    let entries = archive.root().entries().unwrap();
-    entries
-        .map(|(name, tensor)| (name.text().unwrap().to_owned(), tensor.tensor().unwrap()))
-        .collect()
-}
-
 fn read_safetensors(file: &Path) -> BTreeMap<String, NamedBytes> {
     let bytes = fs::read(file).unwrap();
     let tensors = SafeTensors::deserialize(&bytes).unwrap().tensors();
@@ -304,15 +227,8 @@ fn read_safetensors(file: &Path) -> BTreeMap<String, NamedBytes> {
 fn the_ending_says_the_format_unless_a_word_does_and_both_hold_equal_tensors() {
     let (output, _) = run(&recipe(""));
     let path = |name: &str| output.path().join(name);
-    let expected = {
-        export(&order(
-            output.path(),
-            &path("a.safetensors"),
-            ExportEncoder::Teacher,
-        ))
-        .unwrap();
-        read_safetensors(&path("a.safetensors"))
-    };
+    export(&parse(output.path(), &path("a.safetensors"), "--no-card")).unwrap();
+    let expected = read_safetensors(&path("a.safetensors"));
     for (name, format) in [
         ("a.pth", None),
         ("a.pt", None),
@@ -325,12 +241,7 @@ fn the_ending_says_the_format_unless_a_word_does_and_both_hold_equal_tensors() {
         assert!(read_pth(&path(name)) == expected, "{name}");
     }
     let refused = export(&order(output.path(), &path("a.h5"), ExportEncoder::Teacher)).unwrap_err();
-    assert!(
-        refused
-            .to_string()
-            .contains("a.h5; end it in .safetensors or .pth"),
-        "{refused}"
-    );
+    assert_has(&refused.to_string(), &["a.h5; end it in .safetensors or .pth"]);
 }
 
 #[test]
@@ -350,16 +261,16 @@ fn the_whole_state_goes_out_under_the_checkpoints_names() {
                 assert!(found.contains_key(part), "{part}");
             }
             assert!(found.contains_key(&format!("{prefix}teacher.bn1.running_var")));
-            assert!(
-                exported
-                    .summary
-                    .contains("the whole state of a resnet18's run at step 7")
+            assert_has(
+                &exported.summary,
+                &["the whole state of a resnet18's run at step 7"],
             );
         }
-        let side = Export {
-            side: Some(ExportEncoder::Teacher),
-            ..order_all(output.path(), &output.path().join("x.pth"))
-        };
+        let side = parse(
+            output.path(),
+            &output.path().join("x.pth"),
+            "--what all --side teacher",
+        );
         let refused = export(&side).unwrap_err().to_string();
         assert!(refused.contains("leave out --side"), "{refused}");
     }
@@ -372,11 +283,7 @@ fn the_card_tells_what_the_file_is_and_what_the_run_said_of_it() {
     let card = output.path().join("state.md");
     let exported = export(&order_all(output.path(), &file)).unwrap();
     assert!(exported.summary.ends_with("state.md"), "{exported:?}");
-    assert!(
-        fs::read_to_string(&card)
-            .unwrap()
-            .contains("metrics were not beside")
-    );
+    assert_has(&fs::read_to_string(&card).unwrap(), &["metrics were not beside"]);
     fs::write(
         output.path().join("metrics.jsonl"),
         "{\"step\":6,\"loss\":3.5}\n{\"step\":7,\"loss\":3.25,\"learning_rate\":0.05}\n{\"step\":8,\"loss\":3.0}\n{\"st",
@@ -422,11 +329,7 @@ fn each_export_of_a_folder_has_its_own_card() {
         ("encoder.safetensors", "encoder.safetensors.md"),
         ("encoder.pth", "encoder.md"),
     ] {
-        let with_card = Export {
-            no_card: false,
-            like_source: false,
-            ..order(output.path(), &output.path().join(name), ExportEncoder::Teacher)
-        };
+        let with_card = parse(output.path(), &output.path().join(name), "");
         let exported = export(&with_card).unwrap();
         assert!(exported.summary.ends_with(card), "{exported:?}");
         let text = fs::read_to_string(output.path().join(card)).unwrap();
@@ -440,17 +343,18 @@ fn a_file_that_is_no_card_is_not_replaced_by_one() {
     let notes = output.path().join("encoder.md");
     fs::write(&notes, "my notes").unwrap();
     let file = output.path().join("encoder.pth");
-    let with_card = Export {
-        no_card: false,
-        like_source: false,
-        ..order(output.path(), &file, ExportEncoder::Teacher)
-    };
+    let with_card = parse(output.path(), &file, "");
     let refused = export(&with_card).unwrap_err().to_string();
-    assert!(
-        refused.contains("encoder.md") && refused.contains("--no-card"),
-        "{refused}"
-    );
+    assert_has(&refused, &["encoder.md", "--no-card"]);
     assert!(!file.exists());
     export(&order(output.path(), &file, ExportEncoder::Teacher)).unwrap();
     assert_eq!(fs::read_to_string(&notes).unwrap(), "my notes");
+}
+
+#[test]
+fn the_bound_on_a_checkpoint_is_tight_with_the_statistics_of_each_rank_in_float64() {
+    let (output, _) = run(&recipe("dtype = 'float64'\nteacher_statistics = 'local'"));
+    let (manifest, _) = checkpoint::read(&checkpoint::find(output.path())).unwrap();
+    let (size, most) = (manifest.n_bytes(), manifest.recipe.most_state_bytes());
+    assert!(size <= most && most < size + 200_000, "{size} of {most}");
 }

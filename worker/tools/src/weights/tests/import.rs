@@ -1,41 +1,15 @@
-//! Imports, refusals, and round trips of exports. `worker/trainer/tests/import.rs` imports files that other programs wrote.
+//! Imports, refusals, and round trips of exports. `worker/trainer/tests/integration/import.rs` imports files that other programs wrote.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::fs::File;
 
 use m2t_common::protocol::manifest::{MANIFEST_FILE, Manifest};
-use m2t_common::recipe::resolve::{RecipeSource as From, resolve};
-use m2t_common::{Recipe, Step};
-use m2t_encoder::state::checkpoint::{self, CheckpointMetadata};
 use m2t_run_files::imported::ImportRecord;
-use m2t_weights::export::{Export, ExportEncoder, ExportScope};
-use m2t_weights::pth;
-use m2t_weights::snapshot::{NamedBytes, Snapshot};
-use safetensors::Dtype;
 use serde_json::json;
-use tempfile::TempDir;
 
-use super::super::*;
-
-const SMALL: &str = "arch = \"resnet18\"\nchannels = 8\nhidden_dim = 8\nlow_dim = 4\npixels = 32\nworld = 2\nbatch = 8\nsteps = 9\n\
-                     warmup_epochs = 0\n";
-
-fn small(settings: &str) -> Recipe {
-    let toml = format!("{SMALL}{settings}");
-    resolve(
-        From::Experiment {
-            name: "small",
-            toml: &toml,
-        },
-        &[],
-        None,
-    )
-    .unwrap()
-}
+use super::*;
 
 /// Writes a run with a checkpoint at step 7, whose tensors all differ.
 fn run(recipe: &Recipe) -> (TempDir, Snapshot) {
-    let output = tempfile::tempdir().unwrap();
     let mut snapshot = state::initial_snapshot(recipe, &m2t_encoder::state::spec(recipe)).unwrap();
     snapshot.step = Step(7);
     for (i, tensor) in snapshot.tensors.values_mut().enumerate() {
@@ -45,59 +19,31 @@ fn run(recipe: &Recipe) -> (TempDir, Snapshot) {
             _ => values.flat_map(f32::to_le_bytes).collect(),
         };
     }
-    let metadata = CheckpointMetadata {
-        recipe: recipe.clone(),
-        n_samples: 100,
-        origin: None,
-        measures: std::collections::BTreeMap::new(),
-    };
-    checkpoint::write(
-        &output.path().join("checkpoints"),
-        &snapshot.tensor_refs(),
-        &metadata,
-    )
-    .unwrap();
-    (output, snapshot)
+    (run_with(recipe, &snapshot), snapshot)
 }
 
 fn order(file: &Path, to: &Path) -> Import {
-    Import {
-        file: file.to_owned(),
-        to: Some(to.to_owned()),
-        recipe: None,
-        experiment: None,
-        sets: ["hidden_dim=8", "low_dim=4", "pixels=32", "world=2", "batch=8"]
-            .map(str::to_owned)
-            .into(),
-        world: None,
-        data: Vec::new(),
-        key: None,
-        prefix: None,
-        input: None,
-        for_init: false,
-        allow_missing: false,
-        allow_extra: false,
-        encoder_only: false,
-        describe: false,
-    }
+    parse(
+        file,
+        to,
+        "--set hidden_dim=8 --set low_dim=4 --set pixels=32 --set world=2 --set batch=8",
+    )
 }
 
-fn exported(run: &Path, to: &Path, scope: ExportScope) {
-    let order = Export {
-        run: run.to_owned(),
-        to: to.to_owned(),
-        format: None,
-        what: scope,
-        side: (scope == ExportScope::Encoder).then_some(ExportEncoder::Teacher),
-        names: None,
-        no_card: true,
-        like_source: false,
-        best: false,
-        projector: false,
-        pixels: None,
-        preprocess: false,
-    };
-    export(&order).unwrap();
+fn exported(run: &Path, to: &Path, what: &str) {
+    export(&parse(run, to, &format!("--no-card --what {what}"))).unwrap();
+}
+
+fn summary(order: &Import) -> String {
+    import(order).unwrap().summary.join("\n")
+}
+
+fn zeros(dtype: Dtype, shape: &[usize]) -> NamedBytes {
+    NamedBytes {
+        dtype,
+        shape: shape.to_vec(),
+        bytes: vec![0; dtype.bitsize() / 8 * shape.iter().product::<usize>()],
+    }
 }
 
 fn state(run: &Path) -> Snapshot {
@@ -121,16 +67,16 @@ fn refusal(order: &Import) -> String {
 #[test]
 fn an_encoder_comes_back_bit_for_bit_in_student_and_teacher_and_what_it_has_not_is_said() {
     for settings in ["", "teacher_statistics = \"local\"\n"] {
-        let (output, before) = run(&small(settings));
+        let (output, before) = run(&recipe(settings));
         let path = |name: &str| output.path().join(name);
         for ending in ["pth", "safetensors"] {
             let first = path(&format!("first.{ending}"));
-            exported(output.path(), &first, ExportScope::Encoder);
+            exported(output.path(), &first, "encoder");
             let to = path(&format!("imported-{ending}"));
-            let said = import(&order(&first, &to)).unwrap().summary.join("\n");
+            let said = summary(&order(&first, &to));
             let (after, fresh) = (
                 state(&to),
-                state::initial_snapshot(&small(""), &m2t_encoder::state::spec(&small(""))).unwrap(),
+                state::initial_snapshot(&recipe(""), &m2t_encoder::state::spec(&recipe(""))).unwrap(),
             );
             assert_eq!(after.step, Step(0));
             let history = if settings.is_empty() { "" } else { "rank0." };
@@ -159,11 +105,11 @@ fn an_encoder_comes_back_bit_for_bit_in_student_and_teacher_and_what_it_has_not_
             );
             // A second round trip changes nothing, not even the metadata.
             let second = path(&format!("second.{ending}"));
-            exported(&to, &second, ExportScope::Encoder);
+            exported(&to, &second, "encoder");
             let again = path(&format!("again-{ending}"));
             import(&order(&second, &again)).unwrap();
             let third = path(&format!("third.{ending}"));
-            exported(&again, &third, ExportScope::Encoder);
+            exported(&again, &third, "encoder");
             assert!(fs::read(&second).unwrap() == fs::read(&third).unwrap());
             assert_eq!(state(&to).digest(), state(&again).digest());
         }
@@ -173,41 +119,33 @@ fn an_encoder_comes_back_bit_for_bit_in_student_and_teacher_and_what_it_has_not_
 #[test]
 fn a_whole_state_comes_back_with_its_recipe_step_and_size_of_the_data_set() {
     for settings in ["", "dtype = \"float64\"\n", "teacher_statistics = \"local\"\n"] {
-        let recipe = small(settings);
-        let (output, before) = run(&recipe);
+        let (output, before) = run(&recipe(settings));
         for ending in ["pth", "safetensors"] {
             let file = output.path().join(format!("all.{ending}"));
-            exported(output.path(), &file, ExportScope::All);
+            exported(output.path(), &file, "all");
             let to = output.path().join(format!("moved-{ending}"));
-            let bare = Import {
-                sets: Vec::new(),
-                ..order(&file, &to)
-            };
-            let imported = import(&bare).unwrap();
+            let imported = import(&parse(&file, &to, "")).unwrap();
             assert!(imported.checkpoint.ends_with("step-000000007"), "{imported:?}");
             let (manifest, after) = checkpoint::read(&imported.checkpoint).unwrap();
             assert_eq!((after.digest(), manifest.n_samples), (before.digest(), 100));
-            assert_eq!(manifest.recipe, recipe.public());
+            assert_eq!(manifest.recipe, recipe(settings).public());
             let said = imported.summary.join("\n");
-            assert!(
-                said.contains("with the recipe of the exported run") && said.contains("from step 7"),
-                "{said}"
-            );
+            assert_has(&said, &["with the recipe of the exported run", "from step 7"]);
         }
     }
 }
 
 #[test]
 fn a_whole_state_under_another_recipe_begins_at_step_0_and_it_says_so() {
-    let (output, before) = run(&small(""));
+    let (output, before) = run(&recipe(""));
     let file = output.path().join("all.pth");
-    exported(output.path(), &file, ExportScope::All);
+    exported(output.path(), &file, "all");
     let to = output.path().join("new");
     let imported = import(&order(&file, &to)).unwrap();
     let said = imported.summary.join("\n");
-    assert!(
-        said.contains("with a recipe other than that of the exported run") && said.contains("from step 0"),
-        "{said}"
+    assert_has(
+        &said,
+        &["with a recipe other than that of the exported run", "from step 0"],
     );
     let after = state(&to);
     assert_eq!((after.step, &after.tensors), (Step(0), &before.tensors));
@@ -221,10 +159,10 @@ fn another_optimizer_starts_with_empty_buffers() {
         ("sgd", "adamw", false),
         ("adamw", "sgd", false),
     ] {
-        let (output, before) = run(&small(&format!("optimizer = \"{from}\"\n")));
+        let (output, before) = run(&recipe(&format!("optimizer = \"{from}\"\n")));
         let mut file = output.path().join("all.pth");
         if has_metadata {
-            exported(output.path(), &file, ExportScope::All);
+            exported(output.path(), &file, "all");
         } else {
             file = saved(&output, before.tensors.clone());
         }
@@ -232,7 +170,7 @@ fn another_optimizer_starts_with_empty_buffers() {
         let new = output.path().join("new");
         let mut order = order(&file, &new);
         order.sets.push(format!("optimizer={to}"));
-        let said = import(&order).unwrap().summary.join("\n");
+        let said = summary(&order);
         assert!(said.contains("starts with empty buffers"), "{said}");
 
         for (name, tensor) in state(&new).tensors {
@@ -250,31 +188,19 @@ fn another_optimizer_starts_with_empty_buffers() {
 
 #[test]
 fn the_published_implementations_networks_are_each_taken_with_their_heads_and_statistics() {
-    let recipe = small("");
-    let (_output, before) = run(&recipe);
+    let (_output, before) = run(&recipe(""));
     let folder = tempfile::tempdir().unwrap();
     for wrapped in ["module.", ""] {
         let published = |(name, tensor): (&String, &NamedBytes)| {
             let (side, name) = name.split_once('.').unwrap();
             (side != "momentum").then(|| (format!("{wrapped}{side}_encoder.{name}"), tensor.clone()))
         };
-        let count = NamedBytes {
-            dtype: Dtype::I64,
-            shape: Vec::new(),
-            bytes: vec![0; 8],
-        };
+        let count = zeros(Dtype::I64, &[]);
         let counts = [(format!("{wrapped}teacher_encoder.bn1.num_batches_tracked"), count)];
         let file = saved(&folder, before.tensors.iter().filter_map(published).chain(counts));
         let to = folder.path().join(format!("imported{wrapped}"));
         // The import recognises the sizes of network and heads by the shapes.
-        let sets = ["pixels=32", "world=2", "batch=8"].map(str::to_owned).into();
-        let said = import(&Import {
-            sets,
-            ..order(&file, &to)
-        })
-        .unwrap()
-        .summary
-        .join("\n");
+        let said = summary(&parse(&file, &to, "--set pixels=32 --set world=2 --set batch=8"));
         for (name, tensor) in state(&to).tensors {
             if name.starts_with("momentum.") {
                 assert!(tensor.bytes.iter().all(|&byte| byte == 0), "{name}");
@@ -282,10 +208,7 @@ fn the_published_implementations_networks_are_each_taken_with_their_heads_and_st
                 assert!(tensor == before.tensors[&name], "{name}");
             }
         }
-        assert!(
-            said.contains("student and teacher of the published implementation"),
-            "{said}"
-        );
+        assert_has(&said, &["student and teacher of the published implementation"]);
         assert!(said.contains("1 num_batches_tracked"), "{said}");
     }
 }
@@ -294,73 +217,40 @@ fn the_published_implementations_networks_are_each_taken_with_their_heads_and_st
 fn encoder(recipe: &Recipe) -> Vec<(String, NamedBytes)> {
     let (output, _) = run(recipe);
     let file = output.path().join("encoder.pth");
-    exported(output.path(), &file, ExportScope::Encoder);
-    let archive = pth::Archive::parse(std::fs::read(&file).unwrap()).unwrap();
-    let entries = archive.root().entries().unwrap();
-    entries
-        .map(|(name, tensor)| (name.text().unwrap().to_owned(), tensor.tensor().unwrap()))
-        .collect()
+    exported(output.path(), &file, "encoder");
+    read_pth(&file).into_iter().collect()
 }
 
 #[test]
 fn what_is_missing_unknown_or_of_another_shape_is_named_with_its_shape() {
     let folder = tempfile::tempdir().unwrap();
     let to = folder.path().join("new");
-    let whole = encoder(&small(""));
-    let one = |shape: &[usize]| NamedBytes {
-        dtype: Dtype::F32,
-        shape: shape.to_vec(),
-        bytes: vec![0; 4 * shape.iter().product::<usize>()],
-    };
+    let whole = encoder(&recipe(""));
+    let one = |shape: &[usize]| zeros(Dtype::F32, shape);
     let without = |name: &'static str| whole.iter().filter(move |(found, _)| found != name).cloned();
+    let with = |name, tensor| Vec::from_iter(without(name).chain([(name.to_owned(), tensor)]));
+    let refuses =
+        |tensors: Vec<_>, words| assert_has(&refusal(&order(&saved(&folder, tensors), &to)), &[words]);
 
-    let lacking = saved(&folder, without("bn1.bias"));
-    let said = refusal(&order(&lacking, &to));
-    assert!(
-        said.contains("it lacks 1 tensors of the network: bn1.bias [8]; --allow-missing"),
-        "{said}"
+    let lacking = without("bn1.bias").collect();
+    refuses(
+        lacking,
+        "it lacks 1 tensors of the network: bn1.bias [8]; --allow-missing",
     );
-
-    let with = |name: &'static str, tensor: NamedBytes| {
-        without(name)
-            .chain([(name.to_owned(), tensor)])
-            .collect::<Vec<_>>()
-    };
-    let extra = saved(&folder, with("projector.0.weight", one(&[3, 4])));
-    let said = refusal(&order(&extra, &to));
-    assert!(
-        said.contains("projector.0.weight [3, 4]; --allow-extra"),
-        "{said}"
+    let extra = with("projector.0.weight", one(&[3, 4]));
+    refuses(extra, "projector.0.weight [3, 4]; --allow-extra");
+    let other = with("layer1.0.conv1.weight", one(&[8, 5, 3, 3]));
+    refuses(
+        other,
+        "layer1.0.conv1.weight [8, 5, 3, 3] instead of [8, 8, 3, 3]",
     );
-
-    let other = saved(&folder, with("layer1.0.conv1.weight", one(&[8, 5, 3, 3])));
-    let said = refusal(&order(&other, &to));
-    assert!(
-        said.contains("layer1.0.conv1.weight [8, 5, 3, 3] instead of [8, 8, 3, 3]"),
-        "{said}"
-    );
-
-    let count = NamedBytes {
-        dtype: Dtype::I64,
-        shape: vec![8],
-        bytes: vec![0; 64],
-    };
-    let said = refusal(&order(&saved(&folder, with("bn1.bias", count)), &to));
-    assert!(said.contains("bn1.bias holds I64"), "{said}");
+    refuses(with("bn1.bias", zeros(Dtype::I64, &[8])), "bn1.bias holds I64");
     let mut nan = one(&[8]);
     nan.bytes[..4].copy_from_slice(&f32::NAN.to_le_bytes());
-    let said = refusal(&order(&saved(&folder, with("bn1.bias", nan)), &to));
-    assert!(
-        said.contains("bn1.bias holds values that are not finite"),
-        "{said}"
-    );
-
-    let unlike = saved(&folder, [("blocks.0.weight".to_owned(), one(&[2]))]);
-    let said = refusal(&order(&unlike, &to));
-    assert!(
-        said.contains("no conv1.weight") && said.contains("blocks.0.weight"),
-        "{said}"
-    );
+    refuses(with("bn1.bias", nan), "bn1.bias holds values that are not finite");
+    for words in ["no conv1.weight", "blocks.0.weight"] {
+        refuses(vec![("blocks.0.weight".to_owned(), one(&[2]))], words);
+    }
 
     let both = saved(
         &folder,
@@ -371,35 +261,22 @@ fn what_is_missing_unknown_or_of_another_shape_is_named_with_its_shape() {
         allow_extra: true,
         ..order(&both, &to)
     };
-    let said = import(&allowed).unwrap().summary.join("\n");
-    assert!(
-        said.contains("the file lacks them: bn1.bias [8]") && said.contains("more [2]"),
-        "{said}"
-    );
+    let said = summary(&allowed);
+    assert_has(&said, &["the file lacks them: bn1.bias [8]", "more [2]"]);
     assert_eq!(state(&to).tensors["teacher.bn1.bias"], one(&[8]));
 }
 
 #[test]
 fn a_classifier_is_left_aside_by_name_and_a_part_of_a_file_is_taken_by_its_prefix() {
     let folder = tempfile::tempdir().unwrap();
-    let whole = encoder(&small(""));
-    let classifier = NamedBytes {
-        dtype: Dtype::F32,
-        shape: vec![2, 32],
-        bytes: vec![0; 256],
-    };
+    let whole = encoder(&recipe(""));
+    let classifier = zeros(Dtype::F32, &[2, 32]);
     let with = whole
         .iter()
         .cloned()
         .chain([("fc.weight".to_owned(), classifier.clone())]);
-    let said = import(&order(&saved(&folder, with), &folder.path().join("a")))
-        .unwrap()
-        .summary
-        .join("\n");
-    assert!(
-        said.contains("m2t does not need them: fc.weight [2, 32]"),
-        "{said}"
-    );
+    let said = summary(&order(&saved(&folder, with), &folder.path().join("a")));
+    assert_has(&said, &["m2t does not need them: fc.weight [2, 32]"]);
 
     let queue = [("module.queue".to_owned(), classifier)];
     let parts = whole
@@ -410,26 +287,20 @@ fn a_classifier_is_left_aside_by_name_and_a_part_of_a_file_is_taken_by_its_prefi
         prefix: Some(prefix.to_owned()),
         ..order(&file, &folder.path().join(to))
     };
-    let said = import(&part("module.encoder_q.", "b"))
-        .unwrap()
-        .summary
-        .join("\n");
+    let said = summary(&part("module.encoder_q.", "b"));
     assert!(said.contains("1 tensors without module.encoder_q."), "{said}");
     assert_eq!(
         state(&folder.path().join("a")).digest(),
         state(&folder.path().join("b")).digest()
     );
     let said = refusal(&part("encoder_k.", "c"));
-    assert!(
-        said.contains("begins with encoder_k.; the first is module.encoder_q."),
-        "{said}"
-    );
+    assert_has(&said, &["begins with encoder_k.; the first is module.encoder_q."]);
 }
 
 #[test]
 fn an_encoder_whose_parts_have_numbers_is_recognised() {
     let folder = tempfile::tempdir().unwrap();
-    let whole = encoder(&small(""));
+    let whole = encoder(&recipe(""));
     import(&order(
         &saved(&folder, whole.clone()),
         &folder.path().join("named"),
@@ -454,9 +325,9 @@ fn an_encoder_whose_parts_have_numbers_is_recognised() {
 
 #[test]
 fn a_folder_that_holds_a_run_or_is_none_stays_as_it_is_and_other_files_are_refused() {
-    let (output, _) = run(&small(""));
+    let (output, _) = run(&recipe(""));
     let path = |name: &str| output.path().join(name);
-    exported(output.path(), &path("encoder.pth"), ExportScope::Encoder);
+    exported(output.path(), &path("encoder.pth"), "encoder");
     let before = state(output.path()).digest();
     fs::write(path("a-file"), "mine").unwrap();
     for to in [output.path(), &path("a-file")] {
@@ -476,34 +347,17 @@ fn a_folder_that_holds_a_run_or_is_none_stays_as_it_is_and_other_files_are_refus
         ..order(&path("encoder.pth"), &path("new"))
     };
     let said = refusal(&key);
-    assert!(
-        said.contains("no state dict under net") && said.contains("conv1.weight"),
-        "{said}"
-    );
+    assert_has(&said, &["no state dict under net", "conv1.weight"]);
 }
 
 #[test]
 fn a_card_says_from_which_file_the_weights_were_imported() {
     let folder = tempfile::tempdir().unwrap();
     let to = folder.path().join("run");
-    let file = saved(&folder, encoder(&small("")));
+    let file = saved(&folder, encoder(&recipe("")));
     import(&order(&file, &to)).unwrap();
     let digest = blake3::hash(&fs::read(&file).unwrap()).to_hex();
-    let card = Export {
-        run: to.clone(),
-        to: folder.path().join("out.pth"),
-        format: None,
-        what: ExportScope::Encoder,
-        side: None,
-        names: None,
-        no_card: false,
-        like_source: false,
-        best: false,
-        projector: false,
-        pixels: None,
-        preprocess: false,
-    };
-    export(&card).unwrap();
+    export(&parse(&to, &folder.path().join("out.pth"), "")).unwrap();
     let text = fs::read_to_string(folder.path().join("out.md")).unwrap();
     let said = format!("from imported weights: an encoder alone, from a local file (BLAKE3 `{digest}`)");
     assert!(
@@ -516,9 +370,9 @@ fn a_card_says_from_which_file_the_weights_were_imported() {
 
 #[test]
 fn safetensors_whose_first_byte_is_that_of_a_pickle_are_imported() {
-    let (output, _) = run(&small(""));
+    let (output, _) = run(&recipe(""));
     let file = output.path().join("encoder.safetensors");
-    exported(output.path(), &file, ExportScope::Encoder);
+    exported(output.path(), &file, "encoder");
     let bytes = fs::read(&file).unwrap();
     let (length, rest) = bytes.split_first_chunk().unwrap();
     let (header, data) = rest.split_at(usize::from_le_bytes(*length));
@@ -538,15 +392,12 @@ fn a_safetensors_header_whose_sizes_overflow_is_refused() {
     let file = folder.path().join("huge.safetensors");
     fs::write(&file, [&header.len().to_le_bytes(), header.as_bytes()].concat()).unwrap();
     let said = refusal(&order(&file, &folder.path().join("run")));
-    assert!(
-        said.contains("neither a file of torch.save nor safetensors"),
-        "{said}"
-    );
+    assert_has(&said, &["neither a file of torch.save nor safetensors"]);
 }
 
 #[test]
 fn a_recipe_that_was_edited_in_an_export_or_a_manifest_is_refused() {
-    let (output, snapshot) = run(&small(""));
+    let (output, snapshot) = run(&recipe(""));
     let tensors: Vec<_> = snapshot.tensors.into_iter().collect();
     let (folder, file) = (checkpoint::find(output.path()), output.path().join("edited.pth"));
     let original = checkpoint::manifest(&folder).unwrap();
