@@ -6,17 +6,12 @@ use std::path::Path;
 
 use testbed::python;
 
-use crate::fixture::{CommandFixture, succeed};
+use crate::fixture::{CommandFixture, Parent, succeed};
+use crate::inputs::fingerprint;
+use crate::results::assert_has;
 
 /// The class of each image, by its content.
 type Labels = BTreeMap<Vec<u8>, String>;
-
-/// Runs a command line that must end with `code`, and returns what it printed.
-fn run(fixture: &CommandFixture, line: &str, code: i32) -> String {
-    let mut process = fixture.start(&format!("M2T_CACHE=cache {line}"));
-    process.expect_exit(code);
-    process.output()
-}
 
 fn labels(folder: &Path) -> Labels {
     let mut labels = Labels::new();
@@ -33,8 +28,8 @@ fn labels(folder: &Path) -> Labels {
 
 /// Returns what m2t finds in `data`, by way of a pack.
 fn labels_of(fixture: &CommandFixture, data: &str) -> Labels {
-    run(fixture, &format!("m2t data pack {data} scratch/pack"), 0);
-    run(fixture, "m2t data unpack scratch/pack scratch/images", 0);
+    fixture.run(&format!("m2t data pack {data} scratch/pack"), 0);
+    fixture.run("m2t data unpack scratch/pack scratch/images", 0);
     let labels = labels(&fixture.path("scratch/images"));
     fs::remove_dir_all(fixture.path("scratch")).unwrap();
     labels
@@ -42,14 +37,9 @@ fn labels_of(fixture: &CommandFixture, data: &str) -> Labels {
 
 #[test]
 fn downloads_give_the_images_labels_and_weights_of_their_folder() {
-    let fixture = CommandFixture::new();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/downloads.py");
     let Some(mut python) = python(&script) else { return };
-    run(
-        &fixture,
-        "m2t data synth set --classes 3 --train-per-class 12 --val-per-class 3",
-        0,
-    );
+    let fixture = CommandFixture::with_parent(Parent::Plain, "run");
     succeed(python.args([fixture.path("set"), fixture.path("down")]));
     labels_are_right(&fixture);
     weights_are_equal(&fixture);
@@ -59,7 +49,7 @@ fn downloads_give_the_images_labels_and_weights_of_their_folder() {
 fn labels_are_right(fixture: &CommandFixture) {
     let train = labels(&fixture.path("set/train"));
     let val = labels(&fixture.path("set/val"));
-    assert_eq!((train.len(), val.len()), (36, 9));
+    assert_eq!((train.len(), val.len()), (48, 16));
     assert!(labels_of(fixture, "down/imagenet/ILSVRC2012_img_val.tar") == val);
 
     let numbered = |labels: &Labels| -> Labels {
@@ -70,18 +60,15 @@ fn labels_are_right(fixture: &CommandFixture) {
             .collect()
     };
     assert!(labels_of(fixture, "down/shards") == numbered(&train));
-    assert!(labels_of(fixture, "down/shards/val-{000000..000001}.tar") == numbered(&val));
+    assert!(labels_of(fixture, "down/shards/val-{000000..000002}.tar") == numbered(&val));
 
     for (data, pack) in [("down/hub", "hub-pack"), ("down/set.tar.xz", "set-pack")] {
-        let refusal = run(fixture, &format!("m2t train -f tiny.toml --data {data}"), 2);
+        let line = format!("m2t train -f tiny.toml --listen 127.0.0.1:0 --data {data}");
+        let refusal = fixture.run(&line, 2);
         let offered = refusal.find("m2t data pack").expect(&refusal);
-        run(fixture, &refusal[offered..], 0);
+        fixture.run(&refusal[offered..], 0);
         for (part, expected) in [("train", &train), ("val", &val)] {
-            run(
-                fixture,
-                &format!("m2t data unpack {pack}/{part} {pack}-{part}"),
-                0,
-            );
+            fixture.run(&format!("m2t data unpack {pack}/{part} {pack}-{part}"), 0);
             assert!(
                 labels(&fixture.path(&format!("{pack}-{part}"))) == *expected,
                 "{data}: {part}"
@@ -91,39 +78,23 @@ fn labels_are_right(fixture: &CommandFixture) {
 }
 
 fn weights_are_equal(fixture: &CommandFixture) {
-    run(fixture, "m2t data pack set pack", 0);
-    let mut results = Vec::new();
-    let all = [
-        "set",
-        "pack",
-        "down/set.tar",
-        "down/imagenet/ILSVRC2012_img_train.tar",
-        "down/set.zip --data down/set.zip/train",
-    ];
-    for (name, data) in all.iter().enumerate() {
-        let options = "-d cpu:1 --world 1 -b 4 --set steps=40 --set run.checkpoint_every=0";
-        run(
-            fixture,
-            &format!("m2t train -f tiny.toml {options} --experiment-name {name} --data {data}"),
-            0,
+    fixture.run("m2t data pack set pack", 0);
+    for data in ["pack", "down/set.tar", "down/imagenet/ILSVRC2012_img_train.tar"] {
+        assert_eq!(
+            fingerprint(fixture, "", data),
+            fingerprint(fixture, "", "set"),
+            "{data}"
         );
-        let names = fs::read_dir(fixture.path(&format!("outputs/{name}"))).unwrap();
-        let mut names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        // The listing is named after the fingerprint.
-        let listing = names.find(|name| name.ends_with(".listing.gz")).unwrap();
-        results.push((
-            listing,
-            run(fixture, &format!("m2t checkpoint digest outputs/{name}"), 0),
-        ));
     }
-    assert!(results.iter().all(|result| *result == results[0]), "{results:?}");
-    let (coordinator, _) = fixture.coordinator("--data down/set.zip");
-    coordinator.wait_for_text(&format!("data + {}", fixture.path("down/set.zip").display()));
-    let said = run(fixture, "m2t knn outputs/0 --data down/imagenet", 0);
-    assert!(
-        said.contains("\"n\":9") && said.contains("ILSVRC2012_devkit_t12.tar.gz"),
-        "{said}"
-    );
+
+    // Neither the source nor the measures of the features change a bit.
+    let train = "m2t train -f tiny.toml -d cpu:1 --listen 127.0.0.1:0 --set run.measured_images=0 -o zipped";
+    let line = format!("{train} --data down/set.zip --data down/set.zip/train");
+    fixture.run(&line, 0);
+    assert_eq!(fixture.digest("zipped"), fixture.digest("run"));
+
+    let said = fixture.run("m2t knn run --data down/imagenet", 0);
+    assert_has(&said, &["\"n\":16", "ILSVRC2012_devkit_t12.tar.gz"]);
 }
 
 fn damage_is_refused_with_little_memory(fixture: &CommandFixture) {
@@ -136,11 +107,8 @@ fn damage_is_refused_with_little_memory(fixture: &CommandFixture) {
         let whole = fs::read(fixture.path("down").join(name)).unwrap();
         let cut = format!("cut.{}", name.split_once('.').unwrap().1);
         fs::write(fixture.path(&cut), &whole[..whole.len() / 2]).unwrap();
-        let said = run(
-            fixture,
-            &format!("prlimit --as=1073741824 m2t data pack {cut} cut-pack"),
-            2,
-        );
+        let line = format!("prlimit --as=1073741824 m2t data pack {cut} cut-pack");
+        let said = fixture.run(&line, 2);
         assert!(said.contains(&cut) && said.contains("truncated"), "{said}");
     }
 }

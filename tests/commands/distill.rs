@@ -2,44 +2,53 @@
 
 mod features;
 mod judged;
-mod mobilenet;
 mod patches;
-mod storage;
-mod views;
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use m2t_common::recipe::EncoderStatistics;
 use m2t_common::recipe::random::RandomStream;
-use serde_json::{Map, json};
-use testbed::{FakeGpus, PATIENCE, Process, S3};
+use rustix::process::Signal;
+use serde_json::{Map, Value, json};
+use testbed::{Binaries, FakeGpus, Process, S3, assert_verified};
 
-use crate::fixture::{CommandFixture, TINY, listening_on};
-use crate::spools::{assert_size_is_bounded, newest};
+use crate::buckets::variables;
+use crate::disk::new_cache;
+use crate::fixture::{CommandFixture, Parent, TINY, listening_on};
+use crate::linear::assert_size_is_bounded;
+use crate::results::{assert_has, json_of};
 
 const TRAIN: &str = "m2t train -f small.toml --data set/train --listen 127.0.0.1:0 -d cpu:1";
+const COORDINATOR: &str =
+    "m2t-coordinator -f small.toml --data set/train --listen 127.0.0.1:0 --start-devices 2 --min-devices 2";
+/// The machine keeps no features, so a run has only those of its own folder.
+const UNCACHED: &str = "M2T_CACHE=cache M2T_CACHE_SIZE=0";
+const PATCHES: &str = "--distill vit --set distill.patch_share=0.5 --set cpu_kernels=m2t2 --set augment.windows=random \
+                       --set augment.vertical_flip_p=0.5 --set augment.quarter_turn_p=1";
+const PASS: &str = "the teacher has computed the features of";
 const WIDTH: usize = 12;
 
 /// Returns a folder with 140 training images, which are three chunks, with `small.toml`, and with a tiny ViT in `vit`.
 fn with_teacher() -> CommandFixture {
     let fixture = CommandFixture::new();
-    fixture.run(
-        "m2t data synth set --classes 4 --train-per-class 35 --val-per-class 10 --pixels 24",
-        0,
-    );
-    let small = TINY
-        .replace("low_dim = 8\n", "")
-        .replace("steps = 8", "steps = 12");
-    fixture.write("small.toml", &small.replace("\"500ms\"", "\"3s\""));
+    let sizes = "--classes 4 --train-per-class 35 --val-per-class 10 --pixels 24";
+    testbed::copy_photographs(sizes, &fixture.path("set"));
+    let small = TINY.replace("low_dim = 8\n", "");
+    fixture.write("small.toml", &small.replace("\"500ms\"", "\"10s\""));
     write_vit(&fixture, "vit", 0);
+    new_cache(&fixture, "cache");
     fixture
 }
 
-fn a_class_folder(fixture: &CommandFixture) -> std::path::PathBuf {
-    let mut classes = fixture.path("set/train").read_dir().unwrap();
-    classes.next().unwrap().unwrap().path()
+/// Adds 20 images with three tiles each.
+fn add_wide_images(fixture: &CommandFixture) {
+    let mut random = RandomStream::new("wide images", &[]);
+    for number in 0..20 {
+        let mut file = b"P6 72 24 255\n".to_vec();
+        file.extend((0..72 * 24 * 3).map(|_| random.below(256) as u8));
+        fs::write(fixture.path(&format!("set/train/grass/wide{number}.ppm")), file).unwrap();
+    }
 }
 
 fn write_vit(fixture: &CommandFixture, folder: &str, seed: u64) {
@@ -56,34 +65,25 @@ fn write_vit(fixture: &CommandFixture, folder: &str, seed: u64) {
         ("embeddings.cls_token".to_owned(), vec![1, 1, WIDTH]),
         ("embeddings.position_embeddings".to_owned(), vec![1, 10, WIDTH]),
     ];
-    let mut layers = vec![
-        (
-            "embeddings.patch_embeddings.projection".to_owned(),
-            vec![WIDTH, 3, 8, 8],
-        ),
-        ("layernorm".to_owned(), vec![WIDTH]),
-    ];
-    for name in ["layernorm_before", "layernorm_after"] {
-        layers.push((format!("encoder.layer.0.{name}"), vec![WIDTH]));
-    }
-    let attention = [
-        "attention.query",
-        "attention.key",
-        "attention.value",
-        "output.dense",
-    ];
-    let mlp = ["intermediate.dense".to_owned(), "output.dense".to_owned()];
-    for name in attention
-        .map(|name| format!("attention.{name}"))
-        .into_iter()
-        .chain(mlp)
-    {
-        layers.push((format!("encoder.layer.0.{name}"), vec![WIDTH, WIDTH]));
-    }
-    for (name, shape) in layers {
+    let mut add = |name: &str, shape: &[usize]| {
         shapes.push((format!("{name}.bias"), vec![WIDTH]));
-        shapes.push((format!("{name}.weight"), shape));
+        shapes.push((format!("{name}.weight"), shape.to_vec()));
+    };
+    add("embeddings.patch_embeddings.projection", &[WIDTH, 3, 8, 8]);
+    add("layernorm", &[WIDTH]);
+    for name in ["layernorm_before", "layernorm_after"] {
+        add(&format!("encoder.layer.0.{name}"), &[WIDTH]);
     }
+    for name in ["query", "key", "value"] {
+        add(
+            &format!("encoder.layer.0.attention.attention.{name}"),
+            &[WIDTH; 2],
+        );
+    }
+    for name in ["attention.output", "intermediate", "output"] {
+        add(&format!("encoder.layer.0.{name}.dense"), &[WIDTH; 2]);
+    }
+
     let mut random = RandomStream::new("a tiny ViT", &[seed]);
     let (mut header, mut data) = (Map::new(), Vec::new());
     for (name, shape) in shapes {
@@ -102,7 +102,7 @@ fn write_vit(fixture: &CommandFixture, folder: &str, seed: u64) {
 }
 
 fn teachers_file(fixture: &CommandFixture, run: &str) -> PathBuf {
-    let distill = newest(fixture, run).recipe.training.distill.unwrap();
+    let distill = fixture.newest(run).recipe.training.distill.unwrap();
     fixture.path(run).join(distill.file_name())
 }
 
@@ -111,112 +111,80 @@ fn losses(fixture: &CommandFixture, run: &str) -> Vec<f64> {
     lines.iter().map(|line| line["loss"].as_f64().unwrap()).collect()
 }
 
-fn n_cached(fixture: &CommandFixture, run: &str) -> u64 {
-    let entries = |folder: PathBuf| fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let files = entries(fixture.path(run).join("features")).flat_map(entries);
-    files.map(|file| file.metadata().unwrap().len()).sum::<u64>() / (40 + 4 * WIDTH as u64)
-}
-
-fn assert_close(found: &[f64], expected: &[f64], tolerance: f64) {
-    let is_close = |(one, other): (&f64, &f64)| (one - other).abs() < tolerance;
-    assert!(
-        found.len() == expected.len() && found.iter().zip(expected).all(is_close),
-        "{found:?} {expected:?}"
-    );
-}
-
-/// Trains into `run` on three devices, one of them with a spool. The machine of the other two is killed, and comes back.
-fn train_with_a_killed_machine(fixture: &CommandFixture, keys: &str, remove_source: impl FnOnce()) {
-    let mut coordinator = fixture.start(&format!(
-        "m2t-coordinator --experiment small.toml --data set/train --listen 127.0.0.1:0 {keys} --output run \
-         --start-devices 3 --min-devices 2"
-    ));
-    let worker = format!(
-        "M2T_CACHE= m2t-worker --coordinator {}",
-        listening_on(&coordinator)
-    );
-    // Only the coordinator needs the source, and only once.
-    remove_source();
-    let mut shared = fixture.start(&format!("{worker} --name a --devices cpu:2"));
-    let mut spooled = fixture.start(&format!("{worker} --name b --devices cpu:1 --spool spool"));
-    let deadline = Instant::now() + PATIENCE;
-    while fs::read(fixture.path("run/metrics.jsonl"))
-        .unwrap_or_default()
-        .is_empty()
-    {
-        assert!(Instant::now() < deadline, "{}", coordinator.tail());
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    shared.kill();
-    // A file of features needs no cache.
-    let _ = fs::remove_dir_all(fixture.path("run/features"));
-    let _again = fixture.start(&format!("{worker} --name a --devices cpu:1"));
-    spooled.expect_exit(0);
-    coordinator.expect_exit(0);
-    assert!(coordinator.output().contains("generation 2"));
-}
-
 #[test]
-fn three_devices_with_a_killed_machine_and_a_deleted_cache_end_at_the_digest_of_one() {
+fn a_killed_trainer_a_spool_without_its_teacher_and_a_deleted_cache_change_no_bit() {
     let fixture = with_teacher();
+    fixture.copy_parent(Parent::Plain, "start");
+    add_wide_images(&fixture);
     // Its replacement must bring its own target.
-    fs::write(a_class_folder(&fixture).join("0.png"), "no image").unwrap();
-    fixture.run(&format!("{TRAIN} --set steps=2 --output start"), 0);
-    let keys = "--init start --distill vit --set steps=40 --set world=4 --set cpu_kernels=m2t2";
-    fixture.run(&format!("M2T_CACHE= {TRAIN} {keys} --output calm"), 0);
-    assert_eq!(n_cached(&fixture, "calm"), 140);
+    fixture.write("set/train/grass/0.png", "no image");
+    let keys = format!("{PATCHES} --init start --set steps=24 --set world=4 --set run.verify_every=4");
+    let calm = format!("{UNCACHED} {TRAIN} {keys} -o calm");
+    fixture.expect(&calm, 0, "the features of 60 tiles");
 
-    train_with_a_killed_machine(&fixture, keys, || {
-        fs::remove_dir_all(fixture.path("vit")).unwrap();
-    });
+    let mut coordinator = fixture.start(&format!("{COORDINATOR} {keys} -o run"));
+    let address = listening_on(&coordinator);
+    let worker = format!("{UNCACHED} m2t-worker --coordinator {address} -d cpu:1");
+    // Only the coordinator needs the source, and only once.
+    fs::remove_dir_all(fixture.path("vit")).unwrap();
+    let teacher = teachers_file(&fixture, "calm");
+    let mut shared = fixture.start(&format!("{worker} --name a"));
+    let mut spooled = fixture.start(&format!("{worker} --name b --spool spool"));
 
-    let result = newest(&fixture, "run");
-    assert_eq!(result.state_digest, newest(&fixture, "calm").state_digest);
-    assert_eq!(
-        result.recipe.training.warm_start.encoder_statistics,
-        EncoderStatistics::Matched
-    );
+    coordinator.wait_for_text("checkpoint step-000000003 is complete");
+    let trainer = spooled.children()[0];
+    testbed::signal(trainer, Signal::STOP);
+    let name = teacher.file_name().unwrap().display();
+    fixture.expect(&format!("find spool -name {name} -print -delete"), 0, "spool/");
+    fixture.expect("find spool -name *.records -print -delete", 0, "spool/");
+    testbed::signal(trainer, Signal::KILL);
+    coordinator.expect_exit(0);
+
+    let result = fixture.newest("run");
+    assert_eq!(result.state_digest, fixture.digest("calm"));
+    let statistics = result.recipe.training.warm_start.encoder_statistics;
+    assert_eq!(statistics, EncoderStatistics::Matched);
     assert_size_is_bounded(&result);
-    fixture.run("m2t audit run", 0);
+    assert_verified(&fixture.path("run"));
+    fixture.expect("m2t audit run", 0, "clean: 24 steps");
+
+    // The new trainer got the features from the other machine.
+    let said = coordinator.output() + &shared.output() + &spooled.output();
+    assert_has(&said, &["generation 2", "fetched checkpoint step-000000000"]);
+    assert_eq!(said.matches(&format!("{PASS} 60 tiles")).count(), 1, "{said}");
 }
 
 #[test]
 fn an_automatic_run_shows_its_teacher_and_continues_from_its_mirror_without_the_source() {
     let Some(s3) = S3::start() else { return };
     let fixture = with_teacher();
-    let variables = s3
-        .environment()
-        .into_iter()
-        .map(|(name, value)| format!("{name}={value} "));
+    let here = format!("{}m2t train -d cpu:1 --listen 127.0.0.1:0", variables(&s3));
     let train = format!(
-        "{}m2t train set --distill vit --listen 127.0.0.1:0 --set channels=8 --mirror {}",
-        variables.collect::<String>(),
+        "{here} set --distill vit --set channels=8 --set threads_per_device=1 --mirror {}",
         s3.url("run")
     );
     let said = fixture.run(&format!("{train} --epochs 3 --output first"), 0);
-    let alone = fixture.run("m2t knn vit --data set", 0);
-    let alone: serde_json::Value = alone
-        .lines()
-        .find_map(|line| serde_json::from_str(line).ok())
-        .unwrap();
-    let teacher = format!(
-        "teacher   {:.1} % at 24 pixels, ",
-        100.0 * alone["top1"].as_f64().unwrap()
+    let alone = json_of(&fixture.run("m2t knn vit --data set", 0));
+    let top1 = 100.0 * alone["top1"].as_f64().unwrap();
+    assert_has(
+        &said,
+        &[
+            &format!("teacher   {top1:.1} % at 24 pixels, "),
+            "distilled encoder",
+        ],
     );
-    for text in [
-        "frozen; it sees each image once",
-        "\nresult ",
-        "\nbaseline ",
-        &teacher,
-    ] {
-        assert!(said.contains(text), "{text:?} is not in {said}");
-    }
+    assert_has(
+        &said,
+        &["frozen; it sees each image once", "\nresult ", "\nbaseline "],
+    );
+    assert!(!said.contains(": teacher knn"), "{said}");
     let course = losses(&fixture, "first");
     assert!(course[course.len() - 1] < 0.9 * course[0], "{course:?}");
 
     fs::remove_dir_all(fixture.path("vit")).unwrap();
-    fixture.run(&format!("{train} --epochs 4 --extend --output second"), 0);
-    assert_eq!(newest(&fixture, "second").step.0, 16);
+    let extend = format!("{train} --epochs 4 --extend --output second");
+    fixture.expect(&extend, 0, "the run has begun, so it keeps the recipe");
+    assert_eq!(fixture.newest("second").step.0, 16);
     // The mirror also mends a damaged copy.
     let whole = fs::read(teachers_file(&fixture, "second")).unwrap();
     fs::write(teachers_file(&fixture, "second"), &whole[..100]).unwrap();
@@ -224,15 +192,19 @@ fn an_automatic_run_shows_its_teacher_and_continues_from_its_mirror_without_the_
     assert_eq!(fs::read(teachers_file(&fixture, "second")).unwrap(), whole);
     fixture.run("m2t audit second", 0);
 
-    let rows = fixture.run("m2t features second --data set/val --to rows.npy", 0);
+    // The folder remembers its mirror, but a copy of it must not write there unasked.
+    fixture.run("cp -r second copy", 0);
+    fixture.expect(&format!("{here} --epochs 5 --extend -o copy"), 2, "give --mirror");
+    fixture.run(&format!("{here} --epochs 5 --extend -o second"), 0);
+    fixture.expect(&format!("{train} --epochs 5 -o third"), 0, "finished");
+    assert_eq!(fixture.digest("third"), fixture.digest("second"));
+
+    reports_and_cards_name_the_teacher(&fixture);
+}
+
+fn reports_and_cards_name_the_teacher(fixture: &CommandFixture) {
     fixture.run("m2t report second --plots plots", 0);
-    let curves = fs::read_to_string(fixture.path("plots/accuracy.svg")).unwrap();
-    for text in [&said, &rows, &curves] {
-        assert!(
-            text.contains("distilled encoder") && !text.contains(": teacher knn"),
-            "{text}"
-        );
-    }
+    fixture.expect("cat plots/accuracy.svg", 0, "distilled encoder");
     assert!(!fixture.path("plots/statistics_momentum.svg").exists());
 
     fixture.run("m2t export second --to encoder.onnx", 0);
@@ -243,90 +215,33 @@ fn an_automatic_run_shows_its_teacher_and_continues_from_its_mirror_without_the_
         "- k-NN teacher: ",
         "- verdict on the distilled encoder: ",
         "| distilled encoder, knn, top-1 |",
-        "| step | 16, in a run of 4 epochs |",
+        "| step | 20, in a run of 5 epochs |",
         "cannot be compared with the frozen teacher's",
     ] {
         assert!(card.contains(text), "{text:?} is not in {card}");
     }
-    for (side, name) in [("teacher", "the distilled "), ("student", "the student's ")] {
-        let said = fixture.run(
-            &format!("m2t export second --side {side} --to {side}.safetensors"),
-            0,
-        );
-        let card = fs::read_to_string(fixture.path(&format!("{side}.md"))).unwrap();
-        assert!(said.contains(&format!("{name}resnet")), "{said}");
-        assert!(card.contains(&format!("{name}encoder, a resnet")), "{card}");
+    for (side, name) in [("teacher", "the distilled"), ("student", "the student's")] {
+        let export = format!("m2t export second --side {side} --to {side}.safetensors");
+        fixture.expect(&export, 0, &format!("{name} resnet"));
+        fixture.expect(&format!("cat {side}.md"), 0, &format!("{name} encoder, a resnet"));
     }
 }
 
 #[test]
 fn from_pretrained_weights_views_keep_their_colours_and_all_images_are_neighbours() {
     let fixture = with_teacher();
-    fixture.run(
-        "m2t data synth many --classes 2 --train-per-class 300 --val-per-class 250 --pixels 16",
-        0,
-    );
-    fixture.run(&format!("{TRAIN} --set steps=1 --output start"), 0);
-    let recipe = fixture.run(
-        "m2t recipe many --init start --distill vit --set run.distill_multiply_adds=1e12",
-        0,
-    );
-    for line in [
-        "jitter_p = 0.0",
-        "grayscale_p = 0.0",
-        "light_training_images = 10000",
-        "light_held_out_images = 2000",
-    ] {
-        assert!(
-            recipe.contains(&format!("\n{line} ")),
-            "{line} is not in {recipe}"
-        );
+    fixture.copy_parent(Parent::Plain, "start");
+    let sizes = "--classes 2 --train-per-class 300 --val-per-class 250 --pixels 16";
+    testbed::copy_photographs(sizes, &fixture.path("many"));
+
+    let line = "m2t recipe many -d cpu:1 --init start --distill vit --set run.distill_multiply_adds=1e12";
+    let recipe = fixture.run(line, 0);
+    for key in ["jitter_p = 0.0", "grayscale_p = 0.0", "blur_p = [0.0, 0.0]"] {
+        assert_has(&recipe, &[&format!("\n{key} ")]);
     }
-}
-
-#[test]
-fn a_run_is_a_teacher_and_a_run_keeps_the_teacher_that_it_began_with() {
-    let fixture = with_teacher();
-    fixture.run(&format!("{TRAIN} --set steps=2 --distill vit --output first"), 0);
-    // A teacher's digest is a stored format.
-    let digest = newest(&fixture, "first").recipe.training.distill.unwrap().digest;
-    assert_eq!(
-        digest,
-        "f3c9082b9918ffba8f07c4f00cb3b508f7e15f12cdde4406576a83cfc6186d2f"
-    );
-
-    let second = format!("{TRAIN} --set steps=2 --init first --output second");
-    fixture.run(&format!("{second} --distill first"), 0);
-    assert_eq!(newest(&fixture, "second").recipe.model.low_dim, 64);
-    // An export has the same network as its run.
-    fixture.run("m2t export first --to first.safetensors", 0);
-    fixture.run("m2t export second --to second.pth", 0);
-    fixture.run("m2t report second", 0);
-    for (file, text) in [
-        ("second.md", "| initial weights | a local file |"),
-        ("report.html", ", licence not stated"),
-    ] {
-        assert!(
-            fs::read_to_string(fixture.path(file)).unwrap().contains(text),
-            "{file}"
-        );
-    }
-    let copy = teachers_file(&fixture, "second");
-    fs::remove_file(&copy).unwrap();
-    fixture.run(&format!("{second} --distill first.safetensors"), 0);
-    assert!(copy.exists());
-    let said = fixture.run(&format!("{second} --distill vit"), 2);
-    assert!(said.contains("began with --distill"), "{said}");
-
-    write_vit(&fixture, "vit", 1);
-    let first = format!("{TRAIN} --set steps=2 --output first");
-    let said = fixture.run(&first, 0);
-    assert!(said.contains("that run keeps the old teacher"), "{said}");
-    fs::write(teachers_file(&fixture, "first"), "damaged").unwrap();
-    let said = fixture.run(&first, 2);
-    assert!(
-        said.contains("is no longer the teacher that the recipe names"),
-        "{said}"
+    assert_has(
+        &recipe,
+        &["light_training_images = 10000 ", "light_held_out_images = 2000 "],
     );
 }
 
@@ -338,40 +253,65 @@ fn a_teacher_that_cannot_be_used_gets_one_sentence_and_no_folder() {
     fs::write(fixture.path("cut/model.safetensors"), &whole[..whole.len() - 9]).unwrap();
     write_vit(&fixture, "swin", 0);
     fixture.write("swin/config.json", r#"{"model_type": "swin"}"#);
-    let coordinator = "m2t-coordinator --experiment small.toml --data set/train --listen 127.0.0.1:0";
     for (arguments, reason) in [
         ("cut", "copy it again"),
         ("swin", "is a model of the type \"swin\"; m2t computes"),
         ("nowhere.pth", "no such file"),
         ("vit --set low_dim=8", "must be 12, the width of"),
     ] {
-        for program in ["m2t train set", coordinator] {
+        for program in ["m2t train set -d cpu:1 --listen 127.0.0.1:0", COORDINATOR] {
             let said = fixture.run(&format!("{program} --output refused --distill {arguments}"), 2);
             assert!(said.contains(reason) && said.lines().count() == 1, "{said}");
             assert!(!fixture.path("refused").exists());
         }
     }
+
+    let cropped = format!("{TRAIN} {PATCHES} --set distill.crop=0.875");
+    fixture.expect(&cropped, 2, "needs a teacher that sees whole images");
 }
 
 #[test]
-fn gpus_in_float64_have_the_losses_of_the_cpu() {
-    assert_gpus_have_the_losses_of_the_cpu("");
-}
-
-fn assert_gpus_have_the_losses_of_the_cpu(network: &str) {
+fn gpus_in_float64_have_the_losses_of_the_cpu_with_a_mobilenet_and_patches() {
     let fixture = with_teacher();
+    add_wide_images(&fixture);
     let keys = format!(
-        "{network}--set steps=2 --set dtype=float64 --set run.evaluate=full --distill vit --set encoder_statistics=matched"
+        "{PATCHES} --set arch=mobilenet_v3_small --set stem=imagenet --set channels=16 --set pixels=40 --set steps=2 \
+         --set dtype=float64 --set encoder_statistics=matched --set run.verify_every=1 --set run.measured_images=0"
     );
-    fixture.run(&format!("{TRAIN} {keys} --output cpu"), 0);
+    for (key, problem) in [
+        ("stem=small", "does not exist for a"),
+        ("channels=12", "a multiple of 8"),
+    ] {
+        fixture.expect(&format!("{TRAIN} {keys} --set {key}"), 2, problem);
+    }
+    fixture.run(&format!("{TRAIN} {keys} -o cpu"), 0);
+
     let gpus = FakeGpus::new(fixture.path("gpus"));
-    let mut train = gpus.command(&testbed::Binaries::get().path("m2t"));
-    let line = format!("{} {keys} --output gpu", TRAIN.replace("cpu:1", "gpu:2"));
-    train
-        .args(line.split(' ').skip(1))
-        .current_dir(fixture.path(""))
-        .env("M2T_TOKENS", fixture.path("tokens"));
-    Process::start("m2t train", &mut train).expect_exit(0);
-    assert_close(&losses(&fixture, "gpu"), &losses(&fixture, "cpu"), 1e-9);
+    let on_gpus = |line: &str| {
+        let (program, arguments) = line.split_once(' ').unwrap();
+        let mut command = gpus.command(&Binaries::get().path(program));
+        command.args(arguments.split(' ')).current_dir(fixture.path(""));
+        command.env("M2T_TOKENS", fixture.path("tokens"));
+        Process::start(line, command.env("M2T_CACHE", "cache").env("M2T_CACHE_SIZE", "0"))
+    };
+
+    // With a spool, the features travel between the GPUs.
+    let mut coordinator = fixture.start(&format!("{COORDINATOR} {keys} -o gpu"));
+    let worker = format!("m2t-worker --coordinator {}", listening_on(&coordinator));
+    let _workers =
+        ["a -d 0-0", "b -d 1-1 --spool spool"].map(|own| on_gpus(&format!("{worker} --name {own}")));
+    coordinator.expect_exit(0);
+    assert_verified(&fixture.path("gpu"));
+
+    let [found, expected] = ["gpu", "cpu"].map(|run| losses(&fixture, run));
+    assert!(
+        (0..2).all(|step| (found[step] - expected[step]).abs() < 1e-9),
+        "{found:?} {expected:?}"
+    );
+
+    let probe = "m2t probe vit --data set --folds 2";
+    let on_gpu = on_gpus(&format!("{probe} --gpu 2")).output();
+    assert_eq!(json_of(&on_gpu), json_of(&fixture.run(probe, 0)));
+    assert!(gpus.counts(2).operations > 0);
     assert_eq!(gpus.races(), "");
 }

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::Value;
 use testbed::{Browser, chromium};
 
-use crate::fixture::CommandFixture;
+use crate::fixture::{CommandFixture, Parent, succeed};
 
 const LAPTOP: (u32, u32) = (1280, 760);
 const PHONE: (u32, u32) = (390, 844);
@@ -14,15 +14,11 @@ const ODD: &str = "=<b>\"x\"";
 
 /// Has the encoder `run`, and `photos` with 16 dark and 16 light images, which any encoder tells apart.
 fn fixture() -> CommandFixture {
-    let fixture = CommandFixture::new();
+    let fixture = CommandFixture::with_parent(Parent::Plain, "run");
     for number in 0..32 {
         let name = format!("photos/{}{number:02}.ppm", kind(number));
         picture(&fixture, &name, number);
     }
-    fixture.run(
-        "m2t train -f tiny.toml -d cpu:1 --listen 127.0.0.1:0 --data photos -o run --set steps=1 --set run.evaluate=off",
-        0,
-    );
     fixture
 }
 
@@ -50,90 +46,6 @@ fn rows(fixture: &CommandFixture, table: &str) -> Vec<Vec<String>> {
     text.lines().skip(1).map(cells).collect()
 }
 
-/// Gives each image of a table of `m2t choose` its true class.
-fn fill_in(fixture: &CommandFixture, table: &str) {
-    let mut text = "file,class,chosen\r\n".to_owned();
-    for row in rows(fixture, table) {
-        let class = if row[0].contains("dark") { "dark" } else { "light" };
-        text += &format!("{},{class},{}\r\n", row[0], row[2]);
-    }
-    fixture.write(table, &text);
-}
-
-fn summary(fixture: &CommandFixture, line: &str) -> Value {
-    let output = fixture.command(&format!("{line} --json")).output().unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    serde_json::from_slice(&output.stdout).unwrap()
-}
-
-#[test]
-fn rounds_of_chosen_labels_classify_the_rest_and_only_random_ones_give_an_accuracy() {
-    let fixture = fixture();
-    fixture.run("m2t choose run photos -n 6 --to first.csv", 0);
-    fixture.run("m2t choose run photos -n 4 --to first.csv", 0);
-    fill_in(&fixture, "first.csv");
-    let refusal = fixture.run("m2t choose run photos --to first.csv", 2);
-    assert!(refusal.contains("may hold labels"), "{refusal}");
-
-    let predict = "m2t predict run photos --spread --to all.csv --labels first.csv";
-    let said = fixture.run(predict, 0);
-    assert!(
-        said.contains("cannot tell the accuracy") && !said.contains("expect about"),
-        "{said}"
-    );
-    assert!(
-        rows(&fixture, "all.csv")
-            .iter()
-            .all(|row| row[0].starts_with(&row[1]))
-    );
-
-    let hint = said
-        .lines()
-        .find(|line| line.starts_with("  m2t choose"))
-        .unwrap();
-    fixture.run(hint.trim(), 0);
-    assert_eq!(rows(&fixture, "random.csv").len(), 28);
-
-    // A file of features stands for the encoder.
-    fixture.run("m2t features run --data photos --to photos.npy", 0);
-    let refusal = fixture.run("m2t export photos.npy --labels first.csv --to model.onnx", 2);
-    assert!(refusal.contains("holds features"), "{refusal}");
-    fixture.run(
-        "m2t choose photos.npy photos --labels first.csv -n 2 --random 12 --to second.csv",
-        0,
-    );
-    let mut files = Vec::from_iter(
-        ["first.csv", "second.csv"]
-            .iter()
-            .flat_map(|table| rows(&fixture, table))
-            .map(|row| row[0].clone()),
-    );
-    files.sort();
-    files.dedup();
-    assert_eq!(files.len(), 18);
-    assert!(files.iter().all(|file| fixture.path(file).is_file()));
-
-    fill_in(&fixture, "second.csv");
-    let both = summary(&fixture, &format!("{predict} --labels second.csv"));
-    assert_eq!([&both["n_labelled"], &both["n_checked"]], [18, 12]);
-    assert_eq!(both["accuracy"], 1.0);
-
-    let of_file = summary(
-        &fixture,
-        "m2t predict photos.npy photos --spread --to again.csv --labels first.csv --labels second.csv",
-    );
-    assert_eq!(of_file, both);
-    let arranged = fixture.run("m2t data arrange photos --labels first.csv --allow-unlabelled", 0);
-    assert!(
-        arranged.contains("give m2t predict the table itself"),
-        "{arranged}"
-    );
-}
-
 #[test]
 fn doubts_are_named_every_row_names_its_file_and_corrections_are_kept() {
     let fixture = fixture();
@@ -143,14 +55,12 @@ fn doubts_are_named_every_row_names_its_file_and_corrections_are_kept() {
     picture(&fixture, "few/unlabeled/1.ppm", 17);
     picture(&fixture, "other/dark00.ppm", 19);
 
-    let predict = "m2t predict run photos other few/unlabeled/1.ppm --labels few --to table.csv";
-    let sound = fixture.run(predict, 0) + &fixture.run(&format!("{predict} --pixels 24"), 0);
-    assert!(
-        !["dispute", "never finds", "kept"]
-            .iter()
-            .any(|word| sound.contains(word)),
-        "{sound}"
+    let sound = fixture.run(
+        "m2t predict run photos other few/unlabeled/1.ppm --labels few --to table.csv",
+        0,
     );
+    let doubts = ["dispute", "never finds", "kept"];
+    assert!(!doubts.iter().any(|word| sound.contains(word)), "{sound}");
     let table = rows(&fixture, "table.csv");
     assert_eq!(table[0][..2], ["few/unlabeled/1.ppm", "light"]);
     assert_eq!(table[1][..2], ["other/dark00.ppm", "light"]);
@@ -229,7 +139,7 @@ fn a_person_labels_on_the_page_by_keys_and_by_touch_and_predict_reads_what_it_sa
 
     browser.resize(PHONE);
     // Chromium gives about one load in ten an empty storage if the page asks for it too early.
-    for _ in 0..40 {
+    for _ in 0..20 {
         browser.evaluate("document.getElementById('count').textContent = ''");
         browser.open(&page);
         let count = browser.wait_for("#count", |text| !text.is_empty());
@@ -251,18 +161,15 @@ fn a_person_labels_on_the_page_by_keys_and_by_touch_and_predict_reads_what_it_sa
     assert_eq!(browser.complaints(), Vec::<String>::new());
     assert!(rows(&fixture, "saved/labels.csv")[0][1].starts_with("'="));
 
-    let found = summary(
-        &fixture,
-        "m2t predict run photos --labels saved/labels.csv --spread --to all.csv",
-    );
+    let predict = "m2t predict run photos --labels saved/labels.csv --spread --to all.csv --json";
+    let found: Value = succeed(&mut fixture.command(predict))[0].parse().unwrap();
     assert_eq!(found["classes"], serde_json::json!([ODD, "other"]));
     assert_eq!(
-        [
-            &found["by_class"][0]["n_predicted"],
-            &found["by_class"][1]["n_predicted"]
-        ],
+        [0, 1].map(|class| &found["by_class"][class]["n_predicted"]),
         [16, 16]
     );
+    let arrange = "m2t data arrange photos --labels saved/labels.csv --allow-unlabelled";
+    fixture.expect(arrange, 0, "give m2t predict the table itself");
 
     names_with_digits_are_typed_and_keys_stay_in_the_next_round(&fixture, &mut browser);
 }
@@ -288,10 +195,8 @@ fn names_with_digits_are_typed_and_keys_stay_in_the_next_round(
     assert_eq!(browser.evaluate(&texts("#tiles span")), "1,ok,2mm,1mm");
     browser.download("#save", &fixture.path("saved/second.csv"));
 
-    fixture.run(
-        &format!("{choose} --labels saved/second.csv -n 3 --to third.csv --page third.html"),
-        0,
-    );
+    let line = format!("{choose} --labels saved/second.csv -n 3 --to third.csv --page third.html");
+    fixture.run(&line, 0);
     browser.open(&format!("file://{}", fixture.path("third.html").display()));
     browser.wait_for("#count", |text| text == "0 of 3 labelled");
     for key in ["Escape", "3", "6"] {

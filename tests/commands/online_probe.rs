@@ -5,7 +5,6 @@ use std::fs;
 use safetensors::SafeTensors;
 
 use crate::fixture::{CommandFixture, succeed};
-use crate::spools::newest;
 
 const TRAIN: &str = "m2t train -f tiny.toml --data set/train -d cpu:1 --listen 127.0.0.1:0 --set channels=4 \
                      --set run.measured_images=0 --set run.checkpoint_every=0 --set run.online_probe=true";
@@ -40,12 +39,9 @@ fn it_learns_keeps_the_digest_and_continues_from_a_checkpoint() {
          --set augment.solarize_p=[0,0] --set augment.jitter_p=0 --set augment.grayscale_p=0"
     );
     fixture.expect(&format!("{train} -o with"), 0, "\nonline ");
-    fixture.expect(
-        &format!("{train} -o without --set run.online_probe=false"),
-        0,
-        "k-NN      unknown",
-    );
-    let [with, without] = ["with", "without"].map(|run| newest(&fixture, run));
+    let line = format!("{train} -o without --set run.online_probe=false");
+    fixture.expect(&line, 0, "k-NN      unknown");
+    let [with, without] = ["with", "without"].map(|run| fixture.newest(run));
     assert_eq!(with.state_digest, without.state_digest);
     assert!(with.n_bytes() > without.n_bytes());
 
@@ -60,35 +56,22 @@ fn it_learns_keeps_the_digest_and_continues_from_a_checkpoint() {
     fixture.run("mkdir -p again/checkpoints", 0);
     fixture.run("cp -r with/checkpoints/step-000000030 again/checkpoints", 0);
     fixture.expect(&format!("{train} -o again"), 0, "step 30");
-    assert_eq!(newest(&fixture, "again").files, with.files);
+    assert_eq!(fixture.newest("again").files, with.files);
 }
 
 #[test]
-fn a_run_without_held_out_images_says_so_before_its_first_step() {
+fn a_run_with_held_out_images_of_other_classes_says_so_before_its_first_step_and_trains() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();
-    fs::rename(fixture.path("set/val/"), fixture.path("elsewhere")).unwrap();
+    fixture.run("mv set/val/grass set/val/strange", 0);
 
-    let train = format!("{TRAIN} --set steps=3");
-    let said = fixture.run(&format!("{train} -o none"), 0);
-    let warning = said.find("the online probe measures no accuracy, because no held-out images");
+    let said = fixture.run(&format!("{TRAIN} --set steps=3 -o run"), 0);
+    let warning = said.find("the online probe measures no accuracy, because the class");
     assert!(
         warning.is_some() && warning < said.find("generation 1 trains"),
         "{said}"
     );
-
-    // Held-out images of other classes have never kept a preset from training.
-    fs::create_dir_all(fixture.path("set/val")).unwrap();
-    fixture.run("cp -r elsewhere set/val/other", 0);
-    fixture.run("cp -r elsewhere set/val/strange", 0);
-    fixture.expect(
-        &format!("{train} -o other"),
-        0,
-        "measures no accuracy, because the class",
-    );
-    for run in ["none", "other"] {
-        assert!(fixture.json(&format!("{run}/evaluations.jsonl")).is_empty());
-    }
+    assert!(fixture.json("run/evaluations.jsonl").is_empty());
 }
 
 #[test]

@@ -6,11 +6,12 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 use crate::fixture::{CommandFixture, TINY, listening_on};
+use crate::results::assert_has;
 
 const TRAIN: &str = "m2t train -d cpu:1 --listen 127.0.0.1:0 --set steps=2 --set run.measured_images=0";
 
-/// Each command, and the files that it writes in the folder `OUT`.
-const OUTPUTS: [(&str, &[&str]); 17] = [
+/// Each command that needs no trainer, and the files that it writes in the folder `OUT`. `m2t-tools` tests the others.
+const OUTPUTS: [(&str, &[&str]); 11] = [
     ("export run --to OUT/a.safetensors", &["a.safetensors", "a.md"]),
     ("export run --to OUT/a.pth --what all", &["a.pth"]),
     ("export run --to OUT/a.onnx", &["a.onnx"]),
@@ -23,25 +24,6 @@ const OUTPUTS: [(&str, &[&str]); 17] = [
             "README.md",
         ],
     ),
-    (
-        "features run --data set/val --to OUT/a.safetensors",
-        &["a.safetensors"],
-    ),
-    (
-        "features run --data set/val --sizes --to OUT/a.npy",
-        &[
-            "a.npy",
-            "a.labels.npy",
-            "a.classes.txt",
-            "a.files.txt",
-            "a.sizes.txt",
-        ],
-    ),
-    (
-        "choose run set/val -n 2 --to OUT/a.csv --page OUT/a.html",
-        &["a.csv", "a.html"],
-    ),
-    ("predict run set/val --labels set/val --to OUT/a.csv", &["a.csv"]),
     ("report run --to OUT/a.html --plots OUT", &["a.html", "loss.svg"]),
     ("report run --to OUT/a.md", &["a.md"]),
     ("report run --to OUT/a.csv", &["a.csv"]),
@@ -49,21 +31,18 @@ const OUTPUTS: [(&str, &[&str]); 17] = [
     ("data check set/val --duplicates --to OUT/a.csv", &["a.csv"]),
     ("data check set/val --duplicates --page OUT/a.html", &["a.html"]),
     ("data decode one.jpg --to OUT/a.png", &["a.png"]),
-    ("completions bash --to OUT", &["m2t"]),
-    ("man OUT", &["m2t.1"]),
 ];
 
 fn files_below(folder: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    paths
-        .flat_map(|path| {
-            if path.is_dir() {
-                files_below(&path)
-            } else {
-                vec![path]
-            }
-        })
-        .collect()
+    let files = |path: PathBuf| {
+        if path.is_dir() {
+            files_below(&path)
+        } else {
+            vec![path]
+        }
+    };
+    paths.flat_map(files).collect()
 }
 
 #[test]
@@ -71,10 +50,8 @@ fn an_output_replaces_only_an_unedited_file_of_its_kind() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();
     fs::copy(&files_below(&fixture.path("set/val"))[0], fixture.path("one.jpg")).unwrap();
-    fixture.run(
-        &format!("{TRAIN} set/train -f tiny.toml --set stem=imagenet --set run.evaluate=light -o run"),
-        0,
-    );
+    let line = format!("{TRAIN} set/train -f tiny.toml --set stem=imagenet --set run.evaluate=light -o run");
+    fixture.run(&line, 0);
 
     for (number, (command, names)) in OUTPUTS.into_iter().enumerate() {
         let folder = format!("out-{number}");
@@ -97,21 +74,19 @@ fn an_output_replaces_only_an_unedited_file_of_its_kind() {
             fs::rename(fixture.path("aside"), &file).unwrap();
 
             fs::write(&file, &edited).unwrap();
-            if command.starts_with("predict") {
-                fixture.run(&line, 0);
-                assert!(fs::read(file.with_extension("kept.csv")).unwrap() == edited);
-            } else {
-                fixture.expect(&line, 2, &format!("{name} was edited"));
-                assert!(fs::read(&file).unwrap() == edited, "{line}: {name}");
-                fs::write(&file, own).unwrap();
-            }
+            fixture.expect(&line, 2, &format!("{name} was edited"));
+            assert!(fs::read(&file).unwrap() == edited, "{line}: {name}");
+            fs::write(&file, own).unwrap();
         }
     }
 
+    for (command, name) in [("completions bash --to", "m2t"), ("man", "m2t.1")] {
+        fixture.write(&format!("mine/{name}"), "mine");
+        let words = format!("{name} exists and is not");
+        fixture.expect(&format!("m2t {command} mine"), 2, &words);
+    }
     let line = "m2t features run --data set/val --to out-0/a.safetensors";
     fixture.expect(line, 2, "is an exported model and not a file of features");
-    fixture.write("notes/recipe.json", "mine");
-    fixture.expect("m2t import run --to notes", 2, "holds a run already");
 
     for name in ["recipe.json", "metrics.jsonl", "train_log.txt"] {
         let file = format!("with-{name}/{name}");
@@ -122,11 +97,8 @@ fn an_output_replaces_only_an_unedited_file_of_its_kind() {
     }
 
     fixture.run("m2t import out-0/a.safetensors --to later", 0);
-    fixture.expect(
-        "m2t export later --to out-0/a.safetensors",
-        2,
-        "is what the run began with",
-    );
+    let line = "m2t export later --to out-0/a.safetensors";
+    fixture.expect(line, 2, "is what the run began with");
 
     fixture.run("m2t export run --to out-0/a.safetensors --no-card", 0);
     assert!(!fixture.path("out-0/a.md").exists());
@@ -162,10 +134,8 @@ fn exports_cards_and_plain_reports_name_no_path_file_or_machine() {
         "m2t-coordinator {recipe} {sources} --set steps=3 --set run.on_collapse=warn --start-devices 1 --listen 127.0.0.1:0 --output acme/second"
     ));
     let address = listening_on(&coordinator);
-    fixture.run(
-        &format!("m2t-worker --coordinator {address} --devices cpu:1 --name acme-host"),
-        0,
-    );
+    let line = format!("m2t-worker --coordinator {address} --devices cpu:1 --name acme-host");
+    fixture.run(&line, 0);
     coordinator.expect_exit(0);
     fixture.run(
         &format!(
@@ -174,10 +144,7 @@ fn exports_cards_and_plain_reports_name_no_path_file_or_machine() {
         0,
     );
     let ledger = fs::read_to_string(fixture.path("acme/second/ledger.json")).unwrap();
-    assert!(
-        ledger.contains("acme-host") && ledger.contains("acme-0.jpg"),
-        "{ledger}"
-    );
+    assert_has(&ledger, &["acme-host", "acme-0.jpg"]);
 
     fs::create_dir_all(fixture.path("acme/again/second")).unwrap();
     fs::copy(
@@ -235,13 +202,9 @@ fn the_mistyped_path_of_a_run_is_not_sent_to_the_hub() {
 
     for command in [
         "export lab/first --best --to a.pth",
-        "features lab/first --data set --to a.npy",
-        "knn lab/first --data set",
-        "predict lab/first set/val --labels set/train --to a.csv",
         "train set --init lab/first#continue -d cpu:1 --listen 127.0.0.1:0",
         "train set --init lab/first -d cpu:1 --listen 127.0.0.1:0",
         "train set --distill lab/first -d cpu:1 --listen 127.0.0.1:0",
-        "import lab/first --to imported",
     ] {
         fixture.expect(&format!("{m2t} {command}"), 2, "or write hf://lab/first");
     }
@@ -255,11 +218,8 @@ fn the_mistyped_path_of_a_run_is_not_sent_to_the_hub() {
         "timm/resnet18.a1_in1k",
     ] {
         let line = m2t.replace("OFFLINE=0", "OFFLINE=1");
-        fixture.expect(
-            &format!("{line} export {model} --to a.pth"),
-            2,
-            "HF_HUB_OFFLINE forbids a download",
-        );
+        let line = format!("{line} train set -d cpu:1 --listen 127.0.0.1:0 --init {model}");
+        fixture.expect(&line, 2, "HF_HUB_OFFLINE forbids a download");
     }
 }
 

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
-use crate::fixture::CommandFixture;
+use crate::fixture::{CommandFixture, Parent};
+use crate::results::assert_has;
 
-const TRAIN: &str = "m2t train -f tiny.toml --listen 127.0.0.1:0 -d cpu:1 --set run.keep_checkpoints=1";
 const PICTURE: &str = "data:image/jpeg;base64,";
 
 /// Returns what the command said, and the data of its page.
@@ -21,74 +21,50 @@ fn n_pictures(part: &Value) -> usize {
 
 #[test]
 fn a_report_shows_views_and_neighbours_without_labels_and_says_what_is_gone() {
-    let fixture = CommandFixture::new();
-    fixture.few_photographs();
+    let fixture = CommandFixture::with_parent(Parent::Plain, "first");
     std::fs::create_dir(fixture.path("flat")).unwrap();
     let classes = std::fs::read_dir(fixture.path("set/train")).unwrap().flatten();
     let files = classes.flat_map(|class| std::fs::read_dir(class.path()).unwrap().flatten());
     for (i, file) in files.enumerate() {
         std::fs::copy(file.path(), fixture.path(&format!("flat/<b>{i}.jpg"))).unwrap();
     }
-    fixture.run(&format!("{TRAIN} --data flat --output run"), 0);
+    fixture.run("m2t export first --to start.pth", 0);
+    let train = "m2t train -f tiny.toml --listen 127.0.0.1:0 -d cpu:1 --set run.keep_checkpoints=1";
+    fixture.run(&format!("{train} --data flat --init start.pth -o run"), 0);
+    fixture.run("rm -rf run/checkpoints/step-000000000", 0);
 
     let (said, data) = report(&fixture, "run --pictures");
     assert!(!said.contains("missing"), "{said}");
     assert_eq!(n_pictures(&data["views"]), 12 * 3);
-    assert!(
-        data["views"][0]["rows"][0]["file"]
-            .as_str()
-            .unwrap()
-            .starts_with("<b>")
-    );
-    let features = &data["features"][0];
-    assert_eq!(n_pictures(&features["examples"]), 8 * 6);
-    assert_eq!(n_pictures(&features["examples_at_start"]), 8 * 6);
-    assert_ne!(features["examples"], features["examples_at_start"]);
+    let file = data["views"][0]["rows"][0]["file"].as_str().unwrap();
+    assert!(file.starts_with("<b>"), "{file}");
 
-    for (arguments, n_maps) in [
-        ("run", 0),
-        ("run --no-pictures", 0),
-        ("run --no-pictures --data flat", 1),
-    ] {
+    // The run began where its parent ended, and that with random weights.
+    let (_, first) = report(&fixture, "first --pictures --data flat");
+    let [first, warm] = [&first, &data].map(|data| &data["features"][0]);
+    assert!(warm["examples_at_start"] == first["examples"]);
+    assert!(first["examples_at_start"] != first["examples"]);
+    assert_eq!(n_pictures(first), 2 * 8 * 6);
+
+    for (arguments, n_maps) in [("run", 0), ("run --no-pictures --data flat", 1)] {
         let (_, data) = report(&fixture, arguments);
         assert!(n_pictures(&data) == 0 && !data.to_string().contains(".jpg"));
         assert_eq!(data["features"].as_array().unwrap().len(), n_maps);
     }
 
+    fixture.run("m2t export run --to later.pth", 0);
+    fixture.run("mv later.pth start.pth", 0);
+    let (said, data) = report(&fixture, "run --pictures");
+    assert!(said.contains("start.pth has changed"), "{said}");
+    assert_eq!(n_pictures(&data["features"]), 8 * 6);
+
     std::fs::rename(fixture.path("flat"), fixture.path("moved")).unwrap();
     let (said, data) = report(&fixture, "run --pictures");
-    assert!(
-        said.contains("Pictures are missing") && said.contains("--data"),
-        "{said}"
-    );
+    assert_has(&said, &["Pictures are missing", "--data"]);
     assert_eq!(n_pictures(&data), 0);
 
     std::fs::remove_dir_all(fixture.path("run/checkpoints")).unwrap();
     let (said, data) = report(&fixture, "run --data moved");
     assert!(said.contains("no checkpoint"), "{said}");
     assert_eq!(n_pictures(&data), 12 * 3);
-}
-
-#[test]
-fn the_neighbours_at_the_start_are_those_of_the_pretrained_weights_or_none() {
-    let fixture = CommandFixture::new();
-    fixture.few_photographs();
-    let train = format!("{TRAIN} --data set/train");
-    fixture.run(&format!("{train} --output first"), 0);
-    fixture.run("m2t export first --to start.pth", 0);
-    fixture.run(&format!("{train} --init start.pth --output warm"), 0);
-    let first_checkpoint = fixture.path("warm/checkpoints/step-000000000");
-    if first_checkpoint.exists() {
-        std::fs::remove_dir_all(first_checkpoint).unwrap();
-    }
-    let (_, first) = report(&fixture, "first --pictures");
-    let (_, warm) = report(&fixture, "warm --pictures");
-    assert_eq!(n_pictures(&first["features"][0]["examples"]), 8 * 6);
-    assert!(warm["features"][0]["examples_at_start"] == first["features"][0]["examples"]);
-
-    fixture.run("m2t export warm --to later.pth", 0);
-    std::fs::rename(fixture.path("later.pth"), fixture.path("start.pth")).unwrap();
-    let (said, warm) = report(&fixture, "warm --pictures");
-    assert!(said.contains("start.pth has changed"), "{said}");
-    assert_eq!(n_pictures(&warm["features"]), 8 * 6);
 }

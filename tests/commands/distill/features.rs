@@ -1,14 +1,8 @@
-//! A teacher that is a file of features, and features that later runs and new machines do not compute again.
+//! A teacher's features: in a file, for each tile, and in the caches that later runs use.
 
-use std::fs;
+use m2t_common::recipe::TeacherView;
 
-use testbed::{Binaries, FakeGpus, Process};
-
-use super::{TRAIN, WIDTH, losses, teachers_file, train_with_a_killed_machine, with_teacher};
-use crate::fixture::{CommandFixture, listening_on};
-use crate::spools::newest;
-
-const PASS: &str = "the teacher has computed the features of";
+use super::*;
 
 /// Writes `NAME.npy` with a row of two numbers for each of the `names`.
 fn write_npy(fixture: &CommandFixture, name: &str, names: &[String], value: impl Fn(usize) -> f32) {
@@ -31,51 +25,87 @@ fn write_npy(fixture: &CommandFixture, name: &str, names: &[String], value: impl
     fixture.write(&format!("{name}.files.txt"), &names.join("\r\n"));
 }
 
-fn of_teacher(fixture: &CommandFixture, run: &str) -> Vec<serde_json::Value> {
+fn of_teacher(fixture: &CommandFixture, run: &str) -> Vec<Value> {
     let lines = fixture.json(&format!("{run}/evaluations.jsonl"));
     let own = lines.iter().filter(|line| line["encoder"] == "frozen");
     own.map(|line| line["n_correct"].clone()).collect()
 }
 
 #[test]
-fn a_run_from_the_features_of_a_model_has_its_losses_and_survives_a_killed_machine() {
+fn a_file_of_features_and_the_cache_of_an_earlier_run_give_the_losses_of_the_model() {
     let fixture = with_teacher();
-    let class = fs::read_dir(fixture.path("set/train"))
-        .unwrap()
-        .next()
-        .unwrap()
-        .unwrap();
-    fs::write(class.path().join("0.png"), "no image").unwrap();
+    fixture.write("set/train/grass/0.png", "no image");
     // The run's threads, because another number rounds differently.
     fixture.run(
         "m2t features vit --data set --all-images --threads 1 --to rows.safetensors",
         0,
     );
-    let keys = "--set steps=40 --set world=4 --set run.evaluate=full --set run.evaluate_every=9";
-    fixture.run(&format!("{TRAIN} {keys} --distill vit --output model"), 0);
-    let keys = format!("{keys} --distill rows.safetensors");
-    let said = fixture.run(&format!("{TRAIN} {keys} --output calm"), 0);
-    assert_eq!(losses(&fixture, "calm"), losses(&fixture, "model"));
-    assert!(said.contains(" % by its file of features"), "{said}");
-    assert_eq!(of_teacher(&fixture, "calm").len(), 2);
-    assert_eq!(of_teacher(&fixture, "calm"), of_teacher(&fixture, "model"));
+    let train =
+        format!("M2T_CACHE=cache {TRAIN} --set steps=9 --set run.evaluate=full --set run.evaluate_every=9");
+    let all = format!("{PASS} 141 images");
+    fixture.expect(&format!("{train} --distill vit -o model"), 0, &all);
 
-    train_with_a_killed_machine(&fixture, &keys, || {
-        fs::remove_file(fixture.path("rows.safetensors")).unwrap();
-    });
-    assert_eq!(
-        newest(&fixture, "run").state_digest,
-        newest(&fixture, "calm").state_digest
+    let of_file = format!("{train} --distill rows.safetensors -o file");
+    fixture.expect(&of_file, 0, " % by its file of features");
+    assert_eq!(losses(&fixture, "file"), losses(&fixture, "model"));
+    assert_eq!(of_teacher(&fixture, "file").len(), 2);
+    assert_eq!(of_teacher(&fixture, "file"), of_teacher(&fixture, "model"));
+    assert!(teachers_file(&fixture, "file").exists() && !fixture.path("file/features").exists());
+
+    // A run stores whatever it computes, also of the held-out images.
+    let said = fixture.run(&format!("{train} --distill vit -o cached"), 0);
+    assert!(
+        !said.contains(&all) && !fixture.path("cached/features").exists(),
+        "{said}"
     );
-    assert!(teachers_file(&fixture, "run").exists() && !fixture.path("run/features").exists());
+    assert_eq!(fixture.digest("cached"), fixture.digest("model"));
+
+    a_run_keeps_the_teacher_that_it_began_with(&fixture, &format!("{train} -o model"));
+}
+
+/// `train` repeats the finished run `model` without naming its teacher `vit`.
+fn a_run_keeps_the_teacher_that_it_began_with(fixture: &CommandFixture, train: &str) {
+    // A teacher's digest is a stored format.
+    let distill = fixture.newest("model").recipe.training.distill.unwrap();
+    assert_eq!(
+        distill.digest,
+        "f3c9082b9918ffba8f07c4f00cb3b508f7e15f12cdde4406576a83cfc6186d2f"
+    );
+    assert_eq!((distill.view, distill.crop), (TeacherView::Squeezed, 1.0));
+
+    let copy = teachers_file(fixture, "model");
+    fs::remove_file(&copy).unwrap();
+    fixture.run(train, 0);
+    assert!(copy.exists());
+
+    write_vit(fixture, "other", 1);
+    fixture.expect(&format!("{train} --distill other"), 2, "began with --distill");
+    write_vit(fixture, "vit", 1);
+    fixture.expect(train, 0, "that run keeps the old teacher");
+    fs::write(copy, "damaged").unwrap();
+    fixture.expect(train, 2, "is no longer the teacher that the recipe names");
+}
+
+#[test]
+fn a_run_and_its_export_are_the_same_teacher() {
+    let fixture = CommandFixture::with_parent(Parent::Plain, "run");
+    fixture.write("small.toml", &TINY.replace("low_dim = 8\n", ""));
+    fixture.run("m2t export run --to run.safetensors", 0);
+
+    let [of_run, of_export] = ["run", "run.safetensors"].map(|teacher| {
+        let recipe = fixture.run(&format!("m2t recipe -f small.toml --distill {teacher}"), 0);
+        assert!(recipe.contains("\nlow_dim = 64 "), "{recipe}");
+        let line = recipe.lines().find(|line| line.starts_with("digest = "));
+        line.expect(&recipe).to_owned()
+    });
+    assert_eq!(of_run, of_export);
 }
 
 #[test]
 fn rows_that_are_missing_doubled_or_not_finite_are_refused_by_name() {
     let fixture = with_teacher();
-    fixture.run("m2t features vit --data set/train --to all.npy", 0);
-    let names = fs::read_to_string(fixture.path("all.files.txt")).unwrap();
-    let names = Vec::from_iter(names.lines().map(|name| format!("./set/train/{name}")));
+    let found = fixture.run("find ./set/train -name *.jpg", 0);
+    let names = Vec::from_iter(found.lines().map(str::to_owned));
     let seventh = names[7].trim_start_matches("./set/train/");
     let number = |row| row as f32;
     write_npy(&fixture, "lacking", &[&names[..7], &names[8..]].concat(), number);
@@ -96,102 +126,58 @@ fn rows_that_are_missing_doubled_or_not_finite_are_refused_by_name() {
         ("cut", "ends too early"),
         ("nameless", "nameless.files.txt"),
     ] {
-        let said = fixture.run(&format!("m2t train set --output refused --distill {file}.npy"), 2);
+        let line =
+            format!("m2t train set -d cpu:1 --listen 127.0.0.1:0 --output refused --distill {file}.npy");
+        let said = fixture.run(&line, 2);
         assert!(said.contains(reason) && said.lines().count() == 1, "{said}");
         assert!(!fixture.path("refused").exists());
     }
+
+    write_npy(&fixture, "all", &names, number);
+    let train = format!("{TRAIN} --distill all.npy --set steps=1 --set run.evaluate=full -o part");
+    let line = format!("{train} --set distill.patch_share=0.5");
+    fixture.expect(&line, 2, "needs a teacher with a feature map");
+
     // Without the held-out images, only the teacher's accuracy is missing.
-    let keys = "--set steps=1 --set run.evaluate=full";
-    fixture.run(&format!("{TRAIN} {keys} --distill all.npy --output part"), 0);
-    assert_eq!(newest(&fixture, "part").recipe.model.low_dim as usize, WIDTH);
+    fixture.run(&train, 0);
+    assert_eq!(fixture.newest("part").recipe.model.low_dim, 2);
     assert!(of_teacher(&fixture, "part").is_empty() && !fixture.json("part/evaluations.jsonl").is_empty());
 }
 
-#[test]
-fn a_second_run_on_a_machine_makes_no_pass_unless_the_cache_is_too_small() {
-    let fixture = with_teacher();
-    let train = |variables: &str, run: &str, keys: &str| {
-        let said = fixture.run(
-            &format!("{variables} {TRAIN} --set steps=9 --distill vit --output {run} {keys}"),
-            0,
-        );
-        (said.contains(PASS), newest(&fixture, run).state_digest)
-    };
-    let (has_passed, _) = train("M2T_CACHE=own", "first", "--set run.evaluate=full");
-    assert!(has_passed);
-    let (has_passed, digest) = train("M2T_CACHE=own", "second", "--set run.evaluate=full --lr 0.01");
-    // A run stores whatever it computes, also of the held-out images.
-    assert!(!has_passed && !fixture.path("second/features").exists());
-    for run in ["third", "fourth"] {
-        assert_eq!(
-            train("M2T_CACHE=small M2T_CACHE_SIZE=1000", run, "--lr 0.01"),
-            (true, digest.clone())
-        );
+/// Replaces the training images by 48 rows and columns of one to four squares in unrelated colours, which are 120 squares.
+fn write_strips(fixture: &CommandFixture) {
+    const SIDE: usize = 24;
+    fs::remove_dir_all(fixture.path("set")).unwrap();
+    fs::create_dir_all(fixture.path("set/train")).unwrap();
+
+    let mut random = RandomStream::new("strips", &[]);
+    for number in 0..48 {
+        let colours = Vec::from_iter((0..=number % 4).map(|_| random.bits().to_le_bytes()));
+        let length = SIDE * colours.len();
+        let [width, height] = if number < 24 {
+            [length, SIDE]
+        } else {
+            [SIDE, length]
+        };
+
+        let mut bytes = format!("P6 {width} {height} 255\n").into_bytes();
+        for pixel in 0..width * height {
+            bytes.extend(&colours[pixel % width / SIDE + pixel / width / SIDE][..3]);
+        }
+        fs::write(fixture.path(&format!("set/train/{number}.ppm")), bytes).unwrap();
     }
 }
 
 #[test]
-fn gpus_of_a_new_machine_get_the_features_from_the_others() {
+fn a_target_describes_the_tile_that_its_view_shows() {
     let fixture = with_teacher();
-    let gpus = FakeGpus::new(fixture.path("gpus"));
-    let on_gpus = |line: &str, cache: &str| {
-        let (program, arguments) = line.split_once(' ').unwrap();
-        let mut command = gpus.command(&Binaries::get().path(program));
-        command.args(arguments.split(' ')).current_dir(fixture.path(""));
-        Process::start(
-            line,
-            command
-                .env("M2T_TOKENS", fixture.path("tokens"))
-                .env("M2T_CACHE", fixture.path(cache)),
-        )
-    };
-    let mut coordinator = fixture.start(
-        "m2t-coordinator --experiment small.toml --data set/train --listen 127.0.0.1:0 --distill vit --output run \
-         --start-devices 1 --set steps=10000 --set dtype=bfloat16",
-    );
-    let worker = format!("m2t-worker --coordinator {}", listening_on(&coordinator));
-    let mut first = on_gpus(&format!("{worker} --name a --devices 0-0"), "a");
-    first.wait_for_text(&format!("{PASS} 140 images"));
-    let mut second = on_gpus(&format!("{worker} --name b --devices 1-1 --spool spool"), "b");
-    coordinator.wait_for_text("generation 2 trains");
-    let n_steps = || {
-        fixture
-            .json("run/metrics.jsonl")
-            .iter()
-            .filter(|line| line["generation"] == 2)
-            .count()
-    };
-    while n_steps() < 3 {
-        assert!(coordinator.ended().is_none(), "{}", coordinator.tail());
-        std::thread::sleep(std::time::Duration::from_millis(100));
-    }
-    fixture.run("m2t stop run", 0);
-    coordinator.expect_exit(4);
-    assert_eq!((first.output() + &second.output()).matches(PASS).count(), 1);
-    // A machine stores in its own cache whatever it computes.
-    assert!(fixture.path("a/features").exists() && !fixture.path("b/features").exists());
+    write_strips(&fixture);
+    let keys = "--distill vit --set steps=40 --set world=1 --set batch=32 --set optimizer=adamw --set lr256=0.1 \
+                --set augment.windows=random --set images.reduce_to=12 --set run.checkpoint_every=0 --set run.measured_images=0 \
+                --set augment.jitter_p=0 --set augment.grayscale_p=0 --set augment.solarize_p=[0,0]";
+    fixture.run(&format!("{TRAIN} {keys} -o run"), 0);
 
-    for command in [
-        "knn vit --data set",
-        "probe run --data set --folds 2",
-        "features vit --data set/val --to rows.npy",
-    ] {
-        let of_cpu = fixture.run(&format!("m2t {command}"), 0);
-        let mut on_gpu = on_gpus(&format!("m2t {command} --gpu 2"), "a");
-        on_gpu.expect_exit(0);
-        let result = |said: &str| {
-            said.lines()
-                .find(|line| line.starts_with(['{', 'w']))
-                .unwrap()
-                .to_owned()
-        };
-        assert_eq!(result(&on_gpu.output()), result(&of_cpu));
-    }
-    assert!(
-        fs::read(fixture.path("gpus/gpu2.counts"))
-            .unwrap()
-            .iter()
-            .any(|byte| *byte > 0)
-    );
-    assert_eq!(gpus.races(), "");
+    // Chance is 2.
+    let loss = losses(&fixture, "run")[30..].iter().sum::<f64>() / 10.0;
+    assert!(loss < 0.8, "{loss}");
 }
