@@ -161,3 +161,26 @@ fn the_work_of_an_image_counts_dropped_tokens_and_muon() {
         [64, 128].map(|batch| work(&format!("optimizer = 'muon'\nbatch = {batch}")) - work(""));
     assert!(large > 0.0 && (small / large - 2.0).abs() < 1e-9);
 }
+
+#[test]
+fn each_kind_of_view_is_drawn_with_its_own_keys() {
+    let toml = "[views]\nsmall = 1\nsmall_pixels = 32\nsmall_crop_area = [0.1, 0.2]\n\
+        cutout = 1\ncutout_pixels = 64\ncutout_crop_area = [0.5, 0.6]\nhole_area = [0.3, 0.4]\nblur_p = 0.7";
+    let views = meant(toml, &[]).unwrap().views();
+    let drawn = |view: &View| {
+        (
+            view.pixels,
+            view.augment.crop_area,
+            view.augment.blur_p,
+            view.hole_area,
+        )
+    };
+    assert_eq!(
+        Vec::from_iter(views[1..].iter().map(drawn)),
+        [
+            (224, [0.08, 1.0], [1.0, 0.1], None),
+            (32, [0.1, 0.2], [0.7; 2], None),
+            (64, [0.5, 0.6], [0.7; 2], Some([0.3, 0.4])),
+        ]
+    );
+}

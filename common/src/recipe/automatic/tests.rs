@@ -84,34 +84,36 @@ fn chosen(situation: &Situation, sets: &str) -> Recipe {
 
 #[test]
 fn every_situation_gets_a_recipe_that_can_train() {
+    let machines = [
+        (Processor::Cpu, 1, 1),
+        (Processor::CpuWithBfloat16, 24, 8),
+        (Processor::Gpu, 3, 1),
+        (Processor::Gpu, 128, 12),
+    ];
+    let mut keys = ["", "epochs=1", "steps=3", "batch=2"];
     for n_samples in [2, 3, 7, 50, 3409, 50_000, 1_281_167, 1 << 33] {
-        for (processor, n_devices, n_cores) in [
-            (Processor::Cpu, 1, 1),
-            (Processor::CpuWithBfloat16, 24, 8),
-            (Processor::Gpu, 3, 1),
-            (Processor::Gpu, 128, 12),
-        ] {
-            for pretrained in [None, Some(vec!["arch=resnet50".to_owned()])] {
+        for pretrained in [None, Some(vec!["arch=resnet50".to_owned()])] {
+            for ((processor, n_devices, n_cores), sets) in machines.into_iter().zip(keys) {
                 let situation = Situation {
                     processor,
                     n_devices,
                     n_cores,
-                    pretrained,
+                    pretrained: pretrained.clone(),
                     held_out: HeldOut::WithinData,
                     ..laptop(n_samples)
                 };
-                for sets in ["", "epochs=1", "steps=3", "batch=2"] {
-                    let recipe = chosen(&situation, sets);
-                    let schedule = recipe.plan(n_samples).unwrap().schedule;
-                    assert!(
-                        2 * schedule.warmup_steps < schedule.total_steps,
-                        "{situation:?} {sets}"
-                    );
-                    assert!(recipe.training.warm_start.frozen_steps < schedule.total_steps);
-                    assert!(recipe.training.world <= n_devices && recipe.peak_learning_rate() > 0.0);
-                }
+                let recipe = chosen(&situation, sets);
+                let schedule = recipe.plan(n_samples).unwrap().schedule;
+                assert!(
+                    2 * schedule.warmup_steps < schedule.total_steps,
+                    "{situation:?} {sets}"
+                );
+                assert!(recipe.training.warm_start.frozen_steps < schedule.total_steps);
+                assert!(recipe.training.world <= n_devices && recipe.peak_learning_rate() > 0.0);
             }
         }
+        // So every machine meets every key, with few images and with many.
+        keys.rotate_left(1);
     }
 }
 

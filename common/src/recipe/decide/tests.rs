@@ -231,7 +231,7 @@ fn a_time_budget_decides_the_length_for_which_the_rates_are_chosen() {
 }
 
 #[test]
-fn decides_the_keys_of_the_table() {
+fn decides_the_keys_of_the_table_and_a_repeated_command_keeps_them() {
     let mut wrong = Vec::new();
     for row in TABLE.trim().lines() {
         let columns: Vec<&str> = row.split('|').collect();
@@ -244,6 +244,22 @@ fn decides_the_keys_of_the_table() {
                 wrong.push(format!("{found} in {row}"));
             }
         }
+
+        let stored = resolved.recipe;
+        for command in [columns[0], "automatic"] {
+            assert_eq!(
+                resume(&stored, &request(command)).unwrap().recipe,
+                stored,
+                "{row}"
+            );
+        }
+        let printed = Request {
+            base: Base::of_recipe(&stored),
+            ..request("automatic")
+        };
+        let again = decide(&printed, &Facts::default()).unwrap();
+        again.refuse_idle_keys().unwrap();
+        assert_eq!(again.recipe.keys(), stored.keys(), "{row}");
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
@@ -296,29 +312,6 @@ fn a_run_keeps_the_keys_that_it_recorded_for_its_weights() {
         refusal.starts_with("recorded in init.json: \"nonsense\""),
         "{refusal}"
     );
-}
-
-#[test]
-fn a_command_that_is_repeated_gives_the_stored_recipe_whatever_the_rules_chose() {
-    for row in TABLE.trim().lines() {
-        let columns: Vec<&str> = row.split('|').collect();
-        let stored = decide(&request(columns[0]), &facts(columns[1])).unwrap().recipe;
-        for command in [columns[0], "automatic"] {
-            assert_eq!(
-                resume(&stored, &request(command)).unwrap().recipe,
-                stored,
-                "{row}"
-            );
-        }
-
-        let printed = Request {
-            base: Base::of_recipe(&stored),
-            ..request("automatic")
-        };
-        let again = decide(&printed, &Facts::default()).unwrap();
-        again.refuse_idle_keys().unwrap();
-        assert_eq!(again.recipe.keys(), stored.keys(), "{row}");
-    }
 }
 
 #[test]

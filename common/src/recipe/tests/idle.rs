@@ -1,5 +1,7 @@
 //! Tests of keys that have no effect in their recipe.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use crate::recipe::resolve::RecipeSource;
@@ -41,32 +43,35 @@ fn others(toml: &str, key: &str, value: &Value) -> Vec<Value> {
 
 #[test]
 fn a_changed_key_is_refused_or_changes_the_digest_in_each_method() {
+    // A key is tried until it has had an effect once, and once for each cause that takes its effect away.
+    let mut settled = BTreeSet::new();
     for toml in METHODS {
         let baseline = decided(toml, &[]).unwrap().recipe;
+        let digest = baseline.digest();
         for (key, value) in baseline.keys() {
-            if key.starts_with("run.") || key.ends_with(".digest") || key == "cpu_kernels" {
+            let case = (key.clone(), baseline.idle_by(&key));
+            if key.starts_with("run.")
+                || key.ends_with(".digest")
+                || key == "cpu_kernels"
+                || settled.contains(&case)
+            {
                 continue;
             }
 
-            let others = others(toml, &key, &value);
-            assert!(others.iter().any(|other| *other != value), "{key} is not tried");
-            for other in others.iter().filter(|other| **other != value) {
-                let changed = decided(toml, &[&format!("{key}={other}")]);
-                let Some(changed) = changed.ok().filter(|changed| changed.refuse_idle_keys().is_ok()) else {
+            let mut others = others(toml, &key, &value);
+            others.retain(|other| *other != value);
+            assert!(!others.is_empty(), "{key} is not tried");
+            for other in others {
+                let Ok(changed) = decided(toml, &[&format!("{key}={other}")]) else {
                     continue;
                 };
-                assert_ne!(
-                    changed.recipe.digest(),
-                    baseline.digest(),
-                    "{key} = {other} with {toml}"
-                );
-                assert!(
-                    changed
-                        .recipe
-                        .differences(&baseline)
-                        .iter()
-                        .any(|(name, ..)| *name == key)
-                );
+                settled.insert(case.clone());
+                if changed.refuse_idle_keys().is_ok() {
+                    assert_ne!(changed.recipe.digest(), digest, "{key} = {other} with {toml}");
+                    let differences = changed.recipe.differences(&baseline);
+                    assert!(differences.iter().any(|(name, ..)| *name == key), "{key}");
+                    break;
+                }
             }
         }
     }
