@@ -6,9 +6,9 @@ use std::process::Command;
 use m2t_common::Timestamp;
 use m2t_common::protocol::access::{Fingerprint, Keys, Role, Token, TokenId};
 use m2t_common::protocol::status::PhaseName;
-use testbed::{Binaries, Cluster, ClusterSettings, Process};
+use testbed::{Binaries, Cluster, Process};
 
-use crate::{assert_finished, two_daemons_of_two, wait_held_at};
+use crate::{assert_finished, held_at, patient};
 
 /// Starts a program of a user without a keyring.
 fn without_token(cluster: &Cluster, program: &str, arguments: &[&str]) -> Process {
@@ -45,7 +45,7 @@ fn token(cluster: &Cluster, role: &str) -> String {
 }
 
 fn alone() -> Cluster {
-    let mut cluster = Cluster::new(ClusterSettings::fake());
+    let mut cluster = Cluster::new(patient());
     cluster.start_coordinator();
     cluster
 }
@@ -83,9 +83,7 @@ fn without_a_token_nobody_joins_watches_or_steers() {
 
 #[test]
 fn a_role_may_do_what_is_its_and_nothing_else() {
-    let mut cluster = two_daemons_of_two();
-    cluster.control.hold(5);
-    wait_held_at(&cluster, 5);
+    let mut cluster = held_at(5, patient());
     let files = ["worker", "operator", "viewer"].map(|role| cluster.token_file(role).display().to_string());
     let [worker, operator, viewer] = &files;
     for (file, who) in [(worker, "a worker's"), (viewer, "a viewer's")] {

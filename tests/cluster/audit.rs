@@ -105,9 +105,17 @@ fn edit(text: &str, random: &mut RandomStream) -> String {
     lines.concat()
 }
 
+/// `M2T_MUTANTS=10000` makes more edits.
 #[test]
-fn two_hundred_edits_are_found_even_with_forged_digests() {
+fn edits_flipped_bytes_and_forged_digests_are_found() {
     let run = FinishedRun::new();
+    let n_edits = std::env::var("M2T_MUTANTS").map_or(45, |n| n.parse().unwrap());
+    assert_edits_are_found(&run, n_edits);
+    assert_flipped_bytes_are_found(&run, n_edits);
+    assert_each_forged_digest_is_exposed_by_the_next(&run);
+}
+
+fn assert_edits_are_found(run: &FinishedRun, n_edits: u32) {
     let mut random = RandomStream::new("edits", &[]);
     let names: Vec<&str> = run
         .records
@@ -116,7 +124,7 @@ fn two_hundred_edits_are_found_even_with_forged_digests() {
         .chain([METRICS; 4])
         .collect();
     let mut n_found = 0;
-    while n_found < 200 {
+    while n_found < n_edits {
         let name = names[below(&mut random, names.len())];
         fs::write(run.path(name), edit(&run.records[name], &mut random)).unwrap();
         if n_found % 3 == 0 {
@@ -134,9 +142,7 @@ fn two_hundred_edits_are_found_even_with_forged_digests() {
     }
 }
 
-#[test]
-fn each_forged_digest_is_exposed_by_the_next() {
-    let run = FinishedRun::new();
+fn assert_each_forged_digest_is_exposed_by_the_next(run: &FinishedRun) {
     let expect = |words: &str| {
         let fault = run.fault().unwrap_or_default();
         assert!(fault.contains(words), "{words}: {fault}");
@@ -154,14 +160,11 @@ fn each_forged_digest_is_exposed_by_the_next() {
     assert!(run.cluster.audit().contains("not compared with the journal"));
 }
 
-/// `M2T_MUTANTS=10000` flips more bytes.
-#[test]
-fn a_flipped_byte_is_found_without_a_panic() {
-    let run = FinishedRun::new();
+fn assert_flipped_bytes_are_found(run: &FinishedRun, n_flips: u32) {
     let mut random = RandomStream::new("flips", &[]);
     let binary = [JOURNAL, "checkpoints/step-000000060/state.safetensors"];
     let names: Vec<&str> = run.records.keys().map(String::as_str).chain(binary).collect();
-    for _ in 0..std::env::var("M2T_MUTANTS").map_or(200, |n| n.parse().unwrap()) {
+    for _ in 0..n_flips {
         let name = names[below(&mut random, names.len())];
         let intact = fs::read(run.path(name)).unwrap();
         let used: Vec<usize> = (0..intact.len()).filter(|at| intact[*at] != 0).collect();

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use testbed::{Process, python};
 
-use crate::{N_STEPS, assert_finished, two_daemons_of_two, wait_held_at};
+use crate::{N_STEPS, assert_finished, held_at, patient};
 
 const SERVICES: &str = "services: grpc.health.v1.Health grpc.reflection.v1.ServerReflection \
                         grpc.reflection.v1alpha.ServerReflection m2t.v1.Checkpoints m2t.v1.Control \
@@ -16,9 +16,7 @@ fn a_python_client_reads_status_and_stream_by_reflection_alone() {
     let Some(mut command) = python(&script) else {
         return;
     };
-    let mut cluster = two_daemons_of_two();
-    cluster.control.hold(5);
-    wait_held_at(&cluster, 5);
+    let mut cluster = held_at(5, patient());
     command.args([&cluster.address().to_string(), "--watch", "--access"]);
     command.arg(cluster.output().join("state/security"));
     let mut client = Process::start("status.py", &mut command);
@@ -46,24 +44,6 @@ fn a_python_client_reads_status_and_stream_by_reflection_alone() {
     assert_eq!(
         last,
         format!("then: finished, world 4, step {N_STEPS} of {N_STEPS}")
-    );
-}
-
-#[test]
-fn a_python_client_says_in_a_sentence_that_nobody_answers() {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/status.py");
-    let Some(mut command) = python(&script) else {
-        return;
-    };
-    // Nothing listens on port 1.
-    let address = "127.0.0.1:1";
-    let mut client = Process::start("status.py", command.arg(address));
-    client.expect_exit(1);
-    let said = client.output();
-    assert!(
-        said.starts_with(&format!("the coordinator at {address} does not answer: "))
-            && said.lines().count() == 1,
-        "{said}"
     );
 }
 

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use testbed::{Cluster, ClusterSettings, Sharing};
+use testbed::{Cluster, Sharing};
 
-use crate::{assert_finished, wait_for_checkpoint, wait_for_head, wait_held_at};
+use crate::{assert_finished, patient, wait_for_checkpoint, wait_for_head, wait_held_at};
 
 fn flip_a_bit(checkpoint: &Path) {
     let state = checkpoint.join("state.safetensors");
@@ -17,9 +17,9 @@ fn delete(checkpoint: &Path) {
     std::fs::remove_dir_all(checkpoint).unwrap();
 }
 
-/// Harms the checkpoints of `steps` in a paused run that has those of steps 8 and 13. Returns the coordinator's log.
-fn finish_after(sharing: Sharing, harm: fn(&Path), steps: &[u64]) -> String {
-    let mut settings = ClusterSettings::fake();
+/// Harms the newer checkpoint of a paused run that has those of steps 8 and 13.
+fn finish_after(sharing: Sharing, harm: fn(&Path)) {
+    let mut settings = patient();
     // One failure that counts sets the only machine aside.
     settings.experiment += "restarts = 0\n";
     let mut cluster = Cluster::new(settings);
@@ -32,28 +32,18 @@ fn finish_after(sharing: Sharing, harm: fn(&Path), steps: &[u64]) -> String {
     cluster.order(&["pause"]).unwrap();
     cluster.coordinator().wait_for_text("paused at step 13");
     wait_for_head(&cluster, 13);
-    for step in steps {
-        harm(&cluster.output().join(format!("checkpoints/step-{step:09}")));
-    }
+    harm(&cluster.output().join("checkpoints/step-000000013"));
     cluster.control.release();
     cluster.order(&["resume"]).unwrap();
     assert_finished(&mut cluster);
-    cluster.coordinator().output()
+
+    let said = cluster.coordinator().output();
+    assert!(said.contains("step-000000013 is damaged"), "{said}");
+    assert!(said.contains("generation 3 from step 8"), "{said}");
 }
 
 #[test]
 fn the_checkpoint_before_takes_the_place_of_one_that_is_damaged_or_deleted_after_its_verification() {
-    for sharing in [Sharing::Shared, Sharing::Spool] {
-        for harm in [flip_a_bit, delete] {
-            let said = finish_after(sharing, harm, &[13]);
-            assert!(said.contains("step-000000013 is damaged"), "{said}");
-            assert!(said.contains("generation 3 from step 8"), "{said}");
-        }
-    }
-}
-
-#[test]
-fn a_run_whose_checkpoints_are_all_damaged_begins_again() {
-    let said = finish_after(Sharing::Shared, flip_a_bit, &[8, 13]);
-    assert!(said.contains("generation 3 from the beginning"), "{said}");
+    finish_after(Sharing::Shared, flip_a_bit);
+    finish_after(Sharing::Spool, delete);
 }

@@ -3,15 +3,12 @@
 use std::time::Duration;
 
 use m2t_common::protocol::status::Status;
-use testbed::{Cluster, ClusterSettings};
+use testbed::Cluster;
 
-use crate::N_STEPS;
+use crate::{N_STEPS, on_at_least};
 
 fn start(options: &[&str]) -> Cluster {
-    let mut cluster = Cluster::new(ClusterSettings {
-        min_devices: Some(2),
-        ..ClusterSettings::fake()
-    });
+    let mut cluster = Cluster::new(on_at_least(2));
     cluster.coordinator_options = options.iter().map(ToString::to_string).collect();
     cluster.control.pace(Duration::from_millis(10));
     cluster.start_coordinator();

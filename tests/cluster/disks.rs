@@ -5,18 +5,15 @@ use m2t_common::protocol::status::{PhaseName, Status};
 use testbed::fake::Fault;
 use testbed::{Cluster, ClusterSettings, DiskFault};
 
-use crate::{assert_finished, wait_held_at};
+use crate::{assert_finished, on_at_least, start, wait_held_at, with_timeout};
 
-/// Returns two daemons of two devices with an output folder that can fail.
-fn cluster(min_devices: u32) -> (Cluster, testbed::BadDisk) {
-    let mut cluster = Cluster::new(ClusterSettings {
-        min_devices: Some(min_devices),
-        ..ClusterSettings::fake()
-    });
+/// Returns a run that waits after step 13, with an output folder that can fail.
+fn held(settings: ClusterSettings) -> (Cluster, testbed::BadDisk) {
+    let mut cluster = Cluster::new(settings);
     let disk = cluster.with_bad_disk();
-    cluster.start_coordinator();
-    cluster.start_daemon("a", "cpu:2");
-    cluster.start_daemon("b", "cpu:2");
+    cluster.control.hold(13);
+    start(&mut cluster);
+    wait_held_at(&cluster, 13);
     (cluster, disk)
 }
 
@@ -39,9 +36,7 @@ fn waits_for_the_disk(status: &Status, problem: &str) -> bool {
 
 /// A trainer dies while nothing can be written. The others keep the state until there is room.
 fn survives(fault: DiskFault, problem: &str) {
-    let (mut cluster, disk) = cluster(1);
-    cluster.control.hold(13);
-    wait_held_at(&cluster, 13);
+    let (mut cluster, disk) = held(on_at_least(1));
     disk.fail(fault);
     cluster.control.fault("b:1", 21, Fault::Die);
     cluster.control.release();
@@ -54,25 +49,15 @@ fn survives(fault: DiskFault, problem: &str) {
 }
 
 #[test]
-fn a_full_disk_and_a_dead_trainer_cost_no_step() {
+fn a_disk_that_takes_nothing_and_a_dead_trainer_cost_no_step() {
     survives(DiskFault::Full, "No space left on device");
-}
-
-#[test]
-fn a_failing_disk_and_a_dead_trainer_cost_no_step() {
     survives(DiskFault::Failing, "Input/output error");
-}
-
-#[test]
-fn a_read_only_disk_and_a_dead_trainer_cost_no_step() {
     survives(DiskFault::ReadOnly, "Read-only file system");
 }
 
 #[test]
 fn training_goes_on_while_the_disk_is_full_and_the_end_waits_for_room() {
-    let (mut cluster, disk) = cluster(4);
-    cluster.control.hold(13);
-    wait_held_at(&cluster, 13);
+    let (mut cluster, disk) = held(on_at_least(4));
     disk.fail(DiskFault::Full);
     cluster.control.release();
     let status = cluster.wait_for("all steps done and the disk full", |status| {
@@ -88,23 +73,27 @@ fn training_goes_on_while_the_disk_is_full_and_the_end_waits_for_room() {
 
 #[test]
 fn an_fsync_that_outlasts_the_heartbeat_timeout_loses_no_machine() {
-    let (mut cluster, disk) = cluster(1);
-    cluster.control.hold(13);
-    wait_held_at(&cluster, 13);
-    disk.fail(DiskFault::Slow(3_000));
-    cluster.control.fault("b:1", 21, Fault::Die);
-    cluster.control.release();
-    cluster.coordinator().wait_for_text("finished at step");
+    let (mut cluster, disk) = held(ClusterSettings {
+        min_devices: Some(1),
+        ..with_timeout("8s")
+    });
+    disk.fail(DiskFault::Slow(10_000));
+    cluster.control.fault("b:1", 14, Fault::Die);
+    cluster.control.hold(15);
+    cluster.wait_for("a generation that waits for the journal", |status| {
+        status.generation.0 == 2
+    });
+
+    // An fsync that has begun takes all its time.
     disk.repair();
+    cluster.control.release();
     assert_finished(&mut cluster);
     assert_no_step_undone(&cluster);
 }
 
 #[test]
 fn a_folder_that_is_moved_is_awaited_and_files_that_are_removed_are_written_again() {
-    let (mut cluster, _) = cluster(4);
-    cluster.control.hold(13);
-    wait_held_at(&cluster, 13);
+    let (mut cluster, _) = held(on_at_least(4));
     let (output, away) = (cluster.output(), cluster.path("away"));
     std::fs::rename(&output, &away).unwrap();
     cluster.control.hold(15);

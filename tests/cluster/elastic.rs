@@ -1,17 +1,19 @@
 //! Elastic batches, from the operator's command to the audit of every sample.
 
 use m2t_common::protocol::status::{PhaseName, Status};
-use testbed::{Cluster, ClusterSettings, Process};
+use testbed::{Cluster, Process};
 
-use crate::{N_STEPS, wait_held_at};
+use crate::{N_STEPS, patient, wait_held_at};
 
 /// Returns a cluster with four ranks of 12 images and a full ledger, which begins on three devices.
 fn cluster() -> Cluster {
-    let mut settings = ClusterSettings::fake();
+    let mut settings = patient();
     settings.min_devices = Some(3);
     settings.experiment = settings.experiment.replace("batch = 16", "batch = 48");
     settings.experiment += "ledger = \"full\"\n";
-    Cluster::new(settings)
+    let mut cluster = Cluster::new(settings);
+    cluster.coordinator_options.push("--machines=1".to_owned());
+    cluster
 }
 
 fn start(cluster: &mut Cluster) {
@@ -57,6 +59,8 @@ fn every_sample_counts_once_while_an_elastic_run_grows_shrinks_and_restarts() {
 
     cluster.daemon("a").kill();
     cluster.forget_daemon("a");
+    // The other trainers notice the loss in their next step.
+    cluster.control.hold(36);
     wait_for_shares(&cluster, 3, 16);
     assert_eq!(train_until(&cluster, 45).goodput.unwrap().trained, 45 * 48);
     cluster.control.release();

@@ -5,7 +5,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use testbed::ClusterSettings;
 
-use crate::{assert_finished, two_daemons, wait_held_at};
+use crate::{assert_finished, held_at, patient};
 
 /// Parses the JSON lines of a program's output. Only the coordinator's greeting may be text for people.
 fn lines(said: &str) -> Vec<Value> {
@@ -26,13 +26,14 @@ fn lines(said: &str) -> Vec<Value> {
 
 #[test]
 fn every_line_of_a_run_is_an_object_with_its_place_in_the_run() {
-    let mut cluster = two_daemons(ClusterSettings {
-        min_devices: Some(2),
-        log: Some("json"),
-        ..ClusterSettings::fake()
-    });
-    cluster.control.hold(13);
-    wait_held_at(&cluster, 13);
+    let mut cluster = held_at(
+        13,
+        ClusterSettings {
+            min_devices: Some(2),
+            log: Some("json"),
+            ..patient()
+        },
+    );
     let lost = cluster.control.pid("b:1").unwrap();
     kill_process(Pid::from_raw(lost).unwrap(), Signal::KILL).unwrap();
     cluster.wait_for("the next generation", |status| {

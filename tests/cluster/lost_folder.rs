@@ -1,15 +1,13 @@
 //! An output folder that is removed for good: a stop request still ends the run, and says what is lost.
 
 use rustix::process::Signal;
-use testbed::{Cluster, ClusterSettings};
+use testbed::Cluster;
 
-use crate::{assert_finished, two_daemons_of_two, wait_held_at};
+use crate::{assert_finished, held_at, patient};
 
 #[test]
 fn a_stop_ends_a_run_whose_folder_was_removed() {
-    let mut cluster = two_daemons_of_two();
-    cluster.control.hold(13);
-    wait_held_at(&cluster, 13);
+    let mut cluster = held_at(13, patient());
     cluster.wait_for("the checkpoint of step 8", |status| status.checkpoint.is_some());
     std::fs::rename(cluster.output(), cluster.path("removed")).unwrap();
     cluster.order(&["stop"]).unwrap();
@@ -25,7 +23,7 @@ fn a_stop_ends_a_run_whose_folder_was_removed() {
 
 #[test]
 fn a_signal_ends_a_coordinator_whose_folder_another_run_has_taken() {
-    let mut cluster = Cluster::new(ClusterSettings::fake());
+    let mut cluster = Cluster::new(patient());
     cluster.start_coordinator();
     cluster.wait_for("an answer", |_| true);
     std::fs::rename(cluster.output(), cluster.path("removed")).unwrap();
@@ -45,9 +43,7 @@ fn a_signal_ends_a_coordinator_whose_folder_another_run_has_taken() {
 
 #[test]
 fn trainers_that_outlive_their_folder_write_nothing_into_the_one_that_takes_its_place() {
-    let mut cluster = two_daemons_of_two();
-    cluster.control.hold(13);
-    wait_held_at(&cluster, 13);
+    let mut cluster = held_at(13, patient());
     cluster.coordinator().kill();
     std::fs::rename(cluster.output(), cluster.path("removed")).unwrap();
     std::fs::create_dir(cluster.output()).unwrap();
@@ -60,9 +56,7 @@ fn trainers_that_outlive_their_folder_write_nothing_into_the_one_that_takes_its_
 
 #[test]
 fn a_probe_that_is_removed_is_written_again_and_the_run_finishes() {
-    let mut cluster = two_daemons_of_two();
-    cluster.control.hold(58);
-    wait_held_at(&cluster, 58);
+    let mut cluster = held_at(58, patient());
     std::fs::remove_file(cluster.output().join(".probe")).unwrap();
     cluster.control.release();
     assert_finished(&mut cluster);

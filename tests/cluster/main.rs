@@ -1,9 +1,13 @@
-//! Clusters of real coordinators and daemons with fake trainers: whole runs, faults, stops and refusals.
+//! Clusters of real coordinators and daemons, mostly with fake trainers.
+//!
+//! These tests cover the seams between the programs: signals, sockets, files and exit codes. What the coordinator decides is
+//! tested in its core, on a simulated clock.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod access;
 mod audit;
+mod chaos;
 mod clients;
 mod damaged_checkpoints;
 mod deadline;
@@ -14,11 +18,12 @@ mod introductions;
 mod logs;
 mod lost_folder;
 mod mirror;
+mod netns;
 mod operator;
 mod orders;
-mod pace;
+mod page;
 mod refusals;
-mod replicas;
+mod reports;
 mod rollbacks;
 mod runs;
 mod samples;
@@ -28,10 +33,8 @@ mod spools;
 mod standing;
 mod stops;
 mod trouble;
-mod unattended;
 mod unlogged;
 mod watch;
-mod writers;
 
 use m2t_common::protocol::status::{PhaseName, Status};
 use m2t_common::{MachineName, Rank, Step};
@@ -40,23 +43,42 @@ use testbed::{Cluster, ClusterSettings};
 
 const N_STEPS: u64 = 60;
 
-fn two_daemons_of_two() -> Cluster {
-    two_daemons(ClusterSettings::fake())
+/// Returns the usual run, with a timeout that a busy machine does not reach.
+fn patient() -> ClusterSettings {
+    with_timeout("20s")
 }
 
-fn two_daemons_of_two_on_at_least(min_devices: u32) -> Cluster {
-    two_daemons(ClusterSettings {
+/// For tests that wait for a timeout. They must also pass if a healthy machine is lost for a moment.
+fn with_timeout(heartbeat_timeout: &str) -> ClusterSettings {
+    let mut settings = ClusterSettings::fake();
+    let timeout = format!("heartbeat_timeout = {heartbeat_timeout:?}");
+    settings.experiment = settings
+        .experiment
+        .replace("heartbeat_timeout = \"1s\"", &timeout);
+    assert!(settings.experiment.contains(&timeout));
+    settings
+}
+
+fn on_at_least(min_devices: u32) -> ClusterSettings {
+    ClusterSettings {
         min_devices: Some(min_devices),
-        ..ClusterSettings::fake()
-    })
+        ..patient()
+    }
 }
 
-fn two_daemons(settings: ClusterSettings) -> Cluster {
+/// Returns two daemons of two devices, once their trainers wait after `step`.
+fn held_at(step: u64, settings: ClusterSettings) -> Cluster {
     let mut cluster = Cluster::new(settings);
+    cluster.control.hold(step);
+    start(&mut cluster);
+    wait_held_at(&cluster, step);
+    cluster
+}
+
+fn start(cluster: &mut Cluster) {
     cluster.start_coordinator();
     cluster.start_daemon("a", "cpu:2");
     cluster.start_daemon("b", "cpu:2");
-    cluster
 }
 
 /// Waits until the run is training and `step` is its last committed step.

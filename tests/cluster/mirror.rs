@@ -6,12 +6,13 @@ use std::path::Path;
 
 use m2t_run_files::checkpoints::CheckpointFolder;
 use rustix::process::Signal;
-use testbed::{Cluster, ClusterSettings, Process, S3, Sharing, StoreFault};
+use testbed::{Cluster, Process, S3, Sharing, StoreFault};
 
-use crate::{assert_finished, rollbacks, wait_held_at};
+use crate::{assert_finished, rollbacks, wait_held_at, with_timeout};
 
+/// The lease of a mirror follows the heartbeat timeout, and some tests wait until it has run out.
 fn mirrored(s3: &S3) -> Cluster {
-    let mut cluster = Cluster::new(ClusterSettings::fake());
+    let mut cluster = Cluster::new(with_timeout("6s"));
     cluster.sharing = Sharing::Spool;
     cluster.coordinator_options = vec!["--mirror".to_owned(), s3.url("run")];
     cluster.coordinator_variables = s3.environment();
@@ -170,9 +171,13 @@ fn the_last_healthy_checkpoint_outlives_a_killed_coordinator_and_the_folder() {
     cluster.forget_daemon("a");
     cluster.control.release();
 
+    // Trainers may outlive the folder, and leave a checkpoint in its place.
+    let stray = "checkpoints/step-000000048";
     std::fs::remove_dir_all(cluster.output()).unwrap();
+    std::fs::create_dir_all(cluster.output().join(stray)).unwrap();
     start(&mut cluster);
     cluster.expect_exit(0);
+    assert!(cluster.output().join("set-aside/1").join(stray).is_dir());
 
     let restore = format!("restore {} --output copy", s3.url("run"));
     coordinator(&cluster, &s3, &restore).expect_exit(0);

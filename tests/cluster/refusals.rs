@@ -1,47 +1,26 @@
 //! Machines and options that are refused, with the reason.
 
-use testbed::{Cluster, ClusterSettings, pretend_data};
+use testbed::{Cluster, pretend_data};
 
-use crate::{assert_finished, two_daemons_of_two, wait_held_at};
-
-#[test]
-fn a_second_daemon_of_a_name_is_refused_and_the_run_goes_on() {
-    let mut cluster = two_daemons_of_two();
-    cluster.control.hold(5);
-    wait_held_at(&cluster, 5);
-    let mut second = cluster.daemon_process("a", "cpu:2", &[]);
-    second.expect_exit(2);
-    let said = second.output();
-    assert!(
-        said.contains("called a is already attached") && said.contains("--name"),
-        "{said}"
-    );
-    cluster.control.release();
-    assert_finished(&mut cluster);
-}
+use crate::{assert_finished, held_at, patient};
 
 #[test]
-fn a_machine_with_other_data_is_refused() {
-    let mut cluster = two_daemons_of_two();
-    cluster.control.hold(5);
-    wait_held_at(&cluster, 5);
+fn machines_with_a_taken_name_other_data_or_none_are_told_why_and_the_run_goes_on() {
+    let mut cluster = held_at(5, patient());
     let other = cluster.path("other-data");
     pretend_data(&other, 322);
-    let mut refused = cluster.daemon_process("c", "cpu:1", &["--data", other.to_str().unwrap()]);
-    refused.expect_exit(2);
-    let said = refused.output();
-    assert!(said.contains("322") && said.contains("323"), "{said}");
-    cluster.control.release();
-    assert_finished(&mut cluster);
-}
+    for (name, options, words) in [
+        ("a", &[][..], ["called a is already attached", "--name"]),
+        ("c", &["--data", other.to_str().unwrap()], ["322", "323"]),
+    ] {
+        let mut refused = cluster.daemon_process(name, "cpu:1", options);
+        refused.expect_exit(2);
+        let said = refused.output();
+        assert!(words.iter().all(|word| said.contains(word)), "{said}");
+    }
 
-#[test]
-fn a_machine_without_the_data_says_so_and_waits() {
-    let mut cluster = two_daemons_of_two();
-    cluster.control.hold(5);
-    wait_held_at(&cluster, 5);
-    let refused = cluster.daemon_process("c", "cpu:1", &["--data", "/nowhere"]);
-    refused.wait_for_text("/nowhere");
+    let waiting = cluster.daemon_process("d", "cpu:1", &["--data", "/nowhere"]);
+    waiting.wait_for_text("/nowhere");
     cluster.wait_for("the reason in the status", |status| {
         status.events.iter().any(|event| event.text.contains("/nowhere"))
     });
@@ -51,7 +30,7 @@ fn a_machine_without_the_data_says_so_and_waits() {
 
 #[test]
 fn bad_options_are_refused_in_a_sentence() {
-    let mut cluster = Cluster::new(ClusterSettings::fake());
+    let mut cluster = Cluster::new(patient());
     cluster.start_coordinator();
     for (devices, more, expected) in [
         ("gpu", &[][..], "cpu:2"),
@@ -71,7 +50,7 @@ fn bad_options_are_refused_in_a_sentence() {
 
 #[test]
 fn a_status_that_cannot_be_had_is_one_sentence() {
-    let mut cluster = Cluster::new(ClusterSettings::fake());
+    let mut cluster = Cluster::new(patient());
     cluster.start_coordinator();
     cluster.coordinator().kill();
     let mut status = cluster.m2t(&["status"]);

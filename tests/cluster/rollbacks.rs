@@ -2,9 +2,9 @@
 
 use m2t_run_files::checkpoints;
 use rustix::process::Signal;
-use testbed::{Cluster, ClusterSettings};
+use testbed::Cluster;
 
-use crate::{assert_finished, wait_held_at};
+use crate::{assert_finished, patient, wait_held_at};
 
 /// Trains to step 26, and leaves a coordinator without workers that has gone back to step 8.
 pub(crate) fn go_back(cluster: &mut Cluster) {
@@ -38,7 +38,7 @@ pub(crate) fn stop(cluster: &mut Cluster) {
 
 #[test]
 fn undone_steps_are_restored_in_parts_and_deleted_ones_are_refused_at_once() {
-    let mut cluster = Cluster::new(ClusterSettings::fake());
+    let mut cluster = Cluster::new(patient());
     go_back(&mut cluster);
     restore(&mut cluster, "16");
 
@@ -53,7 +53,7 @@ fn undone_steps_are_restored_in_parts_and_deleted_ones_are_refused_at_once() {
 
 #[test]
 fn steps_that_are_repeated_without_the_coordinator_count_and_undone_ones_do_not() {
-    let mut cluster = Cluster::new(ClusterSettings::fake());
+    let mut cluster = Cluster::new(patient());
     go_back(&mut cluster);
     cluster.control.hold(10);
     cluster.start_daemon("a", "cpu:4");

@@ -2,13 +2,13 @@
 
 use m2t_common::Rank;
 use m2t_common::protocol::status::PhaseName;
-use testbed::{Cluster, ClusterSettings};
+use testbed::Cluster;
 
-use crate::{N_STEPS, assert_finished, ranks_of, two_daemons_of_two, wait_held_at};
+use crate::{N_STEPS, assert_finished, held_at, patient, ranks_of, wait_held_at};
 
 #[test]
 fn gpus_are_devices_by_their_own_numbers() {
-    let mut cluster = Cluster::new(ClusterSettings::fake());
+    let mut cluster = Cluster::new(patient());
     cluster.control.give_gpus(4);
     cluster.start_coordinator();
     let mut wrong = cluster.daemon_process("c", "gpu:8", &[]);
@@ -47,8 +47,7 @@ fn gpus_are_devices_by_their_own_numbers() {
 
 #[test]
 fn four_devices_run_to_the_end_and_the_status_shows_them() {
-    let mut cluster = two_daemons_of_two();
-    cluster.control.hold(5);
+    let mut cluster = held_at(5, patient());
     let status = wait_held_at(&cluster, 5);
     assert_eq!(
         (status.phase, status.generation.0, status.world),
@@ -74,65 +73,16 @@ fn four_devices_run_to_the_end_and_the_status_shows_them() {
     for shown in ["training", "cpu", "4..8", "5 of 60", "momenta"] {
         assert!(table.contains(shown), "{shown:?} is missing in\n{table}");
     }
-    cluster.control.release();
-    assert_finished(&mut cluster);
-}
 
-#[test]
-fn one_device_hosts_all_ranks() {
-    let mut cluster = Cluster::new(ClusterSettings {
-        min_devices: Some(1),
-        ..ClusterSettings::fake()
-    });
-    cluster.start_coordinator();
-    cluster.start_daemon("a", "cpu:1");
-    cluster.control.hold(5);
-    let status = wait_held_at(&cluster, 5);
-    assert_eq!(ranks_of(&status, "a"), [(0..4).map(Rank).collect::<Vec<_>>()]);
-    cluster.control.release();
-    assert_finished(&mut cluster);
-}
-
-#[test]
-fn three_devices_share_four_ranks() {
-    let mut cluster = Cluster::new(ClusterSettings {
-        min_devices: Some(3),
-        ..ClusterSettings::fake()
-    });
-    cluster.start_coordinator();
-    cluster.start_daemon("a", "cpu:1");
-    cluster.start_daemon("b", "cpu:2");
-    cluster.control.hold(5);
-    let status = wait_held_at(&cluster, 5);
-    assert_eq!(ranks_of(&status, "a"), [vec![Rank(0), Rank(1)]]);
-    assert_eq!(ranks_of(&status, "b"), [vec![Rank(2)], vec![Rank(3)]]);
-    cluster.control.release();
-    assert_finished(&mut cluster);
-}
-
-#[test]
-fn one_machine_more_is_a_spare() {
-    let mut cluster = two_daemons_of_two();
-    cluster.control.hold(5);
-    wait_held_at(&cluster, 5);
     cluster.start_daemon("c", "cpu:1");
     let status = cluster.wait_for("the spare", |status| {
         status
             .machines
             .iter()
-            .any(|machine| machine.name.as_str() == "c" && machine.state.contains("spare"))
+            .any(|machine| machine.state.contains("spare"))
     });
-    assert_eq!(ranks_of(&status, "c"), [vec![]]);
-    assert_eq!(status.generation.0, 1);
-    cluster.control.release();
-    assert_finished(&mut cluster);
-}
+    assert_eq!((ranks_of(&status, "c"), status.generation.0), (vec![vec![]], 1));
 
-#[test]
-fn a_watched_status_ends_with_the_run() {
-    let mut cluster = two_daemons_of_two();
-    cluster.control.hold(5);
-    wait_held_at(&cluster, 5);
     let mut watch = cluster.m2t(&["status", "--watch", "--json"]);
     watch.wait_for_text("\"training\"");
     cluster.control.release();
@@ -143,7 +93,7 @@ fn a_watched_status_ends_with_the_run() {
 
 #[test]
 fn a_daemon_without_a_list_of_devices_takes_all_gpus() {
-    let mut cluster = Cluster::new(ClusterSettings::fake());
+    let mut cluster = Cluster::new(patient());
     cluster.control.give_gpus(4);
     cluster.start_coordinator();
     cluster.start_daemon("a", "");

@@ -1,22 +1,17 @@
 //! The full ledger, which lists the samples of every step. An audit finds lines that were changed or removed.
 
+use testbed::Cluster;
 use testbed::fake::Fault;
-use testbed::{Cluster, ClusterSettings};
 
-use crate::{N_STEPS, assert_finished, wait_held_at};
+use crate::{N_STEPS, assert_finished, on_at_least, start, wait_held_at};
 
 pub(crate) fn full() -> Cluster {
-    let mut settings = ClusterSettings {
-        min_devices: Some(1),
-        ..ClusterSettings::fake()
-    };
+    let mut settings = on_at_least(1);
     settings.experiment.push_str("ledger = \"full\"\n");
     let mut cluster = Cluster::new(settings);
     cluster.control.hold(13);
     cluster.control.fault("b:1", 7, Fault::Die);
-    cluster.start_coordinator();
-    cluster.start_daemon("a", "cpu:2");
-    cluster.start_daemon("b", "cpu:2");
+    start(&mut cluster);
     cluster
 }
 

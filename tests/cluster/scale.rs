@@ -6,7 +6,7 @@ use m2t_common::Step;
 use testbed::fake::{State, losses};
 use testbed::{Cluster, ClusterSettings, Fleet, FleetSettings};
 
-use crate::wait_held_at;
+use crate::{patient, wait_held_at};
 
 const WORLD: u32 = 128;
 const EXPERIMENT: &str = r#"
@@ -24,7 +24,7 @@ fn a_run_on_128_devices_loses_no_step_when_its_first_machine_is_killed() {
         world: WORLD,
         min_devices: None,
         experiment: EXPERIMENT.to_owned(),
-        ..ClusterSettings::fake()
+        ..patient()
     });
     cluster.coordinator_options = ["--start-devices", "128", "--min-devices", "8"]
         .map(String::from)

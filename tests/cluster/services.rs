@@ -4,21 +4,16 @@ use std::os::unix::fs::PermissionsExt;
 
 use m2t_common::protocol::status::{PhaseName, RunEvent};
 use rustix::process::Signal;
-use testbed::{Cluster, ClusterSettings, Process, wait_until_gone};
+use testbed::{Cluster, Process, wait_until_gone};
 
-use crate::{assert_finished, wait_held_at};
+use crate::{assert_finished, on_at_least, patient, start, wait_held_at};
 
 /// Returns services that wait at step 13, which has no checkpoint.
 fn services() -> Cluster {
-    let mut cluster = Cluster::new(ClusterSettings {
-        min_devices: Some(2),
-        ..ClusterSettings::fake()
-    });
+    let mut cluster = Cluster::new(on_at_least(2));
     cluster.options = vec!["--service"];
     cluster.control.hold(13);
-    cluster.start_coordinator();
-    cluster.start_daemon("a", "cpu:2");
-    cluster.start_daemon("b", "cpu:2");
+    start(&mut cluster);
     cluster.wait_for_devices(4);
     wait_held_at(&cluster, 13);
     cluster
@@ -92,7 +87,7 @@ fn drain_and_stop_end_services_with_4() {
 
 #[test]
 fn a_token_that_its_group_can_read_counts_only_as_a_credential_of_systemd() {
-    let mut cluster = Cluster::new(ClusterSettings::fake());
+    let mut cluster = Cluster::new(patient());
     cluster.start_coordinator();
     let credentials = cluster.path("credentials");
     std::fs::create_dir(&credentials).unwrap();

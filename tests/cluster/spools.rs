@@ -4,20 +4,14 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::status::PhaseName;
 use rustix::process::Signal;
-use testbed::{Cluster, ClusterSettings, DiskFault, Sharing, wait_for};
+use testbed::{Cluster, DiskFault, Sharing, wait_for};
 
-use crate::{assert_finished, wait_for_checkpoint, wait_held_at};
+use crate::{assert_finished, patient, start, wait_for_checkpoint, wait_held_at};
 
 fn unshared() -> Cluster {
-    let mut cluster = Cluster::new(ClusterSettings::fake());
+    let mut cluster = Cluster::new(patient());
     cluster.sharing = Sharing::Spool;
     cluster
-}
-
-fn start(cluster: &mut Cluster) {
-    cluster.start_coordinator();
-    cluster.start_daemon("a", "cpu:2");
-    cluster.start_daemon("b", "cpu:2");
 }
 
 fn children(folder: &Path) -> Vec<PathBuf> {

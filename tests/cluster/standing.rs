@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 use testbed::{Cluster, ClusterSettings, Process};
 
-use crate::{assert_finished, wait_held_at};
+use crate::{assert_finished, patient, wait_held_at};
 
 fn with_credentials(cluster: &mut Cluster, options: &[&str]) {
     let credentials = cluster.path("credentials").display().to_string();
@@ -45,7 +45,7 @@ fn put_away(cluster: &Cluster, name: &str) {
 fn two_workers_serve_run_after_run_but_no_stranger_and_not_once_revoked() {
     let mut cluster = Cluster::new(ClusterSettings {
         min_devices: None,
-        ..ClusterSettings::fake()
+        ..patient()
     });
     with_credentials(&mut cluster, &[]);
     let (mut a, _) = standing_worker(&cluster, "a");
@@ -95,7 +95,7 @@ fn two_workers_serve_run_after_run_but_no_stranger_and_not_once_revoked() {
 
 #[test]
 fn a_worker_that_one_run_refuses_asks_it_once_and_serves_the_next() {
-    let mut cluster = Cluster::new(ClusterSettings::fake());
+    let mut cluster = Cluster::new(patient());
     with_credentials(&mut cluster, &[]);
     cluster.start_daemon("a", "cpu:1");
     cluster.wait_for("machine a", |status| status.machines.len() == 1);

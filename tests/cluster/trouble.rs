@@ -4,16 +4,14 @@ use m2t_common::Generation;
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::status::PhaseName;
 use m2t_common::records::ledger::{LEDGER_FILE, RunLedger};
+use testbed::Cluster;
 use testbed::fake::Fault;
-use testbed::{Cluster, ClusterSettings};
 
-use crate::{assert_finished, two_daemons, two_daemons_of_two, wait_held_at};
+use crate::{assert_finished, held_at, on_at_least, patient, wait_held_at};
 
 #[test]
 fn data_that_are_away_are_waited_for_and_the_status_names_the_machine() {
-    let mut cluster = two_daemons_of_two();
-    cluster.control.hold(13);
-    wait_held_at(&cluster, 13);
+    let mut cluster = held_at(13, patient());
     for device in ["a:1", "b:0"] {
         cluster.control.take_away(device);
     }
@@ -41,33 +39,22 @@ fn data_that_are_away_are_waited_for_and_the_status_names_the_machine() {
 }
 
 #[test]
-fn a_run_without_data_pauses_after_a_while_and_resumes_when_they_return() {
-    let mut settings = ClusterSettings::fake();
-    settings.experiment.push_str("data_wait = \"1s\"\n");
-    let mut cluster = two_daemons(settings);
-    cluster.control.hold(13);
-    wait_held_at(&cluster, 13);
-    cluster.control.take_away("b:1");
-    cluster.control.release();
-    cluster.coordinator().wait_for_text("paused at step 13");
-    let saved = cluster.output().join("checkpoints/step-000000013/manifest.json");
-    assert!(saved.exists(), "the state of step 13 existed only in memory");
-    cluster.control.bring_back("b:1");
-    assert_finished(&mut cluster);
-}
-
-#[test]
 fn whatever_happens_while_the_coordinator_is_away_is_told_later() {
-    const LAST: u64 = 6_000;
-    let mut settings = ClusterSettings::fake();
+    const LAST: u64 = 4_410;
+    let mut settings = on_at_least(1);
     let length = format!("steps = {LAST}");
     settings.experiment = settings.experiment.replace("steps = 60", &length) + "ledger = \"full\"\n";
-    let mut cluster = two_daemons(settings);
+    let mut cluster = Cluster::new(settings);
+    cluster.coordinator_options = ["--machines=1", "--set=run.checkpoint_every=400"]
+        .map(String::from)
+        .into();
     cluster.control.hold(13);
+    cluster.start_coordinator();
+    cluster.start_daemon("a", "cpu:1");
     wait_held_at(&cluster, 13);
     cluster.coordinator().kill();
     // Daemons keep 4,096 steps in memory.
-    cluster.control.hold(5_000);
+    cluster.control.hold(4_400);
     let checkpoints = cluster.output().join("checkpoints");
     let n_kept = || {
         let names = std::fs::read_dir(&checkpoints)
@@ -80,10 +67,10 @@ fn whatever_happens_while_the_coordinator_is_away_is_told_later() {
     };
     // Two are to be kept, and a new one is unknown to the coordinator.
     testbed::wait_for("the last of three checkpoints", || {
-        (checkpoints.join("step-000005000").exists() && n_kept() <= 3).then_some(())
+        (checkpoints.join("step-000004400").exists() && n_kept() <= 3).then_some(())
     });
     cluster.start_coordinator();
-    wait_held_at(&cluster, 5_000);
+    wait_held_at(&cluster, 4_400);
     cluster.control.release();
     cluster.expect_exit(0);
     let steps: Vec<u64> = cluster
@@ -110,10 +97,8 @@ fn kill_coordinator_once_the_ledger_has(cluster: &mut Cluster, generation: Gener
 
 #[test]
 fn a_run_goes_on_after_its_journal_was_deleted_or_replaced_by_an_older_copy() {
-    let mut cluster = two_daemons_of_two();
+    let mut cluster = held_at(5, patient());
     // Neither generation has reached a checkpoint when its journal is lost.
-    cluster.control.hold(5);
-    wait_held_at(&cluster, 5);
     let journal = cluster.output().join("state/journal.redb");
     let older = cluster.output().join("older");
     kill_coordinator_once_the_ledger_has(&mut cluster, Generation(1));

@@ -6,13 +6,13 @@ use std::fs;
 use m2t_run_files::{METRICS, TRAIN_LOG};
 use rustix::process::Signal;
 use testbed::fake::State;
-use testbed::{Cluster, ClusterSettings, Process, S3, StoreFault};
+use testbed::{Cluster, Process, S3, StoreFault};
 
-use crate::{N_STEPS, wait_for_head, wait_held_at};
+use crate::{N_STEPS, patient, start, wait_for_head, wait_held_at};
 
 /// Returns a run whose coordinator was killed at step 13, and whose daemons were killed at the checkpoint of `step`.
 fn killed_with_checkpoint(step: u64, mirror: Option<&S3>) -> Cluster {
-    let mut settings = ClusterSettings::fake();
+    let mut settings = patient();
     settings.experiment.push_str("ledger = \"full\"\n");
     let mut cluster = Cluster::new(settings);
     if let Some(s3) = mirror {
@@ -36,12 +36,6 @@ fn killed_with_checkpoint(step: u64, mirror: Option<&S3>) -> Cluster {
 
     kill_daemons(&mut cluster);
     cluster
-}
-
-fn start(cluster: &mut Cluster) {
-    cluster.start_coordinator();
-    cluster.start_daemon("a", "cpu:2");
-    cluster.start_daemon("b", "cpu:2");
 }
 
 fn kill_daemons(cluster: &mut Cluster) {
@@ -142,7 +136,7 @@ fn a_copy_without_its_journal_does_not_excuse_removed_lines() {
 }
 
 fn remove_lines_and_resume(also: impl Fn(&Cluster)) {
-    let mut cluster = Cluster::new(ClusterSettings::fake());
+    let mut cluster = Cluster::new(patient());
     cluster.control.hold(19);
     start(&mut cluster);
     wait_for_head(&cluster, 16);

@@ -4,15 +4,13 @@ use m2t_common::protocol::status::PhaseName;
 use rustix::process::{Pid, Signal, kill_process};
 use testbed::Terminal;
 
-use crate::{two_daemons_of_two_on_at_least, wait_held_at};
+use crate::{held_at, on_at_least};
 
 const SIZE: (u16, u16) = (100, 50);
 
 #[test]
 fn a_run_is_watched_steered_and_left_and_the_terminal_is_as_it_was() {
-    let mut cluster = two_daemons_of_two_on_at_least(2);
-    cluster.control.hold(13);
-    wait_held_at(&cluster, 13);
+    let mut cluster = held_at(13, on_at_least(2));
     let mut view = Terminal::start(cluster.command(&["status", "--watch"]), SIZE);
     view.wait_for("● training");
     view.wait_for("step          13 of 60");
@@ -52,9 +50,7 @@ fn a_run_is_watched_steered_and_left_and_the_terminal_is_as_it_was() {
 
 #[test]
 fn a_view_that_is_ended_gives_the_terminal_back_and_so_does_the_end_of_the_run() {
-    let mut cluster = two_daemons_of_two_on_at_least(2);
-    cluster.control.hold(13);
-    wait_held_at(&cluster, 13);
+    let mut cluster = held_at(13, on_at_least(2));
     for (signal, code) in [(Signal::TERM, 143), (Signal::HUP, 129)] {
         let mut view = Terminal::start(cluster.command(&["status", "--watch"]), SIZE);
         view.wait_for("● training");

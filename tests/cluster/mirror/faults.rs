@@ -1,7 +1,6 @@
 //! A fault in the folder or in the mirror does not reach the other copy. The mirror's simulation combines these faults.
 
 use std::fs;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -52,7 +51,7 @@ fn finishes_from(cluster: &mut Cluster, step: u64) -> String {
 }
 
 #[test]
-fn a_folder_with_damaged_checkpoints_records_and_journal_continues_from_its_mirror() {
+fn a_damaged_folder_continues_from_its_mirror_and_the_objects_of_users_stay() {
     let Some(s3) = S3::start() else { return };
     let mut cluster = stopped(&s3);
     let output = cluster.output();
@@ -60,55 +59,27 @@ fn a_folder_with_damaged_checkpoints_records_and_journal_continues_from_its_mirr
     damage(&output.join("checkpoints/step-000000013/state.safetensors"));
     damage(&output.join("metrics.jsonl"));
     fs::write(output.join("state/journal.redb"), "no journal").unwrap();
+    let of_user = [
+        "run/checkpoints/encoder.pth",
+        "run/checkpoints/keep/state.safetensors",
+        "run/checkpoints/step-000000004/state.safetensors",
+        "run/checkpoints/step-000000013/notes.txt",
+        "run/checkpoints/step-000000024/state.safetensors",
+        "run/records/notes.txt",
+    ];
+    for name in of_user {
+        s3.put(name, b"a user's");
+    }
+
     let said = finishes_from(&mut cluster, 13);
     assert!(said.contains("restored what was missing or damaged"), "{said}");
     assert!(output.join("set-aside/1/metrics.jsonl").is_file());
-}
 
-#[test]
-fn damage_in_the_folder_of_a_run_that_goes_on_does_not_reach_the_mirror() {
-    let Some(s3) = S3::start() else { return };
-    let mut cluster = held(&s3);
-    wait_held_at(&cluster, 13);
-    let metrics = fs::File::options()
-        .write(true)
-        .open(cluster.output().join("metrics.jsonl"));
-    metrics.unwrap().write_all_at(b"?", 20).unwrap();
-    cluster.order(&["stop"]).unwrap();
-    cluster.expect_exit(4);
-    coordinator(&cluster, &s3, &format!("restore {} --output copy", s3.url("run"))).expect_exit(0);
-    assert!(audit(&cluster, &cluster.path("copy")).contains("hash chain: 13 steps"));
-}
-
-#[test]
-fn checkpoints_that_trainers_left_in_a_lost_folder_are_set_aside() {
-    let Some(s3) = S3::start() else { return };
-    let mut cluster = stopped(&s3);
-    fs::remove_dir_all(cluster.output()).unwrap();
-    fs::create_dir_all(cluster.output().join("checkpoints/step-000000016")).unwrap();
-    finishes_from(&mut cluster, 13);
-    assert!(
-        cluster
-            .output()
-            .join("set-aside/1/checkpoints/step-000000016")
-            .is_dir()
-    );
-}
-
-#[test]
-fn another_run_with_the_same_recipe_and_probe_does_not_get_the_mirror() {
-    let Some(s3) = S3::start() else { return };
-    let first = stopped(&s3);
-    let mut other = mirrored(&s3);
-    other.coordinator_options.clear();
-    fs::create_dir_all(other.output()).unwrap();
-    fs::copy(first.output().join(".probe"), other.output().join(".probe")).unwrap();
-    start(&mut other);
-    assert_finished(&mut other);
-    let head = s3.get("run/mirror.json");
-    let arguments = format!("RUN --output output --mirror {}", s3.url("run"));
-    is_refused(coordinator(&other, &s3, &arguments), "holds another run");
-    assert_eq!(s3.get("run/mirror.json"), head);
+    for name in of_user {
+        assert_eq!(s3.get(name), b"a user's", "{name}");
+    }
+    let surplus = "run/checkpoints/step-000000013/state.safetensors".to_owned();
+    assert!(!s3.list("run").contains(&surplus));
 }
 
 #[test]
@@ -145,47 +116,6 @@ fn a_run_that_goes_on_shows_its_mirror_and_keeps_it_from_restorations_and_copies
     assert_finished(&mut cluster);
     coordinator(&cluster, &s3, &format!("restore {mirror} --output early")).expect_exit(0);
     assert!(audit(&cluster, &cluster.path("early")).contains("3 whole epochs"));
-}
-
-#[test]
-fn objects_of_users_stay() {
-    let Some(s3) = S3::start() else { return };
-    let mut cluster = stopped(&s3);
-    let theirs = [
-        "run/checkpoints/encoder.pth",
-        "run/checkpoints/keep/state.safetensors",
-        "run/checkpoints/step-000000004/state.safetensors",
-        "run/checkpoints/step-000000013/notes.txt",
-        "run/checkpoints/step-000000024/state.safetensors",
-        "run/records/notes.txt",
-    ];
-    for name in theirs {
-        s3.put(name, b"a user's");
-    }
-    finishes_from(&mut cluster, 13);
-    for name in theirs {
-        assert_eq!(s3.get(name), b"a user's", "{name}");
-    }
-    assert!(
-        !s3.list("run")
-            .contains(&"run/checkpoints/step-000000013/state.safetensors".to_owned())
-    );
-}
-
-#[test]
-fn the_folder_repairs_the_mirror_of_a_finished_run() {
-    let Some(s3) = S3::start() else { return };
-    let cluster = finished(&s3);
-    let mirror = s3.url("run");
-    let state = format!("run/{LAST_STATE}");
-    for lost in ["run/records", "run/mirror.json"] {
-        s3.put(&state, &flipped(s3.get(&state)));
-        s3.delete(lost);
-        coordinator(&cluster, &s3, &format!("RUN --output output --mirror {mirror}")).expect_exit(0);
-        coordinator(&cluster, &s3, &format!("restore {mirror} --output copy")).expect_exit(0);
-        assert!(audit(&cluster, &cluster.path("copy")).contains("3 whole epochs"));
-        fs::remove_dir_all(cluster.path("copy")).unwrap();
-    }
 }
 
 #[test]

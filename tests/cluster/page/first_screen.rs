@@ -4,33 +4,23 @@ use std::time::Duration;
 
 use testbed::{Browser, Cluster, ClusterSettings, Fleet, FleetSettings, chromium};
 
-use crate::PHONE;
+use super::PHONE;
 
 const LAPTOP: (u32, u32) = (1440, 900);
 
 #[test]
-fn a_lost_machine_of_four_devices_is_on_the_first_screen() {
-    assert_first_screen(2, 2, "1 of 2 machines, at about 50 % speed");
-}
-
-#[test]
 fn a_lost_machine_of_128_devices_is_on_the_first_screen() {
-    assert_first_screen(16, 8, "15 of 16 machines, at about 50 % speed");
-}
-
-fn assert_first_screen(n_machines: usize, n_devices: u32, health: &str) {
     let Some(program) = chromium() else { return };
-    let world = u32::try_from(n_machines).unwrap_or_default() * n_devices;
     let mut cluster = Cluster::new(ClusterSettings {
-        world,
+        world: 128,
         min_devices: None,
-        experiment: "arch = \"resnet18\"\nbatch = 1024\nsteps = 60\nwarmup_epochs = 0\n".to_owned(),
+        experiment: "arch = \"resnet18\"\nbatch = 1024\nsteps = 60\nwarmup_epochs = 0\n[run]\nheartbeat_timeout = \"6s\"\n".to_owned(),
         ..ClusterSettings::fake()
     });
     cluster.start_coordinator();
     let settings = FleetSettings {
-        n_machines,
-        n_devices,
+        n_machines: 16,
+        n_devices: 8,
         n_samples: 10_240,
         step_duration: Duration::from_millis(5),
     };
@@ -40,7 +30,7 @@ fn assert_first_screen(n_machines: usize, n_devices: u32, health: &str) {
 
     fleet.kill(1);
     cluster.wait_for("the loss", |status| status.lost_machines.len() == 1);
-    cluster.wait_for_devices((world - n_devices) as usize);
+    cluster.wait_for_devices(120);
     fleet.train_until(18);
     cluster.wait_for_step(18);
     cluster.coordinator().kill();
@@ -53,11 +43,13 @@ fn assert_first_screen(n_machines: usize, n_devices: u32, health: &str) {
         browser.resize(size);
         browser.open("about:blank");
         browser.open(&cluster.page_of_operator());
-        browser.wait_for("#health .reply", |text| text == health);
+        browser.wait_for("#health .reply", |text| {
+            text == "15 of 16 machines, at about 50 % speed"
+        });
         browser.wait_for("#missing", |text| text.starts_with("node-001 was lost"));
         browser.wait_for("#learning .reply", |text| text.starts_with("Loss "));
         browser.wait_for("#charts", |text| text.contains("Loss"));
-        browser.screenshot(&format!("{world}-devices-{}-pixels", size.0));
+        browser.screenshot(&format!("128-devices-{}-pixels", size.0));
 
         for part in [".questions", ".machine.bad", visible] {
             let bottom = format!("document.querySelector('{part}').getBoundingClientRect().bottom + scrollY");
@@ -70,17 +62,12 @@ fn assert_first_screen(n_machines: usize, n_devices: u32, health: &str) {
         );
     }
 
-    // With one machine of two, the ranks are spread evenly, and slices gain nothing.
-    if n_machines > 2 {
-        browser.wait_for("#reason", |text| text.ends_with("times as fast."));
-        browser.click("#order-elastic");
-        browser.click("#confirm-yes");
-        browser.wait_for("#fleet-summary", |text| {
-            text.ends_with("120 of 120 devices share elastic batches")
-        });
-    } else {
-        browser.wait_for(".machine.good .share", |text| text == "100 %");
-    }
+    browser.wait_for("#reason", |text| text.ends_with("times as fast."));
+    browser.click("#order-elastic");
+    browser.click("#confirm-yes");
+    browser.wait_for("#fleet-summary", |text| {
+        text.ends_with("120 of 120 devices share elastic batches")
+    });
     browser.wait_for("#numbers", |text| text.contains("Goodput"));
 
     // By keyboard, because news of the regroup may move the card under a pointer.

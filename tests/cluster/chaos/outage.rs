@@ -9,7 +9,7 @@ use m2t_common::Step;
 use rustix::process::Signal;
 use testbed::{DiskFault, Process, signal};
 
-use crate::faults::{ChaosRun, name};
+use super::faults::{ChaosRun, name};
 
 /// The machine that suffers alone. All trainers connect to machine 0.
 const VICTIM: usize = 1;

@@ -4,9 +4,12 @@ use std::process::Command;
 
 use testbed::{Machine, Process, photographs};
 
-use crate::published::{SMALL, Site};
+use super::published::Site;
 
-const MANUAL: &str = include_str!("../../docs/network.md");
+const MANUAL: &str = include_str!("../../../docs/network.md");
+const SMALL: &str = "--set arch=resnet18 --set channels=8 --set hidden_dim=32 --set low_dim=16 --set pixels=16 \
+                     --set batch=8 --set steps=2 --set warmup_epochs=0 --set run.heartbeat_timeout=20s \
+                     --set run.measured_images=0 --set run.online_probe=false";
 
 /// Drops every packet that opens a connection from another machine, unless it goes to one of `ports`.
 fn close_all_but(machine: &Machine, nft: &std::path::Path, ports: &str) {
@@ -38,10 +41,7 @@ fn two_machines_train_behind_a_firewall_without_dns() {
     )
     .unwrap();
     std::os::unix::fs::symlink(photographs(), site.path("work/data/imagenet_train")).unwrap();
-    let mut coordinator = site.start(
-        0,
-        &format!("m2t-coordinator --world 2 {SMALL} --set batch=8 --set steps=2"),
-    );
+    let mut coordinator = site.start(0, &format!("m2t-coordinator --world 2 {SMALL}"));
     coordinator.wait_for_text("listening on");
 
     let worker = |machine, coordinator: &str| {

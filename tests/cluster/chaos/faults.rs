@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use testbed::{BadDisk, Cluster, DiskFault, Sharing, Steps, signal, wait_for};
 
-use crate::load::Watch;
-use crate::plan::{Fault, FaultKind, FaultPlan};
+use super::load::Watch;
+use super::plan::{Fault, FaultKind, FaultPlan};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);

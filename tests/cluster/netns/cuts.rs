@@ -2,22 +2,11 @@
 
 use m2t_common::Step;
 
-use crate::{HELD, VICTIM, finish, four_machines_held, goes_on_without, n_training, takes_part_again};
-
-#[test]
-fn a_machine_cut_off_is_left_behind_and_comes_back() {
-    let Some(mut cluster) = four_machines_held() else {
-        return;
-    };
-    cluster.network().cut(VICTIM);
-    let generation = goes_on_without(&cluster);
-    cluster.network().heal(VICTIM);
-    takes_part_again(&mut cluster, generation);
-}
+use super::{HELD, VICTIM, finish, four_machines_held, goes_on_without, n_training, takes_part_again};
 
 #[test]
 fn a_machine_that_hears_and_is_not_heard_is_left_behind_and_comes_back() {
-    let Some(mut cluster) = four_machines_held() else {
+    let Some(mut cluster) = four_machines_held("2s") else {
         return;
     };
     cluster.network().cut_one_way(VICTIM);
@@ -29,7 +18,7 @@ fn a_machine_that_hears_and_is_not_heard_is_left_behind_and_comes_back() {
 /// Heartbeats arrive, so nobody counts as lost, but no collective of the trainers ends.
 #[test]
 fn a_machine_that_reaches_only_the_coordinator_is_left_out_and_comes_back() {
-    let Some(mut cluster) = four_machines_held() else {
+    let Some(mut cluster) = four_machines_held("2s") else {
         return;
     };
     cluster.network().cut_from_peers(VICTIM);
@@ -46,7 +35,7 @@ fn a_machine_that_reaches_only_the_coordinator_is_left_out_and_comes_back() {
 
 #[test]
 fn a_machine_that_misses_the_end_of_the_run_reads_of_it_in_the_output_folder() {
-    let Some(mut cluster) = four_machines_held() else {
+    let Some(mut cluster) = four_machines_held("2s") else {
         return;
     };
     cluster.network().cut(VICTIM);

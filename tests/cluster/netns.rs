@@ -2,10 +2,7 @@
 //!
 //! Where namespaces cannot be created, the tests are skipped.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod cuts;
-mod deaths;
 mod firewall;
 mod launch;
 mod private_disks;
@@ -19,20 +16,25 @@ use m2t_common::{Generation, Step};
 use testbed::fake::State;
 use testbed::{Cluster, ClusterSettings, Network};
 
-const N_STEPS: u64 = 60;
+use crate::{N_STEPS, with_timeout};
+
 /// The step at which the faults happen: in mid-epoch, between two checkpoints.
 const HELD: u64 = 13;
 /// The machine that the faults hit. It is not the first one, to which all trainers connect.
 const VICTIM: usize = 3;
 
-/// Starts world 8 on four machines of two devices each, of which three machines suffice.
-fn four_machines_held() -> Option<Cluster> {
+/// Returns world 8 on four machines of two devices each, of which three machines suffice.
+fn four_machines(heartbeat_timeout: &str) -> Option<Cluster> {
     let settings = ClusterSettings {
         world: 8,
         min_devices: Some(6),
-        ..ClusterSettings::fake()
+        ..with_timeout(heartbeat_timeout)
     };
-    let mut cluster = Cluster::new(settings).within(Network::new(4)?);
+    Some(Cluster::new(settings).within(Network::new(4)?))
+}
+
+fn four_machines_held(heartbeat_timeout: &str) -> Option<Cluster> {
+    let mut cluster = four_machines(heartbeat_timeout)?;
     cluster.control.hold(HELD);
     cluster.start_coordinator();
     for i in 0..4 {
@@ -86,11 +88,7 @@ fn takes_part_again(cluster: &mut Cluster, before: Generation) {
     let whole = cluster.wait_for("all eight devices again", |status| {
         status.phase == PhaseName::Training && n_training(status) == 8
     });
-    assert!(
-        whole.generation > before,
-        "{} is not after {before}",
-        whole.generation
-    );
+    assert!(whole.generation > before, "{whole:#?}");
     finish(cluster);
 }
 
@@ -118,14 +116,4 @@ fn finish_but_for_metrics(cluster: &mut Cluster) -> Vec<u64> {
     );
     let lines = cluster.metrics();
     lines.iter().map(|line| line["step"].as_u64().unwrap()).collect()
-}
-
-fn event_kinds(cluster: &Cluster) -> Vec<String> {
-    let text = std::fs::read_to_string(cluster.output().join("events.jsonl")).unwrap();
-    text.lines()
-        .map(|line| {
-            let event: m2t_common::protocol::status::RunEvent = serde_json::from_str(line).unwrap();
-            event.kind
-        })
-        .collect()
 }

@@ -2,20 +2,15 @@
 
 use std::time::Duration;
 
-use testbed::{Cluster, ClusterSettings, Network, S3, Sharing, wait_for};
+use testbed::{Cluster, Sharing, wait_for};
 
-use crate::{HELD, finish, is_held, n_training, start};
+use super::{HELD, finish, four_machines, is_held, n_training, start};
 
 /// The machine that hosts rank 0, and so writes the checkpoints.
 const WRITER: usize = 0;
 
 fn cluster() -> Option<Cluster> {
-    let settings = ClusterSettings {
-        world: 8,
-        min_devices: Some(6),
-        ..ClusterSettings::fake()
-    };
-    let mut cluster = Cluster::new(settings).within(Network::new(4)?);
+    let mut cluster = four_machines("5s")?;
     cluster.sharing = Sharing::PrivateDisk;
     cluster.control.add_ballast(8 << 20);
     Some(cluster)
@@ -77,33 +72,5 @@ fn a_run_survives_the_death_of_its_writer_in_a_transfer_and_then_of_everything()
     assert!(
         said.contains("does not share") && said.contains("fetched checkpoint step-000000020"),
         "{said}"
-    );
-}
-
-#[test]
-fn a_run_continues_from_its_mirror_after_every_disk_is_lost() {
-    let Some(s3) = S3::start() else { return };
-    let Some(mut cluster) = cluster() else { return };
-    let proxy = cluster
-        .network()
-        .coordinator()
-        .inside(|| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-    let proxy = testbed::StoreProxy::start(proxy, s3.address());
-    cluster.coordinator_options = vec!["--mirror".to_owned(), s3.url("run")];
-    cluster.coordinator_variables = S3::environment_at(proxy.address());
-    hold_with_a_checkpoint(&mut cluster);
-    cluster
-        .coordinator()
-        .wait_for_text("mirrored the run up to checkpoint step-000000008");
-
-    kill_everything(&mut cluster);
-    std::fs::remove_dir_all(cluster.output()).unwrap();
-    start_all(&mut cluster);
-    finish(&mut cluster);
-    assert!(
-        cluster
-            .daemon("m0")
-            .output()
-            .contains("fetched checkpoint step-000000008")
     );
 }

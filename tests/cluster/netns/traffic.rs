@@ -20,8 +20,10 @@ fn a_machine_sends_two_bytes_per_parameter_and_step_and_the_state_once() {
     };
 
     let mut cluster = Cluster::new(settings).within(network);
-    let keys = "channels=32 batch=8 pixels=8 reduction=exact16 run.measured_images=0";
+    let keys =
+        "channels=32 batch=8 pixels=8 reduction=exact16 run.measured_images=0 run.heartbeat_timeout=20s";
     cluster.coordinator_options = keys.split(' ').map(|key| format!("--set={key}")).collect();
+    cluster.coordinator_options.push("--machines=1".to_owned());
     cluster.start_coordinator();
     cluster.start_daemon("m0", "cpu:2");
     cluster.wait_for_step(1);

@@ -7,12 +7,6 @@
 //! `M2T_SEED` is the seed, and `M2T_CHAOS` holds the options of `cargo xtask chaos`. The seed determines the faults and
 //! their times. The speed of the machine affects which steps they hit.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::print_stdout,
-    reason = "a test fails by panicking, and prints its report"
-)]
-
 mod faults;
 mod load;
 mod outage;
@@ -24,7 +18,7 @@ use std::time::Duration;
 
 use clap::{Parser, value_parser};
 use serde_json::json;
-use testbed::{Binaries, Cluster, ClusterSettings, Network, Variants, pretend_data};
+use testbed::{Binaries, Cluster, ClusterSettings, Network, pretend_data};
 
 use faults::{ChaosRun, Sharers};
 use outage::Outage;
@@ -36,15 +30,31 @@ const SECONDS_PER_FAULT: u32 = 6;
 const FAKE_STEP: Duration = Duration::from_millis(200);
 
 #[test]
-fn chaos_with_real_trainers() {
-    for options in Variants::asked_for().one_of(["", "--elastic --machines 3 --seconds 30"]) {
-        chaos("real", options);
-    }
+fn a_few_faults_of_fake_trainers_change_no_bit() {
+    chaos("--fake --machines 3 --seconds 10 --faults 6 --seed 1");
 }
 
-#[test]
-fn chaos_with_fake_trainers() {
-    chaos("fake", "--machines 16 --devices 8 --seconds 40");
+mod soak {
+    use super::chaos;
+
+    fn options_or(usual: &str) -> String {
+        std::env::var("M2T_CHAOS").unwrap_or_else(|_| usual.to_owned())
+    }
+
+    #[test]
+    fn chaos_with_real_trainers() {
+        chaos(&options_or(""));
+    }
+
+    #[test]
+    fn chaos_with_fake_trainers() {
+        chaos(&options_or("--fake --machines 16 --devices 8 --seconds 40"));
+    }
+
+    #[test]
+    fn chaos_with_elastic_batches() {
+        chaos("--elastic --machines 3 --seconds 30");
+    }
 }
 
 #[derive(Parser)]
@@ -161,16 +171,11 @@ impl Drop for Replay {
     }
 }
 
-fn chaos(trainers: &str, usual_options: &str) {
-    let typed = std::env::var("M2T_CHAOS").unwrap_or_else(|_| usual_options.to_owned());
-    let options = Options {
-        fake: trainers == "fake",
-        ..Options::parse_from(typed.split_whitespace())
-    };
+#[expect(clippy::print_stdout, reason = "the report is for people")]
+fn chaos(typed: &str) {
+    let options = Options::parse_from(typed.split_whitespace());
     let (seed, seconds) = (options.seed, options.seconds.unwrap_or(options.minutes * 60));
-    let _replay = Replay(format!(
-        "M2T_SEED={seed} M2T_CHAOS='{typed}' cargo test --release --workspace --test chaos chaos_with_{trainers}"
-    ));
+    let _replay = Replay(format!("M2T_SEED={seed} cargo xtask chaos {typed}"));
 
     let folder = tempfile::tempdir().unwrap();
     let settings = options.settings(folder.path(), if options.fake { 50 } else { 10 });

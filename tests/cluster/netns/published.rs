@@ -7,22 +7,18 @@ use std::time::{Duration, Instant};
 use m2t_common::protocol::status::{PhaseName, Status};
 use tempfile::TempDir;
 use testbed::fake::{CONTROL_VARIABLE, Control};
-use testbed::{Binaries, Network, PATIENCE, Process, photographs, pretend_data, real_photographs};
+use testbed::{Binaries, Network, PATIENCE, Process, pretend_data};
 
-use crate::n_training;
+use super::n_training;
 
-const OUTPUT: &str = "outputs/32x_v100_100e";
-pub(crate) const SMALL: &str = "--set arch=resnet18 --set channels=8 --set hidden_dim=32 --set low_dim=16 --set pixels=16 \
-                     --set batch=96 --set steps=10 --set warmup_epochs=0";
-
-pub(crate) struct Site {
-    pub(crate) network: Network,
+pub(super) struct Site {
+    pub(super) network: Network,
     folder: TempDir,
 }
 
 impl Site {
     /// Installs the programs, with `trainer` as `m2t-trainer`.
-    pub(crate) fn new(trainer: &str) -> Option<Self> {
+    pub(super) fn new(trainer: &str) -> Option<Self> {
         let network = Network::new(4)?;
         let folder = tempfile::tempdir().unwrap();
         let path = |name| folder.path().join(name);
@@ -41,11 +37,11 @@ impl Site {
         Some(Self { network, folder })
     }
 
-    pub(crate) fn path(&self, name: &str) -> std::path::PathBuf {
+    pub(super) fn path(&self, name: &str) -> std::path::PathBuf {
         self.folder.path().join(name)
     }
 
-    pub(crate) fn command(&self, machine: usize, line: &str) -> Command {
+    pub(super) fn command(&self, machine: usize, line: &str) -> Command {
         let mut words = line.split_whitespace();
         let mut command = Command::new(self.path("bin").join(words.next().unwrap()));
         command.args(words).current_dir(self.path("work"));
@@ -57,20 +53,19 @@ impl Site {
         self.network.machine(machine).wrap(&command)
     }
 
-    pub(crate) fn start(&self, machine: usize, line: &str) -> Process {
+    pub(super) fn start(&self, machine: usize, line: &str) -> Process {
         Process::start(line, &mut self.command(machine, line))
     }
 
-    pub(crate) fn coordinator(&self) -> String {
+    pub(super) fn coordinator(&self) -> String {
         format!("--coordinator {}:7117", self.network.machine(0).address())
     }
 
     /// The namespaces share one host name, so each worker needs a name.
     fn worker(&self, machine: usize) -> Process {
-        self.start(
-            machine,
-            &format!("m2t-worker {} --name m{machine}", self.coordinator()),
-        )
+        let line = format!("m2t-worker {} --name m{machine} --trainer", self.coordinator());
+        let trainer = Binaries::get().path("m2t-fake-trainer");
+        Process::start(&line, self.command(machine, &line).arg(trainer))
     }
 
     fn wait_for(&self, what: &str, wanted: impl Fn(&Status) -> bool) -> Status {
@@ -89,12 +84,6 @@ impl Site {
             std::thread::sleep(Duration::from_millis(50));
         }
     }
-
-    fn digest(&self, output: &str) -> String {
-        let mut digest = self.start(0, &format!("m2t checkpoint digest {output}"));
-        digest.expect_exit(0);
-        digest.output()
-    }
 }
 
 #[test]
@@ -106,7 +95,7 @@ fn a_world_and_an_address_start_the_published_run_on_32_gpus() {
     let control = Control::new(site.path("control"));
     control.give_gpus(8);
     control.hold(2);
-    let coordinator = site.start(0, "m2t-coordinator --world 32");
+    let coordinator = site.start(0, "m2t-coordinator --world 32 --set run.heartbeat_timeout=20s");
     // The log has a thread of its own, and may come first.
     let first = coordinator.wait_for_line("its first line", |line| {
         (!line.contains(" INFO ")).then(|| line.to_owned())
@@ -167,54 +156,4 @@ fn an_insecure_coordinator_and_a_run_on_one_machine_stay_on_loopback() {
         site.start(machine, line)
             .wait_for_text("listening on 127.0.0.1:7117");
     }
-}
-
-#[test]
-fn thirty_two_ranks_lose_a_machine_and_end_with_the_digest_of_one_machine() {
-    let Some(site) = Site::new("m2t-trainer") else {
-        return;
-    };
-    let data = real_photographs().unwrap_or_else(photographs);
-    std::os::unix::fs::symlink(data, site.path("work/data/imagenet_train")).unwrap();
-    let mut alone = site.start(
-        0,
-        &format!("m2t-coordinator --world 32 --start-devices 1 --output alone {SMALL}"),
-    );
-    let mut only = site.worker(0);
-    alone.expect_exit(0);
-    only.expect_exit(0);
-
-    let mut coordinator = site.start(
-        0,
-        &format!("m2t-coordinator --world 32 --start-devices 4 {SMALL}"),
-    );
-    let _workers: Vec<Process> = (0..4).map(|machine| site.worker(machine)).collect();
-    let trains_on = |status: &Status, n_machines| {
-        let training = status
-            .machines
-            .iter()
-            .filter(|machine| machine.state == "training");
-        status.phase == PhaseName::Training && training.count() == n_machines
-    };
-    site.wait_for("four machines training", |status| trains_on(status, 4));
-    site.wait_for("a step", |status| {
-        status
-            .progress
-            .as_ref()
-            .is_some_and(|progress| progress.step.0 > 0)
-    });
-    site.network.kill_all(3);
-    let status = site.wait_for("three machines training", |status| trains_on(status, 3));
-    let devices = status.machines.iter().flat_map(|machine| &machine.devices);
-    assert_eq!(devices.map(|device| device.ranks.len()).sum::<usize>(), 32);
-    assert!(
-        status
-            .events
-            .iter()
-            .any(|event| event.text.starts_with("machine m3 is lost")),
-        "{status:#?}"
-    );
-    coordinator.expect_exit(0);
-    assert_eq!(site.digest(OUTPUT), site.digest("alone"));
-    site.start(0, &format!("m2t audit {OUTPUT}")).expect_exit(0);
 }

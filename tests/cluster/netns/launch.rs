@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use tempfile::TempDir;
-use testbed::{Binaries, Machine, Network, PATIENCE, Process};
+use testbed::fake::{CONTROL_VARIABLE, Control};
+use testbed::{Binaries, Machine, Network, PATIENCE, Process, pretend_data};
 
-const EXPERIMENT: &str = "arch = \"resnet18\"\nchannels = 8\nstem = \"small\"\nhidden_dim = 32\nlow_dim = 16\npixels = 16\nbatch = 16\n\
-    steps = 100000\nwarmup_epochs = 0\n[run]\ncheckpoint_every = 50\nheartbeat_timeout = \"1s\"\n";
+const EXPERIMENT: &str =
+    "arch = \"resnet18\"\nbatch = 16\nsteps = 100000\nwarmup_epochs = 0\n[run]\nheartbeat_timeout = \"3s\"\n";
 
-/// Keys, settings and a data set. All hosts share them, because they share the disk.
+/// Keys, settings, a data set and programs with a fake trainer. All hosts share them, because they share the disk.
 struct Site {
     folder: TempDir,
 }
@@ -43,21 +44,16 @@ impl Site {
         );
         site.write("hosts.txt", &format!("{} cpu:1\n{} cpu:1\n", hosts[0], hosts[1]));
         site.write("small.toml", EXPERIMENT);
-        let made = Command::new(Binaries::get().path("m2t"))
-            .args(["data", "synth"])
-            .arg(site.path("pictures"))
-            .args([
-                "--classes",
-                "4",
-                "--train-per-class",
-                "40",
-                "--val-per-class",
-                "4",
-                "--pixels",
-                "16",
-            ])
-            .output();
-        assert!(made.unwrap().status.success());
+        pretend_data(&site.path("pictures/train"), 160);
+
+        // The programs look for each other beside their own files, so links would not do.
+        std::fs::create_dir(site.path("bin")).unwrap();
+        for name in ["m2t", "m2t-coordinator", "m2t-worker", "m2t-fake-trainer"] {
+            let copy = site.path("bin").join(name.replace("-fake", ""));
+            std::fs::copy(Binaries::get().path(name), copy).unwrap();
+        }
+        std::fs::create_dir(site.path("control")).unwrap();
+        Control::new(site.path("control")).pace(Duration::from_millis(50));
         Some(site)
     }
 
@@ -75,31 +71,25 @@ impl Site {
         let here = self.folder.path().display();
         let config = format!(
             "ListenAddress {}\nHostKey {here}/host\nAuthorizedKeysFile {here}/own.pub\nStrictModes no\nUsePAM no\nPidFile none\n\
-             SetEnv TMPDIR={here} M2T_TOKENS={here}/tokens M2T_CACHE=\n",
+             SetEnv TMPDIR={here} M2T_TOKENS={here}/tokens {CONTROL_VARIABLE}={here}/control M2T_CACHE=\n",
             machine.address()
         );
         let name = format!("sshd-{}", machine.name());
         self.write(&name, &config);
-        let mut command = Command::new("/usr/sbin/sshd");
-        command.args(["-D", "-e", "-f"]).arg(self.path(&name));
+        // Like a system's sshd, it has none of the caller's variables.
+        let mut command = Command::new("env");
+        command
+            .args(["-i", "/usr/sbin/sshd", "-D", "-e", "-f"])
+            .arg(self.path(&name));
         let sshd = Process::start(&name, &mut machine.wrap(&command));
         sshd.wait_for_text("Server listening");
         sshd
     }
 
     fn launch(&self, from: &Machine) -> Process {
-        let mut command = Command::new(Binaries::get().path("m2t"));
+        let mut command = Command::new(self.path("bin/m2t"));
         command
-            .args([
-                "launch",
-                "hosts.txt",
-                "--world",
-                "2",
-                "--start-devices",
-                "1",
-                "--http",
-                "off",
-            ])
+            .args("launch hosts.txt --world 2 --http off".split(' '))
             .arg("-f")
             .arg(self.path("small.toml"))
             .arg("--data")
