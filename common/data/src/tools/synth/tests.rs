@@ -218,38 +218,6 @@ fn structure(side: usize, rgb: &[u8]) -> Vec<f32> {
 }
 
 #[test]
-fn pixels_and_colours_say_little_of_the_class_and_structure_much() {
-    let dir = TempDir::new().unwrap();
-    let settings = Synth {
-        train_per_class: 60,
-        val_per_class: 30,
-        pixels: 48,
-        ..Synth::new(dir.path())
-    };
-    generate(&settings).unwrap();
-    let files = files(dir.path());
-    let points = |split: &str, see: fn(usize, &[u8]) -> Vec<f32>| -> Points {
-        let class_of = |path: &Path| {
-            let name = path.parent().unwrap().file_name().unwrap();
-            MATERIALS.iter().position(|(known, _)| *known == name).unwrap()
-        };
-        let chosen = files.iter().filter(|(path, _)| path.starts_with(split));
-        chosen
-            .map(|(path, jpeg)| {
-                let (side, rgb) = decode(jpeg);
-                (see(side, &rgb), class_of(path))
-            })
-            .collect()
-    };
-    let top1 = |see| accuracy(&points("train", see), &points("val", see));
-    let (raw, colours, structure) = (top1(raw), top1(colours), top1(structure));
-    // Chance is 0.10. Colours reveal a little, because materials differ in lightness.
-    assert!(raw < 0.2, "raw pixels give the class away: {raw}");
-    assert!(colours < 0.25, "colours give the class away: {colours}");
-    assert!(structure > 0.7, "hardly a class is to be seen: {structure}");
-}
-
-#[test]
 fn the_demo_trains_on_it() {
     let recipe = recipe::resolve(RecipeSource::Preset("demo"), &[], None).unwrap();
     let set = Synth::new("unused");
@@ -258,4 +226,40 @@ fn the_demo_trains_on_it() {
     assert!(recipe.training.pixels <= set.pixels);
     assert_eq!((plan.sampler.world, plan.sampler.batch_per_rank), (4, 16));
     assert_eq!(plan.schedule.warmup_steps, plan.sampler.steps_per_epoch());
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    fn pixels_and_colours_say_little_of_the_class_and_structure_much() {
+        let dir = TempDir::new().unwrap();
+        let settings = Synth {
+            train_per_class: 60,
+            val_per_class: 30,
+            pixels: 48,
+            ..Synth::new(dir.path())
+        };
+        generate(&settings).unwrap();
+        let files = files(dir.path());
+        let points = |split: &str, see: fn(usize, &[u8]) -> Vec<f32>| -> Points {
+            let class_of = |path: &Path| {
+                let name = path.parent().unwrap().file_name().unwrap();
+                MATERIALS.iter().position(|(known, _)| *known == name).unwrap()
+            };
+            let chosen = files.iter().filter(|(path, _)| path.starts_with(split));
+            chosen
+                .map(|(path, jpeg)| {
+                    let (side, rgb) = decode(jpeg);
+                    (see(side, &rgb), class_of(path))
+                })
+                .collect()
+        };
+        let top1 = |see| accuracy(&points("train", see), &points("val", see));
+        let (raw, colours, structure) = (top1(raw), top1(colours), top1(structure));
+        // Chance is 0.10. Colours reveal a little, because materials differ in lightness.
+        assert!(raw < 0.2, "raw pixels give the class away: {raw}");
+        assert!(colours < 0.25, "colours give the class away: {colours}");
+        assert!(structure > 0.7, "hardly a class is to be seen: {structure}");
+    }
 }
