@@ -1,145 +1,142 @@
 //! A link between stand-in GPUs fails in one collective operation after another. The device that notices aborts, and
 //! the others end the operation on wrong bytes and without an error.
 
-use std::path::PathBuf;
+use testbed::{Cluster, Collective, Cut};
 
-use tempfile::TempDir;
-use testbed::{Binaries, Cluster, ClusterSettings, Collective, Cut, Process};
+use crate::alone::Alone;
+use crate::fixture::{Machine, assert_nothing_lost, course, figures};
 
-use crate::course;
-use crate::evaluation::figures;
-use crate::regroup::assert_nothing_lost;
+/// A new group has so many operations up to the proof of a peer recovery, and two more.
+const N_OF_RECOVERY: usize = 19;
+const N_WARM_UP: usize = 3;
 
-/// An epoch is one step, and each chunk of an evaluation has a device.
-const SYNTH: &str = "data synth --classes 2 --train-per-class 3 --val-per-class 3 --pixels 16";
+/// Trains three ranks on three GPUs. An epoch is one step, and each generation has one of the cuts.
+fn train(machine: &Machine, keys: &str, cuts: &[Cut]) -> Cluster {
+    let keys = format!("channels=4 stem=imagenet batch=6 run.evaluate=full run.heartbeat_timeout=10s {keys}");
+    let mut cluster = machine.cluster(
+        3,
+        3,
+        &format!("arch=resnet18 hidden_dim=16 low_dim=8 pixels=16 {keys}"),
+    );
+    *cluster.coordinator_options.last_mut().unwrap() = "--min-devices=3".to_owned();
 
-struct Experiment {
-    folder: TempDir,
-    evaluate: &'static str,
+    // Each new group must also keep the network plugin, and free memory for NCCL.
+    let log = cluster.path("nccl.log").display().to_string();
+    cluster.gpu_variables = vec![("NCCL_NET_PLUGIN", "ofi".to_owned()), ("NCCL_DEBUG_FILE", log)];
+    let gpus = cluster.gpus("a");
+    gpus.fail(0, "no-mlx5");
+    gpus.fail(1, "full-cache");
+    gpus.cut(cuts);
+
+    cluster.start_coordinator();
+    cluster.start_daemon("a", "gpu:3");
+    // Each step begins a new wait.
+    for step in (1..=cuts.len()).map(|step| format!("step-{step:09}")) {
+        let is_done = |line: &str| (line.contains(&step) || line.contains("finished")).then_some(());
+        cluster.coordinator().wait_for_line(&step, is_done);
+    }
+    cluster.expect_exit(0);
+    cluster
 }
 
-impl Experiment {
-    fn new(evaluate: &'static str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mut synth = std::process::Command::new(Binaries::get().path("m2t"));
-        Process::start("m2t data synth", synth.args(SYNTH.split(' ')).arg(folder.path())).expect_exit(0);
-        Self { folder, evaluate }
-    }
+/// Returns the operations from one step's sum of gradients to that of the next: without an evaluation, and with one.
+fn cycles(machine: &Machine) -> [Vec<Collective>; 2] {
+    let mut all = train(machine, "steps=3 run.evaluate_every=2", &[])
+        .gpus("a")
+        .collectives();
+    assert_eq!(
+        all.remove(0).n_bytes,
+        25 << 20,
+        "a group warms up with a whole bucket"
+    );
+    assert!(
+        all[0].is_broadcast,
+        "only a broadcast is sure to connect NCCL's ring"
+    );
 
-    fn data(&self) -> PathBuf {
-        self.folder.path().join("train")
-    }
-
-    /// Trains three ranks to the end. Each generation has one of the cuts.
-    fn run(&self, n_steps: usize, n_gpus: u32, cuts: &[Cut]) -> Cluster {
-        let experiment = format!(
-            "arch = \"resnet18\"\nchannels = 4\nhidden_dim = 16\nlow_dim = 8\npixels = 16\nbatch = 6\nsteps = {n_steps}\n\
-             warmup_epochs = 0\n[run]\nmeasured_images = 0\nevaluate = \"{}\"\nheartbeat_timeout = \"10s\"\n",
-            self.evaluate
-        );
-        let mut cluster = Cluster::new(ClusterSettings {
-            world: 3,
-            min_devices: Some(n_gpus),
-            experiment,
-            data: Some(self.data()),
-            trainer: Binaries::get().path("m2t-trainer"),
-            log: None,
-        });
-        cluster.gpus("a").cut(cuts);
-        cluster.start_coordinator();
-        cluster.start_daemon("a", &format!("gpu:{n_gpus}"));
-        for step in 1..=n_steps {
-            let checkpoint = format!("step-{step:09}");
-            let is_done =
-                |line: &str| (line.contains(&checkpoint) || line.contains("finished")).then_some(());
-            cluster.coordinator().wait_for_line(&checkpoint, is_done);
-        }
-        cluster.expect_exit(0);
-        cluster
-    }
-
-    /// Returns the operations from one step's sum of gradients to that of the next.
-    fn cycle(&self) -> Vec<Collective> {
-        let mut all = self.run(2, 3, &[]).gpus("a").collectives();
-        assert_eq!(
-            all.remove(0).n_bytes,
-            25 << 20,
-            "a group warms up with a whole bucket"
-        );
-        assert!(
-            all[0].is_broadcast,
-            "only a broadcast is sure to connect NCCL's ring"
-        );
-        let largest = all.iter().map(|operation| operation.n_bytes).max().unwrap();
-        let sums: Vec<usize> = (0..all.len()).filter(|i| all[*i].n_bytes == largest).collect();
-        assert_eq!(sums.len(), 2, "{all:?}");
-        all[sums[0]..sums[1]].to_vec()
-    }
-
-    /// Returns the operations that were cut, after it has compared the run with an undisturbed one.
-    fn survives(&self, n_steps: usize, cuts: &[Cut]) -> Vec<Collective> {
-        let disturbed = self.run(n_steps, 3, cuts);
-        let calm = self.run(n_steps, 1, &[]);
-        assert_eq!(course(&disturbed), course(&calm));
-        if self.evaluate != "off" {
-            assert_eq!(figures(&disturbed), figures(&calm));
-        }
-        assert_nothing_lost(&disturbed);
-        let mut hit = disturbed.gpus("a").collectives();
-        hit.retain(|operation| operation.is_cut);
-        assert_eq!(hit.len(), cuts.len(), "{hit:?}");
-        hit
-    }
+    let largest = all.iter().map(|operation| operation.n_bytes).max().unwrap();
+    let sums = Vec::from_iter((0..all.len()).filter(|i| all[*i].n_bytes == largest));
+    assert_eq!(sums.len(), 3, "{all:?}");
+    [0, 1].map(|i| all[sums[i]..sums[i + 1]].to_vec())
 }
 
-/// Cuts every operation of a step. Of an evaluation it cuts the first of each size, and every fourth.
 #[test]
-fn a_cut_in_any_collective_of_a_step_or_an_evaluation_changes_no_bit() {
-    let n_of_step = Experiment::new("off").cycle().len();
-    let experiment = Experiment::new("full");
-    let cycle = experiment.cycle();
-    assert!(cycle.len() > n_of_step + 10, "{cycle:?}");
+fn cuts_in_a_step_an_evaluation_and_a_peer_recovery_change_no_bit() {
+    assert_cuts_change_no_bit(4);
+}
+
+mod soak {
+    #[test]
+    fn a_cut_in_any_collective_of_a_peer_recovery_changes_no_bit() {
+        super::assert_cuts_change_no_bit(1);
+    }
+}
+
+/// Cuts every operation of a step, the first of each size in an evaluation, and one in `stride` of a peer recovery.
+fn assert_cuts_change_no_bit(stride: usize) {
+    let machine = Machine::with_images("--classes 2 --train-per-class 3 --val-per-class 3 --pixels 16");
+    let [of_step, cycle] = cycles(&machine);
+    assert!(cycle.len() > of_step.len() + 10, "{cycle:?}");
+
     // Each generation commits a step first, because the coordinator pauses after those that commit none. Two operations
     // of that step come before the sum of gradients.
     let anchor = cycle[0].n_bytes;
+    let first = of_step.len() - 2;
     let size_at = |offset: usize| cycle[offset % cycle.len()].n_bytes;
-    let mut offsets = Vec::from_iter(n_of_step - 2..n_of_step - 2 + cycle.len());
-    offsets.retain(|&offset| {
+    let offsets = Vec::from_iter((first..first + cycle.len()).filter(|&offset| {
         let is_of_step = offset + 2 >= cycle.len();
-        let has_new_size = (n_of_step - 2..offset).all(|earlier| size_at(earlier) != size_at(offset));
-        is_of_step || has_new_size || offset.is_multiple_of(4)
-    });
-    let cuts = Vec::from_iter(offsets.iter().map(|&offset| Cut::Send { anchor, offset }));
-    let hit = experiment.survives(cuts.len() + 4, &cuts);
-    let sizes = Vec::from_iter(hit.iter().map(|operation| operation.n_bytes));
-    assert_eq!(sizes, Vec::from_iter(offsets.into_iter().map(size_at)));
-}
+        is_of_step || (first..offset).all(|earlier| size_at(earlier) != size_at(offset))
+    }));
+    let mut cuts = Vec::from_iter(offsets.iter().map(|&offset| Cut::Send { anchor, offset }));
 
-#[test]
-fn a_cut_in_any_collective_of_a_peer_recovery_changes_no_bit() {
-    const N_CUT: usize = 19;
-    const N_WARM_UP: usize = 3;
-    let experiment = Experiment::new("off");
-    let cycle = experiment.cycle();
     // The last device misses the end of a second step, so the next generation must send it the state.
-    let leave_behind = Cut::Receive {
-        anchor: cycle[0].n_bytes,
-        offset: 2 * cycle.len() - 3,
-    };
-    let pairs = (0..N_CUT).flat_map(|offset| [leave_behind, Cut::Send { anchor: 0, offset }]);
-    let hit = experiment.survives(2 * N_CUT + 2, &pairs.collect::<Vec<_>>());
-    let of_recovery: Vec<bool> = hit
-        .iter()
-        .skip(1)
-        .step_by(2)
-        .skip(N_WARM_UP)
-        .map(|operation| operation.is_broadcast)
-        .collect();
+    let offset = cycle.len() + first - 1;
+    for of_recovery in (N_WARM_UP - 1..N_OF_RECOVERY).step_by(stride) {
+        cuts.extend([
+            Cut::Receive { anchor, offset },
+            Cut::Send {
+                anchor: 0,
+                offset: of_recovery,
+            },
+        ]);
+    }
+
+    let cluster = train(&machine, &format!("steps={}", cuts.len() + 4), &cuts);
+    let calm = Alone::replay(&cluster, Some(&machine.gpus("calm")));
+    assert_eq!(
+        (course(&cluster), figures(&cluster)),
+        (calm.course(), calm.figures())
+    );
+    assert_nothing_lost(&cluster);
+
+    let mut hit = cluster.gpus("a").collectives();
+    hit.retain(|operation| operation.is_cut);
+    assert_eq!(hit.len(), cuts.len(), "{hit:?}");
+    let (of_steps, of_recoveries) = hit.split_at(offsets.len());
+    assert!(
+        of_steps
+            .iter()
+            .map(|cut| cut.n_bytes)
+            .eq(offsets.into_iter().map(size_at)),
+        "{hit:?}"
+    );
+
     // The cuts begin before the broadcasts, and end after their proof.
-    let first = of_recovery.iter().position(|is_broadcast| *is_broadcast).unwrap();
-    let last = of_recovery
-        .iter()
-        .rposition(|is_broadcast| *is_broadcast)
-        .unwrap();
-    assert!(first > 0 && last + 2 < of_recovery.len(), "{hit:?}");
+    let broadcasts = Vec::from_iter(
+        of_recoveries
+            .iter()
+            .skip(1)
+            .step_by(2)
+            .map(|cut| cut.is_broadcast),
+    );
+    assert!(
+        matches!(broadcasts[..], [false, .., false]) && broadcasts.contains(&true),
+        "{hit:?}"
+    );
+
+    let log = std::fs::read_to_string(cluster.path("nccl.log")).unwrap();
+    assert!(
+        log.lines().count() > cuts.len() && log.lines().all(|line| line.ends_with(" ofi")),
+        "{log}"
+    );
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::env::consts::ARCH;
 use std::fs;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -10,8 +11,7 @@ use m2t_set_up::torch_release;
 use tempfile::TempDir;
 use testbed::{Binaries, FakeGpus, Process, python};
 
-use crate::evaluation::pictures;
-use crate::gpu::SMALL;
+use crate::fixture::{SMALL, options};
 
 /// Its own libraries, and where they lie in the folder that has `torch`.
 const OWN: [&str; 9] = [
@@ -68,33 +68,41 @@ enum Source {
     PrivateCopy,
 }
 
-const SOURCES: [Source; 3] = [Source::Clone, Source::Environment, Source::PrivateCopy];
-/// The folder in `LD_LIBRARY_PATH`, and a library that must come from there.
-const ENVIRONMENTS: [(&str, Option<&str>); 5] = [
-    ("plain", None),
-    ("driver", Some("libcuda.so.1")),
-    ("plugin", Some("libnccl-net.so")),
-    ("other-torch", None),
-    ("older-cuda", None),
-];
-
 struct Machine {
     folder: TempDir,
-    data: PathBuf,
 }
 
 #[test]
-fn every_libtorch_trains_with_its_own_libraries_and_the_users_driver_or_warns() {
+fn a_package_trains_with_its_own_libraries_beside_an_older_cuda_and_warns_of_a_broken_driver() {
     let Some(machine) = Machine::new() else { return };
+    machine.assert_trains_on_gpu(Source::PrivateCopy, "older-cuda", None);
+    machine.assert_warns(Source::Clone, "m2t doctor");
+}
 
-    for (row, source) in SOURCES.into_iter().enumerate() {
-        for (column, (environment, from_user)) in ENVIRONMENTS.into_iter().enumerate() {
-            // These pairs have every source and every environment.
-            if (row + column).is_multiple_of(SOURCES.len()) {
-                machine.assert_trains_on_gpu(source, environment, from_user);
+mod soak {
+    use super::*;
+
+    #[test]
+    fn every_libtorch_trains_with_its_own_libraries_and_the_users_driver_or_warns() {
+        let Some(machine) = Machine::new() else { return };
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let worker = format!(
+            "m2t-worker --coordinator {} --insecure",
+            silent.local_addr().unwrap()
+        );
+
+        // Each has the folder in `LD_LIBRARY_PATH`, and a library that must come from there.
+        for (source, environment, from_user) in [
+            (Source::Clone, "plain", None),
+            (Source::Clone, "other-torch", None),
+            (Source::Environment, "plugin", Some("libnccl-net.so")),
+            (Source::PrivateCopy, "driver", Some("libcuda.so.1")),
+        ] {
+            machine.assert_trains_on_gpu(source, environment, from_user);
+            for line in [&machine.train(source, "broken-driver"), "m2t doctor", &worker] {
+                machine.assert_warns(source, line);
             }
         }
-        machine.assert_warns(source);
     }
 }
 
@@ -105,10 +113,11 @@ impl Machine {
         let tools = String::from_utf8(find_patchelf.output().unwrap().stdout).unwrap();
 
         let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let machine = Self {
-            data: pictures(&folder.path().join("images")),
-            folder,
-        };
+        let machine = Self { folder };
+        testbed::copy_photographs(
+            "--classes 2 --train-per-class 3 --val-per-class 3 --pixels 16",
+            &machine.path("images"),
+        );
         let gpus = FakeGpus::new(machine.path("gpus"));
         let operators = gpus.command(Path::new("printenv")).arg("M2T_TORCH_CUDA").output();
         let operators = String::from_utf8(operators.unwrap().stdout).unwrap();
@@ -171,14 +180,13 @@ impl Machine {
         command
     }
 
-    fn train(&self, source: Source, environment: &str) -> Command {
-        let line = format!(
-            "m2t train --listen 127.0.0.1:0 --output {source:?}-{environment} -f 8x_v100_100e --world 1 {SMALL} \
-             --set steps=1 --set warmup_epochs=0 --set batch=4 --set pixels=16 --set run.verify_every=0 --set run.fused_norms=false"
-        );
-        let mut command = self.command(source, environment, &line);
-        command.arg("--data").arg(&self.data);
-        command
+    fn train(&self, source: Source, environment: &str) -> String {
+        let sets = options(&format!("{SMALL} steps=1 batch=4")).join(" ");
+        let data = self.path("images/train");
+        format!(
+            "m2t train --listen 127.0.0.1:0 --output {source:?}-{environment} -f 8x_v100_100e --world 1 {sets} --data {}",
+            data.display()
+        )
     }
 
     fn assert_trains_on_gpu(&self, source: Source, environment: &str, from_user: Option<&str>) {
@@ -191,7 +199,7 @@ impl Machine {
             "driver" => PathBuf::from("libcuda.so.1"),
             _ => self.path("driver/libcuda.so.1"),
         };
-        let mut train = self.train(source, environment);
+        let mut train = self.command(source, environment, &self.train(source, environment));
         train
             .env("LD_PRELOAD", driver)
             .env(
@@ -223,17 +231,10 @@ impl Machine {
         }
     }
 
-    fn assert_warns(&self, source: Source) {
-        let worker = "m2t-worker --coordinator 127.0.0.1:1 --insecure";
-        for mut command in [
-            self.train(source, "broken-driver"),
-            self.command(source, "broken-driver", "m2t doctor"),
-            self.command(source, "broken-driver", worker),
-        ] {
-            let program = Process::start(&format!("{source:?}"), &mut command);
-            program.wait_for_text("broken-driver/libcuda.so.1: file too short");
-            program.wait_for_text("first in LD_LIBRARY_PATH");
-        }
+    fn assert_warns(&self, source: Source, line: &str) {
+        let program = Process::start(line, &mut self.command(source, "broken-driver", line));
+        program.wait_for_text("broken-driver/libcuda.so.1: file too short");
+        program.wait_for_text("first in LD_LIBRARY_PATH");
     }
 }
 
