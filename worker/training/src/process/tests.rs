@@ -1,7 +1,7 @@
 //! The table of promises: every kind of step is held against everything that a run promises.
 //!
 //! A row is a kind of step, and a new kind needs only another row. A column is a function of `promises.rs`. Each cell is a test, such as
-//! `process::tests::published::resume`. The trainers are threads, and the tests take the place of their daemons and their coordinator.
+//! `process::tests::muon::resume`. The trainers are threads, and the tests take the place of their daemons and their coordinator.
 
 mod checks;
 mod evaluations;
@@ -13,6 +13,10 @@ mod run;
 use m2t_encoder::hardware::Hardware;
 
 use experiment::Experiment;
+
+/// What `m2t.save_loss(…, batch_size=4)` makes of `(prediction - target).square().sum() / len(prediction)`.
+const LOSS_OF_FIXED_SIZE: &str = "m2t-loss 1 distance;prediction;target;images;eq %2 4;require %3 # images = 4;\
+                                  low_dim;feature_dim;sub %0 %1;pow_by %7 2;sum %8 0 1;reshape %9;div %10 4;term distance %11;end";
 
 macro_rules! table {
     ($($kind:ident: $experiment:expr,)*) => {$(
@@ -42,6 +46,10 @@ table! {
     more_views: Experiment::of("views.small=1 views.small_pixels=8 views.cutout=1 optimizer=lars"),
     matched_statistics: Experiment::of("encoder_statistics=matched frozen_share=0.3"),
     overflowing_float16: Experiment::of("dtype=float16 initial_loss_scale=16777216"),
+    whole_batch: Experiment::of("loss=infonce_student reduction=exact32"),
+    whole_batch_with_state: Experiment::of("loss_function=dino loss_options.n_prototypes=8 views.small=1 optimizer=adamw lr256=0.02"),
+    loss_of_fixed_size: Experiment::of("loss_sees=rank lr256=0.02").with_loss(LOSS_OF_FIXED_SIZE).keeping_whole_ranks(),
+    muon: Experiment::of("optimizer=muon lr256=0.02 clip_grad_norm=1 reduction=exact16"),
     distillation: Experiment::distillation(),
     linear_head: Experiment::linear_head(),
 }

@@ -83,6 +83,11 @@ impl Experiment {
         self
     }
 
+    pub(super) fn keeping_whole_ranks(mut self) -> Self {
+        self.keeps_whole_ranks = true;
+        self
+    }
+
     pub(super) fn recipe(&self) -> Recipe {
         let source = RecipeSource::Experiment {
             name: "promises",
