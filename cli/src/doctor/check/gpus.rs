@@ -92,18 +92,29 @@ pub(crate) fn loading(measured: Option<&anyhow::Result<LoadingProbe>>, wanted: &
         "{} for each GPU load {loaded:.0} images/s in all, and the GPUs ask for {asked:.0}",
         counted(n_threads.into(), "thread")
     );
-    if let Some(Residence { n_bytes, fits }) = residence {
+    if let Some(Residence {
+        n_bytes,
+        fits,
+        decoded_share,
+    }) = residence
+    {
         let place = if fits { "stay in" } else { "do not stay in" };
         found = format!(
             "{found}; the decoded images, about {}, {place} each GPU's memory",
             BinaryBytes(n_bytes)
         );
+        if fits && decoded_share > 0.0 {
+            let percent = 100.0 * decoded_share;
+            found = format!(
+                "{found}, but each epoch deals them out anew, so later epochs still decode {percent:.0} %"
+            );
+        }
     }
 
     let n_needed = (f64::from(n_threads) * asked / loaded.max(1.0)).ceil();
     // Smaller images save nothing once they are resident.
     let other_remedy = match (
-        residence.is_some_and(|set| set.fits),
+        residence.is_some_and(Residence::spares_decoding),
         wanted.recipe.images.reduce_to,
     ) {
         (true, _) => String::new(),

@@ -505,18 +505,19 @@ fn the_coordinators_mark_is_looked_for_where_there_is_a_coordinator() {
 
 #[test]
 fn gpus_that_ask_for_more_than_the_cores_load_are_a_warning_with_the_cores_that_they_need() {
-    let with = |loaded, fits| {
+    let with = |loaded, fits, decoded_share| {
         let measured = crate::doctor::probe::LoadingProbe {
             loaded,
             residence: Some(m2t_machine::survey::Residence {
                 n_bytes: 1 << 30,
                 fits,
+                decoded_share,
             }),
             asked: 4000.0,
         };
         [gpus::loading(Some(&Ok(measured)), &wanted("gpu:4"))]
     };
-    let of = |loaded| with(loaded, false);
+    let of = |loaded| with(loaded, false, 0.0);
     assert_eq!(state(&of(4000.0), "loading"), "ok");
     assert_eq!(state(&of(1000.0), "loading"), "warn");
     let said = format!("{:?}", of(1000.0));
@@ -528,9 +529,14 @@ fn gpus_that_ask_for_more_than_the_cores_load_are_a_warning_with_the_cores_that_
         said.contains("do not stay in") && said.contains("--set images.reduce_to="),
         "{said}"
     );
-    let said = format!("{:?}", with(1000.0, true));
+    let said = format!("{:?}", with(1000.0, true, 0.0));
     assert!(
         said.contains("1.00 GiB, stay in") && !said.contains("reduce_to"),
+        "{said}"
+    );
+    let said = format!("{:?}", with(1000.0, true, 0.26));
+    assert!(
+        said.contains("still decode 26 %") && said.contains("reduce_to"),
         "{said}"
     );
     assert_eq!(state(&[gpus::loading(None, &wanted("cpu:1"))], "loading"), "skip");

@@ -1,7 +1,7 @@
 //! The loader's side of views that a GPU makes: which images the GPU keeps, and what it gets of the others.
 //!
-//! A GPU keeps each image as it first passes, if the whole set promises to fit. So no run waits for its set to be decoded, and
-//! from the second epoch on, the loader only draws parameters.
+//! A GPU keeps each image as it first passes, if the whole set promises to fit. So no run waits for its set to be decoded.
+//! For an image that its GPU has seen before, the loader only draws parameters.
 
 use std::collections::HashMap;
 use std::sync::Mutex;

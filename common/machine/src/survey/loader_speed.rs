@@ -29,11 +29,13 @@ pub struct LoaderSpeed {
 }
 
 /// Whether the decoded images stay in the memory of each GPU.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Residence {
     /// Estimated for the whole set.
     pub n_bytes: u64,
     pub fits: bool,
+    /// The share of the images of all later epochs that the cores must decode, because their GPU has not seen them before.
+    pub decoded_share: f64,
 }
 
 /// Runs the loader of training with the threads of so many devices, and measures it. `gpu_memory` has the bytes of the
@@ -48,19 +50,38 @@ pub fn loader_speed(
         .map(|memory| room_for_images(recipe, memory, &[]))
         .transpose()?;
     let set = room.map(|room| Arc::new(ResidentSet::new(room, index.n_samples())));
-    let measure = |most_batches| measure(index, recipe, n_devices, set.as_ref(), most_batches);
+    let measure =
+        |set: Option<&Arc<ResidentSet>>, most_batches| measure(index, recipe, n_devices, set, most_batches);
 
-    let (first_epoch, n_batches) = measure(MAX_BATCHES)?;
+    let (first_epoch, n_batches) = measure(set.as_ref(), MAX_BATCHES)?;
     let need = index.cache_need();
+    let plan = recipe.plan(index.n_samples());
+    let n_epochs = plan.map_or(1, |plan| {
+        plan.schedule.total_steps / plan.sampler.steps_per_epoch()
+    });
     let residence = set.as_ref().map(|set| Residence {
         n_bytes: set.n_expected_bytes(),
         fits: set.fits(),
+        decoded_share: unseen_share(n_devices.max(recipe.training.world), n_epochs),
     });
-    let is_kept = need.as_ref().is_some_and(|need| need.fits) || residence.is_some_and(|set| set.fits);
-    let later_epochs = if is_kept && n_batches > 0 {
-        measure(n_batches)?.0
+
+    let kept = residence.filter(|set| set.fits && n_batches > 0);
+    let decoded_share = kept.map_or(1.0, |set| set.decoded_share);
+    let is_cached = need.as_ref().is_some_and(|need| need.fits) && n_batches > 0;
+    let decoding = if is_cached && decoded_share > 0.0 {
+        let without_room = set
+            .as_ref()
+            .map(|_| Arc::new(ResidentSet::new(0, index.n_samples())));
+        measure(without_room.as_ref(), n_batches)?.0
     } else {
         first_epoch
+    };
+    let later_epochs = match kept {
+        Some(_) => {
+            let drawing = measure(set.as_ref(), n_batches)?.0;
+            (decoded_share / decoding + (1.0 - decoded_share) / drawing).recip()
+        }
+        None => decoding,
     };
     Ok(LoaderSpeed {
         first_epoch,
@@ -70,11 +91,18 @@ pub fn loader_speed(
     })
 }
 
+impl Residence {
+    /// Whether decoding takes so little of the loader's time that smaller images would not help.
+    pub fn spares_decoding(self) -> bool {
+        self.fits && self.decoded_share < 0.05
+    }
+}
+
 impl LoaderSpeed {
     /// Says what would make the loader faster.
     pub fn hint(&self, recipe: &Recipe) -> String {
         match self.need {
-            _ if self.residence.is_some_and(|set| set.fits) => {
+            _ if self.residence.is_some_and(Residence::spares_decoding) => {
                 "the images stay on the GPU, so give it more cores and run.loader_threads to draw their views"
                     .to_owned()
             }
@@ -91,6 +119,14 @@ impl LoaderSpeed {
             _ => "give it more cores and run.loader_threads, or lower images.reduce_to".to_owned(),
         }
     }
+}
+
+/// Returns the mean share of its images that one of `n_gpus` has not seen before, in the epochs after the first. Each epoch deals the
+/// images out anew.
+fn unseen_share(n_gpus: u32, n_epochs: u64) -> f64 {
+    let of_others = 1.0 - f64::from(n_gpus).recip();
+    let n_later = n_epochs.saturating_sub(1).max(1) as f64;
+    f64::from(n_gpus) * of_others * (1.0 - of_others.powf(n_later)) / n_later
 }
 
 /// Returns the images per second, and how many of the first batches were loaded.
@@ -147,4 +183,36 @@ fn measure(
         (n_batches * u64::from(batch_per_rank)) as f64 / began.elapsed().as_secs_f64(),
         n_batches,
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_share_of_unseen_images_is_that_of_the_sampler() {
+        for (n_gpus, n_epochs) in [(1, 10), (2, 2), (8, 10), (32, 100)] {
+            let sampler = DistributedSampler {
+                n_kept_out: 0,
+                seed: 1,
+                n_samples: 16_000,
+                world: n_gpus,
+                batch_per_rank: 100,
+            };
+            let per_epoch = sampler.steps_per_epoch();
+            let of_steps = |steps: std::ops::Range<u64>| {
+                let slice = Slice::of_rank(Rank(0), 100);
+                BTreeSet::from_iter(steps.flat_map(|step| sampler.samples_of(Step(step), slice)))
+            };
+
+            let n_new = of_steps(0..n_epochs * per_epoch).len() - of_steps(0..per_epoch).len();
+            let share = n_new as f64 / (100 * per_epoch * (n_epochs - 1)) as f64;
+            assert!(
+                (unseen_share(n_gpus, n_epochs) - share).abs() < 0.02,
+                "{n_gpus}: {share}"
+            );
+        }
+    }
 }
