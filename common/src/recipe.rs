@@ -79,7 +79,7 @@ pub use images::{Auto, Bands, ImageRules, RangeSetting, ValueRange, ValueRanges}
 pub use input_file::InputFile;
 pub use layers::MAX_FILE;
 pub use linear_head::{GridHead, LinearHead};
-pub use loss_function::{LossArgument, LossFunction, LossNode, LossTensor};
+pub use loss_function::{LossArgument, LossFunction, LossNode, LossTensor, WholeRanks};
 pub use method::{Loss, LossSees, Method, TeacherNormKind};
 pub use named_losses::NAMED_LOSSES;
 pub use origin::WeightsOrigin;

@@ -188,6 +188,13 @@ impl Site {
             // Other machines must neither take an extended run for finished, nor look for a killed coordinator.
             output.announce(None);
         }
+        if let Some(cause) = settings.recipe.needs_whole_ranks()
+            && settings.recipe.run.elastic
+        {
+            m2t_program::log::warn_user(&format!(
+                "the run keeps whole ranks instead of being elastic: {cause}"
+            ));
+        }
         let is_extension = args.run.extend && admission.reopens();
         let (core, mut disk) = admission.record(&mut *journal, &mut output, &settings.recipe)?;
         read_progress(&mut disk, &mut output, &settings.recipe)?;

@@ -135,10 +135,8 @@ pub enum CommandRefused {
         "no device is ready to train; start m2t-worker on a machine, and try again when m2t status shows it"
     )]
     NoDevices,
-    #[display(
-        "a run with teacher_statistics = \"local\" cannot be elastic, because each rank has its own statistics; add devices instead"
-    )]
-    CannotBeElastic,
+    #[display("the run cannot be elastic: {_0}; add devices instead")]
+    CannotBeElastic(crate::recipe::WholeRanks),
     #[display("the run has no recipe yet, and takes only m2t begin and m2t stop")]
     NoRecipe,
     #[display(

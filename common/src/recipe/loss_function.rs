@@ -26,11 +26,13 @@
 //! Large tensors follow `end` as little-endian float32, and `stored` reads them. The text in a recipe then has the line `file DIGEST`.
 
 mod fitting;
+mod slices;
 
 use itertools::Itertools;
 use serde_json::Number;
 
 pub use fitting::LossTensor;
+pub use slices::WholeRanks;
 
 pub(super) const KEY: &str = "loss_function";
 const MAGIC: &str = "m2t-loss ";
@@ -109,12 +111,17 @@ impl LossFunction {
         let text = String::from_utf8_lossy(text);
         let text = text.trim_start_matches('\u{feff}').trim_end();
         let mut lines = text.lines().map(str::to_owned).collect_vec();
-        if Self::parse(text)?
-            .start
-            .iter()
-            .any(|node| node.operator == "stored")
-            && !tensors.is_empty()
-        {
+        let n_needed = Self::parse(text)?.n_stored_bytes();
+        let n_needed = n_needed.ok_or("has a damaged description of its tensors; save it again")?;
+
+        // The text in a recipe comes without its tensors.
+        if n_needed > 0 && !tensors.is_empty() {
+            if tensors.len() < n_needed {
+                return Err(format!(
+                    "is cut off after {} of the {n_needed} bytes of its tensors; copy or save it again",
+                    tensors.len()
+                ));
+            }
             lines.insert(1, format!("file {}", blake3::hash(content).to_hex()));
         }
         Ok(lines.join(";"))
@@ -184,6 +191,24 @@ impl LossFunction {
             node.operator == "number" && node.arguments == [LossArgument::Integer(place as i64)]
         };
         self.start.iter().any(reads)
+    }
+
+    /// Returns the bytes that must follow the text, or `None` if a `stored` has no valid offset and shape.
+    fn n_stored_bytes(&self) -> Option<usize> {
+        let size = |argument: &LossArgument| match *argument {
+            LossArgument::Integer(size) => usize::try_from(size).ok(),
+            LossArgument::Node(_) | LossArgument::Float(_) => None,
+        };
+
+        let mut n_numbers = 0;
+        for node in self.start.iter().filter(|node| node.operator == "stored") {
+            let (offset, shape) = node.arguments.split_first()?;
+            let n_elements = shape
+                .iter()
+                .try_fold(1, |n: usize, side| n.checked_mul(size(side)?))?;
+            n_numbers = n_numbers.max(n_elements.checked_add(size(offset)?)?);
+        }
+        n_numbers.checked_mul(size_of::<f32>())
     }
 
     fn add(&mut self, line: &str) -> Option<()> {

@@ -3,6 +3,7 @@
 mod following;
 mod idle;
 mod images;
+mod losses;
 mod origins;
 mod refusals;
 mod schedules;

@@ -59,9 +59,12 @@ impl Recipe {
                 .flatten()
                 .is_some_and(|own| own.needs_batch())
         };
-        training.loss != Loss::Distance
-            && training.loss_sees == LossSees::Batch
-            && (has_slices || needs_batch())
+        self.loss_sees_batch() && (has_slices || needs_batch())
+    }
+
+    /// Whether the loss compares the images of a whole batch with each other.
+    pub fn loss_sees_batch(&self) -> bool {
+        self.training.loss != Loss::Distance && self.training.loss_sees == LossSees::Batch
     }
 
     /// Returns a size that a loss may depend on, other than its number of images.

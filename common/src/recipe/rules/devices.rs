@@ -2,7 +2,7 @@
 
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::Processor;
-use crate::recipe::{Dtype, Recipe, Reduction, TeacherStatistics};
+use crate::recipe::{Dtype, Recipe, Reduction};
 
 /// Multiply-adds per activation below which a convnet is bound by memory. A MobileNetV3 has about 50, and a ResNet-50 370.
 const LEAST_INTENSITY: f64 = 100.0;
@@ -70,9 +70,8 @@ fn choose_reduction(draft: &mut Draft<'_>) -> Option<()> {
 fn choose_elastic(draft: &mut Draft<'_>) -> Option<()> {
     let is_gpu = draft.automatic()?.devices.processor.is_gpu();
     let is_deterministic = draft.recipe.run.deterministic;
-    let statistics = draft.recipe.training.teacher_statistics;
 
-    if is_gpu && !is_deterministic && statistics == TeacherStatistics::Global {
+    if is_gpu && !is_deterministic && draft.recipe.needs_whole_ranks().is_none() {
         draft.choose("run.elastic", true, "so that a lost GPU costs only its share");
     }
     Some(())

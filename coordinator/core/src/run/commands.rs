@@ -127,8 +127,10 @@ impl Core {
             OperatorCommand::Begin => self.validate_begin(),
             OperatorCommand::Deadline(within) => self.validate_deadline(within),
             OperatorCommand::RemoveDeadline => Ok(CommandAccepted::DeadlineRemoved),
-            OperatorCommand::Elastic if self.keeps_state_in_memory() => Ok(CommandAccepted::Elastic),
-            OperatorCommand::Elastic => Err(CommandRefused::CannotBeElastic),
+            OperatorCommand::Elastic => match self.settings.recipe.needs_whole_ranks() {
+                None => Ok(CommandAccepted::Elastic),
+                Some(cause) => Err(CommandRefused::CannotBeElastic(cause)),
+            },
         }
     }
 

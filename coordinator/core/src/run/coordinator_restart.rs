@@ -66,7 +66,7 @@ impl Core {
         self.begin_roll_call();
 
         self.pacing = Pacing::resume(disk.goodput, &self.view());
-        if self.settings.recipe.run.elastic && !self.journal.is_elastic {
+        if self.settings.recipe.run.elastic && self.may_cut_ranks() && !self.journal.is_elastic {
             self.persist(JournalRecord::Elastic);
         }
         self.begin_time_budget();

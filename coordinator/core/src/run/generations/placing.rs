@@ -33,7 +33,7 @@ impl Core {
         Planner {
             world: training.world,
             batch_per_rank: training.batch_per_rank(),
-            largest_slice: self.journal.is_elastic.then(|| self.largest_slice()),
+            largest_slice: (self.journal.is_elastic && self.may_cut_ranks()).then(|| self.largest_slice()),
             min_devices: n_to_write
                 .max(self.settings.min_devices as usize)
                 .max(self.regroup.unequal_gpus.n_chosen),
@@ -43,6 +43,10 @@ impl Core {
             slowdowns: &self.journal.slowdowns,
             homes: &self.journal.preferred_ranks,
         }
+    }
+
+    pub(crate) fn may_cut_ranks(&self) -> bool {
+        self.settings.recipe.needs_whole_ranks().is_none()
     }
 
     fn largest_slice(&self) -> u32 {
@@ -153,7 +157,7 @@ impl Core {
 
     /// Returns how many times as fast the group would be with elastic batches, if that is a clear gain.
     pub(crate) fn elastic_gain(&self, slowdowns: &Slowdowns) -> Option<f64> {
-        if self.journal.is_elastic || !self.keeps_state_in_memory() || self.phase.group().is_none() {
+        if self.journal.is_elastic || !self.may_cut_ranks() || self.phase.group().is_none() {
             return None;
         }
 
