@@ -14,8 +14,10 @@ mod gradients;
 mod loss_scale;
 mod pass;
 mod reducing;
+mod waits;
 mod weights;
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use m2t_common::protocol::machine::StopRequest;
@@ -41,6 +43,7 @@ use gathering::Gathering;
 use gradients::GradientBuffers;
 use loss_scale::LossScale;
 use pass::Pass;
+use waits::PeerWaits;
 use weights::Weights;
 
 pub use contribution::Contribution;
@@ -65,6 +68,8 @@ pub struct Trainer<'a> {
     projector_lr_share: f64,
     clip_grad_norm: f64,
     summation: Summation,
+    /// Whatever waits for the group between two commits must count here.
+    pub waits: Rc<PeerWaits>,
     /// Present if the loss sees the whole batch.
     gathering: Option<Gathering>,
     /// For the `frozen_steps`, and for all later ones.
@@ -165,9 +170,13 @@ impl<'a> Trainer<'a> {
         });
 
         let has_momentum_teacher = recipe.method().has_momentum_teacher();
-        let gathering = || Gathering::new(&summation, recipe.global_batch(), &share.own);
+        let waits = Rc::new(PeerWaits::of(&*summation.group));
+        // `m2t elastic` may cut the only rank of a run that was not elastic before.
+        let gathers = recipe.gathers_outputs() || (recipe.loss_sees_batch() && share.n_slices > 1);
+        let gathering = || Gathering::new(&summation, &waits, recipe.global_batch(), &share.own);
         Self {
-            gathering: recipe.gathers_outputs().then(gathering),
+            gathering: gathers.then(gathering),
+            waits,
             buckets,
             has_momentum_teacher,
             weights: Weights::of(
@@ -359,6 +368,7 @@ impl<'a> Trainer<'a> {
     /// Updates optimizer, statistics and teacher. It cannot fail.
     pub fn commit(&mut self, mut reduced: ReducedStep, at: &Schedule) -> Committed {
         self.adopt_prepared();
+        let waited = self.waits.take();
 
         let state = &mut *self.state;
         let values = reduced.values;
@@ -400,7 +410,11 @@ impl<'a> Trainer<'a> {
             loss_by_rank: values.loss_by_rank,
             loss_parts: values.loss_parts,
             gradient_norm: values.gradient_norm,
-            timing: reduced.timing,
+            timing: ReductionTiming {
+                peer_wait: waited.by_device,
+                blocked: waited.by_host + reduced.timing.blocked,
+                ..reduced.timing
+            },
             stop_request: values.stop_request,
             is_checkpoint_wanted: values.is_checkpoint_wanted,
             check: None,
@@ -410,6 +424,7 @@ impl<'a> Trainer<'a> {
     /// Counts a step that was dropped, and changes nothing else than [`Self::begin_from`] asked for.
     pub fn skip(&mut self, stop_request: StopRequest) -> Committed {
         self.adopt_prepared();
+        self.waits.take();
         self.state.step = self.state.step.next();
 
         Committed {

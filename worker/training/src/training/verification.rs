@@ -191,7 +191,9 @@ impl Verifier<'_, '_> {
             );
         }
 
-        let flags = self.member.group().gather(&[i64::from(computed.is_none())])?;
+        // The devices meet here after each has computed its checks.
+        let gather = || self.member.group().gather(&[i64::from(computed.is_none())]);
+        let flags = self.member.trainer.waits.during(tch::Device::Cpu, gather)?;
         let is_skipped = Vec::from_iter(flags.iter().map(|flag| flag[0] != 0));
         for (position, class, &is_skipped) in izip!(0.., &mut self.agreement.classes, &is_skipped) {
             if is_skipped {

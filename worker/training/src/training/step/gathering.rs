@@ -15,11 +15,13 @@ use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, Handle, ReduceOp};
 use tch::{Kind, Tensor};
 
+use super::waits::PeerWaits;
 use crate::training::objective::whole_batch::{BatchLoss, SliceForward};
 use crate::training::reduction::{StepError, Summation};
 
 pub(super) struct Gathering {
     summation: Summation,
+    waits: Rc<PeerWaits>,
     pub(super) n_images: i64,
     hosted: Vec<Slice>,
     step: RefCell<GatheredStep>,
@@ -38,9 +40,10 @@ struct GatheredStep {
 }
 
 impl Gathering {
-    pub(super) fn new(summation: &Summation, n_images: u64, hosted: &[Slice]) -> Self {
+    pub(super) fn new(summation: &Summation, waits: &Rc<PeerWaits>, n_images: u64, hosted: &[Slice]) -> Self {
         Self {
             summation: summation.clone(),
+            waits: Rc::clone(waits),
             n_images: n_images as i64,
             hosted: hosted.to_vec(),
             step: RefCell::default(),
@@ -158,7 +161,7 @@ impl Gathering {
         for (slice, rows) in hosted {
             rows_of(&table, *slice).copy_(rows);
         }
-        self.share(&table)?.wait()?;
+        self.waits.during(table.device(), || self.share(&table)?.wait())?;
         Ok(table)
     }
 

@@ -42,18 +42,18 @@ pub struct ReductionTiming {
     pub busy: Duration,
     /// How long the step waited for them after the last backward pass.
     pub exposed: Duration,
-    /// From the end of the last backward pass to the last sum of the step, on the device's own clock.
+    /// How long the device waited for its peers anywhere in the step, on its own clock. The commit adds it.
     pub peer_wait: Option<Duration>,
     /// `None` without peers.
     pub exchange: Option<Exchange>,
-    /// How long the host waited in the step's read from the device.
-    pub read: Duration,
+    /// How long the host waited in the step's read from the device. The commit adds its waits in exchanges.
+    pub blocked: Duration,
 }
 
 impl ReductionTiming {
-    /// Returns how long the host waited for its own device. In a group, it does so in the sums already.
+    /// Returns how long the host waited for its own device. In a group, it does so in the exchanges already.
     pub fn device_wait(&self) -> Duration {
-        self.read + self.exposed.saturating_sub(self.peer_wait.unwrap_or_default())
+        self.blocked.saturating_sub(self.peer_wait.unwrap_or_default())
     }
 }
 
@@ -82,7 +82,7 @@ impl Trainer<'_> {
         pending.readiness.disarm();
         let (mut reducer, started) = pending.reducer.take().ok_or(StepError::ReducerGone)?;
         let began = Instant::now();
-        let computed = Moment::record(self.state.device())?;
+        let wait = self.waits.begin(self.state.device())?;
         let outputs = std::mem::take(&mut pending.outputs);
 
         let values = outputs.iter().map(|(slice, output)| SliceValues {
@@ -125,6 +125,7 @@ impl Trainer<'_> {
             gradient *= scale.attempt.scale.recip();
         }
 
+        self.waits.end(wait)?;
         let summed = Moment::record(self.state.device())?;
 
         // Whether the gradient is finite shows only in the read, so that a GPU's step needs one wait and one proof.
@@ -134,10 +135,9 @@ impl Trainer<'_> {
 
         let reading = Instant::now();
         let values = own.read(&sum, norm, self.group().prove()?)?;
-        timing.read = reading.elapsed();
+        timing.blocked = reading.elapsed();
         self.objective.after_wait();
-        // The read has waited for all three moments.
-        timing.peer_wait = summed.since(&computed);
+        // The read has waited for both moments.
         if self.group().size() > 1 {
             timing.exchange = summed
                 .since(&started?)
@@ -191,9 +191,9 @@ impl Trainer<'_> {
         let is_own = |image| self.slices.iter().any(|slice| slice.positions().contains(&image));
         let steps = muon.steps(is_own, inputs);
         // Only one device has set any bit of an element, so a sum of integers copies it.
-        self.group()
-            .all_reduce(&steps.view_dtype(Kind::Int), ReduceOp::Sum)?
-            .wait()?;
+        let bits = steps.view_dtype(Kind::Int);
+        let share = || self.group().all_reduce(&bits, ReduceOp::Sum)?.wait();
+        self.waits.during(steps.device(), share)?;
         Ok(Some(steps))
     }
 
