@@ -8,7 +8,7 @@
 //! train at another rate.
 
 pub mod automatic;
-pub mod cadence;
+pub mod calendar;
 pub mod facts;
 pub mod gpu_memory;
 pub mod history;
@@ -414,25 +414,9 @@ impl Recipe {
         is_whole && step.0 > 0 && step.0.is_multiple_of(every)
     }
 
-    /// Returns whether the encoders are evaluated at `step`, which includes the first and the last state. A linear
-    /// head has nothing to show before its first step.
-    pub fn is_evaluation(&self, step: Step, plan: &TrainingPlan) -> bool {
-        let has_result = step.0 > 0 || self.training.linear.is_none();
-        let is_wanted = self.run.evaluates() || self.has_online_probe();
-        is_wanted && has_result && cadence::Cadence::of_evaluations(self, plan).is_due(step)
-    }
-
     /// Whether the run trains an online probe if it finds labelled held-out images. A linear evaluation needs none.
     pub fn has_online_probe(&self) -> bool {
         self.run.online_probe && self.training.linear.is_none()
-    }
-
-    /// Returns whether the teacher's features are measured at `step`: first, last and every `run.measure_every` epochs.
-    pub fn is_measurement(&self, step: Step, plan: &TrainingPlan) -> bool {
-        let is_due = cadence::Cadence::of_measures(self, plan).is_due(step);
-        // The rank of fewer images would look like a collapse.
-        let has_enough = plan.sampler.n_samples.min(self.run.measured_images.into()) >= 8;
-        is_due && has_enough && self.training.linear.is_none()
     }
 
     /// Returns the ranges by which the run scales values of more than 8 bits, as far as they are known.

@@ -72,7 +72,7 @@ pub(super) fn brief(invocation: &Invocation<'_>, decision: &Decision, plan: &Tra
         };
         rows.push(("length", format!("{steps} of {} images", recipe.global_batch())));
         rows.push(("optimizer", optimizer(recipe)));
-        rows.push(("saves", checkpoints(recipe)));
+        rows.push(("saves", checkpoints(recipe, plan)));
         rows.push(("output", invocation.output.display().to_string()));
     }
 

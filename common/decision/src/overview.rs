@@ -7,6 +7,7 @@ use std::time::Duration;
 use itertools::Itertools;
 use m2t_common::network::BackboneSummary;
 use m2t_common::quality::verdict::{GAINFUL_STEPS, LABELS_NEEDED, is_too_small, start_name};
+use m2t_common::recipe::calendar::Calendar;
 use m2t_common::recipe::facts::{DataFacts, HeldOut, Situation};
 use m2t_common::recipe::{
     Distillation, EncoderStatistics, EvaluationMode, Facts, LEAST_COMPARED, Loss, MOST_OF_ADAMW,
@@ -89,7 +90,7 @@ impl Overview {
             ("views", views(situation, recipe)),
             ("optimizer", rates(recipe, plan)),
             ("metric", judges(situation, recipe, seen.labels)),
-            ("saves", checkpoints(recipe)),
+            ("saves", checkpoints(recipe, plan)),
         ]);
         rows.extend(cache(situation, recipe, seen).map(|text| ("cache", text)));
         rows.extend(checks(situation, recipe).map(|text| ("checks", text)));
@@ -201,9 +202,9 @@ pub fn optimizer(recipe: &Recipe) -> String {
 }
 
 /// Says when checkpoints are due.
-pub fn checkpoints(recipe: &Recipe) -> String {
+pub fn checkpoints(recipe: &Recipe, plan: &TrainingPlan) -> String {
     let run = &recipe.run;
-    let mut text = "a checkpoint per epoch (fewer if they are short)".to_owned();
+    let mut text = Calendar::new(recipe, plan).describe_checkpoints();
     if run.checkpoint_every > 0 {
         text += &format!(", every {}", counted(run.checkpoint_every, "step"));
     }

@@ -1,5 +1,6 @@
 //! What evaluations, measures and a frozen teacher cost, in units of the time that training on one image takes.
 
+use super::calendar::Calendar;
 use super::facts::Situation;
 use super::{EvaluationMode, Model, Recipe, TrainingPlan, baseline};
 
@@ -47,12 +48,11 @@ impl Recipe {
     pub fn judging_cost(&self, plan: &TrainingPlan, labelled: [u64; 2], side: u32) -> f64 {
         let run = &self.run;
         let cost = self.cost_of_an_image(side);
-        let n_epochs = plan.schedule.total_steps.div_ceil(plan.sampler.steps_per_epoch());
+        let calendar = Calendar::new(self, plan);
 
         let n_measured = plan.sampler.n_samples.min(run.measured_images.into());
-        let n_later = n_epochs.div_ceil(run.measure_every) as f64;
-        let measures = (1.0 + n_later) * n_measured as f64 * cost.pass
-            + f64::from(run.compared_images) * (cost.start + n_later * cost.pass);
+        let measures = ((1 + calendar.n_measurements()) * n_measured) as f64 * cost.pass
+            + f64::from(run.compared_images) * (cost.start + calendar.n_comparisons() as f64 * cost.pass);
 
         let [n_training, n_held_out] = match run.evaluate {
             EvaluationMode::Off => [0, 0],
@@ -62,7 +62,7 @@ impl Recipe {
             ],
             EvaluationMode::Full => labelled,
         };
-        let n_passes = n_epochs.div_ceil(run.evaluate_every) * (1 + u64::from(run.evaluate_student));
+        let n_passes = calendar.n_evaluations() * (1 + u64::from(run.evaluate_student));
         let encoders = (n_training + n_held_out) as f64 * (cost.start + n_passes as f64 * cost.pass);
 
         // The teacher's features of training images are cached.
@@ -86,11 +86,10 @@ impl Recipe {
             return 0.0;
         }
 
-        let n_epochs = plan.schedule.total_steps.div_ceil(plan.sampler.steps_per_epoch());
         let [start, later] = self
             .cost_of_an_image(situation.side)
             .of_masks(situation.data.n_annotated);
-        start + n_epochs.div_ceil(self.run.evaluate_every) as f64 * later
+        start + Calendar::new(self, plan).n_evaluations() as f64 * later
     }
 
     /// Returns the cost of the frozen teacher's features of the images that the run trains on; 0 without such a teacher.

@@ -174,7 +174,7 @@ pub struct RunConfig {
     pub measured_images: u32,
     /// Unseen images on which a distillation is compared with its teacher; below [`LEAST_COMPARED`]: none.
     pub compared_images: u32,
-    /// Epochs between measurements. The first and the last state are always measured.
+    /// Epochs between measurements; with 0, the [calendar](super::calendar) spreads them over the run.
     pub measure_every: u64,
     /// Number of neighbours that vote.
     pub knn_k: u32,

@@ -13,7 +13,8 @@ const RANGES: [&str; 3] = ["_area", "crop_ratio", "blur_sigma"];
 /// Returns the lowest and the highest number that a key may hold.
 fn bounds(key: &str) -> Option<[f64; 2]> {
     Some(match key {
-        "epochs" | "run.evaluate_every" | "run.measure_every" | "run.keep_checkpoints" => [1.0, 1e6],
+        "epochs" | "run.evaluate_every" | "run.keep_checkpoints" => [1.0, 1e6],
+        "run.measure_every" => [0.0, 1e6],
         "run.online_probe_every" => [1.0, 1e6],
         "steps" => [1.0, 1e9],
         "channels" => [1.0, 1024.0],

@@ -46,7 +46,7 @@ use arithmetic::Arithmetic;
 use judging::Judge;
 use member::GroupMember;
 use memory::within_memory;
-use upkeep::{Calendar, Checkpoints, UpkeepClock};
+use upkeep::{Checkpoints, UpkeepClock};
 use verification::{OwnStep, Verifier};
 use writer::WritePolicy;
 
@@ -123,7 +123,7 @@ impl TrainingLoop<'_> {
         }
 
         let is_beginning = self.member.step() == Step(0) && stop_request == StopRequest::Continue;
-        let initial_measures = if is_beginning && self.calendar().is_measurement() {
+        let initial_measures = if is_beginning && self.is_measurement() {
             self.judge.measure(&self.member)?
         } else {
             Measures::new()
@@ -163,7 +163,7 @@ impl TrainingLoop<'_> {
             && self.agreement.is_writer_confirmed(&self.member)?
         {
             self.checkpoints
-                .checkpoint(&self.member, self.judge.measures, WritePolicy::Fallback)?;
+                .checkpoint(self.member.holder(), self.judge.measures, WritePolicy::Fallback)?;
         }
         self.checkpoints.clock.owes_fallback = false;
         Ok(())
@@ -172,7 +172,7 @@ impl TrainingLoop<'_> {
     /// Repeats a measurement that a failure may have interrupted. Its step has been reported, so the coordinator gets the
     /// result with the next checkpoint. All devices must call this.
     fn make_up_for_measurement(&mut self) -> Result<(), GroupExit> {
-        if self.member.step() == Step(0) || !self.calendar().is_measurement() {
+        if self.member.step() == Step(0) || !self.is_measurement() {
             return Ok(());
         }
 
@@ -196,7 +196,7 @@ impl TrainingLoop<'_> {
             let loaded = within_memory(self.member.context, &[], || {
                 feed.batch(|event| self.member.context.send(event))
             })?;
-            let by_time = self.calendar().due_by_time(self.checkpoints.clock, step_time);
+            let by_time = self.checkpoints.clock.due(&self.member, step_time);
             self.member.trainer.wants_checkpoint = by_time.is_some() && self.member.group().index() == 0;
             let Some(committed) = self
                 .agreement
@@ -227,11 +227,11 @@ impl TrainingLoop<'_> {
             let ends = self.member.is_last() || stop_request == StopRequest::Stop;
             let owed = (goes_on && self.member.verifies() && self.checkpoints.clock.owes_fallback)
                 .then_some(WritePolicy::Fallback);
-            if !ends && let Some(policy) = self.calendar().due_by_step().or(by_time).or(owed) {
+            if !ends && let Some(policy) = upkeep::due_by_step(&self.member).or(by_time).or(owed) {
                 // The run may go back to it, and the check has not covered the commit.
                 if !is_verified || self.agreement.is_writer_confirmed(&self.member)? {
                     self.checkpoints
-                        .checkpoint(&self.member, self.judge.measures, policy)?;
+                        .checkpoint(self.member.holder(), self.judge.measures, policy)?;
                 } else {
                     tracing::warn!(
                         "step {} gets no checkpoint: the devices' states differ, and the next check rules on them",
@@ -273,7 +273,7 @@ impl TrainingLoop<'_> {
             }
         }
 
-        if self.calendar().is_measurement() {
+        if self.is_measurement() {
             report.measures.extend(self.judge.measure(&self.member)?);
         }
         Ok(())
@@ -366,9 +366,7 @@ impl TrainingLoop<'_> {
     /// Sends the final event when the last checkpoint is on the disk.
     fn end(&mut self) -> Result<GenerationEnd, GroupExit> {
         let step = self.member.step();
-        self.checkpoints.save(&self.member, self.judge.measures)?;
-        // All wait for the checkpoint. If the device that writes it is lost, the others still have the state.
-        self.member.group().barrier()?.wait()?;
+        self.checkpoints.save(self.member.holder(), self.judge.measures)?;
 
         let end = if self.member.is_last() {
             let snapshot = self
@@ -385,11 +383,8 @@ impl TrainingLoop<'_> {
         Ok(GenerationEnd::Done)
     }
 
-    fn calendar(&self) -> Calendar<'_> {
-        Calendar {
-            member: &self.member,
-            judge: &self.judge,
-        }
+    fn is_measurement(&self) -> bool {
+        self.member.calendar().measures(self.member.step())
     }
 
     fn report(&self, committed: Committed, batch: &Batch, duration: Duration) -> StepReport {

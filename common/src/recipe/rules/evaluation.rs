@@ -5,6 +5,7 @@
 //! A run that the user shortened is evaluated like one of the usual length, unless it has a deadline.
 
 use super::length::{n_steps, steps_of_near_deadline, usual_steps};
+use crate::recipe::calendar::N_MEASUREMENTS;
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::HeldOut;
 use crate::recipe::judging_cost::{Judged, JudgingCost};
@@ -14,7 +15,7 @@ use crate::recipe::{Base, EvaluationMode, USUAL_FOLDS};
 const WITHIN_DATA: &str = ".";
 /// Shares of the time of training.
 const FOR_EVALUATIONS: f64 = 0.14;
-const FOR_MEASURES: f64 = 0.012;
+const FOR_MEASURES: f64 = 0.02;
 /// With fewer images, the effective rank would show their number more than the encoder.
 const LEAST_MEASURED: u64 = 128;
 const FOLDS_REASON: &str = "so that every labelled image counts";
@@ -92,24 +93,13 @@ impl Work {
 }
 
 fn choose_measures(draft: &mut Draft<'_>, work: &Work) -> Option<()> {
-    let reason = "so that measurements take little of the time";
-    let in_an_epoch = FOR_MEASURES * work.an_epoch / work.cost.pass;
+    let n_passes = FOR_MEASURES * work.an_epoch * work.n_epochs / work.cost.pass;
+    let affordable = (n_passes as u64 / N_MEASUREMENTS).max(LEAST_MEASURED);
 
-    // The start and the end are always measured.
-    let affordable = ((in_an_epoch * work.n_epochs / 2.0) as u64).max(LEAST_MEASURED);
-    let n_samples = draft.data()?.n_samples;
-    let n_measured = |draft: &Draft<'_>| u64::from(draft.recipe.run.measured_images).min(n_samples);
-    if n_measured(draft) == 0 {
-        return None;
-    }
-    if affordable < n_measured(draft) {
+    let n_measured = u64::from(draft.recipe.run.measured_images).min(draft.data()?.n_samples);
+    if affordable < n_measured {
+        let reason = "so that measurements take little of the time";
         draft.choose("run.measured_images", affordable, reason);
-    }
-
-    let n_images = n_measured(draft) + u64::from(draft.recipe.run.compared_images);
-    let every = (n_images as f64 / in_an_epoch).ceil() as u64;
-    if every > 1 {
-        draft.choose("run.measure_every", every.min(1_000_000), reason);
     }
     Some(())
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use m2t_common::recipe::cadence::Cadence;
+use m2t_common::recipe::calendar::Calendar;
 use m2t_common::recipe::schedule::Schedule;
 use m2t_common::records::ledger::Deadline;
 use m2t_common::{Placement, Step};
@@ -32,7 +32,7 @@ pub(super) struct Forecast<'a> {
     start: f64,
     evaluation: f64,
     is_evaluation_confirmed: bool,
-    evaluations: Cadence<'a>,
+    calendar: Calendar<'a>,
     /// Writing and verifying the last checkpoint.
     saving: f64,
 }
@@ -52,7 +52,7 @@ impl<'a> Forecast<'a> {
             start: history.start_seconds,
             is_evaluation_confirmed: evaluations.len() > 1,
             evaluation: lower_median(evaluations).unwrap_or_default(),
-            evaluations: Cadence::of_evaluations(run.recipe, run.plan?),
+            calendar: Calendar::new(run.recipe, run.plan?),
             // It is read again to verify it.
             saving: 2.0 * checkpoint_seconds(run),
         })
@@ -61,7 +61,7 @@ impl<'a> Forecast<'a> {
     /// Returns the seconds until a run with this last step is evaluated and saved.
     pub(super) fn seconds_to(&self, last: Step) -> f64 {
         let stepping = last.0.saturating_sub(self.from.0) as f64 * self.step;
-        let mut on_the_way = self.evaluations.count(self.from, last) as f64 * self.evaluation;
+        let mut on_the_way = self.calendar.n_evaluations_between(self.from, last) as f64 * self.evaluation;
         if !self.is_evaluation_confirmed {
             on_the_way = on_the_way.min(stepping);
         }

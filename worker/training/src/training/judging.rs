@@ -123,10 +123,9 @@ impl Judge<'_> {
     }
 
     /// Whether an evaluation is due at `step`, and has something to evaluate with.
-    pub(super) fn evaluates_at(&self, member: &GroupMember<'_>, step: Step) -> bool {
+    fn evaluates_at(&self, member: &GroupMember<'_>, step: Step) -> bool {
         let has_evaluator = self.evaluator.is_some() || self.mask_evaluator.is_some();
-        member.recipe().is_evaluation(step, &member.context.plan)
-            && (has_evaluator || self.probe_evaluation(member).is_some())
+        member.calendar().evaluates(step) && (has_evaluator || self.probe_evaluation(member).is_some())
     }
 
     /// The online probe has nothing to show before its first step.
@@ -247,7 +246,9 @@ impl Judge<'_> {
             }
         }
 
-        all.extend(self.compare_with_frozen_teacher(member, teacher, pass)?);
+        if member.calendar().compares(member.step()) {
+            all.extend(self.compare_with_frozen_teacher(member, teacher, pass)?);
+        }
         Ok(all)
     }
 

@@ -2,6 +2,7 @@
 
 use m2t_common::protocol::machine::StopRequest;
 use m2t_common::protocol::report::DeviceEvent;
+use m2t_common::recipe::calendar::Calendar;
 use m2t_common::{Recipe, Step};
 use m2t_data::{Batch, LoadError};
 use m2t_encoder::embedding::teacher::Teacher;
@@ -15,6 +16,7 @@ use super::context::GenerationContext;
 use super::group_exit::GroupExit;
 use super::slice_images::SliceImages;
 use super::step::Trainer;
+use super::upkeep::StateHolder;
 use crate::link::input_error::{BACKOFF, InputError};
 
 pub struct GroupMember<'a> {
@@ -27,6 +29,18 @@ pub struct GroupMember<'a> {
 impl<'a> GroupMember<'a> {
     pub(super) fn recipe(&self) -> &'a Recipe {
         &self.context.config.recipe
+    }
+
+    pub(super) fn calendar(&self) -> Calendar<'a> {
+        Calendar::new(self.recipe(), &self.context.plan)
+    }
+
+    pub(super) fn holder(&self) -> StateHolder<'_> {
+        StateHolder {
+            context: self.context,
+            state: self.trainer.state(),
+            group: self.group(),
+        }
     }
 
     pub(super) fn group(&self) -> &dyn Collective {

@@ -1,35 +1,25 @@
-//! Takes checkpoints, and tells when they and measurements are due.
+//! Takes checkpoints.
 //!
-//! Both follow each epoch. If epochs are short, that would take much of the run, so a long run *rations* them. What the user has
-//! asked for is never left out, and neither changes the state.
-//!
-//! Checkpoints get 1 % of the time. Clocks differ, so the first device decides, and asks for one with the sums of a step.
-//! Measurements are rationed by the number of images, because verdicts rest on them and must not depend on a clock or a restart.
+//! The recipe's calendar says which steps get one. Any other epoch gets one if that takes at most 1 % of the time. Clocks differ, so the
+//! first device decides that, and asks for the checkpoint with the sums of a step.
 
 use std::time::{Duration, Instant};
 
-use m2t_common::Step;
 use m2t_common::protocol::machine::StateSource;
 use m2t_common::protocol::status::alone_interval;
 use m2t_common::protocol::trainer::OutputKind;
 use m2t_common::quality::MeasureLog;
-use m2t_common::recipe::automatic;
+use m2t_common::recipe::calendar::Saving;
+use m2t_encoder::state::State;
 use m2t_encoder::state::checkpoint::CheckpointMetadata;
+use m2t_torch::collective::Collective;
 
 use super::context::GenerationContext;
 use super::group_exit::GroupExit;
-use super::judging::Judge;
 use super::member::GroupMember;
 use super::writer::{CheckpointJob, CheckpointWriter, WritePolicy};
 
-/// A run on GPUs with so many epochs at most rations nothing.
-const FEW_EPOCHS: u64 = 20;
-/// A run on CPUs repeats its metrics bit for bit. It keeps to that for so many epochs, of which few are short enough to matter.
-const FULL_EPOCHS_OF_CPUS: u64 = 100;
-/// Between rationed measurements, the group trains on so many images for each measured one. Decoding them holds a GPU up far more.
-const IMAGES_PER_MEASURED_OF_GPUS: u64 = 256;
-const IMAGES_PER_MEASURED_OF_CPUS: u64 = 10;
-/// After a rationed checkpoint, the group trains so many times as long as that has held it up.
+/// Before the clock asks for the checkpoint of an epoch, the group trains so many times as long as the last one held it up.
 const WORK_PER_CHECKPOINT: u32 = 100;
 /// Writing and verifying a checkpoint also take a core and the disk, while training continues.
 const LEAST_CHECKPOINT_GAP: Duration = Duration::from_secs(10);
@@ -50,13 +40,34 @@ pub struct Checkpoints<'a> {
     pub clock: &'a mut UpkeepClock,
 }
 
-/// Tells what is due at a member's step.
-pub(super) struct Calendar<'a> {
-    pub(super) member: &'a GroupMember<'a>,
-    pub(super) judge: &'a Judge<'a>,
+/// A device of a group with its state.
+#[derive(Clone, Copy)]
+pub struct StateHolder<'a> {
+    pub context: &'a GenerationContext<'a>,
+    pub state: &'a State,
+    pub group: &'a dyn Collective,
 }
 
 impl UpkeepClock {
+    /// Returns how to write a checkpoint after the member's next step, if this clock asks for one.
+    pub(super) fn due(&self, member: &GroupMember<'_>, step_time: Duration) -> Option<WritePolicy> {
+        let config = member.context.config;
+        let now = Instant::now();
+
+        let is_afforded = member.calendar().ends_epoch(member.step().next()) && self.affords_checkpoint(now);
+        // The step after the next must not end too late.
+        let age = self.checkpoint_age(now + 2 * step_time);
+        let interval = config.recipe.run.checkpoint_interval;
+
+        if is_afforded || (!interval.is_zero() && age >= interval) {
+            Some(WritePolicy::BestEffort)
+        } else if config.is_left_alone && age >= alone_interval(self.stall) {
+            Some(WritePolicy::Fallback)
+        } else {
+            None
+        }
+    }
+
     fn checkpoint_age(&self, now: Instant) -> Duration {
         self.saved_at.map_or(Duration::MAX, |at| now - at)
     }
@@ -67,38 +78,43 @@ impl UpkeepClock {
 }
 
 impl Checkpoints<'_> {
-    /// Makes sure that the output folder has a checkpoint of this step.
-    pub(super) fn save(&mut self, member: &GroupMember<'_>, measures: &MeasureLog) -> Result<(), GroupExit> {
+    /// Makes sure that the output folder has a checkpoint of this step. All devices must call this.
+    pub fn save(&mut self, holder: StateHolder<'_>, measures: &MeasureLog) -> Result<(), GroupExit> {
         let GenerationContext {
             config, membership, ..
-        } = member.context;
-        let step = member.step();
+        } = holder.context;
+        let step = holder.state.step;
         let is_loaded = matches!(&config.start_from, StateSource::Checkpoint(name) if name.step() == step);
         let is_spooled = config.output_kind == OutputKind::Spool;
         if !is_loaded {
-            self.checkpoint(member, measures, WritePolicy::Required)?;
+            self.checkpoint(holder, measures, WritePolicy::Required)?;
         }
 
         self.writer.flush(membership)?;
-        let travels = is_spooled && !is_loaded && member.group().index() == 0;
+        let travels = is_spooled && !is_loaded && holder.group.index() == 0;
         if travels && let Some(loss) = membership.delivery(step)? {
             // The state stays in memory, and the next generation writes it again.
             return Err(GroupExit::Broken(loss));
         }
-        Ok(())
+
+        // All wait for the checkpoint. If the device that writes it is lost, the others still have the state.
+        Ok(holder.group.barrier()?.wait()?)
     }
 
     /// On the first device, passes a copy of the state to the writer. The others contribute their part.
     pub(super) fn checkpoint(
         &mut self,
-        member: &GroupMember<'_>,
+        holder: StateHolder<'_>,
         measures: &MeasureLog,
         policy: WritePolicy,
     ) -> Result<(), GroupExit> {
-        let config = member.context.config;
-        let group = member.group();
-        let state = member.trainer.state();
-        let world = member.world();
+        let StateHolder {
+            context,
+            state,
+            group,
+        } = holder;
+        let config = context.config;
+        let world = config.recipe.training.world;
         self.clock.saved_at = Some(Instant::now());
         if group.index() > 0 {
             return Ok(state.statistics.gather(world, group).map(drop)?);
@@ -121,98 +137,16 @@ impl Checkpoints<'_> {
             },
             policy,
         };
-        Ok(self.writer.write(job, member.context.membership)?)
+        Ok(self.writer.write(job, context.membership)?)
     }
 }
 
-impl Calendar<'_> {
-    /// Returns how to write a checkpoint after the next step, if this device's clock asks for one.
-    pub(super) fn due_by_time(&self, clock: &UpkeepClock, step_time: Duration) -> Option<WritePolicy> {
-        let config = self.member.context.config;
-        let now = Instant::now();
-
-        let next = self.member.step().next();
-        let is_afforded = self.ends_epoch(next) && self.is_rationed(next) && clock.affords_checkpoint(now);
-        // The step after the next must not end too late.
-        let age = clock.checkpoint_age(now + 2 * step_time);
-        let interval = config.recipe.run.checkpoint_interval;
-
-        if is_afforded || (!interval.is_zero() && age >= interval) {
-            Some(WritePolicy::BestEffort)
-        } else if config.is_left_alone && age >= alone_interval(clock.stall) {
-            Some(WritePolicy::Fallback)
-        } else {
-            None
-        }
-    }
-
-    /// Checkpoints are due after an epoch and every `checkpoint_every` steps. No later one stands in for a kept epoch.
-    pub(super) fn due_by_step(&self) -> Option<WritePolicy> {
-        let step = self.member.step();
-        if self.is_kept(step) {
-            return Some(WritePolicy::Required);
-        }
-
-        let every = self.member.recipe().run.checkpoint_every;
-        // A measurement brings a checkpoint, so that a healthy one remains after a collapse.
-        let is_of_epoch = self.ends_epoch(step) && (!self.is_rationed(step) || self.is_measurement());
-        let is_due = is_of_epoch || (every > 0 && step.0.is_multiple_of(every));
-        is_due.then_some(WritePolicy::BestEffort)
-    }
-
-    /// Whether the state of this step is measured. All devices get the same answer.
-    pub(super) fn is_measurement(&self) -> bool {
-        let step = self.member.step();
-        let recipe = self.member.recipe();
-        let plan = &self.member.context.plan;
-        if !recipe.is_measurement(step, plan) {
-            return false;
-        }
-
-        // Only the user and the automatic recipe change this key.
-        let is_asked_for = recipe.run.measure_every > 1 && recipe.name != automatic::NAME;
-        let interval = recipe.run.measure_every * plan.sampler.steps_per_epoch();
-        // Any others are the few of a run that a deadline has shortened.
-        let is_regular = step.0 > interval && step.0.is_multiple_of(interval);
-        if is_asked_for || !is_regular || !self.is_rationed(step) {
-            return true;
-        }
-
-        let n_samples = plan.sampler.n_samples;
-        let per_measured = if self.member.trainer.state().device().is_cuda() {
-            IMAGES_PER_MEASURED_OF_GPUS
-        } else {
-            IMAGES_PER_MEASURED_OF_CPUS
-        };
-        let n_needed = per_measured * n_samples.min(recipe.run.measured_images.into());
-        let n_intervals = n_needed.div_ceil(recipe.run.measure_every * n_samples);
-        (step.0 / interval).is_multiple_of(n_intervals)
-    }
-
-    /// Does not depend on the clock, nor on the device of a group.
-    fn is_rationed(&self, step: Step) -> bool {
-        let plan = &self.member.context.plan;
-        let per_epoch = plan.sampler.steps_per_epoch();
-        let is_long = if self.member.trainer.state().device().is_cuda() {
-            plan.schedule.total_steps > FEW_EPOCHS * per_epoch
-        } else {
-            step.0 > FULL_EPOCHS_OF_CPUS * per_epoch
-        };
-
-        let is_asked_for = step.0 >= plan.schedule.total_steps
-            || self.is_kept(step)
-            || self.judge.evaluates_at(self.member, step);
-        is_long && !is_asked_for
-    }
-
-    fn ends_epoch(&self, step: Step) -> bool {
-        self.member.context.plan.sampler.step_in_epoch(step) == 0
-    }
-
-    fn is_kept(&self, step: Step) -> bool {
-        let per_epoch = self.member.context.plan.sampler.steps_per_epoch();
-        self.member.recipe().run.keeps_epoch_at(step, per_epoch)
-    }
+/// Returns how to write the checkpoint of the member's step, if the calendar has one.
+pub(super) fn due_by_step(member: &GroupMember<'_>) -> Option<WritePolicy> {
+    member.calendar().saves(member.step()).map(|saving| match saving {
+        Saving::Kept => WritePolicy::Required,
+        Saving::Regular => WritePolicy::BestEffort,
+    })
 }
 
 #[cfg(test)]

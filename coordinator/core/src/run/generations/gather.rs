@@ -2,6 +2,7 @@
 
 use m2t_common::protocol::machine::StateSource;
 use m2t_common::protocol::placement::Planner;
+use m2t_common::recipe::calendar::Calendar;
 use m2t_common::{DeviceId, Generation, Placement, Step};
 
 use crate::reason::list;
@@ -101,7 +102,7 @@ impl Core {
             .progress
             .plan
             .as_ref()
-            .is_some_and(|plan| recipe.is_evaluation(last, plan));
+            .is_some_and(|plan| Calendar::new(recipe, plan).evaluates(last));
         let can_succeed = !lines.is_empty() || recipe.training.linear.is_some();
         let is_lost = is_due && can_succeed && lines.iter().all(|line| line.step < last);
 
