@@ -147,6 +147,7 @@ fn to_trainer() -> Vec<ToTrainer> {
             data: "/data".into(),
             bound: None,
             output: "/run".into(),
+            is_late: true,
         })),
         start(StateSource::Initial),
         start(StateSource::Checkpoint(CheckpointName::new(Step(400)))),

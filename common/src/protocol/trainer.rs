@@ -101,6 +101,9 @@ pub struct Prepare {
     /// The run's output folder or this machine's spool, for the encoder of a linear evaluation.
     #[serde(default)]
     pub output: PathBuf,
+    /// Whether the run has had a group before, which would have to wait for whatever the trainer leaves to its first generation.
+    #[serde(default)]
+    pub is_late: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use m2t_common::protocol::machine::{DeviceInfo, FromMachine, Work};
 use m2t_common::protocol::manifest::Origin;
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::protocol::trainer::{FromTrainer, GenerationConfig, OutputKind, Prepare};
-use m2t_common::{DeviceId, DeviceIndex};
+use m2t_common::{DeviceId, DeviceIndex, Generation};
 
 use super::deliveries::Parcel;
 use super::device_slot::STANDBY;
@@ -112,6 +112,7 @@ impl Supervisor {
             data,
             bound,
             output,
+            is_late: self.generation > Generation(0),
         });
         slot.stand_by(self.generation, prepare, within, &mut self.out)
     }

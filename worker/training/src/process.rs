@@ -92,6 +92,10 @@ impl TrainerProcess {
                     self.check_nccl(&prepare.recipe)?;
                     self.configure(&prepare.recipe)?;
                     cuda::catch_failure(|| self.prepare(&prepare))?.map_err(InputError::mark)?;
+                    if prepare.is_late {
+                        self.measure_arithmetic(&prepare.recipe)?;
+                    }
+                    self.report_state(None);
 
                     if let Ok(task) = tasks.recv_timeout(IDLE) {
                         next = Ok(task);
@@ -157,8 +161,6 @@ impl TrainerProcess {
                 self.hardware.device(),
             )?;
         }
-
-        self.report_state(None);
         Ok(())
     }
 

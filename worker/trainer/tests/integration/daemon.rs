@@ -189,6 +189,7 @@ impl Device {
             data: run.data(),
             bound: None,
             output: "".into(),
+            is_late: false,
         })));
         assert_eq!(device.hear_event(0), DeviceEvent::Standby);
         device

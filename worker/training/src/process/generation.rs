@@ -40,7 +40,7 @@ use crate::training::member::GroupMember;
 use crate::training::objective::{self, Objective};
 use crate::training::online_probe::ProbeEvaluator;
 use crate::training::step::Trainer;
-use crate::training::upkeep::Checkpoints;
+use crate::training::upkeep::{Checkpoints, StateHolder};
 use crate::training::writer::CheckpointWriter;
 use crate::training::{GenerationEnd, TrainingLoop};
 
@@ -57,23 +57,21 @@ pub fn run(
     let device = hardware.device();
     m2t_program::log::set_context("ranks", ranks.iter().map(|rank| rank.0).collect::<Vec<_>>());
 
+    if is_first_of_run(context)? {
+        let (data, recipe) = (Arc::clone(&kept.data), config.recipe.clone());
+        let tried = context.membership.run_detached(move || data.try_loss(&recipe))?;
+        tried.map_err(input_error)?;
+    }
+
     let transfer = initial_state(context, &mut kept.state, device)?;
     if let Some(state) = &kept.state {
         kept.backbone.clone_from(&state.spec.network);
     }
-    let whole = config
-        .recipe
-        .gathers_outputs()
-        .then_some(config.recipe.training.batch);
-    for n_images in context
-        .slices
-        .iter()
-        .map(|slice| whole.unwrap_or(slice.n_images()))
-        .unique()
-    {
-        objective::function::admit(&config.recipe, n_images).map_err(InputError::mark)?;
-    }
-    let evaluator = open_evaluator(context, kept, device)?;
+    // A device that cannot continue may have the only state, which the group saves first.
+    let (evaluator, failure) = match open_evaluator(context, kept, device) {
+        Err(GroupExit::Failed(error)) if transfer.is_some() && kept.state.is_some() => (None, Some(error)),
+        opened => (opened?, None),
+    };
     let mask_evaluator = open_masks(context, kept)?;
     let probe_evaluator = open_online_probe(context, kept)?;
     let start_feed =
@@ -87,6 +85,12 @@ pub fn run(
             let spec = StateSpec::of(&config.recipe, kept.backbone.as_ref()).map_err(anyhow::Error::from)?;
             let blank = || State::blank(&config.recipe, &spec, ranks, device);
             transfer.broadcast(&mut kept.state, blank, &*group)?;
+
+            if group.combine(&[i64::from(failure.is_some())], ReduceOp::Max)? != [0] {
+                save_state(context, kept, writer, &*group)?;
+                let of_peer = || GroupExit::Broken("another device cannot continue".to_owned());
+                return Err(failure.map_or_else(of_peer, GroupExit::Failed));
+            }
         }
         agree_on_ranges(config, kept, &*group)?;
         let state = kept.state.as_mut().context("the state is missing")?;
@@ -135,6 +139,47 @@ pub fn run(
         };
         training.run(&mut feed)
     })
+}
+
+/// Whether no trainer of this run has computed the state that the generation starts from.
+fn is_first_of_run(context: &GenerationContext<'_>) -> Result<bool, GroupExit> {
+    Ok(match &context.config.start_from {
+        StateSource::Initial => true,
+        StateSource::Peer { .. } => false,
+        StateSource::Checkpoint(name) => {
+            let folder = CheckpointFolder::of(&context.config.output).path(name);
+            let manifest = context
+                .membership
+                .run_detached(move || checkpoint::manifest(&folder).ok())?;
+            manifest.is_some_and(|manifest| manifest.origin.is_none())
+        }
+    })
+}
+
+/// Writes the state of a group that cannot train. All devices must call this.
+fn save_state(
+    context: &GenerationContext<'_>,
+    kept: &mut RunCache,
+    writer: &mut CheckpointWriter,
+    group: &dyn Collective,
+) -> Result<(), GroupExit> {
+    let state = kept.state.as_ref().context("the state is missing")?;
+    context.send(DeviceEvent::Ready { step: state.step });
+
+    let past = &mut kept.past;
+    past.measures.retain(|measured, _| *measured <= state.step);
+    let mut checkpoints = Checkpoints {
+        writer,
+        clock: &mut past.clock,
+    };
+    checkpoints.save(
+        StateHolder {
+            context,
+            state,
+            group,
+        },
+        &past.measures,
+    )
 }
 
 /// Makes sure that all devices map deep images with the same ranges, which a damaged copy can change. If they do not, all take

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use crate::link::input_error::{self, BACKOFF};
 use crate::training::ProcessPast;
-use crate::training::objective::Objective;
+use crate::training::objective::{Objective, function};
 
 /// Where a trainer finds the images of its run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,6 +106,7 @@ pub struct RunData {
     /// With the value of `run.evaluate_on` for which it was made.
     probe_evaluator: Mutex<Option<(PathBuf, Evaluator)>>,
     versions: Mutex<Option<Arc<Versions>>>,
+    loss_trial: Mutex<Option<()>>,
 }
 
 impl RunData {
@@ -120,6 +121,7 @@ impl RunData {
             mask_evaluator: Mutex::default(),
             probe_evaluator: Mutex::default(),
             versions: Mutex::default(),
+            loss_trial: Mutex::default(),
         })
     }
 
@@ -181,6 +183,16 @@ impl RunData {
             measured: once(&self.measured, measure)?,
             ..recipe.clone()
         })
+    }
+
+    /// Fails unless the recipe's loss runs on the images that it will see.
+    pub fn try_loss(&self, recipe: &Recipe) -> anyhow::Result<()> {
+        let n_images = if recipe.loss_sees_batch() {
+            recipe.training.batch
+        } else {
+            recipe.training.batch_per_rank()
+        };
+        once(&self.loss_trial, || function::admit(recipe, n_images))
     }
 
     pub fn mask_evaluator(&self, recipe: &Recipe) -> anyhow::Result<MaskEvaluator> {

@@ -2,9 +2,11 @@
 //!
 //! The user has chosen a rank that fits, but the coordinator chooses the slices. A device that cannot compute a larger one
 //! is healthy: it reports the size and leaves the group with its state, and the next generation has smaller slices.
+//! A device that hosts further ranks after a loss leaves with its state too, so that the run can save it.
 //! Resident images give way first, whatever the size of the slice.
 
 use m2t_common::Slice;
+use m2t_common::protocol::machine::StateSource;
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_torch::cuda::catch_failure;
 
@@ -22,7 +24,10 @@ pub(super) fn within_memory<T>(
     let n_images = slices.map(|slice| slice.n_images()).max().unwrap_or(0);
     let is_larger = n_images > context.config.recipe.training.batch_per_rank();
     let images = context.gpu_views.as_ref().filter(|gpu| gpu.can_give_way());
-    if !is_larger && images.is_none() {
+    let n_hosted = context.own_slices.len();
+    let has_trained = matches!(context.config.start_from, StateSource::Peer { step, .. } if step.0 > 0);
+    let has_taken_over = n_hosted > 1 && has_trained;
+    if !is_larger && !has_taken_over && images.is_none() {
         return work();
     }
 
@@ -31,6 +36,11 @@ pub(super) fn within_memory<T>(
     }
     if let Some(images) = images {
         return Err(images.give_way());
+    }
+    if !is_larger {
+        return Err(GroupExit::Broken(format!(
+            "{n_hosted} slices do not fit into this GPU's memory; add devices, and raise --min-devices"
+        )));
     }
     context.send(DeviceEvent::OutOfMemory { n_images });
     Err(GroupExit::Broken(format!(

@@ -1,6 +1,6 @@
 //! Runs a user's loss, node by node. libtorch's autograd gives its gradients.
 //!
-//! A file can be damaged, or not fit the run. So [`admit`] tries it on the CPU before a generation trains, where a wrong index is an
+//! A file can be damaged, or not fit the run. So [`admit`] tries it on the CPU before the run begins, where a wrong index is an
 //! error rather than the end of a GPU's context.
 
 mod operators;
