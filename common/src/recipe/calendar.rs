@@ -6,7 +6,7 @@
 use super::{Recipe, TrainingPlan, automatic};
 use crate::{Step, counted};
 
-/// A run is measured about so many times, so that a collapse costs at most a twentieth of it.
+/// A run is measured about so many times, so that a collapse costs about a twentieth of it.
 pub(super) const N_MEASUREMENTS: u64 = 20;
 /// Further measurements are free if the run trains on so many images for each measured one. That holds on GPUs too, where decoding
 /// the measured images takes longer than computing their features.

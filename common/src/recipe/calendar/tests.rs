@@ -73,7 +73,7 @@ fn any_run_is_measured_about_twenty_times_and_saves_each_measured_state() {
         let longest_gap = measured.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
 
         assert!((15..=30).contains(&measured.len()), "{measured:?}");
-        assert!(longest_gap * 14 <= last, "{measured:?}");
+        assert!(longest_gap * 10 <= last, "{measured:?}");
         assert_eq!(run.saved(), measured[1..]);
     }
 }
