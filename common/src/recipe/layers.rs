@@ -132,9 +132,8 @@ impl Layers {
         let document = DeTable::parse(toml).map_err(refuse)?;
         let mut own: Table = toml.parse().map_err(refuse)?;
         check_size(&own, at(0))?;
-        if name == presets::AUTOMATIC {
-            upgrade::recipe::keys(&mut own);
-        }
+        // An earlier release may have printed the file.
+        upgrade::recipe::keys(&mut own);
         let origin = |key: &str| at(position(document.get_ref(), key).unwrap_or(0));
 
         if let Some(base) = own.remove("base") {

@@ -1,5 +1,5 @@
 //! Recipes of earlier releases: the nested JSON that runs stored up to 0.16, and the retired keys, which also occur in
-//! `automatic.toml` and `init.json`.
+//! printed recipes, `automatic.toml` and `init.json`.
 
 use toml::{Table, Value};
 

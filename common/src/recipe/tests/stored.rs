@@ -122,7 +122,7 @@ fn a_stored_recipe_gets_the_defaults_of_newer_keys_and_a_manifest_notices_a_lost
 }
 
 #[test]
-fn retired_keys_mean_their_successors_in_a_stored_file_and_nothing_elsewhere() {
+fn retired_keys_mean_their_successors_in_any_file_and_are_refused_by_set() {
     for (old, new) in [
         (
             "cpu_kernels = 'm2t'\nomit_frozen_state = false\nimages = { listing = 1, decoding = 1 }",
@@ -155,8 +155,7 @@ fn retired_keys_mean_their_successors_in_a_stored_file_and_nothing_elsewhere() {
             "augment.windows = 'tiles'",
         ),
     ] {
-        assert_eq!(automatic(old).recipe, automatic(new).recipe, "{old}");
-        assert!(meant(old, &[]).is_err(), "{old}");
+        assert_eq!(meant(old, &[]).unwrap(), meant(new, &[]).unwrap(), "{old}");
     }
     assert!(meant("", &["augment.crop_window=true"]).is_err());
 }
