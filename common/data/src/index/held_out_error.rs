@@ -9,7 +9,7 @@ use crate::base::error::IndexError;
 pub enum HeldOutError {
     #[error(
         "there are no held-out images: the folder {0} does not exist; name one with --set run.evaluate_on=DIR, \
-         take a fifth of the training images with --set run.evaluate_on=., or turn evaluations off with --set run.evaluate=off"
+         evaluate within the training images with --set run.evaluate_on=., or turn evaluations off with --set run.evaluate=off"
     )]
     Missing(PathBuf),
     #[error(
