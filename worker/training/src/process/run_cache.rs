@@ -106,7 +106,7 @@ pub struct RunData {
     /// With the value of `run.evaluate_on` for which it was made.
     probe_evaluator: Mutex<Option<(PathBuf, Evaluator)>>,
     versions: Mutex<Option<Arc<Versions>>>,
-    loss_trial: Mutex<Option<()>>,
+    pub(super) loss_trial: Mutex<Option<()>>,
 }
 
 impl RunData {

@@ -8,6 +8,7 @@ mod evaluations;
 mod experiment;
 mod pair;
 mod promises;
+mod regroups;
 mod run;
 
 use m2t_encoder::hardware::Hardware;

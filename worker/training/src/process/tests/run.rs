@@ -169,9 +169,7 @@ impl Run {
         let planner = Planner {
             world: recipe.training.world,
             batch_per_rank,
-            largest_slice: recipe
-                .run
-                .elastic
+            largest_slice: (recipe.run.elastic && recipe.needs_whole_ranks().is_none())
                 .then(|| Planner::largest_slice_for(batch_per_rank)),
             min_devices: machines.len(),
             needs_second_machine: false,
@@ -206,6 +204,22 @@ impl Run {
             End::LossOf(machine, _) => drop(self.devices.remove(&id(machine))),
             End::Regroup(_) | End::Open => {}
         }
+    }
+
+    /// Runs a generation in which all trainers fail, and returns their errors.
+    pub(super) fn fail(&mut self, machines: &[&str]) -> Vec<String> {
+        self.assign(&self.place(machines), End::Open);
+
+        let relay = &*self.relay;
+        std::thread::scope(|scope| {
+            let devices = std::mem::take(&mut self.devices).into_values();
+            let trainers =
+                Vec::from_iter(devices.map(|mut device| scope.spawn(move || device.perform(relay))));
+            let errors = trainers
+                .into_iter()
+                .map(|trainer| trainer.join().unwrap().unwrap_err());
+            errors.map(|error| format!("{error:#}")).collect()
+        })
     }
 
     /// Tells each device of the next generation what to do.
@@ -316,6 +330,16 @@ impl Device {
     }
 
     fn take_part(&mut self, relay: &Relay) {
+        if let Err(error) = self.perform(relay) {
+            // The others would wait for this device.
+            for membership in relay.group.lock().values() {
+                membership.quiesce();
+            }
+            panic!("the trainer of {} fails: {error:#}", self.config.device);
+        }
+    }
+
+    fn perform(&mut self, relay: &Relay) -> anyhow::Result<()> {
         let config = &self.config;
         let (task, tasks) = channel();
         if self.process.run.is_none() {
@@ -324,6 +348,7 @@ impl Device {
                 data: config.data.clone(),
                 bound: None,
                 output: config.output.clone(),
+                is_late: config.generation > Generation(1),
             };
             task.send(TrainerTask::Prepare(Box::new(prepare))).unwrap();
         }
@@ -332,14 +357,7 @@ impl Device {
         task.send(TrainerTask::Start(Box::new(config.clone()), membership))
             .unwrap();
         drop(task);
-
-        if let Err(error) = self.process.run(&tasks) {
-            // The others would wait for this device.
-            for membership in relay.group.lock().values() {
-                membership.quiesce();
-            }
-            panic!("the trainer of {} fails: {error:#}", config.device);
-        }
+        self.process.run(&tasks)
     }
 }
 
