@@ -31,11 +31,6 @@ impl Folder {
         let mut tar = Command::new("tar");
         tar.arg("-xf").arg(release.tar());
         Process::start("tar", tar.current_dir(folder.root.path())).expect_exit(0);
-
-        let mut sed = Command::new("sed");
-        sed.arg("-f")
-            .arg(crate::root().join("tests/released/retired-keys.sed"));
-        Process::start("sed", sed.arg("-i").arg(folder.path("printed.toml"))).expect_exit(0);
         folder
     }
 
