@@ -299,10 +299,8 @@ impl Cluster {
         Process::start("coordinator", &mut command).logged_to(self.path("coordinator.log"))
     }
 
-    /// With `M2T_TEST_GPU`, which `cargo xtask test --gpu` sets, stand-in GPUs take the place of CPU devices.
     pub fn start_daemon(&mut self, name: &str, devices: &str) {
-        let kind = std::env::var_os("M2T_TEST_GPU").map_or("cpu:", |_| "gpu:");
-        let daemon = self.daemon_process(name, &devices.replace("cpu:", kind), &[]);
+        let daemon = self.daemon_process(name, devices, &[]);
         self.daemons.insert(name.to_owned(), daemon);
     }
 

@@ -26,7 +26,6 @@ mod sharing;
 mod skip;
 mod steps;
 mod terminal;
-mod variants;
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -53,7 +52,6 @@ pub use sharing::Sharing;
 pub use skip::{skip, tool};
 pub use steps::{Seen, Steps};
 pub use terminal::Terminal;
-pub use variants::Variants;
 
 /// Timeout of every wait. It only ends hangs: on a loaded machine a silent run can take minutes. It must stay well below
 /// the limits in `.config/nextest.toml`, so that a test that hangs prints its logs.
@@ -80,28 +78,5 @@ pub fn remove_arithmetic_variables(command: &mut Command) {
         if !is_given {
             command.env_remove(name);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Variants;
-
-    #[test]
-    fn every_variant_gets_a_turn() {
-        let taken = |variants: Variants| Vec::from_iter((0..7).filter(|&number| variants.takes(number, 3)));
-        assert_eq!(taken(Variants::Usual), [0, 3, 6]);
-        assert_eq!(taken(Variants::Turn(4)), [1, 4]);
-        assert_eq!(taken(Variants::Turn(5)), [2, 5]);
-        assert_eq!(taken(Variants::All).len(), 7);
-
-        let further = |variants: Variants| variants.further(['a', 'b']);
-        assert_eq!(further(Variants::Usual), []);
-        assert_eq!([4, 5].map(Variants::Turn).map(further), [['a'], ['b']]);
-        assert_eq!(further(Variants::All), ['a', 'b']);
-
-        assert_eq!(Variants::Usual.one_of(['a', 'b']), ['a']);
-        assert_eq!(Variants::Turn(5).one_of(['a', 'b']), ['b']);
-        assert_eq!(Variants::All.one_of(['a', 'b']), ['a', 'b']);
     }
 }
