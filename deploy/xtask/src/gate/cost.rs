@@ -103,10 +103,14 @@ impl StartLog {
         let mut cost = Cost::default();
         for file in fs::read_dir(&self.0)? {
             let log = fs::read(file?.path())?;
+            let mut links_libtorch = false;
             for line in String::from_utf8_lossy(&log).lines() {
+                links_libtorch |= line.contains("file=libtorch_cpu.so");
                 if line.contains("transferring control: ") {
+                    // `m2t` passes commands such as `knn` on to the trainer under its own name.
+                    let is_tool = links_libtorch && line.ends_with(": m2t");
                     cost.n_programs += 1;
-                    cost.n_trainers += u64::from(line.ends_with("m2t-trainer"));
+                    cost.n_trainers += u64::from(is_tool || line.ends_with("m2t-trainer"));
                 }
             }
         }

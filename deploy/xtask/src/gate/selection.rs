@@ -10,7 +10,7 @@ pub(crate) const FEATURES: &str = "-pm2t-features";
 /// These tests run a second time, on the stand-in GPU that `M2T_TEST_GPU` names. The other tests of GPUs start their own.
 pub(super) const ON_GPUS: &str = "(binary(=parity) & test(/::(float32_first_step|float16)$/)) \
     | (binary(=parity) & test(/^(resnet18|infonce|clipped)_.*::(float64|bfloat16_first_step)$/)) \
-    | (package(m2t-training) & test(/^training::(resident::|.*bad_images|.*cannot_be_decoded)/)) \
+    | (package(m2t-training) & test(/^training::(resident::|.*bad_images|.*cannot_be_decoded)|on_a_gpu$/)) \
     | (package(m2t-encoder) & test(/^evaluation::tests::made_up::/))";
 pub(super) const ON_GPUS_IN_SOAK: &str = "binary(=parity) | (package(/^m2t-(encoder|training)$/) & test(/^(training::(step|evaluating)|evaluation)::/))";
 
