@@ -8,7 +8,7 @@
 //! - `collapsed`: while the file exists, devices report the measures of a collapsed encoder.
 //! - `healthy-until`: a step. Devices report healthy measures up to it, and collapsed ones after it.
 //! - `not-finite`: a step, which all devices drop.
-//! - `fault-MACHINE:DEVICE`: "STEP die", "STEP exit CODE", "STEP hang" or "STEP wedge". Happens once, before
+//! - `fault-MACHINE:DEVICE`: "STEP die", "STEP exit CODE" or "STEP hang". Happens once, before
 //!   that step or the next one taken.
 //! - `corrupt-MACHINE:DEVICE`: a step. Once, at this step or the next one taken, a bit of the device's state
 //!   is flipped.
@@ -37,8 +37,6 @@ pub enum Fault {
     Exit(i32),
     /// Suspends itself with SIGSTOP: only SIGKILL and SIGCONT have an effect.
     Hang,
-    /// Blocks forever: the process runs, but ignores the daemon's messages.
-    Wedge,
 }
 
 /// The folder with the control files.
@@ -118,11 +116,6 @@ impl Control {
         self.write("healthy-until", &step.to_string());
     }
 
-    /// Ends the collapse that [`Self::collapse_after`] begins.
-    pub fn recover_after(&self, step: u64) {
-        self.write("collapsed-until", &step.to_string());
-    }
-
     /// Makes the loss of `step` not finite.
     pub fn diverge(&self, step: u64) {
         self.write("not-finite", &step.to_string());
@@ -135,7 +128,6 @@ impl Control {
     pub(super) fn measures(&self, step: Step) -> Measures {
         let [spread, rank] = match self.number("healthy-until") {
             Some(last) if step.0 <= last => [0.5, 50.0],
-            _ if self.number("collapsed-until").is_some_and(|last| step.0 > last) => [0.5, 50.0],
             None if !self.0.join("collapsed").exists() => return Measures::new(),
             _ => [0.0, 1.0],
         };
@@ -152,7 +144,6 @@ impl Control {
             Fault::Die => "die".to_owned(),
             Fault::Exit(code) => format!("exit {code}"),
             Fault::Hang => "hang".to_owned(),
-            Fault::Wedge => "wedge".to_owned(),
         };
         self.write(&format!("fault-{device}"), &format!("{step} {fault}"));
     }
@@ -228,9 +219,6 @@ impl Control {
         match words.next() {
             Some("die") => kill_process(getpid(), Signal::KILL)?,
             Some("hang") => kill_process(getpid(), Signal::STOP)?,
-            Some("wedge") => loop {
-                std::thread::park();
-            },
             Some("exit") => {
                 eprintln!("simulated failure before step {step}");
                 process::exit(words.next().context("the exit fault has no code")?.parse()?);
