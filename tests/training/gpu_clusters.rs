@@ -2,7 +2,7 @@
 
 use testbed::{Cluster, Cut};
 
-use crate::fixture::{ENDLESS, Machine, assert_nothing_lost, stop};
+use crate::fixture::{ENDLESS, Machine, assert_nothing_lost, stop, train_on};
 
 /// Returns an endless run of two ranks, in which NCCL's abort waits for the other GPUs of its machine.
 fn cluster(machine: &Machine, keys: &str) -> Cluster {
@@ -43,6 +43,29 @@ fn new_trainers_avoid_a_dead_rdma_port() {
 
     assert_eq!(cluster.events("trainers_restarted").len(), 1);
     assert_eq!(cluster.events("machines_suspected"), [""; 0]);
+}
+
+#[test]
+fn a_gpu_that_lacks_the_memory_for_a_rank_that_it_took_over_keeps_its_state() {
+    let machine = Machine::new();
+    let mut cluster = cluster(&machine, "run.checkpoint_every=0");
+    cluster.gpu_variables.push(("M2T_GPU_IMAGES_MIB", "0".into()));
+    cluster.start_daemon("a", "gpu:1");
+    cluster.start_daemon("b", "gpu:1");
+    cluster.wait_for_step(1);
+
+    cluster.order(&["drain", "b"]).unwrap();
+    cluster.wait_for_devices(1);
+    train_on(&cluster, 1);
+    let trainers = cluster.daemon("a").children();
+
+    cluster.gpus("a").fail(0, "no-memory-once");
+    cluster
+        .coordinator()
+        .wait_for_text("2 slices do not fit into this GPU's memory");
+    train_on(&cluster, 1);
+    assert_eq!(cluster.daemon("a").children(), trainers);
+    stop_without_a_loss(&mut cluster);
 }
 
 #[test]

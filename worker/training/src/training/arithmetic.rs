@@ -100,6 +100,11 @@ impl Arithmetic {
         Ok(self.hash)
     }
 
+    #[cfg(test)]
+    pub(crate) fn is_known(&self) -> bool {
+        self.hash.is_some()
+    }
+
     /// Whether cuDNN may compute `slice` with other plans than on an equal device.
     pub fn may_have_other_plans(&self, trial: Trial<'_>, slice: Slice) -> Result<bool, TorchError> {
         let size = slice.n_images();

@@ -1,6 +1,7 @@
 //! What a trainer does between two generations takes no time that depends on the loss, and loses no state.
 
 use std::sync::Arc;
+use std::sync::mpsc::channel;
 
 use m2t_common::protocol::machine::StateSource;
 use m2t_common::protocol::manifest::{CheckpointName, Origin};
@@ -9,6 +10,7 @@ use m2t_common::{Generation, Placement, Step};
 
 use super::experiment::Experiment;
 use super::run::{End, Run, id};
+use crate::link::TrainerTask;
 use crate::process::run_cache::{DataSource, RunCache};
 
 /// The trial of a loss finds that this one has no gradient. In a step, it has the gradient zero.
@@ -63,6 +65,23 @@ fn a_group_saves_its_state_before_trainers_end_that_cannot_continue() {
 
     run.usual.start_from = StateSource::Checkpoint(CheckpointName::new(Step(1)));
     assert_eq!(run.finish(&["a"]), experiment.calm());
+}
+
+#[test]
+fn only_a_trainer_that_joins_late_computes_its_trial_step_before_it_is_on_standby() {
+    let mut run = Run::of(&Experiment::of("run.verify_every=2"));
+    for (machine, is_late) in [("a", false), ("b", true)] {
+        let device = run.device(machine);
+        let (task, tasks) = channel();
+        task.send(device.preparation(is_late)).unwrap();
+        // Any trainer computes its trial step once it has been idle for a while.
+        task.send(TrainerTask::ReportAgain).unwrap();
+        drop(task);
+        device.process.run(&tasks).unwrap();
+
+        let past = &device.process.run.as_ref().unwrap().past;
+        assert_eq!(past.arithmetic.is_known(), is_late);
+    }
 }
 
 #[test]

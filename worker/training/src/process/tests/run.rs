@@ -329,6 +329,16 @@ impl Device {
         self.process.run.as_ref()?.state.as_ref()
     }
 
+    pub(super) fn preparation(&self, is_late: bool) -> TrainerTask {
+        TrainerTask::Prepare(Box::new(Prepare {
+            recipe: self.config.recipe.clone(),
+            data: self.config.data.clone(),
+            bound: None,
+            output: self.config.output.clone(),
+            is_late,
+        }))
+    }
+
     fn take_part(&mut self, relay: &Relay) {
         if let Err(error) = self.perform(relay) {
             // The others would wait for this device.
@@ -343,14 +353,8 @@ impl Device {
         let config = &self.config;
         let (task, tasks) = channel();
         if self.process.run.is_none() {
-            let prepare = Prepare {
-                recipe: config.recipe.clone(),
-                data: config.data.clone(),
-                bound: None,
-                output: config.output.clone(),
-                is_late: config.generation > Generation(1),
-            };
-            task.send(TrainerTask::Prepare(Box::new(prepare))).unwrap();
+            task.send(self.preparation(config.generation > Generation(1)))
+                .unwrap();
         }
 
         let membership = Arc::clone(&relay.group.lock()[&config.device]);
