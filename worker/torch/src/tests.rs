@@ -70,6 +70,7 @@ fn a_process_exits_without_the_destructors_of_libtorch() {
     let ended = this
         .arg("--no-such-option")
         .env("LD_DEBUG", "files")
+        .env_remove("LD_DEBUG_OUTPUT")
         .output()
         .unwrap();
     let said = String::from_utf8_lossy(&ended.stderr);

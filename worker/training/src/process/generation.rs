@@ -36,11 +36,11 @@ use crate::training::context::GenerationContext;
 use crate::training::feed::Feed;
 use crate::training::group_exit::GroupExit;
 use crate::training::judging::Judge;
-use crate::training::member::GroupMember;
+use crate::training::member::{GroupMember, StateHolder};
 use crate::training::objective::{self, Objective};
 use crate::training::online_probe::ProbeEvaluator;
 use crate::training::step::Trainer;
-use crate::training::upkeep::{Checkpoints, StateHolder};
+use crate::training::upkeep::Checkpoints;
 use crate::training::writer::CheckpointWriter;
 use crate::training::{GenerationEnd, TrainingLoop};
 
@@ -58,7 +58,8 @@ pub fn run(
     m2t_program::log::set_context("ranks", ranks.iter().map(|rank| rank.0).collect::<Vec<_>>());
 
     if is_first_of_run(context)? {
-        let (data, recipe) = (Arc::clone(&kept.data), config.recipe.clone());
+        let data = Arc::clone(&kept.data);
+        let recipe = config.recipe.clone();
         let tried = context.membership.run_detached(move || data.try_loss(&recipe))?;
         tried.map_err(input_error)?;
     }

@@ -8,6 +8,7 @@ use m2t_data::{Batch, LoadError};
 use m2t_encoder::embedding::teacher::Teacher;
 use m2t_encoder::embedding::{Chunk, ChunkImages};
 use m2t_encoder::progress;
+use m2t_encoder::state::State;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, ReduceOp};
 use tch::Tensor;
@@ -16,7 +17,6 @@ use super::context::GenerationContext;
 use super::group_exit::GroupExit;
 use super::slice_images::SliceImages;
 use super::step::Trainer;
-use super::upkeep::StateHolder;
 use crate::link::input_error::{BACKOFF, InputError};
 
 pub struct GroupMember<'a> {
@@ -24,6 +24,14 @@ pub struct GroupMember<'a> {
     pub trainer: Trainer<'a>,
     /// `None` unless the run distils.
     pub teacher: Option<&'a Teacher>,
+}
+
+/// All that a device needs to save its state, even if it cannot train.
+#[derive(Clone, Copy)]
+pub struct StateHolder<'a> {
+    pub context: &'a GenerationContext<'a>,
+    pub state: &'a State,
+    pub group: &'a dyn Collective,
 }
 
 impl<'a> GroupMember<'a> {

@@ -10,13 +10,11 @@ use m2t_common::protocol::status::alone_interval;
 use m2t_common::protocol::trainer::OutputKind;
 use m2t_common::quality::MeasureLog;
 use m2t_common::recipe::calendar::Saving;
-use m2t_encoder::state::State;
 use m2t_encoder::state::checkpoint::CheckpointMetadata;
-use m2t_torch::collective::Collective;
 
 use super::context::GenerationContext;
 use super::group_exit::GroupExit;
-use super::member::GroupMember;
+use super::member::{GroupMember, StateHolder};
 use super::writer::{CheckpointJob, CheckpointWriter, WritePolicy};
 
 /// Before the clock asks for the checkpoint of an epoch, the group trains so many times as long as the last one held it up.
@@ -38,14 +36,6 @@ pub struct UpkeepClock {
 pub struct Checkpoints<'a> {
     pub writer: &'a mut CheckpointWriter,
     pub clock: &'a mut UpkeepClock,
-}
-
-/// A device of a group with its state.
-#[derive(Clone, Copy)]
-pub struct StateHolder<'a> {
-    pub context: &'a GenerationContext<'a>,
-    pub state: &'a State,
-    pub group: &'a dyn Collective,
 }
 
 impl UpkeepClock {
