@@ -187,7 +187,7 @@ fn checkpoints_by_time_change_no_bit() {
 fn a_planned_regroup_keeps_the_checkpoint_that_is_due() {
     let fixture = CommandFixture::new();
     fixture.few_photographs();
-    let every_step = "--set batch=48 --set run.keep_checkpoints=10000";
+    let every_step = "--set run.checkpoint_every=1 --set run.keep_checkpoints=10000";
     let mut run = fixture.start(&format!(
         "{TRAIN_HERE} {RECIPE} {every_step} --data set -o out --time 10m"
     ));
