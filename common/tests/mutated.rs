@@ -269,7 +269,7 @@ fn ask(recipe: &Recipe) {
     for n_samples in [0, 1, 24, 1_281_167, u64::MAX] {
         if let Ok(plan) = recipe.plan(n_samples) {
             for step in [Step(0), Step(1), Step(1_000_000)] {
-                let calendar = m2t_common::recipe::calendar::Calendar::new(&recipe, &plan);
+                let calendar = m2t_common::recipe::calendar::Calendar::new(recipe, &plan);
                 let _ = (recipe.is_desync_check(step), calendar.saves(step));
             }
         }

@@ -52,10 +52,10 @@ const PLAIN_RUNS: [Check; 5] = [
 const RUNS_WITH_SOURCES: [Check; 5] = [
     ("mirrors", automatic_run_continues_without_its_weights),
     ("distilled.toml", |folder| {
-        distillation_continues(folder, "distilled")
+        distillation_continues(folder, "distilled");
     }),
     ("mobilenet.toml", |folder| {
-        distillation_continues(folder, "mobilenet")
+        distillation_continues(folder, "mobilenet");
     }),
     (
         "backbone.safetensors",

@@ -32,13 +32,13 @@ impl Run {
         Calendar::new(&self.recipe, &self.plan)
     }
 
-    fn steps(&self, is_due: impl Fn(Calendar<'_>, Step) -> bool) -> Vec<u64> {
+    fn steps<'a>(&'a self, is_due: impl Fn(Calendar<'a>, Step) -> bool) -> Vec<u64> {
         let all = 0..=self.plan.schedule.total_steps;
         all.filter(|step| is_due(self.calendar(), Step(*step))).collect()
     }
 
     fn measured(&self) -> Vec<u64> {
-        self.steps(|calendar, step| calendar.measures(step))
+        self.steps(Calendar::measures)
     }
 
     fn saved(&self) -> Vec<u64> {
@@ -53,7 +53,7 @@ fn evaluating(every: u64, stretches: &[(u64, u64)]) -> Run {
 }
 
 fn evaluated(every: u64, stretches: &[(u64, u64)]) -> Vec<u64> {
-    evaluating(every, stretches).steps(|calendar, step| calendar.evaluates(step))
+    evaluating(every, stretches).steps(Calendar::evaluates)
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn measurements_that_the_user_asks_for_all_happen() {
         let expected = Vec::from_iter((0..=1400).step_by(2 * every));
 
         assert_eq!(run.measured(), expected);
-        assert_eq!(run.steps(|calendar, step| calendar.compares(step)), expected);
+        assert_eq!(run.steps(Calendar::compares), expected);
     }
 }
 
@@ -124,8 +124,8 @@ fn the_estimates_count_what_the_trainer_does() {
             let calendar = run.calendar();
             let done = [
                 run.measured(),
-                run.steps(|calendar, step| calendar.compares(step)),
-                run.steps(|calendar, step| calendar.evaluates(step)),
+                run.steps(Calendar::compares),
+                run.steps(Calendar::evaluates),
             ];
 
             assert_eq!(

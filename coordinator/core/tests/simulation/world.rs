@@ -134,13 +134,7 @@ impl World {
             }
             Action::KillDaemon(index) => self.kill_daemon(pick(index)),
             Action::Leave(index) => self.say(pick(index), vec![FromMachine::Leaving]),
-            Action::ToggleLink(index) => {
-                let [from, to] =
-                    [index, index / n as u8].map(|index| self.machines[pick(index)].name.clone());
-                if from != to && !self.cluster.cut.remove(&(from.clone(), to.clone())) {
-                    self.cluster.cut.insert((from, to));
-                }
-            }
+            Action::ToggleLink(index) => self.toggle_link([index, index / n as u8].map(pick)),
             Action::ToggleData(index) => {
                 toggle(&mut self.cluster.without_data, device_of(&self.machines, index));
             }
@@ -202,6 +196,13 @@ impl World {
             Action::FinishWithout(dead) => self.finish_without(dead),
             Action::Wait(seconds) => self.wait(seconds),
             Action::LoseWriter(n_rounds) => self.lose_writer(n_rounds),
+        }
+    }
+
+    fn toggle_link(&mut self, machines: [usize; 2]) {
+        let [from, to] = machines.map(|machine| self.machines[machine].name.clone());
+        if from != to && !self.cluster.cut.remove(&(from.clone(), to.clone())) {
+            self.cluster.cut.insert((from, to));
         }
     }
 
