@@ -27,7 +27,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: export
-          image: registry.example/m2t:0.18.0
+          image: registry.example/m2t:0.19.0
           command: [m2t]
           args: [export, /runs/resnet50, --to=/runs/resnet50/encoder.safetensors]
           resources:
@@ -42,7 +42,7 @@ spec:
             - {name: tmp, mountPath: /tmp}
       containers:
         - name: evaluation
-          image: registry.example/m2t:0.18.0
+          image: registry.example/m2t:0.19.0
           command: [m2t]
           args: [eval, /runs/resnet50, --output=/runs/resnet50-linear]
           env:

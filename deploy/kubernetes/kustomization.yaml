@@ -11,4 +11,4 @@ resources:
 images:
   - name: m2t
     newName: registry.example/m2t
-    newTag: "0.18.0"
+    newTag: "0.19.0"
