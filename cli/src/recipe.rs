@@ -405,8 +405,8 @@ fn diff(names: [&str; 2], out: &mut impl Write) -> anyhow::Result<ExitCode> {
 
     let [first, second, third] =
         [0, 1, 2].map(|column| widest(rows.iter().map(|row| &row[column])).min(MAX_ALIGNED));
-    let is_free = |key: &str| Key::find(key).is_some_and(|key| !key.is_kept());
-    let can_change_result = |key: &str| is_free(key) && Key::of(key).changes_weights();
+    let is_free = |key: &str| key != "key" && Key::find(key).is_none_or(|key| !key.is_kept());
+    let can_change_result = |key: &str| is_free(key) && Key::find(key).is_some_and(Key::changes_weights);
     for [key, mine, theirs] in &rows {
         let mut line = format!("{key:first$}  {mine:second$}  {theirs:third$}");
         if can_change_result(key) {

@@ -1,6 +1,6 @@
 //! A recipe: everything that decides the result of a run, and how the run is operated.
 //!
-//! [`Recipe`] has a field for each key that users type, and runs store it with these keys. [`decide()`] makes the recipe of a new
+//! [`Recipe`] has a field for each [key](keys) that users type, and runs store it with these keys. [`decide()`] makes the recipe of a new
 //! run from what the user asked for ([`Request`]) and what m2t found ([`Facts`]). [`resume()`] lays a request over a stored recipe.
 //!
 //! The digest of a recipe covers what can change the result ([`Model`], [`Training`], [`Augment`],
@@ -32,17 +32,15 @@ mod draft;
 mod duration;
 mod error;
 mod gpu_speed;
-mod idle;
 mod images;
 mod input_file;
+mod inputs;
 mod judging_cost;
-mod layers;
+pub(crate) mod layers;
 mod linear_head;
-mod loss_function;
+pub(crate) mod loss_function;
 mod loss_options;
 mod method;
-mod named_losses;
-mod origin;
 mod public;
 mod request;
 mod resolved;
@@ -53,12 +51,12 @@ mod state_size;
 mod stored;
 mod suggestion;
 mod toml_reader;
+mod training;
 mod validate;
 mod views;
 mod warm_start;
 mod written;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use derive_more::Display;
@@ -68,7 +66,7 @@ use crate::ids::Step;
 use crate::network::Model;
 use crate::recipe::sampler::{DistributedSampler, ViewCycle};
 use crate::recipe::schedule::{LearningRateSchedule, Schedule, Stretch};
-pub use augment::{Augment, AugmentOn, Windows};
+pub use augment::{Augment, Windows};
 pub use baseline::{USUAL_PIXELS, suited_pixels, weights_pixels};
 pub use decide::decide;
 pub use diagnostics::key_of_option;
@@ -77,24 +75,27 @@ pub use error::RecipeError;
 pub use facts::Facts;
 pub use images::{Auto, Bands, ImageRules, RangeSetting, ValueRange, ValueRanges};
 pub use input_file::InputFile;
+pub use inputs::{Inputs, WeightsOrigin};
+pub use keys::key;
 pub use layers::MAX_FILE;
 pub use linear_head::{GridHead, LinearHead};
 pub use loss_function::{LossArgument, LossFunction, LossNode, LossTensor, WholeRanks};
-pub use method::{Loss, LossSees, Method, TeacherNormKind};
-pub use named_losses::NAMED_LOSSES;
-pub use origin::WeightsOrigin;
-pub use origin::{InitialBlocks, InitialFilters};
+pub use method::{LossKind, LossSees, Method, TeacherNormKind};
 pub use request::{Base, Request};
 pub use resolve::{load, resolve, resolve_with_origins};
 pub use resolved::{Choice, ResolvedEntry, ResolvedRecipe, ValueOrigin};
 pub use resume::resume;
-pub use rules::method::{MOST_OF_ADAMW, suits_self_distillation};
+pub use rules::method::suits_self_distillation;
 pub use run_config::{AnnotationOptions, EncoderKind, KnnSettings};
 pub use run_config::{
     EvaluationMode, LEAST_COMPARED, LedgerDetail, MAX_SKIPPED_STEPS, MixedArithmetic, OnCollapse,
     OnNotFinite, REPLACED_LIMIT, RunConfig, USUAL_FOLDS,
 };
 pub use stored::stored_keys;
+pub use training::{
+    CpuKernels, Dtype, InitialBlocks, InitialFilters, Length, OptimizerKind, Reduction, TeacherStatistics,
+    Training, WeightDecayOn,
+};
 pub use views::{View, ViewGroup, ViewKind, ViewKinds};
 pub use warm_start::{EncoderStatistics, WarmStart};
 
@@ -120,232 +121,26 @@ pub struct Recipe {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<history::History>,
     pub run: RunConfig,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub inputs: Inputs,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Dtype {
-    Float32,
-    Float64,
-    /// Mixed precision: convolutions, linear layers and activations in bfloat16; state, statistics, loss and
-    /// optimizer in float32.
-    Bfloat16,
-    /// The same with float16, whose narrow range needs a loss scale.
-    Float16,
-}
-
-impl Dtype {
-    /// Whether activations have 16 bits, and the state 32.
-    pub fn is_mixed(self) -> bool {
-        matches!(self, Self::Bfloat16 | Self::Float16)
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum OptimizerKind {
-    /// SGD with momentum, and weight decay on every parameter.
-    Sgd,
-    /// Layer-wise adaptive rates, for large batches.
-    Lars,
-    /// A rate for each weight, and decoupled weight decay.
-    AdamW,
-    /// Orthogonalised momentum for the encoder's matrices, and AdamW for the other parameters.
-    Muon,
-}
-
-impl OptimizerKind {
-    /// Returns the names of its buffers in a checkpoint. Each has the layout of the parameters, and starts with zeros.
-    pub fn buffers(self) -> &'static [&'static str] {
-        match self {
-            Self::Sgd | Self::Lars => &["momentum"],
-            Self::AdamW | Self::Muon => &["momentum", "momentum.square"],
+/// The published ResNet-50.
+impl Default for Recipe {
+    fn default() -> Self {
+        Self {
+            name: String::new(),
+            base: None,
+            model: training::network::defaults(),
+            training: Training::default(),
+            augment: Augment::default(),
+            images: ImageRules::default(),
+            measured: ValueRanges::default(),
+            history: None,
+            run: RunConfig::default(),
+            inputs: Inputs::default(),
         }
     }
-
-    /// Whether it takes the keys of AdamW, and learning rates like its own.
-    pub fn has_adamw(self) -> bool {
-        matches!(self, Self::AdamW | Self::Muon)
-    }
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum WeightDecayOn {
-    #[default]
-    All,
-    /// The weights of convolutions and linear layers, but not norms, biases, tokens and positions.
-    Weights,
-    /// All parameters with more than one dimension. LARS follows only this value.
-    Matrices,
-}
-
-/// The images that the teacher's running statistics cover.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum TeacherStatistics {
-    /// All ranks' images: one set of statistics.
-    Global,
-    /// Each rank's own images, as published on torch 1.5: one set of statistics per rank.
-    Local,
-}
-
-/// How values are summed over ranks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Reduction {
-    /// In 64-bit integers with a common scale: bit-identical in every placement and order.
-    Exact,
-    /// The same with gradients in 32 bits, which is as accurate as float32.
-    Exact32,
-    /// The same with gradients in 16 bits, which is as accurate as bfloat16.
-    Exact16,
-    /// In floating point, which is bit-identical only within one placement.
-    Float,
-}
-
-impl Reduction {
-    /// The most ranks of [`Self::Exact16`]. Each doubling of them costs a bit of precision.
-    pub const MOST_RANKS_IN_16_BITS: u32 = 128;
-
-    /// Whether gradients are summed as integers of fewer than 64 bits.
-    pub fn is_narrow(self) -> bool {
-        matches!(self, Self::Exact32 | Self::Exact16)
-    }
-}
-
-/// All compute the same function, and round differently.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum CpuKernels {
-    /// The convolutions and activations are libtorch's.
-    Libtorch,
-    /// m2t's own convolutions, among them Winograd's, and its own norms, attention, GELU and patch embedding.
-    #[default]
-    M2t2,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Training {
-    /// Number of ranks.
-    pub world: u32,
-    /// B, the images of a step over all ranks.
-    pub batch: u32,
-    /// Side length of a large view in pixels.
-    pub pixels: u32,
-    /// The kinds of views.
-    pub views: ViewKinds,
-    /// The probability that the student drops a residual branch of its last block.
-    pub drop_path: f64,
-    /// The share of a view's patches that a ViT student drops, at the start and at the end of the run.
-    pub drop_tokens: [f64; 2],
-    /// Type of parameters and activations.
-    pub dtype: Dtype,
-    /// The factor on the loss of a float16 run's first step.
-    pub initial_loss_scale: u64,
-    /// Length of the run.
-    #[serde(flatten)]
-    pub length: Length,
-    /// Epochs of linear warm-up.
-    pub warmup_epochs: u64,
-    /// Shape of the learning rate over the run.
-    pub lr_schedule: LearningRateSchedule,
-    /// Epochs at which the multistep schedule drops.
-    pub milestones: Vec<u64>,
-    /// Peak learning rate for a batch of 256 images; scaled by B / 256.
-    pub lr256: f64,
-    /// The projector's learning rate, as a share of that of the predictor.
-    pub projector_lr_share: f64,
-    /// What the student minimises.
-    pub loss: Loss,
-    /// The text of a [`LossFunction`], or nothing.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub loss_function: String,
-    /// The values of that function's numbers.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub loss_options: BTreeMap<String, serde_json::Number>,
-    /// The images of one call of the loss.
-    pub loss_sees: LossSees,
-    /// τ, by which InfoNCE divides the cosines.
-    pub temperature: f64,
-    /// The student's optimizer.
-    pub optimizer: OptimizerKind,
-    /// Momentum of the optimizer.
-    pub momentum: f64,
-    /// β₂ of AdamW.
-    pub adam_beta2: f64,
-    /// Weight decay of the optimizer.
-    pub weight_decay: f64,
-    /// The parameters that the optimizer decays.
-    pub weight_decay_on: WeightDecayOn,
-    /// The largest L2 norm of the whole gradient; 0 for no limit.
-    pub clip_grad_norm: f64,
-    /// η of LARS.
-    pub trust_coefficient: f64,
-    /// m₀, the initial momentum of the teacher's parameters.
-    pub parameter_momentum: f64,
-    /// m(T), which that momentum reaches along half a cosine.
-    pub final_parameter_momentum: f64,
-    /// α₀, the initial weight of the batch in the teacher's statistics.
-    pub statistics_momentum: f64,
-    /// The statistics by which the teacher normalises.
-    pub teacher_norm: TeacherNormKind,
-    /// The images that the teacher's running statistics cover.
-    pub teacher_statistics: TeacherStatistics,
-    /// How values are summed over ranks.
-    pub reduction: Reduction,
-    /// If set, the run trains a linear head on a frozen encoder.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub linear: Option<LinearHead>,
-    /// If set, the student learns the features of a frozen model.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub distill: Option<Distillation>,
-    /// Has no effect.
-    pub augment_on: AugmentOn,
-    /// Whose code computes the encoder on a CPU.
-    pub cpu_kernels: CpuKernels,
-    /// CPU threads of each trainer. They affect rounding, and so the result.
-    pub threads_per_device: u32,
-    /// Seed of initialisation, sample order and augmentation.
-    pub seed: u64,
-    /// Images of the data set that no step trains on, so that they can judge the run.
-    pub kept_out: u64,
-    /// How the residual blocks of a random encoder begin.
-    pub initial_blocks: InitialBlocks,
-    /// How its first convolution begins.
-    pub initial_filters: InitialFilters,
-    /// How an encoder that was trained before is treated.
-    #[serde(flatten)]
-    pub warm_start: WarmStart,
-}
-
-impl Training {
-    /// Returns b = B / world, the images of a rank in a step. It is also the size of a BatchNorm group.
-    pub fn batch_per_rank(&self) -> u32 {
-        self.batch.checked_div(self.world).unwrap_or(0)
-    }
-
-    pub fn drops_tokens(&self) -> bool {
-        self.drop_tokens.iter().any(|rate| *rate > 0.0)
-    }
-
-    /// Returns the share of its tokens that the student drops, over the whole run.
-    pub fn mean_dropped_share(&self) -> f64 {
-        let [first, last] = self.drop_tokens;
-        first.midpoint(last)
-    }
-
-    /// Whether the student drops tokens or branches, so that the shapes of its passes vary.
-    pub fn drops_anything(&self) -> bool {
-        self.drops_tokens() || self.drop_path > 0.0
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Length {
-    Epochs(u64),
-    Steps(u64),
 }
 
 /// Parses a duration such as "250ms", "10s", "5m" or "1h". The error is a sentence for people.
@@ -427,7 +222,7 @@ impl Recipe {
     pub fn method(&self) -> Method {
         match self.training.distill {
             Some(_) => Method::Distillation,
-            None => Method::of(self.training.loss, self.training.teacher_norm),
+            None => self.training.loss,
         }
     }
 
@@ -512,6 +307,10 @@ impl Recipe {
         };
         Ok(TrainingPlan { sampler, schedule })
     }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 #[cfg(test)]

@@ -24,7 +24,6 @@ use m2t_common::protocol::report::{
 };
 use m2t_common::protocol::status::Status;
 use m2t_common::protocol::trainer::{FromTrainer, GenerationConfig, Prepare, ToTrainer};
-use m2t_common::recipe::presets::DEFAULTS;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::{resolve, resolve_with_origins};
@@ -203,7 +202,10 @@ fn wholes() -> Vec<Whole> {
         .chain(to_trainers)
         .chain([
             json("a manifest", &manifest),
-            ("the defaults".to_owned(), DEFAULTS.as_bytes().to_vec()),
+            (
+                "the defaults".to_owned(),
+                include_bytes!("../../deploy/config/defaults.toml").to_vec(),
+            ),
             ("an experiment".to_owned(), experiment.as_bytes().to_vec()),
             ("a setting".to_owned(), b"augment.blur_sigma=[0.1, 2.0]".to_vec()),
             ("a setting".to_owned(), b"run.heartbeat_timeout=3s".to_vec()),

@@ -33,7 +33,7 @@ pub(crate) fn provide(setup: &RunSetup, folder: &Path) -> anyhow::Result<()> {
     let source = given
         .map(|teacher| teacher.source.as_str())
         .or(own_weights.map(WeightsSource::as_str))
-        .unwrap_or(&recipe.run.distill_source);
+        .unwrap_or(&recipe.inputs.teacher);
     if input_file::is_whole(folder, &distill.file()) {
         if given.is_none() && own_weights.is_none() {
             warn_if_changed(source, &distill.digest, folder);
@@ -59,12 +59,12 @@ pub(crate) fn provide(setup: &RunSetup, folder: &Path) -> anyhow::Result<()> {
 
 /// Copies the file of a loss with large tensors, and points the recipe to the copy. The caller has locked `folder`.
 pub(crate) fn provide_loss(recipe: &mut Recipe, folder: &Path) -> anyhow::Result<()> {
-    let Some(file) = recipe.input_file().filter(|_| recipe.training.loss.is_function()) else {
+    let Some(file) = recipe.input_file().filter(|_| recipe.method().has_program()) else {
         return Ok(());
     };
 
     let copy = folder.join(&file.name);
-    let source = std::mem::replace(&mut recipe.run.loss_source, copy.clone());
+    let source = std::mem::replace(&mut recipe.inputs.loss_tensors, copy.clone());
     if input_file::is_whole(folder, &file) {
         return Ok(());
     }
@@ -82,7 +82,7 @@ pub(crate) fn provide_loss(recipe: &mut Recipe, folder: &Path) -> anyhow::Result
 
 /// The caller has locked `folder`.
 pub(crate) fn provide_encoder(recipe: &Recipe, folder: &Path) -> anyhow::Result<()> {
-    let source = recipe.run.encoder.to_string_lossy();
+    let source = recipe.inputs.encoder.to_string_lossy();
     let shown = folder.display();
     let mut copy = linear::whole_copy(folder, recipe);
     if copy.is_none() {
@@ -94,7 +94,7 @@ pub(crate) fn provide_encoder(recipe: &Recipe, folder: &Path) -> anyhow::Result<
             .as_ref()
             .is_some_and(|head| head.side != EncoderKind::Random);
         if is_used && let Some(defect) = Defect::of_checkpoint(&original.folder, &original.manifest, None) {
-            warn_user(&defect.warning(&recipe.run.encoder));
+            warn_user(&defect.warning(&recipe.inputs.encoder));
         }
 
         if original.manifest.step == Step(0) {

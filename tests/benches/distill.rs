@@ -172,7 +172,7 @@ impl Study<'_> {
                 .judge
                 .evaluated(&output, teacher, &|encoder| encoder == EncoderKind::Frozen)?
             {
-                let point = figures.knn.at(recipe.run.distill_multiply_adds / 1e9);
+                let point = figures.knn.at(recipe.inputs.teacher_multiply_adds / 1e9);
                 println!("{}", self.judge.line(teacher, &[figures], point));
                 curves.push(("teacher".to_owned(), vec![point]));
             }

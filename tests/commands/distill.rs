@@ -234,7 +234,7 @@ fn from_pretrained_weights_views_keep_their_colours_and_all_images_are_neighbour
     let sizes = "--classes 2 --train-per-class 300 --val-per-class 250 --pixels 16";
     testbed::copy_photographs(sizes, &fixture.path("many"));
 
-    let line = "m2t recipe many -d cpu:1 --init start --distill vit --set run.distill_multiply_adds=1e12";
+    let line = "m2t recipe many -d cpu:1 --init start --distill vit --set inputs.teacher_multiply_adds=1e12";
     let recipe = fixture.run(line, 0);
     for key in ["jitter_p = 0.0", "grayscale_p = 0.0", "blur_p = [0.0, 0.0]"] {
         assert_has(&recipe, &[&format!("\n{key} ")]);

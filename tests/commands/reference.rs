@@ -30,18 +30,17 @@ fn root() -> &'static Path {
 }
 
 fn assert_current(name: &str, page: &str) {
-    let (path, page) = (
-        root().join(format!("docs/{name}.md")),
-        format!("{}\n", page.trim_end()),
-    );
+    assert_file_is(&format!("docs/{name}.md"), page);
+}
+
+fn assert_file_is(name: &str, page: &str) {
+    let path = root().join(name);
+    let page = format!("{}\n", page.trim_end());
     if std::env::var_os("M2T_WRITE_REFERENCE").is_some() {
         std::fs::write(&path, &page).unwrap();
     }
     let is_current = std::fs::read_to_string(&path).is_ok_and(|shown| shown == page);
-    assert!(
-        is_current,
-        "docs/{name}.md is not current; run cargo xtask reference"
-    );
+    assert!(is_current, "{name} is not current; run cargo xtask reference");
 }
 
 /// Replaces the text of each command that the page of `m2t` has word for word by a link. The name alone does not tell,
@@ -116,7 +115,11 @@ fn the_pages_of_the_programs_are_those_of_the_code() {
 
 #[test]
 fn the_pages_of_recipes_and_of_json_are_those_of_the_code() {
-    assert_current("recipe", &recipe::page(root()).unwrap());
+    assert_current("recipe", &recipe::page().unwrap());
+    assert_file_is(
+        "deploy/config/defaults.toml",
+        &recipe::file_of_defaults().unwrap(),
+    );
     assert_current("json", &json::page(root()).unwrap());
 }
 

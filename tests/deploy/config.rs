@@ -33,7 +33,6 @@ fn every_file_is_a_valid_experiment() {
 #[test]
 fn the_defaults_shown_are_the_defaults() {
     let shown = &shipped()["defaults"];
-    assert_eq!(shown, presets::DEFAULTS);
     assert_eq!(meant("x", shown), meant("x", ""));
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use itertools::Itertools;
 use m2t_common::quality::evaluation::Method;
 use m2t_common::quality::is_of_loss;
-use m2t_common::recipe::Loss;
+use m2t_common::recipe::LossKind;
 use m2t_common::{Recipe, Step};
 use m2t_run_files::charts::LIST;
 use serde::{Deserialize, Serialize};
@@ -141,15 +141,15 @@ fn loss_name(recipe: &Recipe) -> String {
     if let Some(teacher) = &training.distill {
         return format!(
             "distillation of {}",
-            super::run::weights_name(&recipe.run.distill_source, &teacher.digest)
+            super::run::weights_name(&recipe.inputs.teacher, &teacher.digest)
         );
     }
 
-    let kind = match training.loss {
-        Loss::Distance => return "distance to the teacher".to_owned(),
-        Loss::Function | Loss::FunctionStudent => return training.loss_label(),
-        Loss::Infonce => "InfoNCE with a teacher",
-        Loss::InfonceStudent => "InfoNCE",
+    let kind = match training.loss.kind() {
+        LossKind::Distance => return "distance to the teacher".to_owned(),
+        LossKind::Program => return training.loss_label(),
+        LossKind::InfoNce if training.loss.has_momentum_teacher() => "InfoNCE with a teacher",
+        LossKind::InfoNce => "InfoNCE",
     };
     format!(
         "{kind}, {} images, temperature {}",

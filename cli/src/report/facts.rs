@@ -213,11 +213,8 @@ fn initial_weights(run: &RunReport) -> Option<String> {
 
 fn distilled_from(run: &RunReport) -> Option<String> {
     let recipe = run.full_recipe()?;
-    let name = weights_name(
-        &recipe.run.distill_source,
-        &recipe.training.distill.as_ref()?.digest,
-    );
-    Some(with_licence(&name, &recipe.run.distill_licence))
+    let name = weights_name(&recipe.inputs.teacher, &recipe.training.distill.as_ref()?.digest);
+    Some(with_licence(&name, &recipe.inputs.teacher_licence))
 }
 
 fn with_licence(name: &str, licence: &str) -> String {

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use itertools::Itertools;
 use m2t_common::quality::evaluation::EvaluationLine;
-use m2t_common::recipe::history::{Experiment, Settings};
+use m2t_common::recipe::history::Experiment;
 use m2t_common::recipe::keys::Key;
 use m2t_run_files::names::{distinct_names, without_seeds};
 use m2t_run_files::results::ResultRecord;
@@ -20,6 +20,9 @@ use super::run::RunReport;
 
 pub(super) use columns::Column;
 pub(super) use text::TableFormat;
+
+/// What made an encoder, as text by key.
+type Settings = BTreeMap<String, String>;
 
 pub(super) struct ResultTable<'a> {
     /// The keys that explain how the rows differ.
@@ -145,10 +148,7 @@ impl<'a> Row<'a> {
 
     /// Whether the user has chosen a key's value. Otherwise it follows from the preset, or from other keys.
     fn has_given(&self, key: &str) -> bool {
-        let has_changed = self
-            .settings
-            .get(key)
-            .is_some_and(|value| value.contains(Experiment::THEN));
+        let has_changed = self.settings.get(key).is_some_and(|value| value.contains('→'));
         let is_given = |run: &RunReport| {
             let history = run
                 .encoder
@@ -182,11 +182,11 @@ pub(super) fn scatter(draws: &[Draw<'_>]) -> f64 {
 
 /// Encoders with the same history and seed can still differ, as on GPUs. Such a repeat is no further seed, and gets a row of its own.
 fn rows_of(runs: &[RunReport]) -> Vec<Row<'_>> {
-    let mut encoders: BTreeMap<(Experiment, String), Encoder<'_>> = BTreeMap::new();
+    let mut encoders: BTreeMap<((Settings, String), String), Encoder<'_>> = BTreeMap::new();
     for run in runs {
         for record in run.final_results() {
             if let Some(experiment) = experiment_of(run, record) {
-                let state = if experiment.is_baseline() {
+                let state = if !experiment.0.contains_key("step") {
                     String::new()
                 } else {
                     run.state_at(record.step())
@@ -205,7 +205,7 @@ fn rows_of(runs: &[RunReport]) -> Vec<Row<'_>> {
         .chunk_by(|((experiment, _), _)| experiment.clone())
     {
         for (number, (_, encoder)) in (1..).zip(repeats) {
-            let mut settings = experiment.settings.clone();
+            let mut settings = experiment.0.clone();
             settings.insert("repeat".to_owned(), format!("{number}"));
             rows.entry(settings).or_default().push(encoder);
         }
@@ -220,20 +220,18 @@ fn rows_of(runs: &[RunReport]) -> Vec<Row<'_>> {
 }
 
 /// The resolution of a test belongs to the row, so that encoders of different sizes share their columns.
-fn experiment_of(run: &RunReport, record: &ResultRecord) -> Option<Experiment> {
+fn experiment_of(run: &RunReport, record: &ResultRecord) -> Option<(Settings, String)> {
     let recipe = run.encoder.recipe.as_ref()?;
-    let mut experiment = recipe.experiment(record.step(), &run.encoder.fingerprint, run.encoder.n_samples);
+    let experiment = recipe.experiment(record.step(), &run.encoder.fingerprint, run.encoder.n_samples);
     let tested = record
         .evaluation
         .pixels
         .unwrap_or(recipe.training.pixels)
         .to_string();
-    let is_baseline = experiment.is_baseline();
-
-    let settings = &mut experiment.settings;
-    if is_baseline {
+    let mut settings = settings_of(&experiment);
+    if experiment.training.is_none() {
         settings.insert("pixels".to_owned(), tested);
-        return Some(experiment);
+        return Some((settings, experiment.draw));
     }
     let is_as_trained = settings.get("pixels") == Some(&tested);
     settings.insert(
@@ -243,7 +241,26 @@ fn experiment_of(run: &RunReport, record: &ResultRecord) -> Option<Experiment> {
     if record.is_best {
         settings.insert("step".to_owned(), "best".to_owned());
     }
-    Some(experiment)
+    Some((settings, experiment.draw))
+}
+
+fn settings_of(experiment: &Experiment) -> Settings {
+    let mut settings = Settings::from_iter(
+        experiment
+            .courses()
+            .into_iter()
+            .map(|(key, course)| (key, course.to_string())),
+    );
+    settings.insert("init".to_owned(), experiment.init.clone());
+    if let Some(span) = &experiment.training {
+        settings.insert("data".to_owned(), format!("{:.8}", span.data));
+        settings.insert("fitted".to_owned(), span.fitted_steps());
+        settings.insert(
+            "step".to_owned(),
+            span.end.map_or("last".to_owned(), |step| step.to_string()),
+        );
+    }
+    settings
 }
 
 /// Returns the keys that differ by a user's choice or name the method, and then those without which two rows would look the same.

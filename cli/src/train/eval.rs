@@ -9,6 +9,7 @@ use std::process::ExitCode;
 
 use clap::builder::Resettable;
 use clap::{Args, ValueEnum};
+use m2t_common::recipe::Inputs;
 use m2t_common::recipe::presets::USUAL_DATA;
 use m2t_common::{Recipe, Step, UsageError, refuse};
 use m2t_data::{Index, held_out};
@@ -123,7 +124,7 @@ pub fn eval(options: &EvalOptions, out: &mut impl std::io::Write) -> anyhow::Res
     let draws = options
         .cache_features
         .map(|draws| format!("linear.draws={draws}"));
-    let best = options.best.then(|| "run.best_encoder=true".to_owned());
+    let best = Inputs::sets(|inputs| inputs.is_best_encoder = options.best)?;
     request
         .set
         .splice(..0, [side].into_iter().chain(draws).chain(best));

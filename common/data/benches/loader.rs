@@ -81,7 +81,7 @@ fn now() -> u64 {
 
 fn measure_sources(files: &[Vec<u8>], runs: u64) -> serde_json::Value {
     let room = tempfile::tempdir().expect("there is a temporary folder");
-    let augment = Augment::published();
+    let augment = Augment::default();
     let mut decoder = Decoder::default();
     let mut image = Image::default();
     let mut canvas = Canvas::new(PIXELS, Normalization::default());
@@ -105,7 +105,7 @@ fn measure_sources(files: &[Vec<u8>], runs: u64) -> serde_json::Value {
 }
 
 fn measure(files: &[Vec<u8>], runs: u64) -> serde_json::Value {
-    let augment = Augment::published();
+    let augment = Augment::default();
     let (mut decoder, mut image) = (Decoder::default(), Image::default());
     let mut canvas = Canvas::new(PIXELS, Normalization::default());
     let mut out = vec![0.0; 3 * (PIXELS as usize).pow(2)];

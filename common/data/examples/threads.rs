@@ -40,7 +40,7 @@ fn load(folder: &Path, threads: u32, seed: u64) -> f64 {
         resident: None,
         cycle: ViewCycle::default(),
         precomputed: PrecomputedFeatures::default(),
-        views: vec![View::large(&Augment::published(), 224); 2],
+        views: vec![View::large(&Augment::default(), 224); 2],
         first_step: Step(0),
         last_step: u64::MAX,
         threads,

@@ -88,7 +88,7 @@ fn settings(index: &Arc<Index>, batch: u32) -> LoaderSettings {
         resident: None,
         cycle: ViewCycle::default(),
         precomputed: PrecomputedFeatures::default(),
-        views: vec![View::large(&Augment::published(), PIXELS); 2],
+        views: vec![View::large(&Augment::default(), PIXELS); 2],
         first_step: Step(0),
         last_step: u64::MAX,
         threads: 2,

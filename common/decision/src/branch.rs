@@ -8,7 +8,7 @@ use itertools::Itertools;
 use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::protocol::manifest::{CheckpointName, Manifest};
 use m2t_common::quality::MeasureLog;
-use m2t_common::recipe::keys::{Changer, Key};
+use m2t_common::recipe::keys::Key;
 use m2t_common::recipe::schedule::Stretch;
 use m2t_common::records::branch::{BranchPoint, FORMAT, Inheritance};
 use m2t_common::{Recipe, Step, UsageError, refuse, usage};
@@ -149,9 +149,7 @@ impl Parent {
                 own.total_steps
             );
         }
-        let of_schedule = changed
-            .iter()
-            .find(|(key, ..)| Key::of(key).changer == Changer::Extension);
+        let of_schedule = changed.iter().find(|(key, ..)| Key::is_of_schedule(key));
         if let Some((key, ..)) = of_schedule.filter(|_| own.is_same_after(&parents, step)) {
             refuse!(
                 "a branch cannot change `{key}` so, because that has no effect after step {step}; leave it as it was"

@@ -71,7 +71,9 @@ impl Undecided {
         };
         let values = stored.result_keys();
         let is_missed = |key: &&String| {
-            let row = Key::of(key);
+            let Some(row) = Key::find(key) else {
+                return false;
+            };
             let is_the_same = (has_base || row.effect == Effect::Seed) && self.request.agrees_on(key, stored);
             row.changer >= least && row.effect != Effect::Nothing && !is_the_same
         };

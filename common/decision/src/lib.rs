@@ -24,8 +24,8 @@ use std::path::Path;
 
 use m2t_common::recipe::facts::{DataFacts, DeviceFacts, Weights};
 use m2t_common::recipe::{
-    Base, Dtype, EncoderStatistics, Facts, Length, Request, ResolvedRecipe, TeacherFacts, ValueOrigin,
-    WeightsOrigin, automatic, suits_self_distillation,
+    Base, Dtype, EncoderStatistics, Facts, Inputs, Length, Request, ResolvedRecipe, TeacherFacts,
+    ValueOrigin, WeightsOrigin, automatic, key, suits_self_distillation,
 };
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_run_files::{InitRecord, WeightsSource};
@@ -79,7 +79,7 @@ pub struct RunSetup {
     pub branch: Option<NewBranch>,
     /// The model of `--distill`, if it was read.
     pub teacher: Option<TeacherFacts>,
-    /// Whether the run is a linear evaluation that keeps a copy of `run.encoder`.
+    /// Whether the run is a linear evaluation that keeps a copy of `inputs.encoder`.
     #[serde(default)]
     pub owns_encoder: bool,
 }
@@ -181,8 +181,8 @@ impl Undecided {
             self.refuse_missing_keys(run)?;
             self.facts.teacher = request.teacher.and_then(|given| given.facts);
             if let Some(teacher) = &self.facts.teacher {
-                let source = request::set_path("run.distill_source", Path::new(&teacher.source))?;
-                self.request.sets.insert(0, source);
+                let source = Inputs::sets(|inputs| inputs.teacher.clone_from(&teacher.source))?;
+                self.request.sets.extend(source);
             }
             return Ok(());
         }
@@ -229,8 +229,9 @@ impl Undecided {
         if let (Some(Weights::New(weights)), Some(teacher)) =
             (&mut self.facts.weights, &mut self.facts.teacher)
             && weights.backbone.is_some()
+            && WeightsOrigin::of_sets(&weights.sets) == WeightsOrigin::Pretrained
         {
-            weights.sets.push(WeightsOrigin::OWN_TEACHER.to_owned());
+            weights.sets.push(WeightsOrigin::OwnTeacher.as_set());
             // The import has the same warnings.
             teacher.warnings.clear();
         }
@@ -242,7 +243,7 @@ impl Undecided {
             return false;
         };
         let training = &resolved.recipe.training;
-        if training.dtype != Dtype::Float16 || resolved.chosen().all(|choice| choice.key != "dtype") {
+        if training.dtype != Dtype::Float16 || resolved.reason(key::dtype).is_none() {
             return false;
         }
 
@@ -326,10 +327,7 @@ fn refuse_wasted_run(resolved: &ResolvedRecipe, facts: &Facts) -> Result<(), Usa
     }
 
     // An `automatic.toml` has the keys for its weights, but does not name them.
-    let is_in_file = resolved
-        .entries
-        .iter()
-        .any(|entry| entry.key == "encoder_statistics" && matches!(entry.origin, ValueOrigin::File { .. }));
+    let is_in_file = matches!(resolved.origin(key::encoder_statistics), ValueOrigin::File { .. });
     let has_weights = facts.weights.is_some() || recipe.model.backbone.is_some();
     if warm_start.encoder_statistics == EncoderStatistics::Fixed && is_in_file && !has_weights {
         refuse!(

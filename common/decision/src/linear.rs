@@ -8,14 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use m2t_common::protocol::manifest::Manifest;
-use m2t_common::recipe::keys::{InHead, Key};
-use m2t_common::recipe::{Base, Facts, LinearHead, Request};
+use m2t_common::recipe::keys::{InHead, key};
+use m2t_common::recipe::{Base, Facts, Inputs, LinearHead, Request};
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_run_files::{DataLocation, WeightsSource, checkpoints, health, linear, quality};
 use m2t_trainer_client::Trainer;
 use tempfile::TempDir;
 
-use crate::request::set_path;
 use crate::{RunRequest, Sources, StoredRun, Undecided};
 
 #[derive(Clone, Debug)]
@@ -39,7 +38,7 @@ pub enum Fit {
 pub struct EncoderCheckpoint {
     pub folder: PathBuf,
     pub manifest: Box<Manifest>,
-    /// The key `run.encoder`: the folder, or the weights that were imported into it.
+    /// See [`Inputs::encoder`]: the folder, or the weights that were imported into it.
     source: PathBuf,
     /// Holds the folder of an import.
     _scratch: Option<Arc<TempDir>>,
@@ -82,7 +81,7 @@ impl LinearEvaluation {
         let source = match &run.init {
             Some(init) => init.encoder_only(),
             None if !head.digest.is_empty() && !run.is_automatic() => return None,
-            None => begun(stored)?.run.encoder.display().to_string(),
+            None => begun(stored)?.inputs.encoder.display().to_string(),
         };
         Some(Self {
             source: WeightsSource::parse(&source),
@@ -121,7 +120,7 @@ impl LinearEvaluation {
 
         let encoder = self.encoder_for(stored)?;
         let sets = match begun(stored) {
-            Some(_) => vec![set_path("run.encoder", &encoder.source)?],
+            Some(_) => encoder.input()?,
             None => encoder.sets()?,
         };
         let given = request.given_keys();
@@ -150,7 +149,7 @@ impl LinearEvaluation {
             return self.open();
         };
 
-        let recorded = &recipe.run.encoder;
+        let recorded = &recipe.inputs.encoder;
         let is_named = recorded == Path::new(self.source.as_str())
             || std::path::absolute(self.source.as_str()).is_ok_and(|path| recorded.starts_with(path));
         let own = EncoderCheckpoint::read(&linear::encoder(&stored.folder, recipe)).ok();
@@ -201,10 +200,10 @@ impl Fit {
         let batch = resolved.recipe.global_batch();
         let world = u64::from(resolved.recipe.training.world);
 
-        let mut sets = vec![format!("linear.classes={n_classes}")];
+        let mut sets = vec![key::linear::classes.to(&n_classes)];
         // The learning rate follows the batch.
         if self == Self::Batch && n_images < batch {
-            sets.push(format!("batch={}", (n_images / world).max(2) * world));
+            sets.push(key::batch.to(&(((n_images / world).max(2) * world) as u32)));
         }
         Ok(sets)
     }
@@ -312,15 +311,16 @@ impl EncoderCheckpoint {
         })
     }
 
+    fn input(&self) -> Result<Vec<String>, UsageError> {
+        Inputs::sets(|inputs| inputs.encoder.clone_from(&self.source))
+    }
+
     fn sets(&self) -> Result<Vec<String>, UsageError> {
         let recipe = &self.manifest.recipe;
-        let mut sets = vec![
-            format!("pixels={}", recipe.training.pixels),
-            format!("linear.digest={:?}", self.manifest.state_digest),
-            set_path("run.encoder", &self.source)?,
-        ];
-        let mut inherited = recipe.keys();
-        inherited.retain(|key, _| Key::of(key).in_head == InHead::Inherited);
+        let mut sets = self.input()?;
+        sets.push(key::pixels.to(&recipe.training.pixels));
+        sets.push(key::linear::digest.to(&self.manifest.state_digest));
+        let inherited = recipe.keys_where(|key| key.in_head == InHead::Inherited);
         sets.extend(inherited.iter().map(|(key, value)| format!("{key}={value}")));
         sets.extend(recipe.model.encoder_sets());
 

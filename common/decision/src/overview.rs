@@ -10,8 +10,8 @@ use m2t_common::quality::verdict::{GAINFUL_STEPS, LABELS_NEEDED, is_too_small, s
 use m2t_common::recipe::calendar::Calendar;
 use m2t_common::recipe::facts::{DataFacts, HeldOut, Situation};
 use m2t_common::recipe::{
-    Distillation, EncoderStatistics, EvaluationMode, Facts, LEAST_COMPARED, Loss, MOST_OF_ADAMW,
-    MixedArithmetic, OptimizerKind, ResolvedRecipe, TrainingPlan, WeightsOrigin, suited_pixels,
+    Distillation, EncoderStatistics, EvaluationMode, Facts, LEAST_COMPARED, LossKind, MixedArithmetic,
+    OptimizerKind, ResolvedRecipe, TrainingPlan, WeightsOrigin, key, suited_pixels,
 };
 use m2t_common::{Recipe, counted, span};
 use m2t_program::rows::{self, Row};
@@ -20,6 +20,8 @@ use m2t_run_files::imported::model_name;
 use serde::Serialize;
 use serde_json::json;
 
+/// A higher `lr256` would ruin a run with AdamW.
+const MOST_OF_ADAMW: f64 = 0.02;
 const LESS_GREY: &str = "--set augment.grayscale_p=0.2";
 const LESS_HUE: &str = "--set augment.hue=0.1";
 const NO_SOLARISATION: &str = "--set 'augment.solarize_p=[0,0]'";
@@ -179,15 +181,16 @@ pub fn module_rows(recipe: &Recipe) -> Vec<Row> {
 
 fn method(resolved: &ResolvedRecipe) -> String {
     let recipe = &resolved.recipe;
-    match recipe.training.loss {
-        loss if loss.is_function() => format!("{}: {}", recipe.method(), recipe.training.loss_label()),
-        loss if (loss == Loss::Distance || recipe.origin() == WeightsOrigin::EarlierRun)
-            && let Some(choice) = resolved.chosen().find(|choice| choice.key == "loss") =>
+    let method = recipe.method();
+    match resolved.reason(key::loss) {
+        _ if method.is_custom() => format!("{method}: {}", recipe.training.loss_label()),
+        Some(reason)
+            if method.kind() == LossKind::Distance || recipe.origin() == WeightsOrigin::EarlierRun =>
         {
-            format!("{}, {}", recipe.method(), choice.reason)
+            format!("{method}, {reason}")
         }
-        Loss::Distance => recipe.method().to_string(),
-        _ => format!("{}; --set loss=distance gives Momentum² Teacher", recipe.method()),
+        Some(_) => format!("{method}; --loss momentum2_teacher gives Momentum² Teacher"),
+        None => method.to_string(),
     }
 }
 
@@ -235,7 +238,7 @@ fn teacher(resolved: &ResolvedRecipe, facts: &Facts) -> Option<String> {
     let source = if recipe.origin() == WeightsOrigin::OwnTeacher {
         "the pretrained model itself"
     } else {
-        &recipe.run.distill_source
+        &recipe.inputs.teacher
     };
     if distill.framing().is_none() {
         return Some(format!(
@@ -249,7 +252,7 @@ fn teacher(resolved: &ResolvedRecipe, facts: &Facts) -> Option<String> {
         Some(n_tiles) => format!("each tile once ({n_tiles:.1} per image)"),
         None => "each image once".to_owned(),
     };
-    let is_chosen = resolved.chosen().any(|choice| choice.key == "distill.pixels");
+    let is_chosen = resolved.reason(key::distill::pixels).is_some();
     let instead = match facts.teacher.as_ref().map(|teacher| teacher.pixels) {
         Some(stated) if is_chosen && stated > pixels => {
             format!("; --set distill.pixels={stated} gives it its own size")
@@ -327,7 +330,7 @@ fn timed_length(time: Duration) -> String {
 
 fn high_rate(resolved: &ResolvedRecipe) -> Option<String> {
     // m2t scales its own rate with the square root of the batch, so a small batch has a high `lr256`.
-    if resolved.chosen().any(|choice| choice.key == "lr256") {
+    if resolved.reason(key::lr256).is_some() {
         return None;
     }
 
@@ -495,7 +498,7 @@ fn outlook(situation: &Situation, recipe: &Recipe, plan: &TrainingPlan) -> Optio
             "expect a worse encoder than the weights, which are made for {weights_pixels} pixels; --set pixels={suited} \
              keeps their accuracy"
         ))
-    } else if recipe.training.loss.is_contrastive() {
+    } else if recipe.method().kind() == LossKind::InfoNce {
         Some(
             "the contrastive loss can make pretrained weights much better, but also much worse, as on everyday photographs; \
              check the result on some labelled images"

@@ -7,12 +7,14 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, value_parser};
+use itertools::Itertools;
 use m2t_bucket::data_paths;
+use m2t_common::recipe::keys::Key;
 use m2t_common::recipe::presets::{self, USUAL_DATA};
 use m2t_common::recipe::{
-    Base, EvaluationMode, Facts, LossFunction, NAMED_LOSSES, Request, ValueOrigin, automatic, decide,
+    Base, EvaluationMode, Facts, Inputs, LossFunction, Method, Request, ValueOrigin, automatic, decide, key,
 };
-use m2t_common::{UsageError, refuse, usage};
+use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_program::annotations::AnnotationArgs;
 use m2t_program::time::TimeBudget;
 use m2t_run_files::{DataLocation, WeightsSource, begun_recipe, read_recipe};
@@ -66,8 +68,8 @@ pub struct RunRequest {
     /// folder, a run, or hf://owner/name on the Hugging Face hub; or any model's features of the images, as a file
     #[arg(long, value_name = "MODEL", help_heading = RECIPE)]
     pub distill: Option<WeightsSource>,
-    /// Train with another loss: simclr, moco_v3, dino, swav, barlow_twins, vicreg or lejepa, each with heads and views that suit it; or
-    /// a file of m2t.save_loss. This sets the key loss_function
+    /// The method: momentum2_teacher, byol, infonce, infonce_student, simclr, moco_v3, dino, swav, barlow_twins, vicreg or lejepa, each
+    /// with heads and views that suit it; or a file of m2t.save_loss. This sets the key loss
     #[arg(long, value_name = "NAME|FILE", help_heading = RECIPE)]
     pub loss: Option<PathBuf>,
     /// Images per step over all machines [default: the recipe's]
@@ -178,7 +180,7 @@ impl RunRequest {
         };
         if let Some((file, _)) = of_sets.loss_file() {
             let file = std::path::absolute(file).map_err(UsageError::of)?;
-            set.push(set_path("loss_function", &file)?);
+            set.push(set_path(key::loss_function, &file)?);
         }
 
         let has_parents_data = self.branch().is_some() && self.data.is_empty();
@@ -320,13 +322,22 @@ impl RunRequest {
             );
         }
 
+        if self.distill.is_some()
+            && self
+                .loss
+                .as_ref()
+                .is_some_and(|loss| *loss != Path::new("distillation"))
+        {
+            refuse!("a distillation has its own loss; leave out --loss or --distill");
+        }
+
         let mut sets = self.set_with_loss()?;
         sets.extend(self.batch.map(|batch| format!("batch={batch}")));
         sets.extend(self.epochs.map(|epochs| format!("epochs={epochs}")));
         // As TOML writes numbers: 1.0 and 1e-7.
         sets.extend(self.lr.map(|lr| format!("lr256={lr:?}")));
         sets.extend(self.seed.map(|seed| format!("seed={seed}")));
-        sets.extend(self.elastic.then(|| "run.elastic=true".to_owned()));
+        sets.extend(self.elastic.then(|| key::run::elastic.to(&true)));
         let data = std::path::absolute(self.data()).unwrap_or_default();
         sets.extend(self.annotated.sets(&data));
 
@@ -344,7 +355,7 @@ impl RunRequest {
         sets.extend(
             self.loss
                 .as_deref()
-                .map(|loss| set_path("loss_function", loss))
+                .map(|loss| set_path(key::loss_function, loss))
                 .transpose()?,
         );
         Ok(sets)
@@ -360,29 +371,32 @@ impl RunRequest {
             _ => named.into(),
         };
 
-        let own = stored
-            .resumed()
-            .filter(|recipe| recipe.training.loss.is_function());
         let file = path.display();
-        let content = match own {
-            Some(recipe) if !path.exists() && stored.parent.is_none() => {
-                recipe.training.loss_function.clone().into()
-            }
-            _ if !path.is_file() => refuse!(
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let own = stored.resumed().filter(|_| stored.parent.is_none());
+        let content = match own.filter(|recipe| !path.exists() && has_loss_file(recipe, &name)) {
+            Some(recipe) => recipe.training.loss_function.clone().into(),
+            None if !path.is_file() => refuse!(
                 "{origin}: there is no file {file}; write it with m2t.save_loss, or name one of {}",
-                NAMED_LOSSES.map(|(name, _)| name).join(", ")
+                Method::all()
+                    .filter(|method| method.needs_no_file())
+                    .map(Method::name)
+                    .join(", ")
             ),
-            _ => m2t_system::read_at_most(&path, LossFunction::MOST_FILE_BYTES)
+            None => m2t_system::read_at_most(&path, LossFunction::MOST_FILE_BYTES)
                 .map_err(|error| usage!("could not read the loss {file}: {error}"))?,
         };
         request
             .include_loss(&content)
             .map_err(|problem| usage!("the loss {file} {problem}"))?;
 
-        if !LossFunction::split_file(&content).1.is_empty() {
-            let source = std::path::absolute(&path).map_err(UsageError::of)?;
-            request.sets.push(set_path("run.loss_source", &source)?);
-        }
+        let source = std::path::absolute(&path).map_err(UsageError::of)?;
+        request.sets.extend(Inputs::sets(|inputs| {
+            inputs.loss_name = name.into_owned();
+            if !LossFunction::split_file(&content).1.is_empty() {
+                inputs.loss_tensors = source;
+            }
+        })?);
         Ok(())
     }
 
@@ -427,10 +441,20 @@ pub fn folder_in_outputs(name: &str) -> Result<PathBuf, UsageError> {
 }
 
 /// Returns the value of `--set` that gives `key` this path.
-pub(crate) fn set_path(key: &str, path: &Path) -> Result<String, UsageError> {
+fn set_path(key: &Key, path: &Path) -> Result<String, UsageError> {
     match serde_json::to_string(path) {
-        Ok(quoted) => Ok(format!("{key}={quoted}")),
+        Ok(quoted) => Ok(format!("{}={quoted}", key.name)),
         Err(_) => refuse!("the path {} is not UTF-8; rename it", path.display()),
+    }
+}
+
+/// Whether the run's loss came from a file of this name. Release 0.18 did not record it, but it is usually named after the loss.
+fn has_loss_file(recipe: &Recipe, name: &str) -> bool {
+    let label = recipe.training.loss_label();
+    let usual = label.split_once('@').map(|(own, _)| format!("{own}.loss"));
+    match recipe.inputs.loss_name.as_str() {
+        "" => recipe.method().is_custom() && usual.as_deref() == Some(name),
+        recorded => recorded == name,
     }
 }
 
@@ -440,9 +464,11 @@ fn evaluate_on(request: &mut Request, val: &Path, stored: &StoredRun) -> Result<
         .resolve(request, &Facts::default())
         .is_ok_and(|resolved| resolved.recipe.run.evaluate == EvaluationMode::Off);
 
-    request.sets.insert(0, set_path("run.evaluate_on", val)?);
+    request.sets.insert(0, set_path(key::run::evaluate_on, val)?);
     if is_off && (request.base != Base::Automatic || stored.resumed().is_some()) {
-        request.sets.insert(0, "run.evaluate=\"light\"".to_owned());
+        request
+            .sets
+            .insert(0, key::run::evaluate.to(&EvaluationMode::Light));
     }
     Ok(())
 }

@@ -59,7 +59,7 @@ impl Sources<'_> {
         if let Some((typed, recipe)) = self.request.distill.as_ref().zip(stored.begun.as_ref()) {
             let source = typed.absolute();
             let mut facts = None;
-            if recipe.training.distill.is_some() && !names(typed, &recipe.run.distill_source) {
+            if recipe.training.distill.is_some() && !names(typed, &recipe.inputs.teacher) {
                 facts = Some(self.reader.describe_teacher(source.as_str(), None)?);
             }
             request.teacher = Some(Given { source, facts });
@@ -119,7 +119,7 @@ impl Sources<'_> {
         };
         refuse!(
             "the earlier run's teacher is a file of features, {}, which cannot serve these images: {problem}; give --distill with their features, or with a model",
-            model_name(&earlier.recipe.run.distill_source)
+            model_name(&earlier.recipe.inputs.teacher)
         )
     }
 }

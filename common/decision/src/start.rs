@@ -174,7 +174,7 @@ fn compare_teacher(given: &Given<TeacherFacts>, recipe: &Recipe) -> Result<(), R
     match (&recipe.training.distill, &given.facts) {
         (None, _) => Err(Refusal::Teacher(None)),
         (Some(own), Some(teacher)) if teacher.digest != own.digest => {
-            Err(Refusal::Teacher(Some(recipe.run.distill_source.clone())))
+            Err(Refusal::Teacher(Some(recipe.inputs.teacher.clone())))
         }
         (Some(_), _) => Ok(()),
     }

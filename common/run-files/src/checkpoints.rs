@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::machine::DatasetInfo;
 use m2t_common::protocol::manifest::{CheckpointName, MANIFEST_FILE, Manifest, STATE_FILE};
-use m2t_common::recipe::keys::{Changer, Key};
+use m2t_common::recipe::keys::Key;
 use m2t_common::records::ownership::{Contradiction, Ownership};
 use m2t_common::{Recipe, Step};
 
@@ -236,8 +236,7 @@ pub fn begun_recipe(folder: &Path) -> Option<Recipe> {
         // A checkpoint may be older than the newest keys of `[run]`, and one from a mirror older than an extension. Any other
         // difference means that `recipe.json` was edited.
         let is_extended = account.is_some_and(|run| !run.extended.is_empty());
-        let may_differ =
-            |(key, ..): &(String, _, _)| is_extended && Key::of(key).changer == Changer::Extension;
+        let may_differ = |(key, ..): &(String, _, _)| is_extended && Key::is_of_schedule(key);
         let newest = written.filter(|written| written.differences(&saved).iter().all(may_differ));
         let measured = saved.measured;
         return Some(Recipe {

@@ -5,7 +5,6 @@ use std::path::Path;
 use m2t_common::Recipe;
 use m2t_common::Step;
 use m2t_common::protocol::manifest::Manifest;
-use m2t_common::recipe::Length;
 use m2t_common::recipe::history::{Experiment, FirstWeights, History};
 use m2t_common::recipe::schedule::Stretch;
 
@@ -16,14 +15,10 @@ use crate::{InitRecord, Warnings, WeightsSource, branch, linear, upgrade};
 pub fn of_run(folder: &Path, recipe: &Recipe) -> History {
     let ledger = crate::account(folder, &mut Warnings::default()).unwrap_or_default();
     let mut history = recipe.history.clone().unwrap_or_else(|| {
-        let length = match recipe.training.length {
-            Length::Epochs(_) => "epochs",
-            Length::Steps(_) => "steps",
-        };
         let point = branch::point(folder).ok().flatten();
         History {
             start: first_weights(folder),
-            changes: upgrade::changes(point.as_ref(), &ledger.extended, length),
+            changes: upgrade::changes(point.as_ref(), &ledger.extended, recipe.method()),
             ..History::default()
         }
     });

@@ -27,11 +27,11 @@ pub(crate) const ENCODER_FILES: [&str; 3] = [
     "frozen-encoder/imported.json",
 ];
 
-/// Returns the checkpoint that the evaluation in `output` reads. That is `run.encoder` if it has no copy.
+/// Returns the checkpoint that the evaluation in `output` reads. That is `inputs.encoder` if it has no copy.
 pub fn encoder(output: &Path, recipe: &Recipe) -> PathBuf {
     match manifest_of_copy(output, recipe) {
         Some(_) => output.join(ENCODER),
-        None => checkpoints::find(&recipe.run.encoder),
+        None => checkpoints::find(&recipe.inputs.encoder),
     }
 }
 
@@ -71,7 +71,7 @@ pub fn encoder_manifest(output: &Path, recipe: &Recipe) -> Option<Manifest> {
 /// Returns the run that trained the encoder of the linear evaluation in `output`, if it is still there.
 pub fn source_run(output: &Path) -> Option<PathBuf> {
     let recipe = crate::recipe(output, &mut Warnings::default())?.recipe?;
-    let run = checkpoints::run_of(&recipe.run.encoder)?;
+    let run = checkpoints::run_of(&recipe.inputs.encoder)?;
     let newest = checkpoints::read_manifest(&checkpoints::find_unverified(run)).ok()?;
     newest
         .is_of_same_run(&encoder_manifest(output, &recipe)?)

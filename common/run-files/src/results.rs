@@ -224,7 +224,7 @@ fn measured_by_run(folder: &Path) -> io::Result<Vec<ResultRecord>> {
                     .map(|train| train.join(test_set.clone().unwrap_or_default())),
             ),
             seed: of_head.as_ref().map_or(0, |_| recipe.training.seed),
-            is_best: recipe.run.best_encoder,
+            is_best: recipe.inputs.is_best_encoder,
             images: images_of(&line, &format!("{fingerprint} {test_set:?}")),
             protocol: protocol_of(&line, of_encoder, words),
             evaluation: line,

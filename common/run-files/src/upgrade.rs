@@ -1,32 +1,27 @@
 //! The history of a run that 0.17 or an earlier release began, from what its other records say.
 
 use m2t_common::Step;
-use m2t_common::recipe::history::{RecipeChange, Settings};
+use m2t_common::recipe::Method;
+use m2t_common::recipe::history::RecipeChange;
 use m2t_common::records::branch::BranchPoint;
+use m2t_common::upgrade::history::{change, extension};
 
-/// `length` is the key `epochs` or `steps`, whose value before an extension was not recorded.
-pub(crate) fn changes(branch: Option<&BranchPoint>, extended: &[Step], length: &str) -> Vec<RecipeChange> {
-    let change = |step, key: &str, value: &str| RecipeChange {
-        step,
-        before: Settings::from([(key.to_owned(), value.replace('"', ""))]),
-    };
-
+pub(crate) fn changes(branch: Option<&BranchPoint>, extended: &[Step], method: Method) -> Vec<RecipeChange> {
     let mut changes = Vec::new();
     for sentence in branch.iter().flat_map(|point| &point.earlier) {
         if let Some((setting, step)) = sentence.rsplit_once(" up to step ")
             && let Some(((key, value), step)) = setting.split_once(' ').zip(step.parse().ok())
         {
-            changes.push(change(Step(step), key, value));
+            changes.push(change(Step(step), [(key.to_owned(), value.to_owned())], method));
         }
     }
     if let Some(point) = branch {
-        changes.extend(
-            point
-                .changed
-                .iter()
-                .map(|(key, _, before)| change(point.step, key, before)),
-        );
+        let texts = point
+            .changed
+            .iter()
+            .map(|(key, _, before)| (key.clone(), before.clone()));
+        changes.push(change(point.step, texts, method));
     }
-    changes.extend(extended.iter().map(|step| change(*step, length, "fewer")));
+    changes.extend(extended.iter().copied().map(extension));
     changes
 }

@@ -2,16 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Framing, presets};
-
-/// Has no effect, because views have the same bits wherever they are made. It remains a part of the digests of stored recipes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum AugmentOn {
-    #[default]
-    Cpu,
-    Device,
-}
+use super::keys::{Key, key, keys};
+use super::{Framing, Recipe};
 
 /// The part of an elongated image that its views come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,48 +26,52 @@ impl Windows {
     }
 }
 
-/// A view: RandomResizedCrop → jitter → blur → greyscale → flips → turn → solarize → normalise.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Augment {
-    /// Share of the image's area in a crop: minimum and maximum.
-    pub crop_area: [f64; 2],
-    /// Width / height of a crop, log-uniform: minimum and maximum.
-    pub crop_ratio: [f64; 2],
-    /// The part of an elongated image that its views come from.
-    pub windows: Windows,
-    /// Probability of colour jitter.
-    pub jitter_p: f64,
-    /// The brightness factor is uniform in 1 ± this value.
-    pub brightness: f64,
-    /// The contrast factor is uniform in 1 ± this value.
-    pub contrast: f64,
-    /// The saturation factor is uniform in 1 ± this value.
-    pub saturation: f64,
-    /// The hue shift is uniform in ± this value; 1 is a full turn.
-    pub hue: f64,
-    /// Probability of Gaussian blur, for each view.
-    pub blur_p: [f64; 2],
-    /// σ of the blur in pixels of the view, uniform: minimum and maximum.
-    pub blur_sigma: [f64; 2],
-    /// Probability of greyscale.
-    pub grayscale_p: f64,
-    /// Probability of a horizontal flip.
-    pub flip_p: f64,
-    /// Probability of a vertical flip.
-    pub vertical_flip_p: f64,
-    /// Probability of a turn by 0 to 3 quarters, each as likely.
-    pub quarter_turn_p: f64,
-    /// Probability of solarisation, for each view.
-    pub solarize_p: [f64; 2],
-    /// Mean of the red, green and blue values that normalisation subtracts, 0 to 1.
-    pub mean: [f64; 3],
-    /// Standard deviation of the red, green and blue values, by which normalisation divides.
-    pub std: [f64; 3],
-    /// Whether evaluations and exports resize an image to a square, and not in proportion.
-    pub evaluation_squeezed: bool,
-    /// The share of the resized image's shorter side that evaluations and exports cut from its centre.
-    pub evaluation_crop: f64,
+keys! {
+    /// A view: RandomResizedCrop → jitter → blur → greyscale → flips → turn → solarize → normalise. The defaults are as published.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields)]
+    pub struct Augment = "augment." in augment {
+        /// Share of the image's area in a crop.
+        crop_area: [f64; 2] = [0.08, 1.0] => OF_METHOD, bounds: 1e-3..=1.0, is_range: true;
+        /// Width / height of a crop, log-uniform.
+        crop_ratio: [f64; 2] = [0.75, 4.0 / 3.0] => OF_METHOD, bounds: 0.1..=10.0, is_range: true;
+        /// The part of an elongated image that its views come from; "none": as torchvision, which falls back to the centre; "random": a
+        /// window of at most crop_ratio, or with a frozen teacher one of the next two; "tiles": nearly square tiles, which take turns;
+        /// "whole": all of it, squeezed.
+        windows: Windows = Windows::None => OF_METHOD, continued: Renewed;
+        /// Probability of colour jitter.
+        jitter_p: f64 = 0.8 => OF_METHOD, bounds: SHARE;
+        /// The factor is uniform in 1 ± brightness.
+        brightness: f64 = 0.4 => OF_METHOD, bounds: SHARE, idle: without_jitter;
+        /// The factor is uniform in 1 ± contrast.
+        contrast: f64 = 0.4 => OF_METHOD, bounds: SHARE, idle: without_jitter;
+        /// The factor is uniform in 1 ± saturation.
+        saturation: f64 = 0.2 => OF_METHOD, bounds: SHARE, idle: without_jitter;
+        /// The shift is uniform in ± hue; 1 is a full turn.
+        hue: f64 = 0.1 => OF_METHOD, bounds: 0.0..=0.5, idle: without_jitter;
+        /// Probability of Gaussian blur, for view 1 and view 2.
+        blur_p: [f64; 2] = [1.0, 0.1] => OF_METHOD, bounds: SHARE;
+        /// σ of the blur in pixels of the view, uniform.
+        blur_sigma: [f64; 2] = [0.1, 2.0] => OF_METHOD, bounds: 0.0..=100.0, is_range: true;
+        /// Probability of greyscale.
+        grayscale_p: f64 = 0.2 => OF_METHOD, bounds: SHARE;
+        /// Probability of a horizontal flip.
+        flip_p: f64 = 0.5 => OF_METHOD, bounds: SHARE;
+        /// Probability of a vertical flip; 0.5 for images without an "up".
+        vertical_flip_p: f64 = 0.0 => OF_METHOD, bounds: SHARE;
+        /// Probability of a turn by 0, 90, 180 or 270 degrees, each as likely; 1.0 for images without an "up".
+        quarter_turn_p: f64 = 0.0 => OF_METHOD, bounds: SHARE;
+        /// Probability of solarisation, for view 1 and view 2.
+        solarize_p: [f64; 2] = [0.0, 0.2] => OF_METHOD, bounds: SHARE;
+        /// Of red, green and blue, which normalisation subtracts; `m2t data check` prints your data's.
+        mean: [f64; 3] = [0.485, 0.456, 0.406] => OF_METHOD, bounds: SHARE, in_head: Inherited;
+        /// Of red, green and blue, by which normalisation divides.
+        std: [f64; 3] = [0.229, 0.224, 0.225] => OF_METHOD, bounds: 1e-3..=1.0, in_head: Inherited;
+        /// true: evaluations and exports resize an image to a square; a pretrained ViT or ConvNeXt brings this key and the next.
+        evaluation_squeezed: bool = false => OF_METHOD, effect: Effect::Evaluation, in_head: Inherited;
+        /// Share of the resized image's shorter side that evaluations and exports cut from its centre.
+        evaluation_crop: f64 = 0.875 => OF_METHOD, bounds: 0.1..=1.0, effect: Effect::Evaluation, in_head: Inherited;
+    }
 }
 
 impl Augment {
@@ -86,10 +82,8 @@ impl Augment {
             crop: self.evaluation_crop,
         }
     }
+}
 
-    /// Returns the built-in defaults, which are as published.
-    pub fn published() -> Self {
-        let views = presets::defaults()["augment"].clone().try_into();
-        views.expect("the built-in defaults have every key of the two views")
-    }
+fn without_jitter(recipe: &Recipe) -> Option<&'static Key> {
+    key::augment::jitter_p.when(recipe.augment.jitter_p == 0.0)
 }

@@ -13,6 +13,7 @@ pub fn record(resolved: &ResolvedRecipe) -> String {
     for ResolvedEntry { key, value, origin } in &resolved.entries {
         let reason = match origin {
             ValueOrigin::Chosen(reason) => reason,
+            ValueOrigin::Input => &origin.to_string(),
             origin if origin.is_users() => "as given",
             _ => continue,
         };

@@ -1,6 +1,6 @@
 //! What a branch may change of its parent's recipe. It keeps the state and the batches, and each change must still have an effect.
 
-use super::keys::{Acts, Changer, Key};
+use super::keys::{Changer, Key, key};
 use super::schedule::{LearningRateSchedule, Schedule, Stretch};
 use super::{Dtype, EncoderStatistics, Recipe, ViewKind};
 use crate::Step;
@@ -9,9 +9,8 @@ impl Recipe {
     /// Returns why `branch` cannot leave this recipe at `step`, as a clause that follows "a branch".
     pub fn forbids_branch(&self, branch: &Self, step: Step) -> Option<String> {
         for (name, ..) in self.differences(branch) {
-            let key = Key::of(&name);
-            let has_acted = key.acts == Acts::AtStart && key.changer == Changer::NewRun;
-            if has_acted || (step > Step(0) && self.is_spent(branch, &name, step)) {
+            let key = Key::find(&name)?;
+            if key.acts_once || (step > Step(0) && self.is_spent(branch, &name, step)) {
                 return Some(format!(
                     "cannot change `{name}`, which has no effect after step {step}"
                 ));
@@ -33,8 +32,8 @@ impl Recipe {
     fn is_spent(&self, branch: &Self, key: &str, step: Step) -> bool {
         let [own, other] = [self, branch].map(|recipe| recipe.training.warm_start);
         match key {
-            "frozen_steps" => own.frozen_steps.min(other.frozen_steps) < step.0,
-            "encoder_statistics" => {
+            _ if key == key::frozen_steps.name => own.frozen_steps.min(other.frozen_steps) < step.0,
+            _ if key == key::encoder_statistics.name => {
                 let pair = [own.encoder_statistics, other.encoder_statistics];
                 pair[1] == EncoderStatistics::Matched || !pair.contains(&EncoderStatistics::Fixed)
             }

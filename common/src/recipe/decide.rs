@@ -4,7 +4,7 @@ use super::draft::Draft;
 use super::error::RecipeError;
 use super::facts::Facts;
 use super::layers::Layers;
-use super::request::{Base, Request};
+use super::request::Request;
 use super::resolved::ResolvedRecipe;
 use super::rules;
 
@@ -12,16 +12,11 @@ use super::rules;
 /// then fill in the keys that the user left open. Fails with the first key or value that is wrong.
 pub fn decide(request: &Request, facts: &Facts) -> Result<ResolvedRecipe, RecipeError> {
     let mut layers = Layers::of_defaults();
-    if let Base::ByWorld(choice) = &request.base {
-        layers.preset(choice.preset)?;
-    }
     layers.request(request)?;
 
     let mut draft = Draft::new(layers, &request.base, facts)?;
     rules::apply(&mut draft);
-    if let Some(problem) = rules::batch::lack_of_memory(&draft) {
-        draft.refuse("batch", problem)?;
-    }
+    rules::check(&mut draft)?;
     draft.finish()
 }
 

@@ -4,15 +4,16 @@
 
 use toml::{Table, Value};
 
-use super::layers::{Layers, leaves, lookup};
+use super::keys::{Key, key};
+use super::layers::{Layers, lookup};
 use super::suggestion::{choices, nearest};
 use super::toml_reader::{ReadError, TomlReader};
 use super::{Recipe, RecipeError, ValueOrigin, duration, presets};
 
 /// What other programs call some keys.
-const SYNONYMS: [(&str, &[&str]); 5] = [
+const SYNONYMS: [(&Key, &[&str]); 5] = [
     (
-        "pixels",
+        &key::pixels.key,
         &[
             "image_size",
             "img_size",
@@ -22,18 +23,14 @@ const SYNONYMS: [(&str, &[&str]); 5] = [
             "size",
         ],
     ),
-    ("arch", &["model", "backbone", "encoder", "architecture"]),
+    (&key::arch.key, &["model", "backbone", "encoder", "architecture"]),
     (
-        "augment.quarter_turn_p",
+        &key::augment::quarter_turn_p.key,
         &["rotation", "rotate", "rotation_p", "rotate_p"],
     ),
-    ("lr256", &["learning_rate", "base_lr"]),
-    ("run.loader_threads", &["num_workers", "workers"]),
+    (&key::lr256.key, &["learning_rate", "base_lr"]),
+    (&key::run::loader_threads.key, &["num_workers", "workers"]),
 ];
-
-/// The tables of some methods and networks, and the keys outside tables, that have no default.
-const OPTIONAL_TABLES: [&str; 4] = ["linear", "distill", "backbone", "loss_options"];
-const OPTIONAL_KEYS: [&str; 3] = ["steps", "loss_function", "stores_frozen_state"];
 
 /// Further unknown keys that a message lists.
 const MAX_NAMED: usize = 8;
@@ -50,15 +47,19 @@ pub(super) fn read(layers: &Layers) -> Result<Recipe, RecipeError> {
 }
 
 fn parse(mut table: Table) -> Result<Recipe, ReadError> {
-    let is_optional = |key: &str| OPTIONAL_TABLES.contains(&key) || OPTIONAL_KEYS.contains(&key);
     if !table
         .keys()
-        .all(|key| presets::defaults().contains_key(key) || is_optional(key))
+        .all(|name| is_table(name) || Key::all().any(|key| key.name == name && !name.contains('.')))
     {
         return Err(ReadError::UnknownKey);
     }
     table.insert("name".to_owned(), "".into());
     Recipe::deserialize(TomlReader(&Value::Table(table)))
+}
+
+fn is_table(name: &str) -> bool {
+    let has_keys = Key::all().any(|key| key.name.split_once('.').is_some_and(|(table, _)| table == name));
+    has_keys || [key::backbone.name, key::loss_options.name, "inputs"].contains(&name)
 }
 
 /// Serde does not tell where in a flattened struct it failed, so this reads each key alone, over the defaults.
@@ -73,9 +74,8 @@ fn wrong_keys(layers: &Layers) -> Vec<(String, ReadError)> {
     let mut wrong = Vec::new();
     for (name, value) in &layers.table {
         let default = presets::defaults().get(name);
-        let is_table = default.is_some_and(Value::is_table) || OPTIONAL_TABLES.contains(&name.as_str());
         let n_before = wrong.len();
-        for (key, value) in value.as_table().filter(|_| is_table).into_iter().flatten() {
+        for (key, value) in value.as_table().filter(|_| is_table(name)).into_iter().flatten() {
             let error = fault(name, only(key, value.clone()).into());
             let error = error.filter(|error| !matches!(error, ReadError::Missing(_)));
             wrong.extend(error.map(|error| (format!("{name}.{key}"), error)));
@@ -133,13 +133,13 @@ fn diagnose(layers: &Layers, key: &str, error: &ReadError, others: &[(String, Re
             };
         }
         _ if is_duration => wrong_duration(key, &written),
-        ReadError::Type if matches!(key, "run.annotations" | "run.ignore_classes") => {
+        ReadError::Type if [key::run::annotations.name, key::run::ignore_classes.name].contains(&key) => {
             format!("{key} = {written} must be a list of texts in quotes, such as [\"11\"]")
         }
-        ReadError::Type if key == "loss_function" => {
+        ReadError::Type if key == key::loss_function.name => {
             format!("{key} = {written} must be the name of a method or the path of a file")
         }
-        ReadError::Type | ReadError::Other(_) if key.starts_with("loss_options") => {
+        ReadError::Type | ReadError::Other(_) if key.starts_with(key::loss_options.name) => {
             format!("{key} = {written} must be a number")
         }
         ReadError::Type => format!("{key} = {written} must be {}", expected(default, &written)),
@@ -172,7 +172,7 @@ fn unknown_key(key: &str, written: Option<&Value>) -> String {
 fn synonym(name: &str) -> Option<&'static str> {
     let name = name.strip_prefix("augment.").unwrap_or(name);
     let (key, _) = SYNONYMS.iter().find(|(_, others)| others.contains(&name))?;
-    Some(key)
+    Some(key.name)
 }
 
 fn wrong_duration(key: &str, written: &Value) -> String {
@@ -187,10 +187,15 @@ fn wrong_duration(key: &str, written: &Value) -> String {
     format!("{key} = {written} is not a duration; write {key} = {meant}")
 }
 
+/// Leaves out the keys that a start fills in.
 fn known_keys() -> Vec<String> {
-    let keys = leaves(presets::defaults()).into_iter().map(|(key, _)| key);
-    // These have no default, because they replace `epochs` and a built-in loss.
-    keys.chain(["steps", "loss_function"].map(str::to_owned))
+    let is_usual = |name: &str| {
+        [key::steps.name, key::loss_function.name].contains(&name)
+            || lookup(presets::defaults(), name).is_some()
+    };
+    Key::all()
+        .filter(|key| is_usual(key.name))
+        .map(|key| key.name.to_owned())
         .collect()
 }
 

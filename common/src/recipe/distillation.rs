@@ -6,28 +6,26 @@
 use serde::{Deserialize, Serialize};
 
 use super::USUAL_PIXELS;
+use super::keys::{key, keys};
 use super::validate::{Checked, Validator};
 use crate::network::BackboneSummary;
 
-/// The table `[distill]`. The teacher's source is in `run.distill_source` instead, because only its digest affects the
-/// result.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Distillation {
-    /// BLAKE3 of the run's copy of the teacher. Empty until `--distill` has been read.
-    #[serde(default)]
-    pub digest: String,
-    /// Side of the images that the teacher sees.
-    #[serde(default = "usual_pixels")]
-    pub pixels: u32,
-    #[serde(default)]
-    pub view: TeacherView,
-    /// See [`Framing::crop`].
-    #[serde(default = "usual_crop")]
-    pub crop: f64,
-    /// The share of the loss that compares feature maps. The rest compares pooled features.
-    #[serde(default)]
-    pub patch_share: f64,
+keys! {
+    /// The table `[distill]`. The teacher's source is among the [`super::Inputs`], because only its digest affects the result.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Distillation = "distill." in training.distill {
+        /// BLAKE3 of the run's copy of the teacher. --distill sets it, and `low_dim`.
+        digest: String = String::new() => OF_STATE;
+        /// Side of the images that the teacher sees; unless you set it, it follows from the teacher's own.
+        pixels: u32 = USUAL_PIXELS => OF_METHOD, bounds: PIXELS, continued: Renewed;
+        /// How the teacher's images are resized; "centre": in proportion; "squeezed": to a square; "none": it is a file of features.
+        view: TeacherView = TeacherView::Centre => OF_METHOD, continued: Renewed;
+        /// Share of the resized image's shorter side that the teacher sees.
+        crop: f64 = Framing::USUAL.crop => OF_METHOD, bounds: 0.1..=1.0, continued: Renewed;
+        /// Share of the loss that compares feature maps; the rest compares pooled features.
+        patch_share: f64 = 0.0 => OF_METHOD, bounds: SHARE, continued: Renewed;
+    }
 }
 
 /// No valid recipe has a NaN.
@@ -92,14 +90,6 @@ pub struct TeacherCost {
     pub a_pair: f64,
 }
 
-fn usual_pixels() -> u32 {
-    USUAL_PIXELS
-}
-
-fn usual_crop() -> f64 {
-    Framing::USUAL.crop
-}
-
 impl Framing {
     /// That of evaluations, unless pretrained weights bring their own: 224 of 256 pixels.
     pub const USUAL: Self = Self {
@@ -118,8 +108,8 @@ impl Framing {
             return Vec::new();
         }
         vec![
-            format!("augment.evaluation_squeezed={}", self.is_squeezed),
-            format!("augment.evaluation_crop={:?}", self.crop),
+            key::augment::evaluation_squeezed.to(&self.is_squeezed),
+            key::augment::evaluation_crop.to(&self.crop),
         ]
     }
 
@@ -171,7 +161,7 @@ impl Distillation {
             return Ok(());
         }
         let problem = "is not the digest of a teacher; leave it out, and give --distill MODEL";
-        check.refuse("distill.digest", &[], problem)
+        check.refuse(key::distill::digest, &[], problem)
     }
 }
 

@@ -3,50 +3,54 @@
 //! A rule reads the fields of [`Draft::recipe`], each of which has its type and lies within its bounds. It never changes a value of
 //! the user or an earlier choice. [`Draft::finish`] refuses keys that conflict.
 
-use serde::Serialize;
+use itertools::Itertools;
+use toml::Value;
 
 use super::error::RecipeError;
 use super::facts::{DataFacts, Facts, Situation, Weights};
-use super::keys::Key;
+use super::keys::{Field, Key, key};
 use super::layers::{Layers, leaves, parse_set};
 use super::request::Base;
-use super::resolved::{Choice, ResolvedRecipe, ValueOrigin};
+use super::resolved::{ResolvedRecipe, ValueOrigin};
 use super::validate::{Checked, Validator};
-use super::{Framing, Length, Recipe, TeacherView, diagnostics, written};
+use super::{Framing, Recipe, diagnostics, written};
 use crate::upgrade;
 
 pub(super) struct Draft<'a> {
     pub(super) base: &'a Base,
     pub(super) facts: &'a Facts,
-    /// The values so far.
+    /// The values so far. Rules write only its `inputs` directly.
     pub(super) recipe: Recipe,
+    /// Has the origin of each value. Its table is up to date only after [`Self::layers`].
     layers: Layers,
-    /// The keys for pretrained weights, each with the value in use.
+    /// The names of the keys for pretrained weights.
     for_weights: Vec<String>,
 }
 
 impl<'a> Draft<'a> {
     /// Adds the keys that come with pretrained weights.
-    pub(super) fn new(layers: Layers, base: &'a Base, facts: &'a Facts) -> Result<Self, RecipeError> {
-        let mut draft = Self {
-            base,
-            facts,
-            recipe: diagnostics::read(&Layers::of_defaults())?,
-            layers,
-            for_weights: Vec::new(),
-        };
-        match &facts.weights {
+    pub(super) fn new(mut layers: Layers, base: &'a Base, facts: &'a Facts) -> Result<Self, RecipeError> {
+        let for_weights = match &facts.weights {
             Some(Weights::New(pretrained)) => {
                 let mut sets = pretrained.sets.clone();
                 sets.extend(pretrained.framing.into_iter().flat_map(Framing::sets));
-                draft.adopt(&sets, "of the pretrained weights")?;
+                adopt(&mut layers, &sets, "of the pretrained weights")?
             }
-            Some(Weights::Recorded(sets)) => draft.adopt(sets, "recorded in init.json")?,
-            None => {}
-        }
+            Some(Weights::Recorded(sets)) => adopt(&mut layers, sets, "recorded in init.json")?,
+            None => Vec::new(),
+        };
 
-        draft.recipe = written::typed(&draft.layers)?;
-        Ok(draft)
+        let mut recipe = written::typed(&layers)?;
+        if facts.teacher.is_some() {
+            recipe.training.distill.get_or_insert_default();
+        }
+        Ok(Self {
+            base,
+            facts,
+            recipe,
+            layers,
+            for_weights,
+        })
     }
 
     /// Returns the situation if m2t is to choose the recipe, and knows enough for that.
@@ -89,182 +93,137 @@ impl<'a> Draft<'a> {
         self.recipe.training.world.into()
     }
 
-    /// Returns the length of the run, if the user has given it in epochs.
-    pub(super) fn users_epochs(&self) -> Option<u64> {
-        match self.recipe.training.length {
-            Length::Epochs(epochs) => self.users("epochs", epochs),
-            Length::Steps(_) => None,
-        }
+    pub(super) fn origin(&self, key: &Key) -> ValueOrigin {
+        self.layers.origin(key.name)
     }
 
-    pub(super) fn origin(&self, key: &str) -> ValueOrigin {
-        self.layers.origin(key)
-    }
-
-    pub(super) fn is_users(&self, key: &str) -> bool {
+    pub(super) fn is_users(&self, key: &Key) -> bool {
         self.origin(key).is_users()
     }
 
-    /// Returns `value`, which is that of `key`, if the user set it.
-    pub(super) fn users<T>(&self, key: &str, value: T) -> Option<T> {
-        self.is_users(key).then_some(value)
+    /// Returns the value of `key` if the user set it.
+    pub(super) fn users<T: Copy>(&self, key: &Field<T>) -> Option<T> {
+        (key.get)(&self.recipe).copied().filter(|_| self.is_users(key))
+    }
+
+    /// Whether the user has said how long the run is.
+    pub(super) fn has_users_length(&self) -> bool {
+        self.is_users(key::epochs) || self.is_users(key::steps)
     }
 
     /// Chooses a value for the data or the devices. `automatic.toml` records it.
-    pub(super) fn choose(&mut self, key: &str, value: impl Serialize, reason: &str) {
-        self.offer(Choice::new(key, value, reason), ValueOrigin::Chosen);
+    pub(super) fn choose<T>(&mut self, key: &Field<T>, value: T, reason: &str) {
+        if is_open(&self.origin(key)) {
+            self.refine(key, value, reason);
+        }
     }
 
     /// Chooses a value for pretrained weights. `init.json` records it, too.
-    pub(super) fn choose_for_weights(&mut self, key: &str, value: impl Serialize, reason: &str) {
+    pub(super) fn choose_for_weights<T>(&mut self, key: &Field<T>, value: T, reason: &str) {
         self.choose(key, value, reason);
-        let in_use = self.layers.value(key).map(|value| format!("{key}={value}"));
-        let new = in_use.filter(|set| !self.for_weights.contains(set));
-        self.for_weights.extend(new);
+        self.for_weights.push(key.name.to_owned());
     }
 
     /// Lets a value of the defaults or of a preset give way.
-    pub(super) fn follow(&mut self, key: &str, value: impl Serialize, reason: &str) {
-        self.offer(Choice::new(key, value, reason), ValueOrigin::Followed);
+    pub(super) fn follow<T>(&mut self, key: &Field<T>, value: T, reason: &str) {
+        if is_open(&self.origin(key)) {
+            self.put(key, value, ValueOrigin::Followed(reason.to_owned()));
+        }
     }
 
     /// Replaces any value but the user's, also one of the pretrained weights.
-    pub(super) fn overrule(&mut self, key: &str, value: impl Serialize, reason: &str) {
-        let origin = match self.base {
-            Base::Automatic => ValueOrigin::Chosen,
-            _ => ValueOrigin::Followed,
-        };
+    pub(super) fn overrule<T>(&mut self, key: &Field<T>, value: T, reason: &str) {
         if !self.is_users(key) {
-            self.put(Choice::new(key, value, reason), origin);
+            self.put(key, value, self.overruling(reason));
         }
     }
 
     /// Replaces a value that stands for several, whoever gave it.
-    pub(super) fn refine(&mut self, key: &str, value: impl Serialize, reason: &str) {
-        self.put(Choice::new(key, value, reason), ValueOrigin::Chosen);
+    pub(super) fn refine<T>(&mut self, key: &Field<T>, value: T, reason: &str) {
+        self.put(key, value, ValueOrigin::Chosen(reason.to_owned()));
     }
 
-    /// Takes keys as values of `--set`.
-    fn adopt(&mut self, sets: &[String], reason: &str) -> Result<(), RecipeError> {
-        for set in sets {
-            let Some(mut table) = parse_set(set) else {
-                let problem =
-                    format!("{set:?} is not of the form key=value; correct it, or begin another run");
-                return Err(RecipeError::at(ValueOrigin::Chosen(reason.to_owned()), problem));
-            };
+    /// Like [`Self::overrule`], for the keys of a method.
+    pub(super) fn overrule_all(&mut self, keys: Vec<(String, Value)>, reason: &str) {
+        self.put_all(keys, &self.overruling(reason), |origin| !origin.is_users());
+    }
 
-            upgrade::recipe::keys(&mut table);
-            for (key, value) in leaves(&table) {
-                let is_overridden = self.has_new_weights() && self.layers.value(&key) != Some(&value);
-                let instead = self.users_set(&key).filter(|_| is_overridden);
-                self.for_weights.push(instead.unwrap_or(set.clone()));
-                if self.is_open(&key) {
-                    self.layers
-                        .put(&key, value, &ValueOrigin::Chosen(reason.to_owned()));
-                }
+    /// Like [`Self::choose_for_weights`], for the keys of an earlier run.
+    pub(super) fn inherit(&mut self, keys: Vec<(String, Value)>, reason: &str) {
+        self.for_weights.extend(keys.iter().map(|(name, _)| name.clone()));
+        self.put_all(keys, &ValueOrigin::Chosen(reason.to_owned()), is_open);
+    }
+
+    pub(super) fn refuse(&mut self, key: &Key, problem: impl Into<String>) -> Checked {
+        Validator(self.layers()).refuse(key, &[], problem)
+    }
+
+    pub(super) fn finish(mut self) -> Result<ResolvedRecipe, RecipeError> {
+        let layers = self.layers().clone();
+        let set = |name: &String| Some(format!("{name}={}", layers.value(name)?));
+        let for_weights = self.for_weights.iter().unique().filter_map(set).collect();
+        let resolved = written::finish(layers, self.base.name(), &Layers::of_defaults())?;
+        Ok(ResolvedRecipe {
+            for_weights,
+            ..resolved
+        })
+    }
+
+    fn overruling(&self, reason: &str) -> ValueOrigin {
+        match self.base {
+            Base::Automatic => ValueOrigin::Chosen(reason.to_owned()),
+            _ => ValueOrigin::Followed(reason.to_owned()),
+        }
+    }
+
+    /// [`Self::finish`] refuses a value that is out of bounds.
+    fn put<T>(&mut self, key: &Field<T>, value: T, origin: ValueOrigin) {
+        (key.set)(&mut self.recipe, value);
+        self.layers.origins.insert(key.name.to_owned(), origin);
+    }
+
+    fn put_all(
+        &mut self,
+        keys: Vec<(String, Value)>,
+        origin: &ValueOrigin,
+        gives_way: fn(&ValueOrigin) -> bool,
+    ) {
+        let layers = self.layers();
+        for (name, value) in keys {
+            if gives_way(&layers.origin(&name)) {
+                layers.put(&name, value, origin);
             }
         }
-        Ok(())
+        self.recipe = diagnostics::read(layers).expect("the keys are those of a method or of a recipe");
     }
 
-    pub(super) fn refuse(&self, key: &str, problem: String) -> Checked {
-        Validator(&self.layers).refuse(key, &[], problem)
+    fn layers(&mut self) -> &mut Layers {
+        self.layers.table = self.recipe.table();
+        &mut self.layers
     }
+}
 
-    pub(super) fn finish(self) -> Result<ResolvedRecipe, RecipeError> {
-        let mut resolved = written::finish(self.layers.clone(), self.base.name(), &Layers::of_defaults())?;
-        self.check_patches(&resolved.recipe)?;
-        self.check_teacher(&resolved.recipe)?;
-        resolved.for_weights = self.for_weights;
-        Ok(resolved)
-    }
-
-    /// Refuses values of the user that do not fit the teacher.
-    fn check_teacher(&self, recipe: &Recipe) -> Checked {
-        let Some((teacher, distill)) = self.facts.teacher.as_ref().zip(recipe.training.distill.as_ref())
-        else {
-            return Ok(());
+/// Takes keys as values of `--set`, and returns their names.
+fn adopt(layers: &mut Layers, sets: &[String], reason: &str) -> Result<Vec<String>, RecipeError> {
+    let origin = ValueOrigin::Chosen(reason.to_owned());
+    let mut names = Vec::new();
+    for set in sets {
+        let Some(mut table) = parse_set(set) else {
+            let problem = format!("{set:?} is not of the form key=value; correct it, or begin another run");
+            return Err(RecipeError::at(origin, problem));
         };
 
-        let check = Validator(&self.layers);
-        let source = &teacher.source;
-        if distill.digest != teacher.digest {
-            let problem = format!("is not the digest of {source}; leave out the key, or give that teacher");
-            check.refuse("distill.digest", &[], problem)
-        } else if recipe.model.low_dim != teacher.width {
-            let problem = format!(
-                "must be {}, the width of {source}; leave out the key",
-                teacher.width
-            );
-            check.refuse("low_dim", &[], problem)
-        } else if (distill.view == TeacherView::None) != (teacher.view == TeacherView::None) {
-            let problem =
-                format!("is \"none\" for a file of features, and only then; leave out the key for {source}");
-            check.refuse("distill.view", &[], problem)
-        } else if distill.pixels < teacher.cost.patch {
-            let problem = format!(
-                "must be at least {}, the side of a patch of {source}",
-                teacher.cost.patch
-            );
-            check.refuse("distill.pixels", &[], problem)
-        } else if let Some(backbone) = &teacher.backbone {
-            backbone
-                .admit(distill.pixels)
-                .or_else(|problem| check.refuse("distill.pixels", &[], problem))
-        } else {
-            Ok(())
+        upgrade::recipe::keys(&mut table);
+        for (name, value) in leaves(&table) {
+            if is_open(&layers.origin(&name)) {
+                layers.put(&name, value, &origin);
+            }
+            names.push(name);
         }
     }
+    Ok(names)
+}
 
-    /// Refuses a loss on patches unless both networks have a map, and the teacher's covers all that a view can show.
-    fn check_patches(&self, recipe: &Recipe) -> Checked {
-        let Some(distill) = recipe.training.distill.as_ref().filter(|own| own.has_patches()) else {
-            return Ok(());
-        };
-
-        let problem = if self
-            .facts
-            .teacher
-            .as_ref()
-            .is_some_and(|teacher| !teacher.has_map())
-        {
-            "needs a teacher with a feature map, which a file of features and some modules lack; set it to 0"
-        } else if recipe.model.feature_map().is_none() {
-            "needs an encoder with a feature map; name the module's with feature_map=, or set it to 0"
-        } else if distill.framing() != Some(Framing::WHOLE) {
-            "needs a teacher that sees whole images; leave out distill.view and distill.crop"
-        } else {
-            return Ok(());
-        };
-        self.refuse("distill.patch_share", problem.to_owned())
-    }
-
-    /// Returns the user's value of `key` as a value of `--set`.
-    fn users_set(&self, key: &str) -> Option<String> {
-        let value = self.layers.value(key).filter(|_| self.is_users(key))?;
-        Some(format!("{key}={value}"))
-    }
-
-    fn is_open(&self, key: &str) -> bool {
-        !self.is_users(key) && !matches!(self.origin(key), ValueOrigin::Chosen(_))
-    }
-
-    fn offer(&mut self, choice: Choice, origin: fn(String) -> ValueOrigin) {
-        if self.is_open(&choice.key) {
-            self.put(choice, origin);
-        }
-    }
-
-    /// A value that does not fit its key stays hidden from the rules, and [`Self::finish`] refuses it.
-    fn put(&mut self, choice: Choice, origin: fn(String) -> ValueOrigin) {
-        assert!(
-            Key::find(&choice.key).is_some(),
-            "a rule sets {}, which is no key",
-            choice.key
-        );
-        self.layers.put(&choice.key, choice.value, &origin(choice.reason));
-        if let Ok(recipe) = written::typed(&self.layers) {
-            self.recipe = recipe;
-        }
-    }
+fn is_open(origin: &ValueOrigin) -> bool {
+    !origin.is_users() && !matches!(origin, ValueOrigin::Chosen(_))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Framing, Recipe, TeacherFacts, WeightsOrigin, Windows};
+use super::{Dtype, Framing, Recipe, TeacherFacts, WeightsOrigin, Windows};
 use crate::network::BackboneSummary;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -197,11 +197,11 @@ impl Processor {
     }
 
     /// Returns the value of `dtype` in which this processor trains fastest.
-    pub(super) fn fastest_dtype(self) -> &'static str {
+    pub(super) fn fastest_dtype(self) -> Dtype {
         match self {
-            Self::Cpu | Self::Gpu => "float32",
-            Self::GpuWithFloat16 => "float16",
-            Self::CpuWithBfloat16 | Self::GpuWithBfloat16 => "bfloat16",
+            Self::Cpu | Self::Gpu => Dtype::Float32,
+            Self::GpuWithFloat16 => Dtype::Float16,
+            Self::CpuWithBfloat16 | Self::GpuWithBfloat16 => Dtype::Bfloat16,
         }
     }
 }

@@ -114,7 +114,7 @@ impl GpuStep {
         let training = &recipe.training;
         let at_once = Self::new(
             &recipe.model,
-            Method::StudentContrast,
+            Method::InfonceStudent,
             views,
             training.pixels,
             training.dtype,

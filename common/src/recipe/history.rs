@@ -5,25 +5,26 @@
 //! encoders are seeds of one experiment if these differ only in their `draw`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use toml::Table;
 
-use super::Recipe;
-use super::keys::{InHead, Key};
+use super::keys::{InHead, Key, key};
+use super::layers::{Layers, leaves};
 use super::schedule::Stretch;
-use crate::Step;
+use super::{Recipe, ValueOrigin, loss_function};
+use crate::{Step, upgrade};
 
 /// Version of the history that this program writes.
-const FORMAT: u32 = 1;
-/// The former value of a key that had no effect.
-const UNSET: &str = "unset";
+pub(crate) const FORMAT: u32 = 2;
 
-/// Values by key, as people read them.
-pub type Settings = BTreeMap<String, String>;
+/// Values by key. The network stands under its name, and a loss's program under its name and digest.
+pub type Settings = BTreeMap<String, Value>;
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct History {
     pub format: u32,
@@ -54,20 +55,41 @@ pub struct FirstWeights {
 }
 
 /// A branch, an extension or a resume that has changed keys.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RecipeChange {
     pub step: Step,
-    /// The values up to that step.
-    pub before: Settings,
+    /// The values up to that step. Dots separate tables.
+    pub before: Table,
+    /// The keys that the recipe lacked until then.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub added: Vec<String>,
 }
 
 /// All that has made an encoder.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Experiment {
-    /// The keys, and `init`, `data`, `fitted` and `step`. A key that changed has all its values: `0.3 → 0.1 at step 400`.
-    pub settings: Settings,
+    /// The keys that had an effect, from each of these steps on. Oldest first.
+    pub periods: Vec<(Step, Settings)>,
+    /// See [`FirstWeights::name`].
+    pub init: String,
+    /// `None` for a baseline: weights that m2t has not trained, and of which it does not know how they were trained.
+    pub training: Option<TrainingSpan>,
     pub draw: String,
 }
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct TrainingSpan {
+    /// The fingerprint of the images.
+    pub data: String,
+    /// How the schedule was fitted to deadlines.
+    pub fitted: Vec<Stretch>,
+    /// `None` for the last step of the schedule.
+    pub end: Option<Step>,
+}
+
+/// The values of a key, each from a step on. It is `None` while the key has no effect.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Course(pub Vec<(Step, Option<Value>)>);
 
 impl Default for History {
     fn default() -> Self {
@@ -90,38 +112,54 @@ impl History {
             change.step = change.step.min(step);
         }
 
-        let [before, now] = [before, now].map(Recipe::settings);
-        let changed = before
-            .keys()
-            .chain(now.keys())
-            .filter(|key| before.get(*key) != now.get(*key));
-        let former = |key: &String| before.get(key).map_or(UNSET, String::as_str).to_owned();
-        let before = Settings::from_iter(changed.map(|key| (key.clone(), former(key))));
-        if !before.is_empty() {
-            self.changes.push(RecipeChange { step, before });
+        if before.settings() == now.settings() {
+            return;
         }
+        let [mut before, now] = [before, now].map(|recipe| {
+            let keys = leaves(&recipe.table()).into_iter();
+            let keys = keys.filter(|(name, _)| Key::find(name).is_some_and(Key::is_of_history));
+            Table::from_iter(keys.map(|(name, value)| (name.clone(), loss_function::shown(&name, value))))
+        });
+        let added = now
+            .keys()
+            .filter(|name| !before.contains_key(*name))
+            .cloned()
+            .collect();
+        before.retain(|name, value| now.get(name) != Some(value));
+        self.changes.push(RecipeChange { step, before, added });
     }
 
-    /// Returns the settings of each stretch of steps up to `step`, with the step at which it began. Oldest first.
-    fn periods(&self, mut settings: Settings, step: Step) -> Vec<(Step, Settings)> {
+    /// Returns the recipe of each stretch of steps up to `step`, with the step at which it began. Oldest first.
+    fn periods(&self, mut recipe: Recipe, step: Step) -> Vec<(Step, Recipe)> {
         let mut periods = Vec::new();
         let mut end = step;
         for change in self.changes.iter().rev() {
             if change.step < end {
-                periods.push((change.step, settings.clone()));
+                periods.push((change.step, recipe.clone()));
                 end = change.step;
             }
             if end > Step(0) {
-                settings.extend(change.before.clone());
-                settings.retain(|_, value| value != UNSET);
+                recipe = change.undone(&recipe).unwrap_or(recipe);
             }
         }
 
         if end > Step(0) || periods.is_empty() {
-            periods.push((Step(0), settings));
+            periods.push((Step(0), recipe));
         }
         periods.reverse();
         periods
+    }
+}
+
+impl RecipeChange {
+    /// Returns the recipe before the change, with the label of its loss in place of the program. `None` if the record is damaged.
+    fn undone(&self, recipe: &Recipe) -> Option<Recipe> {
+        let mut layers = Layers::of_stored(recipe);
+        self.added.iter().for_each(|name| layers.remove(name));
+        for (name, value) in &self.before {
+            layers.put(name, value.clone(), &ValueOrigin::Stored);
+        }
+        recipe.with_keys(layers)
     }
 }
 
@@ -143,26 +181,46 @@ impl FirstWeights {
 
     pub fn of_run(earlier: Experiment, options: &str) -> Self {
         Self {
-            name: format!("run {}{options}", short_digest(&earlier.settings)),
+            name: format!("run {}{options}", upgrade::history::identity(&earlier)),
             draw: earlier.draw,
         }
     }
 }
 
 impl Experiment {
-    /// Stands between the values of a key that changed.
-    pub const THEN: &str = " → ";
-
-    /// Whether m2t has not trained the weights, and does not know how they were trained.
-    pub fn is_baseline(&self) -> bool {
-        !self.settings.contains_key("step")
+    /// Returns each key that had an effect at any time.
+    pub fn courses(&self) -> BTreeMap<String, Course> {
+        let course = |name: &String| {
+            let values = self
+                .periods
+                .iter()
+                .map(|(from, settings)| (*from, settings.get(name).cloned()));
+            Course(values.dedup_by(|one, next| one.1 == next.1).collect())
+        };
+        let names = self.periods.iter().flat_map(|(_, settings)| settings.keys());
+        names.map(|name| (name.clone(), course(name))).collect()
     }
+}
 
-    /// Returns the keys that changed on the way, with their values.
-    pub fn changes(&self) -> impl Iterator<Item = (&String, &String)> {
-        self.settings
-            .iter()
-            .filter(|(_, value)| value.contains(Self::THEN))
+impl Course {
+    pub fn has_changed(&self) -> bool {
+        self.0.len() > 1
+    }
+}
+
+/// Writes `0.3 → 0.1 at step 400`.
+impl fmt::Display for Course {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (from, value) in &self.0 {
+            let text = value
+                .as_ref()
+                .map_or("unset".to_owned(), |value| value.to_string().replace('"', ""));
+            match from {
+                Step(0) => write!(f, "{text}")?,
+                from => write!(f, " → {text} at step {from}")?,
+            }
+        }
+        Ok(())
     }
 }
 
@@ -172,104 +230,75 @@ impl Recipe {
         let history = self.history.clone().unwrap_or_default();
         let FirstWeights { name: init, draw } = history.start.clone().unwrap_or_default();
         if step == Step(0) && !init.is_empty() {
-            let mut settings = self.settings();
-            settings.retain(|key, _| {
-                key == "arch" || Key::find(key).is_some_and(|key| key.in_head == InHead::Inherited)
-            });
-            settings.insert("init".to_owned(), init);
-            return Experiment { settings, draw };
+            let mut settings = self.keys_where(|key| key.in_head == InHead::Inherited);
+            settings.insert(key::arch.name.to_owned(), self.model.name().into());
+            return Experiment {
+                periods: vec![(step, settings)],
+                init,
+                training: None,
+                draw,
+            };
         }
 
-        let periods = history.periods(self.settings(), step);
-        let keys = periods.iter().flat_map(|(_, settings)| settings.keys()).unique();
-        let mut settings = Settings::from_iter(keys.map(|key| (key.clone(), course_of(key, &periods))));
+        let periods = history.periods(self.clone(), step);
+        let mut fitted = history.stretches;
+        fitted.retain(|own| own.from < step && !own.is_provisional());
+        let is_fitted_end = fitted.last().is_some_and(|newest| newest.last == step);
+        let plan = periods.last().and_then(|(_, last)| last.plan(n_samples).ok());
+        let is_last = is_fitted_end || plan.is_some_and(|plan| plan.schedule.total_steps == step.0);
 
-        let stretches = history
-            .stretches
-            .iter()
-            .filter(|own| own.from < step && !own.is_provisional());
-        let stretches = stretches.collect_vec();
-        let is_fitted_end = stretches.last().is_some_and(|newest| newest.last == step);
-        let is_planned_end = periods
-            .last()
-            .and_then(|(_, last)| self.length_of(last, n_samples))
-            == Some(step.0);
-        let place = if is_fitted_end || is_planned_end {
-            "last".to_owned()
-        } else {
-            step.to_string()
-        };
+        Experiment {
+            periods: Vec::from_iter(periods.iter().map(|(from, recipe)| (*from, recipe.settings()))),
+            init,
+            training: Some(TrainingSpan {
+                data: fingerprint.to_owned(),
+                fitted,
+                end: Some(step).filter(|_| !is_last),
+            }),
+            draw: format!("{draw}/{}", self.training.seed),
+        }
+    }
 
-        let fitted = match stretches[..] {
+    /// Returns the keys that belong to a history and have an effect.
+    fn settings(&self) -> Settings {
+        let mut keys = self.keys_where(|key| key.is_of_history() && key.idle_in(self).is_none());
+        keys.insert(key::arch.name.to_owned(), self.model.name().into());
+
+        // Other random weights leave the graph as it is.
+        let graph = self
+            .model
+            .backbone
+            .as_ref()
+            .map(|own| ("backbone.graph_digest", &own.graph_digest));
+        let teacher = self
+            .training
+            .distill
+            .as_ref()
+            .map(|own| (key::distill::digest.name, &own.digest));
+        for (name, digest) in graph.into_iter().chain(teacher) {
+            keys.insert(name.to_owned(), format!("{digest:.8}").into());
+        }
+        keys
+    }
+}
+
+impl TrainingSpan {
+    /// Describes the fitted schedule, and is empty without one.
+    pub fn fitted_steps(&self) -> String {
+        match &self.fitted[..] {
             [] => String::new(),
             [only] => format!("steps {} to {}", only.from, only.last),
             [first, .., last] => format!(
                 "steps {} to {} [{}]",
                 first.from,
                 last.last,
-                short_digest(&stretches)
+                short_digest(&self.fitted)
             ),
-        };
-        let others = [
-            ("init", init),
-            ("data", format!("{fingerprint:.8}")),
-            ("fitted", fitted),
-            ("step", place),
-        ];
-        settings.extend(others.map(|(key, value)| (key.to_owned(), value)));
-        Experiment {
-            settings,
-            draw: format!("{draw}/{}", self.training.seed),
         }
-    }
-
-    /// Returns the keys that belong to a history and have an effect. The network and a user's loss stand under their names.
-    fn settings(&self) -> Settings {
-        let mut keys = self.keys();
-        keys.retain(|key, _| Key::of(key).is_of_history() && self.idle_by(key).is_none());
-        keys.insert("arch".to_owned(), self.model.name().into());
-        if let Some(function) = keys.remove("loss_function") {
-            keys.insert("loss".to_owned(), function);
-            let targets = if self.method().has_own_targets() {
-                "student"
-            } else {
-                "teacher"
-            };
-            keys.insert("targets".to_owned(), targets.into());
-        }
-
-        let text = |key: &str, value: &Value| {
-            let text = value.to_string().replace('"', "");
-            if key.ends_with("digest") {
-                format!("{text:.8}")
-            } else {
-                text
-            }
-        };
-        Settings::from_iter(keys.iter().map(|(key, value)| (key.clone(), text(key, value))))
-    }
-
-    /// Returns the steps that the run had planned with these settings.
-    fn length_of(&self, settings: &Settings, n_samples: u64) -> Option<u64> {
-        let number = |key: &str| settings.get(key)?.parse::<u64>().ok();
-        let per_epoch = n_samples.saturating_sub(self.training.kept_out) / self.global_batch().max(1);
-        number("steps").or_else(|| number("epochs")?.checked_mul(per_epoch))
     }
 }
 
-fn course_of(key: &str, periods: &[(Step, Settings)]) -> String {
-    let values = periods
-        .iter()
-        .map(|(from, settings)| (from, settings.get(key).map_or(UNSET, String::as_str)));
-    let distinct = values.dedup_by(|one, next| one.1 == next.1);
-    let mut texts = distinct.map(|(from, value)| match from {
-        Step(0) => value.to_owned(),
-        from => format!("{value} at step {from}"),
-    });
-    texts.join(Experiment::THEN)
-}
-
-fn short_digest(value: &impl Serialize) -> String {
+pub(crate) fn short_digest(value: &impl Serialize) -> String {
     let json = serde_json::to_vec(value).expect("a history is plain data");
     format!("{:.8}", blake3::hash(&json).to_hex())
 }

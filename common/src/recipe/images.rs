@@ -4,20 +4,25 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Framing, Recipe, presets};
+use super::keys::keys;
+use super::{Framing, Recipe};
 
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ImageRules {
-    /// Black and white of images with integers of more than 8 bits.
-    pub integer_range: RangeSetting,
-    /// Black and white of images with floating-point values.
-    pub float_range: RangeSetting,
-    /// Red, green and blue behind transparent pixels, 0 to 1.
-    pub background: [f64; 3],
-    pub bands: Bands,
-    /// Images are reduced by the largest whole factor that leaves their shorter side this long. 0 keeps them.
-    pub reduce_to: u32,
+keys! {
+    #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields)]
+    pub struct ImageRules = "images." in images {
+        /// Black and white of integers with more than 8 bits, such as [0, 4095]; "auto": as the training images use them.
+        integer_range: RangeSetting = RangeSetting::AUTO => OF_METHOD, changer: NewRun, in_head: Given;
+        /// Black and white of floating-point values, such as [0.0, 1.0]; "auto": as the training images use them.
+        float_range: RangeSetting = RangeSetting::AUTO => OF_METHOD, changer: NewRun, in_head: Given;
+        /// Red, green and blue behind transparent pixels.
+        background: [f64; 3] = [1.0; 3] => OF_METHOD, bounds: SHARE, changer: NewRun, in_head: Inherited;
+        /// The channels of a file that become red, green and blue, from 1, such as [1, 2, 3], or one for grey; then none is alpha;
+        /// []: as the file says.
+        bands: Bands = Bands::default() => OF_METHOD, changer: NewRun, in_head: Inherited;
+        /// Before any crop, images are reduced by a whole factor to a shorter side of at least so many pixels, and cached; 0: never.
+        reduce_to: u32 = 0 => OF_STATE, bounds: 0.0..=8192.0, in_head: Given;
+    }
 }
 
 /// The channels of a file that become red, green and blue, counted from 1. If it is empty, the file says what its
@@ -59,14 +64,6 @@ pub struct ValueRanges {
     pub integer: Option<ValueRange>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub float: Option<ValueRange>,
-}
-
-impl Default for ImageRules {
-    /// Returns the rules of a new run.
-    fn default() -> Self {
-        let rules = presets::defaults()["images"].clone().try_into();
-        rules.expect("the built-in defaults have every key of the images")
-    }
 }
 
 impl ImageRules {

@@ -112,7 +112,7 @@ impl Recipe {
                 .training
                 .distill
                 .as_ref()
-                .map(|_| slowness * self.run.distill_multiply_adds),
+                .map(|_| slowness * self.inputs.teacher_multiply_adds),
             side,
             reduce_to: self.images.reduce_to,
         })

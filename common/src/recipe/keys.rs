@@ -1,20 +1,110 @@
-//! What each key of a recipe is: whether it changes the result, when it acts, who may change it, and who takes it over.
+//! The keys of a recipe. Each is declared once, with `keys!`, as a field of the struct that holds it:
 //!
-//! Resumes, extensions, branches, digests, histories, protocols and the manual all ask this table, and keep no list of their own.
+//! ```text
+//! /// Largest L2 norm of the whole gradient; 0: no clipping.
+//! clip_grad_norm: f64 = 0.0 => OF_METHOD, bounds: 0.0..=1e6;
+//! ```
+//! That gives its help, its type, its default, and its [`Key`]: one of the usual kinds, with the fields that differ from it. Code refers
+//! to the key as [`key::clip_grad_norm`]. The reference, `--set`, resumes, branches, digests and histories all follow the declaration.
 
-mod table;
+use std::ops::{Deref, RangeInclusive};
 
-pub use table::KEYS;
+use super::{Recipe, augment, distillation, images, linear_head, run_config, training, views, warm_start};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The keys by their names, as in `key::batch` and `key::augment::hue`.
+pub mod key {
+    pub use crate::recipe::augment::fields as augment;
+    pub use crate::recipe::distillation::fields as distill;
+    pub use crate::recipe::images::fields as images;
+    pub use crate::recipe::linear_head::fields as linear;
+    pub use crate::recipe::run_config::fields as run;
+    pub use crate::recipe::training::fields::*;
+    pub use crate::recipe::training::length::*;
+    pub use crate::recipe::training::network::fields::*;
+    pub use crate::recipe::views::fields as views;
+    pub use crate::recipe::warm_start::fields::*;
+}
+
+/// The keys under their headings in the reference.
+pub const SECTIONS: [(&str, &[&Key]); 10] = [
+    ("Networks", training::network::KEYS),
+    ("Length", &[&key::epochs.key, &key::steps.key]),
+    ("Training", training::KEYS),
+    ("Continuing from pretrained weights", warm_start::KEYS),
+    ("Kinds of views", views::KEYS),
+    ("Augmentation", augment::KEYS),
+    ("How files become pictures", images::KEYS),
+    ("Operation", run_config::KEYS),
+    ("Distillation", distillation::KEYS),
+    ("Linear evaluation", linear_head::KEYS),
+];
+
+/// Decides what is trained, and how. A branch may change it, and a continued run inherits it.
+pub(super) const OF_METHOD: Key = Key {
+    name: "",
+    help: "",
+    bounds: f64::NEG_INFINITY..=f64::INFINITY,
+    is_range: false,
+    is_private: false,
+    effect: Effect::Method,
+    acts_once: false,
+    changer: Changer::Branch,
+    in_head: InHead::Own,
+    continued: Continued::Kept,
+    idle: |_| None,
+};
+/// Decides the shapes of the state, or the images of a step.
+pub(super) const OF_STATE: Key = Key {
+    changer: Changer::NewRun,
+    continued: Continued::Renewed,
+    ..OF_METHOD
+};
+pub(super) const OF_SCHEDULE: Key = Key {
+    changer: Changer::Extension,
+    ..OF_STATE
+};
+pub(super) const OF_OPERATION: Key = Key {
+    effect: Effect::Nothing,
+    changer: Changer::Resume,
+    ..OF_STATE
+};
+pub(super) const OF_EVALUATION: Key = Key {
+    effect: Effect::Evaluation,
+    ..OF_OPERATION
+};
+
+/// The bounds of probabilities and other shares.
+pub(super) const SHARE: RangeInclusive<f64> = 0.0..=1.0;
+pub(super) const PIXELS: RangeInclusive<f64> = 8.0..=4096.0;
+
+#[derive(Debug)]
 pub struct Key {
-    /// Dots separate tables. `table.*` stands for the keys of a table that have no row of their own.
+    /// Dots separate tables.
     pub name: &'static str,
+    pub help: &'static str,
+    /// Of its number, or of each number in its list.
+    pub bounds: RangeInclusive<f64>,
+    /// Whether its value is a minimum and a maximum.
+    pub is_range: bool,
+    /// Whether it may name files, so that exports and reports must not pass it on.
+    pub is_private: bool,
     pub effect: Effect,
-    pub acts: Acts,
+    /// Whether it acts only before the first step.
+    pub acts_once: bool,
     pub changer: Changer,
     pub in_head: InHead,
     pub continued: Continued,
+    /// Returns the key whose value takes this one's effect away, if any does. Digests leave out such keys, so a change
+    /// for an existing key needs a migration of stored digests.
+    pub(super) idle: fn(&Recipe) -> Option<&'static Key>,
+}
+
+/// A key with the type of its value.
+pub struct Field<T> {
+    pub key: Key,
+    /// Returns `None` if the recipe lacks the key, or its table.
+    pub(super) get: fn(&Recipe) -> Option<&T>,
+    pub(super) set: fn(&mut Recipe, T),
 }
 
 /// What another value of a key can change.
@@ -31,15 +121,6 @@ pub enum Effect {
     /// The figures that an encoder gets, but not its weights.
     Evaluation,
     Nothing,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Acts {
-    /// Before or in the first steps, so a later branch cannot try another value.
-    AtStart,
-    InSteps,
-    /// Outside the steps.
-    InOperation,
 }
 
 /// The first that may change a key. Those after it may too.
@@ -75,17 +156,33 @@ pub enum Continued {
 }
 
 impl Key {
-    /// Returns `None` for a key that this release does not have.
-    pub fn find(name: &str) -> Option<&'static Self> {
-        let table = name.split_once('.').map(|(table, _)| table);
-        let covers_table = |key: &&Self| table.is_some() && key.name.strip_suffix(".*") == table;
-        let own = KEYS.iter().find(|key| key.name == name);
-        own.or_else(|| KEYS.iter().find(covers_table))
+    pub fn all() -> impl Iterator<Item = &'static Self> {
+        SECTIONS.into_iter().flat_map(|(_, keys)| keys).copied()
     }
 
-    /// Returns the row of a key of a [`super::Recipe`].
-    pub fn of(name: &str) -> &'static Self {
-        Self::find(name).unwrap_or_else(|| panic!("the key {name} has no row in the table of keys"))
+    /// Also finds the key whose value is a table, by the name of an entry: `loss_options.weight`.
+    pub fn find(name: &str) -> Option<&'static Self> {
+        let table = name.split_once('.').map(|(table, _)| table);
+        Self::all().find(|key| key.name == name || Some(key.name) == table)
+    }
+
+    /// Returns the key whose value leaves this one without an effect, if any does.
+    pub fn idle_in(&self, recipe: &Recipe) -> Option<&'static Self> {
+        let is_unused = recipe.training.linear.is_some() && self.in_head == InHead::Unused;
+        key::linear::side.when(is_unused).or((self.idle)(recipe))
+    }
+
+    /// Whether an extension may change the key of this name, but a resume may not.
+    pub fn is_of_schedule(name: &str) -> bool {
+        Self::find(name).is_some_and(|key| key.changer == Changer::Extension)
+    }
+
+    /// Whether its value counts when two results are compared, unlike seeds and rounding.
+    pub fn is_of_protocol(&self) -> bool {
+        matches!(
+            self.effect,
+            Effect::Method | Effect::Arithmetic | Effect::Evaluation
+        )
     }
 
     /// Whether a resumed run must keep it. The digest of a recipe covers these keys.
@@ -102,4 +199,88 @@ impl Key {
         let frames_images = self.effect == Effect::Evaluation && self.is_kept();
         frames_images || (self.changes_weights() && self.effect != Effect::Seed)
     }
+
+    pub(super) fn when(&'static self, condition: bool) -> Option<&'static Self> {
+        condition.then_some(self)
+    }
 }
+
+impl<T: serde::Serialize> Field<T> {
+    /// Returns the value of `--set` that gives the key this value.
+    pub fn to(&self, value: &T) -> String {
+        // Numbers, lists and texts have the same form in JSON and in TOML.
+        format!("{}={}", self.name, serde_json::json!(value))
+    }
+}
+
+impl<T> Deref for Field<T> {
+    type Target = Key;
+
+    fn deref(&self) -> &Key {
+        &self.key
+    }
+}
+
+/// Declares a struct whose fields are keys, with its `Default`. The header gives the prefix of their names, and the struct's place in a
+/// recipe. Fields that are no keys follow `and`.
+macro_rules! keys {
+    (
+        $(#[$attribute:meta])*
+        pub struct $table:ident = $prefix:literal in $($place:ident).+ {
+            $($(#[doc = $help:literal])+ $(#[serde $serde:tt])? $name:ident: $type:ty = $default:expr => $kind:ident $(, $own:ident: $value:expr)*;)+
+        }
+        $(and { $($(#[$of_other:meta])* $other:ident: $other_type:ty = $other_default:expr;)+ })?
+    ) => {
+        $(#[$attribute])*
+        pub struct $table {
+            $($(#[doc = $help])+ $(#[serde $serde])? pub $name: $type,)+
+            $($($(#[$of_other])* pub $other: $other_type,)+)?
+        }
+
+        impl Default for $table {
+            fn default() -> Self {
+                Self { $($name: $default,)+ $($($other: $other_default,)+)? }
+            }
+        }
+
+        keys! { @fields $table, $prefix, ($($place).+), $($name: $type, ($($help)+), $kind $(, $own: $value)*;)+ }
+    };
+    // For a struct of another crate.
+    (
+        impl $table:ident = $prefix:literal in $($place:ident).+ {
+            $($(#[doc = $help:literal])+ $name:ident: $type:ty = $default:expr => $kind:ident $(, $own:ident: $value:expr)*;)+
+        }
+    ) => {
+        pub(crate) fn defaults() -> $table {
+            $table { $($name: $default,)+ }
+        }
+
+        keys! { @fields $table, $prefix, ($($place).+), $($name: $type, ($($help)+), $kind $(, $own: $value)*;)+ }
+    };
+    (@fields $table:ident, $prefix:literal, $place:tt, $($name:ident: $type:ty, ($($help:literal)+), $kind:ident $(, $own:ident: $value:expr)*;)+) => {
+        pub(in crate::recipe) const KEYS: &[&$crate::recipe::keys::Key] = &[$(&fields::$name.key),+];
+
+        #[allow(non_upper_case_globals, reason = "the names are those that users type")]
+        #[allow(unused_imports, unreachable_pub, reason = "that differs from table to table")]
+        pub mod fields {
+            use $crate::recipe::keys::{Changer::*, Continued::*, InHead::*, *};
+            use super::*;
+
+            $(
+                $(#[doc = $help])+
+                pub const $name: &Field<$type> = &Field {
+                    key: Key { name: concat!($prefix, stringify!($name)), help: concat!($($help),+), $($own: $value,)* ..$kind },
+                    get: |recipe| Some(&Option::<&$table>::from(&keys!(@at recipe $place))?.$name),
+                    set: |recipe, value| {
+                        if let Some(table) = Option::<&mut $table>::from(&mut keys!(@at recipe $place)) {
+                            table.$name = value;
+                        }
+                    },
+                };
+            )+
+        }
+    };
+    (@at $recipe:ident ($($place:ident).+)) => { $recipe.$($place).+ };
+}
+
+pub(super) use keys;

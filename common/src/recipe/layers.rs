@@ -1,7 +1,6 @@
 //! TOML tables laid over each other, with the origin of each key.
 //!
-//! The layers do not depend on the meaning of keys, with two exceptions: `epochs` and `steps` replace each
-//! other, and a `loss_function` replaces the `loss` of a lower layer.
+//! The layers do not depend on the meaning of keys, except that `epochs` and `steps` replace each other.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +9,7 @@ use toml::de::DeTable;
 use toml::{Table, Value};
 
 use super::suggestion::choices;
-use super::{Base, LossFunction, RecipeError, Request, ValueOrigin, loss_function, named_losses, presets};
+use super::{Base, Recipe, RecipeError, Request, ValueOrigin, key, loss_function, presets};
 use crate::upgrade;
 
 /// Bytes of an experiment file or a `recipe.json`.
@@ -25,7 +24,7 @@ pub(super) struct Layers {
     /// Every key, with its value in the highest layer that has it.
     pub(super) table: Table,
     /// Origin of each key. Dots separate tables.
-    origins: BTreeMap<String, ValueOrigin>,
+    pub(super) origins: BTreeMap<String, ValueOrigin>,
     /// See [`crate::Recipe::base`].
     pub(super) base: Option<String>,
 }
@@ -38,47 +37,35 @@ impl Layers {
         layers
     }
 
+    /// Keys that the recipe lacks get their defaults.
+    pub(super) fn of_stored(recipe: &Recipe) -> Self {
+        let mut layers = Self::of_defaults();
+        layers.lay(recipe.table(), |_| ValueOrigin::Stored);
+        layers
+    }
+
     /// Adds the preset or file that a request names, `--set` and `--world`, of which later ones win.
     pub(super) fn request(&mut self, request: &Request) -> Result<(), RecipeError> {
+        let former = self.clone();
         match &request.base {
             Base::Preset(name) => self.preset(name)?,
             Base::Experiment { name, toml } => self.experiment(name, toml)?,
+            Base::ByWorld(choice) if self.origin(key::world.name) != ValueOrigin::Stored => {
+                self.preset(choice.preset)?
+            }
             Base::ByWorld(_) | Base::Automatic => {}
         }
 
         request.sets.iter().try_for_each(|set| self.set(set))?;
         if let Some(world) = request.world {
-            self.put("world", i64::from(world).into(), &ValueOrigin::World(world));
+            self.put(
+                key::world.name,
+                i64::from(world).into(),
+                &ValueOrigin::World(world),
+            );
         }
-        self.select_loss_function();
+        self.select_method(&former);
         Ok(())
-    }
-
-    /// A function of one pair of views keeps the targets of the loss that it replaces, and so does any in a run that has begun. The
-    /// others have a teacher if they take anything of it.
-    fn select_loss_function(&mut self) {
-        let origin = self.origin(loss_function::KEY);
-        if let Some(text) = named_losses::text(self.text(loss_function::KEY)) {
-            self.put(loss_function::KEY, text.into(), &origin);
-        }
-        if self.text(loss_function::KEY).is_empty() || origin.precedence() <= self.origin("loss").precedence()
-        {
-            return;
-        }
-
-        let lacked_teacher = self.text("loss").ends_with("_student");
-        let lacks_teacher = match LossFunction::parse(self.text(loss_function::KEY)) {
-            Ok(function) if function.takes_all_views() && self.origin("loss") != ValueOrigin::Stored => {
-                !function.uses("targets") && !function.uses("predictions")
-            }
-            _ => lacked_teacher,
-        };
-        let loss = if lacks_teacher {
-            "function_student"
-        } else {
-            "function"
-        };
-        self.put("loss", loss.into(), &origin);
     }
 
     /// Returns nothing unless the key has a text.
@@ -95,7 +82,7 @@ impl Layers {
     }
 
     /// Adds a preset on top. If the layers have one already, it adds only what differs between the two.
-    pub(super) fn preset(&mut self, name: &str) -> Result<(), RecipeError> {
+    fn preset(&mut self, name: &str) -> Result<(), RecipeError> {
         let Some(table) = presets::find(name) else {
             let choices = choices(name, &presets::complete_recipes());
             return Err(RecipeError::Argument(format!(
@@ -187,12 +174,20 @@ impl Layers {
         self.lay(table, |_| origin.clone());
     }
 
+    /// Dots separate tables.
+    pub(super) fn remove(&mut self, key: &str) {
+        upgrade::recipe::take(&mut self.table, key);
+    }
+
     /// Returns the origin of `key`, or of the first key in the table of that name.
     pub(super) fn origin(&self, key: &str) -> ValueOrigin {
-        let within = format!("{key}.");
-        let is_within = |other: &&String| *other == key || other.starts_with(&within);
-        let first = self.origins.keys().find(is_within);
-        first.map_or(ValueOrigin::Default, |key| self.origins[key].clone())
+        let is_within = |other: &str| {
+            other
+                .strip_prefix(key)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+        };
+        let first = self.origins.iter().find(|(other, _)| is_within(other));
+        first.map_or(ValueOrigin::Default, |(_, origin)| origin.clone())
     }
 
     pub(super) fn value(&self, key: &str) -> Option<&Value> {
@@ -256,7 +251,7 @@ pub(super) fn lookup<'a>(table: &'a Table, key: &str) -> Option<&'a Value> {
 }
 
 /// Returns all keys that hold a value, in order. Dots separate tables.
-pub(super) fn leaves(table: &Table) -> Vec<(String, Value)> {
+pub(crate) fn leaves(table: &Table) -> Vec<(String, Value)> {
     let mut found = Vec::new();
     for (key, value) in table {
         match value {
@@ -286,7 +281,7 @@ fn lay_over(below: &mut Table, above: Table, prefix: &str, wrote: &mut impl FnMu
 }
 
 /// Parses `a.b=value` into a table. A value that is not TOML is taken as text, so quotes may be left out.
-pub(super) fn parse_set(text: &str) -> Option<Table> {
+pub(crate) fn parse_set(text: &str) -> Option<Table> {
     let (key, value) = text.split_once('=')?;
     let key = key.trim();
     let value = value.trim();

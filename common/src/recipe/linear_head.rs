@@ -5,32 +5,35 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::is_default;
+use super::keys::{key, keys};
 use super::validate::{Checked, Validator};
-use super::warm_start::is_default;
 use crate::recipe::{EncoderKind, Recipe};
 
-/// The table `[linear]`. The encoder's path is in `run.encoder` instead, because only the digest of the
-/// encoder affects the result.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct LinearHead {
-    pub side: EncoderKind,
-    /// Digest of the state that contains the encoder, as `m2t checkpoint digest` prints it. Empty in a preset.
-    #[serde(default)]
-    pub digest: String,
-    /// Number of classes, which is the number of folders of the data set. It is 0 until the images are listed.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub classes: u32,
-    /// Number of epochs that draw new views. Later epochs repeat these views, with cached features. With 0,
-    /// as published, every epoch draws new views.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub draws: u32,
-    /// A grid has a head for each of these multiples of the learning rate. Without any, the head is the published one.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub rates: Vec<f64>,
-    /// Whether a grid on a ViT has each head once more, with the mean of the patches as a further input.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub patches: bool,
+keys! {
+    /// The table `[linear]`. The encoder's path is among the [`super::Inputs`], because only its digest affects the result.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields)]
+    pub struct LinearHead = "linear." in training.linear {
+        /// The frozen encoder: "teacher", "student" or "random"; --side sets it.
+        side: EncoderKind = EncoderKind::Teacher => OF_STATE, in_head: Given;
+        /// Digest of the state that contains the encoder, as `m2t checkpoint digest` prints it. A start fills it in.
+        #[serde(default)]
+        digest: String = String::new() => OF_STATE, in_head: Given;
+        /// Number of classes, which is the number of folders of the data set. A start fills it in.
+        #[serde(default, skip_serializing_if = "is_default")]
+        classes: u32 = 0 => OF_STATE, bounds: 2.0..=1_048_576.0, in_head: Given;
+        /// Epochs that draw new views; later ones repeat these views, with cached features; --cache-features sets it; 0: all, as
+        /// published.
+        #[serde(default, skip_serializing_if = "is_default")]
+        draws: u32 = 0 => OF_STATE, bounds: 0.0..=1_048_576.0;
+        /// A grid has a head for each of these multiples of the learning rate. Without any, the head is the published one.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        rates: Vec<f64> = Vec::new() => OF_STATE, bounds: 1e-9..=1e6;
+        /// Whether a grid on a ViT has each head once more, with the mean of the patches as a further input.
+        #[serde(default, skip_serializing_if = "is_default")]
+        patches: bool = false => OF_STATE;
+    }
 }
 
 /// One head of a grid.
@@ -56,28 +59,28 @@ impl LinearHead {
     pub(super) fn check(&self, recipe: &Recipe, check: &Validator<'_>) -> Checked {
         if self.rates.len() > Self::MOST_RATES || !self.rates.is_sorted_by(|one, next| one < next) {
             return check.refuse(
-                "linear.rates",
+                key::linear::rates,
                 &[],
                 format!("must be at most {} ascending numbers", Self::MOST_RATES),
             );
         }
         if self.patches && !(self.is_grid() && recipe.model.is_vit()) {
             return check.refuse(
-                "linear.patches",
+                key::linear::patches,
                 &[],
                 "needs a grid of heads on a ViT; leave out the key",
             );
         }
         if self.is_grid() && recipe.training.kept_out == 0 {
             return check.refuse(
-                "kept_out",
+                key::kept_out,
                 &[],
                 "leaves no images on which a grid's head could be chosen; raise it",
             );
         }
         if self.side.is_reference() {
             return check.refuse(
-                "linear.side",
+                key::linear::side,
                 &[],
                 "must be \"teacher\", \"student\" or \"random\"",
             );

@@ -34,7 +34,7 @@ use serde_json::Number;
 pub use fitting::LossTensor;
 pub use slices::WholeRanks;
 
-pub(super) const KEY: &str = "loss_function";
+pub(super) const KEY: &str = super::key::loss_function.key.name;
 const MAGIC: &str = "m2t-loss ";
 const END: &[u8] = b"\nend\n";
 const MOST_TERMS: usize = 16;
@@ -289,7 +289,7 @@ pub(super) fn is_text(value: &str) -> bool {
 }
 
 /// Returns name and digest of a loss, as in `vicreg@5d41402abc4b2a76`. A path stays as it is.
-pub(super) fn label(value: &str) -> String {
+pub(crate) fn label(value: &str) -> String {
     if !is_text(value) {
         return value.to_owned();
     }

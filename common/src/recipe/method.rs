@@ -1,105 +1,179 @@
-//! The method by which a recipe pretrains, and the keys that select it.
+//! The method by which a recipe pretrains. A run stores its name as the key `loss`, and `method/methods.toml` says what it is.
+//!
+//! The losses of the published methods are programs. `python/m2t/losses/` has their source, and the files in `method/` are what
+//! `m2t.save_loss` makes of it, so that m2t needs no Python. A test compares the two. A run stores its program too, and keeps it whatever
+//! becomes of these files.
 
-use derive_more::Display;
+mod selection;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::LazyLock;
+
 use serde::{Deserialize, Serialize};
+use toml::Table;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
+use super::{LossFunction, Recipe};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Method {
-    #[display("Momentum² Teacher (arXiv 2101.07525)")]
+    #[serde(alias = "distance")]
     Momentum2Teacher,
-    #[display("BYOL (arXiv 2006.07733)")]
     Byol,
-    #[display("InfoNCE against a momentum teacher")]
-    TeacherContrast,
-    #[display("InfoNCE between two views, as in SimCLR")]
-    StudentContrast,
-    #[display("distillation of a frozen teacher")]
+    Infonce,
+    InfonceStudent,
+    Simclr,
+    MocoV3,
+    Dino,
+    Swav,
+    BarlowTwins,
+    Vicreg,
+    Lejepa,
     Distillation,
-    #[display("a custom loss against a momentum teacher")]
-    TeacherFunction,
-    #[display("a custom loss between the student's views")]
-    StudentFunction,
+    /// The user's `loss_function`, with a momentum teacher.
+    Function,
+    /// The same between the student's own views.
+    FunctionStudent,
 }
 
-impl Method {
-    pub const ALL: [Self; 7] = [
-        Self::Momentum2Teacher,
-        Self::Byol,
-        Self::TeacherContrast,
-        Self::StudentContrast,
-        Self::Distillation,
-        Self::TeacherFunction,
-        Self::StudentFunction,
-    ];
+/// How a loss is computed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LossKind {
+    /// The squared distance to a teacher's projection.
+    Distance,
+    InfoNce,
+    /// The recipe's `loss_function`.
+    Program,
+}
 
-    /// As model cards tag it.
-    pub fn tag(self) -> &'static str {
-        match self {
-            Self::Momentum2Teacher => "momentum2-teacher",
-            Self::Byol => "byol",
-            Self::TeacherContrast => "contrastive",
-            Self::StudentContrast => "simclr",
-            Self::Distillation => "distillation",
-            Self::TeacherFunction | Self::StudentFunction => "custom-loss",
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct About {
+    title: String,
+    arxiv: Option<String>,
+    tag: String,
+    loss: LossKind,
+    has_teacher: bool,
+    #[serde(default)]
+    pub(super) keys: Table,
+    #[serde(default)]
+    pub(super) short_keys: Table,
+    #[serde(default)]
+    pub(super) bounds: BTreeMap<String, [f64; 2]>,
+}
+
+static METHODS: LazyLock<BTreeMap<Method, About>> =
+    LazyLock::new(|| toml::from_str(include_str!("method/methods.toml")).expect("a test reads the methods"));
+
+impl Method {
+    pub fn all() -> impl Iterator<Item = Self> {
+        METHODS.keys().copied()
+    }
+
+    pub fn of_name(name: &str) -> Option<Self> {
+        toml::Value::from(name).try_into().ok()
+    }
+
+    /// Returns the method of a user's loss.
+    pub(crate) fn custom(has_teacher: bool) -> Self {
+        if has_teacher {
+            Self::Function
+        } else {
+            Self::FunctionStudent
         }
     }
 
-    /// Returns the method of a recipe that does not distil.
-    pub(super) fn of(loss: Loss, teacher_norm: TeacherNormKind) -> Self {
-        match (loss, teacher_norm) {
-            (Loss::Distance, TeacherNormKind::Momentum) => Self::Momentum2Teacher,
-            (Loss::Distance, TeacherNormKind::Batch) => Self::Byol,
-            (Loss::Infonce, _) => Self::TeacherContrast,
-            (Loss::InfonceStudent, _) => Self::StudentContrast,
-            (Loss::Function, _) => Self::TeacherFunction,
-            (Loss::FunctionStudent, _) => Self::StudentFunction,
-        }
+    /// As `--loss` takes it.
+    pub fn name(self) -> String {
+        serde_json::json!(self).as_str().unwrap_or_default().to_owned()
+    }
+
+    /// As model cards tag it.
+    pub fn tag(self) -> &'static str {
+        &self.about().tag
+    }
+
+    pub fn kind(self) -> LossKind {
+        self.about().loss
+    }
+
+    pub fn has_program(self) -> bool {
+        self.kind() == LossKind::Program
+    }
+
+    /// Whether the user brings the program.
+    pub fn is_custom(self) -> bool {
+        matches!(self, Self::Function | Self::FunctionStudent)
+    }
+
+    pub fn needs_no_file(self) -> bool {
+        !self.is_custom() && self != Self::Distillation
     }
 
     /// Whether the state's teacher computes targets for a predictor. If not, it only averages the student's weights, and
     /// the student has no predictor.
     pub fn has_momentum_teacher(self) -> bool {
-        !self.has_own_targets() && self != Self::Distillation
+        self.about().has_teacher
     }
 
     /// Whether the student's large views are the targets of its other views. All views then share one backward pass.
     pub fn has_own_targets(self) -> bool {
-        matches!(self, Self::StudentContrast | Self::StudentFunction)
-    }
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Loss {
-    /// The squared distance to the teacher's projection. As published.
-    #[default]
-    Distance,
-    /// InfoNCE against the teacher's projections.
-    Infonce,
-    /// InfoNCE between the student's own projections.
-    InfonceStudent,
-    /// The user's `loss_function`, against the teacher's projections.
-    Function,
-    /// The same between the student's own projections.
-    FunctionStudent,
-}
-
-impl Loss {
-    pub fn is_function(self) -> bool {
-        matches!(self, Self::Function | Self::FunctionStudent)
+        !self.has_momentum_teacher() && self != Self::Distillation
     }
 
-    pub fn is_contrastive(self) -> bool {
-        matches!(self, Self::Infonce | Self::InfonceStudent)
-    }
-
-    /// Returns a loss with the same passes that needs no file.
+    /// Returns a method with the same passes that needs no program.
     #[must_use]
     pub fn built_in(self) -> Self {
-        match self {
-            Self::Function => Self::Distance,
-            Self::FunctionStudent => Self::InfonceStudent,
-            other => other,
+        match self.has_program() {
+            true if self.has_momentum_teacher() => Self::Momentum2Teacher,
+            true => Self::InfonceStudent,
+            false => self,
+        }
+    }
+
+    /// Returns the value of `loss_function` that a new run of a published method gets.
+    pub fn program(self) -> Option<String> {
+        let file = match self {
+            Self::Simclr => include_str!("method/simclr.loss"),
+            Self::MocoV3 => include_str!("method/moco_v3.loss"),
+            Self::Dino => include_str!("method/dino.loss"),
+            Self::Swav => include_str!("method/swav.loss"),
+            Self::BarlowTwins => include_str!("method/barlow_twins.loss"),
+            Self::Vicreg => include_str!("method/vicreg.loss"),
+            Self::Lejepa => include_str!("method/lejepa.loss"),
+            _ => return None,
+        };
+        Some(LossFunction::text_of_file(file.as_bytes()).expect("a test reads the programs"))
+    }
+
+    pub(super) fn about(self) -> &'static About {
+        &METHODS[&self]
+    }
+}
+
+/// Writes the title with its citation.
+impl fmt::Display for Method {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let About { title, arxiv, .. } = self.about();
+        match arxiv {
+            Some(number) => write!(f, "{title} (arXiv {number})"),
+            None => f.write_str(title),
+        }
+    }
+}
+
+impl Recipe {
+    /// Three methods have the distance as their loss. Which of them a recipe is follows from its teacher.
+    pub(super) fn name_method(&mut self) {
+        let training = &mut self.training;
+        if training.loss.kind() == LossKind::Distance {
+            training.loss = match training.teacher_norm {
+                _ if training.distill.is_some() => Method::Distillation,
+                TeacherNormKind::Momentum => Method::Momentum2Teacher,
+                TeacherNormKind::Batch => Method::Byol,
+            };
         }
     }
 }

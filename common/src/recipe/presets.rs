@@ -7,13 +7,12 @@ use std::sync::LazyLock;
 use itertools::Itertools;
 use toml::Table;
 
+use super::Recipe;
 use super::error::RecipeError;
 
 /// The name of a recipe that m2t has chosen, in place of a preset's.
 pub(super) const AUTOMATIC: &str = "automatic";
 
-/// All keys with their defaults. Users find them in `deploy/config/defaults.toml`.
-pub const DEFAULTS: &str = include_str!("defaults.toml");
 const PRESETS: &str = include_str!("presets.toml");
 const OTHER_FILES: &str = include_str!("other_files.toml");
 const DEMONSTRATIONS: &str = include_str!("demonstrations.toml");
@@ -51,7 +50,7 @@ pub fn find(name: &str) -> Option<Table> {
 }
 
 pub(super) fn defaults() -> &'static Table {
-    static PARSED: LazyLock<Table> = LazyLock::new(|| parsed(DEFAULTS));
+    static PARSED: LazyLock<Table> = LazyLock::new(|| Recipe::default().table());
     &PARSED
 }
 
@@ -178,12 +177,12 @@ pub fn is_far_from_imagenet(n_samples: u64) -> bool {
 
 impl WorldChoice {
     /// Returns the batch that keeps the preset's batch per rank as far as a published batch allows, if the worlds differ.
-    pub(super) fn other_batch(self) -> Option<i64> {
+    pub(super) fn other_batch(self) -> Option<u32> {
         let number = |key| find(self.preset)?.get(key)?.as_integer();
         let per_rank = number("batch")? / number("world")?;
         let world = i64::from(self.world);
         let most_per_rank = (LARGEST_PUBLISHED_BATCH / world).max(2);
-        (!self.is_published()).then_some(per_rank.min(most_per_rank) * world)
+        (!self.is_published()).then_some((per_rank.min(most_per_rank) * world) as u32)
     }
 
     fn is_published(self) -> bool {

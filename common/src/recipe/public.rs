@@ -1,13 +1,10 @@
 //! A recipe as exports, cards and reports pass it on: without paths and file names.
 //!
-//! Only `[run]` has these, so the digest stays the same. A key is private if it takes any text, so a new key needs no entry here.
+//! Only its inputs and some keys of `[run]` have these, so the digest stays the same.
 
-use serde_json::{Value, json};
-
-use super::{Recipe, RunConfig, automatic, presets};
-
-/// Texts that never name a file.
-const PUBLIC_TEXTS: [&str; 2] = ["distill_licence", "ignore_classes"];
+use super::keys::Key;
+use super::layers::Layers;
+use super::{Inputs, Recipe, automatic, presets};
 
 impl Recipe {
     /// Returns the name, unless it is that of a user's file.
@@ -20,42 +17,25 @@ impl Recipe {
 
     /// Returns the recipe with its [`Self::public_name`], and with the defaults of the private keys.
     pub fn public(&self) -> Self {
-        let mut run = json!(self.run);
-        let all = run.clone();
-        let keys = run.as_object_mut().expect("it is a struct");
-        keys.retain(|key, _| !is_private(&all, key));
-        for (key, default) in presets::defaults()["run"].as_table().into_iter().flatten() {
-            if is_private(&all, key) {
-                keys.insert(key.clone(), json!(default));
+        let mut layers = Layers::of_stored(self);
+        for key in Key::all().filter(|key| key.is_private) {
+            // A dot stands for the training images.
+            if layers.text(key.name) != "." {
+                layers.remove(key.name);
             }
         }
 
         Self {
             name: self.public_name().to_owned(),
-            run: serde_json::from_value(run).expect("every key has a default"),
-            ..self.clone()
+            inputs: Inputs {
+                weights: self.inputs.weights,
+                teacher_licence: self.inputs.teacher_licence.clone(),
+                teacher_multiply_adds: self.inputs.teacher_multiply_adds,
+                is_best_encoder: self.inputs.is_best_encoder,
+                ..Inputs::default()
+            },
+            ..self.with_keys(layers).expect("every key has a default")
         }
-    }
-}
-
-fn is_private(run: &Value, key: &str) -> bool {
-    // A dot stands for the training images.
-    if PUBLIC_TEXTS.contains(&key) || run[key] == "." {
-        return false;
-    }
-
-    let mut probe = run.clone();
-    replace_texts(&mut probe[key]);
-    run[key].to_string().contains('/')
-        || (probe[key] != run[key] && serde_json::from_value::<RunConfig>(probe).is_ok())
-}
-
-fn replace_texts(value: &mut Value) {
-    match value {
-        Value::String(text) => "/any/path".clone_into(text),
-        Value::Array(values) => values.iter_mut().for_each(replace_texts),
-        Value::Object(fields) => fields.values_mut().for_each(replace_texts),
-        _ => {}
     }
 }
 
@@ -71,10 +51,26 @@ mod tests {
             "acme",
             &format!("{plain}evaluate_on = 'acme'\nannotations = ['/acme/masks']"),
         );
-        private.run.distill_source = "acme.npz".to_owned();
-        private.run.encoder = "acme".into();
+        private.inputs.teacher = "acme.npz".to_owned();
+        private.inputs.encoder = "acme".into();
 
         assert_eq!(private.public(), of("custom", plain));
         assert_eq!(private.public().digest(), private.digest());
+    }
+
+    #[test]
+    fn every_key_that_takes_a_path_is_private() {
+        for key in super::Key::all().filter(|key| !key.is_private && key.name != "run.ignore_classes") {
+            for path in ["'/any/path'", "['/any/path']"] {
+                let set = format!("{}={path}", key.name);
+                let public =
+                    resolve(RecipeSource::Preset("demo"), &[set], None).map(|recipe| recipe.public());
+                assert!(
+                    !format!("{:?}", public.ok()).contains("/any/path") || key.name == "linear.digest",
+                    "{}",
+                    key.name
+                );
+            }
+        }
     }
 }

@@ -164,11 +164,7 @@ fn differences(recipe: &Recipe, preset: &str) -> Vec<Difference> {
         // The published runs had local statistics and the presets have global ones, so either counts.
         let is_free =
             key == "teacher_statistics" || ["linear.digest", "linear.classes"].contains(&key.as_str());
-        if matches!(
-            Key::of(&key).effect,
-            Effect::Method | Effect::Arithmetic | Effect::Evaluation
-        ) && !is_free
-        {
+        if Key::find(&key).is_some_and(Key::is_of_protocol) && !is_free {
             all.push(difference(&key, &own, &theirs));
         }
     }

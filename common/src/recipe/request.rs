@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::path::Path;
 
-use serde_json::json;
-
 use super::error::RecipeError;
-use super::layers::Layers;
+use super::keys::Key;
+use super::layers::{Layers, lookup};
 use super::{LossFunction, Recipe, ValueOrigin, automatic, loss_function, presets};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +32,11 @@ impl Request {
     pub fn given_keys(&self) -> BTreeSet<String> {
         let mut layers = Layers::of_defaults();
         match layers.request(self) {
-            Ok(()) => layers.users_keys().cloned().collect(),
+            Ok(()) => layers
+                .users_keys()
+                .filter(|key| Key::find(key).is_some())
+                .cloned()
+                .collect(),
             Err(_) => BTreeSet::new(),
         }
     }
@@ -41,7 +44,7 @@ impl Request {
     /// Whether the defaults, the base and the user's keys give `key` the value that it has in `recipe`.
     pub fn agrees_on(&self, key: &str, recipe: &Recipe) -> bool {
         let mut layers = Layers::of_defaults();
-        layers.request(self).is_ok() && json!(layers.value(key)) == json!(recipe.whole_keys().get(key))
+        layers.request(self).is_ok() && layers.value(key) == lookup(&recipe.table(), key)
     }
 
     /// Replaces the path of a loss by the `content` of its file. The error is a clause about the file.
@@ -91,14 +94,11 @@ impl Base {
 
     /// Returns an experiment file with all keys of `recipe`.
     pub fn of_recipe(recipe: &Recipe) -> Self {
-        // Numbers, lists and texts have the same form in JSON and in TOML.
-        let lines = recipe
-            .whole_keys()
-            .into_iter()
-            .map(|(key, value)| format!("{key} = {value}\n"));
+        let mut repeated = recipe.clone();
+        repeated.training.warm_start.stores_frozen_state = false;
         Self::Experiment {
             name: recipe.name.clone(),
-            toml: lines.collect(),
+            toml: repeated.table().to_string(),
         }
     }
 

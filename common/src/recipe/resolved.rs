@@ -4,6 +4,7 @@ use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use toml::Value;
 
+use super::keys::Key;
 use super::{Recipe, RecipeError, loss_function};
 
 #[derive(Clone, Debug, PartialEq)]
@@ -48,6 +49,9 @@ pub enum ValueOrigin {
     Set(String),
     #[display("--world {_0}")]
     World(u32),
+    /// An entry of `[inputs]`.
+    #[display("no setting; describes an input of the run")]
+    Input,
 }
 
 /// A value that m2t gives a key because the user left it open, with the reason.
@@ -69,10 +73,23 @@ impl ResolvedRecipe {
         }
     }
 
+    pub fn origin(&self, key: &Key) -> &ValueOrigin {
+        let entry = self.entries.iter().find(|entry| entry.key == key.name);
+        entry.map_or(&ValueOrigin::Default, |entry| &entry.origin)
+    }
+
+    /// Returns the reason for the value of `key`, if m2t chose it.
+    pub fn reason(&self, key: &Key) -> Option<&str> {
+        match self.origin(key) {
+            ValueOrigin::Chosen(reason) => Some(reason),
+            _ => None,
+        }
+    }
+
     /// Returns the keys that gave way to those of the user, or to the data.
     pub fn followed(&self) -> impl Iterator<Item = Choice> {
         self.entries.iter().filter_map(|entry| match &entry.origin {
-            ValueOrigin::Followed(reason) => Some(Choice::new(&entry.key, &entry.value, reason)),
+            ValueOrigin::Followed(reason) => Some(entry.choice(reason)),
             _ => None,
         })
     }
@@ -80,17 +97,21 @@ impl ResolvedRecipe {
     /// Returns the keys that m2t chose for the data, the devices or the pretrained weights.
     pub fn chosen(&self) -> impl Iterator<Item = Choice> {
         self.entries.iter().filter_map(|entry| match &entry.origin {
-            ValueOrigin::Chosen(reason) => Some(Choice::new(
-                &entry.key,
-                loss_function::shown(&entry.key, entry.value.clone()),
-                reason,
-            )),
+            ValueOrigin::Chosen(reason) => Some(entry.choice(reason)),
             _ => None,
         })
     }
 }
 
 impl ResolvedEntry {
+    fn choice(&self, reason: &str) -> Choice {
+        Choice {
+            key: self.key.clone(),
+            value: loss_function::shown(&self.key, self.value.clone()),
+            reason: reason.to_owned(),
+        }
+    }
+
     /// Returns the value as TOML, with small numbers as people write them: 1e-6.
     pub fn value_text(&self) -> String {
         match self.value {
@@ -109,7 +130,7 @@ impl ValueOrigin {
     /// Returns the position in the stack. The highest layer wins.
     pub(super) fn precedence(&self) -> u8 {
         match self {
-            Self::Default | Self::Stored => 0,
+            Self::Default | Self::Stored | Self::Input => 0,
             Self::Preset(_) | Self::Followed(_) | Self::Chosen(_) => 1,
             Self::File { .. } => 2,
             Self::Set(_) => 3,
@@ -119,14 +140,6 @@ impl ValueOrigin {
 }
 
 impl Choice {
-    pub fn new(key: &str, value: impl Serialize, reason: &str) -> Self {
-        Self {
-            key: key.to_owned(),
-            value: Value::try_from(value).expect("a choice is a number, a text or a list"),
-            reason: reason.to_owned(),
-        }
-    }
-
     /// Returns the choice as a value of `--set`.
     pub fn as_set(&self) -> String {
         format!("{}={}", self.key, self.value)

@@ -5,6 +5,7 @@
 use toml::Value;
 
 use super::error::RecipeError;
+use super::keys::{Key, key};
 use super::layers::Layers;
 use super::request::{Base, Request};
 use super::resolved::{ResolvedRecipe, ValueOrigin};
@@ -15,8 +16,7 @@ use crate::upgrade;
 /// A preset that the run began with changes nothing, because its values may have given way. Another one brings the keys in which
 /// the two differ.
 pub fn resume(stored: &Recipe, request: &Request) -> Result<ResolvedRecipe, RecipeError> {
-    let mut before = Layers::of_defaults();
-    before.lay(written::table(stored), |_| ValueOrigin::Stored);
+    let mut before = Layers::of_stored(stored);
     before.base = stored.base.clone().or_else(|| {
         let is_preset = presets::find(&stored.name).is_some();
         upgrade::recipe::assumed_base(&stored.name, is_preset, matches!(request.base, Base::Preset(_)))
@@ -28,16 +28,17 @@ pub fn resume(stored: &Recipe, request: &Request) -> Result<ResolvedRecipe, Reci
 
     // A teacher's windows took the place of the random ones.
     if given.augment.windows == Windows::Random && stored.training.distill.is_some() {
-        layers.put(
-            "augment.windows",
-            before.table["augment"]["windows"].clone(),
-            &ValueOrigin::Stored,
-        );
+        let windows = key::augment::windows.name;
+        layers.put(windows, before.text(windows).into(), &ValueOrigin::Stored);
     }
 
-    let mut follow = |key: &str, value: Value, cause: &str| {
-        if !layers.origin(key).is_users() {
-            layers.put(key, value, &ValueOrigin::Followed(format!("follows {cause}")));
+    let mut follow = |key: &Key, value: Value, cause: &str| {
+        if !layers.origin(key.name).is_users() {
+            layers.put(
+                key.name,
+                value,
+                &ValueOrigin::Followed(format!("follows {cause}")),
+            );
         }
     };
     // The warm-up of a timed run is a tenth of a guess, which may exceed the length of its extension.
@@ -46,7 +47,7 @@ pub fn resume(stored: &Recipe, request: &Request) -> Result<ResolvedRecipe, Reci
         && given.training.warmup_epochs > epochs
     {
         follow(
-            "warmup_epochs",
+            key::warmup_epochs,
             (warm_up::a_tenth(epochs) as i64).into(),
             "epochs",
         );
@@ -54,12 +55,12 @@ pub fn resume(stored: &Recipe, request: &Request) -> Result<ResolvedRecipe, Reci
     // Another world is then refused as such, and not as a batch that does not fit.
     let fitting = batch::nearest_fitting(given.global_batch(), given.training.world.into());
     if fitting != given.global_batch() {
-        follow("batch", (fitting as i64).into(), "world");
+        follow(key::batch, (fitting as i64).into(), "world");
     }
     let [were_given, are_given] = [stored, &given].map(|recipe| recipe.run.annotation_options().are_given());
     if are_given && !were_given && stored.training.linear.is_none() {
         follow(
-            "run.evaluate_masks",
+            key::run::evaluate_masks,
             true.into(),
             "the options for masks or boxes",
         );

@@ -25,11 +25,13 @@ pub(super) mod warm_up;
 mod windows;
 
 use super::draft::Draft;
+use super::key;
+use super::validate::Checked;
 
 /// Each file sees the keys of those before it.
 pub(super) fn apply(draft: &mut Draft<'_>) {
     head_grid::apply(draft);
-    method::suit_named_loss(draft);
+    method::suit_method(draft);
     patches::apply(draft);
     continuation::apply(draft);
     windows::apply(draft);
@@ -52,4 +54,22 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     rates::apply(draft);
     views::apply(draft);
     evaluation::apply(draft);
+}
+
+/// Refuses what the rules could not make fit the facts.
+pub(super) fn check(draft: &mut Draft<'_>) -> Checked {
+    if let Some(problem) = batch::lack_of_memory(draft) {
+        draft.refuse(key::batch, problem)
+    } else if let Some(problem) = patches::misfit(draft) {
+        draft.refuse(key::distill::patch_share, problem)
+    } else if let Some((key, problem)) = teacher::misfit(draft) {
+        draft.refuse(key, problem)
+    } else if rates::lacks_rate(draft) {
+        draft.refuse(
+            key::optimizer,
+            "has no automatic learning rate for this loss; give one with --lr",
+        )
+    } else {
+        Ok(())
+    }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
-use super::warm_start::is_default;
-use super::{duration, presets};
+use super::keys::keys;
+use super::{duration, is_default};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -75,132 +75,116 @@ pub const USUAL_FOLDS: u32 = 5;
 /// After more steps in a row that are not finite, the run pauses.
 pub const MAX_SKIPPED_STEPS: u32 = 10;
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RunConfig {
-    /// Steps between checkpoints within an epoch; 0: only at the ends of epochs.
-    pub checkpoint_every: u64,
-    /// Longest time between checkpoints; 0 for no limit.
-    #[serde(with = "duration")]
-    pub checkpoint_interval: Duration,
-    /// Number of checkpoints to keep; at least 1.
-    pub keep_checkpoints: u32,
-    /// Epochs between the checkpoints that are kept in addition; 0 for none.
-    pub keep_every: u64,
-    /// Decoding threads of each trainer; 0 leaves them to its machine. See [`Self::n_loader_threads`].
-    pub loader_threads: u32,
-    /// Batches to load in advance.
-    pub loader_ahead: u32,
-    /// Time to read a file before the read is repeated.
-    #[serde(with = "duration")]
-    pub read_timeout: Duration,
-    /// How long a group waits for data that cannot be read, before the run pauses.
-    #[serde(with = "duration")]
-    pub data_wait: Duration,
-    /// What follows a machine with other instructions or GPUs than those that trained before.
-    pub mixed_arithmetic: MixedArithmetic,
-    /// Whether each generation may split the batch by the speed of its devices, instead of into ranks.
-    pub elastic: bool,
-    /// Whether GPUs keep to algorithms that repeat their bits.
-    pub deterministic: bool,
-    /// Whether convolutions on GPUs may round float32 to TF32. See [`Self::uses_tf32`].
-    pub tf32: bool,
-    /// Whether GPUs may use m2t's own kernels for normalisations and gradient sums.
-    pub fused_norms: bool,
-    /// What follows a step that is not finite. Only `skip` can change the result.
-    pub on_not_finite: OnNotFinite,
-    /// What follows measures that show a collapse or a divergence.
-    pub on_collapse: OnCollapse,
-    /// How long a pause or a wait lasts that no operator asked for, before the run fails; 0 for no limit.
-    #[serde(with = "duration")]
-    pub pause_limit: Duration,
-    /// Share of the data set's files that may be damaged and replaced, 0 to 1. Above it, the run stops.
-    pub replaced_limit: f64,
-    /// Trainer failures of a device within `restart_window`. After more, its machine is excluded.
-    pub restarts: u32,
-    /// Period in which trainer failures are counted.
-    #[serde(with = "duration")]
-    pub restart_window: Duration,
-    /// Steps between those that a second device computes again; 0 for none. See also [`crate::Recipe::is_desync_check`].
-    pub verify_every: u64,
-    /// How much the ledger records.
-    pub ledger: LedgerDetail,
-    /// On how many images the encoders are evaluated.
-    pub evaluate: EvaluationMode,
-    /// Epochs between evaluations. The last step is always followed by one.
-    pub evaluate_every: u64,
-    /// Whether a linear head learns from the features of each step. See [`crate::Recipe::has_online_probe`].
-    pub online_probe: bool,
-    /// Epochs between its tests, unless the run has other evaluations.
-    pub online_probe_every: u64,
-    /// Held-out images, a folder per class. Relative to each machine's data folder.
-    pub evaluate_on: PathBuf,
-    /// Folds of a cross-validation over all labelled images; 0 for none.
-    pub folds: u32,
-    /// Whether evaluations count duplicates like other images.
-    pub keep_duplicates: bool,
-    /// Whether the feature map is evaluated on masks or boxes, whatever `evaluate` says.
-    pub evaluate_masks: bool,
-    /// Where the masks or boxes are; empty if their names show it.
-    pub annotations: Vec<PathBuf>,
-    /// Classes whose pixels count for nothing.
-    pub ignore_classes: Vec<String>,
-    /// Whether the values of masks number objects.
-    pub instance_masks: bool,
-    /// Whether an image whose annotation has no object is unlabelled.
-    pub skip_empty: bool,
-    /// Training images that look like masks, and that the user has accepted. The verdict mentions them.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub images_like_masks: u64,
-    /// Whether the student is evaluated beside the teacher.
-    pub evaluate_student: bool,
-    /// The most training images of a light evaluation.
-    pub light_training_images: u64,
-    /// The most held-out images of a light evaluation.
-    pub light_held_out_images: u64,
-    /// The image size that the run's pretrained weights were made for; 0 if it has none.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub weights_pixels: u32,
-    /// Whether the weights of `--init` are random, so that the run gets a recipe for training from scratch.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) random_weights: bool,
-    /// Whether the frozen teacher is the model of `--init`.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) self_distillation: bool,
-    /// Whether the run continues an earlier one, with its heads and its method.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) continuation: bool,
-    /// Training images whose features are measured; below 8: none.
-    pub measured_images: u32,
-    /// Unseen images on which a distillation is compared with its teacher; below [`LEAST_COMPARED`]: none.
-    pub compared_images: u32,
-    /// Epochs between measurements; with 0, the [calendar](super::calendar) spreads them over the run.
-    pub measure_every: u64,
-    /// Number of neighbours that vote.
-    pub knn_k: u32,
-    /// T: a neighbour's weight is exp(cosine / T).
-    pub knn_temperature: f64,
-    /// For a linear evaluation: folder of the checkpoint with the encoder, on every machine.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub encoder: PathBuf,
-    /// Whether that checkpoint was chosen as its run's best.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub best_encoder: bool,
-    /// The file with the tensors that the loss begins with, if its text lacks any.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub loss_source: PathBuf,
-    /// For a distillation: the value of `--distill`. The coordinator reads it again only if the run's copy is lost.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub distill_source: String,
-    /// The licence of that teacher, if its model card states one.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub distill_licence: String,
-    /// Multiply-adds with which that teacher embeds one image.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub distill_multiply_adds: f64,
-    /// Silence after which a machine counts as lost. All other timeouts derive from it.
-    #[serde(with = "duration")]
-    pub heartbeat_timeout: Duration,
+keys! {
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields)]
+    pub struct RunConfig = "run." in run {
+        /// Steps between further checkpoints, besides those of epochs and measurements; 0: none.
+        checkpoint_every: u64 = 0 => OF_OPERATION;
+        /// Longest time between checkpoints; "0s": no limit.
+        #[serde(with = "duration")]
+        checkpoint_interval: Duration = Duration::from_mins(15) => OF_OPERATION;
+        /// Number of checkpoints to keep, beside the best evaluated one.
+        keep_checkpoints: u32 = 3 => OF_OPERATION, bounds: 1.0..=1e6;
+        /// N: the checkpoint of every Nth epoch is kept too, also in the mirror; 0: none.
+        keep_every: u64 = 0 => OF_OPERATION, bounds: 0.0..=1e9;
+        /// Decoding threads per trainer; 0: two, and for a GPU its share of the usable cores less one, up to 32.
+        loader_threads: u32 = 0 => OF_OPERATION, bounds: 0.0..=1024.0;
+        /// Batches to load in advance.
+        loader_ahead: u32 = 2 => OF_OPERATION, bounds: 1.0..=1024.0;
+        /// Time to read a file, after which another thread reads it too; the status lists slow files; from "100ms" to the shortest
+        /// deadline of a step.
+        #[serde(with = "duration")]
+        read_timeout: Duration = Duration::from_secs(10) => OF_OPERATION;
+        /// How long training waits for data that cannot be read, at least "1s"; then the run pauses.
+        #[serde(with = "duration")]
+        data_wait: Duration = Duration::from_hours(1) => OF_OPERATION;
+        /// A device that rounds differently, as with another processor, compiler or libtorch, or another GPU in a deterministic run:
+        /// "refuse" or "allow".
+        mixed_arithmetic: MixedArithmetic = MixedArithmetic::Refuse => OF_OPERATION, effect: Effect::Rounding;
+        /// true: the devices share each batch by their speed, so a lost one costs only its share; this changes the BatchNorm groups, and
+        /// a run keeps it once it is on.
+        elastic: bool = false => OF_OPERATION, effect: Effect::Arithmetic;
+        /// true: GPUs of one model repeat their bits as far as cuDNN can, without its fastest algorithms.
+        deterministic: bool = false => OF_OPERATION, effect: Effect::Rounding;
+        /// GPUs compute convolutions of float32 with TF32, as PyTorch does, unless the run is deterministic.
+        tf32: bool = true => OF_OPERATION, effect: Effect::Rounding;
+        /// GPUs use m2t's own kernels for BatchNorm and gradient sums, as far as those are right and faster there.
+        fused_norms: bool = true => OF_OPERATION, effect: Effect::Rounding;
+        /// A step whose loss or gradient is not finite: "pause"; "stop": end the run; "skip": leave its images out, at most 10 steps in
+        /// a row.
+        on_not_finite: OnNotFinite = OnNotFinite::Pause => OF_OPERATION, effect: Effect::Arithmetic;
+        /// Features that stay collapsed, are collapsed in the end, or are not finite: "fail" ends the run with a checkpoint and exit
+        /// code 3; "warn" trains on.
+        on_collapse: OnCollapse = OnCollapse::Fail => OF_OPERATION;
+        /// How long the run holds its machines after it has paused itself, or while it cannot take a step; then it ends with exit code 3;
+        /// "0s": no limit.
+        #[serde(with = "duration")]
+        pause_limit: Duration = Duration::from_mins(10) => OF_OPERATION;
+        /// Share of files that may be damaged and replaced (in small sets 1 in 10, up to 10); above it the run stops.
+        replaced_limit: f64 = REPLACED_LIMIT => OF_OPERATION, bounds: SHARE;
+        /// Trainer failures of a device within restart_window; after more, its machine is excluded.
+        restarts: u32 = 5 => OF_OPERATION, bounds: 0.0..=1e6;
+        /// Period in which trainer failures are counted.
+        #[serde(with = "duration")]
+        restart_window: Duration = Duration::from_mins(10) => OF_OPERATION;
+        /// Steps between those that a second device computes again, to catch a faulty one, and between comparisons of all devices'
+        /// states; 0: only the comparisons, every 500 steps.
+        verify_every: u64 = 500 => OF_OPERATION, bounds: 0.0..=1e9;
+        /// "brief"; "full" also records the samples of each rank and step, in samples.jsonl.
+        ledger: LedgerDetail = LedgerDetail::Brief => OF_OPERATION;
+        /// Silence after which a machine counts as lost, from "100ms" to "1h". All other timeouts derive from it.
+        #[serde(with = "duration")]
+        heartbeat_timeout: Duration = Duration::from_secs(3) => OF_OPERATION;
+        /// So many training images that look like masks are accepted. The verdict mentions them.
+        #[serde(default, skip_serializing_if = "is_default")]
+        images_like_masks: u64 = 0 => OF_OPERATION;
+        /// The image size that the pretrained weights were made for. --init sets it.
+        #[serde(default, skip_serializing_if = "is_default")]
+        weights_pixels: u32 = 0 => OF_OPERATION, bounds: 0.0..=4096.0;
+
+        /// k-NN and linear probe during the run: "off"; "light": on a sample of images; "full": on all.
+        evaluate: EvaluationMode = EvaluationMode::Off => OF_EVALUATION;
+        /// Epochs between evaluations. The last step is always followed by one.
+        evaluate_every: u64 = 1 => OF_EVALUATION, bounds: 1.0..=1e6;
+        /// A linear head learns from the features of each step, and is tested on labelled held-out images; the published presets have it.
+        online_probe: bool = false => OF_EVALUATION;
+        /// Epochs between these tests; a run with other evaluations tests it with each of them instead.
+        online_probe_every: u64 = 5 => OF_EVALUATION, bounds: 1.0..=1e6;
+        /// Held-out images, a folder per class, relative to the data folder; the default also finds test, imagenet_val; ".": the training
+        /// images, which are cross-validated if folds is set, and of which a fifth is held out otherwise.
+        evaluate_on: PathBuf = "../val".into() => OF_EVALUATION, is_private: true;
+        /// 5: cross-validation over all labelled images, which also works if only those of evaluate_on have labels; 0: none.
+        folds: u32 = 0 => OF_EVALUATION, bounds: 0.0..=100.0;
+        /// Evaluations count duplicates like other images.
+        keep_duplicates: bool = false => OF_EVALUATION;
+        /// mIoU of a linear probe on the feature map, if the data has masks or boxes; the verdict and --best then follow it.
+        evaluate_masks: bool = false => OF_EVALUATION;
+        /// --annotations: the paths of the masks or boxes, relative to the data; []: found by their names.
+        annotations: Vec<PathBuf> = Vec::new() => OF_EVALUATION, is_private: true;
+        /// --ignore-class: names of the classes whose pixels count for nothing, such as `["11"]`.
+        ignore_classes: Vec<String> = Vec::new() => OF_EVALUATION;
+        /// --instance-masks: the values of masks number objects, so the classes are background and object.
+        instance_masks: bool = false => OF_EVALUATION;
+        /// --skip-empty: an image whose annotation has no object is unlabelled, not background.
+        skip_empty: bool = false => OF_EVALUATION;
+        /// false: only the teacher is evaluated, in half of the time.
+        evaluate_student: bool = true => OF_EVALUATION;
+        /// The most training images of a light evaluation.
+        light_training_images: u64 = 10_000 => OF_EVALUATION, bounds: 1.0..=1e9;
+        /// The most held-out images of a light evaluation.
+        light_held_out_images: u64 = 2000 => OF_EVALUATION, bounds: 1.0..=1e9;
+        /// Training images on which spread and effective rank of the features are measured; below 8: none.
+        measured_images: u32 = 512 => OF_EVALUATION, bounds: 0.0..=8192.0;
+        /// Kept-out or else held-out images among which a distillation looks for its teacher's nearest neighbours; below 20: none.
+        compared_images: u32 = 0 => OF_EVALUATION, bounds: 0.0..=4096.0;
+        /// Epochs between these measurements; 0: about twenty times in a run, and more often where that costs next to nothing.
+        measure_every: u64 = 0 => OF_EVALUATION, bounds: 0.0..=1e6;
+        /// Number of neighbours that vote.
+        knn_k: u32 = KnnSettings::USUAL.k => OF_EVALUATION, bounds: 1.0..=1e4;
+        /// A neighbour's weight is exp(cosine / knn_temperature).
+        knn_temperature: f64 = KnnSettings::USUAL.temperature => OF_EVALUATION, bounds: 1e-3..=1e3;
+    }
 }
 
 /// What the user has said about the masks or boxes of a data set, where m2t would otherwise guess.
@@ -255,9 +239,7 @@ impl RunConfig {
 
     /// Returns the held-out images that the user has named for the training images in `root`, if any.
     pub fn named_held_out(&self, root: &std::path::Path) -> Option<PathBuf> {
-        let named = self.evaluate_on.to_string_lossy();
-        if self.evaluates_within_data() || presets::defaults()["run"]["evaluate_on"].as_str() == Some(&*named)
-        {
+        if self.evaluates_within_data() || self.evaluate_on == Self::default().evaluate_on {
             return None;
         }
         Some(resolve(root, &self.evaluate_on))

@@ -8,27 +8,39 @@ use std::ops::Range;
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
-use super::{Augment, Method, Model, OptimizerKind, Recipe, Training, presets, state_size};
+use super::keys::{Key, key, keys};
+use super::{Augment, Method, Model, OptimizerKind, Recipe, Training, state_size};
 
 /// The time of Muon for a weight in a step, in the units of [`Model::work`] in float32.
 const MUON_WORK_PER_WEIGHT: f64 = 1000.0;
 
-/// The keys of `[views]`. The size and the crop of large views are `pixels` and `augment.crop_area`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ViewKinds {
-    pub large: usize,
-    pub small: usize,
-    pub small_pixels: u32,
-    pub small_crop_area: [f64; 2],
-    pub small_weight: f64,
-    pub cutout: usize,
-    pub cutout_pixels: u32,
-    pub cutout_crop_area: [f64; 2],
-    /// Share of a cutout view that is covered: minimum and maximum.
-    pub hole_area: [f64; 2],
-    /// Probability of Gaussian blur in small and cutout views.
-    pub blur_p: f64,
+keys! {
+    /// The table `[views]`. The size and the crop of large views are `pixels` and `augment.crop_area`.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields)]
+    pub struct ViewKinds = "views." in training.views {
+        /// Number of large views, which have `pixels` and augment.crop_area; all other views learn to match them, and a teacher sees
+        /// only these.
+        large: usize = 2 => OF_METHOD, bounds: 2.0..=ViewKinds::MOST_OF_A_KIND as f64;
+        /// Number of small views.
+        small: usize = 0 => OF_METHOD, bounds: 0.0..=ViewKinds::MOST_OF_A_KIND as f64;
+        /// Their side length; unless you set it, about 3/7 of `pixels`.
+        small_pixels: u32 = 96 => OF_METHOD, bounds: PIXELS, idle: without_small;
+        /// Share of the image's area in their crop.
+        small_crop_area: [f64; 2] = [0.08, 0.25] => OF_METHOD, bounds: 1e-3..=1.0, is_range: true, idle: without_small;
+        /// Weight of their mean loss; that of the other kinds is 1.
+        small_weight: f64 = 1.0 => OF_METHOD, bounds: 0.0..=100.0, idle: without_small;
+        /// Number of views in which a rectangle is covered with the mean colour.
+        cutout: usize = 0 => OF_METHOD, bounds: 0.0..=ViewKinds::MOST_OF_A_KIND as f64;
+        /// Their side length; unless you set it, `pixels`.
+        cutout_pixels: u32 = 224 => OF_METHOD, bounds: PIXELS, idle: without_cutouts;
+        /// Share of the image's area in their crop.
+        cutout_crop_area: [f64; 2] = [0.25, 1.0] => OF_METHOD, bounds: 1e-3..=1.0, is_range: true, idle: without_cutouts;
+        /// Share of such a view that is covered.
+        hole_area: [f64; 2] = [0.2, 0.4] => OF_METHOD, bounds: 1e-3..=1.0, is_range: true, idle: without_cutouts;
+        /// Probability of Gaussian blur in small and cutout views, which are never solarised.
+        blur_p: f64 = 0.5 => OF_METHOD, bounds: SHARE, idle: |it| without_cutouts(it).and(without_small(it));
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
@@ -55,13 +67,6 @@ pub struct View {
     pub pixels: u32,
     pub augment: Augment,
     pub hole_area: Option<[f64; 2]>,
-}
-
-impl Default for ViewKinds {
-    fn default() -> Self {
-        let kinds = presets::defaults()["views"].clone().try_into();
-        kinds.expect("the built-in defaults have every key of the views")
-    }
 }
 
 impl ViewKinds {
@@ -123,12 +128,13 @@ impl ViewKinds {
     }
 
     /// Returns the key of a size that the encoder does not take, and a clause with the reason.
-    pub(super) fn misfit(&self, model: &Model, pixels: u32) -> Option<(String, String)> {
+    pub(super) fn misfit(&self, model: &Model, pixels: u32) -> Option<(&'static Key, String)> {
         let backbone = model.summary()?;
         self.groups(pixels).into_iter().find_map(|group| {
-            let key = match group.kind {
-                ViewKind::Large => "pixels".to_owned(),
-                kind => format!("views.{kind}_pixels"),
+            let key: &Key = match group.kind {
+                ViewKind::Large => key::pixels,
+                ViewKind::Small => key::views::small_pixels,
+                ViewKind::Cutout => key::views::cutout_pixels,
             };
             Some((key, backbone.admit(group.pixels).err()?))
         })
@@ -190,6 +196,14 @@ impl Recipe {
     pub fn view_groups(&self) -> Vec<ViewGroup> {
         self.training.views.groups(self.training.pixels)
     }
+}
+
+fn without_small(recipe: &Recipe) -> Option<&'static Key> {
+    key::views::small.when(recipe.training.views.small == 0)
+}
+
+fn without_cutouts(recipe: &Recipe) -> Option<&'static Key> {
+    key::views::cutout.when(recipe.training.views.cutout == 0)
 }
 
 /// A view passes thrice through the student, apart from its dropped tokens and the backward pass of frozen layers. A large one also

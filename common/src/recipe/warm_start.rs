@@ -9,6 +9,8 @@
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
+use super::is_default;
+use super::keys::keys;
 use crate::ids::Step;
 
 /// The statistics by which the encoder's BatchNorm layers normalise. The heads always use those of the batch, which
@@ -27,30 +29,21 @@ pub enum EncoderStatistics {
     Matched,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct WarmStart {
-    pub encoder_statistics: EncoderStatistics,
-    /// First steps, in which the encoder has no gradient and no update.
-    pub frozen_steps: u64,
-    /// The share of the encoder's parameters, from its first layer on, that is never trained.
-    pub frozen_share: f64,
-    /// Whether the run's checkpoints hold zeros for those parameters in the optimizer's buffers. No new run's do.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub stores_frozen_state: bool,
-    /// The encoder's learning rate, as a share of that of the predictor.
-    pub encoder_lr_share: f64,
-}
-
-impl Default for WarmStart {
-    fn default() -> Self {
-        Self {
-            encoder_statistics: EncoderStatistics::Batch,
-            frozen_steps: 0,
-            frozen_share: 0.0,
-            stores_frozen_state: false,
-            encoder_lr_share: 1.0,
-        }
+keys! {
+    #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+    pub struct WarmStart = "" in training.warm_start {
+        /// "batch": the encoder's BatchNorm learns statistics from the views; "fixed": it keeps those that the run began with;
+        /// "matched": as "batch", after it has taken those of the views without changing its function.
+        encoder_statistics: EncoderStatistics = EncoderStatistics::Batch => OF_METHOD, in_head: Unused;
+        /// First steps, in which only the heads learn.
+        frozen_steps: u64 = 0 => OF_METHOD, bounds: 0.0..=1e9, in_head: Unused, continued: Renewed;
+        /// Share of the encoder's parameters, from its first layer on, that is never trained.
+        frozen_share: f64 = 0.0 => OF_METHOD, bounds: SHARE, changer: NewRun, in_head: Unused;
+        /// Only runs of early releases have it: their checkpoints hold zeros for those parameters in the optimizer's buffers.
+        #[serde(default, skip_serializing_if = "is_default")]
+        stores_frozen_state: bool = false => OF_STATE, effect: Effect::Nothing;
+        /// The encoder's learning rate, as a share of that of the predictor.
+        encoder_lr_share: f64 = 1.0 => OF_METHOD, bounds: 0.0..=100.0, in_head: Unused, continued: WithOptimizer;
     }
 }
 
@@ -59,8 +52,4 @@ impl WarmStart {
     pub fn share_at(&self, step: Step) -> Option<f64> {
         (step.0 >= self.frozen_steps).then_some(self.encoder_lr_share)
     }
-}
-
-pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use toml::{Table, Value};
+use toml::Value;
 
 use super::error::RecipeError;
+use super::keys::{Key, key};
 use super::layers::{Layers, leaves, lookup};
 use super::resolved::{ResolvedEntry, ResolvedRecipe, ValueOrigin};
-use super::stored::NO_KEYS;
 use super::validate::{Checked, Validator};
 use super::{
-    Dtype, Length, Loss, OptimizerKind, Recipe, Reduction, TeacherStatistics, Training, WeightDecayOn,
-    Windows, diagnostics, loss_function, loss_options, presets,
+    Dtype, Inputs, Length, LossKind, Method, OptimizerKind, Recipe, Reduction, Training, WeightDecayOn,
+    WholeRanks, Windows, diagnostics, loss_function, loss_options, presets,
 };
 use crate::network::{Arch, BackboneSummary, PUBLISHED_CHANNELS, Stem};
 use crate::recipe::schedule::LearningRateSchedule;
@@ -29,16 +29,16 @@ pub(super) fn typed(layers: &Layers) -> Result<Recipe, RecipeError> {
 
 /// Fails with the first key or value that is wrong. Keys without an effect get the values that they had `before` the request.
 pub(super) fn finish(mut layers: Layers, name: &str, before: &Layers) -> Result<ResolvedRecipe, RecipeError> {
-    typed(&layers)?;
-    let mut idle = loss_options::settle(&mut layers, before)?;
     let given = typed(&layers)?;
-    given.check(&Validator(&layers))?;
+    let mut idle = loss_options::settle(&mut layers, &given, &diagnostics::read(before)?)?;
+    let given = typed(&layers)?;
+    let check = Validator(&layers);
+    given.check(&check)?;
+    idle.extend(given.check_open_ends(&check).err().map(|error| error.to_string()));
     idle.extend(settle_idle_keys(&given, &mut layers, before));
-    if let Err(error) = given.check_dropping(&Validator(&layers)) {
-        idle.push(error.to_string());
-    }
 
     let mut recipe = diagnostics::read(&layers)?;
+    recipe.name_method();
     name.clone_into(&mut recipe.name);
     recipe.base.clone_from(&layers.base);
     if recipe.names_its_backbone() {
@@ -52,18 +52,11 @@ pub(super) fn finish(mut layers: Layers, name: &str, before: &Layers) -> Result<
     })
 }
 
-/// Returns all keys in canonical form: numbers in the type of their key, durations in their largest unit.
-pub(super) fn table(recipe: &Recipe) -> Table {
-    let mut table = Table::try_from(recipe).expect("a recipe is plain data");
-    table.retain(|key, _| !NO_KEYS.contains(&key));
-    table
-}
-
 /// Returns a sentence on each such key that the user has changed, unless a higher layer took its effect away. Zero claims no effect.
 fn settle_idle_keys(given: &Recipe, layers: &mut Layers, before: &Layers) -> Vec<String> {
     let no_loss = Value::from("");
     let mut sentences = Vec::new();
-    for (key, value) in leaves(&table(given)) {
+    for (key, value) in leaves(&given.table()) {
         let former = before
             .value(&key)
             .or((key == loss_function::KEY).then_some(&no_loss));
@@ -77,7 +70,7 @@ fn settle_idle_keys(given: &Recipe, layers: &mut Layers, before: &Layers) -> Vec
         }
 
         let origin = layers.origin(&key);
-        let is_overridden = layers.origin(cause).precedence() > origin.precedence();
+        let is_overridden = layers.origin(cause.name).precedence() > origin.precedence();
         let is_generated = matches!(&origin, ValueOrigin::File { name, .. } if name.strip_suffix(".toml") == Some(presets::AUTOMATIC));
         if !origin.is_users() || is_generated || is_neutral || is_overridden {
             layers.put(&key, former.clone(), &before.origin(&key));
@@ -85,44 +78,35 @@ fn settle_idle_keys(given: &Recipe, layers: &mut Layers, before: &Layers) -> Vec
         }
 
         let check = Validator(layers);
-        let circumstance = match cause {
-            "linear.side" => "in a linear evaluation".to_owned(),
-            "distill.digest" => "in a distillation".to_owned(),
-            cause => format!("with {}", check.cite(cause)),
+        let circumstance = if cause.name == key::linear::side.name {
+            "in a linear evaluation".to_owned()
+        } else if cause.name == key::distill::digest.name {
+            "in a distillation".to_owned()
+        } else {
+            format!("with {}", check.cite(cause))
         };
-        sentences.push(format!(
-            "{origin}: {} has no effect {circumstance}; leave out the key",
-            check.setting(&key)
-        ));
+        let problem = format!("has no effect {circumstance}; leave out the key");
+        sentences.push(check.entry(&key, problem).to_string());
     }
     sentences
 }
 
-/// Returns the keys in the order of the defaults. Those without a default follow the others of their table.
+/// Returns the keys in the order of their declarations, those outside tables first. A published method's program needs no entry.
 fn entries(recipe: &Recipe, layers: &Layers) -> Vec<ResolvedEntry> {
-    let usual = leaves(presets::defaults());
-    let mut keys = leaves(&table(recipe));
-    keys.sort_by_cached_key(|(key, _)| {
-        let key = if key == "steps" { "epochs" } else { key };
-        let table = key
-            .split_once('.')
-            .map(|(table, _)| presets::defaults().keys().position(|name| name == table));
-        (
-            table,
-            usual
-                .iter()
-                .position(|(other, _)| other == key)
-                .unwrap_or(usize::MAX),
-        )
+    let mut keys = leaves(&recipe.table());
+    let is_published = recipe.method().program().as_ref() == Some(&recipe.training.loss_function);
+    keys.retain(|(key, _)| key != loss_function::KEY || !is_published);
+    keys.sort_by_cached_key(|(name, _)| {
+        let place = Key::find(name).and_then(|own| Key::all().position(|key| key.name == own.name));
+        (name.contains('.'), place.unwrap_or(usize::MAX))
     });
 
     let entry = |(key, value): (String, Value)| ResolvedEntry {
-        origin: layers.origin(&key),
-        value: if key == loss_function::KEY {
-            recipe.training.loss_value().into()
-        } else {
-            value
+        origin: match layers.origin(&key) {
+            _ if key.starts_with(Inputs::PREFIX) => ValueOrigin::Input,
+            origin => origin,
         },
+        value,
         key,
     };
     keys.into_iter().map(entry).collect()
@@ -151,7 +135,7 @@ impl Recipe {
         if training.linear.is_some() && training.distill.is_some() {
             let problem =
                 "belongs to a linear evaluation, which does not distil; leave out --distill and [distill]";
-            return check.refuse("linear.side", &[], problem);
+            return check.refuse(key::linear::side, &[], problem);
         }
         let is_of_file = training
             .distill
@@ -160,18 +144,19 @@ impl Recipe {
         if is_of_file && self.augment.windows == Windows::Tiles {
             let problem =
                 "needs a teacher that sees the tiles, which a file of features does not; leave out the key";
-            return check.refuse("augment.windows", &[], problem);
+            return check.refuse(key::augment::windows, &[], problem);
         }
-        if training.warm_start.stores_frozen_state && check.0.origin("stores_frozen_state").is_users() {
+        if training.warm_start.stores_frozen_state && check.0.origin(key::stores_frozen_state.name).is_users()
+        {
             return check.refuse(
-                "stores_frozen_state",
+                key::stores_frozen_state,
                 &[],
                 "describes the checkpoints of a stored run; leave out the key",
             );
         }
         if self.run.folds == 1 {
             return check.refuse(
-                "run.folds",
+                key::run::folds,
                 &[],
                 "leaves no images to learn from; write 5, or 0 for none",
             );
@@ -191,7 +176,7 @@ impl Recipe {
         let Some(backbone) = self.model.summary() else {
             if self.model.arch == Arch::Backbone {
                 return check.refuse(
-                    "arch",
+                    key::arch,
                     &[],
                     "comes with a backbone file; leave out the key, and give --init FILE",
                 );
@@ -199,17 +184,18 @@ impl Recipe {
             return Ok(());
         };
 
-        for (key, is_right) in [
+        let conditions: [(&Key, bool); _] = [
             (
-                "arch",
+                key::arch,
                 self.model.arch == Arch::Backbone
                     || self.names_its_backbone()
                     || self.model.backbone.is_none(),
             ),
-            ("channels", self.model.channels == PUBLISHED_CHANNELS),
-            ("stem", self.model.stem == Stem::Imagenet),
-            ("backbone.name", BackboneSummary::is_name(&backbone.name)),
-        ] {
+            (key::channels, self.model.channels == PUBLISHED_CHANNELS),
+            (key::stem, self.model.stem == Stem::Imagenet),
+            (key::backbone, BackboneSummary::is_name(&backbone.name)),
+        ];
+        for (key, is_right) in conditions {
             if !is_right {
                 return check.refuse(
                     key,
@@ -219,7 +205,7 @@ impl Recipe {
             }
         }
         let misfit = training.views.misfit(&self.model, training.pixels);
-        misfit.map_or(Ok(()), |(key, problem)| check.refuse(&key, &[], problem))
+        misfit.map_or(Ok(()), |(key, problem)| check.refuse(key, &[], problem))
     }
 
     fn check_network(&self, check: &Validator<'_>) -> Checked {
@@ -229,34 +215,40 @@ impl Recipe {
 
         if !self.model.channels.is_multiple_of(traits.channel_step) {
             let problem = format!("must be a multiple of {} for a {arch}", traits.channel_step);
-            check.refuse("channels", &["arch"], problem)
+            check.refuse(key::channels, &[key::arch], problem)
         } else if self.model.stem == Stem::Small && !traits.has_small_stem {
             let problem =
                 format!("does not exist for a {arch}; write \"imagenet\", and raise pixels instead");
-            check.refuse("stem", &["arch"], problem)
+            check.refuse(key::stem, &[key::arch], problem)
         } else if training.drops_tokens() && training.linear.is_some() {
             check.refuse(
-                "drop_tokens",
+                key::drop_tokens,
                 &[],
                 "needs a student, which a linear evaluation lacks; leave out the key",
             )
         } else if training.drops_tokens() && self.has_patch_loss() {
             let problem =
                 "does not work with a loss on patches; leave out the key, or set distill.patch_share = 0";
-            check.refuse("drop_tokens", &["distill.patch_share"], problem)
+            check.refuse(key::drop_tokens, &[key::distill::patch_share], problem)
         } else {
             Ok(())
         }
     }
 
-    /// A failure counts as an idle key, because pretrained weights may yet bring another network.
-    fn check_dropping(&self, check: &Validator<'_>) -> Checked {
+    /// A failure counts as an idle key, because a start may yet bring another network, or a teacher.
+    fn check_open_ends(&self, check: &Validator<'_>) -> Checked {
         let training = &self.training;
         if training.drop_path > 0.0 && !self.model.can_drop_branches() {
-            check.refuse("drop_path", &["arch"], "needs a ViT or a ConvNeXt; set it to 0")
+            check.refuse(
+                key::drop_path,
+                &[key::arch],
+                "needs a ViT or a ConvNeXt; set it to 0",
+            )
         } else if training.drops_tokens() && !self.model.is_vit() {
             let problem = "needs a built-in or pretrained ViT, because other networks and modules take all pixels; leave out the key";
-            check.refuse("drop_tokens", &["arch"], problem)
+            check.refuse(key::drop_tokens, &[key::arch], problem)
+        } else if training.loss == Method::Distillation && training.distill.is_none() {
+            check.refuse(key::loss, &[], "needs a teacher; give it with --distill")
         } else {
             Ok(())
         }
@@ -265,43 +257,43 @@ impl Recipe {
     fn check_method(&self, check: &Validator<'_>) -> Checked {
         let training = &self.training;
         let has_one_view = training.distill.is_some() || training.linear.is_some();
-        let of_several_views = [
-            ("loss", training.loss != Loss::Distance),
-            ("views.large", training.views.large > 2),
-            ("views.small", training.views.small > 0),
-            ("views.cutout", training.views.cutout > 0),
-            ("drop_path", training.drop_path > 0.0),
+        let of_several_views: [(&Key, bool); _] = [
+            (key::loss, training.loss.kind() != LossKind::Distance),
+            (key::views::large, training.views.large > 2),
+            (key::views::small, training.views.small > 0),
+            (key::views::cutout, training.views.cutout > 0),
+            (key::drop_path, training.drop_path > 0.0),
         ];
 
         if has_one_view && let Some((key, _)) = of_several_views.into_iter().find(|(_, is_set)| *is_set) {
             let problem = "needs a method that compares two views, which a distillation or a linear evaluation does not; leave out the key";
             check.refuse(key, &[], problem)
         } else if let Err(problem) = self.check_function() {
-            check.refuse(loss_function::KEY, &["loss", "loss_sees"], problem)
+            check.refuse(key::loss_function, &[key::loss, key::loss_sees], problem)
         } else if training.optimizer == OptimizerKind::Sgd
             && training.weight_decay_on == WeightDecayOn::Matrices
         {
             check.refuse(
-                "weight_decay_on",
-                &["optimizer"],
+                key::weight_decay_on,
+                &[key::optimizer],
                 "needs AdamW or LARS; write \"all\"",
             )
         } else if training.optimizer.has_adamw() && training.momentum >= 1.0 {
             check.refuse(
-                "momentum",
-                &["optimizer"],
+                key::momentum,
+                &[key::optimizer],
                 "must be below 1 for AdamW and Muon; write 0.9",
             )
-        } else if self.run.elastic && training.teacher_statistics == TeacherStatistics::Local {
+        } else if self.run.elastic && self.needs_whole_ranks() == Some(WholeRanks::LocalStatistics) {
             let problem = "does not work with teacher_statistics = \"local\", where each rank has its own statistics; leave out one of the two";
-            check.refuse("run.elastic", &["teacher_statistics"], problem)
+            check.refuse(key::run::elastic, &[key::teacher_statistics], problem)
         } else {
             Ok(())
         }
     }
 
     fn check_durations(&self, check: &Validator<'_>) -> Checked {
-        const HEARTBEAT: &str = "run.heartbeat_timeout";
+        const HEARTBEAT: &Key = &key::run::heartbeat_timeout.key;
         let shortest = Duration::from_millis(100);
         let step = RunTimeouts::of(self.run.heartbeat_timeout).step();
 
@@ -312,9 +304,9 @@ impl Recipe {
                 step.as_secs_f64(),
                 check.cite(HEARTBEAT)
             );
-            check.refuse("run.read_timeout", &[HEARTBEAT], problem)
+            check.refuse(key::run::read_timeout, &[HEARTBEAT], problem)
         } else if self.run.data_wait < Duration::from_secs(1) {
-            check.refuse("run.data_wait", &[], "must be at least \"1s\"")
+            check.refuse(key::run::data_wait, &[], "must be at least \"1s\"")
         } else if !(shortest..=Duration::from_secs(3600)).contains(&self.run.heartbeat_timeout) {
             check.refuse(HEARTBEAT, &[], "must lie between \"100ms\" and \"1h\"")
         } else {
@@ -327,10 +319,10 @@ impl Recipe {
         let most = Reduction::MOST_RANKS_IN_16_BITS;
         if training.reduction.is_narrow() && training.dtype == Dtype::Float64 {
             let problem = "would round the gradients of float64; write \"exact\"";
-            check.refuse("reduction", &["dtype"], problem)
+            check.refuse(key::reduction, &[key::dtype], problem)
         } else if training.reduction == Reduction::Exact16 && training.world > most {
             let problem = format!("is too coarse for more than {most} ranks; write \"exact32\"");
-            check.refuse("reduction", &["world"], problem)
+            check.refuse(key::reduction, &[key::world], problem)
         } else {
             Ok(())
         }
@@ -341,7 +333,7 @@ impl Recipe {
         let batch = u64::from(training.batch);
         let world = u64::from(training.world);
         let group = batch / world;
-        let cited = check.cite("world");
+        let cited = check.cite(key::world);
 
         let problem = if group < 2 {
             format!(
@@ -354,14 +346,14 @@ impl Recipe {
         } else {
             return Ok(());
         };
-        check.refuse("batch", &["world"], problem)
+        check.refuse(key::batch, &[key::world], problem)
     }
 
     /// Checks the schedule as far as possible without the data set. `Recipe::plan` checks the rest.
     fn check_schedule(&self, check: &Validator<'_>) -> Checked {
         let training = &self.training;
         if !training.milestones.is_sorted_by(|one, next| one < next) {
-            return check.refuse("milestones", &[], "must ascend, each epoch once");
+            return check.refuse(key::milestones, &[], "must ascend, each epoch once");
         }
 
         let Training {
@@ -378,18 +370,18 @@ impl Recipe {
             LearningRateSchedule::WarmupCosine if warmup_epochs > epochs => {
                 let problem = format!(
                     "is longer than the run of {}; lower warmup_epochs, for example to {}, or train longer",
-                    check.cite("epochs"),
+                    check.cite(key::epochs),
                     epochs / 10
                 );
-                check.refuse("warmup_epochs", &["epochs", "lr_schedule"], problem)
+                check.refuse(key::warmup_epochs, &[key::epochs, key::lr_schedule], problem)
             }
             LearningRateSchedule::Multistep if milestones.last() >= Some(epochs) => {
                 let problem = format!(
                     "does not end before {}; write the epochs at which the rate drops, from 1 to {}",
-                    check.cite("epochs"),
+                    check.cite(key::epochs),
                     epochs - 1
                 );
-                check.refuse("milestones", &["epochs", "lr_schedule"], problem)
+                check.refuse(key::milestones, &[key::epochs, key::lr_schedule], problem)
             }
             _ => Ok(()),
         }

@@ -3,6 +3,8 @@
 
 use toml::{Table, Value};
 
+use crate::recipe::loss_function::label;
+
 /// The nested form left these keys out at these values, whatever the defaults are today.
 const OMITTED: &str = r#"
 projector_layers = 2
@@ -17,7 +19,6 @@ clip_grad_norm = 0.0
 final_parameter_momentum = 1.0
 statistics_momentum = 1.0
 teacher_norm = "momentum"
-augment_on = "cpu"
 cpu_kernels = "libtorch"
 kept_out = 0
 initial_blocks = "random"
@@ -40,7 +41,8 @@ evaluation_crop = 0.875
 "#;
 
 /// Keys that selected the behaviour of an earlier release, or had no effect.
-const DROPPED: [&str; 8] = [
+const DROPPED: [&str; 9] = [
+    "augment_on",
     "omit_frozen_state",
     "images.listing",
     "images.decoding",
@@ -50,6 +52,39 @@ const DROPPED: [&str; 8] = [
     "run.verify_tolerance",
     "run.verify_strictly",
 ];
+
+/// Keys of `[run]` that said where an input came from, with their names in `[inputs]`.
+const INPUTS: [[&str; 2]; 6] = [
+    ["encoder", "encoder"],
+    ["best_encoder", "is_best_encoder"],
+    ["distill_source", "teacher"],
+    ["distill_licence", "teacher_licence"],
+    ["distill_multiply_adds", "teacher_multiply_adds"],
+    ["loss_source", "loss_tensors"],
+];
+/// Flags of `[run]` that gave the origin of the weights, with its name. A later one prevailed.
+const ORIGINS: [[&str; 2]; 3] = [
+    ["self_distillation", "own_teacher"],
+    ["random_weights", "untrained"],
+    ["continuation", "earlier_run"],
+];
+
+/// Release 0.18 stored a published method only as its program. These are their labels, with the `loss` that they had.
+const PUBLISHED: [[&str; 2]; 7] = [
+    ["simclr@2322420c07eeedef", "function_student"],
+    ["moco_v3@a65eb58fcf67ea9b", "function"],
+    ["dino@0837028d7e262841", "function"],
+    ["swav@d96c45e4b77bd364", "function_student"],
+    ["barlow_twins@b7e817f0be8e0839", "function_student"],
+    ["vicreg@210c8902348d68fd", "function_student"],
+    ["lejepa@09aec9dba8f3ce9b", "function_student"],
+];
+
+/// Returns the keys that a stored digest has covered with other values than today's, or that no longer exist.
+pub(crate) fn replaced_keys(stored: &Table) -> impl Iterator<Item = (String, serde_json::Value)> {
+    let entry = |key: &str| Some((key.to_owned(), serde_json::json!(stored.get(key)?)));
+    ["loss", "augment_on"].into_iter().filter_map(entry)
+}
 
 /// Returns the digest that a recipe in the nested form was stored with, or `None` for today's form. The table must have the order
 /// of its file.
@@ -63,10 +98,21 @@ pub fn nested_digest(stored: &Table) -> Option<String> {
 /// Gives a stored recipe the keys that users type.
 pub fn stored(recipe: &mut Table) {
     flatten(recipe);
+    keys(recipe);
+    super::history::stored(recipe);
+    name_published(recipe);
     // Up to 0.17, every loss saw one rank.
     if recipe.get("loss").is_some_and(|loss| *loss != "distance".into()) {
         recipe.entry("loss_sees").or_insert("rank".into());
     }
+}
+
+fn name_published(recipe: &mut Table) -> Option<()> {
+    let label = label(recipe.get("loss_function")?.as_str()?);
+    if PUBLISHED.contains(&[&label, recipe.get("loss")?.as_str()?]) {
+        recipe["loss"] = label.split_once('@')?.0.into();
+    }
+    Some(())
 }
 
 fn flatten(recipe: &mut Table) {
@@ -107,19 +153,27 @@ fn flatten(recipe: &mut Table) {
     if recipe.contains_key("augment") && recipe.contains_key("run") {
         fill(recipe, OMITTED.parse().expect("the omitted keys are valid TOML"));
     }
-    keys(recipe);
 }
 
 /// Replaces retired keys and values by their successors, if they have any.
 pub fn keys(table: &mut Table) {
     for key in DROPPED {
-        match key.split_once('.') {
-            None => table.remove(key),
-            Some((name, key)) => {
-                (table.get_mut(name).and_then(Value::as_table_mut)).and_then(|inner| inner.remove(key))
-            }
-        };
+        take(table, key);
     }
+
+    let mut inputs = Table::new();
+    for [old, new] in INPUTS {
+        inputs.extend(take(table, &format!("run.{old}")).map(|value| (new.to_owned(), value)));
+    }
+    for [flag, origin] in ORIGINS {
+        if take(table, &format!("run.{flag}")) == Some(true.into()) {
+            inputs.insert("weights".to_owned(), origin.into());
+        }
+    }
+    if !inputs.is_empty() {
+        table.entry("inputs").or_insert(inputs.into());
+    }
+
     if table.get("cpu_kernels") == Some(&"m2t".into()) {
         table["cpu_kernels"] = "m2t2".into();
     }
@@ -148,6 +202,14 @@ pub fn keys(table: &mut Table) {
         if run.get("weights_pixels") == Some(&0.into()) {
             run.remove("weights_pixels");
         }
+    }
+}
+
+/// Removes a key, in whose name dots separate tables.
+pub(crate) fn take(table: &mut Table, key: &str) -> Option<Value> {
+    match key.split_once('.') {
+        None => table.remove(key),
+        Some((name, key)) => table.get_mut(name)?.as_table_mut()?.remove(key),
     }
 }
 

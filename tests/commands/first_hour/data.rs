@@ -63,7 +63,7 @@ fn input_that_no_trainer_can_use_blames_no_machine_and_a_corrected_command_train
     let fixture = CommandFixture::new();
     fixture.few_photographs();
     let train = format!("{TRAIN_HERE} -f tiny.toml --set run.evaluate=light");
-    let no_encoder = "--set linear.classes=2 --set linear.digest=abc --set run.encoder=empty";
+    let no_encoder = "--set linear.classes=2 --set linear.digest=abc --set inputs.encoder=empty";
     let answers = fixture.assert_answers(&format!(
         "2 | {train} --data data --set run.evaluate=off --lr 0.5 | cannot be decoded
          2 | {TRAIN_HERE} -f linear_byol --data data {no_encoder} --set run.evaluate=off | empty"

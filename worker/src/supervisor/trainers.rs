@@ -56,7 +56,7 @@ impl Supervisor {
         let (output, output_kind) = match spool {
             None => (folders.output.clone(), OutputKind::Shared),
             Some(spool) => {
-                recipe.run.encoder = spool.encoder.unwrap_or(recipe.run.encoder);
+                recipe.inputs.encoder = spool.encoder.unwrap_or(recipe.inputs.encoder);
                 (spool.output, OutputKind::Spool)
             }
         };

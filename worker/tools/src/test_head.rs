@@ -106,7 +106,7 @@ pub fn test(options: &TestHeadOptions) -> anyhow::Result<Vec<String>> {
         let protocol = |line: &_| protocol_of(line, &frozen.recipe, vec![head.clone()]);
         let record = ResultRecord {
             seed: recipe.training.seed,
-            is_best: recipe.run.best_encoder,
+            is_best: recipe.inputs.is_best_encoder,
             ..ResultRecord::of_command(&frozen, &evaluation, KnnSettings::USUAL, paths, protocol)
         };
 

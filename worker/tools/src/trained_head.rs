@@ -55,7 +55,7 @@ impl TrainedHead {
         ensure!(
             checkpoints::read_manifest(&encoder).is_ok_and(|own| own.state_digest == linear.digest),
             "{shown} has no copy of its encoder; put that checkpoint back at {}",
-            recipe.run.encoder.display()
+            recipe.inputs.encoder.display()
         );
 
         let data = trained_data(run).with_context(|| format!("{shown} has no trained head yet"))?;

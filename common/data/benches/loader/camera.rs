@@ -34,7 +34,7 @@ pub(super) fn measure(photographs: &Path, out: &Path) -> Value {
     std::thread::sleep(Duration::from_secs(3));
 
     let cache = Cache::at(&out.join("cache"));
-    let two = vec![View::large(&Augment::published(), crate::PIXELS); 2];
+    let two = vec![View::large(&Augment::default(), crate::PIXELS); 2];
     let cases = [
         ("camera_first_epoch", &large, REDUCE_TO),
         ("camera_later_epoch", &large, REDUCE_TO),

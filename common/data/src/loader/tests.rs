@@ -39,7 +39,7 @@ fn settings(index: Index) -> LoaderSettings {
         resident: None,
         cycle: ViewCycle::default(),
         precomputed: PrecomputedFeatures::default(),
-        views: vec![View::large(&Augment::published(), PIXELS); 2],
+        views: vec![View::large(&Augment::default(), PIXELS); 2],
         first_step: Step(0),
         last_step: 10,
         threads: 2,

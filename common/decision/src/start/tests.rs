@@ -65,7 +65,7 @@ fn recipe(teacher: Option<&str>) -> Recipe {
     });
 
     let mut recipe = RECIPES[usize::from(teacher.is_some())].clone();
-    recipe.run.distill_source = teacher.unwrap_or_default().to_owned();
+    recipe.inputs.teacher = teacher.unwrap_or_default().to_owned();
     recipe
 }
 

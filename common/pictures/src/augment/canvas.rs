@@ -221,7 +221,7 @@ pub struct Normalization(pub [ChannelScale; 3]);
 impl Default for Normalization {
     /// Returns ImageNet's.
     fn default() -> Self {
-        Self::of(&Augment::published())
+        Self::of(&Augment::default())
     }
 }
 

@@ -31,7 +31,7 @@ fn share(views: &[ViewParameters], is: impl Fn(&ViewParameters) -> bool) -> f64 
 #[test]
 fn operations_are_drawn_with_their_probabilities() {
     for (view, blur, solarize) in [(0, 1.0, 0.0), (1, 0.1, 0.2)] {
-        let views = drawn(&Augment::published(), (300, 200), view);
+        let views = drawn(&Augment::default(), (300, 200), view);
         let near = |is: fn(&ViewParameters) -> bool, p: f64| {
             let found = share(&views, is);
             assert!((found - p).abs() < 0.03, "view {view}: {found}, expected {p}");
@@ -56,7 +56,7 @@ fn operations_are_drawn_with_their_probabilities() {
 #[test]
 fn factors_stay_in_their_ranges() {
     let mut extremes: BTreeMap<&str, [f64; 2]> = BTreeMap::new();
-    for operation in drawn(&Augment::published(), (300, 200), 0)
+    for operation in drawn(&Augment::default(), (300, 200), 0)
         .iter()
         .flat_map(|view| &view.jitter)
     {
@@ -87,7 +87,7 @@ fn factors_stay_in_their_ranges() {
 #[test]
 fn crops_have_the_area_and_ratio_asked_for() {
     let (width, height) = (500, 375);
-    let boxes: Vec<_> = drawn(&Augment::published(), (width, height), 0)
+    let boxes: Vec<_> = drawn(&Augment::default(), (width, height), 0)
         .iter()
         .map(|view| view.crop)
         .collect();
@@ -118,7 +118,7 @@ fn crops_have_the_area_and_ratio_asked_for() {
 
 #[test]
 fn pictures_too_thin_for_a_crop_give_their_centre() {
-    let crop = |size| ViewParameters::draw(&Augment::published(), size, key(0, 0)).crop;
+    let crop = |size| ViewParameters::draw(&Augment::default(), size, key(0, 0)).crop;
     let part = |top, left, height, width| CropBox {
         top,
         left,
@@ -132,7 +132,7 @@ fn pictures_too_thin_for_a_crop_give_their_centre() {
 
 #[test]
 fn a_view_depends_on_each_part_of_its_key_and_nothing_else() {
-    let draw = |key| ViewParameters::draw(&Augment::published(), (300, 200), key);
+    let draw = |key| ViewParameters::draw(&Augment::default(), (300, 200), key);
     let base = draw(key(17, 0));
     assert_eq!(base, draw(key(17, 0)));
     for other in [
@@ -150,7 +150,7 @@ fn a_view_depends_on_each_part_of_its_key_and_nothing_else() {
         assert_ne!(base.crop, draw(other).crop, "{other:?}");
     }
     // If another picture takes this position, only the crop changes.
-    let replaced = ViewParameters::draw(&Augment::published(), (90, 40), key(17, 0));
+    let replaced = ViewParameters::draw(&Augment::default(), (90, 40), key(17, 0));
     assert_eq!(
         ViewParameters {
             crop: base.crop,
@@ -166,7 +166,7 @@ fn an_operation_without_range_is_left_out() {
         hue: 0.0,
         saturation: 0.0,
         jitter_p: 1.0,
-        ..Augment::published()
+        ..Augment::default()
     };
     let view = ViewParameters::draw(&augment, (300, 200), key(0, 0));
     assert_eq!(view.jitter.len(), 2, "{view:?}");
@@ -196,7 +196,7 @@ fn views_are_normalised_channel_by_channel() {
     let plain = Augment {
         mean: [0.0; 3],
         std: [1.0; 3],
-        ..Augment::published()
+        ..Augment::default()
     };
     center_view(
         &image,
@@ -259,7 +259,7 @@ fn pictures_of_any_size_give_a_view() {
             center_view(&image, Framing::USUAL, &mut canvas, &mut out);
             assert!(out.iter().all(|value| value.is_finite()));
             for sample in 0..20 {
-                let view = ViewParameters::draw(&Augment::published(), (width, height), key(sample, 1));
+                let view = ViewParameters::draw(&Augment::default(), (width, height), key(sample, 1));
                 view.apply(&image, &mut canvas, &mut out);
             }
         }
@@ -281,7 +281,7 @@ fn every_level_of_instructions_makes_the_same_bits() {
 
             let digest = (0..60).fold(0, |digest, sample| {
                 let view = (sample % 2) as usize;
-                let parameters = ViewParameters::draw(&Augment::published(), (150, 101), key(sample, view));
+                let parameters = ViewParameters::draw(&Augment::default(), (150, 101), key(sample, view));
                 let mut out = vec![f32::NAN; 3 * (pixels as usize).pow(2)];
                 parameters.apply(&image, &mut canvas, &mut out);
 
@@ -295,7 +295,7 @@ fn every_level_of_instructions_makes_the_same_bits() {
 
 #[test]
 fn flips_and_turns_give_all_eight_orientations_equally_often_and_change_no_other_parameter() {
-    let published = Augment::published();
+    let published = Augment::default();
     let without_up = Augment {
         vertical_flip_p: 0.5,
         quarter_turn_p: 1.0,
@@ -326,7 +326,7 @@ fn with_a_window_the_views_cover_every_tenth_of_any_shape() {
     for least_area in [0.08, 0.3, 0.5, 0.9] {
         let plain = Augment {
             crop_area: [least_area, 1.0],
-            ..Augment::published()
+            ..Augment::default()
         };
         let windowed = Augment {
             windows: m2t_common::recipe::Windows::Random,
@@ -357,7 +357,7 @@ fn with_a_window_the_views_cover_every_tenth_of_any_shape() {
 fn both_views_come_from_one_window() {
     let augment = Augment {
         windows: m2t_common::recipe::Windows::Random,
-        ..Augment::published()
+        ..Augment::default()
     };
     let [first, second] = [0, 1].map(|view| drawn(&augment, (1000, 100), view));
     assert!(
@@ -376,7 +376,7 @@ fn each_kind_of_view_has_its_crop_and_only_a_cutout_has_a_hole_of_the_mean_colou
         cutout_pixels: 100,
         ..Default::default()
     };
-    let views = kinds.each(&View::large(&Augment::published(), 224));
+    let views = kinds.each(&View::large(&Augment::default(), 224));
     let black = Image {
         width: 200,
         height: 200,

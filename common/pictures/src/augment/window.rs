@@ -166,7 +166,7 @@ mod tests {
         Augment {
             windows,
             crop_area: [0.5, 1.0],
-            ..Augment::published()
+            ..Augment::default()
         }
     }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use m2t_bucket::data_paths;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::recipe::facts::{DataFacts, HeldOut};
-use m2t_common::recipe::keys::{Effect, InHead, Key};
+use m2t_common::recipe::keys::{InHead, Key};
 use m2t_common::recipe::{Base, EncoderKind, Facts, KnnSettings, LinearHead, Recipe, Request, decide};
 
 use crate::names;
@@ -104,9 +104,7 @@ pub fn protocol_of_head(head: &Recipe, encoder: &Recipe, n_samples: u64) -> Stri
     let mut usual = decide(&request, &facts)
         .map(|resolved| resolved.recipe.result_keys())
         .unwrap_or_default();
-    let mut inherited = encoder.keys();
-    inherited.retain(|key, _| Key::of(key).in_head == InHead::Inherited);
-    usual.extend(inherited);
+    usual.extend(encoder.keys_where(|key| key.in_head == InHead::Inherited));
 
     let mut own = head.result_keys();
     if let Some(linear) = &head.training.linear {
@@ -117,12 +115,8 @@ pub fn protocol_of_head(head: &Recipe, encoder: &Recipe, n_samples: u64) -> Stri
 
     let mut words = vec![preset.to_owned()];
     for (key, value) in &own {
-        let row = Key::of(key);
-        let is_of_protocol = row.in_head != InHead::Given
-            && matches!(
-                row.effect,
-                Effect::Method | Effect::Arithmetic | Effect::Evaluation
-            );
+        let is_of_protocol =
+            Key::find(key).is_some_and(|own| own.is_of_protocol() && own.in_head != InHead::Given);
         if is_of_protocol && usual.get(key) != Some(value) {
             words.push(format!("{key} {}", value.to_string().replace('"', "")));
         }

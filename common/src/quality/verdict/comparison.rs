@@ -190,7 +190,7 @@ impl Figure {
             pixels,
             multiply_adds: match line.encoder {
                 EncoderKind::Frozen if recipe.origin() != WeightsOrigin::OwnTeacher => {
-                    recipe.run.distill_multiply_adds
+                    recipe.inputs.teacher_multiply_adds
                 }
                 _ => recipe.model.multiply_adds(pixels),
             },

@@ -5,8 +5,8 @@ use crate::network::Arch;
 use crate::recipe::facts::{DataFacts, DeviceFacts, HeldOut, Pretrained, Processor, Weights};
 use crate::recipe::resolve::{RecipeSource, resolve};
 use crate::recipe::{
-    Base, Dtype, EncoderStatistics, EvaluationMode, Facts, InitialBlocks, Length, Loss, Recipe, RecipeError,
-    Reduction, Request, decide,
+    Base, Dtype, EncoderStatistics, EvaluationMode, Facts, InitialBlocks, Length, Method, Recipe,
+    RecipeError, Reduction, Request, decide,
 };
 
 /// The facts of a new run, side by side.
@@ -229,12 +229,12 @@ fn warm_starts_tiny_ranks_and_long_runs_on_gpus_keep_the_published_method() {
     };
 
     for (situation, sets, expected) in [
-        (&gpu, "steps=29999", Loss::InfonceStudent),
-        (&gpu, "steps=30000", Loss::Distance),
-        (&laptop(50_000), "steps=30000", Loss::InfonceStudent),
-        (&laptop(50_000), "batch=32 world=8", Loss::InfonceStudent),
-        (&laptop(50_000), "batch=24 world=8", Loss::Distance),
-        (&warm, "steps=100", Loss::Distance),
+        (&gpu, "steps=29999", Method::InfonceStudent),
+        (&gpu, "steps=30000", Method::Momentum2Teacher),
+        (&laptop(50_000), "steps=30000", Method::InfonceStudent),
+        (&laptop(50_000), "batch=32 world=8", Method::InfonceStudent),
+        (&laptop(50_000), "batch=24 world=8", Method::Momentum2Teacher),
+        (&warm, "steps=100", Method::Momentum2Teacher),
     ] {
         assert_eq!(
             chosen(situation, sets).training.loss,

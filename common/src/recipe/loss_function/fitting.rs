@@ -1,7 +1,7 @@
 //! A user's loss within a recipe: its numbers, the shapes of its state, and the images that it sees.
 
 use super::{LossFunction, label};
-use crate::recipe::{Loss, LossSees, Recipe, Training, named_losses};
+use crate::recipe::{LossKind, LossSees, Recipe, Training};
 
 /// Of all tensors of a state together, which have 1 GiB in float32.
 const MOST_ELEMENTS: f64 = (1 << 28) as f64;
@@ -22,7 +22,7 @@ impl LossTensor {
 impl Training {
     /// Returns the user's loss, if the run has one, with the recipe's numbers. The error is a clause about the value of `loss_function`.
     pub fn function(&self) -> Result<Option<LossFunction>, String> {
-        if !self.loss.is_function() {
+        if !self.loss.has_program() {
             return Ok(None);
         }
         if self.loss_function.is_empty() {
@@ -39,11 +39,6 @@ impl Training {
     /// Returns the name and the digest of the user's loss.
     pub fn loss_label(&self) -> String {
         label(&self.loss_function)
-    }
-
-    /// Returns the shortest value of `loss_function` that gives another run this loss.
-    pub fn loss_value(&self) -> &str {
-        named_losses::name(&self.loss_function).unwrap_or(&self.loss_function)
     }
 }
 
@@ -64,7 +59,7 @@ impl Recipe {
 
     /// Whether the loss compares the images of a whole batch with each other.
     pub fn loss_sees_batch(&self) -> bool {
-        self.training.loss != Loss::Distance && self.training.loss_sees == LossSees::Batch
+        self.method().kind() != LossKind::Distance && self.training.loss_sees == LossSees::Batch
     }
 
     /// Returns a size that a loss may depend on, other than its number of images.
@@ -119,9 +114,10 @@ impl Recipe {
             .state_of(&function)
             .map(|state| state.iter().map(n_elements).sum::<f64>());
 
-        let problem = if self.training.loss == Loss::FunctionStudent
-            && (function.uses("prediction") || function.uses("predictions"))
-        {
+        let method = self.method();
+        let problem = if !method.is_custom() && function.name != method.name() {
+            "is another loss than the key `loss` names; leave out one of the two"
+        } else if method.has_own_targets() && (function.uses("prediction") || function.uses("predictions")) {
             "takes a prediction, but a student without a teacher has no predictor; take its projection"
         } else if function.needs_batch() && self.training.loss_sees == LossSees::Rank {
             "has state or takes all views, so it needs the whole batch; set loss_sees = \"batch\""

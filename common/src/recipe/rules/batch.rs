@@ -4,6 +4,7 @@ use super::method::may_contrast;
 use super::view_kinds;
 use crate::recipe::draft::Draft;
 use crate::recipe::gpu_memory::{GpuStep, teacher_bytes};
+use crate::recipe::key;
 use crate::recipe::request::Base;
 use crate::recipe::{Method, OptimizerKind};
 
@@ -31,27 +32,31 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
     // An epoch has at least three steps.
     let usual = usual.min(4096).min(situation.data.n_samples / 3).max(2);
 
-    let given = draft.users("batch", draft.batch());
+    let given = draft.users(key::batch).map(u64::from);
     // The heads' BatchNorm needs some images in each rank.
     let most = n_devices.min(given.unwrap_or(usual) / 8).max(1);
     let world = (1..=most).rfind(|&world| given.is_none_or(|batch| batch.is_multiple_of(world)))?;
-    draft.choose("world", world, "a rank for each device that the batch can feed");
+    draft.choose(
+        key::world,
+        world as u32,
+        "a rank for each device that the batch can feed",
+    );
 
     let world = draft.world();
     draft.choose(
-        "batch",
-        nearest_fitting(usual, world),
+        key::batch,
+        nearest_fitting(usual, world) as u32,
         "for the data and the devices",
     );
     Some(())
 }
 
 /// Returns a clause on `batch` if m2t has chosen it, and even that does not fit the GPUs.
-pub(in crate::recipe) fn lack_of_memory(draft: &Draft<'_>) -> Option<String> {
+pub(super) fn lack_of_memory(draft: &Draft<'_>) -> Option<String> {
     let memory = draft.automatic()?.devices.gpu_memory?;
     let per_rank = draft.batch() / draft.world();
     let needed = gpu_step(draft, draft.recipe.method())?.bytes(per_rank);
-    if needed <= memory || draft.is_users("batch") || draft.is_users("world") {
+    if needed <= memory || draft.is_users(key::batch) || draft.is_users(key::world) {
         return None;
     }
 
@@ -74,9 +79,9 @@ pub(super) fn fits_gpus_with(draft: &Draft<'_>, optimizer: OptimizerKind) -> boo
 /// Returns `None` if the memory of the GPUs is unknown.
 fn fitting_a_gpu(draft: &Draft<'_>) -> Option<u64> {
     let memory = draft.automatic()?.devices.gpu_memory?;
-    let is_open = may_contrast(draft) && !draft.is_users("loss");
+    let is_open = may_contrast(draft) && !draft.is_users(key::loss);
     let method = if is_open {
-        Method::StudentContrast
+        Method::InfonceStudent
     } else {
         draft.recipe.method()
     };
@@ -134,28 +139,28 @@ fn keep_batch_per_rank(draft: &mut Draft<'_>) -> Option<()> {
         return None;
     };
     let reason = "keeps the published batch per rank, up to the largest published batch";
-    draft.follow("batch", choice.other_batch()?, reason);
+    draft.follow(key::batch, choice.other_batch()?, reason);
     Some(())
 }
 
 /// The world becomes the largest smaller one that divides the user's batch.
 fn follow_batch(draft: &mut Draft<'_>) -> Option<()> {
-    let batch = draft.users("batch", draft.batch())?;
+    let batch = draft.users(key::batch).map(u64::from)?;
     let usual = draft.world();
     let world = (1..=usual).rfind(|&world| fits(batch, world))?;
     if world != usual {
-        draft.follow("world", world, &format!("follows batch = {batch}"));
+        draft.follow(key::world, world as u32, &format!("follows batch = {batch}"));
     }
     Some(())
 }
 
 fn follow_world(draft: &mut Draft<'_>) -> Option<()> {
-    let world = draft.users("world", draft.world())?;
+    let world = draft.users(key::world).map(u64::from)?;
     let usual = draft.batch();
     if !fits(usual, world) {
         draft.follow(
-            "batch",
-            nearest_fitting(usual, world),
+            key::batch,
+            nearest_fitting(usual, world) as u32,
             &format!("follows world = {world}"),
         );
     }
@@ -165,22 +170,23 @@ fn follow_world(draft: &mut Draft<'_>) -> Option<()> {
 /// A batch is no larger than the data set.
 fn follow_data(draft: &mut Draft<'_>) -> Option<()> {
     let n_samples = draft.data()?.n_samples;
-    if n_samples >= draft.batch() || draft.is_users("batch") {
+    if n_samples >= draft.batch() || draft.is_users(key::batch) {
         return None;
     }
 
     let usual = draft.world();
     let world = draft
-        .users("world", draft.world())
+        .users(key::world)
+        .map(u64::from)
         .unwrap_or(usual.min(n_samples / 2).max(1));
     if n_samples / world < 2 {
         return None;
     }
 
     let reason = format!("follows the {n_samples} images");
-    draft.follow("batch", nearest_fitting(n_samples, world), &reason);
+    draft.follow(key::batch, nearest_fitting(n_samples, world) as u32, &reason);
     if world != usual {
-        draft.follow("world", world, &reason);
+        draft.follow(key::world, world as u32, &reason);
     }
     Some(())
 }

@@ -15,7 +15,7 @@ pub(super) fn images_within(draft: &Draft<'_>, pixels: u32, seconds: f64) -> Opt
     let an_image = work(draft, pixels);
 
     // A frozen teacher computes each target once, and a short run does not need them all.
-    let teacher = draft.recipe.run.distill_multiply_adds;
+    let teacher = draft.recipe.inputs.teacher_multiply_adds;
     let after_all = (budget - teacher * n_targets(draft)?) / an_image;
     Some(after_all.max(budget / (an_image + teacher)) as u64)
 }

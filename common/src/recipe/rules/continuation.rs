@@ -2,70 +2,85 @@
 //!
 //! Length, batch, devices and evaluations are chosen again, because data and hardware may differ.
 
-use serde_json::json;
-
 use super::rates::rate_growth;
-use crate::recipe::Recipe;
 use crate::recipe::draft::Draft;
-use crate::recipe::keys::{Continued, Key};
+use crate::recipe::keys::{Continued, Key, key};
+use crate::recipe::layers::leaves;
+use crate::recipe::{Inputs, RangeSetting, Recipe, WeightsOrigin, loss_options};
 
 const REASON: &str = "as in the earlier run";
 
 pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
-    let earlier = &draft.facts.earlier()?.recipe;
-    let mut keys = earlier.whole_keys();
+    let mut earlier = draft.facts.earlier()?.recipe.clone();
     // Measured again, the ranges could show the same images to the same weights at another brightness.
-    let ranges = earlier.value_ranges().by_key();
-    keys.extend(ranges.map(|(key, range)| (format!("images.{key}"), json!(range))));
+    let ranges = earlier.value_ranges();
+    let setting = |range: Option<_>| range.map_or(RangeSetting::AUTO, RangeSetting::Fixed);
+    earlier.images.integer_range = setting(ranges.integer);
+    earlier.images.float_range = setting(ranges.float);
+    earlier.inputs = Inputs::default();
+    earlier.inputs.weights = WeightsOrigin::EarlierRun;
 
-    let keeps_optimizer = keeps_optimizer(draft, earlier);
-    for (key, value) in keys {
-        let key = key.as_str();
-        let is_kept = match Key::of(key).continued {
-            // They follow `pixels` as long as no view has them.
-            _ if key.starts_with("views.") => !earlier.training.views.are_two(),
-            _ if key.starts_with("loss_") => {
-                earlier.idle_by(key).is_none() && !draft.is_users("loss_function")
-            }
-            Continued::Kept => true,
-            Continued::WithOptimizer => keeps_optimizer,
-            Continued::Renewed => false,
-        };
-        if is_kept {
-            draft.choose_for_weights(key, value, REASON);
+    let method = earlier.training.loss;
+    if method.program().is_some() && draft.recipe.training.loss == method {
+        draft.refine(key::loss_function, earlier.training.loss_function.clone(), REASON);
+    }
+
+    let keeps_optimizer = keeps_optimizer(draft, &earlier);
+    let is_kept = |name: &str| match Key::find(name) {
+        None => true,
+        // They follow `pixels` as long as no view has them.
+        _ if name.starts_with("views.") => !earlier.training.views.are_two(),
+        Some(own) if own.name == key::loss_options.name => false,
+        Some(own) if own.name == key::loss_sees.name => own.idle_in(&earlier).is_none(),
+        Some(own) => {
+            own.continued == Continued::Kept || (own.continued == Continued::WithOptimizer && keeps_optimizer)
         }
-    }
+    };
+    let mut keys = leaves(&earlier.table());
+    keys.retain(|(name, _)| is_kept(name));
+    draft.inherit(keys, REASON);
 
-    if earlier.input_file().is_some() && earlier.training.loss.is_function() {
-        draft.choose("run.loss_source", &earlier.run.loss_source, REASON);
+    let options = loss_options::inherited(&earlier.training, &draft.recipe.training);
+    let options = options
+        .into_iter()
+        .map(|(name, value)| (loss_options::key_of(&name), value));
+    draft.inherit(options.collect(), REASON);
+    keep_loss_file(draft);
+
+    draft.choose_for_weights(key::run::weights_pixels, earlier.training.pixels, REASON);
+    draft.choose_for_weights(key::frozen_steps, 0, "the heads are trained");
+    let seed = earlier.training.seed % (1 << 62) + 1;
+    draft.choose_for_weights(key::seed, seed, "for other views than in the earlier run");
+
+    // A copy of a teacher does not know its view.
+    let distill = with_same_teacher(draft)?.training.distill.as_ref()?;
+    draft.choose(key::distill::pixels, distill.pixels, REASON);
+    draft.choose(key::distill::view, distill.view, REASON);
+    draft.choose(key::distill::crop, distill.crop, REASON);
+    Some(())
+}
+
+/// Returns the earlier run's recipe if that distils the same teacher.
+pub(super) fn with_same_teacher<'a>(draft: &Draft<'a>) -> Option<&'a Recipe> {
+    let earlier = &draft.facts.earlier()?.recipe;
+    let is_same = draft.facts.teacher.as_ref()?.digest == earlier.training.distill.as_ref()?.digest;
+    is_same.then_some(earlier)
+}
+
+fn keep_loss_file(draft: &mut Draft<'_>) -> Option<()> {
+    let earlier = &draft.facts.earlier()?.recipe;
+    if !draft.is_users(key::loss_function) {
+        let inputs = &mut draft.recipe.inputs;
+        inputs.loss_name.clone_from(&earlier.inputs.loss_name);
+        inputs.loss_tensors.clone_from(&earlier.inputs.loss_tensors);
     }
-    draft.choose_for_weights("run.continuation", true, "given with --init");
-    draft.choose_for_weights("run.weights_pixels", earlier.training.pixels, REASON);
-    draft.choose_for_weights("frozen_steps", 0, "the heads are trained");
-    draft.choose_for_weights(
-        "seed",
-        earlier.training.seed % (1 << 62) + 1,
-        "for other views than in the earlier run",
-    );
-    keep_teacher(draft)
+    Some(())
 }
 
 fn keeps_optimizer(draft: &Draft<'_>, earlier: &Recipe) -> bool {
-    !draft.is_users("optimizer") || draft.recipe.training.optimizer == earlier.training.optimizer
-}
-
-/// A copy of a teacher knows neither its view nor its origin.
-fn keep_teacher(draft: &mut Draft<'_>) -> Option<()> {
-    let earlier = &draft.facts.earlier()?.recipe;
-    let distill = earlier.training.distill.as_ref()?;
-    if draft.facts.teacher.as_ref()?.digest == distill.digest {
-        draft.choose("distill.pixels", distill.pixels, REASON);
-        draft.choose("distill.view", distill.view, REASON);
-        draft.choose("distill.crop", distill.crop, REASON);
-        draft.choose("run.distill_source", &earlier.run.distill_source, REASON);
-        draft.choose("run.distill_licence", &earlier.run.distill_licence, REASON);
-    }
-    Some(())
+    draft
+        .users(key::optimizer)
+        .is_none_or(|own| own == earlier.training.optimizer)
 }
 
 /// Follows the batch.
@@ -77,7 +92,7 @@ pub(super) fn keep_rate(draft: &mut Draft<'_>) -> Option<()> {
 
     let growth = draft.batch() as f64 / earlier.global_batch() as f64;
     draft.choose_for_weights(
-        "lr256",
+        key::lr256,
         earlier.training.lr256 * rate_growth(growth) / growth,
         "as in the earlier run, for this batch",
     );

@@ -2,7 +2,8 @@
 
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::Processor;
-use crate::recipe::{Dtype, Recipe, Reduction};
+use crate::recipe::key;
+use crate::recipe::{Dtype, MixedArithmetic, Recipe, Reduction};
 
 /// Multiply-adds per activation below which a convnet is bound by memory. A MobileNetV3 has about 50, and a ResNet-50 370.
 const LEAST_INTENSITY: f64 = 100.0;
@@ -17,20 +18,28 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
 pub(super) fn choose_arithmetic(draft: &mut Draft<'_>) -> Option<()> {
     let processor = draft.automatic()?.devices.processor;
     if draft.facts.overflows_float16 {
-        draft.choose("dtype", "float32", "the pretrained weights overflow in float16");
+        draft.choose(
+            key::dtype,
+            Dtype::Float32,
+            "the pretrained weights overflow in float16",
+        );
     }
     if processor == Processor::CpuWithBfloat16 && is_bound_by_memory(&draft.recipe) {
-        draft.choose("dtype", "float32", "on CPUs, bfloat16 is slower for this network");
+        draft.choose(
+            key::dtype,
+            Dtype::Float32,
+            "on CPUs, bfloat16 is slower for this network",
+        );
     }
     draft.choose(
-        "dtype",
+        key::dtype,
         processor.fastest_dtype(),
         "for the devices' instructions",
     );
 
     draft.choose(
-        "run.mixed_arithmetic",
-        "allow",
+        key::run::mixed_arithmetic,
+        MixedArithmetic::Allow,
         "so that the run continues on other hardware",
     );
     Some(())
@@ -49,17 +58,21 @@ fn choose_reduction(draft: &mut Draft<'_>) -> Option<()> {
     let is_deterministic = draft.recipe.run.deterministic;
 
     if devices.n_machines > 1 && fits_16_bits && !is_float64 {
-        draft.choose("reduction", "exact16", "to halve the traffic between machines");
+        draft.choose(
+            key::reduction,
+            Reduction::Exact16,
+            "to halve the traffic between machines",
+        );
     } else if devices.processor.is_gpu() && !is_deterministic {
         draft.choose(
-            "reduction",
-            "float",
+            key::reduction,
+            Reduction::Float,
             "GPUs are not deterministic, so exact sums would not help",
         );
     } else if !is_float64 {
         draft.choose(
-            "reduction",
-            "exact32",
+            key::reduction,
+            Reduction::Exact32,
             "as accurate as float32, and independent of the placement",
         );
     }
@@ -72,7 +85,7 @@ fn choose_elastic(draft: &mut Draft<'_>) -> Option<()> {
     let is_deterministic = draft.recipe.run.deterministic;
 
     if is_gpu && !is_deterministic && draft.recipe.needs_whole_ranks().is_none() {
-        draft.choose("run.elastic", true, "so that a lost GPU costs only its share");
+        draft.choose(key::run::elastic, true, "so that a lost GPU costs only its share");
     }
     Some(())
 }
@@ -81,8 +94,12 @@ fn choose_threads(draft: &mut Draft<'_>) -> Option<()> {
     let devices = draft.automatic()?.devices;
     if !devices.processor.is_gpu() {
         let reason = "for the cores of a device";
-        draft.choose("threads_per_device", devices.n_cores.min(1024), reason);
-        draft.choose("run.loader_threads", (devices.n_cores / 2).clamp(1, 32), reason);
+        draft.choose(key::threads_per_device, devices.n_cores.min(1024), reason);
+        draft.choose(
+            key::run::loader_threads,
+            (devices.n_cores / 2).clamp(1, 32),
+            reason,
+        );
     }
     Some(())
 }

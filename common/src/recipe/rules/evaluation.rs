@@ -9,6 +9,7 @@ use crate::recipe::calendar::N_MEASUREMENTS;
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::HeldOut;
 use crate::recipe::judging_cost::{Judged, JudgingCost};
+use crate::recipe::key;
 use crate::recipe::{Base, EvaluationMode, USUAL_FOLDS};
 
 /// The value of `run.evaluate_on` for a fifth of the training images.
@@ -37,7 +38,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
         choose_measures(draft, &work);
         let intervals = [choose_masks(draft, &work), choose_evaluations(draft, &work)];
         if let Some(every) = intervals.into_iter().flatten().max() {
-            draft.choose("run.evaluate_every", every, REASON);
+            draft.choose(key::run::evaluate_every, every, REASON);
         }
     }
     follow_data(draft);
@@ -46,11 +47,8 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
 
 /// Whether a run with an automatic recipe is evaluated on masks or boxes.
 pub(super) fn evaluates_masks(draft: &Draft<'_>) -> bool {
-    let run = &draft.recipe.run;
-    let is_wanted = draft.users("run.evaluate", run.evaluate) != Some(EvaluationMode::Off);
-    draft
-        .users("run.evaluate_masks", run.evaluate_masks)
-        .unwrap_or(is_wanted)
+    let is_wanted = draft.users(key::run::evaluate) != Some(EvaluationMode::Off);
+    draft.users(key::run::evaluate_masks).unwrap_or(is_wanted)
         && draft.facts.data.is_some_and(|data| data.n_annotated >= 2)
         && draft.recipe.model.feature_map().is_some()
 }
@@ -60,7 +58,7 @@ impl Work {
         let situation = draft.automatic()?;
         let batch = draft.batch();
         let per_epoch = situation.data.steps_per_epoch(batch) as f64;
-        let teacher = draft.recipe.run.distill_multiply_adds;
+        let teacher = draft.recipe.inputs.teacher_multiply_adds;
         let n_steps = n_steps(draft).max(usual_steps(draft)?);
         let n_timely = steps_of_near_deadline(draft).map_or(n_steps, |most| most.min(n_steps));
 
@@ -99,7 +97,7 @@ fn choose_measures(draft: &mut Draft<'_>, work: &Work) -> Option<()> {
     let n_measured = u64::from(draft.recipe.run.measured_images).min(draft.data()?.n_samples);
     if affordable < n_measured {
         let reason = "so that measurements take little of the time";
-        draft.choose("run.measured_images", affordable, reason);
+        draft.choose(key::run::measured_images, affordable as u32, reason);
     }
     Some(())
 }
@@ -110,7 +108,7 @@ fn choose_masks(draft: &mut Draft<'_>, work: &Work) -> Option<u64> {
         return None;
     }
 
-    draft.choose("run.evaluate_masks", true, "the images have masks or boxes");
+    draft.choose(key::run::evaluate_masks, true, "the images have masks or boxes");
     let [start, later] = work.cost.of_masks(draft.data()?.n_annotated);
     Some(work.interval((work.budget() - start) / later))
 }
@@ -122,7 +120,11 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<u64> {
         HeldOut::None => return None,
         HeldOut::Apart(_) | HeldOut::OnlyApart(_) => {}
         HeldOut::WithinData | HeldOut::PartOfData(_) => {
-            draft.choose("run.evaluate_on", WITHIN_DATA, "there are no held-out images");
+            draft.choose(
+                key::run::evaluate_on,
+                WITHIN_DATA.into(),
+                "there are no held-out images",
+            );
         }
     }
 
@@ -131,9 +133,13 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<u64> {
         other => matches!(other, HeldOut::Apart(_)),
     };
     if !has_own_images {
-        draft.choose("run.folds", USUAL_FOLDS, FOLDS_REASON);
+        draft.choose(key::run::folds, USUAL_FOLDS, FOLDS_REASON);
     }
-    draft.choose("run.evaluate", "light", "the images have labels");
+    draft.choose(
+        key::run::evaluate,
+        EvaluationMode::Light,
+        "the images have labels",
+    );
 
     let JudgingCost {
         pass,
@@ -149,7 +155,7 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<u64> {
 
     if draft.distils() {
         draft.choose(
-            "run.evaluate_student",
+            key::run::evaluate_student,
             false,
             "it hardly differs from its average",
         );
@@ -162,7 +168,7 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<u64> {
     ];
     let n_images = (images[0] + images[1]) as f64;
     if n_images * (start + 2.0 * pass) > budget {
-        draft.choose("run.evaluate_student", false, REASON);
+        draft.choose(key::run::evaluate_student, false, REASON);
     }
 
     let later = if draft.recipe.run.evaluate_student {
@@ -178,7 +184,7 @@ fn follow_annotations(draft: &mut Draft<'_>) {
     let are_given = draft.recipe.run.annotation_options().are_given();
     if are_given && *draft.base != Base::Automatic && draft.recipe.training.linear.is_none() {
         draft.follow(
-            "run.evaluate_masks",
+            key::run::evaluate_masks,
             true,
             "an option describes the masks or boxes",
         );
@@ -199,11 +205,11 @@ fn follow_data(draft: &mut Draft<'_>) -> Option<()> {
             }
             _ => "there are no held-out images",
         };
-        draft.follow("run.evaluate_on", WITHIN_DATA, reason);
+        draft.follow(key::run::evaluate_on, WITHIN_DATA.into(), reason);
     }
 
     if matches!(held_out, HeldOut::PartOfData(_) | HeldOut::OnlyApart(_)) {
-        draft.follow("run.folds", USUAL_FOLDS, FOLDS_REASON);
+        draft.follow(key::run::folds, USUAL_FOLDS, FOLDS_REASON);
     }
     Some(())
 }

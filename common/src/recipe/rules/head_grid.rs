@@ -1,7 +1,8 @@
 //! The keys of a grid of linear heads that follow its encoder and its data. None follows the devices.
 
-use crate::recipe::Dtype;
 use crate::recipe::draft::Draft;
+use crate::recipe::key;
+use crate::recipe::{Dtype, Reduction};
 
 /// One in so many training images chooses the head.
 const ONE_KEPT_OUT_IN: u64 = 10;
@@ -10,7 +11,7 @@ const STEPS: u64 = 1000;
 const EPOCHS: u64 = 10;
 const MOST_EPOCHS: u64 = 50;
 /// A longer run repeats the cached features of so many epochs.
-const DRAWS: u64 = 6;
+const DRAWS: u32 = 6;
 const LEAST_BATCH: u64 = 64;
 /// Each rank has a gradient of its own, which should serve at least so many images.
 const IMAGES_PER_RANK: u64 = 16;
@@ -23,10 +24,10 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
         .as_ref()
         .filter(|linear| linear.is_grid())?;
     if draft.recipe.model.is_vit() {
-        draft.follow("linear.patches", true, "the encoder is a ViT");
+        draft.follow(key::linear::patches, true, "the encoder is a ViT");
     }
     if draft.recipe.training.dtype == Dtype::Float64 {
-        draft.follow("reduction", "exact", "the gradients are float64");
+        draft.follow(key::reduction, Reduction::Exact, "the gradients are float64");
     }
 
     keep_out(draft);
@@ -38,7 +39,7 @@ fn keep_out(draft: &mut Draft<'_>) -> Option<()> {
     let n_kept_out = (draft.facts.data?.n_samples / ONE_KEPT_OUT_IN).max(1);
     if n_kept_out < draft.recipe.training.kept_out {
         draft.follow(
-            "kept_out",
+            key::kept_out,
             n_kept_out,
             "a tenth of the training images chooses the head",
         );
@@ -50,11 +51,15 @@ fn choose_batch(draft: &mut Draft<'_>) {
     if let Some(n_images) = draft.data().map(|data| data.n_samples.max(2)) {
         let wanted = (n_images * EPOCHS / STEPS).max(LEAST_BATCH).min(n_images);
         let mut batch = draft.batch().min(1 << wanted.ilog2());
-        if draft.is_users("world") {
+        if draft.is_users(key::world) {
             batch = (batch / draft.world()).max(2) * draft.world();
         }
         if batch != draft.batch() {
-            draft.follow("batch", batch, &format!("the heads train on {n_images} images"));
+            draft.follow(
+                key::batch,
+                batch as u32,
+                &format!("the heads train on {n_images} images"),
+            );
         }
     }
 
@@ -65,8 +70,8 @@ fn choose_batch(draft: &mut Draft<'_>) {
         .unwrap_or(1);
     if world != draft.world() {
         draft.follow(
-            "world",
-            world,
+            key::world,
+            world as u32,
             &format!("a rank has at least {IMAGES_PER_RANK} images"),
         );
     }
@@ -75,9 +80,13 @@ fn choose_batch(draft: &mut Draft<'_>) {
 fn choose_length(draft: &mut Draft<'_>) -> Option<()> {
     let steps_per_epoch = (draft.data()?.n_samples / draft.batch()).max(1);
     let epochs = STEPS.div_ceil(steps_per_epoch).min(MOST_EPOCHS);
-    if epochs > EPOCHS && !draft.is_users("epochs") && !draft.is_users("steps") {
-        draft.follow("epochs", epochs, &format!("the heads need about {STEPS} steps"));
-        draft.follow("linear.draws", DRAWS, "later epochs repeat cached features");
+    if epochs > EPOCHS && !draft.has_users_length() {
+        draft.follow(
+            key::epochs,
+            epochs,
+            &format!("the heads need about {STEPS} steps"),
+        );
+        draft.follow(key::linear::draws, DRAWS, "later epochs repeat cached features");
     }
     Some(())
 }

@@ -4,6 +4,7 @@
 use crate::recipe::LEAST_COMPARED;
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::HeldOut;
+use crate::recipe::key;
 
 /// These show a difference of about 3 points in closeness, and of 4 in accuracy.
 const ENOUGH: u64 = 500;
@@ -14,7 +15,11 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     if draft.distils() {
         choose(draft);
         if let n @ 1.. = draft.recipe.training.kept_out {
-            draft.choose("run.compared_images", n.min(ENOUGH), "follows kept_out");
+            draft.choose(
+                key::run::compared_images,
+                n.min(ENOUGH) as u32,
+                "follows kept_out",
+            );
         }
     }
 }
@@ -30,9 +35,9 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
     };
 
     let kept_out = wanted.min(ENOUGH);
-    if kept_out >= LEAST_COMPARED && n - kept_out >= draft.users("batch", draft.batch()).unwrap_or(0) {
+    if kept_out >= LEAST_COMPARED && n - kept_out >= draft.users(key::batch).map_or(0, u64::from) {
         draft.choose(
-            "kept_out",
+            key::kept_out,
             kept_out,
             "there are no held-out images to evaluate the run",
         );

@@ -3,6 +3,9 @@
 use super::length::n_steps;
 use super::rates::{UNHELD_STEPS, lr256, rounded};
 use crate::recipe::draft::Draft;
+use crate::recipe::key;
+use crate::recipe::keys::Field;
+use crate::recipe::{EncoderStatistics, InitialBlocks, OptimizerKind, WeightDecayOn, WeightsOrigin};
 
 const REASON: &str = "for a network with LayerNorm";
 /// The peak rate of new heads on pretrained weights, at a batch of 64.
@@ -13,45 +16,43 @@ pub(super) fn choose_frozen_share(draft: &mut Draft<'_>) {
     let model = &draft.recipe.model;
     let is_chosen_by_user = model.module().is_some_and(|module| module.n_frozen > Some(0));
     if draft.has_new_weights() && model.has_layer_norm() && !has_other_teacher(draft) && !is_chosen_by_user {
-        draft.choose_for_weights("frozen_share", 0.5, "the first layers keep what the model knows");
+        draft.choose_for_weights(
+            key::frozen_share,
+            0.5,
+            "the first layers keep what the model knows",
+        );
     }
 }
 
 pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
-    let model = draft.recipe.model.clone();
-    let choose = if draft.has_new_weights() {
-        Draft::choose_for_weights
-    } else if draft.automatic()?.is_pretrained {
-        return None;
-    } else {
-        Draft::choose
-    };
-
-    if !model.has_batch_norm() {
-        choose(
-            draft,
-            "encoder_statistics",
-            toml::Value::from("batch"),
-            "the encoder has no BatchNorm",
-        );
-        choose(
-            draft,
-            "initial_blocks",
-            "random".into(),
-            "the encoder has no BatchNorm",
-        );
-    }
-    if !model.has_layer_norm() {
+    if !draft.has_new_weights() && draft.automatic()?.is_pretrained {
         return None;
     }
 
-    choose(draft, "optimizer", "adamw".into(), REASON);
+    if !draft.recipe.model.has_batch_norm() {
+        let reason = "the encoder has no BatchNorm";
+        choose(draft, key::encoder_statistics, EncoderStatistics::Batch, reason);
+        choose(draft, key::initial_blocks, InitialBlocks::Random, reason);
+    }
+    if !draft.recipe.model.has_layer_norm() {
+        return None;
+    }
+
+    choose(draft, key::optimizer, OptimizerKind::AdamW, REASON);
     if draft.recipe.training.optimizer.has_adamw() {
-        choose(draft, "weight_decay_on", "weights".into(), REASON);
-        choose(draft, "clip_grad_norm", 3.0.into(), REASON);
+        choose(draft, key::weight_decay_on, WeightDecayOn::Weights, REASON);
+        choose(draft, key::clip_grad_norm, 3.0, REASON);
         for_pretrained_weights(draft);
     }
     Some(())
+}
+
+fn choose<T>(draft: &mut Draft<'_>, key: &Field<T>, value: T, reason: &str) {
+    if draft.has_new_weights() {
+        draft.choose_for_weights(key, value, reason);
+    } else {
+        draft.choose(key, value, reason);
+    }
 }
 
 /// Without a frozen teacher, nothing holds the encoder near its pretrained weights, so it takes the smallest steps.
@@ -68,14 +69,14 @@ fn for_pretrained_weights(draft: &mut Draft<'_>) {
     let length = (n_steps(draft) as f64 / UNHELD_STEPS).clamp(1.0, 100.0);
     // A slow head on patches would bend the feature map towards its random weights.
     let head_start = if draft.recipe.has_patch_loss() { 4.0 } else { 1.0 };
-    draft.choose_for_weights("lr256", lr256(head_start * HEAD_RATE, draft.batch()), REASON);
+    draft.choose_for_weights(key::lr256, lr256(head_start * HEAD_RATE, draft.batch()), REASON);
     draft.choose_for_weights(
-        "encoder_lr_share",
+        key::encoder_lr_share,
         rounded(share / head_start / length.sqrt()),
         REASON,
     );
 }
 
 fn has_other_teacher(draft: &Draft<'_>) -> bool {
-    draft.distils() && !draft.recipe.run.self_distillation
+    draft.distils() && draft.recipe.origin() != WeightsOrigin::OwnTeacher
 }

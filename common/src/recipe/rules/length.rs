@@ -5,6 +5,7 @@ use itertools::Itertools;
 use super::budget::{affordable_images, images_within};
 use super::windows::targets_per_image;
 use crate::recipe::draft::Draft;
+use crate::recipe::key;
 use crate::recipe::{Length, ValueOrigin, presets};
 
 /// The number of steps that a run of some epochs is taken to have if they cannot be counted.
@@ -85,30 +86,30 @@ pub(super) fn usual_steps(draft: &Draft<'_>) -> Option<u64> {
 
 fn choose_length(draft: &mut Draft<'_>) -> Option<()> {
     let situation = draft.automatic()?;
-    if draft.is_users("steps") || draft.is_users("epochs") {
+    if draft.has_users_length() {
         return None;
     }
 
     let per_epoch = situation.data.steps_per_epoch(draft.batch());
     let least = draft
-        .users("warmup_epochs", draft.recipe.training.warmup_epochs)
+        .users(key::warmup_epochs)
         .unwrap_or(0)
         .saturating_mul(per_epoch);
     let steps = usual_steps(draft)?.max(least);
 
     let reason = "enough to learn, as far as the devices can afford it";
     if steps < per_epoch {
-        draft.choose("steps", steps, reason);
+        draft.choose(key::steps, steps, reason);
     } else {
-        draft.choose("epochs", steps / per_epoch, reason);
+        draft.choose(key::epochs, steps / per_epoch, reason);
     }
     Some(())
 }
 
 /// A preset's milestones that lie beyond the run keep their shares of it.
 fn follow_milestones(draft: &mut Draft<'_>) -> Option<()> {
-    let epochs = draft.users_epochs()?;
-    let ValueOrigin::Preset(preset) = draft.origin("milestones") else {
+    let epochs = draft.users(key::epochs)?;
+    let ValueOrigin::Preset(preset) = draft.origin(key::milestones) else {
         return None;
     };
     let milestones = &draft.recipe.training.milestones;
@@ -122,6 +123,6 @@ fn follow_milestones(draft: &mut Draft<'_>) -> Option<()> {
 
     let scaled = milestones.iter().map(|at| at * epochs / usual);
     let scaled = scaled.filter(|at| *at > 0).dedup().collect_vec();
-    draft.follow("milestones", scaled, &format!("follows epochs = {epochs}"));
+    draft.follow(key::milestones, scaled, &format!("follows epochs = {epochs}"));
     Some(())
 }

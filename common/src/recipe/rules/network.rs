@@ -3,10 +3,11 @@
 
 use super::budget::affordable_images;
 use super::tokens;
-use crate::network::{PUBLISHED_CHANNELS, Stem};
+use crate::network::{Arch, PUBLISHED_CHANNELS, Stem};
 use crate::recipe::baseline::{STRIDE, suited_pixels, weights_pixels};
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::Weights;
+use crate::recipe::key;
 
 /// From so many images on, GPUs train a network of the published size.
 const MANY_IMAGES: u64 = 100_000;
@@ -28,14 +29,14 @@ fn follow_backbone(draft: &mut Draft<'_>) -> Option<()> {
     let pixels = draft.recipe.training.pixels;
     if draft.recipe.model.nearest_size(pixels) != pixels {
         draft.follow(
-            "pixels",
+            key::pixels,
             draft.recipe.model.nearest_size(pixels),
             "the nearest size of the backbone",
         );
     }
     if draft.recipe.model.channels != PUBLISHED_CHANNELS || draft.recipe.model.stem != Stem::Imagenet {
-        draft.follow("channels", PUBLISHED_CHANNELS, "unused by a backbone");
-        draft.follow("stem", "imagenet", "unused by a backbone");
+        draft.follow(key::channels, PUBLISHED_CHANNELS, "unused by a backbone");
+        draft.follow(key::stem, Stem::Imagenet, "unused by a backbone");
     }
     Some(())
 }
@@ -57,7 +58,7 @@ fn choose_weights_pixels(draft: &mut Draft<'_>) -> Option<()> {
         Some(_) => "of the pretrained weights",
         None => "assumed, because the weights state none",
     };
-    draft.choose_for_weights("run.weights_pixels", pixels, reason);
+    draft.choose_for_weights(key::run::weights_pixels, pixels, reason);
     Some(())
 }
 
@@ -76,7 +77,7 @@ fn choose_pixels_for_weights(draft: &mut Draft<'_>) -> Option<()> {
     }
 
     let reason = "the size that suits the weights, as far as the devices can afford it";
-    draft.choose("pixels", draft.recipe.model.nearest_size(pixels), reason);
+    draft.choose(key::pixels, draft.recipe.model.nearest_size(pixels), reason);
     Some(())
 }
 
@@ -93,7 +94,7 @@ fn choose_pixels(draft: &mut Draft<'_>) -> Option<()> {
 
     let reason = "the size of the images, as far as the devices can afford it";
     draft.choose(
-        "pixels",
+        key::pixels,
         draft
             .recipe
             .model
@@ -107,18 +108,22 @@ fn choose_network(draft: &mut Draft<'_>) -> Option<()> {
     let situation = draft.automatic()?;
     let is_gpu = situation.devices.processor.is_gpu();
     let is_large = is_gpu && situation.data.n_samples >= MANY_IMAGES;
-    let arch = if is_large { "resnet50" } else { "resnet18" };
-    draft.choose("arch", arch, "for the data and the devices");
+    let arch = if is_large { Arch::Resnet50 } else { Arch::Resnet18 };
+    draft.choose(key::arch, arch, "for the data and the devices");
 
     let has_small_stem =
         is_gpu && draft.recipe.training.pixels < 64 && draft.recipe.model.arch.traits().has_small_stem;
-    let stem = if has_small_stem { "small" } else { "imagenet" };
-    draft.choose("stem", stem, "for the size of the views and the devices");
+    let stem = if has_small_stem {
+        Stem::Small
+    } else {
+        Stem::Imagenet
+    };
+    draft.choose(key::stem, stem, "for the size of the views and the devices");
 
     let hidden_dim = if is_large { 4096 } else { 1024 };
-    draft.choose("hidden_dim", hidden_dim, "for the size of the data set");
+    draft.choose(key::hidden_dim, hidden_dim, "for the size of the data set");
     let is_wide = is_large || !situation.is_pretrained;
     let low_dim = if is_wide { 256 } else { 128 };
-    draft.choose("low_dim", low_dim, "for the data set and the weights");
+    draft.choose(key::low_dim, low_dim, "for the data set and the weights");
     Some(())
 }

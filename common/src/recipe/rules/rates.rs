@@ -6,7 +6,10 @@ use super::method::{LONG, contrasts};
 use super::tokens::has_sparse_views;
 use crate::network::BlockKind;
 use crate::recipe::draft::Draft;
-use crate::recipe::{InitialBlocks, InitialFilters, OptimizerKind, TeacherNormKind, named_losses};
+use crate::recipe::key;
+use crate::recipe::{
+    EncoderStatistics, InitialBlocks, InitialFilters, LossKind, OptimizerKind, TeacherNormKind,
+};
 
 /// The batch at which the rates were tuned.
 const TUNED_BATCH: f64 = 64.0;
@@ -20,6 +23,8 @@ const SMALL_VIEWS_RATE: f64 = 1e-3;
 const MUON_RATES: [f64; 2] = [1e-3, 1.5e-3];
 /// The same for a ViT with sparse views.
 const SPARSE_VIEWS_RATE: f64 = 2e-3;
+/// The peak rate of SGD with InfoNCE, at that batch.
+const SGD_RATE: f64 = 0.03;
 /// The length for which the settings of pretrained weights, and the rate from Dirac blocks, are tuned.
 const TUNED_STEPS: f64 = 200.0;
 /// The same for a run whose targets come from no momentum teacher.
@@ -38,6 +43,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     for_muon(draft, batch, n_steps);
     for_contrast(draft);
     for_adamw(draft, batch, n_steps);
+    for_sgd(draft, batch);
 
     if draft.has_new_weights() {
         for_pretrained_weights(draft, batch, n_steps);
@@ -55,21 +61,20 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
 /// Without a momentum teacher, the averaged weights get the student's newest statistics, which a slow average does not fit.
 fn follow_loss(draft: &mut Draft<'_>) {
     if draft.recipe.method().has_own_targets() {
-        let loss = serde_json::json!(draft.recipe.training.loss);
-        let reason = format!("follows loss = {}", loss.as_str().unwrap_or_default());
-        draft.follow("parameter_momentum", 0.0, &reason);
+        let reason = format!("follows loss = {}", draft.recipe.method().name());
+        draft.follow(key::parameter_momentum, 0.0, &reason);
     }
 }
 
 /// No loss depends on the state's teacher. Its momentum rises from 0 to 1, so it ends as the average of the last steps.
 fn for_distillation(draft: &mut Draft<'_>) {
     draft.choose(
-        "parameter_momentum",
+        key::parameter_momentum,
         0.0,
         "a distillation averages only its last steps",
     );
     if draft.automatic().is_some() {
-        draft.choose("projector_lr_share", 1.0, "it is a distillation's only head");
+        draft.choose(key::projector_lr_share, 1.0, "it is a distillation's only head");
     }
 }
 
@@ -84,13 +89,17 @@ fn choose_patch_filters(draft: &mut Draft<'_>) -> Option<()> {
         return None;
     }
 
-    draft.choose("initial_filters", "cosine", "a short run learns faster");
-    draft.choose("temperature", 0.1, "for a part of the patches");
+    draft.choose(
+        key::initial_filters,
+        InitialFilters::Cosine,
+        "a short run learns faster",
+    );
+    draft.choose(key::temperature, 0.1, "for a part of the patches");
     if draft.recipe.training.initial_filters == InitialFilters::Cosine {
         let vit = draft.recipe.model.summary()?;
         let share = f64::from(3 * vit.stride?.pow(2) * vit.width) / vit.n_parameters as f64;
         let reason = "the patch embedding keeps its cosine filters";
-        draft.choose("frozen_share", (share * 1e3).ceil() / 1e3, reason);
+        draft.choose(key::frozen_share, (share * 1e3).ceil() / 1e3, reason);
     }
     Some(())
 }
@@ -98,19 +107,23 @@ fn choose_patch_filters(draft: &mut Draft<'_>) -> Option<()> {
 /// Cosine filters alone lose accuracy on blood cells, so of the convnets only those that can have Dirac blocks get them.
 fn choose_dirac(draft: &mut Draft<'_>) -> Option<()> {
     let has_basic_blocks = draft.recipe.model.arch.resnet()?.block == BlockKind::Basic;
-    let is_named = named_losses::name(&draft.recipe.training.loss_function).is_some();
+    let is_named = draft.recipe.method().has_program() && !draft.recipe.method().is_custom();
     let gains = is_named || draft.recipe.method().has_own_targets();
     if draft.automatic()?.is_pretrained || !gains || !has_basic_blocks {
         return None;
     }
 
-    draft.choose("initial_blocks", "dirac", "a short run learns faster");
+    draft.choose(
+        key::initial_blocks,
+        InitialBlocks::Dirac,
+        "a short run learns faster",
+    );
     if starts_from_dirac(draft) {
-        draft.choose("initial_filters", "cosine", "for Dirac blocks");
+        draft.choose(key::initial_filters, InitialFilters::Cosine, "for Dirac blocks");
         if draft.recipe.training.views.small > 0 {
-            draft.choose("temperature", 0.07, "for Dirac blocks and small views");
+            draft.choose(key::temperature, 0.07, "for Dirac blocks and small views");
         }
-        draft.choose("temperature", 0.1, "for Dirac blocks");
+        draft.choose(key::temperature, 0.1, "for Dirac blocks");
     }
     Some(())
 }
@@ -125,20 +138,17 @@ fn for_contrast(draft: &mut Draft<'_>) -> Option<()> {
         return None;
     }
 
-    let reason = match draft.recipe.training.loss.is_function() {
-        true => "for a custom loss",
-        false => "for a contrastive loss",
-    };
+    let reason = &format!("for {}", draft.recipe.method().name());
     let momentum = if draft.recipe.method().has_momentum_teacher() {
         0.9
     } else {
         0.0
     };
-    draft.choose("optimizer", "adamw", reason);
-    draft.choose("initial_blocks", "identity", reason);
-    draft.choose("encoder_lr_share", 1.0, reason);
-    draft.choose("projector_lr_share", 1.0, reason);
-    draft.choose("parameter_momentum", momentum, reason);
+    draft.choose(key::optimizer, OptimizerKind::AdamW, reason);
+    draft.choose(key::initial_blocks, InitialBlocks::Identity, reason);
+    draft.choose(key::encoder_lr_share, 1.0, reason);
+    draft.choose(key::projector_lr_share, 1.0, reason);
+    draft.choose(key::parameter_momentum, momentum, reason);
     Some(())
 }
 
@@ -156,20 +166,20 @@ fn for_muon(draft: &mut Draft<'_>, batch: u64, n_steps: u64) -> Option<()> {
         MUON_RATES[0]
     };
     draft.choose(
-        "lr256",
+        key::lr256,
         lr256(peak, batch),
         "for Muon; grows with the root of the batch",
     );
-    if draft.recipe.training.loss.is_contrastive() {
+    if draft.recipe.method().kind() == LossKind::InfoNce {
         let share = if is_sparse { 0.5 } else { 0.2 };
         draft.choose(
-            "projector_lr_share",
+            key::projector_lr_share,
             share,
             "Muon's rate is too high for the heads",
         );
     }
-    draft.choose("encoder_lr_share", 1.0, "for Muon");
-    draft.choose("weight_decay", 0.05, "for Muon");
+    draft.choose(key::encoder_lr_share, 1.0, "for Muon");
+    draft.choose(key::weight_decay, 0.05, "for Muon");
     Some(())
 }
 
@@ -187,13 +197,34 @@ fn for_adamw(draft: &mut Draft<'_>, batch: u64, n_steps: u64) -> Option<()> {
         DIRAC_RATE
     };
     draft.choose(
-        "lr256",
+        key::lr256,
         lr256(peak, batch),
         "for AdamW; grows with the root of the batch",
     );
-    draft.choose("encoder_lr_share", 1.0, "for AdamW");
-    draft.choose("weight_decay", 0.05, "for AdamW");
+    draft.choose(key::encoder_lr_share, 1.0, "for AdamW");
+    draft.choose(key::weight_decay, 0.05, "for AdamW");
     Some(())
+}
+
+/// The rate of a predictor would be too high for the whole network.
+fn for_sgd(draft: &mut Draft<'_>, batch: u64) {
+    if is_new_with_sgd(draft) && draft.recipe.method().kind() == LossKind::InfoNce {
+        draft.choose(
+            key::lr256,
+            lr256(SGD_RATE, batch),
+            "for SGD; grows with the root of the batch",
+        );
+    }
+}
+
+/// SGD's rate depends on the scale of the loss, which differs by orders of magnitude between programs.
+pub(super) fn lacks_rate(draft: &Draft<'_>) -> bool {
+    is_new_with_sgd(draft) && draft.recipe.method().has_program() && !draft.is_users(key::lr256)
+}
+
+fn is_new_with_sgd(draft: &Draft<'_>) -> bool {
+    let is_new = draft.automatic().is_some_and(|own| !own.is_pretrained);
+    is_new && draft.recipe.training.optimizer == OptimizerKind::Sgd
 }
 
 /// A momentum teacher is the result, and also what holds the student near the pretrained weights. It averages over half of
@@ -203,16 +234,20 @@ fn for_pretrained_weights(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
 
     if draft.distils() || contrasts(draft) {
         let reason = "fixed statistics collapse on images unlike the pretraining's";
-        draft.choose_for_weights("encoder_statistics", "matched", reason);
+        draft.choose_for_weights(key::encoder_statistics, EncoderStatistics::Matched, reason);
     } else {
         let reason = "statistics of augmented views would ruin the encoder";
-        draft.choose_for_weights("encoder_statistics", "fixed", reason);
+        draft.choose_for_weights(key::encoder_statistics, EncoderStatistics::Fixed, reason);
     }
 
     let reason = "until the heads give useful gradients";
-    draft.choose_for_weights("frozen_steps", (n_steps / 7).min(30), reason);
-    draft.choose_for_weights("optimizer", "lars", "its steps follow the scale of the weights");
-    draft.choose_for_weights("trust_coefficient", 0.05, "for pretrained weights");
+    draft.choose_for_weights(key::frozen_steps, (n_steps / 7).min(30), reason);
+    draft.choose_for_weights(
+        key::optimizer,
+        OptimizerKind::Lars,
+        "its steps follow the scale of the weights",
+    );
+    draft.choose_for_weights(key::trust_coefficient, 0.05, "for pretrained weights");
 
     let peak = if draft.recipe.training.optimizer.has_adamw() {
         ADAMW_RATE
@@ -222,7 +257,7 @@ fn for_pretrained_weights(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
     } else {
         0.1
     };
-    draft.choose_for_weights("lr256", lr256(peak, batch), "grows with the root of the batch");
+    draft.choose_for_weights(key::lr256, lr256(peak, batch), "grows with the root of the batch");
 
     let tuned_steps = if has_momentum_teacher {
         TUNED_STEPS
@@ -233,35 +268,39 @@ fn for_pretrained_weights(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
     let reason = "for pretrained weights and the number of steps";
     // The many targets of patches hold the encoder in place at a higher rate.
     let share = if draft.recipe.has_patch_loss() { 0.6 } else { 0.2 };
-    draft.choose_for_weights("encoder_lr_share", rounded(share / length.sqrt()), reason);
+    draft.choose_for_weights(key::encoder_lr_share, rounded(share / length.sqrt()), reason);
     if has_momentum_teacher {
-        draft.choose_for_weights("parameter_momentum", rounded(1.0 - 0.01 / length), reason);
+        draft.choose_for_weights(key::parameter_momentum, rounded(1.0 - 0.01 / length), reason);
     } else if !draft.distils() {
         let reason = "an average over many steps would not fit the student's statistics";
-        draft.choose_for_weights("parameter_momentum", 0.0, reason);
+        draft.choose_for_weights(key::parameter_momentum, 0.0, reason);
     }
 
     let reason = "the weights should not shrink from the pretrained ones";
-    draft.choose_for_weights("weight_decay", 0.0, reason);
+    draft.choose_for_weights(key::weight_decay, 0.0, reason);
 }
 
 /// With one rate for all parts, the features first shrink to a few directions, and a short run ends before they have
 /// spread again. They keep their directions if the projector cannot drop any, and the predictor is always ahead. The
 /// teacher need not be slow then.
 fn for_short_run(draft: &mut Draft<'_>, batch: u64) {
-    draft.choose("initial_blocks", "identity", "a shallow start learns sooner");
+    draft.choose(
+        key::initial_blocks,
+        InitialBlocks::Identity,
+        "a shallow start learns sooner",
+    );
 
     let reason = "the predictor's; grows with the root of the batch";
-    draft.choose("lr256", lr256(1.0, batch), reason);
-    draft.choose("encoder_lr_share", 0.1, "so that the predictor keeps up");
+    draft.choose(key::lr256, lr256(1.0, batch), reason);
+    draft.choose(key::encoder_lr_share, 0.1, "so that the predictor keeps up");
     draft.choose(
-        "projector_lr_share",
+        key::projector_lr_share,
         0.0,
         "a random projector keeps the features' rank",
     );
 
-    draft.choose("weight_decay", 5e-4, "for a short run");
-    draft.choose("parameter_momentum", 0.8, "for a short run");
+    draft.choose(key::weight_decay, 5e-4, "for a short run");
+    draft.choose(key::parameter_momentum, 0.8, "for a short run");
 }
 
 /// The published weight of the batch falls only as the rate does, so a short run would learn from noisy targets.
@@ -270,7 +309,7 @@ fn for_small_ranks(draft: &mut Draft<'_>, batch: u64) {
         && draft.recipe.training.teacher_norm == TeacherNormKind::Momentum;
     if has_history && batch / draft.world() <= FEW_IMAGES {
         draft.choose(
-            "statistics_momentum",
+            key::statistics_momentum,
             0.25,
             "few images per rank have noisy statistics",
         );
@@ -281,9 +320,9 @@ fn for_long_run(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
     let is_very_long = n_steps >= 50_000;
     let usual = if is_very_long { 0.05 } else { 0.15 };
     let reason = "for the number of steps";
-    draft.choose("lr256", f64::min(usual, 0.8 * 256.0 / batch as f64), reason);
-    draft.choose("weight_decay", if is_very_long { 1e-4 } else { 5e-4 }, reason);
-    draft.choose("parameter_momentum", 0.99, reason);
+    draft.choose(key::lr256, f64::min(usual, 0.8 * 256.0 / batch as f64), reason);
+    draft.choose(key::weight_decay, if is_very_long { 1e-4 } else { 5e-4 }, reason);
+    draft.choose(key::parameter_momentum, 0.99, reason);
 }
 
 /// Returns a rate that grows with the length of the run from `TUNED_STEPS` on.

@@ -4,6 +4,7 @@
 use super::method::may_contrast;
 use crate::recipe::Method;
 use crate::recipe::draft::Draft;
+use crate::recipe::key;
 
 const PIXELS: u32 = 128;
 const RATES: [f64; 2] = [0.85, 0.75];
@@ -11,16 +12,20 @@ const RATES: [f64; 2] = [0.85, 0.75];
 /// Precedes the usual choice of `pixels`, for devices that afford all patches only at the size `affordable`.
 pub(super) fn choose(draft: &mut Draft<'_>, affordable: u32) -> Option<()> {
     let has_detail = draft.automatic()?.side >= PIXELS;
-    let is_open = !draft.is_users("pixels") && !draft.is_users("drop_tokens");
+    let is_open = !draft.is_users(key::pixels) && !draft.is_users(key::drop_tokens);
     // A momentum teacher would compute all patches.
-    let has_own_targets = match draft.is_users("loss") {
-        true => draft.recipe.method() == Method::StudentContrast,
+    let has_own_targets = match draft.is_users(key::loss) {
+        true => draft.recipe.method() == Method::InfonceStudent,
         false => may_contrast(draft),
     };
 
     if is_new_vit(draft) && affordable < PIXELS && has_detail && is_open && has_own_targets {
-        draft.choose("pixels", PIXELS, "the devices can afford a part of these patches");
-        draft.choose("drop_tokens", RATES, "a part of a larger view teaches sooner");
+        draft.choose(
+            key::pixels,
+            PIXELS,
+            "the devices can afford a part of these patches",
+        );
+        draft.choose(key::drop_tokens, RATES, "a part of a larger view teaches sooner");
     }
     Some(())
 }

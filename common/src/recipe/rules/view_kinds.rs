@@ -2,6 +2,7 @@
 
 use super::tokens::has_sparse_views;
 use crate::recipe::draft::Draft;
+use crate::recipe::key;
 use crate::recipe::{Method, ViewKinds};
 
 const N_SMALL: usize = 4;
@@ -13,19 +14,19 @@ pub(super) fn follow_pixels(draft: &mut Draft<'_>) {
     let reason = format!("follows pixels = {pixels}");
 
     if views.small > 0 {
-        draft.follow("views.small_pixels", small_pixels(draft), &reason);
+        draft.follow(key::views::small_pixels, small_pixels(draft), &reason);
     }
     if views.cutout > 0 {
-        draft.follow("views.cutout_pixels", pixels, &reason);
+        draft.follow(key::views::cutout_pixels, pixels, &reason);
     }
 }
 
 pub(super) fn choose(draft: &mut Draft<'_>) {
     let views = for_method(draft, draft.recipe.method());
     if views != draft.recipe.training.views {
-        draft.choose("views.small", views.small, "they gain more than they cost");
+        draft.choose(key::views::small, views.small, "they gain more than they cost");
         draft.choose(
-            "views.small_pixels",
+            key::views::small_pixels,
             views.small_pixels,
             "for the size of the large views",
         );
@@ -39,13 +40,14 @@ pub(super) fn for_method(draft: &Draft<'_>, method: Method) -> ViewKinds {
         .automatic()
         .is_some_and(|situation| !situation.is_pretrained);
     // Whoever sets the crop knows how much of an image a view must show.
-    let is_open = views.are_two() && !draft.is_users("views.small") && !draft.is_users("augment.crop_area");
-    if !is_new || !is_open || method != Method::StudentContrast {
+    let is_open =
+        views.are_two() && !draft.is_users(key::views::small) && !draft.is_users(key::augment::crop_area);
+    if !is_new || !is_open || method != Method::InfonceStudent {
         return views;
     }
 
     let small = draft
-        .users("views.small_pixels", views.small_pixels)
+        .users(key::views::small_pixels)
         .unwrap_or(small_pixels(draft));
     if 2 * small <= draft.recipe.training.pixels {
         views.small = N_SMALL;

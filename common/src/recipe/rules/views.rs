@@ -4,6 +4,7 @@ use super::method::contrasts;
 use super::tokens::has_sparse_views;
 use crate::recipe::Base;
 use crate::recipe::draft::Draft;
+use crate::recipe::key;
 
 /// Below so many images, colour and brightness alone tell one from the others.
 const FEW_IMAGES: u64 = 10_000;
@@ -13,7 +14,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     if draft.has_new_weights() && contrasts(draft) {
         keep_appearance(draft);
     } else if draft.has_new_weights() {
-        draft.choose_for_weights("augment.crop_area", [0.5, 1.0], "for pretrained weights");
+        draft.choose_for_weights(key::augment::crop_area, [0.5, 1.0], "for pretrained weights");
     }
 
     if draft.distils() {
@@ -28,7 +29,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
 fn choose_further_blur(draft: &mut Draft<'_>) -> Option<()> {
     draft.automatic()?;
     if !draft.recipe.training.views.are_two() && draft.recipe.augment.blur_p == [0.0; 2] {
-        draft.choose("views.blur_p", 0.0, "as in the large views");
+        draft.choose(key::views::blur_p, 0.0, "as in the large views");
     }
     Some(())
 }
@@ -37,7 +38,7 @@ fn choose_further_blur(draft: &mut Draft<'_>) -> Option<()> {
 fn choose_reduction(draft: &mut Draft<'_>) -> Option<()> {
     draft.automatic()?;
     draft.choose(
-        "images.reduce_to",
+        key::images::reduce_to,
         draft.recipe.suited_reduction(),
         "the smallest crop keeps its detail",
     );
@@ -46,13 +47,13 @@ fn choose_reduction(draft: &mut Draft<'_>) -> Option<()> {
 
 /// A contrastive warm start is meant for images unlike photographs, such as stained cells, whose colours have a meaning.
 fn keep_appearance(draft: &mut Draft<'_>) {
-    draft.choose_for_weights("augment.crop_area", [0.3, 1.0], "for pretrained weights");
+    draft.choose_for_weights(key::augment::crop_area, [0.3, 1.0], "for pretrained weights");
 
     let reason = "colour and detail may tell the classes apart";
-    draft.choose_for_weights("augment.hue", 0.02, reason);
-    draft.choose_for_weights("augment.grayscale_p", 0.0, reason);
-    draft.choose_for_weights("augment.blur_p", [0.0, 0.0], reason);
-    draft.choose_for_weights("augment.solarize_p", [0.0, 0.0], reason);
+    draft.choose_for_weights(key::augment::hue, 0.02, reason);
+    draft.choose_for_weights(key::augment::grayscale_p, 0.0, reason);
+    draft.choose_for_weights(key::augment::blur_p, [0.0, 0.0], reason);
+    draft.choose_for_weights(key::augment::solarize_p, [0.0, 0.0], reason);
 }
 
 /// A recipe that the user has named keeps its views.
@@ -63,12 +64,12 @@ fn choose_for_teacher(draft: &mut Draft<'_>) -> Option<()> {
     };
 
     let reason = "the view must show what the teacher sees";
-    draft.choose("augment.crop_area", [0.5, 1.0], reason);
-    draft.choose("augment.blur_p", [0.0, 0.0], reason);
-    draft.choose("augment.solarize_p", [0.0, 0.0], reason);
+    draft.choose(key::augment::crop_area, [0.5, 1.0], reason);
+    draft.choose(key::augment::blur_p, [0.0, 0.0], reason);
+    draft.choose(key::augment::solarize_p, [0.0, 0.0], reason);
     if is_pretrained {
-        draft.choose("augment.jitter_p", 0.0, reason);
-        draft.choose("augment.grayscale_p", 0.0, reason);
+        draft.choose(key::augment::jitter_p, 0.0, reason);
+        draft.choose(key::augment::grayscale_p, 0.0, reason);
     }
     Some(())
 }
@@ -83,24 +84,24 @@ fn choose_for_low_resolution(draft: &mut Draft<'_>) -> Option<()> {
     if !contrasts(draft) && !situation.is_pretrained && situation.data.n_samples < FEW_IMAGES {
         hide_colour(draft);
     }
-    draft.choose("augment.crop_area", [0.2, 1.0], LITTLE_DETAIL);
-    draft.choose("augment.blur_p", [0.0, 0.0], LITTLE_DETAIL);
-    draft.choose("augment.solarize_p", [0.0, 0.0], LITTLE_DETAIL);
+    draft.choose(key::augment::crop_area, [0.2, 1.0], LITTLE_DETAIL);
+    draft.choose(key::augment::blur_p, [0.0, 0.0], LITTLE_DETAIL);
+    draft.choose(key::augment::solarize_p, [0.0, 0.0], LITTLE_DETAIL);
     Some(())
 }
 
 fn hide_colour(draft: &mut Draft<'_>) {
     draft.choose(
-        "augment.crop_area",
+        key::augment::crop_area,
         [0.6, 1.0],
         "without colour, a view must show the shape",
     );
 
     let reason = "few images could be told apart by colour alone";
-    draft.choose("augment.brightness", 0.6, reason);
-    draft.choose("augment.contrast", 0.6, reason);
-    draft.choose("augment.saturation", 0.8, reason);
-    draft.choose("augment.hue", 0.5, reason);
-    draft.choose("augment.grayscale_p", 0.8, reason);
-    draft.choose("augment.solarize_p", [0.5, 0.5], reason);
+    draft.choose(key::augment::brightness, 0.6, reason);
+    draft.choose(key::augment::contrast, 0.6, reason);
+    draft.choose(key::augment::saturation, 0.8, reason);
+    draft.choose(key::augment::hue, 0.5, reason);
+    draft.choose(key::augment::grayscale_p, 0.8, reason);
+    draft.choose(key::augment::solarize_p, [0.5, 0.5], reason);
 }

@@ -3,9 +3,9 @@
 use super::length::planned_steps;
 use crate::recipe::Length;
 use crate::recipe::draft::Draft;
+use crate::recipe::key;
 use crate::recipe::schedule::LearningRateSchedule;
 
-const KEY: &str = "warmup_epochs";
 /// From this batch on, a network with LayerNorm has twice the rate at which it was tuned without a warm-up.
 const LARGE_BATCH: u64 = 256;
 
@@ -19,20 +19,20 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
     let situation = draft.automatic()?;
     let has_high_rate = draft.batch() >= LARGE_BATCH && draft.recipe.model.has_layer_norm();
     if situation.is_pretrained && draft.facts.earlier().is_none() && !has_high_rate {
-        draft.choose(KEY, 0, "the frozen steps take its place");
+        draft.choose(key::warmup_epochs, 0, "the frozen steps take its place");
     } else {
         let epochs = planned_steps(draft) / situation.data.steps_per_epoch(draft.batch());
-        draft.choose(KEY, a_tenth(epochs), "a tenth of the run");
+        draft.choose(key::warmup_epochs, a_tenth(epochs), "a tenth of the run");
     }
     Some(())
 }
 
 /// A warm-up of more than half of the run becomes a tenth of it.
 fn follow_epochs(draft: &mut Draft<'_>) -> Option<()> {
-    let epochs = draft.users_epochs()?;
+    let epochs = draft.users(key::epochs)?;
     if draft.recipe.training.warmup_epochs > epochs / 2 {
         let shorter = a_tenth(epochs);
-        draft.follow(KEY, shorter, &format!("follows epochs = {epochs}"));
+        draft.follow(key::warmup_epochs, shorter, &format!("follows epochs = {epochs}"));
     }
     Some(())
 }
@@ -46,7 +46,7 @@ fn follow_steps(draft: &mut Draft<'_>) -> Option<()> {
     let warms_up = draft.recipe.training.lr_schedule == LearningRateSchedule::WarmupCosine;
     if warms_up && draft.recipe.training.warmup_epochs.saturating_mul(per_epoch) > steps {
         let shorter = steps / 10 / per_epoch;
-        draft.follow(KEY, shorter, &format!("follows steps = {steps}"));
+        draft.follow(key::warmup_epochs, shorter, &format!("follows steps = {steps}"));
     }
     Some(())
 }

@@ -4,16 +4,19 @@
 //! The key does not change the views of nearly square images.
 
 use crate::recipe::draft::Draft;
+use crate::recipe::key;
 use crate::recipe::{Base, Framing, TeacherView, Windows};
-
-const KEY: &str = "augment.windows";
 
 /// A teacher's features are stored, so they cannot follow a random window. A recipe that the user has named keeps its views,
 /// unless it asks for windows or its images need them.
 pub(super) fn apply(draft: &mut Draft<'_>) {
     let teacher = draft.facts.teacher.as_ref();
     if draft.automatic().is_some() || (teacher.is_some() && matches!(draft.base, Base::ByWorld(_))) {
-        draft.choose(KEY, Windows::Random, "so that the views cover elongated images");
+        draft.choose(
+            key::augment::windows,
+            Windows::Random,
+            "so that the views cover elongated images",
+        );
     }
 
     if draft.facts.data.is_some_and(|data| data.has_strips) {
@@ -22,9 +25,17 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
 
     match teacher.filter(|_| draft.recipe.augment.windows == Windows::Random) {
         Some(teacher) if teacher.view == TeacherView::None => {
-            draft.refine(KEY, Windows::Whole, "a file has one target for each image");
+            draft.refine(
+                key::augment::windows,
+                Windows::Whole,
+                "a file has one target for each image",
+            );
         }
-        Some(_) => draft.refine(KEY, Windows::Tiles, "student and teacher see the same tile"),
+        Some(_) => draft.refine(
+            key::augment::windows,
+            Windows::Tiles,
+            "student and teacher see the same tile",
+        ),
         None => {}
     }
 }
@@ -36,9 +47,13 @@ fn cover_strips(draft: &mut Draft<'_>) {
         Some(_) => Windows::Whole,
         None => Windows::Random,
     };
-    draft.follow(KEY, windows, reason);
-    draft.overrule("augment.evaluation_squeezed", Framing::WHOLE.is_squeezed, reason);
-    draft.overrule("augment.evaluation_crop", Framing::WHOLE.crop, reason);
+    draft.follow(key::augment::windows, windows, reason);
+    draft.overrule(
+        key::augment::evaluation_squeezed,
+        Framing::WHOLE.is_squeezed,
+        reason,
+    );
+    draft.overrule(key::augment::evaluation_crop, Framing::WHOLE.crop, reason);
 }
 
 /// Returns the mean number of targets that a frozen teacher has for an image. An epoch shows one of them.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use crate::recipe::resolve::RecipeSource;
-use crate::recipe::{Loss, RecipeError, ResolvedRecipe, resolve_with_origins};
+use crate::recipe::{Method, RecipeError, ResolvedRecipe, resolve_with_origins};
 
 const METHODS: [&str; 7] = [
     "",
@@ -129,18 +129,18 @@ fn a_key_that_loses_its_effect_in_a_higher_layer_gets_its_default() {
 fn a_loss_function_keeps_the_targets_below_it_and_yields_to_a_loss_above_it() {
     let own = "loss_function = 'm2t-loss 1 own;projection;term own %0;end'";
     for (toml, set, loss) in [
-        ("", own, Loss::Function),
-        ("loss = 'infonce'", own, Loss::Function),
-        ("loss = 'infonce_student'", own, Loss::FunctionStudent),
-        (own, "loss=function_student", Loss::FunctionStudent),
-        (own, "loss=distance", Loss::Distance),
+        ("", own, Method::Function),
+        ("loss = 'infonce'", own, Method::Function),
+        ("loss = 'infonce_student'", own, Method::FunctionStudent),
+        (own, "loss=function_student", Method::FunctionStudent),
+        (own, "loss=distance", Method::Momentum2Teacher),
     ] {
         let resolved = decided(toml, &[set]).unwrap();
         resolved.refuse_idle_keys().unwrap();
         assert_eq!(resolved.recipe.training.loss, loss, "{toml} {set}");
         assert_eq!(
             resolved.recipe.training.loss_function.is_empty(),
-            !loss.is_function()
+            !loss.has_program()
         );
     }
 }

@@ -50,21 +50,6 @@ fn every_key_knows_who_wrote_it() {
 }
 
 #[test]
-fn a_plain_preset_has_the_keys_of_the_defaults_in_their_order() {
-    let resolved = resolve_with_origins(RecipeSource::Preset("8x_v100_100e"), &[], None).unwrap();
-    let keys: Vec<&str> = resolved.entries.iter().map(|entry| entry.key.as_str()).collect();
-    let defaults: toml::Table = presets::DEFAULTS.parse().unwrap();
-    let mut expected = Vec::new();
-    for (key, value) in &defaults {
-        match value.as_table() {
-            Some(table) => expected.extend(table.keys().map(|inner| format!("{key}.{inner}"))),
-            None => expected.push(key.clone()),
-        }
-    }
-    assert_eq!(keys, expected);
-}
-
-#[test]
 fn what_is_shown_makes_the_same_recipe_again() {
     let resolved = own(&[
         "lr256=0.1234567890123456",

@@ -70,7 +70,7 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest) -> About {
         // Everything that `m2t import` needs to continue the run elsewhere.
         about.insert("n_samples", manifest.n_samples.to_string());
         let mut public = recipe.public();
-        public.run.distill_source = public_name(&recipe.run.distill_source).unwrap_or_default();
+        public.inputs.teacher = public_name(&recipe.inputs.teacher).unwrap_or_default();
         about.insert(
             "recipe_json",
             serde_json::to_string(&public).expect("a recipe is plain data"),

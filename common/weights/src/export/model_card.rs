@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::quality::verdict::{self, Circumstances, Leading, Stage};
+use m2t_common::recipe::history::Course;
 use m2t_common::recipe::{EncoderKind, Length};
 use m2t_common::{Step, as_markdown, counted};
 use m2t_run_files::imported::{ImportRecord, model_name};
@@ -261,7 +262,7 @@ fn training_rows(manifest: &Manifest) -> String {
     }
 
     if let Some(distill) = &recipe.training.distill {
-        let name = named(public_name(&recipe.run.distill_source).as_deref());
+        let name = named(public_name(&recipe.inputs.teacher).as_deref());
         let seen = match distill.framing() {
             Some(_) => format!(" at {} pixels", distill.pixels),
             None => " of features".to_owned(),
@@ -270,7 +271,10 @@ fn training_rows(manifest: &Manifest) -> String {
             "frozen teacher",
             &format!("{name}{seen} (BLAKE3 `{}`)", distill.digest),
         );
-        row("licence of that teacher", &licence(&recipe.run.distill_licence));
+        row(
+            "licence of that teacher",
+            &licence(&recipe.inputs.teacher_licence),
+        );
     }
 
     rows
@@ -279,13 +283,17 @@ fn training_rows(manifest: &Manifest) -> String {
 /// The recipe of the card is that of the last steps, so the card names all keys that had other values before.
 fn history_rows(manifest: &Manifest, checkpoint: &Path) -> String {
     let experiment = history::experiment_of(checkpoint, manifest);
-    let row = |(key, values): (&String, &String)| {
+    let row = |(key, values): (String, Course)| {
         format!(
             "| changed on the way | {} |\n",
             as_markdown(&format!("{key}: {values}"))
         )
     };
-    experiment.changes().map(row).collect()
+    let courses = experiment.courses().into_iter();
+    courses
+        .filter(|(_, course)| course.has_changed())
+        .map(row)
+        .collect()
 }
 
 fn origin_rows(manifest: &Manifest, imported: Option<&ImportRecord>) -> String {

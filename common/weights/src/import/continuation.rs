@@ -20,7 +20,7 @@ pub(super) fn earlier_run(manifest: &Manifest, checkpoint: &Path) -> EarlierRun 
     let teacher = recipe.training.distill.as_ref().map(|distill| {
         match run_of(checkpoint).filter(|run| m2t_run_files::input_file::is_whole(run, &distill.file())) {
             Some(run) => run.join(distill.file_name()).to_string_lossy().into_owned(),
-            None => recipe.run.distill_source.clone(),
+            None => recipe.inputs.teacher.clone(),
         }
     });
     let folder = run_of(checkpoint).map(Path::to_owned);

@@ -44,7 +44,7 @@ impl InputKind {
     }
 
     pub(super) fn inputs(self) -> Inputs {
-        let imagenet = Normalisation::of_recipe(&Augment::published());
+        let imagenet = Normalisation::of_recipe(&Augment::default());
         let (mean, std) = match self {
             Self::Imagenet => (imagenet.mean, imagenet.std),
             Self::Caffe => (imagenet.mean, [1.0 / 255.0; 3]),

@@ -115,7 +115,7 @@ impl ModelView {
             normalization: Normalization::of(&Augment {
                 mean,
                 std,
-                ..Augment::published()
+                ..Augment::default()
             }),
             threads,
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use m2t_common::network::{Model, Network};
 use m2t_common::recipe::facts::EarlierRun;
 use m2t_common::recipe::history::{Experiment, FirstWeights};
-use m2t_common::recipe::{Framing, ImageRules, Recipe, ValueRanges, WeightsOrigin};
+use m2t_common::recipe::{Framing, ImageRules, InitialBlocks, Recipe, ValueRanges, WeightsOrigin, key};
 use m2t_run_files::imported::OriginalWeights;
 
 use super::inputs::{self, Inputs};
@@ -244,7 +244,10 @@ impl ImportSource {
         sets.extend(self.normalisation.into_iter().flat_map(Normalisation::sets));
         if self.is_random {
             // The run starts from the file's weights, so no rule may choose an initialisation.
-            sets.extend([WeightsOrigin::UNTRAINED, "initial_blocks=random"].map(str::to_owned));
+            sets.extend([
+                WeightsOrigin::Untrained.as_set(),
+                key::initial_blocks.to(&InitialBlocks::Random),
+            ]);
         }
         Ok(sets)
     }

@@ -1,6 +1,6 @@
 //! Which recipes continue a run.
 
-use m2t_common::recipe::keys::{Changer, Key};
+use m2t_common::recipe::keys::Key;
 use m2t_common::records::journal::JournalState;
 use m2t_common::records::ledger::Deadline;
 use m2t_common::{Generation, Recipe, Step};
@@ -74,7 +74,7 @@ impl ResumeError {
 }
 
 fn is_of_schedule((key, ..): &(String, String, String)) -> bool {
-    Key::of(key).changer == Changer::Extension
+    Key::is_of_schedule(key)
 }
 
 /// Refuses the recipe `now` for a longer run if it differs from `then` in more than the schedule.

@@ -294,7 +294,7 @@ fn the_status_reports_the_traffic_and_what_helps_if_the_network_is_the_limit() {
 fn an_elastic_run_keeps_whole_ranks_if_its_loss_needs_the_images_of_one() {
     let mut fleet = Fleet::new(3, &[1; 3], "elastic = true");
     let training = &mut fleet.story.core.settings.recipe.training;
-    training.loss = m2t_common::recipe::Loss::Function;
+    training.loss = m2t_common::recipe::Method::Function;
     training.loss_sees = m2t_common::recipe::LossSees::Rank;
     training.loss_function =
         "m2t-loss 1 own;prediction;images;eq %1 32;require %2;term all %0;end".to_owned();

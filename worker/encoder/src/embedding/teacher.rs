@@ -77,12 +77,7 @@ impl Teacher {
             let (width, _) = network.encoder.shape();
             (Source::Network(Box::new(network)), width)
         } else {
-            let table = FeatureTable::open(
-                &config.output,
-                distill,
-                &recipe.run.distill_source,
-                progress::made,
-            )?;
+            let table = FeatureTable::open(&config.output, distill, &recipe.inputs.teacher, progress::made)?;
             let naming = table.naming(train)?;
             let width = table.width() as i64;
             (Source::Table(Box::new(table), naming), width)

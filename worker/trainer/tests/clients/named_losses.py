@@ -1,6 +1,6 @@
 """Saves the methods of m2t.losses to a folder, and replaces their files there.
 
-Usage: .python/python worker/trainer/tests/clients/named_losses.py common/src/recipe/named_losses
+Usage: .python/python worker/trainer/tests/clients/named_losses.py common/src/recipe/method
 """
 
 import sys

@@ -9,7 +9,7 @@ use std::path::Path;
 use m2t_common::Step;
 use m2t_common::recipe::random::RandomStream;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
-use m2t_common::recipe::{Loss, LossFunction, NAMED_LOSSES, Recipe};
+use m2t_common::recipe::{LossFunction, Method, Recipe};
 use m2t_training::training::objective::function::{
     LossContext, LossSetting, ViewOutputs, admit, first_state, of_all_views,
 };
@@ -87,11 +87,8 @@ fn assert_three_steps(folder: &Path) {
 
     let mut all = stored_with_state();
     for Case { name, .. } in &cases {
-        let named = NAMED_LOSSES.iter().find(|(own, _)| own == name);
-        let content = named.map_or_else(
-            || read(&format!("{name}.loss")),
-            |(_, text)| text.as_bytes().to_vec(),
-        );
+        let named = Method::of_name(name).and_then(Method::program);
+        let content = named.map_or_else(|| read(&format!("{name}.loss")), String::into_bytes);
         all.push((name.clone(), content));
     }
 
@@ -107,12 +104,15 @@ fn assert_three_steps(folder: &Path) {
 }
 
 fn assert_named_losses(folder: &Path) {
-    assert_eq!(folder.read_dir().unwrap().count(), NAMED_LOSSES.len());
-    for (name, text) in NAMED_LOSSES {
+    let published =
+        Vec::from_iter(Method::all().filter_map(|method| Some((method.name(), method.program()?))));
+    assert_eq!(folder.read_dir().unwrap().count(), published.len());
+    for (name, text) in published {
         assert!(
-            std::fs::read_to_string(folder.join(format!("{name}.loss"))).unwrap() == text,
-            "{name}.loss differs from its source. A changed file is another loss for stopped runs. To rewrite the files, run\n\
-             .python/python worker/trainer/tests/clients/named_losses.py common/src/recipe/named_losses"
+            LossFunction::text_of_file(&std::fs::read(folder.join(format!("{name}.loss"))).unwrap())
+                == Ok(text),
+            "{name}.loss differs from its source. To rewrite the files, run\n\
+             .python/python worker/trainer/tests/clients/named_losses.py common/src/recipe/method"
         );
     }
 }
@@ -130,7 +130,7 @@ fn a_damaged_file_with_keys_and_state_is_refused_or_runs() {
             .iter()
             .fold(text.to_owned(), |text, n| text.replace(n, "12"))
     };
-    let mut all = Vec::from_iter(NAMED_LOSSES.map(|(_, text)| small(text)));
+    let mut all = Vec::from_iter(Method::all().filter_map(Method::program).map(|text| small(&text)));
     for (_, content) in stored_with_state() {
         all.push(small(&String::from_utf8_lossy(
             LossFunction::split_file(&content).0,
@@ -176,7 +176,7 @@ fn recipe_with(n_small_views: u32) -> Recipe {
     ]
     .map(str::to_owned);
     let mut recipe = resolve(RecipeSource::Preset("8x_v100_100e"), &sets, None).unwrap();
-    recipe.training.loss = Loss::Function;
+    recipe.training.loss = Method::Function;
     recipe.training.batch = N_IMAGES;
     recipe
 }

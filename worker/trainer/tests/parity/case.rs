@@ -15,7 +15,7 @@ use m2t_common::network::{Arch, Stem};
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::recipe::schedule::{LearningRateSchedule, Schedule};
 use m2t_common::recipe::{
-    Dtype, Loss, LossSees, LossTensor, NAMED_LOSSES, OptimizerKind, Recipe, Reduction, TeacherNormKind,
+    Dtype, LossSees, LossTensor, Method, OptimizerKind, Recipe, Reduction, TeacherNormKind,
     TeacherStatistics, WarmStart, WeightDecayOn,
 };
 use m2t_encoder::model;
@@ -65,7 +65,7 @@ struct Settings {
     warmup_steps: u64,
     lr: f64,
     #[serde(default)]
-    loss: Loss,
+    loss: Method,
     /// The text of a loss, or the name of a method.
     #[serde(default)]
     loss_function: String,
@@ -171,8 +171,8 @@ impl Case {
         recipe.training.dtype = dtype;
         recipe.training.reduction = reduction;
         recipe.training.loss = case.loss;
-        let named = NAMED_LOSSES.iter().find(|(name, _)| *name == case.loss_function);
-        recipe.training.loss_function = named.map_or(&*case.loss_function, |(_, file)| file).to_owned();
+        let named = Method::of_name(&case.loss_function).and_then(Method::program);
+        recipe.training.loss_function = named.unwrap_or_else(|| case.loss_function.clone());
         recipe.training.loss_options.clone_from(&case.loss_options);
         recipe.training.loss_sees = case.loss_sees.unwrap_or(LossSees::Rank);
         recipe.training.temperature = case.temperature.unwrap_or(recipe.training.temperature);

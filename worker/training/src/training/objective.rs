@@ -114,10 +114,8 @@ pub fn open(
 pub fn pretraining(recipe: &Recipe, spec: &StateSpec) -> Box<dyn Objective> {
     match recipe.method() {
         Method::Distillation => Box::new(Distillation::new(recipe, spec)),
-        Method::StudentContrast | Method::StudentFunction => Box::new(StudentContrast::new(recipe, spec)),
-        Method::Momentum2Teacher | Method::Byol | Method::TeacherContrast | Method::TeacherFunction => {
-            Box::new(Momentum2Teacher::new(recipe, spec))
-        }
+        method if method.has_momentum_teacher() => Box::new(Momentum2Teacher::new(recipe, spec)),
+        _ => Box::new(StudentContrast::new(recipe, spec)),
     }
 }
 

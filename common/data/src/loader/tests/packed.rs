@@ -56,7 +56,7 @@ fn a_pack_and_its_folder_make_equal_batches_on_any_number_of_threads() {
             View::large(
                 &Augment {
                     flip_p: 0.0,
-                    ..Augment::published()
+                    ..Augment::default()
                 },
                 PIXELS
             );

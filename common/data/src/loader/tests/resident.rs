@@ -54,7 +54,7 @@ fn resident_images_are_not_read_again_and_keep_their_replacements() {
 fn large_images_of_a_set_that_does_not_fit_travel_as_crops_with_the_same_views() {
     let (_dir, index) = data_set(65);
     let small = |settings| LoaderSettings {
-        views: vec![View::large(&Augment::published(), 4); 2],
+        views: vec![View::large(&Augment::default(), 4); 2],
         element: ElementType::U8,
         ..settings
     };

@@ -240,7 +240,7 @@ fn open_encoder(
     if encoder.features(&image).isfinite().all().int64_value(&[]) == 0 {
         let text = "the encoder has diverged; its features are not finite; hint: use an earlier checkpoint";
         let defect = defect.unwrap_or_else(|| Defect::new(DefectKind::Diverged, text.to_owned()));
-        m2t_common::refuse!("{}", defect.warning(&recipe.run.encoder));
+        m2t_common::refuse!("{}", defect.warning(&recipe.inputs.encoder));
     }
 
     encoder.widen_to(ours.feature_width() * (1 + i64::from(linear.patches)));

@@ -7,7 +7,7 @@ use std::ops::Add;
 use itertools::iproduct;
 use m2t_common::Rank;
 use m2t_common::network::Network;
-use m2t_common::recipe::{Loss, LossFunction, Recipe, ViewGroup, ViewKind};
+use m2t_common::recipe::{LossFunction, LossKind, Method, Recipe, ViewGroup, ViewKind};
 use m2t_encoder::model::unit;
 use m2t_torch::stream::constant;
 use tch::{Device, Tensor};
@@ -25,7 +25,7 @@ pub struct ComparedViews {
     /// For each view, the factor on the sum of its losses against all targets.
     shares: Vec<f64>,
     pub(super) dropping: Dropping,
-    loss: Loss,
+    loss: Method,
     pub(super) function: Option<LossFunction>,
     setting: LossSetting,
     temperature: f64,
@@ -44,10 +44,10 @@ impl ComparedViews {
         let kinds = &training.views;
         let groups = recipe.view_groups();
         // Momentum² Teacher adds the distances of its two views, and `info_nce` returns half a loss.
-        let scale = match training.loss {
-            Loss::Distance | Loss::Function if kinds.are_two() => 2.0,
-            Loss::Infonce | Loss::InfonceStudent => 2.0,
-            Loss::Distance | Loss::Function | Loss::FunctionStudent => 1.0,
+        let scale = match training.loss.kind() {
+            LossKind::InfoNce => 2.0,
+            _ if training.loss.has_momentum_teacher() && kinds.are_two() => 2.0,
+            _ => 1.0,
         };
 
         let mut shares = Vec::new();
@@ -90,7 +90,7 @@ impl ComparedViews {
 
     /// Whether [`Self::loss_of_all`] takes the place of [`Self::loss`].
     pub(super) fn takes_all_at_once(&self, device: Device) -> bool {
-        device.is_cuda() && self.loss == Loss::InfonceStudent
+        device.is_cuda() && self.loss == Method::InfonceStudent
     }
 
     /// Returns the output of a head as the loss takes it. The built-in ones compare unit vectors.
@@ -207,8 +207,8 @@ impl ComparedViews {
     fn built_in(&self, view: usize, prediction: &Tensor, targets: &[Tensor]) -> ImageLosses {
         let against = |target: usize| {
             let second = second_of(view, target, targets.len());
-            match self.loss {
-                Loss::Distance => distance(prediction, &targets[target]),
+            match self.loss.kind() {
+                LossKind::Distance => distance(prediction, &targets[target]),
                 _ => info_nce(prediction, [&targets[second], &targets[target]], self.temperature),
             }
         };

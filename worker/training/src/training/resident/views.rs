@@ -23,7 +23,7 @@ pub fn are_like_the_loaders(kernels: &ViewKernels) -> Result<bool, TorchError> {
         solarize_p: [0.3; 2],
         vertical_flip_p: 0.5,
         quarter_turn_p: 1.0,
-        ..Augment::published()
+        ..Augment::default()
     };
     let images = SIZES.map(|(width, height)| noise(width, height));
 

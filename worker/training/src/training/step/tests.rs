@@ -487,7 +487,7 @@ fn a_group_that_breaks_between_overflows_keeps_its_scale() {
 #[test]
 fn a_gradient_that_overflows_at_the_lowest_scale_is_not_finite() {
     let mut recipe = in_float16(4);
-    recipe.training.loss = m2t_common::recipe::Loss::InfonceStudent;
+    recipe.training.loss = m2t_common::recipe::Method::InfonceStudent;
     recipe.training.temperature = 1e-9;
 
     let error = Bench::new(&recipe).step().unwrap_err();

@@ -18,7 +18,7 @@ fn turned(windows: Windows) -> Augment {
         windows,
         vertical_flip_p: 0.5,
         quarter_turn_p: 1.0,
-        ..Augment::published()
+        ..Augment::default()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The state of a loss is a part of the transaction.
 
-use m2t_common::recipe::{Loss, LossSees};
+use m2t_common::recipe::{LossSees, Method};
 
 use super::*;
 use crate::training::fingerprint::Fingerprints;
@@ -100,7 +100,7 @@ fn the_bytes_of_a_step_include_the_gathered_outputs() {
     let n_bytes = |mut bench: Bench| bench.step().unwrap().timing.exchange.unwrap().n_bytes;
     let [whole, by_rank] = [LossSees::Batch, LossSees::Rank].map(|sees| {
         let mut recipe = recipe(TeacherStatistics::Global, Reduction::Exact);
-        recipe.training.loss = Loss::Infonce;
+        recipe.training.loss = Method::Infonce;
         recipe.training.loss_sees = sees;
         n_bytes(Bench::new(&recipe))
     });
