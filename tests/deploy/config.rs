@@ -5,7 +5,6 @@ use std::fs;
 use std::path::Path;
 
 use m2t_common::Recipe;
-use m2t_common::recipe::presets;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 
 fn shipped() -> BTreeMap<String, String> {

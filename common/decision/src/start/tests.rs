@@ -79,7 +79,7 @@ fn module() -> Box<BackboneSummary> {
 
 fn weights(source: &str) -> Pretrained {
     let mut sets = vec!["augment.mean=[0.5,0.5,0.5]".to_owned()];
-    sets.extend((source == UNTRAINED).then(|| WeightsOrigin::UNTRAINED.to_owned()));
+    sets.extend((source == UNTRAINED).then(|| WeightsOrigin::Untrained.as_set()));
     let earlier = EarlierRun {
         recipe: recipe(None),
         teacher: None,

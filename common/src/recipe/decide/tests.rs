@@ -1,6 +1,7 @@
 //! A table of requests and facts, with the keys that m2t decides for them.
 
 use super::*;
+use crate::recipe::Base;
 use crate::recipe::facts::Weights;
 use crate::recipe::facts::{DataFacts, DeviceFacts, EarlierRun, HeldOut, Pretrained, Processor};
 use crate::recipe::gpu_memory::GpuStep;

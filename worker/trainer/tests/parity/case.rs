@@ -65,7 +65,7 @@ struct Settings {
     warmup_steps: u64,
     lr: f64,
     #[serde(default)]
-    loss: Method,
+    loss: Option<Method>,
     /// The text of a loss, or the name of a method.
     #[serde(default)]
     loss_function: String,
@@ -170,7 +170,7 @@ impl Case {
         recipe.training.pixels = case.pixels;
         recipe.training.dtype = dtype;
         recipe.training.reduction = reduction;
-        recipe.training.loss = case.loss;
+        recipe.training.loss = case.loss.unwrap_or(recipe.training.loss);
         let named = Method::of_name(&case.loss_function).and_then(Method::program);
         recipe.training.loss_function = named.unwrap_or_else(|| case.loss_function.clone());
         recipe.training.loss_options.clone_from(&case.loss_options);
