@@ -273,7 +273,7 @@ impl CommandFixture {
 
     /// Copies the Python module into the folder, so that scripts there import it and leave no bytecode in the clone.
     pub(crate) fn install_module(&self) {
-        for package in ["m2t", "m2t/losses", "m2t_backbone"] {
+        for package in ["m2t", "m2t/_loss", "m2t/losses", "m2t_backbone"] {
             let module = Path::new(env!("CARGO_MANIFEST_DIR"))
                 .join("../python")
                 .join(package);

@@ -1,6 +1,6 @@
 //! All operators that a user's loss may run. None reads more than its arguments, and no shape depends on a tensor's values.
 //!
-//! `python/m2t/_loss_rules.py` writes ATen's operators with these. Reductions keep their dimensions.
+//! `python/m2t/_loss/rules.py` writes ATen's operators with these. Reductions keep their dimensions.
 
 use anyhow::{Context, Result, bail, ensure};
 use itertools::{EitherOrBoth, Itertools};

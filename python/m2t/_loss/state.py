@@ -15,8 +15,8 @@ import sympy
 import torch
 from torch._subclasses.fake_tensor import FakeTensor, unset_fake_temporarily
 
-from ._loss_graph import STATE, Graph, Node, Unsupported
-from ._loss_masks import FixedTensors
+from .graph import STATE, Graph, Node, Unsupported
+from .masks import FixedTensors
 
 _MOST_CONSTANTS = 1024
 CHANGES_PARAMETER = "changes a parameter, which only the optimizer may; compute with a changed copy"

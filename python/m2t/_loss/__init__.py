@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from ._programs import AnyPath
+from .._programs import AnyPath
 
 
 def save_loss(
@@ -38,7 +38,7 @@ def save_loss(
     """
     from m2t_backbone import _outputs
 
-    from ._loss_file import content
+    from .file import content
 
     sizes = {"low_dim": low_dim, "feature_dim": feature_dim, "views": views, "large_views": large_views}
     recorded = content(loss, name_of(loss), sizes | ({"images": batch_size} if batch_size else {}))
@@ -60,8 +60,8 @@ def name_of(loss: Callable[..., Any]) -> str:
 
 def stand_in(loss: Callable[..., Any]) -> str:
     """Returns the text of a loss that runs at any size, and for which m2t chooses the same recipe."""
-    from ._loss_call import OF_ALL_VIEWS, parameters_of
-    from ._loss_file import numbers_of
+    from .call import OF_ALL_VIEWS, parameters_of
+    from .file import numbers_of
 
     keys = [f"key {name} {float(default)!r}" for name, default in numbers_of(loss).items()]
     taken = [name for name in parameters_of(loss) if name in OF_ALL_VIEWS]

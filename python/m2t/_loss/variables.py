@@ -22,7 +22,7 @@ from typing import Any
 import torch
 from torch._subclasses.fake_tensor import FakeTensor
 
-from ._loss_graph import SYMBOLIC, Unsupported
+from .graph import SYMBOLIC, Unsupported
 
 _MOST_OBJECTS = 1_000_000
 _PLAIN = (type(None), bool, int, float, complex, str, bytes, range, torch.dtype, torch.device)

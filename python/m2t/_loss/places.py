@@ -11,9 +11,12 @@ from typing import Any
 
 from torch import __file__ as _torch_file
 
-from ._errors import InputError
+from .._errors import InputError
 
-_OWN = os.path.dirname(__file__) + os.sep + "_"
+_PACKAGE = os.path.dirname(__file__)
+# The private modules of m2t. Those in `losses` count as a user's.
+_OWN = os.path.join(os.path.dirname(_PACKAGE), "_")
+_CALLER = os.path.join(_PACKAGE, "call.py")
 _OF_LIBRARIES = (os.path.dirname(_torch_file) + os.sep, _OWN, inspect.__file__)
 
 
@@ -30,7 +33,7 @@ def current_line() -> str:
     """Returns the innermost line outside torch and m2t that the loss has reached, or nothing if it is not running."""
     for frame, number in traceback.walk_stack(inspect.currentframe()):
         file = frame.f_code.co_filename
-        if file == _OWN + "loss_call.py":
+        if file == _CALLER:
             break
         if not file.startswith(_OF_LIBRARIES):
             return _line(file, number)

@@ -14,7 +14,7 @@ from typing import Any
 
 import torch
 
-from ._loss_graph import Graph, Unsupported
+from .graph import Graph, Unsupported
 
 Rule = Callable[..., Any]
 RULES: dict[str, Rule] = {}

@@ -16,8 +16,8 @@ from torch._dynamo.source import ConstantSource
 from torch._subclasses.fake_tensor import FakeTensorMode
 from torch.fx.experimental.symbolic_shapes import DimDynamic, ShapeEnv
 
-from ._loss_graph import Graph
-from ._loss_places import current_line
+from .graph import Graph
+from .places import current_line
 
 # The sizes that stand for any.
 EXAMPLES = {"images": 37, "views": 5, "large_views": 3}

@@ -12,7 +12,7 @@ from typing import Any
 import torch
 from torch.nn import functional
 
-from ._loss_graph import SHAPE, Unsupported
+from .graph import SHAPE, Unsupported
 
 aten = torch.ops.aten
 

@@ -12,13 +12,13 @@ from torch.overrides import TorchFunctionMode
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves, tree_map_only
 
-from ._loss_functions import DRAWS, FUNCTIONS, OPERATORS
-from ._loss_graph import RANDOM, SHAPE, STATE, VALUES, Unsupported
-from ._loss_masks import FixedTensors
-from ._loss_places import current_line
-from ._loss_rules import RULES
-from ._loss_sizes import Sizes
-from ._loss_state import Outside, State
+from .functions import DRAWS, FUNCTIONS, OPERATORS
+from .graph import RANDOM, SHAPE, STATE, VALUES, Unsupported
+from .masks import FixedTensors
+from .places import current_line
+from .rules import RULES
+from .sizes import Sizes
+from .state import Outside, State
 
 OF_PLACEMENT = ("device", "layout", "pin_memory", "memory_format", "non_blocking")
 

@@ -10,7 +10,7 @@ import torch
 from torch._subclasses.fake_tensor import unset_fake_temporarily
 from torch.utils._pytree import tree_leaves, tree_map
 
-from ._loss_graph import SHAPE, SYMBOLIC, Unsupported
+from .graph import SHAPE, SYMBOLIC, Unsupported
 
 
 class FixedTensors:

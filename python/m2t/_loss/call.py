@@ -12,12 +12,12 @@ import torch
 from torch._dispatch.python import enable_python_dispatcher
 from torch._subclasses.fake_tensor import FakeTensor
 
-from ._loss_graph import FIXED, Graph, Unsupported
-from ._loss_places import definition, failed_line, refusal
-from ._loss_sizes import EXAMPLES, Sizes
-from ._loss_state import CHANGES_PARAMETER, STATE_OF_PAIRS, BeforeFirstCall, OfPairs, Outside, State, is_alike, packed
-from ._loss_tracer import Recorder, Substitutes
-from ._loss_variables import Change, Surroundings, random_states
+from .graph import FIXED, Graph, Unsupported
+from .places import definition, failed_line, refusal
+from .sizes import EXAMPLES, Sizes
+from .state import CHANGES_PARAMETER, STATE_OF_PAIRS, BeforeFirstCall, OfPairs, Outside, State, is_alike, packed
+from .tracer import Recorder, Substitutes
+from .variables import Change, Surroundings, random_states
 
 OF_A_PAIR = ("features", "projection", "prediction", "target")
 OF_ALL_VIEWS = ("projections", "predictions", "targets", "large_views")

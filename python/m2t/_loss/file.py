@@ -14,11 +14,11 @@ from typing import Any
 
 import torch
 
-from ._errors import InputError
-from ._loss_call import INPUTS, SIZES, Key, Plan, Recording, parameters_of, takes_all_views
-from ._loss_graph import RANDOM, STATE, Unsupported
-from ._loss_places import definition, refusal
-from ._loss_variables import Surroundings
+from .._errors import InputError
+from .call import INPUTS, SIZES, Key, Plan, Recording, parameters_of, takes_all_views
+from .graph import RANDOM, STATE, Unsupported
+from .places import definition, refusal
+from .variables import Surroundings
 
 # The text must fit into a recipe, with the line that names the file.
 _MOST_BYTES = (48 << 10) - 80
