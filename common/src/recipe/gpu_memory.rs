@@ -108,7 +108,7 @@ impl GpuStep {
     /// Adds what a loss on the whole batch takes: the activations of all `views` at once, the gathered outputs, and matrices of scores.
     #[must_use]
     pub(super) fn with_loss(mut self, recipe: &Recipe, views: &ViewKinds) -> Self {
-        if !recipe.gathers_outputs() {
+        if !recipe.gathers_outputs(recipe.training.world) {
             return self;
         }
         let training = &recipe.training;

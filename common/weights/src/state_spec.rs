@@ -6,7 +6,7 @@ use std::sync::Arc;
 use m2t_common::network::heads::{Classifier, ClassifierGrid, Heads};
 use m2t_common::network::layout::{LayoutPrefix, ParameterLayout, ParameterRole};
 use m2t_common::network::{DEFINITION, Network};
-use m2t_common::recipe::{Distillation, Dtype, GridHead, LinearHead, Recipe, WarmStart};
+use m2t_common::recipe::{Distillation, Dtype, EncoderStatistics, GridHead, LinearHead, Recipe, WarmStart};
 
 use crate::snapshot::{NamedBytes, Snapshot, SnapshotError};
 
@@ -105,6 +105,14 @@ impl StateSpec {
     pub fn first_layers(&self, warm_start: &WarmStart) -> LayoutPrefix {
         self.layout
             .within((warm_start.frozen_share * self.encoder.n_elements as f64) as i64)
+    }
+
+    /// Returns the first layers, whose statistics stay fixed: the encoder, or none.
+    pub fn with_fixed_statistics(&self, warm_start: &WarmStart) -> LayoutPrefix {
+        match warm_start.encoder_statistics {
+            EncoderStatistics::Fixed => self.encoder,
+            EncoderStatistics::Batch | EncoderStatistics::Matched => ParameterLayout::default().prefix(),
+        }
     }
 
     pub fn of_snapshot(recipe: &Recipe, snapshot: &Snapshot) -> Result<Arc<Self>, SnapshotError> {

@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use m2t_common::network::Network;
 use m2t_common::network::heads::Heads;
-use m2t_common::network::layout::{LayoutPrefix, Parameter, ParameterLayout};
-use m2t_common::recipe::{CpuKernels, EncoderStatistics, Recipe};
+use m2t_common::network::layout::Parameter;
+use m2t_common::recipe::{CpuKernels, Recipe};
 use m2t_torch::stream::constant;
 use m2t_weights::state_spec::{StateSpec, heads_of};
 use tch::Tensor;
@@ -51,14 +51,6 @@ impl Networks {
 
     pub fn encoder(&self) -> &Arc<Network> {
         self.encoder.network()
-    }
-
-    /// Returns the first layers, whose statistics the recipe fixes: the encoder, or none.
-    pub fn with_fixed_statistics(&self, recipe: &Recipe) -> LayoutPrefix {
-        match recipe.training.warm_start.encoder_statistics {
-            EncoderStatistics::Fixed => self.heads.encoder,
-            EncoderStatistics::Batch | EncoderStatistics::Matched => ParameterLayout::default().prefix(),
-        }
     }
 
     /// Returns the output of a head in the kind of the state, which the weights of a norm keep.

@@ -220,7 +220,7 @@ pub fn measure(options: &StepBenchOptions, say: impl FnOnce(Value)) -> anyhow::R
     };
     let difference = options
         .difference
-        .then(|| largest_difference(&mut trainer, &recipe, &schedule, trial.device));
+        .then(|| largest_difference(&trainer, &recipe, &schedule, trial.device));
 
     let of = |part: fn(&ReductionTiming) -> Duration| {
         median(overlaps.iter().map(|o| part(o).as_secs_f64()).collect())
@@ -254,7 +254,7 @@ fn seconds_of(trial: Trial<'_>) -> anyhow::Result<f64> {
 
 /// Lets all devices compute one rank as a verified step does.
 fn largest_difference(
-    trainer: &mut Trainer<'_>,
+    trainer: &Trainer<'_>,
     recipe: &Recipe,
     schedule: &Schedule,
     device: &RepeatableDevice,

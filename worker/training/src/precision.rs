@@ -80,8 +80,8 @@ fn results(recipe: &Recipe, spec: &Arc<StateSpec>, device: Device) -> Vec<Tensor
     let weights = Vec::from_iter(of_encoder.map(|weight| weight.detach().set_requires_grad(true)));
 
     let images = &generated_views(recipe, Rank(0), device)[0];
-    let running = &state.statistics.for_rank(Rank(0)).student;
-    let features = Networks::new(recipe, spec).features(images, &weights, &mut BatchNorm { running });
+    let mut norm = BatchNorm::new(&state.statistics.for_rank(Rank(0)).student);
+    let features = Networks::new(recipe, spec).features(images, &weights, &mut norm);
 
     // The heads' BatchNorm would magnify the rounding of nearly equal features, so the loss is linear.
     let loss = (&features * waves(&features.size(), 1.0).to_device(device)).sum(None);

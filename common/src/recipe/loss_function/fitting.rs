@@ -43,10 +43,11 @@ impl Training {
 }
 
 impl Recipe {
-    /// Whether the slices of a step exchange their outputs, so that the loss sees them all. A single rank is the whole batch as it is.
-    pub fn gathers_outputs(&self) -> bool {
+    /// Whether the `n_slices` of a step exchange their outputs, so that the loss sees them all. A single rank is the whole batch as it
+    /// is, until `m2t elastic` lets it be cut.
+    pub fn gathers_outputs(&self, n_slices: u32) -> bool {
         let training = &self.training;
-        let has_slices = training.world > 1 || self.run.elastic;
+        let has_slices = n_slices > 1 || self.run.elastic;
         let needs_batch = || {
             training
                 .function()

@@ -43,14 +43,9 @@ impl LinearHeads {
     ) -> (Vec<Tensor>, Statistics) {
         match self {
             Self::Published(classifier) => {
-                let running = before.map(Tensor::copy);
-                let logits = head::classify(
-                    classifier,
-                    features,
-                    weights,
-                    &mut BatchNorm { running: &running },
-                );
-                (vec![logits], running)
+                let mut norm = BatchNorm::new(before);
+                let logits = head::classify(classifier, features, weights, &mut norm);
+                (vec![logits], norm.running)
             }
             Self::Grid(_) => {
                 let (var, mean) = features.to_kind(before.mean.kind()).var_mean_dim(0, true, false);

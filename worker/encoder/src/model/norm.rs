@@ -71,11 +71,19 @@ impl Statistics {
 }
 
 /// Normalises by the statistics of the rank's own images, and updates its pending running statistics.
-pub struct BatchNorm<'a> {
-    pub running: &'a Statistics,
+pub struct BatchNorm {
+    pub running: Statistics,
 }
 
-impl Normalise for BatchNorm<'_> {
+impl BatchNorm {
+    /// Begins with a copy of the running statistics.
+    pub fn new(history: &Statistics) -> Self {
+        let running = history.map(Tensor::copy);
+        Self { running }
+    }
+}
+
+impl Normalise for BatchNorm {
     fn normalise(&mut self, layer: NormId, x: Tensor, affine: Affine<'_>, epilogue: Epilogue<'_>) -> Tensor {
         let [mean, var] = self.running.layer(layer);
         let running = statistics(&mean, &var);

@@ -134,8 +134,7 @@ mod tests {
         }
         let network = crate::model::Networks::new(&recipe, &crate::state::spec(&recipe));
         let in_training = |state: &State| {
-            let running = &state.statistics.for_rank(Rank(0)).student.map(Tensor::copy);
-            let mut norm = crate::model::norm::BatchNorm { running };
+            let mut norm = crate::model::norm::BatchNorm::new(&state.statistics.for_rank(Rank(0)).student);
             tch::no_grad(|| network.features(&views, &state.student.views, &mut norm))
         };
         assert!(error(&in_training(&matched), &untouched.features(&views)) < 1e-4);

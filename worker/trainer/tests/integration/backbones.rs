@@ -210,12 +210,11 @@ fn forward(network: &Networks, state: &State, images: &Tensor, n_fixed: usize) -
     let views = &state.student.views[..network.heads.encoder.n_parameters];
     let weights = Vec::from_iter(views.iter().map(|view| view.detach().set_requires_grad(true)));
     let fixed = &state.statistics.for_rank(Rank(0)).student;
-    let running = &fixed.map(Tensor::copy);
 
     let mut norm = PartlyFixedNorm {
         n_fixed,
         fixed,
-        rest: BatchNorm { running },
+        rest: BatchNorm::new(fixed),
     };
     (network.features(images, &weights, &mut norm), weights)
 }

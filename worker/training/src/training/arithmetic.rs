@@ -23,7 +23,6 @@ use m2t_encoder::model::norm::MeasuringNorm;
 use m2t_encoder::model::{self, Networks};
 use m2t_encoder::progress;
 use m2t_encoder::state::{State, activations};
-use m2t_torch::collective::SingleDevice;
 use m2t_torch::cuda::{self, CudaError};
 use m2t_torch::memory::{n_failed_allocations, with_offloaded};
 use m2t_torch::norm::kernels::{NormKernels, Operation};
@@ -265,8 +264,7 @@ impl Trial<'_> {
             fix_batch_statistics(&recipe, &mut state, &inputs);
         }
 
-        let group = Arc::new(SingleDevice::default());
-        let mut trainer = Trainer::new(&recipe, &[Rank(0)], &mut state, self.objective, group);
+        let mut trainer = Trainer::of_trial(&recipe, &mut state, self.objective);
         let attempt = trainer.attempt(&[inputs], schedule, StopRequest::Continue)?;
 
         if let Ok(reduced) = attempt.reduced {
@@ -375,12 +373,10 @@ fn try_step(
     recipe.training.linear = None;
     recipe.training.loss = recipe.training.loss.built_in();
 
-    let rank = Rank(0);
     let spec = StateSpec::of(&recipe, backbone)?;
     let objective = objective::pretraining(&recipe, &spec);
-    let mut state = State::initial(&recipe, &spec, &[rank], device);
-    let group = Arc::new(SingleDevice::default());
-    let mut trainer = Trainer::new(&recipe, &[rank], &mut state, &*objective, group);
+    let mut state = State::initial(&recipe, &spec, &[Rank(0)], device);
+    let mut trainer = Trainer::of_trial(&recipe, &mut state, &*objective);
 
     let batch = [objective.generated_inputs(&recipe, device)];
     trainer.step(&batch, &recipe.plan(N_IMAGES)?.schedule, StopRequest::Continue)?;

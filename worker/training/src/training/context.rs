@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::protocol::trainer::GenerationConfig;
-use m2t_common::recipe::{TeacherStatistics, TrainingPlan};
+use m2t_common::recipe::TrainingPlan;
 use m2t_common::{Rank, Slice};
 use m2t_data::Index;
 
@@ -53,11 +53,9 @@ impl<'a> GenerationContext<'a> {
                 "the slices of generation {} do not split the batch of {batch} images",
                 config.generation
             );
-            ensure!(
-                training.teacher_statistics == TeacherStatistics::Global,
-                "local teacher statistics need whole ranks, but generation {} is elastic",
-                config.generation
-            );
+            if let Some(cause) = config.recipe.needs_whole_ranks() {
+                bail!("generation {} cannot be elastic: {cause}", config.generation);
+            }
         }
 
         Ok(Self {

@@ -10,9 +10,9 @@ mod dropping;
 pub mod function;
 pub mod linear_probe;
 mod loss;
-pub mod momentum2_teacher;
-pub mod student_contrast;
-mod views;
+mod momentum2_teacher;
+mod student_contrast;
+pub mod views;
 pub mod whole_batch;
 
 use std::collections::BTreeMap;
@@ -29,6 +29,7 @@ use m2t_common::recipe::{EncoderKind, Method, Recipe};
 use m2t_common::{Slice, Step};
 use m2t_data::Index;
 use m2t_data::loader::PrecomputedFeatures;
+use m2t_encoder::model::norm::{BatchNorm, PartlyFixedNorm, Statistics, TeacherNorm};
 use m2t_encoder::state::{State, StatisticsSet};
 use m2t_weights::state_spec::StateSpec;
 use tch::{Device, Kind, Tensor};
@@ -39,7 +40,7 @@ use distillation::Distillation;
 use linear_probe::LinearProbe;
 use momentum2_teacher::Momentum2Teacher;
 use student_contrast::StudentContrast;
-use whole_batch::ViewObjective;
+use views::{ComparedViews, ViewObjective};
 
 pub use loss::ImageLosses;
 
@@ -114,8 +115,11 @@ pub fn open(
 pub fn pretraining(recipe: &Recipe, spec: &StateSpec) -> Box<dyn Objective> {
     match recipe.method() {
         Method::Distillation => Box::new(Distillation::new(recipe, spec)),
-        method if method.has_momentum_teacher() => Box::new(Momentum2Teacher::new(recipe, spec)),
-        _ => Box::new(StudentContrast::new(recipe, spec)),
+        method if method.has_momentum_teacher() => Box::new(Momentum2Teacher {
+            views: ComparedViews::new(recipe, spec),
+            teacher_norm: recipe.training.teacher_norm,
+        }),
+        _ => Box::new(StudentContrast(ComparedViews::new(recipe, spec))),
     }
 }
 
@@ -144,10 +148,44 @@ pub struct StepModel<'a> {
     pub student: &'a [Tensor],
     pub teacher: &'a [Tensor],
     pub statistics: &'a StatisticsSet,
+    /// So many of the first norms keep their statistics, and normalise by them.
+    pub n_fixed_norms: usize,
     pub step: Step,
     pub rates: Rates,
     /// Of the schedule: 1 in the first step.
     pub share_left: f64,
+}
+
+impl<'a> StepModel<'a> {
+    /// Returns the student's BatchNorm, with its own copy of the running statistics.
+    fn student_norm(&self) -> PartlyFixedNorm<'a, BatchNorm> {
+        self.partly_fixed(&self.statistics.student, BatchNorm::new)
+    }
+
+    /// Returns the same for a teacher that normalises by its batch.
+    fn teacher_norm(&self) -> PartlyFixedNorm<'a, BatchNorm> {
+        self.partly_fixed(&self.statistics.teacher, BatchNorm::new)
+    }
+
+    /// Returns the teacher's BatchNorm with momentum statistics, for one view.
+    fn momentum_norm(&self) -> PartlyFixedNorm<'a, TeacherNorm> {
+        let alpha = self.rates.statistics_momentum;
+        self.partly_fixed(&self.statistics.teacher, |history| {
+            TeacherNorm::new(history, alpha)
+        })
+    }
+
+    fn partly_fixed<N>(
+        &self,
+        history: &'a Statistics,
+        rest: impl Fn(&Statistics) -> N,
+    ) -> PartlyFixedNorm<'a, N> {
+        PartlyFixedNorm {
+            n_fixed: self.n_fixed_norms,
+            fixed: history,
+            rest: rest(history),
+        }
+    }
 }
 
 /// Results of one slice, except for the gradient.

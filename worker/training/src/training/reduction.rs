@@ -26,7 +26,7 @@ use m2t_common::{Rank, Slice};
 use m2t_torch::blocks::{Blocks, Format, Width};
 use m2t_torch::collective::{Collective, Handle, ReduceOp};
 use m2t_torch::{TorchError, flat};
-use tch::{Device, Tensor};
+use tch::{Device, Kind, Tensor};
 
 use exact::{SegmentedSum, WideMean};
 use narrow::NarrowMean;
@@ -168,6 +168,13 @@ impl Summation {
             terms: Terms { parts, result },
             divisor: None,
         })
+    }
+
+    /// Begins to give all devices the elements of a contiguous tensor that one of them has, and that are zero on the others. A sum of
+    /// integers copies their bits.
+    pub fn share(&self, tensor: &Tensor) -> Result<Handle, TorchError> {
+        let bits = tensor.view([-1]).view_dtype(Kind::Int);
+        self.group.all_reduce(&bits, ReduceOp::Sum)
     }
 
     /// Fails with the ranks whose parts are not finite, unless their `sum` is finite. Every device must call it. It

@@ -1,9 +1,9 @@
 //! The images of a slice in one step, as tensors.
 
-use m2t_common::Rank;
 use m2t_common::recipe::Recipe;
 use m2t_common::recipe::random::RandomStream;
 use m2t_common::recipe::sampler::{DistributedSampler, Sample};
+use m2t_common::{Rank, Slice};
 use m2t_data::loader::SliceViews;
 use m2t_data::{Batch, Index, ViewKey, ViewParameters};
 use m2t_encoder::embedding::SampleTile;
@@ -97,6 +97,11 @@ impl SliceImages<'_> {
         let shown = self.shown().into_iter();
         shown.map(|sample| self.index.entry(sample).class).collect()
     }
+}
+
+/// Returns a slice's rows of a tensor that has one for each image of the batch.
+pub fn rows_of(all: &Tensor, slice: Slice) -> Tensor {
+    all.narrow(0, slice.positions().start as i64, slice.n_images().into())
 }
 
 /// Kind of the loader's views for a CPU.

@@ -17,9 +17,9 @@ mod reducing;
 mod waits;
 mod weights;
 
-use std::rc::Rc;
 use std::sync::Arc;
 
+use m2t_common::network::layout::LayoutPrefix;
 use m2t_common::protocol::machine::StopRequest;
 use m2t_common::protocol::report::LossScaling;
 use m2t_common::protocol::verification::PassedCheck;
@@ -29,17 +29,18 @@ use m2t_common::recipe::{Recipe, WarmStart};
 use m2t_common::{Rank, Slice};
 use m2t_encoder::state::{State, activations, trained_part};
 use m2t_torch::TorchError;
-use m2t_torch::collective::Collective;
-use m2t_torch::stream::{Moment, upload_tensor};
+use m2t_torch::collective::{Collective, SingleDevice};
+use m2t_torch::stream::Moment;
 use tch::{Kind, Tensor};
 
 use crate::training::objective::batch_statistics;
-use crate::training::objective::{Objective, SliceOutput};
+use crate::training::objective::views::ViewObjective;
+use crate::training::objective::{Backward, Objective, SliceOutput};
 use crate::training::online_probe::Examples;
 use crate::training::optimizer::{self, Optimizer, Update};
 use crate::training::reduction::buckets::{BucketReadiness, Buckets, GradientReducer, ReducerThread};
 use crate::training::reduction::{StepError, Summation};
-use gathering::Gathering;
+use gathering::Gathered;
 use gradients::GradientBuffers;
 use loss_scale::LossScale;
 use pass::Pass;
@@ -69,9 +70,15 @@ pub struct Trainer<'a> {
     clip_grad_norm: f64,
     summation: Summation,
     /// Whatever waits for the group between two commits must count here.
-    pub waits: Rc<PeerWaits>,
-    /// Present if the loss sees the whole batch.
-    gathering: Option<Gathering>,
+    pub waits: PeerWaits,
+    /// The objective again, if the slices exchange their outputs for its loss.
+    gathering: Option<&'a dyn ViewObjective>,
+    /// The outputs of the whole batch in the last attempt, from which a check computes the loss again.
+    table: Option<Tensor>,
+    /// Whether its one rank stands for the whole batch.
+    is_trial: bool,
+    /// The first layers, whose statistics the recipe fixes.
+    fixed: LayoutPrefix,
     /// For the `frozen_steps`, and for all later ones.
     buckets: [Buckets; 2],
     has_momentum_teacher: bool,
@@ -91,8 +98,9 @@ pub struct Share {
 
 /// The results of a step before its commit. If they are dropped, the step has no effect on the state.
 #[derive(Debug)]
-pub struct PendingStep {
+struct PendingStep {
     outputs: Vec<(Slice, SliceOutput)>,
+    gathered: Option<Gathered>,
     examples: Option<Examples>,
     /// The reduction, and when it started.
     reducer: Option<(GradientReducer, Result<Moment, TorchError>)>,
@@ -141,6 +149,15 @@ impl<'a> Trainer<'a> {
         Self::of_share(recipe, share, state, objective, group)
     }
 
+    /// Takes trial steps, in which the first rank stands for the whole batch.
+    pub fn of_trial(recipe: &Recipe, state: &'a mut State, objective: &'a dyn Objective) -> Self {
+        let group = Arc::new(SingleDevice::default());
+        Self {
+            is_trial: true,
+            ..Self::new(recipe, &[Rank(0)], state, objective, group)
+        }
+    }
+
     pub fn of_share(
         recipe: &Recipe,
         share: Share,
@@ -170,13 +187,13 @@ impl<'a> Trainer<'a> {
         });
 
         let has_momentum_teacher = recipe.method().has_momentum_teacher();
-        let waits = Rc::new(PeerWaits::of(&*summation.group));
-        // `m2t elastic` may cut the only rank of a run that was not elastic before.
-        let gathers = recipe.gathers_outputs() || (recipe.loss_sees_batch() && share.n_slices > 1);
-        let gathering = || Gathering::new(&summation, &waits, recipe.global_batch(), &share.own);
+        let gathers = recipe.gathers_outputs(share.n_slices);
         Self {
-            gathering: gathers.then(gathering),
-            waits,
+            gathering: objective.of_views().filter(|_| gathers),
+            table: None,
+            is_trial: false,
+            fixed: spec.with_fixed_statistics(&training.warm_start),
+            waits: PeerWaits::of(&*summation.group),
             buckets,
             has_momentum_teacher,
             weights: Weights::of(
@@ -267,53 +284,50 @@ impl<'a> Trainer<'a> {
     /// Runs the forward and backward passes of all hosted slices.
     fn compute(&mut self, batch: &[Vec<Tensor>], at: &Schedule) -> Result<PendingStep, StepError> {
         let mut pending = self.begin();
-        if let Some(gathering) = &self.gathering {
-            gathering.begin();
-            for (&slice, inputs) in self.slices.iter().zip(batch).skip(1) {
-                self.group().check_health()?;
-                let statistics = self.start().statistics.for_rank(slice.first_rank());
-                self.pass(slice, 0, at)
-                    .add_outputs(&self.on_device(inputs), statistics)?;
-            }
+        self.table = None;
+        if let Some(objective) = self.gathering {
+            pending.gathered = Some(self.gather_and_learn(&mut pending, objective, batch, at)?);
+            return Ok(pending);
         }
 
         for inputs in batch {
-            self.group().check_health()?; // no work for a step that cannot finish
-            self.forward_backward(&mut pending, inputs, at)?; // the last one also starts the reduction
+            self.add_slice(&mut pending, inputs, at, |pass, backward| {
+                pass.forward_backward(backward)
+            })?;
         }
         Ok(pending)
     }
 
-    pub fn begin(&self) -> PendingStep {
+    fn begin(&self) -> PendingStep {
         self.weights.refresh();
         PendingStep {
             outputs: Vec::new(),
+            gathered: None,
             examples: None,
             reducer: None,
             readiness: Arc::clone(&self.buckets().readiness),
         }
     }
 
-    /// Runs forward and backward for one hosted slice. Call it once for each, in ascending order.
-    pub fn forward_backward(
+    /// Runs the `passes` of one hosted slice. Call it once for each, in ascending order. The last one also starts the reduction.
+    fn add_slice(
         &mut self,
         pending: &mut PendingStep,
         inputs: &[Tensor],
         at: &Schedule,
+        passes: impl FnOnce(&Pass<'_>, Backward<'_>) -> Result<SliceOutput, StepError>,
     ) -> Result<(), StepError> {
         let local_index = pending.outputs.len();
-        let slice = self.slices[local_index];
         self.gradients.make_room_for(local_index)?;
-
-        let statistics = self.start().statistics.for_rank(slice.first_rank());
-        let pass = self.pass(slice, local_index, at);
+        let pass = self.pass(local_index, inputs, at)?;
+        let slice = pass.slice;
 
         // The last pass of the last slice fills the buckets.
         let is_last = local_index + 1 == self.slices.len();
-        let mut output = pass.run(&self.on_device(inputs), statistics, || {
+        let mut output = pass.learn(passes, || {
             if is_last {
                 let terms = self.gradients.terms(&self.summation);
-                let reducer = self.reducer.start(pass.buckets, terms, &self.summation);
+                let reducer = self.reducer.start(self.buckets(), terms, &self.summation);
                 pending.reducer = Some((reducer, pass.begin_last_backward()));
             }
         })?;
@@ -331,38 +345,29 @@ impl<'a> Trainer<'a> {
         Ok(())
     }
 
-    /// Returns the pass of a slice in the next step, which fills the buffer of the hosted slice `local_index`.
-    fn pass(&self, slice: Slice, local_index: usize, at: &Schedule) -> Pass<'_> {
-        Pass {
-            objective: self.objective,
-            state: self.start(),
+    /// Returns the pass of a hosted slice in the next step. Fails if the group is broken, to spare work on a step that cannot finish.
+    fn pass<'b>(
+        &'b self,
+        local_index: usize,
+        inputs: &'b [Tensor],
+        at: &'b Schedule,
+    ) -> Result<Pass<'b>, TorchError> {
+        self.group().check_health()?;
+        let slice = self.slices[local_index];
+        Ok(Pass {
+            trainer: self,
             slice,
-            gathering: self.gathering.as_ref(),
-            step: self.state.step,
-            rates: at.at(self.state.step),
-            share_left: at.share_after(self.state.step),
-            weights: &self.weights,
-            scale: slice.weight() * self.loss_scale.map_or(1.0, |scale| scale.attempt.scale),
-            buckets: self.buckets(),
+            inputs,
+            statistics: self.start().statistics.for_rank(slice.first_rank()),
+            at,
             gradient: self.gradients.of_slice(local_index),
-        }
+        })
     }
 
     /// Returns the buckets of the next step.
     fn buckets(&self) -> &Buckets {
         let trains_encoder = self.warm_start.share_at(self.state.step).is_some();
         &self.buckets[usize::from(trains_encoder)]
-    }
-
-    fn on_device(&self, inputs: &[Tensor]) -> Vec<Tensor> {
-        let moved = |input: &Tensor| match input.kind() {
-            Kind::Bool => input.shallow_clone(),
-            _ if input.is_floating_point() => {
-                upload_tensor(input, self.state.device()).to_kind(self.activations)
-            }
-            _ => upload_tensor(input, self.state.device()),
-        };
-        inputs.iter().map(moved).collect()
     }
 
     /// Updates optimizer, statistics and teacher. It cannot fail.
@@ -386,7 +391,14 @@ impl<'a> Trainer<'a> {
                 learning_rate: at.at(step).learning_rate,
                 parts: optimizer::parts(&state.spec, &self.warm_start, self.projector_lr_share, step),
             });
-            batch_statistics::commit(&mut state.statistics, reduced.changes, values.vectors, world);
+            let n_fixed = self.fixed.n_channels;
+            batch_statistics::commit(
+                &mut state.statistics,
+                reduced.changes,
+                values.vectors,
+                world,
+                n_fixed,
+            );
             state
                 .teacher
                 .ema_update(&state.student, at.teacher_momentum(step));

@@ -29,7 +29,7 @@ use crate::training::memory::{unless_out_of_memory, within_memory};
 use crate::training::objective::Loading;
 use crate::training::reduction::StepError;
 use crate::training::resident::GpuViews;
-use crate::training::slice_images::SliceImages;
+use crate::training::slice_images::{SliceImages, rows_of};
 use crate::training::step::{Contribution, ReducedStep};
 
 /// Slices that one step looks into, because each costs all devices a pass.
@@ -450,11 +450,6 @@ impl Verifier<'_, '_> {
             .fingerprints
             .exchange(own, n_rows, n_files, self.member.group())?)
     }
-}
-
-/// Returns a slice's rows of a tensor that has one for each image of the batch.
-fn rows_of(all: &Tensor, slice: Slice) -> Tensor {
-    all.narrow(0, slice.positions().start as i64, slice.n_images().into())
 }
 
 /// Returns [`Fingerprint::files`].

@@ -20,8 +20,6 @@ use crate::training::reduction::statistics::Segmented;
 pub struct StatisticsChanges {
     pub student: StatisticsChange,
     pub teacher: StatisticsChange,
-    /// The first channels, which keep their statistics to the bit, whatever the changes say.
-    pub n_fixed: i64,
 }
 
 /// The change of a network's statistics. All slices make changes of the same kind.
@@ -37,13 +35,15 @@ pub enum StatisticsChange {
 type Sums = std::vec::IntoIter<Tensor>;
 
 impl StatisticsChanges {
+    pub fn of(student: Statistics, teacher: StatisticsChange) -> Self {
+        let student = StatisticsChange::Replace(student);
+        Self { student, teacher }
+    }
+
     /// Gives the student's new statistics also to a teacher that makes no forward pass.
-    pub fn of_student(running: Statistics, n_fixed: i64) -> Self {
-        Self {
-            teacher: StatisticsChange::Replace(running.map(Tensor::copy)),
-            student: StatisticsChange::Replace(running),
-            n_fixed,
-        }
+    pub fn of_student(running: Statistics) -> Self {
+        let teacher = StatisticsChange::Replace(running.map(Tensor::copy));
+        Self::of(running, teacher)
     }
 
     /// Returns the numbers to sum over all slices; none if every rank keeps its own statistics.
@@ -60,19 +60,20 @@ impl StatisticsChanges {
 }
 
 /// Commits the changes of this device's slices. `sums` are those of [`StatisticsChanges::numbers`] over all
-/// slices.
+/// slices. The first `n_fixed` channels keep their statistics to the bit, whatever the changes say.
 pub fn commit(
     statistics: &mut RunningStatistics,
     changes: Vec<(Slice, StatisticsChanges)>,
     sums: Vec<Tensor>,
     world: u32,
+    n_fixed: i64,
 ) {
     match statistics {
         RunningStatistics::Shared(shared) => {
             let mut sums = sums.into_iter();
             let world = f64::from(world);
             let (slice, kind) = changes.first().expect("a device hosts at least one slice");
-            change_all_but(kind.n_fixed, shared, |shared| {
+            change_all_but(n_fixed, shared, |shared| {
                 kind.teacher
                     .commit_sums(&mut shared.teacher, &mut sums, *slice, world);
                 kind.student
@@ -84,7 +85,7 @@ pub fn commit(
                 let own = by_rank
                     .get_mut(&slice.first_rank())
                     .expect("a device has the statistics of its own ranks");
-                change_all_but(changes.n_fixed, own, |own| {
+                change_all_but(n_fixed, own, |own| {
                     changes.teacher.commit(&mut own.teacher);
                     changes.student.commit(&mut own.student);
                 });

@@ -6,25 +6,22 @@
 use std::sync::Arc;
 
 use m2t_common::network::Network;
-use m2t_common::network::layout::LayoutPrefix;
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::{Rank, Recipe, recipe};
 use m2t_data::Index;
 use m2t_encoder::model::Networks;
-use m2t_encoder::model::norm::{BatchNorm, PartlyFixedNorm};
 use m2t_weights::state_spec::StateSpec;
 use tch::{Device, Tensor};
 
 use super::batch_statistics::StatisticsChanges;
 use super::dropping::Dropping;
-use super::loss::{distance, with_patches};
+use super::loss::{ImageLosses, distance, with_patches};
 use super::{Backward, Loading, Objective, SliceOutput, StepModel};
 use crate::training::slice_images::{SliceImages, generated_targets, generated_views};
 
 #[derive(Debug)]
 pub struct Distillation {
     network: Networks,
-    fixed: LayoutPrefix,
     dropping: Dropping,
     patch_share: f64,
     /// See [`Objective::n_patches`].
@@ -44,7 +41,6 @@ impl Distillation {
                 .as_ref()
                 .map_or(0.0, |own| own.patch_share),
             n_patches: map.map(|parts| parts[0].side),
-            fixed: network.with_fixed_statistics(recipe),
             dropping: Dropping::new(recipe, network.encoder()),
             network,
         }
@@ -94,34 +90,28 @@ impl Objective for Distillation {
         inputs: &[Tensor],
         backward: Backward<'_>,
     ) -> SliceOutput {
-        let running = model.statistics.student.map(Tensor::copy);
-        let mut norm = PartlyFixedNorm {
-            n_fixed: self.fixed.n_norms,
-            fixed: &model.statistics.student,
-            rest: BatchNorm { running: &running },
-        };
-
+        let mut norm = model.student_norm();
         let targets = &inputs[inputs.len() - 1];
         let (features, losses) = if self.n_patches.is_some() {
             let [features, projection, patches] =
                 self.network
                     .project_with_patches(&inputs[0], model.student, &mut norm);
             let targets = targets.tensor_split_indices([projection.size()[1]], 1);
-            let of_patches = distance(&patches, &targets[1].reshape_as(&patches));
-            let losses = with_patches(distance(&projection, &targets[0]), of_patches, self.patch_share);
-            (features, losses)
+            let of_patches = ImageLosses::of(distance(&patches, &targets[1].reshape_as(&patches)));
+            let pooled = ImageLosses::of(distance(&projection, &targets[0]));
+            (features, with_patches(pooled, of_patches, self.patch_share))
         } else {
             let dropped = self.dropping.of_views(inputs, 0..1, model.share_left);
             let features = self
                 .network
                 .features_dropping(&inputs[0], &dropped, model.student, &mut norm); // [B, d]
             let projection = self.network.project_features(&features, model.student, &mut norm); // [B, z], unit length
-            (features, distance(&projection, targets))
+            (features, ImageLosses::of(distance(&projection, targets)))
         };
 
         SliceOutput {
             loss: backward.last(&losses),
-            statistics: StatisticsChanges::of_student(running, self.fixed.n_channels),
+            statistics: StatisticsChanges::of_student(norm.rest.running),
             features: Some(features.detach()),
         }
     }

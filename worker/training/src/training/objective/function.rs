@@ -34,6 +34,11 @@ impl ViewOutputs {
     pub fn last(&self) -> &Tensor {
         self.prediction.as_ref().unwrap_or(&self.projection)
     }
+
+    /// Returns an empty sum. In a loss it gives every layer a gradient, if only of zeros, so that no bucket waits for an unused predictor.
+    pub(super) fn zero(&self) -> Tensor {
+        self.last().narrow(0, 0, 0).sum(None)
+    }
 }
 
 /// What the calls of a loss in one step share.

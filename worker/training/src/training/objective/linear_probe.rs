@@ -167,14 +167,11 @@ impl Objective for LinearProbe {
             several => sum_of_heads(several, &inputs[1]),
         };
 
+        // A linear head has no teacher, so these are empty.
+        let teacher = StatisticsChange::Replace(model.statistics.teacher.map(Tensor::copy));
         SliceOutput {
             loss: backward.last(&loss),
-            statistics: StatisticsChanges {
-                student: StatisticsChange::Replace(running),
-                // A linear head has no teacher, so these are empty.
-                teacher: StatisticsChange::Replace(model.statistics.teacher.map(Tensor::copy)),
-                n_fixed: 0,
-            },
+            statistics: StatisticsChanges::of(running, teacher),
             features: None,
         }
     }

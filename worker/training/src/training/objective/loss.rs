@@ -4,11 +4,29 @@ use std::ops::Add;
 
 use tch::{Kind, Tensor};
 
+use super::scaled;
+
 #[derive(Debug)]
 pub struct ImageLosses {
     pub mean: Tensor,
     /// `[B]`, without a gradient. The records need it for a slice that is not a whole rank.
     pub by_image: Tensor,
+}
+
+impl ImageLosses {
+    pub(super) fn of(by_image: Tensor) -> Self {
+        Self {
+            mean: by_image.mean(None),
+            by_image: by_image.detach(),
+        }
+    }
+
+    pub(super) fn scaled(&self, factor: f64) -> Self {
+        Self {
+            mean: scaled(&self.mean, factor),
+            by_image: scaled(&self.by_image, factor),
+        }
+    }
 }
 
 impl Add for ImageLosses {
@@ -23,13 +41,9 @@ impl Add for ImageLosses {
 }
 
 /// Returns 2 − 2·q·k: the squared distance of unit vectors (arXiv 2101.07525, section 3).
-pub(super) fn distance(prediction: &Tensor, target: &Tensor) -> ImageLosses {
+pub(super) fn distance(prediction: &Tensor, target: &Tensor) -> Tensor {
     let cosine = (prediction * target).sum_dim_intlist([1].as_slice(), false, None); // [B]
-    let squared: Tensor = 2.0 - 2.0 * cosine;
-    ImageLosses {
-        mean: squared.mean(None),
-        by_image: squared.detach(),
-    }
+    2.0 - 2.0 * cosine
 }
 
 /// Blends a loss of the images with one of their patches, whose rows are in the order of the images.
@@ -44,18 +58,9 @@ pub(super) fn with_patches(pooled: ImageLosses, patches: ImageLosses, share: f64
     }
 }
 
-/// Returns one view's half of InfoNCE (arXiv 2002.05709, equation 1): the cross-entropy of finding an image's other view
-/// among both views of the slice's other images.
-pub(super) fn info_nce(prediction: &Tensor, views: [&Tensor; 2], temperature: f64) -> ImageLosses {
-    let of_positives = log_probabilities(prediction, views, temperature);
-    ImageLosses {
-        mean: of_positives.mean(None) / -2.0,
-        by_image: of_positives.detach() / -2.0,
-    }
-}
-
-/// Returns the log-probability of finding each image's other view, `[B]`. Arguments of [n, B, z] give [n, B].
-pub(super) fn log_probabilities(
+/// Returns InfoNCE (arXiv 2002.05709, equation 1), `[B]`: the cross-entropy of finding an image's other view among both views of
+/// the other images. Arguments of [n, B, z] give [n, B].
+pub(super) fn info_nce(
     prediction: &Tensor,
     [same_view, other_view]: [&Tensor; 2],
     temperature: f64,
@@ -68,5 +73,5 @@ pub(super) fn log_probabilities(
         .masked_fill(&is_itself, f64::NEG_INFINITY);
     let logits = Tensor::cat(&[scaled.matmul(&other_view.transpose(-2, -1)), to_same], -1); // [B, 2B]
 
-    logits.log_softmax(-1, None).diagonal(0, -2, -1)
+    -logits.log_softmax(-1, None).diagonal(0, -2, -1)
 }

@@ -1,54 +1,169 @@
-//! What the objectives that compare views share: the inputs of a slice, and the loss of each view.
+//! What the objectives that compare views share: the inputs of a slice, the loss of each view, and the backward passes.
 //!
 //! A view learns to match every large view other than itself. Each kind of view counts by its mean loss (arXiv 2602.05845).
 
-use std::ops::Add;
+use std::fmt::Debug;
+use std::ops::{Add, Range};
+use std::sync::Arc;
 
-use itertools::iproduct;
+use itertools::{Itertools, iproduct};
 use m2t_common::Rank;
 use m2t_common::network::Network;
 use m2t_common::recipe::{LossFunction, LossKind, Method, Recipe, ViewGroup, ViewKind};
-use m2t_encoder::model::unit;
+use m2t_encoder::model::norm::Statistics;
+use m2t_encoder::model::{Networks, unit};
 use m2t_torch::stream::constant;
+use m2t_weights::state_spec::StateSpec;
 use tch::{Device, Tensor};
 
+use super::batch_statistics::{StatisticsChange, StatisticsChanges};
 use super::dropping::Dropping;
 use super::function::{LossContext, LossSetting, ViewOutputs, of_all_views};
-use super::loss::{ImageLosses, distance, info_nce, log_probabilities};
-use super::{Backward, StepModel, scaled};
+use super::loss::{ImageLosses, distance, info_nce};
+use super::{Backward, Objective, SliceLoss, SliceOutput, StepModel, scaled};
 use crate::training::slice_images::{SliceImages, generated_views};
+
+/// The forward passes of an objective that compares views. They are the same whether its loss sees a slice or the whole batch.
+pub trait ViewObjective: Debug + Send {
+    fn views(&self) -> &ComparedViews;
+
+    /// Runs the teacher on the large views. Without a teacher, the student's own projections of them are the targets.
+    fn teacher(&self, _model: &StepModel<'_>, _inputs: &[Tensor]) -> Option<Targets> {
+        None
+    }
+
+    /// Runs the student on all views, and hands the outputs to `learn` pass by pass. The large views must come last, because only
+    /// the last backward pass hides the exchange of gradients.
+    ///
+    /// Returns the running statistics after the large views, which alone resemble the images of an evaluation.
+    fn student(
+        &self,
+        model: &StepModel<'_>,
+        inputs: &[Tensor],
+        learn: &mut dyn FnMut(ViewPass),
+    ) -> Statistics;
+}
+
+/// What the teacher makes of the large views.
+pub struct Targets {
+    /// [B, z] each, as the loss takes them.
+    pub(super) projections: Vec<Tensor>,
+    /// See [`SliceOutput::features`].
+    pub(super) features: Tensor,
+    pub(super) statistics: StatisticsChange,
+}
+
+/// Consecutive views of the student that share a backward pass.
+pub struct ViewPass {
+    pub(super) first: usize,
+    pub(super) views: Vec<ViewOutputs>,
+}
 
 #[derive(Debug)]
 pub struct ComparedViews {
+    pub(super) network: Networks,
     /// The large views come first.
     pub(super) groups: Vec<ViewGroup>,
     /// For each view, the factor on the sum of its losses against all targets.
     shares: Vec<f64>,
     pub(super) dropping: Dropping,
-    loss: Method,
+    method: Method,
     pub(super) function: Option<LossFunction>,
     setting: LossSetting,
     temperature: f64,
+    /// The parameters of all predictors but that of the large views.
+    further_predictors: Range<usize>,
 }
 
-/// One view of the student, and the projections of the large views.
-pub(super) struct Comparison<'a> {
-    pub(super) view: usize,
-    pub(super) outputs: &'a ViewOutputs,
-    pub(super) targets: &'a [Tensor],
+impl<T: ViewObjective> Objective for T {
+    fn encoder(&self) -> Option<&Arc<Network>> {
+        Some(self.views().network.encoder())
+    }
+
+    /// Returns each view [B, 3, H, W], and then the draws of `Dropping`.
+    fn inputs(&self, images: &SliceImages<'_>) -> Vec<Tensor> {
+        let mut inputs = images.all_views();
+        inputs.extend(self.views().dropping.draws(images));
+        inputs
+    }
+
+    fn generated_inputs(&self, recipe: &Recipe, device: Device) -> Vec<Tensor> {
+        let mut inputs = generated_views(recipe, Rank(0), device);
+        inputs.extend(self.views().dropping.generated_draws(recipe));
+        inputs
+    }
+
+    fn done_before_last_pass(&self) -> Range<usize> {
+        self.views().further_predictors.clone()
+    }
+
+    fn forward_backward(
+        &self,
+        model: &StepModel<'_>,
+        inputs: &[Tensor],
+        mut backward: Backward<'_>,
+    ) -> SliceOutput {
+        let views = self.views();
+        let targets = self.teacher(model, inputs);
+        let mut context = views.context(model, &inputs[0]);
+
+        let mut last = None;
+        let running = self.student(model, inputs, &mut |pass| {
+            let loss = views.loss(&pass, projections(targets.as_ref()), &mut context, &mut backward);
+            if pass.numbers().contains(&(views.n_large() - 1)) {
+                last = Some((pass, loss));
+            } else {
+                backward.part(&loss);
+            }
+        });
+
+        let (pass, loss) = last.expect("a recipe has large views");
+        pass.into_output(backward.last(&loss), running, targets)
+    }
+
+    fn of_views(&self) -> Option<&dyn ViewObjective> {
+        Some(self)
+    }
+}
+
+impl ViewPass {
+    pub(super) fn numbers(&self) -> Range<usize> {
+        self.first..self.first + self.views.len()
+    }
+
+    /// Returns the results of the slice that ends with this pass.
+    pub(super) fn into_output(
+        self,
+        loss: SliceLoss,
+        running: Statistics,
+        targets: Option<Targets>,
+    ) -> SliceOutput {
+        let (statistics, features) = match targets {
+            Some(targets) => (
+                StatisticsChanges::of(running, targets.statistics),
+                targets.features,
+            ),
+            None => (
+                StatisticsChanges::of_student(running),
+                self.views[1].features.detach(),
+            ),
+        };
+        SliceOutput {
+            loss,
+            statistics,
+            features: Some(features),
+        }
+    }
 }
 
 impl ComparedViews {
-    pub(super) fn new(recipe: &Recipe, network: &Network) -> Self {
+    pub(super) fn new(recipe: &Recipe, spec: &StateSpec) -> Self {
         let training = &recipe.training;
         let kinds = &training.views;
         let groups = recipe.view_groups();
-        // Momentum² Teacher adds the distances of its two views, and `info_nce` returns half a loss.
-        let scale = match training.loss.kind() {
-            LossKind::InfoNce => 2.0,
-            _ if training.loss.has_momentum_teacher() && kinds.are_two() => 2.0,
-            _ => 1.0,
-        };
+        // Momentum² Teacher adds the distances of its two views.
+        let adds_views = training.loss.has_momentum_teacher() && training.loss.kind() != LossKind::InfoNce;
+        let scale = if adds_views && kinds.are_two() { 2.0 } else { 1.0 };
 
         let mut shares = Vec::new();
         for group in &groups {
@@ -64,164 +179,140 @@ impl ComparedViews {
             );
         }
 
+        // A student without a teacher has no predictors, so its layout ends before them.
+        let network = Networks::new(recipe, spec);
+        let end = spec.loss_parameters.start;
+        let second = network.heads.predictors.get(1);
         Self {
+            further_predictors: second.map_or(end, |head| head.first.weight.0.min(end))..end,
+            dropping: Dropping::new(recipe, network.encoder()),
+            network,
             groups,
             shares,
-            dropping: Dropping::new(recipe, network),
-            loss: training.loss,
+            method: training.loss,
             function: training.function().expect("a recipe is checked when it is read"),
             setting: LossSetting::of(recipe),
             temperature: training.temperature,
         }
     }
 
-    /// Returns each view [B, 3, H, W], and then the draws of `Dropping`.
-    pub(super) fn inputs(&self, images: &SliceImages<'_>) -> Vec<Tensor> {
-        let mut inputs = images.all_views();
-        inputs.extend(self.dropping.draws(images));
-        inputs
+    pub(super) fn n_large(&self) -> usize {
+        self.groups[0].numbers.len()
     }
 
-    pub(super) fn generated_inputs(&self, recipe: &Recipe, device: Device) -> Vec<Tensor> {
-        let mut inputs = generated_views(recipe, Rank(0), device);
-        inputs.extend(self.dropping.generated_draws(recipe));
-        inputs
-    }
-
-    /// Whether [`Self::loss_of_all`] takes the place of [`Self::loss`].
-    pub(super) fn takes_all_at_once(&self, device: Device) -> bool {
-        device.is_cuda() && self.loss == Method::InfonceStudent
-    }
-
-    /// Returns the output of a head as the loss takes it. The built-in ones compare unit vectors.
-    pub(super) fn prepared(&self, output: Tensor) -> Tensor {
+    /// Returns the output of a head as the loss takes it, in the kind of the state. The built-in losses compare unit vectors.
+    pub(super) fn prepared(&self, output: &Tensor, weights: &[Tensor]) -> Tensor {
+        let output = self.network.widened(output, weights);
         match self.function {
             Some(_) => output,
             None => unit(&output),
         }
     }
 
-    /// Returns what the calls of a user's loss share, for these outputs [n, z] of a view.
-    pub(super) fn context(&self, model: &StepModel<'_>, outputs: &Tensor) -> LossContext {
+    /// Returns what the calls of a user's loss share, for a tensor with a row for each image that it sees.
+    pub(super) fn context(&self, model: &StepModel<'_>, rows: &Tensor) -> LossContext {
         self.setting
-            .at(model.step, model.share_left, outputs.size()[0], outputs.device())
+            .at(model.step, model.share_left, rows.size()[0], rows.device())
     }
 
-    /// Returns the loss of all views. The `targets` are the projections of the large ones.
-    pub(super) fn loss_of_views(
+    /// Returns what the views of a pass add to the loss, and logs its parts. `of_teacher` are the [`projections`].
+    pub(super) fn loss(
         &self,
-        views: &[ViewOutputs],
-        targets: &[Tensor],
+        pass: &ViewPass,
+        of_teacher: &[Tensor],
         context: &mut LossContext,
         backward: &mut Backward<'_>,
     ) -> ImageLosses {
-        if let Some(function) = self
-            .function
-            .as_ref()
-            .filter(|function| function.takes_all_views())
-        {
+        let views = &pass.views;
+        let own = Vec::from_iter(views.iter().map(|view| view.projection.shallow_clone()));
+        let targets = match of_teacher {
+            [] => &own[..self.n_large()],
+            _ => of_teacher,
+        };
+
+        if let Some(function) = self.function.as_ref().filter(|own| own.takes_all_views()) {
             let terms = context.terms_or_nan(function, &of_all_views(views, targets));
             return of_terms(function, &terms, &views[0], backward);
         }
-
-        let losses = views.iter().enumerate().map(|(view, outputs)| {
-            let comparison = Comparison {
-                view,
-                outputs,
-                targets,
-            };
-            self.loss(&comparison, context, backward)
-        });
-        losses.reduce(Add::add).expect("a recipe has views")
-    }
-
-    /// Returns what a view adds to the loss of the slice, and logs its parts.
-    pub(super) fn loss(
-        &self,
-        comparison: &Comparison<'_>,
-        context: &mut LossContext,
-        backward: &mut Backward<'_>,
-    ) -> ImageLosses {
-        let &Comparison {
-            view,
-            outputs,
-            targets,
-        } = comparison;
-        let loss = match &self.function {
-            None => self.built_in(view, outputs.last(), targets),
-            Some(function) => {
-                let others = (0..targets.len()).filter(|target| *target != view);
-                let all = others
-                    .map(|target| context.terms_or_nan(function, &outputs.with_target(&targets[target])));
-                let terms = all
-                    .reduce(Add::add)
-                    .expect("a recipe has two large views or more");
-                of_terms(function, &scaled(&terms, self.shares[view]), outputs, backward)
-            }
-        };
-
-        if self.groups.len() > 1
-            && let Some(group) = self.groups.iter().find(|group| group.numbers.contains(&view))
-        {
-            backward.log(&format!("{}_views", group.kind), &loss.mean);
+        if self.method == Method::InfonceStudent && own[0].device().is_cuda() {
+            return self.of_all_pairs(&Tensor::stack(&own, 0), backward);
         }
-        loss
+
+        let losses = pass.numbers().zip(views).map(|(view, outputs)| {
+            let others = (0..targets.len()).filter(|target| *target != view);
+            let loss = match &self.function {
+                None => {
+                    let against = |target| self.built_in(view, outputs.last(), targets, target);
+                    sum(others.map(against)).scaled(self.shares[view])
+                }
+                Some(function) => {
+                    let against =
+                        |target| context.terms_or_nan(function, &outputs.with_target(&targets[target]));
+                    let terms = scaled(&sum(others.map(against)), self.shares[view]);
+                    of_terms(function, &terms, outputs, backward)
+                }
+            };
+
+            for group in self.logged_groups().filter(|group| group.numbers.contains(&view)) {
+                backward.log(&format!("{}_views", group.kind), &loss.mean);
+            }
+            loss
+        });
+        sum(losses)
     }
 
-    /// Returns the sum of all views' losses, from the student's projections [views, B, z]. All pairs of views are one batch, which
-    /// saves a GPU some thirty launches for each.
-    pub(super) fn loss_of_all(&self, projections: &Tensor, backward: &mut Backward<'_>) -> ImageLosses {
+    fn built_in(&self, view: usize, prediction: &Tensor, targets: &[Tensor], target: usize) -> ImageLosses {
+        let second = &targets[self.second_of(view, target)];
+        ImageLosses::of(match self.method.kind() {
+            LossKind::Distance => distance(prediction, &targets[target]),
+            _ => info_nce(prediction, [second, &targets[target]], self.temperature),
+        })
+    }
+
+    /// Computes InfoNCE for all pairs of the student's projections [views, B, z] as one batch, which saves a GPU some thirty
+    /// launches for each. A CPU takes them one by one, and needs less memory.
+    fn of_all_pairs(&self, projections: &Tensor, backward: &mut Backward<'_>) -> ImageLosses {
         let device = projections.device();
-        let n_large = self.groups[0].numbers.len();
-        let pairs = Vec::from_iter(
-            iproduct!(0..self.shares.len(), 0..n_large).filter(|(view, target)| view != target),
-        );
+        let pairs = iproduct!(0..self.shares.len(), 0..self.n_large());
+        let pairs = pairs.filter(|(view, target)| view != target).collect_vec();
 
         let pick = |number: &dyn Fn(usize, usize) -> usize| {
             let numbers = Vec::from_iter(pairs.iter().map(|&(view, target)| number(view, target) as i64));
             projections.index_select(0, &constant(&numbers, device))
         };
-        let seconds = pick(&|view, target| second_of(view, target, n_large));
-        let found = log_probabilities(
-            &pick(&|view, _| view),
-            [&seconds, &pick(&|_, target| target)],
-            self.temperature,
-        );
+        let seconds = pick(&|view, target| self.second_of(view, target));
+        let targets = pick(&|_, target| target);
+        let losses = info_nce(&pick(&|view, _| view), [&seconds, &targets], self.temperature);
 
-        let factors = Vec::from_iter(pairs.iter().map(|(view, _)| self.shares[*view] / -2.0));
-        let by_pair = &found * constant(&factors, device).to_kind(found.kind()).unsqueeze(1); // [pairs, B]
-        for group in self.groups.iter().filter(|_| self.groups.len() > 1) {
+        let shares = Vec::from_iter(pairs.iter().map(|(view, _)| self.shares[*view]));
+        let by_pair = &losses * constant(&shares, device).to_kind(losses.kind()).unsqueeze(1); // [pairs, B]
+        for group in self.logged_groups() {
             let [first, end] = [group.numbers.start, group.numbers.end]
                 .map(|bound| pairs.partition_point(|(view, _)| *view < bound) as i64);
             let own = by_pair.detach().slice(0, first, end, 1).mean_dim(1, false, None);
             backward.log(&format!("{}_views", group.kind), &own.sum(None));
         }
-
-        let by_image = by_pair.sum_dim_intlist(0, false, None);
-        ImageLosses {
-            mean: by_image.mean(None),
-            by_image: by_image.detach(),
-        }
+        ImageLosses::of(by_pair.sum_dim_intlist(0, false, None))
     }
 
-    fn built_in(&self, view: usize, prediction: &Tensor, targets: &[Tensor]) -> ImageLosses {
-        let against = |target: usize| {
-            let second = second_of(view, target, targets.len());
-            match self.loss.kind() {
-                LossKind::Distance => distance(prediction, &targets[target]),
-                _ => info_nce(prediction, [&targets[second], &targets[target]], self.temperature),
-            }
-        };
+    /// Returns the kinds of views whose losses are measures of their own: all, if there are several.
+    fn logged_groups(&self) -> impl Iterator<Item = &ViewGroup> {
+        self.groups.iter().filter(|_| self.groups.len() > 1)
+    }
 
-        let losses = (0..targets.len()).filter(|target| *target != view).map(against);
-        let sum = losses
-            .reduce(Add::add)
-            .expect("a recipe has two large views or more");
-        ImageLosses {
-            mean: scaled(&sum.mean, self.shares[view]),
-            by_image: scaled(&sum.by_image, self.shares[view]),
+    /// Returns the second large view from which InfoNCE takes negatives.
+    fn second_of(&self, view: usize, target: usize) -> usize {
+        if view < self.n_large() {
+            view
+        } else {
+            (target + 1) % self.n_large()
         }
     }
+}
+
+/// Returns the teacher's projections; none without a teacher.
+pub(super) fn projections(targets: Option<&Targets>) -> &[Tensor] {
+    targets.map_or(&[], |targets| &targets.projections)
 }
 
 /// Logs the terms of a user's loss, and returns their sum.
@@ -235,18 +326,14 @@ fn of_terms(
         backward.log(name, &term);
     }
 
-    // An empty sum gives every layer a gradient, if only of zeros, so that no bucket waits for an unused predictor.
-    let mean = terms.sum(None) + outputs.last().narrow(0, 0, 0).sum(None);
+    let mean = terms.sum(None) + outputs.zero();
     // A statistic of the slice belongs to all its images alike.
     let by_image = mean.detach().expand([outputs.projection.size()[0]], false);
     ImageLosses { mean, by_image }
 }
 
-/// Returns the second large view from which InfoNCE takes negatives.
-fn second_of(view: usize, target: usize, n_large: usize) -> usize {
-    if view < n_large {
-        view
-    } else {
-        (target + 1) % n_large
-    }
+fn sum<T: Add<Output = T>>(terms: impl Iterator<Item = T>) -> T {
+    terms
+        .reduce(Add::add)
+        .expect("a recipe has two large views or more")
 }

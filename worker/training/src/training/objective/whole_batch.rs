@@ -2,45 +2,27 @@
 //!
 //! BatchNorm still sees one slice, so the result is that of one process that runs the slices one after the other before its loss.
 
-use std::ops::Range;
-
 use itertools::{Itertools, izip};
 use m2t_common::Slice;
+use m2t_encoder::model::norm::Statistics;
 use m2t_encoder::model::view_of_parameter;
 use m2t_encoder::state::State;
 use tch::{Kind, Tensor};
 
-use super::batch_statistics::StatisticsChanges;
 use super::function::ViewOutputs;
-use super::views::ComparedViews;
+use super::views::{ComparedViews, Targets, ViewObjective, ViewPass, projections};
 use super::{Backward, SliceLoss, SliceOutput, StepModel};
 
-/// An objective whose forward passes can precede its loss.
-pub trait ViewObjective {
-    fn views(&self) -> &ComparedViews;
-
-    /// Runs teacher and student on all views of a slice, and keeps the student's activations. After an `earlier` pass of the slice, the
-    /// teacher need not run again.
-    fn forward(
-        &self,
-        model: &StepModel<'_>,
-        inputs: &[Tensor],
-        earlier: Option<SliceForward>,
-    ) -> SliceForward;
-}
-
-pub struct SliceForward {
-    pub(super) views: Vec<ViewOutputs>,
-    /// The teacher's projections of the large views, if there is a teacher.
-    pub(super) targets: Vec<Tensor>,
-    /// The views of each backward pass, in the order of the passes.
-    pub(super) passes: Vec<Range<usize>>,
-    pub(super) statistics: StatisticsChanges,
-    /// See [`SliceOutput::features`].
-    pub(super) features: Tensor,
+/// The forward passes of a slice, with the student's activations.
+pub struct SliceForward<'a> {
+    views: &'a ComparedViews,
+    targets: Option<Targets>,
+    passes: Vec<ViewPass>,
+    running: Statistics,
 }
 
 /// The loss of a batch, and what follows from it.
+#[derive(Debug)]
 pub struct BatchLoss {
     loss: SliceLoss,
     /// [views, B, w], for the outputs that the loss reads.
@@ -51,94 +33,84 @@ pub struct BatchLoss {
     pub buffers: Option<Tensor>,
 }
 
-impl SliceForward {
-    #[must_use]
-    pub fn without_activations(self) -> Self {
+impl<'a> SliceForward<'a> {
+    /// Runs the student, and the teacher unless its `targets` are known.
+    pub fn of(
+        objective: &'a dyn ViewObjective,
+        model: &StepModel<'_>,
+        inputs: &[Tensor],
+        targets: Option<Targets>,
+    ) -> Self {
+        let targets = targets.or_else(|| objective.teacher(model, inputs));
+        let mut passes = Vec::new();
+        let running = objective.student(model, inputs, &mut |pass| passes.push(pass));
         Self {
-            views: Vec::new(),
-            // They may be a view of all tokens.
-            features: self.features.copy(),
-            ..self
+            views: objective.views(),
+            targets,
+            passes,
+            running,
         }
     }
-}
 
-impl ComparedViews {
-    /// Returns a row for each image of the slice, with all that the loss reads of its views and then its targets.
-    pub fn rows(&self, forward: &SliceForward) -> Tensor {
-        let _no_gradient = tch::no_grad_guard();
-        let views = forward.views.iter().map(|view| self.read(view));
-        Tensor::cat(
-            &views
-                .chain(forward.targets.iter().map(Tensor::shallow_clone))
-                .collect_vec(),
-            1,
-        )
+    /// Frees the activations.
+    pub fn into_targets(self) -> Option<Targets> {
+        self.targets.map(|targets| Targets {
+            // They may be a view of all tokens.
+            features: targets.features.copy(),
+            ..targets
+        })
     }
 
-    /// Computes the loss of the `table` of all slices' rows. `like` is any of these slices.
-    pub fn batch_loss(
-        &self,
-        table: &Tensor,
-        like: &SliceForward,
-        model: &StepModel<'_>,
-        state: &State,
-    ) -> BatchLoss {
-        let widths = self.widths(&like.views[0]);
-        let n_views = like.views.len() as i64;
+    /// Returns a row for each image of the slice, with all that the loss reads of its views and then its targets.
+    pub fn rows(&self) -> Tensor {
+        let _no_gradient = tch::no_grad_guard();
+        let in_order = self.passes.iter().sorted_by_key(|pass| pass.first);
+        let mut columns = in_order.flat_map(|pass| self.read(pass)).collect_vec();
+        columns.extend(
+            projections(self.targets.as_ref())
+                .iter()
+                .map(Tensor::shallow_clone),
+        );
+        Tensor::cat(&columns, 1)
+    }
+
+    /// Computes the loss of the `table` of all slices' rows. It is the same for any of these slices.
+    pub fn batch_loss(&self, table: &Tensor, model: &StepModel<'_>, state: &State) -> BatchLoss {
+        let widths = self.widths();
+        let n_views = self.passes.iter().map(|pass| pass.views.len() as i64).sum();
         let n_of_student = n_views * widths.iter().sum::<i64>();
         let of_student = table.narrow(1, 0, n_of_student).unflatten(1, [n_views, -1]);
-        let leaf = of_student
-            .transpose(0, 1)
-            .contiguous()
-            .detach()
-            .set_requires_grad(true); // [views, B, w]
+        let leaf = of_student.transpose(0, 1).contiguous(); // [views, B, w]
+        let leaf = leaf.detach().set_requires_grad(true);
 
-        let views = Vec::from_iter(leaf.unbind(0).iter().map(|view| {
-            let [features, projection, prediction] = view
-                .split_with_sizes(widths, 1)
-                .try_into()
-                .expect("there are three widths");
-            let prediction = like.views[0].prediction.as_ref().map(|_| prediction);
-            ViewOutputs {
-                features,
-                projection,
-                prediction,
-            }
+        let parts = leaf.split_with_sizes(widths, 2);
+        let views = izip!(parts[0].unbind(0), parts[1].unbind(0), parts[2].unbind(0));
+        let views = Vec::from_iter(views.map(|(features, projection, prediction)| ViewOutputs {
+            features,
+            projection,
+            prediction: self.targets.as_ref().map(|_| prediction),
         }));
-        let targets = match like.targets.len() as i64 {
-            0 => views[self.groups[0].numbers.clone()]
-                .iter()
-                .map(|view| view.projection.shallow_clone())
-                .collect(),
+        let targets = match projections(self.targets.as_ref()).len() as i64 {
+            0 => Vec::new(),
             n => table.slice(1, n_of_student, None, 1).chunk(n, 1),
         };
 
         let [parameters, buffers] = state.loss_tensors();
         let parameters = Vec::from_iter(parameters.iter().map(|own| own.detach().set_requires_grad(true)));
-        let mut context = self.context(model, table);
-        let are_parameters = self
-            .function
-            .iter()
-            .flat_map(|function| &function.state)
-            .map(|own| own.is_parameter)
-            .collect_vec();
+        let declared = self.views.function.iter().flat_map(|function| &function.state);
         let mut sources = [buffers.iter(), parameters.iter()];
-        context.variables.extend(
-            are_parameters
-                .iter()
-                .filter_map(|is| Some(sources[usize::from(*is)].next()?.shallow_clone())),
-        );
+        let mut context = self.views.context(model, table);
+        for tensor in declared.clone() {
+            let value = sources[usize::from(tensor.is_parameter)].next();
+            context.variables.extend(value.map(Tensor::shallow_clone));
+        }
 
         let mut backward = Backward::new(1.0, || {});
-        let losses = if self.takes_all_at_once(table.device()) {
-            self.loss_of_all(&leaf, &mut backward)
-        } else {
-            self.loss_of_views(&views, &targets, &mut context, &mut backward)
-        };
+        let all = ViewPass { first: 0, views };
+        let losses = self.views.loss(&all, &targets, &mut context, &mut backward);
         let mut loss = backward.last(&losses);
 
-        let changed = izip!(&context.variables, are_parameters).filter(|(_, is_parameter)| !is_parameter);
+        let changed = izip!(&context.variables, declared).filter(|(_, tensor)| !tensor.is_parameter);
         let buffers = next_buffers(state, changed.map(|(buffer, _)| buffer));
         if let Some(buffers) = &buffers {
             // A buffer that is not finite would outlast its step, so it makes the loss NaN.
@@ -152,84 +124,74 @@ impl ComparedViews {
         }
     }
 
-    /// Runs the backward passes of a slice. The step averages the gradients of the ranks, so each counts `world` times.
-    pub fn backward(
-        &self,
-        forward: SliceForward,
-        batch: &BatchLoss,
-        slice: Slice,
-        backward: Backward<'_>,
-    ) -> SliceOutput {
+    /// Runs the backward passes.
+    pub fn backward(mut self, batch: &BatchLoss, slice: Slice, backward: Backward<'_>) -> SliceOutput {
         let n_images = i64::from(slice.n_images());
-        let factor = backward.scale * batch.gradient.size()[1] as f64 / n_images as f64;
-        let gradients = batch.gradient.narrow(1, slice.positions().start as i64, n_images) * factor;
+        let gradients = batch.gradient.narrow(1, slice.positions().start as i64, n_images);
+        let gradients = gradients * batch.factor(slice, &backward);
 
-        let mut before_last = Some(backward.before_last);
-        for (number, views) in (1..).zip(&forward.passes) {
-            let outputs = Tensor::stack(
-                &forward.views[views.clone()]
-                    .iter()
-                    .map(|view| self.read(view))
-                    .collect_vec(),
-                0,
-            );
-            let own = gradients.narrow(0, views.start as i64, views.len() as i64);
-            // See `of_terms` for the empty sum.
-            let surrogate =
-                (outputs * own).sum(None) + forward.views[views.start].last().narrow(0, 0, 0).sum(None);
-            if number == forward.passes.len()
-                && let Some(begin_reduction) = before_last.take()
-            {
-                begin_reduction();
-            }
-            surrogate.backward();
+        let surrogate = |pass: &ViewPass| {
+            let own = gradients.narrow(0, pass.first as i64, pass.views.len() as i64);
+            (Tensor::stack(&self.read(pass), 0) * own).sum(None) + pass.views[0].zero()
+        };
+        let (last, earlier) = self.passes.split_last().expect("a recipe has views");
+        for pass in earlier {
+            surrogate(pass).backward();
         }
+        let last = surrogate(last);
+        (backward.before_last)();
+        last.backward();
 
         let SliceLoss { mean, parts, .. } = &batch.loss;
-        SliceOutput {
-            loss: SliceLoss {
-                mean: mean.shallow_clone(),
-                by_image: vec![mean.expand([n_images], false)],
-                parts: parts
-                    .iter()
-                    .map(|(name, part)| (name.clone(), part.shallow_clone()))
-                    .collect(),
-                exchanged: Vec::new(),
-            },
-            statistics: forward.statistics,
-            features: Some(forward.features),
-        }
+        let parts = parts
+            .iter()
+            .map(|(name, part)| (name.clone(), part.shallow_clone()));
+        let loss = SliceLoss {
+            mean: mean.shallow_clone(),
+            by_image: vec![mean.expand([n_images], false)],
+            parts: parts.collect(),
+            exchanged: Vec::new(),
+        };
+        self.passes
+            .remove(0)
+            .into_output(loss, self.running, self.targets)
     }
 
-    /// Returns the outputs of a view that the loss reads, side by side.
-    fn read(&self, view: &ViewOutputs) -> Tensor {
-        let all = izip!([&view.features, &view.projection, view.last()], self.widths(view));
-        let read = all
-            .filter(|(_, width)| *width > 0)
-            .map(|(output, _)| output.to_kind(view.last().kind()));
-        Tensor::cat(&read.collect_vec(), 1)
+    /// Returns for each view of a pass the outputs that the loss reads, side by side.
+    fn read(&self, pass: &ViewPass) -> Vec<Tensor> {
+        let of_view = |view: &ViewOutputs| {
+            let all = izip!([&view.features, &view.projection, view.last()], self.widths());
+            let read = all
+                .filter(|(_, width)| *width > 0)
+                .map(|(output, _)| output.to_kind(view.last().kind()));
+            Tensor::cat(&read.collect_vec(), 1)
+        };
+        pass.views.iter().map(of_view).collect()
     }
 
     /// Returns the widths of features, projection and prediction, or 0 for those that the loss does not read.
-    fn widths(&self, view: &ViewOutputs) -> [i64; 3] {
-        let has_teacher = view.prediction.is_some();
-        let uses = |names: &[&str]| {
-            self.function
-                .as_ref()
-                .is_some_and(|own| names.iter().any(|name| own.uses(name)))
-        };
-        let [features, projection] = [
-            uses(&["features"]),
-            !has_teacher || uses(&["projection", "projections"]),
-        ];
-        let prediction = has_teacher && (uses(&["prediction", "predictions"]) || !(features || projection));
+    fn widths(&self) -> [i64; 3] {
+        let has_teacher = self.targets.is_some();
+        let uses = |name| self.views.function.as_ref().is_some_and(|own| own.uses(name));
+        let features = uses("features");
+        let projection = !has_teacher || uses("projection") || uses("projections");
+        let prediction =
+            has_teacher && (uses("prediction") || uses("predictions") || !(features || projection));
 
+        let view = &self.passes[0].views[0];
         let [wide, low] = [&view.features, &view.projection].map(|output| output.size()[1]);
         [
             wide * i64::from(features),
             low * i64::from(projection),
             low * i64::from(prediction),
         ]
+    }
+}
+
+impl BatchLoss {
+    /// Returns the factor on a slice's part of the gradient. The step averages the gradients of the ranks, so each counts `world` times.
+    pub fn factor(&self, slice: Slice, backward: &Backward<'_>) -> f64 {
+        backward.scale * self.gradient.size()[1] as f64 / f64::from(slice.n_images())
     }
 }
 

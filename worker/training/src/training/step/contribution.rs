@@ -5,9 +5,10 @@ use m2t_common::recipe::schedule::Schedule;
 use m2t_encoder::state::RunningStatistics;
 use tch::Tensor;
 
-use super::gathering::Gathering;
+use super::gathering::Gathered;
+use super::pass::Pass;
 use super::{PendingStep, ReducedStep, Trainer};
-use crate::training::objective::SliceOutput;
+use crate::training::objective::{Backward, SliceOutput};
 use crate::training::reduction::StepError;
 
 /// The gradient shares a buffer of the trainer, so it holds only until the trainer computes again. It includes the
@@ -85,7 +86,7 @@ impl Trainer<'_> {
     /// because it uses the buffer of the last hosted slice, which a group's mean leaves free: a check then needs no more
     /// memory than a step.
     pub fn recompute(
-        &mut self,
+        &self,
         slice: Slice,
         inputs: &[Tensor],
         statistics: &RunningStatistics,
@@ -93,11 +94,30 @@ impl Trainer<'_> {
     ) -> Result<Contribution, StepError> {
         self.group().check_health()?;
         self.weights.refresh();
-        self.gathering.iter().for_each(Gathering::forget_loss);
-        let pass = self.pass(slice, self.slices.len() - 1, at);
-        let statistics = statistics.for_rank(slice.first_rank());
+        let pass = Pass {
+            trainer: self,
+            slice,
+            inputs,
+            statistics: statistics.for_rank(slice.first_rank()),
+            at,
+            gradient: self.gradients.of_slice(self.slices.len() - 1),
+        };
 
-        let output = pass.run(&self.on_device(inputs), statistics, || {})?;
+        let output = pass.learn(|pass, backward| self.passes_of_check(pass, backward), || {})?;
         Ok(Contribution::of(&output, &pass.gradient.flat))
+    }
+
+    fn passes_of_check(&self, pass: &Pass<'_>, backward: Backward<'_>) -> Result<SliceOutput, StepError> {
+        let Some((objective, table)) = self.gathering.zip(self.table.as_ref()) else {
+            return pass.forward_backward(backward);
+        };
+
+        // The loss is that of the table that this device has received. The check compares the table's rows with these.
+        let forward = pass.forward(objective, None)?;
+        let rows = forward.rows();
+        let mut output =
+            Gathered::of(table.shallow_clone(), pass, &forward).backward(pass, forward, backward);
+        output.loss.exchanged[0] = rows;
+        Ok(output)
     }
 }

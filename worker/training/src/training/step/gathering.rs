@@ -2,184 +2,152 @@
 //!
 //! ```text
 //! forward (other hosted slices) ─► forward (first) ─► exchange ─► loss ─► backward (first) ─► student's passes (each other)
+//! └───────────── `HostedRows` ───────────────────┘                └──────────────────── `Gathered` ────────────────────────┘
 //! ```
 //! Only one slice has its activations in memory, so the student computes all forward passes twice but that of the device's first
 //! slice. Every device computes the whole loss. The first slice of the batch alone contributes the gradients of the loss's parameters,
 //! and its next buffers, so devices with other arithmetic keep the same state. Nothing that was exchanged counts before the step's proof.
 
-use std::cell::RefCell;
-use std::rc::Rc;
-
+use itertools::izip;
 use m2t_common::Slice;
+use m2t_common::recipe::schedule::Schedule;
 use m2t_torch::TorchError;
-use m2t_torch::collective::{Collective, Handle, ReduceOp};
-use tch::{Kind, Tensor};
+use m2t_torch::collective::Handle;
+use tch::Tensor;
 
-use super::waits::PeerWaits;
+use super::pass::Pass;
+use super::{PendingStep, Trainer};
+use crate::training::objective::views::ViewObjective;
 use crate::training::objective::whole_batch::{BatchLoss, SliceForward};
+use crate::training::objective::{Backward, SliceOutput};
 use crate::training::reduction::{StepError, Summation};
+use crate::training::slice_images::rows_of;
 
-pub(super) struct Gathering {
-    summation: Summation,
-    waits: Rc<PeerWaits>,
-    pub(super) n_images: i64,
-    hosted: Vec<Slice>,
-    step: RefCell<GatheredStep>,
+/// The outputs of this device's slices, before the exchange.
+struct HostedRows(Vec<(Slice, Tensor)>);
+
+/// The outputs of the whole batch, with a row for each image, and their loss.
+#[derive(Debug)]
+pub(super) struct Gathered {
+    table: Tensor,
+    loss: BatchLoss,
 }
 
-#[derive(Default)]
-struct GatheredStep {
-    /// Of the hosted slices, until the exchange.
-    rows: Vec<(Slice, Tensor)>,
-    /// The forward passes that await their repetition, without activations.
-    earlier: Vec<(Slice, SliceForward)>,
-    table: Option<Tensor>,
-    loss: Option<Rc<BatchLoss>>,
-    /// Whether slices are computed again for a check.
-    is_checking: bool,
-}
-
-impl Gathering {
-    pub(super) fn new(summation: &Summation, waits: &Rc<PeerWaits>, n_images: u64, hosted: &[Slice]) -> Self {
-        Self {
-            summation: summation.clone(),
-            waits: Rc::clone(waits),
-            n_images: n_images as i64,
-            hosted: hosted.to_vec(),
-            step: RefCell::default(),
+impl Trainer<'_> {
+    /// Runs the forward and backward passes of all hosted slices, with the exchange between them.
+    pub(super) fn gather_and_learn(
+        &mut self,
+        pending: &mut PendingStep,
+        objective: &dyn ViewObjective,
+        batch: &[Vec<Tensor>],
+        at: &Schedule,
+    ) -> Result<Gathered, StepError> {
+        let mut hosted = HostedRows(Vec::new());
+        let mut targets = Vec::new();
+        for (index, inputs) in batch.iter().enumerate().skip(1) {
+            let forward = self.pass(index, inputs, at)?.forward(objective, None)?;
+            hosted.0.push((self.slices[index], forward.rows()));
+            targets.push(forward.into_targets());
         }
+
+        let pass = self.pass(0, &batch[0], at)?;
+        let first = pass.forward(objective, None)?;
+        hosted.0.push((pass.slice, first.rows()));
+        let gathered = Gathered::of(hosted.exchange(self)?, &pass, &first);
+        self.table = Some(gathered.table.shallow_clone());
+
+        self.add_slice(pending, &batch[0], at, |pass, backward| {
+            Ok(gathered.backward(pass, first, backward))
+        })?;
+        for (inputs, targets) in izip!(&batch[1..], targets) {
+            self.add_slice(pending, inputs, at, |pass, backward| {
+                Ok(gathered.backward(pass, pass.forward(objective, targets)?, backward))
+            })?;
+        }
+        Ok(gathered)
+    }
+}
+
+impl HostedRows {
+    /// Returns the table of the batch. Every device must call it.
+    fn exchange(self, trainer: &Trainer<'_>) -> Result<Tensor, TorchError> {
+        let (_, first) = &self.0[0];
+
+        // A trial step has only one rank of the batch. Its rows are rotated for the others, because a loss may fail on duplicates.
+        if trainer.is_trial {
+            let ranks = (0..trainer.summation.world).map(|rank| first.roll(i64::from(rank), 1));
+            return Ok(Tensor::cat(&Vec::from_iter(ranks), 0));
+        }
+
+        let shape = [trainer.n_images as i64, first.size()[1]];
+        let table = Tensor::zeros(shape, (first.kind(), first.device()));
+        for (slice, rows) in &self.0 {
+            rows_of(&table, *slice).copy_(rows);
+        }
+        let share = || trainer.summation.share(&table)?.wait();
+        trainer.waits.during(table.device(), share)?;
+        Ok(table)
+    }
+}
+
+impl Gathered {
+    pub(super) fn of(table: Tensor, pass: &Pass<'_>, forward: &SliceForward<'_>) -> Self {
+        let loss = forward.batch_loss(&table, &pass.model(&[]), pass.trainer.start());
+        Self { table, loss }
     }
 
-    pub(super) fn begin(&self) {
-        self.step.take();
-    }
-
-    pub(super) fn add(&self, slice: Slice, rows: Tensor, forward: SliceForward) {
-        let mut step = self.step.borrow_mut();
-        step.rows.push((slice, rows));
-        step.earlier.push((slice, forward.without_activations()));
-    }
-
-    /// Returns the forward pass that was added for this slice.
-    pub(super) fn take_earlier(&self, slice: Slice) -> Option<SliceForward> {
-        let earlier = &mut self.step.borrow_mut().earlier;
-        let position = earlier.iter().position(|(other, _)| *other == slice)?;
-        Some(earlier.swap_remove(position).1)
-    }
-
-    /// Lets a check compute the loss again, from the table that this device has received.
-    pub(super) fn forget_loss(&self) {
-        let mut step = self.step.borrow_mut();
-        step.loss = None;
-        step.is_checking = true;
-    }
-
-    /// Returns the loss of the batch, and what others get of this slice. The first call of a step needs the whole group.
-    pub(super) fn loss(
+    /// Runs the backward passes of a slice.
+    pub(super) fn backward(
         &self,
-        slice: Slice,
-        rows: Tensor,
-        compute: impl FnOnce(&Tensor) -> BatchLoss,
-    ) -> Result<(Rc<BatchLoss>, Vec<Tensor>), TorchError> {
-        let step = &mut *self.step.borrow_mut();
-        if step.table.is_none() {
-            step.rows.push((slice, rows.shallow_clone()));
-            step.table = Some(self.exchange(&std::mem::take(&mut step.rows))?);
+        pass: &Pass<'_>,
+        forward: SliceForward<'_>,
+        backward: Backward<'_>,
+    ) -> SliceOutput {
+        let mut exchanged = vec![rows_of(&self.table, pass.slice)];
+        if is_first(pass.slice) {
+            let factor = self.loss.factor(pass.slice, &backward);
+            // The loss's parameters end the layout.
+            let buffers = pass.gradient.views.iter().rev();
+            for (buffer, gradient) in buffers.zip(self.loss.parameter_gradients.iter().rev()) {
+                buffer.shallow_clone().copy_(&(gradient * factor));
+            }
+            exchanged.extend(self.loss.buffers.iter().map(Tensor::shallow_clone));
         }
-        let table = step.table.as_ref().expect("it was just exchanged");
-        let loss = Rc::clone(step.loss.get_or_insert_with(|| Rc::new(compute(table))));
 
-        // A check compares the rows that the step has used with those that it computes again.
-        let rows = if step.is_checking {
-            rows
-        } else {
-            rows_of(table, slice)
-        };
-        let buffers = loss.buffers.iter().filter(|_| is_first(slice));
-        let exchanged = [rows]
-            .into_iter()
-            .chain(buffers.map(Tensor::shallow_clone))
-            .collect();
-        Ok((loss, exchanged))
+        let mut output = forward.backward(&self.loss, pass.slice, backward);
+        output.loss.exchanged = exchanged;
+        output
     }
 
     /// Begins to send the first slice's next buffers of the loss to all devices, if it has any.
-    pub(super) fn share_buffers(&self) -> Result<Option<(Tensor, Handle)>, TorchError> {
-        let step = self.step.borrow();
-        let Some(own) = step.loss.as_ref().and_then(|loss| loss.buffers.as_ref()) else {
-            return Ok(None);
+    pub(super) fn share_buffers(
+        &self,
+        trainer: &Trainer<'_>,
+    ) -> Result<Option<(Tensor, Handle)>, TorchError> {
+        let buffers = match &self.loss.buffers {
+            None => return Ok(None),
+            Some(own) if is_first(trainer.slices[0]) => own.shallow_clone(),
+            Some(own) => own.zeros_like(),
         };
-
-        let is_source = self.hosted.iter().copied().any(is_first);
-        let buffers = if is_source {
-            own.shallow_clone()
-        } else {
-            own.zeros_like()
-        };
-        let sent = self.share(&buffers)?;
+        let sent = trainer.summation.share(&buffers)?;
         Ok(Some((buffers, sent)))
     }
 
     /// Returns the size of what the devices exchange in this step.
     pub(super) fn n_bytes(&self) -> u64 {
-        let step = self.step.borrow();
-        let buffers = step.loss.iter().flat_map(|loss| &loss.buffers);
-        let sizes = step
-            .table
-            .iter()
-            .chain(buffers)
-            .map(|tensor| tensor.numel() * tensor.kind().elt_size_in_bytes());
+        let all = self.loss.buffers.iter().chain([&self.table]);
+        let sizes = all.map(|tensor| tensor.numel() * tensor.kind().elt_size_in_bytes());
         sizes.sum::<usize>() as u64
     }
 
-    /// Blames the slices whose outputs are not finite, because they spoil the loss of all others. Every device must call it.
-    pub(super) fn require_finite(&self) -> Result<(), StepError> {
-        let Some(table) = &self.step.borrow().table else {
-            return Ok(());
-        };
-        let by_slice = Vec::from_iter(
-            self.hosted
-                .iter()
-                .map(|&slice| (slice, rows_of(table, slice).view([-1]))),
-        );
-        self.summation
-            .require_finite("the output", &table.view([-1]), &by_slice)
-    }
-
-    fn exchange(&self, hosted: &[(Slice, Tensor)]) -> Result<Tensor, TorchError> {
-        let (_, first) = &hosted[0];
-        let [n_rows, width] = [0, 1].map(|dim| first.size()[dim]);
-        let is_alone = self.group().size() == 1;
-
-        // A trial step has only one rank of the batch. Its rows are rotated for the others, because a loss may fail on duplicates.
-        if is_alone && hosted.len() == 1 {
-            let ranks = (0..self.n_images / n_rows).map(|rank| first.roll(rank, 1));
-            return Ok(Tensor::cat(&Vec::from_iter(ranks), 0));
-        }
-
-        let table = Tensor::zeros([self.n_images, width], (first.kind(), first.device()));
-        for (slice, rows) in hosted {
-            rows_of(&table, *slice).copy_(rows);
-        }
-        self.waits.during(table.device(), || self.share(&table)?.wait())?;
-        Ok(table)
-    }
-
-    /// Only one device has set any bit of an element, so a sum of integers copies it.
-    fn share(&self, tensor: &Tensor) -> Result<Handle, TorchError> {
-        self.group()
-            .all_reduce(&tensor.view([-1]).view_dtype(Kind::Int), ReduceOp::Sum)
-    }
-
-    fn group(&self) -> &dyn Collective {
-        &*self.summation.group
+    /// Blames the `hosted` slices whose outputs are not finite, because they spoil the loss of all others. Every device must call it.
+    pub(super) fn require_finite(&self, hosted: &[Slice], summation: &Summation) -> Result<(), StepError> {
+        let of_slice = |&slice: &Slice| (slice, rows_of(&self.table, slice).view([-1]));
+        let by_slice = Vec::from_iter(hosted.iter().map(of_slice));
+        summation.require_finite("the output", &self.table.view([-1]), &by_slice)
     }
 }
 
-pub(super) fn is_first(slice: Slice) -> bool {
+fn is_first(slice: Slice) -> bool {
     slice.positions().start == 0
-}
-
-fn rows_of(table: &Tensor, slice: Slice) -> Tensor {
-    table.narrow(0, slice.positions().start as i64, slice.n_images().into())
 }

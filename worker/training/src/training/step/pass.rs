@@ -2,131 +2,123 @@
 
 use std::sync::Arc;
 
-use m2t_common::recipe::schedule::Rates;
-use m2t_common::{Slice, Step};
-use m2t_encoder::progress;
-use m2t_encoder::state::{Parameters, State, StatisticsSet};
-use m2t_torch::stream::Moment;
+use m2t_common::Slice;
+use m2t_common::recipe::schedule::Schedule;
+use m2t_encoder::progress::{self, LongCall};
+use m2t_encoder::state::{Parameters, StatisticsSet};
+use m2t_torch::stream::{Moment, upload_tensor};
 use m2t_torch::{TorchError, autograd};
-use tch::{Device, Tensor};
+use tch::{Kind, Tensor};
 
-use super::gathering::{Gathering, is_first};
-use super::weights::Weights;
-use crate::training::objective::{Backward, Objective, SliceOutput, StepModel};
+use super::Trainer;
+use crate::training::objective::views::{Targets, ViewObjective};
+use crate::training::objective::whole_batch::SliceForward;
+use crate::training::objective::{Backward, SliceOutput, StepModel};
 use crate::training::reduction::StepError;
 use crate::training::reduction::buckets::Buckets;
 
 pub(super) struct Pass<'a> {
-    pub(super) objective: &'a dyn Objective,
-    pub(super) state: &'a State,
+    pub(super) trainer: &'a Trainer<'a>,
     pub(super) slice: Slice,
-    /// Present if the loss sees the whole batch.
-    pub(super) gathering: Option<&'a Gathering>,
-    pub(super) step: Step,
-    pub(super) rates: Rates,
-    /// Of the schedule: 1 in the first step.
-    pub(super) share_left: f64,
-    pub(super) weights: &'a Weights,
-    /// The factor on the gradient: the slice's weight, times the loss scale of float16.
-    pub(super) scale: f64,
-    pub(super) buckets: &'a Buckets,
+    pub(super) inputs: &'a [Tensor],
+    pub(super) statistics: &'a StatisticsSet,
+    pub(super) at: &'a Schedule,
     pub(super) gradient: &'a Parameters,
 }
 
 impl Pass<'_> {
-    /// Runs the objective on inputs that are on the device. `before_last` runs before its last backward pass.
-    pub(super) fn run(
+    /// Lets `passes` fill the gradient. `before_last` runs before the last backward pass.
+    pub(super) fn learn(
         &self,
-        inputs: &[Tensor],
-        statistics: &StatisticsSet,
+        passes: impl FnOnce(&Pass<'_>, Backward<'_>) -> Result<SliceOutput, StepError>,
         before_last: impl FnOnce(),
     ) -> Result<SliceOutput, StepError> {
-        let shapes = Vec::from_iter(inputs.iter().map(|input| (input.size(), input.kind())));
-        let _first = progress::first_time(self.device(), (shapes, self.buckets.n_frozen));
-
+        let _first = self.first_time("backward");
         let _ = self.gradient.flat.shallow_clone().zero_();
-        let student = self.attach(&self.weights.student)?;
-        let model = self.model(&student, statistics);
-        let backward = Backward::new(self.scale, before_last);
-        let Some((gathering, objective)) = self.gathering.zip(self.objective.of_views()) else {
-            return Ok(self.objective.forward_backward(&model, inputs, backward));
-        };
 
-        let views = objective.views();
-        let forward = objective.forward(&model, inputs, gathering.take_earlier(self.slice));
-        let compute = |table: &Tensor| views.batch_loss(table, &forward, &model, self.state);
-        let (loss, exchanged) = gathering.loss(self.slice, views.rows(&forward), compute)?;
-        if is_first(self.slice) {
-            let factor = self.scale * gathering.n_images as f64 / f64::from(self.slice.n_images());
-            for (parameter, gradient) in self
-                .state
-                .spec
-                .loss_parameters
-                .clone()
-                .zip(&loss.parameter_gradients)
-            {
-                let buffer = &self.gradient.views[parameter - self.state.spec.omitted.n_parameters];
-                buffer.shallow_clone().copy_(&(gradient * factor));
-            }
-        }
-
-        let mut output = views.backward(forward, &loss, self.slice, backward);
-        output.loss.exchanged = exchanged;
-        Ok(output)
+        let loss_scale = self.trainer.loss_scale.map_or(1.0, |scale| scale.attempt.scale);
+        passes(self, Backward::new(self.slice.weight() * loss_scale, before_last))
     }
 
-    /// Runs only the forward passes, for the exchange. They record their graph too, because kernels without one may round differently.
-    pub(super) fn add_outputs(&self, inputs: &[Tensor], statistics: &StatisticsSet) -> Result<(), StepError> {
-        if let Some((gathering, objective)) = self.gathering.zip(self.objective.of_views()) {
-            let shapes = Vec::from_iter(inputs.iter().map(|input| (input.size(), input.kind())));
-            let _first = progress::first_time(self.device(), (shapes, "forward"));
-
-            let student = self.attach(&self.weights.student)?;
-            let forward = objective.forward(&self.model(&student, statistics), inputs, None);
-            gathering.add(self.slice, objective.views().rows(&forward), forward);
-        }
-        Ok(())
+    /// Runs all passes, with a loss that sees only this slice.
+    pub(super) fn forward_backward(&self, backward: Backward<'_>) -> Result<SliceOutput, StepError> {
+        let student = self.attach()?;
+        let objective = self.trainer.objective;
+        Ok(objective.forward_backward(&self.model(&student), &self.on_device(), backward))
     }
 
-    fn model<'a>(&'a self, student: &'a [Tensor], statistics: &'a StatisticsSet) -> StepModel<'a> {
+    /// Runs the forward passes for a loss that sees the whole batch. They always record their graph, because kernels without one may
+    /// round differently.
+    pub(super) fn forward<'a>(
+        &self,
+        objective: &'a dyn ViewObjective,
+        targets: Option<Targets>,
+    ) -> Result<SliceForward<'a>, StepError> {
+        let _first = self.first_time("forward");
+        let student = self.attach()?;
+        Ok(SliceForward::of(
+            objective,
+            &self.model(&student),
+            &self.on_device(),
+            targets,
+        ))
+    }
+
+    pub(super) fn model<'a>(&'a self, student: &'a [Tensor]) -> StepModel<'a> {
+        let step = self.trainer.state.step;
         StepModel {
             student,
-            teacher: &self.weights.teacher,
-            statistics,
-            rates: self.rates,
-            step: self.step,
-            share_left: self.share_left,
+            teacher: &self.trainer.weights.teacher,
+            statistics: self.statistics,
+            n_fixed_norms: self.trainer.fixed.n_norms,
+            step,
+            rates: self.at.at(step),
+            share_left: self.at.share_after(step),
         }
     }
 
     /// Reports the gradients that are complete before the last backward pass, and returns the moment at which that begins.
     pub(super) fn begin_last_backward(&self) -> Result<Moment, TorchError> {
-        for parameter in self
-            .objective
+        let Trainer { state, objective, .. } = self.trainer;
+        let readiness = &self.trainer.buckets().readiness;
+        for parameter in objective
             .done_before_last_pass()
-            .chain(self.state.spec.loss_parameters.clone())
+            .chain(state.spec.loss_parameters.clone())
         {
-            let trained = parameter - self.state.spec.omitted.n_parameters;
-            self.buckets.readiness.mark_ready(trained, self.device());
+            readiness.mark_ready(parameter - state.spec.omitted.n_parameters, state.device());
         }
-        Moment::record(self.device())
+        Moment::record(state.device())
     }
 
-    fn device(&self) -> Device {
-        self.state.device()
+    fn first_time(&self, passes: &str) -> Option<LongCall> {
+        let trainer = self.trainer;
+        let shapes = Vec::from_iter(self.inputs.iter().map(Tensor::size));
+        let work = (passes, shapes, trainer.activations, trainer.buckets().n_frozen);
+        progress::first_time(trainer.state.device(), work)
     }
 
-    /// Returns the weights with their gradients' buffers attached. A GPU adds the gradients of a whole bucket with one
+    fn on_device(&self) -> Vec<Tensor> {
+        let device = self.trainer.state.device();
+        let moved = |input: &Tensor| match input.kind() {
+            Kind::Bool => input.shallow_clone(),
+            _ if input.is_floating_point() => upload_tensor(input, device).to_kind(self.trainer.activations),
+            _ => upload_tensor(input, device),
+        };
+        self.inputs.iter().map(moved).collect()
+    }
+
+    /// Returns the student's weights with their gradients' buffers attached. A GPU adds the gradients of a whole bucket with one
     /// kernel. A CPU adds each while it is in the cache. Frozen weights get no buffer, so the backward pass ends
     /// before them.
-    fn attach(&self, weights: &[Tensor]) -> Result<Vec<Tensor>, StepError> {
-        let device = self.device();
+    fn attach(&self) -> Result<Vec<Tensor>, StepError> {
+        let Trainer { state, weights, .. } = self.trainer;
+        let device = state.device();
         let &Buckets {
             n_frozen,
             ref readiness,
             ..
-        } = self.buckets;
-        let (omitted, weights) = weights.split_at(self.state.spec.omitted.n_parameters);
+        } = self.trainer.buckets();
+        let (omitted, weights) = weights.student.split_at(state.spec.omitted.n_parameters);
         let groups: Vec<_> = if device.is_cuda() {
             let buckets = readiness.buckets.iter().rev();
             buckets.map(|bucket| bucket.parameters.clone()).collect()

@@ -6,12 +6,12 @@ use m2t_common::Slice;
 use m2t_common::protocol::machine::StopRequest;
 use m2t_common::protocol::report::Exchange;
 use m2t_common::recipe::schedule::Schedule;
-use m2t_torch::collective::{Handle, ReduceOp};
+use m2t_torch::collective::Handle;
 use m2t_torch::flat::{self, Clipping};
 use m2t_torch::stream::Moment;
-use tch::{Kind, Tensor};
+use tch::Tensor;
 
-use super::gathering::Gathering;
+use super::gathering::Gathered;
 use super::loss_scale::LossScale;
 use super::{PendingStep, Trainer};
 use crate::training::objective::SliceOutput;
@@ -73,7 +73,7 @@ impl ReducedStep {
 
 impl Trainer<'_> {
     /// Reduces over all slices, and proves the sums. Every device of the group must call it.
-    pub fn reduce(
+    pub(super) fn reduce(
         &self,
         mut pending: PendingStep,
         at: &Schedule,
@@ -105,14 +105,14 @@ impl Trainer<'_> {
         let statistics = statistics.send()?;
         let examples = pending.examples.take();
         let shared = examples.as_ref().map(|own| own.share(self.group())).transpose()?;
-        let gathering = self.gathering.as_ref();
-        let (loss_buffers, sent) = gathering.map_or(Ok(None), Gathering::share_buffers)?.unzip();
+        let gathered = pending.gathered.as_ref();
+        let (loss_buffers, sent) = gathered.map_or(Ok(None), |all| all.share_buffers(self))?.unzip();
 
         let (mut gradient, effort) = reducer.finish(last_bucket)?;
         let n_bytes = effort.n_bytes
             + statistics.n_bytes()
             + examples.as_ref().map_or(0, Examples::n_bytes)
-            + gathering.map_or(0, Gathering::n_bytes);
+            + gathered.map_or(0, Gathered::n_bytes);
         let sum = statistics.finish()?;
         shared.into_iter().chain(sent).try_for_each(Handle::wait)?;
         let mut timing = ReductionTiming {
@@ -148,7 +148,7 @@ impl Trainer<'_> {
             return Err(StepError::Overflow);
         }
         if !values.is_finite() {
-            gathering.map_or(Ok(()), Gathering::require_finite)?;
+            gathered.map_or(Ok(()), |all| all.require_finite(&self.slices, &self.summation))?;
 
             // Blame only the slices whose loss is not finite, because the gradients of sound slices may overflow too.
             let mut checked = if self.loss_scale.is_some() && !values.is_overflow() {
@@ -183,16 +183,13 @@ impl Trainer<'_> {
         let Some((muon, inputs)) = self.optimizer.matrix_steps().zip(inputs) else {
             return Ok(None);
         };
-        // A trial step has only one rank of the batch.
         if self.group().size() == 1 {
             return Ok(Some(muon.steps(|_| true, inputs)));
         }
 
         let is_own = |image| self.slices.iter().any(|slice| slice.positions().contains(&image));
         let steps = muon.steps(is_own, inputs);
-        // Only one device has set any bit of an element, so a sum of integers copies it.
-        let bits = steps.view_dtype(Kind::Int);
-        let share = || self.group().all_reduce(&bits, ReduceOp::Sum)?.wait();
+        let share = || self.summation.share(&steps)?.wait();
         self.waits.during(steps.device(), share)?;
         Ok(Some(steps))
     }

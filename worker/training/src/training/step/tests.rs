@@ -9,7 +9,7 @@ use m2t_common::recipe::resolve::{RecipeSource, resolve, resolve_with_origins};
 use m2t_common::recipe::{Dtype, OptimizerKind, Reduction, TeacherStatistics};
 use m2t_encoder::hardware::Hardware;
 use m2t_torch::TorchError;
-use m2t_torch::collective::{Handle, Operation, Proof, SingleDevice};
+use m2t_torch::collective::{Handle, Operation, Proof};
 use tch::Device;
 
 use super::*;
@@ -300,7 +300,11 @@ impl Bench {
         let mut trainer = self.trainer();
         let mut pending = trainer.begin();
         for views in &batch[..n_ranks] {
-            trainer.forward_backward(&mut pending, views, &schedule).unwrap();
+            trainer
+                .add_slice(&mut pending, views, &schedule, |pass, backward| {
+                    pass.forward_backward(backward)
+                })
+                .unwrap();
         }
         (trainer, pending)
     }

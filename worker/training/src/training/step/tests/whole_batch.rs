@@ -83,7 +83,7 @@ fn a_check_notices_a_wrong_output_or_buffer_that_the_exchange_has_delivered() {
 
         let statistics = trainer.statistics_of_all().unwrap();
         let slice = trainer.slices[spoilt_slice];
-        let mut again = || {
+        let again = || {
             of(&trainer
                 .recompute(slice, &images[spoilt_slice], &statistics, &schedule)
                 .unwrap())
