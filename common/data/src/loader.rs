@@ -42,7 +42,7 @@ use window::{FOREVER, Window};
 pub use evaluate::{CenterCrop, CenterViews, center_views, sketched_views, tile_views, whole_pictures};
 pub use filler::fill_cache;
 pub use read_watchdog::SlowFile;
-pub use resident::{DrawnImage, ImageFacts, Pixels, ResidentSet, RoomError, room_for_images};
+pub use resident::{DrawnImage, ImageFacts, Pixels, ResidentSet};
 pub use unreadable::Outage;
 pub use views::{ElementType, Views};
 

@@ -3,6 +3,7 @@
 //! The constants are fitted to the peaks of libtorch's allocator, which `cargo xtask bench gpu-counts` prints beside the estimate.
 //! Checks and the trial step need no more than a step.
 
+use std::ffi::OsString;
 use std::ops::RangeInclusive;
 
 use super::{Distillation, Dtype, Method, Model, OptimizerKind, Recipe, TeacherFacts, ViewKinds};
@@ -11,6 +12,8 @@ use super::{Distillation, Dtype, Method, Model, OptimizerKind, Recipe, TeacherFa
 pub const ALLOWANCE: u64 = 1536 << 20;
 /// The most that a GPU spends on separate gradients for further slices, unless it is deterministic.
 pub const SEPARATE_GRADIENT_BYTES: u64 = 128 << 20;
+/// Environment variable with the MiB that resident images may take, instead of what the step leaves.
+pub const ROOM_VARIABLE: &str = "M2T_GPU_IMAGES_MIB";
 
 /// Copies of the parameters: student and teacher, both also in 16 bits, the optimizer's buffers, a gradient and its mean.
 const PARAMETER_COPIES: f64 = 7.0;
@@ -44,6 +47,10 @@ pub struct GpuStep {
     pub teacher_bytes: u64,
     pub optimizer: OptimizerKind,
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("{ROOM_VARIABLE} is {0:?}; set it to a number of MiB, such as 4096")]
+pub struct RoomError(String);
 
 impl GpuStep {
     /// The slices that a GPU needs room for, so that it can take over from a lost one.
@@ -157,6 +164,30 @@ impl GpuStep {
             Self { n_slices, ..self }.bytes(n_images.into()) <= memory
         })
     }
+}
+
+/// Returns the bytes that images may take on a GPU with so much `memory`, whose slices have these sizes. `typed` is the value of
+/// [`ROOM_VARIABLE`].
+///
+/// The estimate of a step counts twice. That leaves room for checks, evaluations and cuDNN's fastest algorithms.
+pub fn room_for_images(
+    recipe: &Recipe,
+    memory: u64,
+    slices: &[u32],
+    typed: Option<OsString>,
+) -> Result<u64, RoomError> {
+    if let Some(typed) = typed.filter(|typed| !typed.is_empty()) {
+        let typed = typed.to_string_lossy();
+        let mib: u64 = typed.trim().parse().map_err(|_| RoomError(typed.to_string()))?;
+        return Ok(mib.saturating_mul(1 << 20));
+    }
+
+    let mut step = GpuStep::of(recipe);
+    step.n_slices = step.n_slices.max(slices.len() as u64);
+    let rank = recipe.training.batch_per_rank();
+    let n_images = slices.iter().copied().fold(rank, u32::max);
+    let needed = step.bytes(n_images.into()).saturating_mul(2) - ALLOWANCE;
+    Ok(memory.saturating_sub(needed))
 }
 
 /// Estimates the float32 weights of a frozen teacher, which stay on the GPU. A ViT uses each weight once per token.

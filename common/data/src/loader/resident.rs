@@ -6,17 +6,14 @@
 use std::collections::HashMap;
 use std::sync::Mutex;
 
-use m2t_common::recipe::gpu_memory::{ALLOWANCE, GpuStep};
+use m2t_common::recipe::View;
 use m2t_common::recipe::sampler::Sample;
-use m2t_common::recipe::{Recipe, View};
 use m2t_pictures::augment::{Canvas, CropBox, ViewParameters};
 use m2t_pictures::decode::Image;
 use m2t_system::parallel::lock;
 
 use super::{ElementType, Replacement, SliceViews};
 
-/// Environment variable with the MiB that resident images may take, instead of what the step leaves.
-const ROOM_VARIABLE: &str = "M2T_GPU_IMAGES_MIB";
 /// Batches of larger images would take gigabytes of pinned memory. `images.reduce_to` serves them better.
 const LARGEST_MEAN_BYTES: u64 = 4 << 20;
 /// An image that is not kept travels whole if it has at most so many times the bytes of its crops.
@@ -64,30 +61,6 @@ pub enum Pixels {
     Whole(Image),
     /// For each view its resized crop, which its parameters then take whole.
     Crops(Vec<Image>),
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("{ROOM_VARIABLE} is {0:?}; set it to a number of MiB, such as 4096")]
-pub struct RoomError(String);
-
-/// Returns the bytes that images may take on a GPU with so much `memory`, whose slices have these sizes.
-///
-/// The estimate of a step counts twice. That leaves room for checks, evaluations and cuDNN's fastest algorithms.
-pub fn room_for_images(recipe: &Recipe, memory: u64, slices: &[u32]) -> Result<u64, RoomError> {
-    if let Some(typed) = std::env::var_os(ROOM_VARIABLE).filter(|typed| !typed.is_empty()) {
-        let typed = typed.to_string_lossy();
-        let mib: u64 = typed.trim().parse().map_err(|_| RoomError(typed.to_string()))?;
-        return Ok(mib.saturating_mul(1 << 20));
-    }
-
-    let mut step = GpuStep::of(recipe);
-    step.n_slices = step.n_slices.max(slices.len() as u64);
-    let n_images = slices
-        .iter()
-        .copied()
-        .fold(recipe.training.batch_per_rank(), u32::max);
-    let needed = step.bytes(n_images.into()).saturating_mul(2) - ALLOWANCE;
-    Ok(memory.saturating_sub(needed))
 }
 
 impl ResidentSet {

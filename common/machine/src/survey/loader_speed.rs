@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use m2t_common::recipe::gpu_memory::{ROOM_VARIABLE, room_for_images};
 use m2t_common::recipe::sampler::DistributedSampler;
 use m2t_common::{Rank, Recipe, Slice, Step};
 use m2t_data::Index;
 use m2t_data::decode::DecodeRules;
 use m2t_data::index::CacheNeed;
-use m2t_data::loader::{
-    ElementType, Loader, LoaderSettings, PrecomputedFeatures, ResidentSet, room_for_images,
-};
+use m2t_data::loader::{ElementType, Loader, LoaderSettings, PrecomputedFeatures, ResidentSet};
 
 /// The measurement ends after this time, or after [`MAX_BATCHES`].
 const DURATION: Duration = Duration::from_secs(3);
@@ -47,7 +46,7 @@ pub fn loader_speed(
     gpu_memory: Option<u64>,
 ) -> Result<LoaderSpeed> {
     let room = gpu_memory
-        .map(|memory| room_for_images(recipe, memory, &[]))
+        .map(|memory| room_for_images(recipe, memory, &[], std::env::var_os(ROOM_VARIABLE)))
         .transpose()?;
     let set = room.map(|room| Arc::new(ResidentSet::new(room, index.n_samples())));
     let measure =

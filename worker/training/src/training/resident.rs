@@ -16,11 +16,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use itertools::{Itertools, izip};
 use m2t_common::recipe::View;
+use m2t_common::recipe::gpu_memory::{ROOM_VARIABLE, room_for_images};
 use m2t_common::recipe::sampler::Sample;
 use m2t_common::{Recipe, Slice};
 use m2t_data::Index;
 use m2t_data::decode::DecodeRules;
-use m2t_data::loader::{DrawnImage, Pixels, Replacement, ResidentSet, SliceViews, room_for_images};
+use m2t_data::loader::{DrawnImage, Pixels, Replacement, ResidentSet, SliceViews};
 use m2t_torch::views::{DeviceImage, UploadedTable, ViewKernels, ViewTable, upload_images};
 use parking_lot::Mutex;
 use tch::Device;
@@ -98,7 +99,8 @@ impl GpuViews {
     ) -> anyhow::Result<Arc<ImageStore>> {
         let rules = DecodeRules::of(recipe);
         let sizes = Vec::from_iter(slices.iter().map(|slice| slice.n_images()));
-        let mut room = room_for_images(recipe, self.memory, &sizes).map_err(InputError::new)?;
+        let typed = std::env::var_os(ROOM_VARIABLE);
+        let mut room = room_for_images(recipe, self.memory, &sizes, typed).map_err(InputError::new)?;
         if self.has_given_way.load(Ordering::Relaxed) {
             room = 0;
         }
