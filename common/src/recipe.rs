@@ -279,10 +279,7 @@ impl Recipe {
         }
 
         let in_steps = |epochs: &u64| epochs.saturating_mul(steps_per_epoch);
-        let total_steps = match training.length {
-            Length::Epochs(epochs) => in_steps(&epochs),
-            Length::Steps(steps) => steps,
-        };
+        let total_steps = training.length.in_steps(steps_per_epoch);
         let warmup_steps = match training.lr_schedule {
             LearningRateSchedule::WarmupCosine => in_steps(&training.warmup_epochs),
             LearningRateSchedule::Cosine | LearningRateSchedule::Multistep => 0,

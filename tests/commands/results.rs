@@ -55,7 +55,7 @@ fn table(fixture: &CommandFixture, runs: &str) -> (String, Vec<Vec<String>>) {
     };
     let rows = text
         .lines()
-        .filter(|line| !line.contains("---"))
+        .filter(|line| line.starts_with('|') && !line.contains("---"))
         .map(cells)
         .collect();
     (text, rows)

@@ -7,6 +7,7 @@
 mod first_release;
 mod folder;
 mod handshake;
+mod methods;
 mod python_names;
 mod release;
 mod stored;

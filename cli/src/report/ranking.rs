@@ -2,13 +2,17 @@
 
 use itertools::Itertools;
 use m2t_common::quality::evaluation::{Difference, EvaluationLine, Method};
+use m2t_common::recipe::{Recipe, key};
 use serde::Serialize;
 
 use super::run::RunReport;
-use super::table::{Column, Draw, ResultTable, Row, mean, scatter};
+use super::table::{Column, Draw, ResultTable, Row, mean, mean_start, scatter};
 
 /// Student's t that chance exceeds in 5 % of the cases, for 1 to 10 degrees of freedom.
 const CRITICAL_T: [f64; 10] = [12.71, 4.3, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26, 2.23];
+
+/// A sentence names so many settings or keys, and counts the others.
+const MOST_NAMED: usize = 4;
 
 /// All runs on one data set by one protocol.
 #[derive(Serialize)]
@@ -58,34 +62,53 @@ pub(super) fn of(runs: &[RunReport]) -> Vec<Ranking> {
         .into_iter()
         .flat_map(|method| Ranking::by(method, runs, &table))
         .collect_vec();
-    if let Some((first, text)) = rankings.first_mut().zip(different_methods(runs)) {
-        first.findings.insert(
-            0,
-            Finding {
-                text,
-                is_decided: false,
-            },
-        );
+    if let Some(first) = rankings.first_mut() {
+        let remarks = [different_methods(runs), unranked(&table)].into_iter().flatten();
+        first.findings.splice(..0, remarks.map(Finding::remark));
     }
     rankings
 }
 
-/// A setting may have made the automatic recipe choose another method, which a sweep must not take for the setting's effect.
+/// The data or a setting may have made the automatic recipe choose another method, which a sweep must not take for the setting's effect.
 fn different_methods(runs: &[RunReport]) -> Option<String> {
     let recipes = runs
         .iter()
         .filter_map(|run| Some((&run.name, run.full_recipe()?)));
-    let trained = recipes
-        .filter(|(_, recipe)| recipe.training.linear.is_none())
+    let trained = recipes.filter(|(_, recipe)| recipe.training.linear.is_none());
+    let is_named = |recipe: &Recipe| {
+        let given = recipe.history.as_ref().and_then(|history| history.given.as_ref());
+        given.is_some_and(|given| given.contains(key::loss.name))
+    };
+    let methods = trained
+        .clone()
+        .unique_by(|(_, recipe)| recipe.method().name())
         .collect_vec();
-    if trained.iter().map(|(_, recipe)| recipe.method()).all_equal() {
+    if methods.len() < 2 || trained.into_iter().all(|(_, recipe)| is_named(recipe)) {
         return None;
     }
 
-    let mut each = trained
+    let mut each = methods
         .iter()
         .map(|(name, recipe)| format!("{name} uses {}", recipe.method()));
     Some(format!("the training methods differ: {}", each.join("; ")))
+}
+
+fn unranked(table: &ResultTable<'_>) -> Option<String> {
+    let flawed = table
+        .rows
+        .iter()
+        .filter_map(|row| Some(format!("{} ({})", table.label(row), row.flaw()?)));
+    let names = listed(flawed.collect_vec().iter());
+    (!names.is_empty()).then(|| format!("not ranked: {names}"))
+}
+
+impl Finding {
+    fn remark(text: String) -> Self {
+        Self {
+            text,
+            is_decided: false,
+        }
+    }
 }
 
 pub(super) fn title(method: Method) -> &'static str {
@@ -124,7 +147,7 @@ impl Ranking {
                 ranking.cells[entry.place] =
                     Some(entry.cell(leader.and_then(|leader| entry.line.difference_from(leader.line))));
             }
-            ranking.conclude(settings, runs);
+            ranking.conclude(settings, runs, table);
             rankings.push(ranking);
         }
 
@@ -143,18 +166,15 @@ impl Ranking {
                 .map(|group| listed(group.iter().map(|setting| &setting.name)))
                 .unique()
                 .join(" / ");
-            first.findings.push(Finding {
-                text: format!(
-                    "not comparable, because the images or the evaluation's settings differ: {names}"
-                ),
-                is_decided: false,
-            });
+            let text =
+                format!("not comparable, because the images or the evaluation's settings differ: {names}");
+            first.findings.push(Finding::remark(text));
         }
         rankings
     }
 
     /// `settings` begin with the most accurate one.
-    fn conclude(&mut self, settings: &[Setting<'_>], runs: &[RunReport]) {
+    fn conclude(&mut self, settings: &[Setting<'_>], runs: &[RunReport], table: &ResultTable<'_>) {
         let Some((leader, others)) = settings.split_first().filter(|(_, others)| !others.is_empty()) else {
             return;
         };
@@ -165,12 +185,16 @@ impl Ranking {
             [&beaten, &close].map(|all| listed(all.iter().map(|setting| &setting.name)));
 
         let name = &leader.name;
-        let caveat = leader.caveat();
-        let text = match caveat {
+        let caveat = leader.caveat(&beaten);
+        let mut text = match &caveat {
             _ if beaten.is_empty() => format!("{name} is not measurably better than {of_close}"),
             Some(caveat) => format!("{name} scores higher than {of_beaten}, but {caveat}"),
             None if close.is_empty() => format!("{name} is measurably better than {of_beaten}"),
             None => format!("{name} is measurably better than {of_beaten}, but not than {of_close}"),
+        };
+        text += match seed_variance(settings) {
+            Some(_) => " (by the test images and a t-test over the seeds)",
+            None => " (by the test images alone; with one seed each, luck in training is not ruled out)",
         };
 
         let is_decided = !beaten.is_empty() && caveat.is_none();
@@ -181,6 +205,16 @@ impl Ranking {
             );
         }
         self.findings.push(Finding { text, is_decided });
+
+        let further = beaten
+            .iter()
+            .flat_map(|other| table.further_keys_of(leader.row, other.row));
+        let further = listed(further.sorted().dedup());
+        if !further.is_empty() {
+            let text =
+                format!("the lead may also come from keys that you did not set, and that differ: {further}");
+            self.findings.push(Finding::remark(text));
+        }
     }
 }
 
@@ -211,16 +245,34 @@ impl Setting<'_> {
     }
 
     /// Returns another explanation of a lead than a better encoder.
-    fn caveat(&self) -> Option<&'static str> {
+    fn caveat(&self, beaten: &[&Self]) -> Option<String> {
         let Draw { line, run, .. } = self.median();
-        let context = line.context?;
-        if context.warning(line.n_images).is_some() {
-            Some("many of the held-out images are duplicates of training images")
-        } else if run.distils() && context.is_mostly_trained_on(line.n_images) {
-            Some("it was distilled on the held-out images")
+        if line
+            .context
+            .is_some_and(|own| own.warning(line.n_images).is_some())
+        {
+            Some("many of the held-out images are duplicates of training images".to_owned())
+        } else if run.distils()
+            && line
+                .context
+                .is_some_and(|own| own.is_mostly_trained_on(line.n_images))
+        {
+            Some("it was distilled on the held-out images".to_owned())
         } else {
-            None
+            beaten.iter().find_map(|other| self.head_start(other))
         }
+    }
+
+    /// Returns a clause if most of the lead was there before training, although the user has not chosen other weights.
+    fn head_start(&self, other: &Self) -> Option<String> {
+        let lead = 100.0 * (mean(&self.draws) - mean(&other.draws));
+        let at_start = 100.0 * (mean_start(&self.draws)? - mean_start(&other.draws)?);
+        (at_start > lead / 2.0 && self.row.starts_like(other.row)).then(|| {
+            format!(
+                "its lead over {} is {lead:.1} points, and was {at_start:.1} before training",
+                other.name
+            )
+        })
     }
 }
 
@@ -243,7 +295,11 @@ fn settings<'a>(column: &Column, table: &'a ResultTable<'a>) -> Vec<Setting<'a>>
         };
         Some(Setting { name, row, draws })
     };
-    let all = table.rows.iter().filter_map(setting);
+    let all = table
+        .rows
+        .iter()
+        .filter(|row| row.flaw().is_none())
+        .filter_map(setting);
     all.sorted_by(|one, other| mean(&other.draws).total_cmp(&mean(&one.draws)))
         .collect()
 }
@@ -267,6 +323,11 @@ fn entries<'a>(column: &Column, runs: &'a [RunReport]) -> Vec<Entry<'a>> {
 fn listed<'a>(names: impl Iterator<Item = &'a String>) -> String {
     let names = names.collect_vec();
     match &names[..] {
+        all if all.len() > MOST_NAMED + 1 => format!(
+            "{} and {} more",
+            all[..MOST_NAMED].iter().join(", "),
+            all.len() - MOST_NAMED
+        ),
         [earlier @ .., last] if !earlier.is_empty() => format!("{} and {last}", earlier.iter().join(", ")),
         _ => names.iter().join(""),
     }

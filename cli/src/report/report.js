@@ -272,7 +272,7 @@ document.body.append(
     "main",
     {},
     ...(several ? [comparisonSection(), ...runs.flatMap(problemBanners)] : []),
-    results.rows.length > 0 ? section("Results", table(results.titles, results.rows), note("In %, with the standard error of the mean over seeds.")) : null,
+    results.rows.length > 0 ? section("Results", table(results.titles, results.rows), ...results.notes.map((text) => note(text))) : null,
     plots.length > 0 ? axisButtons(plots) : null,
     element("section", { class: "charts" }, ...plots.map(({ figure }) => figure)),
     note(plots.length > 0 ? "Lines are running means; bands reach to the extremes. Vertical lines mark regroups and branches. Time counts only the training steps." : "There is no step to draw yet."),

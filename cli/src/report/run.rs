@@ -223,9 +223,10 @@ impl RunReport {
                 .unwrap_or_default();
             encoder.n_samples = manifest.n_samples;
         } else if let Some(recipe) = self.full_recipe() {
-            let history = Some(history::of_run(&self.folder, recipe));
+            let mut history = history::of_run(&self.folder, recipe);
+            history.time = history.time.filter(|_| !self.events.has_ordered_deadline);
             encoder.recipe = Some(Recipe {
-                history,
+                history: Some(history),
                 ..recipe.clone()
             });
             encoder.fingerprint = self.fingerprint().unwrap_or_default().to_owned();

@@ -3,37 +3,38 @@
 //! The encoders of a row have one history, apart from their seeds. No cell depends on the order of the arguments.
 
 mod columns;
+mod rows;
 mod text;
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use itertools::Itertools;
 use m2t_common::quality::evaluation::EvaluationLine;
-use m2t_common::recipe::history::Experiment;
-use m2t_common::recipe::keys::Key;
+use m2t_common::recipe::EncoderKind;
+use m2t_common::recipe::keys::{Key, key};
 use m2t_run_files::names::{distinct_names, without_seeds};
 use m2t_run_files::results::ResultRecord;
 
 use super::run::RunReport;
+use rows::{Outcome, Setting};
 
 pub(super) use columns::Column;
 pub(super) use text::TableFormat;
 
-/// What made an encoder, as text by key.
-type Settings = BTreeMap<String, String>;
-
 pub(super) struct ResultTable<'a> {
     /// The keys that explain how the rows differ.
     keys: Vec<String>,
+    /// The others that differ, because a preset or m2t has chosen them.
+    further_keys: Vec<String>,
     pub(super) columns: Vec<Column>,
     pub(super) rows: Vec<Row<'a>>,
 }
 
 pub(super) struct Row<'a> {
     name: String,
-    settings: Settings,
+    setting: Setting,
     /// One for each seed.
     encoders: Vec<Encoder<'a>>,
 }
@@ -46,12 +47,14 @@ type Encoder<'a> = Vec<(&'a RunReport, &'a ResultRecord)>;
 pub(super) struct Draw<'a> {
     pub(super) score: f64,
     pub(super) run: &'a RunReport,
+    /// Of the same encoder before its first step, if its run has measured that.
+    start: Option<f64>,
     pub(super) line: &'a EvaluationLine,
 }
 
 impl<'a> ResultTable<'a> {
     pub(super) fn of(runs: &'a [RunReport]) -> Self {
-        let mut rows = rows_of(runs);
+        let mut rows = rows::of(runs);
         let folders = rows.iter().map(Row::folder).collect_vec();
         for (row, name) in rows.iter_mut().zip(distinct_names(&folders)) {
             row.name = row.model_name().unwrap_or(name);
@@ -59,19 +62,30 @@ impl<'a> ResultTable<'a> {
 
         let keys = explaining_keys(&rows);
         rows.sort_by(|one, other| {
-            let by_key = |key: &String| by_value(one.settings.get(key), other.settings.get(key));
-            let is_trained = |row: &Row<'_>| row.settings.contains_key("step");
-            let first = is_trained(one).cmp(&is_trained(other));
+            let by_key = |key: &String| by_value(one.value(key), other.value(key));
+            let first = one.setting.is_trained.cmp(&other.setting.is_trained);
             keys.iter()
                 .map(by_key)
                 .fold(first, Ordering::then)
                 .then(one.name.cmp(&other.name))
         });
+        let pairs = rows.iter().array_combinations();
+        let differing = pairs.flat_map(|[one, other]| one.further_keys(other, &keys));
         Self {
+            further_keys: differing.sorted().dedup().cloned().collect(),
             keys,
             columns: Column::all(runs),
             rows,
         }
+    }
+
+    /// Returns the keys in which two rows differ although the table has no column for them.
+    pub(super) fn further_keys_of<'b>(
+        &'b self,
+        one: &'b Row<'_>,
+        other: &'b Row<'_>,
+    ) -> impl Iterator<Item = &'b String> {
+        one.further_keys(other, &self.keys)
     }
 
     /// Returns the name of a row, with its keys if another has the same name.
@@ -81,12 +95,12 @@ impl<'a> ResultTable<'a> {
             .iter()
             .filter(|other| other.name == row.name)
             .collect_vec();
-        let differs = |key: &&String| !namesakes.iter().map(|other| other.settings.get(*key)).all_equal();
+        let differs = |key: &&String| !namesakes.iter().map(|other| other.value(key)).all_equal();
         let keys = self.keys.iter().filter(differs);
         let values = keys.filter_map(|key| {
             Some(format!(
                 "{key} {}",
-                row.settings.get(key).filter(|value| !value.is_empty())?
+                row.value(key).filter(|value| !value.is_empty())?
             ))
         });
         match values.collect_vec()[..] {
@@ -108,6 +122,7 @@ impl<'a> Row<'a> {
                 .unique_by(|(_, record)| record.seed)
                 .map(|&(run, record)| Draw {
                     score: record.evaluation.score(),
+                    start: start_of(run, column).filter(|_| record.step().0 > 0),
                     run,
                     line: &record.evaluation,
                 });
@@ -131,6 +146,34 @@ impl<'a> Row<'a> {
         self.encoders.iter().flatten().map(|(run, _)| *run)
     }
 
+    /// Returns a word for a row whose runs have no valid result.
+    pub(super) fn flaw(&self) -> Option<Outcome> {
+        Some(self.setting.outcome).filter(|outcome| *outcome != Outcome::Finished)
+    }
+
+    /// Whether both began from the same kind of weights.
+    pub(super) fn starts_like(&self, other: &Self) -> bool {
+        self.value(rows::INIT) == other.value(rows::INIT)
+    }
+
+    fn value(&self, key: &str) -> Option<&String> {
+        self.setting.values.get(key)
+    }
+
+    /// Returns the mean time of an encoder's steps, if the runs know it of all.
+    fn training_seconds(&self) -> Option<f64> {
+        let of_encoder = |encoder: &Encoder<'_>| {
+            let mut own = encoder
+                .iter()
+                .filter(|(run, _)| run.frozen.is_none() && run.branch.is_none());
+            let (run, record) = own.next()?;
+            let seconds = run.stepping_seconds * record.step().0 as f64 / run.n_steps as f64;
+            (seconds > 0.0).then_some(seconds)
+        };
+        let sum: Option<f64> = self.encoders.iter().map(of_encoder).sum();
+        Some(sum? / self.encoders.len() as f64)
+    }
+
     fn folder(&self) -> PathBuf {
         let first = |encoder: &Encoder<'_>| encoder.iter().map(|(run, _)| run.encoder.folder.clone()).min();
         without_seeds(&self.encoders.iter().filter_map(first).collect_vec())
@@ -138,17 +181,13 @@ impl<'a> Row<'a> {
 
     /// Returns the name of a baseline from the hub.
     fn model_name(&self) -> Option<String> {
-        let init = self
-            .settings
-            .get("init")
-            .filter(|_| !self.settings.contains_key("step"))?;
+        let init = self.value(rows::INIT).filter(|_| !self.setting.is_trained)?;
         let (name, _digest) = init.split_once(' ')?;
         name.contains('/').then(|| name.to_owned())
     }
 
     /// Whether the user has chosen a key's value. Otherwise it follows from the preset, or from other keys.
     fn has_given(&self, key: &str) -> bool {
-        let has_changed = self.settings.get(key).is_some_and(|value| value.contains('→'));
         let is_given = |run: &RunReport| {
             let history = run
                 .encoder
@@ -159,15 +198,39 @@ impl<'a> Row<'a> {
                 .and_then(|history| history.given.as_ref())
                 .is_none_or(|given| given.contains(key))
         };
-        has_changed || self.runs().any(is_given)
+        self.setting.changed.contains(key) || self.runs().any(is_given)
     }
 
     /// A row lacks the keys that have no effect on it, and a baseline those of training.
     fn differing_keys<'b>(&'b self, other: &'b Self) -> impl Iterator<Item = &'b String> {
         let differs =
-            |(key, value): &(&String, &String)| other.settings.get(*key).is_some_and(|other| other != *value);
-        self.settings.iter().filter(differs).map(|(key, _)| key)
+            |(key, value): &(&String, &String)| other.value(key).is_some_and(|other| other != *value);
+        self.setting.values.iter().filter(differs).map(|(key, _)| key)
     }
+
+    fn further_keys<'b>(&'b self, other: &'b Self, shown: &'b [String]) -> impl Iterator<Item = &'b String> {
+        let are_trained = self.setting.is_trained && other.setting.is_trained;
+        self.differing_keys(other)
+            .filter(move |key| are_trained && !shown.contains(key))
+    }
+}
+
+/// Returns the best that the first weights of a run give.
+fn start_of(run: &RunReport, column: &Column) -> Option<f64> {
+    let is_of_start =
+        |record: &&ResultRecord| record.step().0 == 0 && record.evaluation.encoder == EncoderKind::Teacher;
+    let own = run
+        .results
+        .iter()
+        .filter(is_of_start)
+        .filter(|record| column.has(record));
+    own.map(|record| record.evaluation.score()).reduce(f64::max)
+}
+
+/// Returns the mean before training, if it is known of all.
+pub(super) fn mean_start(draws: &[Draw<'_>]) -> Option<f64> {
+    let sum: Option<f64> = draws.iter().map(|draw| draw.start).sum();
+    Some(sum? / draws.len() as f64).filter(|_| !draws.is_empty())
 }
 
 pub(super) fn mean(draws: &[Draw<'_>]) -> f64 {
@@ -180,96 +243,14 @@ pub(super) fn scatter(draws: &[Draw<'_>]) -> f64 {
     draws.iter().map(|draw| (draw.score - mean).powi(2)).sum()
 }
 
-/// Encoders with the same history and seed can still differ, as on GPUs. Such a repeat is no further seed, and gets a row of its own.
-fn rows_of(runs: &[RunReport]) -> Vec<Row<'_>> {
-    let mut encoders: BTreeMap<((Settings, String), String), Encoder<'_>> = BTreeMap::new();
-    for run in runs {
-        for record in run.final_results() {
-            if let Some(experiment) = experiment_of(run, record) {
-                let state = if !experiment.0.contains_key("step") {
-                    String::new()
-                } else {
-                    run.state_at(record.step())
-                };
-                encoders
-                    .entry((experiment, state))
-                    .or_default()
-                    .push((run, record));
-            }
-        }
-    }
-
-    let mut rows: BTreeMap<Settings, Vec<Encoder<'_>>> = BTreeMap::new();
-    for (experiment, repeats) in &encoders
-        .into_iter()
-        .chunk_by(|((experiment, _), _)| experiment.clone())
-    {
-        for (number, (_, encoder)) in (1..).zip(repeats) {
-            let mut settings = experiment.0.clone();
-            settings.insert("repeat".to_owned(), format!("{number}"));
-            rows.entry(settings).or_default().push(encoder);
-        }
-    }
-
-    let row = |(settings, encoders)| Row {
-        name: String::new(),
-        settings,
-        encoders,
-    };
-    rows.into_iter().map(row).collect()
-}
-
-/// The resolution of a test belongs to the row, so that encoders of different sizes share their columns.
-fn experiment_of(run: &RunReport, record: &ResultRecord) -> Option<(Settings, String)> {
-    let recipe = run.encoder.recipe.as_ref()?;
-    let experiment = recipe.experiment(record.step(), &run.encoder.fingerprint, run.encoder.n_samples);
-    let tested = record
-        .evaluation
-        .pixels
-        .unwrap_or(recipe.training.pixels)
-        .to_string();
-    let mut settings = settings_of(&experiment);
-    if experiment.training.is_none() {
-        settings.insert("pixels".to_owned(), tested);
-        return Some((settings, experiment.draw));
-    }
-    let is_as_trained = settings.get("pixels") == Some(&tested);
-    settings.insert(
-        "test pixels".to_owned(),
-        if is_as_trained { String::new() } else { tested },
-    );
-    if record.is_best {
-        settings.insert("step".to_owned(), "best".to_owned());
-    }
-    Some((settings, experiment.draw))
-}
-
-fn settings_of(experiment: &Experiment) -> Settings {
-    let mut settings = Settings::from_iter(
-        experiment
-            .courses()
-            .into_iter()
-            .map(|(key, course)| (key, course.to_string())),
-    );
-    settings.insert("init".to_owned(), experiment.init.clone());
-    if let Some(span) = &experiment.training {
-        settings.insert("data".to_owned(), format!("{:.8}", span.data));
-        settings.insert("fitted".to_owned(), span.fitted_steps());
-        settings.insert(
-            "step".to_owned(),
-            span.end.map_or("last".to_owned(), |step| step.to_string()),
-        );
-    }
-    settings
-}
-
 /// Returns the keys that differ by a user's choice or name the method, and then those without which two rows would look the same.
 fn explaining_keys(rows: &[Row<'_>]) -> Vec<String> {
-    let is_telling = |key: &str| Key::find(key).is_none() || ["arch", "loss", "pixels"].contains(&key);
-    // The name of a baseline says what its weights are.
-    let are_compared = |key: &str, pair: [&Row<'_>; 2]| {
-        key != "init" || pair.iter().all(|row| row.settings.contains_key("step"))
+    let is_telling = |key: &str| {
+        Key::find(key).is_none() || [key::arch.name, key::loss.name, key::pixels.name].contains(&key)
     };
+    // The name of a baseline says what its weights are.
+    let are_compared =
+        |key: &str, pair: [&Row<'_>; 2]| key != rows::INIT || pair.iter().all(|row| row.setting.is_trained);
 
     let mut keys = BTreeSet::new();
     for [one, other] in rows.iter().array_combinations() {
@@ -279,8 +260,7 @@ fn explaining_keys(rows: &[Row<'_>]) -> Vec<String> {
         keys.extend(chosen.filter(|key| are_compared(key, [one, other])));
     }
     for [one, other] in rows.iter().array_combinations() {
-        let has_own_name = one.name != other.name
-            && !(one.settings.contains_key("step") && other.settings.contains_key("step"));
+        let has_own_name = one.name != other.name && !(one.setting.is_trained && other.setting.is_trained);
         if !has_own_name && !one.differing_keys(other).any(|key| keys.contains(key)) {
             keys.extend(one.differing_keys(other));
         }

@@ -26,6 +26,10 @@ impl Undecided {
             }
         };
         history.record(step, before, recipe);
+        let has_other_time = facts.time.is_some() && self.budget != history.time;
+        if has_other_time || self.stored.parent.is_some() || self.extends {
+            history.time = None;
+        }
 
         if self.stored.parent.is_some() {
             history.stretches.retain(|stretch| stretch.from < step);
@@ -45,6 +49,7 @@ impl Undecided {
         let of_head = self.encoder.as_ref().zip(facts.data);
         History {
             start,
+            time: self.budget,
             given: Some(self.given.clone()),
             protocol: of_head
                 .map(|(encoder, data)| results::protocol_of_head(recipe, encoder, data.n_samples)),

@@ -57,6 +57,9 @@ pub struct Undecided {
     encoder: Option<Recipe>,
     /// The keys that the user sets.
     given: BTreeSet<String>,
+    /// The seconds of `--time`.
+    budget: Option<u64>,
+    extends: bool,
 }
 
 pub struct Decided {
@@ -103,6 +106,8 @@ impl Undecided {
             start: Start::default(),
             linear: None,
             encoder: None,
+            budget: None,
+            extends: false,
         })
     }
 
@@ -148,6 +153,12 @@ impl Undecided {
     pub fn choose_start(&mut self, sources: &Sources<'_>) -> Result<(), UsageError> {
         let run = sources.request;
         self.facts.time = run.deadline.budget().map(|budget| budget.deadline.given());
+        self.budget = run
+            .deadline
+            .time
+            .as_ref()
+            .map(|time| time.deadline.given().as_secs());
+        self.extends = run.extend;
         if self.lacks_encoder() && run.branch().is_some() {
             refuse!("a linear evaluation trains no encoder, so it cannot branch; leave out #branch");
         }

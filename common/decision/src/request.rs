@@ -376,6 +376,11 @@ impl RunRequest {
         let own = stored.resumed().filter(|_| stored.parent.is_none());
         let content = match own.filter(|recipe| !path.exists() && has_loss_file(recipe, &name)) {
             Some(recipe) => recipe.training.loss_function.clone().into(),
+            None if !path.exists() && name.contains('@') => {
+                refuse!(
+                    "{origin}: the recipe only names its loss, {name}; ask its author for the file, and give that with --loss"
+                )
+            }
             None if !path.is_file() => refuse!(
                 "{origin}: there is no file {file}; write it with m2t.save_loss, or name one of {}",
                 Method::all()

@@ -78,6 +78,8 @@ pub struct EventSummary {
     /// Kind and text of the event that ended the run.
     pub ending: Option<(String, String)>,
     pub state_digest: Option<String>,
+    /// Whether an operator has set or removed a deadline.
+    pub has_ordered_deadline: bool,
 }
 
 impl EventSummary {
@@ -117,6 +119,9 @@ impl EventSummary {
                 if let Some(generation) = event.generation {
                     self.training_since.insert(generation.0, at);
                 }
+            }
+            "ordered" if event.text.contains(" to end") || event.text.contains("the deadline") => {
+                self.has_ordered_deadline = true
             }
             "checkpoint_complete" => self.n_checkpoints += 1,
             kind @ ("run_finished" | "run_stopped" | "run_failed") => {

@@ -80,7 +80,10 @@ pub fn without_seeds(folders: &[PathBuf]) -> PathBuf {
 
         let unnumbered = common.trim_end_matches(|c: char| c.is_ascii_digit());
         let word = unnumbered.trim_end_matches(['-', '_', '=']);
-        match word.strip_suffix("seed") {
+        let short = word
+            .strip_suffix('s')
+            .filter(|rest| differs && (rest.is_empty() || rest.ends_with(['-', '_', '.'])));
+        match word.strip_suffix("seed").or(short) {
             Some(rest) => {
                 shared.extend(Some(rest.trim_end_matches(['-', '_', '.'])).filter(|rest| !rest.is_empty()));
             }
@@ -129,6 +132,9 @@ mod tests {
             ("lr0.3_1 lr0.3_2", "lr0.3"),
             ("fast/seed_7", "fast"),
             ("resnet50", "resnet50"),
+            ("dino-s0 dino-s1", "dino"),
+            ("dino/s0 dino/s1", "dino"),
+            ("lars0 lars1", "lars"),
         ] {
             assert_eq!(without_seeds(&paths(given)), paths(expected)[0]);
         }

@@ -5,7 +5,7 @@
 use toml::{Table, Value};
 
 use super::keys::{Key, key};
-use super::layers::{Layers, lookup};
+use super::layers::{Layers, leaves, lookup};
 use super::suggestion::{choices, nearest};
 use super::toml_reader::{ReadError, TomlReader};
 use super::{Recipe, RecipeError, ValueOrigin, duration, presets};
@@ -66,6 +66,12 @@ fn is_table(name: &str) -> bool {
 fn wrong_keys(layers: &Layers) -> Vec<(String, ReadError)> {
     let only = |key: &str, value: Value| Table::from_iter([(key.to_owned(), value)]);
     let fault = |key: &str, value: Value| {
+        let is_default = |(name, value): &(String, Value)| lookup(presets::defaults(), name) == Some(value);
+        let own = leaves(&only(key, value.clone()));
+        if !own.is_empty() && own.iter().all(is_default) {
+            return None;
+        }
+
         let mut alone = Layers::of_defaults();
         alone.lay(only(key, value), |_| ValueOrigin::Default);
         parse(alone.table).err()

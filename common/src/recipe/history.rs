@@ -37,6 +37,9 @@ pub struct History {
     /// How the schedule was fitted to deadlines. The ledger has any that came after the recipe was written.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub stretches: Vec<Stretch>,
+    /// The seconds of `--time`, as long as that is the only budget which the run has had.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time: Option<u64>,
     /// The keys that the run's first command set; absent if they were not recorded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub given: Option<BTreeSet<String>>,
@@ -81,7 +84,9 @@ pub struct Experiment {
 pub struct TrainingSpan {
     /// The fingerprint of the images.
     pub data: String,
-    /// How the schedule was fitted to deadlines.
+    /// See [`History::time`]. Seeds with one budget are one experiment, however many steps each has done in it.
+    pub time: Option<u64>,
+    /// How the schedule was fitted to other deadlines.
     pub fitted: Vec<Stretch>,
     /// `None` for the last step of the schedule.
     pub end: Option<Step>,
@@ -98,6 +103,7 @@ impl Default for History {
             start: None,
             changes: Vec::new(),
             stretches: Vec::new(),
+            time: None,
             given: None,
             protocol: None,
         }
@@ -244,14 +250,22 @@ impl Recipe {
         let mut fitted = history.stretches;
         fitted.retain(|own| own.from < step && !own.is_provisional());
         let is_fitted_end = fitted.last().is_some_and(|newest| newest.last == step);
-        let plan = periods.last().and_then(|(_, last)| last.plan(n_samples).ok());
-        let is_last = is_fitted_end || plan.is_some_and(|plan| plan.schedule.total_steps == step.0);
+        let per_epoch = n_samples.saturating_sub(self.training.kept_out) / self.global_batch().max(1);
+        let planned = periods
+            .last()
+            .map(|(_, last)| last.training.length.in_steps(per_epoch));
+        let is_last = is_fitted_end || planned == Some(step.0);
+        let time = history.time.filter(|_| is_last);
+        if time.is_some() {
+            fitted.clear();
+        }
 
         Experiment {
             periods: Vec::from_iter(periods.iter().map(|(from, recipe)| (*from, recipe.settings()))),
             init,
             training: Some(TrainingSpan {
                 data: fingerprint.to_owned(),
+                time,
                 fitted,
                 end: Some(step).filter(|_| !is_last),
             }),

@@ -60,13 +60,15 @@ mod tests {
 
     #[test]
     fn every_key_that_takes_a_path_is_private() {
-        for key in super::Key::all().filter(|key| !key.is_private && key.name != "run.ignore_classes") {
+        for key in super::Key::all()
+            .filter(|key| !key.is_kept() && !key.is_private && key.name != "run.ignore_classes")
+        {
             for path in ["'/any/path'", "['/any/path']"] {
                 let set = format!("{}={path}", key.name);
                 let public =
                     resolve(RecipeSource::Preset("demo"), &[set], None).map(|recipe| recipe.public());
                 assert!(
-                    !format!("{:?}", public.ok()).contains("/any/path") || key.name == "linear.digest",
+                    !format!("{:?}", public.ok()).contains("/any/path"),
                     "{}",
                     key.name
                 );

@@ -4,6 +4,7 @@ mod following;
 mod idle;
 mod images;
 mod losses;
+mod methods;
 mod origins;
 mod refusals;
 mod schedules;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use toml::{Table, Value};
 
+use super::recipe::published_name;
 use crate::Step;
 use crate::recipe::history::{Experiment, FORMAT, RecipeChange, Settings, short_digest};
 use crate::recipe::layers::{leaves, parse_set};
@@ -53,7 +54,8 @@ pub fn change(step: Step, texts: impl IntoIterator<Item = (String, String)>, met
             (_, "unset") => added.push(name),
             (_, "fewer") => return extension(step),
             ("loss", label) if label.contains('@') => {
-                before.insert(name, Method::custom(method.has_momentum_teacher()).name().into());
+                let custom = Method::custom(method.has_momentum_teacher()).name();
+                before.insert(name, published_name(label, &custom).unwrap_or(&custom).into());
                 before.insert(key::loss_function.name.to_owned(), text.into());
             }
             _ => before.extend(leaves(&parse_set(&format!("{name}={text}")).unwrap_or_default())),
@@ -86,6 +88,7 @@ pub(crate) fn identity(experiment: &Experiment) -> String {
     if let Some(span) = &experiment.training {
         texts.insert("data".to_owned(), format!("{:.8}", span.data));
         texts.insert("fitted".to_owned(), span.fitted_steps());
+        texts.extend(span.time.map(|seconds| ("time".to_owned(), seconds.to_string())));
         texts.insert(
             "step".to_owned(),
             span.end.map_or("last".to_owned(), |step| step.to_string()),

@@ -98,20 +98,26 @@ pub fn nested_digest(stored: &Table) -> Option<String> {
 /// Gives a stored recipe the keys that users type.
 pub fn stored(recipe: &mut Table) {
     flatten(recipe);
+    name_published(recipe);
     keys(recipe);
     super::history::stored(recipe);
-    name_published(recipe);
     // Up to 0.17, every loss saw one rank.
     if recipe.get("loss").is_some_and(|loss| *loss != "distance".into()) {
         recipe.entry("loss_sees").or_insert("rank".into());
     }
 }
 
+/// Returns the name of the method that release 0.18 stored as this program and this `loss`.
+pub(super) fn published_name<'a>(label: &'a str, loss: &str) -> Option<&'a str> {
+    let (name, _) = label.split_once('@')?;
+    PUBLISHED.contains(&[label, loss]).then_some(name)
+}
+
 fn name_published(recipe: &mut Table) -> Option<()> {
+    // All recipes of that release have this key. In later ones, the same program may be a user's own.
+    recipe.get("augment_on")?;
     let label = label(recipe.get("loss_function")?.as_str()?);
-    if PUBLISHED.contains(&[&label, recipe.get("loss")?.as_str()?]) {
-        recipe["loss"] = label.split_once('@')?.0.into();
-    }
+    recipe["loss"] = published_name(&label, recipe.get("loss")?.as_str()?)?.into();
     Some(())
 }
 

@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::*;
+use m2t_common::Step;
+use m2t_common::recipe::schedule::Stretch;
 
 /// Replaces the evaluations of a run by one at step 40, in which the images of `right` are correct, among 400.
 fn evaluate(run: &Path, method: &str, images: &str, right: Range<u64>) {
@@ -62,7 +64,11 @@ fn names_the_better_run_only_if_chance_does_not_explain_its_lead_on_the_same_ima
     evaluate(&root.path().join("elsewhere"), "knn", "those", 0..400);
 
     for (runs, sentence, winners) in [
-        ("low high", "high is measurably better than low\n", json!([1])),
+        (
+            "low high",
+            "high is measurably better than low (by the test images alone",
+            json!([1]),
+        ),
         (
             "high close",
             "high is not measurably better than close",
@@ -108,7 +114,9 @@ fn the_seeds_of_all_settings_tell_how_large_a_lead_must_be() {
     );
     let (said, _) = report(&root, "high mid-1 mid-2 low-1 low-2 low-3");
     assert!(
-        said.contains("high is measurably better than mid (2 seeds) and low (3 seeds)\n"),
+        said.contains(
+            "high is measurably better than mid (2 seeds) and low (3 seeds) (by the test images and a t-test"
+        ),
         "{said}"
     );
 
@@ -270,4 +278,140 @@ fn settings_are_compared_over_their_seeds() {
         let table = fs::read_to_string(to).unwrap();
         assert!(table.contains(expected), "{table}");
     }
+}
+
+/// Returns what the command printed, and the table.
+fn table(root: &TempDir, runs: &str, file: &str) -> (String, String) {
+    let words = runs.split(' ').chain([file]);
+    let mut paths = words
+        .map(|name| root.path().join(name).display().to_string())
+        .collect_vec();
+    paths.insert(paths.len() - 1, "--to".to_owned());
+    let said = call(&paths.iter().map(String::as_str).collect_vec()).unwrap();
+    (said, fs::read_to_string(root.path().join(file)).unwrap())
+}
+
+fn rewrite(run: &Path, file: &str, change: impl FnOnce(String) -> String) {
+    fs::write(
+        run.join(file),
+        change(fs::read_to_string(run.join(file)).unwrap()),
+    )
+    .unwrap();
+}
+
+fn set_history(run: &Path, history: &Value) {
+    rewrite(run, "recipe.json", |text| {
+        text.replacen('{', &format!("{{\"history\":{history},"), 1)
+    });
+}
+
+#[test]
+fn a_lead_is_not_credited_to_the_loss_alone_if_other_keys_or_the_starts_differ() {
+    let root = made_runs(&[
+        ("byol", "loss=byol"),
+        ("λ", "loss=simclr augment.hue=0.3 optimizer=lars"),
+    ]);
+    for (name, n_first, n_last) in [("byol", 100, 160), ("λ", 170, 240)] {
+        let run = &root.path().join(name);
+        set_history(run, &json!({"format": 2, "given": ["loss"]}));
+        evaluate(run, "knn", "these", 0..n_first);
+        let first = fs::read_to_string(run.join("evaluations.jsonl")).unwrap();
+        evaluate(run, "knn", "these", 0..n_last);
+        rewrite(run, "evaluations.jsonl", |last| {
+            first.replace("\"step\":40", "\"step\":0") + &last
+        });
+    }
+
+    let (said, markdown) = table(&root, "byol λ", "table.md");
+    assert!(
+        said.contains("but its lead over byol is 20.0 points, and was 17.5 before training"),
+        "{said}"
+    );
+    assert!(
+        said.contains("did not set, and that differ: augment.hue, ") && !said.contains("measurably"),
+        "{said}"
+    );
+    assert!(
+        markdown.contains("| simclr | 1 | 46 s | 60.0 (from 42.5) |"),
+        "{markdown}"
+    );
+    assert!(
+        markdown.contains("also has augment.hue 0.3") && markdown.contains("optimizer sgd"),
+        "{markdown}"
+    );
+
+    let (_, csv) = table(&root, "byol λ", "table.csv");
+    assert!(
+        csv.contains(",augment.hue,") && csv.contains(",45.5,60.000,,1,42.500,"),
+        "{csv}"
+    );
+    let (_, latex) = table(&root, "byol λ", "table.tex");
+    assert!(
+        latex.is_ascii() && latex.contains("$\\lambda$ &") && latex.contains("Figures are in \\%"),
+        "{latex}"
+    );
+}
+
+#[test]
+fn seeds_with_one_budget_of_time_share_a_row_whatever_their_steps() {
+    let root = made_runs(&[("a-s0", "seed=0"), ("a-s1", "seed=1"), ("b", "seed=2")]);
+    for (name, seconds, from) in [("a-s0", 12, 3), ("a-s1", 12, 5), ("b", 24, 3)] {
+        let stretches = [Stretch::new(Step(from), Step(40))];
+        set_history(
+            &root.path().join(name),
+            &json!({"format": 2, "time": seconds, "stretches": stretches}),
+        );
+    }
+
+    let (_, csv) = table(&root, "a-s0 a-s1 b", "table.csv");
+    assert!(
+        csv.starts_with("name,budget,seeds,") && csv.contains("\na,12 s,2,") && csv.contains("\nb,24 s,1,"),
+        "{csv}"
+    );
+}
+
+#[test]
+fn a_failed_or_stopped_run_is_marked_and_not_ranked() {
+    let root = made_runs(&[
+        ("fine", "lr256=0.1"),
+        ("broken", "lr256=0.2"),
+        ("early", "lr256=0.3"),
+    ]);
+    for (name, kind) in [("broken", "run_failed"), ("early", "run_stopped")] {
+        rewrite(&root.path().join(name), "events.jsonl", |text| {
+            text.replace("run_finished", kind)
+        });
+        evaluate(&root.path().join(name), "knn", "these", 0..390);
+    }
+    evaluate(&root.path().join("fine"), "knn", "these", 0..200);
+
+    let (said, csv) = table(&root, "fine broken early", "table.csv");
+    assert!(
+        said.contains("not ranked: broken (failed) and early (unfinished)") && !said.contains("better"),
+        "{said}"
+    );
+    assert!(
+        [
+            "fine,0.1,1,finished,",
+            "broken,0.2,1,failed,",
+            "early,0.3,1,unfinished,"
+        ]
+        .iter()
+        .all(|row| csv.contains(row)),
+        "{csv}"
+    );
+}
+
+#[test]
+fn a_network_has_no_cell_for_a_key_that_it_ignores() {
+    let root = made_runs(&[
+        ("narrow", "channels=8"),
+        ("wide", "channels=16"),
+        ("vit", "arch=vit_tiny"),
+    ]);
+    let (_, csv) = table(&root, "narrow wide vit", "table.csv");
+    assert!(
+        csv.starts_with("name,arch,channels,") && csv.contains("\nvit,vit_tiny,,1,"),
+        "{csv}"
+    );
 }

@@ -507,7 +507,7 @@ fn closeness_is_to_the_weights_at_their_best_size_and_never_says_better() {
 
     // An encoder that is its own teacher is known by its recipe, or else by its baseline.
     let mut own = recipe.clone();
-    own.run.self_distillation = true;
+    own.inputs.weights = crate::recipe::WeightsOrigin::OwnTeacher;
     let by_recipe = Closeness::of(&measures(0.25), &initial, &own, Stage::Ended.into());
     initial.insert(teacher_neighbours_at(224), 0.98);
     for found in [by_recipe.unwrap(), of(0.25, &initial).unwrap()] {
@@ -533,7 +533,7 @@ fn a_self_distillation_must_beat_its_teacher() {
         Change::Better
     );
 
-    recipe.run.self_distillation = true;
+    recipe.inputs.weights = crate::recipe::WeightsOrigin::OwnTeacher;
     let found = compare(&lines, &recipe, Stage::Ended).unwrap();
     assert_eq!(found.change, Change::Worse);
     assert_eq!(

@@ -24,10 +24,11 @@ automatic augment.crop_area=[0.8,1] | 3409 laptop | views.small=0
 automatic views.cutout=1 | 3409 laptop | views.small=0 views.cutout_pixels=64
 automatic pixels=224 views.small=1 views.small_crop_area=[0.01,0.1] | 3409 laptop | images.reduce_to=1152
 mulan_resnet50 pixels=128 | 3409 | views.small_pixels=48 views.cutout_pixels=128
-automatic lr256=0.4 | 3409 laptop | loss=distance optimizer=sgd
+automatic lr256=0.4 | 3409 laptop | loss=infonce_student optimizer=muon
 automatic lr256=0.001 | 3409 laptop | loss=infonce_student optimizer=muon
-automatic optimizer=lars | 3409 laptop | loss=distance
-automatic teacher_norm=batch | 3409 laptop | loss=distance
+automatic optimizer=lars parameter_momentum=0.5 | 3409 laptop | loss=infonce_student
+automatic optimizer=sgd | 3409 laptop | loss=infonce_student lr256=0.12
+automatic teacher_norm=batch | 3409 laptop | loss=byol
 automatic | 48 within laptop | run.evaluate=light run.evaluate_on=. run.evaluate_every=5 threads_per_device=2
 automatic loss=distance | 50000 laptop | epochs=3 warmup_epochs=1 run.evaluate=off augment.crop_area=[0.2,1.0] dtype=float32
 automatic steps=40000 | 50000 laptop | loss=infonce_student batch=128 weight_decay=0.05 augment.grayscale_p=0.2
@@ -35,7 +36,7 @@ automatic steps=40000 loss=distance | 50000 laptop | lr256=0.15 weight_decay=0.0
 automatic batch=99 epochs=30 | 3409 server | world=3 pixels=128 dtype=bfloat16 warmup_epochs=3 run.loader_threads=4
 automatic optimizer=adamw | 3409 laptop | loss=infonce_student lr256=0.004 projector_lr_share=1.0 parameter_momentum=0.0 augment.hue=0.1
 automatic loss=infonce | 3409 laptop | optimizer=adamw weight_decay=0.05 encoder_lr_share=1.0 parameter_momentum=0.9
-automatic optimizer=adamw loss=distance | 3409 laptop | loss=distance lr256=0.003 encoder_lr_share=1.0
+automatic optimizer=adamw loss=distance | 3409 laptop | loss=momentum2_teacher lr256=0.003 encoder_lr_share=1.0
 automatic | 3409 laptop | optimizer=muon lr256=0.006 projector_lr_share=0.2 momentum=0.9 weight_decay=0.05
 automatic steps=100 | 3409 laptop | optimizer=muon lr256=0.004
 automatic batch=8 | 3409 laptop | optimizer=adamw projector_lr_share=1.0
@@ -49,7 +50,7 @@ automatic arch=vit_tiny initial_filters=random | 3409 laptop | frozen_share=0.0
 automatic arch=vit_tiny drop_tokens=[0,0] | 3409 laptop | pixels=64 optimizer=adamw initial_filters=random temperature=0.2
 automatic arch=vit_tiny pixels=128 | 3409 laptop | drop_tokens=[0.0,0.0] optimizer=adamw views.small_pixels=48
 automatic arch=vit_tiny loss=infonce | 3409 laptop | pixels=64 drop_tokens=[0.0,0.0]
-automatic arch=vit_tiny optimizer=lars | 3409 laptop | pixels=64 drop_tokens=[0.0,0.0]
+automatic arch=vit_tiny loss=byol | 3409 laptop | pixels=64 drop_tokens=[0.0,0.0]
 automatic arch=vit_tiny | 3409 laptop teacher | pixels=64 drop_tokens=[0.0,0.0]
 automatic arch=vit_tiny | 3409 server | drop_tokens=[0.0,0.0] optimizer=adamw
 automatic arch=vit_tiny | 3409 gpus | drop_tokens=[0.0,0.0] optimizer=adamw
@@ -66,7 +67,7 @@ automatic loss=infonce_student | 3409 laptop init | initial_blocks=random initia
 automatic steps=30000 | 3409 gpus | initial_blocks=random initial_filters=random
 clothing_demo loss=infonce_student | 3409 laptop | initial_blocks=random initial_filters=random
 automatic --world=3 | 3409 server | batch=63
-automatic | 1281167 apart gpus | loss=distance arch=resnet50 pixels=224 batch=2048 world=32 lr256=0.05 reduction=float epochs=100
+automatic | 1281167 apart gpus | loss=momentum2_teacher arch=resnet50 pixels=224 batch=2048 world=32 lr256=0.05 reduction=float epochs=100
 automatic run.loader_threads=3 | 3409 gpus | arch=resnet18 batch=1120 world=32 run.loader_threads=3
 automatic | 3409 gpus | run.elastic=true
 automatic | 3409 server | run.elastic=false
@@ -356,4 +357,24 @@ fn a_wrong_value_is_refused_whatever_the_facts() {
             );
         }
     }
+}
+
+#[test]
+fn sgd_needs_a_rate_for_a_program() {
+    let decided = |keys: &str| {
+        decide(
+            &request(&format!("automatic loss=vicreg {keys}")),
+            &facts("3409 laptop"),
+        )
+    };
+    assert!(
+        decided("optimizer=sgd")
+            .unwrap_err()
+            .to_string()
+            .ends_with("give one with --lr")
+    );
+    assert_eq!(
+        decided("optimizer=sgd lr256=0.01").unwrap().recipe.training.lr256,
+        0.01
+    );
 }

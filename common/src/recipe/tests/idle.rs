@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use crate::recipe::resolve::RecipeSource;
-use crate::recipe::{Method, RecipeError, ResolvedRecipe, resolve_with_origins};
+use crate::recipe::{RecipeError, ResolvedRecipe, resolve_with_origins};
 
 const METHODS: [&str; 7] = [
     "",
@@ -49,7 +49,7 @@ fn a_changed_key_is_refused_or_changes_the_digest_in_each_method() {
         let baseline = decided(toml, &[]).unwrap().recipe;
         let digest = baseline.digest();
         for (key, value) in baseline.keys() {
-            let case = (key.clone(), baseline.idle_by(&key));
+            let case = (key.clone(), baseline.idle_by(&key).map(|cause| cause.name));
             if key.starts_with("run.")
                 || key.ends_with(".digest")
                 || key == "cpu_kernels"
@@ -66,7 +66,8 @@ fn a_changed_key_is_refused_or_changes_the_digest_in_each_method() {
                     continue;
                 };
                 settled.insert(case.clone());
-                if changed.refuse_idle_keys().is_ok() {
+                let is_same_method = key == "loss" && changed.recipe.method() == baseline.method();
+                if changed.refuse_idle_keys().is_ok() && !is_same_method {
                     assert_ne!(changed.recipe.digest(), digest, "{key} = {other} with {toml}");
                     let differences = changed.recipe.differences(&baseline);
                     assert!(differences.iter().any(|(name, ..)| *name == key), "{key}");
@@ -96,7 +97,7 @@ fn the_refusal_names_the_cause_and_the_digest_ignores_the_key() {
             "in a linear evaluation",
         ),
         ("distill.pixels = 224", "teacher_norm=batch", "in a distillation"),
-        ("", "temperature=0.1", "with loss = \"distance\""),
+        ("", "temperature=0.1", "with loss = \"momentum2_teacher\""),
         ("", "milestones=[5]", "with lr_schedule"),
         ("", "adam_beta2=0.9", "with optimizer"),
     ] {
@@ -122,25 +123,5 @@ fn a_key_that_loses_its_effect_in_a_higher_layer_gets_its_default() {
         let resolved = decided(toml, &["lr_schedule=cosine"]).unwrap();
         resolved.refuse_idle_keys().unwrap();
         assert!(resolved.recipe.training.milestones.is_empty());
-    }
-}
-
-#[test]
-fn a_loss_function_keeps_the_targets_below_it_and_yields_to_a_loss_above_it() {
-    let own = "loss_function = 'm2t-loss 1 own;projection;term own %0;end'";
-    for (toml, set, loss) in [
-        ("", own, Method::Function),
-        ("loss = 'infonce'", own, Method::Function),
-        ("loss = 'infonce_student'", own, Method::FunctionStudent),
-        (own, "loss=function_student", Method::FunctionStudent),
-        (own, "loss=distance", Method::Momentum2Teacher),
-    ] {
-        let resolved = decided(toml, &[set]).unwrap();
-        resolved.refuse_idle_keys().unwrap();
-        assert_eq!(resolved.recipe.training.loss, loss, "{toml} {set}");
-        assert_eq!(
-            resolved.recipe.training.loss_function.is_empty(),
-            !loss.has_program()
-        );
     }
 }

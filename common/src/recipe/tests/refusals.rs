@@ -76,7 +76,7 @@ fn wrong_types_and_names_are_refused_with_what_belongs_there() {
          | image_size=96 | --set image_size=96: | did you mean `pixels`
         btach = 8 | augment.heu=0.1 |  | did you mean `batch` & did you mean `augment.hue`
         momentum = 7.0 | augment.hue=9.0 |  | momentum = 7.0 & augment.hue = 9.0
-         | loss=simclr | --set loss=simclr: | "distance", "infonce", "infonce_student"
+         | loss=simlcr | --set loss=simlcr: | did you mean "simclr" & "byol", "infonce", "infonce_student"
          | lr_schedule=warmup-cosine | --set lr | did you mean "warmup_cosine"
         "#,
     );

@@ -127,11 +127,7 @@ pub(super) fn of_run(subject: Subject<'_>, manifest: &Manifest, checkpoint: &Pat
     let mut recipe = String::new();
     if is_trained {
         training = training_rows(manifest) + &history_rows(manifest, checkpoint);
-        let mut shown = manifest.recipe.public();
-        shown.history = None;
-        shown.training.loss_function = shown.training.loss_label();
-        let json = serde_json::to_string_pretty(&shown).expect("a recipe is plain data");
-        recipe = format!("\n## Recipe\n\n```json\n{json}\n```\n");
+        recipe = recipe_section(manifest, imported.is_some());
     }
 
     let file = file_name(export);
@@ -278,6 +274,33 @@ fn training_rows(manifest: &Manifest) -> String {
     }
 
     rows
+}
+
+/// Lets a colleague repeat the run. A user's loss stays private, so the card has only its name and digest.
+fn recipe_section(manifest: &Manifest, has_weights: bool) -> String {
+    let own = &manifest.recipe;
+    let mut shown = own.public();
+    shown.history = None;
+    shown.inputs.teacher = public_name(&own.inputs.teacher).unwrap_or_default();
+
+    let mut advice =
+        "To repeat the run, save this as `recipe.json`, and run `m2t train DATA -f recipe.json`.".to_owned();
+    if has_weights {
+        advice += " Give the weights that it began with by `--init`.";
+    }
+    if own.training.distill.is_some() {
+        advice += " Give its teacher by `--distill`.";
+    }
+    if own.method().is_custom() {
+        let label = own.training.loss_label();
+        advice += &format!(" Ask the author for the file of the loss `{label}`, and give it by `--loss`.");
+        shown.training.loss_function = label;
+    } else if own.method().program().as_ref() == Some(&own.training.loss_function) {
+        shown.training.loss_function.clear();
+    }
+
+    let json = serde_json::to_string_pretty(&shown).expect("a recipe is plain data");
+    format!("\n## Recipe\n\n{advice}\n\n```json\n{json}\n```\n")
 }
 
 /// The recipe of the card is that of the last steps, so the card names all keys that had other values before.

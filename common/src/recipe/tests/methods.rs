@@ -1,0 +1,225 @@
+//! Tests of the choice of a method, and of what passes from one run to the next.
+
+use serde_json::json;
+
+use crate::Step;
+use crate::recipe::facts::{EarlierRun, Pretrained, Weights};
+use crate::recipe::history::History;
+use crate::recipe::resolve::RecipeSource;
+use crate::recipe::{
+    Base, Facts, LossFunction, Method, Recipe, Request, decide, resolve_with_origins, resume,
+};
+
+const OWN: &str =
+    "loss_function='m2t-loss 2 own;key weight 1.0;key least 1.0;forward;projection;term own %0;end'";
+
+fn request(sets: &[&str]) -> Request {
+    Request {
+        base: Base::Automatic,
+        sets: sets.iter().map(ToString::to_string).collect(),
+        world: None,
+    }
+}
+
+fn new(sets: &[&str]) -> Recipe {
+    decide(&request(sets), &Facts::default()).unwrap().recipe
+}
+
+fn resumed(stored: &Recipe, sets: &[&str]) -> Recipe {
+    resume(stored, &request(sets)).unwrap().recipe
+}
+
+fn continued(earlier: &Recipe, sets: &[&str]) -> Recipe {
+    let earlier = EarlierRun {
+        recipe: earlier.clone(),
+        teacher: None,
+        folder: None,
+    };
+    let weights = Pretrained {
+        earlier: Some(Box::new(earlier)),
+        ..Pretrained::default()
+    };
+    let facts = Facts {
+        weights: Some(Weights::New(weights)),
+        ..Facts::default()
+    };
+    decide(&request(sets), &facts).unwrap().recipe
+}
+
+#[test]
+fn each_name_selects_its_method_which_is_stored_and_printed() {
+    for method in Method::all().filter(|method| method.needs_no_file()) {
+        let [recipe, by_option] =
+            ["loss", "loss_function"].map(|key| new(&[&format!("{key}={}", method.name())]));
+        assert_eq!(recipe, by_option);
+        assert_eq!(
+            recipe.training.loss_function,
+            method.program().unwrap_or_default()
+        );
+        assert_eq!(json!(recipe)["loss"], method.name());
+        assert_eq!(serde_json::from_value::<Recipe>(json!(recipe)).unwrap(), recipe);
+
+        let entries = resume(&recipe, &request(&[])).unwrap().entries;
+        let toml = &String::from_iter(
+            entries
+                .iter()
+                .map(|entry| format!("{} = {}\n", entry.key, entry.value)),
+        );
+        let printed = resolve_with_origins(RecipeSource::Experiment { name: "x", toml }, &[], None).unwrap();
+        assert!(
+            printed.recipe.digest() == recipe.digest() && !toml.contains("m2t-loss"),
+            "{toml}"
+        );
+    }
+}
+
+#[test]
+fn the_highest_layer_decides_the_method() {
+    for (toml, sets, method) in [
+        ("", &[OWN][..], Method::Function),
+        ("loss = 'infonce'", &[OWN], Method::Function),
+        ("loss = 'infonce_student'", &[OWN], Method::FunctionStudent),
+        ("loss = 'dino'", &[OWN], Method::Function),
+        (OWN, &["loss=function_student"], Method::FunctionStudent),
+        (OWN, &["loss=distance"], Method::Momentum2Teacher),
+        (OWN, &["loss=swav"], Method::Swav),
+        ("", &["loss=distance", "teacher_norm=batch"], Method::Byol),
+        ("teacher_norm = 'batch'", &["loss=distance"], Method::Byol),
+        (
+            "teacher_norm = 'batch'",
+            &["loss=momentum2_teacher"],
+            Method::Momentum2Teacher,
+        ),
+        (
+            "loss = 'momentum2_teacher'",
+            &["teacher_norm=batch"],
+            Method::Byol,
+        ),
+        (
+            "loss = 'momentum2_teacher'",
+            &["distill.pixels=64"],
+            Method::Distillation,
+        ),
+        ("loss = 'function'\nloss_function = 'dino'", &[], Method::Dino),
+        ("loss_function = 'dino'", &["loss=infonce"], Method::Infonce),
+        (
+            "loss_function = 'dino'",
+            &["loss_function=simclr"],
+            Method::Simclr,
+        ),
+        ("", &["loss_function=simclr", "loss=function"], Method::Function),
+    ] {
+        let sets = request(sets).sets;
+        let resolved =
+            resolve_with_origins(RecipeSource::Experiment { name: "x", toml }, &sets, None).unwrap();
+        resolved.refuse_idle_keys().unwrap();
+        let training = resolved.recipe.training;
+        assert_eq!(training.loss, method, "{toml} {sets:?}");
+        assert_eq!(
+            training.loss_function.is_empty(),
+            !method.has_program(),
+            "{toml} {sets:?}"
+        );
+    }
+}
+
+#[test]
+fn a_run_keeps_the_program_and_the_options_that_it_began_with() {
+    let mut stored = new(&["loss=dino", "loss_options.n_prototypes=7"]);
+    stored.training.loss_function = stored.training.loss_function.replace("1e-12", "1e-11");
+
+    for sets in [&[][..], &["loss=dino"], &["loss_function=dino"]] {
+        assert_eq!(resumed(&stored, sets), stored, "{sets:?}");
+        let later = continued(&stored, sets).training;
+        assert_eq!(later.loss, Method::Dino);
+        assert_eq!(later.loss_function, stored.training.loss_function, "{sets:?}");
+        assert_eq!(later.loss_options, stored.training.loss_options, "{sets:?}");
+    }
+}
+
+#[test]
+fn an_edited_loss_keeps_the_options_that_were_set_and_another_loss_gets_none() {
+    let stored = new(&[OWN, "loss_options.weight=0.25"]);
+    let edited = OWN.replace("least 1.0", "least 0.5");
+    let other = OWN.replace("2 own", "2 other");
+
+    for next in [resumed, continued] {
+        let options = |sets: &[&str]| json!(next(&stored, sets).training.loss_options);
+        assert_eq!(options(&[&edited]), json!({"weight": 0.25, "least": 0.5}));
+        assert_eq!(
+            options(&[&edited, "loss_options.weight=2"]),
+            json!({"weight": 2.0, "least": 0.5})
+        );
+        assert_eq!(options(&[&other]), json!({"weight": 1.0, "least": 1.0}));
+    }
+}
+
+#[test]
+fn every_option_of_a_method_has_bounds() {
+    for method in Method::all() {
+        let options = method
+            .program()
+            .map(|text| LossFunction::parse(&text).unwrap().keys);
+        for (name, _) in options.unwrap_or_default() {
+            for wrong in [-1, 2_000_000] {
+                let sets = [
+                    &format!("loss={}", method.name()),
+                    &format!("loss_options.{name}={wrong}"),
+                ];
+                let refusal = decide(&request(&sets.map(String::as_str)), &Facts::default()).unwrap_err();
+                assert!(refusal.to_string().contains("must lie between"), "{refusal}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_history_gives_back_the_keys_of_each_period() {
+    let periods = [
+        (0, &["loss=byol", "epochs=20"][..]),
+        (5, &[OWN, "loss_options.weight=0.25", "lr256=0.5"]),
+        (9, &["loss=infonce", "steps=7000"]),
+    ];
+    let mut recipes = vec![new(periods[0].1)];
+    let mut history = History::default();
+    for (step, sets) in &periods[1..] {
+        let before = recipes.last().unwrap();
+        let now = resumed(before, sets);
+        history.record(Step(*step), before, &now);
+        recipes.push(now);
+    }
+
+    let mut last = recipes[2].clone();
+    last.history = Some(history);
+    let last: Recipe = serde_json::from_value(json!(last)).unwrap();
+    let whole = last.experiment(Step(7000), "data", 1 << 20);
+    for ((step, recipe), found) in periods
+        .map(|(step, _)| step)
+        .into_iter()
+        .zip(&recipes)
+        .zip(&whole.periods)
+    {
+        assert_eq!(
+            *found,
+            (Step(step), recipe.experiment(Step(1), "", 0).periods.remove(0).1)
+        );
+    }
+    assert_eq!(whole.courses()["lr256"].to_string(), "0.05 → 0.5 at step 5");
+    assert_eq!(whole.training.unwrap().end, None);
+    assert_eq!(
+        last.experiment(Step(5), "data", 0),
+        recipes[0].experiment(Step(5), "data", 0)
+    );
+}
+
+#[test]
+fn a_later_key_changes_the_name_of_a_parent_only_if_it_is_used() {
+    let mut experiment = new(&[]).experiment(Step(1), "data", 0);
+    let name = crate::upgrade::history::identity(&experiment);
+
+    // These two are no keys of the first histories.
+    for (key, value, is_same) in [("run.folds", 0, true), ("run.restarts", 9, false)] {
+        experiment.periods[0].1.insert(key.to_owned(), json!(value));
+        assert_eq!(crate::upgrade::history::identity(&experiment) == name, is_same);
+    }
+}
