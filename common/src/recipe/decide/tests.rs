@@ -27,7 +27,7 @@ mulan_resnet50 pixels=128 | 3409 | views.small_pixels=48 views.cutout_pixels=128
 automatic lr256=0.4 | 3409 laptop | loss=infonce_student optimizer=muon
 automatic lr256=0.001 | 3409 laptop | loss=infonce_student optimizer=muon
 automatic optimizer=lars parameter_momentum=0.5 | 3409 laptop | loss=infonce_student
-automatic optimizer=sgd | 3409 laptop | loss=infonce_student lr256=0.12
+automatic optimizer=sgd | 3409 laptop | loss=infonce_student lr256=0.04
 automatic teacher_norm=batch | 3409 laptop | loss=byol
 automatic | 48 within laptop | run.evaluate=light run.evaluate_on=. run.evaluate_every=5 threads_per_device=2
 automatic loss=distance | 50000 laptop | epochs=3 warmup_epochs=1 run.evaluate=off augment.crop_area=[0.2,1.0] dtype=float32

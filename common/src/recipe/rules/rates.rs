@@ -23,8 +23,8 @@ const SMALL_VIEWS_RATE: f64 = 1e-3;
 const MUON_RATES: [f64; 2] = [1e-3, 1.5e-3];
 /// The same for a ViT with sparse views.
 const SPARSE_VIEWS_RATE: f64 = 2e-3;
-/// The peak rate of SGD with InfoNCE, at that batch.
-const SGD_RATE: f64 = 0.03;
+/// The peak rate of SGD with InfoNCE, at that batch. From three times as much on, a short run on clothing loses accuracy.
+const SGD_RATE: f64 = 0.01;
 /// The length for which the settings of pretrained weights, and the rate from Dirac blocks, are tuned.
 const TUNED_STEPS: f64 = 200.0;
 /// The same for a run whose targets come from no momentum teacher.
