@@ -222,10 +222,10 @@ fn a_further_evaluation_leaves_the_comparison_on_shared_images_as_it_is() {
         ("table.md", "| =x\\|\\<y\\>: linear_grid | own: linear_grid |\n"),
         (
             "table.md",
-            "| b | 0.1 | 1 | – | 50.0 |\n| a | 0.3 | 1 | 25.0 | 75.0 |\n",
+            "| b | 0.1 | 1 | 45.5 s | – | 50.0 |\n| a | 0.3 | 1 | 45.5 s | 25.0 | 75.0 |\n",
         ),
-        ("table.csv", "seeds,'=x|<y>: linear_grid,"),
-        ("table.tex", "& seeds & linear\\_grid & linear\\_grid \\\\\n"),
+        ("table.csv", "seconds,'=x|<y>: linear_grid,"),
+        ("table.tex", "& training time & linear\\_grid & linear\\_grid \\\\\n"),
     ] {
         call(&[&path("a"), &path("b"), "--to", &path(file)]).unwrap();
         let table = fs::read_to_string(path(file)).unwrap();
@@ -332,7 +332,7 @@ fn a_lead_is_not_credited_to_the_loss_alone_if_other_keys_or_the_starts_differ()
         "{said}"
     );
     assert!(
-        markdown.contains("| simclr | 1 | 46 s | 60.0 (from 42.5) |"),
+        markdown.contains("| simclr | 1 | 45.5 s | 60.0 (from 42.5) |"),
         "{markdown}"
     );
     assert!(
@@ -365,7 +365,7 @@ fn seeds_with_one_budget_of_time_share_a_row_whatever_their_steps() {
 
     let (_, csv) = table(&root, "a-s0 a-s1 b", "table.csv");
     assert!(
-        csv.starts_with("name,budget,seeds,") && csv.contains("\na,12 s,2,") && csv.contains("\nb,24 s,1,"),
+        csv.starts_with("name,budget,seeds,") && csv.contains("\na,12.0 s,2,") && csv.contains("\nb,24.0 s,1,"),
         "{csv}"
     );
 }
