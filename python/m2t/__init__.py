@@ -11,7 +11,7 @@ from importlib import import_module, metadata
 from types import ModuleType
 
 from ._errors import Error, InputError, Stopped
-from ._features import embed
+from ._features import embed, patch_pictures
 from ._images import image_options, is_image, load_image
 from ._loss import save_loss
 from ._predictions import Predictions, choose, predict
@@ -39,6 +39,7 @@ __all__ = [
     "load_encoder",
     "load_image",
     "load_weights",
+    "patch_pictures",
     "predict",
     "probe",
     "read_metrics",

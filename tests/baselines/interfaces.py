@@ -67,6 +67,12 @@ def features(name, n, dtype="float32", size=(500, 375)):
     return own, script("features", name, folder, dtype)
 
 
+def patches(name, n):
+    folder = inputs.folder(n)
+    own = command("features", run_of(name), "--data", folder, "--to=OUT.npy", "--patches", "--pixels=224")
+    return own, script("patches", name, folder)
+
+
 def decode(kind, n):
     folder = inputs.folder(n, kind=kind)
     return command("data", "check", folder), script("decode", folder)
@@ -167,6 +173,13 @@ def embed(name, images, convert=lambda images: images):
     return lambda: [m2t.embed(run, image) for image in images], lambda: [peer(convert([image])) for image in images]
 
 
+def embed_patches(name):
+    images, run, peer = photographs(4, 500, 375), run_of(name), peers.patch_embedder(name)
+    own = partial(m2t.embed, run, patches=True, pixels=224)
+    own(images[0])
+    return lambda: [own(image) for image in images], lambda: [peer([image]) for image in images]
+
+
 def embed_tensors(n):
     batch = torch.from_numpy(numpy.stack([inputs.mosaic(320, 256, seed) for seed in range(n)])).permute(0, 3, 1, 2)
     return embed("resnet18", [batch.contiguous()], lambda batches: batches[0])
@@ -210,6 +223,8 @@ CASES = {
     "features_dinov2": (partial(features, "dinov2"), 8, 64),
     "features_bfloat16": (partial(features, "resnet18", dtype="bfloat16"), 2, 16),
     "features_12_megapixels": (partial(features, "resnet18", size=(4000, 3000)), 2, 32),
+    "patches_resnet18": (partial(patches, "resnet18"), 1, 100),
+    "patches_dinov2": (partial(patches, "dinov2"), 1, 24),
     "export": (
         lambda name: (command("export", run_of(name), "--to=OUT.safetensors"), script("export", name)),
         *RESNETS,
@@ -243,6 +258,7 @@ CASES = {
         (1280, 720),
         (4000, 3000),
     ),
+    "python_embed_patches": (embed_patches, "resnet18", "dinov2"),
     "python_embed_tensors": (embed_tensors, 2, 64),
     "python_embed_folder": (embed_folder, 16, 256),
     "python_load_image_tif": (lambda side: load_image("tif", 51_200 // side, side, side), 256, 3200),

@@ -54,6 +54,30 @@ def embedder(name, dtype="float32", pixels=224):
     return embed
 
 
+def patch_embedder(name):
+    """Returns a function from images of Pillow with equal proportions to their patch features."""
+    import torch
+    from torchvision.transforms import v2
+
+    if name == "dinov2":
+        import transformers
+
+        vit, stride = transformers.AutoModel.from_pretrained(name), 14
+        model = lambda images: vit(images).last_hidden_state[:, 1:]  # noqa: E731
+    else:
+        stages, stride = list(network(name).children())[:-2], 32
+        model = torch.nn.Sequential(*stages).to(memory_format=torch.channels_last)
+    view = v2.Compose([v2.ToImage(), v2.ToDtype(torch.float32, scale=True), v2.Normalize(MEAN, STD)])
+
+    def embed(images):
+        size = [stride * round(224 * side / min(images[0].size) / stride) for side in images[0].size]
+        batch = torch.stack([view(image.resize(size, 2)) for image in images])
+        with torch.no_grad():
+            return model(batch.contiguous(memory_format=torch.channels_last)).numpy()
+
+    return embed
+
+
 def pictures(files):
     from PIL import Image, ImageOps
 
@@ -64,6 +88,13 @@ def features(name, folder, dtype):
     import numpy
 
     numpy.save("peer.npy", embedder(name, dtype)(pictures(files_in(folder))))
+
+
+def patches(name, folder):
+    embed, files = patch_embedder(name), files_in(folder)
+    with open("peer.bin", "wb") as out:
+        for first in range(0, len(files), 8):
+            out.write(embed(list(pictures(files[first : first + 8]))).tobytes())
 
 
 def export(name):

@@ -45,6 +45,24 @@ def assert_close(found, expected):
     numpy.testing.assert_allclose(found, expected, rtol=1e-4, atol=1e-5)
 
 
+def patches_and_their_pictures_cover_the_whole_image():
+    halves = numpy.zeros((40, 120, 3), "uint8")
+    halves[:, :60] = 255
+    Image.fromarray(halves).save("halves.png")
+    of_folder, names = m2t.embed("run", "lossless", patches=True, pixels=256, return_files=True)
+    *of_files, wide = m2t.embed("run", [*FILES, halves], patches=True, pixels=256)
+    assert names == [file.removeprefix("lossless/") for file in FILES]
+    assert_close(of_files, of_folder)
+    assert wide.shape[1:] == (3 * len(wide), EXPECTED.shape[1]), wide.shape
+
+    # The first component tells the halves apart.
+    picture, of_array = m2t.patch_pictures("run", ["halves.png", halves], pixels=256)
+    assert picture.size == (120, 40) and picture == of_array
+    red = numpy.asarray(picture)[20, :, 0].astype(int)
+    assert abs(red[30] - red[90]) > 100 and abs(red[30] - red[45]) + abs(red[75] - red[90]) < 50, red
+    assert "no file of an image" in refusal(m2t.patch_pictures, "run", "lossless")
+
+
 def every_form_of_an_image_has_the_features_of_its_file():
     pixels = numpy.stack([numpy.asarray(Image.open(file)) for file in FILES])
     tensors = torch.from_numpy(pixels).permute(0, 3, 1, 2).contiguous()
@@ -196,6 +214,7 @@ if __name__ == "__main__":
     an_image_has_one_row_in_any_form_order_and_company()
     an_ambiguous_range_or_layout_is_refused()
     sixteen_bits_round_the_features()
+    patches_and_their_pictures_cover_the_whole_image()
     threads_and_workers_get_their_own_results()
     a_killed_program_is_replaced()
     no_program_outlives_a_killed_owner()

@@ -44,7 +44,9 @@ fn a_report_shows_views_and_neighbours_without_labels_and_says_what_is_gone() {
     let [first, warm] = [&first, &data].map(|data| &data["features"][0]);
     assert!(warm["examples_at_start"] == first["examples"]);
     assert!(first["examples_at_start"] != first["examples"]);
-    assert_eq!(n_pictures(first), 2 * 8 * 6);
+    assert_eq!(n_pictures(first), 2 * 8 * 6 + 6 * 3);
+    let patches = |view: &Value, encoder: usize| view["patches"][0]["patches"][encoder].clone();
+    assert!(patches(warm, 1) == patches(first, 0) && patches(first, 1) != patches(first, 0));
 
     for (arguments, n_maps) in [("run", 0), ("run --no-pictures --data flat", 1)] {
         let (_, data) = report(&fixture, arguments);
@@ -56,7 +58,7 @@ fn a_report_shows_views_and_neighbours_without_labels_and_says_what_is_gone() {
     fixture.run("mv later.pth start.pth", 0);
     let (said, data) = report(&fixture, "run --pictures");
     assert!(said.contains("start.pth has changed"), "{said}");
-    assert_eq!(n_pictures(&data["features"]), 8 * 6);
+    assert_eq!(n_pictures(&data["features"]), 8 * 6 + 6 * 2);
 
     std::fs::rename(fixture.path("flat"), fixture.path("moved")).unwrap();
     let (said, data) = report(&fixture, "run --pictures");

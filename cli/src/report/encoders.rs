@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use m2t_common::protocol::manifest::CheckpointName;
-use m2t_common::protocol::sample_features::{SampleEncoder, SampleRequest};
+use m2t_common::protocol::sample_features::{PatchPictures, SampleEncoder, SampleRequest};
 use m2t_common::recipe::sampler::Sample;
 use m2t_common::{Recipe, Step};
 use m2t_run_files::checkpoints::{self, CheckpointFolder};
@@ -24,6 +24,8 @@ use super::run::RunReport;
 const PIXELS: u64 = 200 * 224 * 224;
 const FEWEST_IMAGES: u64 = 100;
 const MOST_IMAGES: u64 = 500;
+/// Images that are shown beside their patch features.
+const N_PICTURED: u64 = 6;
 
 pub(super) struct Compared {
     /// The image of each row of the features.
@@ -32,9 +34,11 @@ pub(super) struct Compared {
     /// Of the checkpoint that `end` comes from, if it is known.
     pub(super) step: Option<Step>,
     pub(super) start: Option<FeatureTable>,
+    /// By the newest encoder, and then by that of the start.
+    pub(super) patches: Vec<PatchPictures>,
 }
 
-/// Whether the encoder of the start is wanted, too.
+/// Whether the encoder of the start is wanted, too, and with it pictures of patch features.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wanted {
     End,
@@ -62,12 +66,17 @@ pub(super) fn compare(run: &mut RunReport, images: &RunImages, wanted: Wanted) -
 
     let n_images =
         (PIXELS / u64::from(images.recipe.training.pixels).pow(2).max(1)).clamp(FEWEST_IMAGES, MOST_IMAGES);
+    let pictured = match wanted {
+        Wanted::End => Vec::new(),
+        Wanted::StartAndEnd => images.some(N_PICTURED),
+    };
     let answer = trainer.sample_features(&SampleRequest {
         recipe: images.recipe.clone(),
         data: images.data.clone(),
         facts: images.index.facts(),
         run: run.folder.clone(),
         samples: images.some(n_images).iter().map(|sample| sample.0).collect(),
+        pictured: pictured.iter().map(|sample| sample.0).collect(),
         encoders,
     })?;
 
@@ -96,6 +105,7 @@ pub(super) fn compare(run: &mut RunReport, images: &RunImages, wanted: Wanted) -
         end,
         step,
         start,
+        patches: answer.pictures,
     })
 }
 

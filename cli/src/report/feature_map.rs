@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use m2t_common::protocol::sample_features::PatchPictures;
 use m2t_common::recipe::sampler::Sample;
 use m2t_common::{Step, UsageError, refuse};
 use m2t_data::Index;
@@ -36,6 +37,8 @@ pub(super) struct FeatureView {
     examples: Vec<Value>,
     /// The same images with their neighbours before the first step; empty if these are unknown.
     examples_at_start: Vec<Value>,
+    /// By the newest encoder, and then by that of the start.
+    patches: Vec<PatchPictures>,
 }
 
 impl FeatureView {
@@ -46,6 +49,7 @@ impl FeatureView {
             end,
             step,
             start,
+            patches,
         } = compared;
 
         let mut photos = BTreeMap::new();
@@ -58,6 +62,7 @@ impl FeatureView {
         let plane = pca::plane(&end, &dots);
         Self {
             name: name.to_owned(),
+            patches,
             points: plane.points,
             shares: plane.shares,
             labels: dots.iter().map(|&image| end.labels[image]).collect(),

@@ -47,6 +47,7 @@ impl Pictures {
                     end,
                     step: None,
                     start: None,
+                    patches: Vec::new(),
                 }
             }
             (None, Some(images)) => {

@@ -187,6 +187,19 @@ function photos(row, hasLabels) {
   return element("div", { class: "row" }, ...row.map(photo));
 }
 
+function patchSection({ name, step, patches }) {
+  const figure = ([alt, src]) => element("figure", {}, element("img", { src, alt }), caption(alt));
+  const row = ({ file, image, patches: [end, start] }) => {
+    const all = [[file, image], ["At the start", start], [`At step ${whole(step)}`, end]];
+    return element("div", { class: "row patches" }, ...all.filter(([, src]) => src).map(figure));
+  };
+  return section(
+    several ? `Patch features of ${name}` : "Patch features",
+    note("The first three principal components of each image's patch features, as red, green and blue. Cells of one colour have similar features; colours of different pictures are unrelated."),
+    element("div", { class: "features" }, ...patches.map(row)),
+  );
+}
+
 function featureSections(view) {
   const hasLabels = view.classes.filter(Boolean).length > 1;
   const column = (title, rows) => (rows.length > 0 ? element("div", {}, element("h3", {}, title), ...rows.map((row) => photos(row, hasLabels))) : null);
@@ -200,7 +213,8 @@ function featureSections(view) {
     note(`${whole(view.points.length)} images in the plane of the first two principal components, with ${view.shares.map(percent).join(" + ")} of the variance.${hasLabels ? " Colours are classes, which pretraining never saw." : ""}`),
     element("div", { class: "map" }, featureMap(view)),
   );
-  return view.examples.length > 0 ? [neighbours, map] : [map];
+  const hasPatches = view.patches.some(({ patches: [end] }) => end);
+  return [hasPatches ? patchSection(view) : null, view.examples.length > 0 ? neighbours : null, map];
 }
 
 function regroupSection({ name, regroups }) {

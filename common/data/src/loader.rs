@@ -39,7 +39,9 @@ use files::FileReader;
 use filler::Filler;
 use window::{FOREVER, Window};
 
-pub use evaluate::{CenterCrop, CenterViews, center_views, sketched_views, tile_views, whole_pictures};
+pub use evaluate::{
+    CenterCrop, CenterViews, center_views, map_pictures, sketched_views, tile_views, whole_pictures,
+};
 pub use filler::fill_cache;
 pub use read_watchdog::SlowFile;
 pub use resident::{DrawnImage, ImageFacts, Pixels, ResidentSet};

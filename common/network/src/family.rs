@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::BackboneSummary;
 use crate::graph::builder::Builder;
-use crate::graph::{Graph, Shapes, parameters, shapes};
+use crate::graph::{Graph, Shapes, Size, parameters, shapes};
 use crate::layout::ParameterLayout;
 use crate::tensors::source::SourceTensors;
 use crate::tensors::{NamedBytes, encoding};
@@ -46,10 +46,10 @@ pub trait Family {
     fn check(&self) -> Result<(), String>;
     /// The side of the smallest image. The network ignores what remains beyond a multiple of it.
     fn stride(&self) -> u32;
-    fn build(&self, pixels: u32) -> Builder;
+    fn build(&self, size: Size) -> Builder;
     /// Like [`Self::build`], with the same parameters, for a graph that has a feature map.
-    fn build_with_map(&self, pixels: u32) -> Builder {
-        self.build(pixels)
+    fn build_with_map(&self, size: Size) -> Builder {
+        self.build(size)
     }
     /// Describes the model for the library that it came from: for images of this size, or else with all its learnt positions.
     fn library(&self, pixels: Option<u32>) -> Library;
@@ -149,7 +149,7 @@ impl NamedNetwork {
         let stride = self.family().stride();
         let sizes = BackboneSummary::usual_sizes(stride).into_iter();
         let graphs: Vec<Graph> = sizes
-            .map(|pixels| self.family().build(pixels).finish())
+            .map(|pixels| self.family().build(Size::square(pixels)).finish())
             .try_collect()?;
 
         let layout = parameters::lay_out(&graphs, &trained.keys().cloned().collect(), &trained)?;
@@ -177,7 +177,7 @@ impl NamedNetwork {
         family.check()?;
 
         let mut all = BTreeMap::new();
-        for (name, (shape, _)) in family.build(family.stride()).tensors {
+        for (name, (shape, _)) in family.build(Size::square(family.stride())).tensors {
             if shapes::n_elements(&shape).is_none_or(|n| n.unsigned_abs() > shapes::MOST_ELEMENTS) {
                 return Err(format!("{name} is empty or too large"));
             }

@@ -21,10 +21,21 @@ pub type Shape = Vec<i64>;
 /// By the names of tensors.
 pub type Shapes = BTreeMap<String, Shape>;
 
+/// Of the images that a graph takes, in pixels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Size {
+    pub height: u32,
+    pub width: u32,
+}
+
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Graph {
+    /// The height of the images.
     pub pixels: u32,
+    /// Their width. A module's graphs have none, because they take squares.
+    #[serde(skip)]
+    pub width: Option<u32>,
     /// Each node comes after its inputs. The last one gives the features, [B, d].
     pub nodes: Vec<Node>,
     /// The parts of the feature map, the finest first. Empty if the graph has none.
@@ -147,10 +158,10 @@ pub enum Op {
         epsilon: f64,
     },
 
-    /// Resizes a square grid, [1, C, H, W]. Only m2t's own graphs have this operator and the next three.
+    /// Resizes a square grid, [1, C, H, W]. Training and exports keep it square. Only m2t's own graphs have this operator and the next three.
     #[serde(skip)]
     Resize {
-        side: i64,
+        sides: [i64; 2],
         method: Resizing,
     },
     /// The mean over height and width.
@@ -228,7 +239,28 @@ pub struct Pool {
     pub count_include_pad: bool,
 }
 
+impl Size {
+    pub fn square(pixels: u32) -> Self {
+        Self {
+            height: pixels,
+            width: pixels,
+        }
+    }
+
+    /// Returns height and width, as in a shape.
+    pub fn sides(self) -> [i64; 2] {
+        [self.height.into(), self.width.into()]
+    }
+}
+
 impl Graph {
+    pub fn size(&self) -> Size {
+        Size {
+            height: self.pixels,
+            width: self.width.unwrap_or(self.pixels),
+        }
+    }
+
     /// Finds the residual connections: sums of two hidden values, of which one has passed more layers. Returns each sum's node, and
     /// which of its operands is the branch.
     pub fn residual_branches(&self) -> Vec<(usize, usize)> {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::BackboneSummary;
 use crate::arch::{Arch, Blueprint};
 use crate::family::layers::{self, Convolution, Layer, Stem};
-use crate::graph::cost;
+use crate::graph::{Size, cost};
 use crate::summary::LAST_STAGES;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,9 +145,8 @@ impl Model {
     pub fn multiply_adds(&self, pixels: u32) -> f64 {
         match self.summary() {
             Some(backbone) => backbone.cost(&backbone.multiply_adds, pixels),
-            None => {
-                layers::graph(&self.layers(), pixels).map_or(0.0, |graph| cost::multiply_adds(&graph) as f64)
-            }
+            None => layers::graph(&self.layers(), Size::square(pixels))
+                .map_or(0.0, |graph| cost::multiply_adds(&graph) as f64),
         }
     }
 
@@ -155,9 +154,8 @@ impl Model {
     pub fn n_activations(&self, pixels: u32) -> f64 {
         match self.summary() {
             Some(backbone) => backbone.cost(&backbone.activations, pixels),
-            None => {
-                layers::graph(&self.layers(), pixels).map_or(0.0, |graph| cost::n_convolved(&graph) as f64)
-            }
+            None => layers::graph(&self.layers(), Size::square(pixels))
+                .map_or(0.0, |graph| cost::n_convolved(&graph) as f64),
         }
     }
 

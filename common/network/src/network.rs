@@ -11,9 +11,9 @@ use std::sync::Arc;
 use safetensors::{Dtype, SafeTensors};
 
 use crate::family::{NAMED_KEY, NamedNetwork, StateDict, layers};
-use crate::graph::Graph;
 use crate::graph::builder::Initial;
 use crate::graph::feature_map::MapShape;
+use crate::graph::{Graph, Size};
 use crate::layout::{PREFIX, ParameterLayout};
 use crate::module::{BackboneError, Module, invalid};
 use crate::tensors::{self, NamedBytes};
@@ -113,19 +113,20 @@ impl Network {
     /// The size must be admitted.
     pub fn graph(&self, pixels: u32) -> Graph {
         let graph = match &self.graphs {
-            Graphs::Layers => layers::graph(&self.model.layers(), ANY_PIXELS),
-            Graphs::Named(network) => network.family().build(pixels).finish().ok(),
+            Graphs::Layers => layers::graph(&self.model.layers(), Size::square(ANY_PIXELS)),
+            Graphs::Named(network) => network.family().build(Size::square(pixels)).finish().ok(),
             Graphs::Module(module) => module.graphs.iter().find(|graph| graph.pixels == pixels).cloned(),
         };
         graph.expect("recipes and options admit only the sizes of the network")
     }
 
-    /// Like [`Self::graph`], but each part of its map is a node [B, H, W, C] that nothing else reads.
-    pub fn graph_with_map(&self, pixels: u32) -> Graph {
+    /// Like [`Self::graph`], but each part of its map is a node [B, H, W, C] that nothing else reads. Unless the size is square, its sides
+    /// must be multiples of the [stride](Self::map_stride).
+    pub fn graph_with_map(&self, size: Size) -> Graph {
         let graph = match &self.graphs {
-            Graphs::Layers => layers::graph(&self.model.layers(), pixels),
-            Graphs::Named(network) => network.family().build_with_map(pixels).finish().ok(),
-            Graphs::Module(_) => Some(self.graph(pixels)),
+            Graphs::Layers => layers::graph(&self.model.layers(), size),
+            Graphs::Named(network) => network.family().build_with_map(size).finish().ok(),
+            Graphs::Module(_) => Some(self.graph(size.height)),
         };
 
         let mut graph = graph.expect("recipes and options admit only the sizes of the network");
@@ -144,9 +145,18 @@ impl Network {
 
     /// Returns none for a module without a feature map. The size must be admitted.
     pub fn map_shapes(&self, pixels: u32) -> Vec<MapShape> {
-        self.graph_with_map(pixels)
+        self.graph_with_map(Size::square(pixels))
             .map_shapes()
             .expect("the map is checked")
+    }
+
+    /// Returns the pixels along a cell of the map's last part; `None` for a module, which takes only the squares that it was saved for.
+    pub fn map_stride(&self) -> Option<u32> {
+        match &self.graphs {
+            Graphs::Layers => Some(ANY_PIXELS / self.map_shapes(ANY_PIXELS).last()?.side as u32),
+            Graphs::Named(network) => Some(network.family().stride()),
+            Graphs::Module(_) => None,
+        }
     }
 
     /// Returns what precedes a name of the graph in the layout.
@@ -157,7 +167,7 @@ impl Network {
     /// Returns how each parameter of the layout is initialised, if its family says so.
     pub fn initialisation(&self) -> Option<Vec<Initial>> {
         let family = self.named()?.family();
-        let tensors = family.build(family.stride()).tensors;
+        let tensors = family.build(Size::square(family.stride())).tensors;
         let parameters = self.layout.parameters.iter();
         let names = parameters.map(|parameter| &parameter.name[PREFIX.len()..]);
         Some(names.map(|name| tensors[name].1).collect())

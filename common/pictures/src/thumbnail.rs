@@ -35,13 +35,22 @@ pub fn address(image: &Image) -> String {
 
 /// Like [`address`], for all of the image in its own proportions. Its longer side gets `side` pixels.
 pub fn address_of_whole(image: &Image, side: u16) -> String {
-    let longer = image.width.max(image.height) as usize;
-    let axis = |length: u32| Axis {
+    address_in_proportions(image, [image.width, image.height], side)
+}
+
+/// Like [`address_of_whole`], but stretches the image to the proportions of another, which has this width and height.
+pub fn address_in_proportions(image: &Image, [width, height]: [u32; 2], side: u16) -> String {
+    let longer = width.max(height) as usize;
+    let axis = |length: u32, other: u32| Axis {
         from: 0,
         length: length as usize,
-        scaled: (length as usize * usize::from(side) / longer).max(1),
+        scaled: (other as usize * usize::from(side) / longer).max(1),
     };
-    encoded(&scaled(image, axis(image.width), axis(image.height)))
+    encoded(&scaled(
+        image,
+        axis(image.width, width),
+        axis(image.height, height),
+    ))
 }
 
 /// No side of `thumbnail` has more than 16 bits.

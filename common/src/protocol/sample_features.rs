@@ -18,6 +18,8 @@ pub struct SampleRequest {
     #[serde(default)]
     pub run: PathBuf,
     pub samples: Vec<u64>,
+    /// The samples that get pictures of their patch features.
+    pub pictured: Vec<u64>,
     pub encoders: Vec<SampleEncoder>,
 }
 
@@ -35,4 +37,14 @@ pub struct SampleFeatures {
     pub samples: Vec<u64>,
     /// For each encoder, `[samples, d]` row by row, or why it has no features.
     pub features: Vec<Result<Vec<f32>, String>>,
+    pub pictures: Vec<PatchPictures>,
+}
+
+/// An image beside the pictures of its patch features, each as a `data:` address.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PatchPictures {
+    pub file: String,
+    pub image: String,
+    /// One for each encoder, unless that has no finite patch features.
+    pub patches: Vec<Option<String>>,
 }

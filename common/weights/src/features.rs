@@ -21,7 +21,7 @@ use m2t_data::{EntryRef, Index, LoadError};
 use crate::safetensors_file::SafetensorsFile;
 pub use matching::Naming;
 use names::Names;
-pub use output::{FeaturesFormat, FeaturesOutput};
+pub use output::{FeatureRows, FeaturesFormat, FeaturesOutput, WrittenImages};
 pub use source::FeatureFile;
 
 /// The key of the metadata, with the version of the format.

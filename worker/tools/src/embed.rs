@@ -9,15 +9,17 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use m2t_common::protocol::manifest::STATE_FILE;
-use m2t_encoder::embedding::{Opened, Origin};
+use m2t_encoder::embedding::{Encoder, Origin};
 use m2t_program::requests::{Requests, answer};
 use m2t_run_files::WeightsSource;
 use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_torch::bytes_of;
 use serde::Deserialize;
 use serde_json::json;
+use tch::Tensor;
 
 use super::features::{FeaturesOf, FeaturesOptions, write_with};
+use super::patches::{self, WholeImage};
 use given::{GivenImage, ViewMaker};
 
 #[derive(Deserialize)]
@@ -27,8 +29,12 @@ enum Request {
     IsCurrent,
     /// The features of these images.
     Images { images: Vec<GivenImage> },
+    /// Their patch features. The answer has the rows and columns of each grid.
+    Patches { images: Vec<GivenImage> },
+    /// The pictures of their patch features, with a pixel for each cell. The answer also has the width and height of each image.
+    Pictures { images: Vec<GivenImage> },
     /// A file of features. The payload has its path, that of the data and those of any annotations, with zero bytes between them.
-    Table { all_images: bool },
+    Table { all_images: bool, patches: bool },
 }
 
 /// The files that decide which encoder a source stands for, each with its inode, size and time of change.
@@ -63,8 +69,27 @@ pub fn serve(of: &FeaturesOf) -> anyhow::Result<()> {
                 }
                 Err(refusal) => answer(&json!({"refusal": refusal}), &[])?,
             },
-            Request::Table { all_images } => {
-                write_table(of, opened, payload, all_images)?;
+            Request::Patches { images } => {
+                let view = of.patch_view(&opened.encoder)?;
+                let images = maker.whole_images(&images, payload, view);
+                answer_with_grids(of, &opened.encoder, images, bytes_of)?;
+            }
+            Request::Pictures { images } => {
+                let view = of.patch_view(&opened.encoder)?;
+                let view = of.encoder.pixels.map_or(view.enlarged(), |_| view);
+                let images = maker.whole_images(&images, payload, view);
+                answer_with_grids(of, &opened.encoder, images, |grid| patches::picture(grid).pixels)?;
+            }
+            Request::Table { all_images, patches } => {
+                let options = FeaturesOptions {
+                    all_images,
+                    patches,
+                    ..table_options(of, payload)?
+                };
+                // The framing of these images says nothing about the next.
+                let view = opened.view.clone();
+                write_with(&options, opened)?;
+                opened.view = view;
                 answer(&json!({}), &[])?;
             }
         }
@@ -72,25 +97,43 @@ pub fn serve(of: &FeaturesOf) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn write_table(of: &FeaturesOf, opened: &mut Opened, paths: &[u8], all_images: bool) -> anyhow::Result<()> {
+/// The payload has what `encode` makes of each grid.
+fn answer_with_grids(
+    of: &FeaturesOf,
+    encoder: &Encoder,
+    images: Result<Vec<WholeImage>, String>,
+    encode: fn(&Tensor) -> Vec<u8>,
+) -> anyhow::Result<()> {
+    let images = match images {
+        Ok(images) => images,
+        Err(refusal) => return Ok(answer(&json!({"refusal": refusal}), &[])?),
+    };
+
+    let mut grids = Vec::new();
+    let mut payload = Vec::new();
+    for grid in patches::grids(encoder, &images) {
+        grids.push(grid.size()[..2].to_vec());
+        payload.extend(encode(&of.checked(&grid)?));
+    }
+    let sizes = Vec::from_iter(images.iter().map(|image| image.original));
+    Ok(answer(&json!({"grids": grids, "sizes": sizes}), &payload)?)
+}
+
+fn table_options(of: &FeaturesOf, paths: &[u8]) -> anyhow::Result<FeaturesOptions> {
     let mut paths = paths
         .split(|byte| *byte == 0)
         .map(|path| PathBuf::from(OsStr::from_bytes(path)));
     let mut options = FeaturesOptions {
         to: paths.next().context("the request names no file")?,
         data: Vec::from_iter(paths.next()),
-        all_images,
+        all_images: false,
         sizes: false,
+        patches: false,
         of: of.clone(),
     };
     options.of.encoder.annotated.annotations = paths.collect();
     options.of.encoder.needs_given_range = true;
-
-    // The framing of these images says nothing about the next.
-    let view = opened.view.clone();
-    write_with(&options, opened)?;
-    opened.view = view;
-    Ok(())
+    Ok(options)
 }
 
 fn stamp(source: &Path) -> Stamp {

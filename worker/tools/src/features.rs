@@ -2,7 +2,7 @@
 //!
 //! Images are seen as in every evaluation. Features are taken after global pooling,
 //! neither centred nor scaled to unit length. They are written chunk by chunk, to save memory. Images that cannot
-//! be decoded are left out.
+//! be decoded are left out. With `--patches`, an image has a row for each cell of its [grid](super::patches).
 
 mod help;
 
@@ -13,18 +13,21 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use m2t_common::recipe::Framing;
 use m2t_common::recipe::sampler::Sample;
+use m2t_common::{counted, refuse};
 use m2t_data::Index;
 use m2t_encoder::embedding::{CHUNK, Encoder, ImageSet, Opened, Origin, Pass};
 use m2t_encoder::evaluation::measures::spread;
 use m2t_program::log::warn_user;
 use m2t_torch::bytes_of;
 use m2t_weights::export::ExportEncoder;
-use m2t_weights::features::{FeaturesFormat, FeaturesOutput};
+use m2t_weights::features::{FeatureRows, FeaturesFormat, FeaturesOutput, WrittenImages};
 use tch::{Device, Kind, Tensor};
 
 use super::data_notes;
 use super::encoder_options::{CommandEncoder, EncoderOptions};
+use super::patches::PatchView;
 
 pub use help::FEATURES as HELP;
 
@@ -52,6 +55,9 @@ pub struct FeaturesOptions {
     /// file always has them
     #[arg(long)]
     pub sizes: bool,
+    /// Write a grid of features for each image, which covers all of it. --pixels is then the shorter side
+    #[arg(long)]
+    pub patches: bool,
     #[command(flatten)]
     pub of: FeaturesOf,
 }
@@ -85,6 +91,15 @@ pub enum Precision {
     Float16,
 }
 
+impl FeaturesOptions {
+    fn rows(&self) -> FeatureRows {
+        match self.patches {
+            true => FeatureRows::Patches,
+            false => FeatureRows::Images,
+        }
+    }
+}
+
 impl FeaturesOf {
     pub(super) fn open(&self) -> anyhow::Result<CommandEncoder> {
         let mut own = self.encoder.open_healthy(&self.run, self.side, self.projector)?;
@@ -98,6 +113,15 @@ impl FeaturesOf {
             .encoder
             .cast(narrow, Kind::Float, own.hardware.device());
         Ok(own)
+    }
+
+    pub(super) fn patch_view(&self, encoder: &Encoder) -> anyhow::Result<PatchView> {
+        if self.projector {
+            refuse!(
+                "a projector takes the features of a whole image, not those of patches; ask for only one of the two"
+            );
+        }
+        PatchView::of(encoder)
     }
 
     /// Converts features to float32 on the CPU, and refuses any that are not finite.
@@ -125,13 +149,19 @@ fn format_of(options: &FeaturesOptions) -> anyhow::Result<FeaturesFormat> {
         FeaturesFormat::Npy if options.sizes => FeaturesFormat::NpyWithSizes,
         format => format,
     };
-    format.check(&options.to)?;
+    format.check(&options.to, options.rows())?;
     Ok(format)
 }
 
 /// Like [`write`], with the encoder that the options name. Fits its view to the images.
 pub(super) fn write_with(options: &FeaturesOptions, opened: &mut Opened) -> anyhow::Result<String> {
     let format = format_of(options)?;
+    let mut patches = None;
+    if options.patches {
+        patches = Some(options.of.patch_view(&opened.encoder)?);
+        opened.view.framing = Framing::WHOLE;
+    }
+
     let annotations = &options.of.encoder.annotated.annotations;
     let index = match options.all_images {
         true => data_notes::open_all(&options.data, annotations)?,
@@ -142,15 +172,26 @@ pub(super) fn write_with(options: &FeaturesOptions, opened: &mut Opened) -> anyh
     let encoder = &opened.encoder;
     let (name, mut about) = describe(&options.of, &opened.origin);
     about.extend(opened.view.about());
-    let width = encoder.shape().0.unsigned_abs() as usize;
-    let output = FeaturesOutput { format, about, width };
+    let width = patches.map_or(encoder.shape().0.unsigned_abs() as usize, |view| view.width);
+    let output = FeaturesOutput {
+        format,
+        about,
+        width,
+        rows: options.rows(),
+    };
     let mut largest_spread = None;
     let decoded = output.write(&options.to, &index, |file| {
-        fill(file, &options.of, encoder, &index, &mut largest_spread)
+        let decoded = match patches {
+            Some(view) => fill_with_patches(file, &options.of, encoder, &index, view)?,
+            None => fill(file, &options.of, encoder, &index, &mut largest_spread)?,
+        };
+        let root = index.root().display();
+        ensure!(!decoded.samples.is_empty(), "no image in {root} can be decoded");
+        Ok(decoded)
     })?;
 
     let n_all = index.n_samples();
-    let n_rows = decoded.n_samples();
+    let n_rows = decoded.samples.len() as u64;
     let source = options.of.run.display();
     if opened.defect.is_none()
         && let Some(spread) = largest_spread.filter(|spread| *spread < LEAST_SPREAD)
@@ -165,9 +206,15 @@ pub(super) fn write_with(options: &FeaturesOptions, opened: &mut Opened) -> anyh
         n => format!("; left out {n} of {n_all} images, which cannot be decoded"),
     };
     let to = options.to.display();
-    Ok(format!(
-        "wrote {to}: features [{n_rows}, {width}] of {name}{left_out}"
-    ))
+    let content = match patches {
+        Some(_) => format!(
+            "{}, as patch features [{}, {width}]",
+            counted(n_rows, "grid"),
+            decoded.n_cells()
+        ),
+        None => format!("features [{n_rows}, {width}]"),
+    };
+    Ok(format!("wrote {to}: {content} of {name}{left_out}"))
 }
 
 /// Returns the encoder's name for the summary, and what the metadata say of it.
@@ -206,23 +253,45 @@ fn fill(
     encoder: &Encoder,
     index: &Index,
     largest_spread: &mut Option<f64>,
-) -> anyhow::Result<Vec<Sample>> {
-    let mut decoded = Vec::new();
+) -> anyhow::Result<WrittenImages> {
+    let mut decoded = WrittenImages::default();
     for_each_rows(encoder, index, |samples, rows| {
         let rows = of.checked(&rows)?;
-        decoded.extend_from_slice(samples);
+        decoded.samples.extend_from_slice(samples);
         if samples.len() >= FEWEST_FOR_SPREAD {
             *largest_spread = Some(spread(&rows).max(largest_spread.unwrap_or(0.0)));
         }
         Ok(file.write_all(&bytes_of(&rows))?)
     })?;
-
-    ensure!(
-        !decoded.is_empty(),
-        "no image in {} can be decoded",
-        index.root().display()
-    );
     Ok(decoded)
+}
+
+fn fill_with_patches(
+    file: &mut File,
+    of: &FeaturesOf,
+    encoder: &Encoder,
+    index: &Index,
+    view: PatchView,
+) -> anyhow::Result<WrittenImages> {
+    let mut decoded = WrittenImages::default();
+    let mut logged = Instant::now();
+    view.for_each(encoder, index, |sample, grid| {
+        log_progress(&mut logged, sample.0, index);
+        decoded.samples.push(sample);
+        decoded.grids.push([grid.size()[0], grid.size()[1]]);
+        Ok(file.write_all(&bytes_of(&of.checked(&grid)?))?)
+    })?;
+    Ok(decoded)
+}
+
+fn log_progress(logged: &mut Instant, n_done: u64, index: &Index) {
+    if logged.elapsed() > PROGRESS_INTERVAL {
+        *logged = Instant::now();
+        tracing::info!(
+            "computed the features of {n_done} of {} images",
+            index.n_samples()
+        );
+    }
 }
 
 /// Passes on the images that decode and their features, chunk by chunk as float32 [n, d]. Logs its progress if that takes long.
@@ -233,14 +302,7 @@ pub(super) fn for_each_rows(
 ) -> anyhow::Result<()> {
     let mut logged = Instant::now();
     Pass::alone().for_each_chunk(&[&ImageSet::all(index)], encoder.view, |_, chunk, loaded| {
-        if logged.elapsed() > PROGRESS_INTERVAL {
-            logged = Instant::now();
-            tracing::info!(
-                "computed the features of {} of {} images",
-                chunk.number * CHUNK,
-                index.n_samples()
-            );
-        }
+        log_progress(&mut logged, chunk.number * CHUNK, index);
 
         let (features, _) = loaded
             .labels

@@ -13,6 +13,7 @@ mod feature_source;
 pub mod features;
 pub mod labelling;
 mod labels;
+mod patches;
 pub mod predict;
 pub mod sample_features;
 mod table;

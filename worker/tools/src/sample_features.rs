@@ -2,14 +2,20 @@
 
 use anyhow::ensure;
 use m2t_common::Recipe;
-use m2t_common::protocol::sample_features::{SampleEncoder, SampleFeatures, SampleRequest};
+use m2t_common::protocol::sample_features::{PatchPictures, SampleEncoder, SampleFeatures, SampleRequest};
 use m2t_common::recipe::sampler::Sample;
-use m2t_data::loader::CenterCrop;
+use m2t_data::loader::{CenterCrop, whole_pictures};
 use m2t_data::run_lists::BoundData;
-use m2t_data::{Cache, Index, Opener};
+use m2t_data::{Cache, Canvas, Image, Index, Opener, thumbnail};
 use m2t_encoder::embedding::{Choice, Encoder, ImageSet, Pass};
 use m2t_encoder::model::to_vec;
 use tch::Kind;
+
+use crate::features;
+use crate::patches::{self, PatchView};
+
+/// The longer side of a picture in pixels.
+const SIDE: u16 = 2 * thumbnail::SIDE;
 
 /// Each image is decoded once. An encoder that cannot be loaded does not keep the others from their features.
 pub fn compute(request: &SampleRequest) -> anyhow::Result<SampleFeatures> {
@@ -27,7 +33,12 @@ pub fn compute(request: &SampleRequest) -> anyhow::Result<SampleFeatures> {
     };
     let all = Opener::new(&Cache::usual()).open_for_run(&request.data, recipe, Some(bound))?;
     ensure!(
-        all.facts() == request.facts && request.samples.iter().all(|&sample| sample < all.n_samples()),
+        all.facts() == request.facts
+            && request
+                .samples
+                .iter()
+                .chain(&request.pictured)
+                .all(|&sample| sample < all.n_samples()),
         "{} has just changed",
         request.data.display()
     );
@@ -51,8 +62,38 @@ pub fn compute(request: &SampleRequest) -> anyhow::Result<SampleFeatures> {
         Ok(())
     })?;
 
+    let mut pictures = Vec::new();
+    for sample in request.pictured.iter().copied().map(Sample) {
+        let Some(image) = whole_pictures(&all, &[sample], crop.decoding)?.remove(0) else {
+            continue;
+        };
+        let drawn = encoders
+            .iter()
+            .map(|encoder| draw_patches(&encoder.as_ref().ok()?.0, &image));
+        pictures.push(PatchPictures {
+            file: all.entry(sample).path().to_string_lossy().into_owned(),
+            image: thumbnail::address_of_whole(&image, SIDE),
+            patches: drawn.collect(),
+        });
+    }
+
     let features = encoders.into_iter().map(|encoder| finite(encoder?.1)).collect();
-    Ok(SampleFeatures { samples, features })
+    Ok(SampleFeatures {
+        samples,
+        features,
+        pictures,
+    })
+}
+
+fn draw_patches(encoder: &Encoder, image: &Image) -> Option<String> {
+    let view = PatchView::of(encoder).ok()?.enlarged();
+    let whole = view.render(image, &mut Canvas::new(0, encoder.view.normalization));
+    let grid = features::finite(patches::grids(encoder, &[whole]).pop()?).ok()?;
+    Some(thumbnail::address_in_proportions(
+        &patches::picture(&grid),
+        [image.width, image.height],
+        SIDE,
+    ))
 }
 
 fn open(which: &SampleEncoder, recipe: &Recipe, index: &Index) -> anyhow::Result<Encoder> {

@@ -17,6 +17,17 @@ pub struct DamagedFile {
     pub reason: String,
 }
 
+impl DamagedFile {
+    pub fn warn_of_leaving_out(&self, data_folder: &Path) {
+        let path = data_folder.join(&self.path);
+        tracing::warn!(
+            "leaving out {}, which cannot be decoded: {}",
+            path.display(),
+            self.reason
+        );
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum IndexError {
     #[error(

@@ -153,15 +153,32 @@ pub fn whole_pictures(
     samples: &[Sample],
     rules: DecodeRules,
 ) -> Result<Vec<Option<Image>>, LoadError> {
+    let pictures = map_pictures(index, samples, rules, samples.len(), std::mem::take)?;
+    Ok(pictures.into_iter().map(Result::ok).collect())
+}
+
+/// Decodes `samples` in full, and returns what `make` makes of each picture that can be decoded.
+pub fn map_pictures<T: Send>(
+    index: &Index,
+    samples: &[Sample],
+    rules: DecodeRules,
+    n_threads: usize,
+    make: impl Fn(&mut Image) -> T + Sync,
+) -> Result<Vec<Result<T, DamagedFile>>, LoadError> {
     let reader = FileReader::on_disk();
     let rules = DecodeRules {
         reduce_to: 0,
         ..rules
     };
     let load = |scratch: &mut DecodeScratch, sample: &Sample| {
-        let decoded = reader.decode(index, *sample, scratch)?;
-        Ok(decoded.ok().map(|_| std::mem::take(&mut scratch.image)))
+        Ok(match reader.decode(index, *sample, scratch)? {
+            Ok(_) => Ok(make(&mut scratch.image)),
+            Err(error) => Err(DamagedFile {
+                path: index.entry(*sample).path(),
+                reason: error_chain(&error),
+            }),
+        })
     };
-    let loaded = catch_panic(|| try_map(samples.len(), samples.iter(), || DecodeScratch::new(rules), load));
+    let loaded = catch_panic(|| try_map(n_threads, samples.iter(), || DecodeScratch::new(rules), load));
     loaded.map_err(LoadError::Panicked)?
 }

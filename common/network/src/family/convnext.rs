@@ -9,7 +9,7 @@ use super::{Family, Library, MOST_BLOCKS, NamedNetwork, of_encoder, side_of};
 use crate::family::{require_known_arguments, setting, timm_architecture};
 use crate::graph::builder::{Builder, IMAGES, Initial, convolution};
 use crate::graph::feature_map::MapLayout;
-use crate::graph::{Binary, Op, Unary};
+use crate::graph::{Binary, Op, Size, Unary};
 use crate::tensors::source::{SourceTensors, take_prefix};
 
 const EPSILON: f64 = 1e-6;
@@ -151,12 +151,12 @@ impl Family for Convnext {
         8 * u32::from(self.patch)
     }
 
-    fn build(&self, pixels: u32) -> Builder {
+    fn build(&self, size: Size) -> Builder {
         let names = Names::of(&self.config);
         let widths = self.widths.map(i64::from);
         let patch = i64::from(self.patch);
 
-        let mut graph = Builder::new(pixels);
+        let mut graph = Builder::new(size);
         let mut x = graph.layer(
             names.stem,
             convolution(patch, 0, 1),

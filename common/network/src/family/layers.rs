@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::graph::builder::{Builder, IMAGES, convolution};
 use crate::graph::feature_map::MapLayout;
-use crate::graph::{Binary, Graph, Op, Pool, Unary};
+use crate::graph::{Binary, Graph, Op, Pool, Size, Unary};
 use crate::layout::{EPSILON, ParameterLayout, ParameterRole};
 
 const MAX_POOL: Pool = Pool {
@@ -185,8 +185,8 @@ pub(crate) fn layout(layers: &[Layer]) -> ParameterLayout {
 }
 
 /// Returns `None` for keys that no recipe admits, such as a size of 0.
-pub(crate) fn graph(layers: &[Layer], pixels: u32) -> Option<Graph> {
-    let mut graph = Builder::new(pixels);
+pub(crate) fn graph(layers: &[Layer], size: Size) -> Option<Graph> {
+    let mut graph = Builder::new(size);
     let mut x = IMAGES;
     let mut last_block = IMAGES;
     for layer in layers {

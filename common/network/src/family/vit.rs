@@ -17,6 +17,7 @@ use serde_json::Value;
 
 use super::{Family, Library, MOST_BLOCKS, NamedNetwork, StateDict, of_encoder, side_of};
 use crate::family::timm_architecture;
+use crate::graph::Size;
 use crate::graph::builder::Builder;
 use crate::graph::resizing::Resizing;
 use crate::tensors::source::SourceTensors;
@@ -120,12 +121,12 @@ impl Family for Vit {
         self.patch.into()
     }
 
-    fn build(&self, pixels: u32) -> Builder {
-        graph::build(self, pixels, None)
+    fn build(&self, size: Size) -> Builder {
+        graph::build(self, size, None)
     }
 
-    fn build_with_map(&self, pixels: u32) -> Builder {
-        graph::build_with_map(self, pixels)
+    fn build_with_map(&self, size: Size) -> Builder {
+        graph::build_with_map(self, size)
     }
 
     fn library(&self, pixels: Option<u32>) -> Library {
@@ -220,7 +221,7 @@ impl Vit {
     }
 
     pub(crate) fn build_of_patches(&self, pixels: u32, n_kept: i64) -> Builder {
-        graph::build(self, pixels, Some(n_kept))
+        graph::build(self, Size::square(pixels), Some(n_kept))
     }
 
     /// Returns the side of the grid of positions in an export for this size, unless that is the learnt one.

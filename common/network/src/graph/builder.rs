@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::feature_map::{MapLayout, MapPart};
-use super::{Binary, Conv2d, Graph, Node, Op, Shape, shapes};
+use super::{Binary, Conv2d, Graph, Node, Op, Shape, Size, shapes};
 use crate::tensors;
 
 /// The number of the first node.
@@ -26,10 +26,11 @@ pub struct Builder {
 }
 
 impl Builder {
-    pub(crate) fn new(pixels: u32) -> Self {
+    pub(crate) fn new(size: Size) -> Self {
         let mut builder = Self {
             graph: Graph {
-                pixels,
+                pixels: size.height,
+                width: Some(size.width),
                 ..Graph::default()
             },
             tensors: BTreeMap::new(),

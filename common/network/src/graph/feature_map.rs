@@ -51,14 +51,13 @@ impl Graph {
     /// Adds a node [B, H, W, C] for each part of the map, and makes that the part. No other node reads it, so an interpreter keeps it.
     pub(crate) fn expose_map(&mut self) {
         let features = self.nodes.len() - 1;
-        let shapes = self.map_shapes().expect("the map is checked");
 
-        for (MapPart { mut node, layout }, MapShape { width, side }) in
-            std::mem::take(&mut self.map).into_iter().zip(shapes)
-        {
-            let shape = vec![-1, side, side, width];
+        for part in std::mem::take(&mut self.map) {
+            let MapPart { mut node, layout } = part;
+            let [rows, columns, width] = part.grid(self).expect("the map is checked");
+            let shape = vec![-1, rows, columns, width];
             if let MapLayout::Tokens { skipped: start } = layout {
-                let end = start + (side * side) as u32;
+                let end = start + (rows * columns) as u32;
                 node = self.append(
                     Op::Slice {
                         dim: 1,
@@ -67,7 +66,7 @@ impl Graph {
                         step: 1,
                     },
                     node,
-                    vec![-1, side * side, width],
+                    vec![-1, rows * columns, width],
                 );
             }
 
@@ -100,18 +99,28 @@ impl Graph {
 }
 
 impl MapPart {
-    fn shape(self, graph: &Graph) -> Option<MapShape> {
+    /// Returns its rows, columns and channels.
+    fn grid(self, graph: &Graph) -> Option<[i64; 3]> {
         match (self.layout, &graph.nodes.get(self.node)?.shape[..]) {
-            (MapLayout::ChannelsFirst, &[-1, width, side, across])
-            | (MapLayout::ChannelsLast, &[-1, side, across, width]) => {
-                (side == across).then_some(MapShape { width, side })
-            }
+            (MapLayout::ChannelsFirst, &[-1, width, rows, columns])
+            | (MapLayout::ChannelsLast, &[-1, rows, columns, width]) => Some([rows, columns, width]),
             (MapLayout::Tokens { skipped }, &[-1, n_tokens, width]) => {
+                // The grid has the proportions of the image.
+                let [down, across] = graph.size().sides();
                 let n_patches = n_tokens - i64::from(skipped);
-                let side = n_patches.checked_isqrt()?;
-                (side > 0 && side * side == n_patches).then_some(MapShape { width, side })
+                let rows = n_patches
+                    .checked_mul(down)?
+                    .checked_div(across)?
+                    .checked_isqrt()?;
+                let columns = rows * across / down.max(1);
+                (rows > 0 && rows * columns == n_patches).then_some([rows, columns, width])
             }
             _ => None,
         }
+    }
+
+    fn shape(self, graph: &Graph) -> Option<MapShape> {
+        let [side, columns, width] = self.grid(graph)?;
+        (side == columns).then_some(MapShape { width, side })
     }
 }

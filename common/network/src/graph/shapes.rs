@@ -24,7 +24,8 @@ pub(crate) fn infer(
         return Err(format!("a graph has more than {MOST_NODES} nodes"));
     }
 
-    let pixels = i64::from(graph.pixels);
+    let pixels = graph.pixels;
+    let [height, width] = graph.size().sides();
     let mut n_in_all = 0;
     for number in 0..graph.nodes.len() {
         let (earlier, later) = graph.nodes.split_at_mut(number);
@@ -39,7 +40,7 @@ pub(crate) fn infer(
             .collect();
         let inputs = inputs.ok_or_else(|| fault("comes before one of its inputs"))?;
         let shape = match &node.op {
-            Op::Images if inputs.is_empty() => Some(vec![-1, 3, pixels, pixels]),
+            Op::Images if inputs.is_empty() => Some(vec![-1, 3, height, width]),
             Op::Tensor { name, per_image } if inputs.is_empty() => {
                 let shape = stored(name).ok_or_else(|| fault(&format!("lacks its tensor {name:?}")))?;
                 repeated(shape, *per_image)
@@ -158,7 +159,7 @@ fn output(op: &Op, inputs: &[&[i64]]) -> Option<Shape> {
         (Op::MaxPool(pool) | Op::AvgPool(pool), [x]) => pooled(x, *pool),
         (Op::GlobalPool, [[n, channels, _, _]]) => Some(vec![*n, *channels, 1, 1]),
         (Op::KeptPatches { n }, [[-1 | 1, _, width]]) => Some(vec![-1, *n, *width]),
-        (Op::Resize { side, .. }, [[1, channels, _, _]]) => Some(vec![1, *channels, *side, *side]),
+        (Op::Resize { sides, .. }, [[1, channels, _, _]]) => Some(vec![1, *channels, sides[0], sides[1]]),
 
         (Op::BatchNorm { epsilon, .. }, [[(..0), channels] | [(..0), channels, _, _], affine @ ..]) => {
             same_if(is_epsilon(*epsilon) && (affine.is_empty() || affine == [[*channels]; 2]))

@@ -92,6 +92,22 @@ impl Canvas {
         );
     }
 
+    /// Returns all of `image`, resized and normalised: `[3, height, width]`. The canvas is then undefined until the next view.
+    pub fn whole_view(&mut self, image: &Image, height: u32, width: u32) -> Vec<f32> {
+        let whole = |from: u32, to: u32| AxisResize {
+            from: 0..from,
+            to: to.into(),
+            kept: 0..to.into(),
+        };
+        let mut view = vec![0.0; 3 * height as usize * width as usize];
+        self.planes.resize(view.len(), 0);
+        self.resize(image, &whole(image.width, width), &whole(image.height, height));
+        self.write_normalized(&mut view);
+
+        self.set_side(self.side);
+        view
+    }
+
     fn resize(&mut self, image: &Image, columns: &AxisResize, rows: &AxisResize) {
         let planes = split(&mut self.planes);
         self.resizer.resize(self.level, image, [columns, rows], planes);
@@ -177,7 +193,7 @@ impl Canvas {
     /// Writes `[3, pixels, pixels]`, each channel minus its mean and over its standard deviation.
     pub fn write_normalized(&self, out: &mut [f32]) {
         assert_eq!(out.len(), self.planes.len(), "a number for each level");
-        let n = (self.side as usize).pow(2);
+        let n = self.planes.len() / 3;
         let planes = out.chunks_exact_mut(n).zip(self.planes.chunks_exact(n));
         for ((out, plane), scale) in planes.zip(self.normalization.0) {
             normalize(self.level, out, plane, scale);

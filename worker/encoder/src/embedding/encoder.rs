@@ -82,6 +82,11 @@ impl Encoder {
         self.frozen.as_ref()?.features_and_map(images)
     }
 
+    /// Returns the patch features [n, rows, columns, C] of images [n, 3, H, W]; `None` if the encoder has no map.
+    pub fn patches(&self, images: &Tensor) -> Option<Tensor> {
+        self.frozen.as_ref()?.patches(images)
+    }
+
     /// Returns how many images it computes at a time if no bit of one may depend on the others.
     pub fn exact_batch(&self) -> i64 {
         self.frozen

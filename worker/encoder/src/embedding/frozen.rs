@@ -15,7 +15,7 @@ use tch::{Device, Kind, Tensor};
 
 use super::images::{CHUNK, ImageSet};
 use super::pass::{Pass, PassError};
-use crate::model::encoder::{GraphEncoder, tensor_of};
+use crate::model::encoder::{Encoded, GraphEncoder, tensor_of};
 use crate::model::norm::{FrozenNorm, Statistics, TeacherNorm};
 use crate::model::{self, Normalise, head};
 use crate::state::{State, StatisticsSet, kind};
@@ -193,14 +193,10 @@ impl FrozenEncoder {
 
     /// Returns the encoder's features [n, d] and its whole map [n, C, s, s]; `None` if it has no map.
     pub fn features_and_map(&self, images: &Tensor) -> Option<[Tensor; 2]> {
-        let encoder = self.with_map.get_or_init(|| self.encoder.with_map());
-        let statistics = &self.statistics;
-
         let mut features = Vec::new();
         let mut maps = Vec::new();
         for images in self.batches(images) {
-            let encoded =
-                tch::no_grad(|| encoder.encode(&images, &self.weights, &mut FrozenNorm { statistics }));
+            let encoded = self.encode_with_map(&images);
             maps.push(model::joined_map(&encoded.map)?);
             features.push(encoded.features);
         }
@@ -210,9 +206,25 @@ impl FrozenEncoder {
         ])
     }
 
+    /// Returns the last part of the map, [n, rows, columns, C], which the features are pooled from; `None` if it has no map.
+    pub fn patches(&self, images: &Tensor) -> Option<Tensor> {
+        let batches = self.batches(images).into_iter();
+        let maps: Option<Vec<_>> = batches
+            .map(|images| self.encode_with_map(&images).map.pop())
+            .collect();
+        Some(Tensor::cat(&maps?, 0))
+    }
+
+    fn encode_with_map(&self, images: &Tensor) -> Encoded {
+        let encoder = self.with_map.get_or_init(|| self.encoder.with_map());
+        let statistics = &self.statistics;
+        tch::no_grad(|| encoder.encode(images, &self.weights, &mut FrozenNorm { statistics }))
+    }
+
     fn batches(&self, images: &Tensor) -> Vec<Tensor> {
         let images = images.to_device(self.device).to_kind(self.activations);
-        let n_cached = (CACHED_PIXELS * i64::from(tch::get_num_threads()) / images.size()[2].pow(2)).max(1);
+        let n_pixels = images.size()[2] * images.size()[3];
+        let n_cached = (CACHED_PIXELS * i64::from(tch::get_num_threads()) / n_pixels).max(1);
         let size = match self.exact_batch {
             Some(_) if self.device.is_cuda() => CHUNK as i64,
             Some(size) => size,

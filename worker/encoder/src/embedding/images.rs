@@ -238,12 +238,7 @@ impl ImageSet {
             if let Some(named) = &self.named
                 && named.lock().insert(*image)
             {
-                let path = self.root().join(&file.path);
-                let reason = &file.reason;
-                tracing::warn!(
-                    "leaving out {}, which cannot be decoded: {reason}",
-                    path.display()
-                );
+                file.warn_of_leaving_out(self.root());
             }
         }
 

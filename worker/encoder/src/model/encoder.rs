@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use m2t_common::network::Network;
-use m2t_common::network::graph::{Graph, Op, Unary, signed};
+use m2t_common::network::graph::{Graph, Op, Size, Unary, signed};
 use m2t_common::recipe::CpuKernels;
 use m2t_torch::norm::{Affine, Epilogue};
 use m2t_torch::stream::upload_tensor;
@@ -54,7 +54,7 @@ pub struct Dropped {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct PlanKey {
-    pixels: u32,
+    size: Size,
     n_kept_patches: Option<i64>,
     device: Device,
 }
@@ -125,7 +125,10 @@ impl GraphEncoder {
         let size = images.size();
         let kernels = kernels_on(images.device(), self.kernels);
         let key = PlanKey {
-            pixels: size[2] as u32,
+            size: Size {
+                height: size[2] as u32,
+                width: size[3] as u32,
+            },
             n_kept_patches: dropped.kept_patches.as_ref().map(|kept| kept.size()[1]),
             device: images.device(),
         };
@@ -219,9 +222,9 @@ impl GraphEncoder {
 
     fn plan(&self, key: PlanKey) -> Arc<Plan> {
         let graph = || match key.n_kept_patches {
-            Some(n) => self.network.graph_of_patches(key.pixels, n),
-            None if self.computes_map => self.network.graph_with_map(key.pixels),
-            None => self.network.graph(key.pixels),
+            Some(n) => self.network.graph_of_patches(key.size.height, n),
+            None if self.computes_map => self.network.graph_with_map(key.size),
+            None => self.network.graph(key.size.height),
         };
         let make = || Arc::new(Plan::of(&self.network, graph(), key.device));
         Arc::clone(self.plans.lock().entry(key).or_insert_with(make))
@@ -241,7 +244,9 @@ impl GraphEncoder {
             // Rotary positions are rounded once, from float64.
             Op::Unary(Unary::Sin) => table()?.sin().to_kind(kind),
             Op::Unary(Unary::Cos) => table()?.cos().to_kind(kind),
-            Op::Resize { side, method } => tensor_of(&method.matrix(input().shape[2], *side)).to_kind(kind),
+            Op::Resize { sides, method } => {
+                tensor_of(&method.matrix(input().shape[2], sides[0])).to_kind(kind)
+            }
             Op::Take { indices, .. } => Tensor::from_slice(&signed(indices)),
             _ => return None,
         };

@@ -3,9 +3,9 @@
 use m2t_data::annotated::IGNORE;
 use m2t_data::{Image, thumbnail};
 use m2t_encoder::evaluation::masks::{MappedImage, SIDE};
-use m2t_encoder::model::to_vec;
 use serde::Serialize;
-use tch::{Kind, Tensor};
+
+use crate::patches;
 
 /// Each picture is a `data:` address.
 #[derive(Serialize)]
@@ -19,40 +19,14 @@ pub(super) struct MaskPictures {
 impl MaskPictures {
     pub(super) fn of(seen: &MappedImage, predicted: &[u16]) -> Self {
         let painted = |mask: &[u16]| address(mask.iter().copied().flat_map(colour).collect());
+        let grid = seen.patches.unflatten(0, [seen.side as i64; 2]);
         Self {
-            image: stretched(&seen.image),
+            image: thumbnail::address(&patches::stretched(&seen.image.permute([1, 2, 0]))),
             mask: painted(&seen.mask),
-            map: stretched(&components(seen)),
+            map: thumbnail::address(&patches::picture(&grid)),
             predicted: painted(predicted),
         }
     }
-}
-
-/// Returns the first three principal components of the patches, [3, side, side].
-fn components(seen: &MappedImage) -> Tensor {
-    let centred = &seen.patches - seen.patches.mean_dim(0, true, Kind::Float);
-    let (scores, _, _) = centred.svd(true, true);
-    // A tiny map has fewer than three.
-    let scores = scores.constant_pad_nd([0, 3]).narrow(1, 0, 3);
-
-    // A component's sign is arbitrary. Taking it from the skew gives similar maps similar colours.
-    let signs = scores
-        .pow_tensor_scalar(3)
-        .sum_dim_intlist(0, true, Kind::Float)
-        .sign();
-    (scores * signs).tr().reshape([3, seen.side as i64, -1])
-}
-
-/// Draws `planes` [3, H, W], each from its least to its greatest value.
-fn stretched(planes: &Tensor) -> String {
-    let raised = planes - planes.amin([1, 2], true);
-    let levels = &raised / raised.amax([1, 2], true).clamp_min(1e-12) * 255.0;
-    let enlarged = levels
-        .unsqueeze(0)
-        .upsample_nearest2d([SIDE as i64; 2], None, None);
-    address(to_vec::<u8>(
-        &enlarged.permute([0, 2, 3, 1]).reshape([-1]).to_kind(Kind::Uint8),
-    ))
 }
 
 /// Hues follow each other at the golden angle, in three levels of brightness.

@@ -15,6 +15,7 @@ use serde::Deserialize;
 use tch::Tensor;
 
 use crate::encoder_options::LACKS_RANGE;
+use crate::patches::{PatchView, WholeImage};
 
 #[derive(Deserialize)]
 pub(super) struct GivenImage {
@@ -41,22 +42,49 @@ impl ViewMaker {
     }
 
     /// Returns [n, 3, pixels, pixels], or why an image has no view.
-    pub(super) fn views(&self, images: &[GivenImage], mut payload: &[u8]) -> Result<Tensor, String> {
+    pub(super) fn views(&self, images: &[GivenImage], payload: &[u8]) -> Result<Tensor, String> {
+        let crop = self.crop;
+        let side = i64::from(crop.pixels);
+        let size = 3 * (crop.pixels as usize).pow(2);
+        let mut views = vec![0.0; images.len() * size];
+        let places = views.chunks_exact_mut(size);
+        self.each(images, payload, places, |picture, canvas, out| {
+            crop.render(picture, canvas, out)
+        })?;
+        Ok(Tensor::from_slice(&views).view([-1, 3, side, side]))
+    }
+
+    pub(super) fn whole_images(
+        &self,
+        images: &[GivenImage],
+        payload: &[u8],
+        view: PatchView,
+    ) -> Result<Vec<WholeImage>, String> {
+        let places = std::iter::repeat(());
+        self.each(images, payload, places, |picture, canvas, ()| {
+            view.render(picture, canvas)
+        })
+    }
+
+    /// Decodes the images, and returns what `render` makes of each, with one of the `places`.
+    fn each<P, T: Send>(
+        &self,
+        images: &[GivenImage],
+        mut payload: &[u8],
+        places: impl Iterator<Item = P> + Send,
+        render: impl Fn(&Image, &mut Canvas, P) -> T + Sync,
+    ) -> Result<Vec<T>, String> {
         let crop = self.crop;
         let threads = crop.threads as usize;
         let parts = images
             .iter()
             .map(|image| (image, payload.split_off(..image.n_bytes).unwrap_or_default()));
         let contents = try_map(threads, parts, || (), |(), (image, part)| image.content(part))?;
-        let given = || images.iter().zip(&contents);
 
         let rules = crop.decoding;
-        let side = i64::from(crop.pixels);
-        let size = 3 * (crop.pixels as usize).pow(2);
-        let mut views = vec![0.0; images.len() * size];
         let memory = || (Decoder::new(rules), Canvas::new(crop.pixels, crop.normalization));
-        let places = given().zip(views.chunks_exact_mut(size));
-        let appearances = try_map(
+        let places = images.iter().zip(&contents).zip(places);
+        let rendered = try_map(
             threads,
             places,
             memory,
@@ -73,13 +101,14 @@ impl ViewMaker {
                 decoded
                     .map_err(|error| format!("{} cannot be decoded: {}", image.name, error_chain(&error)))?;
 
-                crop.render(&picture, canvas, out);
+                let view = render(&picture, canvas, out);
                 let appearance = Appearance::of(&picture, decoder.traits());
                 lock(&self.spare).push(picture);
-                Ok::<_, String>(appearance)
+                Ok::<_, String>((view, appearance))
             },
         )?;
 
+        let (views, appearances): (Vec<_>, Vec<_>) = rendered.into_iter().unzip();
         let mut findings = Findings::default();
         for (image, appearance) in images.iter().zip(appearances) {
             findings.add(image.name.as_ref(), appearance);
@@ -87,7 +116,7 @@ impl ViewMaker {
         for warning in findings.warnings("value_range") {
             tracing::warn!("{warning}");
         }
-        Ok(Tensor::from_slice(&views).view([-1, 3, side, side]))
+        Ok(views)
     }
 }
 

@@ -83,6 +83,7 @@ fn question(folder: &TempDir, to: &str, side: ExportEncoder) -> FeaturesOptions 
     FeaturesOptions {
         all_images: false,
         sizes: false,
+        patches: false,
         data: vec![folder.path().join("photographs/train")],
         to: folder.path().join(to),
         of: FeaturesOf {

@@ -46,6 +46,7 @@ fn vits_convnexts_and_modules_equal_their_libraries_on_the_way_in_and_out() {
         "round_trip.py",
         "graphs.py",
         "module_features.py",
+        "patches.py",
         "random_modules.py 0 20",
         &format!(
             "../../../../tests/clients/backbone_modules.py . {}",

@@ -3,13 +3,14 @@
 use super::{CLASS_TOKEN, LAYER_SCALES, PATCHES, POSITIONS, REGISTERS, Vit};
 use crate::graph::builder::{Builder, IMAGES, Initial, convolution};
 use crate::graph::feature_map::MapLayout;
-use crate::graph::{Op, Unary};
+use crate::graph::{Op, Size, Unary};
 
 struct VitGraph<'a> {
     vit: &'a Vit,
     graph: Builder,
-    /// Patches along a side.
-    grid: i64,
+    /// Rows and columns of patches.
+    grid: [i64; 2],
+    n_patches: i64,
     /// Patches of an image, unless it has all.
     n_kept: Option<i64>,
     /// Class token and registers.
@@ -21,8 +22,8 @@ struct VitGraph<'a> {
 }
 
 /// Its last block computes only the class token.
-pub(super) fn build(vit: &Vit, pixels: u32, n_kept: Option<i64>) -> Builder {
-    let mut own = VitGraph::new(vit, pixels, n_kept);
+pub(super) fn build(vit: &Vit, size: Size, n_kept: Option<i64>) -> Builder {
+    let mut own = VitGraph::new(vit, size, n_kept);
     let tokens = own.blocks(1);
 
     let class_token = own.graph.reshape(tokens, &[-1, vit.width()]);
@@ -30,8 +31,8 @@ pub(super) fn build(vit: &Vit, pixels: u32, n_kept: Option<i64>) -> Builder {
     own.graph
 }
 
-pub(super) fn build_with_map(vit: &Vit, pixels: u32) -> Builder {
-    let mut own = VitGraph::new(vit, pixels, None);
+pub(super) fn build_with_map(vit: &Vit, size: Size) -> Builder {
+    let mut own = VitGraph::new(vit, size, None);
     let tokens = own.blocks(own.n_tokens);
     let tokens = own.normalise("layernorm", tokens);
     own.graph.end_stage(
@@ -47,16 +48,18 @@ pub(super) fn build_with_map(vit: &Vit, pixels: u32) -> Builder {
 }
 
 impl<'a> VitGraph<'a> {
-    fn new(vit: &'a Vit, pixels: u32, n_kept: Option<i64>) -> Self {
+    fn new(vit: &'a Vit, size: Size, n_kept: Option<i64>) -> Self {
         let n_leading = 1 + i64::from(vit.n_registers);
-        let grid = i64::from(pixels) / i64::from(vit.patch);
+        let grid = size.sides().map(|side| side / i64::from(vit.patch));
+        let n_patches = grid[0] * grid[1];
         let mut own = Self {
             vit,
-            graph: Builder::new(pixels),
+            graph: Builder::new(size),
             grid,
+            n_patches,
             n_kept,
             n_leading,
-            n_tokens: n_leading + n_kept.unwrap_or(grid * grid),
+            n_tokens: n_leading + n_kept.unwrap_or(n_patches),
             head_width: vit.width() / i64::from(vit.config.n_heads()),
             rotation: None,
         };
@@ -134,24 +137,25 @@ impl<'a> VitGraph<'a> {
         self.graph.node(Op::Cat { dim: 1 }, &parts)
     }
 
-    /// Turns [n, D, grid, grid] into [n, patches, D].
+    /// Turns [n, D, rows, columns] into [n, patches, D].
     fn as_tokens(&mut self, map: usize, n: i64) -> usize {
-        let rows = self.graph.reshape(map, &[n, self.vit.width(), self.grid.pow(2)]);
+        let rows = self.graph.reshape(map, &[n, self.vit.width(), self.n_patches]);
         self.graph.permute(rows, &[0, 2, 1])
     }
 
     /// Applies the convolution to the kept patches alone, as a linear layer. Returns [B, n, D].
     fn embed_kept(&mut self, n: i64) -> usize {
-        let Self { grid, vit, .. } = *self;
+        let vit = self.vit;
+        let [rows, columns] = self.grid;
         let graph = &mut self.graph;
         let patch = i64::from(vit.patch);
         let n_values = 3 * patch * patch;
 
-        let mut x = graph.narrow(IMAGES, 2, 0, grid * patch);
-        x = graph.narrow(x, 3, 0, grid * patch);
-        x = graph.reshape(x, &[-1, 3, grid, patch, grid, patch]);
+        let mut x = graph.narrow(IMAGES, 2, 0, rows * patch);
+        x = graph.narrow(x, 3, 0, columns * patch);
+        x = graph.reshape(x, &[-1, 3, rows, patch, columns, patch]);
         x = graph.permute(x, &[0, 2, 4, 3, 5, 1]);
-        x = graph.reshape(x, &[-1, grid * grid, n_values]);
+        x = graph.reshape(x, &[-1, rows * columns, n_values]);
         x = graph.node(Op::KeptPatches { n }, &[x]);
 
         let shape = [vit.width(), 3, patch, patch];
@@ -166,7 +170,7 @@ impl<'a> VitGraph<'a> {
         graph.named(PATCHES, Op::Linear, &inputs)
     }
 
-    /// Returns the position embedding of the class token, and those of the patches, [1, D, grid, grid].
+    /// Returns the position embedding of the class token, and those of the patches, [1, D, rows, columns].
     fn positions(&mut self) -> [usize; 2] {
         let graph = &mut self.graph;
         let side = i64::from(self.vit.grid);
@@ -180,10 +184,10 @@ impl<'a> VitGraph<'a> {
         let mut grid = graph.narrow(all, 1, 1, side * side);
         grid = graph.reshape(grid, &[1, side, side, self.vit.width()]);
         grid = graph.permute(grid, &[0, 3, 1, 2]);
-        if side != self.grid {
+        if [side; 2] != self.grid {
             grid = graph.node(
                 Op::Resize {
-                    side: self.grid,
+                    sides: self.grid,
                     method: self.vit.config.resizing(),
                 },
                 &[grid],
@@ -194,7 +198,7 @@ impl<'a> VitGraph<'a> {
 
     /// The angles grow with a patch's row or column. Class token and registers are not rotated.
     fn angles(&mut self, base: f64) -> usize {
-        let grid = self.grid;
+        let [rows, columns] = self.grid;
         let n_frequencies = self.head_width / 4;
         let usual = (0..n_frequencies).map(|i| base.powf(i as f64 / n_frequencies as f64));
         let stored = self.vit.config.m2t_rope_periods.clone();
@@ -203,9 +207,10 @@ impl<'a> VitGraph<'a> {
             .unwrap_or_else(|| usual.collect());
 
         let mut angles = vec![0.0; (self.n_leading * self.head_width) as usize];
-        for place in (0..grid * grid).flat_map(|patch| [patch / grid, patch % grid].repeat(2)) {
+        let places = (0..self.n_patches).map(|patch| [(patch / columns, rows), (patch % columns, columns)]);
+        for (place, n_places) in places.flat_map(|pair| pair.repeat(2)) {
             // From -1 to 1 over the image.
-            let centre = (2 * place + 1) as f64 / grid as f64 - 1.0;
+            let centre = (2 * place + 1) as f64 / n_places as f64 - 1.0;
             angles.extend(
                 periods
                     .iter()
@@ -227,9 +232,9 @@ impl<'a> VitGraph<'a> {
         let mut all = graph.node(Op::Unary(function), &[angles]);
         let Some(n) = self.n_kept else { return all };
 
-        all = graph.reshape(all, &[1, n_leading + self.grid.pow(2), head_width]);
+        all = graph.reshape(all, &[1, n_leading + self.n_patches, head_width]);
         let leading = graph.narrow(all, 1, 0, n_leading);
-        let patches = graph.narrow(all, 1, n_leading, self.grid.pow(2));
+        let patches = graph.narrow(all, 1, n_leading, self.n_patches);
         let shape = vec![-1, n_leading, head_width];
         let parts = [
             graph.node(Op::Expand { shape }, &[leading]),

@@ -2,7 +2,7 @@
 
 use std::f64::consts::{FRAC_1_SQRT_2, FRAC_2_PI};
 
-use m2t_common::network::graph::{Binary, Conv2d, Graph, Node, Op, Pool, Unary, signed};
+use m2t_common::network::graph::{Binary, Conv2d, Graph, Node, Op, Pool, Size, Unary, signed};
 use m2t_common::network::layout::STATISTICS;
 use m2t_common::network::tensors;
 
@@ -20,7 +20,9 @@ struct Writer<'a> {
 /// Returns the features of the normalised `images`, which `Flatten` makes [N, d]. `nodes` has the trained tensors.
 pub(super) fn add_encoder(nodes: &mut Nodes, subject: Subject<'_>, images: &str) -> String {
     let mut graph = if subject.has_patches() {
-        subject.network().graph_with_map(subject.view.pixels)
+        subject
+            .network()
+            .graph_with_map(Size::square(subject.view.pixels))
     } else {
         subject.network().graph(subject.view.pixels)
     };
@@ -126,8 +128,8 @@ impl Writer<'_> {
             ),
             Op::AvgPool(pool) => self.pool("AveragePool", x, pool, [shape_of(0), &node.shape]),
             Op::GlobalPool => self.nodes.plain("GlobalAveragePool", inputs),
-            Op::Resize { side, method } => {
-                let matrix = self.constant(&method.matrix(shape_of(0)[2], side));
+            Op::Resize { sides, method } => {
+                let matrix = self.constant(&method.matrix(shape_of(0)[2], sides[0]));
                 let rows = self.nodes.plain("MatMul", &[&matrix, x]);
                 self.linear(&[&rows, &matrix])
             }

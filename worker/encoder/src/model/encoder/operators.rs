@@ -88,7 +88,7 @@ impl Arithmetic {
                 let places = inputs[1].unsqueeze(2).expand([-1, -1, x.size()[2]], false);
                 x.expand([self.n_images, -1, -1], false).gather(1, &places, false)
             }
-            Op::Resize { side, method } => resize(&wide(0), side, method, &inputs[1]),
+            Op::Resize { sides, method } => resize(&wide(0), sides, method, &inputs[1]),
             Op::Cat { dim } => Tensor::cat(inputs, dim.into()),
             Op::Pad { ref widths } => {
                 x.constant_pad_nd(Vec::from_iter(widths.iter().rev().flat_map(|pair| signed(pair))))
@@ -398,13 +398,13 @@ fn aligned(part: Tensor, n_bytes: usize) -> Tensor {
 }
 
 /// The gradient of libtorch's resizing is not deterministic on GPUs, so training takes the `matrix`.
-fn resize(x: &Tensor, side: i64, method: Resizing, matrix: &Tensor) -> Tensor {
-    let scale = method.scale(x.size()[2], side);
+fn resize(x: &Tensor, sides: [i64; 2], method: Resizing, matrix: &Tensor) -> Tensor {
+    let [down, across] = sides.map(|side| method.scale(x.size()[2], side));
     match method {
         _ if x.requires_grad() => matrix.matmul(&x.matmul(&matrix.tr())),
-        Resizing::Antialiased => x.internal_upsample_bicubic2d_aa([side; 2], false, None, None),
-        Resizing::Offset => x.upsample_bicubic2d([side; 2], false, scale, scale),
-        Resizing::Plain => x.upsample_bicubic2d([side; 2], false, None, None),
+        Resizing::Antialiased => x.internal_upsample_bicubic2d_aa(sides, false, None, None),
+        Resizing::Offset => x.upsample_bicubic2d(sides, false, down, across),
+        Resizing::Plain => x.upsample_bicubic2d(sides, false, None, None),
     }
 }
 
