@@ -16,8 +16,9 @@ from ._images import image_options, is_image, load_image
 from ._loss import save_loss
 from ._predictions import Predictions, choose, predict
 from ._preprocessing import Preprocessing
-from ._probe import probe
+from ._probe import knn, probe
 from ._run import Run, read_metrics, report
+from ._table import table
 from ._teacher import save_features
 from ._training import Training, train
 from ._weights import load_classifier, load_encoder, load_weights
@@ -35,6 +36,7 @@ __all__ = [
     "embed",
     "image_options",
     "is_image",
+    "knn",
     "load_classifier",
     "load_encoder",
     "load_image",
@@ -46,6 +48,7 @@ __all__ = [
     "report",
     "save_features",
     "save_loss",
+    "table",
     "train",
 ]
 

@@ -83,6 +83,10 @@ def a_run_trains_and_tells_its_results() -> m2t.Run:
     assert {line["step"] for line in run.follow(start=8, evaluations=True)} == {8}
     assert all(run.recipe[key] == value for key, value in KEYS.items() if isinstance(value, int))
     assert run.recipe["steps"] == 8 and "augment.hue" in run.recipe
+    [row] = m2t.table([run])
+    [accuracy] = (value for title, value in row.items() if title.endswith("k-NN"))
+    assert (row["name"], row["seeds"]) == ("a run", 1) and None in row.values(), row
+    assert any(abs(accuracy - 100 * line["top1"]) < 1e-3 for line in run.evaluations() if line["step"] == 8), row
     assert m2t.train("set", output="a run", set=KEYS, progress=False, **TINY).metrics() == run.metrics()
     return run
 
