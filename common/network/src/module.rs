@@ -6,6 +6,7 @@ mod description;
 mod readout;
 #[cfg(test)]
 mod tests;
+mod timm;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

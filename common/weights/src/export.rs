@@ -376,7 +376,8 @@ impl<'a> Subject<'a> {
             return named::state_dict(self, family, network.state_dict(tensors));
         }
         if network.module().is_some() {
-            if self.format.is_folder() || self.head.is_some() || export.projector || export.names.is_some() {
+            let is_for_transformers = self.format == ExportFormat::Transformers;
+            if is_for_transformers || self.head.is_some() || export.projector || export.names.is_some() {
                 return Err(ExportError::OnlyStateDict(network.model.name()));
             }
             return Ok(network.state_dict(tensors).into_iter().collect());

@@ -47,7 +47,7 @@ pub enum ExportError {
     #[error("cannot read the weights")]
     Read(#[source] std::io::Error),
     #[error(
-        "the backbone {0} is exported as its module's state dict, or to ONNX; end the name in .onnx, or in .safetensors or .pth without --names, --projector and --labels"
+        "the backbone {0} is exported as its module's state dict, or to ONNX, and only a plain ViT of timm as a folder for timm; end the name in .onnx, or in .safetensors or .pth without --names, --projector and --labels"
     )]
     OnlyStateDict(String),
     #[error(

@@ -67,6 +67,9 @@ impl ExportFormat {
             Self::Timm | Self::Transformers => {
                 let folder = match (subject.library(), subject.model) {
                     _ if let Some(form) = subject.in_source() => like_source::folder(subject, form, tensors),
+                    _ if let Some(module) = subject.module() => {
+                        timm::folder_of_module(subject, module, tensors)?
+                    }
                     (Some(library), _) => named::folder(subject, &library, tensors),
                     (None, Some(model)) if self == Self::Timm => timm::folder(subject, model, tensors)?,
                     (None, Some(model)) => transformers::folder(subject, model, tensors)?,

@@ -1,5 +1,7 @@
 //! An encoder as a model of timm, whose names the tensors have.
 
+use m2t_common::network::family::{Library, StateDict};
+use m2t_common::network::module::Module;
 use m2t_common::network::{Model, PUBLISHED_CHANNELS, Stem};
 use m2t_common::recipe::Framing;
 use serde_json::{Value, json};
@@ -35,6 +37,30 @@ pub(super) fn folder(
     Ok(ModelFolder {
         tensors,
         configs: vec![(CONFIG, config)],
+    })
+}
+
+/// `tensors` are the module's state dict. Fails unless that is a plain ViT of timm.
+pub(super) fn folder_of_module(
+    subject: Subject<'_>,
+    module: &Module,
+    tensors: Vec<NamedTensor>,
+) -> Result<ModelFolder, ExportError> {
+    let name = subject.network().model.name();
+    let mut tensors = StateDict::from_iter(tensors);
+    let Some(Library::Timm {
+        config: network,
+        first_conv,
+        classifier,
+    }) = module.as_timm_vit(&name, &tensors, subject.view.pixels)
+    else {
+        return Err(ExportError::OnlyStateDict(name));
+    };
+
+    tensors.retain(|name, _| name.split('.').next() != Some(classifier));
+    Ok(ModelFolder {
+        tensors: tensors.into_iter().collect(),
+        configs: vec![(CONFIG, config(subject, network, first_conv, classifier))],
     })
 }
 

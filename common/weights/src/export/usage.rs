@@ -227,6 +227,7 @@ fn embed(subject: Subject<'_>, file: &str) -> String {
         }
         _ if let Some(Library::Transformers { features, .. }) = subject.library() => features,
         ExportFormat::Transformers => ".pooler_output",
+        ExportFormat::Timm => "",
         _ if let Some(module) = subject.module() => return embed_of_module(module, file),
         _ => "",
     };

@@ -5,11 +5,12 @@ from pathlib import Path
 import m2t
 import m2t_backbone
 import onnxruntime
+import timm
 import torch
 from backbone_modules import Mixed, Rare
-from checks import assert_close, caught, draw_images, refusal
+from checks import assert_close, caught, draw_images, refusal, run_card
 from safetensors.torch import save_file
-from tools import embed, import_run, narrow_resnet, run
+from tools import embed, import_run, narrow_resnet, run, shaken
 from torch import nn
 
 
@@ -31,9 +32,28 @@ def the_export_of_a_run_serves_every_command():
     assert_close(embed(import_run("out.pth", "again")), embed("run"), "imported again")
 
     assert m2t.predict("out.safetensors", "../set/val", labels="../set/train").accuracy > 0
-    assert m2t.probe("out.pth", "../set")["n"] == 16
+    assert m2t.probe("out.pth", "../set")["n"] == m2t.knn("out.pth", "../set")["n"] == 16
     assert "not among the image sizes of Mixed (16)" in run("knn", "run", "--data=../set", "--pixels=40", code=2)
     assert "state dict" in run("export", "run", "--to=out", "--format=timm", code=2)
+
+
+def only_a_plain_vit_of_timm_is_exported_for_timm():
+    def saved(name="vit_tiny_patch16_224", **options):
+        sizes = {"img_size": 16, "patch_size": 4, "embed_dim": 12, "depth": 2, "num_heads": 2}
+        with torch.no_grad():
+            m2t_backbone.save(shaken(timm.create_model(name, **sizes, **options)), "vit.safetensors", pixels=16)
+        return "vit.safetensors"
+
+    trained = import_run(saved(), "vit-run")
+    run("step", trained)
+    for source in [trained, saved("vit_small_patch14_reg4_dinov2")]:
+        run("export", source, "--to=for-timm", "--format=timm")
+        assert_close(run_card("for-timm/README.md")["embed"]("images/00.png"), embed(source)[0], source)
+        assert_close(embed("for-timm"), embed(source), f"{source} in m2t")
+
+    # Their tensors are those of a plain ViT.
+    for options in [{"act_layer": "relu"}, {"global_pool": "avg", "fc_norm": False}]:
+        assert "plain ViT" in run("export", saved(**options), "--to=other", "--format=timm", code=2)
 
 
 def resnet18_has_the_losses_of_the_built_in_network():
@@ -92,4 +112,5 @@ torch.set_grad_enabled(True)
 what_would_train_as_something_else_is_refused()
 any_graph_exports_to_onnx()
 the_export_of_a_run_serves_every_command()
+only_a_plain_vit_of_timm_is_exported_for_timm()
 resnet18_has_the_losses_of_the_built_in_network()
