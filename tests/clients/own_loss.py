@@ -27,9 +27,11 @@ class Centred(torch.nn.Module):
     def __init__(self):
         super().__init__()
         self.register_buffer("centre", torch.zeros(8))
+        self.small, self.large = torch.nn.Linear(8, 8), torch.nn.Linear(8, 200)
 
     def forward(self, projections, targets, weight=1.0):
         distances = sum((view - targets[0] + self.centre).square().sum() / len(view) for view in projections)
+        distances = distances + self.large(self.small(projections[0])).square().mean()
         self.centre = self.centre + 1
         return {"distance": weight * distances, "centre": self.centre.mean()}
 
@@ -86,7 +88,7 @@ assert "not a file of m2t.save_loss" in refusal("other", {}, loss="tiny.toml")
 m2t.save_loss(of_eight, "eight.loss", low_dim=8)
 assert "it needs low_dim = 8" in refusal("wide", {"low_dim": 16}, loss="eight.loss")
 
-# The run gives its sizes to the loss, also when the same call finds it again.
+# The run gives its sizes to the loss, also when the same call finds it again, with other random weights.
 keys = KEYS | {"low_dim": 8, "views.small": 1, "loss_options": {"weight": 0.5}}
 for _ in range(2):
     run = m2t.train("set", output="sized", loss=Centred(), targets="student", set=keys, **TRAIN)

@@ -374,7 +374,7 @@ impl RunRequest {
         let file = path.display();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let own = stored.resumed().filter(|_| stored.parent.is_none());
-        let content = match own.filter(|recipe| !path.exists() && has_loss_file(recipe, &name)) {
+        let mut content = match own.filter(|recipe| !path.exists() && has_loss_file(recipe, &name)) {
             Some(recipe) => recipe.training.loss_function.clone().into(),
             None if !path.exists() && name.contains('@') => {
                 refuse!(
@@ -391,6 +391,12 @@ impl RunRequest {
             None => m2t_system::read_at_most(&path, LossFunction::MOST_FILE_BYTES)
                 .map_err(|error| usage!("could not read the loss {file}: {error}"))?,
         };
+        if let Some(recipe) = stored.resumed().filter(|recipe| has_same_steps(recipe, &content)) {
+            m2t_program::log::warn_user(
+                "the loss has other first values than the run began with; the run keeps its own parameters and buffers",
+            );
+            content = recipe.training.loss_function.clone().into();
+        }
         request
             .include_loss(&content)
             .map_err(|problem| usage!("the loss {file} {problem}"))?;
@@ -451,6 +457,13 @@ fn set_path(key: &Key, path: &Path) -> Result<String, UsageError> {
         Ok(quoted) => Ok(format!("{}={quoted}", key.name)),
         Err(_) => refuse!("the path {} is not UTF-8; rename it", path.display()),
     }
+}
+
+/// Whether the `content` of a file is the run's loss with other first values. A script draws new ones each time it constructs a module.
+fn has_same_steps(recipe: &Recipe, content: &[u8]) -> bool {
+    let given = LossFunction::text_of_file(content).and_then(|text| LossFunction::parse(&text));
+    let own = LossFunction::parse(&recipe.training.loss_function);
+    given.is_ok_and(|given| own.is_ok_and(|own| given.differs_only_in_saved_state(&own)))
 }
 
 /// Whether the run's loss came from a file of this name. Release 0.18 did not record it, but it is usually named after the loss.

@@ -182,6 +182,22 @@ impl LossFunction {
         self.uses("views")
     }
 
+    /// Whether both differ only in the numbers that their state was saved with, as those of a module with random weights do.
+    pub fn differs_only_in_saved_state(&self, other: &Self) -> bool {
+        self != other && self.without_saved_state() == other.without_saved_state()
+    }
+
+    fn without_saved_state(&self) -> Self {
+        let mut own = Self {
+            file: None,
+            ..self.clone()
+        };
+        for node in own.start.iter_mut().filter(|node| node.operator == "constant") {
+            node.arguments.clear();
+        }
+        own
+    }
+
     /// Whether the first values or the shapes of the state depend on a key.
     pub(super) fn starts_from(&self, key: &str) -> bool {
         let Some(place) = self.keys.iter().position(|(name, _)| name == key) else {

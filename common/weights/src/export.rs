@@ -36,6 +36,7 @@ use crate::checkpoint::Part;
 use crate::health::{self, Defect, OpenedCheckpoint};
 use crate::import::pretrained::{ModelView, Pretrained};
 use crate::import::public_name;
+use crate::loss_file;
 use crate::snapshot::{NamedBytes, Snapshot, SnapshotError};
 use crate::source_form::SourceForm;
 use crate::state_spec::StateSpec;
@@ -263,7 +264,10 @@ fn write(
     };
     let spec = StateSpec::of_snapshot(recipe, &snapshot).map_err(foreign)?;
     let tensors = match export.what {
-        ExportScope::All => snapshot.tensors.into_iter().collect(),
+        ExportScope::All => {
+            let loss = loss_file::as_tensor(recipe, &folder).map_err(ExportError::Read)?;
+            snapshot.tensors.into_iter().chain(loss).collect()
+        }
         _ if recipe.training.linear.is_some() => return Err(ExportError::LinearHead { checkpoint: folder }),
         ExportScope::Encoder => encoder(recipe, &spec, snapshot, export).map_err(foreign)?,
     };

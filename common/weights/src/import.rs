@@ -54,6 +54,7 @@ use m2t_system::{OutputError, replace_file};
 
 use crate::checkpoint::{self, CheckpointError, CheckpointMetadata};
 use crate::hub::{HubError, HubSettings};
+use crate::loss_file;
 use crate::pth::PthProblem;
 use crate::snapshot::Snapshot;
 use crate::source_form::SourceForm;
@@ -295,6 +296,7 @@ pub fn import(import: &Import, initial: InitialState) -> Result<Imported, Import
     // Written first, so that no checkpoint is without it.
     let kept = kept_source(request, &location, &mut source, &spec)?;
     record(to, &location, &source, &imported, kept)?;
+    loss_file::restore(&metadata.recipe, &source.tensors, to)?;
     // Reports and audits read it, as in every run.
     write_json(&to.join("recipe.json"), &metadata.recipe)?;
     checkpoint::write(&folder, &snapshot.tensor_refs(), &metadata, || ())?;

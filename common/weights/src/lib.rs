@@ -8,6 +8,7 @@ pub mod health;
 pub mod hub;
 pub mod import;
 pub mod initial;
+mod loss_file;
 pub mod pth;
 mod safetensors_file;
 pub mod snapshot;

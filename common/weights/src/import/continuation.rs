@@ -13,10 +13,15 @@ use m2t_run_files::{DataLocation, checkpoint_recipe, trained_data};
 
 use super::selection::{OWN, PUBLISHED};
 use crate::features::{FeatureFile, FeaturesError};
+use crate::loss_file;
 use crate::source_tensors::{SourceTensors, take_prefix};
 
 pub(super) fn earlier_run(manifest: &Manifest, checkpoint: &Path) -> EarlierRun {
-    let recipe = manifest.recipe.clone();
+    let mut recipe = manifest.recipe.clone();
+    if let Some(copy) = loss_file::find(&recipe, checkpoint) {
+        recipe.inputs.loss_tensors = copy;
+    }
+
     let teacher = recipe.training.distill.as_ref().map(|distill| {
         match run_of(checkpoint).filter(|run| m2t_run_files::input_file::is_whole(run, &distill.file())) {
             Some(run) => run.join(distill.file_name()).to_string_lossy().into_owned(),

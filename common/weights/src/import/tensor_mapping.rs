@@ -12,6 +12,7 @@ use safetensors::Dtype;
 use super::selection::{OWN, PUBLISHED, SourceKind};
 use super::source::ImportSource;
 use super::{ImportError, Request};
+use crate::loss_file;
 use crate::snapshot::{NamedBytes, Snapshot};
 use crate::source_tensors::listed;
 use crate::state_spec::StateSpec;
@@ -108,6 +109,7 @@ impl TensorMapping {
         for (name, tensor) in left {
             let named = format!("{name} {:?}", tensor.shape);
             match source.kind {
+                _ if name == loss_file::TENSOR => {}
                 _ if name.ends_with(".num_batches_tracked") => n_counts += 1,
                 _ if name == LOSS_SCALE || is_of_optional_head(name) || is_of_loss(name) => {
                     mapping.aside.push(named);
@@ -207,7 +209,9 @@ fn read(source: &ImportSource, name: &str) -> Result<NamedBytes, TensorMismatch>
 fn checked(name: &str, found: &NamedBytes, dtype: Dtype) -> Result<NamedBytes, TensorMismatch> {
     let tensor =
         converted(found, dtype).ok_or_else(|| TensorMismatch::NoFloats(name.to_owned(), found.dtype))?;
-    if !floats(&tensor).into_iter().flatten().all(f64::is_finite) {
+    // A loss may have a mask with −∞.
+    let is_valid = |value: f64| value.is_finite() || (is_of_loss(name) && !value.is_nan());
+    if !floats(&tensor).into_iter().flatten().all(is_valid) {
         return Err(TensorMismatch::NotFinite(name.to_owned()));
     }
     Ok(tensor)

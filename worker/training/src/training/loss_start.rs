@@ -10,13 +10,12 @@ use m2t_common::recipe::{LossFunction, Recipe};
 use m2t_encoder::state::State;
 use m2t_encoder::state::running_statistics::add_as_integers;
 use m2t_torch::collective::Collective;
-use m2t_torch::flat;
 use tch::{Kind, Tensor};
 
 use crate::training::group_exit::GroupExit;
 use crate::training::objective::function::first_state;
 
-/// Returns the state that the first step begins from, unless the loss has no tensors, or has those of an earlier run. `folder` has the
+/// Returns the state that the first step begins from, unless all tensors of the loss have values from an earlier run. `folder` has the
 /// run's copy of the file. All devices must call this.
 pub(super) fn prepared(
     recipe: &Recipe,
@@ -24,8 +23,7 @@ pub(super) fn prepared(
     folder: &Path,
     group: &dyn Collective,
 ) -> Result<Option<State>, GroupExit> {
-    let vectors = state.loss_vectors();
-    if vectors.is_empty() || flat::largest(&Tensor::cat(&vectors, 0))?.double_value(&[0]) > 0.0 {
+    if !state.loss_tensors().iter().flatten().any(is_unset) {
         return Ok(None);
     }
 
@@ -35,12 +33,15 @@ pub(super) fn prepared(
         fill(recipe, &prepared, stored_tensors(recipe, folder)?)?;
     }
     for mut vector in prepared.loss_vectors() {
+        if group.index() > 0 {
+            let _ = vector.zero_();
+        }
         vector.copy_(&add_as_integers(&vector, group)?);
     }
     Ok(Some(prepared))
 }
 
-/// Writes the first values into `state`. A trial step needs no `stored` tensors.
+/// Gives the unset tensors of `state` their first values. A trial step needs no `stored` tensors.
 pub fn fill(recipe: &Recipe, state: &State, stored: Option<Tensor>) -> anyhow::Result<()> {
     let Some(function) = recipe.training.function().map_err(anyhow::Error::msg)? else {
         return Ok(());
@@ -53,11 +54,17 @@ pub fn fill(recipe: &Recipe, state: &State, stored: Option<Tensor>) -> anyhow::R
         } else {
             buffers.next()
         };
-        place
-            .context("the state lacks a tensor of its loss")?
-            .copy_(&value);
+        let mut place = place.context("the state lacks a tensor of its loss")?;
+        if is_unset(&place) {
+            place.copy_(&value);
+        }
     }
     Ok(())
+}
+
+/// A state begins with zeros, and an import replaces only the tensors that the earlier loss had.
+fn is_unset(tensor: &Tensor) -> bool {
+    tensor.ne(0).any().int64_value(&[]) == 0
 }
 
 fn stored_tensors(recipe: &Recipe, folder: &Path) -> anyhow::Result<Option<Tensor>> {

@@ -136,6 +136,30 @@ fn a_whole_state_comes_back_with_its_recipe_step_and_size_of_the_data_set() {
 }
 
 #[test]
+fn a_whole_state_brings_the_file_of_its_loss_and_a_mask_of_infinities() {
+    let text = "m2t-loss 2 masked\nstored 0 1\nbuffer mask %0 1\nforward\nviews\nprojections\nmean %1 0 1 2\nterm own %2\nend\n";
+    let mask = f32::NEG_INFINITY.to_le_bytes();
+    let content = [text.as_bytes(), &mask].concat();
+    let loss = m2t_common::recipe::LossFunction::text_of_file(&content).unwrap();
+    let recipe = recipe(&format!("loss_function = '{loss}'"));
+    let (_, mut before) = run(&recipe);
+    let mut tensors = before.tensors.iter_mut();
+    tensors.find(|(name, _)| name.ends_with("mask")).unwrap().1.bytes = mask.into();
+
+    let output = run_with(&recipe, &before);
+    let name = recipe.input_file().unwrap().name;
+    fs::write(output.path().join(&name), &content).unwrap();
+    for ending in ["pth", "safetensors"] {
+        let file = output.path().join(format!("all.{ending}"));
+        exported(output.path(), &file, "all");
+        let to = output.path().join(ending);
+        import(&parse(&file, &to, "")).unwrap();
+        assert_eq!(state(&to).digest(), before.digest());
+        assert_eq!(fs::read(to.join(&name)).unwrap(), content);
+    }
+}
+
+#[test]
 fn a_whole_state_under_another_recipe_begins_at_step_0_and_it_says_so() {
     let (output, before) = run(&recipe(""));
     let file = output.path().join("all.pth");

@@ -112,9 +112,9 @@ impl<'a> SliceForward<'a> {
 
         let changed = izip!(&context.variables, declared).filter(|(_, tensor)| !tensor.is_parameter);
         let buffers = next_buffers(state, changed.map(|(buffer, _)| buffer));
-        if let Some(buffers) = &buffers {
-            // A buffer that is not finite would outlast its step, so it makes the loss NaN.
-            loss.mean += (buffers * 0.0).sum(Kind::Double);
+        if let Some((next, now)) = buffers.as_ref().zip(state.loss_buffers.as_ref()) {
+            // A new value that is not finite would outlast its step, so it makes the loss NaN. A mask may have had −∞ all along.
+            loss.mean += (next.masked_fill(&next.eq_tensor(now), 0) * 0.0).sum(Kind::Double);
         }
         BatchLoss {
             loss,

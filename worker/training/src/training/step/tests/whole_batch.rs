@@ -51,6 +51,40 @@ fn bad_images_blame_only_their_rank_and_their_skipped_step_leaves_the_buffers_al
     assert_ne!(hash(&trainer.state().loss_vectors()), before);
 }
 
+/// Returns a loss before its first values. Its parameters `kept` and `added` begin as 2, and its buffer as −∞.
+fn unprepared_loss() -> Bench {
+    let toml = "arch = 'resnet18'\nchannels = 2\nhidden_dim = 8\nlow_dim = 4\npixels = 16\nworld = 3\nbatch = 12\nsteps = 3\n\
+                warmup_epochs = 0\nloss_function = 'm2t-loss 2 masked;full 2.0 1;full -inf 1;parameter kept %0 1;parameter added %0 1;\
+                buffer mask %1 1;forward;views;projections;state 1;mul %1 %2;mean %3 0 1 2;term own %4;end'";
+    let name = "masked";
+    Bench::new(&resolve(RecipeSource::Experiment { name, toml }, &[], None).unwrap())
+}
+
+#[test]
+fn a_continued_loss_keeps_its_tensors_and_initialises_the_new_ones() {
+    let bench = unprepared_loss();
+    let _ = bench.state.loss_tensors()[0][0].fill_(5.0);
+
+    let group = m2t_torch::collective::SingleDevice::default();
+    let prepare = |state| {
+        loss_start::prepared(&bench.recipe, state, "".as_ref(), &group)
+            .ok()
+            .unwrap()
+    };
+    let prepared = prepare(&bench.state).unwrap();
+    let tensors = prepared.loss_tensors();
+    let values = tensors.iter().flatten().map(|tensor| tensor.double_value(&[0]));
+    assert_eq!(Vec::from_iter(values), [5.0, 2.0, f64::NEG_INFINITY]);
+    assert!(prepare(&prepared).is_none());
+}
+
+#[test]
+fn a_constant_buffer_of_infinities_leaves_the_loss_finite() {
+    let mut bench = unprepared_loss();
+    loss_start::fill(&bench.recipe, &bench.state, None).unwrap();
+    assert!(bench.step().unwrap().loss.is_finite());
+}
+
 #[test]
 fn a_repeated_step_of_float16_changes_the_buffers_once() {
     let in_float16 = |scale: f64| untrained_dino(&format!("dtype = 'float16'\ninitial_loss_scale = {scale}"));
