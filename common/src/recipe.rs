@@ -83,7 +83,7 @@ pub use loss_function::{LossArgument, LossFunction, LossNode, LossTensor, WholeR
 pub use method::{LossKind, LossSees, Method, TeacherNormKind};
 pub use request::{Base, Request};
 pub use resolve::{load, resolve, resolve_with_origins};
-pub use resolved::{Choice, ResolvedEntry, ResolvedRecipe, ValueOrigin};
+pub use resolved::{ResolvedEntry, ResolvedRecipe, ValueOrigin};
 pub use resume::resume;
 pub use rules::method::suits_self_distillation;
 pub use run_config::{AnnotationOptions, EncoderKind, KnnSettings};

@@ -18,17 +18,14 @@ fn pretrained_weights_distil_themselves_and_decide_what_a_student_may_drop() {
     let line = format!("m2t train set --init stored/dinov2 {BRIEF} {tokens} --world 2 -o run");
     fixture.expect(&line, 0, "the pretrained weights");
     fixture.expect(&line, 0, "finished at step 3");
-    fixture.expect("cat run/automatic.toml", 0, "self_distillation = true");
+    fixture.expect("cat run/automatic.toml", 0, "own_teacher");
     fixture.expect("m2t recipe run", 0, "drop_tokens = [0.5, 0.0]");
 
     let recipe = "m2t recipe set -d cpu:1";
     let convnext = format!("{recipe} --init stored/convnextv2");
     let branches = "--set drop_path=0.1 --set loss=infonce_student";
     let said = fixture.run(&format!("{convnext} {branches}"), 0);
-    assert!(
-        said.contains("SimCLR") && !said.contains("self_distillation = true"),
-        "{said}"
-    );
+    assert!(said.contains("SimCLR") && !said.contains("own_teacher"), "{said}");
 
     for (line, keys, reason) in [
         (recipe, branches, "needs a ViT or a ConvNeXt"),

@@ -61,7 +61,7 @@ pub(super) fn brief(invocation: &Invocation<'_>, decision: &Decision, plan: &Tra
         };
         rows.push(("recipe", format!("{}{origin}", recipe.name)));
         let followed = decision.decided.resolved.followed();
-        rows.extend(followed.map(|choice| ("note", choice.to_string())));
+        rows.extend(followed.map(|line| ("note", line)));
 
         let pixels = recipe.training.pixels;
         rows.push(("encoder", format!("{} at {pixels} pixels", recipe.model.name())));

@@ -385,9 +385,9 @@ impl Decided {
             return Vec::new();
         }
 
-        let mut chosen = Vec::from_iter(self.resolved.chosen().map(|choice| choice.as_set()));
+        let mut chosen = Vec::from_iter(self.resolved.chosen());
         chosen.retain(|set| !set.starts_with("backbone."));
-        let mut lines = Vec::from_iter(self.resolved.followed().map(|choice| choice.to_string()));
+        let mut lines = Vec::from_iter(self.resolved.followed());
         if !chosen.is_empty() {
             lines.push(format!("for the pretrained weights: {}", chosen.join(", ")));
         }

@@ -470,10 +470,8 @@ fn has_same_steps(recipe: &Recipe, content: &[u8]) -> bool {
 fn has_loss_file(recipe: &Recipe, name: &str) -> bool {
     let label = recipe.training.loss_label();
     let usual = label.split_once('@').map(|(own, _)| format!("{own}.loss"));
-    match recipe.inputs.loss_name.as_str() {
-        "" => recipe.method().is_custom() && usual.as_deref() == Some(name),
-        recorded => recorded == name,
-    }
+    let recorded = Some(recipe.inputs.loss_name.clone()).filter(|own| !own.is_empty());
+    recipe.method().is_custom() && recorded.or(usual).is_some_and(|own| own == name)
 }
 
 /// Makes a run evaluate on the images in `val`, even if its preset evaluates nothing. `--set` still wins.
@@ -506,6 +504,36 @@ fn flag(is_set: bool) -> Vec<Option<OsString>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_file_stands_for_the_loss_of_a_run_only_if_that_came_from_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("first.loss");
+        std::fs::write(&file, "m2t-loss 1 own\nprojection\nterm own %0\nend\n").unwrap();
+        let recipe = |loss: &Path, begun: Option<&Recipe>| {
+            let stored = StoredRun {
+                begun: begun.cloned(),
+                ..StoredRun::default()
+            };
+            let request = RunRequest {
+                loss: Some(loss.into()),
+                ..RunRequest::default()
+            };
+            let keys = request.keys_on(Base::Automatic, &stored)?;
+            Ok::<_, UsageError>(stored.resolve(&keys, &Facts::default())?.recipe)
+        };
+
+        let [own, dino] = [&file, Path::new("dino")].map(|loss| recipe(loss, None).unwrap());
+        std::fs::remove_file(&file).unwrap();
+        assert_eq!(recipe(&file, Some(&own)).unwrap(), own);
+        for (loss, begun) in [("SwAV", &dino), ("dino.loss", &dino), ("second.loss", &own)] {
+            let refusal = recipe(Path::new(loss), Some(begun)).unwrap_err().to_string();
+            assert!(
+                refusal.contains("there is no file") && refusal.contains("swav"),
+                "{refusal}"
+            );
+        }
+    }
 
     #[test]
     fn a_run_is_named_after_its_data_and_its_weights() {

@@ -7,7 +7,6 @@ use std::path::Path;
 
 use m2t_common::recipe::MAX_FILE;
 use m2t_common::recipe::keys::Key;
-use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::recipe::stored_keys;
 use m2t_common::{Recipe, UsageError, usage};
 use serde_json::Value;
@@ -74,7 +73,7 @@ impl RecipeRecord {
     /// Returns the keys in which `records` differ from each other or from the defaults. Those that cannot
     /// change the result come last.
     pub fn differences(records: &[&Self]) -> Vec<KeyDifference> {
-        let defaults = defaults();
+        let defaults = written(Recipe::default().keys());
         let keys: BTreeSet<&String> = records.iter().flat_map(|record| record.keys.keys()).collect();
         let each = keys.into_iter().map(|key| KeyDifference {
             key: key.clone(),
@@ -88,15 +87,6 @@ impl RecipeRecord {
         differences.sort_by_key(|difference| (difference.is_operation(), difference.key.contains('.')));
         differences
     }
-}
-
-fn defaults() -> BTreeMap<String, String> {
-    let nothing = RecipeSource::Experiment {
-        name: "defaults",
-        toml: "",
-    };
-    let recipe = resolve(nothing, &[], None).expect("the built-in defaults make a recipe, a test says so");
-    written(recipe.keys())
 }
 
 /// Reads a `recipe.json` of any release.

@@ -5,7 +5,7 @@
 use toml::{Table, Value};
 
 use super::keys::{Key, key};
-use super::layers::{Layers, leaves, lookup};
+use super::layers::{Layers, lookup};
 use super::suggestion::{choices, nearest};
 use super::toml_reader::{ReadError, TomlReader};
 use super::{Recipe, RecipeError, ValueOrigin, duration, presets};
@@ -62,40 +62,35 @@ fn is_table(name: &str) -> bool {
     has_keys || [key::backbone.name, key::loss_options.name, "inputs"].contains(&name)
 }
 
-/// Serde does not tell where in a flattened struct it failed, so this reads each key alone, over the defaults.
+/// Serde does not tell where in a flattened struct it failed, so this reads each changed key alone, over the defaults.
 fn wrong_keys(layers: &Layers) -> Vec<(String, ReadError)> {
-    let only = |key: &str, value: Value| Table::from_iter([(key.to_owned(), value)]);
-    let fault = |key: &str, value: Value| {
-        let is_default = |(name, value): &(String, Value)| lookup(presets::defaults(), name) == Some(value);
-        let own = leaves(&only(key, value.clone()));
-        if !own.is_empty() && own.iter().all(is_default) {
-            return None;
-        }
-
+    let fault = |name: &str, value: Value| {
         let mut alone = Layers::of_defaults();
-        alone.lay(only(key, value), |_| ValueOrigin::Default);
+        alone.put(name, value, &ValueOrigin::Default);
         parse(alone.table).err()
     };
 
     let mut wrong = Vec::new();
     for (name, value) in &layers.table {
-        let default = presets::defaults().get(name);
         let n_before = wrong.len();
         for (key, value) in value.as_table().filter(|_| is_table(name)).into_iter().flatten() {
-            let error = fault(name, only(key, value.clone()).into());
-            let error = error.filter(|error| !matches!(error, ReadError::Missing(_)));
-            wrong.extend(error.map(|error| (format!("{name}.{key}"), error)));
+            let key = format!("{name}.{key}");
+            if lookup(presets::defaults(), &key) != Some(value) {
+                let error =
+                    fault(&key, value.clone()).filter(|error| !matches!(error, ReadError::Missing(_)));
+                wrong.extend(error.map(|error| (key, error)));
+            }
         }
 
+        let default = presets::defaults().get(name);
         if wrong.len() == n_before
+            && default != Some(value)
             && let Some(error) = fault(name, value.clone())
         {
             // A key that takes names lists them for a value of any type.
             let has_names = matches!(error, ReadError::Type) && default.is_some_and(Value::is_str);
-            wrong.push((
-                name.clone(),
-                fault(name, "".into()).filter(|_| has_names).unwrap_or(error),
-            ));
+            let of_name = fault(name, "".into()).filter(|_| has_names);
+            wrong.push((name.clone(), of_name.unwrap_or(error)));
         }
     }
     wrong

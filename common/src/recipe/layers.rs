@@ -51,7 +51,7 @@ impl Layers {
             Base::Preset(name) => self.preset(name)?,
             Base::Experiment { name, toml } => self.experiment(name, toml)?,
             Base::ByWorld(choice) if self.origin(key::world.name) != ValueOrigin::Stored => {
-                self.preset(choice.preset)?
+                self.preset(choice.preset)?;
             }
             Base::ByWorld(_) | Base::Automatic => {}
         }

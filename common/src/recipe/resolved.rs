@@ -1,4 +1,4 @@
-//! A recipe with the origin of each value, and the values that m2t chose because the user left their keys open.
+//! A recipe with the origin of each value.
 
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
@@ -54,16 +54,6 @@ pub enum ValueOrigin {
     Input,
 }
 
-/// A value that m2t gives a key because the user left it open, with the reason.
-#[derive(Clone, Debug, PartialEq, Display)]
-#[display("{key} = {value} ({reason})")]
-pub struct Choice {
-    /// Dots separate tables.
-    pub key: String,
-    pub value: Value,
-    pub reason: String,
-}
-
 impl ResolvedRecipe {
     /// Refuses the keys that the user has changed, although they have no effect. Only a recipe for which all facts are known shows that.
     pub fn refuse_idle_keys(&self) -> Result<(), RecipeError> {
@@ -86,32 +76,28 @@ impl ResolvedRecipe {
         }
     }
 
-    /// Returns the keys that gave way to those of the user, or to the data.
-    pub fn followed(&self) -> impl Iterator<Item = Choice> {
-        self.entries.iter().filter_map(|entry| match &entry.origin {
-            ValueOrigin::Followed(reason) => Some(entry.choice(reason)),
-            _ => None,
-        })
+    /// Returns a line for each key that gave way to those of the user, or to the data.
+    pub fn followed(&self) -> impl Iterator<Item = String> {
+        let own = self
+            .entries
+            .iter()
+            .filter(|entry| matches!(entry.origin, ValueOrigin::Followed(_)));
+        own.map(|ResolvedEntry { key, value, origin }| format!("{key} = {value} ({origin})"))
     }
 
-    /// Returns the keys that m2t chose for the data, the devices or the pretrained weights.
-    pub fn chosen(&self) -> impl Iterator<Item = Choice> {
-        self.entries.iter().filter_map(|entry| match &entry.origin {
-            ValueOrigin::Chosen(reason) => Some(entry.choice(reason)),
-            _ => None,
+    /// Returns the keys that m2t chose for the data, the devices or the pretrained weights, as `key=value`.
+    pub fn chosen(&self) -> impl Iterator<Item = String> {
+        let own = self
+            .entries
+            .iter()
+            .filter(|entry| matches!(entry.origin, ValueOrigin::Chosen(_)));
+        own.map(|ResolvedEntry { key, value, .. }| {
+            format!("{key}={}", loss_function::shown(key, value.clone()))
         })
     }
 }
 
 impl ResolvedEntry {
-    fn choice(&self, reason: &str) -> Choice {
-        Choice {
-            key: self.key.clone(),
-            value: loss_function::shown(&self.key, self.value.clone()),
-            reason: reason.to_owned(),
-        }
-    }
-
     /// Returns the value as TOML, with small numbers as people write them: 1e-6.
     pub fn value_text(&self) -> String {
         match self.value {
@@ -136,12 +122,5 @@ impl ValueOrigin {
             Self::Set(_) => 3,
             Self::World(_) => 4,
         }
-    }
-}
-
-impl Choice {
-    /// Returns the choice as a value of `--set`.
-    pub fn as_set(&self) -> String {
-        format!("{}={}", self.key, self.value)
     }
 }

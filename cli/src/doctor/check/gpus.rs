@@ -106,7 +106,7 @@ pub(crate) fn loading(measured: Option<&anyhow::Result<LoadingProbe>>, wanted: &
         if fits && decoded_share > 0.0 {
             let percent = 100.0 * decoded_share;
             found = format!(
-                "{found}, but each epoch deals them out anew, so later epochs still decode {percent:.0} %"
+                "{found}, but each epoch shuffles them again, so later epochs still decode {percent:.0} %"
             );
         }
     }

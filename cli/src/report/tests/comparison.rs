@@ -225,7 +225,10 @@ fn a_further_evaluation_leaves_the_comparison_on_shared_images_as_it_is() {
             "| b | 0.1 | 1 | 45.5 s | – | 50.0 |\n| a | 0.3 | 1 | 45.5 s | 25.0 | 75.0 |\n",
         ),
         ("table.csv", "seconds,'=x|<y>: linear_grid,"),
-        ("table.tex", "& training time & linear\\_grid & linear\\_grid \\\\\n"),
+        (
+            "table.tex",
+            "& training time & linear\\_grid & linear\\_grid \\\\\n",
+        ),
     ] {
         call(&[&path("a"), &path("b"), "--to", &path(file)]).unwrap();
         let table = fs::read_to_string(path(file)).unwrap();
@@ -365,7 +368,9 @@ fn seeds_with_one_budget_of_time_share_a_row_whatever_their_steps() {
 
     let (_, csv) = table(&root, "a-s0 a-s1 b", "table.csv");
     assert!(
-        csv.starts_with("name,budget,seeds,") && csv.contains("\na,12.0 s,2,") && csv.contains("\nb,24.0 s,1,"),
+        csv.starts_with("name,budget,seeds,")
+            && csv.contains("\na,12.0 s,2,")
+            && csv.contains("\nb,24.0 s,1,"),
         "{csv}"
     );
 }

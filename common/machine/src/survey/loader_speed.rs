@@ -121,7 +121,7 @@ impl LoaderSpeed {
 }
 
 /// Returns the mean share of its images that one of `n_gpus` has not seen before, in the epochs after the first. Each epoch deals the
-/// images out anew.
+/// images out again.
 fn unseen_share(n_gpus: u32, n_epochs: u64) -> f64 {
     let of_others = 1.0 - f64::from(n_gpus).recip();
     let n_later = n_epochs.saturating_sub(1).max(1) as f64;

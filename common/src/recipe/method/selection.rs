@@ -30,10 +30,11 @@ impl Layers {
             if order.is_ge() || stated.is_custom() {
                 self.put(LOSS, given.into(), &of_program);
             }
-        } else if order.is_gt() && !given.is_empty() && given != former.text(PROGRAM) {
-            let has_teacher = needs_teacher(&given).filter(|_| fixed.is_none());
-            let method = Method::custom(has_teacher.unwrap_or(stated.has_momentum_teacher()));
-            self.put(LOSS, method.name().into(), &of_program);
+        } else if order.is_gt() && !given.is_empty() {
+            let has_teacher = fixed.map(Method::has_momentum_teacher).or(needs_teacher(&given));
+            let custom = Method::custom(has_teacher.unwrap_or(stated.has_momentum_teacher()));
+            let own = former.method().filter(|_| given == former.text(PROGRAM));
+            self.put(LOSS, own.unwrap_or(custom).name().into(), &of_program);
             return;
         }
         self.follow_name(former, fixed);
@@ -47,14 +48,15 @@ impl Layers {
             "byol" => Some("batch"),
             _ => None,
         };
-        let lacks_program = is_above(PROGRAM) && self.method() != former.method();
 
         if let Some(norm) = norm.filter(|_| is_above(key::teacher_norm.name)) {
             self.put(key::teacher_norm.name, norm.into(), &origin);
         } else if let Some(method) = self.method()
-            && let Some(program) = method.program().filter(|_| lacks_program)
+            && let Some(program) = method.program().filter(|_| is_above(PROGRAM))
         {
-            self.put(PROGRAM, program.into(), &origin);
+            // A run keeps the program that it began with.
+            let own = Some(former.text(PROGRAM)).filter(|_| former.method() == Some(method));
+            self.put(PROGRAM, own.unwrap_or(&program).into(), &origin);
             let has_teacher = fixed.unwrap_or(method).has_momentum_teacher();
             if has_teacher != method.has_momentum_teacher() {
                 self.put(LOSS, Method::custom(has_teacher).name().into(), &origin);

@@ -4,9 +4,8 @@ use super::method::may_contrast;
 use super::view_kinds;
 use crate::recipe::draft::Draft;
 use crate::recipe::gpu_memory::{GpuStep, teacher_bytes};
-use crate::recipe::key;
 use crate::recipe::request::Base;
-use crate::recipe::{Method, OptimizerKind};
+use crate::recipe::{Method, OptimizerKind, key};
 
 /// From so many images on, a contrastive run from random weights has enough steps for a larger batch.
 const MANY_IMAGES: u64 = 20_000;
@@ -36,18 +35,12 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
     // The heads' BatchNorm needs some images in each rank.
     let most = n_devices.min(given.unwrap_or(usual) / 8).max(1);
     let world = (1..=most).rfind(|&world| given.is_none_or(|batch| batch.is_multiple_of(world)))?;
-    draft.choose(
-        key::world,
-        world as u32,
-        "a rank for each device that the batch can feed",
-    );
+    let reason = "a rank for each device that the batch can feed";
+    draft.choose(key::world, world as u32, reason);
 
     let world = draft.world();
-    draft.choose(
-        key::batch,
-        nearest_fitting(usual, world) as u32,
-        "for the data and the devices",
-    );
+    let reason = "for the data and the devices";
+    draft.choose(key::batch, nearest_fitting(usual, world) as u32, reason);
     Some(())
 }
 
@@ -158,11 +151,8 @@ fn follow_world(draft: &mut Draft<'_>) -> Option<()> {
     let world = draft.users(key::world).map(u64::from)?;
     let usual = draft.batch();
     if !fits(usual, world) {
-        draft.follow(
-            key::batch,
-            nearest_fitting(usual, world) as u32,
-            &format!("follows world = {world}"),
-        );
+        let reason = format!("follows world = {world}");
+        draft.follow(key::batch, nearest_fitting(usual, world) as u32, &reason);
     }
     Some(())
 }

@@ -2,8 +2,7 @@
 
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::Processor;
-use crate::recipe::key;
-use crate::recipe::{Dtype, MixedArithmetic, Recipe, Reduction};
+use crate::recipe::{Dtype, MixedArithmetic, Recipe, Reduction, key};
 
 /// Multiply-adds per activation below which a convnet is bound by memory. A MobileNetV3 has about 50, and a ResNet-50 370.
 const LEAST_INTENSITY: f64 = 100.0;
@@ -18,30 +17,18 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
 pub(super) fn choose_arithmetic(draft: &mut Draft<'_>) -> Option<()> {
     let processor = draft.automatic()?.devices.processor;
     if draft.facts.overflows_float16 {
-        draft.choose(
-            key::dtype,
-            Dtype::Float32,
-            "the pretrained weights overflow in float16",
-        );
+        let reason = "the pretrained weights overflow in float16";
+        draft.choose(key::dtype, Dtype::Float32, reason);
     }
     if processor == Processor::CpuWithBfloat16 && is_bound_by_memory(&draft.recipe) {
-        draft.choose(
-            key::dtype,
-            Dtype::Float32,
-            "on CPUs, bfloat16 is slower for this network",
-        );
+        let reason = "on CPUs, bfloat16 is slower for this network";
+        draft.choose(key::dtype, Dtype::Float32, reason);
     }
-    draft.choose(
-        key::dtype,
-        processor.fastest_dtype(),
-        "for the devices' instructions",
-    );
+    let reason = "for the devices' instructions";
+    draft.choose(key::dtype, processor.fastest_dtype(), reason);
 
-    draft.choose(
-        key::run::mixed_arithmetic,
-        MixedArithmetic::Allow,
-        "so that the run continues on other hardware",
-    );
+    let reason = "so that the run continues on other hardware";
+    draft.choose(key::run::mixed_arithmetic, MixedArithmetic::Allow, reason);
     Some(())
 }
 
@@ -58,23 +45,14 @@ fn choose_reduction(draft: &mut Draft<'_>) -> Option<()> {
     let is_deterministic = draft.recipe.run.deterministic;
 
     if devices.n_machines > 1 && fits_16_bits && !is_float64 {
-        draft.choose(
-            key::reduction,
-            Reduction::Exact16,
-            "to halve the traffic between machines",
-        );
+        let reason = "to halve the traffic between machines";
+        draft.choose(key::reduction, Reduction::Exact16, reason);
     } else if devices.processor.is_gpu() && !is_deterministic {
-        draft.choose(
-            key::reduction,
-            Reduction::Float,
-            "GPUs are not deterministic, so exact sums would not help",
-        );
+        let reason = "GPUs are not deterministic, so exact sums would not help";
+        draft.choose(key::reduction, Reduction::Float, reason);
     } else if !is_float64 {
-        draft.choose(
-            key::reduction,
-            Reduction::Exact32,
-            "as accurate as float32, and independent of the placement",
-        );
+        let reason = "as accurate as float32, and independent of the placement";
+        draft.choose(key::reduction, Reduction::Exact32, reason);
     }
     Some(())
 }

@@ -9,8 +9,7 @@ use crate::recipe::calendar::N_MEASUREMENTS;
 use crate::recipe::draft::Draft;
 use crate::recipe::facts::HeldOut;
 use crate::recipe::judging_cost::{Judged, JudgingCost};
-use crate::recipe::key;
-use crate::recipe::{Base, EvaluationMode, USUAL_FOLDS};
+use crate::recipe::{Base, EvaluationMode, USUAL_FOLDS, key};
 
 /// The value of `run.evaluate_on` for a fifth of the training images.
 const WITHIN_DATA: &str = ".";
@@ -120,11 +119,8 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<u64> {
         HeldOut::None => return None,
         HeldOut::Apart(_) | HeldOut::OnlyApart(_) => {}
         HeldOut::WithinData | HeldOut::PartOfData(_) => {
-            draft.choose(
-                key::run::evaluate_on,
-                WITHIN_DATA.into(),
-                "there are no held-out images",
-            );
+            let reason = "there are no held-out images";
+            draft.choose(key::run::evaluate_on, WITHIN_DATA.into(), reason);
         }
     }
 
@@ -135,11 +131,8 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<u64> {
     if !has_own_images {
         draft.choose(key::run::folds, USUAL_FOLDS, FOLDS_REASON);
     }
-    draft.choose(
-        key::run::evaluate,
-        EvaluationMode::Light,
-        "the images have labels",
-    );
+    let reason = "the images have labels";
+    draft.choose(key::run::evaluate, EvaluationMode::Light, reason);
 
     let JudgingCost {
         pass,
@@ -154,11 +147,8 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<u64> {
     }
 
     if draft.distils() {
-        draft.choose(
-            key::run::evaluate_student,
-            false,
-            "it hardly differs from its average",
-        );
+        let reason = "it hardly differs from its average";
+        draft.choose(key::run::evaluate_student, false, reason);
     }
 
     let [n_training, n_held_out] = data.labelled();
@@ -183,11 +173,8 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<u64> {
 fn follow_annotations(draft: &mut Draft<'_>) {
     let are_given = draft.recipe.run.annotation_options().are_given();
     if are_given && *draft.base != Base::Automatic && draft.recipe.training.linear.is_none() {
-        draft.follow(
-            key::run::evaluate_masks,
-            true,
-            "an option describes the masks or boxes",
-        );
+        let reason = "an option describes the masks or boxes";
+        draft.follow(key::run::evaluate_masks, true, reason);
     }
 }
 

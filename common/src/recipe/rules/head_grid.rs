@@ -1,8 +1,7 @@
 //! The keys of a grid of linear heads that follow its encoder and its data. None follows the devices.
 
 use crate::recipe::draft::Draft;
-use crate::recipe::key;
-use crate::recipe::{Dtype, Reduction};
+use crate::recipe::{Dtype, Reduction, key};
 
 /// One in so many training images chooses the head.
 const ONE_KEPT_OUT_IN: u64 = 10;
@@ -38,11 +37,8 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
 fn keep_out(draft: &mut Draft<'_>) -> Option<()> {
     let n_kept_out = (draft.facts.data?.n_samples / ONE_KEPT_OUT_IN).max(1);
     if n_kept_out < draft.recipe.training.kept_out {
-        draft.follow(
-            key::kept_out,
-            n_kept_out,
-            "a tenth of the training images chooses the head",
-        );
+        let reason = "a tenth of the training images chooses the head";
+        draft.follow(key::kept_out, n_kept_out, reason);
     }
     Some(())
 }
@@ -55,11 +51,8 @@ fn choose_batch(draft: &mut Draft<'_>) {
             batch = (batch / draft.world()).max(2) * draft.world();
         }
         if batch != draft.batch() {
-            draft.follow(
-                key::batch,
-                batch as u32,
-                &format!("the heads train on {n_images} images"),
-            );
+            let reason = format!("the heads train on {n_images} images");
+            draft.follow(key::batch, batch as u32, &reason);
         }
     }
 
@@ -69,11 +62,8 @@ fn choose_batch(draft: &mut Draft<'_>) {
         .rfind(|world| batch.is_multiple_of(*world))
         .unwrap_or(1);
     if world != draft.world() {
-        draft.follow(
-            key::world,
-            world as u32,
-            &format!("a rank has at least {IMAGES_PER_RANK} images"),
-        );
+        let reason = format!("a rank has at least {IMAGES_PER_RANK} images");
+        draft.follow(key::world, world as u32, &reason);
     }
 }
 
@@ -81,11 +71,8 @@ fn choose_length(draft: &mut Draft<'_>) -> Option<()> {
     let steps_per_epoch = (draft.data()?.n_samples / draft.batch()).max(1);
     let epochs = STEPS.div_ceil(steps_per_epoch).min(MOST_EPOCHS);
     if epochs > EPOCHS && !draft.has_users_length() {
-        draft.follow(
-            key::epochs,
-            epochs,
-            &format!("the heads need about {STEPS} steps"),
-        );
+        let reason = format!("the heads need about {STEPS} steps");
+        draft.follow(key::epochs, epochs, &reason);
         draft.follow(key::linear::draws, DRAWS, "later epochs repeat cached features");
     }
     Some(())

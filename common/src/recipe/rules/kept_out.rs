@@ -15,11 +15,8 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     if draft.distils() {
         choose(draft);
         if let n @ 1.. = draft.recipe.training.kept_out {
-            draft.choose(
-                key::run::compared_images,
-                n.min(ENOUGH) as u32,
-                "follows kept_out",
-            );
+            let reason = "follows kept_out";
+            draft.choose(key::run::compared_images, n.min(ENOUGH) as u32, reason);
         }
     }
 }
@@ -36,11 +33,8 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
 
     let kept_out = wanted.min(ENOUGH);
     if kept_out >= LEAST_COMPARED && n - kept_out >= draft.users(key::batch).map_or(0, u64::from) {
-        draft.choose(
-            key::kept_out,
-            kept_out,
-            "there are no held-out images to evaluate the run",
-        );
+        let reason = "there are no held-out images to evaluate the run";
+        draft.choose(key::kept_out, kept_out, reason);
     }
     Some(())
 }

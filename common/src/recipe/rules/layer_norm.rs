@@ -3,9 +3,8 @@
 use super::length::n_steps;
 use super::rates::{UNHELD_STEPS, lr256, rounded};
 use crate::recipe::draft::Draft;
-use crate::recipe::key;
 use crate::recipe::keys::Field;
-use crate::recipe::{EncoderStatistics, InitialBlocks, OptimizerKind, WeightDecayOn, WeightsOrigin};
+use crate::recipe::{EncoderStatistics, InitialBlocks, OptimizerKind, WeightDecayOn, WeightsOrigin, key};
 
 const REASON: &str = "for a network with LayerNorm";
 /// The peak rate of new heads on pretrained weights, at a batch of 64.
@@ -16,11 +15,8 @@ pub(super) fn choose_frozen_share(draft: &mut Draft<'_>) {
     let model = &draft.recipe.model;
     let is_chosen_by_user = model.module().is_some_and(|module| module.n_frozen > Some(0));
     if draft.has_new_weights() && model.has_layer_norm() && !has_other_teacher(draft) && !is_chosen_by_user {
-        draft.choose_for_weights(
-            key::frozen_share,
-            0.5,
-            "the first layers keep what the model knows",
-        );
+        let reason = "the first layers keep what the model knows";
+        draft.choose_for_weights(key::frozen_share, 0.5, reason);
     }
 }
 

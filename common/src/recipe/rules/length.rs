@@ -5,8 +5,7 @@ use itertools::Itertools;
 use super::budget::{affordable_images, images_within};
 use super::windows::targets_per_image;
 use crate::recipe::draft::Draft;
-use crate::recipe::key;
-use crate::recipe::{Length, ValueOrigin, presets};
+use crate::recipe::{Length, ValueOrigin, key, presets};
 
 /// The number of steps that a run of some epochs is taken to have if they cannot be counted.
 const ASSUMED_STEPS: u64 = 2000;

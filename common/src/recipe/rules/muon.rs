@@ -4,8 +4,7 @@ use super::batch::fits_gpus_with;
 use super::rates::starts_from_dirac;
 use super::tokens::has_sparse_views;
 use crate::recipe::draft::Draft;
-use crate::recipe::key;
-use crate::recipe::{Method, OptimizerKind};
+use crate::recipe::{Method, OptimizerKind, key};
 
 /// Muon saves about half of the steps, so it pays as long as it makes each of them clearly less than twice as long.
 const MOST_SLOWDOWN: f64 = 1.6;
@@ -17,11 +16,8 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     let saves_steps = is_new && is_tuned && draft.recipe.method() == Method::InfonceStudent;
 
     if saves_steps && slowdown(draft) <= MOST_SLOWDOWN && fits_gpus_with(draft, OptimizerKind::Muon) {
-        draft.choose(
-            key::optimizer,
-            OptimizerKind::Muon,
-            "reaches an accuracy in less time",
-        );
+        let reason = "reaches an accuracy in less time";
+        draft.choose(key::optimizer, OptimizerKind::Muon, reason);
     }
     Some(())
 }

@@ -28,11 +28,8 @@ fn follow_backbone(draft: &mut Draft<'_>) -> Option<()> {
 
     let pixels = draft.recipe.training.pixels;
     if draft.recipe.model.nearest_size(pixels) != pixels {
-        draft.follow(
-            key::pixels,
-            draft.recipe.model.nearest_size(pixels),
-            "the nearest size of the backbone",
-        );
+        let reason = "the nearest size of the backbone";
+        draft.follow(key::pixels, draft.recipe.model.nearest_size(pixels), reason);
     }
     if draft.recipe.model.channels != PUBLISHED_CHANNELS || draft.recipe.model.stem != Stem::Imagenet {
         draft.follow(key::channels, PUBLISHED_CHANNELS, "unused by a backbone");

@@ -1,8 +1,7 @@
 //! `distill.patch_share`, and the view of the teacher that a loss on patches needs.
 
 use crate::recipe::draft::Draft;
-use crate::recipe::key;
-use crate::recipe::{Framing, TeacherView};
+use crate::recipe::{Framing, TeacherView, key};
 
 /// The rest keeps the pooled features in use.
 const SHARE: f64 = 0.9;

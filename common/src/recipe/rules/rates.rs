@@ -6,9 +6,8 @@ use super::method::{LONG, contrasts};
 use super::tokens::has_sparse_views;
 use crate::network::BlockKind;
 use crate::recipe::draft::Draft;
-use crate::recipe::key;
 use crate::recipe::{
-    EncoderStatistics, InitialBlocks, InitialFilters, LossKind, OptimizerKind, TeacherNormKind,
+    EncoderStatistics, InitialBlocks, InitialFilters, LossKind, OptimizerKind, TeacherNormKind, key,
 };
 
 /// The batch at which the rates were tuned.
@@ -68,11 +67,8 @@ fn follow_loss(draft: &mut Draft<'_>) {
 
 /// No loss depends on the state's teacher. Its momentum rises from 0 to 1, so it ends as the average of the last steps.
 fn for_distillation(draft: &mut Draft<'_>) {
-    draft.choose(
-        key::parameter_momentum,
-        0.0,
-        "a distillation averages only its last steps",
-    );
+    let reason = "a distillation averages only its last steps";
+    draft.choose(key::parameter_momentum, 0.0, reason);
     if draft.automatic().is_some() {
         draft.choose(key::projector_lr_share, 1.0, "it is a distillation's only head");
     }
@@ -89,11 +85,8 @@ fn choose_patch_filters(draft: &mut Draft<'_>) -> Option<()> {
         return None;
     }
 
-    draft.choose(
-        key::initial_filters,
-        InitialFilters::Cosine,
-        "a short run learns faster",
-    );
+    let reason = "a short run learns faster";
+    draft.choose(key::initial_filters, InitialFilters::Cosine, reason);
     draft.choose(key::temperature, 0.1, "for a part of the patches");
     if draft.recipe.training.initial_filters == InitialFilters::Cosine {
         let vit = draft.recipe.model.summary()?;
@@ -113,11 +106,8 @@ fn choose_dirac(draft: &mut Draft<'_>) -> Option<()> {
         return None;
     }
 
-    draft.choose(
-        key::initial_blocks,
-        InitialBlocks::Dirac,
-        "a short run learns faster",
-    );
+    let reason = "a short run learns faster";
+    draft.choose(key::initial_blocks, InitialBlocks::Dirac, reason);
     if starts_from_dirac(draft) {
         draft.choose(key::initial_filters, InitialFilters::Cosine, "for Dirac blocks");
         if draft.recipe.training.views.small > 0 {
@@ -165,18 +155,12 @@ fn for_muon(draft: &mut Draft<'_>, batch: u64, n_steps: u64) -> Option<()> {
     } else {
         MUON_RATES[0]
     };
-    draft.choose(
-        key::lr256,
-        lr256(peak, batch),
-        "for Muon; grows with the root of the batch",
-    );
+    let reason = "for Muon; grows with the root of the batch";
+    draft.choose(key::lr256, lr256(peak, batch), reason);
     if draft.recipe.method().kind() == LossKind::InfoNce {
         let share = if is_sparse { 0.5 } else { 0.2 };
-        draft.choose(
-            key::projector_lr_share,
-            share,
-            "Muon's rate is too high for the heads",
-        );
+        let reason = "Muon's rate is too high for the heads";
+        draft.choose(key::projector_lr_share, share, reason);
     }
     draft.choose(key::encoder_lr_share, 1.0, "for Muon");
     draft.choose(key::weight_decay, 0.05, "for Muon");
@@ -196,11 +180,8 @@ fn for_adamw(draft: &mut Draft<'_>, batch: u64, n_steps: u64) -> Option<()> {
     } else {
         DIRAC_RATE
     };
-    draft.choose(
-        key::lr256,
-        lr256(peak, batch),
-        "for AdamW; grows with the root of the batch",
-    );
+    let reason = "for AdamW; grows with the root of the batch";
+    draft.choose(key::lr256, lr256(peak, batch), reason);
     draft.choose(key::encoder_lr_share, 1.0, "for AdamW");
     draft.choose(key::weight_decay, 0.05, "for AdamW");
     Some(())
@@ -209,11 +190,8 @@ fn for_adamw(draft: &mut Draft<'_>, batch: u64, n_steps: u64) -> Option<()> {
 /// The rate of a predictor would be too high for the whole network.
 fn for_sgd(draft: &mut Draft<'_>, batch: u64) {
     if is_new_with_sgd(draft) && draft.recipe.method().kind() == LossKind::InfoNce {
-        draft.choose(
-            key::lr256,
-            lr256(SGD_RATE, batch),
-            "for SGD; grows with the root of the batch",
-        );
+        let reason = "for SGD; grows with the root of the batch";
+        draft.choose(key::lr256, lr256(SGD_RATE, batch), reason);
     }
 }
 
@@ -242,11 +220,8 @@ fn for_pretrained_weights(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
 
     let reason = "until the heads give useful gradients";
     draft.choose_for_weights(key::frozen_steps, (n_steps / 7).min(30), reason);
-    draft.choose_for_weights(
-        key::optimizer,
-        OptimizerKind::Lars,
-        "its steps follow the scale of the weights",
-    );
+    let reason = "its steps follow the scale of the weights";
+    draft.choose_for_weights(key::optimizer, OptimizerKind::Lars, reason);
     draft.choose_for_weights(key::trust_coefficient, 0.05, "for pretrained weights");
 
     let peak = if draft.recipe.training.optimizer.has_adamw() {
@@ -284,20 +259,14 @@ fn for_pretrained_weights(draft: &mut Draft<'_>, batch: u64, n_steps: u64) {
 /// spread again. They keep their directions if the projector cannot drop any, and the predictor is always ahead. The
 /// teacher need not be slow then.
 fn for_short_run(draft: &mut Draft<'_>, batch: u64) {
-    draft.choose(
-        key::initial_blocks,
-        InitialBlocks::Identity,
-        "a shallow start learns sooner",
-    );
+    let reason = "a shallow start learns sooner";
+    draft.choose(key::initial_blocks, InitialBlocks::Identity, reason);
 
     let reason = "the predictor's; grows with the root of the batch";
     draft.choose(key::lr256, lr256(1.0, batch), reason);
     draft.choose(key::encoder_lr_share, 0.1, "so that the predictor keeps up");
-    draft.choose(
-        key::projector_lr_share,
-        0.0,
-        "a random projector keeps the features' rank",
-    );
+    let reason = "a random projector keeps the features' rank";
+    draft.choose(key::projector_lr_share, 0.0, reason);
 
     draft.choose(key::weight_decay, 5e-4, "for a short run");
     draft.choose(key::parameter_momentum, 0.8, "for a short run");
@@ -308,11 +277,8 @@ fn for_small_ranks(draft: &mut Draft<'_>, batch: u64) {
     let has_history = draft.recipe.method().has_momentum_teacher()
         && draft.recipe.training.teacher_norm == TeacherNormKind::Momentum;
     if has_history && batch / draft.world() <= FEW_IMAGES {
-        draft.choose(
-            key::statistics_momentum,
-            0.25,
-            "few images per rank have noisy statistics",
-        );
+        let reason = "few images per rank have noisy statistics";
+        draft.choose(key::statistics_momentum, 0.25, reason);
     }
 }
 

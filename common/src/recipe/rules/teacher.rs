@@ -4,9 +4,8 @@ use super::budget::share_of_teacher;
 use super::continuation;
 use crate::recipe::baseline::MOST_PIXELS;
 use crate::recipe::draft::Draft;
-use crate::recipe::key;
 use crate::recipe::keys::Key;
-use crate::recipe::{Framing, LossKind, Method, TeacherFacts, TeacherView, USUAL_PIXELS};
+use crate::recipe::{Framing, LossKind, Method, TeacherFacts, TeacherView, USUAL_PIXELS, key};
 
 /// A teacher sees more than the usual size only if that takes at most this share of the run's time.
 const MOST_OF_BUDGET: f64 = 0.2;
@@ -22,7 +21,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     }
     draft.choose(key::distill::digest, teacher.digest.clone(), reason);
     draft.choose(key::low_dim, teacher.width, reason);
-    if draft.recipe.training.loss.kind() == LossKind::Distance {
+    if draft.automatic().is_some() && draft.recipe.training.loss.kind() == LossKind::Distance {
         draft.overrule(key::loss, Method::Distillation, "given with --distill");
     }
 

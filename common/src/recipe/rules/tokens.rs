@@ -20,11 +20,8 @@ pub(super) fn choose(draft: &mut Draft<'_>, affordable: u32) -> Option<()> {
     };
 
     if is_new_vit(draft) && affordable < PIXELS && has_detail && is_open && has_own_targets {
-        draft.choose(
-            key::pixels,
-            PIXELS,
-            "the devices can afford a part of these patches",
-        );
+        let reason = "the devices can afford a part of these patches";
+        draft.choose(key::pixels, PIXELS, reason);
         draft.choose(key::drop_tokens, RATES, "a part of a larger view teaches sooner");
     }
     Some(())

@@ -2,8 +2,7 @@
 
 use super::tokens::has_sparse_views;
 use crate::recipe::draft::Draft;
-use crate::recipe::key;
-use crate::recipe::{Method, ViewKinds};
+use crate::recipe::{Method, ViewKinds, key};
 
 const N_SMALL: usize = 4;
 
@@ -25,11 +24,8 @@ pub(super) fn choose(draft: &mut Draft<'_>) {
     let views = for_method(draft, draft.recipe.method());
     if views != draft.recipe.training.views {
         draft.choose(key::views::small, views.small, "they gain more than they cost");
-        draft.choose(
-            key::views::small_pixels,
-            views.small_pixels,
-            "for the size of the large views",
-        );
+        let reason = "for the size of the large views";
+        draft.choose(key::views::small_pixels, views.small_pixels, reason);
     }
 }
 

@@ -37,11 +37,8 @@ fn choose_further_blur(draft: &mut Draft<'_>) -> Option<()> {
 /// This does not change the views of small images.
 fn choose_reduction(draft: &mut Draft<'_>) -> Option<()> {
     draft.automatic()?;
-    draft.choose(
-        key::images::reduce_to,
-        draft.recipe.suited_reduction(),
-        "the smallest crop keeps its detail",
-    );
+    let reason = "the smallest crop keeps its detail";
+    draft.choose(key::images::reduce_to, draft.recipe.suited_reduction(), reason);
     Some(())
 }
 
@@ -91,11 +88,8 @@ fn choose_for_low_resolution(draft: &mut Draft<'_>) -> Option<()> {
 }
 
 fn hide_colour(draft: &mut Draft<'_>) {
-    draft.choose(
-        key::augment::crop_area,
-        [0.6, 1.0],
-        "without colour, a view must show the shape",
-    );
+    let reason = "without colour, a view must show the shape";
+    draft.choose(key::augment::crop_area, [0.6, 1.0], reason);
 
     let reason = "few images could be told apart by colour alone";
     draft.choose(key::augment::brightness, 0.6, reason);

@@ -4,19 +4,15 @@
 //! The key does not change the views of nearly square images.
 
 use crate::recipe::draft::Draft;
-use crate::recipe::key;
-use crate::recipe::{Base, Framing, TeacherView, Windows};
+use crate::recipe::{Base, Framing, TeacherView, Windows, key};
 
 /// A teacher's features are stored, so they cannot follow a random window. A recipe that the user has named keeps its views,
 /// unless it asks for windows or its images need them.
 pub(super) fn apply(draft: &mut Draft<'_>) {
     let teacher = draft.facts.teacher.as_ref();
     if draft.automatic().is_some() || (teacher.is_some() && matches!(draft.base, Base::ByWorld(_))) {
-        draft.choose(
-            key::augment::windows,
-            Windows::Random,
-            "so that the views cover elongated images",
-        );
+        let reason = "so that the views cover elongated images";
+        draft.choose(key::augment::windows, Windows::Random, reason);
     }
 
     if draft.facts.data.is_some_and(|data| data.has_strips) {
@@ -25,11 +21,8 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
 
     match teacher.filter(|_| draft.recipe.augment.windows == Windows::Random) {
         Some(teacher) if teacher.view == TeacherView::None => {
-            draft.refine(
-                key::augment::windows,
-                Windows::Whole,
-                "a file has one target for each image",
-            );
+            let reason = "a file has one target for each image";
+            draft.refine(key::augment::windows, Windows::Whole, reason);
         }
         Some(_) => draft.refine(
             key::augment::windows,

@@ -48,10 +48,7 @@ fn a_value_of_a_preset_gives_way_to_those_of_the_user() {
         ("8x_v100_100e", "batch=256", ""),
         ("linear_moco", linear, "milestones = [6, 8] (follows epochs = 10)"),
     ] {
-        let followed: Vec<String> = resolved(preset, sets)
-            .followed()
-            .map(|choice| choice.to_string())
-            .collect();
+        let followed: Vec<String> = resolved(preset, sets).followed().collect();
         assert_eq!(followed.join("; "), expected, "{preset} {sets}");
     }
 }
@@ -80,7 +77,8 @@ fn batch_and_warm_up_give_way_to_the_data() {
             ..Facts::default()
         };
         let fitted = decided("8x_v100_100e", sets, &facts);
-        let mut found: Vec<String> = fitted.followed().map(|choice| choice.as_set()).collect();
+        let without_reason = |line: String| line.split(" (").next().unwrap().replace(' ', "");
+        let mut found: Vec<String> = fitted.followed().map(without_reason).collect();
         found.sort();
         assert_eq!(found.join(" "), expected, "{sets} on {n_samples}");
     }

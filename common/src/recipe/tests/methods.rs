@@ -113,6 +113,20 @@ fn the_highest_layer_decides_the_method() {
         let resolved =
             resolve_with_origins(RecipeSource::Experiment { name: "x", toml }, &sets, None).unwrap();
         resolved.refuse_idle_keys().unwrap();
+        let repeated = Request {
+            base: Base::Experiment {
+                name: "x".to_owned(),
+                toml: toml.to_owned(),
+            },
+            sets: sets.clone(),
+            world: None,
+        };
+        assert_eq!(
+            resume(&resolved.recipe, &repeated).unwrap().recipe,
+            resolved.recipe,
+            "{toml} {sets:?}"
+        );
+
         let training = resolved.recipe.training;
         assert_eq!(training.loss, method, "{toml} {sets:?}");
         assert_eq!(
