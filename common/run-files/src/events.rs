@@ -121,7 +121,7 @@ impl EventSummary {
                 }
             }
             "ordered" if event.text.contains(" to end") || event.text.contains("the deadline") => {
-                self.has_ordered_deadline = true
+                self.has_ordered_deadline = true;
             }
             "checkpoint_complete" => self.n_checkpoints += 1,
             kind @ ("run_finished" | "run_stopped" | "run_failed") => {

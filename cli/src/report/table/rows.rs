@@ -53,7 +53,8 @@ pub(super) fn of(runs: &[RunReport]) -> Vec<Row<'_>> {
             let is_chosen =
                 record.is_best || (record.state_digest.is_some() && record.step().0 < run.last_step);
             let is_at_end = experiment.training.as_ref().is_none_or(|own| own.end.is_none());
-            if !is_chosen && !(outcome == Outcome::Unfinished && is_at_end) {
+            let is_valid = is_chosen || (outcome == Outcome::Unfinished && is_at_end);
+            if !is_valid {
                 setting.outcome = outcome;
             }
 
