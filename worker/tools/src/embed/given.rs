@@ -49,7 +49,7 @@ impl ViewMaker {
         let mut views = vec![0.0; images.len() * size];
         let places = views.chunks_exact_mut(size);
         self.each(images, payload, places, |picture, canvas, out| {
-            crop.render(picture, canvas, out)
+            crop.render(picture, canvas, out);
         })?;
         Ok(Tensor::from_slice(&views).view([-1, 3, side, side]))
     }
