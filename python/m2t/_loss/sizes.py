@@ -42,6 +42,8 @@ class Sizes:
         shapes = ShapeEnv()
         shapes.guards = self.guards
         self.fakes = FakeTensorMode(shape_env=shapes, allow_non_fake_inputs=True)
+        # Each recording has symbols of its own, so PyTorch's cache costs more time than it saves.
+        self.fakes.cache_enabled = False
         for name, example in examples.items():
             symbol = shapes.create_symbol(example, ConstantSource(name), DimDynamic.DYNAMIC)
             self.symbols[name] = symbol
