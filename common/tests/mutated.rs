@@ -9,6 +9,8 @@
 
 mod mutated {
     pub(crate) mod hold;
+    #[expect(dead_code, reason = "the tests of the wire use all of it")]
+    pub(crate) mod messages;
     pub(crate) mod mutator;
 }
 
@@ -18,14 +20,10 @@ use m2t_common::protocol::access::{ChannelBinding, Credential, Fingerprint, Keys
 use m2t_common::protocol::machine::{StateSource, StopRequest};
 use m2t_common::protocol::manifest::{CheckpointName, FORMAT, FileEntry, Manifest, STATE_FILE};
 use m2t_common::protocol::placement::{DevicePlacement, Placement};
-use m2t_common::protocol::report::{
-    CheckpointCost, CheckpointReport, DeviceEvent, LoaderStage, RankSamples, Rendezvous, ReplacedFile,
-    StepReport,
-};
+use m2t_common::protocol::report::{DeviceEvent, Rendezvous};
 use m2t_common::protocol::status::Status;
 use m2t_common::protocol::trainer::{FromTrainer, GenerationConfig, Prepare, ToTrainer};
 use m2t_common::recipe::resolve::RecipeSource;
-use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::{resolve, resolve_with_origins};
 use m2t_common::{DeviceId, DeviceIndex, Generation, Rank, Recipe, Step, Timestamp};
 use mutated::hold::read_all;
@@ -40,60 +38,6 @@ const MOST: usize = 16 << 20;
 
 fn recipe() -> Recipe {
     resolve(RecipeSource::Preset("8x_v100_100e"), &[], None).unwrap()
-}
-
-fn news() -> Vec<DeviceEvent> {
-    let step = Step(40);
-    vec![
-        DeviceEvent::Standby,
-        DeviceEvent::Rendezvous {
-            rendezvous: Rendezvous(b"127.0.0.1:4000".to_vec()),
-        },
-        DeviceEvent::Ready { step },
-        DeviceEvent::Stepped(StepReport {
-            step,
-            loss: 3.25,
-            loss_by_rank: vec![3.0, 3.5],
-            duration: Duration::from_millis(120),
-            data_wait: Duration::from_micros(7),
-            bottleneck: Some(LoaderStage::Decode),
-            replaced: vec![ReplacedFile {
-                sample: Sample(7),
-                by: Sample(8),
-                path: "n01/a.JPEG".into(),
-                reason: "the file is empty".into(),
-            }],
-            state_digest: Some("abc".into()),
-            samples: vec![RankSamples {
-                rank: Rank(3),
-                samples: vec![Sample(7), Sample(9)],
-                first: 0,
-            }],
-            ..StepReport::default()
-        }),
-        DeviceEvent::Checkpointed(CheckpointReport {
-            name: CheckpointName::new(step),
-            step,
-            state_digest: "abc".into(),
-            is_fallback: false,
-            cost: CheckpointCost::default(),
-        }),
-        DeviceEvent::Quiesced {
-            step,
-            broken: Some("a peer is gone".into()),
-        },
-        DeviceEvent::Finished {
-            step,
-            state_digest: "def".into(),
-        },
-        DeviceEvent::Progress,
-        DeviceEvent::Refused {
-            reason: "no such folder".into(),
-        },
-        DeviceEvent::Failed {
-            reason: "out of memory".into(),
-        },
-    ]
 }
 
 fn to_trainer() -> Vec<ToTrainer> {
@@ -173,7 +117,7 @@ fn json(name: &str, value: &impl serde::Serialize) -> Whole {
 
 fn wholes() -> Vec<Whole> {
     let generation = Generation(3);
-    let from_trainers = news()
+    let from_trainers = mutated::messages::events()
         .into_iter()
         .map(|event| json("a trainer's line", &FromTrainer { generation, event }));
     let to_trainers = to_trainer()

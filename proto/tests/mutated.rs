@@ -6,16 +6,16 @@
 
 #[path = "../../common/tests/mutated/hold.rs"]
 mod hold;
+#[path = "../../common/tests/mutated/messages.rs"]
+mod messages;
 #[path = "../../common/tests/mutated/mutator.rs"]
 mod mutator;
-#[path = "mutated/wholes.rs"]
-mod wholes;
 
 use hold::read_all;
 use m2t_common::protocol::machine::{FromMachine, ToMachine};
 use m2t_common::protocol::status::Status;
 use m2t_proto::wire;
-use mutator::how_many;
+use mutator::{Whole, how_many};
 use peak_alloc::PeakAlloc;
 use prost::Message;
 
@@ -24,6 +24,22 @@ static MEMORY: PeakAlloc = PeakAlloc;
 
 /// Most memory for reading one mutant, in bytes.
 const MOST: usize = 16 << 20;
+
+fn wholes() -> Vec<Whole> {
+    let status: Status = serde_json::from_str(include_str!("../../docs/status.json")).unwrap();
+    let mut wholes = Vec::new();
+    for message in messages::from_machine("a") {
+        let name = format!("from a daemon: {message:.40?}");
+        wholes.push((name, wire::FromMachine::from(message).encode_to_vec()));
+    }
+    for message in messages::to_machine() {
+        let name = "to a daemon".to_owned();
+        wholes.push((name, wire::ToMachine::from(message).encode_to_vec()));
+    }
+    let status = wire::RunStatus::from(status).encode_to_vec();
+    wholes.push(("a status".to_owned(), status));
+    wholes
+}
 
 /// Reads a mutant as every message that programs receive, and converts valid ones to the wire and back.
 /// Returns whether it was valid as one of them.
@@ -60,7 +76,7 @@ fn read(bytes: &[u8]) -> bool {
 #[test]
 fn mutants_are_taken_in_or_refused_in_bounded_memory() {
     let n = how_many(10_000);
-    let wholes = wholes::all();
+    let wholes = wholes();
     for (name, bytes) in &wholes {
         assert!(read(bytes), "{name}");
     }

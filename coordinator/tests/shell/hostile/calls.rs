@@ -7,12 +7,10 @@ use std::time::Duration;
 use m2t_common::Step;
 use m2t_common::protocol::machine::FromMachine;
 use m2t_common::recipe::random::RandomStream;
-use m2t_proto::wire;
-use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::{MEMORY, TURN, wholes};
+use super::{MEMORY, TURN, encoded, messages};
 use crate::mutator::{Whole, how_many, mutant};
 use crate::support::{Pair, Running, committed, folder, start, wait_until};
 
@@ -147,12 +145,6 @@ async fn a_coordinator_serves_among_strangers() {
         PANICS.fetch_add(1, Ordering::Relaxed);
         usual(info);
     }));
-    let encode = |message| {
-        (
-            format!("{message:.40?}"),
-            wire::FromMachine::from(message).encode_to_vec(),
-        )
-    };
     // The version is wrong, because a valid daemon would take part and could end the run.
     let foreign = |mut message: FromMachine| {
         if let FromMachine::Hello(hello) = &mut message {
@@ -160,8 +152,8 @@ async fn a_coordinator_serves_among_strangers() {
         }
         message
     };
-    let messages = wholes::from_machine("unknown").into_iter().map(foreign);
-    let wholes: Vec<Whole> = messages.map(encode).collect();
+    let messages = messages::from_machine("unknown").into_iter().map(foreign);
+    let wholes: Vec<Whole> = messages.map(encoded).collect();
     let (_folder, output) = folder();
     let running = start(&output).await;
     let (mut n_answered, mut baseline) = (0, None);

@@ -14,7 +14,7 @@ use m2t_coordinator_core::{Core, CoreSettings, DiskState, Effect, Input, Request
 use m2t_proto::wire;
 use prost::Message;
 
-use super::{MEMORY, TURN, wholes};
+use super::{MEMORY, TURN, encoded, messages};
 use crate::mutator::{Whole, how_many, mutant};
 use crate::support;
 
@@ -224,16 +224,10 @@ fn live(wholes: &[Whole], number: u64) -> u64 {
 fn the_core_goes_on_whatever_daemons_say() {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let n = how_many(20_000) / LENGTH;
-    let encode = |message| {
-        (
-            format!("{message:.40?}"),
-            wire::FromMachine::from(message).encode_to_vec(),
-        )
-    };
     let wholes: Vec<Whole> = ["a", "b"]
         .into_iter()
-        .flat_map(wholes::from_machine)
-        .map(encode)
+        .flat_map(messages::from_machine)
+        .map(encoded)
         .collect();
     let (mut n_taken, mut most) = (0, 0);
     for number in 0..n {
