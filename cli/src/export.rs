@@ -5,7 +5,6 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use clap::Parser;
-use m2t_common::UsageError;
 use m2t_program::log::{Messages, warn_user, write_stderr};
 use m2t_run_files::checkpoints::{CheckpointFolder, is_checkpoint};
 use m2t_weights::export::{Export, export};
@@ -28,10 +27,7 @@ pub fn without_libtorch(arguments: &[OsString]) -> Option<Export> {
 
 pub fn run(order: &Export) -> anyhow::Result<ExitCode> {
     crate::start_log();
-    let exported = export(order).map_err(|error| match m2t_system::may_pass(&error) {
-        true => anyhow::Error::new(error),
-        false => UsageError::of(error).into(),
-    })?;
+    let exported = export(order).map_err(crate::refusal)?;
 
     if let Some(defect) = &exported.defect {
         warn_user(&defect.warning(&order.run));

@@ -79,6 +79,15 @@ fn start_log() {
     log::start("m2t", LogOptions::default(), Audience::Daemon);
 }
 
+/// Blames the user's input for an `error`, unless that may pass, as with a file server that is away.
+fn refusal(error: impl std::error::Error + Send + Sync + 'static) -> anyhow::Error {
+    if m2t_system::may_pass(&error) {
+        anyhow::Error::new(error)
+    } else {
+        UsageError::of(error).into()
+    }
+}
+
 /// `m2t checkpoint path`.
 pub fn print_checkpoint(run: &Path, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     let found = find_checkpoint(run);

@@ -237,7 +237,10 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Choose(arguments) => arguments.run("choose"),
         Command::Predict(arguments) => arguments.run("predict"),
-        Command::Import(arguments) => arguments.run("import"),
+        Command::Import(given) => match m2t::read::import_of(&given.arguments) {
+            Some(command) => m2t::read::run(&command, &mut Results),
+            None => given.run("import"),
+        },
         Command::Read(command) => m2t::read::run(&command, &mut Results),
     }
 }

@@ -1,6 +1,6 @@
 //! `--init`: a run that begins with pretrained weights.
 //!
-//! The trainer imports them as the checkpoint of step 0, from which the run continues like any other. The run's record
+//! `m2t read import` writes them as the checkpoint of step 0, from which the run continues like any other. The run's record
 //! of them is written first, and then journalled. A run that has the record and no checkpoint imports the same weights
 //! again: at its start, or when the core asks for them.
 

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::fixture::{CommandFixture, NARROW, Parent, TRAIN_HERE, assert_says, succeed};
+use crate::fixture::{CommandFixture, NARROW, Parent, TRAIN_HERE, assert_says, listening_on, succeed};
 
 #[test]
 fn the_recipe_is_previewed_recorded_and_kept_on_other_hardware() {
@@ -42,6 +42,24 @@ fn a_machine_without_gpus_previews_the_recipe_for_them() {
         "the size of the images, as far as the devices can afford it"
     );
     assert_eq!(json["steps"], 3);
+}
+
+#[test]
+fn only_a_run_of_more_than_twenty_steps_is_timed_before_it_begins() {
+    let fixture = CommandFixture::new();
+    fixture.few_photographs();
+    fixture.fake_trainers();
+    fixture.assert_answers(&format!(
+        "0 | {TRAIN_HERE} set {NARROW} --set steps=20 -o short | epochs, 20 steps & !steps: about
+         0 | {TRAIN_HERE} set {NARROW} --set steps=21 -o long | epochs, 21 steps: about"
+    ));
+
+    let options = format!("-f automatic --data set {NARROW} --set steps=21 --machines 1 -o cluster");
+    let coordinator = fixture.start(&format!("m2t-coordinator {options} --listen 127.0.0.1:0"));
+    let address = listening_on(&coordinator);
+    let _worker = fixture.start(&format!("m2t-worker --coordinator {address}"));
+    coordinator.wait_for_text("generation 1 trains");
+    assert_says(&coordinator.tail(), "epochs, 21 steps: about");
 }
 
 #[test]

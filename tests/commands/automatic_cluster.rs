@@ -26,7 +26,7 @@ fn a_worker_gets_the_recipe_and_the_digest_of_m2t_train_and_then_distils_that_ru
     let said = train(&format!("{keys} -o cluster"));
     assert_says(
         &said,
-        "length    2 epochs, 6 steps: about & classes   4 & held out  16 images & verdict",
+        "length    2 epochs, 6 steps & classes   4 & held out  16 images & verdict",
     );
     let [alone, cluster] = ["alone", "cluster"].map(|run| fixture.newest(run));
     assert_eq!(cluster.recipe.keys(), alone.recipe.keys());

@@ -8,11 +8,6 @@ use crate::fixture::{CommandFixture, Parent, TRAIN_HERE, listening_on};
 
 const FROM: &str = "--init parent/checkpoints/step-000000003#branch";
 
-fn column(fixture: &CommandFixture, run: &str, name: &str) -> Vec<f64> {
-    let lines = fixture.json(&format!("{run}/metrics.jsonl"));
-    Vec::from_iter(lines.iter().map(|line| line[name].as_f64().unwrap()))
-}
-
 #[test]
 fn a_branch_that_changes_only_its_operation_ends_as_its_parent_on_other_devices() {
     let fixture = CommandFixture::with_parent(Parent::Plain, "parent");
@@ -23,7 +18,7 @@ fn a_branch_that_changes_only_its_operation_ends_as_its_parent_on_other_devices(
 
     assert_eq!(fixture.digest("outputs/parent-3"), fixture.digest("parent"));
     assert_eq!(
-        column(&fixture, "outputs/parent-3", "step"),
+        fixture.column("outputs/parent-3", "step"),
         [4.0, 5.0, 6.0, 7.0, 8.0]
     );
     fixture.expect(
@@ -55,12 +50,12 @@ fn a_branch_needs_neither_its_parent_nor_its_journal() {
     assert!(!again.output().contains("may still be training"));
 
     // The first step starts from the parent's state, and the second shows the other rate.
-    let [own, parents] = ["branch", "straight"].map(|run| column(&fixture, run, "loss"));
+    let [own, parents] = ["branch", "straight"].map(|run| fixture.column(run, "loss"));
     assert!(
         own[0] == parents[3] && own[1] != parents[4],
         "{own:?} {parents:?}"
     );
-    let [own, parents] = ["branch", "straight"].map(|run| column(&fixture, run, "learning_rate"));
+    let [own, parents] = ["branch", "straight"].map(|run| fixture.column(run, "learning_rate"));
     assert_eq!(Vec::from_iter(own.iter().map(|rate| 2.0 * rate)), parents[3..]);
 
     let logs = fs::read_dir(fixture.path("branch/tensorboard")).unwrap();
@@ -111,7 +106,7 @@ fn a_shorter_branch_with_another_method_cools_down_from_the_rate_of_its_parent()
         0,
     );
 
-    let [long, short] = ["parent", "short"].map(|run| column(&fixture, run, "learning_rate"));
+    let [long, short] = ["parent", "short"].map(|run| fixture.column(run, "learning_rate"));
     assert!(
         short.len() == 2 && short[0] == long[3] && short[1] < long[5],
         "{short:?} {long:?}"

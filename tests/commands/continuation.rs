@@ -100,11 +100,15 @@ fn other_images_of_the_same_names_take_the_measured_range_but_not_the_features_o
     fixture.run("mkdir bare", 0);
     fixture.run("cp -r first/checkpoints bare", 0);
     let reused = "was that of another image";
+    let line =
+        format!("m2t train tuesday {BRIEF} --init first#continue --distill rows.safetensors -o second");
+    fixture.expect(&line, 0, reused);
+
+    fixture.fake_trainers();
     fixture.assert_answers(&format!(
         "0 | m2t recipe copy --init first#continue | !{reused}
          2 | m2t recipe tuesday --init first#continue | {reused}
          2 | m2t-coordinator -f automatic --data tuesday --init first#continue --listen 127.0.0.1:0 | {reused}
-         0 | m2t train tuesday {BRIEF} --init first#continue --distill rows.safetensors -o second | {reused}
          0 | m2t recipe second | integer_range = [0.0, 4095.0]
          2 | m2t recipe tuesday --init loose#continue | unknown without its output folder
          2 | m2t recipe tuesday --init bare#continue | does not record its images

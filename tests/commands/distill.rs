@@ -106,11 +106,6 @@ fn teachers_file(fixture: &CommandFixture, run: &str) -> PathBuf {
     fixture.path(run).join(distill.file_name())
 }
 
-fn losses(fixture: &CommandFixture, run: &str) -> Vec<f64> {
-    let lines = fixture.json(&format!("{run}/metrics.jsonl"));
-    lines.iter().map(|line| line["loss"].as_f64().unwrap()).collect()
-}
-
 #[test]
 fn a_killed_trainer_a_spool_without_its_teacher_and_a_deleted_cache_change_no_bit() {
     let fixture = with_teacher();
@@ -178,7 +173,7 @@ fn an_automatic_run_shows_its_teacher_and_continues_from_its_mirror_without_the_
         &["frozen; it sees each image once", "\nresult ", "\nbaseline "],
     );
     assert!(!said.contains(": teacher knn"), "{said}");
-    let course = losses(&fixture, "first");
+    let course = fixture.column("first", "loss");
     assert!(course[course.len() - 1] < 0.9 * course[0], "{course:?}");
 
     fs::remove_dir_all(fixture.path("vit")).unwrap();
@@ -233,6 +228,7 @@ fn from_pretrained_weights_views_keep_their_colours_and_all_images_are_neighbour
     fixture.copy_parent(Parent::Plain, "start");
     let sizes = "--classes 2 --train-per-class 300 --val-per-class 250 --pixels 16";
     testbed::copy_photographs(sizes, &fixture.path("many"));
+    fixture.fake_trainers();
 
     let line = "m2t recipe many -d cpu:1 --init start --distill vit --set inputs.teacher_multiply_adds=1e12";
     let recipe = fixture.run(line, 0);
@@ -303,7 +299,7 @@ fn gpus_in_float64_have_the_losses_of_the_cpu_with_a_mobilenet_and_patches() {
     coordinator.expect_exit(0);
     assert_verified(&fixture.path("gpu"));
 
-    let [found, expected] = ["gpu", "cpu"].map(|run| losses(&fixture, run));
+    let [found, expected] = ["gpu", "cpu"].map(|run| fixture.column(run, "loss"));
     assert!(
         (0..2).all(|step| (found[step] - expected[step]).abs() < 1e-9),
         "{found:?} {expected:?}"

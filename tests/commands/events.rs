@@ -6,6 +6,7 @@ use m2t_common::recipe::random::RandomStream;
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::disk::new_cache;
 use crate::fixture::{BRIEF, CommandFixture, NARROW, TRAIN_HERE, assert_says, listening_on};
 
 /// Six steps per epoch, and no other checkpoints.
@@ -28,6 +29,7 @@ fn assert_undisturbed(fixture: &CommandFixture, options: &str, disturb: impl Fn(
     ));
     let address = listening_on(&coordinator);
     let worker = |name: &str| {
+        new_cache(fixture, &format!("{name}-cache"));
         let options = format!("--coordinator {address} --devices cpu:1 --name {name} --spool {name}-spool");
         fixture.start(&format!("M2T_CACHE={name}-cache m2t-worker {options}"))
     };

@@ -2,18 +2,9 @@
 
 use crate::fixture::{BRIEF, CommandFixture, succeed};
 
-const STORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released/network-1");
-
-fn with_stored() -> CommandFixture {
-    let fixture = CommandFixture::new();
-    fixture.few_photographs();
-    succeed(fixture.command("cp -r").args([STORED, "stored"]));
-    fixture
-}
-
 #[test]
 fn pretrained_weights_distil_themselves_and_decide_what_a_student_may_drop() {
-    let fixture = with_stored();
+    let fixture = CommandFixture::with_stored("network-1", "stored");
     let tokens = "--set drop_tokens=[0.5,0]";
     let line = format!("m2t train set --init stored/dinov2 {BRIEF} {tokens} --world 2 -o run");
     fixture.expect(&line, 0, "the pretrained weights");
@@ -21,6 +12,7 @@ fn pretrained_weights_distil_themselves_and_decide_what_a_student_may_drop() {
     fixture.expect("cat run/automatic.toml", 0, "own_teacher");
     fixture.expect("m2t recipe run", 0, "drop_tokens = [0.5, 0.0]");
 
+    fixture.fake_trainers();
     let recipe = "m2t recipe set -d cpu:1";
     let convnext = format!("{recipe} --init stored/convnextv2");
     let branches = "--set drop_path=0.1 --set loss=infonce_student";
@@ -39,9 +31,7 @@ fn pretrained_weights_distil_themselves_and_decide_what_a_student_may_drop() {
 
 #[test]
 fn a_stored_run_gives_its_source_back() {
-    let fixture = CommandFixture::new();
-    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/released/source-1");
-    succeed(fixture.command("cp -r").args([stored, "stored"]));
+    let fixture = CommandFixture::with_stored("source-1", "stored");
     fixture.run("m2t export stored/run --like-source --to back.safetensors", 0);
 
     let [found, expected] = ["back.safetensors", "stored/vit.safetensors"].map(|name| {
@@ -61,7 +51,7 @@ fn a_stored_run_gives_its_source_back() {
 
 #[test]
 fn deciding_a_recipe_loads_libtorch_at_most_once() {
-    let fixture = with_stored();
+    let fixture = CommandFixture::with_stored("network-1", "stored");
     std::fs::create_dir(fixture.path("loads")).unwrap();
 
     // The loader writes a file for each process. With named devices, only the plan's trial step needs libtorch.

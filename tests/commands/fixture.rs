@@ -59,6 +59,8 @@ const OFFLINE: [(&str, &str); 6] = [
 
 /// The folder of [`CommandFixture::fake_trainers`].
 const FAKES: &str = "with-fake-trainers";
+/// The line with which their script times a step.
+const TIMED: &str = r#"[ "$1" != measure ] || exec echo '{"images_per_second": 1}'"#;
 /// Traces of crashes and of the build, which no user may see.
 const NEVER_SHOWN: &str = "!panicked & !backtrace & !frame # & !.rs: & !.cpp: & !/rustc/ & !internal error";
 
@@ -150,12 +152,26 @@ impl CommandFixture {
         succeed(self.command("cp -rT").arg(parent.folder()).arg(run));
     }
 
+    /// Copies a sample in `tests/released` to the folder `to`.
+    pub(crate) fn copy_stored(&self, sample: &str, to: &str) {
+        let sample = format!("{}/released/{sample}", env!("CARGO_MANIFEST_DIR"));
+        succeed(self.command("cp -rT").args([&sample, to]));
+    }
+
+    /// Has [`Self::few_photographs`], and a copy of a sample as the folder `to`.
+    pub(crate) fn with_stored(sample: &str, to: &str) -> Self {
+        let fixture = Self::new();
+        fixture.few_photographs();
+        fixture.copy_stored(sample, to);
+        fixture
+    }
+
     /// From now on the programs of this fixture start fake trainers, which take a step every 25 ms.
     pub(crate) fn fake_trainers(&self) -> Control {
         let control = Control::new(self.path(FAKES));
         let fake = Binaries::get().path("m2t-fake-trainer");
         let script = format!(
-            "#!/bin/sh\n{CONTROL_VARIABLE}={:?} exec {fake:?} \"$@\"\n",
+            "#!/bin/sh\n{TIMED}\n{CONTROL_VARIABLE}={:?} exec {fake:?} \"$@\"\n",
             control.folder()
         );
         self.write_program(&format!("{FAKES}/m2t-trainer"), &script);
@@ -176,6 +192,12 @@ impl CommandFixture {
     pub(crate) fn n_steps(&self, run: &str) -> usize {
         let metrics = std::fs::read_to_string(self.path(run).join("metrics.jsonl"));
         metrics.unwrap_or_default().matches('\n').count()
+    }
+
+    /// Returns one number of each step that `run` has logged.
+    pub(crate) fn column(&self, run: &str, name: &str) -> Vec<f64> {
+        let lines = self.json(&format!("{run}/metrics.jsonl"));
+        Vec::from_iter(lines.iter().map(|line| line[name].as_f64().unwrap()))
     }
 
     pub(crate) fn await_steps(&self, run: &str, n_more: usize) {
@@ -264,6 +286,8 @@ impl CommandFixture {
             .env("PATH", format!("{}:{others}", programs.display()))
             .args(words)
             .env_remove("RUST_LOG")
+            // A GPU of this machine would change the recipes.
+            .env("CUDA_VISIBLE_DEVICES", "")
             .env("TMPDIR", self.folder.path())
             .env("M2T_TOKENS", self.folder.path().join("tokens"))
             .envs(variables)
@@ -272,7 +296,7 @@ impl CommandFixture {
     }
 
     /// Copies the Python module into the folder, so that scripts there import it and leave no bytecode in the clone.
-    pub(crate) fn install_module(&self) {
+    fn install_module(&self) {
         for package in ["m2t", "m2t/_loss", "m2t/losses", "m2t_backbone"] {
             let module = Path::new(env!("CARGO_MANIFEST_DIR"))
                 .join("../python")

@@ -1,9 +1,5 @@
 //! Images that are not plain JPEGs, through real training, evaluation, export and the Python module.
 
-use std::path::Path;
-
-use testbed::python;
-
 use crate::fixture::{CommandFixture, succeed};
 use crate::results::assert_has;
 
@@ -11,14 +7,8 @@ const TRAIN: &str = "m2t train -f tiny.toml -d cpu:1 --listen 127.0.0.1:0 --set 
 
 /// Runs a command of `clients/images.py` in the fixture's folder, with the programs in its PATH.
 fn client(fixture: &CommandFixture, command: &str) -> Option<()> {
-    let mut client = python(&Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/images.py"))?;
-    let programs = fixture.command("m2t");
-    client.envs(
-        programs
-            .get_envs()
-            .filter_map(|(name, value)| Some((name, value?))),
-    );
-    succeed(client.arg(command).current_dir(fixture.folder.path()));
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/images.py");
+    succeed(fixture.python(script)?.arg(command));
     Some(())
 }
 
@@ -48,7 +38,6 @@ fn turned_12_bit_scans_train_and_evaluate_as_their_upright_8_bit_copies() {
     fixture.run("m2t export outputs/scans --to encoder.safetensors", 0);
     let card = std::fs::read_to_string(fixture.path("encoder.md")).unwrap();
     assert_has(&card, &["m2t.load_image(path, integer_range=[0, 4095])"]);
-    fixture.install_module();
     client(&fixture, "compare");
 
     let said = fixture.run("m2t data check blank", 0);

@@ -1,4 +1,4 @@
-//! A daemon loads libtorch for the name of its build only if a library has changed.
+//! A daemon loads libtorch for the name of its build only if a library has changed, and for its GPUs only if they are visible.
 
 use crate::fixture::{CommandFixture, closed_port};
 
@@ -42,4 +42,18 @@ fn the_build_is_asked_for_once_per_list_of_libraries() {
     );
     fixture.write("cache/libtorch.json", "{");
     assert_eq!(n_loads_after_a_start("a"), 3);
+}
+
+#[test]
+fn the_trainer_is_asked_for_gpus_unless_all_are_hidden() {
+    let fixture = CommandFixture::new();
+    let (_socket, address) = closed_port();
+    fixture.write_program("trainer", "#!/bin/sh\necho $1 >>asked\necho []\n");
+    let worker = format!("m2t-worker --coordinator {address} --insecure --trainer ./trainer");
+
+    for (visible, n_questions) in [("", 0), ("-1", 0), ("0", 1)] {
+        let line = format!("M2T_CACHE=cache CUDA_VISIBLE_DEVICES={visible} {worker}");
+        fixture.start(&line).wait_for_text("with 1 device");
+        assert_eq!(fixture.run("cat asked", 0).matches("gpus").count(), n_questions);
+    }
 }

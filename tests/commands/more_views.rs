@@ -7,9 +7,6 @@ use safetensors::SafeTensors;
 use crate::continuation::state;
 use crate::fixture::{BRIEF, CommandFixture, Parent, TRAIN_HERE, succeed};
 
-/// The stored run has five views and a projector of three layers. It stopped after two of its four steps, at a small learning rate.
-const STORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released/views-1");
-
 const CLIENT: &str = r#"
 import json, m2t, onnxruntime, torch
 from torch import nn
@@ -31,11 +28,9 @@ views = json.load(open("module/recipe.json"))["views"]
 assert views["small"] > 0 and views["small_pixels"] == 32, views
 "#;
 
+/// The stored run has five views and a projector of three layers. It stopped after two of its four steps, at a small learning rate.
 fn with_stored_run() -> CommandFixture {
-    let fixture = CommandFixture::new();
-    fixture.few_photographs();
-    succeed(fixture.command("cp -r").args([STORED, "run"]));
-    fixture
+    CommandFixture::with_stored("views-1", "run")
 }
 
 #[test]
@@ -75,26 +70,6 @@ fn a_stored_run_continues_with_all_its_heads_and_survives_an_export() {
     fixture.run("m2t export run --to all.pth --what all", 0);
     fixture.run("m2t import all.pth -o imported", 0);
     assert_eq!(fixture.digest("imported"), fixture.digest("run"));
-}
-
-#[test]
-fn every_family_takes_a_step_with_all_kinds_of_views() {
-    let fixture = CommandFixture::new();
-    for keys in [
-        "arch=vit_tiny drop_path=0.1 drop_tokens=[0.5,0] loss=infonce_student",
-        "arch=mobilenet_v3_small loss=infonce",
-        "arch=convnext_atto",
-    ] {
-        let keys =
-            format!("{keys} pixels=64 hidden_dim=16 views.small=2 views.small_pixels=32 views.cutout=1");
-        let line = format!(
-            "m2t-trainer measure --steps 1 --world 1 -b 4 --set {}",
-            keys.replace(' ', " --set ")
-        );
-        let [json, _] = succeed(&mut fixture.command(&line));
-        let measured: serde_json::Value = json.parse().unwrap();
-        assert!(measured["losses"][0].as_f64().unwrap() > 0.0, "{keys}: {json}");
-    }
 }
 
 #[test]

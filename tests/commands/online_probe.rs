@@ -4,7 +4,7 @@ use std::fs;
 
 use safetensors::SafeTensors;
 
-use crate::fixture::{CommandFixture, succeed};
+use crate::fixture::CommandFixture;
 
 const TRAIN: &str = "m2t train -f tiny.toml --data set/train -d cpu:1 --listen 127.0.0.1:0 --set channels=4 \
                      --set run.measured_images=0 --set run.checkpoint_every=0 --set run.online_probe=true";
@@ -76,10 +76,7 @@ fn a_run_with_held_out_images_of_other_classes_says_so_before_its_first_step_and
 
 #[test]
 fn a_stored_probe_continues() {
-    let fixture = CommandFixture::new();
-    fixture.few_photographs();
-    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/released/online-probe-1");
-    succeed(fixture.command("cp -r").args([stored, "run"]));
+    let fixture = CommandFixture::with_stored("online-probe-1", "run");
     let weights = || {
         let checkpoint = m2t_run_files::checkpoints::find(&fixture.path("run"));
         let bytes = fs::read(checkpoint.join("state.safetensors")).unwrap();

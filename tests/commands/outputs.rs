@@ -5,7 +5,9 @@ use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
-use crate::fixture::{CommandFixture, TINY, listening_on};
+use testbed::Binaries;
+
+use crate::fixture::{CommandFixture, TINY, listening_on, succeed};
 use crate::results::assert_has;
 
 const TRAIN: &str = "m2t train -d cpu:1 --listen 127.0.0.1:0 --set steps=2 --set run.measured_images=0";
@@ -80,11 +82,6 @@ fn an_output_replaces_only_an_unedited_file_of_its_kind() {
         }
     }
 
-    for (command, name) in [("completions bash --to", "m2t"), ("man", "m2t.1")] {
-        fixture.write(&format!("mine/{name}"), "mine");
-        let words = format!("{name} exists and is not");
-        fixture.expect(&format!("m2t {command} mine"), 2, &words);
-    }
     let line = "m2t features run --data set/val --to out-0/a.safetensors";
     fixture.expect(line, 2, "is an exported model and not a file of features");
 
@@ -105,11 +102,15 @@ fn an_output_replaces_only_an_unedited_file_of_its_kind() {
 
     fs::rename(fixture.path("run"), fixture.path("=run")).unwrap();
     fixture.run("m2t metrics ./=run --csv b.csv", 0);
-    assert!(
-        fs::read_to_string(fixture.path("b.csv"))
-            .unwrap()
-            .contains("\n'=run,")
-    );
+    fixture.expect("cat b.csv", 0, "\n'=run,");
+
+    // Alone in its folder, m2t describes only itself.
+    succeed(fixture.command("cp -t .").arg(Binaries::get().path("m2t")));
+    for (command, name) in [("completions bash --to", "m2t"), ("man", "m2t.1")] {
+        fixture.write(&format!("mine/{name}"), "mine");
+        let words = format!("{name} exists and is not");
+        fixture.expect(&format!("./m2t {command} mine"), 2, &words);
+    }
 }
 
 /// The report may name the run and its data sets by the last parts of their paths, so these have no marker.

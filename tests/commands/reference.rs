@@ -16,6 +16,8 @@ use m2t_common::protocol::status::Status;
 use serde_json::Value;
 use testbed::{Binaries, Process};
 
+use crate::fixture::assert_says;
+
 fn said(program: &str, arguments: &[&str]) -> String {
     let mut process = Process::start(
         program,
@@ -162,26 +164,22 @@ fn collect(value: &Value, names: &mut BTreeSet<String>) {
 
 #[test]
 fn completions_and_man_pages_are_of_every_program() {
-    for shell in ["bash", "zsh", "fish"] {
-        let script = said("m2t", &["completions", shell]);
-        for word in [
-            "m2t-coordinator",
-            "min-devices",
-            "m2t-worker",
-            "devices",
-            "m2t-trainer",
-            "readmit",
-        ] {
-            assert!(script.contains(word), "{shell}: {word}");
-        }
-    }
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path().to_str().unwrap();
     said("m2t", &["completions", "zsh", "--to", dir]);
+    let files = ["_m2t", "_m2t-coordinator", "_m2t-worker", "_m2t-trainer"];
+    let of_zsh = files.map(|file| std::fs::read_to_string(folder.path().join(file)).unwrap());
+
+    let [of_bash, of_fish] = ["bash", "fish"].map(|shell| said("m2t", &["completions", shell]));
+    for script in [of_bash, of_fish, of_zsh.concat()] {
+        assert_says(
+            &script,
+            "m2t-coordinator & min-devices & m2t-worker & devices & m2t-trainer & readmit",
+        );
+    }
+
     said("m2t", &["man", dir]);
     for file in [
-        "_m2t",
-        "_m2t-worker",
         "m2t.1",
         "m2t-data-synth.1",
         "m2t-status.1",
@@ -201,7 +199,7 @@ fn the_help_lists_every_command() {
     let help = said("m2t", &["--help"]);
     assert!(help.contains("\nCommands:\n To train\n  train "), "{help}");
     assert!(help.contains("Examples:\n  m2t train photos/"), "{help}");
-    let page = said("m2t", &["__describe", "page"]);
+    let page = include_str!("../../docs/m2t.md");
     let names: Vec<&str> = page
         .lines()
         .filter_map(|line| line.strip_prefix("## `m2t ")?.strip_suffix('`'))

@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::events::streets;
-use crate::fixture::{CommandFixture, TRAIN_HERE, listening_on, succeed};
+use crate::fixture::{CommandFixture, TRAIN_HERE, listening_on};
 
 /// A value other than the default for each key of `[run]`. Those for masks need other images.
 const OF_CLASSES: &str = r#"checkpoint_every=5 checkpoint_interval="7m" keep_checkpoints=9 keep_every=2 loader_threads=1 loader_ahead=3
@@ -45,16 +45,6 @@ fn assert_kept(fixture: &CommandFixture, data: &str, sets: &str) {
 
     listening_on(&fixture.start("m2t-coordinator -o out --listen 127.0.0.1:0"));
     assert_stored();
-}
-
-/// Has copies of these samples in `tests/released`, under other names.
-fn with_stored(samples: &[(&str, &str)]) -> CommandFixture {
-    let fixture = CommandFixture::new();
-    for (sample, name) in samples {
-        let sample = format!("{}/released/{sample}", env!("CARGO_MANIFEST_DIR"));
-        succeed(fixture.command("cp -rT").args([&sample, *name]));
-    }
-    fixture
 }
 
 #[test]
@@ -101,17 +91,15 @@ fn an_extension_keeps_a_changed_key_and_adopts_neither_new_images_nor_the_checkp
 /// The stored run stopped after two of its four steps.
 #[test]
 fn a_stored_checkpoint_of_format_2_continues() {
-    let fixture = with_stored(&[("checkpoint-2", "run")]);
-    fixture.few_photographs();
+    let fixture = CommandFixture::with_stored("checkpoint-2", "run");
     fixture.run(&format!("{TRAIN_HERE} -o run --data set/train"), 0);
-    let metrics = fixture.json("run/metrics.jsonl");
-    assert_eq!(Vec::from_iter(metrics.iter().map(|line| &line["step"])), [3, 4]);
+    assert_eq!(fixture.column("run", "step"), [3.0, 4.0]);
 }
 
 /// The samples are packs and a listing of version 2, a run's results, and a grid of heads and a branch that have stopped.
 #[test]
 fn stored_results_open_and_a_stored_grid_and_branch_continue() {
-    let fixture = with_stored(&[("results-1", ".")]);
+    let fixture = CommandFixture::with_stored("results-1", ".");
     fixture.assert_answers(&format!(
         r#"0 | m2t report parent --to table.csv |
          0 | cat table.csv | grid
@@ -134,7 +122,8 @@ fn stored_results_open_and_a_stored_grid_and_branch_continue() {
 /// The sample is a branch of DINO that stopped after four of its six steps. It has a history, measures and the state of its loss.
 #[test]
 fn a_stored_branch_continues_with_its_history_its_measures_and_the_state_of_its_loss() {
-    let fixture = with_stored(&[("history-1", "run"), ("results-1/pack", "pack")]);
+    let fixture = CommandFixture::with_stored("history-1", "run");
+    fixture.copy_stored("results-1/pack", "pack");
     let before = fixture.newest("run");
     fixture.run(&format!("{TRAIN_HERE} -o run --data pack"), 0);
 

@@ -80,12 +80,10 @@ fn section(fixture: &CommandFixture, command: &str, output: &str) -> String {
     )
 }
 
-/// Hides what differs between runs: durations, certificates, addresses and measured values.
+/// Hides what differs between runs: certificates, addresses and measured values.
 fn masked(line: &str) -> String {
-    for marker in [": about ", "certificate "] {
-        if let Some((before, _)) = line.split_once(marker) {
-            return format!("{before}{marker}#");
-        }
+    if let Some((before, _)) = line.split_once("certificate ") {
+        return format!("{before}certificate #");
     }
 
     let is_measured = line.starts_with("features ");

@@ -23,10 +23,6 @@ fn a_run_that_ruins_its_encoder_says_so_everywhere_and_keeps_its_best_checkpoint
     // Smaller images teach the first run too little to lose.
     fixture.run(&format!("{TRAIN} --set pixels=32 --set {BLACK} -o first"), 0);
 
-    let plan = "m2t recipe set -d cpu:1 --init first --set pixels=8";
-    let words = "expect a worse encoder than the weights, which are made for 32 pixels";
-    fixture.expect(plan, 0, words);
-
     let judged =
         "--set pixels=24 --set run.evaluate=full --set run.evaluate_every=99 --set run.keep_checkpoints=1";
     let said = fixture.run(&format!("{TRAIN} --init first {RUIN} {judged} -o run"), 0);
@@ -38,6 +34,11 @@ fn a_run_that_ruins_its_encoder_says_so_everywhere_and_keeps_its_best_checkpoint
 
     records_have_the_verdicts(&fixture);
     commands_take_the_best_checkpoint(&fixture);
+
+    fixture.fake_trainers();
+    let plan = "m2t recipe set -d cpu:1 --init first --set pixels=8";
+    let words = "expect a worse encoder than the weights, which are made for 32 pixels";
+    fixture.expect(plan, 0, words);
 }
 
 fn records_have_the_verdicts(fixture: &CommandFixture) {

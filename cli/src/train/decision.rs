@@ -30,22 +30,29 @@ pub(crate) struct Decision {
     pub(crate) decided: Decided,
     pub(super) hardware: Hardware,
     pub(super) images: Images,
+    purpose: Purpose,
+}
+
+#[derive(Clone, Copy)]
+enum Purpose {
+    Training,
+    Preview,
 }
 
 impl Decision {
     pub(crate) fn make(invocation: &Invocation<'_>, stored: &StoredRun) -> anyhow::Result<Self> {
-        Self::with_hardware(invocation, stored, probe)
+        Self::for_purpose(invocation, stored, Purpose::Training)
     }
 
     /// Decides for a run that may be meant for other machines than this one.
     pub(crate) fn preview(invocation: &Invocation<'_>, stored: &StoredRun) -> anyhow::Result<Self> {
-        Self::with_hardware(invocation, stored, probe_or_assume)
+        Self::for_purpose(invocation, stored, Purpose::Preview)
     }
 
-    fn with_hardware(
+    fn for_purpose(
         invocation: &Invocation<'_>,
         stored: &StoredRun,
-        find_hardware: fn(Devices) -> anyhow::Result<Hardware>,
+        purpose: Purpose,
     ) -> anyhow::Result<Self> {
         let request = &invocation.request;
         let mut undecided = invocation.undecided(stored)?;
@@ -66,7 +73,11 @@ impl Decision {
             images.count(&undecided.provisional)?
         };
 
-        let mut hardware = find_hardware(invocation.devices(stored.begun.as_ref()))?;
+        let devices = invocation.devices(stored.begun.as_ref());
+        let mut hardware = match purpose {
+            Purpose::Training => probe(devices)?,
+            Purpose::Preview => probe_or_assume(devices)?,
+        };
         hardware.warning.clone_from(&invocation.warning);
         let devices = DeviceFacts {
             n_machines: invocation.position.of,
@@ -79,6 +90,7 @@ impl Decision {
             decided: undecided.decide(Some(data), Some(devices))?,
             hardware,
             images,
+            purpose,
         })
     }
 
@@ -113,15 +125,16 @@ impl Decision {
         Ok(())
     }
 
-    /// Returns `None` unless m2t has just chosen the recipe. Times two steps on the first device, and the loader.
+    /// Returns `None` unless m2t has just chosen the recipe. May time two steps on the first device, and the loader.
     pub(crate) fn overview(&self, invocation: &Invocation<'_>, plan: &TrainingPlan) -> Option<Overview> {
         self.decided.facts.situation()?;
         let init = invocation.request.init.as_ref();
-        let pace = (self.hardware).pace(
-            self.recipe(),
-            init.map(WeightsSource::as_str),
-            self.images.index(),
-        );
+        let source = init.map(WeightsSource::as_str);
+        let index = self.images.index();
+        let pace = match self.purpose {
+            Purpose::Training => self.hardware.pace_before_run(self.recipe(), source, index),
+            Purpose::Preview => self.hardware.pace(self.recipe(), source, index),
+        };
         let seen = Observations {
             init,
             labels: &self.images.place_of_labels(),

@@ -28,7 +28,7 @@ const NO_SOLARISATION: &str = "--set 'augment.solarize_p=[0,0]'";
 
 pub struct Overview {
     rows: Vec<Row>,
-    /// `None` if no step could be timed.
+    /// `None` if no step was timed.
     pub duration: Option<Duration>,
 }
 
@@ -318,10 +318,8 @@ fn batch(situation: &Situation, recipe: &Recipe) -> String {
 fn length(plan: &TrainingPlan, duration: Option<Duration>) -> String {
     let n_steps = plan.schedule.total_steps;
     let epochs = counted(n_steps.div_ceil(plan.sampler.steps_per_epoch()), "epoch");
-    let time = duration.map_or("of unknown duration".to_owned(), |time| {
-        format!("about {}", span(time))
-    });
-    format!("{epochs}, {}: {time}", counted(n_steps, "step"))
+    let time = duration.map_or_else(String::new, |time| format!(": about {}", span(time)));
+    format!("{epochs}, {}{time}", counted(n_steps, "step"))
 }
 
 fn timed_length(time: Duration) -> String {

@@ -22,9 +22,12 @@ use crate::gpus::AvailableDevices;
 /// On CPUs, a loader with more images per second and thread is not worth a warning, however small the network is.
 pub const SLOW_LOADER: f64 = 30.0;
 
+/// A run of so few steps tells its own speed about as soon as a trainer that is started to time it.
+const MOST_UNTIMED_STEPS: u64 = 20;
+
 #[derive(Clone, Debug, Default)]
 pub struct Pace {
-    /// Of one device, over the whole run; `None` if the trainer cannot time a step.
+    /// Of one device, over the whole run; `None` if no step was timed.
     pub images_per_second: Option<f64>,
     /// Present if the loader is slower than the steps.
     pub warning: Option<String>,
@@ -72,6 +75,14 @@ impl Hardware {
             images_per_second: Some(of_step),
             ..Pace::default()
         })
+    }
+
+    /// Like [`Self::pace`], for a run that is about to begin. A short one begins without that delay.
+    pub fn pace_before_run(&self, recipe: &Recipe, init: Option<&str>, index: &Index) -> Pace {
+        match recipe.plan(index.n_samples()) {
+            Ok(plan) if plan.schedule.total_steps <= MOST_UNTIMED_STEPS => Pace::default(),
+            _ => self.pace(recipe, init, index),
+        }
     }
 
     /// Returns `None` for a bucket, whose speed before its images are cached says little about a run.

@@ -11,6 +11,11 @@ pub const MIG_PREFIX: &str = "MIG-";
 /// Begins the trainer's message on a driver that may work after a wait.
 pub const DRIVER_NOT_READY: &str = "the NVIDIA driver is not ready yet";
 
+/// Whether this value of `CUDA_VISIBLE_DEVICES` is one with which users and Slurm hide all GPUs.
+pub fn hides_all_gpus(visible: &str) -> bool {
+    ["", "-1", "NoDevFiles"].contains(&visible.trim())
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Display)]
 pub enum GpuName {
     /// Number among the GPUs that the process sees. Unlike the UUID, it may change.

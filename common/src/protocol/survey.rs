@@ -40,7 +40,7 @@ pub struct MachineFacts {
 /// It affects only what is printed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Trial {
-    /// Of one device; `None` if no step could be timed.
+    /// Of one device; `None` if no step was timed.
     pub images_per_second: Option<f64>,
     pub notes: DataNotes,
 }

@@ -45,7 +45,7 @@ impl Trainer {
         Self::prepared(Command::new(&self.program), arguments)
     }
 
-    /// Like [`Self::command`], for one that only reads weights. `m2t` has these too, and starts without libtorch.
+    /// Like [`Self::command`], for one that only reads or imports weights. `m2t` has these too, and starts without libtorch.
     pub(crate) fn reader(&self, arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> Command {
         let front = self.program.with_file_name("m2t");
         if !front.is_file() {

@@ -1,7 +1,7 @@
 //! Questions about the trainer itself, its libtorch, and the machine's devices.
 
 use m2t_common::Recipe;
-use m2t_common::protocol::gpu::{GpuInfo, GpuName};
+use m2t_common::protocol::gpu::{GpuInfo, GpuName, hides_all_gpus};
 use m2t_common::protocol::torch_info::{self, TorchInfo};
 use m2t_program::describe::ASK;
 use serde::Deserialize;
@@ -32,6 +32,10 @@ impl Trainer {
 
     /// Returns all GPUs, which are none on a machine without a driver. Fails if there are some that it cannot use.
     pub fn all_gpus(&self) -> Result<Vec<GpuInfo>, TrainerError> {
+        // Whoever hides the GPUs need not wait for libtorch and the driver.
+        if std::env::var("CUDA_VISIBLE_DEVICES").is_ok_and(|visible| hides_all_gpus(&visible)) {
+            return Ok(Vec::new());
+        }
         self.json(&mut self.command(["gpus", "--if-any"]))
     }
 

@@ -111,7 +111,7 @@ impl Trainer {
 
     /// Like [`Self::import_encoder`], with the network, the normalisation and the image size of the weights themselves.
     pub fn import_as_it_is(&self, source: &str, to: &Path) -> Result<(), TrainerError> {
-        let mut command = self.command(IMPORT);
+        let mut command = self.reader(IMPORT);
         self.text(command.arg("--to").arg(to).args(["--", source]))
             .map(drop)
     }
@@ -156,7 +156,7 @@ impl Trainer {
     }
 
     fn import_to(&self, source: &str, recipe: &Path, to: &Path) -> Command {
-        let mut command = self.command(IMPORT);
+        let mut command = self.reader(IMPORT);
         command.arg("--recipe").arg(recipe).arg("--to").arg(to);
         command.args(["--", source]);
         command

@@ -46,7 +46,7 @@ use m2t_common::network::module::Module;
 use m2t_common::network::{BackboneError, Network};
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::recipe::facts::Pretrained;
-use m2t_common::recipe::{EncoderStatistics, Framing, Recipe, RecipeError, WeightsOrigin};
+use m2t_common::recipe::{EncoderStatistics, Framing, RecipeError, WeightsOrigin};
 use m2t_data::{Cache, IndexError, Opener};
 use m2t_run_files::checkpoints::CHECKPOINTS;
 use m2t_run_files::imported::{ImportRecord, OriginalWeights};
@@ -60,6 +60,7 @@ use crate::snapshot::Snapshot;
 use crate::source_form::SourceForm;
 use crate::source_tensors::SourceTensors;
 use crate::state_spec::StateSpec;
+use crate::{initial, tensor_table};
 use content::About;
 use location::Location;
 use request::{Purpose, Request};
@@ -152,11 +153,6 @@ pub struct Imported {
     pub warnings: Vec<String>,
 }
 
-type BoxedError = Box<dyn std::error::Error + Send + Sync>;
-
-/// Returns the state before the first step, which only the trainer can compute.
-pub type InitialState = fn(&Recipe, &Arc<StateSpec>) -> Result<Snapshot, BoxedError>;
-
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     #[error("no folder is named for the run; name one with --to")]
@@ -194,8 +190,6 @@ pub enum ImportError {
     InvalidRecipe { file: PathBuf, problem: String },
     #[error("cannot use --data")]
     Data(#[from] IndexError),
-    #[error("cannot create the checkpoint")]
-    State(#[source] BoxedError),
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
 }
@@ -232,7 +226,7 @@ impl Import {
 }
 
 /// Reads the file, and writes the checkpoint completely or not at all.
-pub fn import(import: &Import, initial: InitialState) -> Result<Imported, ImportError> {
+pub fn import(import: &Import) -> Result<Imported, ImportError> {
     let request = &import.request()?;
     let to = import.to.as_deref().ok_or(ImportError::NoFolder)?;
     require_new(to)?;
@@ -271,10 +265,11 @@ pub fn import(import: &Import, initial: InitialState) -> Result<Imported, Import
     if source.backbone.is_none() {
         recipe.check_size()?;
     }
-    // The file's tensors overwrite it.
-    let mut snapshot = initial(&recipe, &spec).map_err(ImportError::State)?;
-    mapping.copy(&source, &mut snapshot).map_err(misfit)?;
-    snapshot.step = step;
+    let tensors = mapping
+        .copy(&source, tensor_table::dtype(&recipe))
+        .map_err(misfit)?;
+    let mut snapshot = Snapshot { step, tensors };
+    initial::complete(&mut snapshot, &recipe, &spec);
     warnings::refuse_other_scale(request, &source, &recipe)?;
 
     let metadata = CheckpointMetadata {

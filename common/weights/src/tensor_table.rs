@@ -116,6 +116,15 @@ pub(crate) fn of_spec(spec: &StateSpec, recipe: &Recipe) -> Vec<TensorEntry> {
     entries(&spec.layout, &rows)
 }
 
+/// Returns the type of the elements of a recipe's state.
+pub(crate) fn dtype(recipe: &Recipe) -> Dtype {
+    if recipe.training.dtype == m2t_common::recipe::Dtype::Float64 {
+        Dtype::F64
+    } else {
+        Dtype::F32
+    }
+}
+
 /// Returns the names in a state of a tensor of the network `side`. Statistics may have one for each rank.
 pub(crate) fn state_names(recipe: &Recipe, side: &str, name: &str) -> Box<dyn Iterator<Item = String>> {
     let name = format!("{side}.{name}");
@@ -152,7 +161,7 @@ pub fn take_encoder(
 }
 
 /// Returns what precedes the names of statistics: nothing, or each rank if every rank has its own.
-fn rank_prefixes(recipe: &Recipe) -> Box<dyn Iterator<Item = String>> {
+pub(crate) fn rank_prefixes(recipe: &Recipe) -> Box<dyn Iterator<Item = String>> {
     match recipe.training.teacher_statistics {
         TeacherStatistics::Global => Box::new(std::iter::once(String::new())),
         TeacherStatistics::Local => Box::new((0..recipe.training.world).map(|rank| format!("rank{rank}."))),

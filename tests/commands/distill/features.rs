@@ -47,7 +47,7 @@ fn a_file_of_features_and_the_cache_of_an_earlier_run_give_the_losses_of_the_mod
 
     let of_file = format!("{train} --distill rows.safetensors -o file");
     fixture.expect(&of_file, 0, " % by its file of features");
-    assert_eq!(losses(&fixture, "file"), losses(&fixture, "model"));
+    assert_eq!(fixture.column("file", "loss"), fixture.column("model", "loss"));
     assert_eq!(of_teacher(&fixture, "file").len(), 2);
     assert_eq!(of_teacher(&fixture, "file"), of_teacher(&fixture, "model"));
     assert!(teachers_file(&fixture, "file").exists() && !fixture.path("file/features").exists());
@@ -178,6 +178,6 @@ fn a_target_describes_the_tile_that_its_view_shows() {
     fixture.run(&format!("{TRAIN} {keys} -o run"), 0);
 
     // Chance is 2.
-    let loss = losses(&fixture, "run")[30..].iter().sum::<f64>() / 10.0;
+    let loss = fixture.column("run", "loss")[30..].iter().sum::<f64>() / 10.0;
     assert!(loss < 0.8, "{loss}");
 }

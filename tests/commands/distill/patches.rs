@@ -6,13 +6,12 @@ use super::*;
 #[test]
 fn a_stored_run_finds_the_targets_that_it_has_learnt() {
     let fixture = with_teacher();
-    let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/released/patches-1");
-    crate::fixture::succeed(fixture.command("cp -r").args([stored, "stored"]));
+    fixture.copy_stored("patches-1", "stored");
 
     let options = "--init stored#continue --set dtype=float32 --set steps=1 --set run.evaluate=off --set run.on_collapse=warn --output run";
     let line = format!("m2t train set/train --listen 127.0.0.1:0 -d cpu:1 {options}");
     fixture.run(&line, 0);
-    let loss = losses(&fixture, "run")[0];
+    let loss = fixture.column("run", "loss")[0];
     assert!(
         (loss - 0.4442).abs() < 2e-3 && fixture.newest("run").recipe.has_patch_loss(),
         "{loss}"

@@ -18,7 +18,7 @@ fn trainers_find_their_own_libtorch_before_that_of_the_environment() {
     for name in ["libtorch_cpu.so", "libtorch.so", "libc10.so"] {
         fixture.write(&format!("lib/{name}"), "another release");
     }
-    fixture.assert_answers("0 | LD_LIBRARY_PATH=lib m2t-trainer --version | libtorch & !error while loading");
+    fixture.assert_answers("0 | LD_LIBRARY_PATH=lib m2t-trainer gpus --if-any | [] & !error while loading");
 }
 
 #[test]

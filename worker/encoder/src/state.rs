@@ -18,7 +18,7 @@ use std::sync::Arc;
 use m2t_common::network::DEFINITION;
 use m2t_common::recipe::{Dtype, Recipe};
 use m2t_common::{Rank, Step};
-use m2t_torch::collective::{Collective, SingleDevice};
+use m2t_torch::collective::Collective;
 use m2t_torch::stream::download;
 use m2t_torch::{TorchError, bytes_of};
 use m2t_weights::snapshot::{NamedBytes, Snapshot, SnapshotError, TensorType};
@@ -285,13 +285,6 @@ impl State {
 /// Returns the elements of the student's `flat` vector that have a gradient, sharing memory.
 pub fn trained_part(spec: &StateSpec, flat: &Tensor) -> Tensor {
     flat.narrow(0, spec.omitted.n_elements, spec.trained.prefix().n_elements)
-}
-
-/// Returns the state before the first step.
-pub fn initial_snapshot(recipe: &Recipe, spec: &Arc<StateSpec>) -> Result<Snapshot, TorchError> {
-    let world = recipe.training.world;
-    let ranks: Vec<Rank> = (0..world).map(Rank).collect();
-    State::initial(recipe, spec, &ranks, Device::Cpu).snapshot(world, &SingleDevice::default())
 }
 
 /// Returns what the state of a recipe without a backbone consists of.

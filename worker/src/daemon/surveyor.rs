@@ -80,7 +80,7 @@ impl Surveyor {
             ..recipe.clone()
         };
 
-        let pace = self.hardware.pace(recipe, None, images.index());
+        let pace = self.hardware.pace_before_run(recipe, None, images.index());
         let mut notes = images.notes(&measured);
         notes.caveats.extend(self.hardware.warning.clone());
         notes.caveats.extend(pace.warning);

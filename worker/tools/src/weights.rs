@@ -1,15 +1,13 @@
-//! Import and export for the networks of this trainer.
+//! The exports that may need libtorch: classifiers and pretrained models.
 
 use std::path::Path;
 
 use anyhow::{Context, ensure};
 use m2t_data::labels::class_list::ClassList;
 use m2t_encoder::model::to_vec;
-use m2t_encoder::state;
 use m2t_weights::export::{Export, ExportScope, Exported, Head, PreparedModel, export};
 use m2t_weights::features::FeatureFile;
 use m2t_weights::import::pretrained::{self, ModelView};
-use m2t_weights::import::{Import, ImportError, Imported};
 
 use super::encoder_options::EncoderOptions;
 use super::feature_source::FeatureSource;
@@ -131,10 +129,6 @@ impl ExportOptions {
                 .clone(),
         ))
     }
-}
-
-pub fn import(import: &Import) -> Result<Imported, ImportError> {
-    m2t_weights::import::import(import, |recipe, spec| Ok(state::initial_snapshot(recipe, spec)?))
 }
 
 #[cfg(test)]

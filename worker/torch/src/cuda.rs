@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::ptr;
 use std::sync::Arc;
 
-use m2t_common::protocol::gpu::{Capability, DRIVER_NOT_READY};
+use m2t_common::protocol::gpu::{Capability, DRIVER_NOT_READY, hides_all_gpus};
 use m2t_common::protocol::torch_message::gpu_error;
 use m2t_common::recipe::RunConfig;
 use m2t_set_up::{Cards, SetUpError, Variant};
@@ -35,8 +35,6 @@ pub(crate) use stream::{CudaEvent, CudaStream, timed};
 const DRIVER: &str = "libcuda.so.1";
 /// `CUDA_ERROR_SYSTEM_NOT_READY`: a daemon of the driver is not running.
 const SYSTEM_NOT_READY: i32 = 802;
-/// Values of `CUDA_VISIBLE_DEVICES` with which users and Slurm hide all GPUs.
-const NO_DEVICES: [&str; 3] = ["", "-1", "NoDevFiles"];
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CudaError {
@@ -178,7 +176,7 @@ pub fn load() -> Result<Arc<Driver>, CudaError> {
 /// Distinguishes a machine without GPUs from one whose GPUs are out of reach.
 fn with_signs_of_machine(error: CudaError) -> CudaError {
     let visible = std::env::var("CUDA_VISIBLE_DEVICES");
-    let are_all_hidden = visible.is_ok_and(|visible| NO_DEVICES.contains(&visible.trim()));
+    let are_all_hidden = visible.is_ok_and(|visible| hides_all_gpus(&visible));
 
     match error {
         CudaError::NoDriver(cause) if !cause.is_missing() || m2t_set_up::shows_gpu() => {

@@ -1,5 +1,5 @@
 //! `m2t-trainer`: the process that trains on one device. It also does the work of `m2t` that needs libtorch,
-//! such as export, import and offline evaluation.
+//! such as features and offline evaluation.
 
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
@@ -286,7 +286,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::MeasureCheckpoint(options) => print_json(&measure_checkpoint::measure(&options)?),
         Command::Import(order) if order.describe => print_json(&import::describe(&order)?),
         Command::Import(order) => {
-            let imported = weights::import(&order)?;
+            let imported = import::import(&order)?;
             for warning in &imported.warnings {
                 m2t_program::log::warn_user(warning);
             }

@@ -13,7 +13,7 @@ use super::selection::{OWN, PUBLISHED, SourceKind};
 use super::source::ImportSource;
 use super::{ImportError, Request};
 use crate::loss_file;
-use crate::snapshot::{NamedBytes, Snapshot};
+use crate::snapshot::NamedBytes;
 use crate::source_tensors::listed;
 use crate::state_spec::StateSpec;
 use crate::tensor_table::{LOSS_SCALE, TensorEntry, of_spec, state_names};
@@ -136,16 +136,18 @@ impl TensorMapping {
         }
     }
 
-    /// Copies the file's tensors to the state.
-    pub(super) fn copy(&self, source: &ImportSource, state: &mut Snapshot) -> Result<(), TensorMismatch> {
+    /// Returns the file's tensors under their names in a state of this `dtype`.
+    pub(super) fn copy(
+        &self,
+        source: &ImportSource,
+        dtype: Dtype,
+    ) -> Result<BTreeMap<String, NamedBytes>, TensorMismatch> {
+        let mut tensors = BTreeMap::new();
         for TensorTarget { from, to, .. } in &self.taken {
-            let found = read(source, from)?;
-            for name in to {
-                let tensor = checked(from, &found, state.tensors[name].dtype)?;
-                state.tensors.insert(name.clone(), tensor);
-            }
+            let tensor = checked(from, &read(source, from)?, dtype)?;
+            tensors.extend(to.iter().map(|name| (name.clone(), tensor.clone())));
         }
-        Ok(())
+        Ok(tensors)
     }
 
     /// Checks the values as [`Self::copy`] does, without a state.

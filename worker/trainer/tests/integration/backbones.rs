@@ -6,14 +6,15 @@ use std::collections::{BTreeMap, HashMap};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use clap::{Args, FromArgMatches};
 use m2t_common::recipe::CpuKernels;
 use m2t_common::recipe::random::RandomStream;
 use m2t_common::{Rank, Recipe};
 use m2t_encoder::model::Networks;
 use m2t_encoder::model::norm::{BatchNorm, FrozenNorm, PartlyFixedNorm};
 use m2t_encoder::state::{State, checkpoint};
-use m2t_tools::weights::import;
-use m2t_weights::import::{Import, ImportError};
+use m2t_training::measure_step::{StepBenchOptions, measure};
+use m2t_weights::import::{Import, ImportError, import};
 use safetensors::SafeTensors;
 use serde_json::{Value, json};
 use tch::{Device, Kind, Tensor};
@@ -275,4 +276,22 @@ fn compare(mut recipe: Recipe, state: &State, file: &Path) {
         }
     }
     println!("{}: worst difference {worst:.1e}", file.display());
+}
+
+#[test]
+fn every_family_takes_a_step_with_all_kinds_of_views() {
+    for keys in [
+        "arch=vit_tiny drop_path=0.1 drop_tokens=[0.5,0] loss=infonce_student",
+        "arch=mobilenet_v3_small loss=infonce",
+        "arch=convnext_atto",
+    ] {
+        let keys =
+            format!("{keys} pixels=64 hidden_dim=16 views.small=2 views.small_pixels=32 views.cutout=1");
+        let sets = keys.replace(' ', " --set ");
+        let line = format!("measure --steps 1 --world 1 -b 4 --set {sets}");
+        let words =
+            StepBenchOptions::augment_args(clap::Command::new("measure")).get_matches_from(line.split(' '));
+        let measured = measure(&StepBenchOptions::from_arg_matches(&words).unwrap(), drop).unwrap();
+        assert!(measured.losses[0] > 0.0, "{keys}");
+    }
 }

@@ -123,7 +123,7 @@ impl Tool {
     fn run(self) -> anyhow::Result<String> {
         Ok(match self {
             Self::Import(order) => {
-                let imported = weights::import(&order)?;
+                let imported = m2t_weights::import::import(&order)?;
                 [imported.warnings, imported.summary].concat().join("\n")
             }
             Self::Teacher(options) => to_string(&options.run()?)?,

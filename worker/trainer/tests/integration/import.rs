@@ -57,7 +57,7 @@ pub(crate) fn assert_imported_to_the_bit(folder: &Path) {
 }
 
 fn import(file: &Path, to: &Path) -> Result<Imported, ImportError> {
-    m2t_tools::weights::import(&Import {
+    m2t_weights::import::import(&Import {
         file: file.to_owned(),
         to: Some(to.to_owned()),
         sets: ["pixels=32", "batch=16", "hidden_dim=24", "low_dim=8"]

@@ -47,7 +47,7 @@ fn vits_convnexts_and_modules_equal_their_libraries_on_the_way_in_and_out() {
         "graphs.py",
         "module_features.py",
         "patches.py",
-        "random_modules.py 0 20",
+        "random_modules.py 0 10",
         &format!(
             "../../../../tests/clients/backbone_modules.py . {}",
             names.replace(',', " ")
@@ -62,6 +62,6 @@ mod soak {
     #[test]
     fn exporter_refuses_a_random_module_or_keeps_its_features_and_gradients() {
         let folder = tempfile::tempdir().unwrap();
-        super::run_clients(folder.path(), "torch", &["random_modules.py 20 180"]);
+        super::run_clients(folder.path(), "torch", &["random_modules.py 10 190"]);
     }
 }

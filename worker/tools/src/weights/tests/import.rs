@@ -2,15 +2,26 @@
 
 use std::fs::File;
 
+use m2t_common::Rank;
 use m2t_common::protocol::manifest::{MANIFEST_FILE, Manifest};
+use m2t_common::recipe::Method;
+use m2t_encoder::state::{State, spec};
 use m2t_run_files::imported::ImportRecord;
+use m2t_torch::collective::SingleDevice;
+use m2t_weights::import::{Import, import};
 use serde_json::json;
 
 use super::*;
 
+fn initial_snapshot(recipe: &Recipe) -> Snapshot {
+    let ranks = Vec::from_iter((0..WORLD).map(Rank));
+    let state = State::initial(recipe, &spec(recipe), &ranks, tch::Device::Cpu);
+    state.snapshot(WORLD, &SingleDevice::default()).unwrap()
+}
+
 /// Writes a run with a checkpoint at step 7, whose tensors all differ.
 fn run(recipe: &Recipe) -> (TempDir, Snapshot) {
-    let mut snapshot = state::initial_snapshot(recipe, &m2t_encoder::state::spec(recipe)).unwrap();
+    let mut snapshot = initial_snapshot(recipe);
     snapshot.step = Step(7);
     for (i, tensor) in snapshot.tensors.values_mut().enumerate() {
         let values = (0..tensor.shape.iter().product()).map(|k: usize| (i * 1000 + k) as f32 / 8192.0);
@@ -65,6 +76,25 @@ fn refusal(order: &Import) -> String {
 }
 
 #[test]
+fn what_an_import_lacks_begins_as_in_a_new_run() {
+    let others = [
+        "dtype = \"float64\"\nteacher_statistics = \"local\"",
+        "dtype = \"float16\"\noptimizer = \"adamw\"\nviews.small = 2\nseed = 3",
+    ];
+    let published = Method::all().filter(|method| method.program().is_some());
+    let losses = Vec::from_iter(published.map(|method| format!("loss = {:?}", method.name())));
+    for settings in others.into_iter().chain(losses.iter().map(String::as_str)) {
+        let recipe = recipe(settings);
+        let mut state = Snapshot {
+            step: Step(0),
+            tensors: BTreeMap::new(),
+        };
+        m2t_weights::initial::complete(&mut state, &recipe, &spec(&recipe));
+        assert_eq!(state.digest(), initial_snapshot(&recipe).digest(), "{settings}");
+    }
+}
+
+#[test]
 fn an_encoder_comes_back_bit_for_bit_in_student_and_teacher_and_what_it_has_not_is_said() {
     for settings in ["", "teacher_statistics = \"local\"\n"] {
         let (output, before) = run(&recipe(settings));
@@ -74,10 +104,7 @@ fn an_encoder_comes_back_bit_for_bit_in_student_and_teacher_and_what_it_has_not_
             exported(output.path(), &first, "encoder");
             let to = path(&format!("imported-{ending}"));
             let said = summary(&order(&first, &to));
-            let (after, fresh) = (
-                state(&to),
-                state::initial_snapshot(&recipe(""), &m2t_encoder::state::spec(&recipe(""))).unwrap(),
-            );
+            let (after, fresh) = (state(&to), initial_snapshot(&recipe("")));
             assert_eq!(after.step, Step(0));
             let history = if settings.is_empty() { "" } else { "rank0." };
             for (name, tensor) in &after.tensors {
