@@ -1,5 +1,6 @@
 //! Tokens, roles and certificates: who may connect to a coordinator, and what each role may do.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -10,11 +11,12 @@ use testbed::{Binaries, Cluster, Process};
 
 use crate::{assert_finished, held_at, patient};
 
-/// Starts a program of a user without a keyring.
-fn without_token(cluster: &Cluster, program: &str, arguments: &[&str]) -> Process {
+/// Starts a command line of a user without a keyring.
+fn without_token(cluster: &Cluster, line: &str) -> Process {
+    let (program, arguments) = line.split_once(' ').unwrap_or((line, ""));
     let mut command = Command::new(Binaries::get().path(program));
     command
-        .args(arguments)
+        .args(arguments.split_whitespace())
         .args(["--coordinator", &cluster.address().to_string()])
         .env("M2T_TOKENS", cluster.path("nobody"))
         .env("TMPDIR", cluster.path(""));
@@ -26,13 +28,11 @@ fn without_token(cluster: &Cluster, program: &str, arguments: &[&str]) -> Proces
     Process::start(program, &mut command)
 }
 
-fn ended(mut process: Process, code: i32) -> String {
-    process.expect_exit(code);
-    process.output()
+fn with_token(cluster: &Cluster, line: &str, file: &Path) -> Process {
+    without_token(cluster, &format!("{line} --token-file {}", file.display()))
 }
 
 fn write(path: &Path, token: &str) {
-    use std::os::unix::fs::PermissionsExt;
     std::fs::write(path, token).unwrap();
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).unwrap();
 }
@@ -53,30 +53,15 @@ fn alone() -> Cluster {
 #[test]
 fn without_a_token_nobody_joins_watches_or_steers() {
     let cluster = alone();
-    for arguments in [
-        &["status"][..],
-        &["pause"],
-        &["resume"],
-        &["stop"],
-        &["drain", "a"],
-        &["readmit", "a"],
-        &["dismiss", "a"],
-        &["begin"],
-        &["elastic"],
-        &["deadline", "--remove"],
-        &["deadline", "--time", "1h"],
-    ] {
-        let said = ended(without_token(&cluster, "m2t", arguments), 1);
-        assert!(
-            said.contains("there is no token for it here"),
-            "{arguments:?}: {said}"
-        );
+    let lacking = "there is no token for it here";
+    let orders = "status,pause,resume,stop,drain a,readmit a,dismiss a,begin,elastic,deadline --remove,deadline --time 1h";
+    for order in orders.split(',') {
+        without_token(&cluster, &format!("m2t {order}")).expect_words(1, lacking);
         // Without TLS, as for a coordinator started with `--insecure`, the command fails too.
-        let plain = [arguments, &["--insecure"]].concat();
-        ended(without_token(&cluster, "m2t", &plain), 1);
+        without_token(&cluster, &format!("m2t {order} --insecure")).expect_exit(1);
     }
-    let said = ended(without_token(&cluster, "m2t-worker", &[]), 2);
-    assert!(said.contains("there is no token for it here"), "{said}");
+    without_token(&cluster, "m2t-worker").expect_words(2, lacking);
+
     let status = cluster.status().unwrap();
     assert_eq!((status.phase, status.machines.len()), (PhaseName::Gathering, 0));
 }
@@ -84,55 +69,34 @@ fn without_a_token_nobody_joins_watches_or_steers() {
 #[test]
 fn a_role_may_do_what_is_its_and_nothing_else() {
     let mut cluster = held_at(5, patient());
-    let files = ["worker", "operator", "viewer"].map(|role| cluster.token_file(role).display().to_string());
-    let [worker, operator, viewer] = &files;
-    for (file, who) in [(worker, "a worker's"), (viewer, "a viewer's")] {
-        ended(
-            without_token(&cluster, "m2t", &["status", "--token-file", file]),
-            0,
-        );
-        for order in [&["pause"][..], &["stop"], &["drain", "a"]] {
-            let said = ended(
-                without_token(&cluster, "m2t", &[order, &["--token-file", file]].concat()),
-                1,
-            );
-            assert!(
-                said.contains(&format!("{who} token does not let you steer a run")),
-                "{said}"
-            );
+    let [worker, operator, viewer] = ["worker", "operator", "viewer"].map(|role| cluster.token_file(role));
+    for (file, who) in [(&worker, "a worker's"), (&viewer, "a viewer's")] {
+        with_token(&cluster, "m2t status", file).expect_exit(0);
+        let refusal = format!("{who} token does not let you steer a run");
+        for order in ["m2t pause", "m2t stop", "m2t drain a"] {
+            with_token(&cluster, order, file).expect_words(1, &refusal);
         }
     }
-    for (file, who) in [(operator, "an operator's"), (viewer, "a viewer's")] {
-        let said = ended(
-            without_token(&cluster, "m2t-worker", &["--name", "c", "--token-file", file]),
-            2,
-        );
-        assert!(
-            said.contains(&format!("{who} token does not let you join a run")),
-            "{said}"
-        );
+    for (file, who) in [(&operator, "an operator's"), (&viewer, "a viewer's")] {
+        let refusal = format!("{who} token does not let you join a run");
+        with_token(&cluster, "m2t-worker --name c", file).expect_words(2, &refusal);
     }
+
     let machines = cluster.status().unwrap().machines.len();
     assert_eq!(machines, 2, "no other machine may join");
-    ended(
-        without_token(&cluster, "m2t", &["pause", "--token-file", operator]),
-        0,
-    );
+    with_token(&cluster, "m2t pause", &operator).expect_exit(0);
     cluster.wait_for("the pause", |status| status.phase == PhaseName::Paused);
     cluster.control.release();
-    ended(cluster.m2t(&["resume"]), 0);
+    cluster.m2t(&["resume"]).expect_exit(0);
     assert_finished(&mut cluster);
 }
 
 #[test]
 fn a_worker_that_meets_another_certificate_says_so_and_says_nothing_to_it() {
     let (cluster, other) = (alone(), alone());
-    let file = other.token_file("worker").display().to_string();
-    let said = ended(without_token(&cluster, "m2t-worker", &["--token-file", &file]), 2);
-    assert!(
-        said.contains("is not the one that the token names") && said.contains("nothing was sent to it"),
-        "{said}"
-    );
+    let mut worker = with_token(&cluster, "m2t-worker", &other.token_file("worker"));
+    let said = worker.expect_words(2, "is not the one that the token names");
+    assert!(said.contains("nothing was sent to it"), "{said}");
     assert!(
         !said.contains(&token(&other, "worker")[40..80]),
         "the message contains a secret: {said}"
@@ -170,35 +134,31 @@ fn expired_forged_and_revoked_tokens_let_nobody_in() {
         ("m2t.operator".to_owned(), "holds no token"),
     ] {
         write(&file, &text);
-        let said = ended(
-            without_token(&cluster, "m2t", &["stop", "--token-file", file.to_str().unwrap()]),
-            1,
-        );
-        assert!(said.contains(expected), "{said}");
+        with_token(&cluster, "m2t stop", &file).expect_words(1, expected);
     }
     // The running coordinator applies a revocation or a rotation at once.
     let state = cluster.output().join("state").display().to_string();
     let tokens = |arguments: &[&str]| {
         let mut command = cluster.program("m2t-coordinator");
         command.arg("token").args(arguments).args(["--state", &state]);
-        ended(Process::start("m2t-coordinator token", &mut command), 0)
+        let mut process = Process::start("m2t-coordinator token", &mut command);
+        process.expect_exit(0);
+        process.output()
     };
     let made = tokens(&["new", "--role", "operator", "--days", "1"]);
     write(&file, &made);
-    let pause = ["pause", "--token-file", file.to_str().unwrap()];
-    ended(without_token(&cluster, "m2t", &pause), 0);
+    let pause = || with_token(&cluster, "m2t pause", &file);
+    pause().expect_exit(0);
     let id = made.split('.').nth(3).unwrap();
     tokens(&["revoke", id]);
-    let said = ended(without_token(&cluster, "m2t", &pause), 1);
-    assert!(said.contains("was revoked"), "{said}");
+    pause().expect_words(1, "was revoked");
     let before = token(&cluster, "operator");
     write(&file, &before);
-    ended(without_token(&cluster, "m2t", &pause), 0);
+    pause().expect_exit(0);
     tokens(&["rotate"]);
-    let said = ended(without_token(&cluster, "m2t", &pause), 1);
-    assert!(said.contains("was revoked"), "{said}");
+    pause().expect_words(1, "was revoked");
     assert_ne!(token(&cluster, "operator"), before);
-    ended(cluster.m2t(&["pause"]), 0);
+    cluster.m2t(&["pause"]).expect_exit(0);
 }
 
 #[test]
@@ -212,7 +172,7 @@ fn a_connected_worker_renews_its_copy_of_the_token() {
     let file = cluster.path("token");
     write(&file, &copy.unwrap().expose());
 
-    let _worker = without_token(&cluster, "m2t-worker", &["--token-file", file.to_str().unwrap()]);
+    let _worker = with_token(&cluster, "m2t-worker", &file);
     let kept = cluster.path(&format!("nobody/renewed/{}.token", current.grant.id));
     let renewed = testbed::wait_for("the renewed token", || std::fs::read_to_string(&kept).ok());
     assert_eq!(renewed.trim(), current.expose());
@@ -223,36 +183,15 @@ fn secrets_are_kept_where_only_their_user_reads_them() {
     let mut cluster = alone();
     let file = cluster.token_file("worker");
     let loose = |mode: u32| {
-        use std::os::unix::fs::PermissionsExt;
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).unwrap();
     };
     loose(0o640);
-    let said = ended(
-        without_token(&cluster, "m2t-worker", &["--token-file", file.to_str().unwrap()]),
-        2,
-    );
-    assert!(said.contains("mode 640") && said.contains("chmod 600"), "{said}");
+    let said = with_token(&cluster, "m2t-worker", &file).expect_words(2, "mode 640");
+    assert!(said.contains("chmod 600"), "{said}");
+
     cluster.coordinator().kill();
-    let mut again = cluster.program("m2t-coordinator");
-    again
-        .args([
-            "--experiment",
-            "small.toml",
-            "--world",
-            "4",
-            "--listen",
-            "127.0.0.1:0",
-            "--output",
-        ])
-        .arg(cluster.output())
-        .arg("--data")
-        .arg(cluster.path("data"))
-        .current_dir(cluster.path(""));
-    let said = ended(Process::start("coordinator", &mut again), 2);
-    assert!(
-        said.contains("mode 640") && said.contains("token rotate"),
-        "{said}"
-    );
+    let said = cluster.coordinator_process().expect_words(2, "mode 640");
+    assert!(said.contains("token rotate"), "{said}");
     loose(0o600);
     cluster.start_coordinator();
     let secret = token(&cluster, "worker").split('.').nth(5).unwrap().to_owned();

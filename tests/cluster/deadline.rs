@@ -141,6 +141,5 @@ fn a_repeated_extension_by_steps_and_time_is_refused_once_the_steps_are_done() {
     end_soon(&mut cluster);
 
     let mut repeated = cluster.coordinator_process();
-    repeated.expect_exit(2);
-    assert!(repeated.output().contains("--extend needs more epochs"));
+    repeated.expect_words(2, "--extend needs more epochs");
 }

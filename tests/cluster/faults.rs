@@ -57,22 +57,6 @@ fn trainers_that_fail_again_and_again_end_the_run() {
 }
 
 #[test]
-fn a_trainer_that_cannot_be_started_ends_the_run_with_the_reason() {
-    let mut cluster = Cluster::new(on_at_least(1));
-    let trainer = cluster.path("small.toml"); // A file, but not a program.
-    cluster.coordinator_options.push("--machines=1".to_owned());
-    cluster.start_coordinator();
-    let mut daemon = cluster.daemon_process("a", "cpu:1", &["--trainer", trainer.to_str().unwrap()]);
-    daemon.expect_exit(2);
-    let said = daemon.output();
-    assert!(
-        said.contains("could not be started") && said.contains("small.toml"),
-        "{said}"
-    );
-    cluster.expect_exit(2);
-}
-
-#[test]
 fn a_killed_daemon_takes_its_trainers_along_and_may_come_back() {
     let mut cluster = held_at(13, patient());
     let trainers = ["b:0", "b:1"].map(|device| cluster.control.pid(device).unwrap());

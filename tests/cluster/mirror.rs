@@ -44,8 +44,7 @@ fn coordinator(cluster: &Cluster, s3: &S3, arguments: &str) -> Process {
 }
 
 fn is_refused(mut coordinator: Process, words: &str) {
-    coordinator.expect_exit(2);
-    assert!(coordinator.output().contains(words), "{}", coordinator.output());
+    coordinator.expect_words(2, words);
 }
 
 fn audit(cluster: &Cluster, run: &Path) -> String {
@@ -101,12 +100,7 @@ fn a_run_outlives_a_failing_store_and_its_mirror_has_all_but_the_credentials() {
     assert_eq!(seal("copy"), seal("output"));
     assert!(audit(&cluster, &cluster.path("copy")).contains("3 whole epochs"));
     let mut again = coordinator(&cluster, &s3, &format!("RUN --output third --mirror {mirror}"));
-    again.expect_exit(0);
-    assert!(
-        again.output().contains("finished at step 60"),
-        "{}",
-        again.output()
-    );
+    again.expect_words(0, "finished at step 60");
 }
 
 #[test]
@@ -228,12 +222,7 @@ fn a_damaged_mirror_is_never_taken_for_whole() {
     };
     damage("run/checkpoints/step-000000013/state.safetensors");
     let mut older = restore("older");
-    older.expect_exit(0);
-    assert!(
-        older.output().contains("step-000000013 is damaged"),
-        "{}",
-        older.output()
-    );
+    older.expect_words(0, "step-000000013 is damaged");
     assert!(cluster.path("older/checkpoints/step-000000008").is_dir());
     assert!(!cluster.path("older/checkpoints/step-000000013").exists());
     s3.delete("run/checkpoints/step-000000008");

@@ -12,12 +12,7 @@ fn gpus_are_devices_by_their_own_numbers() {
     cluster.control.give_gpus(4);
     cluster.start_coordinator();
     let mut wrong = cluster.daemon_process("c", "gpu:8", &[]);
-    wrong.expect_exit(2);
-    let said = wrong.output();
-    assert!(
-        said.contains("there is no GPU 4 here; this machine has 4"),
-        "{said}"
-    );
+    wrong.expect_words(2, "there is no GPU 4 here; this machine has 4");
     cluster.control.hold(5);
     cluster.start_daemon("a", "1,3");
     cluster.start_daemon("b", "gpu:2");

@@ -112,8 +112,7 @@ fn a_token_that_its_group_can_read_counts_only_as_a_credential_of_systemd() {
         (0o460, &credentials),
     ] {
         let mut refused = start(mode, folder);
-        refused.expect_exit(2);
-        assert!(refused.output().contains("can be read by other users"));
+        refused.expect_words(2, "can be read by other users");
     }
     start(0o440, &credentials).wait_for_text("joined the run");
 }

@@ -73,8 +73,7 @@ fn two_workers_serve_run_after_run_but_no_stranger_and_not_once_revoked() {
         "m2t",
         cluster.program("m2t").arg("stop").arg(cluster.path("first")),
     );
-    stop.expect_exit(1);
-    assert!(stop.output().contains("serves another run"), "{}", stop.output());
+    stop.expect_words(1, "serves another run");
 
     Process::start("m2t", cluster.program("m2t").arg("stop").arg(cluster.output())).expect_exit(0);
     cluster.expect_exit(4);

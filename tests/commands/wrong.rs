@@ -41,7 +41,8 @@ const WORKER: &str = "
 2 | m2t-worker --coordinator CLOSED --devices gpu | gpu & cpu:2
 2 | m2t-worker --coordinator CLOSED --devices cpu:0 | cpu:0 & 1 to 64
 2 | m2t-worker --coordinator CLOSED --devices gpu:GPU-00000000-0000-0000-0000-000000000000 | --devices gpu:GPU-00000000-
-2 | m2t-worker --coordinator CLOSED --name a/b | a/b & letters
+2 | m2t-worker --coordinator CLOSED --devices 0-3 | --devices 0,1,2,3: no NVIDIA driver on this machine
+2 | m2t-worker --coordinator CLOSED --name a/b | a/b & letters & --name
 2 | m2t-worker --coordinator CLOSED --trainer nothing | nothing & --trainer
 ";
 
@@ -49,7 +50,7 @@ const OPERATOR: &str = r#"
 2 | m2t | Usage & status
 2 | m2t statsu | statsu & status
 2 | m2t status --jsn | --jsn & --json
-1 | m2t status --coordinator CLOSED | CLOSED & --coordinator
+1 | m2t status --coordinator CLOSED | m2t: no coordinator answers at CLOSED & --coordinator
 2 | m2t status --coordinator nowhere | nowhere & 7117
 2 | m2t status --coordinator CLOSED --tls-ca tiny.toml | --tls-ca tiny.toml & PEM
 2 | M2T_TOKEN=hush-hush m2t pause --coordinator CLOSED | M2T_TOKEN & holds no token & !hush
@@ -86,6 +87,10 @@ const OPERATOR: &str = r#"
 2 | m2t doctor data --set btach=8 | did you mean `batch`
 2 | m2t doctor --min-devices 2 | so --min-devices has no effect
 2 | m2t recipe 9x_v100 | 9x_v100 & 8x_v100
+2 | m2t recipe /nowhere/own.toml | /nowhere/own.toml
+2 | m2t recipe 8x_v100_100e --set lr=1 | m2t: --set lr=1: there is no key `lr`; did you mean `lr256`?
+2 | m2t recipe diff tiny.toml 33x_v100_100e | did you mean
+2 | m2t recipe --world 4 | need a recipe
 2 | m2t recipe data --extend | so --extend has no effect
 2 | m2t recipe --epochs 2 | need a recipe or training images
 2 | m2t recipe data --data data | both data and --data
@@ -98,7 +103,9 @@ const OPERATOR: &str = r#"
 2 | m2t metrics empty | --tensorboard & --csv
 2 | m2t metrics empty --csv x.csv | empty & metrics.jsonl
 2 | m2t audit empty | empty & recipe.json
-2 | m2t data synth data | data & empty
+2 | m2t import evil.pkl --to new | evil.pkl & torch.save & safetensors
+2 | m2t import a-file --to out-taken | out-taken & --to
+2 | m2t data synth data | data & is not empty
 2 | m2t data synth new --classes 0 | classes & 0
 2 | m2t data check nowhere | nowhere
 2 | m2t data check empty | empty & class folder
@@ -111,14 +118,8 @@ const OPERATOR: &str = r#"
 const TRAINER: &str = "
 2 | m2t export | Usage: m2t export & --to
 2 | m2t export empty --to x.safetensors | empty
-2 | m2t export empty --to x.onnx --what all | onnx & --what all
-2 | m2t export empty --to x --format transformers --names timm | --names
-2 | m2t export empty --to x.h5 | x.h5 & --format
-2 | m2t export empty --to x.pth --what all --side teacher | --what all & --side
 2 | m2t knn | Usage: m2t knn & --data
 2 | m2t features empty --data data --to x.csv | x.csv & .npy
-2 | m2t import evil.pkl --to new | evil.pkl & torch.save & safetensors
-2 | m2t import a-file --to out-taken | out-taken & --to
 1 | m2t-trainer run broken.toml | broken.toml
 1 | m2t-trainer run --link nowhere.socket --daemon-version VERSION | nowhere.socket
 ";
@@ -198,10 +199,8 @@ fn a_trainer_that_cannot_be_run_ends_the_run_by_its_name() {
     let fixture = CommandFixture::new();
     fixture.write_program("no-trainer", "this is no program");
     let (mut coordinator, address) = fixture.coordinator("--world 1");
-    fixture.run(
-        &format!("m2t-worker --coordinator {address} --trainer no-trainer"),
-        2,
-    );
+    let worker = format!("m2t-worker --coordinator {address} --trainer no-trainer");
+    assert_says(&fixture.run(&worker, 2), "could not be started & no-trainer");
     coordinator.expect_exit(2);
     assert_says(&coordinator.output(), "no-trainer & the run cannot be trained");
 }

@@ -39,15 +39,6 @@ impl FaultyProcessor {
         )
     }
 
-    /// Has no fault, but its convolutions add in another order. No label of the machine shows that.
-    pub fn rounding_differently(scratch: &Path) -> Self {
-        // oneDNN has no instruction set below NEON. The trial step cannot tell a stuck bit from other rounding.
-        if cfg!(target_arch = "aarch64") {
-            return Self::lasting(scratch, Path::new("/"));
-        }
-        Self::new(scratch, "ONEDNN_MAX_CPU_ISA=SSE41")
-    }
-
     fn new(scratch: &Path, variables: &str) -> Self {
         let processor = Self {
             trainer: scratch.join("faulty-trainer"),

@@ -39,7 +39,7 @@ pub use faulty_processor::FaultyProcessor;
 pub use fleet::{Fleet, FleetSettings};
 pub use hostile_images::hostile_images;
 pub use netns::{Machine, Network, Wire};
-pub use photographs::{N_PHOTOGRAPHS, copy_photographs, photographs, real_photographs};
+pub use photographs::{copy_photographs, photographs, real_photographs};
 pub use process::{Process, parent_of, signal, wait_until_gone};
 pub use published_cards::{
     PublishedCard, Takeover, assert_verified, count_automatic, lose_a_quarter, synthesise,
@@ -47,7 +47,7 @@ pub use published_cards::{
 pub use python::python;
 pub use replay::Replayed;
 pub use s3::{S3, StoreFault, StoreProxy};
-pub use shared::{computed_once, made_once};
+pub use shared::made_once;
 pub use sharing::Sharing;
 pub use skip::{skip, tool};
 pub use steps::{Seen, Steps};

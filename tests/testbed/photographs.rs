@@ -5,8 +5,7 @@ use std::process::Command;
 
 use super::{Binaries, made_once};
 
-/// Images in [`photographs`]. No batch size of the tests divides it.
-pub const N_PHOTOGRAPHS: usize = 3410;
+/// No batch size of the tests divides the 3,410 training images.
 const OPTIONS: &str = "--classes 10 --train-per-class 341 --val-per-class 37 --pixels 64";
 
 /// Returns a folder `train` of synthetic photographs in ten classes, with `val` beside it.

@@ -181,6 +181,15 @@ impl Process {
         );
     }
 
+    /// Waits for this exit code, and requires the `words` in the output. Returns all of it.
+    #[track_caller]
+    pub fn expect_words(&mut self, code: i32, words: &str) -> String {
+        self.expect_exit(code);
+        let said = self.output();
+        assert!(said.contains(words), "{words:?} is not in\n{said}");
+        said
+    }
+
     pub fn kill(&mut self) {
         self.signal(Signal::KILL);
         self.wait();

@@ -26,12 +26,3 @@ pub fn made_once(name: &str, make: impl FnOnce(&Path)) -> PathBuf {
     }
     path
 }
-
-/// Returns the result of `compute`, which the tests of one run of nextest share.
-pub fn computed_once(name: &str, compute: impl FnOnce() -> String) -> String {
-    let Ok(run) = std::env::var("NEXTEST_RUN_ID") else {
-        return compute();
-    };
-    let write = |file: &Path| fs::write(file, compute()).expect("the build folder can be written");
-    fs::read_to_string(made_once(&format!("{name}-{run}"), write)).expect("the file was just made")
-}

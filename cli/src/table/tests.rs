@@ -3,7 +3,6 @@
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::pace::StepTimes;
 use m2t_common::protocol::report::{CheckpointCost, CheckpointReport};
-use m2t_common::quality::Measures;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::recipe::EncoderKind;
 use m2t_common::{DeviceIndex, Generation, Step, Timestamp};
@@ -41,30 +40,13 @@ pub(crate) fn machine(
 
 pub(crate) fn status() -> Status {
     Status {
-        teacher_pass: None,
         experiment: "demo".to_owned(),
-        at: Timestamp(0),
         phase: PhaseName::Training,
         reason: "4 of 4 devices".to_owned(),
-        paused_by: None,
-        mirror: None,
-        verification: None,
-        mismatches: Vec::new(),
-        lost_machines: Vec::new(),
-        speed_share: None,
-        is_elastic: false,
-        elastic_gain: None,
-        at_risk: None,
-        deadline: None,
-        ends_at: None,
-        goodput: None,
-        traffic: None,
-        is_evaluating: false,
         generation: Generation(2),
         world: 4,
         batch_per_rank: 16,
         min_devices: 2,
-        waits: vec![],
         machines: vec![
             machine(
                 "a",
@@ -128,14 +110,7 @@ pub(crate) fn status() -> Status {
             text: "generation 2 formed\x1b[2J".to_owned(),
         }],
         name: "my_run".to_owned(),
-        measures: Measures::new(),
-        verdicts: Vec::new(),
-        comparison: None,
-        closeness: None,
-        online_evaluation: None,
-        miou_evaluation: None,
-        miou_comparison: None,
-        evaluated_share: None,
+        ..Status::default()
     }
 }
 

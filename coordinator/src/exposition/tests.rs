@@ -25,18 +25,13 @@ fn device(index: u32, ranks: Vec<Rank>) -> DeviceStatus {
 
 fn status() -> Status {
     Status {
-        teacher_pass: None,
         experiment: "a \"b\"".into(),
         at: Timestamp(1_000),
         phase: PhaseName::Training,
-        reason: String::new(),
-        paused_by: None,
-        is_evaluating: false,
         generation: Generation(3),
         world: 2,
         batch_per_rank: 4,
         min_devices: 1,
-        waits: vec![],
         machines: vec![
             MachineStatus {
                 name: "a".parse().unwrap(),
@@ -73,17 +68,7 @@ fn status() -> Status {
             remaining: Some(Duration::from_millis(90_500)),
             replaced: 0,
         }),
-        checkpoint: None,
-        evaluations: vec![],
-        events: vec![],
         name: "my_run".to_owned(),
-        measures: Measures::new(),
-        mirror: None,
-        verification: None,
-        mismatches: Vec::new(),
-        lost_machines: Vec::new(),
-        speed_share: None,
-        is_elastic: false,
         elastic_gain: Some(1.5),
         at_risk: Some(m2t_common::protocol::status::WorkAtRisk {
             steps: 7,
@@ -109,13 +94,7 @@ fn status() -> Status {
             data_stalls: 0,
             other_stalls: 0,
         }),
-        verdicts: Vec::new(),
-        comparison: None,
-        closeness: None,
-        online_evaluation: None,
-        miou_evaluation: None,
-        miou_comparison: None,
-        evaluated_share: None,
+        ..Status::default()
     }
 }
 

@@ -57,7 +57,7 @@ fn live_through(n: u64) {
 
 #[test]
 fn folder_and_mirror_survive_two_faults_at_a_time() {
-    live_through(40);
+    live_through(80);
 }
 
 mod soak {

@@ -91,13 +91,8 @@ fn a_run_that_goes_on_shows_its_mirror_and_keeps_it_from_restorations_and_copies
     cluster.wait_for("the mirror's step", |status| {
         status.mirror.as_ref().is_some_and(|mirror| mirror.step.is_some())
     });
-    let mut status = cluster.m2t(&["status"]);
-    status.expect_exit(0);
-    assert!(
-        status.output().contains(&format!("{mirror}  step 8, up to date")),
-        "{}",
-        status.output()
-    );
+    let shown = format!("{mirror}  step 8, up to date");
+    cluster.m2t(&["status"]).expect_words(0, &shown);
 
     coordinator(&cluster, &s3, &format!("restore {mirror} --output early")).expect_exit(0);
     let mut copy = Command::new("cp");

@@ -1,10 +1,22 @@
 //! Commands that answer within milliseconds, with what the answer must say. `wrong` has the refusals.
 
-use crate::fixture::{CommandFixture, Parent, TRAIN_HERE};
+use std::collections::BTreeMap;
+
+use testbed::Binaries;
+
+use crate::fixture::{CommandFixture, Parent, TRAIN_HERE, succeed};
+
+const PROGRAMS: [&str; 4] = ["m2t", "m2t-coordinator", "m2t-worker", "m2t-trainer"];
 
 const AT_FIRST: &str = "
 0 | m2t train -h | Recipe options: & Cluster options:
 0 | m2t recipe tiny.toml --set augment.mean=[0.5,0.4,0.3] | mean = [0.5, 0.4, 0.3]
+0 | m2t recipe | 128x_2080ti_300e
+0 | m2t recipe 8x_v100_100e --world 4 | # --world 4
+0 | m2t recipe diff 8x_v100_100e 8x_v100_100e | equal digests
+1 | m2t recipe diff 8x_v100_100e 32x_v100_100e | optimizer
+0 | m2t data synth new --classes 2 --train-per-class 3 --val-per-class 1 --pixels 16 | wrote 6 pictures to new/train & 2 classes
+0 | m2t data check new/train | 6 images & 2 classes
 0 | m2t data arrange flat --labels names.csv --to named | 3 classes, 6 images arranged
 1 | m2t data arrange flat --labels others.csv --to named | named/seal/10.jpg & its label is walrus now & --to
 0 | m2t data arrange flat --labels order.txt --to ordered | 6 classes
@@ -31,6 +43,10 @@ const AFTER_A_RUN: &str = "
 0 | m2t report outputs/x --output two.html | two.html
 0 | m2t export outputs/x -o one.pth | one.pth
 2 | m2t export outputs/x -o one.txt | .safetensors or .pth
+2 | m2t export outputs/x --to x.onnx --what all | onnx & --what all
+2 | m2t export outputs/x --to x --format transformers --names timm | --names
+2 | m2t export outputs/x --to x.h5 | x.h5 & --format
+2 | m2t export outputs/x --to x.pth --what all --side teacher | --what all & --side
 2 | m2t export outputs/x -o none/one.pth | there is no folder none
 ";
 
@@ -64,4 +80,69 @@ fn a_finished_run_answers_every_command() {
     fixture.fake_trainers();
     let table = AFTER_A_RUN.replace("TRAIN", &format!("{TRAIN_HERE} {}", Parent::Plain.options()));
     fixture.assert_answers(&table.replace("DIGEST", &fixture.digest("outputs/x")));
+}
+
+#[test]
+fn the_trainers_commands_are_passed_on_and_a_missing_trainer_is_named() {
+    let fixture = CommandFixture::new();
+    succeed(fixture.command("cp -t .").arg(Binaries::get().path("m2t")));
+    // As after `cargo install` of this one package.
+    fixture.assert_answers(
+        "1 | ./m2t probe x | cargo build --release -p m2t-trainer
+         2 | ./m2t train photographs | --git URL m2t m2t-coordinator m2t-worker m2t-trainer",
+    );
+
+    fixture.write_program("m2t-trainer", "#!/bin/sh\nprintf '<%s>' \"$@\"\nexit 7\n");
+    fixture.write("spaces.sh", "exec ./m2t probe '/a b'");
+    fixture.assert_answers(
+        "7 | sh spaces.sh | <probe></a b>
+         7 | ./m2t knn --train t --help | <knn><--train><t><--help>
+         7 | ./m2t export run --to x | <export><run><--to><x>
+         7 | M2T_LOG=json ./m2t import file --to x | <import><file><--to><x>
+         2 | ./m2t import file --to x | cannot read file",
+    );
+}
+
+#[test]
+fn every_program_tells_how_to_begin_and_what_its_exit_codes_mean() {
+    let fixture = CommandFixture::new();
+    for program in PROGRAMS {
+        fixture.assert_answers(&format!(
+            "0 | {program} --help | Examples & Exit codes & {program}
+             0 | {program} -h | Exit codes"
+        ));
+    }
+    for command in ["train", "status", "recipe", "data synth", "checkpoint digest"] {
+        fixture.assert_answers(&format!("0 | m2t {command} --help | Example & Exit codes"));
+    }
+}
+
+#[test]
+fn the_long_version_has_the_facts_of_the_build_and_the_short_one_has_not() {
+    let fixture = CommandFixture::new();
+    for program in PROGRAMS {
+        let name = format!("{program} {}", env!("CARGO_PKG_VERSION"));
+        assert_eq!(fixture.run(&format!("{program} -V"), 0), name);
+
+        let long = fixture.run(&format!("{program} --version"), 0);
+        let (first, rest) = long.split_once('\n').unwrap();
+        let facts = rest.lines().filter_map(|line| line.split_once(' '));
+        let facts = BTreeMap::from_iter(facts.map(|(name, value)| (name, value.trim())));
+        assert_eq!(first, name);
+        assert!(
+            facts["rustc"].starts_with("1.") && facts["target"].contains("linux"),
+            "{long}"
+        );
+        assert!(!facts["profile"].is_empty(), "{long}");
+        assert_eq!(facts.contains_key("libtorch"), program == "m2t-trainer", "{long}");
+
+        // A build from a source archive does not know its commit.
+        if let Some(commit) = facts.get("commit") {
+            let hash = commit.trim_end_matches(" (modified)");
+            assert!(
+                hash.len() >= 12 && hash.bytes().all(|c| c.is_ascii_hexdigit()),
+                "{long}"
+            );
+        }
+    }
 }

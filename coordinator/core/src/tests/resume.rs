@@ -18,15 +18,8 @@ fn a_reload_knows_what_was_journalled_and_the_next_generation_is_higher() {
     before.checkpoint();
     before.step();
     let disk = DiskState {
-        evaluations: vec![],
-        measures: Default::default(),
-        initial_weights: None,
         found: vec![found(1)],
-        damaged: vec![],
-        metrics: Step(0),
-        chained: Step(0),
-        samples: Step(0),
-        goodput: Default::default(),
+        ..DiskState::default()
     };
     let mut after = Story::resumed(4, before.journal.clone(), disk);
     assert_eq!(after.notices(), ["recovering", "run_continued"]);
@@ -98,15 +91,9 @@ fn a_damaged_newest_checkpoint_gives_way_to_the_one_before() {
     before.step();
     before.checkpoint();
     let disk = DiskState {
-        evaluations: vec![],
-        measures: Default::default(),
-        initial_weights: None,
         found: vec![found(1)],
         damaged: vec![(CheckpointName::new(Step(2)), "cut".into())],
-        metrics: Step(0),
-        chained: Step(0),
-        samples: Step(0),
-        goodput: Default::default(),
+        ..DiskState::default()
     };
     let after = Story::resumed(4, before.journal, disk);
     assert_eq!(after.effects(), ["persist dropped 2 Damaged", "set aside 2"]);
@@ -123,15 +110,8 @@ fn the_registry_follows_the_disk() {
     before.step();
     before.checkpoint();
     let disk = DiskState {
-        evaluations: vec![],
-        measures: Default::default(),
-        initial_weights: None,
         found: vec![found(2), found(3), found(4)],
-        damaged: vec![],
-        metrics: Step(0),
-        chained: Step(0),
-        samples: Step(0),
-        goodput: Default::default(),
+        ..DiskState::default()
     };
     let after = Story::resumed(4, before.journal, disk);
     assert_eq!(
@@ -152,15 +132,8 @@ fn the_registry_follows_the_disk() {
 #[test]
 fn a_lost_journal_is_replaced_by_the_checkpoints_and_their_data_set_binds() {
     let disk = DiskState {
-        evaluations: vec![],
-        measures: Default::default(),
-        initial_weights: None,
         found: vec![found(3)],
-        damaged: vec![],
-        metrics: Step(0),
-        chained: Step(0),
-        samples: Step(0),
-        goodput: Default::default(),
+        ..DiskState::default()
     };
     let mut story = Story::resumed(4, vec![], disk);
     story.hello(1, "a", 4);
@@ -279,15 +252,8 @@ fn a_finished_run_stays_finished() {
 #[test]
 fn a_run_whose_last_checkpoint_is_of_the_last_step_is_finished() {
     let disk = DiskState {
-        evaluations: vec![],
-        measures: Default::default(),
-        initial_weights: None,
         found: vec![found(12)],
-        damaged: vec![],
-        metrics: Step(0),
-        chained: Step(0),
-        samples: Step(0),
-        goodput: Default::default(),
+        ..DiskState::default()
     };
     let mut story = Story::resumed(4, vec![], disk);
     story.hello(1, "a", 4);

@@ -20,7 +20,7 @@ const CORE_PROGRAMS: [&str; 4] = ["cluster", "commands", "dependencies", "traini
 const NOT_BUILT_IN_CORE: [&str; 2] = ["m2t-data", "m2t-pictures"];
 /// What the core builds, but does not run.
 pub(super) const NOT_IN_CORE: &str = "(binary(=cluster) & test(/^(mirror|netns|page)::/)) \
-    | (binary(=commands) & !test(/^(doctor|first_hour::published|reference|wrong)::/)) \
+    | (binary(=commands) & !test(/^(doctor|first_hour::(published|words)|reference|wrong)::/)) \
     | (binary(=training) & !test(/^regroup::/)) \
     | (package(m2t-coordinator) & test(/^mirror::/)) \
     | (package(m2t-torch) & test(/^cuda::/)) \

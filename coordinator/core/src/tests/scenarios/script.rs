@@ -200,15 +200,9 @@ impl Script {
             .chain(stray)
             .collect();
         let disk = DiskState {
-            evaluations: vec![],
-            measures: Default::default(),
-            initial_weights: None,
             found,
-            damaged: vec![],
-            chained: Step(0),
-            samples: Step(0),
             metrics: self.metrics,
-            goodput: Default::default(),
+            ..DiskState::default()
         };
         self.streams.clear();
         let settings = old.core.settings.clone();
