@@ -58,14 +58,19 @@ fn each_cache_gives_up_its_room_for_a_checkpoint() {
         std::fs::write(fixture.path(cached), vec![1; n_bytes as usize]).unwrap();
         let cache = fixture.path("disk/cache");
         let line = "m2t train -d cpu:1 --listen 127.0.0.1:0 -f tiny.toml --data set/train --set channels=16 --set steps=1";
-        let said = fixture.run(
-            &format!("M2T_CACHE={} {line} --output disk/{run}", cache.display()),
-            0,
-        );
+        let mut training = fixture.start(&format!(
+            "M2T_CACHE={} {line} --output disk/{run}",
+            cache.display()
+        ));
+
+        // A run without room for its last checkpoint would wait for good.
+        let ends = |line: &str| line.contains("could not be written") || line.contains("finished at step");
+        let end = training.wait_for_line("its end", |line| ends(line).then(|| line.to_owned()));
         assert!(
-            !said.contains("could not be written") && !fixture.path(cached).exists(),
-            "{said}"
+            end.contains("finished") && !fixture.path(cached).exists(),
+            "{end}"
         );
+        training.expect_exit(0);
         std::fs::remove_dir_all(fixture.path("disk").join(run)).unwrap();
     }
 }
