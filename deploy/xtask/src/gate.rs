@@ -34,7 +34,7 @@ pub(crate) use selection::FEATURES;
 
 /// The time of the gate follows the number of real runs. Unlike a time, this count hardly depends on the machine. Lower it
 /// when tests need fewer.
-const MOST_TRAINERS: u64 = 750;
+const MOST_TRAINERS: u64 = 600;
 const BUILD: &str = "build --release --workspace --bins";
 const DURATION: &str =
     "On two cores, the tests take about 8 minutes. In a fresh clone, the build adds up to 20 more.";
