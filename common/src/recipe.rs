@@ -80,7 +80,7 @@ pub use keys::key;
 pub use layers::MAX_FILE;
 pub use linear_head::{GridHead, LinearHead};
 pub use loss_function::{LossArgument, LossFunction, LossNode, LossTensor, WholeRanks};
-pub use method::{LossKind, LossSees, Method, TeacherNormKind};
+pub use method::{LossKind, LossSees, Method, StudentNormKind, SynchronisedNorms, TeacherNormKind};
 pub use request::{Base, Request};
 pub use resolve::{load, resolve, resolve_with_origins};
 pub use resolved::{ResolvedEntry, ResolvedRecipe, ValueOrigin};

@@ -1,10 +1,11 @@
 //! A link between stand-in GPUs fails in one collective operation after another. The device that notices aborts, and
 //! the others end the operation on wrong bytes and without an error.
 
+use rustix::process::Signal;
 use testbed::{Cluster, Collective, Cut};
 
-use crate::alone::Alone;
-use crate::fixture::{Machine, assert_nothing_lost, course, figures};
+use crate::alone::{Alone, assert_close};
+use crate::fixture::{ENDLESS, Machine, assert_nothing_lost, course, figures, stop};
 
 /// A new group has so many operations up to the proof of a peer recovery, and two more.
 const N_OF_RECOVERY: usize = 19;
@@ -70,6 +71,43 @@ mod soak {
     fn a_cut_in_any_collective_of_a_peer_recovery_changes_no_bit() {
         super::assert_cuts_change_no_bit(1);
     }
+}
+
+/// The losses also show that both devices start their operations in one order.
+#[test]
+fn cuts_and_a_kill_inside_synchronised_norms_lose_no_step() {
+    let machine = Machine::new();
+    let keys = format!(
+        "{ENDLESS} channels=4 stem=imagenet student_norm=synchronised teacher_norm=synchronised dtype=float64 lr256=0.0002 \
+         run.verify_every=2"
+    );
+    let mut cluster = machine.started(2, 2, &keys);
+
+    // A step begins with the teacher's first norm: count, means and variances of two devices. It has 42 exchanges of the teacher,
+    // and then for each view 22 forwards and 22 backwards.
+    let anchor = 2 * (1 + 2 * 4) * size_of::<f64>();
+    let gpus = cluster.gpus("a");
+    gpus.cut(&[
+        Cut::Send { anchor, offset: 70 },
+        Cut::Receive { anchor, offset: 50 },
+    ]);
+    cluster.start_daemon("a", "gpu:2");
+    cluster.wait_for_step(2);
+    assert_eq!(gpus.collectives().iter().filter(|own| own.is_cut).count(), 2);
+
+    // The trainer freezes in its next collective. All but a few of these are a norm's.
+    gpus.fail(1, "freeze");
+    let is_frozen = |pid: &i32| {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status"));
+        status.is_ok_and(|text| text.contains("State:\tT"))
+    };
+    let frozen = || cluster.daemon("a").children().into_iter().find(is_frozen);
+    testbed::signal(testbed::wait_for("the frozen trainer", frozen), Signal::KILL);
+    stop(&mut cluster);
+
+    assert_nothing_lost(&cluster);
+    assert_eq!(gpus.races(), "");
+    assert_close(&course(&cluster), &Alone::replay(&cluster, None).course(), 1e-10);
 }
 
 /// Cuts every operation of a step, the first of each size in an evaluation, and one in `stride` of a peer recovery.

@@ -128,6 +128,14 @@ impl Placement {
         Self { devices }
     }
 
+    /// Returns the same shares, as one slice for each device.
+    #[must_use]
+    pub fn joined(&self, batch_per_rank: u32) -> Self {
+        let share =
+            |placed: &DevicePlacement| (placed.device.clone(), vec![placed.sizes(batch_per_rank).sum()]);
+        Self::of_slices(self.devices.iter().map(share), batch_per_rank)
+    }
+
     pub fn index_of(&self, device: &DeviceId) -> Option<usize> {
         self.devices.iter().position(|placed| placed.device == *device)
     }

@@ -41,6 +41,8 @@ pub struct GpuStep {
     loss_bytes: f64,
     /// The slices that the GPU hosts.
     pub n_slices: u64,
+    /// Whether it computes them in one pass, as synchronised norms need.
+    pub joins_slices: bool,
     /// Whether it keeps the gradient of each slice, however large.
     pub is_deterministic: bool,
     /// The float32 weights of a frozen teacher, which stay on the GPU.
@@ -77,6 +79,7 @@ impl GpuStep {
             waiting_image_bytes: WAITING_BYTES_PER_PIXEL * n_pixels,
             loss_bytes: 0.0,
             n_slices: 1,
+            joins_slices: false,
             is_deterministic: false,
             teacher_bytes: 0,
             optimizer: OptimizerKind::AdamW,
@@ -94,6 +97,7 @@ impl GpuStep {
 
         Self {
             n_slices: Self::N_SLICES_AFTER_LOSS.min(training.world.into()),
+            joins_slices: recipe.synchronised_norms().any(),
             is_deterministic: recipe.run.deterministic,
             optimizer: training.optimizer,
             teacher_bytes: if has_teacher_network {
@@ -145,6 +149,10 @@ impl GpuStep {
 
     /// Returns the bytes that a card needs for slices of `n_images`, with the [`ALLOWANCE`].
     pub fn bytes(&self, n_images: u64) -> u64 {
+        if self.joins_slices && self.n_slices > 1 {
+            return Self { n_slices: 1, ..*self }.bytes(n_images.saturating_mul(self.n_slices));
+        }
+
         let n_further = self.n_slices.saturating_sub(1) as f64;
         let mut further_gradients = n_further * self.parameter_bytes;
         if !self.is_deterministic {

@@ -165,6 +165,16 @@ impl fmt::Display for Method {
 }
 
 impl Recipe {
+    pub fn synchronised_norms(&self) -> SynchronisedNorms {
+        let training = &self.training;
+        let pretrains = training.linear.is_none();
+        let has_teacher = pretrains && self.method().has_momentum_teacher();
+        SynchronisedNorms {
+            student: pretrains && training.student_norm == StudentNormKind::Synchronised,
+            teacher: has_teacher && training.teacher_norm == TeacherNormKind::Synchronised,
+        }
+    }
+
     /// Three methods have the distance as their loss. Which of them a recipe is follows from its teacher.
     pub(super) fn name_method(&mut self) {
         let training = &mut self.training;
@@ -172,7 +182,7 @@ impl Recipe {
             training.loss = match training.teacher_norm {
                 _ if training.distill.is_some() => Method::Distillation,
                 TeacherNormKind::Momentum => Method::Momentum2Teacher,
-                TeacherNormKind::Batch => Method::Byol,
+                TeacherNormKind::Batch | TeacherNormKind::Synchronised => Method::Byol,
             };
         }
     }
@@ -196,4 +206,28 @@ pub enum TeacherNormKind {
     Momentum,
     /// Those of the rank's images alone, as in the student. The running statistics serve evaluations only.
     Batch,
+    /// Those of the whole batch.
+    Synchronised,
+}
+
+/// The same for the student.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum StudentNormKind {
+    Batch,
+    Synchronised,
+}
+
+/// Which networks normalise by the whole batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SynchronisedNorms {
+    pub student: bool,
+    pub teacher: bool,
+}
+
+impl SynchronisedNorms {
+    /// If so, each device computes all its images in one pass.
+    pub fn any(self) -> bool {
+        self.student || self.teacher
+    }
 }

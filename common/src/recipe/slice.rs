@@ -61,6 +61,13 @@ impl Slice {
         self.start.is_multiple_of(self.batch_per_rank) && self.end - self.start == self.batch_per_rank
     }
 
+    /// Cuts it into as many nearly equal groups as it has ranks' worth of images, and at least one. Returns their sizes.
+    pub fn in_ranks(self) -> impl Iterator<Item = u32> {
+        let n_images = self.n_images();
+        let n_groups = (n_images / self.batch_per_rank as u32).max(1);
+        (0..n_groups).map(move |i| n_images / n_groups + u32::from(i < n_images % n_groups))
+    }
+
     pub fn parts(self) -> impl Iterator<Item = RankPart> {
         let b = self.batch_per_rank;
         (self.start / b..self.end.div_ceil(b)).map(move |rank| {

@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::keys::{Key, key, keys};
 use super::method::LossKind;
 use super::schedule::LearningRateSchedule;
-use super::{Distillation, LinearHead, LossSees, Method, Recipe, TeacherNormKind, ViewKinds, WarmStart};
+use super::{
+    Distillation, LinearHead, LossSees, Method, Recipe, StudentNormKind, TeacherNormKind, ViewKinds,
+    WarmStart,
+};
 
 pub(super) mod network {
     use super::keys;
@@ -141,9 +144,12 @@ keys! {
         /// Initial weight of the batch in the teacher's statistics, which falls to 0 along a cosine; 1 as published.
         statistics_momentum: f64 = 1.0 => OF_METHOD, bounds: SHARE, in_head: Unused,
             idle: |it| without_teacher(it).or(key::teacher_norm.when(it.training.teacher_norm != TeacherNormKind::Momentum));
-        /// The teacher's BatchNorm: "momentum" blends the batch's statistics with their history; "batch" takes the batch's alone, which
-        /// is BYOL.
+        /// The teacher's BatchNorm: "momentum" blends the batch's statistics with their history; "batch" takes the rank's alone, which
+        /// is BYOL; "synchronised" takes those of all ranks.
         teacher_norm: TeacherNormKind = TeacherNormKind::Momentum => OF_METHOD, in_head: Unused, idle: without_teacher;
+        /// The student's BatchNorm: "batch" takes the statistics of each rank; "synchronised" takes those of all ranks, like PyTorch's
+        /// SyncBatchNorm.
+        student_norm: StudentNormKind = StudentNormKind::Batch => OF_METHOD, in_head: Unused;
         /// Running statistics: "global" for all ranks; "local" for each rank, as published.
         teacher_statistics: TeacherStatistics = TeacherStatistics::Global => OF_STATE;
 

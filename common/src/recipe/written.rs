@@ -10,8 +10,8 @@ use super::layers::{Layers, leaves, lookup};
 use super::resolved::{ResolvedEntry, ResolvedRecipe, ValueOrigin};
 use super::validate::{Checked, Validator};
 use super::{
-    Dtype, Inputs, Length, LossKind, Method, OptimizerKind, Recipe, Reduction, Training, WeightDecayOn,
-    WholeRanks, Windows, diagnostics, loss_function, loss_options, presets,
+    Dtype, Inputs, Length, LossKind, Method, OptimizerKind, Recipe, Reduction, TeacherStatistics, Training,
+    WeightDecayOn, WholeRanks, Windows, diagnostics, loss_function, loss_options, presets,
 };
 use crate::network::{Arch, BackboneSummary, PUBLISHED_CHANNELS, Stem};
 use crate::recipe::schedule::LearningRateSchedule;
@@ -165,6 +165,7 @@ impl Recipe {
         self.check_backbone(check)?;
         self.check_network(check)?;
         self.check_method(check)?;
+        self.check_norms(check)?;
         self.check_reduction(check)?;
         self.check_batch(check)?;
         self.check_schedule(check)?;
@@ -287,6 +288,25 @@ impl Recipe {
         } else if self.run.elastic && self.needs_whole_ranks() == Some(WholeRanks::LocalStatistics) {
             let problem = "does not work with teacher_statistics = \"local\", where each rank has its own statistics; leave out one of the two";
             check.refuse(key::run::elastic, &[key::teacher_statistics], problem)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// With a synchronised norm, a device computes its ranks as one slice, so nothing else can be kept for each of them.
+    fn check_norms(&self, check: &Validator<'_>) -> Checked {
+        let synchronised: &Key = match self.synchronised_norms() {
+            norms if norms.student => key::student_norm,
+            norms if norms.teacher => key::teacher_norm,
+            _ => return Ok(()),
+        };
+
+        if self.training.teacher_statistics == TeacherStatistics::Local {
+            let problem = "needs statistics that all ranks share; set teacher_statistics = \"global\"";
+            check.refuse(synchronised, &[key::teacher_statistics], problem)
+        } else if self.method().kind() != LossKind::Distance && !self.loss_sees_batch() {
+            let problem = "needs a loss that sees the whole batch; set loss_sees = \"batch\"";
+            check.refuse(synchronised, &[key::loss_sees], problem)
         } else {
             Ok(())
         }

@@ -1,4 +1,4 @@
-// An end of the autograd graph that adds gradients to buffers of the caller, and reports when it has done so.
+// Nodes of the autograd graph that call back: an end that adds gradients to buffers of the caller, and one that changes a gradient.
 #include "shim.h"
 
 #include <ATen/ops/_foreach_add.h>
@@ -7,7 +7,9 @@
 #include <torch/csrc/autograd/autograd.h>
 #include <torch/csrc/autograd/function.h>
 
+#include <algorithm>
 #include <map>
+#include <memory>
 #include <set>
 #include <utility>
 
@@ -69,6 +71,19 @@ struct AccumulateGradients : torch::autograd::Node {
   }
 };
 
+struct InterceptGradients : torch::autograd::Node {
+  // Returns a new tensor for the first gradient, or null.
+  std::function<at::Tensor*(at::Tensor* const*)> change;
+
+  variable_list apply(variable_list&& gradients) override {
+    if (!std::all_of(gradients.begin(), gradients.end(), [](const at::Tensor& one) { return one.defined(); })) return gradients;
+    std::vector<at::Tensor*> places;
+    for (at::Tensor& gradient : gradients) places.push_back(&gradient);
+    if (const std::unique_ptr<at::Tensor> changed{change(places.data())}) gradients[0] = *changed;
+    return gradients;
+  }
+};
+
 }  // namespace
 
 extern "C" {
@@ -103,6 +118,21 @@ char* m2t_use_again(at::Tensor* const* weights, size_t n) {
       nodes.insert(node.get());
     }
     for (AccumulateGradients* node : nodes) node->ends.push_back(node->buffers.size());
+  });
+}
+
+// Replaces each of the `n` tensors by an alias, whose gradients pass through `call`. Takes ownership of `context`, even if the call fails.
+char* m2t_intercept(at::Tensor* const* tensors, size_t n, at::Tensor* (*call)(void*, at::Tensor* const*), void (*drop)(void*),
+                    void* context) {
+  return m2t::guarded([&] {
+    const std::shared_ptr<void> owned(context, drop);
+    const auto node = std::make_shared<InterceptGradients>();
+    node->change = [call, owned](at::Tensor* const* gradients) { return call(owned.get(), gradients); };
+    for (const at::Tensor* tensor : c10::ArrayRef(tensors, n)) node->add_next_edge(torch::autograd::impl::gradient_edge(*tensor));
+    for (at::Tensor* tensor : c10::ArrayRef(tensors, n)) {
+      *tensor = tensor->variable_data();
+      torch::autograd::create_gradient_edge(*tensor, node);
+    }
   });
 }
 

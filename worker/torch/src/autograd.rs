@@ -1,13 +1,17 @@
-//! Gradients of weights: where they accumulate, and when they are complete.
+//! Gradients: where those of weights accumulate, when they are complete, and how to change one on its way.
 
 use std::ffi::c_void;
+use std::mem::ManuallyDrop;
 
+use parking_lot::Mutex;
 use tch::Tensor;
+use torch_sys::C_tensor;
 
 use crate::TorchError;
-use crate::shim::{checked, m2t_accumulate, m2t_gradients, m2t_use_again};
+use crate::shim::{checked, m2t_accumulate, m2t_gradients, m2t_intercept, m2t_use_again};
 
 type Callback = Box<dyn Fn() + Send + Sync>;
+type Change<const N: usize> = Mutex<Option<Box<dyn FnOnce([Tensor; N]) -> Option<Tensor> + Send>>>;
 
 /// Returns aliases of `weights` whose gradients every backward pass adds to `buffers`, which must begin as zeros, all in one operation. The
 /// thread of the pass then calls `ready`. A panic in `ready` aborts the process, as in every `extern "C"` function.
@@ -28,14 +32,14 @@ pub fn accumulate(
     let context = Box::into_raw(callback).cast::<c_void>();
 
     // SAFETY: both lists hold equally many live tensors. The shim owns `context` from now on, even if it fails, and
-    // passes it to `drop_callback` after its last use. The callback is `Send` and `Sync`, so any thread may call it.
+    // passes it to `drop_boxed` after its last use. The callback is `Send` and `Sync`, so any thread may call it.
     checked(unsafe {
         m2t_accumulate(
             weights.as_ptr(),
             buffers.as_ptr(),
             weights.len(),
             call_callback,
-            drop_callback,
+            drop_boxed::<Callback>,
             context,
         )
     })?;
@@ -52,6 +56,31 @@ pub fn use_again(weights: &[Tensor]) -> Vec<Tensor> {
     // SAFETY: the list holds that many live tensors, which nobody else uses.
     checked(unsafe { m2t_use_again(places.as_ptr(), places.len()) }).expect("an alias takes no memory");
     aliases
+}
+
+/// Returns aliases of `tensors` for one backward pass. Its thread calls `change` with the gradients of all aliases, and a result
+/// replaces that of the first. A panic in `change` aborts the process.
+pub fn intercept<const N: usize>(
+    mut tensors: [Tensor; N],
+    change: impl FnOnce([Tensor; N]) -> Option<Tensor> + Send + 'static,
+) -> [Tensor; N] {
+    let places = tensors.each_mut().map(Tensor::as_mut_ptr);
+    let change: Box<Change<N>> = Box::new(Mutex::new(Some(Box::new(change))));
+    let context = Box::into_raw(change).cast::<c_void>();
+
+    // SAFETY: the list holds N live tensors, which are owned. The shim owns `context` from now on, and passes it to `drop_boxed` after
+    // its last use. The closure is `Send` and behind a lock, so any thread may call it.
+    checked(unsafe {
+        m2t_intercept(
+            places.as_ptr(),
+            N,
+            call_change::<N>,
+            drop_boxed::<Change<N>>,
+            context,
+        )
+    })
+    .expect("an alias takes no memory");
+    tensors
 }
 
 /// Returns the gradients of `leaves`, given outputs with their gradients. tch has this only for single numbers.
@@ -76,14 +105,30 @@ pub(crate) fn gradients(outputs: &[[&Tensor; 2]], leaves: &[&Tensor]) -> Result<
 }
 
 extern "C" fn call_callback(context: *mut c_void) {
-    // SAFETY: `context` is the `Box<Callback>` of `accumulate`. The shim calls `drop_callback` last.
+    // SAFETY: `context` is the `Box<Callback>` of `accumulate`. The shim calls `drop_boxed` last.
     let callback = unsafe { &*context.cast::<Callback>() };
     callback();
 }
 
-extern "C" fn drop_callback(context: *mut c_void) {
+/// Returns null, or a tensor that the shim then owns.
+extern "C" fn call_change<const N: usize>(
+    context: *mut c_void,
+    gradients: *const *mut C_tensor,
+) -> *mut C_tensor {
+    // SAFETY: `context` is the `Box<Change<N>>` of `intercept`, and the shim passes a live gradient for each of the N aliases.
+    let change = unsafe { &*context.cast::<Change<N>>() }.lock().take();
+    // SAFETY: as above. Each clone counts its own reference.
+    let gradients = std::array::from_fn(|i| unsafe { Tensor::clone_from_ptr(*gradients.add(i)) });
+
+    let changed = change.and_then(|change| change(gradients));
+    changed.map_or(std::ptr::null_mut(), |tensor| {
+        ManuallyDrop::new(tensor).as_mut_ptr()
+    })
+}
+
+extern "C" fn drop_boxed<T>(context: *mut c_void) {
     // SAFETY: `context` comes from `Box::into_raw`. The shim calls this function once, after every other use.
-    drop(unsafe { Box::from_raw(context.cast::<Callback>()) });
+    drop(unsafe { Box::from_raw(context.cast::<T>()) });
 }
 
 #[cfg(test)]

@@ -54,6 +54,13 @@ unsafe extern "C" {
         drop: extern "C" fn(*mut c_void),
         context: *mut c_void,
     ) -> *mut c_char;
+    pub(crate) fn m2t_intercept(
+        tensors: *const *mut C_tensor,
+        n: usize,
+        call: extern "C" fn(*mut c_void, *const *mut C_tensor) -> *mut C_tensor,
+        drop: extern "C" fn(*mut c_void),
+        context: *mut c_void,
+    ) -> *mut c_char;
     pub(crate) fn m2t_use_again(weights: *const *mut C_tensor, n: usize) -> *mut c_char;
     pub(crate) fn m2t_gradients(
         outputs: *const *const C_tensor,

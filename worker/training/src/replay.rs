@@ -1,5 +1,5 @@
 //! Repeats the generations of a ledger on one device. The result of an elastic run depends on each generation's slices, but
-//! not on the devices that computed them.
+//! not on the devices that computed them. With synchronised norms, one device repeats a group only up to rounding.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

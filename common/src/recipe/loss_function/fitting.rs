@@ -47,7 +47,7 @@ impl Recipe {
     /// is, until `m2t elastic` lets it be cut.
     pub fn gathers_outputs(&self, n_slices: u32) -> bool {
         let training = &self.training;
-        let has_slices = n_slices > 1 || self.run.elastic;
+        let has_slices = n_slices > 1 || training.world > 1 || self.run.elastic;
         let needs_batch = || {
             training
                 .function()

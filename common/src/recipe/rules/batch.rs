@@ -100,6 +100,7 @@ fn gpu_step(draft: &Draft<'_>, method: Method) -> Option<GpuStep> {
     )
     .with_loss(&draft.recipe, &views);
     step.n_slices = GpuStep::N_SLICES_AFTER_LOSS.min(draft.automatic()?.devices.n_devices.into());
+    step.joins_slices = draft.recipe.synchronised_norms().any();
     step.is_deterministic = draft.recipe.run.deterministic;
     step.optimizer = draft.recipe.training.optimizer;
     step.teacher_bytes = draft.facts.teacher.as_ref().map_or(0, teacher_bytes);

@@ -72,6 +72,8 @@ fn wrong_types_and_names_are_refused_with_what_belongs_there() {
         optimizer = "adamw" | momentum=1 | --set momentum=1: | below 1 for AdamW
         reduction = "exact16" | dtype=float64 | --set dtype=float64: | float64 & write "exact"
         reduction = "exact16" ⏎ batch = 512 | world=256 | --set world=256: | 128 ranks & "exact32"
+        teacher_statistics = "local" | student_norm=synchronised | --set student_norm=synchronised: | statistics that all ranks share & "global"
+        loss = "infonce" ⏎ loss_sees = "rank" | teacher_norm=synchronised | --set teacher_norm=synchronised: | sees the whole batch
          | augment.rotation=90 | --set augment.rotation=90: | did you mean `augment.quarter_turn_p`
          | image_size=96 | --set image_size=96: | did you mean `pixels`
         btach = 8 | augment.heu=0.1 |  | did you mean `batch` & did you mean `augment.hue`

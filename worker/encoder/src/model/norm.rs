@@ -2,6 +2,8 @@
 //!
 //! None of them changes the state. The caller keeps the statistics of a forward pass until the step commits.
 
+pub mod groups;
+
 use std::sync::Arc;
 
 pub use m2t_common::network::EPSILON;
@@ -216,17 +218,29 @@ impl<N: Normalise> Normalise for PartlyFixedNorm<'_, N> {
         }
 
         let [mean, var] = self.fixed.layer(layer);
-        let by = statistics(&mean, &var);
-        let operands = [&x, affine.weight, affine.bias];
-        if operands
-            .into_iter()
-            .chain(epilogue.residual())
-            .any(Tensor::requires_grad)
-        {
-            norm::fixed_norm(&x, affine, by, self.fixed.epsilon(layer), epilogue).expect(SHAPES)
-        } else {
-            norm::normalise(x, affine, by, self.fixed.epsilon(layer), epilogue).expect(SHAPES)
-        }
+        by_fixed(
+            x,
+            affine,
+            statistics(&mean, &var),
+            self.fixed.epsilon(layer),
+            epilogue,
+        )
+    }
+}
+
+/// Normalises by statistics without a gradient, and records a backward pass if any operand needs one.
+fn by_fixed(
+    x: Tensor,
+    affine: Affine<'_>,
+    by: norm::Statistics<'_>,
+    epsilon: f64,
+    epilogue: Epilogue<'_>,
+) -> Tensor {
+    let operands = [&x, affine.weight, affine.bias].into_iter();
+    if operands.chain(epilogue.residual()).any(Tensor::requires_grad) {
+        norm::fixed_norm(&x, affine, by, epsilon, epilogue).expect(SHAPES)
+    } else {
+        norm::normalise(x, affine, by, epsilon, epilogue).expect(SHAPES)
     }
 }
 

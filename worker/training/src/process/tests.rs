@@ -10,6 +10,7 @@ mod pair;
 mod promises;
 mod regroups;
 mod run;
+mod synchronised;
 
 use m2t_encoder::hardware::Hardware;
 
@@ -51,6 +52,7 @@ table! {
     whole_batch_with_state: Experiment::of("loss_function=dino loss_options.n_prototypes=8 views.small=1 optimizer=adamw lr256=0.02"),
     loss_of_fixed_size: Experiment::of("loss_sees=rank lr256=0.02").with_loss(LOSS_OF_FIXED_SIZE).keeping_whole_ranks(),
     muon: Experiment::of("optimizer=muon lr256=0.02 clip_grad_norm=1 reduction=exact16"),
+    synchronised_norms: Experiment::of("student_norm=synchronised teacher_norm=synchronised dtype=float64 lr256=0.005"),
     distillation: Experiment::distillation(),
     linear_head: Experiment::linear_head(),
 }

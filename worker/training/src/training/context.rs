@@ -6,7 +6,7 @@ use anyhow::{Context, bail, ensure};
 use m2t_common::protocol::report::DeviceEvent;
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::recipe::TrainingPlan;
-use m2t_common::{Rank, Slice};
+use m2t_common::{Placement, Rank, Slice};
 use m2t_data::Index;
 
 use crate::link::EventSink;
@@ -17,6 +17,8 @@ use crate::training::step::Share;
 pub struct GenerationContext<'a> {
     pub config: &'a GenerationConfig,
     pub plan: TrainingPlan,
+    /// That of the configuration, with one slice for each device if norms are synchronised.
+    pub placement: Placement,
     /// The ranks whose local statistics this device keeps.
     pub ranks: Vec<Rank>,
     /// The slices of all devices, in batch order.
@@ -40,7 +42,12 @@ impl<'a> GenerationContext<'a> {
         let plan = config.plan()?;
         let training = &config.recipe.training;
         let slice = |positions| Slice::new(positions, training.batch_per_rank());
-        let by_device = config.placement.slices(training.batch_per_rank());
+        let placement = if config.recipe.synchronised_norms().any() {
+            config.placement.joined(training.batch_per_rank())
+        } else {
+            config.placement.clone()
+        };
+        let by_device = placement.slices(training.batch_per_rank());
         let position = config.placement.index_of(&config.device);
         let position = position.with_context(|| format!("device {} hosts no rank", config.device))?;
         let slices = Vec::from_iter(by_device.iter().flatten().cloned().map(slice));
@@ -61,6 +68,7 @@ impl<'a> GenerationContext<'a> {
         Ok(Self {
             config,
             plan,
+            placement,
             ranks: config.placement.devices[position].ranks.clone(),
             slices,
             own_slices: by_device[position].iter().cloned().map(slice).collect(),

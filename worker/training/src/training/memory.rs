@@ -22,9 +22,17 @@ pub(super) fn within_memory<T>(
 ) -> Result<T, GroupExit> {
     let slices = context.own_slices.iter().chain(checked);
     let n_images = slices.map(|slice| slice.n_images()).max().unwrap_or(0);
-    let is_larger = n_images > context.config.recipe.training.batch_per_rank();
+    let recipe = &context.config.recipe;
+    let n_ranks = n_images.div_ceil(recipe.training.batch_per_rank()) as usize;
+    // With synchronised norms, a slice is the whole share of its device, and no other cut would make it smaller.
+    let is_joined = recipe.synchronised_norms().any();
+    let is_larger = n_ranks > 1 && !is_joined;
+    let n_hosted = if is_joined {
+        n_ranks
+    } else {
+        context.own_slices.len()
+    };
     let images = context.gpu_views.as_ref().filter(|gpu| gpu.can_give_way());
-    let n_hosted = context.own_slices.len();
     let has_trained = matches!(context.config.start_from, StateSource::Peer { step, .. } if step.0 > 0);
     let has_taken_over = n_hosted > 1 && has_trained;
     if !is_larger && !has_taken_over && images.is_none() {

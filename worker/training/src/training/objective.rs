@@ -29,7 +29,8 @@ use m2t_common::recipe::{EncoderKind, Method, Recipe};
 use m2t_common::{Slice, Step};
 use m2t_data::Index;
 use m2t_data::loader::PrecomputedFeatures;
-use m2t_encoder::model::norm::{BatchNorm, PartlyFixedNorm, Statistics, TeacherNorm};
+use m2t_encoder::model::norm::groups::{Grouped, NormGroups, RunningNorm};
+use m2t_encoder::model::norm::{PartlyFixedNorm, Statistics, TeacherNorm};
 use m2t_encoder::state::{State, StatisticsSet};
 use m2t_weights::state_spec::StateSpec;
 use tch::{Device, Kind, Tensor};
@@ -150,6 +151,8 @@ pub struct StepModel<'a> {
     pub statistics: &'a StatisticsSet,
     /// So many of the first norms keep their statistics, and normalise by them.
     pub n_fixed_norms: usize,
+    pub student_groups: NormGroups,
+    pub teacher_groups: NormGroups,
     pub step: Step,
     pub rates: Rates,
     /// Of the schedule: 1 in the first step.
@@ -158,20 +161,27 @@ pub struct StepModel<'a> {
 
 impl<'a> StepModel<'a> {
     /// Returns the student's BatchNorm, with its own copy of the running statistics.
-    fn student_norm(&self) -> PartlyFixedNorm<'a, BatchNorm> {
-        self.partly_fixed(&self.statistics.student, BatchNorm::new)
+    fn student_norm(&self) -> PartlyFixedNorm<'a, RunningNorm> {
+        self.partly_fixed(&self.statistics.student, |history| {
+            RunningNorm::new(history, &self.student_groups)
+        })
     }
 
     /// Returns the same for a teacher that normalises by its batch.
-    fn teacher_norm(&self) -> PartlyFixedNorm<'a, BatchNorm> {
-        self.partly_fixed(&self.statistics.teacher, BatchNorm::new)
+    fn teacher_norm(&self) -> PartlyFixedNorm<'a, RunningNorm> {
+        self.partly_fixed(&self.statistics.teacher, |history| {
+            RunningNorm::new(history, &self.teacher_groups)
+        })
     }
 
     /// Returns the teacher's BatchNorm with momentum statistics, for one view.
-    fn momentum_norm(&self) -> PartlyFixedNorm<'a, TeacherNorm> {
+    fn momentum_norm(&self) -> PartlyFixedNorm<'a, Grouped<TeacherNorm>> {
+        let NormGroups::Own(sizes) = &self.teacher_groups else {
+            unreachable!("momentum statistics are not synchronised")
+        };
         let alpha = self.rates.statistics_momentum;
         self.partly_fixed(&self.statistics.teacher, |history| {
-            TeacherNorm::new(history, alpha)
+            Grouped::new(sizes, || TeacherNorm::new(history, alpha))
         })
     }
 
@@ -207,7 +217,8 @@ pub struct SliceLoss {
     by_image: Vec<Tensor>,
     /// What each term and each kind of view adds to the mean.
     pub parts: BTreeMap<String, Tensor>,
-    /// What other slices get of it if the loss sees the whole batch: its outputs, and from the first slice the loss's next buffers.
+    /// What other slices get of it. If the loss sees the whole batch, these are its outputs, and from the first slice the loss's next
+    /// buffers. The rows of synchronised norms follow.
     pub exchanged: Vec<Tensor>,
 }
 

@@ -14,6 +14,7 @@ mod gradients;
 mod loss_scale;
 mod pass;
 mod reducing;
+mod synchronising;
 mod waits;
 mod weights;
 
@@ -25,7 +26,7 @@ use m2t_common::protocol::report::LossScaling;
 use m2t_common::protocol::verification::PassedCheck;
 use m2t_common::quality::Measures;
 use m2t_common::recipe::schedule::Schedule;
-use m2t_common::recipe::{Recipe, WarmStart};
+use m2t_common::recipe::{Recipe, SynchronisedNorms, WarmStart};
 use m2t_common::{Rank, Slice};
 use m2t_encoder::state::{State, activations, trained_part};
 use m2t_torch::TorchError;
@@ -44,6 +45,7 @@ use gathering::Gathered;
 use gradients::GradientBuffers;
 use loss_scale::LossScale;
 use pass::Pass;
+use synchronising::NormExchange;
 use waits::PeerWaits;
 use weights::Weights;
 
@@ -70,11 +72,14 @@ pub struct Trainer<'a> {
     clip_grad_norm: f64,
     summation: Summation,
     /// Whatever waits for the group between two commits must count here.
-    pub waits: PeerWaits,
+    pub waits: Arc<PeerWaits>,
     /// The objective again, if the slices exchange their outputs for its loss.
     gathering: Option<&'a dyn ViewObjective>,
     /// The outputs of the whole batch in the last attempt, from which a check computes the loss again.
     table: Option<Tensor>,
+    synchronised: SynchronisedNorms,
+    /// The exchanges of the last attempt, if norms are synchronised with other devices.
+    norms: Option<Arc<NormExchange>>,
     /// Whether its one rank stands for the whole batch.
     is_trial: bool,
     /// The first layers, whose statistics the recipe fixes.
@@ -188,12 +193,19 @@ impl<'a> Trainer<'a> {
 
         let has_momentum_teacher = recipe.method().has_momentum_teacher();
         let gathers = recipe.gathers_outputs(share.n_slices);
+        let synchronised = recipe.synchronised_norms();
+        assert!(
+            share.own.len() == 1 || !synchronised.any(),
+            "a synchronised norm needs all images of its device in one pass"
+        );
         Self {
             gathering: objective.of_views().filter(|_| gathers),
             table: None,
+            synchronised,
+            norms: None,
             is_trial: false,
             fixed: spec.with_fixed_statistics(&training.warm_start),
-            waits: PeerWaits::of(&*summation.group),
+            waits: Arc::new(PeerWaits::of(&*summation.group)),
             buckets,
             has_momentum_teacher,
             weights: Weights::of(
@@ -285,6 +297,9 @@ impl<'a> Trainer<'a> {
     fn compute(&mut self, batch: &[Vec<Tensor>], at: &Schedule) -> Result<PendingStep, StepError> {
         let mut pending = self.begin();
         self.table = None;
+        let has_peers = self.synchronised.any() && self.group().size() > 1;
+        self.norms = has_peers.then(|| NormExchange::with(&self.summation, &self.waits));
+
         if let Some(objective) = self.gathering {
             pending.gathered = Some(self.gather_and_learn(&mut pending, objective, batch, at)?);
             return Ok(pending);
@@ -322,15 +337,21 @@ impl<'a> Trainer<'a> {
         let pass = self.pass(local_index, inputs, at)?;
         let slice = pass.slice;
 
-        // The last pass of the last slice fills the buckets.
+        // The last pass of the last slice fills the buckets. All devices must start their collectives in one order, so the buckets
+        // wait for the end of a backward pass that has its own.
         let is_last = local_index + 1 == self.slices.len();
+        let must_wait = self.synchronised.student && self.norms.is_some();
+        let spec = &self.state.spec;
         let mut output = pass.learn(passes, || {
-            if is_last {
-                let terms = self.gradients.terms(&self.summation);
-                let reducer = self.reducer.start(self.buckets(), terms, &self.summation);
-                pending.reducer = Some((reducer, pass.begin_last_backward()));
+            if is_last && !must_wait {
+                let done = self.objective.done_before_last_pass();
+                pending.reducer = Some(self.start_reduction(done.chain(spec.loss_parameters.clone())));
             }
         })?;
+        if must_wait {
+            let first = spec.omitted.n_parameters + self.buckets().n_frozen;
+            pending.reducer = Some(self.start_reduction(first..spec.layout.parameters.len()));
+        }
 
         if let Some(features) = output.features.take()
             && let Some(probe) = &self.start().online_probe
@@ -343,6 +364,22 @@ impl<'a> Trainer<'a> {
 
         pending.outputs.push((slice, output));
         Ok(())
+    }
+
+    /// Starts to sum the buckets, and returns the moment. `complete` are the parameters of the layout that get no further gradient.
+    fn start_reduction(
+        &self,
+        complete: impl Iterator<Item = usize>,
+    ) -> (GradientReducer, Result<Moment, TorchError>) {
+        let terms = self.gradients.terms(&self.summation);
+        let reducer = self.reducer.start(self.buckets(), terms, &self.summation);
+
+        let device = self.state.device();
+        for parameter in complete {
+            let trained = parameter - self.state.spec.omitted.n_parameters;
+            self.buckets().readiness.mark_ready(trained, device);
+        }
+        (reducer, Moment::record(device))
     }
 
     /// Returns the pass of a hosted slice in the next step. Fails if the group is broken, to spare work on a step that cannot finish.
@@ -361,6 +398,7 @@ impl<'a> Trainer<'a> {
             statistics: self.start().statistics.for_rank(slice.first_rank()),
             at,
             gradient: self.gradients.of_slice(local_index),
+            norms: self.norms.clone(),
         })
     }
 

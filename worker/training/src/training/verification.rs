@@ -105,13 +105,14 @@ impl Verifier<'_, '_> {
             return Ok(None);
         }
 
-        let pairs = pairs(&config.placement, &self.agreement.classes, step.0 / every);
+        let placement = &self.member.context.placement;
+        let pairs = pairs(placement, &self.agreement.classes, step.0 / every);
         let agreed = if pairs.is_empty() {
             pairs
         } else {
             self.compare(own, &pairs, reduced.as_ref().ok())?
         };
-        Ok(Some(PassedCheck::of(&config.placement, &agreed, is_last)))
+        Ok(Some(PassedCheck::of(placement, &agreed, is_last)))
     }
 
     /// Returns the pairs that agree, and looks into the others.
@@ -274,7 +275,9 @@ impl Verifier<'_, '_> {
         let fingerprints = self.exchange(&own, group.size(), check)?;
         let state = hash_of_state(self.member.trainer.state());
         let training = &self.member.recipe().training;
-        let has_shapes_of_trial = slice.n_images() == training.batch_per_rank() && !training.drops_anything();
+        let has_shapes_of_trial = slice.n_images() == training.batch_per_rank()
+            && !training.drops_anything()
+            && !self.member.recipe().synchronised_norms().any();
         let model = if has_shapes_of_trial {
             0
         } else {

@@ -12,6 +12,8 @@ use super::run::{Course, Run};
 
 pub(super) const N_STEPS: u64 = 4;
 pub(super) const N_SAMPLES: u64 = 32;
+/// Far more than a test tries in any step.
+pub(super) const MOST_OPERATIONS: usize = 64;
 
 const ENCODER: &str =
     "arch = 'resnet18'\nchannels = 4\npixels = 16\nworld = 4\nbatch = 16\nwarmup_epochs = 0\n";
@@ -99,6 +101,30 @@ impl Experiment {
     /// Returns the course of one device that nothing disturbs.
     pub(super) fn calm(&self) -> Course {
         Run::of(self).finish(&["a"])
+    }
+
+    /// Fails unless two courses have equal bits. With synchronised norms, other shares of the devices may round differently.
+    #[track_caller]
+    pub(super) fn assert_same(&self, found: &Course, expected: &Course) {
+        if self.is_synchronised() {
+            let distance = found.distance(expected);
+            assert!(distance < 1e-10, "the courses differ by {distance:e}");
+        } else {
+            assert_eq!(
+                (&found.digest, &found.losses),
+                (&expected.digest, &expected.losses)
+            );
+        }
+    }
+
+    pub(super) fn is_synchronised(&self) -> bool {
+        self.recipe().synchronised_norms().any()
+    }
+
+    /// Returns the numbers of a step's operations in which tests step in. Synchronised norms have more than a hundred that are alike.
+    pub(super) fn operations(&self) -> impl Iterator<Item = usize> + use<> {
+        let stride = if self.is_synchronised() { 19 } else { 1 };
+        (0..MOST_OPERATIONS).map(move |number| number * stride)
     }
 
     /// Returns an empty folder, which lasts as long as the experiment.

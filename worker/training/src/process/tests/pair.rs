@@ -39,7 +39,13 @@ pub(super) fn untapped() -> Tap {
 impl Pair {
     /// Takes the run's first step, after which each device has a state and an objective.
     pub(super) fn of(experiment: &Experiment) -> Self {
-        let mut run = Run::of(experiment);
+        // Generated inputs are those of a rank, and a synchronised norm takes all images of a device at once.
+        let world = if experiment.is_synchronised() {
+            "world=2"
+        } else {
+            ""
+        };
+        let mut run = Run::of(&experiment.with(world));
         run.train(&MACHINES, End::Regroup(1));
         Self(run)
     }

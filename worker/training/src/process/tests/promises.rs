@@ -8,13 +8,11 @@ use m2t_common::{Placement, Step};
 use m2t_encoder::hardware::Hardware;
 use m2t_torch::TorchError;
 
-use super::experiment::Experiment;
+use super::experiment::{Experiment, MOST_OPERATIONS};
 use super::pair::{Pair, Tap, untapped};
 use super::run::{End, Run, id};
 use crate::training::reduction::StepError;
 
-/// Far more than any step has.
-const MOST_OPERATIONS: usize = 64;
 /// How long a slow device comes after its peer.
 const DELAY: Duration = Duration::from_millis(300);
 
@@ -28,7 +26,7 @@ pub(super) fn aborted_step(experiment: &Experiment) {
     assert_ne!(calm.digests(), before);
 
     let mut troubled = Pair::of(experiment);
-    for broken in 0..MOST_OPERATIONS {
+    for broken in experiment.operations() {
         let breaking: Tap = Box::new(move |number| match number == broken {
             true => Err(TorchError::Aborted),
             false => Ok(()),
@@ -54,7 +52,7 @@ pub(super) fn lost_machine(experiment: &Experiment) {
         _ => None,
     });
     assert_eq!(of_broken_groups, [Step(1); 2]);
-    assert_eq!(run.finish(&["b", "c"]), experiment.calm());
+    experiment.assert_same(&run.finish(&["b", "c"]), &experiment.calm());
 }
 
 /// A new machine, and one that is behind, get the whole state from a peer. No placement changes a bit.
@@ -63,7 +61,7 @@ pub(super) fn joining_machine(experiment: &Experiment) {
     run.train(&["b", "c"], End::Regroup(1));
     run.train(&["b"], End::Regroup(3));
 
-    assert_eq!(run.finish(&["a", "b", "c", "d"]), experiment.calm());
+    experiment.assert_same(&run.finish(&["a", "b", "c", "d"]), &experiment.calm());
 }
 
 /// An elastic run loses no step when a machine leaves or joins. Its devices can check each other, and its result depends only on
@@ -88,7 +86,7 @@ pub(super) fn elastic_slices(experiment: &Experiment) {
         &Placement::of_slices([(id("a"), sizes)], batch_per_rank),
         End::Regroup(3),
     );
-    assert_eq!(alone.finish(&["a"]), course);
+    experiment.assert_same(&alone.finish(&["a"]), &course);
 }
 
 /// A device reports its wait for a slow one as a wait for peers, in whichever operation of the step that is.
@@ -98,7 +96,7 @@ pub(super) fn slow_device(experiment: &Experiment) {
     let mut pair = Pair::of(&experiment.with(&format!("steps={}", 2 * MOST_OPERATIONS)));
     let mut waits = Vec::new();
 
-    for late in 0..MOST_OPERATIONS {
+    for late in experiment.operations() {
         let arrival = Arc::new(OnceLock::new());
         let [healthy, _] = pair.step(late_in(late, &arrival)).map(Result::unwrap);
         if arrival.get().is_none() {
@@ -157,7 +155,7 @@ pub(super) fn verified_step(experiment: &Experiment) {
 
     run.desynced.insert(id("a"));
     run.usual.n_mismatches = 1;
-    assert_eq!(run.finish(&machines), experiment.calm());
+    experiment.assert_same(&run.finish(&machines), &experiment.calm());
     run.assert_verified();
 }
 
@@ -167,7 +165,7 @@ pub(super) fn resume(experiment: &Experiment) {
     run.train(&["a", "b"], End::Stop(1));
     run.train(&["a"], End::Stop(2));
 
-    assert_eq!(run.finish(&["a", "b"]), experiment.calm());
+    experiment.assert_same(&run.finish(&["a", "b"]), &experiment.calm());
 }
 
 /// A GPU computes what a CPU does, also in PyTorch's strict mode. It must be open before an experiment first uses libtorch.

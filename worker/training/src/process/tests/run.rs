@@ -12,10 +12,12 @@ use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::placement::{Planner, PreferredRanks, Slowdowns};
 use m2t_common::protocol::report::{DeviceEvent, StepReport};
 use m2t_common::protocol::trainer::{GenerationConfig, OutputKind, Prepare};
-use m2t_common::{DeviceId, DeviceIndex, Generation, Placement, Step};
+use m2t_common::{DeviceId, DeviceIndex, Generation, Placement, Rank, Step};
 use m2t_encoder::hardware::Hardware;
-use m2t_encoder::state::State;
+use m2t_encoder::model::to_vec;
+use m2t_encoder::state::{State, StatisticsSet};
 use parking_lot::Mutex;
+use tch::{Kind, Tensor};
 
 use super::experiment::{Experiment, N_SAMPLES, N_STEPS};
 use crate::link::membership::Membership;
@@ -57,6 +59,8 @@ pub(super) struct Course {
     pub(super) digest: String,
     /// The losses of each step's ranks.
     pub(super) losses: BTreeMap<Step, Vec<f64>>,
+    /// The weights, the optimizer's buffers and the statistics.
+    state: Vec<Vec<f64>>,
 }
 
 /// Keeps the events of all devices, and passes the rendezvous on.
@@ -83,6 +87,28 @@ pub(super) fn id(machine: &str) -> DeviceId {
     DeviceId {
         machine: machine.parse().unwrap(),
         index: DeviceIndex(0),
+    }
+}
+
+impl Course {
+    /// Returns the largest difference within the losses or a vector of the state, relative to that vector's largest number.
+    pub(super) fn distance(&self, other: &Self) -> f64 {
+        let vectors = |course: &Self| {
+            Vec::from_iter(
+                course
+                    .losses
+                    .values()
+                    .chain(&course.state)
+                    .map(|own| Tensor::from_slice(own)),
+            )
+        };
+        let pairs = vectors(self).into_iter().zip_eq(vectors(other));
+        let distances = pairs.map(|(own, other)| {
+            ((own - &other).abs().max() / other.abs().max())
+                .abs()
+                .double_value(&[])
+        });
+        distances.max_by(f64::total_cmp).unwrap()
     }
 }
 
@@ -151,8 +177,19 @@ impl Run {
         assert!(losses.keys().map(|step| step.0).eq(1..=N_STEPS), "{losses:?}");
         assert!(!losses.values().all_equal(), "{losses:?}");
 
-        let digest = digests.swap_remove(0);
-        Course { digest, losses }
+        let state = self.state(machines[0]);
+        let StatisticsSet { student, teacher } = state.statistics.for_rank(Rank(0));
+        let mut vectors = state.vectors();
+        vectors.extend([&student.mean, &student.var, &teacher.mean, &teacher.var].map(Tensor::shallow_clone));
+        Course {
+            digest: digests.swap_remove(0),
+            losses,
+            state: Vec::from_iter(
+                vectors
+                    .iter()
+                    .map(|vector| to_vec::<f64>(&vector.to_kind(Kind::Double))),
+            ),
+        }
     }
 
     /// Runs a generation on these machines, and returns its placement.

@@ -97,8 +97,8 @@ impl Objective for Distillation {
                 self.network
                     .project_with_patches(&inputs[0], model.student, &mut norm);
             let targets = targets.tensor_split_indices([projection.size()[1]], 1);
-            let of_patches = ImageLosses::of(distance(&patches, &targets[1].reshape_as(&patches)));
-            let pooled = ImageLosses::of(distance(&projection, &targets[0]));
+            let of_patches = ImageLosses::of(&distance(&patches, &targets[1].reshape_as(&patches)));
+            let pooled = ImageLosses::of(&distance(&projection, &targets[0]));
             (features, with_patches(pooled, of_patches, self.patch_share))
         } else {
             let dropped = self.dropping.of_views(inputs, 0..1, model.share_left);
@@ -106,12 +106,12 @@ impl Objective for Distillation {
                 .network
                 .features_dropping(&inputs[0], &dropped, model.student, &mut norm); // [B, d]
             let projection = self.network.project_features(&features, model.student, &mut norm); // [B, z], unit length
-            (features, ImageLosses::of(distance(&projection, targets)))
+            (features, ImageLosses::of(&distance(&projection, targets)))
         };
 
         SliceOutput {
             loss: backward.last(&losses),
-            statistics: StatisticsChanges::of_student(norm.rest.running),
+            statistics: StatisticsChanges::of_student(norm.rest.into_running()),
             features: Some(features.detach()),
         }
     }

@@ -14,7 +14,7 @@ pub struct ImageLosses {
 }
 
 impl ImageLosses {
-    pub(super) fn of(by_image: Tensor) -> Self {
+    pub(super) fn of(by_image: &Tensor) -> Self {
         Self {
             mean: by_image.mean(None),
             by_image: by_image.detach(),

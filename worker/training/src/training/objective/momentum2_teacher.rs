@@ -48,10 +48,10 @@ impl ViewObjective for Momentum2Teacher {
                 let weight = model.rates.statistics_momentum;
                 StatisticsChange::Blend { views, weight }
             }
-            TeacherNormKind::Batch => {
+            TeacherNormKind::Batch | TeacherNormKind::Synchronised => {
                 let mut norm = model.teacher_norm();
                 k.extend(large.iter().map(|view| self.target(model, view, &mut norm)));
-                StatisticsChange::Replace(norm.rest.running)
+                StatisticsChange::Replace(norm.rest.into_running())
             }
         };
         Some(Targets {
@@ -92,7 +92,7 @@ impl ViewObjective for Momentum2Teacher {
                     views: vec![outputs],
                 });
             }
-            running = Some(norm.rest.running);
+            running = Some(norm.rest.into_running());
         }
         running.expect("the large views come last")
     }

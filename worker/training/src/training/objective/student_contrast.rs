@@ -45,7 +45,7 @@ impl ViewObjective for StudentContrast {
             let mut norm = model.student_norm();
             let features = network.features_dropping(&images, &dropped, weights, &mut norm); // [n·B, d]
             let z = head::forward(network.heads.projector, &features, weights, &mut norm); // [n·B, z]
-            running.get_or_insert(norm.rest.running);
+            running.get_or_insert_with(|| norm.rest.into_running());
 
             let projections = self.0.prepared(&z, weights).chunk(n, 0);
             let of_views = features.chunk(n, 0).into_iter().zip(projections);

@@ -263,7 +263,7 @@ impl ComparedViews {
 
     fn built_in(&self, view: usize, prediction: &Tensor, targets: &[Tensor], target: usize) -> ImageLosses {
         let second = &targets[self.second_of(view, target)];
-        ImageLosses::of(match self.method.kind() {
+        ImageLosses::of(&match self.method.kind() {
             LossKind::Distance => distance(prediction, &targets[target]),
             _ => info_nce(prediction, [second, &targets[target]], self.temperature),
         })
@@ -292,7 +292,7 @@ impl ComparedViews {
             let own = by_pair.detach().slice(0, first, end, 1).mean_dim(1, false, None);
             backward.log(&format!("{}_views", group.kind), &own.sum(None));
         }
-        ImageLosses::of(by_pair.sum_dim_intlist(0, false, None))
+        ImageLosses::of(&by_pair.sum_dim_intlist(0, false, None))
     }
 
     /// Returns the kinds of views whose losses are measures of their own: all, if there are several.

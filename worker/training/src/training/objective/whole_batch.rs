@@ -1,6 +1,6 @@
 //! A loss on the whole batch: a slice's outputs become rows of one table, and each slice gets its rows of the table's gradient.
 //!
-//! BatchNorm still sees one slice, so the result is that of one process that runs the slices one after the other before its loss.
+//! Unless it is synchronised, BatchNorm still sees one slice, so the result is that of one process that runs the slices one after the other before its loss.
 
 use itertools::{Itertools, izip};
 use m2t_common::Slice;

@@ -7,6 +7,7 @@ use tch::Tensor;
 
 use super::gathering::Gathered;
 use super::pass::Pass;
+use super::synchronising::NormExchange;
 use super::{PendingStep, ReducedStep, Trainer};
 use crate::training::objective::{Backward, SliceOutput};
 use crate::training::reduction::StepError;
@@ -101,6 +102,7 @@ impl Trainer<'_> {
             statistics: statistics.for_rank(slice.first_rank()),
             at,
             gradient: self.gradients.of_slice(self.slices.len() - 1),
+            norms: self.norms.as_deref().map(NormExchange::again),
         };
 
         let output = pass.learn(|pass, backward| self.passes_of_check(pass, backward), || {})?;

@@ -4,13 +4,15 @@ use std::sync::Arc;
 
 use m2t_common::Slice;
 use m2t_common::recipe::schedule::Schedule;
+use m2t_encoder::model::norm::groups::NormGroups;
 use m2t_encoder::progress::{self, LongCall};
 use m2t_encoder::state::{Parameters, StatisticsSet};
-use m2t_torch::stream::{Moment, upload_tensor};
-use m2t_torch::{TorchError, autograd};
+use m2t_torch::autograd;
+use m2t_torch::stream::upload_tensor;
 use tch::{Kind, Tensor};
 
 use super::Trainer;
+use super::synchronising::NormExchange;
 use crate::training::objective::views::{Targets, ViewObjective};
 use crate::training::objective::whole_batch::SliceForward;
 use crate::training::objective::{Backward, SliceOutput, StepModel};
@@ -24,6 +26,8 @@ pub(super) struct Pass<'a> {
     pub(super) statistics: &'a StatisticsSet,
     pub(super) at: &'a Schedule,
     pub(super) gradient: &'a Parameters,
+    /// Present if norms are synchronised with other devices.
+    pub(super) norms: Option<Arc<NormExchange>>,
 }
 
 impl Pass<'_> {
@@ -37,7 +41,11 @@ impl Pass<'_> {
         let _ = self.gradient.flat.shallow_clone().zero_();
 
         let loss_scale = self.trainer.loss_scale.map_or(1.0, |scale| scale.attempt.scale);
-        passes(self, Backward::new(self.slice.weight() * loss_scale, before_last))
+        let mut output = passes(self, Backward::new(self.slice.weight() * loss_scale, before_last))?;
+        if let Some(norms) = &self.norms {
+            output.loss.exchanged.extend(norms.finish()?);
+        }
+        Ok(output)
     }
 
     /// Runs all passes, with a loss that sees only this slice.
@@ -71,23 +79,23 @@ impl Pass<'_> {
             teacher: &self.trainer.weights.teacher,
             statistics: self.statistics,
             n_fixed_norms: self.trainer.fixed.n_norms,
+            student_groups: self.groups(self.trainer.synchronised.student),
+            teacher_groups: self.groups(self.trainer.synchronised.teacher),
             step,
             rates: self.at.at(step),
             share_left: self.at.share_after(step),
         }
     }
 
-    /// Reports the gradients that are complete before the last backward pass, and returns the moment at which that begins.
-    pub(super) fn begin_last_backward(&self) -> Result<Moment, TorchError> {
-        let Trainer { state, objective, .. } = self.trainer;
-        let readiness = &self.trainer.buckets().readiness;
-        for parameter in objective
-            .done_before_last_pass()
-            .chain(state.spec.loss_parameters.clone())
-        {
-            readiness.mark_ready(parameter - state.spec.omitted.n_parameters, state.device());
+    fn groups(&self, is_synchronised: bool) -> NormGroups {
+        match &self.norms {
+            Some(norms) if is_synchronised => NormGroups::All(Arc::clone(norms) as _),
+            // The slice is all that its device has, but this network's groups remain the ranks.
+            _ if !is_synchronised && self.trainer.synchronised.any() => {
+                NormGroups::Own(self.slice.in_ranks().map(i64::from).collect())
+            }
+            _ => NormGroups::Own(vec![1]),
         }
-        Moment::record(state.device())
     }
 
     fn first_time(&self, passes: &str) -> Option<LongCall> {

@@ -148,6 +148,9 @@ impl Trainer<'_> {
             return Err(StepError::Overflow);
         }
         if !values.is_finite() {
+            if let Some(norms) = &self.norms {
+                norms.require_finite(self.slices[0], &self.summation)?;
+            }
             gathered.map_or(Ok(()), |all| all.require_finite(&self.slices, &self.summation))?;
 
             // Blame only the slices whose loss is not finite, because the gradients of sound slices may overflow too.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use m2t_common::Step;
 use m2t_common::recipe::resolve::{RecipeSource, resolve, resolve_with_origins};
-use m2t_common::recipe::{Dtype, OptimizerKind, Reduction, TeacherStatistics};
+use m2t_common::recipe::{Dtype, OptimizerKind, Reduction, StudentNormKind, TeacherStatistics};
 use m2t_encoder::hardware::Hardware;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Handle, Operation, Proof};
@@ -257,8 +257,8 @@ struct Bench {
     schedule: Schedule,
 }
 
-fn ranks() -> Vec<Rank> {
-    (0..WORLD).map(Rank).collect()
+fn ranks(recipe: &Recipe) -> Vec<Rank> {
+    (0..recipe.training.world).map(Rank).collect()
 }
 
 impl Bench {
@@ -267,7 +267,7 @@ impl Bench {
         m2t_torch::set_threads(1);
         Self {
             recipe: recipe.clone(),
-            state: State::initial(recipe, &m2t_encoder::state::spec(recipe), &ranks(), device),
+            state: State::initial(recipe, &m2t_encoder::state::spec(recipe), &ranks(recipe), device),
             objective: pretraining(recipe, &m2t_encoder::state::spec(recipe)),
             group: Arc::new(Breaking(AtomicI64::new(-1), SingleDevice::default())),
             schedule: recipe.plan(100).unwrap().schedule,
@@ -277,7 +277,13 @@ impl Bench {
     /// Returns a new trainer, as after a regroup.
     fn trainer(&mut self) -> Trainer<'_> {
         let group: Arc<dyn Collective> = Arc::clone(&self.group) as _;
-        Trainer::new(&self.recipe, &ranks(), &mut self.state, &*self.objective, group)
+        Trainer::new(
+            &self.recipe,
+            &ranks(&self.recipe),
+            &mut self.state,
+            &*self.objective,
+            group,
+        )
     }
 
     fn step(&mut self) -> Result<Committed, StepError> {
@@ -290,7 +296,9 @@ impl Bench {
     }
 
     fn digest(&self) -> String {
-        let snapshot = self.state.snapshot(WORLD, &SingleDevice::default());
+        let snapshot = self
+            .state
+            .snapshot(self.recipe.training.world, &SingleDevice::default());
         snapshot.unwrap().digest()
     }
 
@@ -370,6 +378,48 @@ fn a_step_of_bad_images_is_refused_by_rank_and_never_was() {
         );
         assert_eq!(bench.digest(), before);
     }
+}
+
+/// The peer of this group adds no image, so the synchronised norms must agree with the fused ones.
+#[test]
+fn synchronised_norms_agree_with_fused_ones_and_survive_a_break_or_bad_images() {
+    let [mut fused, mut synchronised] = [StudentNormKind::Batch, StudentNormKind::Synchronised].map(|kind| {
+        let mut recipe = recipe(TeacherStatistics::Global, Reduction::Exact);
+        recipe.training.world = 1;
+        recipe.training.batch = 4;
+        recipe.training.student_norm = kind;
+        Bench::new(&recipe)
+    });
+    let images = &mut batch(Step(0))[..1];
+    let before = synchronised.digest();
+
+    // The first view has 22 exchanges forwards, and then as many backwards.
+    for operation in [3, 30] {
+        synchronised.break_at(operation);
+        let result = synchronised.step_of(images, StopRequest::Continue);
+        assert!(matches!(result, Err(StepError::Collective(_))), "{result:?}");
+        assert_eq!(synchronised.digest(), before);
+    }
+
+    let [found, expected] =
+        [&mut synchronised, &mut fused].map(|bench| bench.step_of(images, StopRequest::Continue).unwrap());
+    assert!(
+        (found.loss / expected.loss - 1.0).abs() < 1e-4,
+        "{found:?} {expected:?}"
+    );
+    assert!(
+        (found.gradient_norm / expected.gradient_norm - 1.0).abs() < 1e-2,
+        "{found:?} {expected:?}"
+    );
+
+    let _ = images[0][0].fill_(f64::NAN);
+    let error = synchronised.step_of(images, StopRequest::Continue).unwrap_err();
+    assert!(
+        error
+            .to_string()
+            .starts_with("a sum of BatchNorm of rank 0 is not finite"),
+        "{error}"
+    );
 }
 
 /// Gradients and statistics need maxima and integers each, or one float sum each. Muon shares its steps.

@@ -1,18 +1,18 @@
 //! The time in which a device waits for its peers. The coordinator finds slow devices by the rest of the step, so a wait that is not
 //! counted here hides them.
 
-use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use m2t_torch::TorchError;
 use m2t_torch::collective::Collective;
 use m2t_torch::stream::Moment;
+use parking_lot::Mutex;
 use tch::Device;
 
 /// The waits since the last commit.
 pub struct PeerWaits {
     has_peers: bool,
-    ended: RefCell<Vec<EndedWait>>,
+    ended: Mutex<Vec<EndedWait>>,
 }
 
 /// A wait that has begun.
@@ -39,7 +39,7 @@ impl PeerWaits {
     pub(super) fn of(group: &dyn Collective) -> Self {
         Self {
             has_peers: group.size() > 1,
-            ended: RefCell::default(),
+            ended: Mutex::default(),
         }
     }
 
@@ -69,13 +69,13 @@ impl PeerWaits {
             None => None,
         };
         let of_host = wait.on_host.elapsed();
-        self.ended.borrow_mut().push(EndedWait { of_host, on_device });
+        self.ended.lock().push(EndedWait { of_host, on_device });
         Ok(())
     }
 
     /// Returns the sum of the waits, and forgets them. Call it after the step's read, which has waited for the device.
     pub(super) fn take(&self) -> Waited {
-        let all = self.ended.take();
+        let all = std::mem::take(&mut *self.ended.lock());
         let on_device = all.iter().flat_map(|wait| &wait.on_device);
         Waited {
             by_device: on_device.map(|[began, ended]| ended.since(began)).sum(),
