@@ -10,7 +10,7 @@ use m2t_common::Step;
 use m2t_common::protocol::machine::RunOutcome;
 use m2t_common::protocol::status::{PhaseName, Status};
 use m2t_common::protocol::verification::MismatchReport;
-use m2t_common::quality::verdict::{Closeness, Comparison, MiouComparison, Verdict};
+use m2t_common::quality::verdict::{Closeness, Comparison, Verdict};
 use m2t_coordinator_client::CoordinatorAddress;
 use m2t_proto::wire;
 use m2t_run_files::quality::Ending;
@@ -85,7 +85,7 @@ struct StatusAtRest {
     #[serde(skip_serializing_if = "Option::is_none")]
     comparison: Option<Comparison>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    miou_comparison: Option<MiouComparison>,
+    miou_comparison: Option<Comparison>,
     #[serde(skip_serializing_if = "Option::is_none")]
     closeness: Option<Closeness>,
     verdicts: Vec<Verdict>,
@@ -119,10 +119,10 @@ fn at_rest(run: &Path, outcome: RunOutcome, as_json: bool) -> anyhow::Result<Str
         status = StatusAtRest {
             phase: PhaseName::Finished,
             reason: format!("the run in {shown} is finished"),
-            comparison: ending.comparison,
-            miou_comparison: ending.miou_comparison,
-            closeness: ending.closeness,
-            verdicts: ending.verdicts,
+            comparison: ending.judgement.comparison,
+            miou_comparison: ending.judgement.miou_comparison,
+            closeness: ending.judgement.closeness,
+            verdicts: ending.judgement.verdicts,
             ..status
         };
     }

@@ -195,7 +195,7 @@ fn clauses(name: &'static str, text: &str) -> Vec<(&'static str, String)> {
 
 fn comparison(status: &Status) -> Vec<(&'static str, String)> {
     let mut rows = Vec::new();
-    let leading = verdict::Leading::of(status.miou_comparison.as_ref(), status.comparison.as_ref());
+    let leading = status.miou_comparison.as_ref().or(status.comparison.as_ref());
     if let Some(comparison) = &leading {
         rows = comparison.rows();
         if status
@@ -212,12 +212,13 @@ fn comparison(status: &Status) -> Vec<(&'static str, String)> {
         rows.extend(clauses(name, &closeness.text));
     }
 
-    if let Some(newest) = status.evaluations.first()
-        && let Some(context) = newest.context
+    for warning in status
+        .evaluations
+        .iter()
+        .take(1)
+        .flat_map(EvaluationLine::warnings)
     {
-        for warning in context.warnings(newest.n_images) {
-            rows.push(("warning", format!("{BAD} {warning}")));
-        }
+        rows.push(("warning", format!("{BAD} {warning}")));
     }
     rows
 }

@@ -73,6 +73,7 @@ fn train(data: &DataSet, output: &Path, scratch: &Path, sets: &[String]) -> Resu
     command.env("M2T_CACHE", scratch.join("cache"));
     let ours = Cost::of(command.args(["--init", STUDENT, "--distill", TEACHER]))?;
     let verdict = Ending::read(output, "")?
+        .judgement
         .comparison
         .context("the run has no verdict")?;
     let theirs = Cost::of(
@@ -81,7 +82,7 @@ fn train(data: &DataSet, output: &Path, scratch: &Path, sets: &[String]) -> Resu
             .args([STUDENT, "train", TEACHER])
             .arg(output),
     )?;
-    print("train", data, Some(verdict.result.score), [ours, theirs]);
+    print("train", data, Some(verdict.result.score()), [ours, theirs]);
     Ok(())
 }
 

@@ -59,15 +59,15 @@ pub(crate) fn run(folder: &Path, options: &Options) -> Result<()> {
     let baseline = *first.baselines.first().context("the start was not evaluated")?;
     let result = first.result;
     let each = |figure: &dyn Fn(&Outcome) -> f64| outcomes.iter().map(figure).map(rounded).collect_vec();
-    let gains = each(&|run| 100.0 * (run.comparison.result.score - baseline.score));
+    let gains = each(&|run| 100.0 * (run.comparison.result.score() - baseline.score()));
     let errors = each(&|run| 100.0 * run.comparison.standard_error.unwrap_or(f64::NAN));
     let line = Measurement::new("warm-start", &data.name(), "points", &gains)
         .with("init", options.init.as_str())
         .with("pixels", result.pixels)
         .with("steps", result.step.0)
-        .with("start", rounded(100.0 * baseline.score))
+        .with("start", rounded(100.0 * baseline.score()))
         .with("start_pixels", baseline.pixels)
-        .with("ends", each(&|run| 100.0 * run.comparison.result.score))
+        .with("ends", each(&|run| 100.0 * run.comparison.result.score()))
         .with("paired_errors", errors)
         .with("seconds", each(&|run| run.seconds))
         .with("seconds_of_evaluations", each(&|run| run.seconds_of_evaluations));
@@ -77,7 +77,7 @@ pub(crate) fn run(folder: &Path, options: &Options) -> Result<()> {
         x_label: "steps",
         y_label: plot::ACCURACY,
         curves: outcomes.into_iter().map(|run| run.curve).collect(),
-        levels: vec![("pretrained weights at their best size", 100.0 * baseline.score)],
+        levels: vec![("pretrained weights at their best size", 100.0 * baseline.score())],
     };
     plot::write(options.plot.as_deref(), &[panel])
 }

@@ -96,7 +96,11 @@ const PRINTERS: &[(&str, &[&str])] = &[
     ("worker/encoder/src/embedding/open.rs", &["m2t features"]),
     ("worker/encoder/src/evaluation/masks.rs", &["m2t probe"]),
     (
-        "worker/encoder/src/evaluation/splits.rs",
+        "worker/encoder/src/evaluation/grouping.rs",
+        &["m2t knn", "m2t probe"],
+    ),
+    (
+        "worker/encoder/src/evaluation/classes/splits.rs",
         &["m2t knn", "m2t probe"],
     ),
     ("common/weights", RUNS),

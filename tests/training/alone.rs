@@ -93,7 +93,7 @@ impl Alone {
 
     pub(crate) fn figures(&self) -> Vec<Figure> {
         Vec::from_iter(self.events().filter_map(|event| match event {
-            DeviceEvent::Evaluated(of) => {
+            DeviceEvent::Evaluated { line: of } => {
                 Some((of.step.0, of.encoder, of.method, [of.n_images, of.n_correct]))
             }
             _ => None,

@@ -247,10 +247,7 @@ impl Setting<'_> {
     /// Returns another explanation of a lead than a better encoder.
     fn caveat(&self, beaten: &[&Self]) -> Option<String> {
         let Draw { line, run, .. } = self.median();
-        if line
-            .context
-            .is_some_and(|own| own.warning(line.n_images).is_some())
-        {
+        if line.is_inflated() {
             Some("many of the held-out images are duplicates of training images".to_owned())
         } else if run.distils()
             && line

@@ -282,10 +282,11 @@ impl RunReport {
 
     /// Returns the best score of the pretrained weights, with its name, unless the run's curve begins with it.
     pub(super) fn baseline(&self) -> Option<(String, f64)> {
-        let comparison = self.quality().judgement(self.stage()).leading()?;
+        let judgement = self.quality().judgement(self.stage());
+        let comparison = judgement.leading()?;
         let best = comparison.baselines.first()?;
         let name = format!("pretrained at {}", best.pixels);
-        (best.pixels != comparison.result.pixels).then_some((name, best.score))
+        (best.pixels != comparison.result.pixels).then_some((name, best.score()))
     }
 
     /// Returns the value of a recipe key.

@@ -3,8 +3,7 @@
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::pace::StepTimes;
 use m2t_common::protocol::report::{CheckpointCost, CheckpointReport};
-use m2t_common::quality::evaluation::{EvaluationLine, Method};
-use m2t_common::recipe::EncoderKind;
+use m2t_common::quality::evaluation::{Counts, EvaluationLine, Method};
 use m2t_common::{DeviceIndex, Generation, Step, Timestamp};
 
 use super::*;
@@ -88,21 +87,16 @@ pub(crate) fn status() -> Status {
             step: Step(124),
             epoch: 2,
             generation: Generation(1),
-            encoder: EncoderKind::Teacher,
-            method: Method::Knn,
-            top1: 0.5625,
-            top5: 0.9,
-            n_correct: 225,
-            n_correct5: 360,
-            segmentation: None,
-            test: None,
-            n_images: 400,
             n_memory: 4000,
             seconds: 1.5,
-            settings: None,
-            context: None,
-            pixels: None,
-            outcomes: None,
+            ..EvaluationLine::new(
+                Method::Knn,
+                Counts {
+                    n_classified: 400,
+                    n_correct: 225,
+                    n_correct5: 360,
+                },
+            )
         }],
         events: vec![RunEvent {
             at: Timestamp(45_296_000),

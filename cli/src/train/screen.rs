@@ -168,11 +168,8 @@ fn accuracies(output: &Path) -> Vec<(EvaluationLine, String)> {
 
 fn figure(line: &EvaluationLine) -> String {
     let method = match line.method {
-        Method::Knn => "k-NN accuracy",
-        Method::Probe => "linear probe",
-        Method::Linear => "top-1 accuracy",
-        Method::Segmentation => "mIoU",
-        Method::Online => "online top-1 accuracy",
+        Method::Probe => "linear probe".to_owned(),
+        other => other.figure_name(),
     };
     format!("{method} {:.1} %", 100.0 * line.score())
 }

@@ -53,7 +53,8 @@ fn a_training_run_fits_a_terminal_of_80_by_24() {
 fn health_verdict_and_machines_of_an_evaluated_run_fit_80_by_24() {
     let figure = |score| Figure {
         step: Step(124),
-        score,
+        top1: Some(score),
+        miou: None,
         pixels: 160,
         multiply_adds: 1.11e8,
     };

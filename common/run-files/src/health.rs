@@ -154,7 +154,7 @@ impl<'a> Records<'a> {
             && leading.change == Change::Better
             && !lines
                 .iter()
-                .any(|line| line.method == leading.method && line.is_doubtful())
+                .any(|line| line.method == leading.method() && line.is_doubtful())
         {
             return None;
         }

@@ -133,21 +133,10 @@ pub fn accuracy_summary(folder: &Path) -> Option<String> {
     let at_the_end = [last]
         .into_iter()
         .chain(further.iter().filter(|line| line.step == last.step));
-    for warning in at_the_end.flat_map(warnings) {
+    for warning in at_the_end.flat_map(EvaluationLine::all_warnings) {
         text += &format!("note  {warning}\n");
     }
     Some(text)
-}
-
-/// Returns what makes the accuracy of a head doubtful.
-pub fn warnings(line: &EvaluationLine) -> Vec<String> {
-    if line.test.as_ref().is_some_and(|test| test.n_classes.is_some()) {
-        return Vec::new();
-    }
-
-    let mut warnings = line.warnings();
-    warnings.extend(line.context.and_then(|context| context.below_chance(line.top1)));
-    warnings
 }
 
 /// Compares the `last` result with the published one, if encoder and head have both had their whole schedule.
@@ -199,10 +188,10 @@ pub fn accuracy(line: &EvaluationLine) -> String {
 
 #[cfg(test)]
 mod tests {
-    use m2t_common::recipe::EncoderKind;
+    use m2t_common::Step;
+    use m2t_common::quality::evaluation::Counts;
     use m2t_common::recipe::presets::IMAGENET_IMAGES;
     use m2t_common::recipe::resolve::{RecipeSource, resolve};
-    use m2t_common::{Generation, Step};
 
     use super::*;
     use crate::EVALUATIONS;
@@ -211,22 +200,14 @@ mod tests {
         let line = EvaluationLine {
             step: Step(epoch * 10),
             epoch,
-            generation: Generation(1),
-            encoder: EncoderKind::Teacher,
-            method,
-            top1: n_correct as f64 / 200.0,
-            top5: 0.95,
-            n_correct,
-            n_correct5: 190,
-            segmentation: None,
-            test: None,
-            n_images: 200,
-            n_memory: 1000,
-            seconds: 1.0,
-            settings: None,
-            context: None,
-            pixels: None,
-            outcomes: None,
+            ..EvaluationLine::new(
+                method,
+                Counts {
+                    n_classified: 200,
+                    n_correct,
+                    n_correct5: 190,
+                },
+            )
         };
         serde_json::to_string(&line).unwrap()
     }

@@ -5,11 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::manifest::CheckpointName;
-use m2t_common::quality::evaluation::{EvaluationLine, Method, context_clause};
+use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::quality::shown;
 use m2t_common::quality::verdict::{
-    self, Approach, Change, Circumstances, Closeness, Comparison, Course, Figure, Judgement, Leading,
-    MeasureHistory, MiouComparison, Stage, Verdict,
+    self, Approach, Change, Circumstances, Comparison, Course, Figure, Judgement, MeasureHistory, Stage,
 };
 use m2t_common::recipe::{EncoderKind, automatic};
 use m2t_common::records::ledger::RunLedger;
@@ -30,10 +29,7 @@ pub struct Ending {
     /// Names of the rows that add little to the comparison.
     details: Vec<&'static str>,
     /// What the rows say, for programs.
-    pub comparison: Option<Comparison>,
-    pub miou_comparison: Option<MiouComparison>,
-    pub closeness: Option<Closeness>,
-    pub verdicts: Vec<Verdict>,
+    pub judgement: Judgement,
 }
 
 /// The evaluations and measures of a run.
@@ -80,11 +76,7 @@ impl Quality<'_> {
     /// Returns what is needed to judge the last mIoU, or else k-NN accuracy.
     pub fn context(&self) -> Option<String> {
         let end = Course::of(self.evaluations, Method::leading(self.evaluations))?.end;
-        let context = match &end.segmentation {
-            Some(masks) => masks.context_clause(),
-            None => context_clause(end.context),
-        };
-        Some(format!("{} images{context}", end.n_images))
+        Some(format!("{} images{}", end.n_images, end.context_clause()))
     }
 
     /// Returns a warning if many held-out images are copies of training images, or are in several classes.
@@ -110,7 +102,7 @@ impl Quality<'_> {
     pub fn worth(&self, stage: Stage) -> Option<String> {
         let judgement = self.judgement(stage);
         if let Some(comparison) = judgement.leading() {
-            return Some(comparison.text);
+            return Some(comparison.text.clone());
         }
         if let Some(closeness) = judgement.closeness {
             return Some(closeness.text);
@@ -268,15 +260,10 @@ impl Ending {
             ("features", quality.features()),
         ];
 
-        let Judgement {
-            comparison,
-            miou_comparison,
-            closeness,
-            verdicts,
-        } = quality.judgement(Stage::Ended);
-        let leading = Leading::of(miou_comparison.as_ref(), comparison.as_ref());
+        let judgement = quality.judgement(Stage::Ended);
+        let leading = judgement.leading();
         let mut details = Vec::new();
-        if let Some(comparison) = &leading {
+        if let Some(comparison) = leading {
             for (name, text) in comparison.rows() {
                 rows.push((name, Some(text)));
             }
@@ -287,17 +274,18 @@ impl Ending {
             }
         }
 
-        if let (Some(comparison), Some(closeness)) = (&leading, &closeness) {
+        if let (Some(comparison), Some(closeness)) = (leading, &judgement.closeness) {
             rows.push(("closeness", Some(in_lines(&closeness.text))));
             if comparison.change != Change::Unknown {
                 details.push("closeness");
             }
         }
 
+        let verdicts = &judgement.verdicts;
         let is_no_warning = |text: &String| verdicts.iter().all(|verdict| verdict.text != *text);
         let worth = quality.worth(Stage::Ended).filter(is_no_warning);
         rows.push(("verdict", worth.as_deref().map(in_lines)));
-        for verdict in &verdicts {
+        for verdict in verdicts {
             rows.push(("warning", Some(in_lines(&verdict.text))));
         }
         rows.push((
@@ -316,15 +304,12 @@ impl Ending {
             rows.push(("evaluate", format!("m2t eval {typed}")));
         }
         rows.push(("report", format!("m2t report {typed} --pictures")));
-        rows.push(what_to_use(&quality, folder, typed)?);
+        rows.push(what_to_use(&quality, &judgement, folder, typed)?);
 
         Ok(Self {
             rows,
             details,
-            comparison,
-            miou_comparison,
-            closeness,
-            verdicts,
+            judgement,
         })
     }
 
@@ -342,11 +327,15 @@ pub fn in_lines(text: &str) -> String {
 }
 
 /// Returns the command that exports the encoder or, if no state of the run is worth it, what to use instead.
-fn what_to_use(quality: &Quality<'_>, folder: &Path, typed: &str) -> io::Result<(&'static str, String)> {
+fn what_to_use(
+    quality: &Quality<'_>,
+    judgement: &Judgement,
+    folder: &Path,
+    typed: &str,
+) -> io::Result<(&'static str, String)> {
     let best = best_checkpoint(folder)?.map(|(_, line)| line);
-    let judgement = quality.judgement(Stage::Ended);
     let baseline_pixels = match judgement.leading() {
-        Some(Leading {
+        Some(Comparison {
             change: Change::Worse,
             result,
             baselines,
@@ -355,7 +344,7 @@ fn what_to_use(quality: &Quality<'_>, folder: &Path, typed: &str) -> io::Result<
             let is_unbeaten = |baseline: &&Figure| {
                 !best
                     .as_ref()
-                    .is_some_and(|best| best.step < result.step && best.score() > baseline.score)
+                    .is_some_and(|best| best.step < result.step && best.score() > baseline.score())
             };
             baselines
                 .first()

@@ -11,17 +11,16 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::manifest::{CheckpointName, Manifest};
-use m2t_common::quality::evaluation::{Evaluation, EvaluationLine, Method, are_same_images};
-use m2t_common::recipe::{KnnSettings, Recipe};
-use m2t_common::{Generation, Step};
+use m2t_common::quality::evaluation::{EvaluationLine, Method, are_same_images};
+use m2t_common::{Recipe, Step};
 use serde::{Deserialize, Serialize};
 
 use crate::checkpoints::CheckpointFolder;
 use crate::evaluations::all_evaluations;
 use crate::{DataLocation, JsonlReader, SEAL, Warnings, linear};
 
-use protocol::data_name;
-pub use protocol::{protocol_of, protocol_of_head};
+pub use protocol::{Conditions, protocol_of_head};
+use protocol::{data_name, protocol_of};
 
 pub const RESULTS: &str = "results.jsonl";
 const FORMAT: u32 = 1;
@@ -54,17 +53,17 @@ pub struct ResultRecord {
 }
 
 impl ResultRecord {
-    /// Makes the record of a command that has evaluated the `encoder` of a checkpoint. The paths are absolute, and the `protocol` follows from the figures.
+    /// Makes the record of a command that has evaluated the `encoder` of a checkpoint. The paths are absolute.
     pub fn of_command(
         encoder: &Manifest,
-        evaluation: &Evaluation,
-        settings: KnnSettings,
+        mut line: EvaluationLine,
         [train, test]: [Option<PathBuf>; 2],
-        protocol: impl FnOnce(&EvaluationLine) -> String,
+        conditions: &Conditions,
     ) -> Self {
         let plan = encoder.recipe.plan(encoder.n_samples).ok();
-        let epoch = plan.map_or(0, |plan| plan.sampler.epoch(encoder.step));
-        let line = EvaluationLine::new(evaluation, (epoch, Generation(0)), settings);
+        line.step = encoder.step;
+        line.epoch = plan.map_or(0, |plan| plan.sampler.epoch(encoder.step));
+
         let data = data_name(train.as_deref(), test.as_deref());
         Self {
             format: FORMAT,
@@ -73,7 +72,7 @@ impl ResultRecord {
             is_best: false,
             state_digest: Some(encoder.state_digest.clone()),
             images: images_of(&line, &data),
-            protocol: protocol(&line),
+            protocol: protocol_of(&line, &encoder.recipe, conditions),
             evaluation: line,
             data,
         }
@@ -189,44 +188,37 @@ fn measured_by_run(folder: &Path) -> io::Result<Vec<ResultRecord>> {
     let train = DataLocation::of(folder).map(|location| location.path);
     let encoder = linear::encoder_manifest(folder, &recipe);
     let of_encoder = encoder.as_ref().map_or(&recipe, |encoder| &encoder.recipe);
-    let of_head = recipe
-        .training
-        .linear
-        .as_ref()
-        .map(|_| protocol_of_head(&recipe, of_encoder, n_samples));
+    let head = recipe.training.linear.as_ref();
+    let conditions = Conditions {
+        head: head.map(|_| protocol_of_head(&recipe, of_encoder, n_samples)),
+        is_unfinished: head.is_some() && !folder.join(SEAL).exists(),
+        ..Conditions::default()
+    };
 
     let mut lines = all_evaluations(folder, warnings)?;
-    if let Some(last) = lines.last().map(|line| line.step).filter(|_| of_head.is_some()) {
+    if let Some(last) = lines.last().map(|line| line.step).filter(|_| head.is_some()) {
         lines.retain(|line| line.step == last && line.method == Method::Linear);
     }
 
     let record = |mut line: EvaluationLine| {
         let test_set = test_set(&recipe, &line);
-        let mut words = Vec::from_iter(of_head.clone());
-        if of_head.is_some() && !folder.join(SEAL).exists() {
-            words.push(format!("unfinished after epoch {}", line.epoch));
-        }
         if let Some(encoder) = &encoder {
             line.step = encoder.step;
         }
 
         ResultRecord {
             format: FORMAT,
-            state_digest: recipe
-                .training
-                .linear
-                .as_ref()
-                .map(|linear| linear.digest.clone()),
+            state_digest: head.map(|linear| linear.digest.clone()),
             data: data_name(train.as_deref(), test_set.as_deref()),
             location: printable(
                 train
                     .as_ref()
                     .map(|train| train.join(test_set.clone().unwrap_or_default())),
             ),
-            seed: of_head.as_ref().map_or(0, |_| recipe.training.seed),
+            seed: head.map_or(0, |_| recipe.training.seed),
             is_best: recipe.inputs.is_best_encoder,
             images: images_of(&line, &format!("{fingerprint} {test_set:?}")),
-            protocol: protocol_of(&line, of_encoder, words),
+            protocol: protocol_of(&line, of_encoder, &conditions),
             evaluation: line,
         }
     };

@@ -9,7 +9,7 @@ use crate::ids::{Rank, Step};
 use crate::protocol::manifest::CheckpointName;
 use crate::protocol::verification::{ArithmeticDifference, InputDifference, Mismatch, PassedCheck};
 use crate::quality::Measures;
-use crate::quality::evaluation::Evaluation;
+use crate::quality::evaluation::EvaluationLine;
 use crate::recipe::sampler::Sample;
 
 /// Most devices of a group that send the losses of all ranks.
@@ -260,7 +260,10 @@ pub enum DeviceEvent {
     },
     /// Sent repeatedly while the frozen teacher of a distillation computes its features.
     Teaching(TeacherPass),
-    Evaluated(Evaluation),
+    /// The coordinator fills in epoch and generation.
+    Evaluated {
+        line: Box<EvaluationLine>,
+    },
     EvaluationFailed {
         step: Step,
         reason: String,

@@ -12,7 +12,7 @@ use crate::protocol::report::{CheckpointReport, LoaderStage};
 use crate::protocol::verification::MismatchReport;
 use crate::quality::Measures;
 use crate::quality::evaluation::EvaluationLine;
-use crate::quality::verdict::{Closeness, Comparison, MiouComparison, Verdict};
+use crate::quality::verdict::{Closeness, Comparison, Verdict};
 use crate::recipe::timeouts::RunTimeouts;
 
 /// The status of a run at one moment.
@@ -116,7 +116,7 @@ pub struct Status {
     pub miou_evaluation: Option<EvaluationLine>,
     /// Like `comparison`, by mIoU. Where both are present, this one is the verdict.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub miou_comparison: Option<MiouComparison>,
+    pub miou_comparison: Option<Comparison>,
     /// Whether a distillation has brought the encoder closer to its teacher; absent unless `run.compared_images` measures it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub closeness: Option<Closeness>,

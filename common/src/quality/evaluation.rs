@@ -5,9 +5,8 @@
 mod chance;
 mod head_test;
 mod outcomes;
+mod protocol;
 mod segmentation;
-
-use std::time::Duration;
 
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
@@ -17,7 +16,8 @@ use crate::recipe::{EncoderKind, KnnSettings};
 pub use chance::{Difference, shown_error};
 pub use head_test::{HeadChoice, HeadTest};
 pub use outcomes::{Outcomes, are_same_images};
-pub use segmentation::{ClassPixels, NOT_MAP, Segmentation};
+pub use protocol::{Classifier, FeatureClassifier, Protocol};
+pub use segmentation::{ClassIou, ClassPixels, NOT_MAP, Segmentation};
 
 /// From this share of copies among the held-out images on, an accuracy gets a warning. Public data sets have a few.
 const MANY_COPIES: f64 = 0.05;
@@ -66,36 +66,52 @@ impl Method {
             Self::Online => "online top-1",
         }
     }
+
+    /// Like [`Self::label`], within a sentence.
+    pub fn figure_name(self) -> String {
+        match self {
+            Self::Segmentation => self.label().to_owned(),
+            other => format!("{} accuracy", other.label()),
+        }
+    }
 }
 
-/// Result of one encoder and one method. [`EvaluationLine`] explains the fields.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Evaluation {
-    pub step: Step,
-    pub encoder: EncoderKind,
-    pub method: Method,
-    pub n_images: u64,
+/// How many images, or pixels of masks, a classifier has got right.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    pub n_classified: u64,
     pub n_correct: u64,
+    /// Those whose class is among the five most likely.
     pub n_correct5: u64,
-    pub n_memory: u64,
-    #[serde(with = "crate::seconds")]
-    pub duration: Duration,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub context: Option<AccuracyContext>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pixels: Option<u32>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outcomes: Option<Outcomes>,
-    /// The mIoU, for the method `segmentation` only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub segmentation: Option<Segmentation>,
-    /// For the method `linear` only.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub test: Option<HeadTest>,
+}
+
+impl Counts {
+    /// Takes the place of each image's class in a classifier's ranking, from 0.
+    pub fn of(places: &[usize]) -> Self {
+        let n_before = |end| places.iter().filter(|place| **place < end).count() as u64;
+        Self {
+            n_classified: places.len() as u64,
+            n_correct: n_before(1),
+            n_correct5: n_before(5),
+        }
+    }
+
+    pub fn top1(self) -> f64 {
+        share(self.n_correct, self.n_classified)
+    }
+}
+
+/// The parts of a score, which commands print and no file keeps.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Breakdown {
+    /// The top-1 accuracy of each fold of a cross-validation.
+    pub folds: Vec<f64>,
+    /// The classes of masks.
+    pub classes: Vec<ClassIou>,
 }
 
 /// What is needed to judge a top-1 accuracy.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct AccuracyContext {
     /// √(p(1−p)/n), where p is the top-1 accuracy on n images. The images of a folder below a class count as one draw.
     pub standard_error: f64,
@@ -120,47 +136,9 @@ pub struct AccuracyContext {
 }
 
 impl AccuracyContext {
-    /// Returns [`Self::warning`], one if many duplicates were left out, and one if the labels contradict each other.
-    pub fn warnings(&self, n_images: u64) -> Vec<String> {
-        let mut warnings = Vec::from_iter(self.warning(n_images));
-        let n_held_out = n_images.saturating_add(self.n_left_out);
-        if share(self.n_left_out, n_held_out) >= MANY_COPIES {
-            warnings.push(format!(
-                "the accuracy leaves out duplicates: {} of the {n_held_out} held-out images are copies of training images; \
-                 m2t data check --duplicates lists them",
-                self.n_left_out
-            ));
-        }
-        if share(self.n_in_several_classes, n_images) >= MANY_AMBIGUOUS {
-            warnings.push(format!(
-                "the accuracy is too low: the labels put {} into several classes; give each image one class",
-                crate::counted(self.n_in_several_classes, "image")
-            ));
-        }
-        warnings
-    }
-
-    /// Returns a sentence if a blind guess would be measurably more accurate than `top1`.
-    pub fn below_chance(&self, top1: f64) -> Option<String> {
-        (top1 + 2.0 * self.standard_error < self.largest_class_share).then(|| {
-            format!(
-                "the accuracy is below the {:.1} % of always guessing the largest class; hint: check that both sets label their \
-                 images alike",
-                100.0 * self.largest_class_share
-            )
-        })
-    }
-
     /// Whether pretraining has seen most of the `n_images` held-out images.
     pub fn is_mostly_trained_on(&self, n_images: u64) -> bool {
         self.n_also_trained > n_images / 2
-    }
-
-    /// Returns a sentence if so many of the `n_images` held-out images are copies that their accuracy means little.
-    pub fn warning(&self, n_images: u64) -> Option<String> {
-        let n_counted = self.n_copies.saturating_sub(self.n_left_out);
-        let warning = too_high("accuracy", n_counted, n_images)?;
-        Some(warning + ", or give the frames of each clip a folder below their class")
     }
 }
 
@@ -200,57 +178,6 @@ impl std::fmt::Display for AccuracyContext {
     }
 }
 
-/// Returns the context as the end of a sentence about an accuracy; nothing if it is unknown.
-pub fn context_clause(context: Option<AccuracyContext>) -> String {
-    context.map_or_else(String::new, |context| format!("; {context}"))
-}
-
-impl Evaluation {
-    /// Returns the encoder for people, such as `pretrained weights at 224 pixels`. `result` is the run's
-    /// [`crate::Recipe::result_name`].
-    pub fn encoder_name(&self, result: &str) -> String {
-        encoder_name(self.encoder, self.pixels, result)
-    }
-
-    pub fn top1(&self) -> f64 {
-        share(self.n_correct, self.n_classified())
-    }
-
-    pub fn top5(&self) -> f64 {
-        share(self.n_correct5, self.n_classified())
-    }
-
-    /// Returns method, result and context for a log.
-    pub fn summary(&self) -> String {
-        let n = self.n_images;
-        match &self.segmentation {
-            Some(masks) => format!("{masks} on {n} held-out images{}", masks.context_clause()),
-            None => format!(
-                "{} {:.2} % of {n} held-out images{}{}",
-                self.method,
-                100.0 * self.top1(),
-                self.test.as_ref().map_or_else(String::new, HeadTest::clause),
-                context_clause(self.context)
-            ),
-        }
-    }
-
-    fn n_classified(&self) -> u64 {
-        self.segmentation
-            .as_ref()
-            .map_or(self.n_images, |masks| masks.n_pixels)
-    }
-}
-
-fn encoder_name(encoder: EncoderKind, pixels: Option<u32>, result: &str) -> String {
-    match (encoder, pixels) {
-        (EncoderKind::Teacher, _) => result.to_owned(),
-        (EncoderKind::Untouched, Some(pixels)) => format!("pretrained weights at {pixels} pixels"),
-        (EncoderKind::Frozen, _) => "frozen teacher".to_owned(),
-        _ => encoder.to_string(),
-    }
-}
-
 fn share(part: u64, whole: u64) -> f64 {
     if whole == 0 {
         return 0.0;
@@ -262,7 +189,7 @@ fn share(part: u64, whole: u64) -> f64 {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, Display)]
 #[display(
     "{} {method} {:.2} % ({n_correct} of {n_images} images{})",
-    self.encoder_name("teacher"), 100.0 * top1, context_clause(*context)
+    self.encoder_name("teacher"), 100.0 * top1, self.context_clause()
 )]
 pub struct EvaluationLine {
     /// Step of the evaluated state.
@@ -307,15 +234,58 @@ pub struct EvaluationLine {
     /// For the method `linear` only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub test: Option<HeadTest>,
+    #[serde(skip)]
+    pub breakdown: Breakdown,
 }
 
 impl EvaluationLine {
+    /// Returns a teacher's result at step 0. Whoever knows more about the classifier, the encoder or its run fills that in.
+    pub fn new(method: Method, counts: Counts) -> Self {
+        Self {
+            step: Step(0),
+            epoch: 0,
+            generation: Generation(0),
+            encoder: EncoderKind::Teacher,
+            method,
+            top1: counts.top1(),
+            top5: share(counts.n_correct5, counts.n_classified),
+            n_correct: counts.n_correct,
+            n_correct5: counts.n_correct5,
+            n_images: counts.n_classified,
+            n_memory: 0,
+            seconds: 0.0,
+            settings: None,
+            context: None,
+            pixels: None,
+            outcomes: None,
+            segmentation: None,
+            test: None,
+            breakdown: Breakdown::default(),
+        }
+    }
+
+    /// Whether so many held-out images are copies of training images that the score is too high.
+    pub fn is_inflated(&self) -> bool {
+        self.inflation().is_some()
+    }
+
+    fn inflation(&self) -> Option<String> {
+        if let Some(masks) = &self.segmentation {
+            return too_high("mIoU", masks.n_copies, self.n_images);
+        }
+        let context = self.context?;
+        let warning = too_high(
+            "accuracy",
+            context.n_copies.saturating_sub(context.n_left_out),
+            self.n_images,
+        )?;
+        Some(warning + ", or give the frames of each clip a folder below their class")
+    }
+
     /// Whether the annotations may not mean what they were taken for, or many held-out images are copies of training images.
     pub fn has_doubtful_masks(&self) -> bool {
         let masks = self.segmentation.as_ref();
-        masks.is_some_and(|masks| {
-            !masks.caveats.is_empty() || share(masks.n_copies, self.n_images) >= MANY_COPIES
-        })
+        masks.is_some_and(|masks| !masks.caveats.is_empty() || self.is_inflated())
     }
 
     /// See [`AccuracyContext::has_doubtful_classes`].
@@ -325,42 +295,42 @@ impl EvaluationLine {
 
     /// Whether m2t warns that the score may mean nothing, so that it can neither refuse an encoder nor excuse one.
     pub fn is_doubtful(&self) -> bool {
-        let has_copies = self
-            .context
-            .is_some_and(|context| context.warning(self.n_images).is_some());
-        has_copies || self.has_doubtful_classes() || self.has_doubtful_masks()
+        self.is_inflated() || self.has_doubtful_classes() || self.has_doubtful_masks()
     }
 
-    pub fn new(
-        evaluation: &Evaluation,
-        (epoch, generation): (u64, Generation),
-        settings: KnnSettings,
-    ) -> Self {
-        Self {
-            step: evaluation.step,
-            epoch,
-            generation,
-            encoder: evaluation.encoder,
-            method: evaluation.method,
-            top1: evaluation.top1(),
-            top5: evaluation.top5(),
-            n_correct: evaluation.n_correct,
-            n_correct5: evaluation.n_correct5,
-            n_images: evaluation.n_images,
-            n_memory: evaluation.n_memory,
-            seconds: evaluation.duration.as_secs_f64(),
-            settings: (evaluation.method == Method::Knn).then_some(settings),
-            context: evaluation.context,
-            pixels: evaluation.pixels,
-            outcomes: evaluation.outcomes.clone(),
-            segmentation: evaluation.segmentation.clone(),
-            test: evaluation.test.clone(),
+    /// Returns the encoder for people, such as `pretrained weights at 224 pixels`. `result` is the run's
+    /// [`crate::Recipe::result_name`].
+    pub fn encoder_name(&self, result: &str) -> String {
+        match (self.encoder, self.pixels) {
+            (EncoderKind::Teacher, _) => result.to_owned(),
+            (EncoderKind::Untouched, Some(pixels)) => format!("pretrained weights at {pixels} pixels"),
+            (EncoderKind::Frozen, _) => "frozen teacher".to_owned(),
+            (other, _) => other.to_string(),
         }
     }
 
-    /// See [`Evaluation::encoder_name`].
-    pub fn encoder_name(&self, result: &str) -> String {
-        encoder_name(self.encoder, self.pixels, result)
+    /// Returns method, result and context for a log.
+    pub fn summary(&self) -> String {
+        let score = match &self.segmentation {
+            Some(masks) => format!("{masks} on"),
+            None => format!("{} {:.2} % of", self.method, 100.0 * self.top1),
+        };
+        let set = self.test.as_ref().map_or_else(String::new, HeadTest::clause);
+        format!(
+            "{score} {} held-out images{set}{}",
+            self.n_images,
+            self.context_clause()
+        )
+    }
+
+    /// Returns what is needed to judge the score, as the end of a sentence.
+    pub fn context_clause(&self) -> String {
+        match &self.segmentation {
+            Some(masks) => masks.context_clause(),
+            None => self
+                .context
+                .map_or_else(String::new, |context| format!("; {context}")),
+        }
     }
 
     /// Returns the line without its outcomes, which are long.
@@ -377,14 +347,44 @@ impl EvaluationLine {
         self.segmentation.as_ref().map_or(self.top1, |masks| masks.miou)
     }
 
-    /// Returns what duplicates among the images do to [`Self::score`].
+    /// Returns what duplicates among the images, and labels that contradict each other, do to [`Self::score`].
     pub fn warnings(&self) -> Vec<String> {
-        match &self.segmentation {
-            Some(masks) => Vec::from_iter(masks.warning(self.n_images)),
-            None => self
-                .context
-                .map_or_else(Vec::new, |context| context.warnings(self.n_images)),
+        let mut warnings = Vec::from_iter(self.inflation());
+        let context = self.context.unwrap_or_default();
+        let n_held_out = self.n_images.saturating_add(context.n_left_out);
+        if share(context.n_left_out, n_held_out) >= MANY_COPIES {
+            warnings.push(format!(
+                "the accuracy leaves out duplicates: {} of the {n_held_out} held-out images are copies of training images; \
+                 m2t data check --duplicates lists them",
+                context.n_left_out
+            ));
         }
+        if share(context.n_in_several_classes, self.n_images) >= MANY_AMBIGUOUS {
+            warnings.push(format!(
+                "the accuracy is too low: the labels put {} into several classes; give each image one class",
+                crate::counted(context.n_in_several_classes, "image")
+            ));
+        }
+        warnings
+    }
+
+    /// Adds to [`Self::warnings`] if a blind guess would be measurably more accurate. A figure among a set's own classes has none,
+    /// because they are those of the figure that it accompanies.
+    pub fn all_warnings(&self) -> Vec<String> {
+        if self.test.as_ref().is_some_and(|test| test.n_classes.is_some()) {
+            return Vec::new();
+        }
+
+        let mut warnings = self.warnings();
+        let context = self.context.unwrap_or_default();
+        if self.top1 + 2.0 * context.standard_error < context.largest_class_share {
+            warnings.push(format!(
+                "the accuracy is below the {:.1} % of always guessing the largest class; hint: check that both sets label their \
+                 images alike",
+                100.0 * context.largest_class_share
+            ));
+        }
+        warnings
     }
 
     /// Whether both come from the same images and settings. No others may be ranked or subtracted.
@@ -421,6 +421,14 @@ impl EvaluationLine {
         })
     }
 
+    /// Returns the smallest `difference` from another result that these images can reveal.
+    pub fn resolution(&self, difference: Difference) -> f64 {
+        match self.method {
+            Method::Segmentation => difference.graded_resolution(),
+            _ => difference.resolution(),
+        }
+    }
+
     pub fn is_same_series(&self, encoder: EncoderKind, method: Method) -> bool {
         (self.encoder, self.method) == (encoder, method) && !self.is_further()
     }
@@ -451,40 +459,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_of_all_images_and_only_neighbours_have_settings() {
-        let mut evaluation = Evaluation {
-            step: Step(53),
-            encoder: EncoderKind::Teacher,
-            method: Method::Knn,
-            n_images: 372,
-            n_correct: 93,
-            n_correct5: 186,
-            n_memory: 3409,
-            duration: Duration::from_millis(1500),
-            context: None,
-            pixels: None,
-            outcomes: None,
-            segmentation: None,
-            test: None,
-        };
-        let settings = KnnSettings {
-            k: 20,
-            temperature: 0.07,
-        };
-        let line = EvaluationLine::new(&evaluation, (1, Generation(2)), settings);
-        assert_eq!((line.top1, line.top5, line.seconds), (0.25, 0.5, 1.5));
-        assert_eq!(line.to_string(), "teacher knn 25.00 % (93 of 372 images)");
+    fn shares_are_of_all_images() {
+        let counts = Counts::of(&[0, 4, 5, usize::MAX]);
+        let line = EvaluationLine::new(Method::Knn, counts);
+        assert_eq!((line.top1, line.top5), (0.25, 0.5));
+        assert_eq!(line.to_string(), "teacher knn 25.00 % (1 of 4 images)");
+        assert_eq!(Counts::of(&[]).top1(), 0.0);
+
         let text = serde_json::to_string(&line).unwrap();
         assert!(
-            text.starts_with(r#"{"step":53,"epoch":1,"generation":2,"encoder":"teacher","method":"knn""#),
+            text.starts_with(r#"{"step":0,"epoch":0,"generation":0,"encoder":"teacher","method":"knn""#),
             "{text}"
         );
         assert_eq!(serde_json::from_str::<EvaluationLine>(&text).unwrap(), line);
-
-        evaluation.method = Method::Linear;
-        let line = EvaluationLine::new(&evaluation, (1, Generation(2)), settings);
-        assert_eq!(line.settings, None);
-        evaluation.n_images = 0;
-        assert_eq!(evaluation.top1(), 0.0);
     }
 }

@@ -21,7 +21,7 @@ use crate::{Recipe, Step};
 pub use closeness::{Approach, Closeness};
 pub use collapse::doubt_normalisation;
 use collapse::{LEAST_RANK, lost_features, same_features};
-pub use comparison::{Change, Comparison, Figure, Leading, MiouComparison, MiouFigure};
+pub use comparison::{Change, Comparison, Figure};
 pub use sentence::{
     GAINFUL_STEPS, LABELS_NEEDED, clauses, is_too_small, start_name, without_baseline, without_evaluations,
 };
@@ -260,14 +260,15 @@ impl MeasureHistory {
 #[derive(Clone, Debug, Default)]
 pub struct Judgement {
     pub comparison: Option<Comparison>,
-    pub miou_comparison: Option<MiouComparison>,
+    pub miou_comparison: Option<Comparison>,
     pub closeness: Option<Closeness>,
     pub verdicts: Vec<Verdict>,
 }
 
 impl Judgement {
-    pub fn leading(&self) -> Option<Leading> {
-        Leading::of(self.miou_comparison.as_ref(), self.comparison.as_ref())
+    /// Returns the comparison that is the verdict. Masks take precedence over classes.
+    pub fn leading(&self) -> Option<&Comparison> {
+        self.miou_comparison.as_ref().or(self.comparison.as_ref())
     }
 }
 
@@ -291,7 +292,7 @@ pub fn judge(
     }
     verdicts.extend(below_start(evaluations, recipe, circumstances));
     let comparison = compare(evaluations, recipe, circumstances);
-    let of_masks = match Method::leading(evaluations) {
+    let miou_comparison = match Method::leading(evaluations) {
         Method::Segmentation => compare_by(Method::Segmentation, evaluations, recipe, circumstances),
         _ => None,
     };
@@ -302,7 +303,7 @@ pub fn judge(
     }
     Judgement {
         comparison,
-        miou_comparison: of_masks.map(MiouComparison::of),
+        miou_comparison,
         closeness: Closeness::of(&measures.newest, &measures.initial, recipe, circumstances),
         verdicts,
     }

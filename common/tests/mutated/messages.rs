@@ -19,12 +19,12 @@ use m2t_common::protocol::verification::{
 };
 use m2t_common::quality::Measures;
 use m2t_common::quality::evaluation::{
-    AccuracyContext, Evaluation, HeadChoice, HeadTest, Method, Outcomes, Segmentation,
+    AccuracyContext, Counts, EvaluationLine, HeadChoice, HeadTest, Method, Outcomes, Segmentation,
 };
-use m2t_common::recipe::EncoderKind;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::schedule::Stretch;
+use m2t_common::recipe::{EncoderKind, KnnSettings};
 use m2t_common::{DeviceId, DeviceIndex, DevicePlacement, Generation, Placement, Rank, Step};
 
 /// Returns each kind of message that the daemon of `machine` sends, beginning with its `Hello`.
@@ -226,7 +226,9 @@ pub(crate) fn events() -> Vec<DeviceEvent> {
             done: 3,
             of: 7,
         },
-        DeviceEvent::Evaluated(evaluation(Method::Probe)),
+        DeviceEvent::Evaluated {
+            line: Box::new(evaluation(Method::Probe)),
+        },
         DeviceEvent::NoOnlineProbe {
             reason: "no such folder".into(),
         },
@@ -272,14 +274,18 @@ pub(crate) fn checkpoint() -> CheckpointReport {
     }
 }
 
-pub(crate) fn evaluation(method: Method) -> Evaluation {
-    Evaluation {
-        step: Step(2),
-        encoder: EncoderKind::Student,
-        method,
-        n_images: 372,
+pub(crate) fn evaluation(method: Method) -> EvaluationLine {
+    let counts = Counts {
+        n_classified: 372,
         n_correct: 100,
         n_correct5: 300,
+    };
+    EvaluationLine {
+        step: Step(2),
+        epoch: 2,
+        generation: Generation(3),
+        encoder: EncoderKind::Student,
+        settings: (method == Method::Knn).then_some(KnnSettings::USUAL),
         segmentation: (method == Method::Segmentation).then(|| Segmentation {
             miou: 0.4,
             standard_error: 0.01,
@@ -303,7 +309,7 @@ pub(crate) fn evaluation(method: Method) -> Evaluation {
             }),
         }),
         n_memory: 3409,
-        duration: Duration::from_millis(1234),
+        seconds: 1.234,
         context: Some(AccuracyContext {
             n_in_several_classes: 2,
             has_doubtful_classes: true,
@@ -321,6 +327,7 @@ pub(crate) fn evaluation(method: Method) -> Evaluation {
             correct: "f0".into(),
             folders: vec![5, 3],
         }),
+        ..EvaluationLine::new(method, counts)
     }
 }
 

@@ -7,7 +7,7 @@ use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::operator_command::OperatorCommand;
 use m2t_common::protocol::pace::StepTimes;
 use m2t_common::protocol::report::{CheckpointCost, ReplacedFile};
-use m2t_common::quality::evaluation::Evaluation;
+use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::quality::verdict::{Outset, Verdict};
 use m2t_common::records::journal::{Ruling, RulingKind};
 use m2t_common::records::ledger::MetricsGap;
@@ -131,13 +131,11 @@ pub enum Notice {
     },
     #[error(
         "{}: {} {}",
-        if .evaluation.step.0 == 0 { "at the start".to_owned() } else { format!("after epoch {epoch}") },
+        if .evaluation.step.0 == 0 { "at the start".to_owned() } else { format!("after epoch {}", .evaluation.epoch) },
         .evaluation.encoder_name(.result), .evaluation.summary()
     )]
     Evaluated {
-        /// Number of complete epochs.
-        epoch: u64,
-        evaluation: Box<Evaluation>,
+        evaluation: Box<EvaluationLine>,
         /// What the run calls its result.
         result: &'static str,
     },

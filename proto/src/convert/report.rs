@@ -19,11 +19,9 @@ use m2t_common::protocol::verification::{
     ArithmeticDifference, InputCause, InputDifference, Mismatch, MismatchReport, Party, PassedCheck,
 };
 use m2t_common::quality::evaluation::{
-    AccuracyContext, Evaluation, EvaluationLine, HeadChoice, HeadTest, Method, Outcomes, Segmentation,
+    AccuracyContext, EvaluationLine, HeadChoice, HeadTest, Method, Outcomes, Segmentation,
 };
-use m2t_common::quality::verdict::{
-    Approach, Change, Closeness, Comparison, Figure, MiouComparison, MiouFigure, Verdict, VerdictKind,
-};
+use m2t_common::quality::verdict::{Approach, Change, Closeness, Comparison, Figure, Verdict, VerdictKind};
 use m2t_common::recipe::{EncoderKind, KnnSettings};
 
 use super::{Field, enumeration, message, name, one_of, value, wrapper};
@@ -56,7 +54,7 @@ one_of!(DeviceEvent = news::News {
     Mismatch(mismatch) = Mismatch,
     InputsDiffer(difference) = InputsDiffer,
     ArithmeticDiffers(difference) = ArithmeticDiffers,
-    Evaluated(evaluation) = Evaluated,
+    Evaluated[line] = Evaluated,
     EvaluationFailed { step, reason } = EvaluationFailed: EvaluationFailed,
     NoOnlineProbe { reason } = NoOnlineProbe: NoOnlineProbe,
 });
@@ -227,11 +225,6 @@ enumeration!(
     }
 );
 
-message!(Evaluation = Evaluation {
-    step, encoder, method, n_images, n_correct, n_correct5, n_memory, duration, context, pixels, outcomes, segmentation,
-    test
-} check_counts);
-
 message!(
     HeadTest = HeadTest {
         set,
@@ -286,7 +279,7 @@ fn check_shares(sent: &wire::AccuracyContext) -> Result<(), WireError> {
     Ok(())
 }
 
-fn check_counts(sent: &wire::Evaluation) -> Result<(), WireError> {
+fn check_counts(sent: &wire::EvaluationFigure) -> Result<(), WireError> {
     let n_classified = sent
         .segmentation
         .as_ref()
@@ -295,11 +288,20 @@ fn check_counts(sent: &wire::Evaluation) -> Result<(), WireError> {
     let n_correct5 = sent.n_correct5;
     if n_correct5 > n_classified || n_correct > n_correct5 {
         let counts = format!("{n_correct} and {n_correct5} correct of {n_classified}");
-        return Err(invalid("Evaluation.n_correct", counts));
+        return Err(invalid("EvaluationFigure.n_correct", counts));
     }
 
+    let are_shares = [sent.top1, sent.top5]
+        .iter()
+        .all(|share| (0.0..=1.0).contains(share));
+    if !are_shares || Duration::try_from_secs_f64(sent.seconds).is_err() {
+        return Err(invalid(
+            "EvaluationFigure",
+            "an accuracy or the time is out of range",
+        ));
+    }
     if sent.pixels.is_some_and(|pixels| !(1..=4096).contains(&pixels)) {
-        return Err(invalid("Evaluation.pixels", "not between 1 and 4096"));
+        return Err(invalid("EvaluationFigure.pixels", "not between 1 and 4096"));
     }
     Ok(())
 }
@@ -307,8 +309,8 @@ fn check_counts(sent: &wire::Evaluation) -> Result<(), WireError> {
 message!(EvaluationLine = EvaluationFigure {
     step, epoch, generation, encoder, method, top1, top5, n_correct, n_correct5, n_images, n_memory, seconds, context,
     pixels, outcomes, segmentation, test
-    | settings = (k, temperature)
-});
+    | settings = (k, temperature) .. breakdown
+} check_counts);
 
 value!(Option<KnnSettings> => (Option<u32>, Option<f64>);
     |settings| settings.map(|settings| (settings.k, settings.temperature)).unzip(),
@@ -397,9 +399,9 @@ message!(
         teacher
     }
 );
-message!(Figure = Figure { step, pixels, multiply_adds; score = top1 });
+message!(Figure = Figure { step, top1, pixels, multiply_adds .. miou });
 message!(
-    MiouComparison = MiouComparison {
+    Comparison = MiouComparison {
         change,
         text,
         result,
@@ -408,14 +410,7 @@ message!(
         teacher
     }
 );
-message!(
-    MiouFigure = MiouFigure {
-        step,
-        miou,
-        pixels,
-        multiply_adds
-    }
-);
+message!(Figure = MiouFigure { step, miou, pixels, multiply_adds .. top1 });
 enumeration!(Change = Change { Better, NotMeasurable, Worse } else Unknown);
 
 message!(

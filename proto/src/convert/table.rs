@@ -17,13 +17,14 @@ macro_rules! value {
     };
 }
 
-/// `message!(Ours = Theirs { field, …; ours = theirs, … | ours = (theirs, theirs) } check)`. The last form is for a value
-/// that is sent as two fields. `check` is optional, and refuses impossible values.
+/// `message!(Ours = Theirs { field, …; ours = theirs, … | ours = (theirs, theirs) .. unsent } check)`. The third form is for a value
+/// that is sent as two fields, and an `unsent` field arrives as its default. `check` is optional, and refuses impossible values.
 macro_rules! message {
     ($ours:ident = $wire:ident {
         $($field:ident),* $(,)?
         $(; $($own:ident = $their:ident),*)?
         $(| $pair:ident = ($first:ident, $second:ident))?
+        $(.. $unsent:ident)?
     } $($check:ident)?) => {
         wrapper!($ours = $wire;
             |ours| {
@@ -40,6 +41,7 @@ macro_rules! message {
                     $($($own: Field::from_wire(wire.$their, name!($wire.$their))?,)*)?
                     $($field: Field::from_wire(wire.$field, name!($wire.$field))?,)*
                     $($pair: Field::from_wire((wire.$first, wire.$second), name!($wire.$first))?,)?
+                    $($unsent: Default::default(),)?
                 })
             }
         );

@@ -14,11 +14,8 @@ use m2t_common::protocol::status::{
 };
 use m2t_common::protocol::verification::MismatchReport;
 use m2t_common::quality::Measures;
-use m2t_common::quality::evaluation::{Evaluation, EvaluationLine, Method};
-use m2t_common::quality::verdict::{
-    Change, Comparison, Figure, MiouComparison, MiouFigure, Verdict, VerdictKind,
-};
-use m2t_common::recipe::KnnSettings;
+use m2t_common::quality::evaluation::{EvaluationLine, Method};
+use m2t_common::quality::verdict::{Change, Comparison, Figure, Verdict, VerdictKind};
 use m2t_common::{DeviceIndex, DevicePlacement, Generation, Rank, Step, Timestamp};
 use prost::Message;
 
@@ -164,7 +161,7 @@ fn status(phase: PhaseName) -> Status {
             replaced: 1,
         }),
         checkpoint: Some(checkpoint()),
-        evaluations: vec![figure(Method::Knn), figure(Method::Linear)],
+        evaluations: vec![evaluation(Method::Knn), evaluation(Method::Linear)],
         events: vec![RunEvent {
             at: Timestamp(5),
             kind: "generation_formed".into(),
@@ -192,8 +189,8 @@ fn status(phase: PhaseName) -> Status {
             baseline_pixels: 224,
             standard_error: 0.01,
         }),
-        online_evaluation: Some(figure(Method::Online)),
-        miou_evaluation: Some(figure(Method::Segmentation)),
+        online_evaluation: Some(evaluation(Method::Online)),
+        miou_evaluation: Some(evaluation(Method::Segmentation)),
         miou_comparison: Some(miou_comparison()),
         comparison: Some(Comparison {
             teacher: Some(at_size(224)),
@@ -206,13 +203,14 @@ fn status(phase: PhaseName) -> Status {
     }
 }
 
-fn miou_comparison() -> MiouComparison {
-    MiouComparison {
+fn miou_comparison() -> Comparison {
+    Comparison {
         change: Change::Better,
         text: "it is".into(),
-        result: MiouFigure {
+        result: Figure {
             step: Step(6),
-            miou: 0.4,
+            top1: None,
+            miou: Some(0.4),
             pixels: 64,
             multiply_adds: 1e8,
         },
@@ -225,31 +223,34 @@ fn miou_comparison() -> MiouComparison {
 fn at_size(pixels: u32) -> Figure {
     Figure {
         step: Step(6),
-        score: 0.5,
+        top1: Some(0.5),
+        miou: None,
         pixels,
         multiply_adds: 1.8e9,
     }
 }
 
-fn figure(method: Method) -> EvaluationLine {
-    let settings = KnnSettings {
-        k: 20,
-        temperature: 0.07,
-    };
-    EvaluationLine::new(&evaluation(method), (2, Generation(3)), settings)
-}
-
 #[test]
 fn figures_that_cannot_be_are_refused() {
-    let impossible = Evaluation {
+    let impossible = EvaluationLine {
         n_correct: 301,
         ..evaluation(Method::Knn)
     };
-    let refused = Evaluation::try_from(wire::Evaluation::from(impossible)).unwrap_err();
+    let refused = EvaluationLine::try_from(wire::EvaluationFigure::from(impossible)).unwrap_err();
     assert!(
         refused.to_string().contains("301 and 300 correct of 372"),
         "{refused}"
     );
+
+    for (top1, seconds) in [(1.5, 1.0), (f64::NAN, 1.0), (0.5, -1.0), (0.5, f64::INFINITY)] {
+        let impossible = EvaluationLine {
+            top1,
+            seconds,
+            ..evaluation(Method::Knn)
+        };
+        let refused = EvaluationLine::try_from(wire::EvaluationFigure::from(impossible)).unwrap_err();
+        assert!(refused.to_string().contains("out of range"), "{refused}");
+    }
 }
 
 #[test]

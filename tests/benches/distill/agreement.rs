@@ -11,8 +11,9 @@ use testbed::measurement::{Measurement, rounded};
 pub(super) fn print(case: &str, data: &str, run: &Path) -> Result<bool> {
     let ending = Ending::read(run, "")?;
     let (labelled, closeness) = ending
+        .judgement
         .comparison
-        .zip(ending.closeness)
+        .zip(ending.judgement.closeness)
         .context("a run lacks a verdict")?;
     let baseline = labelled.baselines.first().context("a run has no baseline")?;
     let agree = matches!(
@@ -32,7 +33,7 @@ pub(super) fn print(case: &str, data: &str, run: &Path) -> Result<bool> {
     .with("standard_error", rounded(100.0 * closeness.standard_error))
     .with(
         "accuracy_gain",
-        rounded(100.0 * (labelled.result.score - baseline.score)),
+        rounded(100.0 * (labelled.result.score() - baseline.score())),
     )
     .with("with_labels", serde_json::json!(labelled.change))
     .with("without_labels", serde_json::json!(closeness.change))

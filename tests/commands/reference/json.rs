@@ -89,8 +89,6 @@ const PARTS: [Part; 5] = [
             ("common/src/quality/verdict/comparison.rs", "Comparison"),
             ("common/src/quality/verdict/comparison.rs", "Change"),
             ("common/src/quality/verdict/comparison.rs", "Figure"),
-            ("common/src/quality/verdict/comparison.rs", "MiouComparison"),
-            ("common/src/quality/verdict/comparison.rs", "MiouFigure"),
             ("common/src/quality/verdict/closeness.rs", "Closeness"),
             ("common/src/quality/verdict/closeness.rs", "Approach"),
             ("common/src/protocol/status.rs", "RunEvent"),

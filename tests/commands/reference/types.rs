@@ -31,7 +31,13 @@ pub(super) fn describe(root: &Path, path: &str, name: &str) -> Result<Described>
                 let Fields::Named(fields) = &item.fields else {
                     bail!("{name} of {path} has no named fields");
                 };
-                let entries = fields.named.iter().map(field).collect::<Result<_>>();
+                let is_written = |field: &&Field| !serde(&field.attrs).is_ok_and(|serde| serde.is_skipped);
+                let entries = fields
+                    .named
+                    .iter()
+                    .filter(is_written)
+                    .map(field)
+                    .collect::<Result<_>>();
                 return Ok(Described {
                     name: name.to_owned(),
                     doc: doc(&item.attrs),
@@ -127,6 +133,7 @@ struct Serde {
     rename: Option<String>,
     rename_all: Option<String>,
     is_left_out: bool,
+    is_skipped: bool,
 }
 
 fn serde(attributes: &[Attribute]) -> Result<Serde> {
@@ -146,6 +153,8 @@ fn serde(attributes: &[Attribute]) -> Result<Serde> {
                 found.rename = value;
             } else if meta.path.is_ident("skip_serializing_if") {
                 found.is_left_out = true;
+            } else if meta.path.is_ident("skip") {
+                found.is_skipped = true;
             } else if ![
                 "default",
                 "transparent",

@@ -204,7 +204,8 @@ impl Labels {
         let mut expectation = Expectation::new(&examples, &draws, &unseen);
         if let Some((grouping, accuracy)) = grouping.zip(expectation.accuracy.as_mut()) {
             // The frames of a clip are right or wrong together.
-            let outcomes = grouping.outcomes(String::new(), &expectation.hits);
+            let places = expectation.hits.iter().map(|hit| usize::from(!hit)).collect_vec();
+            let outcomes = grouping.outcomes(String::new(), &places);
             let of_clips = outcomes.standard_error(rows.samples.len() as u64).unwrap_or(0.0);
             accuracy.standard_error = accuracy.standard_error.max(of_clips);
         }

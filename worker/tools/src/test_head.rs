@@ -1,19 +1,19 @@
 //! Tests the head of a linear evaluation on further sets, without training it again. `m2t eval HEAD --val DIR` runs this.
 
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use anyhow::Context;
 use itertools::Itertools;
 use m2t_common::protocol::gpu::GpuName;
-use m2t_common::recipe::KnnSettings;
 use m2t_common::refuse;
 use m2t_data::loader::CenterCrop;
 use m2t_data::run_lists::BoundData;
 use m2t_data::{Cache, Index, Opener, data_paths, held_out};
 use m2t_encoder::embedding::Pass;
 use m2t_encoder::evaluation::Evaluator;
-use m2t_run_files::results::{self, ResultRecord, protocol_of, protocol_of_head};
+use m2t_encoder::evaluation::classes::ClassEvaluator;
+use m2t_encoder::evaluation::classes::heads::Head;
+use m2t_run_files::results::{self, Conditions, ResultRecord, protocol_of_head};
 use m2t_run_files::{DataLocation, SEAL, checkpoints, linear};
 use m2t_system::n_cores;
 use tch::{Kind, Tensor};
@@ -81,45 +81,42 @@ pub fn test(options: &TestHeadOptions) -> anyhow::Result<Vec<String>> {
         ..CenterCrop::of(&recipe)
     };
 
-    let began = Instant::now();
     let [weight, bias] = &trained.layer;
-    let logits = |images: &Tensor| {
+    let logits = &|images: &Tensor| {
         let features = encoder.features(images).to_kind(Kind::Float);
         m2t_encoder::model::linear(&features.to_device(weight.device()), weight, Some(bias))
     };
-    let scores = Evaluator::of_head(&recipe.run, &train, &sets)?.test_head(&logits, view, Pass::alone())?;
+    let evaluator = Evaluator::from(ClassEvaluator::of_head(&recipe.run, &train, &sets)?);
+    let results = evaluator.evaluate(&[(trained.side.into(), &Head { view, logits })], Pass::alone())?;
 
     let frozen = checkpoints::read_manifest(&trained.encoder)?;
-    let head = protocol_of_head(&recipe, &frozen.recipe, trained.manifest.n_samples);
+    let conditions = Conditions {
+        head: Some(protocol_of_head(
+            &recipe,
+            &frozen.recipe,
+            trained.manifest.n_samples,
+        )),
+        ..Conditions::default()
+    };
     let names = m2t_run_files::names::distinct_names(&options.val);
     let mut lines = Vec::new();
     let mut records = Vec::new();
-    for score in scores {
-        let set = score.test.as_ref().map_or(0, |test| test.set as usize);
-        let evaluation = score.into_evaluation(
-            frozen.step,
-            trained.side.into(),
-            Some(trained.pixels()),
-            began.elapsed(),
-        );
-        let paths = [place.clone(), Some(data_paths::absolute(&options.val[set])?)];
-        let protocol = |line: &_| protocol_of(line, &frozen.recipe, vec![head.clone()]);
-        let record = ResultRecord {
-            seed: recipe.training.seed,
-            is_best: recipe.inputs.is_best_encoder,
-            ..ResultRecord::of_command(&frozen, &evaluation, KnnSettings::USUAL, paths, protocol)
-        };
-
-        lines.push(format!(
-            "test  {}",
-            linear::accuracy_on(&record.evaluation, &names[set])
-        ));
+    for result in results {
+        let set = result.test.as_ref().map_or(0, |test| test.set as usize);
+        lines.push(format!("test  {}", linear::accuracy_on(&result, &names[set])));
         lines.extend(
-            linear::warnings(&record.evaluation)
+            result
+                .all_warnings()
                 .iter()
                 .map(|warning| format!("note  {warning}")),
         );
-        records.push(record);
+
+        let paths = [place.clone(), Some(data_paths::absolute(&options.val[set])?)];
+        records.push(ResultRecord {
+            seed: recipe.training.seed,
+            is_best: recipe.inputs.is_best_encoder,
+            ..ResultRecord::of_command(&frozen, result, paths, &conditions)
+        });
     }
 
     results::add(folder, &records);

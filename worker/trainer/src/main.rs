@@ -12,16 +12,14 @@ use clap::{CommandFactory, Parser, Subcommand};
 use m2t_common::protocol::gpu::GpuName;
 use m2t_common::protocol::torch_message::plain_message;
 use m2t_common::protocol::trainer::{GenerationConfig, VERSION, VersionMismatch, check_versions};
+use m2t_common::quality::evaluation::FeatureClassifier;
 use m2t_common::recipe::KnnSettings;
 use m2t_common::records::ledger::RunLedger;
 use m2t_common::{Generation, UsageError};
-use m2t_encoder::evaluation::FeatureClassifier;
 use m2t_encoder::hardware::{self, GpuSharing, Hardware};
 use m2t_encoder::state::checkpoint;
 use m2t_program::log::{Audience, LogFormat, LogOptions, Messages, Results};
-use m2t_tools::classify::{
-    ClassifyOptions, KNN_HELP, KnnResult, MaskOptions, PROBE_HELP, Probed, classify, probe,
-};
+use m2t_tools::classify::{self, ClassifyOptions, KNN_HELP, MaskOptions, PROBE_HELP};
 use m2t_tools::{choose, doctor, features, predict, sample_features, weights};
 use m2t_torch::cuda::{CudaError, catch_failure};
 use m2t_training::check_gpu::{check_gpu, connect};
@@ -272,14 +270,9 @@ fn run(command: Command) -> anyhow::Result<()> {
         }
         Command::Knn { of, k, temperature } => {
             let by = FeatureClassifier::Knn(KnnSettings { k, temperature });
-            let sets = of.per_test_set()?;
-            sets.iter().try_for_each(|of| print_accuracy(&classify(of, by)?))
+            print_results(&of, by, &MaskOptions::default())
         }
-        Command::Probe { of, ridge, masks } => {
-            let sets = of.per_test_set()?;
-            sets.iter()
-                .try_for_each(|of| print_probed(&probe(of, ridge, &masks)?))
-        }
+        Command::Probe { of, ridge, masks } => print_results(&of, FeatureClassifier::Probe { ridge }, &masks),
         Command::Doctor => print_json(&doctor::torch_info()),
         Command::Libtorch => Ok(writeln!(Results, "{}", doctor::libtorch_build())?),
         Command::Measure(options) => print_json(&measure(&options, announce)?),
@@ -328,26 +321,23 @@ fn announce(line: impl std::fmt::Display) {
     let _ = writeln!(Messages, "{line}");
 }
 
-fn print_probed(probed: &Probed) -> anyhow::Result<()> {
-    let result = match probed {
-        Probed::Classes(result) => return print_accuracy(result),
-        Probed::Masks(result) => result,
-    };
-
-    print_json(result)?;
-    if std::io::stdout().is_terminal() {
-        m2t_program::log::write_stderr(&result.to_string());
-    }
-    Ok(())
-}
-
 /// A terminal gets fewer digits and a sentence. It keeps the JSON, because programs may read that through one.
-fn print_accuracy(result: &KnnResult) -> anyhow::Result<()> {
-    if !std::io::stdout().is_terminal() {
-        return print_json(result);
+fn print_results(
+    options: &ClassifyOptions,
+    by: FeatureClassifier,
+    masks: &MaskOptions,
+) -> anyhow::Result<()> {
+    for of_set in options.per_test_set()? {
+        let mut result = classify::measure(&of_set, by, masks)?;
+        if std::io::stdout().is_terminal() {
+            let sentence = result.to_string();
+            result.round();
+            print_json(&result)?;
+            m2t_program::log::write_stderr(&sentence);
+        } else {
+            print_json(&result)?;
+        }
     }
-    print_json(&result.rounded())?;
-    m2t_program::log::write_stderr(&result.to_string());
     Ok(())
 }
 

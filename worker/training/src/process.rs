@@ -39,6 +39,7 @@ use crate::process::run_cache::{DataSource, RunCache};
 use crate::process::view_kernels::CheckedViews;
 use crate::training::arithmetic::{Trial, fitting_batch};
 use crate::training::context::GenerationContext;
+use crate::training::evaluating::Purpose;
 use crate::training::group_exit::GroupExit;
 use crate::training::writer::CheckpointWriter;
 use crate::training::{GenerationEnd, objective};
@@ -150,7 +151,7 @@ impl TrainerProcess {
         let run = RunCache::of(&mut self.run, &prepare.recipe, &source);
 
         let recipe = run.data.with_ranges(&prepare.recipe)?;
-        run.data.evaluator(&recipe)?;
+        run.data.evaluator(&recipe, Purpose::Classes)?;
         if run.objective.is_none() {
             let train = run.data.index()?;
             run.objective = objective::open(

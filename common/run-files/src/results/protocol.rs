@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use m2t_bucket::data_paths;
-use m2t_common::quality::evaluation::{EvaluationLine, Method};
+use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::recipe::facts::{DataFacts, HeldOut};
 use m2t_common::recipe::keys::{InHead, Key};
-use m2t_common::recipe::{Base, EncoderKind, Facts, KnnSettings, LinearHead, Recipe, Request, decide};
+use m2t_common::recipe::{Bands, Base, EncoderKind, Facts, KnnSettings, LinearHead, Recipe, Request, decide};
 
 use crate::names;
 
@@ -28,12 +28,31 @@ fn title(joined: &Path) -> String {
     Vec::from_iter(data_paths::split(joined).iter().map(|path| names::title(path))).join(" + ")
 }
 
-/// Names the method of `line` and all that is unusual about it. `encoder` is the recipe that trained the encoder. The `words`
-/// are what only the command knows; those of a linear head begin with its name.
-pub fn protocol_of(line: &EvaluationLine, encoder: &Recipe, mut words: Vec<String>) -> String {
-    if line.method != Method::Linear {
-        words.insert(0, line.method.label().to_owned());
+/// What a result's protocol has beyond that which its line shows.
+#[derive(Clone, Debug, Default)]
+pub struct Conditions {
+    /// The [name](protocol_of_head) of a linear head's training.
+    pub head: Option<String>,
+    /// Whether that training has steps left.
+    pub is_unfinished: bool,
+    /// A probe's regularisation, unless it has chosen that itself.
+    pub ridge: Option<f64>,
+    /// The channels of the images, unless they are the run's.
+    pub bands: Option<Bands>,
+    /// Whether black and white of the images are other than the run's.
+    pub has_own_range: bool,
+}
+
+/// Names the method of `line` and all that is unusual about it. `encoder` is the recipe that trained the encoder.
+pub(super) fn protocol_of(line: &EvaluationLine, encoder: &Recipe, conditions: &Conditions) -> String {
+    let head = conditions.head.clone();
+    let mut words = vec![head.unwrap_or_else(|| line.method.label().to_owned())];
+    if conditions.is_unfinished {
+        words.push(format!("unfinished after epoch {}", line.epoch));
     }
+    words.extend(conditions.ridge.map(|ridge| format!("ridge {ridge}")));
+    words.extend(conditions.bands.map(|bands| format!("bands {bands}")));
+    words.extend(conditions.has_own_range.then(|| "its own range".to_owned()));
 
     if let Some(KnnSettings { k, temperature }) = line.settings.filter(|own| *own != KnnSettings::USUAL) {
         words.push(format!("k {k}, temperature {temperature}"));

@@ -23,6 +23,14 @@ pub struct ClassPixels {
     pub n_correct: u64,
 }
 
+/// The intersection over union of one class.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct ClassIou {
+    pub name: String,
+    /// `None` if no held-out pixel has the class.
+    pub iou: Option<f64>,
+}
+
 /// How well a linear probe on the feature map predicts masks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, derive_more::Display)]
 #[display("mIoU {:.1} %", 100.0 * miou)]
@@ -141,11 +149,6 @@ impl Segmentation {
             chance: Some(chance::one_sided(&levels.collect_vec())),
             n_draws: n_images as u64,
         })
-    }
-
-    /// Returns a sentence if so many of the `n_images` held-out images are copies that the mIoU means little.
-    pub fn warning(&self, n_images: u64) -> Option<String> {
-        super::too_high("mIoU", self.n_copies, n_images)
     }
 
     /// Returns what is needed to judge the mIoU, as the end of a sentence.

@@ -10,7 +10,7 @@ use crate::quality::evaluation::{EvaluationLine, Method};
 use crate::recipe::{EncoderKind, WeightsOrigin};
 use crate::{Recipe, Step};
 
-/// The teacher's k-NN accuracy beside that of the state with which the run began.
+/// The teacher's k-NN accuracy or mIoU beside that of the state with which the run began.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Comparison {
     /// How the result compares with the best baseline, for programs.
@@ -42,126 +42,34 @@ pub enum Change {
     Unknown,
 }
 
-/// An encoder's accuracy and cost at one image size.
+/// An encoder's accuracy or mIoU, and its cost, at one image size.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, Display)]
-#[display("{:.1} % {}", 100.0 * score, self.size_and_cost())]
+#[display("{:.1} % {}", 100.0 * self.score(), self.size_and_cost())]
 pub struct Figure {
     /// Step of the state.
     pub step: Step,
-    /// Top-1 accuracy, 0 to 1.
-    #[serde(rename = "top1")]
-    pub score: f64,
+    /// Top-1 accuracy, 0 to 1; in every `comparison`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub top1: Option<f64>,
+    /// Mean intersection over union, 0 to 1; in every `miou_comparison`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub miou: Option<f64>,
     /// Side of the images.
     pub pixels: u32,
     /// Multiply-adds to embed one image; 0 for a teacher that is a file of features, whose size is unknown too.
     pub multiply_adds: f64,
 }
 
-/// The teacher's mIoU beside that of the state with which the run began.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct MiouComparison {
-    /// How the result compares with the best baseline, for programs.
-    pub change: Change,
-    /// The same in words, and at the end of the run what to do.
-    pub text: String,
-    /// The newest evaluated state.
-    pub result: MiouFigure,
-    /// The state of step 0 at each evaluated size, the best first.
-    pub baselines: Vec<MiouFigure>,
-    /// Paired standard error of the difference between result and best baseline, 0 to 1; absent if they cannot be compared.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub standard_error: Option<f64>,
-    /// The frozen teacher of a distillation, on the same images.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub teacher: Option<MiouFigure>,
-}
-
-/// An encoder's mIoU and cost at one image size.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct MiouFigure {
-    /// Step of the state.
-    pub step: Step,
-    /// Mean intersection over union, 0 to 1.
-    pub miou: f64,
-    /// Side of the images.
-    pub pixels: u32,
-    /// Multiply-adds to embed one image.
-    pub multiply_adds: f64,
-}
-
-/// The comparison that is a run's verdict, as people read it. Programs get an mIoU only under that name.
-#[derive(Clone, Debug)]
-pub struct Leading {
-    pub method: Method,
-    pub change: Change,
-    pub text: String,
-    pub result: Figure,
-    pub baselines: Vec<Figure>,
-    pub teacher: Option<Figure>,
-}
-
-impl MiouComparison {
-    pub(super) fn of(scores: Comparison) -> Self {
-        let named = |figure: Figure| MiouFigure {
-            step: figure.step,
-            miou: figure.score,
-            pixels: figure.pixels,
-            multiply_adds: figure.multiply_adds,
-        };
-        Self {
-            change: scores.change,
-            text: scores.text,
-            result: named(scores.result),
-            baselines: scores.baselines.into_iter().map(named).collect(),
-            standard_error: scores.standard_error,
-            teacher: scores.teacher.map(named),
-        }
-    }
-}
-
-impl Leading {
-    /// Masks take precedence over classes.
-    pub fn of(masks: Option<&MiouComparison>, classes: Option<&Comparison>) -> Option<Self> {
-        let Some(masks) = masks else {
-            let Comparison {
-                change,
-                text,
-                result,
-                baselines,
-                teacher,
-                ..
-            } = classes?.clone();
-            return Some(Self {
-                method: Method::Knn,
-                change,
-                text,
-                result,
-                baselines,
-                teacher,
-            });
-        };
-
-        let scored = |figure: &MiouFigure| Figure {
-            step: figure.step,
-            score: figure.miou,
-            pixels: figure.pixels,
-            multiply_adds: figure.multiply_adds,
-        };
-        Some(Self {
-            method: Method::Segmentation,
-            change: masks.change,
-            text: masks.text.clone(),
-            result: scored(&masks.result),
-            baselines: masks.baselines.iter().map(scored).collect(),
-            teacher: masks.teacher.as_ref().map(scored),
-        })
+impl Comparison {
+    pub fn method(&self) -> Method {
+        self.result.miou.map_or(Method::Knn, |_| Method::Segmentation)
     }
 
     /// Returns result, baselines and frozen teacher as rows of a table: a name and a text.
     pub fn rows(&self) -> Vec<(&'static str, String)> {
         let mut rows = vec![("result", self.result.to_string())];
         if let Some((best, others)) = self.baselines.split_first() {
-            let other = |figure: &Figure| format!("; {:.1} % at {}", 100.0 * figure.score, figure.pixels);
+            let other = |figure: &Figure| format!("; {:.1} % at {}", 100.0 * figure.score(), figure.pixels);
             let others: String = others.iter().map(other).collect();
             rows.push(("baseline", format!("{best}{others}")));
         }
@@ -171,6 +79,10 @@ impl Leading {
 }
 
 impl Figure {
+    pub fn score(&self) -> f64 {
+        self.miou.or(self.top1).unwrap_or(0.0)
+    }
+
     fn size_and_cost(&self) -> String {
         if self.multiply_adds <= 0.0 {
             return "by its file of features".to_owned();
@@ -184,9 +96,11 @@ impl Figure {
 
     pub(super) fn of(line: &EvaluationLine, recipe: &Recipe) -> Self {
         let pixels = line.pixels.unwrap_or(recipe.training.pixels);
+        let miou = line.segmentation.as_ref().map(|masks| masks.miou);
         Self {
             step: line.step,
-            score: line.score(),
+            top1: miou.is_none().then_some(line.top1),
+            miou,
             pixels,
             multiply_adds: match line.encoder {
                 EncoderKind::Frozen if recipe.origin() != WeightsOrigin::OwnTeacher => {

@@ -60,10 +60,8 @@ impl<'a> Finding<'a> {
 
     /// Returns the smallest difference that these images can reveal.
     pub(super) fn resolution(&self) -> f64 {
-        match self.end.method {
-            Method::Segmentation => self.difference.map_or(0.0, Difference::graded_resolution),
-            _ => self.difference.map_or(0.0, Difference::resolution),
-        }
+        self.difference
+            .map_or(0.0, |difference| self.end.resolution(difference))
     }
 
     /// Returns the size that the pretrained weights were made for, if they were not evaluated at it. A run may not have

@@ -261,14 +261,11 @@ fn outcome(weighing: &Weighing<'_>, recipe: &Recipe) -> Vec<String> {
 }
 
 fn figures(finding: &Finding<'_>, stage: Stage) -> String {
-    let method = match finding.end.method {
-        Method::Segmentation => "mIoU".to_owned(),
-        other => format!("{} accuracy", other.label()),
-    };
-    let baseline = finding.baselines.first().map_or(0.0, |baseline| baseline.score);
+    let method = finding.end.method.figure_name();
+    let baseline = finding.baselines.first().map_or(0.0, |baseline| baseline.score());
     let mut text = format!(
         "{method} {:.1} % against {:.1} %",
-        100.0 * finding.result.score,
+        100.0 * finding.result.score(),
         100.0 * baseline
     );
 
@@ -281,7 +278,7 @@ fn figures(finding: &Finding<'_>, stage: Stage) -> String {
 
 impl fmt::Display for Outset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [teacher, baseline] = [self.teacher, self.baseline].map(|figure| 100.0 * figure.score);
+        let [teacher, baseline] = [self.teacher, self.baseline].map(|figure| 100.0 * figure.score());
         let pixels = self.baseline.pixels;
         let figures = format!("k-NN accuracy {teacher:.1} % against {baseline:.1} % at {pixels} pixels");
 
@@ -344,7 +341,7 @@ fn advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
             "pretrained weights may still be better, which a run with --init shows".to_owned()
         }
         (Change::NotMeasurable, ..) if finding.resolution() > COARSE => {
-            let teacher = weak_teacher.filter(|outset| outset.teacher.score < outset.baseline.score);
+            let teacher = weak_teacher.filter(|outset| outset.teacher.score() < outset.baseline.score());
             too_few(finding)
                 + &teacher.map_or_else(String::new, |outset| format!("{SEPARATOR}hint: {outset}"))
         }

@@ -3,11 +3,8 @@
 mod masks;
 mod weighing;
 
-use std::time::Duration;
-
 use super::*;
-use crate::Generation;
-use crate::quality::evaluation::{Evaluation, Outcomes};
+use crate::quality::evaluation::{Counts, Outcomes};
 use crate::quality::{FEATURE_SPREAD, IMAGE_SPREAD};
 use crate::recipe::KnnSettings;
 use crate::recipe::resolve::{RecipeSource, resolve};
@@ -30,26 +27,20 @@ fn paired(step: u64, encoder: EncoderKind, pixels: u32, right: std::ops::Range<u
 }
 
 fn line(step: u64, encoder: EncoderKind, method: Method, n_correct: u64) -> EvaluationLine {
-    let evaluation = Evaluation {
+    EvaluationLine {
+        settings: (method == Method::Knn).then_some(KnnSettings::USUAL),
         step: Step(step),
         encoder,
-        method,
-        n_images: 400,
-        n_correct,
-        n_correct5: 400,
-        segmentation: None,
-        test: None,
         n_memory: 1000,
-        duration: Duration::ZERO,
-        context: None,
-        pixels: None,
-        outcomes: None,
-    };
-    let settings = KnnSettings {
-        k: 20,
-        temperature: 0.07,
-    };
-    EvaluationLine::new(&evaluation, (0, Generation(1)), settings)
+        ..EvaluationLine::new(
+            method,
+            Counts {
+                n_classified: 400,
+                n_correct,
+                n_correct5: 400,
+            },
+        )
+    }
 }
 
 fn knn(correct_by_step: &[(u64, u64)]) -> Vec<EvaluationLine> {
@@ -370,7 +361,7 @@ fn a_gain_over_a_crippled_start_is_worse_than_the_weights_at_their_best_size() {
         ]
     );
     assert_eq!(
-        Leading::of(None, Some(&comparison)).unwrap().rows()[1].1,
+        comparison.rows()[1].1,
         "80.0 % at 128 pixels, 592 M MACs per image; 77.5 % at 224; 62.5 % at 64"
     );
     assert_eq!(

@@ -62,7 +62,7 @@ impl Outset {
     }
 
     pub fn is_teacher_ahead(&self) -> bool {
-        self.teacher.score > self.baseline.score
+        self.teacher.score() > self.baseline.score()
     }
 }
 
@@ -87,15 +87,12 @@ impl<'a> Weighing<'a> {
         };
 
         let mut doubts = Vec::from_iter(circumstances.is_collapsed.then_some(Doubt::Collapsed));
-        if let Some(masks) = &main.end.segmentation {
-            doubts.extend(masks.warning(main.end.n_images).map(|_| Doubt::Copies));
-        }
+        doubts.extend(main.end.has_doubtful_classes().then_some(Doubt::Classes));
+        doubts.extend(main.end.is_inflated().then_some(Doubt::Copies));
         if let Some(context) = main.end.context {
             let n_images = main.end.n_images;
             let is_learnt = recipe.training.distill.is_some() && context.is_mostly_trained_on(n_images);
             let share = context.largest_class_share;
-            doubts.extend(context.has_doubtful_classes.then_some(Doubt::Classes));
-            doubts.extend(context.warning(n_images).map(|_| Doubt::Copies));
             doubts.extend((is_learnt && main.change == Change::Better).then_some(Doubt::TrainedOn));
             doubts.extend((main.end.top1 <= share).then_some(Doubt::Guess(share)));
         }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use m2t_common::protocol::manifest::Manifest;
 use m2t_common::quality::evaluation::{EvaluationLine, Method};
-use m2t_common::quality::verdict::{self, Circumstances, Leading, Stage};
+use m2t_common::quality::verdict::{self, Circumstances, Comparison, Stage};
 use m2t_common::recipe::history::Course;
 use m2t_common::recipe::{EncoderKind, Length};
 use m2t_common::{Step, as_markdown, counted};
@@ -422,7 +422,7 @@ fn results(run: &Path, manifest: &Manifest, subject: Subject<'_>) -> Option<Stri
     }
 
     let introduction = match judgement.leading() {
-        Some(comparison) => worth(&comparison, manifest),
+        Some(comparison) => worth(comparison, manifest),
         None if upto == Step(0) => {
             "This is the state before the first step: training has not changed it.\n\n".to_owned()
         }
@@ -433,8 +433,8 @@ fn results(run: &Path, manifest: &Manifest, subject: Subject<'_>) -> Option<Stri
 }
 
 /// Returns a list that compares the checkpoint's teacher with what the run began with.
-fn worth(comparison: &Leading, manifest: &Manifest) -> String {
-    let row = |(name, text): (&str, String)| format!("- {} {name}: {text}\n", comparison.method.label());
+fn worth(comparison: &Comparison, manifest: &Manifest) -> String {
+    let row = |(name, text): (&str, String)| format!("- {} {name}: {text}\n", comparison.method().label());
     let figures: String = comparison.rows().into_iter().map(row).collect();
     let judged = manifest.recipe.result_name();
     let clauses = Vec::from_iter(verdict::clauses(&comparison.text));

@@ -172,14 +172,14 @@ impl StepHistory {
         self.typical().max(newest.unwrap_or_default()).as_secs_f64()
     }
 
-    /// Returns what the evaluation with these `lines` took, without the wait for images that were away. Each result on masks
-    /// has its own time, and all others share one.
+    /// Returns what the evaluation with these `lines` took, without the wait for images that were away. The results on masks
+    /// share one time, and those on classes another.
     pub(super) fn seconds_of(&self, lines: &[EvaluationLine]) -> f64 {
         let mut on_masks = 0.0;
         let mut on_classes = 0.0;
         for line in lines {
             match line.method {
-                Method::Segmentation => on_masks += line.seconds,
+                Method::Segmentation => on_masks = line.seconds.max(on_masks),
                 _ => on_classes = line.seconds.max(on_classes),
             }
         }

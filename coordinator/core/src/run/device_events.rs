@@ -92,7 +92,7 @@ impl Core {
             // The first device reports evaluations for all.
             DeviceEvent::Evaluating { .. }
             | DeviceEvent::Teaching(_)
-            | DeviceEvent::Evaluated(_)
+            | DeviceEvent::Evaluated { .. }
             | DeviceEvent::EvaluationFailed { .. }
                 if !self.is_first(device) => {}
             DeviceEvent::Evaluating { step, done, of } => {
@@ -105,7 +105,7 @@ impl Core {
                 self.regroup.idle = Idle::default();
                 self.postpone_deadline();
             }
-            DeviceEvent::Evaluated(evaluation) => self.evaluated(evaluation),
+            DeviceEvent::Evaluated { line } => self.evaluated(*line),
             DeviceEvent::EvaluationFailed { step, reason } => {
                 self.evaluations.running = None;
                 self.notify(Notice::EvaluationFailed { step, reason });

@@ -1,32 +1,28 @@
 //! Evaluations count once, when the first device reports them, and are repeated with their steps.
 
-use std::time::Duration;
-
 use m2t_common::Step;
 use m2t_common::protocol::report::{DeviceEvent, StepReport};
 use m2t_common::protocol::status::PhaseName;
-use m2t_common::quality::evaluation::{Evaluation, EvaluationLine, Method};
+use m2t_common::quality::evaluation::{Counts, EvaluationLine, Method};
 use m2t_common::quality::{EFFECTIVE_RANK, FEATURE_SPREAD, Measures};
 use m2t_common::recipe::{EncoderKind, InitialFilters};
 
 use super::{Story, found, report};
 use crate::DiskState;
 
-pub(super) fn evaluation(step: u64, method: Method, n_correct: u64) -> Evaluation {
-    Evaluation {
+pub(super) fn evaluation(step: u64, method: Method, n_correct: u64) -> EvaluationLine {
+    EvaluationLine {
         step: Step(step),
-        encoder: EncoderKind::Teacher,
-        method,
-        n_images: 10,
-        n_correct,
-        n_correct5: 9,
-        segmentation: None,
-        test: None,
         n_memory: 24,
-        duration: Duration::from_secs(1),
-        context: None,
-        pixels: None,
-        outcomes: None,
+        seconds: 1.0,
+        ..EvaluationLine::new(
+            method,
+            Counts {
+                n_classified: 10,
+                n_correct,
+                n_correct5: 9,
+            },
+        )
     }
 }
 
@@ -44,18 +40,48 @@ fn a_figure_counts_once_and_from_the_first_device() {
     for _ in 0..3 {
         story.step();
     }
-    story.news(2, 0, DeviceEvent::Evaluated(evaluation(3, Method::Knn, 4)));
+    story.news(
+        2,
+        0,
+        DeviceEvent::Evaluated {
+            line: Box::new(evaluation(3, Method::Knn, 4)),
+        },
+    );
     assert_eq!(story.effects(), [""; 0], "only the first device reports for all");
-    story.news(1, 0, DeviceEvent::Evaluated(evaluation(3, Method::Knn, 4)));
+    story.news(
+        1,
+        0,
+        DeviceEvent::Evaluated {
+            line: Box::new(evaluation(3, Method::Knn, 4)),
+        },
+    );
     assert_eq!(story.effects(), ["evaluated 3"]);
     assert_eq!(story.notices(), ["evaluated"]);
-    story.news(1, 0, DeviceEvent::Evaluated(evaluation(3, Method::Probe, 5)));
+    story.news(
+        1,
+        0,
+        DeviceEvent::Evaluated {
+            line: Box::new(evaluation(3, Method::Probe, 5)),
+        },
+    );
     assert_eq!(story.effects(), ["evaluated 3"]);
     // A daemon that reconnects repeats its reports.
-    story.news(1, 0, DeviceEvent::Evaluated(evaluation(3, Method::Knn, 4)));
+    story.news(
+        1,
+        0,
+        DeviceEvent::Evaluated {
+            line: Box::new(evaluation(3, Method::Knn, 4)),
+        },
+    );
     assert_eq!((story.effects().len(), story.notices().len()), (0, 0));
     // This step is beyond the end of the run.
-    story.news(1, 0, DeviceEvent::Evaluated(evaluation(1_000, Method::Knn, 4)));
+    story.news(
+        1,
+        0,
+        DeviceEvent::Evaluated {
+            line: Box::new(evaluation(1_000, Method::Knn, 4)),
+        },
+    );
     assert_eq!(story.effects(), [""; 0]);
     let shown = story.core.status().evaluations;
     let shown: Vec<_> = shown
@@ -117,13 +143,9 @@ fn the_best_checkpoint_that_can_be_exported_is_kept() {
     ] {
         let mut settings = super::settings(4);
         settings.recipe.training.initial_filters = filters;
-        let knn = settings.recipe.run.knn_settings();
 
         // The accuracy falls from the start.
-        let line = |step| {
-            let figure = evaluation(step, Method::Knn, 9 - step);
-            EvaluationLine::new(&figure, (step, Default::default()), knn)
-        };
+        let line = |step| evaluation(step, Method::Knn, 9 - step);
         let disk = DiskState {
             found: (0..5).map(found).collect(),
             evaluations: (0..5).map(line).collect(),
@@ -138,14 +160,7 @@ fn the_best_checkpoint_that_can_be_exported_is_kept() {
 
 #[test]
 fn steps_that_are_done_again_are_evaluated_again() {
-    let line = |step: u64| {
-        let settings = super::settings(4).recipe.run.knn_settings();
-        EvaluationLine::new(
-            &evaluation(step, Method::Knn, step),
-            (step, Default::default()),
-            settings,
-        )
-    };
+    let line = |step: u64| evaluation(step, Method::Knn, step);
     let journal = Story::training(4).journal;
     let disk = DiskState {
         found: vec![found(2)],
@@ -173,7 +188,13 @@ fn steps_that_are_done_again_are_evaluated_again() {
     story.meet();
     story.step();
     story.step();
-    story.news(1, 0, DeviceEvent::Evaluated(evaluation(4, Method::Knn, 7)));
+    story.news(
+        1,
+        0,
+        DeviceEvent::Evaluated {
+            line: Box::new(evaluation(4, Method::Knn, 7)),
+        },
+    );
     assert_eq!(story.effects(), ["evaluated 4"]);
     assert_eq!(story.core.status().evaluations[0].n_correct, 7);
 }
@@ -185,7 +206,9 @@ fn a_fall_below_step_0_is_told_once_and_stands_in_the_status_while_it_lasts() {
         story.news(
             1,
             0,
-            DeviceEvent::Evaluated(evaluation(step, Method::Knn, n_correct)),
+            DeviceEvent::Evaluated {
+                line: Box::new(evaluation(step, Method::Knn, n_correct)),
+            },
         );
         let notices = story.notices().join(" ");
         story.step();
@@ -224,11 +247,17 @@ fn a_new_generation_repeats_the_evaluation_of_the_start_only_if_that_is_incomple
     ] {
         let mut story = Story::training(4);
         for &encoder in encoders {
-            let probed = Evaluation {
+            let probed = EvaluationLine {
                 encoder,
                 ..evaluation(0, Method::Probe, 5)
             };
-            story.news(1, 0, DeviceEvent::Evaluated(probed));
+            story.news(
+                1,
+                0,
+                DeviceEvent::Evaluated {
+                    line: Box::new(probed),
+                },
+            );
         }
         story.fail(1, 0, "killed");
         story.hold(&[(1, 1), (2, 0), (2, 1)], 0);

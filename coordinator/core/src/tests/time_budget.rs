@@ -169,17 +169,21 @@ impl TimedRun {
     fn evaluate(&mut self, step: Step) {
         if self.mask_time > 0 {
             let mut result = evaluation(step.0, Method::Segmentation, 5);
-            result.duration = Duration::from_millis(self.mask_time);
+            result.seconds = Duration::from_millis(self.mask_time).as_secs_f64();
             self.story.now += self.mask_time;
-            self.tell(&DeviceEvent::Evaluated(result));
+            self.tell(&DeviceEvent::Evaluated {
+                line: Box::new(result),
+            });
         }
 
         let time = self.evaluation_time * self.n_ranks_each() + std::mem::take(&mut self.evaluation_stall);
         let mut result = evaluation(step.0, Method::Knn, 5);
-        result.duration = Duration::from_millis(time);
+        result.seconds = Duration::from_millis(time).as_secs_f64();
 
         self.story.now += time;
-        self.tell(&DeviceEvent::Evaluated(result));
+        self.tell(&DeviceEvent::Evaluated {
+            line: Box::new(result),
+        });
     }
 
     fn save(&mut self, step: Step) {

@@ -6,9 +6,8 @@ use std::time::Duration;
 use m2t_common::protocol::machine::{GroupSpec, StateSource, StopRequest};
 use m2t_common::protocol::report::{DeviceEvent, Rendezvous, StepReport};
 use m2t_common::protocol::status::ALONE_INTERVAL;
-use m2t_common::quality::evaluation::{Evaluation, Method};
+use m2t_common::quality::evaluation::{Counts, EvaluationLine, Method};
 use m2t_common::quality::{EFFECTIVE_RANK, FEATURE_SPREAD, MeasureLog, Measures};
-use m2t_common::recipe::EncoderKind;
 use m2t_common::recipe::schedule::Stretch;
 use m2t_common::{DeviceId, Generation, MachineName, Step};
 
@@ -578,23 +577,22 @@ impl Process {
     /// A run that measures its features also evaluates its first and its last state.
     fn evaluation(&self, group: &GroupSpec, step: Step, cluster: &Cluster) -> Option<DeviceEvent> {
         let is_due = cluster.measure_every > 0 && [0, cluster.last_step(group)].contains(&step.0);
-        let evaluation = Evaluation {
+        let evaluation = EvaluationLine {
             step,
-            encoder: EncoderKind::Teacher,
-            method: Method::Knn,
-            n_images: 10,
-            n_correct: 5,
-            n_correct5: 9,
-            segmentation: None,
-            test: None,
             n_memory: 24,
-            duration: Duration::from_secs(1),
-            context: None,
-            pixels: None,
-            outcomes: None,
+            seconds: 1.0,
+            ..EvaluationLine::new(
+                Method::Knn,
+                Counts {
+                    n_classified: 10,
+                    n_correct: 5,
+                    n_correct5: 9,
+                },
+            )
         };
-        (is_due && group.placement.first() == Some(&self.device))
-            .then_some(DeviceEvent::Evaluated(evaluation))
+        (is_due && group.placement.first() == Some(&self.device)).then_some(DeviceEvent::Evaluated {
+            line: Box::new(evaluation),
+        })
     }
 
     fn checkpoint(&self, group: &GroupSpec, at: u64, cluster: &mut Cluster) -> Option<DeviceEvent> {

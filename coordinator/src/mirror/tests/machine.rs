@@ -11,8 +11,7 @@ use m2t_common::protocol::machine::{
 };
 use m2t_common::protocol::manifest::{CheckpointName, FORMAT, FileEntry, Manifest, STATE_FILE};
 use m2t_common::protocol::report::{CheckpointCost, CheckpointReport, DeviceEvent, Rendezvous, StepReport};
-use m2t_common::quality::evaluation::{Evaluation, Method};
-use m2t_common::recipe::EncoderKind;
+use m2t_common::quality::evaluation::{Counts, EvaluationLine, Method};
 use m2t_common::{DeviceIndex, Generation, Recipe, Step};
 use m2t_run_files::checkpoints::{CheckpointFolder, VerifyDepth};
 
@@ -147,21 +146,20 @@ impl Machine {
             ..StepReport::default()
         }));
         if state.step == BEST {
-            self.report(DeviceEvent::Evaluated(Evaluation {
-                step: BEST,
-                encoder: EncoderKind::Teacher,
-                method: Method::Knn,
-                n_images: 2,
-                n_correct: 1,
-                n_correct5: 2,
-                segmentation: None,
-                test: None,
-                n_memory: 2,
-                duration: Duration::ZERO,
-                context: None,
-                pixels: None,
-                outcomes: None,
-            }));
+            self.report(DeviceEvent::Evaluated {
+                line: Box::new(EvaluationLine {
+                    step: BEST,
+                    n_memory: 2,
+                    ..EvaluationLine::new(
+                        Method::Knn,
+                        Counts {
+                            n_classified: 2,
+                            n_correct: 1,
+                            n_correct5: 2,
+                        },
+                    )
+                }),
+            });
         }
         if state.step.0.is_multiple_of(CHECKPOINT_EVERY) {
             self.spool = Some((state.clone(), state.digest.clone().into_bytes()));

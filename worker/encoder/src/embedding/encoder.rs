@@ -20,7 +20,7 @@ pub trait Embedder {
     fn view(&self) -> CenterCrop;
     /// Returns the features [n, d] of a chunk that was loaded in that view. Those of a damaged image mean nothing.
     fn embed_chunk(&self, chunk: &Chunk, loaded: &ChunkImages) -> anyhow::Result<Tensor>;
-    /// Returns the network behind a frozen teacher's features, for an evaluation of its feature map.
+    /// Returns the network behind the features, for an evaluation of its feature map.
     fn encoder(&self) -> Option<&Encoder> {
         None
     }
@@ -130,6 +130,10 @@ impl Encoder {
 }
 
 impl Embedder for Encoder {
+    fn encoder(&self) -> Option<&Encoder> {
+        Some(self)
+    }
+
     fn view(&self) -> CenterCrop {
         self.view
     }

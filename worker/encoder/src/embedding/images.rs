@@ -1,6 +1,6 @@
 //! Images as encoders with fixed weights see them: each once, without augmentation, in chunks.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
@@ -85,15 +85,6 @@ impl ChunkLabels {
     pub fn decoded(&self, chunk: u64) -> impl Iterator<Item = Sample> {
         let images = (chunk * CHUNK..).zip(&self.0);
         images.filter_map(|(image, label)| label.map(|_| Sample(image)))
-    }
-
-    /// Treats some `images` of the set as if they could not be decoded. The chunk begins with the image `first`.
-    pub fn leave_out(&mut self, first: usize, images: &HashSet<usize>) {
-        for (image, label) in (first..).zip(&mut self.0) {
-            if images.contains(&image) {
-                *label = None;
-            }
-        }
     }
 
     /// Selects the rows of the images that were decoded, and returns them with their labels.

@@ -1,11 +1,10 @@
 //! Classifies the held-out images of an evaluation by the features of those whose classes are known.
 
-use m2t_common::quality::evaluation::Method;
-use m2t_common::recipe::KnnSettings;
+use m2t_common::quality::evaluation::FeatureClassifier;
 use m2t_torch::collective::Collective;
 use tch::Tensor;
 
-use super::accuracy::Accuracy;
+use super::accuracy::{UNRANKED, places};
 use super::neighbours::{ChunkFeatures, DeviceFeatures, Neighbour, NeighbourSearch, on_every_device, vote};
 use super::probe::{N_CHOOSING, RidgeErrors, RidgeFit, RidgePath, RidgeProbe, RidgeSums};
 use crate::embedding::{CHUNK, PassError};
@@ -13,41 +12,30 @@ use crate::embedding::{CHUNK, PassError};
 /// Chunks in one product of the probe. With fewer, reading and writing its sums takes longer than the product.
 const BLOCK_CHUNKS: usize = 8;
 
-#[derive(Clone, Copy, Debug)]
-pub enum FeatureClassifier {
-    /// Weighted vote of the nearest training images.
-    Knn(KnnSettings),
-    /// Ridge regression from features to classes, in closed form. `ridge` is its regularisation λ, as a share of the
-    /// mean variance of a feature; by default, cross-validation on the training images chooses it.
-    Probe { ridge: Option<f64> },
-}
+/// Returns the places of the held-out images of this device's chunks. Every device of the group must call this.
+pub(super) fn classify(
+    by: FeatureClassifier,
+    features: &DeviceFeatures,
+    n_classes: u32,
+    group: &dyn Collective,
+) -> Result<Vec<usize>, PassError> {
+    let settings = match by {
+        FeatureClassifier::Knn(settings) => settings,
+        FeatureClassifier::Probe { ridge } => return probe(features, n_classes, ridge, group),
+    };
 
-impl FeatureClassifier {
-    pub fn method(self) -> Method {
-        match self {
-            Self::Knn(_) => Method::Knn,
-            Self::Probe { .. } => Method::Probe,
-        }
-    }
-
-    /// Classifies the held-out images of this device's chunks. Every device of the group must call this.
-    pub(super) fn classify(
-        self,
-        features: &DeviceFeatures,
-        n_classes: u32,
-        group: &dyn Collective,
-    ) -> Result<Accuracy, PassError> {
-        let settings = match self {
-            Self::Knn(settings) => settings,
-            Self::Probe { ridge } => return probe(features, n_classes, ridge, group),
-        };
-
-        let mut accuracy = Accuracy::none(n_classes);
-        let label_of = |near: &Neighbour| features.classes[near.image as usize];
-        NeighbourSearch::new(features, settings.k, group)
-            .for_each(|nearest, label| accuracy.count(&vote(nearest, label_of, settings), label))?;
-        Ok(accuracy)
-    }
+    let mut all = Vec::new();
+    let label_of = |near: &Neighbour| features.classes[near.image as usize];
+    NeighbourSearch::new(features, settings.k, group).for_each(|nearest, label| {
+        let ranked = vote(nearest, label_of, settings);
+        all.push(
+            ranked
+                .iter()
+                .position(|class| *class == label)
+                .unwrap_or(UNRANKED),
+        );
+    })?;
+    Ok(all)
 }
 
 /// Fits the probe on all devices together, and classifies this device's chunks of held-out images.
@@ -56,7 +44,7 @@ fn probe(
     n_classes: u32,
     ridge: Option<f64>,
     group: &dyn Collective,
-) -> Result<Accuracy, PassError> {
+) -> Result<Vec<usize>, PassError> {
     let probe = if (features.classes.len() as i64) < features.width {
         let (rows, images) = on_every_device(&features.memory, features.classes.len() as u64, group)?;
         let classes = Vec::from_iter(images.iter().map(|image| features.classes[image.0 as usize]));
@@ -66,12 +54,12 @@ fn probe(
         fit_together(features, n_classes, ridge, group)?
     };
 
-    let mut accuracy = Accuracy::none(n_classes);
+    let mut all = Vec::new();
     for ChunkFeatures { rows, labels, .. } in &features.held_out {
         let (rows, labels) = labels.known(rows);
-        accuracy.add(&probe.scores(&rows), &labels);
+        all.extend(places(&probe.scores(&rows), &labels));
     }
-    Ok(accuracy)
+    Ok(all)
 }
 
 /// Each device sums over its own images.

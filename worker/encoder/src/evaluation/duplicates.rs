@@ -6,6 +6,7 @@
 use std::collections::HashSet;
 
 use itertools::Itertools;
+use m2t_common::quality::evaluation::AccuracyContext;
 use m2t_data::duplicates::{Duplicates, Signature, Sketch};
 use m2t_data::loader::CenterCrop;
 use m2t_torch::TorchError;
@@ -26,6 +27,25 @@ impl<'a> Sketches<'a> {
             own: vec![None; n_images(sets)],
             sets,
         }
+    }
+
+    /// Reads the `sets` only for their sketches. Every device of the group must call this.
+    pub(super) fn read(
+        sets: &'a [&'a ImageSet],
+        view: CenterCrop,
+        pass: Pass<'_>,
+    ) -> Result<Self, PassError> {
+        let mut sketches = Self::new(sets);
+        let sketched = sets.iter().map(|set| set.sketched().quiet()).collect_vec();
+        pass.for_each_chunk(
+            &sketched.iter().collect_vec(),
+            unused(view),
+            |set, chunk, loaded| {
+                sketches.add(set, chunk.number, loaded.sketches);
+                Ok(())
+            },
+        )?;
+        Ok(sketches)
     }
 
     pub(super) fn add(&mut self, set: usize, chunk: u64, sketches: Vec<Option<Sketch>>) {
@@ -79,18 +99,11 @@ impl<'a> Sketches<'a> {
 pub(super) fn count_copied(
     labelled: &ImageSet,
     trained: &ImageSet,
-    mut view: CenterCrop,
+    view: CenterCrop,
     pass: Pass<'_>,
 ) -> Result<u64, PassError> {
-    // The views are not used.
-    view.pixels = 16;
-
-    let sets = [&labelled.sketched()];
-    let mut sketches = Sketches::new(&sets);
-    pass.for_each_chunk(&sets, view, |set, chunk, loaded| {
-        sketches.add(set, chunk.number, loaded.sketches);
-        Ok(())
-    })?;
+    let sets = [labelled];
+    let sketches = Sketches::read(&sets, view, pass)?;
     let own = (0..n_images(&sets)).map(|image| sketches.words(image));
     let wanted = share(own, pass.group)?
         .iter()
@@ -103,7 +116,7 @@ pub(super) fn count_copied(
     let among_wanted = sketches.search(pass.group)?;
     let firsts = among_wanted.groups.firsts();
     let mut is_copied = vec![0i64; wanted.len()];
-    pass.for_each_chunk(&[&trained.sketched()], view, |_, _, loaded| {
+    pass.for_each_chunk(&[&trained.sketched()], unused(view), |_, _, loaded| {
         for sketch in loaded.sketches.iter().flatten() {
             for image in among_wanted.matches(&wanted, sketch) {
                 is_copied[firsts[image]] = 1;
@@ -115,6 +128,11 @@ pub(super) fn count_copied(
 
     let on_any = pass.group.combine(&is_copied, ReduceOp::Max)?;
     Ok(firsts.iter().filter(|first| on_any[**first] > 0).count() as u64)
+}
+
+/// Returns the cheapest view that decodes images like `view`.
+fn unused(view: CenterCrop) -> CenterCrop {
+    CenterCrop { pixels: 16, ..view }
 }
 
 fn n_images(sets: &[&ImageSet]) -> usize {
@@ -134,17 +152,6 @@ fn share<const N: usize>(
 }
 
 // Counts the images of an evaluation whose views are bit-identical, whatever their names and formats.
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Copies {
-    /// Held-out images that pretraining sees, too.
-    pub n_also_trained: u64,
-    /// Held-out images with a duplicate among the images on which the classifier is based.
-    pub n_near: u64,
-    /// Those of them that are not classified.
-    pub n_left_out: u64,
-    pub n_in_several_classes: u64,
-}
 
 /// Hashes of the images with known classes, and of the held-out ones. An image that another device has, or that cannot be
 /// decoded, has 0.
@@ -169,7 +176,11 @@ impl<'a> Overlap<'a> {
 
     /// Counts the equal images over all devices. `left_out` has places among the held-out images. Every
     /// device of the group must call this.
-    pub fn count(&self, left_out: &HashSet<usize>, group: &dyn Collective) -> Result<Copies, TorchError> {
+    pub fn count(
+        &self,
+        left_out: &HashSet<usize>,
+        group: &dyn Collective,
+    ) -> Result<AccuracyContext, TorchError> {
         let all = group.combine(&self.hashes.concat(), ReduceOp::Sum)?;
 
         let _long = progress::long_call();
@@ -184,11 +195,10 @@ impl<'a> Overlap<'a> {
         let labelled = all.iter().zip(classes).filter(|(hash, _)| **hash != 0).unique();
 
         let counted = (0..held_out.len()).filter(|image| !left_out.contains(image));
-        Ok(Copies {
+        Ok(AccuracyContext {
             n_also_trained: counted.filter(|image| known.contains(&held_out[*image])).count() as u64,
-            n_near: 0,
-            n_left_out: left_out.len() as u64,
             n_in_several_classes: labelled.map(|(hash, _)| hash).duplicates().count() as u64,
+            ..AccuracyContext::default()
         })
     }
 }

@@ -3,11 +3,12 @@
 use std::path::Path;
 
 use m2t_common::Recipe;
+use m2t_common::quality::evaluation::Protocol;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use m2t_data::synth::{Synth, generate};
 use m2t_data::{Cache, Index};
 
-use super::{EvaluationSettings, Evaluator};
+use super::classes::ClassEvaluator;
 
 /// Generates 3 classes with 150 training and 81 held-out pictures. The last chunks are partial.
 pub(super) fn pictures(dir: &Path) {
@@ -40,9 +41,9 @@ pub(super) fn open(dir: &Path, part: &str) -> Index {
     Index::open(&dir.join(part), &Cache::none()).unwrap()
 }
 
-pub(super) fn new_evaluator(dir: &Path, recipe: &Recipe) -> Evaluator {
-    Evaluator::new(
-        EvaluationSettings::of(&recipe.run),
+pub(super) fn new_evaluator(dir: &Path, recipe: &Recipe) -> ClassEvaluator {
+    ClassEvaluator::new(
+        Protocol::of_run(&recipe.run),
         &open(dir, "train"),
         &open(dir, "val"),
     )

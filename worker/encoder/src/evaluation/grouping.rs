@@ -11,6 +11,8 @@ use m2t_common::recipe::sampler::Permutation;
 use m2t_data::duplicates::Groups;
 use m2t_data::{EntryRef, Index};
 
+pub(super) const ONE_FOLD: &str = "one fold leaves no images to learn from; use --folds 5, or leave it out";
+
 /// What connects an image with others.
 #[derive(Clone, Copy, Debug)]
 pub struct Member<'a> {
@@ -102,11 +104,11 @@ impl Grouping {
         folds
     }
 
-    /// `hits` says whether each image was right. `images` is their fingerprint.
-    pub fn outcomes(&self, images: String, hits: &[bool]) -> Outcomes {
+    /// `places` has the place of each image's class in the ranking. `images` is their fingerprint.
+    pub fn outcomes(&self, images: String, places: &[usize]) -> Outcomes {
         let mut results = Vec::new();
         for (number, group) in self.groups.iter().enumerate() {
-            results.extend(group.iter().map(|image| (Some(number), hits[*image])));
+            results.extend(group.iter().map(|image| (Some(number), places[*image] == 0)));
         }
         Outcomes::new(images, &results)
     }
@@ -198,7 +200,7 @@ mod tests {
         assert!(folds.iter().counts().values().all(|n| *n == 6), "{folds:?}");
         assert_eq!(count_leaks(&members, &folds), 0);
         assert!(count_leaks(&members, &Grouping::by_folders(&members).folds(5)) > 20);
-        assert_eq!(grouping.outcomes(String::new(), &[true; 30]).folders, [3; 10]);
+        assert_eq!(grouping.outcomes(String::new(), &[0; 30]).folders, [3; 10]);
     }
 }
 

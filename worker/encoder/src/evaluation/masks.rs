@@ -9,24 +9,24 @@
 mod probe;
 
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use itertools::Itertools;
-use m2t_common::quality::evaluation::{ClassPixels, Evaluation, Method, Segmentation};
+use m2t_common::quality::evaluation::{
+    ClassIou, ClassPixels, Counts, EvaluationLine, Method, Protocol, Segmentation,
+};
 use m2t_common::recipe::sampler::{Permutation, Sample};
-use m2t_common::recipe::{EncoderKind, Framing, RunConfig, USUAL_FOLDS};
-use m2t_common::{Recipe, Step};
+use m2t_common::recipe::{Framing, Recipe, RunConfig, USUAL_FOLDS};
 use m2t_data::Index;
 use m2t_data::annotated::{IGNORE, Label, Sampled};
 use m2t_data::duplicates::Sketch;
 use m2t_data::loader::CenterCrop;
-use m2t_torch::collective::{Collective, ReduceOp};
+use m2t_torch::collective::ReduceOp;
 use tch::{Device, Kind, Tensor};
 
 use super::duplicates::Sketches;
-use crate::embedding::{Encoder, ImageSet, Pass, PassError};
-use crate::evaluation::grouping::{Grouping, Member};
+use crate::embedding::{Embedder, Encoder, ImageSet, Pass, PassError};
+use crate::evaluation::grouping::{Grouping, Member, ONE_FOLD};
 use crate::model::to_vec;
 use probe::Probe;
 
@@ -54,46 +54,8 @@ pub struct MaskEvaluator {
     is_own_split: bool,
     is_within_data: bool,
     only_boxes: bool,
-    pub classes: Vec<String>,
+    classes: Vec<String>,
     doubts: Vec<String>,
-}
-
-#[derive(Clone, Debug)]
-pub struct MaskScore {
-    pub segmentation: Segmentation,
-    /// The held-out pixels by class.
-    pub classes: Vec<ClassPixels>,
-    /// Pixels whose class was among the first five.
-    pub n_correct5: u64,
-    /// Held-out images with a pixel that counts.
-    pub n_images: u64,
-    pub n_training: u64,
-}
-
-impl MaskScore {
-    pub fn to_evaluation(
-        &self,
-        step: Step,
-        encoder: EncoderKind,
-        pixels: u32,
-        duration: Duration,
-    ) -> Evaluation {
-        Evaluation {
-            step,
-            encoder,
-            method: Method::Segmentation,
-            n_images: self.n_images,
-            n_correct: self.classes.iter().map(|class| class.n_correct).sum(),
-            n_correct5: self.n_correct5,
-            n_memory: self.n_training,
-            duration,
-            context: None,
-            pixels: Some(pixels),
-            outcomes: None,
-            segmentation: Some(self.segmentation.clone()),
-            test: None,
-        }
-    }
 }
 
 /// A sample of annotated images.
@@ -139,15 +101,14 @@ impl MaskEvaluator {
                 data.display()
             )
         })?;
-        Self::new(
-            found,
-            RunConfig::MOST_MASKS[1].min(recipe.run.light_held_out_images),
-            0,
-        )
+        let n_held_out = RunConfig::MOST_MASKS[1].min(recipe.run.light_held_out_images);
+        Self::new(&Protocol::of_masks(n_held_out, 0), found)
     }
 
-    /// Unless `n_folds` is 0, it cross-validates within the training split, even if there is another.
-    pub fn new(found: Sampled, most_held_out: u64, mut n_folds: u32) -> anyhow::Result<Self> {
+    /// With folds, it cross-validates within the training split, even if there is another.
+    pub fn new(protocol: &Protocol, found: Sampled) -> anyhow::Result<Self> {
+        let [most, most_held_out] = protocol.limits.unwrap_or(RunConfig::MOST_MASKS);
+        let mut n_folds = protocol.n_folds;
         let Sampled { record, images } = found;
         let mut splits = record
             .splits
@@ -164,16 +125,12 @@ impl MaskEvaluator {
             record.classes.len() > 1,
             "the annotations have only one class; an mIoU needs two"
         );
-        ensure!(
-            n_folds != 1,
-            "one fold leaves no images to learn from; use --folds 5, or leave it out"
-        );
+        ensure!(n_folds != 1, ONE_FOLD);
         ensure!(
             n > 1 || second.is_some(),
             "only one image is annotated, so none can be held out; annotate about twenty"
         );
 
-        let most = RunConfig::MOST_MASKS[0];
         let mut training = first.part(0, most);
         let held_out = match &second {
             Some(second) => second.part(0, most_held_out),
@@ -199,29 +156,14 @@ impl MaskEvaluator {
         })
     }
 
-    /// Fails on all devices of the group unless all have `opened` the same images.
-    pub fn agreed<'a>(
-        opened: &'a anyhow::Result<Self>,
-        group: &dyn Collective,
-    ) -> Result<&'a Self, PassError> {
-        let own = opened.as_ref().map_or(0, Self::fingerprint);
-        let are_same = group.combine(&[own, -own], ReduceOp::Max)? == [own, -own];
-        match opened {
-            Ok(evaluator) if are_same => Ok(evaluator),
-            Ok(_) => Err(PassError::Failed(anyhow!(
-                "the annotated images of the machines differ; give every machine the same folder"
-            ))),
-            Err(error) => Err(PassError::Failed(anyhow!("{error:#}"))),
-        }
-    }
-
     /// Makes two passes, and shows `look` this device's held-out images with their predicted masks. Every device must call this.
-    pub fn evaluate(
+    pub fn predict(
         &self,
-        encoder: &Encoder,
+        encoder: &dyn Embedder,
         pass: Pass<'_>,
         mut look: impl FnMut(&MappedImage, &[u16]),
-    ) -> Result<MaskScore, PassError> {
+    ) -> Result<EvaluationLine, PassError> {
+        let encoder = encoder.encoder().context(NO_MAP).map_err(PassError::Failed)?;
         let patches = self.gather(encoder, pass)?;
 
         let n_held_out = self.held_out.labels.len();
@@ -285,30 +227,38 @@ impl MaskEvaluator {
             return Err(without_pixels("held-out"));
         }
 
-        Ok(MaskScore {
-            segmentation: Segmentation {
-                only_boxes: self.only_boxes,
-                is_cross_validated: self.n_folds > 0,
-                is_within_data: self.is_within_data,
-                n_copies: groups.iter().flatten().filter(|image| is_copy[**image]).count() as u64,
-                caveats: self.doubts.clone(),
-                ..Segmentation::of(
-                    self.training.images.identity_with(
-                        &self.held_out.images,
-                        self.fingerprint() ^ (patches.seen.hash + seen.hash),
-                    ),
-                    &pixels,
-                )
-            },
-            classes: ClassPixels::totals(&pixels),
-            n_correct5: groups
+        let counted = groups.concat();
+        let hash = self.fingerprint() ^ (patches.seen.hash + seen.hash);
+        let images = self.training.images.identity_with(&self.held_out.images, hash);
+        let segmentation = Segmentation {
+            only_boxes: self.only_boxes,
+            is_cross_validated: self.n_folds > 0,
+            is_within_data: self.is_within_data,
+            n_copies: counted.iter().filter(|image| is_copy[**image]).count() as u64,
+            caveats: self.doubts.clone(),
+            ..Segmentation::of(images, &pixels)
+        };
+
+        let totals = ClassPixels::totals(&pixels);
+        let counts = Counts {
+            n_classified: segmentation.n_pixels,
+            n_correct: totals.iter().map(|class| class.n_correct).sum(),
+            n_correct5: counted
                 .iter()
-                .flatten()
                 .map(|image| n_correct5[*image].cast_unsigned())
                 .sum(),
-            n_images: groups.iter().flatten().count() as u64,
-            n_training: self.training.images.n_images(),
-        })
+        };
+        let mut line = EvaluationLine {
+            n_images: counted.len() as u64,
+            n_memory: self.training.images.n_images(),
+            segmentation: Some(segmentation),
+            ..EvaluationLine::new(Method::Segmentation, counts)
+        };
+        for (name, pixels) in self.classes.iter().cloned().zip(totals) {
+            let iou = pixels.iou();
+            line.breakdown.classes.push(ClassIou { name, iou });
+        }
+        Ok(line)
     }
 
     /// Gives all devices the patches of the training images.
@@ -434,7 +384,7 @@ impl MaskEvaluator {
         Ok(Seen { hash, sketches })
     }
 
-    fn fingerprint(&self) -> i64 {
+    pub(super) fn fingerprint(&self) -> i64 {
         let settings = (self.classes.len() << 16 | self.n_folds) as i64;
         self.training.images.fingerprint() ^ (self.held_out.images.fingerprint() >> 1) ^ settings
     }

@@ -3,14 +3,16 @@
 mod made_up;
 
 use itertools::Itertools;
+use m2t_common::quality::evaluation::{Classifier, FeatureClassifier, Protocol};
 use m2t_common::recipe::KnnSettings;
 use tch::{Kind, Tensor};
 
-use super::accuracy::Accuracy;
+use super::accuracy::places;
+use super::classes::ClassEvaluator;
+use super::classifiers::classify;
 use super::logistic::Logistic;
 use super::neighbours::{ChunkFeatures, DeviceFeatures, Neighbour, vote};
 use super::probe::RidgeSums;
-use super::{EvaluationSettings, Evaluator, FeatureClassifier};
 use crate::embedding::{ChunkLabels, Pass};
 use crate::progress;
 
@@ -85,24 +87,17 @@ fn both_classifiers_report_progress_as_they_go_through_the_known_images() {
         FeatureClassifier::Probe { ridge: None },
     ] {
         let before = progress::count();
-        let accuracy = by.classify(&features, 2, Pass::alone().group).unwrap();
-        assert_eq!(accuracy.hits(), [true, true], "{by:?}");
+        let places = classify(by, &features, 2, Pass::alone().group).unwrap();
+        assert_eq!(places, [0, 0], "{by:?}");
         assert!(progress::count() - before >= N_CHUNKS / 64, "{by:?}");
     }
 }
 
 #[test]
 fn of_equal_scores_the_lower_class_counts() {
-    let mut accuracy = Accuracy::none(7);
     let scores = Tensor::from_slice(&[0f32, 1.0, 1.0, 0.5, 0.0, 0.0, 0.0]).view([1, 7]);
-    for label in 0..7 {
-        accuracy.add(&scores, &[label]);
-    }
-    let accuracy = accuracy.total();
-    assert_eq!(
-        (accuracy.n_images, accuracy.n_correct, accuracy.n_correct5),
-        (7, 1, 5)
-    );
+    let places = places(&scores.repeat([7, 1]), &[0, 1, 2, 3, 4, 5, 6]);
+    assert_eq!(places, [3, 0, 1, 2, 4, 5, 6]);
 }
 
 #[test]
@@ -129,13 +124,13 @@ fn a_light_evaluation_keeps_a_rare_class_and_gives_up_classes_to_know_several_im
         }
 
         let index = m2t_data::Index::read(folder.path()).unwrap();
-        let settings = EvaluationSettings {
-            classifiers: Vec::new(),
+        let protocol = Protocol {
+            classifier: Classifier::Fitted(Vec::new()),
             limits: Some([limit; 2]),
             keeps_duplicates: false,
             n_folds: 0,
         };
-        let known = Evaluator::new(settings, &index, &index).unwrap().memory;
+        let known = ClassEvaluator::new(protocol, &index, &index).unwrap().memory;
         let labels = (0..known.n_chunks()).flat_map(|chunk| known.labels(chunk));
         assert_eq!(labels.counts().into_values().collect_vec(), expected);
     }

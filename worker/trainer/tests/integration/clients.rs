@@ -11,12 +11,12 @@ use std::sync::{Arc, Mutex};
 use clap::Parser;
 use m2t_common::Rank;
 use m2t_common::protocol::machine::StopRequest;
+use m2t_common::quality::evaluation::FeatureClassifier;
 use m2t_common::recipe::KnnSettings;
-use m2t_encoder::evaluation::FeatureClassifier;
 use m2t_encoder::state::State;
 use m2t_encoder::state::checkpoint::{self, CheckpointMetadata};
 use m2t_program::log::{self, Audience, LogFormat, LogOptions};
-use m2t_tools::classify::{ClassifyOptions, MaskOptions, Probed, classify, probe};
+use m2t_tools::classify::{ClassifyOptions, MaskOptions, measure};
 use m2t_tools::{choose, features, predict, weights};
 use m2t_torch::collective::SingleDevice;
 use m2t_training::link::input_error::InputError;
@@ -146,12 +146,15 @@ impl Tool {
                     k: 1,
                     ..KnnSettings::USUAL
                 };
-                to_string(&classify(&of, FeatureClassifier::Knn(nearest))?)?
+                to_string(&measure(
+                    &of,
+                    FeatureClassifier::Knn(nearest),
+                    &MaskOptions::default(),
+                )?)?
             }
-            Self::Probe { of, masks } => match probe(&of, None, &masks)? {
-                Probed::Classes(result) => to_string(&result)?,
-                Probed::Masks(result) => to_string(&result)?,
-            },
+            Self::Probe { of, masks } => {
+                to_string(&measure(&of, FeatureClassifier::Probe { ridge: None }, &masks)?)?
+            }
             Self::Step { run } => step(&run).to_string(),
         })
     }

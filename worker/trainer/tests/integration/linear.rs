@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use m2t_common::Rank;
 use m2t_common::protocol::machine::StopRequest;
+use m2t_common::quality::evaluation::Counts;
 use m2t_common::recipe::random::RandomStream;
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{EncoderKind, Recipe, resolve};
 use m2t_encoder::embedding::Encoder;
-use m2t_encoder::evaluation::accuracy::Accuracy;
+use m2t_encoder::evaluation::accuracy::places;
 use m2t_encoder::model::labels;
 use m2t_encoder::state::State;
 use m2t_torch::collective::{Collective, SingleDevice};
@@ -171,10 +172,8 @@ fn train(folder: &Path, head: &str) {
     let held_out = probe.encoder.features(&images);
     let statistics = &state.statistics.for_rank(Rank(0)).student;
     let logits = probe.logits(&state, statistics, &held_out).remove(0);
-    let mut accuracy = Accuracy::none(logits.size()[1] as u32);
-    accuracy.add(&logits, &held_out_classes);
-    let accuracy = accuracy.total();
-    let counts = [accuracy.n_images, accuracy.n_correct, accuracy.n_correct5].map(|n| n as i64);
+    let accuracy = Counts::of(&places(&logits, &held_out_classes));
+    let counts = [accuracy.n_classified, accuracy.n_correct, accuracy.n_correct5].map(|n| n as i64);
     let stacked = |tensors: &[Tensor], last: &[i64]| {
         let size = [&[-1, i64::from(WORLD), BATCH_PER_RANK], last].concat();
         Tensor::stack(tensors, 0).view(&*size)

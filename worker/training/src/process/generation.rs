@@ -17,7 +17,6 @@ use m2t_common::recipe::{ValueRange, ValueRanges};
 use m2t_data::Index;
 use m2t_encoder::embedding::teacher::Teacher;
 use m2t_encoder::evaluation::Evaluator;
-use m2t_encoder::evaluation::masks::MaskEvaluator;
 use m2t_encoder::hardware::Hardware;
 use m2t_encoder::state::{State, checkpoint};
 use m2t_run_files::checkpoints::CheckpointFolder;
@@ -33,12 +32,12 @@ use crate::process::{self, group};
 use crate::training::agreement::Agreement;
 use crate::training::arithmetic::RepeatableDevice;
 use crate::training::context::GenerationContext;
+use crate::training::evaluating::{Evaluators, Purpose};
 use crate::training::feed::Feed;
 use crate::training::group_exit::GroupExit;
 use crate::training::judging::Judge;
 use crate::training::member::{GroupMember, StateHolder};
 use crate::training::objective::{self, Objective};
-use crate::training::online_probe::ProbeEvaluator;
 use crate::training::step::Trainer;
 use crate::training::upkeep::Checkpoints;
 use crate::training::writer::CheckpointWriter;
@@ -73,8 +72,8 @@ pub fn run(
         Err(GroupExit::Failed(error)) if transfer.is_some() && kept.state.is_some() => (None, Some(error)),
         opened => (opened?, None),
     };
-    let mask_evaluator = open_masks(context, kept)?;
-    let probe_evaluator = open_online_probe(context, kept)?;
+    let mut evaluators = open_optional_evaluators(context, kept)?;
+    evaluators.extend(evaluator.map(|classes| (Purpose::Classes, Ok(classes))));
     let start_feed =
         |objective: &dyn Objective| Feed::start(context, objective.loading(config, &context.index), device);
     let feed = kept.objective.as_deref().map(start_feed).transpose()?;
@@ -96,7 +95,7 @@ pub fn run(
         agree_on_ranges(config, kept, &*group)?;
         let state = kept.state.as_mut().context("the state is missing")?;
         process::warn_once(context, &state.spec);
-        settle_online_probe(context, state, probe_evaluator.as_ref(), &*group)?;
+        settle_online_probe(context, state, evaluators.get(&Purpose::OnlineProbe), &*group)?;
 
         // A device that has just received its backbone has neither yet.
         let objective = &**kept
@@ -127,9 +126,7 @@ pub fn run(
                 &mut kept.past.has_trained,
             ),
             judge: Judge {
-                evaluator: evaluator.as_ref(),
-                mask_evaluator: mask_evaluator.as_ref(),
-                probe_evaluator: probe_evaluator.as_ref(),
+                evaluators: &evaluators,
                 measures: &mut kept.past.measures,
             },
             checkpoints: Checkpoints {
@@ -234,35 +231,21 @@ fn n_dissenting_machines(config: &GenerationConfig, all: &[Vec<i64>], bits: &[i6
     machines.len()
 }
 
-fn open_masks(
+/// Opens the evaluations without which the run can train.
+fn open_optional_evaluators(
     context: &GenerationContext<'_>,
     kept: &RunCache,
-) -> Result<Option<anyhow::Result<MaskEvaluator>>, GroupExit> {
+) -> Result<Evaluators, GroupExit> {
     let recipe = context.config.recipe.clone();
-    if !recipe.run.evaluate_masks || recipe.training.linear.is_some() {
-        return Ok(None);
-    }
-
     let data = Arc::clone(&kept.data);
-    Ok(Some(
-        context
-            .membership
-            .run_detached(move || data.mask_evaluator(&recipe))?,
-    ))
-}
-
-fn open_online_probe(
-    context: &GenerationContext<'_>,
-    kept: &RunCache,
-) -> Result<Option<ProbeEvaluator>, GroupExit> {
-    let recipe = context.config.recipe.clone();
-    if !recipe.has_online_probe() {
-        return Ok(None);
-    }
-
-    let data = Arc::clone(&kept.data);
-    let open = move || data.probe_evaluator(&recipe);
-    Ok(Some(context.membership.run_detached(open)?))
+    let open = move |purpose| Some((purpose, data.evaluator(&recipe, purpose).transpose()?));
+    let all = move || {
+        [Purpose::Masks, Purpose::OnlineProbe]
+            .into_iter()
+            .filter_map(open)
+            .collect()
+    };
+    Ok(context.membership.run_detached(all)?)
 }
 
 /// Gives the state an online probe if the recipe wants one and any device has held-out images for it. Otherwise the run reports that it
@@ -270,7 +253,7 @@ fn open_online_probe(
 fn settle_online_probe(
     context: &GenerationContext<'_>,
     state: &mut State,
-    evaluator: Option<&ProbeEvaluator>,
+    evaluator: Option<&anyhow::Result<Evaluator>>,
     group: &dyn Collective,
 ) -> Result<(), GroupExit> {
     let Some(evaluator) = evaluator else {
@@ -313,7 +296,7 @@ fn open_evaluator(
     let read = move || {
         let recipe = &config.recipe;
         let train = data.index()?;
-        let evaluator = data.evaluator(recipe)?;
+        let evaluator = data.evaluator(recipe, Purpose::Classes)?;
         let objective = if has_objective {
             None
         } else {

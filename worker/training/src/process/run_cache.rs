@@ -1,5 +1,6 @@
 //! What a process keeps of a run between generations: its data, its objective, and the last committed state.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,12 +12,14 @@ use m2t_data::run_lists::{self, BoundData};
 use m2t_data::{Cache, Index, Opener, Versions, held_out, survey};
 use m2t_encoder::embedding::teacher::Teacher;
 use m2t_encoder::evaluation::Evaluator;
+use m2t_encoder::evaluation::classes::ClassEvaluator;
 use m2t_encoder::evaluation::masks::MaskEvaluator;
 use m2t_encoder::state::State;
 use parking_lot::Mutex;
 
 use crate::link::input_error::{self, BACKOFF};
 use crate::training::ProcessPast;
+use crate::training::evaluating::Purpose;
 use crate::training::objective::{Objective, function};
 
 /// Where a trainer finds the images of its run.
@@ -86,7 +89,7 @@ impl RunCache {
     /// Takes the ranges of another machine's data, and forgets what was made with its own.
     pub fn adopt_ranges(&mut self, ranges: ValueRanges) {
         *self.data.measured.lock() = Some(ranges);
-        *self.data.evaluator.lock() = None;
+        self.data.evaluators.lock().clear();
         self.objective = None;
         self.teacher = None;
     }
@@ -100,11 +103,8 @@ pub struct RunData {
     measured: Mutex<Option<ValueRanges>>,
     /// `Some(None)` if the images have no labels.
     held_out: Mutex<Option<Option<Index>>>,
-    /// With the keys for which it was made. It remembers what it has found out about the images.
-    evaluator: Mutex<Option<(RunConfig, Option<Evaluator>)>>,
-    mask_evaluator: Mutex<Option<(RunConfig, MaskEvaluator)>>,
-    /// With the value of `run.evaluate_on` for which it was made.
-    probe_evaluator: Mutex<Option<(PathBuf, Evaluator)>>,
+    /// With the keys for which they were made. They remember what they have found out about the images.
+    evaluators: Mutex<BTreeMap<Purpose, (RunConfig, Evaluator)>>,
     versions: Mutex<Option<Arc<Versions>>>,
     pub(super) loss_trial: Mutex<Option<()>>,
 }
@@ -117,9 +117,7 @@ impl RunData {
             index: Mutex::default(),
             measured: Mutex::default(),
             held_out: Mutex::default(),
-            evaluator: Mutex::default(),
-            mask_evaluator: Mutex::default(),
-            probe_evaluator: Mutex::default(),
+            evaluators: Mutex::default(),
             versions: Mutex::default(),
             loss_trial: Mutex::default(),
         })
@@ -195,51 +193,34 @@ impl RunData {
         once(&self.loss_trial, || function::admit(recipe, n_images))
     }
 
-    pub fn mask_evaluator(&self, recipe: &Recipe) -> anyhow::Result<MaskEvaluator> {
-        let train = self.index()?;
-        let open = || {
-            let evaluator = MaskEvaluator::of_run(recipe, &self.source.folder, &train)?;
-            Ok((recipe.run.clone(), evaluator))
-        };
-
-        if matches!(&*self.mask_evaluator.lock(), Some((run, _)) if *run != recipe.run) {
-            *self.mask_evaluator.lock() = None;
-        }
-        Ok(once(&self.mask_evaluator, open)?.1)
-    }
-
-    /// Training does not wait for the images of an online probe. After a failure, the next generation looks again.
-    pub fn probe_evaluator(&self, recipe: &Recipe) -> anyhow::Result<Evaluator> {
-        let place = &recipe.run.evaluate_on;
-        if let Some((known, evaluator)) = &*self.probe_evaluator.lock()
-            && known == place
-        {
-            return Ok(evaluator.clone());
-        }
-
-        let evaluator = Evaluator::of_online_probe(recipe, &*self.index()?)?;
-        *self.probe_evaluator.lock() = Some((place.clone(), evaluator.clone()));
-        Ok(evaluator)
-    }
-
-    /// Returns the evaluator, if the recipe evaluates during training.
-    pub fn evaluator(&self, recipe: &Recipe) -> anyhow::Result<Option<Evaluator>> {
-        if recipe.run.evaluate == EvaluationMode::Off {
-            return Ok(None);
-        }
-        if let Some((run, kept)) = &*self.evaluator.lock()
+    /// Returns `None` if the recipe has no such evaluation. After a failure, the next generation looks again.
+    pub fn evaluator(&self, recipe: &Recipe, purpose: Purpose) -> anyhow::Result<Option<Evaluator>> {
+        if let Some((run, kept)) = self.evaluators.lock().get(&purpose)
             && *run == recipe.run
         {
-            return Ok(kept.clone());
+            return Ok(Some(kept.clone()));
         }
 
         let train = self.index()?;
-        let labelled = self.held_out(recipe, &train)?;
-        let evaluator = labelled
-            .map(|labelled| Evaluator::of_run(recipe, &train, &labelled))
-            .transpose()?;
-        *self.evaluator.lock() = Some((recipe.run.clone(), evaluator.clone()));
-        Ok(evaluator)
+        let evaluator: Evaluator = match purpose {
+            Purpose::Masks if recipe.run.evaluate_masks && recipe.training.linear.is_none() => {
+                patiently(|| MaskEvaluator::of_run(recipe, &self.source.folder, &train))?.into()
+            }
+            Purpose::Classes if recipe.run.evaluate != EvaluationMode::Off => {
+                match self.held_out(recipe, &train)? {
+                    Some(labelled) => ClassEvaluator::of_run(recipe, &train, &labelled)?.into(),
+                    None => return Ok(None),
+                }
+            }
+            // Training does not wait for the images of an online probe.
+            Purpose::OnlineProbe if recipe.has_online_probe() => {
+                ClassEvaluator::of_online_probe(recipe, &train)?.into()
+            }
+            _ => return Ok(None),
+        };
+        let kept = (recipe.run.clone(), evaluator.clone());
+        self.evaluators.lock().insert(purpose, kept);
+        Ok(Some(evaluator))
     }
 }
 

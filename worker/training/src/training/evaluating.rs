@@ -1,33 +1,39 @@
 //! Evaluates a state of a run: its encoders or its head, and at step 0 what it is compared with: the pretrained weights
 //! at other image sizes, and a frozen teacher.
 
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::time::Instant;
 
 use m2t_common::Step;
-use m2t_common::quality::evaluation::{Evaluation, Method};
-use m2t_common::recipe::{EncoderKind, Recipe, WeightsOrigin};
+use m2t_common::quality::evaluation::{Classifier, EvaluationLine, Method};
+use m2t_common::recipe::{EncoderKind, LinearHead, Recipe, WeightsOrigin};
 use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
 use m2t_encoder::embedding::teacher::Teacher;
 use m2t_encoder::embedding::{Embedder, Encoder, ImageSet, Pass, PassError};
-use m2t_encoder::evaluation::masks::MaskEvaluator;
-use m2t_encoder::evaluation::{Evaluator, Score, heads};
+use m2t_encoder::evaluation::Evaluator;
+use m2t_encoder::evaluation::classes::heads::{self, Head};
 use m2t_encoder::state::{State, StatisticsSet};
+use tch::Tensor;
 
 use super::objective::{Candidates, Logits, Objective};
 
-/// The scores of one encoder at one size.
-struct Scored {
-    encoder: EncoderKind,
-    /// `None` for a file of features.
-    pixels: Option<u32>,
-    scores: Vec<Score>,
+/// The evaluations of a run, in their order. Masks come first, because the verdict follows k-NN whenever that is the newer result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Purpose {
+    Masks,
+    /// By k-NN and probe, or by the head of a linear evaluation.
+    Classes,
+    OnlineProbe,
 }
 
+/// Those that the recipe asks for. An error fails each evaluation, but not the run.
+pub type Evaluators = BTreeMap<Purpose, anyhow::Result<Evaluator>>;
+
+type Results = Result<Vec<EvaluationLine>, PassError>;
+
 /// What an evaluation reads of a run.
-#[derive(Clone, Copy)]
 pub struct StateEvaluation<'a> {
-    pub evaluator: &'a Evaluator,
     pub recipe: &'a Recipe,
     pub objective: &'a dyn Objective,
     pub teacher: Option<&'a Teacher>,
@@ -36,229 +42,172 @@ pub struct StateEvaluation<'a> {
     pub train: &'a Index,
 }
 
-/// What an evaluation on masks reads of a run. No verdict compares students, so it leaves them out.
-pub struct MaskEvaluation<'a> {
-    pub evaluator: &'a anyhow::Result<MaskEvaluator>,
-    pub recipe: &'a Recipe,
-    pub teacher: Option<&'a Teacher>,
-    pub state: &'a State,
-    /// The training images.
-    pub train: &'a Index,
-}
-
-impl MaskEvaluation<'_> {
+impl StateEvaluation<'_> {
     /// Returns the most passes over images that [`Self::run`] makes.
-    pub fn n_passes(&self) -> u64 {
-        if self.state.step > Step(0) {
-            return 2;
+    pub fn n_passes(&self, evaluator: &Evaluator) -> u64 {
+        let recipe = self.recipe;
+        if self.state.step > Step(0) || recipe.training.linear.is_some() {
+            return evaluator.n_passes() + u64::from(self.grid().is_some());
         }
-        let n_encoders = 1 + self.recipe.baseline_sizes().len() as u64 + u64::from(self.teacher.is_some());
-        2 * n_encoders + u64::from(self.recipe.calibrates_baseline())
+        let n_encoders = 1 + recipe.baseline_sizes().len() as u64 + u64::from(self.teacher.is_some());
+        n_encoders * evaluator.n_passes() + u64::from(recipe.calibrates_baseline())
     }
 
     /// Evaluates the state on all devices of a group. Every device must call this with the same state.
-    pub fn run(&self, pass: Pass<'_>) -> Result<Vec<Evaluation>, PassError> {
+    pub fn run(&self, opened: &anyhow::Result<Evaluator>, pass: Pass<'_>) -> Results {
         let Self { recipe, state, .. } = *self;
         let statistics = &state.statistics.of_rank_0(recipe.training.world, pass.group)?;
-        let mut own = Encoder::of_state(recipe, state, EncoderKind::Teacher, statistics);
-        if state.step == Step(0) && recipe.calibrates_baseline() {
-            own.calibrate(self.train, pass)?;
-        }
-
-        let mut all = vec![self.figure(EncoderKind::Teacher, &own, pass)?];
-        if state.step > Step(0) {
-            return Ok(all);
-        }
-
-        let mut weights = Encoder::of_state(recipe, state, EncoderKind::Untouched, statistics);
-        for pixels in recipe.baseline_sizes() {
-            weights.view.pixels = pixels;
-            all.push(self.figure(EncoderKind::Untouched, &weights, pass)?);
-        }
-
-        // The teacher of a self-distillation is among the baselines.
-        let network = self
-            .teacher
-            .and_then(Teacher::network)
-            .filter(|_| recipe.origin() != WeightsOrigin::OwnTeacher);
-        let frozen = network.as_ref().and_then(Embedder::encoder);
-        if let Some(frozen) = frozen.filter(|frozen| frozen.map_shape().is_some()) {
-            all.push(self.figure(EncoderKind::Frozen, frozen, pass)?);
-        }
-        Ok(all)
-    }
-
-    fn figure(&self, kind: EncoderKind, encoder: &Encoder, pass: Pass<'_>) -> Result<Evaluation, PassError> {
-        let began = Instant::now();
-        let score = MaskEvaluator::agreed(self.evaluator, pass.group)?.evaluate(encoder, pass, |_, _| {})?;
-        Ok(score.to_evaluation(self.state.step, kind, encoder.view.pixels, began.elapsed()))
-    }
-}
-
-impl StateEvaluation<'_> {
-    /// Evaluates the state on all devices of a group. Every device must call this with the same state.
-    pub fn run(&self, pass: Pass<'_>) -> Result<Vec<Evaluation>, PassError> {
-        let Self {
-            evaluator,
-            recipe,
-            state,
-            ..
-        } = *self;
-        let statistics = &state.statistics.of_rank_0(recipe.training.world, pass.group)?;
 
         let began = Instant::now();
-        evaluator.require_same_images(pass.group)?;
-        let all = match self.objective.candidates(state, statistics) {
-            Candidates::Encoders(sides) => {
-                let mut all = self.own_encoders(sides, statistics, pass)?;
-                if state.step == Step(0) {
-                    let frozen = self.frozen_teacher(pass)?;
-                    all.extend(self.baselines(statistics, frozen.as_ref(), pass)?);
-                    all.extend(frozen);
-                }
-                all
+        let evaluator = Evaluator::agreed(opened, pass.group)?;
+        let classifier = evaluator.classes().map(|classes| &classes.protocol.classifier);
+        let mut lines = match (self.objective.candidates(state, statistics), &state.online_probe) {
+            (_, Some(probe)) if matches!(classifier, Some(Classifier::Trained(Method::Online))) => {
+                let teacher = Encoder::of_state(recipe, state, EncoderKind::Teacher, statistics);
+                let logits = |images: &Tensor| vec![probe.logits(&teacher.features(images))];
+                self.best_head(evaluator, EncoderKind::Teacher, &logits, pass)?
             }
-            Candidates::Classifiers(encoder, logits) => vec![Scored {
-                encoder,
-                pixels: Some(recipe.training.pixels),
-                scores: self.best_head(&*logits, pass)?,
-            }],
+            (Candidates::Classifiers(side, logits), _) => self.best_head(evaluator, side, &*logits, pass)?,
+            (Candidates::Encoders(sides), _) => {
+                let mut lines = self.own_encoders(evaluator, sides, statistics, pass)?;
+                if state.step == Step(0) {
+                    lines.extend(self.references(evaluator, statistics, pass)?);
+                }
+                lines
+            }
         };
 
-        let duration = began.elapsed();
-        Ok(all
-            .into_iter()
-            .flat_map(|scored| self.figures(scored, duration))
-            .collect())
+        let seconds = began.elapsed().as_secs_f64();
+        for line in &mut lines {
+            line.step = state.step;
+            line.seconds = seconds;
+            // No verdict compares students.
+            if line.encoder == EncoderKind::Student && line.method != Method::Linear {
+                line.outcomes = None;
+            }
+        }
+        Ok(lines)
     }
 
-    /// Tests the only head, or the one of a grid that is best on the training images that were kept out.
-    fn best_head(&self, logits: &Logits<'_>, pass: Pass<'_>) -> Result<Vec<Score>, PassError> {
-        let view = CenterCrop::of(self.recipe);
-        let mut choice = None;
-        if let Some(grid) = self
-            .recipe
+    fn grid(&self) -> Option<&LinearHead> {
+        self.recipe
             .training
             .linear
             .as_ref()
             .filter(|linear| linear.is_grid())
-        {
-            let plan = self
-                .recipe
-                .plan(self.train.n_samples())
-                .map_err(|error| PassError::Failed(error.into()))?;
+    }
+
+    /// Tests the only head, or the one of a grid that is best on the training images that were kept out.
+    fn best_head(
+        &self,
+        evaluator: &Evaluator,
+        side: EncoderKind,
+        all: &Logits<'_>,
+        pass: Pass<'_>,
+    ) -> Results {
+        let view = CenterCrop::of(self.recipe);
+        let mut choice = None;
+        if let Some(grid) = self.grid() {
+            let plan = self.recipe.plan(self.train.n_samples());
+            let plan = plan.map_err(|error| PassError::Failed(error.into()))?;
             let kept_out = ImageSet::all(self.train).pick(plan.sampler.kept_out());
-            choice = Some(heads::choose(grid, logits, &kept_out, view, pass)?);
+            choice = Some(heads::choose(grid, all, &kept_out, view, pass)?);
         }
 
         let number = choice.as_ref().map_or(0, |choice| choice.head as usize);
-        let mut scores =
-            self.evaluator
-                .test_head(&|images| logits(images).swap_remove(number), view, pass)?;
-        for test in scores.iter_mut().flat_map(|score| &mut score.test) {
+        let logits = &|images: &Tensor| all(images).swap_remove(number);
+        let mut lines = evaluator.evaluate(&[(side, &Head { view, logits })], pass)?;
+        for test in lines.iter_mut().flat_map(|line| &mut line.test) {
             test.choice.clone_from(&choice);
         }
-        Ok(scores)
+        Ok(lines)
     }
 
     fn own_encoders(
         &self,
+        evaluator: &Evaluator,
         sides: &[EncoderKind],
         statistics: &StatisticsSet,
         pass: Pass<'_>,
-    ) -> Result<Vec<Scored>, PassError> {
-        let is_wanted =
-            |side: &EncoderKind| self.recipe.run.evaluate_student || *side != EncoderKind::Student;
-        let sides: Vec<EncoderKind> = sides.iter().copied().filter(is_wanted).collect();
-        let mut encoders = Vec::from_iter(
-            sides
-                .iter()
-                .map(|side| Encoder::of_state(self.recipe, self.state, *side, statistics)),
-        );
+    ) -> Results {
+        let Self { recipe, state, .. } = *self;
+        let has_student = recipe.run.evaluate_student && evaluator.classes().is_some();
+        let sides = sides
+            .iter()
+            .filter(|side| has_student || **side != EncoderKind::Student);
+        let mut encoders =
+            Vec::from_iter(sides.map(|&side| (side, Encoder::of_state(recipe, state, side, statistics))));
 
         // Before the first step, student and teacher are usually one network.
-        if self.state.step == Step(0) && encoders.windows(2).all(|pair| pair[0].is_same(&pair[1])) {
-            encoders.truncate(1);
-        }
-
-        if self.state.step == Step(0) && self.recipe.calibrates_baseline() {
-            for encoder in &mut encoders {
+        let is_start = state.step == Step(0);
+        let twin = match &encoders[..] {
+            [(_, one), (_, other)] if is_start && one.is_same(other) => encoders.pop(),
+            _ => None,
+        };
+        if is_start && recipe.calibrates_baseline() {
+            for (_, encoder) in &mut encoders {
                 encoder.calibrate(self.train, pass)?;
             }
         }
 
-        let encoders: Vec<&dyn Embedder> = encoders.iter().map(|encoder| encoder as _).collect();
-        let scores = self.evaluator.evaluate(&encoders, pass)?;
-
-        let pixels = Some(self.recipe.training.pixels);
-        let scored = sides.into_iter().zip(scores.into_iter().cycle());
-        Ok(scored
-            .map(|(encoder, scores)| Scored {
-                encoder,
-                pixels,
-                scores,
-            })
-            .collect())
+        let candidates = Vec::from_iter(encoders.iter().map(|(side, encoder)| (*side, encoder as _)));
+        let mut lines = evaluator.evaluate(&candidates, pass)?;
+        if let Some((side, _)) = twin {
+            lines.extend(renamed(&lines, side));
+        }
+        Ok(lines)
     }
 
-    /// The state of step 0 holds the untouched weights.
-    fn baselines(
-        &self,
-        statistics: &StatisticsSet,
-        frozen: Option<&Scored>,
-        pass: Pass<'_>,
-    ) -> Result<Vec<Scored>, PassError> {
-        let encoder = EncoderKind::Untouched;
-        let mut weights = Encoder::of_state(self.recipe, self.state, encoder, statistics);
+    /// Evaluates the pretrained weights, which the state of step 0 holds, at other sizes; and then the frozen teacher.
+    fn references(&self, evaluator: &Evaluator, statistics: &StatisticsSet, pass: Pass<'_>) -> Results {
+        let frozen = self.frozen_teacher(evaluator, pass)?;
+        let is_own = self.recipe.origin() == WeightsOrigin::OwnTeacher && !frozen.is_empty();
+        let own_teacher = self.teacher.and_then(Teacher::network).filter(|_| is_own);
 
-        let mut all = Vec::new();
+        let mut lines = Vec::new();
+        let mut weights = Encoder::of_state(self.recipe, self.state, EncoderKind::Untouched, statistics);
         for pixels in self.recipe.baseline_sizes() {
             weights.view.pixels = pixels;
-            let network = self.teacher.and_then(|teacher| teacher.network());
-            let is_teacher = self.recipe.origin() == WeightsOrigin::OwnTeacher
-                && network.is_some_and(|network| network.view() == weights.view);
-            let scores = match frozen {
-                Some(frozen) if is_teacher => frozen.scores.clone(),
-                _ => self.evaluator.evaluate(&[&weights], pass)?.concat(),
-            };
-            all.push(Scored {
-                encoder,
-                pixels: Some(pixels),
-                scores,
-            });
-        }
-        Ok(all)
-    }
-
-    fn frozen_teacher(&self, pass: Pass<'_>) -> Result<Option<Scored>, PassError> {
-        let Some(teacher) = self.teacher else {
-            return Ok(None);
-        };
-
-        self.evaluator.memory.index().note_contents();
-        let view = CenterCrop::of(self.recipe);
-        let Some(judged) = teacher.for_evaluation(&self.evaluator.held_out, view, pass.group)? else {
-            return Ok(None);
-        };
-
-        Ok(Some(Scored {
-            encoder: EncoderKind::Frozen,
-            pixels: teacher.network().map(|_| judged.view().pixels),
-            scores: self.evaluator.evaluate(&[&*judged], pass)?.concat(),
-        }))
-    }
-
-    fn figures(&self, scored: Scored, duration: Duration) -> impl Iterator<Item = Evaluation> {
-        scored.scores.into_iter().map(move |score| {
-            let mut evaluation =
-                score.into_evaluation(self.state.step, scored.encoder, scored.pixels, duration);
-            // No verdict compares students.
-            if scored.encoder == EncoderKind::Student && evaluation.method != Method::Linear {
-                evaluation.outcomes = None;
+            if own_teacher.is_some_and(|network| network.view() == weights.view) {
+                lines.extend(renamed(&frozen, EncoderKind::Untouched));
+            } else {
+                lines.extend(evaluator.evaluate(&[(EncoderKind::Untouched, &weights)], pass)?);
             }
-            evaluation
-        })
+        }
+        lines.extend(frozen);
+        Ok(lines)
     }
+
+    fn frozen_teacher(&self, evaluator: &Evaluator, pass: Pass<'_>) -> Results {
+        let network = self.teacher.and_then(Teacher::network);
+        let frozen: Option<Box<dyn Embedder>> = match (self.teacher, evaluator.classes()) {
+            (Some(teacher), Some(classes)) => {
+                classes.memory.index().note_contents();
+                teacher.for_evaluation(&classes.held_out, CenterCrop::of(self.recipe), pass.group)?
+            }
+            // On masks, the teacher of a self-distillation is among the baselines.
+            _ if self.recipe.origin() == WeightsOrigin::OwnTeacher => None,
+            _ => network
+                .filter(|network| network.encoder().and_then(Encoder::map_shape).is_some())
+                .map(|network| Box::new(network) as _),
+        };
+        let Some(frozen) = frozen else {
+            return Ok(Vec::new());
+        };
+
+        let mut lines = evaluator.evaluate(&[(EncoderKind::Frozen, &*frozen)], pass)?;
+        for line in &mut lines {
+            // A file of features does not say at which size they were computed.
+            line.pixels = network.and(line.pixels);
+        }
+        Ok(lines)
+    }
+}
+
+/// Returns the results of an `encoder` that is the same as the one of `lines`.
+fn renamed(lines: &[EvaluationLine], encoder: EncoderKind) -> Vec<EvaluationLine> {
+    let rename = |line| EvaluationLine { encoder, ..line };
+    lines.iter().cloned().map(rename).collect()
 }
 
 #[cfg(test)]

@@ -16,17 +16,16 @@ use m2t_encoder::embedding::{
     Chunk, ChunkImages, Embedder, Encoder, ImageSet, Pass, PassError, PassObserver,
 };
 use m2t_encoder::evaluation::Evaluator;
-use m2t_encoder::evaluation::masks::MaskEvaluator;
+use m2t_encoder::evaluation::classes::ClassEvaluator;
 use m2t_encoder::evaluation::measures::{self, Neighbourhoods};
 use m2t_encoder::progress;
 use m2t_encoder::state::checkpoint;
 use m2t_run_files::checkpoints::CheckpointFolder;
 
 use super::context::GenerationContext;
-use super::evaluating::{MaskEvaluation, StateEvaluation};
+use super::evaluating::{Evaluators, Purpose, StateEvaluation};
 use super::group_exit::GroupExit;
 use super::member::GroupMember;
-use super::online_probe::{ProbeEvaluation, ProbeEvaluator};
 
 /// Interval between progress events during an evaluation.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,12 +33,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const MOST_CARRIED: usize = 256;
 
 pub struct Judge<'a> {
-    /// `None` if the recipe disables periodic evaluations.
-    pub evaluator: Option<&'a Evaluator>,
-    /// `None` unless the recipe evaluates on masks. An error fails each evaluation, but not the run.
-    pub mask_evaluator: Option<&'a anyhow::Result<MaskEvaluator>>,
-    /// `None` unless the recipe has an online probe.
-    pub probe_evaluator: Option<&'a ProbeEvaluator>,
+    pub evaluators: &'a Evaluators,
     /// Those that led to the state, as far as this process has taken or loaded them. Checkpoints carry them.
     pub measures: &'a mut MeasureLog,
 }
@@ -48,7 +42,7 @@ impl Judge<'_> {
     /// Whether the teacher can be judged in less than half the time of its pass, so that a user who learns that it is weak
     /// can stop early. The pass keeps what the evaluation has computed.
     pub(super) fn is_evaluation_the_shorter_pass(&self, member: &GroupMember<'_>) -> bool {
-        let (Some(_), Some(evaluator)) = (member.teacher, self.evaluator) else {
+        let (Some(_), Some(evaluator)) = (member.teacher, self.classes()) else {
             return false;
         };
         let n_judged = evaluator.memory.n_images() + evaluator.held_out.n_images();
@@ -59,52 +53,36 @@ impl Judge<'_> {
     /// evaluation, if any. The evaluation of the last step is never interrupted.
     pub(super) fn evaluate(&self, member: &GroupMember<'_>) -> Result<StopRequest, GroupExit> {
         let step = member.step();
-        let recipe = member.recipe();
+        let state = member.trainer.state();
+        let mut due = Vec::from_iter(self.evaluators);
+        // The online probe has nothing to show before its first step.
+        due.retain(|(purpose, _)| {
+            **purpose != Purpose::OnlineProbe || (state.online_probe.is_some() && step > Step(0))
+        });
         let is_known = step == Step(0) && member.context.config.is_start_evaluated;
-        if is_known || !self.evaluates_at(member, step) {
+        if is_known || due.is_empty() || !member.calendar().evaluates(step) {
             return Ok(StopRequest::Continue);
         }
 
-        let of_probe = self.probe_evaluation(member);
-        let group = member.group();
-        let n_references = recipe.baseline_sizes().len()
-            + usize::from(member.teacher.is_some())
-            + usize::from(recipe.calibrates_baseline());
-        let n_passes = match (&recipe.training.linear, self.evaluator) {
-            (Some(linear), Some(evaluator)) => evaluator.n_passes_of_head() + u64::from(linear.is_grid()),
-            _ if step == Step(0) => 1 + n_references as u64,
-            _ => 1,
-        };
-        let of_classes = self.evaluator.map(|evaluator| StateEvaluation {
-            evaluator,
-            recipe,
+        let evaluation = StateEvaluation {
+            recipe: member.recipe(),
             objective: member.trainer.objective,
             teacher: member.teacher,
-            state: member.trainer.state(),
+            state,
             train: &member.context.index,
-        });
-        let of_masks = self.mask_evaluator.map(|evaluator| MaskEvaluation {
-            evaluator,
-            recipe,
-            teacher: member.teacher,
-            state: member.trainer.state(),
-            train: &member.context.index,
-        });
-        let n_passes =
-            of_classes.map_or(0, |_| n_passes) + of_masks.as_ref().map_or(0, MaskEvaluation::n_passes);
-        let observer = &ProgressReporter::new(
-            member,
-            n_passes + of_probe.as_ref().map_or(0, ProbeEvaluation::n_passes),
-        );
-        let pass = Pass { group, observer };
+        };
+        let n_passes = |opened: &anyhow::Result<_>| opened.as_ref().map_or(1, |own| evaluation.n_passes(own));
+        let observer = &ProgressReporter::new(member, due.iter().map(|(_, opened)| n_passes(opened)).sum());
+        let group = member.group();
 
-        // Masks come first, because the verdict follows k-NN whenever that is the newer result.
-        let results = of_masks.iter().map(|masks| masks.run(pass));
-        let results = results.chain(of_classes.iter().map(|classes| classes.run(pass)));
         let mut events = Vec::new();
-        for result in results.chain(of_probe.iter().map(|probe| probe.run(pass))) {
-            match result {
-                Ok(figures) => events.extend(figures.into_iter().map(DeviceEvent::Evaluated)),
+        for (_, opened) in due {
+            match evaluation.run(opened, Pass { group, observer }) {
+                Ok(lines) => events.extend(
+                    lines
+                        .into_iter()
+                        .map(|line| DeviceEvent::Evaluated { line: Box::new(line) }),
+                ),
                 Err(PassError::Failed(error)) => events.push(DeviceEvent::EvaluationFailed {
                     step,
                     reason: format!("{error:#}"),
@@ -122,27 +100,14 @@ impl Judge<'_> {
         Ok(StopRequest::Continue)
     }
 
-    /// Whether an evaluation is due at `step`, and has something to evaluate with.
-    fn evaluates_at(&self, member: &GroupMember<'_>, step: Step) -> bool {
-        let has_evaluator = self.evaluator.is_some() || self.mask_evaluator.is_some();
-        member.calendar().evaluates(step) && (has_evaluator || self.probe_evaluation(member).is_some())
-    }
-
-    /// The online probe has nothing to show before its first step.
-    fn probe_evaluation<'b>(&'b self, member: &'b GroupMember<'_>) -> Option<ProbeEvaluation<'b>> {
-        let state = member.trainer.state();
-        Some(ProbeEvaluation {
-            evaluator: self.probe_evaluator?,
-            recipe: member.recipe(),
-            probe: state.online_probe.as_ref().filter(|_| state.step > Step(0))?,
-            state,
-        })
+    fn classes(&self) -> Option<&ClassEvaluator> {
+        self.evaluators.get(&Purpose::Classes)?.as_ref().ok()?.classes()
     }
 
     /// Lets the evaluator look for its labelled images among those that the run trains on. Returns the stop request that
     /// interrupted it, if any.
     pub(super) fn look_for_copies(&self, member: &GroupMember<'_>) -> Result<StopRequest, GroupExit> {
-        let Some(evaluator) = self.evaluator.filter(|evaluator| evaluator.may_be_copied) else {
+        let Some(evaluator) = self.classes().filter(|evaluator| evaluator.may_be_copied) else {
             return Ok(StopRequest::Continue);
         };
 
@@ -157,7 +122,9 @@ impl Judge<'_> {
 
         let group = member.group();
         let observer = &ProgressReporter::new(member, 2);
-        match evaluator.look_for_copies(trained, CenterCrop::of(&config.recipe), Pass { group, observer }) {
+        let search =
+            |_| evaluator.look_for_copies(trained, CenterCrop::of(&config.recipe), Pass { group, observer });
+        match Evaluator::agreed(&self.evaluators[&Purpose::Classes], group).and_then(search) {
             Err(PassError::Interrupted(stop_request)) => return Ok(stop_request),
             Err(PassError::Collective(error)) => return Err(error.into()),
             Err(error) => {
@@ -290,7 +257,7 @@ impl Judge<'_> {
     fn compared_images(&self, member: &GroupMember<'_>) -> Option<ImageSet> {
         let mut unseen = ImageSet::all(&member.context.index).pick(member.context.plan.sampler.kept_out());
         if unseen.n_images() == 0 {
-            unseen = self.evaluator?.unseen()?.clone();
+            unseen = self.classes()?.unseen()?.clone();
         }
 
         let n = member.recipe().run.compared_images;

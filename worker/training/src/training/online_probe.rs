@@ -1,18 +1,11 @@
-//! Feeds the [`OnlineProbe`] during a step, and tests it on the held-out images.
+//! Feeds the [`OnlineProbe`] during a step.
 //!
 //! The devices exchange features instead of gradients: each fills in its own rows of a matrix of zeros, and an all-reduce adds
 //! them up. That sum is exact, so every device takes the same step on the same examples, wherever the ranks are. It travels beside
 //! the step's other sums.
 
-use std::time::Instant;
-
-use anyhow::anyhow;
 use m2t_common::Slice;
-use m2t_common::quality::evaluation::{Evaluation, Method};
-use m2t_common::recipe::{EncoderKind, Recipe};
-use m2t_encoder::embedding::{Encoder, Pass, PassError};
-use m2t_encoder::evaluation::{Evaluator, Score};
-use m2t_encoder::state::{OnlineProbe, State};
+use m2t_encoder::state::OnlineProbe;
 use m2t_torch::TorchError;
 use m2t_torch::collective::{Collective, Handle, ReduceOp};
 use m2t_torch::stream::upload;
@@ -22,9 +15,6 @@ use super::slice_images::SliceImages;
 
 /// The probe learns from at most so many images of a batch, which bounds its traffic and its cost on each device.
 const MOST_EXAMPLES: u64 = 1024;
-
-/// The evaluator of the probe, or why this machine has none.
-pub type ProbeEvaluator = anyhow::Result<Evaluator>;
 
 /// What [`OnlineProbe::learn`] gets of one batch: the images at every `stride`-th position.
 #[derive(Debug)]
@@ -75,55 +65,6 @@ pub fn classes(images: &SliceImages<'_>) -> Vec<f32> {
     // If there are images without a class, the index has given them the number 0.
     let first = u32::from(images.index.n_class_folders() == images.index.n_classes());
     Vec::from_iter(images.classes().into_iter().map(|class| (class + first) as f32))
-}
-
-/// Tests the probe on the teacher's features of all held-out images. All devices must call this with the same state.
-pub struct ProbeEvaluation<'a> {
-    pub evaluator: &'a ProbeEvaluator,
-    pub recipe: &'a Recipe,
-    pub probe: &'a OnlineProbe,
-    pub state: &'a State,
-}
-
-impl ProbeEvaluation<'_> {
-    pub fn n_passes(&self) -> u64 {
-        self.evaluator.as_ref().map_or(1, Evaluator::n_passes_of_head)
-    }
-
-    pub fn run(&self, pass: Pass<'_>) -> Result<Vec<Evaluation>, PassError> {
-        let Self { recipe, state, .. } = *self;
-        let began = Instant::now();
-        let n_lacking = pass
-            .group
-            .combine(&[i64::from(self.evaluator.is_err())], ReduceOp::Sum)?[0];
-        let evaluator = match self.evaluator {
-            Ok(evaluator) if n_lacking == 0 => evaluator,
-            Ok(_) => {
-                return Err(PassError::Failed(anyhow!(
-                    "some machines lack the held-out images of the online probe; give every machine the same folder"
-                )));
-            }
-            Err(error) => return Err(PassError::Failed(anyhow!("{error:#}"))),
-        };
-        evaluator.require_same_images(pass.group)?;
-
-        let statistics = state.statistics.of_rank_0(recipe.training.world, pass.group)?;
-        let teacher = Encoder::of_state(recipe, state, EncoderKind::Teacher, &statistics);
-        let logits = |images: &Tensor| self.probe.logits(&teacher.features(images));
-        let score = Score {
-            method: Method::Online,
-            test: None,
-            ..evaluator.test_head(&logits, teacher.view, pass)?.swap_remove(0)
-        };
-
-        let pixels = Some(recipe.training.pixels);
-        Ok(vec![score.into_evaluation(
-            state.step,
-            EncoderKind::Teacher,
-            pixels,
-            began.elapsed(),
-        )])
-    }
 }
 
 #[cfg(test)]

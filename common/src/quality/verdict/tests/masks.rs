@@ -64,7 +64,7 @@ fn verdict_and_best_follow_masks_while_comparison_keeps_knn() {
     assert_eq!(best(&lines, |_| true).unwrap().step, Step(5));
 
     let judgement = judged(&lines);
-    let text = judgement.leading().unwrap().text;
+    let text = judgement.leading().unwrap().text.clone();
     for part in [
         "is better",
         "mIoU 52.5 % against 48.5 %",
@@ -73,7 +73,7 @@ fn verdict_and_best_follow_masks_while_comparison_keeps_knn() {
     ] {
         assert!(text.contains(part), "{text}");
     }
-    assert_eq!(judgement.comparison.unwrap().result.score, 0.5);
+    assert_eq!(judgement.comparison.unwrap().result.score(), 0.5);
 }
 
 #[test]

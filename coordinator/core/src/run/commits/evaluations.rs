@@ -5,7 +5,7 @@
 
 use m2t_common::protocol::manifest::CheckpointName;
 use m2t_common::protocol::report::{StepReport, TeacherPass};
-use m2t_common::quality::evaluation::{Evaluation, EvaluationLine, Method};
+use m2t_common::quality::evaluation::{EvaluationLine, Method};
 use m2t_common::quality::verdict::{
     self, Circumstances, Judgement, MeasureHistory, Outset, Stage, Verdict, VerdictKind,
 };
@@ -128,8 +128,8 @@ impl Evaluations {
 }
 
 impl Core {
-    pub(crate) fn evaluated(&mut self, evaluation: Evaluation) {
-        let step = evaluation.step;
+    pub(crate) fn evaluated(&mut self, mut line: EvaluationLine) {
+        let step = line.step;
         let Some(plan) = self.progress.plan.as_ref() else {
             return;
         };
@@ -137,9 +137,8 @@ impl Core {
             return;
         }
 
-        let epoch = step.0 / plan.sampler.steps_per_epoch();
-        let knn = self.settings.recipe.run.knn_settings();
-        let line = EvaluationLine::new(&evaluation, (epoch, self.journal.generation), knn);
+        line.epoch = step.0 / plan.sampler.steps_per_epoch();
+        line.generation = self.journal.generation;
         let repeats = |known: &EvaluationLine| known.measures_the_same(&line) && known.step >= line.step;
         if self.evaluations.lines.iter().any(repeats) {
             return;
@@ -148,11 +147,8 @@ impl Core {
         let was_below = self.below_start().is_some();
         self.evaluations.lines.push(line.clone());
         let result = self.settings.recipe.result_name();
-        self.notify(Notice::Evaluated {
-            epoch,
-            evaluation: Box::new(evaluation),
-            result,
-        });
+        let evaluation = Box::new(line.clone().brief());
+        self.notify(Notice::Evaluated { evaluation, result });
 
         // The frozen teacher is the last that step 0 evaluates.
         if line.is_same_series(EncoderKind::Frozen, Method::Knn)

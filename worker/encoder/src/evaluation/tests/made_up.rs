@@ -1,12 +1,13 @@
 //! The search for neighbours and the probe, on features that are made up.
 
+use m2t_common::quality::evaluation::Classifier;
 use m2t_torch::collective::SingleDevice;
 use tch::Tensor;
 
 use crate::embedding::{CHUNK, ChunkLabels, ImageSet};
+use crate::evaluation::classifiers::classify;
 use crate::evaluation::fixtures::{new_evaluator, pictures, recipe};
-use crate::evaluation::neighbours::NeighbourSearch;
-use crate::evaluation::*;
+use crate::evaluation::neighbours::{ChunkFeatures, DeviceFeatures, NeighbourSearch};
 use crate::hardware::Hardware;
 use crate::model::unit;
 
@@ -85,16 +86,10 @@ fn features_that_say_the_class_are_understood() {
         .map(|entry| entry.class)
         .collect();
     let features = DeviceFeatures::new(chunks, classes, 81, &group).unwrap();
-    let all_right = Counts {
-        n_images: 81,
-        n_correct: 81,
-        n_correct5: 81,
+    let Classifier::Fitted(classifiers) = evaluator.protocol.classifier else {
+        panic!("a pretraining has no head");
     };
-    for by in evaluator.classifiers {
-        assert_eq!(
-            by.classify(&features, 3, &group).unwrap().total(),
-            all_right,
-            "{by:?}"
-        );
+    for by in classifiers {
+        assert_eq!(classify(by, &features, 3, &group).unwrap(), [0; 81], "{by:?}");
     }
 }

@@ -1,19 +1,25 @@
 //! What `m2t knn` counts among duplicates, clips and several folders.
 
+use m2t_common::quality::evaluation::{EvaluationLine, FeatureClassifier};
 use m2t_common::recipe::KnnSettings;
-use m2t_encoder::evaluation::FeatureClassifier;
 
 use super::*;
-use crate::classify::{KnnResult, classify};
+use crate::classify::{MaskOptions, measure};
 
 /// Classifies by the nearest neighbour among the pixels.
-fn knn(folder: &TempDir, options: &str) -> KnnResult {
+fn knn(folder: &TempDir, options: &str) -> EvaluationLine {
     let settings = KnnSettings {
         k: 1,
         ..KnnSettings::USUAL
     };
     let options = parse(folder, &format!("@run --side pixels {options}"));
-    classify(&options, FeatureClassifier::Knn(settings)).unwrap()
+    measure(
+        &options,
+        FeatureClassifier::Knn(settings),
+        &MaskOptions::default(),
+    )
+    .unwrap()
+    .line
 }
 
 /// Copies each training photograph to the places that `names` gives for its class and its number within that.
@@ -42,10 +48,13 @@ fn copies_of_training_images_are_left_out_or_warned_of() {
     });
 
     let found = knn(&folder, "--data @set");
-    let context = found.context;
-    assert_eq!([found.n, context.n_left_out, context.n_also_trained], [12, 9, 0]);
+    let context = found.context.unwrap();
+    assert_eq!(
+        [found.n_images, context.n_left_out, context.n_also_trained],
+        [12, 9, 0]
+    );
     assert_eq!(context.largest_class_share, 1.0 / 3.0);
-    let warnings = context.warnings(found.n).concat();
+    let warnings = found.warnings().concat();
     for text in [
         "leaves out duplicates: 9 of the 21",
         "put 1 image into several classes",
@@ -58,12 +67,12 @@ fn copies_of_training_images_are_left_out_or_warned_of() {
 
     // The copies are all right, and all of one class.
     let found = knn(&folder, "--data @set --keep-duplicates");
-    assert_eq!([found.n, found.context.n_also_trained], [21, 9]);
-    assert!(found.context.mean_class_top1 < found.top1, "{found:?}");
+    assert_eq!([found.n_images, found.context.unwrap().n_also_trained], [21, 9]);
+    assert!(found.context.unwrap().mean_class_top1 < found.top1, "{found:?}");
 
     // If all are copies, none can be left out.
     let found = knn(&folder, "--data @photographs/train --val @photographs/train");
-    let warning = found.context.warning(found.n).unwrap();
+    let warning = found.warnings().concat();
     assert!(
         warning.contains("69 of the 69 held-out images are copies"),
         "{warning}"
@@ -87,7 +96,7 @@ fn frames_of_a_clip_stay_in_one_fold_or_are_warned_of() {
         ("@flat --keep-duplicates", true),
     ] {
         let found = knn(&folder, &format!("--folds 4 --data {options}"));
-        let is_warned = found.context.warning(found.n).is_some();
+        let is_warned = found.is_inflated();
         assert_eq!([is_warned, found.top1 > 0.6], [is_inflated; 2], "{options}");
     }
 }
@@ -107,11 +116,14 @@ fn held_out_images_may_lack_a_class_and_their_clip_is_one_draw() {
 
     // A class that is numbered wrongly would miss its copies.
     let found = knn(&folder, "--data @train --val @right");
-    assert_eq!([found.n, found.n_correct], [46, 46]);
+    assert_eq!([found.n_images, found.n_correct], [46, 46]);
 
     // One of two draws is right.
     let found = knn(&folder, "--data @train --val @half");
-    assert!((found.context.standard_error - 0.5).abs() < 1e-9, "{found:?}");
+    assert!(
+        (found.context.unwrap().standard_error - 0.5).abs() < 1e-9,
+        "{found:?}"
+    );
 }
 
 #[test]
@@ -124,7 +136,7 @@ fn the_held_out_images_of_several_folders_count_in_any_order() {
     });
 
     let found = knn(&folder, "--data @north --data @south");
-    assert_eq!(found.n, 24);
+    assert_eq!(found.n_images, 24);
     assert_eq!(
         found.n_correct,
         knn(&folder, "--data @south --data @north").n_correct

@@ -12,7 +12,9 @@ use super::run::{End, Run};
 /// Returns step, encoder and method of each evaluation, with its numbers of images and of correct ones.
 fn figures(run: &Run) -> Vec<(u64, EncoderKind, Method, [u64; 2])> {
     run.heard(|event| match event {
-        DeviceEvent::Evaluated(of) => Some((of.step.0, of.encoder, of.method, [of.n_images, of.n_correct])),
+        DeviceEvent::Evaluated { line: of } => {
+            Some((of.step.0, of.encoder, of.method, [of.n_images, of.n_correct]))
+        }
         _ => None,
     })
 }

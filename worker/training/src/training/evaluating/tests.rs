@@ -7,13 +7,13 @@ mod segmentation;
 use std::sync::{Arc, Barrier, Mutex};
 
 use m2t_common::protocol::machine::StopRequest;
-use m2t_common::quality::evaluation::{Evaluation, Method};
+use m2t_common::quality::evaluation::{EvaluationLine, Method, Protocol};
 use m2t_common::recipe::EncoderKind;
 use m2t_common::recipe::sampler::Sample;
 use m2t_common::{Rank, Recipe};
 use m2t_data::Cache;
 use m2t_encoder::embedding::{CHUNK, Encoder, NoObserver, Pass, PassError, PassObserver};
-use m2t_encoder::evaluation::*;
+use m2t_encoder::evaluation::classes::{self, ClassEvaluator};
 use m2t_encoder::hardware::Hardware;
 use m2t_encoder::state::State;
 use m2t_torch::TorchError;
@@ -24,7 +24,7 @@ use self::fixtures::{new_evaluator, open, pictures, recipe};
 use crate::training::evaluating::StateEvaluation;
 use crate::training::objective::pretraining;
 
-type EvaluationOutcome = Result<Vec<Evaluation>, PassError>;
+type EvaluationOutcome = Result<Vec<EvaluationLine>, PassError>;
 
 struct Together {
     place: (usize, usize),
@@ -119,7 +119,7 @@ fn by_devices(
 }
 
 fn of_state(
-    evaluator: &Evaluator,
+    evaluator: &ClassEvaluator,
     recipe: &Recipe,
     group: &dyn Collective,
     observer: &dyn PassObserver,
@@ -132,14 +132,13 @@ fn of_state(
     );
     let objective = pretraining(recipe, &m2t_encoder::state::spec(recipe));
     let evaluation = StateEvaluation {
-        evaluator,
         recipe,
         objective: &*objective,
         teacher: None,
         state: &state,
         train: evaluator.memory.index(),
     };
-    evaluation.run(Pass { group, observer })
+    evaluation.run(&Ok(evaluator.clone().into()), Pass { group, observer })
 }
 
 /// Returns the figures without their durations.
@@ -147,7 +146,7 @@ fn figures(outcome: &EvaluationOutcome) -> Vec<(EncoderKind, Method, [u64; 3])> 
     let Ok(figures) = outcome else {
         panic!("no figures: {outcome:?}");
     };
-    let counts = |figure: &Evaluation| [figure.n_images, figure.n_correct, figure.n_correct5];
+    let counts = |figure: &EvaluationLine| [figure.n_images, figure.n_correct, figure.n_correct5];
     figures
         .iter()
         .map(|figure| (figure.encoder, figure.method, counts(figure)))
@@ -205,8 +204,8 @@ fn baselines_outcomes_and_copies_do_not_depend_on_the_number_of_devices() {
         let mut all = by_devices(n, |i, group| {
             of_state(&evaluators[i], &recipe, group, &NoObserver)
         });
-        let timeless = |figure| Evaluation {
-            duration: std::time::Duration::ZERO,
+        let timeless = |figure| EvaluationLine {
+            seconds: 0.0,
             ..figure
         };
         Vec::from_iter(all.pop().unwrap().unwrap().into_iter().map(timeless))
@@ -350,8 +349,8 @@ fn two_folders_of_other_classes_are_no_exam() {
         .unwrap()
         .unwrap();
     std::fs::rename(class.path(), dir.path().join("val/zzz")).unwrap();
-    let refused = Evaluator::new(
-        EvaluationSettings::of(&recipe("").run),
+    let refused = ClassEvaluator::new(
+        Protocol::of_run(&recipe("").run),
         &open(dir.path(), "train"),
         &open(dir.path(), "val"),
     )

@@ -4,7 +4,6 @@ use m2t_data::annotated::{Annotations, Sampled};
 use m2t_encoder::evaluation::masks::MaskEvaluator;
 
 use super::*;
-use crate::training::evaluating::MaskEvaluation;
 
 #[test]
 fn cross_validated_miou_does_not_depend_on_the_number_of_devices() {
@@ -35,7 +34,8 @@ fn cross_validated_miou_does_not_depend_on_the_number_of_devices() {
     )
     .unwrap()
     .unwrap();
-    let evaluator = &MaskEvaluator::new(Sampled::of(&found, 250).unwrap(), 250, 2);
+    let evaluator =
+        &MaskEvaluator::new(&Protocol::of_masks(250, 2), Sampled::of(&found, 250).unwrap()).unwrap();
     let [alone, together] = [1, 3].map(|n_devices| {
         let mut all = by_devices(n_devices, |_, group| {
             let state = &State::initial(
@@ -44,17 +44,20 @@ fn cross_validated_miou_does_not_depend_on_the_number_of_devices() {
                 &[Rank(0)],
                 Hardware::of_tests().device(),
             );
-            let evaluation = MaskEvaluation {
-                evaluator,
+            let evaluation = StateEvaluation {
+                objective: &*pretraining(recipe, &state.spec),
                 recipe,
                 teacher: None,
                 state,
                 train: &train,
             };
-            evaluation.run(Pass {
-                group,
-                observer: &NoObserver,
-            })
+            evaluation.run(
+                &Ok(evaluator.clone().into()),
+                Pass {
+                    group,
+                    observer: &NoObserver,
+                },
+            )
         });
         all.pop().unwrap().unwrap().remove(0).segmentation.unwrap()
     });

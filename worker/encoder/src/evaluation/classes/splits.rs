@@ -5,16 +5,17 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
 use itertools::Itertools;
+use m2t_common::quality::evaluation::{Method, Protocol};
 use m2t_common::recipe::sampler::{Permutation, Sample};
-use m2t_common::recipe::{EvaluationMode, Recipe, RunConfig, USUAL_FOLDS};
+use m2t_common::recipe::{Recipe, RunConfig, USUAL_FOLDS};
 use m2t_data::duplicates::Duplicates;
 use m2t_data::held_out::{self, HeldOutError, Judges};
 use m2t_data::matching::Matching;
 use m2t_data::{Cache, Index, classes};
 
-use super::grouping::{Folders, Grouping, Member};
-use super::{Evaluator, FeatureClassifier};
+use super::ClassEvaluator;
 use crate::embedding::ImageSet;
+use crate::evaluation::grouping::{Folders, Grouping, Member, ONE_FOLD};
 
 /// One of so many training images is held out if there are no others.
 const N_PARTS: usize = 5;
@@ -22,87 +23,7 @@ const N_PARTS: usize = 5;
 const PER_CLASS: u64 = 10;
 const LEAST_CLASSES: usize = 20;
 
-#[derive(Clone, Debug)]
-pub struct EvaluationSettings {
-    pub classifiers: Vec<FeatureClassifier>,
-    /// The most images with known classes, and the most held-out ones.
-    pub limits: Option<[u64; 2]>,
-    /// Whether duplicates count like other images.
-    pub keeps_duplicates: bool,
-    /// Of a cross-validation; 0 for none.
-    pub n_folds: u32,
-}
-
-impl EvaluationSettings {
-    pub fn of(run: &RunConfig) -> Self {
-        Self {
-            classifiers: vec![
-                FeatureClassifier::Knn(run.knn_settings()),
-                FeatureClassifier::Probe { ridge: None },
-            ],
-            limits: (run.evaluate == EvaluationMode::Light)
-                .then_some([run.light_training_images, run.light_held_out_images]),
-            keeps_duplicates: run.keep_duplicates,
-            n_folds: run.folds,
-        }
-    }
-
-    /// Leaves classes out of both parts if the sample would have too few images of each to recognise it by.
-    fn with_affordable_classes(&self, parts: [Index; 2]) -> [Index; 2] {
-        // A cross-validation may have only the second part.
-        let known = usize::from(parts[0].n_samples() == 0);
-        let Some(mut room) = self.limits.map(|limits| limits[known]) else {
-            return parts;
-        };
-
-        let sizes = parts
-            .each_ref()
-            .map(|part| part.entries().map(|entry| entry.class).counts());
-        let needed = |class: &u32| sizes[known].get(class).map_or(0, |n| PER_CLASS.min(*n as u64));
-        if sizes[known].len() <= LEAST_CLASSES || sizes[known].keys().map(needed).sum::<u64>() <= room {
-            return parts;
-        }
-
-        let n_classes = u64::from(parts[0].n_classes());
-        let permutation = Permutation::new(n_classes, 0, 2);
-        let shuffled = (0..n_classes).map(|place| permutation.at(place) as u32);
-        let mut chosen = HashSet::new();
-        for class in shuffled.sorted_by_key(|class| !sizes[1].contains_key(class)) {
-            if needed(&class) > room && chosen.len() >= LEAST_CLASSES {
-                break;
-            }
-            room = room.saturating_sub(needed(&class));
-            chosen.insert(class);
-        }
-
-        tracing::info!(
-            "light evaluations take {} of the {n_classes} classes; m2t knn takes all",
-            chosen.len()
-        );
-        parts.map(|part| {
-            part.pick(
-                (0..part.n_samples())
-                    .map(Sample)
-                    .filter(|sample| chosen.contains(&part.entry(*sample).class)),
-            )
-        })
-    }
-
-    fn sample(&self, index: &Index, limit: Option<u64>) -> ImageSet {
-        let mut samples = match limit {
-            None => return ImageSet::all(index),
-            Some(n) => index.stratified(n),
-        };
-
-        // The folds follow from the order, and are to be those of `m2t knn`.
-        if self.n_folds > 0 {
-            samples.sort_unstable();
-        }
-        ImageSet::all(index).pick(samples)
-    }
-}
-
-impl Evaluator {
+impl ClassEvaluator {
     /// Creates the evaluation of a run on `train`. `labelled` is what [`m2t_data::held_out::of_run`] has found.
     pub fn of_run(recipe: &Recipe, train: &Index, labelled: &Index) -> anyhow::Result<Self> {
         if recipe.training.linear.is_some() {
@@ -110,27 +31,27 @@ impl Evaluator {
             return Self::of_head(&recipe.run, train, &[vec![labelled.clone()], further].concat());
         }
 
-        let mut settings = EvaluationSettings::of(&recipe.run);
+        let mut protocol = Protocol::of_run(&recipe.run);
         let judges = Judges::of(recipe, train).with(recipe, train, labelled);
         let are_few = matches!(judges, Judges::FewApart | Judges::FewWithin);
         let has_doubtful_classes = classes::doubt(if are_few { labelled } else { train }).is_some();
 
         let evaluator = match judges {
-            Judges::Apart => Self::new(settings, train, labelled),
+            Judges::Apart => Self::new(protocol, train, labelled),
             Judges::Within => {
                 // The images without a class come first.
                 let n_without = train.n_samples() - labelled.n_samples();
                 let kept_out = recipe.plan(train.n_samples())?.sampler.kept_out();
                 let kept_out = kept_out.filter_map(|sample| sample.0.checked_sub(n_without).map(Sample));
-                Self::within(settings, labelled, &kept_out.collect())
+                Self::within(protocol, labelled, &kept_out.collect())
             }
             few @ (Judges::FewApart | Judges::FewWithin) => {
                 // Images with classes of their own can only be cross-validated, even in a run that began without folds.
-                if settings.n_folds == 0 {
-                    settings.n_folds = USUAL_FOLDS;
+                if protocol.n_folds == 0 {
+                    protocol.n_folds = USUAL_FOLDS;
                 }
 
-                let mut evaluator = Self::folded(settings, labelled)?;
+                let mut evaluator = Self::folded(protocol, labelled)?;
                 evaluator.held_out.is_held_out = labelled.root() != train.root();
                 if matches!(few, Judges::FewApart) {
                     evaluator.n_trained = Arc::default();
@@ -147,13 +68,10 @@ impl Evaluator {
 
     /// Creates the test of a linear head on one or more sets.
     pub fn of_head(run: &RunConfig, train: &Index, test_sets: &[Index]) -> anyhow::Result<Self> {
-        let settings = EvaluationSettings {
-            n_folds: 0,
-            ..EvaluationSettings::of(run)
-        };
+        let protocol = Protocol::of_head(run, Method::Linear);
         let mut each = test_sets
             .iter()
-            .map(|set| Self::new(settings.clone(), train, set));
+            .map(|set| Self::new(protocol.clone(), train, set));
         let first = each.next().context("a head needs a test set")??;
         Ok(Self {
             further: each.try_collect()?,
@@ -171,13 +89,9 @@ impl Evaluator {
             train.n_class_folders()
         );
 
-        let settings = EvaluationSettings {
-            limits: None,
-            n_folds: 0,
-            ..EvaluationSettings::of(&recipe.run)
-        };
+        let protocol = Protocol::of_head(&recipe.run, Method::Online);
         match held_out::of_online_probe(recipe, train, &Cache::usual()) {
-            Ok(Some(held_out)) => Self::new(settings, train, &held_out),
+            Ok(Some(held_out)) => Self::new(protocol, train, &held_out),
             Ok(None) => bail!("the training images have no classes"),
             Err(HeldOutError::Missing(_) | HeldOutError::TrainedOn(_)) => {
                 bail!("no held-out images were found for {}", train.root().display())
@@ -187,32 +101,26 @@ impl Evaluator {
     }
 
     /// Fails if the classes of the held-out images are not those of the others.
-    pub fn new(settings: EvaluationSettings, train: &Index, held_out: &Index) -> anyhow::Result<Self> {
+    pub fn new(mut protocol: Protocol, train: &Index, held_out: &Index) -> anyhow::Result<Self> {
         let mut parts = [train.labelled(), held_out.labelled()];
         parts[1] = Matching::new(&parts[0], &parts[1]).renumbered()?;
-        let parts = settings.with_affordable_classes(parts);
+        let parts = with_affordable_classes(&protocol, parts);
 
-        let [memory, mut held_out] =
-            [0, 1].map(|part| settings.sample(&parts[part], settings.limits.map(|limits| limits[part])));
+        let [memory, mut held_out] = [0, 1].map(|part| sample(&protocol, &parts[part], part));
         held_out.is_held_out = true;
 
-        let n_folds = settings.n_folds;
-        let n = memory.n_images() + held_out.n_images();
-        ensure!(
-            n_folds != 1,
-            "one fold leaves no images to learn from; use --folds 5, or leave it out"
-        );
+        ensure!(protocol.n_folds != 1, ONE_FOLD);
+        let n_images = memory.n_images() + held_out.n_images();
+        protocol.n_folds = u64::from(protocol.n_folds).min(n_images) as u32;
 
         Ok(Self {
             n_classes: u32::try_from(parts[0].classes().count()).context("too many classes")?,
             folders: Folders::of(&[&parts[0], &parts[1]]),
-            classifiers: settings.classifiers,
+            protocol,
             n_trained: Arc::new(0.into()),
             may_be_copied: false,
             has_doubtful_classes: false,
-            keeps_duplicates: settings.keeps_duplicates,
             photographs: Arc::default(),
-            n_folds: u64::from(n_folds).min(n) as usize,
             memory,
             held_out,
             further: Vec::new(),
@@ -222,21 +130,17 @@ impl Evaluator {
     /// Creates an evaluation in which the training images classify each other: by cross-validation, or else those that are
     /// `kept_out` of training, or a fifth. Pretraining sees no label, so that is a fair test of the features, although
     /// not on new images. A folder below a class stays on one side.
-    pub fn within(
-        settings: EvaluationSettings,
-        train: &Index,
-        kept_out: &HashSet<Sample>,
-    ) -> anyhow::Result<Self> {
+    pub fn within(protocol: Protocol, train: &Index, kept_out: &HashSet<Sample>) -> anyhow::Result<Self> {
         let train = train.labelled();
-        if settings.n_folds > 0 {
-            return Self::folded(settings, &train);
+        if protocol.n_folds > 0 {
+            return Self::folded(protocol, &train);
         }
 
         let n = train.n_samples();
         let folders = Folders::of(&[&train]);
         // No image is decoded yet, so only names show the versions of a photograph.
         let mut versions = Duplicates::none(n as usize);
-        if !settings.keeps_duplicates {
+        if !protocol.keeps_duplicates {
             versions = versions.with_versions(&[&train]);
         }
         let entries = train.entries().zip(versions.groups.firsts());
@@ -257,7 +161,7 @@ impl Evaluator {
         };
 
         let [known, held_out] = [known, held_out].map(|samples| train.pick(samples.into_iter()));
-        let mut evaluator = Self::new(settings, &known, &held_out)?;
+        let mut evaluator = Self::new(protocol, &known, &held_out)?;
         evaluator.held_out.is_held_out = false;
         if !are_unseen {
             evaluator.n_trained = Arc::new(evaluator.held_out.n_images().into());
@@ -266,11 +170,66 @@ impl Evaluator {
     }
 
     /// Creates a cross-validation over training images.
-    fn folded(mut settings: EvaluationSettings, labelled: &Index) -> anyhow::Result<Self> {
-        settings.limits = settings.limits.map(|[known, held_out]| [0, known + held_out]);
-        let mut evaluator = Self::new(settings, &labelled.pick(std::iter::empty()), labelled)?;
+    fn folded(mut protocol: Protocol, labelled: &Index) -> anyhow::Result<Self> {
+        protocol.limits = protocol.limits.map(|[known, held_out]| [0, known + held_out]);
+        let mut evaluator = Self::new(protocol, &labelled.pick(std::iter::empty()), labelled)?;
         evaluator.held_out.is_held_out = false;
         evaluator.n_trained = Arc::new(evaluator.held_out.n_images().into());
         Ok(evaluator)
     }
+}
+
+/// Leaves classes out of both parts if the sample would have too few images of each to recognise it by.
+fn with_affordable_classes(protocol: &Protocol, parts: [Index; 2]) -> [Index; 2] {
+    // A cross-validation may have only the second part.
+    let known = usize::from(parts[0].n_samples() == 0);
+    let Some(mut room) = protocol.limits.map(|limits| limits[known]) else {
+        return parts;
+    };
+
+    let sizes = parts
+        .each_ref()
+        .map(|part| part.entries().map(|entry| entry.class).counts());
+    let needed = |class: &u32| sizes[known].get(class).map_or(0, |n| PER_CLASS.min(*n as u64));
+    if sizes[known].len() <= LEAST_CLASSES || sizes[known].keys().map(needed).sum::<u64>() <= room {
+        return parts;
+    }
+
+    let n_classes = u64::from(parts[0].n_classes());
+    let permutation = Permutation::new(n_classes, 0, 2);
+    let shuffled = (0..n_classes).map(|place| permutation.at(place) as u32);
+    let mut chosen = HashSet::new();
+    for class in shuffled.sorted_by_key(|class| !sizes[1].contains_key(class)) {
+        if needed(&class) > room && chosen.len() >= LEAST_CLASSES {
+            break;
+        }
+        room = room.saturating_sub(needed(&class));
+        chosen.insert(class);
+    }
+
+    tracing::info!(
+        "light evaluations take {} of the {n_classes} classes; m2t knn takes all",
+        chosen.len()
+    );
+    parts.map(|part| {
+        part.pick(
+            (0..part.n_samples())
+                .map(Sample)
+                .filter(|sample| chosen.contains(&part.entry(*sample).class)),
+        )
+    })
+}
+
+/// `part` is 0 for the images to learn from, and 1 for the held-out ones.
+fn sample(protocol: &Protocol, index: &Index, part: usize) -> ImageSet {
+    let Some(limits) = protocol.limits else {
+        return ImageSet::all(index);
+    };
+
+    let mut samples = index.stratified(limits[part]);
+    // The folds follow from the order, and are to be those of `m2t knn`.
+    if protocol.n_folds > 0 {
+        samples.sort_unstable();
+    }
+    ImageSet::all(index).pick(samples)
 }
