@@ -80,11 +80,19 @@ impl ResultRecord {
 
     /// Whether both are the same measurement. If the content of the images is not known, their name must be the same too.
     fn repeats(&self, other: &Self) -> bool {
-        let has_content = self.images == other.images && self.images.contains('-');
-        let has_images =
-            has_content || (are_same_images(&self.images, &other.images) && self.data == other.data);
+        let is_same = |own: &str, others: &str| {
+            (own == others && own.contains('-')) || (are_same_images(own, others) && self.data == other.data)
+        };
+        let has_images = self
+            .hashes()
+            .any(|own| other.hashes().any(|others| is_same(own, others)));
         let how = |record: &Self| (record.step(), record.seed, record.is_best);
         has_images && self.protocol == other.protocol && how(self) == how(other)
+    }
+
+    /// Returns [`Self::images`], and the hashes of the same images in other orders.
+    pub fn hashes(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(self.images.as_str()).chain(self.evaluation.hashes().skip(1))
     }
 
     pub fn step(&self) -> Step {
@@ -249,9 +257,8 @@ fn test_set(recipe: &Recipe, line: &EvaluationLine) -> Option<PathBuf> {
 
 /// A line without outcomes does not identify its images, so a description of them must do.
 fn images_of(line: &EvaluationLine, described: &str) -> String {
-    let of_masks = line.segmentation.as_ref().map(|masks| &masks.images);
-    match of_masks.or(line.outcomes.as_ref().map(|outcomes| &outcomes.images)) {
-        Some(hash) => hash.clone(),
+    match line.hashes().next() {
+        Some(hash) => hash.to_owned(),
         None => {
             let all = format!("{described} {} {}", line.n_images, line.n_memory);
             format!("{:.16}", blake3::hash(all.as_bytes()).to_hex())

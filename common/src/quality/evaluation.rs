@@ -8,7 +8,10 @@ mod outcomes;
 mod protocol;
 mod segmentation;
 
+use std::iter::once;
+
 use derive_more::Display;
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Generation, Step};
@@ -390,11 +393,22 @@ impl EvaluationLine {
     /// Whether both come from the same images and settings. No others may be ranked or subtracted.
     pub fn is_comparable(&self, other: &Self) -> bool {
         let setting = |line: &Self| (line.method, line.n_images, line.n_memory, line.settings);
-        let both = self.outcomes.as_ref().zip(other.outcomes.as_ref());
-        let masks = self.segmentation.as_ref().zip(other.segmentation.as_ref());
+        let mut pairs = self
+            .hashes()
+            .cartesian_product(Vec::from_iter(other.hashes()))
+            .peekable();
         setting(self) == setting(other)
-            && masks.is_none_or(|(own, others)| are_same_images(&own.images, &others.images))
-            && both.is_none_or(|(own, others)| are_same_images(&own.images, &others.images))
+            && (pairs.peek().is_none() || pairs.any(|(own, others)| are_same_images(own, others)))
+    }
+
+    /// Returns the hashes that identify its images, the usual one first. A line without outcomes has none.
+    pub fn hashes(&self) -> impl Iterator<Item = &str> {
+        let of_masks = self.segmentation.iter().map(|masks| &masks.images);
+        let of_classes = self
+            .outcomes
+            .iter()
+            .flat_map(|own| once(&own.images).chain(&own.shuffled_images));
+        of_masks.chain(of_classes).map(String::as_str)
     }
 
     /// Returns `None` if the two are not comparable. Lines without outcomes get the larger error

@@ -324,6 +324,7 @@ pub(crate) fn evaluation(method: Method) -> EvaluationLine {
         outcomes: Some(Outcomes {
             is_cross_validated: true,
             images: "0123".into(),
+            shuffled_images: Some("4567".into()),
             correct: "f0".into(),
             folders: vec![5, 3],
         }),

@@ -245,6 +245,7 @@ message!(
 message!(
     Outcomes = Outcomes {
         images,
+        shuffled_images,
         correct,
         folders,
         is_cross_validated

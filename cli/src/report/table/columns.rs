@@ -99,14 +99,16 @@ fn protocol_of(record: &ResultRecord) -> &str {
     plain.unwrap_or(&record.protocol)
 }
 
-/// A record without the content of its images joins those with the same names and sizes. If other images have these too, the name of
+/// A record with the hash of another order joins those that have both. One without the content of its images joins those with the same names and sizes. If other images have these too, the name of
 /// its data set decides.
 fn images_of(record: &ResultRecord, runs: &[RunReport]) -> String {
     if record.images.contains('-') {
-        return record.images.clone();
+        let mut all = runs.iter().flat_map(RunReport::final_results);
+        let with_both = all.find(|other| other.hashes().skip(1).contains(record.images.as_str()));
+        return with_both.unwrap_or(record).images.clone();
     }
 
-    let is_alike = |other: &&ResultRecord| are_same_images(&record.images, &other.images);
+    let is_alike = |other: &&ResultRecord| other.hashes().any(|hash| are_same_images(&record.images, hash));
     let alike = runs
         .iter()
         .map(|run| run.final_results().filter(is_alike).collect_vec())

@@ -13,6 +13,9 @@ use super::chance::{self, Difference};
 pub struct Outcomes {
     /// Hashes of the names and of the content of the training and held-out images. Only results on the same images are compared.
     pub images: String,
+    /// The same hashes in the shuffled order of a light evaluation. Before 0.19.0, that had these as its `images`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shuffled_images: Option<String>,
     /// A bit for each image, 1 if its class was ranked first, as hexadecimal bytes. The first image has the highest bit.
     pub correct: String,
     /// Lengths of the runs of images that share a folder below their class or are duplicates; absent if there are none.
@@ -34,6 +37,7 @@ impl Outcomes {
 
         Self {
             images,
+            shuffled_images: None,
             correct: format!("{:02x}", results.chunks(8).map(byte).format("")),
             folders,
             is_cross_validated: false,

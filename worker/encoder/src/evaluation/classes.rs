@@ -10,13 +10,14 @@
 
 mod folds;
 pub mod heads;
+mod identity;
 mod splits;
 
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 
 use m2t_common::quality::evaluation::{
-    AccuracyContext, Classifier, EvaluationLine, FeatureClassifier, Method, Protocol,
+    AccuracyContext, Classifier, EvaluationLine, FeatureClassifier, Method, Outcomes, Protocol,
 };
 use m2t_common::recipe::sampler::Sample;
 use m2t_data::loader::CenterCrop;
@@ -31,6 +32,7 @@ use super::grouping::{Folders, Grouping, Member};
 use super::neighbours::{ChunkFeatures, DeviceFeatures};
 use crate::embedding::{Embedder, ImageSet, Pass, PassError};
 use crate::model::unit;
+use identity::Order;
 
 /// Duplicates are left out only if at least this share of the held-out images remains.
 const MIN_REMAINING: f64 = 0.1;
@@ -52,6 +54,8 @@ pub struct ClassEvaluator {
     pub may_be_copied: bool,
     /// What the first evaluation has found, for the later ones.
     photographs: Arc<Mutex<Option<Photographs>>>,
+    /// Of both sets, for their hashes.
+    orders: Arc<[Order]>,
     n_classes: u32,
     /// Whether the plan of its run warns that the folders may not be classes.
     has_doubtful_classes: bool,
@@ -235,7 +239,7 @@ impl ClassEvaluator {
         if grouping.is_dominated() {
             grouping = Grouping::by_folders(&members);
         }
-        let outcomes = grouping.outcomes(self.identity(photographs), &places);
+        let outcomes = self.outcomes(&grouping, &places, photographs);
         accuracy::result(method, &members, &places, outcomes, found.context)
     }
 
@@ -288,20 +292,13 @@ impl ClassEvaluator {
         Ok(())
     }
 
-    /// Duplicates among the classified images change a result, so they are part of the hash of its images.
-    fn identity(&self, photographs: &[usize]) -> String {
-        let mut of_images = self.memory.fingerprint() ^ self.held_out.fingerprint().rotate_left(1);
-        let n_unclassified = if self.protocol.n_folds == 0 {
-            self.memory.n_images()
-        } else {
-            0
-        };
-        for (image, &first) in photographs.iter().enumerate().skip(n_unclassified as usize) {
-            if first != image {
-                of_images = of_images.wrapping_mul(31) ^ ((image as i64) << 32) ^ first as i64;
-            }
+    fn outcomes(&self, grouping: &Grouping, places: &[usize], photographs: &[usize]) -> Outcomes {
+        let n_folds = self.protocol.n_folds;
+        let hash = |order: &Order| order.hash(photographs, n_folds);
+        Outcomes {
+            shuffled_images: self.orders.get(1).map(hash),
+            is_cross_validated: n_folds > 0,
+            ..grouping.outcomes(hash(&self.orders[0]), places)
         }
-        self.memory
-            .identity_with(&self.held_out, of_images ^ i64::from(self.protocol.n_folds))
     }
 }

@@ -4,7 +4,7 @@
 
 use anyhow::anyhow;
 use itertools::Itertools;
-use m2t_common::quality::evaluation::{Counts, EvaluationLine, FeatureClassifier, Outcomes};
+use m2t_common::quality::evaluation::{Counts, EvaluationLine, FeatureClassifier};
 use m2t_torch::collective::Collective;
 use tch::Tensor;
 
@@ -66,10 +66,7 @@ impl ClassEvaluator {
         // An order that does not depend on the encoder, so that two can be compared.
         let results = members.into_iter().zip(places);
         let (members, places): (Vec<_>, Vec<_>) = results.sorted_by_key(|(member, _)| member.folder).unzip();
-        let outcomes = Outcomes {
-            is_cross_validated: true,
-            ..Grouping::new(&members).outcomes(self.identity(photographs), &places)
-        };
+        let outcomes = self.outcomes(&Grouping::new(&members), &places, photographs);
 
         let mut line = accuracy::result(by.method(), &members, &places, outcomes, context);
         line.breakdown.folds = by_fold;

@@ -14,6 +14,7 @@ use m2t_data::matching::Matching;
 use m2t_data::{Cache, Index, classes};
 
 use super::ClassEvaluator;
+use super::identity::Order;
 use crate::embedding::ImageSet;
 use crate::evaluation::grouping::{Folders, Grouping, Member, ONE_FOLD};
 
@@ -106,7 +107,11 @@ impl ClassEvaluator {
         parts[1] = Matching::new(&parts[0], &parts[1]).renumbered()?;
         let parts = with_affordable_classes(&protocol, parts);
 
-        let [memory, mut held_out] = [0, 1].map(|part| sample(&protocol, &parts[part], part));
+        let samples = [0, 1].map(|part| sample(&protocol, &parts[part], part));
+        let [memory, mut held_out] = [0, 1].map(|part| match protocol.limits {
+            Some(_) => ImageSet::all(&parts[part]).pick(samples[part].iter().copied()),
+            None => ImageSet::all(&parts[part]),
+        });
         held_out.is_held_out = true;
 
         ensure!(protocol.n_folds != 1, ONE_FOLD);
@@ -116,6 +121,7 @@ impl ClassEvaluator {
         Ok(Self {
             n_classes: u32::try_from(parts[0].classes().count()).context("too many classes")?,
             folders: Folders::of(&[&parts[0], &parts[1]]),
+            orders: Order::all([&memory, &held_out], &samples, protocol.n_folds).into(),
             protocol,
             n_trained: Arc::new(0.into()),
             may_be_copied: false,
@@ -221,9 +227,9 @@ fn with_affordable_classes(protocol: &Protocol, parts: [Index; 2]) -> [Index; 2]
 }
 
 /// `part` is 0 for the images to learn from, and 1 for the held-out ones.
-fn sample(protocol: &Protocol, index: &Index, part: usize) -> ImageSet {
+fn sample(protocol: &Protocol, index: &Index, part: usize) -> Vec<Sample> {
     let Some(limits) = protocol.limits else {
-        return ImageSet::all(index);
+        return (0..index.n_samples()).map(Sample).collect();
     };
 
     let mut samples = index.stratified(limits[part]);
@@ -231,5 +237,5 @@ fn sample(protocol: &Protocol, index: &Index, part: usize) -> ImageSet {
     if protocol.n_folds > 0 {
         samples.sort_unstable();
     }
-    ImageSet::all(index).pick(samples)
+    samples
 }

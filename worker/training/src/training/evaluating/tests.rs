@@ -235,6 +235,45 @@ fn baselines_outcomes_and_copies_do_not_depend_on_the_number_of_devices() {
 }
 
 #[test]
+fn a_light_sample_of_all_images_is_the_same_measurement_as_a_full_evaluation() {
+    let dir = tempfile::tempdir().unwrap();
+    pictures(dir.path());
+    // A duplicate among the held-out images is part of the hash.
+    let val = open(dir.path(), "val");
+    std::fs::copy(
+        val.locate(Sample(5)),
+        val.locate(Sample(5)).with_file_name("copy.jpg"),
+    )
+    .unwrap();
+
+    let mut recipe = recipe("");
+    recipe.run.evaluate_student = false;
+    let [full, light, part] = [None, Some([500; 2]), Some([149, 500])].map(|limits| {
+        let protocol = Protocol {
+            limits,
+            ..Protocol::of_run(&recipe.run)
+        };
+        let evaluator =
+            ClassEvaluator::new(protocol, &open(dir.path(), "train"), &open(dir.path(), "val")).unwrap();
+        of_state(&evaluator, &recipe, &SingleDevice::default(), &NoObserver)
+            .unwrap()
+            .remove(0)
+    });
+    assert_eq!(light.outcomes, full.outcomes);
+    assert!(
+        part.hashes()
+            .all(|hash| !full.hashes().any(|other| other == hash))
+    );
+
+    // Earlier releases stored only the hash of the order in which they read the images.
+    let mut stored = light.clone();
+    let outcomes = stored.outcomes.as_mut().unwrap();
+    outcomes.images = outcomes.shuffled_images.take().unwrap();
+    assert_ne!(stored.hashes().next(), light.hashes().next());
+    assert!(stored.is_comparable(&light) && full.is_comparable(&stored));
+}
+
+#[test]
 fn student_and_teacher_share_a_pass_only_while_they_are_equal() {
     let recipe = recipe("");
     let state = State::initial(
