@@ -150,10 +150,9 @@ impl Study<'_> {
                 .with("onnx_milliseconds", in_onnxruntime(mean.pixels)?)
         );
         let mut untouched = Vec::new();
-        for figures in self
-            .judge
-            .evaluated(&output, self.init, &|encoder| encoder != EncoderKind::Frozen)?
-        {
+        for figures in self.judge.evaluated(&output, self.init, &|encoder| {
+            matches!(encoder, EncoderKind::Teacher | EncoderKind::Untouched)
+        })? {
             let point = figures.knn.at(recipe.model.multiply_adds(figures.pixels) / 1e9);
             let line = self.judge.line(self.init, &[figures], point);
             println!(

@@ -371,7 +371,9 @@ fn assert_continues(folder: &Folder, line: &str, stopped: &str, twin: &str) {
     assert_near(&first, &of_twin, SAME_STATE);
 
     let evaluations = |run: &str, fields: &[&str]| -> Vec<Value> {
-        let lines = folder.lines(&format!("outputs/{run}/evaluations.jsonl"));
+        let mut lines = folder.lines(&format!("outputs/{run}/evaluations.jsonl"));
+        // Releases before 0.19.0 did not evaluate this baseline.
+        lines.retain(|line| line["encoder"] != "calibrated");
         let row = |line: &Value| fields.iter().map(|&field| line[field].clone()).collect();
         lines.iter().map(row).collect()
     };

@@ -224,7 +224,15 @@ fn start_of(run: &RunReport, column: &Column) -> Option<f64> {
         .iter()
         .filter(is_of_start)
         .filter(|record| column.has(record));
-    own.map(|record| record.evaluation.score()).reduce(f64::max)
+    let own = own.map(|record| &record.evaluation).collect_vec();
+
+    let calibrated = run.evaluations.iter().filter(|line| {
+        line.encoder == EncoderKind::Calibrated && own.iter().any(|start| start.is_comparable(line))
+    });
+    calibrated
+        .chain(own.iter().copied())
+        .map(EvaluationLine::score)
+        .reduce(f64::max)
 }
 
 /// Returns the mean before training, if it is known of all.

@@ -148,7 +148,18 @@ impl Screen {
 fn accuracies(output: &Path) -> Vec<(EvaluationLine, String)> {
     // The ending reports a file that cannot be read.
     let mut lines = m2t_run_files::evaluations(output, &mut Warnings::default()).unwrap_or_default();
+    let calibrated = Vec::from_iter(lines.extract_if(.., |line| line.encoder == EncoderKind::Calibrated));
     lines.retain(|line| line.encoder == EncoderKind::Teacher || line.method == Method::Linear);
+
+    // The start is the best that the first weights give, as in the verdict.
+    for other in calibrated {
+        let is_beaten = |line: &&mut EvaluationLine| {
+            (line.step, line.method) == (other.step, other.method) && line.score() < other.score()
+        };
+        if let Some(line) = lines.iter_mut().find(is_beaten) {
+            *line = other;
+        }
+    }
 
     let mut accuracies = Vec::new();
     for of_step in lines.chunk_by(|one, other| one.step == other.step) {

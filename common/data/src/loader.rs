@@ -40,7 +40,8 @@ use filler::Filler;
 use window::{FOREVER, Window};
 
 pub use evaluate::{
-    CenterCrop, CenterViews, center_views, map_pictures, sketched_views, tile_views, whole_pictures,
+    CenterCrop, CenterViews, augmented_views, center_views, map_pictures, sketched_views, tile_views,
+    whole_pictures,
 };
 pub use filler::fill_cache;
 pub use read_watchdog::SlowFile;

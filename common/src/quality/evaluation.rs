@@ -308,6 +308,7 @@ impl EvaluationLine {
             (EncoderKind::Teacher, _) => result.to_owned(),
             (EncoderKind::Untouched, Some(pixels)) => format!("pretrained weights at {pixels} pixels"),
             (EncoderKind::Frozen, _) => "frozen teacher".to_owned(),
+            (EncoderKind::Calibrated, _) => "initial weights with the views' statistics".to_owned(),
             (other, _) => other.to_string(),
         }
     }

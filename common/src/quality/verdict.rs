@@ -416,7 +416,7 @@ fn below_start(
 /// The teacher's accuracy by one method over a run, as far as it was evaluated like the last state.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Course<'a> {
-    /// Of step 0, if the run evaluated it.
+    /// Of step 0, if the run evaluated it: with the statistics of its views, if it has moved on and those are better.
     pub start: Option<&'a EvaluationLine>,
     pub end: &'a EvaluationLine,
     /// The latest of equally good ones.
@@ -428,8 +428,12 @@ impl<'a> Course<'a> {
     pub fn of(evaluations: &'a [EvaluationLine], method: Method) -> Option<Self> {
         let end = of_teacher(evaluations, method).max_by_key(|line| line.step)?;
         let own = || of_teacher(evaluations, method).filter(|line| line.is_comparable(end));
+        let is_calibrated = |line: &&EvaluationLine| {
+            line.encoder == EncoderKind::Calibrated && line.is_comparable(end) && end.step > Step(0)
+        };
+        let starts = evaluations.iter().filter(is_calibrated).chain(own());
         Some(Self {
-            start: own().find(|line| line.step == Step(0)),
+            start: most_accurate(starts.filter(|line| line.step == Step(0))),
             end,
             best: most_accurate(own())?,
         })

@@ -1,6 +1,6 @@
 //! The image sizes at which pretrained weights are good. A run trains at such a size, and is compared with them there.
 
-use super::{EncoderStatistics, InitialBlocks, InitialFilters, Recipe, TeacherNormKind, WeightsOrigin};
+use super::{EncoderStatistics, InitialBlocks, InitialFilters, Recipe, TeacherNormKind, View, WeightsOrigin};
 use crate::network::Stem;
 
 /// The size for which nearly all published ResNets were made.
@@ -36,6 +36,24 @@ impl Recipe {
             && training.linear.is_none()
             && !self.is_from_weights()
             && self.model.has_batch_norm()
+    }
+
+    /// Returns the views from which the run's result takes its BatchNorm statistics, each with its number. Those alone may make it
+    /// more accurate, so step 0 is evaluated with them too. There are none if new statistics leave its features as they are.
+    pub fn views_of_statistics(&self) -> Vec<(usize, View)> {
+        let follows_views = self.training.warm_start.encoder_statistics == EncoderStatistics::Batch;
+        if !follows_views || !self.model.has_batch_norm() || self.training.linear.is_some() {
+            return Vec::new();
+        }
+
+        // A momentum teacher sees only the large views. In a student, each kind counts alike.
+        let mut groups = self.view_groups();
+        if self.method().has_momentum_teacher() {
+            groups.truncate(1);
+        }
+        let views = self.views();
+        let numbers = groups.into_iter().flat_map(|group| group.numbers.cycle().take(2));
+        numbers.map(|number| (number, views[number].clone())).collect()
     }
 
     /// Returns the weight of an early step's batch in the running statistics of the run's result.

@@ -71,12 +71,13 @@ impl Recipe {
         } else {
             n_held_out
         };
-        let is_calibrated = self.calibrates_baseline() && run.evaluate != EvaluationMode::Off;
-        let n_calibrating = if is_calibrated {
-            plan.sampler.n_samples.min(Self::CALIBRATION_IMAGES)
-        } else {
-            0
-        };
+        let mut n_calibrating = 0;
+        if run.evaluate != EvaluationMode::Off {
+            let n_images = |n_views: u64| (n_views * plan.sampler.n_samples).min(Self::CALIBRATION_IMAGES);
+            let n_views = self.views_of_statistics().len() as u64;
+            n_calibrating = n_images(self.calibrates_baseline().into()) + n_images(n_views);
+            n_calibrating += n_views.min(1) * (n_training + n_held_out);
+        }
         measures + encoders + n_calibrating as f64 * cost.pass + n_new as f64 * cost.teacher
     }
 

@@ -316,12 +316,14 @@ pub enum EncoderKind {
     Untouched,
     /// The frozen teacher of a distillation.
     Frozen,
+    /// The weights with which the run began, with BatchNorm statistics of its training views. A run gains those without learning.
+    Calibrated,
 }
 
 impl EncoderKind {
     /// Whether this is something that the run is compared with, and no encoder of its own.
     pub fn is_reference(self) -> bool {
-        matches!(self, Self::Untouched | Self::Frozen)
+        matches!(self, Self::Untouched | Self::Frozen | Self::Calibrated)
     }
 }
 

@@ -211,7 +211,8 @@ enumeration!(
         Teacher,
         Random,
         Untouched,
-        Frozen
+        Frozen,
+        Calibrated
     }
 );
 message!(TeacherPass = TeacherPass { done, of });

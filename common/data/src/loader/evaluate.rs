@@ -2,10 +2,12 @@
 
 use std::ops::Range;
 
-use m2t_common::recipe::Framing;
 use m2t_common::recipe::sampler::Sample;
+use m2t_common::recipe::{Framing, View};
 use m2t_common::{Recipe, error_chain};
-use m2t_pictures::augment::{Canvas, Normalization, Tiles, center_view, center_view_of_part, is_strip};
+use m2t_pictures::augment::{
+    Canvas, Normalization, Tiles, ViewKey, ViewParameters, center_view, center_view_of_part, is_strip,
+};
 use m2t_pictures::decode::{DecodeRules, Image};
 use m2t_pictures::sketch::Sketch;
 use m2t_system::parallel::{catch_panic, try_map};
@@ -48,6 +50,8 @@ enum Wanted<'a> {
     CentreAndSketch,
     /// The centre of a tile, whose number is here for each image.
     Tile(&'a [u64]),
+    /// A training view, with its number.
+    Augmented(usize, &'a View),
 }
 
 impl CenterCrop {
@@ -98,6 +102,16 @@ pub fn tile_views(
     load_views(index, samples, crop, Wanted::Tile(numbers))
 }
 
+/// Like [`center_views`], but draws the training `view` with this `number` of each image, always in the same way.
+pub fn augmented_views(
+    index: &Index,
+    samples: Range<u64>,
+    (number, view): &(usize, View),
+    crop: CenterCrop,
+) -> Result<CenterViews, LoadError> {
+    load_views(index, samples, crop, Wanted::Augmented(*number, view))
+}
+
 fn load_views(
     index: &Index,
     samples: Range<u64>,
@@ -121,11 +135,21 @@ fn load_views(
 
         let image = &scratch.image;
         let tiles = Tiles::of((image.width, image.height));
-        if let Wanted::Tile(numbers) = wanted {
-            let tile = tiles.get(numbers[(sample.0 - first) as usize]);
-            center_view_of_part(image, tile.area, crop.framing, canvas, out);
-        } else {
-            crop.render(image, canvas, out);
+        match wanted {
+            Wanted::Centre | Wanted::CentreAndSketch => crop.render(image, canvas, out),
+            Wanted::Tile(numbers) => {
+                let tile = tiles.get(numbers[(sample.0 - first) as usize]);
+                center_view_of_part(image, tile.area, crop.framing, canvas, out);
+            }
+            Wanted::Augmented(number, view) => {
+                let key = ViewKey {
+                    seed: 0,
+                    epoch: 0,
+                    sample,
+                    view: number,
+                };
+                ViewParameters::of_view(view, (image.width, image.height), key).apply(image, canvas, out);
+            }
         }
 
         let sketch = matches!(wanted, Wanted::CentreAndSketch).then(|| Sketch::of(image));

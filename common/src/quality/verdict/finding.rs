@@ -1,5 +1,7 @@
 //! A result against the best baseline by one method, and whether chance explains the difference.
 
+use itertools::Itertools;
+
 use super::comparison::{Change, Figure};
 use crate::quality::evaluation::{Difference, EvaluationLine, Method};
 use crate::recipe::{EncoderKind, USUAL_PIXELS, WeightsOrigin};
@@ -11,7 +13,7 @@ pub(super) struct Finding<'a> {
     /// The newest evaluation.
     pub(super) end: &'a EvaluationLine,
     pub(super) result: Figure,
-    /// The most accurate first.
+    /// The best at each size, the most accurate first.
     pub(super) baselines: Vec<Figure>,
     /// To the best baseline; `None` if the two were not evaluated alike.
     pub(super) difference: Option<Difference>,
@@ -36,7 +38,11 @@ impl<'a> Finding<'a> {
             change: Change::Unknown,
             end,
             result: Figure::of(end, recipe),
-            baselines: starts.iter().map(|line| Figure::of(line, recipe)).collect(),
+            baselines: starts
+                .iter()
+                .map(|line| Figure::of(line, recipe))
+                .unique_by(|figure| figure.pixels)
+                .collect(),
             difference: starts.first().and_then(|best| end.difference_from(best)),
         };
 
@@ -88,7 +94,11 @@ pub(super) fn starts<'a>(
         let is_own_teacher =
             recipe.origin() == WeightsOrigin::OwnTeacher && line.encoder == EncoderKind::Frozen;
         line.step == Step(0)
-            && (is_own_teacher || matches!(line.encoder, EncoderKind::Teacher | EncoderKind::Untouched))
+            && (is_own_teacher
+                || matches!(
+                    line.encoder,
+                    EncoderKind::Teacher | EncoderKind::Untouched | EncoderKind::Calibrated
+                ))
     };
     let mut starts = Vec::from_iter(lines.filter(is_start));
 

@@ -49,6 +49,31 @@ fn knn(correct_by_step: &[(u64, u64)]) -> Vec<EvaluationLine> {
 }
 
 #[test]
+fn a_gain_that_the_statistics_of_the_views_explain_is_no_gain() {
+    let recipe =
+        crate::recipe::resolve::resolve(crate::recipe::resolve::RecipeSource::Preset("demo"), &[], None)
+            .unwrap();
+    let pixels = recipe.training.pixels;
+    let mut lines = vec![
+        paired(0, EncoderKind::Teacher, pixels, 0..200),
+        paired(9, EncoderKind::Teacher, pixels, 0..240),
+    ];
+    assert_eq!(
+        compare(&lines, &recipe, Stage::Ended).unwrap().change,
+        Change::Better
+    );
+
+    lines.push(paired(0, EncoderKind::Calibrated, pixels, 2..240));
+    let comparison = compare(&lines, &recipe, Stage::Ended).unwrap();
+    assert_eq!(comparison.change, Change::NotMeasurable);
+    assert_eq!(
+        Vec::from_iter(comparison.baselines.iter().map(Figure::score)),
+        [0.595]
+    );
+    assert_eq!(Course::of(&lines, Method::Knn).unwrap().start, lines.last());
+}
+
+#[test]
 fn too_little_spread_or_rank_is_a_collapse() {
     for (spread, rank, is_collapsed) in [
         (0.6, 40.0, false),

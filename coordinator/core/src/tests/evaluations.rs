@@ -243,7 +243,15 @@ fn a_collapse_that_has_passed_leaves_the_status_and_returns_at_the_end() {
 fn a_new_generation_repeats_the_evaluation_of_the_start_only_if_that_is_incomplete() {
     for (encoders, expected) in [
         (&[EncoderKind::Teacher][..], false),
-        (&[EncoderKind::Teacher, EncoderKind::Student], true),
+        (&[EncoderKind::Teacher, EncoderKind::Student], false),
+        (
+            &[
+                EncoderKind::Teacher,
+                EncoderKind::Student,
+                EncoderKind::Calibrated,
+            ],
+            true,
+        ),
     ] {
         let mut story = Story::training(4);
         for &encoder in encoders {

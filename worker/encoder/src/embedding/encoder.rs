@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use m2t_common::Recipe;
 use m2t_common::network::Network;
-use m2t_common::recipe::EncoderKind;
 use m2t_common::recipe::sampler::Sample;
+use m2t_common::recipe::{EncoderKind, View};
 use m2t_data::Index;
 use m2t_data::loader::CenterCrop;
 use tch::{Device, Kind, Tensor};
@@ -118,14 +118,31 @@ impl Encoder {
 
     /// Like [`Self::calibrate`], with these images.
     pub fn calibrate_on(&mut self, some: &ImageSet, pass: Pass<'_>) -> Result<(), PassError> {
-        let Some(frozen) = &mut self.frozen else {
-            return Ok(());
-        };
+        self.calibrate_on_each(&[whole_chunks(some)], pass)
+    }
 
-        // A partial chunk may be too small to have a variance.
-        let n_used = (some.n_images() / CHUNK * CHUNK).max(some.n_images().min(CHUNK));
-        let used = some.pick((0..n_used).map(Sample)).quiet();
-        frozen.calibrate(&used, self.view, pass)
+    /// Like [`Self::calibrate`], with these training `views` of the images. There must be at least one.
+    pub fn calibrate_on_views(
+        &mut self,
+        train: &Index,
+        views: Vec<(usize, View)>,
+        pass: Pass<'_>,
+    ) -> Result<(), PassError> {
+        let some = whole_chunks(&ImageSet::sampled(
+            train,
+            Recipe::CALIBRATION_IMAGES / views.len() as u64,
+        ));
+        let sets = Vec::from_iter(
+            views
+                .into_iter()
+                .map(|(number, view)| some.augmented(number, view)),
+        );
+        self.calibrate_on_each(&sets, pass)
+    }
+
+    fn calibrate_on_each(&mut self, sets: &[ImageSet], pass: Pass<'_>) -> Result<(), PassError> {
+        let calibrate = |frozen: &mut FrozenEncoder| frozen.calibrate(sets, self.view, pass);
+        self.frozen.as_mut().map_or(Ok(()), calibrate)
     }
 }
 
@@ -141,4 +158,10 @@ impl Embedder for Encoder {
     fn embed_chunk(&self, _: &Chunk, loaded: &ChunkImages) -> anyhow::Result<Tensor> {
         Ok(self.features(&loaded.images))
     }
+}
+
+/// Leaves out a last, partial chunk, which may be too small to have a variance.
+fn whole_chunks(images: &ImageSet) -> ImageSet {
+    let n_used = (images.n_images() / CHUNK * CHUNK).max(images.n_images().min(CHUNK));
+    images.pick((0..n_used).map(Sample)).quiet()
 }

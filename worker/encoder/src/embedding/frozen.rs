@@ -49,9 +49,7 @@ impl FrozenEncoder {
             .expect("only a linear head has no encoder");
         let (parameters, statistics) = match side {
             EncoderKind::Student => (&state.student, &history.student),
-            EncoderKind::Teacher | EncoderKind::Random | EncoderKind::Untouched | EncoderKind::Frozen => {
-                (&state.teacher, &history.teacher)
-            }
+            _ => (&state.teacher, &history.teacher),
         };
 
         Self {
@@ -268,23 +266,24 @@ impl FrozenEncoder {
             .with_values(mean.to_kind(kind), variance.to_kind(kind))
     }
 
-    /// Sets the statistics to the mean over the chunks of `images`, each normalised by its own statistics. The result does not
+    /// Sets the statistics to the mean over the chunks of equally large `sets`, each normalised by its own statistics. The result does not
     /// depend on the number of devices.
     pub(super) fn calibrate(
         &mut self,
-        images: &ImageSet,
+        sets: &[ImageSet],
         view: CenterCrop,
         pass: Pass<'_>,
     ) -> Result<(), PassError> {
-        let size = [images.n_chunks() as i64, 2, self.statistics.mean.size()[0]];
+        let n_chunks = sets[0].n_chunks() as i64;
+        let size = [sets.len() as i64 * n_chunks, 2, self.statistics.mean.size()[0]];
         let mut by_chunk = Tensor::zeros(size, (self.statistics.mean.kind(), Device::Cpu));
         let mut n_own = 0i64;
-        pass.for_each_chunk(&[images], view, |_, chunk, loaded| {
+        pass.for_each_chunk(&Vec::from_iter(sets), view, |set, chunk, loaded| {
             let (decoded, labels) = loaded.labels.known(&loaded.images);
             if labels.len() > 1 {
                 let batch = self.of_batch(&decoded, 1.0);
                 by_chunk
-                    .get(chunk.number as i64)
+                    .get(set as i64 * n_chunks + chunk.number as i64)
                     .copy_(&Tensor::stack(&[batch.mean, batch.var], 0));
                 n_own += 1;
             }

@@ -5,10 +5,11 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 
+use m2t_common::recipe::View;
 use m2t_common::recipe::sampler::Sample;
 use m2t_data::augment::Tiles;
 use m2t_data::duplicates::Sketch;
-use m2t_data::loader::{CenterCrop, CenterViews, center_views, sketched_views, tile_views};
+use m2t_data::loader::{CenterCrop, CenterViews, augmented_views, center_views, sketched_views, tile_views};
 use m2t_data::{Content, Index, LoadError};
 use m2t_torch::bytes_of;
 use parking_lot::Mutex;
@@ -38,6 +39,8 @@ enum SetViews {
     CentreAndSketch,
     /// With an argument of [`Tiles::get`] for each image.
     Tile(Arc<[u64]>),
+    /// A training view, with its number.
+    Augmented(Arc<(usize, View)>),
 }
 
 /// A tile of a training image.
@@ -150,7 +153,7 @@ impl ImageSet {
     pub fn tile_number(&self, image: Sample) -> Option<u64> {
         match &self.views {
             SetViews::Tile(numbers) => Some(numbers[image.0 as usize]),
-            SetViews::Centre | SetViews::CentreAndSketch => None,
+            SetViews::Centre | SetViews::CentreAndSketch | SetViews::Augmented(_) => None,
         }
     }
 
@@ -180,7 +183,18 @@ impl ImageSet {
         }
     }
 
-    pub fn chunk(&self, number: u64, view: CenterCrop) -> Chunk {
+    /// Returns a set whose images are augmented like the training `view` with this number, and have its size.
+    pub fn augmented(&self, number: usize, view: View) -> Self {
+        Self {
+            views: SetViews::Augmented(Arc::new((number, view))),
+            ..self.clone()
+        }
+    }
+
+    pub fn chunk(&self, number: u64, mut view: CenterCrop) -> Chunk {
+        if let SetViews::Augmented(own) = &self.views {
+            view.pixels = own.1.pixels;
+        }
         Chunk {
             set: self.clone(),
             number,
@@ -215,6 +229,7 @@ impl ImageSet {
         match &self.views {
             SetViews::Centre => center_views(&self.index, range, view),
             SetViews::CentreAndSketch => sketched_views(&self.index, range, view),
+            SetViews::Augmented(own) => augmented_views(&self.index, range, own, view),
             SetViews::Tile(numbers) => {
                 let numbers = &numbers[range.start as usize..range.end as usize];
                 tile_views(&self.index, range, numbers, view)

@@ -1,5 +1,5 @@
-//! Evaluates a state of a run: its encoders or its head, and at step 0 what it is compared with: the pretrained weights
-//! at other image sizes, and a frozen teacher.
+//! Evaluates a state of a run: its encoders or its head, and at step 0 what it is compared with: the initial weights with
+//! the statistics of the views or at other image sizes, and a frozen teacher.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -49,8 +49,10 @@ impl StateEvaluation<'_> {
         if self.state.step > Step(0) || recipe.training.linear.is_some() {
             return evaluator.n_passes() + u64::from(self.grid().is_some());
         }
-        let n_encoders = 1 + recipe.baseline_sizes().len() as u64 + u64::from(self.teacher.is_some());
-        n_encoders * evaluator.n_passes() + u64::from(recipe.calibrates_baseline())
+        let has_views = u64::from(!recipe.views_of_statistics().is_empty());
+        let n_encoders =
+            1 + has_views + recipe.baseline_sizes().len() as u64 + u64::from(self.teacher.is_some());
+        n_encoders * evaluator.n_passes() + has_views + u64::from(recipe.calibrates_baseline())
     }
 
     /// Evaluates the state on all devices of a group. Every device must call this with the same state.
@@ -158,13 +160,20 @@ impl StateEvaluation<'_> {
         Ok(lines)
     }
 
-    /// Evaluates the pretrained weights, which the state of step 0 holds, at other sizes; and then the frozen teacher.
+    /// Evaluates what else the weights of step 0 give without learning, and then the frozen teacher.
     fn references(&self, evaluator: &Evaluator, statistics: &StatisticsSet, pass: Pass<'_>) -> Results {
         let frozen = self.frozen_teacher(evaluator, pass)?;
         let is_own = self.recipe.origin() == WeightsOrigin::OwnTeacher && !frozen.is_empty();
         let own_teacher = self.teacher.and_then(Teacher::network).filter(|_| is_own);
 
         let mut lines = Vec::new();
+        let views = self.recipe.views_of_statistics();
+        if !views.is_empty() {
+            let mut weights = Encoder::of_state(self.recipe, self.state, EncoderKind::Calibrated, statistics);
+            weights.calibrate_on_views(self.train, views, pass)?;
+            lines = evaluator.evaluate(&[(EncoderKind::Calibrated, &weights)], pass)?;
+        }
+
         let mut weights = Encoder::of_state(self.recipe, self.state, EncoderKind::Untouched, statistics);
         for pixels in self.recipe.baseline_sizes() {
             weights.view.pixels = pixels;

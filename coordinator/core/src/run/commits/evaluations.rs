@@ -62,6 +62,8 @@ impl Evaluations {
         let run = &recipe.run;
         let has_own = |method| {
             self.n_at_start(EncoderKind::Teacher, method) > 0
+                && (self.n_at_start(EncoderKind::Calibrated, method) > 0
+                    || recipe.views_of_statistics().is_empty())
                 && self.n_at_start(EncoderKind::Untouched, method) >= recipe.baseline_sizes().len()
         };
         let has_classes = has_own(Method::Probe)

@@ -32,7 +32,7 @@ fn evaluations_and_measurements_change_no_bit_and_are_the_same_everywhere() {
         assert_eq!(three.finish(&["a", "b", "c"]), calm);
 
         let steps = Vec::from_iter(figures(&one).iter().map(|(step, ..)| *step));
-        assert_eq!(steps, [0, 0, 0, 0, 2, 2, 2, 2, 4, 4, 4, 4]);
+        assert_eq!(steps, [0, 0, 0, 0, 0, 0, 2, 2, 2, 2, 4, 4, 4, 4]);
         assert_eq!(figures(&three), figures(&one));
     }
 }

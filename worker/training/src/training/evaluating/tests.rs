@@ -168,8 +168,8 @@ fn every_image_counts_once_and_the_number_of_devices_does_not_show() {
     ));
     assert_eq!(
         alone.len(),
-        4,
-        "neighbours and probe of teacher and student: {alone:?}"
+        6,
+        "neighbours and probe of teacher, student and calibrated weights: {alone:?}"
     );
     for (side, method, [n, _, n_correct5]) in &alone {
         assert_eq!(
@@ -221,6 +221,7 @@ fn baselines_outcomes_and_copies_do_not_depend_on_the_number_of_devices() {
         kinds,
         [
             (EncoderKind::Teacher, Some(16)),
+            (EncoderKind::Calibrated, Some(16)),
             (EncoderKind::Untouched, Some(24))
         ]
     );
@@ -231,6 +232,7 @@ fn baselines_outcomes_and_copies_do_not_depend_on_the_number_of_devices() {
         "{alone:?}"
     );
     assert_ne!(alone[0].outcomes, alone[2].outcomes);
+    assert_ne!(alone[0].outcomes, alone[4].outcomes);
     assert_eq!(of_devices(3), alone);
 }
 
