@@ -92,6 +92,12 @@ impl DataSet {
         Ok(())
     }
 
+    /// Returns the option without which m2t would leave out the held-out images, if they are called `test`.
+    pub(crate) fn named_test_split(&self) -> Option<String> {
+        let test = self.held_out().ok().filter(|folder| folder.ends_with("test"))?;
+        Some(format!("--val={}", test.display()))
+    }
+
     pub(crate) fn held_out(&self) -> Result<PathBuf> {
         let mut folders = ["val", "test"].into_iter().map(|name| self.folder.join(name));
         let found = folders.find(|folder| folder.is_dir());

@@ -43,6 +43,7 @@ pub(crate) struct Checkpoint {
 pub(crate) fn train(data: &DataSet, output: &Path, sets: &[String]) -> Command {
     let mut train = m2t("train");
     train.arg(&data.folder).arg("--output").arg(output);
+    train.args(data.named_test_split());
     train.args(["--listen", "127.0.0.1:0"]);
     train.args(sets.iter().map(|set| format!("--set={set}")));
     train
@@ -62,6 +63,7 @@ pub(crate) fn accuracy_on(
 ) -> Result<Accuracy> {
     let mut command = m2t(method);
     command.arg(run).arg("--data").arg(&data.folder).args(options);
+    command.args(data.named_test_split());
     // The peers and the published figures count all images.
     command.arg("--keep-duplicates");
     command.arg(format!("--folds={}", data.n_folds));

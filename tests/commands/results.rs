@@ -99,7 +99,7 @@ fn evaluations_on_a_subset_and_on_several_test_sets_give_a_table_that_needs_only
     let cell = |title: &str| &rows[1][rows[0].iter().position(|own| own == title).expect(&text)];
     for (title, result) in [
         ("50percent.txt → set/val: linear_grid, epochs 2", &by_head),
-        ("set: k-NN", &by_knn[0]),
+        ("set → val: k-NN", &by_knn[0]),
         ("set → sketch: k-NN", &by_knn[1]),
     ] {
         assert_eq!(*cell(title), format!("{:.1}", percent(result)), "{text}");
@@ -150,7 +150,8 @@ fn a_baseline_shares_the_columns_and_corrupted_copies_of_a_test_set_get_their_ow
     fixture.expect("m2t eval head --val fog/5 --val snow/5 -d cpu:1", 0, "in snow/5");
 
     let (text, rows) = table(&fixture, "mine head public");
-    let titles = ["set", "set → fog/5", "set → snow/5"].map(|data| format!("{data}: linear_grid, epochs 2"));
+    let titles =
+        ["set → val", "set → fog/5", "set → snow/5"].map(|data| format!("{data}: linear_grid, epochs 2"));
     assert_eq!(rows[0][2..], titles, "{text}");
     assert_eq!([&rows[1][0], &rows[1][3], &rows[1][4]], ["public", "–", "–"]);
     assert!(rows.len() == 3 && text.matches('–').count() == 2, "{text}");

@@ -39,8 +39,10 @@ use std::sync::{Arc, OnceLock};
 
 use m2t_common::note::Note;
 use m2t_common::protocol::machine::DatasetInfo;
+use m2t_common::quality::evaluation::TEST_SPLIT;
 use m2t_common::recipe::sampler::{Permutation, Sample};
 use m2t_labels::class_list::ClassList;
+use m2t_labels::part_name::PartName;
 
 use crate::base::cache::Cache;
 use crate::base::error::IndexError;
@@ -183,6 +185,18 @@ impl Index {
         };
         let roots = Vec::from_iter(self.about.parts.iter().map(named));
         m2t_bucket::data_paths::join_any(&roots).unwrap_or_else(|| named(&self.about))
+    }
+
+    /// Returns the parts of a data set that the names of its [roots](Self::roots) show, such as `val`.
+    pub fn splits(&self) -> Vec<&'static str> {
+        let roots = m2t_bucket::data_paths::split(&self.roots());
+        let parts = roots.iter().filter_map(|root| PartName::parse(root.file_stem()?));
+        parts.map(|name| name.part.word()).collect()
+    }
+
+    /// Whether any of its images lie in a split that is called `test`.
+    pub fn is_test_split(&self) -> bool {
+        self.splits().contains(&TEST_SPLIT)
     }
 
     /// Returns the index of each path that was merged into this one, if there are several.

@@ -42,7 +42,7 @@ pub struct RunRequest {
     #[arg(long, value_name = "DIR")]
     pub data: Vec<PathBuf>,
     /// Held-out images with classes, in any form that the training images may have. May be given several times [default: a
-    /// split such as val or test beside the training images]
+    /// split such as val beside the training images; only a linear evaluation takes one called test]
     #[arg(long, value_name = "DIR")]
     pub val: Vec<PathBuf>,
     #[command(flatten)]

@@ -81,6 +81,19 @@ impl PartName {
 }
 
 impl Part {
+    /// Returns the name under which results report it, whichever spelling a data set has.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Training => TRAINING[0],
+            Self::Unlabelled => UNLABELLED[1],
+            Self::HeldOut(number) => match HELD_OUT[number] {
+                word if word.starts_with("val") => "val",
+                "testing" => "test",
+                word => word,
+            },
+        }
+    }
+
     fn of(word: &str) -> Option<Self> {
         if TRAINING.contains(&word) {
             return Some(Self::Training);

@@ -121,7 +121,10 @@ pub fn accuracy_summary(folder: &Path) -> Option<String> {
             "head  {}\n",
             choice.describe(grid, lr256).replace('\n', "\n      ")
         );
-    } else {
+    } else if !recipe
+        .as_ref()
+        .is_some_and(|recipe| last.is_reserved(&recipe.run))
+    {
         // The earliest of equal results.
         let best = lines.iter().rev().max_by_key(|line| line.n_correct)?;
         text += &format!("best  {}\n", accuracy(best));

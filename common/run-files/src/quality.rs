@@ -156,7 +156,7 @@ impl Quality<'_> {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("{} has no evaluated checkpoint, or only results that its verdict doubts; give a run's output folder whose recipe has run.evaluate, or leave out --best", .0.display())]
+#[error("{} has no evaluated checkpoint, or only results that its verdict doubts or that are of a test split which its command did not name; give a run's output folder whose recipe has run.evaluate, or leave out --best", .0.display())]
 pub struct NoBest(PathBuf);
 
 /// Returns the folder of the checkpoint that `--best` means. Warns if that has the initial weights.
@@ -180,7 +180,11 @@ pub fn best_folder(run: &Path) -> Result<PathBuf, NoBest> {
 
 /// Returns the best evaluated checkpoint of the run in `folder`, with the evaluation that makes it so.
 pub fn best_checkpoint(folder: &Path) -> io::Result<Option<(CheckpointName, EvaluationLine)>> {
-    let evaluations = crate::evaluations(folder, &mut Warnings::default())?;
+    let mut evaluations = crate::evaluations(folder, &mut Warnings::default())?;
+    if let Some(recipe) = crate::begun_recipe(folder) {
+        evaluations.retain(|line| !line.is_reserved(&recipe.run));
+    }
+
     let checkpoints = CheckpointFolder::of(folder);
     let own = checkpoints.list().unwrap_or_default().own();
     let is_there = |step| {

@@ -15,12 +15,15 @@ use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Generation, Step};
-use crate::recipe::{EncoderKind, KnnSettings};
+use crate::recipe::{EncoderKind, KnnSettings, RunConfig};
 pub use chance::{Difference, shown_error};
 pub use head_test::{HeadChoice, HeadTest};
 pub use outcomes::{Outcomes, are_same_images};
 pub use protocol::{Classifier, FeatureClassifier, Protocol};
 pub use segmentation::{ClassIou, ClassPixels, NOT_MAP, Segmentation};
+
+/// The split on which nothing is tuned or selected, unless the user names it.
+pub const TEST_SPLIT: &str = "test";
 
 /// From this share of copies among the held-out images on, an accuracy gets a warning. Public data sets have a few.
 const MANY_COPIES: f64 = 0.05;
@@ -237,6 +240,9 @@ pub struct EvaluationLine {
     /// For the method `linear` only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub test: Option<HeadTest>,
+    /// The part of the data set that was classified, such as `val`, `test` or `train + val`; absent if no name shows one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split: Option<String>,
     #[serde(skip)]
     pub breakdown: Breakdown,
 }
@@ -263,6 +269,7 @@ impl EvaluationLine {
             outcomes: None,
             segmentation: None,
             test: None,
+            split: None,
             breakdown: Breakdown::default(),
         }
     }
@@ -335,6 +342,12 @@ impl EvaluationLine {
                 .context
                 .map_or_else(String::new, |context| format!("; {context}")),
         }
+    }
+
+    /// Whether it was measured on a test split that m2t has found by itself, so that no state may be selected by it.
+    pub fn is_reserved(&self, run: &RunConfig) -> bool {
+        let is_named = run.evaluates_within_data() || run.named_held_out("".as_ref()).is_some();
+        self.split.as_deref() == Some(TEST_SPLIT) && !is_named
     }
 
     /// Returns the line without its outcomes, which are long.

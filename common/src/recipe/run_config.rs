@@ -151,7 +151,7 @@ keys! {
         online_probe: bool = false => OF_EVALUATION;
         /// Epochs between these tests; a run with other evaluations tests it with each of them instead.
         online_probe_every: u64 = 5 => OF_EVALUATION, bounds: 1.0..=1e6;
-        /// Held-out images, a folder per class, relative to the data folder; the default also finds test, imagenet_val; ".": the training
+        /// Held-out images, a folder per class, relative to the data folder; the default also finds names such as imagenet_val; ".": the training
         /// images, which are cross-validated if folds is set, and of which a fifth is held out otherwise.
         evaluate_on: PathBuf = "../val".into() => OF_EVALUATION, is_private: true;
         /// 5: cross-validation over all labelled images, which also works if only those of evaluate_on have labels; 0: none.

@@ -310,6 +310,7 @@ pub(crate) fn evaluation(method: Method) -> EvaluationLine {
         }),
         n_memory: 3409,
         seconds: 1.234,
+        split: Some("val".into()),
         context: Some(AccuracyContext {
             n_in_several_classes: 2,
             has_doubtful_classes: true,

@@ -310,7 +310,7 @@ fn check_counts(sent: &wire::EvaluationFigure) -> Result<(), WireError> {
 
 message!(EvaluationLine = EvaluationFigure {
     step, epoch, generation, encoder, method, top1, top5, n_correct, n_correct5, n_images, n_memory, seconds, context,
-    pixels, outcomes, segmentation, test
+    pixels, outcomes, segmentation, test, split
     | settings = (k, temperature) .. breakdown
 } check_counts);
 

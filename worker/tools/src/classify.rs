@@ -83,7 +83,7 @@ pub struct ClassifyOptions {
     /// Images to classify, with the same classes. May be given several times, for an accuracy on each [default: a folder such as val or test beside the others]
     #[arg(long, value_name = "DIR")]
     val: Vec<PathBuf>,
-    /// Merge train and val, split them into N parts, and hold out each part once
+    /// Merge train and val, split them into N parts, and hold out each part once. A split called test is left out unless --val names it
     #[arg(long, default_value_t = 0, value_name = "N", hide_default_value = true)]
     folds: u32,
     /// Count duplicates like other images, as published figures do
@@ -340,6 +340,14 @@ impl ClassifyOptions {
                     "there are no held-out images: the folder {} does not exist; name one with --val, or cross-validate with --folds 5",
                     folder.display()
                 ),
+                Ok(test) if self.folds > 0 && test.is_test_split() => {
+                    let place = test.roots();
+                    tracing::info!(
+                        "the folds leave out {}, because it is a test split; --val adds it",
+                        place.display()
+                    );
+                    return Ok(None);
+                }
                 found => found?,
             },
         };

@@ -13,6 +13,8 @@ use crate::report::run::RunReport;
 pub(in crate::report) struct Column {
     pub(in crate::report) method: Method,
     data: String,
+    /// The part of it that was classified, unless `data` says so.
+    split: Option<String>,
     protocol: String,
     location: PathBuf,
     /// The `images` and `data` of its records.
@@ -33,7 +35,9 @@ impl Column {
         let mut columns = Vec::new();
         for ((_, protocol), mut records) in by_identity {
             records.sort_by_key(|record| (&record.data, &record.location));
+            let split = records.iter().find_map(|record| record.evaluation.split.clone());
             columns.push(Self {
+                split: split.filter(|_| !records[0].data.contains('→')),
                 method: records[0].evaluation.method,
                 data: records[0].data.clone(),
                 protocol: protocol.to_owned(),
@@ -45,7 +49,7 @@ impl Column {
             });
         }
 
-        columns.sort_by_key(|column| (column.data.clone(), column.protocol.clone()));
+        columns.sort_by_key(|column| (column.images(), column.protocol.clone()));
         for namesakes in columns.chunk_by_mut(|one, other| one.title() == other.title()) {
             if namesakes.len() > 1 {
                 tell_apart(namesakes);
@@ -62,7 +66,11 @@ impl Column {
     }
 
     pub(in crate::report) fn title(&self) -> String {
-        format!("{}: {}", self.data, self.protocol)
+        format!("{}: {}", self.images(), self.protocol)
+    }
+
+    fn images(&self) -> String {
+        std::iter::once(&self.data).chain(&self.split).join(" → ")
     }
 }
 

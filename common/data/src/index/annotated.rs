@@ -14,6 +14,7 @@ use std::sync::Arc;
 use itertools::Itertools;
 use m2t_common::counted;
 use m2t_common::note::Note;
+use m2t_common::quality::evaluation::TEST_SPLIT;
 use m2t_common::recipe::sampler::Sample;
 use m2t_common::recipe::{AnnotationOptions, ImageRules};
 use m2t_labels::part_name::Part;
@@ -185,6 +186,13 @@ impl Annotations {
             without_image: survey.unmatched,
             without_annotation,
         }))
+    }
+
+    /// Leaves out a held-out split that is called `test`, on which a run must not select its checkpoints. Returns whether it has.
+    pub fn reserve_test_split(&mut self) -> bool {
+        let reserved = self.held_out.take_if(|images| images.split() == TEST_SPLIT);
+        self.pretrains_on_held_out &= reserved.is_none();
+        reserved.is_some()
     }
 
     /// Makes the class map of every image, and counts its pixels.

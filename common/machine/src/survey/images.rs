@@ -135,7 +135,7 @@ impl Images {
         let open =
             |held_out| Annotations::open(&self.data, held_out, &recipe.images, &options, &Cache::usual());
         let named = recipe.run.named_held_out(self.index.root());
-        let found = match open(named.as_deref()) {
+        let mut found = match open(named.as_deref()) {
             Ok(Some(found)) => found,
             Ok(None) if are_needed => refuse!(
                 "{} has no masks or boxes; name them with --annotations",
@@ -157,6 +157,10 @@ impl Images {
 
         let warnings = found.notes.iter().filter(|note| matches!(note, Note::Warning(_)));
         self.annotation_warnings = warnings.map(Note::to_string).collect();
+        if named.is_none() && !self.index.is_bound() && found.reserve_test_split() {
+            self.annotation_warnings
+                .push(reserved("the annotated images in test"));
+        }
         self.annotation_warnings
             .extend(copies(&found, recipe).map_err(UsageError::of)?);
         if found.classes.len() > 1 {
@@ -316,6 +320,17 @@ impl Images {
     /// Opens and keeps the images of `judges`, and returns what the rules of a recipe may know of them.
     fn find(&mut self, judges: Judges, recipe: &Recipe) -> Result<HeldOut, HeldOutError> {
         self.held_out = judges.open(recipe, &self.index, &Cache::usual())?;
+        let is_open =
+            held_out::is_default(recipe) && recipe.training.linear.is_none() && !self.index.is_bound();
+        let is_apart = matches!(judges, Judges::Apart | Judges::FewApart);
+        if let Some(test) = self
+            .held_out
+            .take_if(|found| is_open && is_apart && found.is_test_split())
+        {
+            self.unused = Some(reserved(&test.roots().display().to_string()));
+            return Err(HeldOutError::Missing(test.roots()));
+        }
+
         let judges = self.refine(judges, recipe);
         Ok(match (judges, self.held_out.as_ref().map(Index::n_samples)) {
             (_, None) => HeldOut::None,
@@ -337,6 +352,12 @@ impl Images {
             usage!("none of a sample of the images in {root} can be decoded; m2t data check says why")
         })
     }
+}
+
+fn reserved(images: &str) -> String {
+    format!(
+        "the run is not evaluated on {images}, so that nothing is tuned on a test split; hint: --val names one all the same"
+    )
 }
 
 /// Warns if the held-out images of an mIoU are copies of those that its probe learns from.
@@ -388,5 +409,57 @@ pub fn difference(index: &Index, lists: &Path, of_run: &DatasetInfo) -> String {
         Ok(Some(difference)) => difference,
         Ok(None) => "their listings are equal, so one of the two changed while it was read".to_owned(),
         Err(error) => format!("the difference is unknown ({})", error_chain(&error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use m2t_common::recipe::resolve::{RecipeSource, resolve};
+
+    use super::*;
+
+    /// Returns what a run of `preset` finds in a data set with these `splits`, and its caveats. `named` is the split of `--val`.
+    fn found(splits: &[&str], preset: &str, named: Option<&str>) -> (HeldOut, String) {
+        let root = tempfile::tempdir().unwrap();
+        for (n_images, split) in (2..).zip(splits) {
+            for image in 0..2 * n_images {
+                let class = root.path().join(split).join(["cat", "dog"][image % 2]);
+                std::fs::create_dir_all(&class).unwrap();
+                let file = [&b"P6 16 16 255\n"[..], &[image as u8; 768]].concat();
+                std::fs::write(class.join(format!("{image}.ppm")), file).unwrap();
+            }
+        }
+
+        let mut recipe = resolve(RecipeSource::Preset(preset), &[], None).unwrap();
+        recipe.run.evaluate = EvaluationMode::Full;
+        if let Some(split) = named {
+            recipe.run.evaluate_on = root.path().join(split);
+        }
+        let data = root.path().join("train");
+        let mut images = Images::new(Index::open(&data, &Cache::none()).unwrap(), data);
+        (
+            images.count(&recipe).unwrap().held_out,
+            images.caveats(&recipe).concat(),
+        )
+    }
+
+    #[test]
+    fn a_pretraining_evaluates_on_a_test_split_only_if_it_is_named() {
+        let (held_out, caveats) = found(&["train", "test"], "demo", None);
+        assert_eq!(held_out, HeldOut::WithinData);
+        assert!(caveats.contains("test split"), "{caveats}");
+
+        assert_eq!(
+            found(&["train", "test"], "demo", Some("test")).0,
+            HeldOut::Apart(6)
+        );
+        assert_eq!(
+            found(&["train", "test", "val"], "demo", None).0,
+            HeldOut::Apart(8)
+        );
+        assert_eq!(
+            found(&["train", "test"], "linear_byol", None).0,
+            HeldOut::Apart(6)
+        );
     }
 }

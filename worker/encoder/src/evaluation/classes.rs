@@ -16,6 +16,7 @@ mod splits;
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 
+use itertools::Itertools;
 use m2t_common::quality::evaluation::{
     AccuracyContext, Classifier, EvaluationLine, FeatureClassifier, Method, Outcomes, Protocol,
 };
@@ -240,7 +241,19 @@ impl ClassEvaluator {
             grouping = Grouping::by_folders(&members);
         }
         let outcomes = self.outcomes(&grouping, &places, photographs);
-        accuracy::result(method, &members, &places, outcomes, found.context)
+        EvaluationLine {
+            split: self.split(),
+            ..accuracy::result(method, &members, &places, outcomes, found.context)
+        }
+    }
+
+    /// Names the parts of the data set that are classified.
+    fn split(&self) -> Option<String> {
+        let mut splits = self.held_out.index().splits();
+        if self.protocol.n_folds > 0 && !splits.is_empty() {
+            splits.splice(..0, self.memory.index().splits());
+        }
+        Some(splits.into_iter().unique().join(" + ")).filter(|name| !name.is_empty())
     }
 
     /// Returns the number of images on which the classifiers are based, over all folds.

@@ -53,6 +53,8 @@ pub struct MaskEvaluator {
     /// Whether m2t has split the images, and so has to keep duplicates together.
     is_own_split: bool,
     is_within_data: bool,
+    /// The name of the held-out split, if the data set has made it.
+    split: Option<String>,
     only_boxes: bool,
     classes: Vec<String>,
     doubts: Vec<String>,
@@ -150,6 +152,7 @@ impl MaskEvaluator {
             held_out,
             is_own_split: second.is_none(),
             is_within_data: (images[0].is_some() && second.is_none()) || record.pretrains_on_held_out,
+            split: record.held_out_split.filter(|_| second.is_some()),
             only_boxes: record.only_boxes,
             classes: record.classes,
             doubts: record.doubts,
@@ -252,6 +255,7 @@ impl MaskEvaluator {
             n_images: counted.len() as u64,
             n_memory: self.training.images.n_images(),
             segmentation: Some(segmentation),
+            split: self.split.clone(),
             ..EvaluationLine::new(Method::Segmentation, counts)
         };
         for (name, pixels) in self.classes.iter().cloned().zip(totals) {

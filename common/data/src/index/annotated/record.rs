@@ -49,6 +49,9 @@ pub struct Record {
     pub only_boxes: bool,
     pub pretrains_on_held_out: bool,
     pub doubts: Vec<String>,
+    /// The name of the held-out split, such as `val`.
+    #[serde(default)]
+    pub held_out_split: Option<String>,
     /// The training and the held-out labels. Each is shuffled, so its beginning is a fair sample.
     pub splits: [Vec<Label>; 2],
 }
@@ -93,6 +96,7 @@ impl Sampled {
             only_boxes: found.only_boxes,
             pretrains_on_held_out: found.pretrains_on_held_out,
             doubts: found.doubts.clone(),
+            held_out_split: found.held_out.as_ref().map(|images| images.split().to_owned()),
             splits,
         };
         Ok(Self { record, images })
@@ -103,11 +107,11 @@ impl Sampled {
         // The run's inventory knows which files are late. But files that the user names count at any time.
         if recipe.run.annotations.is_empty()
             && recipe.run.named_held_out(train.root()).is_none()
-            && let Some(known) = Self::read(data, recipe, train, &train.about.locations)?
+            && let Some(known) = Self::read(data, recipe, train, &train.about.locations, None)?
         {
             return Ok(Some(known));
         }
-        Self::read(data, recipe, train, &[])
+        Self::read(data, recipe, train, &[], None)
     }
 
     /// Follows the run's record, and warns if the data no longer agree with it. Without a record, this is [`Self::of_data`].
@@ -118,7 +122,7 @@ impl Sampled {
             return Self::of_data(data, recipe, train);
         };
 
-        let parts = match Self::read(data, recipe, train, &[]) {
+        let parts = match Self::read(data, recipe, train, &[], Some(&record)) {
             Err(error @ IndexError::Store(_)) => return Err(error),
             Ok(Some(now)) if now.record.labels().eq(record.labels()) => {
                 now.images.into_iter().flatten().collect()
@@ -140,11 +144,13 @@ impl Sampled {
         Ok(Some(Self { record, images }))
     }
 
+    /// Leaves out a test split, unless the user has named it or the run's `record` has held-out images.
     fn read(
         data: &Path,
         recipe: &Recipe,
         train: &Index,
         begun: &[Location],
+        record: Option<&Record>,
     ) -> Result<Option<Self>, IndexError> {
         let cache = &train.about.cache;
         let named = recipe.run.named_held_out(train.root());
@@ -155,10 +161,13 @@ impl Sampled {
             &recipe.run.annotation_options(),
             cache,
         )?;
-        let found = Annotations::of(survey, data, &recipe.images, cache)?;
-        found
-            .map(|found| Self::of(&found, RunConfig::MOST_MASKS[1]))
-            .transpose()
+        let Some(mut found) = Annotations::of(survey, data, &recipe.images, cache)? else {
+            return Ok(None);
+        };
+        if named.is_none() && record.is_none_or(|record| record.splits[1].is_empty()) {
+            found.reserve_test_split();
+        }
+        Self::of(&found, RunConfig::MOST_MASKS[1]).map(Some)
     }
 }
 

@@ -42,6 +42,11 @@ pub(super) struct Shared {
 }
 
 impl AnnotatedImages {
+    /// Returns the name of their part of the data set, such as `val`.
+    pub fn split(&self) -> &'static str {
+        self.items[0].split.word()
+    }
+
     /// Returns the classes of `width × height` cells that cover the whole upright image, row by row from the top. Each is the
     /// class of the pixel under its centre, or [`IGNORE`]. All cells of an image that has no readable header are ignored.
     ///

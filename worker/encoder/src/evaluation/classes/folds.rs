@@ -69,6 +69,7 @@ impl ClassEvaluator {
         let outcomes = self.outcomes(&Grouping::new(&members), &places, photographs);
 
         let mut line = accuracy::result(by.method(), &members, &places, outcomes, context);
+        line.split = self.split();
         line.breakdown.folds = by_fold;
         Ok(line)
     }

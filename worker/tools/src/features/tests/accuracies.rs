@@ -142,3 +142,25 @@ fn the_held_out_images_of_several_folders_count_in_any_order() {
         knn(&folder, "--data @south --data @north").n_correct
     );
 }
+
+#[test]
+fn folds_take_a_test_split_only_if_it_is_named() {
+    let (folder, _) = stage();
+    copy(&folder, |class, number| {
+        let part = if number < 15 { "train" } else { "test" };
+        vec![format!("set/{part}/{class}/{number}")]
+    });
+
+    for (options, n_images, split) in [
+        ("--folds 3", 45, "train"),
+        ("--folds 3 --val @set/test", 69, "train + test"),
+        ("", 24, "test"),
+    ] {
+        let found = knn(&folder, format!("--data @set/train {options}").trim());
+        assert_eq!(
+            (found.n_images, found.split.as_deref()),
+            (n_images, Some(split)),
+            "{options}"
+        );
+    }
+}
