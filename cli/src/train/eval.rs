@@ -100,7 +100,7 @@ enum HeadPreset {
     Byol,
     /// 100 epochs, learning rate 30 per 256 images, divided by 10 after epochs 60 and 80
     Moco,
-    /// Twelve learning rates at once, in about ten epochs; held-out training images choose the best head
+    /// Twelve learning rates at once, in about ten epochs; val chooses the best head if --val names other images, and otherwise a tenth of the training images
     Grid,
 }
 

@@ -440,7 +440,9 @@ fn judges(situation: &Situation, recipe: &Recipe, labels: &Path) -> String {
             );
         }
         _ if run.evaluate == EvaluationMode::Off => return "spread and rank of the features".to_owned(),
-        HeldOut::Apart(n) => format!("accuracy on the {n} held-out images in {labels}"),
+        HeldOut::Apart(n) | HeldOut::BesideValidation(n) => {
+            format!("accuracy on the {n} held-out images in {labels}")
+        }
         HeldOut::PartOfData(n) | HeldOut::OnlyApart(n) => {
             let also = if is_compared {
                 format!(", and {closeness}")

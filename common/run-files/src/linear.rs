@@ -114,12 +114,19 @@ pub fn accuracy_summary(folder: &Path) -> Option<String> {
 
     let grid = recipe
         .as_ref()
-        .and_then(|recipe| Some((recipe.training.linear.as_ref()?, recipe.training.lr256)));
-    if let Some((choice, (grid, lr256))) = last.test.as_ref().and_then(|test| test.choice.as_ref()).zip(grid)
+        .and_then(|recipe| Some((recipe.training.linear.as_ref()?, &recipe.training)));
+    if let Some((choice, (grid, training))) =
+        last.test.as_ref().and_then(|test| test.choice.as_ref()).zip(grid)
     {
+        let images = match training.kept_out {
+            0 => "validation images",
+            _ => "held-out training images",
+        };
         text += &format!(
             "head  {}\n",
-            choice.describe(grid, lr256).replace('\n', "\n      ")
+            choice
+                .describe(grid, training.lr256, images)
+                .replace('\n', "\n      ")
         );
     } else if !recipe
         .as_ref()

@@ -46,6 +46,8 @@ pub enum HeldOut {
     None,
     /// So many, apart from the training images.
     Apart(u64),
+    /// So many test a grid of heads, and a validation split beside the training images can choose among those.
+    BesideValidation(u64),
     /// Only the training images have labels.
     WithinData,
     /// Only so many of the training images have labels.
@@ -184,7 +186,7 @@ impl DataFacts {
         let fifth = |n: u64| [n - n.div_ceil(5), n.div_ceil(5)];
         match self.held_out {
             HeldOut::None => [0, 0],
-            HeldOut::Apart(n) => [self.n_samples, n],
+            HeldOut::Apart(n) | HeldOut::BesideValidation(n) => [self.n_samples, n],
             HeldOut::WithinData => fifth(self.n_samples),
             HeldOut::PartOfData(n) | HeldOut::OnlyApart(n) => fifth(n),
         }

@@ -71,13 +71,6 @@ impl LinearHead {
                 "needs a grid of heads on a ViT; leave out the key",
             );
         }
-        if self.is_grid() && recipe.training.kept_out == 0 {
-            return check.refuse(
-                key::kept_out,
-                &[],
-                "leaves no images on which a grid's head could be chosen; raise it",
-            );
-        }
         if self.side.is_reference() {
             return check.refuse(
                 key::linear::side,

@@ -43,6 +43,7 @@ message!(
 one_of!(HeldOut = image_facts::HeldOut {
     None {} = NoLabels: NoLabels,
     Apart(n) = Apart,
+    BesideValidation(n) = BesideValidation,
     WithinData {} = WithinData: WithinData,
     PartOfData(n) = PartOfData,
     OnlyApart(n) = OnlyApart,
@@ -107,6 +108,7 @@ mod tests {
         for answer in [
             facts(HeldOut::None, Processor::Cpu),
             facts(HeldOut::Apart(1), Processor::CpuWithBfloat16),
+            facts(HeldOut::BesideValidation(4), Processor::Cpu),
             facts(HeldOut::WithinData, Processor::Gpu),
             facts(HeldOut::PartOfData(2), Processor::GpuWithFloat16),
             facts(HeldOut::OnlyApart(3), Processor::GpuWithBfloat16),

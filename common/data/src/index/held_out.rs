@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
 use m2t_bucket::{BucketUrl, data_paths};
-use m2t_common::recipe::{EvaluationMode, Recipe};
+use m2t_common::recipe::{EvaluationMode, LinearHead, Recipe};
 use m2t_labels::part_name::held_out_among;
 
 pub use super::held_out_error::{HeldOutError, require_labels};
@@ -151,6 +151,36 @@ pub fn further(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Vec<Inde
     places
         .map(|place| test_set(&folder(train, &place)?, train, cache))
         .collect()
+}
+
+/// Opens the validation split beside `train`, if a grid of heads is tested on other images and so can choose its head on those.
+pub fn validation(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<Index>, HeldOutError> {
+    let is_grid = recipe.training.linear.as_ref().is_some_and(LinearHead::is_grid);
+    if !is_grid || is_default(recipe) {
+        return Ok(None);
+    }
+
+    let found = match usual_path(train)?.map(|place| test_set(&place, train, cache)) {
+        Some(Ok(found)) if !found.is_test_split() => found,
+        Some(Err(error @ HeldOutError::Index(IndexError::Store(_)))) => return Err(error),
+        _ => return Ok(None),
+    };
+    let mut tested = further(recipe, train, cache)?;
+    tested.extend(of_run(recipe, train, cache)?);
+    let is_tested = tested
+        .iter()
+        .any(|set| set.roots() == found.roots() || set.facts() == found.facts());
+    Ok((!is_tested).then_some(found))
+}
+
+/// Like [`validation`], but `None` only if the recipe needs no such split.
+pub fn choosing(recipe: &Recipe, train: &Index, cache: &Cache) -> Result<Option<Index>, HeldOutError> {
+    let is_grid = recipe.training.linear.as_ref().is_some_and(LinearHead::is_grid);
+    if !is_grid || recipe.training.kept_out > 0 {
+        return Ok(None);
+    }
+    let missing = || HeldOutError::NoValidation(train.root().to_owned());
+    validation(recipe, train, cache)?.ok_or_else(missing).map(Some)
 }
 
 /// Opens labelled images on which a classifier of the classes of `train` is tested.

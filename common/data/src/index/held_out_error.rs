@@ -46,6 +46,11 @@ pub enum HeldOutError {
          both from 0, and put no title into a classnames.txt"
     )]
     Shifted { train: PathBuf, held_out: PathBuf },
+    #[error(
+        "a grid with kept_out = 0 chooses its head on a validation split beside {0}, and there is none apart from the test \
+         sets; hint: raise kept_out, or add a folder val"
+    )]
+    NoValidation(PathBuf),
     #[error("the held-out images cannot be used")]
     Index(#[from] IndexError),
 }

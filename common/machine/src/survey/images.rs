@@ -213,6 +213,7 @@ impl Images {
     /// Refuses a recipe whose held-out images are missing. If the run in the folder `begun` has trained, also refuses objects in
     /// buckets that have changed since.
     pub fn check_held_out(&self, recipe: &Recipe, begun: Option<&Path>) -> Result<(), UsageError> {
+        held_out::choosing(recipe, &self.index, &Cache::usual()).map_err(UsageError::of)?;
         let instead = match self.held_out {
             Some(_) => None,
             None => held_out::of_run(recipe, &self.index, &Cache::usual()).map_err(UsageError::of)?,
@@ -334,7 +335,10 @@ impl Images {
         let judges = self.refine(judges, recipe);
         Ok(match (judges, self.held_out.as_ref().map(Index::n_samples)) {
             (_, None) => HeldOut::None,
-            (Judges::Apart, Some(n)) => HeldOut::Apart(n),
+            (Judges::Apart, Some(n)) => match held_out::validation(recipe, &self.index, &Cache::usual())? {
+                Some(_) => HeldOut::BesideValidation(n),
+                None => HeldOut::Apart(n),
+            },
             (Judges::Within, Some(_)) => HeldOut::WithinData,
             (Judges::FewApart, Some(n)) => HeldOut::OnlyApart(n),
             (Judges::FewWithin, Some(n)) => HeldOut::PartOfData(n),
@@ -461,5 +465,25 @@ mod tests {
             found(&["train", "test"], "linear_byol", None).0,
             HeldOut::Apart(6)
         );
+    }
+
+    #[test]
+    fn a_grid_chooses_on_the_validation_split_unless_it_is_tested_on_it() {
+        for (splits, named, expected) in [
+            (
+                &["train", "val", "test"][..],
+                Some("test"),
+                HeldOut::BesideValidation(8),
+            ),
+            (&["train", "val", "test"], Some("val"), HeldOut::Apart(6)),
+            (&["train", "val", "test"], None, HeldOut::Apart(6)),
+            (&["train", "test", "sketch"], Some("sketch"), HeldOut::Apart(8)),
+        ] {
+            assert_eq!(
+                found(splits, "linear_grid", named).0,
+                expected,
+                "{splits:?} {named:?}"
+            );
+        }
     }
 }

@@ -21,7 +21,7 @@ pub struct HeadTest {
     pub choice: Option<HeadChoice>,
 }
 
-/// The choice among a grid's heads, by their accuracies on training images that none was trained on.
+/// The choice among a grid's heads, by their accuracies on a validation split, or on training images that none was trained on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HeadChoice {
     /// The position of the chosen head in `n_correct`.
@@ -64,8 +64,8 @@ impl HeadChoice {
         }
     }
 
-    /// Describes the chosen head. A second line warns if a better one may lie outside the grid.
-    pub fn describe(&self, grid: &LinearHead, lr256: f64) -> String {
+    /// Describes the head that was chosen on these `images`. A second line warns if a better one may lie outside the grid.
+    pub fn describe(&self, grid: &LinearHead, lr256: f64, images: &str) -> String {
         let heads = grid.heads().collect_vec();
         let Some((head, n_correct)) = heads.iter().zip(&self.n_correct).nth(self.head as usize) else {
             return "unknown".to_owned();
@@ -77,7 +77,7 @@ impl HeadChoice {
             ""
         };
         let text = format!(
-            "lr256 {}{inputs}, the best of {} heads on {} held-out training images ({:.1} %)",
+            "lr256 {}{inputs}, the best of {} heads on {} {images} ({:.1} %)",
             short(head.rate * lr256),
             heads.len(),
             self.n_images,
@@ -128,7 +128,7 @@ mod tests {
             ),
         ] {
             let choice = HeadChoice::new(n_correct.to_vec(), 10, &grid);
-            let text = choice.describe(&grid, 0.5);
+            let text = choice.describe(&grid, 0.5, "held-out training images");
             assert!(choice.head == head && text.ends_with(words), "{text}");
             assert_eq!(text.contains("patches"), head >= 3);
         }

@@ -117,7 +117,7 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<u64> {
     let data = draft.automatic()?.data;
     match data.held_out {
         HeldOut::None => return None,
-        HeldOut::Apart(_) | HeldOut::OnlyApart(_) => {}
+        HeldOut::Apart(_) | HeldOut::BesideValidation(_) | HeldOut::OnlyApart(_) => {}
         HeldOut::WithinData | HeldOut::PartOfData(_) => {
             let reason = "there are no held-out images";
             draft.choose(key::run::evaluate_on, WITHIN_DATA.into(), reason);

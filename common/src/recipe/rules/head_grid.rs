@@ -1,6 +1,7 @@
 //! The keys of a grid of linear heads that follow its encoder and its data. None follows the devices.
 
 use crate::recipe::draft::Draft;
+use crate::recipe::facts::HeldOut;
 use crate::recipe::{Dtype, Reduction, key};
 
 /// One in so many training images chooses the head.
@@ -36,7 +37,9 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
 
 fn keep_out(draft: &mut Draft<'_>) -> Option<()> {
     let n_kept_out = (draft.facts.data?.n_samples / ONE_KEPT_OUT_IN).max(1);
-    if n_kept_out < draft.recipe.training.kept_out {
+    if matches!(draft.facts.data?.held_out, HeldOut::BesideValidation(_)) {
+        draft.follow(key::kept_out, 0, "the validation images choose the head");
+    } else if n_kept_out < draft.recipe.training.kept_out {
         let reason = "a tenth of the training images chooses the head";
         draft.follow(key::kept_out, n_kept_out, reason);
     }

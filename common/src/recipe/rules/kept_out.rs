@@ -25,7 +25,7 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
     let data = draft.automatic()?.data;
     let n = data.n_samples;
     let wanted = match data.held_out {
-        HeldOut::Apart(_) | HeldOut::OnlyApart(_) => return None,
+        HeldOut::Apart(_) | HeldOut::BesideValidation(_) | HeldOut::OnlyApart(_) => return None,
         HeldOut::None if super::evaluation::evaluates_masks(draft) => return None,
         HeldOut::WithinData => n / 5,
         HeldOut::None | HeldOut::PartOfData(_) => (n / 10).max(FEW.min(n / 5)),

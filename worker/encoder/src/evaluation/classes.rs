@@ -62,6 +62,8 @@ pub struct ClassEvaluator {
     has_doubtful_classes: bool,
     /// Further sets on which a linear head is tested. They have the same `memory`.
     further: Vec<Self>,
+    /// The images that choose among the heads of a grid, unless training images were kept out for that.
+    pub validation: Option<ImageSet>,
 }
 
 /// For each image with a known class and then each held-out one, the first image that shows the same photograph.
@@ -273,8 +275,14 @@ impl ClassEvaluator {
 
     /// Returns a hash of the held-out images, with which devices compare theirs.
     pub(super) fn fingerprint(&self) -> i64 {
-        let further = self.further.iter().map(Self::fingerprint);
-        further.fold(self.held_out.fingerprint(), |all, own| (all >> 1) ^ own)
+        let further = self
+            .further
+            .iter()
+            .map(|set| &set.held_out)
+            .chain(&self.validation);
+        further.fold(self.held_out.fingerprint(), |all, set| {
+            (all >> 1) ^ set.fingerprint()
+        })
     }
 
     /// Returns the held-out images unless the run trains on some of them.

@@ -99,7 +99,7 @@ impl StateEvaluation<'_> {
             .filter(|linear| linear.is_grid())
     }
 
-    /// Tests the only head, or the one of a grid that is best on the training images that were kept out.
+    /// Tests the only head, or the one of a grid that is best on the validation images, or else on the training images that were kept out.
     fn best_head(
         &self,
         evaluator: &Evaluator,
@@ -113,7 +113,16 @@ impl StateEvaluation<'_> {
             let plan = self.recipe.plan(self.train.n_samples());
             let plan = plan.map_err(|error| PassError::Failed(error.into()))?;
             let kept_out = ImageSet::all(self.train).pick(plan.sampler.kept_out());
-            choice = Some(heads::choose(grid, all, &kept_out, view, pass)?);
+            let validation = evaluator
+                .classes()
+                .and_then(|classes| classes.validation.as_ref());
+            choice = Some(heads::choose(
+                grid,
+                all,
+                validation.unwrap_or(&kept_out),
+                view,
+                pass,
+            )?);
         }
 
         let number = choice.as_ref().map_or(0, |choice| choice.head as usize);

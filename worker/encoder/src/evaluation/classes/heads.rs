@@ -126,17 +126,17 @@ impl ClassEvaluator {
     }
 }
 
-/// Chooses among the heads of a `grid` by training images that none was trained on. Every device must call this.
+/// Chooses among the heads of a `grid` by images that none was trained on. Every device must call this.
 pub fn choose(
     grid: &LinearHead,
     heads: &dyn Fn(&Tensor) -> Vec<Tensor>,
-    kept_out: &ImageSet,
+    images: &ImageSet,
     view: CenterCrop,
     pass: Pass<'_>,
 ) -> Result<HeadChoice, PassError> {
     let mut n_correct = vec![0i64; grid.heads().count()];
     let mut n_images = 0;
-    pass.for_each_chunk(&[kept_out], view, |_, chunk, loaded| {
+    pass.for_each_chunk(&[images], view, |_, chunk, loaded| {
         n_images += loaded.labels.decoded(chunk.number).count() as i64;
         for (n, logits) in n_correct.iter_mut().zip(heads(&loaded.images)) {
             let (logits, labels) = loaded.labels.known(&logits);

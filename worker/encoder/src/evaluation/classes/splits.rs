@@ -29,7 +29,12 @@ impl ClassEvaluator {
     pub fn of_run(recipe: &Recipe, train: &Index, labelled: &Index) -> anyhow::Result<Self> {
         if recipe.training.linear.is_some() {
             let further = held_out::further(recipe, train, &Cache::usual())?;
-            return Self::of_head(&recipe.run, train, &[vec![labelled.clone()], further].concat());
+            let mut evaluator =
+                Self::of_head(&recipe.run, train, &[vec![labelled.clone()], further].concat())?;
+            if let Some(validation) = held_out::choosing(recipe, train, &Cache::usual())? {
+                evaluator.validation = Some(ImageSet::all(&Matching::new(train, &validation).renumbered()?));
+            }
+            return Ok(evaluator);
         }
 
         let mut protocol = Protocol::of_run(&recipe.run);
@@ -130,6 +135,7 @@ impl ClassEvaluator {
             memory,
             held_out,
             further: Vec::new(),
+            validation: None,
         })
     }
 
