@@ -14,6 +14,7 @@ mod options;
 mod plan;
 mod position;
 mod programs;
+mod retest;
 mod screen;
 mod tasks;
 
@@ -25,7 +26,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::Context;
 use m2t_common::{refuse, usage};
-use m2t_decision::StoredRun;
+use m2t_decision::{RunRequest, StoredRun};
 use m2t_machine::task::Task;
 use m2t_program::log::write_stderr;
 use m2t_program::rows::{self, Row};
@@ -46,6 +47,7 @@ pub(super) use position::MachinePosition;
 pub(crate) struct Outcome {
     pub(crate) code: ExitCode,
     output: PathBuf,
+    request: RunRequest,
     decision: Decision,
 }
 
@@ -76,6 +78,11 @@ pub fn train(options: &TrainOptions, out: &mut impl Write) -> anyhow::Result<Exi
         let mut ending = ending.with_context(|| format!("cannot read the run in {shown}"))?;
         let command = extension::command_after_cut(&outcome.output, &options.run);
         ending.rows.extend(command.map(|command| ("continue", command)));
+        ending.rows.extend(retest::on_named_images(
+            &outcome.output,
+            &outcome.request,
+            &outcome.decision,
+        )?);
 
         let on_data = outcome.decision.rows_on_data(&outcome.output);
         let ending = if Detail::of(options) == Detail::Brief && std::io::stdout().is_terminal() {
@@ -168,6 +175,7 @@ fn lead(invocation: &Invocation<'_>, task: Option<&Task>) -> anyhow::Result<Outc
     Ok(Outcome {
         code: children::lead(&leader, &options.live, &invocation.output, task)?,
         output: invocation.output.clone(),
+        request: invocation.request.clone(),
         decision,
     })
 }

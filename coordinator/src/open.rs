@@ -216,6 +216,8 @@ impl Site {
             disk.samples = output.keep_samples(settings.recipe.run.ledger, disk.metrics)?;
             output.write_recipe(&settings.recipe)?;
             output.write_data_location(&settings.data);
+        } else {
+            warn_of_changed_keys(&settings.recipe, &output.folder);
         }
 
         if args.run.extend && core.finished().is_none() {
@@ -238,6 +240,17 @@ impl Site {
             is_service: args.service,
             assumes_imagenet: args.run.experiment.is_none(),
         })
+    }
+}
+
+/// Keys that decide the result are refused, and no step is left on which the others could act.
+fn warn_of_changed_keys(recipe: &Recipe, finished: &Path) {
+    let changed = m2t_run_files::begun_recipe(finished).map(|stored| recipe.changed_keys(&stored));
+    if let Some(keys) = changed.filter(|keys| !keys.is_empty()) {
+        m2t_program::log::warn_user(&format!(
+            "the run has finished, so it keeps its own {}; hint: m2t knn and m2t probe evaluate it in other ways",
+            keys.join(", ")
+        ));
     }
 }
 

@@ -101,6 +101,16 @@ impl Recipe {
             .collect()
     }
 
+    /// Returns the names of all keys that differ, whatever they affect.
+    pub fn changed_keys(&self, other: &Self) -> Vec<String> {
+        let theirs = other.keys();
+        let changed = self
+            .keys()
+            .into_iter()
+            .filter(|(key, value)| theirs.get(key) != Some(value));
+        changed.map(|(key, _)| key).collect()
+    }
+
     /// Returns the recipe with the keys of `layers`, which are those of stored recipes.
     pub(super) fn with_keys(&self, layers: Layers) -> Option<Self> {
         let mut table = layers.table;
