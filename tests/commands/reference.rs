@@ -143,7 +143,7 @@ fn the_status_has_the_fields_that_its_page_names() {
         assert!(names.remove(name), "{name}");
     }
     // An evaluation has these only in evaluations.jsonl.
-    for name in ["outcomes", "correct", "folders", "influences"] {
+    for name in ["outcomes", "shuffled_images", "correct", "folders", "influences"] {
         assert!(names.insert(name.to_owned()), "{name}");
     }
     assert_eq!(names, documented);
