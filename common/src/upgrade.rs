@@ -1,5 +1,4 @@
 //! Turns what earlier releases stored into today's forms, in memory. Only this module and `upgrade` of `m2t-run-files` know of releases.
 
-pub mod history;
 pub mod recipe;
 pub mod records;

@@ -3,8 +3,8 @@
 use m2t_common::Step;
 use m2t_common::recipe::Method;
 use m2t_common::recipe::history::RecipeChange;
+use m2t_common::recipe::history::first_format::{change, extension};
 use m2t_common::records::branch::BranchPoint;
-use m2t_common::upgrade::history::{change, extension};
 
 pub(crate) fn changes(branch: Option<&BranchPoint>, extended: &[Step], method: Method) -> Vec<RecipeChange> {
     let mut changes = Vec::new();

@@ -4,6 +4,8 @@
 //! have it. Whatever changes a recipe adds the former values of the keys. An [`Experiment`] is a history up to a step, and two
 //! encoders are seeds of one experiment if these differ only in their `draw`.
 
+pub mod first_format;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -16,10 +18,10 @@ use super::keys::{InHead, Key, key};
 use super::layers::{Layers, leaves};
 use super::schedule::Stretch;
 use super::{Recipe, ValueOrigin, loss_function};
-use crate::{Step, upgrade};
+use crate::Step;
 
 /// Version of the history that this program writes.
-pub(crate) const FORMAT: u32 = 2;
+const FORMAT: u32 = 2;
 
 /// Values by key. The network stands under its name, and a loss's program under its name and digest.
 pub type Settings = BTreeMap<String, Value>;
@@ -187,7 +189,7 @@ impl FirstWeights {
 
     pub fn of_run(earlier: Experiment, options: &str) -> Self {
         Self {
-            name: format!("run {}{options}", upgrade::history::identity(&earlier)),
+            name: format!("run {}{options}", first_format::identity(&earlier)),
             draw: earlier.draw,
         }
     }
@@ -312,7 +314,7 @@ impl TrainingSpan {
     }
 }
 
-pub(crate) fn short_digest(value: &impl Serialize) -> String {
+fn short_digest(value: &impl Serialize) -> String {
     let json = serde_json::to_vec(value).expect("a history is plain data");
     format!("{:.8}", blake3::hash(&json).to_hex())
 }

@@ -251,7 +251,7 @@ pub(super) fn lookup<'a>(table: &'a Table, key: &str) -> Option<&'a Value> {
 }
 
 /// Returns all keys that hold a value, in order. Dots separate tables.
-pub(crate) fn leaves(table: &Table) -> Vec<(String, Value)> {
+pub(super) fn leaves(table: &Table) -> Vec<(String, Value)> {
     let mut found = Vec::new();
     for (key, value) in table {
         match value {
@@ -281,7 +281,7 @@ fn lay_over(below: &mut Table, above: Table, prefix: &str, wrote: &mut impl FnMu
 }
 
 /// Parses `a.b=value` into a table. A value that is not TOML is taken as text, so quotes may be left out.
-pub(crate) fn parse_set(text: &str) -> Option<Table> {
+pub(super) fn parse_set(text: &str) -> Option<Table> {
     let (key, value) = text.split_once('=')?;
     let key = key.trim();
     let value = value.trim();

@@ -305,7 +305,7 @@ pub(super) fn is_text(value: &str) -> bool {
 }
 
 /// Returns name and digest of a loss, as in `vicreg@5d41402abc4b2a76`. A path stays as it is.
-pub(crate) fn label(value: &str) -> String {
+pub(super) fn label(value: &str) -> String {
     if !is_text(value) {
         return value.to_owned();
     }

@@ -77,7 +77,7 @@ impl Method {
     }
 
     /// Returns the method of a user's loss.
-    pub(crate) fn custom(has_teacher: bool) -> Self {
+    pub(super) fn custom(has_teacher: bool) -> Self {
         if has_teacher {
             Self::Function
         } else {

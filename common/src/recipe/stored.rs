@@ -6,6 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_json::{Value, json};
 use toml::Table;
 
+use super::history::first_format;
 use super::keys::Key;
 use super::layers::{Layers, leaves, lookup};
 use super::{Inputs, Recipe, RecipeDigest, ValueOrigin, loss_function};
@@ -24,6 +25,7 @@ impl Serialize for Recipe {
 impl<'de> Deserialize<'de> for Recipe {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut stored = Table::deserialize(deserializer)?;
+        first_format::upgrade(&mut stored);
         upgrade::recipe::stored(&mut stored);
         if let Some(lacking) = ["batch", "augment", "run"]
             .iter()
@@ -79,7 +81,7 @@ impl Recipe {
     }
 
     /// Returns the keys and the inputs as a file has them: numbers in the type of their key, durations in their largest unit.
-    pub(crate) fn table(&self) -> Table {
+    pub(super) fn table(&self) -> Table {
         let mut table = Table::try_from(self).expect("a recipe is plain data");
         table.retain(|key, _| !NO_KEYS.contains(&key));
         table

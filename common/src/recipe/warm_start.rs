@@ -31,6 +31,7 @@ pub enum EncoderStatistics {
 
 keys! {
     #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default)]
     pub struct WarmStart = "" in training.warm_start {
         /// "batch": the encoder's BatchNorm learns statistics from the views; "fixed": it keeps those that the run began with;
         /// "matched": as "batch", after it has taken those of the views without changing its function.

@@ -3,8 +3,6 @@
 
 use toml::{Table, Value};
 
-use crate::recipe::loss_function::label;
-
 /// The nested form left these keys out at these values, whatever the defaults are today.
 const OMITTED: &str = r#"
 projector_layers = 2
@@ -69,17 +67,6 @@ const ORIGINS: [[&str; 2]; 3] = [
     ["continuation", "earlier_run"],
 ];
 
-/// Release 0.18 stored a published method only as its program. These are their labels, with the `loss` that they had.
-const PUBLISHED: [[&str; 2]; 7] = [
-    ["simclr@2322420c07eeedef", "function_student"],
-    ["moco_v3@a65eb58fcf67ea9b", "function"],
-    ["dino@0837028d7e262841", "function"],
-    ["swav@d96c45e4b77bd364", "function_student"],
-    ["barlow_twins@b7e817f0be8e0839", "function_student"],
-    ["vicreg@210c8902348d68fd", "function_student"],
-    ["lejepa@09aec9dba8f3ce9b", "function_student"],
-];
-
 /// Returns the keys that a stored digest has covered with other values than today's, or that no longer exist.
 pub(crate) fn replaced_keys(stored: &Table) -> impl Iterator<Item = (String, serde_json::Value)> {
     let entry = |key: &str| Some((key.to_owned(), serde_json::json!(stored.get(key)?)));
@@ -98,27 +85,11 @@ pub fn nested_digest(stored: &Table) -> Option<String> {
 /// Gives a stored recipe the keys that users type.
 pub fn stored(recipe: &mut Table) {
     flatten(recipe);
-    name_published(recipe);
     keys(recipe);
-    super::history::stored(recipe);
     // Up to 0.17, every loss saw one rank.
     if recipe.get("loss").is_some_and(|loss| *loss != "distance".into()) {
         recipe.entry("loss_sees").or_insert("rank".into());
     }
-}
-
-/// Returns the name of the method that release 0.18 stored as this program and this `loss`.
-pub(super) fn published_name<'a>(label: &'a str, loss: &str) -> Option<&'a str> {
-    let (name, _) = label.split_once('@')?;
-    PUBLISHED.contains(&[label, loss]).then_some(name)
-}
-
-fn name_published(recipe: &mut Table) -> Option<()> {
-    // All recipes of that release have this key. In later ones, the same program may be a user's own.
-    recipe.get("augment_on")?;
-    let label = label(recipe.get("loss_function")?.as_str()?);
-    recipe["loss"] = published_name(&label, recipe.get("loss")?.as_str()?)?.into();
-    Some(())
 }
 
 fn flatten(recipe: &mut Table) {

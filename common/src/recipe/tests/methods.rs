@@ -229,11 +229,14 @@ fn a_history_gives_back_the_keys_of_each_period() {
 #[test]
 fn a_later_key_changes_the_name_of_a_parent_only_if_it_is_used() {
     let mut experiment = new(&[]).experiment(Step(1), "data", 0);
-    let name = crate::upgrade::history::identity(&experiment);
+    let name = crate::recipe::history::first_format::identity(&experiment);
 
     // These two are no keys of the first histories.
     for (key, value, is_same) in [("run.folds", 0, true), ("run.restarts", 9, false)] {
         experiment.periods[0].1.insert(key.to_owned(), json!(value));
-        assert_eq!(crate::upgrade::history::identity(&experiment) == name, is_same);
+        assert_eq!(
+            crate::recipe::history::first_format::identity(&experiment) == name,
+            is_same
+        );
     }
 }

@@ -286,14 +286,16 @@ fn recipe_section(manifest: &Manifest, has_weights: bool) -> String {
     let mut advice =
         "To repeat the run, save this as `recipe.json`, and run `m2t train DATA -f recipe.json`.".to_owned();
     if has_weights {
-        advice += " Give the weights that it began with by `--init`.";
+        advice += " Give the weights that it began with to `m2t train --init`.";
     }
     if own.training.distill.is_some() {
-        advice += " Give its teacher by `--distill`.";
+        advice += " Give its teacher to `m2t train --distill`.";
     }
     if own.method().is_custom() {
         let label = own.training.loss_label();
-        advice += &format!(" Ask the author for the file of the loss `{label}`, and give it by `--loss`.");
+        advice += &format!(
+            " Ask the author for the file of the loss `{label}`, and give it to `m2t train --loss`."
+        );
         shown.training.loss_function = label;
     } else if own.method().program().as_ref() == Some(&own.training.loss_function) {
         shown.training.loss_function.clear();

@@ -1,13 +1,13 @@
-//! Histories as release 0.18 wrote them, in which values were text.
+//! Histories and methods as release 0.18 stored them: values were text, and a published method was only its program.
 
 use std::collections::BTreeMap;
 
 use toml::{Table, Value};
 
-use super::recipe::published_name;
+use super::{Experiment, FORMAT, RecipeChange, Settings, short_digest};
 use crate::Step;
-use crate::recipe::history::{Experiment, FORMAT, RecipeChange, Settings, short_digest};
 use crate::recipe::layers::{leaves, parse_set};
+use crate::recipe::loss_function::label;
 use crate::recipe::{LossKind, Method, Recipe, key};
 
 /// The keys of the first histories.
@@ -24,8 +24,38 @@ const FIRST_KEYS: &str = "arch channels stem hidden_dim low_dim projector_layers
     images.integer_range images.float_range images.background images.bands images.reduce_to \
     run.elastic run.on_not_finite run.mixed_arithmetic run.deterministic run.tf32 run.fused_norms";
 
-/// Gives the history of a stored recipe today's format.
-pub(super) fn stored(recipe: &mut Table) -> Option<()> {
+/// Release 0.18 stored a published method only as its program. These are their labels, with the `loss` that they had.
+const PUBLISHED: [[&str; 2]; 7] = [
+    ["simclr@2322420c07eeedef", "function_student"],
+    ["moco_v3@a65eb58fcf67ea9b", "function"],
+    ["dino@0837028d7e262841", "function"],
+    ["swav@d96c45e4b77bd364", "function_student"],
+    ["barlow_twins@b7e817f0be8e0839", "function_student"],
+    ["vicreg@210c8902348d68fd", "function_student"],
+    ["lejepa@09aec9dba8f3ce9b", "function_student"],
+];
+
+/// Gives the method and the history of a stored recipe today's format.
+pub(in crate::recipe) fn upgrade(recipe: &mut Table) {
+    name_published(recipe);
+    type_changes(recipe);
+}
+
+/// Returns the name of the method that release 0.18 stored as this program and this `loss`.
+fn published_name<'a>(label: &'a str, loss: &str) -> Option<&'a str> {
+    let (name, _) = label.split_once('@')?;
+    PUBLISHED.contains(&[label, loss]).then_some(name)
+}
+
+fn name_published(recipe: &mut Table) -> Option<()> {
+    // All recipes of that release have this key. In later ones, the same program may be a user's own.
+    recipe.get("augment_on")?;
+    let label = label(recipe.get("loss_function")?.as_str()?);
+    recipe["loss"] = published_name(&label, recipe.get("loss")?.as_str()?)?.into();
+    Some(())
+}
+
+fn type_changes(recipe: &mut Table) -> Option<()> {
     #[derive(serde::Deserialize)]
     struct OfText {
         step: Step,
@@ -75,7 +105,7 @@ pub fn extension(step: Step) -> RecipeChange {
 
 /// Returns the digest by which a run names the experiment that it began from. Stored histories have such digests, so it has the form of
 /// the first histories for good. A later key counts only if it differs from its default.
-pub(crate) fn identity(experiment: &Experiment) -> String {
+pub(in crate::recipe) fn identity(experiment: &Experiment) -> String {
     let mut first_form = experiment.clone();
     first_form
         .periods
