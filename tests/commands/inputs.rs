@@ -42,7 +42,10 @@ fn large_images_are_reduced_strips_are_covered_and_photographs_stay_as_published
     let fixture = CommandFixture::new();
     images(&fixture, "streets", [1600, 528], 16);
     let plan = fixture.run(&format!("m2t recipe streets -d cpu:1 {NARROW} --lr 0.03"), 0);
-    assert!(plan.contains("because of your learning rate"), "{plan}");
+    assert!(
+        plan.contains("loss = \"infonce_student\"") && plan.contains("very high for AdamW"),
+        "{plan}"
+    );
     for text in [
         "reduce_to = 256",
         "MiB of reduced images in",
