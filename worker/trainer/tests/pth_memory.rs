@@ -9,8 +9,7 @@ use std::sync::Mutex;
 
 use clap::Parser;
 use m2t_common::recipe::random::RandomStream;
-use m2t_tools::weights::import;
-use m2t_weights::import::Import;
+use m2t_weights::import::{Import, import};
 use m2t_weights::pth::{self, Archive};
 use m2t_weights::snapshot::NamedBytes;
 use peak_alloc::PeakAlloc;

@@ -1,4 +1,4 @@
-//! Imports of a narrow network, whose layout is made here, because the trainer's needs libtorch.
+//! Imports of a narrow network.
 
 mod for_init;
 mod parts;
@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::io::{Cursor, Read};
 
 use clap::Parser;
-use m2t_common::error_chain;
 use m2t_common::recipe::resolve::{RecipeSource, resolve};
+use m2t_common::{Recipe, error_chain};
 use safetensors::Dtype;
 use safetensors::tensor::TensorView;
 use tempfile::TempDir;
@@ -79,7 +79,7 @@ fn try_import(source: &Path, more: &[&str]) -> Result<Run, String> {
     let folder = Folder::new();
     let to = folder.path("run");
     let order = options(source, &[&["--to", to.to_str().unwrap()], more].concat());
-    let imported = import(&order, |recipe, _| Ok(state(recipe, 0))).map_err(|error| {
+    let imported = import(&order).map_err(|error| {
         assert!(!to.exists());
         error_chain(&error)
     })?;
