@@ -53,7 +53,10 @@ impl Recipe {
         }
         let views = self.views();
         let numbers = groups.into_iter().flat_map(|group| group.numbers.cycle().take(2));
-        numbers.map(|number| (number, views[number].clone())).collect()
+        // A distillation has only the first view.
+        numbers
+            .filter_map(|number| Some((number, views.get(number)?.clone())))
+            .collect()
     }
 
     /// Returns the weight of an early step's batch in the running statistics of the run's result.
@@ -139,6 +142,21 @@ mod tests {
             (16, 32, &[32]),
         ] {
             assert_eq!(other_sizes(pixels, weights_pixels), expected);
+        }
+    }
+
+    #[test]
+    fn the_statistics_come_from_the_views_that_a_method_has() {
+        use crate::recipe::resolve::{RecipeSource, resolve};
+
+        for (toml, expected) in [
+            ("views.small = 2", &[0, 1][..]),
+            ("views.small = 2\nloss = 'simclr'", &[0, 1, 2, 3]),
+            ("distill.pixels = 224", &[0]),
+        ] {
+            let recipe = resolve(RecipeSource::Experiment { name: "x", toml }, &[], None).unwrap();
+            let numbers = recipe.views_of_statistics().into_iter().map(|(number, _)| number);
+            assert_eq!(Vec::from_iter(numbers), expected, "{toml}");
         }
     }
 }
