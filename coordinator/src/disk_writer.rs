@@ -171,7 +171,10 @@ impl DiskWriter {
         match effect {
             Effect::Persist(record) => {
                 match &record {
-                    JournalRecord::Checkpoint(report) => self.unchained = Some(report.step),
+                    // An older checkpoint may be verified after a newer one.
+                    JournalRecord::Checkpoint(report) => {
+                        self.unchained = self.unchained.max(Some(report.step))
+                    }
                     JournalRecord::Restored { checkpoints } => {
                         self.unchained = checkpoints.last().map(|report| report.step);
                         self.is_restoring = false;
