@@ -6,7 +6,8 @@ use m2t_run_files::{checkpoints, history};
 
 #[test]
 fn a_stored_run_keeps_its_method_its_changes_and_the_name_by_which_its_children_know_it() {
-    for sample in ["history-1", "method-1"] {
+    // The second sample is the first, continued to its end. The names are those that release 0.18 gives them.
+    for (sample, name) in [("history-1", "run ac1085f9"), ("method-1", "run f5f96c6a")] {
         let folder = checkpoints::find(&crate::root().join("tests/released").join(sample));
         let manifest = checkpoints::read_manifest(&folder).unwrap();
         assert_eq!(manifest.recipe.method(), Method::Dino);
@@ -18,7 +19,6 @@ fn a_stored_run_keeps_its_method_its_changes_and_the_name_by_which_its_children_
             .filter(|(_, course)| course.has_changed());
         let changed = Vec::from_iter(changed.map(|(key, course)| format!("{key} {course}")));
         assert_eq!(changed, ["loss_options.centre_momentum 0.9 → 0.5 at step 2"]);
-        // As release 0.18 has named it.
-        assert_eq!(FirstWeights::of_run(experiment, "").name, "run ac1085f9");
+        assert_eq!(FirstWeights::of_run(experiment, "").name, name);
     }
 }
