@@ -182,8 +182,12 @@ pub fn module_rows(recipe: &Recipe) -> Vec<Row> {
 fn method(resolved: &ResolvedRecipe) -> String {
     let recipe = &resolved.recipe;
     let method = recipe.method();
+    let option = |name: &str| recipe.training.loss_options.get(name)?.as_f64();
     match resolved.reason(key::loss) {
         _ if method.is_custom() => format!("{method}: {}", recipe.training.loss_label()),
+        _ if let (Some(n), Some(1.0)) = (option("n_prototypes"), option("frozen_share")) => {
+            format!("{method}, with {n} prototypes that do not train")
+        }
         Some(reason)
             if method.kind() == LossKind::Distance || recipe.origin() == WeightsOrigin::EarlierRun =>
         {
