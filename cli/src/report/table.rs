@@ -13,7 +13,8 @@ use std::path::PathBuf;
 use itertools::Itertools;
 use m2t_common::quality::evaluation::EvaluationLine;
 use m2t_common::recipe::EncoderKind;
-use m2t_common::recipe::keys::{Key, key};
+use m2t_common::recipe::key;
+use m2t_common::recipe::keys::Key;
 use m2t_run_files::names::{distinct_names, without_seeds};
 use m2t_run_files::results::ResultRecord;
 

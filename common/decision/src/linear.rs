@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use m2t_common::protocol::manifest::Manifest;
-use m2t_common::recipe::keys::{InHead, key};
-use m2t_common::recipe::{Base, Facts, Inputs, LinearHead, Request};
+use m2t_common::recipe::keys::InHead;
+use m2t_common::recipe::{Base, Facts, Inputs, LinearHead, Request, key};
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_run_files::{DataLocation, WeightsSource, checkpoints, health, linear, quality};
 use m2t_trainer_client::Trainer;

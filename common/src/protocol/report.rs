@@ -197,6 +197,7 @@ impl CheckpointCost {
 /// remedy.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "news", rename_all = "snake_case")]
+#[expect(clippy::large_enum_variant, reason = "nearly all reports are of steps")]
 pub enum DeviceEvent {
     /// The trainer is on standby: started, in no group, without a state. Belongs to a generation only if the trainer
     /// has left that before it had a state.

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::keys::{Key, key, keys};
-use super::{Framing, Recipe};
+use super::keys::{Key, keys};
+use super::{Framing, Recipe, key};
 
 /// The part of an elongated image that its views come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,8 +1,8 @@
 //! What a branch may change of its parent's recipe. It keeps the state and the batches, and each change must still have an effect.
 
-use super::keys::{Changer, Key, key};
+use super::keys::{Changer, Key};
 use super::schedule::{LearningRateSchedule, Schedule, Stretch};
-use super::{Dtype, EncoderStatistics, Recipe, ViewKind};
+use super::{Dtype, EncoderStatistics, Recipe, ViewKind, key};
 use crate::Step;
 
 impl Recipe {

@@ -4,11 +4,11 @@
 
 use toml::{Table, Value};
 
-use super::keys::{Key, key};
+use super::keys::Key;
 use super::layers::{Layers, lookup};
 use super::suggestion::{choices, nearest};
 use super::toml_reader::{ReadError, TomlReader};
-use super::{Recipe, RecipeError, ValueOrigin, duration, presets};
+use super::{Recipe, RecipeError, ValueOrigin, duration, key, presets};
 
 /// What other programs call some keys.
 const SYNONYMS: [(&Key, &[&str]); 5] = [

@@ -6,7 +6,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::USUAL_PIXELS;
-use super::keys::{key, keys};
+use super::key;
+use super::keys::keys;
 use super::validate::{Checked, Validator};
 use crate::network::BackboneSummary;
 

@@ -8,12 +8,12 @@ use toml::Value;
 
 use super::error::RecipeError;
 use super::facts::{DataFacts, Facts, Situation, Weights};
-use super::keys::{Field, Key, key};
+use super::keys::{Field, Key};
 use super::layers::{Layers, leaves, parse_set};
 use super::request::Base;
 use super::resolved::{ResolvedRecipe, ValueOrigin};
 use super::validate::{Checked, Validator};
-use super::{Framing, Recipe, diagnostics, written};
+use super::{Framing, Recipe, diagnostics, key, written};
 use crate::upgrade;
 
 pub(super) struct Draft<'a> {

@@ -14,10 +14,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use toml::Table;
 
-use super::keys::{InHead, Key, key};
+use super::keys::{InHead, Key};
 use super::layers::{Layers, leaves};
 use super::schedule::Stretch;
-use super::{Recipe, ValueOrigin, loss_function};
+use super::{Recipe, ValueOrigin, key, loss_function};
 use crate::Step;
 
 /// Version of the history that this program writes.

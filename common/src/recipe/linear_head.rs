@@ -6,7 +6,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::is_default;
-use super::keys::{key, keys};
+use super::key;
+use super::keys::keys;
 use super::validate::{Checked, Validator};
 use crate::recipe::{EncoderKind, Recipe};
 

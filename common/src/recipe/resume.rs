@@ -5,12 +5,12 @@
 use toml::Value;
 
 use super::error::RecipeError;
-use super::keys::{Key, key};
+use super::keys::Key;
 use super::layers::Layers;
 use super::request::{Base, Request};
 use super::resolved::{ResolvedRecipe, ValueOrigin};
 use super::rules::{batch, warm_up};
-use super::{Length, Recipe, Windows, presets, written};
+use super::{Length, Recipe, Windows, key, presets, written};
 use crate::upgrade;
 
 /// A preset that the run began with changes nothing, because its values may have given way. Another one brings the keys in which

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::keys::{Key, key, keys};
+use super::keys::{Key, keys};
 use super::method::LossKind;
 use super::schedule::LearningRateSchedule;
 use super::{
     Distillation, LinearHead, LossSees, Method, Recipe, StudentNormKind, TeacherNormKind, ViewKinds,
-    WarmStart,
+    WarmStart, key,
 };
 
 pub(super) mod network {

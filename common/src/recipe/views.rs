@@ -8,8 +8,8 @@ use std::ops::Range;
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
-use super::keys::{Key, key, keys};
-use super::{Augment, Method, Model, OptimizerKind, Recipe, Training, state_size};
+use super::keys::{Key, keys};
+use super::{Augment, Method, Model, OptimizerKind, Recipe, Training, key, state_size};
 
 /// The time of Muon for a weight in a step, in the units of [`Model::work`] in float32.
 const MUON_WORK_PER_WEIGHT: f64 = 1000.0;

@@ -5,13 +5,13 @@ use std::time::Duration;
 use toml::Value;
 
 use super::error::RecipeError;
-use super::keys::{Key, key};
+use super::keys::Key;
 use super::layers::{Layers, leaves, lookup};
 use super::resolved::{ResolvedEntry, ResolvedRecipe, ValueOrigin};
 use super::validate::{Checked, Validator};
 use super::{
     Dtype, Inputs, Length, LossKind, Method, OptimizerKind, Recipe, Reduction, TeacherStatistics, Training,
-    WeightDecayOn, WholeRanks, Windows, diagnostics, loss_function, loss_options, presets,
+    WeightDecayOn, WholeRanks, Windows, diagnostics, key, loss_function, loss_options, presets,
 };
 use crate::network::{Arch, BackboneSummary, PUBLISHED_CHANNELS, Stem};
 use crate::recipe::schedule::LearningRateSchedule;

@@ -3,7 +3,8 @@
 use std::fmt::Write;
 
 use anyhow::{Context, Result};
-use m2t_common::recipe::keys::{Changer, Effect, Key, SECTIONS};
+use m2t_common::recipe::SECTIONS;
+use m2t_common::recipe::keys::{Changer, Effect, Key};
 use m2t_common::recipe::presets::{find, names};
 use m2t_common::recipe::resolve::RecipeSource;
 use m2t_common::recipe::{Recipe, RecipeError, parse_duration, resolve};

@@ -262,7 +262,7 @@ fn outcome(weighing: &Weighing<'_>, recipe: &Recipe) -> Vec<String> {
 
 fn figures(finding: &Finding<'_>, stage: Stage) -> String {
     let method = finding.end.method.figure_name();
-    let baseline = finding.baselines.first().map_or(0.0, |baseline| baseline.score());
+    let baseline = finding.baselines.first().map_or(0.0, Figure::score);
     let mut text = format!(
         "{method} {:.1} % against {:.1} %",
         100.0 * finding.result.score(),

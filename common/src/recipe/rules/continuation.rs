@@ -4,9 +4,9 @@
 
 use super::rates::rate_growth;
 use crate::recipe::draft::Draft;
-use crate::recipe::keys::{Continued, Key, key};
+use crate::recipe::keys::{Continued, Key};
 use crate::recipe::layers::leaves;
-use crate::recipe::{Inputs, RangeSetting, Recipe, WeightsOrigin, loss_options};
+use crate::recipe::{Inputs, RangeSetting, Recipe, WeightsOrigin, key, loss_options};
 
 const REASON: &str = "as in the earlier run";
 

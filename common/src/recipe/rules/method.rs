@@ -2,9 +2,9 @@
 
 use super::length::{n_steps, usual_steps};
 use crate::recipe::draft::Draft;
-use crate::recipe::keys::{Key, key};
+use crate::recipe::keys::Key;
 use crate::recipe::layers::leaves;
-use crate::recipe::{LossKind, Method, ResolvedRecipe, WeightsOrigin};
+use crate::recipe::{LossKind, Method, ResolvedRecipe, WeightsOrigin, key};
 
 /// From so many steps on, GPUs take the published method, and that method takes settings like the published ones.
 pub(super) const LONG: u64 = 30_000;
