@@ -173,7 +173,7 @@ impl DiskWriter {
                 match &record {
                     // An older checkpoint may be verified after a newer one.
                     JournalRecord::Checkpoint(report) => {
-                        self.unchained = self.unchained.max(Some(report.step))
+                        self.unchained = self.unchained.max(Some(report.step));
                     }
                     JournalRecord::Restored { checkpoints } => {
                         self.unchained = checkpoints.last().map(|report| report.step);

@@ -60,7 +60,8 @@ class Run:
     def evaluations(self) -> list[dict[str, Any]]:
         """Returns the newest result of each step, encoder, size and method, by step, as an EvaluationLine.
 
-        Rows whose `encoder` is "untouched", "calibrated" or "frozen" are what the run is compared with, and no states of it.
+        Rows whose `encoder` is "untouched", "calibrated" or "frozen" are what the run is compared with, and no
+        states of it.
         """
         self._require_run()
         return list(_evaluations(self.path).values())

@@ -5,7 +5,6 @@ use m2t_common::protocol::report::DeviceEvent;
 use m2t_coordinator_core::StreamId;
 
 #[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "nearly all packets are messages")]
 pub(crate) enum Packet {
     Up(StreamId, FromMachine),
     Down(StreamId, ToMachine),
