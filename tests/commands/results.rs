@@ -151,8 +151,8 @@ fn a_baseline_shares_the_columns_and_corrupted_copies_of_a_test_set_get_their_ow
 
     let (text, rows) = table(&fixture, "mine head public");
     let titles =
-        ["set → val", "set → fog/5", "set → snow/5"].map(|data| format!("{data}: linear_grid, epochs 2"));
-    assert_eq!(rows[0][2..], titles, "{text}");
+        ["set → fog/5", "set → snow/5", "set → val"].map(|data| format!("{data}: linear_grid, epochs 2"));
+    assert_eq!(rows[0][3..], titles, "{text}");
     assert_eq!([&rows[1][0], &rows[1][3], &rows[1][4]], ["public", "–", "–"]);
     assert!(rows.len() == 3 && text.matches('–').count() == 2, "{text}");
 }
