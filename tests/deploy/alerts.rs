@@ -155,7 +155,9 @@ fn a_diverged_run_raises_an_alert_that_outlasts_its_coordinator() {
 
 #[test]
 fn lost_machines_and_a_late_successor_with_an_old_token_raise_alerts() {
-    let Some(setup) = Setup::new() else { return };
+    let Some(mut setup) = Setup::new() else { return };
+    // The rule takes a mean, and the first regroup is quick.
+    setup.rules = replaced(&setup.rules, "seconds_count[1h]) > 10", "seconds_count[1h]) > 3");
     let mut cluster = endless(1, "");
     let prometheus = watch(&mut cluster, &setup, 1);
     cluster.daemon("b").kill();
