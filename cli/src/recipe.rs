@@ -369,10 +369,12 @@ fn list() -> String {
     }
 
     let demonstrations = presets::demonstrations().join(", ");
+    let of_methods = presets::of_methods().join(", ");
     let of_peers = presets::of_peers().join(", ");
     let with_more_views = presets::with_more_views().join(", ");
     text + &format!(
-        "\nWith five views, as in arXiv 2602.05845: {with_more_views}\n\
+        "\nOther methods, as published: {of_methods}\n\
+         With five views, as in arXiv 2602.05845: {with_more_views}\n\
          With --data and without -f, m2t train runs momentum2_teacher: 8 ranks, batch 256, 40 epochs.\n\
          Small runs for your own photographs, without a GPU: {demonstrations}\n\
          Settings of other libraries' benchmarks: {of_peers}\n"

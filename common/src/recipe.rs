@@ -282,7 +282,7 @@ impl Recipe {
         let in_steps = |epochs: &u64| epochs.saturating_mul(steps_per_epoch);
         let total_steps = training.length.in_steps(steps_per_epoch);
         let warmup_steps = match training.lr_schedule {
-            LearningRateSchedule::WarmupCosine => in_steps(&training.warmup_epochs),
+            LearningRateSchedule::WarmupCosine => training.warmup_steps(steps_per_epoch),
             LearningRateSchedule::Cosine | LearningRateSchedule::Multistep => 0,
         };
         if warmup_steps > total_steps {
@@ -297,6 +297,7 @@ impl Recipe {
             warmup_steps,
             shape: training.lr_schedule,
             peak_learning_rate: self.peak_learning_rate(),
+            final_share: training.final_lr_share,
             milestones: training.milestones.iter().map(in_steps).collect(),
             parameter_momentum: training.parameter_momentum,
             final_parameter_momentum: training.final_parameter_momentum,

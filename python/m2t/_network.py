@@ -117,10 +117,17 @@ def _projector(weights: Weights) -> nn.Module:
     if "fc.3.weight" not in weights:
         return nn.Identity()
     (hidden, n_features), n_outputs = weights["fc.0.weight"].shape, len(weights["fc.3.weight"])
-    layers = nn.Sequential(nn.Linear(n_features, hidden), nn.BatchNorm1d(hidden), nn.ReLU())
+
+    def hidden_layer(n_inputs: int) -> nn.Sequential:
+        ending = [nn.BatchNorm1d(hidden), nn.ReLU()] if "fc.1.weight" in weights else [nn.GELU()]
+        return nn.Sequential(nn.Linear(n_inputs, hidden), *ending)
+
+    layers = hidden_layer(n_features)
     if "fc.middle.0.weight" in weights:
-        layers.add_module("middle", nn.Sequential(nn.Linear(hidden, hidden), nn.BatchNorm1d(hidden), nn.ReLU()))
+        layers.add_module("middle", hidden_layer(hidden))
     layers.add_module("3", nn.Linear(hidden, n_outputs))
+    if "fc.last_norm.weight" in weights:
+        layers.add_module("last_norm", nn.BatchNorm1d(n_outputs))
     return layers
 
 

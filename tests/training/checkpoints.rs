@@ -42,7 +42,7 @@ fn an_offline_evaluation_agrees_with_that_of_the_run() {
 #[test]
 fn a_continued_run_keeps_the_state_of_its_loss_and_pretrained_weights_get_a_new_one() {
     let machine = Machine::new();
-    let dino = "loss_function=dino loss_options.n_prototypes=32 loss_options.teacher_momentum=1 views.small=0 hidden_dim=32 low_dim=16";
+    let dino = "loss_function=dino loss_options.n_prototypes=32 parameter_momentum=1 views.small=0 hidden_dim=32 low_dim=16";
     let first = Alone::train(
         &machine,
         None,

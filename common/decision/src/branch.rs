@@ -89,7 +89,11 @@ impl Parent {
     pub(crate) fn branch(&self, recipe: &Recipe) -> Result<NewBranch, UsageError> {
         let Manifest { step, n_samples, .. } = self.manifest;
         let parents = &self.manifest.recipe;
-        if let Some(reason) = parents.forbids_branch(recipe, step) {
+        let progress = parents
+            .plan(n_samples)
+            .map_or(0.0, |plan| 1.0 - plan.schedule.share_after(step));
+        let refusal = parents.forbids_branch(recipe, step);
+        if let Some(reason) = refusal.or_else(|| parents.forbids_late_branch(recipe, progress)) {
             let anew = shell_word(format!("{}#continue", self.source.location().display()));
             refuse!("a branch {reason}; leave that as it was, or start a new schedule with --init {anew}");
         }

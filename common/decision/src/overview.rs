@@ -11,7 +11,7 @@ use m2t_common::recipe::calendar::Calendar;
 use m2t_common::recipe::facts::{DataFacts, HeldOut, Situation};
 use m2t_common::recipe::{
     Distillation, EncoderStatistics, EvaluationMode, Facts, LEAST_COMPARED, LossKind, MixedArithmetic,
-    OptimizerKind, ResolvedRecipe, TrainingPlan, WeightsOrigin, key, suited_pixels,
+    OptimizerKind, ResolvedRecipe, TrainingPlan, ViewKinds, WeightsOrigin, key, suited_pixels,
 };
 use m2t_common::{Recipe, counted, span};
 use m2t_program::rows::{self, Row};
@@ -89,7 +89,7 @@ impl Overview {
                 "length",
                 facts.time.map_or_else(|| length(plan, duration), timed_length),
             ),
-            ("views", views(situation, recipe)),
+            ("views", views(situation, resolved)),
             ("optimizer", rates(recipe, plan)),
             ("metric", judges(situation, recipe, seen.labels)),
             ("saves", checkpoints(recipe, plan)),
@@ -182,12 +182,10 @@ pub fn module_rows(recipe: &Recipe) -> Vec<Row> {
 fn method(resolved: &ResolvedRecipe) -> String {
     let recipe = &resolved.recipe;
     let method = recipe.method();
-    let option = |name: &str| recipe.training.loss_options.get(name)?.as_f64();
+    let scaled = Vec::from_iter(resolved.scaled_sizes());
     match resolved.reason(key::loss) {
         _ if method.is_custom() => format!("{method}: {}", recipe.training.loss_label()),
-        _ if let (Some(n), Some(1.0)) = (option("n_prototypes"), option("frozen_share")) => {
-            format!("{method}, with {n} prototypes that do not train")
-        }
+        _ if !scaled.is_empty() => format!("{method}, scaled down: {}", scaled.join(", ")),
         Some(reason)
             if method.kind() == LossKind::Distance || recipe.origin() == WeightsOrigin::EarlierRun =>
         {
@@ -202,6 +200,7 @@ pub fn optimizer(recipe: &Recipe) -> String {
     let name = match recipe.training.optimizer {
         OptimizerKind::Sgd => "SGD",
         OptimizerKind::Lars => "LARS",
+        OptimizerKind::Larc => "LARC",
         OptimizerKind::AdamW => "AdamW",
         OptimizerKind::Muon => "Muon",
     };
@@ -343,14 +342,21 @@ fn high_rate(resolved: &ResolvedRecipe) -> Option<String> {
     })
 }
 
-fn views(situation: &Situation, recipe: &Recipe) -> String {
+fn views(situation: &Situation, resolved: &ResolvedRecipe) -> String {
+    let recipe = &resolved.recipe;
     let [least, most] = recipe.augment.crop_area.map(|share| 100.0 * share);
     let whole = match tiles_per_image(&situation.data, recipe) {
         Some(_) => "a tile; an epoch shows one tile of each image",
         None => "an image",
     };
     let crops = format!("crops of {least:.0} to {most:.0} % of {whole}");
-    let crops = [vec![crops], recipe.further_views()].concat().join(", and ");
+    let mut crops = [vec![crops], recipe.further_views()].concat().join(", and ");
+    if let Some(reason) = resolved
+        .reason(key::views::small)
+        .filter(|reason| *reason == ViewKinds::NO_SMALL_SIZE)
+    {
+        crops += &format!(", and no small views, because {reason}");
+    }
     let cure = colour_cure(recipe);
     if cure.is_empty() {
         return crops;

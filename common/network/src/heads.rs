@@ -1,5 +1,7 @@
 //! The layout of the heads on an encoder: projector, predictor, and the classifier of a linear evaluation.
 
+use serde::{Deserialize, Serialize};
+
 use crate::Model;
 use crate::graph::feature_map::MapShape;
 use crate::layout::{LayoutPrefix, NormId, ParameterId, ParameterLayout, ParameterRole};
@@ -10,6 +12,21 @@ pub const PATCH_HEAD: &str = "fc.patches.";
 pub const FURTHER_PREDICTOR: &str = "fc.predictors.";
 /// The layers that a projector of three layers has between `fc.1` and `fc.3`: Linear and BatchNorm.
 pub const MIDDLE: [&str; 2] = ["fc.middle.0", "fc.middle.1"];
+/// The BatchNorm layer after `fc.3`.
+pub const LAST_NORM: &str = "fc.last_norm";
+
+/// What follows the linear layers of a projector, by the method that is known for it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ProjectorKind {
+    /// BatchNorm and ReLU after each hidden layer.
+    #[default]
+    Byol,
+    /// The same, and BatchNorm after the last layer.
+    Simclr,
+    /// GELU after each hidden layer, and no BatchNorm.
+    Dino,
+}
 
 /// An encoder with the heads that pretrain it.
 #[derive(Clone, Debug)]
@@ -27,14 +44,18 @@ pub struct Heads {
     pub patches: Vec<PatchHead>,
 }
 
-/// Projector or predictor: Linear, BatchNorm, ReLU, Linear. Maps [B, in] to [B, out].
+/// Projector or predictor. Maps [B, in] to [B, out]. A hidden layer ends with its norm and a ReLU, or with GELU if it has no norm.
 #[derive(Clone, Copy, Debug)]
 pub struct Head {
-    pub first: Linear,
-    pub norm: Norm,
-    /// A second hidden layer, with a ReLU of its own.
-    pub middle: Option<(Linear, Norm)>,
-    pub last: Linear,
+    pub first: HeadLayer,
+    pub middle: Option<HeadLayer>,
+    pub last: HeadLayer,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct HeadLayer {
+    pub linear: Linear,
+    pub norm: Option<Norm>,
 }
 
 /// BatchNorm and a linear layer, for each patch. A deeper head would learn what the map itself should.
@@ -122,24 +143,46 @@ impl Heads {
 impl Head {
     fn projector(layout: &mut ParameterLayout, model: &Model) -> Self {
         let [hidden, low] = [model.hidden_dim, model.low_dim].map(i64::from);
+        let kind = model.projector_kind;
+        let mut layer = |name: &str, norm: Option<&str>, widths| match kind {
+            ProjectorKind::Dino => HeadLayer::of_dino(layout, name, widths),
+            ProjectorKind::Byol | ProjectorKind::Simclr => HeadLayer::new(layout, name, norm, widths),
+        };
+
+        let last_norm = (kind == ProjectorKind::Simclr).then_some(LAST_NORM);
         Self {
-            first: Linear::of_head(layout, "fc.0", [model.feature_width(), hidden]),
-            norm: Norm::new(layout, "fc.1", hidden),
-            middle: (model.projector_layers == 3).then(|| {
-                let linear = Linear::of_head(layout, MIDDLE[0], [hidden, hidden]);
-                (linear, Norm::new(layout, MIDDLE[1], hidden))
-            }),
-            last: Linear::of_head(layout, "fc.3", [hidden, low]),
+            first: layer("fc.0", Some("fc.1"), [model.feature_width(), hidden]),
+            middle: (model.projector_layers == 3)
+                .then(|| layer(MIDDLE[0], Some(MIDDLE[1]), [hidden, hidden])),
+            last: layer("fc.3", last_norm, [hidden, low]),
         }
     }
 
     fn predictor(layout: &mut ParameterLayout, model: &Model, prefix: &str) -> Self {
         let [hidden, low] = [model.hidden_dim, model.low_dim].map(i64::from);
+        let [first, norm, last] = [4, 5, 7].map(|number| format!("{prefix}{number}"));
         Self {
-            first: Linear::of_head(layout, &format!("{prefix}4"), [low, hidden]),
-            norm: Norm::new(layout, &format!("{prefix}5"), hidden),
+            first: HeadLayer::new(layout, &first, Some(&norm), [low, hidden]),
             middle: None,
-            last: Linear::of_head(layout, &format!("{prefix}7"), [hidden, low]),
+            last: HeadLayer::new(layout, &last, None, [hidden, low]),
+        }
+    }
+}
+
+impl HeadLayer {
+    fn new(layout: &mut ParameterLayout, name: &str, norm: Option<&str>, widths: [i64; 2]) -> Self {
+        Self {
+            linear: Linear::of_head(layout, name, widths),
+            norm: norm.map(|name| Norm::new(layout, name, widths[1])),
+        }
+    }
+
+    /// Without a norm, random biases would give all images nearly the same projection.
+    fn of_dino(layout: &mut ParameterLayout, name: &str, widths: [i64; 2]) -> Self {
+        let roles = [ParameterRole::DinoWeight, ParameterRole::ClassifierBias];
+        Self {
+            linear: Linear::new(layout, name, widths, roles),
+            norm: None,
         }
     }
 }

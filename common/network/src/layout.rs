@@ -34,6 +34,8 @@ pub enum ParameterRole {
     LinearBias {
         fan_in: i64,
     },
+    /// The same in DINO's projector, which starts like a ViT.
+    DinoWeight,
     /// `[classes, in]`.
     ClassifierWeight,
     ClassifierBias,

@@ -6,6 +6,7 @@ use crate::BackboneSummary;
 use crate::arch::{Arch, Blueprint};
 use crate::family::layers::{self, Convolution, Layer, Stem};
 use crate::graph::{Size, cost};
+use crate::heads::ProjectorKind;
 use crate::summary::LAST_STAGES;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +24,8 @@ pub struct Model {
     pub low_dim: u32,
     /// 2 or 3.
     pub projector_layers: u32,
+    #[serde(default)]
+    pub projector_kind: ProjectorKind,
     /// Present if `arch` is [`Arch::Backbone`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backbone: Option<Box<BackboneSummary>>,
@@ -38,6 +41,7 @@ impl Model {
             hidden_dim: 0,
             low_dim: 0,
             projector_layers: 2,
+            projector_kind: ProjectorKind::Byol,
             backbone: None,
         }
     }
@@ -69,6 +73,12 @@ impl Model {
         let mut sets = self.encoder_sets();
         sets.extend(present.map(|(key, width)| format!("{key}={width}")));
         sets.extend((self.projector_layers == 3).then(|| "projector_layers=3".to_owned()));
+        if self.projector_kind != ProjectorKind::Byol {
+            sets.push(format!(
+                "projector_kind={}",
+                serde_json::json!(self.projector_kind)
+            ));
+        }
         sets
     }
 

@@ -28,6 +28,16 @@ impl Recipe {
         ))
     }
 
+    /// Returns the same for a published method whose prototypes have begun to train in both recipes. `progress` is the share of the run
+    /// that is done.
+    pub fn forbids_late_branch(&self, branch: &Self, progress: f64) -> Option<String> {
+        let share = |recipe: &Self| recipe.training.loss_options.get("frozen_share")?.as_f64();
+        let [own, other] = [share(self)?, share(branch)?];
+        let is_spent = own != other && own.max(other) <= progress && !branch.method().is_custom();
+        is_spent
+            .then(|| "cannot change `loss_options.frozen_share`, which has no effect at this step".to_owned())
+    }
+
     /// Whether the steps that `key` concerns are over, for the values of both recipes.
     fn is_spent(&self, branch: &Self, key: &str, step: Step) -> bool {
         let [own, other] = [self, branch].map(|recipe| recipe.training.warm_start);
@@ -60,6 +70,10 @@ impl Recipe {
         let changes = [
             ("whether there is a momentum teacher", had_teacher != has_teacher),
             (
+                "whether there is a predictor",
+                self.has_predictor() != branch.has_predictor(),
+            ),
+            (
                 "whether patches are distilled",
                 self.has_patch_loss() != branch.has_patch_loss(),
             ),
@@ -70,7 +84,7 @@ impl Recipe {
             ),
             (
                 "the kinds of views, each of which has a predictor",
-                has_teacher && kinds_of_views(self) != kinds_of_views(branch),
+                self.has_predictor() && kinds_of_views(self) != kinds_of_views(branch),
             ),
             (
                 "the parameters and buffers of the loss",

@@ -118,6 +118,15 @@ impl<'a> Draft<'a> {
         }
     }
 
+    /// Chooses the value that a key has now.
+    pub(super) fn keep(&mut self, name: &str, reason: &str) {
+        if is_open(&self.layers.origin(name)) {
+            self.layers
+                .origins
+                .insert(name.to_owned(), ValueOrigin::Chosen(reason.to_owned()));
+        }
+    }
+
     /// Chooses a value for pretrained weights. `init.json` records it, too.
     pub(super) fn choose_for_weights<T>(&mut self, key: &Field<T>, value: T, reason: &str) {
         self.choose(key, value, reason);

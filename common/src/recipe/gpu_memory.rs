@@ -137,12 +137,7 @@ impl GpuStep {
             .iter()
             .map(|own| own.shape.iter().product::<i64>() as f64)
             .sum();
-        // A view is scored against the other images, or against prototypes or a queue.
-        let batch = f64::from(training.batch);
-        let sides = state.iter().flat_map(|own| &own.shape).map(|side| *side as f64);
-        let n_scores = sides.fold(views.large as f64 * batch, f64::max) + f64::from(recipe.model.low_dim);
-        let n_rows = batch * (views.large + views.small + views.cutout) as f64;
-        self.loss_bytes = (SCORE_COPIES * n_rows * n_scores + PARAMETER_COPIES * n_state)
+        self.loss_bytes = (SCORE_COPIES * recipe.n_scores(views) + PARAMETER_COPIES * n_state)
             * training.dtype.parameter_bytes();
         self
     }

@@ -87,6 +87,9 @@ impl LossFunction {
     /// A recipe must fit into an environment variable and into a manifest.
     const MOST_BYTES: usize = 48 << 10;
 
+    /// Of the largest tensor that it may compute, which has 4 GiB in float32.
+    pub const MOST_ELEMENTS: f64 = (1 << 30) as f64;
+
     /// With its tensors.
     pub const MOST_FILE_BYTES: u64 = (1 << 30) + Self::MOST_BYTES as u64;
 

@@ -6,7 +6,7 @@ use toml::Value;
 
 use super::layers::Layers;
 use super::validate::{Validator, violation};
-use super::{LossFunction, Recipe, RecipeError, Training, ValueOrigin, key};
+use super::{LossFunction, Method, Recipe, RecipeError, Training, ValueOrigin, key};
 
 const OPTIONS: &str = key::loss_options.key.name;
 
@@ -75,6 +75,33 @@ pub(super) fn settle(
         layers.put(&key, value, &origin);
     }
     Ok(idle)
+}
+
+/// Lets the key `temperature` set the loss's option of that name. A printed recipe has both, and then the option counts.
+pub(super) fn take_temperature(layers: &mut Layers, before: &Layers) -> Option<()> {
+    let name = key::temperature.name;
+    let origin = layers.origin(name);
+    let of_option = layers.origin(&key_of(name));
+    let is_above_option = !of_option.is_users() || origin.precedence() > of_option.precedence();
+    let is_for_loss = origin.precedence() >= layers.origin(key::loss.name).precedence();
+    let has_program = Method::of_name(layers.text(key::loss.name))?.has_program();
+    if !(has_program && origin.is_users() && is_above_option && is_for_loss) {
+        return None;
+    }
+
+    // For a loss with several temperatures, `settle` refuses the option, and lists them.
+    let is_typed = matches!(origin, ValueOrigin::Set(_));
+    let options = LossFunction::parse(layers.text(key::loss_function.name))
+        .ok()?
+        .keys;
+    if options
+        .iter()
+        .any(|(own, _)| own == name || (is_typed && own.ends_with(name)))
+    {
+        layers.put(&key_of(name), layers.value(name)?.clone(), &origin);
+        layers.put(name, before.value(name)?.clone(), &before.origin(name));
+    }
+    Some(())
 }
 
 /// Returns the options that pass from one loss to the next: all to the same program, and to an edited one of the same name those that

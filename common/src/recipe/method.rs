@@ -13,7 +13,10 @@ use std::sync::LazyLock;
 use serde::{Deserialize, Serialize};
 use toml::Table;
 
+use super::layers::leaves;
 use super::{LossFunction, Recipe};
+use crate::network::Model;
+use crate::network::heads::ProjectorKind;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -57,9 +60,9 @@ pub(super) struct About {
     loss: LossKind,
     has_teacher: bool,
     #[serde(default)]
-    pub(super) keys: Table,
+    keys: Table,
     #[serde(default)]
-    pub(super) short_keys: Table,
+    vit_keys: Table,
     #[serde(default)]
     pub(super) bounds: BTreeMap<String, [f64; 2]>,
 }
@@ -112,8 +115,7 @@ impl Method {
         !self.is_custom() && self != Self::Distillation
     }
 
-    /// Whether the state's teacher computes targets for a predictor. If not, it only averages the student's weights, and
-    /// the student has no predictor.
+    /// Whether the state's teacher computes the targets. If not, it only averages the student's weights.
     pub fn has_momentum_teacher(self) -> bool {
         self.about().has_teacher
     }
@@ -148,6 +150,15 @@ impl Method {
         Some(LossFunction::text_of_file(file.as_bytes()).expect("a test reads the programs"))
     }
 
+    /// Returns its published heads, views, norms and options for an encoder. Of two values for a key, the later one counts.
+    pub(super) fn keys(self, model: &Model) -> Vec<(String, toml::Value)> {
+        let mut keys = leaves(&self.about().keys);
+        if model.is_vit() {
+            keys.extend(leaves(&self.about().vit_keys));
+        }
+        keys
+    }
+
     pub(super) fn about(self) -> &'static About {
         &METHODS[&self]
     }
@@ -165,6 +176,17 @@ impl fmt::Display for Method {
 }
 
 impl Recipe {
+    /// A student with a teacher has one even if its loss does not read it, so that a branch can change the loss. Only after DINO's
+    /// projector, which is meant to be the only head, would it be in the way.
+    pub fn has_predictor(&self) -> bool {
+        let has_teacher = self.method().has_momentum_teacher();
+        match self.training.function() {
+            Ok(Some(function)) if function.uses("prediction") || function.uses("predictions") => true,
+            Ok(Some(_)) => has_teacher && self.model.projector_kind != ProjectorKind::Dino,
+            _ => has_teacher,
+        }
+    }
+
     pub fn synchronised_norms(&self) -> SynchronisedNorms {
         let training = &self.training;
         let pretrains = training.linear.is_none();

@@ -1,5 +1,5 @@
 //! Built-in presets, as tables on top of the defaults: the twelve runs of the published tables, the other
-//! published experiment files, runs with more views, runs for trying m2t, and the settings of peers.
+//! published experiment files, other methods, runs with more views, runs for trying m2t, and the settings of peers.
 
 use std::path::Path;
 use std::sync::LazyLock;
@@ -7,13 +7,15 @@ use std::sync::LazyLock;
 use itertools::Itertools;
 use toml::Table;
 
-use super::Recipe;
 use super::error::RecipeError;
+use super::layers::{Layers, leaves};
+use super::{Method, Recipe, ValueOrigin};
 
 /// The name of a recipe that m2t has chosen, in place of a preset's.
 pub(super) const AUTOMATIC: &str = "automatic";
 
 const PRESETS: &str = include_str!("presets.toml");
+const METHODS: &str = include_str!("published_methods.toml");
 const OTHER_FILES: &str = include_str!("other_files.toml");
 const DEMONSTRATIONS: &str = include_str!("demonstrations.toml");
 const MORE_VIEWS: &str = include_str!("more_views.toml");
@@ -22,6 +24,10 @@ const PEERS: &str = include_str!("peers.toml");
 /// Returns the names of the published runs, in the order of the published tables.
 pub fn names() -> Vec<String> {
     parsed(PRESETS).keys().cloned().collect()
+}
+
+pub fn of_methods() -> Vec<String> {
+    parsed(METHODS).keys().cloned().collect()
 }
 
 pub fn demonstrations() -> Vec<String> {
@@ -37,7 +43,14 @@ pub fn of_peers() -> Vec<String> {
 }
 
 pub fn complete_recipes() -> Vec<String> {
-    [names(), with_more_views(), demonstrations(), of_peers()].concat()
+    [
+        names(),
+        of_methods(),
+        with_more_views(),
+        demonstrations(),
+        of_peers(),
+    ]
+    .concat()
 }
 
 /// Returns the keys that a preset sets on top of the defaults.
@@ -46,7 +59,22 @@ pub fn find(name: &str) -> Option<Table> {
         .map(parsed)
         .into_iter();
     let found = tables.find_map(|mut table| table.remove(name));
-    found.and_then(|value| value.try_into().ok())
+    found.map_or_else(|| of_method(name), |value| value.try_into().ok())
+}
+
+fn of_method(name: &str) -> Option<Table> {
+    let own: Table = parsed(METHODS).remove(name)?.try_into().ok()?;
+    let method = Method::of_name(own.get("loss")?.as_str()?)?;
+    let mut model = Recipe::default().model;
+    if let Some(arch) = own.get("arch") {
+        model.arch = arch.clone().try_into().ok()?;
+    }
+
+    let mut layers = Layers::default();
+    for (key, value) in method.keys(&model).into_iter().chain(leaves(&own)) {
+        layers.put(&key, value, &ValueOrigin::Default);
+    }
+    Some(layers.table)
 }
 
 pub(super) fn defaults() -> &'static Table {

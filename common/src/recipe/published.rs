@@ -5,7 +5,7 @@ use itertools::Itertools;
 use super::keys::{Effect, Key};
 use super::presets::IMAGENET_IMAGES;
 use super::resolve::{RecipeSource, resolve};
-use super::{EncoderKind, Recipe, automatic};
+use super::{EncoderKind, Method, Recipe, automatic};
 
 /// Top-1 accuracies on ImageNet in %, by linear evaluation, after 100, 200 and 300 epochs (arXiv 2101.07525).
 const ACCURACIES: [(&str, [f64; 3]); 4] = [
@@ -17,6 +17,18 @@ const ACCURACIES: [(&str, [f64; 3]); 4] = [
 const EPOCHS: [u32; 3] = [100, 200, 300];
 /// The linear evaluation of all these figures.
 const HEAD: &str = "linear_byol";
+/// The same for other methods, each by the linear evaluation of the source that `published_methods.toml` names.
+const OF_METHODS: [(&str, f64); 9] = [
+    ("byol_resnet50", 62.5),
+    ("simclr_resnet50", 64.5),
+    ("moco_v3_resnet50", 68.9),
+    ("swav_resnet50", 72.1),
+    ("barlow_twins_resnet50", 62.9),
+    ("vicreg_resnet50", 63.0),
+    ("dino_resnet50", 68.2),
+    ("dino_vit_small", 74.0),
+    ("lejepa_vit_small", 64.0),
+];
 const IMAGENET_CLASSES: u32 = 1000;
 const IMAGENET_HELD_OUT: u64 = 50_000;
 
@@ -57,18 +69,16 @@ impl PublishedRun {
             return None;
         }
 
-        let mut runs = Vec::new();
+        let mut figures = Vec::from(OF_METHODS.map(|(preset, top1)| (preset.to_owned(), top1)));
         for (machines, accuracies) in ACCURACIES {
-            for (n_epochs, top1) in EPOCHS.into_iter().zip(accuracies) {
-                let preset = format!("{machines}_{n_epochs}e");
-                let differences = differences(recipe, &preset);
-                runs.push(Self {
-                    preset,
-                    top1,
-                    differences,
-                });
-            }
+            let presets = EPOCHS.map(|n_epochs| format!("{machines}_{n_epochs}e"));
+            figures.extend(presets.into_iter().zip(accuracies));
         }
+        let mut runs = Vec::from_iter(figures.into_iter().map(|(preset, top1)| Self {
+            differences: differences(recipe, &preset),
+            preset,
+            top1,
+        }));
 
         // `--set epochs=200` turns one published run into another.
         runs.retain(|run| run.preset == recipe.name || run.differences.len() <= MOST_DIFFERENCES);
@@ -126,7 +136,8 @@ impl LinearResult<'_> {
         let is_imagenet = self.n_samples == [IMAGENET_IMAGES; 2]
             && self.n_held_out == IMAGENET_HELD_OUT
             && linear.classes == IMAGENET_CLASSES;
-        if !is_imagenet || linear.side != EncoderKind::Teacher {
+        let has_same_head = self.pretraining.method() == Method::Momentum2Teacher;
+        if !is_imagenet || !has_same_head || linear.side != EncoderKind::Teacher {
             return None;
         }
 
@@ -194,8 +205,12 @@ mod tests {
 
     #[test]
     fn every_published_preset_is_its_own_row() {
-        for name in presets::names() {
-            let text = described(&recipe(&name, &["seed=3", "teacher_statistics=local"]));
+        for name in [presets::names(), presets::of_methods()].concat() {
+            let statistics = if name.ends_with('e') { "local" } else { "global" };
+            let text = described(&recipe(
+                &name,
+                &["seed=3", &format!("teacher_statistics={statistics}")],
+            ));
             assert!(
                 text.ends_with(&format!("for {name}; this run has the same recipe")),
                 "{text}"

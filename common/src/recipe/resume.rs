@@ -44,11 +44,11 @@ pub fn resume(stored: &Recipe, request: &Request) -> Result<ResolvedRecipe, Reci
     // The warm-up of a timed run is a tenth of a guess, which may exceed the length of its extension.
     if let Length::Epochs(epochs) = given.training.length
         && given.training.length != stored.training.length
-        && given.training.warmup_epochs > epochs
+        && given.training.warmup_epochs > epochs as f64
     {
         follow(
             key::warmup_epochs,
-            (warm_up::a_tenth(epochs) as i64).into(),
+            warm_up::a_tenth(epochs as f64).into(),
             "epochs",
         );
     }

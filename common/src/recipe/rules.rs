@@ -54,6 +54,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) {
     rates::apply(draft);
     views::apply(draft);
     evaluation::apply(draft);
+    method::record_others(draft);
 }
 
 /// Refuses what the rules could not make fit the facts.
@@ -64,6 +65,9 @@ pub(super) fn check(draft: &mut Draft<'_>) -> Checked {
         draft.refuse(key::distill::patch_share, problem)
     } else if let Some((key, problem)) = teacher::misfit(draft) {
         draft.refuse(key, problem)
+    } else if draft.recipe.training.views.small > 0 && view_kinds::lacks_small_size(draft) {
+        let problem = "needs a network that takes smaller images; set it to 0, or give views.small_pixels";
+        draft.refuse(key::views::small, problem)
     } else if rates::lacks_rate(draft) {
         draft.refuse(
             key::optimizer,

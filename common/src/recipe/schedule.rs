@@ -36,6 +36,9 @@ pub struct Schedule {
     pub shape: LearningRateSchedule,
     /// L = lr256 · B / 256.
     pub peak_learning_rate: f64,
+    /// The rate at the end of a cosine, as a share of L.
+    #[serde(default, skip_serializing_if = "super::is_default")]
+    pub final_share: f64,
     /// Steps at which the multistep schedule multiplies the rate by 0.1, ascending.
     pub milestones: Vec<u64>,
     /// m₀, the initial momentum of the teacher's parameters.
@@ -220,16 +223,17 @@ impl Schedule {
         let total = self.planned_steps();
         let warmup = self.warmup_steps as f64;
         let i = self.position(step);
+        let last = peak * self.final_share;
+        let cosine = |angle: f64| last + (peak - last) * (1.0 + angle.cos()) / 2.0;
 
         match self.shape {
             LearningRateSchedule::WarmupCosine if warmup > 0.0 && i <= warmup => {
                 (peak - WARMUP_FLOOR) * i / warmup + WARMUP_FLOOR
             }
             LearningRateSchedule::WarmupCosine => {
-                let angle = half_turn(i - warmup, total.saturating_sub(self.warmup_steps));
-                peak * (1.0 + angle.cos()) / 2.0
+                cosine(half_turn(i - warmup, total.saturating_sub(self.warmup_steps)))
             }
-            LearningRateSchedule::Cosine => peak * (1.0 + half_turn(i, total).cos()) / 2.0,
+            LearningRateSchedule::Cosine => cosine(half_turn(i, total)),
             LearningRateSchedule::Multistep => {
                 let passed = self.milestones.iter().filter(|&&at| at as f64 <= i).count();
                 peak * 0.1f64.powi(i32::try_from(passed).unwrap_or(i32::MAX))
@@ -253,6 +257,7 @@ mod tests {
             warmup_steps: 10,
             shape: course,
             peak_learning_rate: 0.2,
+            final_share: 0.0,
             milestones: vec![60, 80],
             parameter_momentum: 0.99,
             final_parameter_momentum: 1.0,

@@ -3,6 +3,7 @@
 use super::{
     Distillation, Dtype, LossTensor, Method, Model, Recipe, RecipeError, TeacherStatistics, ViewKinds,
 };
+use crate::network::heads::ProjectorKind;
 
 /// More than the name, shape and position of a tensor take in the file's header.
 const HEADER_BYTES_A_TENSOR: u64 = 160;
@@ -44,11 +45,27 @@ impl Counts {
         self.and_normalised(0, n_inputs).and_plain(n_weights)
     }
 
-    /// Adds a projector or a predictor.
-    fn and_head(self, n_inputs: u64, model: &Model) -> Self {
-        let hidden = u64::from(model.hidden_dim);
-        let first = self.and_normalised((n_inputs + 1) * hidden, hidden);
-        first.and_plain((hidden + 1) * u64::from(model.low_dim))
+    fn and_projector(mut self, model: &Model) -> Self {
+        let [hidden, low] = [model.hidden_dim, model.low_dim].map(u64::from);
+        let inputs = [model.feature_width().unsigned_abs(), hidden].into_iter();
+        for n_inputs in inputs.take((model.projector_layers as usize).saturating_sub(1)) {
+            self = match model.projector_kind {
+                ProjectorKind::Dino => self.and_plain((n_inputs + 1) * hidden),
+                ProjectorKind::Byol | ProjectorKind::Simclr => {
+                    self.and_normalised((n_inputs + 1) * hidden, hidden)
+                }
+            };
+        }
+        match model.projector_kind {
+            ProjectorKind::Simclr => self.and_normalised((hidden + 1) * low, low),
+            ProjectorKind::Byol | ProjectorKind::Dino => self.and_plain((hidden + 1) * low),
+        }
+    }
+
+    fn and_predictor(self, model: &Model) -> Self {
+        let [hidden, low] = [model.hidden_dim, model.low_dim].map(u64::from);
+        self.and_normalised((low + 1) * hidden, hidden)
+            .and_plain((hidden + 1) * low)
     }
 }
 
@@ -132,7 +149,8 @@ impl Recipe {
             return [heads, Counts::default()];
         }
 
-        let both = student_and_teacher(model, self.method(), &self.training.views);
+        let n_predictors = usize::from(self.has_predictor()) * self.view_groups().len();
+        let both = student_and_teacher(model, n_predictors);
         if self.has_patch_loss() {
             both.map(|counts| counts.and_patch_head(model))
         } else {
@@ -143,7 +161,8 @@ impl Recipe {
 
 /// Returns the number of parameters that `method` trains, with those of the heads.
 pub(super) fn n_parameters(model: &Model, method: Method, views: &ViewKinds) -> u64 {
-    student_and_teacher(model, method, views)[0].n_parameters
+    let n_predictors = usize::from(method.has_momentum_teacher()) * views.groups(0).len();
+    student_and_teacher(model, n_predictors)[0].n_parameters
 }
 
 pub(super) fn n_encoder_parameters(model: &Model) -> u64 {
@@ -170,19 +189,9 @@ fn encoder(model: &Model) -> Counts {
     encoder
 }
 
-fn student_and_teacher(model: &Model, method: Method, views: &ViewKinds) -> [Counts; 2] {
-    let mut teacher = encoder(model).and_head(model.feature_width().unsigned_abs(), model);
-    if model.projector_layers == 3 {
-        let hidden = u64::from(model.hidden_dim);
-        teacher = teacher.and_normalised((hidden + 1) * hidden, hidden);
-    }
-
-    let n_predictors = if method.has_momentum_teacher() {
-        views.groups(0).len()
-    } else {
-        0
-    };
-    let student = (0..n_predictors).fold(teacher, |counts, _| counts.and_head(model.low_dim.into(), model));
+fn student_and_teacher(model: &Model, n_predictors: usize) -> [Counts; 2] {
+    let teacher = encoder(model).and_projector(model);
+    let student = (0..n_predictors).fold(teacher, |counts, _| counts.and_predictor(model));
     [student, teacher]
 }
 

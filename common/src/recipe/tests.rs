@@ -145,9 +145,9 @@ fn a_file_with_only_a_base_is_that_preset() {
 }
 
 #[test]
-fn the_defaults_have_at_most_122_keys() {
+fn the_defaults_have_at_most_127_keys() {
     let recipe = meant("", &[]).unwrap();
-    assert!(recipe.keys().len() <= 122, "{}", recipe.keys().len());
+    assert!(recipe.keys().len() <= 127, "{}", recipe.keys().len());
     assert_eq!(recipe.run.replaced_limit, REPLACED_LIMIT);
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::keys::{Key, keys};
 use super::method::LossKind;
@@ -11,9 +11,11 @@ use super::{
     Distillation, LinearHead, LossSees, Method, Recipe, StudentNormKind, TeacherNormKind, ViewKinds,
     WarmStart, key,
 };
+use crate::network::heads::ProjectorKind;
 
 pub(super) mod network {
     use super::keys;
+    use crate::network::heads::ProjectorKind;
     use crate::network::{Arch, BackboneSummary, Model, Stem};
 
     keys! {
@@ -31,6 +33,9 @@ pub(super) mod network {
             low_dim: u32 = 256 => OF_STATE, bounds: 1.0..=65_536.0, in_head: Unused;
             /// Linear layers of the projector.
             projector_layers: u32 = 2 => OF_STATE, bounds: 2.0..=3.0, in_head: Unused;
+            /// "byol": BatchNorm and ReLU after each hidden layer of the projector; "simclr": BatchNorm after its last layer too;
+            /// "dino": GELU, and no BatchNorm.
+            projector_kind: ProjectorKind = ProjectorKind::Byol => OF_STATE, in_head: Unused;
             /// Describes the network of a backbone file. --init fills it in, and sets arch = "backbone".
             backbone: Option<Box<BackboneSummary>> = None => OF_STATE, effect: Effect::Nothing, in_head: Given;
         }
@@ -92,8 +97,9 @@ keys! {
         initial_loss_scale: u64 = 65_536 => OF_STATE, bounds: 1.0..=1e12, effect: Effect::Rounding, acts_once: true,
             idle: |it| key::dtype.when(it.training.dtype != Dtype::Float16);
 
-        /// Epochs of linear warm-up; at most `epochs`.
-        warmup_epochs: u64 = 10 => OF_SCHEDULE,
+        /// Epochs of linear warm-up, such as 10 or 0.5; at most `epochs`.
+        #[serde(serialize_with = "whole_if_possible")]
+        warmup_epochs: f64 = 10.0 => OF_SCHEDULE, bounds: 0.0..=1e9,
             idle: |it| key::lr_schedule.when(it.training.lr_schedule != LearningRateSchedule::WarmupCosine);
         /// warmup_cosine, cosine, multistep (×0.1 at each of `milestones`).
         lr_schedule: LearningRateSchedule = LearningRateSchedule::WarmupCosine => OF_SCHEDULE;
@@ -102,6 +108,11 @@ keys! {
             idle: |it| key::lr_schedule.when(it.training.lr_schedule != LearningRateSchedule::Multistep);
         /// Peak learning rate for a batch of 256; scaled by batch / 256.
         lr256: f64 = 0.05 => OF_SCHEDULE, bounds: 0.0..=1e6;
+        /// The learning rate at the end of a cosine schedule, as a share of the peak.
+        final_lr_share: f64 = 0.0 => OF_SCHEDULE, bounds: SHARE,
+            idle: |it| key::lr_schedule.when(it.training.lr_schedule == LearningRateSchedule::Multistep);
+        /// LARS and LARC only: the learning rate of biases and norms, as a share of the usual one.
+        vector_lr_share: f64 = 1.0 => OF_METHOD, bounds: 0.0..=100.0, continued: WithOptimizer, idle: without_trust;
         /// The projector's learning rate, as a share of that of the predictor; 0 keeps its random weights.
         projector_lr_share: f64 = 1.0 => OF_METHOD, bounds: 0.0..=100.0, in_head: Unused;
 
@@ -117,10 +128,10 @@ keys! {
         /// The images that InfoNCE or a loss function compares: "batch", all of the step; "rank", only one rank's, which needs no
         /// exchange.
         loss_sees: LossSees = LossSees::Batch => OF_METHOD, idle: |it| key::loss.when(it.method().kind() == LossKind::Distance);
-        /// Of infonce and infonce_student.
+        /// Of infonce and infonce_student. For a loss with an option of this name, it sets loss_options.temperature.
         temperature: f64 = 0.2 => OF_METHOD, bounds: 1e-3..=1e3, idle: |it| key::loss.when(it.method().kind() != LossKind::InfoNce);
 
-        /// sgd, lars, adamw, muon (the last two need a far lower rate, such as lr256 = 0.003).
+        /// sgd; lars; larc, which is the LARS of lightly and apex; adamw, muon (the last two need a far lower rate, such as lr256 = 0.003).
         optimizer: OptimizerKind = OptimizerKind::Sgd => OF_METHOD;
         /// Momentum of the optimizer; β₁ of AdamW; with Muon, both.
         momentum: f64 = 0.9 => OF_METHOD, bounds: SHARE, continued: WithOptimizer;
@@ -128,14 +139,18 @@ keys! {
         adam_beta2: f64 = 0.999 => OF_METHOD, bounds: 0.0..=0.999_999, idle: |it| key::optimizer.when(!it.training.optimizer.has_adamw());
         /// Weight decay of the optimizer.
         weight_decay: f64 = 1e-4 => OF_METHOD, bounds: SHARE, continued: WithOptimizer;
-        /// "weights": AdamW exempts norms, biases, tokens and positions; "matrices": AdamW and LARS exempt all parameters with one
+        /// Factor by which the weight decay grows over the run, along a cosine.
+        weight_decay_growth: f64 = 1.0 => OF_METHOD, bounds: 0.0..=1e3, continued: WithOptimizer,
+            idle: |it| key::weight_decay.when(it.training.weight_decay == 0.0);
+        /// "weights": AdamW exempts norms, biases, tokens and positions; "matrices": every optimizer exempts the parameters with one
         /// dimension.
         weight_decay_on: WeightDecayOn = WeightDecayOn::All => OF_METHOD, idle: without_exemptions;
-        /// Largest L2 norm of the whole gradient; 0: no clipping.
+        /// Largest L2 norm of the gradient; 0: no clipping.
         clip_grad_norm: f64 = 0.0 => OF_METHOD, bounds: 0.0..=1e6;
-        /// LARS only.
-        trust_coefficient: f64 = 0.001 => OF_METHOD, bounds: 0.0..=1e6, continued: WithOptimizer,
-            idle: |it| key::optimizer.when(it.training.optimizer != OptimizerKind::Lars);
+        /// true: that limit applies to the gradient of each parameter, as in DINO, instead of to the whole.
+        clip_each_parameter: bool = false => OF_METHOD, idle: |it| key::clip_grad_norm.when(it.training.clip_grad_norm == 0.0);
+        /// LARS and LARC only.
+        trust_coefficient: f64 = 0.001 => OF_METHOD, bounds: 0.0..=1e6, continued: WithOptimizer, idle: without_trust;
 
         /// Initial momentum of the teacher's parameters.
         parameter_momentum: f64 = 0.99 => OF_METHOD, bounds: SHARE, in_head: Unused;
@@ -143,13 +158,13 @@ keys! {
         final_parameter_momentum: f64 = 1.0 => OF_METHOD, bounds: SHARE, in_head: Unused;
         /// Initial weight of the batch in the teacher's statistics, which falls to 0 along a cosine; 1 as published.
         statistics_momentum: f64 = 1.0 => OF_METHOD, bounds: SHARE, in_head: Unused,
-            idle: |it| without_teacher(it).or(key::teacher_norm.when(it.training.teacher_norm != TeacherNormKind::Momentum));
+            idle: |it| without_teacher_norms(it).or(key::teacher_norm.when(it.training.teacher_norm != TeacherNormKind::Momentum));
         /// The teacher's BatchNorm: "momentum" blends the batch's statistics with their history; "batch" takes the rank's alone, which
         /// is BYOL; "synchronised" takes those of all ranks.
-        teacher_norm: TeacherNormKind = TeacherNormKind::Momentum => OF_METHOD, in_head: Unused, idle: without_teacher;
+        teacher_norm: TeacherNormKind = TeacherNormKind::Momentum => OF_METHOD, in_head: Unused, idle: without_teacher_norms;
         /// The student's BatchNorm: "batch" takes the statistics of each rank; "synchronised" takes those of all ranks, like PyTorch's
         /// SyncBatchNorm.
-        student_norm: StudentNormKind = StudentNormKind::Batch => OF_METHOD, in_head: Unused;
+        student_norm: StudentNormKind = StudentNormKind::Batch => OF_METHOD, in_head: Unused, idle: without_norms;
         /// Running statistics: "global" for all ranks; "local" for each rank, as published.
         teacher_statistics: TeacherStatistics = TeacherStatistics::Global => OF_STATE;
 
@@ -190,6 +205,10 @@ impl Training {
     /// Returns b = B / world, the images of a rank in a step. It is also the size of a BatchNorm group.
     pub fn batch_per_rank(&self) -> u32 {
         self.batch.checked_div(self.world).unwrap_or(0)
+    }
+
+    pub(super) fn warmup_steps(&self, steps_per_epoch: u64) -> u64 {
+        (self.warmup_epochs * steps_per_epoch as f64).round() as u64
     }
 
     pub fn drops_tokens(&self) -> bool {
@@ -246,10 +265,12 @@ impl Dtype {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OptimizerKind {
-    /// SGD with momentum, and weight decay on every parameter.
+    /// SGD with momentum.
     Sgd,
     /// Layer-wise adaptive rates, for large batches.
     Lars,
+    /// SGD on gradients that are scaled as in LARS, for every parameter that decays.
+    Larc,
     /// A rate for each weight, and decoupled weight decay.
     AdamW,
     /// Orthogonalised momentum for the encoder's matrices, and AdamW for the other parameters.
@@ -260,7 +281,7 @@ impl OptimizerKind {
     /// Returns the names of its buffers in a checkpoint. Each has the layout of the parameters, and starts with zeros.
     pub fn buffers(self) -> &'static [&'static str] {
         match self {
-            Self::Sgd | Self::Lars => &["momentum"],
+            Self::Sgd | Self::Lars | Self::Larc => &["momentum"],
             Self::AdamW | Self::Muon => &["momentum", "momentum.square"],
         }
     }
@@ -278,7 +299,7 @@ pub enum WeightDecayOn {
     All,
     /// The weights of convolutions and linear layers, but not norms, biases, tokens and positions.
     Weights,
-    /// All parameters with more than one dimension. LARS follows only this value.
+    /// All parameters with more than one dimension. SGD, LARS and LARC follow only this value.
     Matrices,
 }
 
@@ -355,15 +376,35 @@ fn without_program(recipe: &Recipe) -> Option<&'static Key> {
     key::loss.when(!recipe.method().has_program())
 }
 
-fn without_teacher(recipe: &Recipe) -> Option<&'static Key> {
+fn without_teacher_norms(recipe: &Recipe) -> Option<&'static Key> {
     let of_distillation = key::distill::digest.when(recipe.training.distill.is_some());
-    of_distillation.or(key::loss.when(recipe.method().has_own_targets()))
+    let of_loss = key::loss.when(recipe.method().has_own_targets());
+    of_distillation.or(of_loss).or(without_norms(recipe))
+}
+
+fn without_norms(recipe: &Recipe) -> Option<&'static Key> {
+    let is_plain = recipe.model.projector_kind == ProjectorKind::Dino && !recipe.model.has_batch_norm();
+    key::projector_kind.when(is_plain && !recipe.has_predictor())
 }
 
 fn without_exemptions(Recipe { training, .. }: &Recipe) -> Option<&'static Key> {
-    key::optimizer.when(match training.optimizer {
-        OptimizerKind::Sgd => true,
-        OptimizerKind::Lars => training.weight_decay_on != WeightDecayOn::Matrices,
-        OptimizerKind::AdamW | OptimizerKind::Muon => false,
-    })
+    key::optimizer
+        .when(!training.optimizer.has_adamw() && training.weight_decay_on != WeightDecayOn::Matrices)
+}
+
+fn without_trust(Recipe { training, .. }: &Recipe) -> Option<&'static Key> {
+    key::optimizer.when(!matches!(
+        training.optimizer,
+        OptimizerKind::Lars | OptimizerKind::Larc
+    ))
+}
+
+/// Digests and stored recipes have a whole number of epochs without a point.
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
+fn whole_if_possible<S: Serializer>(number: &f64, serializer: S) -> Result<S::Ok, S::Error> {
+    if number.fract() == 0.0 {
+        serializer.serialize_i64(*number as i64)
+    } else {
+        serializer.serialize_f64(*number)
+    }
 }

@@ -71,6 +71,8 @@ pub struct View {
 
 impl ViewKinds {
     pub const MOST_OF_A_KIND: usize = 8;
+    /// The reason for which a method does without its small views.
+    pub const NO_SMALL_SIZE: &str = "the network takes no smaller images";
     pub const MOST: usize = 3 * Self::MOST_OF_A_KIND;
 
     pub fn are_two(&self) -> bool {

@@ -11,7 +11,7 @@ use super::resolved::{ResolvedEntry, ResolvedRecipe, ValueOrigin};
 use super::validate::{Checked, Validator};
 use super::{
     Dtype, Inputs, Length, LossKind, Method, OptimizerKind, Recipe, Reduction, TeacherStatistics, Training,
-    WeightDecayOn, WholeRanks, Windows, diagnostics, key, loss_function, loss_options, presets,
+    WholeRanks, Windows, diagnostics, key, loss_function, loss_options, presets,
 };
 use crate::network::{Arch, BackboneSummary, PUBLISHED_CHANNELS, Stem};
 use crate::recipe::schedule::LearningRateSchedule;
@@ -29,6 +29,7 @@ pub(super) fn typed(layers: &Layers) -> Result<Recipe, RecipeError> {
 
 /// Fails with the first key or value that is wrong. Keys without an effect get the values that they had `before` the request.
 pub(super) fn finish(mut layers: Layers, name: &str, before: &Layers) -> Result<ResolvedRecipe, RecipeError> {
+    loss_options::take_temperature(&mut layers, before);
     let given = typed(&layers)?;
     let mut idle = loss_options::settle(&mut layers, &given, &diagnostics::read(before)?)?;
     let given = typed(&layers)?;
@@ -248,11 +249,19 @@ impl Recipe {
         } else if training.drops_tokens() && !self.model.is_vit() {
             let problem = "needs a built-in or pretrained ViT, because other networks and modules take all pixels; leave out the key";
             check.refuse(key::drop_tokens, &[key::arch], problem)
+        } else if self.ignores_small_weight() && check.0.origin(key::views::small_weight.name).is_users() {
+            let problem = "has no effect on a loss that takes all views at once; leave out the key";
+            check.refuse(key::views::small_weight, &[key::loss], problem)
         } else if training.loss == Method::Distillation && training.distill.is_none() {
             check.refuse(key::loss, &[], "needs a teacher; give it with --distill")
         } else {
             Ok(())
         }
+    }
+
+    fn ignores_small_weight(&self) -> bool {
+        let function = self.training.function().ok().flatten();
+        self.training.views.small_weight != 1.0 && function.is_some_and(|own| own.takes_all_views())
     }
 
     fn check_method(&self, check: &Validator<'_>) -> Checked {
@@ -271,13 +280,11 @@ impl Recipe {
             check.refuse(key, &[], problem)
         } else if let Err(problem) = self.check_function() {
             check.refuse(key::loss_function, &[key::loss, key::loss_sees], problem)
-        } else if training.optimizer == OptimizerKind::Sgd
-            && training.weight_decay_on == WeightDecayOn::Matrices
-        {
+        } else if training.optimizer == OptimizerKind::Muon && training.clip_each_parameter {
             check.refuse(
-                key::weight_decay_on,
+                key::clip_each_parameter,
                 &[key::optimizer],
-                "needs AdamW or LARS; write \"all\"",
+                "does not work with Muon; set it to false",
             )
         } else if training.optimizer.has_adamw() && training.momentum >= 1.0 {
             check.refuse(
@@ -387,11 +394,11 @@ impl Recipe {
             return Ok(());
         };
         match lr_schedule {
-            LearningRateSchedule::WarmupCosine if warmup_epochs > epochs => {
+            LearningRateSchedule::WarmupCosine if *warmup_epochs > *epochs as f64 => {
                 let problem = format!(
                     "is longer than the run of {}; lower warmup_epochs, for example to {}, or train longer",
                     check.cite(key::epochs),
-                    epochs / 10
+                    *epochs as f64 / 10.0
                 );
                 check.refuse(key::warmup_epochs, &[key::epochs, key::lr_schedule], problem)
             }

@@ -3,6 +3,8 @@
 
 use toml::{Table, Value};
 
+use crate::recipe::Method;
+
 /// The nested form left these keys out at these values, whatever the defaults are today.
 const OMITTED: &str = r#"
 projector_layers = 2
@@ -134,6 +136,7 @@ fn flatten(recipe: &mut Table) {
 
 /// Replaces retired keys and values by their successors, if they have any.
 pub fn keys(table: &mut Table) {
+    keep_printed_method(table);
     for key in DROPPED {
         take(table, key);
     }
@@ -179,6 +182,22 @@ pub fn keys(table: &mut Table) {
         if run.get("weights_pixels") == Some(&0.into()) {
             run.remove("weights_pixels");
         }
+    }
+}
+
+/// A recipe that release 0.18 printed has a method's name, and lacks the keys that the name would now set.
+fn keep_printed_method(table: &mut Table) {
+    let name = table
+        .get("loss_function")
+        .and_then(Value::as_str)
+        .unwrap_or_default();
+    let Some(method) = Method::of_name(name).filter(|_| table.contains_key("augment_on")) else {
+        return;
+    };
+    table.entry("projector_kind").or_insert("byol".into());
+    table.entry("student_norm").or_insert("batch".into());
+    if method == Method::Dino {
+        take(table, "loss_options.teacher_momentum");
     }
 }
 

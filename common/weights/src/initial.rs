@@ -98,6 +98,7 @@ fn value(parameter: &Parameter, stream: &mut RandomStream) -> f64 {
         }
         ParameterRole::Linear => uniform(stream, shape[1]),
         ParameterRole::LinearBias { fan_in } => uniform(stream, fan_in),
+        ParameterRole::DinoWeight => 0.02 * stream.normal(),
         ParameterRole::ClassifierWeight => 0.01 * stream.normal(),
         ParameterRole::NormWeight => 1.0,
         // It may be a factor or an exponent, where 0 would hide a branch.

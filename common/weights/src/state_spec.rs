@@ -74,7 +74,7 @@ impl StateSpec {
             .or(backbone.cloned())
             .ok_or(NoBackbone)?;
         let heads = heads_of(recipe, &network);
-        spec.layout = if recipe.method().has_momentum_teacher() {
+        spec.layout = if recipe.has_predictor() {
             heads.layout
         } else {
             heads.without_predictor

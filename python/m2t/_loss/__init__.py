@@ -25,9 +25,9 @@ def save_loss(
 
     `loss` is a function, a module, or the class of a module, whose constructor may take `low_dim` and `feature_dim`.
     Its parameters name what it needs: `features`, `projection`, `prediction` and `target` of a pair of views, or
-    `projections`, `predictions` and `targets` of all views, and `progress`. Numbers with a default become keys of
-    the recipe. It returns a dict of scalar terms, whose sum is minimised. Its parameters and buffers become a part of
-    the run, and `loss` itself stays as it is.
+    `projections`, `predictions` and `targets` of all views, `progress` and `teacher_momentum`. Numbers with a default
+    become keys of the recipe. It returns a dict of scalar terms, whose sum is minimised. A term without a gradient is
+    only logged. Its parameters and buffers become a part of the run, and `loss` itself stays as it is.
 
     The file works for any sizes. The keywords matter only for a loss that fixes a size, as `len(x)`, `math.sqrt(width)`
     and a loop over the views do.

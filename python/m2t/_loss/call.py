@@ -180,6 +180,9 @@ class Recording:
                 shape = [*views, numbers["images"], numbers["feature_dim" if name == "features" else "low_dim"]]
                 inputs[name] = torch.empty([] if name == "progress" else shape, dtype=torch.float32)
                 recorder.graph.bind(inputs[name], recorder.graph(name))
+            elif name == "teacher_momentum" and parameter.default is parameter.empty:
+                inputs[name] = torch.empty([], dtype=torch.float32)
+                recorder.graph.bind(inputs[name], recorder.graph(name))
             elif name == "large_views" or any(name == key.name for key in self.plan.keys):
                 inputs[name] = numbers[name]
             elif parameter.default is parameter.empty and parameter.kind != parameter.VAR_KEYWORD:

@@ -24,7 +24,7 @@ from .variables import Surroundings
 _MOST_BYTES = (48 << 10) - 80
 # Each round of the search finds at least one more tensor of the state, and usually all.
 _MOST_ROUNDS = 8
-_OF_VERSION_2 = re.compile(r"^(key|forward|views|progress|uniform|det|sinc)\b", re.MULTILINE)
+_OF_VERSION_2 = re.compile(r"^(key|forward|views|progress|teacher_momentum|uniform|det|sinc)\b", re.MULTILINE)
 
 
 def content(loss: Callable[..., Any], name: str, sizes: Mapping[str, int]) -> bytes:

@@ -1,7 +1,5 @@
 """DINO (Caron et al. 2021, arXiv 2104.14294): match a momentum teacher's centred, sharpened distribution."""
 
-import math
-
 import torch
 from torch import Tensor, nn
 from torch.nn import functional as F
@@ -15,7 +13,8 @@ class Dino(nn.Module):
 
     def __init__(self, low_dim: int, n_prototypes: int = 4096) -> None:
         super().__init__()
-        self.prototypes = nn.Parameter(0.02 * torch.randn(n_prototypes, low_dim))
+        # The rows of a new nn.Linear have this length.
+        self.prototypes = nn.Parameter(F.normalize(torch.randn(n_prototypes, low_dim)) / 3**0.5)
         self.register_buffer("teacher_prototypes", self.prototypes.detach().clone())
         self.register_buffer("centre", torch.zeros(n_prototypes))
 
@@ -24,19 +23,21 @@ class Dino(nn.Module):
         projections: Tensor,
         targets: Tensor,
         progress: Tensor,
+        teacher_momentum: Tensor,
         student_temperature: float = 0.1,
         teacher_temperature: float = 0.04,
         centre_momentum: float = 0.9,
-        teacher_momentum: float = 0.99,
         frozen_share: float = 0.01,
     ) -> dict[str, Tensor]:
-        prototypes = torch.where(progress < frozen_share, self.prototypes.detach(), self.prototypes)
-        student = F.normalize(projections, dim=2) @ F.normalize(prototypes).T  # [views, images, prototypes]
-        teacher = F.normalize(targets, dim=2) @ F.normalize(self.teacher_prototypes).T
+        self.teacher_prototypes = self.teacher_prototypes.lerp(self.prototypes.detach(), 1 - teacher_momentum)
+        teacher = F.normalize(targets, dim=2) @ F.normalize(self.teacher_prototypes).T  # [views, images, prototypes]
         sharpened = ((teacher - self.centre) / teacher_temperature).softmax(2)
-        entropies = -products((student / student_temperature).log_softmax(2), sharpened)
-
         self.centre = self.centre.lerp(teacher.mean((0, 1)), 1 - centre_momentum)
-        weight = (1 - teacher_momentum) * (1 + (math.pi * progress).cos()) / 2
-        self.teacher_prototypes = self.teacher_prototypes.lerp(self.prototypes.detach(), weight)
-        return {"cross_entropy": mean_of_pairs(entropies)}
+
+        prototypes = torch.where(progress < frozen_share, self.prototypes.detach(), self.prototypes)
+        student = F.normalize(projections, dim=2) / student_temperature @ F.normalize(prototypes).T
+        return {
+            "cross_entropy": mean_of_pairs(-products(student.log_softmax(2), sharpened)),
+            # Near 0 or near the logarithm of the number of prototypes, the teacher has collapsed.
+            "teacher_entropy": -(sharpened * sharpened.clamp_min(1e-30).log()).sum(2).mean(),
+        }

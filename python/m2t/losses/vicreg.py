@@ -19,9 +19,10 @@ class Vicreg(nn.Module):
         distances = (projections[:, None] - projections[:large_views]).square().mean((2, 3))
 
         centred = projections - projections.mean(1, keepdim=True)
-        covariances = centred.transpose(1, 2) @ centred / (n_images - 1)  # [views, d, d]
-        variances = covariances.diagonal(0, 1, 2)
-        off_diagonal = covariances.square().sum((1, 2)) - variances.square().sum(1)
+        variances = centred.square().sum(1) / (n_images - 1)
+        # The squares of a [d, d] covariance have the same sum as those of this [images, images] matrix.
+        grams = centred @ centred.transpose(1, 2) / (n_images - 1)
+        off_diagonal = grams.square().sum((1, 2)) - variances.square().sum(1)
         return {
             "invariance": invariance * mean_of_pairs(distances),
             "variance": variance * F.relu(1 - (variances + 1e-4).sqrt()).mean(),

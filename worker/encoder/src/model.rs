@@ -19,8 +19,8 @@ use m2t_common::network::layout::Parameter;
 use m2t_common::recipe::{CpuKernels, Recipe};
 use m2t_torch::stream::constant;
 use m2t_weights::state_spec::{StateSpec, heads_of};
-use tch::Tensor;
 use tch::kind::Element;
+use tch::{Kind, Tensor};
 
 use encoder::{Dropped, GraphEncoder};
 use product::operand;
@@ -32,6 +32,8 @@ pub use product::linear;
 pub struct Networks {
     pub heads: Heads,
     encoder: GraphEncoder,
+    /// Of the state.
+    kind: Kind,
 }
 
 impl Networks {
@@ -41,6 +43,7 @@ impl Networks {
         let encoder = GraphEncoder::new(Arc::clone(network), recipe.training.cpu_kernels);
         Self {
             heads: heads_of(recipe, network),
+            kind: crate::state::kind(recipe),
             encoder: if recipe.has_patch_loss() {
                 encoder.with_map()
             } else {
@@ -53,9 +56,9 @@ impl Networks {
         self.encoder.network()
     }
 
-    /// Returns the output of a head in the kind of the state, which the weights of a norm keep.
-    pub fn widened(&self, output: &Tensor, weights: &[Tensor]) -> Tensor {
-        output.to_kind(weights[self.heads.projector.norm.weight.0].kind())
+    /// Returns the output of a head in the kind of the state.
+    pub fn widened(&self, output: &Tensor) -> Tensor {
+        output.to_kind(self.kind)
     }
 
     /// Returns the projection [B, z], of unit length, in the kind of the state.
@@ -72,7 +75,7 @@ impl Networks {
         norm: &mut impl Normalise,
     ) -> Tensor {
         let projection = head::forward(self.heads.projector, features, weights, norm);
-        unit(&self.widened(&projection, weights))
+        unit(&self.widened(&projection))
     }
 
     /// Returns the features [B, d], the projection [B, z] and a prediction for each patch [B·s·s, p]. The last two have unit length
@@ -87,7 +90,7 @@ impl Networks {
         let projection = head::forward(self.heads.projector, &encoded.features, weights, norm);
         let patches = head::predict_patches(&self.heads.patches, &encoded.map, weights, norm);
         let [projection, patches] =
-            [projection, patches.flatten(0, 2)].map(|rows| unit(&self.widened(&rows, weights)));
+            [projection, patches.flatten(0, 2)].map(|rows| unit(&self.widened(&rows)));
         [encoded.features, projection, patches]
     }
 
@@ -215,6 +218,7 @@ mod tests {
             hidden_dim: 4096,
             low_dim: 256,
             projector_layers: 2,
+            projector_kind: m2t_common::network::heads::ProjectorKind::Byol,
             backbone: None,
         }
     }

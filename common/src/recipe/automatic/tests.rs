@@ -188,7 +188,7 @@ fn a_key_of_the_user_stays_and_the_others_follow_it() {
             odd.training.batch_per_rank(),
             odd.training.warmup_epochs
         ),
-        (3, 33, 3)
+        (3, 33, 3.0)
     );
     assert_eq!(chosen(&four, "world=3").global_batch(), 63);
     let epochs = |sets| match chosen(&laptop(3409), sets).training.length {
@@ -411,21 +411,50 @@ fn a_pretrained_vit_warms_up_at_a_large_batch_and_keeps_its_rate() {
             .training
     };
 
-    assert_eq!([chosen(64).warmup_epochs, chosen(2048).warmup_epochs], [0, 2]);
+    assert_eq!([chosen(64).warmup_epochs, chosen(2048).warmup_epochs], [0.0, 2.0]);
     assert!((8.0 * chosen(2048).lr256 / 2.828e-3 - 1.0).abs() < 0.02);
 }
 
 #[test]
-fn a_method_by_name_gets_few_prototypes_only_on_cpus_and_keeps_the_users() {
+fn a_method_by_name_is_scaled_to_the_data_and_keeps_the_users_sizes() {
     let mut situation = laptop(5000);
-    let on_cpus = chosen(&situation, "loss_function=dino").keys();
-    assert_eq!(on_cpus["loss_options.n_prototypes"], 128);
-    assert_eq!(on_cpus["initial_blocks"], "dirac");
+    let small = chosen(&situation, "loss_function=dino").keys();
+    assert_eq!(small["loss_options.n_prototypes"], 256);
+    assert_eq!(small["loss_options.frozen_share"], 0.01);
+    assert_eq!([&small["hidden_dim"], &small["views.small"]], [1024, 4]);
+    assert_eq!(small["student_norm"], "synchronised");
 
-    let given = chosen(&situation, "loss_function=dino loss_options.n_prototypes=512");
-    assert_eq!(given.keys()["loss_options.n_prototypes"], 512);
+    let given = chosen(&situation, "loss_function=dino loss_options.n_prototypes=4096");
+    assert_eq!(given.keys()["loss_options.n_prototypes"], 4096);
 
+    situation = laptop(1_281_167);
     situation.processor = Processor::Gpu;
-    let on_gpus = chosen(&situation, "loss_function=dino").keys();
-    assert_eq!(on_gpus["loss_options.n_prototypes"], 4096);
+    let large = chosen(&situation, "loss_function=dino steps=250000").keys();
+    assert_eq!(large["loss_options.n_prototypes"], 65_536);
+    assert_eq!([&large["hidden_dim"], &large["views.small"]], [2048, 6]);
+    assert_eq!(large["parameter_momentum"], 0.996);
+}
+
+#[test]
+fn published_methods_share_their_colours_and_first_weights() {
+    let shared = |name: &str| {
+        let mut keys = chosen(&laptop(5000), &format!("loss={name}")).keys();
+        keys.retain(|key, _| key.starts_with("augment.") || key.starts_with("initial_"));
+        keys
+    };
+    for method in Method::all().filter(|method| method.program().is_some()) {
+        assert_eq!(shared(&method.name()), shared("infonce_student"), "{method}");
+    }
+}
+
+#[test]
+fn a_run_of_one_epoch_warms_up_for_a_tenth_of_its_steps() {
+    for (length, n_steps) in [("epochs=1", 100), ("epochs=2", 200), ("steps=300", 30)] {
+        let recipe = chosen(&laptop(64_000), &format!("batch=64 kept_out=0 {length}"));
+        assert_eq!(
+            recipe.plan(64_000).unwrap().schedule.warmup_steps,
+            n_steps,
+            "{length}"
+        );
+    }
 }

@@ -35,7 +35,7 @@ automatic steps=40000 | 50000 laptop | loss=infonce_student batch=128 weight_dec
 automatic steps=40000 loss=distance | 50000 laptop | lr256=0.15 weight_decay=0.0005 warmup_epochs=5 initial_blocks=random
 automatic batch=99 epochs=30 | 3409 server | world=3 pixels=128 dtype=bfloat16 warmup_epochs=3 run.loader_threads=4
 automatic optimizer=adamw | 3409 laptop | loss=infonce_student lr256=0.004 projector_lr_share=1.0 parameter_momentum=0.0 augment.hue=0.1
-automatic loss=infonce | 3409 laptop | optimizer=adamw weight_decay=0.05 encoder_lr_share=1.0 parameter_momentum=0.9
+automatic loss=infonce | 3409 laptop | optimizer=adamw weight_decay=0.05 encoder_lr_share=1.0 parameter_momentum=0.9644
 automatic optimizer=adamw loss=distance | 3409 laptop | loss=momentum2_teacher lr256=0.003 encoder_lr_share=1.0
 automatic | 3409 laptop | optimizer=muon lr256=0.006 projector_lr_share=0.2 momentum=0.9 weight_decay=0.05
 automatic steps=100 | 3409 laptop | optimizer=muon lr256=0.004
@@ -108,7 +108,7 @@ demo | 6 | batch=6 world=3
 demo --world=2 | 7 | batch=6 world=2
 clothing_demo epochs=3 | 48 within | batch=48 warmup_epochs=1 run.evaluate_on=.
 clothing_demo run.evaluate=off | 48 within | run.evaluate_on=../val
-8x_v100_100e steps=5 | 48 | batch=48 warmup_epochs=0
+8x_v100_100e steps=5 | 48 | batch=48 warmup_epochs=0.5
 demo steps=1000 | init | arch=resnet34 frozen_steps=30 encoder_lr_share=0.0894 parameter_momentum=0.998
 demo | init | encoder_lr_share=0.0632 parameter_momentum=0.999 warmup_epochs=1
 demo | 6 init | batch=6 lr256=1.3064 frozen_steps=1 encoder_lr_share=0.2

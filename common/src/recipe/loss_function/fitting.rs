@@ -1,10 +1,14 @@
 //! A user's loss within a recipe: its numbers, the shapes of its state, and the images that it sees.
 
+use serde_json::Number;
+
 use super::{LossFunction, label};
-use crate::recipe::{LossKind, LossSees, Recipe, Training};
+use crate::recipe::{LossKind, LossSees, Method, Recipe, Training, ViewKinds};
 
 /// Of all tensors of a state together, which have 1 GiB in float32.
 const MOST_ELEMENTS: f64 = (1 << 28) as f64;
+/// The points at which LeJEPA compares each direction with a normal distribution.
+const LEJEPA_KNOTS: f64 = 17.0;
 
 /// A parameter or a buffer of a loss.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,6 +86,29 @@ impl Recipe {
             .unwrap_or_default()
     }
 
+    /// Estimates the elements of the largest tensor of a loss on the whole batch. It scores each view against the large views of all
+    /// images, or against prototypes or a queue.
+    pub(in crate::recipe) fn n_scores(&self, views: &ViewKinds) -> f64 {
+        let batch = f64::from(self.training.batch);
+        let of_images = views.large as f64 * batch;
+        let state = self.loss_state();
+        let of_state = state
+            .iter()
+            .flat_map(|own| &own.shape)
+            .max()
+            .map_or(0.0, |side| *side as f64);
+
+        let per_view = match self.method() {
+            Method::Dino | Method::Swav => of_state,
+            Method::Lejepa => {
+                let n_directions = self.training.loss_options.get("n_directions");
+                LEJEPA_KNOTS * n_directions.and_then(Number::as_f64).unwrap_or(0.0)
+            }
+            _ => of_images.max(of_state),
+        };
+        batch * (views.large + views.small + views.cutout) as f64 * (per_view + f64::from(self.model.low_dim))
+    }
+
     /// Returns `None` if a side is unknown or not positive.
     fn state_of(&self, function: &LossFunction) -> Option<Vec<LossTensor>> {
         let side = |word: &String| {
@@ -118,12 +145,12 @@ impl Recipe {
         let method = self.method();
         let problem = if !method.is_custom() && function.name != method.name() {
             "is another loss than the key `loss` names; leave out one of the two"
-        } else if method.has_own_targets() && (function.uses("prediction") || function.uses("predictions")) {
-            "takes a prediction, but a student without a teacher has no predictor; take its projection"
         } else if function.needs_batch() && self.training.loss_sees == LossSees::Rank {
             "has state or takes all views, so it needs the whole batch; set loss_sees = \"batch\""
         } else if size.is_none_or(|size| size > MOST_ELEMENTS) {
             "has a state that is empty or larger than 1 GiB; correct its sizes in [loss_options]"
+        } else if !method.is_custom() && self.n_scores(&self.training.views) > LossFunction::MOST_ELEMENTS {
+            "would have more than 2³⁰ scores in a step; lower the batch, views.small, or the prototypes or directions in [loss_options]"
         } else if function.file.is_none() && function.start.iter().any(|node| node.operator == "stored") {
             "lacks its tensors; save it again"
         } else {

@@ -45,7 +45,7 @@ impl Layers {
         let is_above = |key: &str| origin.precedence() > self.origin(key).precedence();
         let norm = match self.text(LOSS) {
             "momentum2_teacher" => Some("momentum"),
-            "byol" if self.text(key::teacher_norm.name) != "synchronised" => Some("batch"),
+            "byol" if self.text(key::teacher_norm.name) == "momentum" => Some("synchronised"),
             _ => None,
         };
 
@@ -72,6 +72,5 @@ impl Layers {
 /// Returns `None` for a function of one pair of views, which keeps the targets of the loss that it replaces.
 fn needs_teacher(program: &str) -> Option<bool> {
     let function = LossFunction::parse(program).ok()?;
-    let uses_teacher = function.uses("targets") || function.uses("predictions");
-    function.takes_all_views().then_some(uses_teacher)
+    function.takes_all_views().then(|| function.uses("targets"))
 }

@@ -90,10 +90,8 @@ fn choose_length(draft: &mut Draft<'_>) -> Option<()> {
     }
 
     let per_epoch = situation.data.steps_per_epoch(draft.batch());
-    let least = draft
-        .users(key::warmup_epochs)
-        .unwrap_or(0)
-        .saturating_mul(per_epoch);
+    let warmup_epochs = draft.users(key::warmup_epochs).unwrap_or(0.0);
+    let least = (warmup_epochs.ceil() as u64).saturating_mul(per_epoch);
     let steps = usual_steps(draft)?.max(least);
 
     let reason = "enough to learn, as far as the devices can afford it";

@@ -1,30 +1,95 @@
 //! `loss`: whether an automatic run learns by contrast or by the published method. `docs/benchmarks.md` has what both reach.
 
+use toml::Value;
+
 use super::length::{n_steps, usual_steps};
+use super::network;
 use crate::recipe::draft::Draft;
 use crate::recipe::keys::Key;
-use crate::recipe::layers::leaves;
-use crate::recipe::{LossKind, Method, ResolvedRecipe, WeightsOrigin, key};
+use crate::recipe::{Base, LossKind, Method, ResolvedRecipe, ValueOrigin, WeightsOrigin, key};
 
 /// From so many steps on, GPUs take the published method, and that method takes settings like the published ones.
 pub(super) const LONG: u64 = 30_000;
 /// A rank's other images are the negatives. The contrastive loss is not measured with fewer images than this.
 const LEAST_CONTRASTED: u64 = 4;
+/// As in DINO on ImageNet.
+const IMAGES_PER_PROTOTYPE: u64 = 20;
+const LEAST_PROTOTYPES: u64 = 64;
+/// Begins the reason for a size that is smaller than published.
+const SCALED: &str = "scaled to the data and the devices, from";
 /// Only a momentum teacher has these keys, so they would be refused with any other method.
 const OF_MOMENTUM_TEACHER: [&Key; 2] = [&key::teacher_norm.key, &key::statistics_momentum.key];
 
-/// Gives a method its heads and views. Precedes the rules that need their cost.
+/// Gives a method its published heads, views, norms and options. Precedes the rules that need their cost.
 pub(super) fn suit_method(draft: &mut Draft<'_>) {
-    let method = draft.recipe.training.loss;
-    let mut keys = leaves(&method.about().keys);
-    if draft
-        .automatic()
-        .is_some_and(|own| !own.devices.processor.is_gpu())
-    {
-        keys.extend(leaves(&method.about().short_keys));
+    if draft.facts.earlier().is_some() || matches!(draft.origin(key::loss), ValueOrigin::Preset(_)) {
+        return;
     }
-    if draft.facts.earlier().is_none() {
-        draft.overrule_all(keys, &format!("suits {}", method.name()));
+
+    let method = draft.recipe.training.loss;
+    let mut keys = method.keys(&draft.recipe.model);
+    if *draft.base == Base::Automatic {
+        // Other rules choose these, for every method alike.
+        keys.retain(|(name, _)| !name.starts_with("augment.") && name != key::parameter_momentum.name);
+    }
+    let reason = format!("as in {}", method.name());
+    let scaled = scaled_down(draft, &keys).unwrap_or_default();
+    draft.overrule_all(keys, &reason);
+    for (name, [own, published]) in scaled {
+        draft.overrule_all(vec![(name, own.into())], &format!("{SCALED} {published}"));
+    }
+}
+
+/// `automatic.toml` names the method, which would bring its own values for the keys that the file lacks.
+pub(super) fn record_others(draft: &mut Draft<'_>) -> Option<()> {
+    draft.automatic()?;
+    let mut named = draft.recipe.clone();
+    named.name_method();
+    for (name, _) in named.method().keys(&named.model) {
+        draft.keep(&name, "the usual value of an automatic run");
+    }
+    Some(())
+}
+
+/// Returns the sizes that are too large for an automatic run, each with a smaller and with its published value.
+fn scaled_down(draft: &Draft<'_>, keys: &[(String, Value)]) -> Option<Vec<(String, [i64; 2])>> {
+    let situation = draft.automatic()?;
+    let n_prototypes = (situation.data.n_samples / IMAGES_PER_PROTOTYPE).next_power_of_two();
+    let mut limits = vec![(
+        "loss_options.n_prototypes",
+        n_prototypes.max(LEAST_PROTOTYPES) as i64,
+    )];
+    if !network::is_large(&situation) {
+        limits.extend([
+            (key::hidden_dim.name, 1024),
+            (key::low_dim.name, 1024),
+            (key::views::small.name, 4),
+            ("loss_options.n_directions", 256),
+        ]);
+    }
+
+    let scaled = limits.into_iter().filter_map(|(name, most)| {
+        let (_, published) = keys.iter().rfind(|(own, _)| own == name)?;
+        let published = published.as_integer().filter(|published| *published > most)?;
+        Some((name.to_owned(), [most, published]))
+    });
+    Some(scaled.collect())
+}
+
+impl ResolvedRecipe {
+    /// Describes each size of the method that is smaller than published.
+    pub fn scaled_sizes(&self) -> impl Iterator<Item = String> {
+        self.entries.iter().filter_map(|entry| {
+            let ValueOrigin::Chosen(reason) = &entry.origin else {
+                return None;
+            };
+            let name = entry.key.trim_start_matches("loss_options.");
+            Some(format!(
+                "{name} {} instead of{}",
+                entry.value,
+                reason.strip_prefix(SCALED)?
+            ))
+        })
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
         for_distillation(draft);
     }
     for_muon(draft, batch, n_steps);
-    for_contrast(draft);
+    for_contrast(draft, n_steps);
     for_adamw(draft, batch, n_steps);
     for_sgd(draft, batch);
 
@@ -123,23 +123,31 @@ pub(super) fn starts_from_dirac(draft: &Draft<'_>) -> bool {
 }
 
 /// InfoNCE keeps the features apart by itself, so all parts can learn at one rate.
-fn for_contrast(draft: &mut Draft<'_>) -> Option<()> {
+fn for_contrast(draft: &mut Draft<'_>, n_steps: u64) -> Option<()> {
     if draft.automatic()?.is_pretrained || !contrasts(draft) {
         return None;
     }
 
     let reason = &format!("for {}", draft.recipe.method().name());
-    let momentum = if draft.recipe.method().has_momentum_teacher() {
-        0.9
-    } else {
-        0.0
-    };
     draft.choose(key::optimizer, OptimizerKind::AdamW, reason);
     draft.choose(key::initial_blocks, InitialBlocks::Identity, reason);
     draft.choose(key::encoder_lr_share, 1.0, reason);
     draft.choose(key::projector_lr_share, 1.0, reason);
-    draft.choose(key::parameter_momentum, momentum, reason);
+    if draft.recipe.method().has_momentum_teacher() {
+        let momentum = teacher_momentum(draft, n_steps);
+        draft.choose(key::parameter_momentum, momentum, "for the number of steps");
+    } else {
+        draft.choose(key::parameter_momentum, 0.0, reason);
+    }
     Some(())
+}
+
+/// The teacher averages over a hundredth of the run, but over at least ten steps, and over no more than in its method's recipe.
+fn teacher_momentum(draft: &Draft<'_>, n_steps: u64) -> f64 {
+    let keys = draft.recipe.method().keys(&draft.recipe.model);
+    let published = keys.iter().find(|(name, _)| name == key::parameter_momentum.name);
+    let most = published.and_then(|(_, value)| value.as_float()).unwrap_or(0.99);
+    rounded((1.0 - 100.0 / n_steps as f64).clamp(0.9, most))
 }
 
 fn for_muon(draft: &mut Draft<'_>, batch: u64, n_steps: u64) -> Option<()> {

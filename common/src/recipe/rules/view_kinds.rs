@@ -12,12 +12,20 @@ pub(super) fn follow_pixels(draft: &mut Draft<'_>) {
     let pixels = draft.recipe.training.pixels;
     let reason = format!("follows pixels = {pixels}");
 
-    if views.small > 0 {
+    if views.small > 0 && lacks_small_size(draft) {
+        draft.overrule(key::views::small, 0, ViewKinds::NO_SMALL_SIZE);
+    } else if views.small > 0 {
         draft.follow(key::views::small_pixels, small_pixels(draft), &reason);
     }
     if views.cutout > 0 {
         draft.follow(key::views::cutout_pixels, pixels, &reason);
     }
+}
+
+/// Whether small views would be as large as the others, only because of the network.
+pub(super) fn lacks_small_size(draft: &Draft<'_>) -> bool {
+    let has_sizes = draft.recipe.model.summary().is_some() && !draft.is_users(key::views::small_pixels);
+    has_sizes && small_pixels(draft) >= draft.recipe.training.pixels
 }
 
 pub(super) fn choose(draft: &mut Draft<'_>) {

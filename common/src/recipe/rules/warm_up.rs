@@ -1,6 +1,7 @@
 //! `warmup_epochs`.
 
 use super::length::planned_steps;
+use super::rates::rounded;
 use crate::recipe::Length;
 use crate::recipe::draft::Draft;
 use crate::recipe::key;
@@ -19,9 +20,9 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
     let situation = draft.automatic()?;
     let has_high_rate = draft.batch() >= LARGE_BATCH && draft.recipe.model.has_layer_norm();
     if situation.is_pretrained && draft.facts.earlier().is_none() && !has_high_rate {
-        draft.choose(key::warmup_epochs, 0, "the frozen steps take its place");
+        draft.choose(key::warmup_epochs, 0.0, "the frozen steps take its place");
     } else {
-        let epochs = planned_steps(draft) / situation.data.steps_per_epoch(draft.batch());
+        let epochs = planned_steps(draft) as f64 / situation.data.steps_per_epoch(draft.batch()) as f64;
         draft.choose(key::warmup_epochs, a_tenth(epochs), "a tenth of the run");
     }
     Some(())
@@ -30,8 +31,8 @@ fn choose(draft: &mut Draft<'_>) -> Option<()> {
 /// A warm-up of more than half of the run becomes a tenth of it.
 fn follow_epochs(draft: &mut Draft<'_>) -> Option<()> {
     let epochs = draft.users(key::epochs)?;
-    if draft.recipe.training.warmup_epochs > epochs / 2 {
-        let shorter = a_tenth(epochs);
+    if draft.recipe.training.warmup_epochs > epochs as f64 / 2.0 {
+        let shorter = a_tenth(epochs as f64);
         draft.follow(key::warmup_epochs, shorter, &format!("follows epochs = {epochs}"));
     }
     Some(())
@@ -44,14 +45,23 @@ fn follow_steps(draft: &mut Draft<'_>) -> Option<()> {
     };
     let per_epoch = draft.data()?.n_samples / draft.batch();
     let warms_up = draft.recipe.training.lr_schedule == LearningRateSchedule::WarmupCosine;
-    if warms_up && draft.recipe.training.warmup_epochs.saturating_mul(per_epoch) > steps {
-        let shorter = steps / 10 / per_epoch;
+    if warms_up && draft.recipe.training.warmup_steps(per_epoch) > steps {
+        let tenth = steps as f64 / 10.0 / per_epoch as f64;
+        let shorter = if tenth < 1.0 {
+            rounded(tenth)
+        } else {
+            tenth.floor()
+        };
         draft.follow(key::warmup_epochs, shorter, &format!("follows steps = {steps}"));
     }
     Some(())
 }
 
-/// Returns at least one epoch, unless that is more than a third of the run.
-pub(in crate::recipe) fn a_tenth(epochs: u64) -> u64 {
-    (epochs / 10).max(1).min(epochs / 3)
+/// Returns whole epochs and at least one, unless that is more than a third of the run.
+pub(in crate::recipe) fn a_tenth(epochs: f64) -> f64 {
+    if epochs < 3.0 {
+        rounded(epochs / 10.0)
+    } else {
+        (epochs / 10.0).floor().max(1.0)
+    }
 }

@@ -33,7 +33,7 @@ fn a_value_of_a_preset_gives_way_to_those_of_the_user() {
         (
             "clothing_demo",
             "epochs=1",
-            "warmup_epochs = 0 (follows epochs = 1)",
+            "warmup_epochs = 0.1 (follows epochs = 1)",
         ),
         ("clothing_demo", "epochs=8", ""),
         ("clothing_demo", "epochs=5 warmup_epochs=4", ""),
@@ -61,7 +61,7 @@ fn batch_and_warm_up_give_way_to_the_data() {
         ("world=8", 5, ""),
         ("batch=1024", 50, ""),
         ("steps=100", 4096, ""),
-        ("steps=30", 4096, "warmup_epochs=0"),
+        ("steps=30", 4096, "warmup_epochs=0.75"),
         ("steps=30 warmup_epochs=10", 4096, ""),
     ] {
         let facts = Facts {

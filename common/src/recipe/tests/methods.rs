@@ -7,7 +7,7 @@ use crate::recipe::facts::{EarlierRun, Pretrained, Weights};
 use crate::recipe::history::History;
 use crate::recipe::resolve::RecipeSource;
 use crate::recipe::{
-    Base, Facts, LossFunction, Method, Recipe, Request, decide, resolve_with_origins, resume,
+    Base, Facts, LossFunction, Method, Recipe, Request, decide, presets, resolve_with_origins, resume,
 };
 
 const OWN: &str =
@@ -239,4 +239,97 @@ fn a_later_key_changes_the_name_of_a_parent_only_if_it_is_used() {
             is_same
         );
     }
+}
+
+fn of_preset(name: &str, sets: &[&str]) -> Result<Recipe, String> {
+    let resolved = resolve_with_origins(RecipeSource::Preset(name), &request(sets).sets, None);
+    let checked = resolved.and_then(|own| own.refuse_idle_keys().map(|()| own.recipe));
+    checked.map_err(|error| error.to_string())
+}
+
+#[test]
+fn a_name_gives_the_heads_views_norms_and_options_of_its_preset_on_any_other() {
+    for name in presets::of_methods() {
+        let published = of_preset(&name, &[]).unwrap();
+        let sets = [
+            format!("loss={}", published.method().name()),
+            format!("arch={}", published.model.arch),
+        ];
+        for other in ["8x_v100_100e", "dino_resnet50"] {
+            let named = of_preset(other, &[&sets[0], &sets[1]]).unwrap();
+            let parts = |own: &Recipe| {
+                (
+                    own.model.clone(),
+                    own.views(),
+                    own.training.loss_options.clone(),
+                    own.synchronised_norms(),
+                )
+            };
+            assert_eq!(parts(&named), parts(&published), "{name} on {other}");
+        }
+    }
+}
+
+#[test]
+fn a_key_that_a_method_would_ignore_acts_or_is_refused() {
+    let warm = of_preset("8x_v100_100e", &["loss=simclr", "temperature=0.2"]).unwrap();
+    assert_eq!(json!(warm.training.loss_options), json!({"temperature": 0.2}));
+    assert_eq!(resumed(&warm, &["loss=simclr", "temperature=0.2"]), warm);
+
+    for (preset, set, words) in [
+        (
+            "dino_resnet50",
+            "temperature=0.2",
+            "student_temperature, teacher_temperature",
+        ),
+        (
+            "dino_resnet50",
+            "loss_options.teacher_momentum=0.9",
+            "is no number of this loss",
+        ),
+        ("swav_resnet50", "views.small_weight=5", "has no effect"),
+        ("dino_vit_small", "statistics_momentum=0.5", "has no effect"),
+        ("dino_vit_small", "batch=4096", "lower the batch"),
+        ("dino_vit_small", "optimizer=muon", "does not work with Muon"),
+    ] {
+        let refusal = of_preset(preset, &[set]).unwrap_err();
+        assert!(refusal.contains(words), "{refusal}");
+    }
+
+    let [early, late] =
+        [0.01, 0.02].map(|share| new(&["loss=dino", &format!("loss_options.frozen_share={share}")]));
+    assert!(
+        early.forbids_late_branch(&late, 0.015).is_none() && early.forbids_late_branch(&late, 0.5).is_some()
+    );
+}
+
+#[test]
+fn a_recipe_that_the_last_release_printed_keeps_its_heads_and_norms() {
+    let toml = "loss = 'function'\nloss_function = 'dino'\naugment_on = 'cpu'\nteacher_norm = 'batch'\nhidden_dim = 64\n\
+                temperature = 0.2\nloss_options = { n_prototypes = 128, teacher_momentum = 0.99 }";
+    let resolved = resolve_with_origins(RecipeSource::Experiment { name: "x", toml }, &[], None).unwrap();
+    resolved.refuse_idle_keys().unwrap();
+
+    let recipe = resolved.recipe;
+    assert_eq!((recipe.method(), recipe.model.hidden_dim), (Method::Dino, 64));
+    assert!(recipe.has_predictor() && !recipe.synchronised_norms().any());
+}
+
+#[test]
+fn a_loss_has_a_teacher_only_for_targets_and_a_predictor_if_it_reads_predictions() {
+    for (inputs, expected) in [
+        ("projections;predictions", (false, true)),
+        ("projections;targets", (true, true)),
+        ("projections;features", (false, false)),
+    ] {
+        let recipe = new(&[&format!(
+            "loss_function='m2t-loss 2 own;{inputs};views;term own %0;end'"
+        )]);
+        assert_eq!(
+            (recipe.method().has_momentum_teacher(), recipe.has_predictor()),
+            expected,
+            "{inputs}"
+        );
+    }
+    assert!(!new(&["loss=dino"]).has_predictor());
 }

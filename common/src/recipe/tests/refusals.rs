@@ -68,7 +68,7 @@ fn wrong_types_and_names_are_refused_with_what_belongs_there() {
          | augment.blur_p=[1, 1, 1] | --set | [1, 1, 1] & a pair of numbers
          | arch=resnet51 | --set arch=resnet51: | arch = "resnet51" & did you mean "resnet50" & "resnet152"
          | arch=50 | --set arch=50: | arch = 50 & the choices are "resnet18"
-        optimizer = "adam" |  | test.toml, line 1: | "adam" & "sgd", "lars", "adamw", "muon"
+        optimizer = "adam" |  | test.toml, line 1: | "adam" & "sgd", "lars", "larc", "adamw", "muon"
         optimizer = "adamw" | momentum=1 | --set momentum=1: | below 1 for AdamW
         reduction = "exact16" | dtype=float64 | --set dtype=float64: | float64 & write "exact"
         reduction = "exact16" ⏎ batch = 512 | world=256 | --set world=256: | 128 ranks & "exact32"
@@ -137,7 +137,6 @@ fn impossible_values_are_refused_with_the_bounds() {
          | views.hole_area=[0.4, 0.2] | --set | [0.4, 0.2] runs backwards
         arch = "vit_tiny" ⏎ views.small = 2 | views.small_pixels=8 | --set | views.small_pixels = 8 & give at least 16
         arch = "vit_tiny" | drop_tokens=[1, 0] | --set | between 0 and 0.9
-         | weight_decay_on=matrices | --set | "matrices" needs AdamW or LARS
          | projector_layers=4 | --set | projector_layers = 4 & between 2 and 3
         base = "linear_byol" | views.small=2 | --set | views.small = 2 & compares two views
          | augment.blur_sigma=[2.0, nan] | --set | augment.blur_sigma & between 0 and 100
@@ -230,7 +229,7 @@ fn what_a_command_line_names_is_a_preset_or_a_file() {
     let own = load("here/own.toml", &[], None, |_| Ok("seed = 3".to_owned())).unwrap();
     assert_eq!((own.recipe.name.as_str(), own.recipe.training.seed), ("own", 3));
     assert!(said("32x_v100_100").contains("did you mean \"32x_v100_100e"));
-    assert!(said("resnet").contains("the choices are \"8x_v100_100e\", \"8x_v100_200e\""));
+    assert!(said("imagenet").contains("the choices are \"8x_v100_100e\", \"8x_v100_200e\""));
     assert!(said("exps/ablation_exp.py").contains("exps/ablation_exp.py"));
     let unread = load("gone.toml", &[], None, none).unwrap_err();
     assert!(matches!(unread, RecipeError::Unreadable { .. }));

@@ -7,8 +7,9 @@ mod messages;
 mod operators;
 mod preprocessing;
 
-use m2t_common::network::EPSILON;
-use m2t_common::network::heads::MIDDLE;
+use m2t_common::network::graph::Unary;
+use m2t_common::network::heads::{LAST_NORM, MIDDLE, ProjectorKind};
+use m2t_common::network::{EPSILON, Model};
 use prost::Message;
 use safetensors::Dtype;
 
@@ -49,16 +50,7 @@ pub(super) fn file(
     let images = nodes.input(subject);
     let x = operators::add_encoder(&mut nodes, subject, &images);
     let width = if let Some(model) = subject.model.filter(|_| subject.export.projector) {
-        let mut x = nodes.add("Flatten", "flatten", &[&x], Vec::new());
-        for [linear, norm] in [["fc.0", "fc.1"], MIDDLE]
-            .into_iter()
-            .take(model.projector_layers as usize - 1)
-        {
-            x = nodes.linear(&x, linear, linear);
-            x = nodes.norm(&x, norm);
-            x = nodes.add("Relu", &format!("{norm}.relu"), &[&x], Vec::new());
-        }
-        nodes.linear(&x, "fc.3", OUTPUT);
+        nodes.projector(model, &x);
         i64::from(model.low_dim)
     } else {
         nodes.add("Flatten", OUTPUT, &[&x], Vec::new());
@@ -180,6 +172,26 @@ impl Nodes {
             &[x],
             vec![Attribute::integers("perm", order.to_vec())],
         )
+    }
+
+    fn projector(&mut self, model: &Model, features: &str) {
+        let mut x = self.add("Flatten", "flatten", &[features], Vec::new());
+        let hidden = [["fc.0", "fc.1"], MIDDLE].into_iter();
+        for [linear, norm] in hidden.take(model.projector_layers as usize - 1) {
+            x = self.linear(&x, linear, linear);
+            x = if model.projector_kind == ProjectorKind::Dino {
+                self.gelu(Unary::Gelu, &x)
+            } else {
+                let x = self.norm(&x, norm);
+                self.add("Relu", &format!("{norm}.relu"), &[&x], Vec::new())
+            };
+        }
+
+        x = self.linear(&x, "fc.3", "fc.3");
+        if model.projector_kind == ProjectorKind::Simclr {
+            self.norm(&x, LAST_NORM);
+        }
+        self.rename_last(OUTPUT);
     }
 
     fn linear(&mut self, x: &str, layer: &str, name: &str) -> String {

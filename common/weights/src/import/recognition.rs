@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use m2t_common::network::heads::ProjectorKind;
 use m2t_common::network::{Arch, BlockKind, EPSILON, LayerName, Model, ResnetShape, Stem};
 use m2t_common::{counted, some_of};
 
@@ -35,7 +36,15 @@ pub(super) fn network(
         Some(&[width, ..]) if kind != SourceKind::Encoder => u32::try_from(width).unwrap_or(u32::MAX),
         _ => 0,
     };
+    let projector_kind = if width("fc.last_norm.weight") > 0 {
+        ProjectorKind::Simclr
+    } else if width("fc.0.weight") > 0 && width("fc.1.weight") == 0 {
+        ProjectorKind::Dino
+    } else {
+        ProjectorKind::Byol
+    };
     Ok(Model {
+        projector_kind,
         hidden_dim: width("fc.0.weight"),
         low_dim: width("fc.3.weight"),
         projector_layers: if width("fc.middle.0.weight") > 0 { 3 } else { 2 },

@@ -135,9 +135,9 @@ impl FrozenEncoder {
     /// Copies the encoder to `device`, with convolutions in the type `activations`, and normalisation in `statistics`.
     pub fn cast(self, activations: Kind, statistics: Kind, device: Device) -> Self {
         let parameters = &self.network().layout.parameters;
-        let n_used = self
-            .projector
-            .map_or(parameters.len(), |head| head.last.bias.0 + 1);
+        let n_used = self.projector.map_or(parameters.len(), |Head { last, .. }| {
+            last.norm.map_or(last.linear.bias, |norm| norm.bias).0 + 1
+        });
         let weights = self.weights[..n_used].iter().enumerate().map(|(number, own)| {
             let kind = match parameters.get(number).map(|parameter| parameter.role) {
                 Some(ParameterRole::Convolution | ParameterRole::ConvolutionBias) => activations,
@@ -171,7 +171,7 @@ impl FrozenEncoder {
     /// Returns the number of features, and their element type.
     pub fn shape(&self) -> (i64, Kind) {
         let width = match self.projector {
-            Some(head) => self.weights[head.last.bias.0].size()[0],
+            Some(head) => self.weights[head.last.linear.bias.0].size()[0],
             None => self.network().model.feature_width() * (1 + i64::from(self.has_patch_mean)),
         };
         (width, self.activations)

@@ -11,16 +11,19 @@ use crate::progress;
 /// Maps [B, in] to [B, out].
 pub fn forward(head: Head, x: &Tensor, weights: &[Tensor], norm: &mut impl Normalise) -> Tensor {
     let mut hidden = x.shallow_clone();
-    for (layer, its_norm) in std::iter::once((head.first, head.norm)).chain(head.middle) {
-        hidden = normalise(
-            its_norm,
-            linear(layer, &hidden, weights),
-            weights,
-            norm,
-            Epilogue::Relu,
-        ); // [B, h]
+    for layer in std::iter::once(head.first).chain(head.middle) {
+        let y = linear(layer.linear, &hidden, weights); // [B, h]
+        hidden = match layer.norm {
+            Some(its_norm) => normalise(its_norm, y, weights, norm, Epilogue::Relu),
+            None => y.gelu("none"),
+        };
     }
-    linear(head.last, &hidden, weights)
+
+    let y = linear(head.last.linear, &hidden, weights);
+    match head.last.norm {
+        Some(its_norm) => normalise(its_norm, y, weights, norm, Epilogue::Nothing),
+        None => y,
+    }
 }
 
 /// Maps the parts of a feature map to [B, s, s, p], on the grid of the first. Enlarging a part after its linear layer is cheaper.

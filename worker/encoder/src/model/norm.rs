@@ -48,6 +48,15 @@ impl Statistics {
         Self { mean, var, layers }
     }
 
+    /// Returns a copy of the layers of `prefix`.
+    #[must_use]
+    pub fn first(&self, prefix: LayoutPrefix) -> Self {
+        Self {
+            layers: self.layers[..prefix.n_norms].into(),
+            ..self.map(|all| all.narrow(0, 0, prefix.n_channels).copy())
+        }
+    }
+
     /// Takes the values of the first `n_channels` from `other`.
     pub fn copy_first(&mut self, n_channels: i64, other: &Self) {
         for (own, other) in [(&self.mean, &other.mean), (&self.var, &other.var)] {

@@ -1,7 +1,5 @@
 """The losses of lightly in thin wrappers, and the methods of m2t.losses as lightly computes them. See loss_steps.py."""
 
-import math
-
 import torch
 from lightly import loss as lightly
 from lightly.loss.hypersphere_loss import HypersphereLoss
@@ -109,7 +107,7 @@ WRAPPED = {
 class PublishedDino(nn.Module):
     def __init__(self, low_dim, n_prototypes):
         super().__init__()
-        self.prototypes = nn.Parameter(0.02 * torch.randn(n_prototypes, low_dim))
+        self.prototypes = nn.Parameter(F.normalize(torch.randn(n_prototypes, low_dim)) / 3**0.5)
         self.register_buffer("teacher_prototypes", self.prototypes.detach().clone())
         self.criterion = lightly.DINOLoss(n_prototypes)
         self.register_buffer("centre", self.criterion.center)
@@ -117,9 +115,8 @@ class PublishedDino(nn.Module):
     def forward(self, projections, targets, progress):
         prototypes = self.prototypes if progress > 0 else self.prototypes.detach()
         student = [F.normalize(view) @ F.normalize(prototypes).T for view in projections]
+        self.teacher_prototypes = 0.75 * self.teacher_prototypes + 0.25 * self.prototypes.detach()
         teacher = [F.normalize(view) @ F.normalize(self.teacher_prototypes).T for view in targets]
-        momentum = 1 - 0.01 * (1 + math.cos(math.pi * progress)) / 2
-        self.teacher_prototypes = momentum * self.teacher_prototypes + (1 - momentum) * self.prototypes.detach()
         return self.criterion(teacher, student)
 
 

@@ -74,7 +74,7 @@ def both_libraries_are_read():
 
 def every_export_equals_its_run():
     import_run("small.pth#input=imagenet", "run", {"pixels": PIXELS})
-    expected, projected = embed("run"), embed("run", projector=True)
+    expected = embed("run")
     if hasattr(torch.jit, "script"):  # torch 2.16 has none.
         assert_close(torch.jit.script(m2t.load_encoder("run"))(images), expected, "the run in TorchScript")
     run("export", "run", "--to", "own.onnx", "--labels", "images")
@@ -92,8 +92,6 @@ def every_export_equals_its_run():
         run("export", "run", "--to", name, *options, "--labels", "images")
         assert_close(run_card(card, OF_CLASSIFIER)["model"](images), logits, f"{name} as a classifier")
         assert_close(m2t.load_classifier(name)(images), logits, f"{name} as a classifier in Python")
-    run("export", "run", "--to", "projected.pth", "--projector")
-    assert_close(m2t.load_encoder("projected.pth")(images), projected, "with the projector")
     run("export", "run", "--to", "encoder.onnx")
     [features] = onnxruntime.InferenceSession("encoder.onnx").run(["features"], {"images": images.numpy()})
     assert_close(features, expected, "ONNX")
@@ -101,7 +99,25 @@ def every_export_equals_its_run():
     assert "has no network with arch" in run("export", "run", "--to", "d", "--format", "transformers", code=2)
 
 
+def every_projector_is_exported():
+    for kind, n_layers in [("byol", 2), ("simclr", 3), ("dino", 3)]:
+        keys = {"pixels": PIXELS, "projector_kind": kind, "projector_layers": n_layers}
+        import_run("small.pth#input=imagenet", kind, keys)
+        run("step", kind)
+        expected = embed(kind, projector=True)
+        for ending in ("pth", "onnx"):
+            run("export", kind, "--to", f"{kind}.{ending}", "--projector")
+        assert_close(m2t.load_encoder(f"{kind}.pth")(images), expected, kind)
+        [features] = onnxruntime.InferenceSession(f"{kind}.onnx").run(["features"], {"images": images.numpy()})
+        assert_close(features, expected, f"{kind} in ONNX")
+
+        run("export", kind, "--to", f"{kind}.safetensors", "--what", "all")
+        run("import", f"{kind}.safetensors", "--to", f"{kind}-again")
+        assert_close(embed(f"{kind}-again", projector=True), expected, f"{kind} after an import")
+
+
 files = [*draw_images("images/0", [(80, 80)] * 4), *draw_images("images/1", [(80, 80)] * 4)]
 images = torch.stack([*map(m2t.Preprocessing(PIXELS, 73, MEAN, STD), files)])
 both_libraries_are_read()
 every_export_equals_its_run()
+every_projector_is_exported()

@@ -182,11 +182,14 @@ fn recipe_with(n_small_views: u32) -> Recipe {
 }
 
 fn context_at(recipe: &Recipe, step: u64) -> LossContext {
-    LossSetting::of(recipe).at(Step(step), 1.0 - step as f64 / 4.0, N_IMAGES.into(), Device::Cpu)
+    let mut context =
+        LossSetting::of(recipe).at(Step(step), 1.0 - step as f64 / 4.0, N_IMAGES.into(), Device::Cpu);
+    context.teacher_momentum = 0.75;
+    context
 }
 
 /// Writes the first numbers that a loss draws for its first state, and in each step.
-fn write_noise(path: &Path) {
+pub(crate) fn write_noise(path: &Path) {
     let mut recipe = recipe_with(0);
     recipe.training.loss_function =
         "m2t-loss 2 noise;uniform 8192;buffer drawn %0 8192;forward;uniform 8192;sum %0 0;term own %1;update 0 %0;end".to_owned();
@@ -247,6 +250,7 @@ fn differences(
                 .push(tensor.copy().set_requires_grad(declared.is_parameter));
         }
         let terms = context.terms(&function, &inputs)?;
+        let minimised = terms.narrow(0, 0, terms.size()[0] - i64::from(case.name == "dino"));
         terms.sum(None).f_backward()?;
         state = Vec::from_iter(
             context
@@ -255,10 +259,10 @@ fn differences(
                 .map(|own| own.detach() - gradient_of(own) * 0.125),
         );
 
-        // The losses of lightly have a single term.
+        // The losses of lightly have a single term, and do not log the entropy of DINO's teacher.
         let is_summed = expected[&key("terms")].numel() == 1;
         let mut results = vec![
-            (key("terms"), if is_summed { terms.sum(None) } else { terms }),
+            (key("terms"), if is_summed { minimised.sum(None) } else { terms }),
             (
                 key("gradients"),
                 Tensor::cat(

@@ -21,4 +21,5 @@ mod import;
 mod libraries;
 mod linear;
 mod losses;
+mod presets;
 mod regroup;

@@ -189,6 +189,7 @@ impl Case {
 
     pub(crate) fn schedule(&self) -> Schedule {
         Schedule {
+            final_share: 0.0,
             total_steps: self.case.total_steps,
             warmup_steps: self.case.warmup_steps,
             shape: LearningRateSchedule::WarmupCosine,
@@ -383,7 +384,9 @@ fn spread(parameter: &Parameter) -> (f64, f64) {
     match parameter.role {
         _ if parameter.name.starts_with(LossTensor::PREFIX) => (1.0, 0.0),
         ParameterRole::Convolution => ((24.0 / (shape[0] * shape[2] * shape[3]) as f64).sqrt(), 0.0),
-        ParameterRole::Linear | ParameterRole::ClassifierWeight => (2.0 / (shape[1] as f64).sqrt(), 0.0),
+        ParameterRole::Linear | ParameterRole::DinoWeight | ParameterRole::ClassifierWeight => {
+            (2.0 / (shape[1] as f64).sqrt(), 0.0)
+        }
         ParameterRole::LinearBias { .. }
         | ParameterRole::ConvolutionBias
         | ParameterRole::NormBias

@@ -59,7 +59,7 @@ def encode(images, weights, is_seen, factors):
 
     positions = weights["module.embeddings.position_embeddings"]
     grid = positions[:, 1:].reshape(1, 14, 14, WIDTH).permute(0, 3, 1, 2)
-    grid = functional.interpolate(grid, (GRID, GRID), mode="bicubic", antialias=True)
+    grid = functional.interpolate(grid, images.shape[-1] // 16, mode="bicubic", antialias=True)
     patches = functional.conv2d(images, weights[f"{PATCHES}.weight"], weights[f"{PATCHES}.bias"], 16) + grid
     first = (weights["module.embeddings.cls_token"] + positions[:, :1]).expand(len(images), 1, WIDTH)
     x = torch.cat([first, patches.flatten(2).mT], 1)

@@ -49,7 +49,7 @@ table! {
     matched_statistics: Experiment::of("encoder_statistics=matched frozen_share=0.3"),
     overflowing_float16: Experiment::of("dtype=float16 initial_loss_scale=16777216"),
     whole_batch: Experiment::of("loss=infonce_student reduction=exact32"),
-    whole_batch_with_state: Experiment::of("loss_function=dino loss_options.n_prototypes=8 views.small=1 optimizer=adamw lr256=0.02"),
+    whole_batch_with_state: Experiment::of("loss_function=dino loss_options.n_prototypes=8 views.small=1 optimizer=adamw lr256=0.02 student_norm=batch teacher_norm=batch"),
     loss_of_fixed_size: Experiment::of("loss_sees=rank lr256=0.02").with_loss(LOSS_OF_FIXED_SIZE).keeping_whole_ranks(),
     muon: Experiment::of("optimizer=muon lr256=0.02 clip_grad_norm=1 reduction=exact16"),
     synchronised_norms: Experiment::of("student_norm=synchronised teacher_norm=synchronised dtype=float64 lr256=0.005"),

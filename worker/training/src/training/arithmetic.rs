@@ -366,7 +366,7 @@ fn try_step(
 ) -> anyhow::Result<()> {
     let mut recipe = recipe.clone();
     recipe.training.batch = recipe.training.world * n_images;
-    recipe.training.warmup_epochs = 0;
+    recipe.training.warmup_epochs = 0.0;
     // The step with the most tokens must fit.
     let [first, last] = recipe.training.drop_tokens;
     recipe.training.drop_tokens = [first.min(last); 2];

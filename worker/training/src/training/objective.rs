@@ -25,7 +25,7 @@ use m2t_common::network::Network;
 use m2t_common::protocol::trainer::GenerationConfig;
 use m2t_common::quality::LOSS_PREFIX;
 use m2t_common::recipe::schedule::Rates;
-use m2t_common::recipe::{EncoderKind, Method, Recipe};
+use m2t_common::recipe::{EncoderKind, Method, Recipe, TeacherNormKind};
 use m2t_common::{Slice, Step};
 use m2t_data::Index;
 use m2t_data::loader::PrecomputedFeatures;
@@ -118,7 +118,10 @@ pub fn pretraining(recipe: &Recipe, spec: &StateSpec) -> Box<dyn Objective> {
         Method::Distillation => Box::new(Distillation::new(recipe, spec)),
         method if method.has_momentum_teacher() => Box::new(Momentum2Teacher {
             views: ComparedViews::new(recipe, spec),
-            teacher_norm: recipe.training.teacher_norm,
+            teacher_norm: match spec.teacher.n_norms {
+                0 => TeacherNormKind::Batch,
+                _ => recipe.training.teacher_norm,
+            },
         }),
         _ => Box::new(StudentContrast(ComparedViews::new(recipe, spec))),
     }

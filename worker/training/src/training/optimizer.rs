@@ -10,8 +10,9 @@ use std::ops::Range;
 
 use m2t_common::Step;
 use m2t_common::network::layout::{ALIGNMENT, Parameter, ParameterLayout};
-use m2t_common::recipe::{OptimizerKind, Training, WarmStart};
+use m2t_common::recipe::{OptimizerKind, Training, WarmStart, WeightDecayOn};
 use m2t_torch::flat::Clipping;
+use m2t_torch::stream::constant;
 use m2t_weights::state_spec::StateSpec;
 use tch::{Device, Kind, Tensor};
 
@@ -36,6 +37,8 @@ pub struct Update<'a> {
     /// Not yet applied to the gradient.
     pub clipping: Clipping,
     pub learning_rate: f64,
+    /// The factor on the recipe's weight decay.
+    pub decay_growth: f64,
     /// The result of [`Optimizer::matrix_steps`].
     pub matrix_steps: Option<&'a Tensor>,
     /// They cover the layout, in its order.
@@ -111,6 +114,37 @@ pub fn clipping(gradient: &Tensor, norm: &Tensor, limit: f64) -> Clipping {
     }
 }
 
+/// Scales the gradient of each parameter to a norm of at most `limit`, with the ε of DINO and of PyTorch's clipping.
+pub fn clip_each(gradient: &Tensor, layout: &ParameterLayout, limit: f64) {
+    let excess = ((parameter_norms(gradient, layout) + 1e-6) / limit).clamp_min(1.0);
+    let mut rows = rows(gradient);
+    rows /= of_each_row(&excess.to_kind(gradient.kind()), layout);
+}
+
+/// Returns the factor on the weight decay, which goes from 1 to `growth` along half a cosine.
+pub fn decay_growth(growth: f64, share_left: f64) -> f64 {
+    1.0 + (growth - 1.0) * (1.0 + (std::f64::consts::PI * share_left).cos()) / 2.0
+}
+
+/// Returns the L2 norm of each parameter of a flat vector, in float64. It needs few kernels, and reads no number back.
+fn parameter_norms(flat: &Tensor, layout: &ParameterLayout) -> Tensor {
+    let lengths = constant(
+        &Vec::from_iter(layout.parameters.iter().map(n_rows)),
+        flat.device(),
+    );
+    let squares = row_norms(flat).square_();
+    Tensor::segment_reduce(&squares, "sum", Some(&lengths), None, None, 0, true, 0.0).sqrt_()
+}
+
+/// Repeats the value of each parameter for its [`rows`], as a column.
+fn of_each_row(values: &Tensor, layout: &ParameterLayout) -> Tensor {
+    let n_rows = Vec::from_iter(layout.parameters.iter().map(n_rows));
+    let lengths = constant(&n_rows, values.device());
+    values
+        .repeat_interleave_self_tensor(&lengths, 0, n_rows.iter().sum::<i64>())
+        .unsqueeze(1)
+}
+
 /// Each row belongs to one parameter, so one kernel can treat the parameters differently.
 fn rows(flat: &Tensor) -> Tensor {
     flat.view([-1, ALIGNMENT])
@@ -126,8 +160,10 @@ fn row_norms(flat: &Tensor) -> Tensor {
 
 pub fn of(training: &Training, spec: &StateSpec, device: Device) -> Box<dyn Optimizer> {
     match training.optimizer {
-        OptimizerKind::Sgd => Box::new(sgd::Sgd::new(training)),
-        OptimizerKind::Lars => Box::new(lars::Lars::new(training)),
+        OptimizerKind::Sgd if training.weight_decay_on != WeightDecayOn::Matrices => {
+            Box::new(sgd::Sgd::new(training))
+        }
+        OptimizerKind::Sgd | OptimizerKind::Lars | OptimizerKind::Larc => Box::new(lars::Lars::new(training)),
         OptimizerKind::AdamW => Box::new(adamw::AdamW::new(training, &[])),
         OptimizerKind::Muon => Box::new(muon::Muon::new(training, spec, device)),
     }

@@ -69,7 +69,10 @@ pub struct Trainer<'a> {
     optimizer: Box<dyn Optimizer>,
     warm_start: WarmStart,
     projector_lr_share: f64,
+    weight_decay_growth: f64,
+    /// The limits of the whole gradient's norm, and of each parameter's. 0 is no limit.
     clip_grad_norm: f64,
+    clip_each_norm: f64,
     summation: Summation,
     /// Whatever waits for the group between two commits must count here.
     pub waits: Arc<PeerWaits>,
@@ -218,7 +221,9 @@ impl<'a> Trainer<'a> {
             optimizer: optimizer::of(training, spec, state.device()),
             warm_start: training.warm_start,
             projector_lr_share: training.projector_lr_share,
-            clip_grad_norm: training.clip_grad_norm,
+            weight_decay_growth: training.weight_decay_growth,
+            clip_grad_norm: training.clip_grad_norm * f64::from(!training.clip_each_parameter),
+            clip_each_norm: training.clip_grad_norm * f64::from(training.clip_each_parameter),
             summation,
             slices: share.own,
             activations: activations(recipe),
@@ -419,7 +424,11 @@ impl<'a> Trainer<'a> {
         let world = self.summation.world;
 
         tch::no_grad(|| {
+            if self.clip_each_norm > 0.0 {
+                optimizer::clip_each(&reduced.gradient, &state.spec.trained, self.clip_each_norm);
+            }
             self.optimizer.update(Update {
+                decay_growth: optimizer::decay_growth(self.weight_decay_growth, at.share_after(step)),
                 layout: &state.spec.trained,
                 parameters: &mut trained_part(&state.spec, &state.student.flat),
                 buffers: state.buffers.iter_mut().map(|(_, buffer)| buffer).collect(),

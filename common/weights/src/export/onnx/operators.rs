@@ -78,12 +78,13 @@ impl Writer<'_> {
             Op::Elu => self.nodes.plain("Elu", inputs),
             Op::LeakyRelu { slope } => self.with_float("LeakyRelu", inputs, "alpha", slope),
             Op::Clamp { min, max } => {
-                self.with_numbers("Clip", x, &[min.unwrap_or(f64::MIN), max.unwrap_or(f64::MAX)])
+                self.nodes
+                    .with_numbers("Clip", x, &[min.unwrap_or(f64::MIN), max.unwrap_or(f64::MAX)])
             }
-            Op::Hardtanh { min, max } => self.with_numbers("Clip", x, &[min, max]),
-            Op::Power { exponent } => self.with_numbers("Pow", x, &[exponent]),
+            Op::Hardtanh { min, max } => self.nodes.with_numbers("Clip", x, &[min, max]),
+            Op::Power { exponent } => self.nodes.with_numbers("Pow", x, &[exponent]),
             Op::Where => {
-                let is_zero = self.with_numbers("Equal", x, &[0.0]);
+                let is_zero = self.nodes.with_numbers("Equal", x, &[0.0]);
                 self.nodes.plain("Where", &[&is_zero, inputs[2], inputs[1]])
             }
 
@@ -164,7 +165,7 @@ impl Writer<'_> {
 
     fn unary(&mut self, function: Unary, x: &str) -> String {
         let operators: &[&str] = match function {
-            Unary::Gelu | Unary::GeluTanh => return self.gelu(function, x),
+            Unary::Gelu | Unary::GeluTanh => return self.nodes.gelu(function, x),
             // The default slope is 0.2.
             Unary::Hardsigmoid => return self.with_float("HardSigmoid", &[x], "alpha", 1.0 / 6.0),
             Unary::Detach | Unary::Float32 => &[],
@@ -195,23 +196,6 @@ impl Writer<'_> {
         } else {
             y
         }
-    }
-
-    fn gelu(&mut self, function: Unary, x: &str) -> String {
-        let sign = if function == Unary::Gelu {
-            let scaled = self.with_numbers("Mul", x, &[FRAC_1_SQRT_2]);
-            self.nodes.plain("Erf", &[&scaled])
-        } else {
-            let mut y = self.with_numbers("Pow", x, &[3.0]);
-            y = self.with_numbers("Mul", &y, &[0.044_715]);
-            y = self.nodes.plain("Add", &[x, &y]);
-            y = self.with_numbers("Mul", &y, &[FRAC_2_PI.sqrt()]);
-            self.nodes.plain("Tanh", &[&y])
-        };
-
-        let shifted = self.with_numbers("Add", &sign, &[1.0]);
-        let factor = self.with_numbers("Mul", &shifted, &[0.5]);
-        self.nodes.plain("Mul", &[x, &factor])
     }
 
     fn binary(&mut self, function: Binary, inputs: &[&str]) -> String {
@@ -275,7 +259,7 @@ impl Writer<'_> {
         let keys = self.nodes.transpose(inputs[1], &order);
 
         let mut scores = self.nodes.plain("MatMul", &[inputs[0], &keys]);
-        scores = self.with_numbers("Mul", &scores, &[scale]);
+        scores = self.nodes.with_numbers("Mul", &scores, &[scale]);
         if let Some(mask) = inputs.get(3) {
             scores = self.nodes.plain("Add", &[&scores, mask]);
         }
@@ -335,8 +319,11 @@ impl Writer<'_> {
 
     fn neutral_affine(&mut self, channels: i64) -> [String; 2] {
         [1.0, 0.0].map(|value| {
-            self.nodes
-                .floats(&self.next_name(), vec![channels], &vec![value; channels as usize])
+            self.nodes.floats(
+                &self.nodes.next_name(),
+                vec![channels],
+                &vec![value; channels as usize],
+            )
         })
     }
 
@@ -373,26 +360,44 @@ impl Writer<'_> {
             .apply(operator, inputs, vec![Attribute::float(attribute, value as f32)])
     }
 
-    fn with_numbers(&mut self, operator: &str, x: &str, numbers: &[f64]) -> String {
-        let mut inputs = vec![x.to_owned()];
-        for &number in numbers {
-            inputs.push(self.nodes.floats(&self.next_name(), Vec::new(), &[number]));
-        }
-        self.nodes
-            .plain(operator, &Vec::from_iter(inputs.iter().map(String::as_str)))
-    }
-
     fn constant(&mut self, tensor: &NamedBytes) -> String {
         let narrow = tensors::converted(tensor, safetensors::Dtype::F32).expect("a constant holds floats");
-        self.nodes.weights(&self.next_name(), narrow)
+        self.nodes.weights(&self.nodes.next_name(), narrow)
     }
 
     fn integers(&mut self, values: &[i64]) -> String {
-        self.nodes.integers(&self.next_name(), values)
+        self.nodes.integers(&self.nodes.next_name(), values)
+    }
+}
+
+impl Nodes {
+    pub(super) fn gelu(&mut self, function: Unary, x: &str) -> String {
+        let sign = if function == Unary::Gelu {
+            let scaled = self.with_numbers("Mul", x, &[FRAC_1_SQRT_2]);
+            self.plain("Erf", &[&scaled])
+        } else {
+            let mut y = self.with_numbers("Pow", x, &[3.0]);
+            y = self.with_numbers("Mul", &y, &[0.044_715]);
+            y = self.plain("Add", &[x, &y]);
+            y = self.with_numbers("Mul", &y, &[FRAC_2_PI.sqrt()]);
+            self.plain("Tanh", &[&y])
+        };
+
+        let shifted = self.with_numbers("Add", &sign, &[1.0]);
+        let factor = self.with_numbers("Mul", &shifted, &[0.5]);
+        self.plain("Mul", &[x, &factor])
+    }
+
+    fn with_numbers(&mut self, operator: &str, x: &str, numbers: &[f64]) -> String {
+        let mut inputs = vec![x.to_owned()];
+        for &number in numbers {
+            inputs.push(self.floats(&self.next_name(), Vec::new(), &[number]));
+        }
+        self.plain(operator, &Vec::from_iter(inputs.iter().map(String::as_str)))
     }
 
     fn next_name(&self) -> String {
-        format!("constant.{}", self.nodes.constants.len())
+        format!("constant.{}", self.constants.len())
     }
 }
 

@@ -7,6 +7,7 @@
 //! large layers cost small ones no digits. All layers are computed together, on the device and in float64.
 
 use m2t_common::Slice;
+use m2t_common::network::layout::LayoutPrefix;
 use m2t_encoder::model::norm::{BatchMoments, Statistics};
 use m2t_encoder::state::{RunningStatistics, StatisticsSet};
 use m2t_torch::stream::constant;
@@ -41,8 +42,8 @@ impl StatisticsChanges {
     }
 
     /// Gives the student's new statistics also to a teacher that makes no forward pass.
-    pub fn of_student(running: Statistics) -> Self {
-        let teacher = StatisticsChange::Replace(running.map(Tensor::copy));
+    pub fn of_student(running: Statistics, teacher: LayoutPrefix) -> Self {
+        let teacher = StatisticsChange::Replace(running.first(teacher));
         Self::of(running, teacher)
     }
 

@@ -111,7 +111,7 @@ impl Objective for Distillation {
 
         SliceOutput {
             loss: backward.last(&losses),
-            statistics: StatisticsChanges::of_student(norm.rest.into_running()),
+            statistics: StatisticsChanges::of_student(norm.rest.into_running(), self.network.heads.teacher),
             features: Some(features.detach()),
         }
     }

@@ -13,7 +13,7 @@ use m2t_common::Step;
 use m2t_common::recipe::random::RandomStream;
 use m2t_common::recipe::{LossArgument, LossFunction, LossNode, Recipe};
 use m2t_torch::TorchError;
-use m2t_torch::stream::upload;
+use m2t_torch::stream::{constant, upload};
 use tch::{Device, Kind, TchError, Tensor};
 
 use operators::{Call, Value};
@@ -25,7 +25,7 @@ pub struct ViewOutputs {
     pub features: Tensor,
     /// [B, z].
     pub projection: Tensor,
-    /// [B, z]. A student without a teacher has none.
+    /// [B, z]. Absent unless the student has a predictor.
     pub prediction: Option<Tensor>,
 }
 
@@ -33,6 +33,21 @@ impl ViewOutputs {
     /// Returns the output of the student's last layer.
     pub fn last(&self) -> &Tensor {
         self.prediction.as_ref().unwrap_or(&self.projection)
+    }
+
+    /// Takes apart `n` views that have passed the student as one batch.
+    pub(super) fn split(&self, n: i64) -> impl Iterator<Item = Self> + use<> {
+        let mut predictions = self.prediction.as_ref().map(|all| all.chunk(n, 0).into_iter());
+        let pairs = self
+            .features
+            .chunk(n, 0)
+            .into_iter()
+            .zip(self.projection.chunk(n, 0));
+        pairs.map(move |(features, projection)| Self {
+            features,
+            projection,
+            prediction: predictions.as_mut().and_then(Iterator::next),
+        })
     }
 
     /// Returns an empty sum. In a loss it gives every layer a gradient, if only of zeros, so that no bucket waits for an unused predictor.
@@ -47,12 +62,22 @@ pub struct LossContext {
     sizes: BTreeMap<&'static str, i64>,
     /// The share of the run that is done.
     progress: f64,
+    /// With which the teacher has just followed the student.
+    pub teacher_momentum: f64,
+    /// For each term of the last call, whether it lacks a gradient.
+    is_measure: Vec<bool>,
     random: RandomStream,
     options: (Kind, Device),
     /// Parameters and buffers, in the order of the file. A call replaces the buffers that it changes, and writes to none.
     pub variables: Vec<Tensor>,
     /// The large tensors of the file, for the first values of the state.
     stored: Option<Tensor>,
+}
+
+/// Two vectors with a value for each term of a loss.
+pub(super) struct Terms {
+    pub(super) logged: Tensor,
+    pub(super) minimised: Tensor,
 }
 
 /// The tensors of one call, by the names of its parameters.
@@ -87,6 +112,8 @@ impl LossSetting {
         LossContext {
             sizes,
             progress: 1.0 - share_left,
+            teacher_momentum: 1.0,
+            is_measure: Vec::new(),
             random: RandomStream::new("loss", &[self.seed, step.0]),
             options: (self.kind, device),
             variables: Vec::new(),
@@ -167,6 +194,11 @@ pub fn admit(recipe: &Recipe, n_images: u32) -> anyhow::Result<()> {
         return Ok(());
     };
 
+    // The recipe has checked the sizes of a published program, whose trial could take gigabytes.
+    if recipe.method().program().as_ref() == Some(&recipe.training.loss_function) {
+        return Ok(());
+    }
+
     // An error of libtorch must not look like one that may pass.
     tch::with_grad(|| try_passes(recipe, &function, n_images.into())).map_err(|error| {
         anyhow::anyhow!(
@@ -228,6 +260,23 @@ impl LossContext {
         })
     }
 
+    /// A term without a gradient, such as an accuracy, is only logged. It is a mean over the calls, whose factors add up to `n_calls`.
+    pub(super) fn measured(&self, terms: &Tensor, n_calls: f64) -> Terms {
+        let logged = terms.detach();
+        if !self.is_measure.contains(&true) || !terms.requires_grad() {
+            return Terms {
+                logged,
+                minimised: terms.shallow_clone(),
+            };
+        }
+
+        let is_measure = constant(&self.is_measure, terms.device());
+        Terms {
+            logged: (&logged / n_calls).where_self(&is_measure, &logged),
+            minimised: terms.masked_fill(&is_measure, 0),
+        }
+    }
+
     /// Returns the terms as a vector, in the kind of the state.
     pub fn terms(&mut self, function: &LossFunction, inputs: &LossInputs) -> anyhow::Result<Tensor> {
         let values = self.evaluate(function, &function.nodes, inputs)?;
@@ -242,6 +291,7 @@ impl LossContext {
             );
             terms.push(tensor.f_to_kind(kind)?.f_reshape([1])?);
         }
+        self.is_measure = Vec::from_iter(terms.iter().map(|term| !term.requires_grad()));
         for &(place, node) in &function.updates {
             let Value { tensor, is_number } = &values[node];
             let buffer = self
@@ -261,6 +311,7 @@ impl LossContext {
         inputs: &LossInputs,
     ) -> anyhow::Result<Vec<Value>> {
         let writes_in_place = nodes.iter().any(|node| node.operator == "copy");
+        let last_uses = last_uses(function, nodes);
         let mut values: Vec<Value> = Vec::new();
         for (number, node) in nodes.iter().enumerate() {
             let call = self.call(node, &values);
@@ -275,6 +326,11 @@ impl LossContext {
                 None => run(node, &call).with_context(place)?,
             };
             values.push(value);
+
+            // The scores of a large batch have gigabytes.
+            for used in used_by(node).filter(|used| last_uses[*used] == Some(number)) {
+                values[used].tensor = Tensor::new();
+            }
         }
         Ok(values)
     }
@@ -309,6 +365,7 @@ impl LossContext {
                 Value::of_number(whole.unwrap_or_else(|| Tensor::from(number.as_f64().unwrap_or(f64::NAN))))
             }
             "progress" => Value::of_tensor(Tensor::full([0; 0], self.progress, self.options)),
+            "teacher_momentum" => Value::of_tensor(Tensor::full([0; 0], self.teacher_momentum, self.options)),
             "state" => Value::of_tensor(
                 self.variables
                     .get(place()?)
@@ -351,6 +408,33 @@ impl LossContext {
             device,
         }
     }
+}
+
+/// Returns for each of the `nodes` the last one that reads it; `None` for a result.
+fn last_uses(function: &LossFunction, nodes: &[LossNode]) -> Vec<Option<usize>> {
+    let mut last_uses = vec![None; nodes.len()];
+    for (number, node) in nodes.iter().enumerate() {
+        used_by(node).for_each(|used| last_uses[used] = Some(number));
+    }
+
+    let terms = function.terms.iter().map(|(_, node)| *node);
+    let updates = function.updates.iter().map(|(_, node)| *node);
+    let first_values = function.state.iter().map(|tensor| tensor.node);
+    for result in terms
+        .chain(updates)
+        .chain(first_values)
+        .filter(|node| *node < nodes.len())
+    {
+        last_uses[result] = None;
+    }
+    last_uses
+}
+
+fn used_by(node: &LossNode) -> impl Iterator<Item = usize> {
+    node.arguments.iter().filter_map(|argument| match argument {
+        LossArgument::Node(used) => Some(*used),
+        LossArgument::Integer(_) | LossArgument::Float(_) => None,
+    })
 }
 
 fn run(node: &LossNode, call: &Call) -> anyhow::Result<Value> {

@@ -71,7 +71,7 @@ impl ViewObjective for Momentum2Teacher {
         let ComparedViews { network, groups, .. } = &self.views;
         let mut running = None;
 
-        for (group, &predictor) in groups.iter().zip(&network.heads.predictors).rev() {
+        for (kind, group) in groups.iter().enumerate().rev() {
             let mut norm = model.student_norm();
             for view in group.numbers.clone() {
                 let dropped = self
@@ -79,14 +79,7 @@ impl ViewObjective for Momentum2Teacher {
                     .dropping
                     .of_views(inputs, view..view + 1, model.share_left);
                 let features = network.features_dropping(&inputs[view], &dropped, model.student, &mut norm); // [B, d]
-                let projection = head::forward(network.heads.projector, &features, model.student, &mut norm); // [B, z]
-                let q = head::forward(predictor, &projection, model.student, &mut norm); // [B, z]
-
-                let outputs = ViewOutputs {
-                    features,
-                    projection,
-                    prediction: Some(self.views.prepared(&q, model.student)),
-                };
+                let outputs = self.views.through_heads(features, kind, model.student, &mut norm);
                 learn(ViewPass {
                     first: view,
                     views: vec![outputs],
@@ -105,7 +98,7 @@ impl Momentum2Teacher {
         let k = head::forward(network.heads.projector, &features, model.teacher, norm); // [B, z]
         ViewOutputs {
             features,
-            projection: self.views.prepared(&k, model.teacher),
+            projection: self.views.prepared(&k),
             prediction: None,
         }
     }

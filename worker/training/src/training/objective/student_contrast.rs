@@ -1,16 +1,14 @@
 //! InfoNCE between the student's projections of two views, as in SimCLR (arXiv 2002.05709). Each further view must find the large
-//! ones of its image. A user's loss can take the place of InfoNCE, as in VICReg (arXiv 2105.04906).
+//! ones of its image. A user's loss can take the place of InfoNCE, as in VICReg (arXiv 2105.04906), or with a predictor as in SimSiam.
 //!
 //! The teacher makes no forward pass. All views share one backward pass, so their activations are in memory together.
 
 use m2t_common::recipe::ViewKind;
-use m2t_encoder::model::head;
 use m2t_encoder::model::norm::Statistics;
 use m2t_torch::autograd;
 use tch::Tensor;
 
 use super::StepModel;
-use super::function::ViewOutputs;
 use super::views::{ComparedViews, ViewObjective, ViewPass};
 
 #[derive(Debug)]
@@ -32,7 +30,7 @@ impl ViewObjective for StudentContrast {
         let mut views = Vec::new();
 
         // As one batch, the n views of a kind read the weights once, and a small rank has more images for its statistics.
-        for group in groups {
+        for (kind, group) in groups.iter().enumerate() {
             let n = group.numbers.len() as i64;
             let images = Tensor::cat(&inputs[group.numbers.clone()], 0);
             let dropped = self
@@ -44,16 +42,9 @@ impl ViewObjective for StudentContrast {
 
             let mut norm = model.student_norm();
             let features = network.features_dropping(&images, &dropped, weights, &mut norm); // [n·B, d]
-            let z = head::forward(network.heads.projector, &features, weights, &mut norm); // [n·B, z]
+            let joined = self.0.through_heads(features, kind, weights, &mut norm);
             running.get_or_insert_with(|| norm.rest.into_running());
-
-            let projections = self.0.prepared(&z, weights).chunk(n, 0);
-            let of_views = features.chunk(n, 0).into_iter().zip(projections);
-            views.extend(of_views.map(|(features, projection)| ViewOutputs {
-                features,
-                projection,
-                prediction: None,
-            }));
+            views.extend(joined.split(n));
         }
 
         learn(ViewPass { first: 0, views });

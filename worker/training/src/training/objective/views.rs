@@ -11,14 +11,14 @@ use m2t_common::Rank;
 use m2t_common::network::Network;
 use m2t_common::recipe::{LossFunction, LossKind, Method, Recipe, ViewGroup, ViewKind};
 use m2t_encoder::model::norm::Statistics;
-use m2t_encoder::model::{Networks, unit};
+use m2t_encoder::model::{Networks, Normalise, head, unit};
 use m2t_torch::stream::constant;
 use m2t_weights::state_spec::StateSpec;
 use tch::{Device, Tensor};
 
 use super::batch_statistics::{StatisticsChange, StatisticsChanges};
 use super::dropping::Dropping;
-use super::function::{LossContext, LossSetting, ViewOutputs, of_all_views};
+use super::function::{LossContext, LossSetting, Terms, ViewOutputs, of_all_views};
 use super::loss::{ImageLosses, distance, info_nce};
 use super::{Backward, Objective, SliceLoss, SliceOutput, StepModel, scaled};
 use crate::training::slice_images::{SliceImages, generated_views};
@@ -68,6 +68,7 @@ pub struct ComparedViews {
     shares: Vec<f64>,
     pub(super) dropping: Dropping,
     method: Method,
+    has_predictor: bool,
     pub(super) function: Option<LossFunction>,
     setting: LossSetting,
     temperature: f64,
@@ -118,7 +119,7 @@ impl<T: ViewObjective> Objective for T {
         });
 
         let (pass, loss) = last.expect("a recipe has large views");
-        pass.into_output(backward.last(&loss), running, targets)
+        pass.into_output(views, backward.last(&loss), running, targets)
     }
 
     fn of_views(&self) -> Option<&dyn ViewObjective> {
@@ -134,6 +135,7 @@ impl ViewPass {
     /// Returns the results of the slice that ends with this pass.
     pub(super) fn into_output(
         self,
+        views: &ComparedViews,
         loss: SliceLoss,
         running: Statistics,
         targets: Option<Targets>,
@@ -144,7 +146,7 @@ impl ViewPass {
                 targets.features,
             ),
             None => (
-                StatisticsChanges::of_student(running),
+                StatisticsChanges::of_student(running, views.network.heads.teacher),
                 self.views[1].features.detach(),
             ),
         };
@@ -179,17 +181,22 @@ impl ComparedViews {
             );
         }
 
-        // A student without a teacher has no predictors, so its layout ends before them.
+        // Without a teacher, all views share the last backward pass. Without predictors, the layout ends before them.
         let network = Networks::new(recipe, spec);
         let end = spec.loss_parameters.start;
-        let second = network.heads.predictors.get(1);
+        let second = network
+            .heads
+            .predictors
+            .get(1)
+            .filter(|_| training.loss.has_momentum_teacher());
         Self {
-            further_predictors: second.map_or(end, |head| head.first.weight.0.min(end))..end,
+            further_predictors: second.map_or(end, |head| head.first.linear.weight.0.min(end))..end,
             dropping: Dropping::new(recipe, network.encoder()),
             network,
             groups,
             shares,
             method: training.loss,
+            has_predictor: recipe.has_predictor(),
             function: training.function().expect("a recipe is checked when it is read"),
             setting: LossSetting::of(recipe),
             temperature: training.temperature,
@@ -200,9 +207,35 @@ impl ComparedViews {
         self.groups[0].numbers.len()
     }
 
+    /// Runs the student's projector, and its predictor for the `kind` of view with this number.
+    pub(super) fn through_heads(
+        &self,
+        features: Tensor,
+        kind: usize,
+        weights: &[Tensor],
+        norm: &mut impl Normalise,
+    ) -> ViewOutputs {
+        let heads = &self.network.heads;
+        let z = head::forward(heads.projector, &features, weights, norm); // [B, z]
+        if !self.has_predictor {
+            return ViewOutputs {
+                features,
+                projection: self.prepared(&z),
+                prediction: None,
+            };
+        }
+
+        let q = head::forward(heads.predictors[kind], &z, weights, norm); // [B, z]
+        ViewOutputs {
+            features,
+            projection: z,
+            prediction: Some(self.prepared(&q)),
+        }
+    }
+
     /// Returns the output of a head as the loss takes it, in the kind of the state. The built-in losses compare unit vectors.
-    pub(super) fn prepared(&self, output: &Tensor, weights: &[Tensor]) -> Tensor {
-        let output = self.network.widened(output, weights);
+    pub(super) fn prepared(&self, output: &Tensor) -> Tensor {
+        let output = self.network.widened(output);
         match self.function {
             Some(_) => output,
             None => unit(&output),
@@ -211,8 +244,11 @@ impl ComparedViews {
 
     /// Returns what the calls of a user's loss share, for a tensor with a row for each image that it sees.
     pub(super) fn context(&self, model: &StepModel<'_>, rows: &Tensor) -> LossContext {
-        self.setting
-            .at(model.step, model.share_left, rows.size()[0], rows.device())
+        let mut context = self
+            .setting
+            .at(model.step, model.share_left, rows.size()[0], rows.device());
+        context.teacher_momentum = model.rates.parameter_momentum;
+        context
     }
 
     /// Returns what the views of a pass add to the loss, and logs its parts. `of_teacher` are the [`projections`].
@@ -232,7 +268,7 @@ impl ComparedViews {
 
         if let Some(function) = self.function.as_ref().filter(|own| own.takes_all_views()) {
             let terms = context.terms_or_nan(function, &of_all_views(views, targets));
-            return of_terms(function, &terms, &views[0], backward);
+            return of_terms(function, context.measured(&terms, 1.0), &views[0], backward);
         }
         if self.method == Method::InfonceStudent && own[0].device().is_cuda() {
             return self.of_all_pairs(&Tensor::stack(&own, 0), backward);
@@ -249,7 +285,12 @@ impl ComparedViews {
                     let against =
                         |target| context.terms_or_nan(function, &outputs.with_target(&targets[target]));
                     let terms = scaled(&sum(others.map(against)), self.shares[view]);
-                    of_terms(function, &terms, outputs, backward)
+                    of_terms(
+                        function,
+                        context.measured(&terms, self.sum_of_shares()),
+                        outputs,
+                        backward,
+                    )
                 }
             };
 
@@ -295,6 +336,16 @@ impl ComparedViews {
         ImageLosses::of(&by_pair.sum_dim_intlist(0, false, None))
     }
 
+    /// Returns the sum of the factors on all pairs of views.
+    fn sum_of_shares(&self) -> f64 {
+        let n_targets = |view: usize| (self.n_large() - usize::from(view < self.n_large())) as f64;
+        self.shares
+            .iter()
+            .enumerate()
+            .map(|(view, share)| share * n_targets(view))
+            .sum()
+    }
+
     /// Returns the kinds of views whose losses are measures of their own: all, if there are several.
     fn logged_groups(&self) -> impl Iterator<Item = &ViewGroup> {
         self.groups.iter().filter(|_| self.groups.len() > 1)
@@ -318,15 +369,15 @@ pub(super) fn projections(targets: Option<&Targets>) -> &[Tensor] {
 /// Logs the terms of a user's loss, and returns their sum.
 fn of_terms(
     function: &LossFunction,
-    terms: &Tensor,
+    Terms { logged, minimised }: Terms,
     outputs: &ViewOutputs,
     backward: &mut Backward<'_>,
 ) -> ImageLosses {
-    for ((name, _), term) in function.terms.iter().zip(terms.detach().unbind(0)) {
+    for ((name, _), term) in function.terms.iter().zip(logged.unbind(0)) {
         backward.log(name, &term);
     }
 
-    let mean = terms.sum(None) + outputs.zero();
+    let mean = minimised.sum(None) + outputs.zero();
     // A statistic of the slice belongs to all its images alike.
     let by_image = mean.detach().expand([outputs.projection.size()[0]], false);
     ImageLosses { mean, by_image }

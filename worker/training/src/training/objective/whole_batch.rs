@@ -88,7 +88,7 @@ impl<'a> SliceForward<'a> {
         let views = Vec::from_iter(views.map(|(features, projection, prediction)| ViewOutputs {
             features,
             projection,
-            prediction: self.targets.as_ref().map(|_| prediction),
+            prediction: self.has_predictions().then_some(prediction),
         }));
         let targets = match projections(self.targets.as_ref()).len() as i64 {
             0 => Vec::new(),
@@ -154,7 +154,7 @@ impl<'a> SliceForward<'a> {
         };
         self.passes
             .remove(0)
-            .into_output(loss, self.running, self.targets)
+            .into_output(self.views, loss, self.running, self.targets)
     }
 
     /// Returns for each view of a pass the outputs that the loss reads, side by side.
@@ -169,14 +169,18 @@ impl<'a> SliceForward<'a> {
         pass.views.iter().map(of_view).collect()
     }
 
+    fn has_predictions(&self) -> bool {
+        self.passes[0].views[0].prediction.is_some()
+    }
+
     /// Returns the widths of features, projection and prediction, or 0 for those that the loss does not read.
     fn widths(&self) -> [i64; 3] {
         let has_teacher = self.targets.is_some();
         let uses = |name| self.views.function.as_ref().is_some_and(|own| own.uses(name));
         let features = uses("features");
         let projection = !has_teacher || uses("projection") || uses("projections");
-        let prediction =
-            has_teacher && (uses("prediction") || uses("predictions") || !(features || projection));
+        let prediction = self.has_predictions()
+            && (uses("prediction") || uses("predictions") || !(features || projection));
 
         let view = &self.passes[0].views[0];
         let [wide, low] = [&view.features, &view.projection].map(|output| output.size()[1]);

@@ -70,7 +70,7 @@ impl AdamW {
     }
 
     /// Folds the corrections of the averages' bias into rate and ε. `number` counts updates from 1.
-    fn factors(&self, learning_rate: f64, number: u64) -> AdamUpdate {
+    fn factors(&self, learning_rate: f64, decay: f64, number: u64) -> AdamUpdate {
         // Unlike `powf`, `powi` does not depend on a machine's C library.
         let number = i32::try_from(number).unwrap_or(i32::MAX);
         let of_mean = 1.0 - self.beta1.powi(number);
@@ -81,7 +81,7 @@ impl AdamW {
             beta2: self.beta2,
             epsilon: EPSILON * of_root,
             rate: learning_rate * of_root / of_mean,
-            retained: 1.0 - learning_rate * self.weight_decay,
+            retained: 1.0 - learning_rate * decay,
         }
     }
 }
@@ -95,7 +95,8 @@ impl Optimizer for AdamW {
         for part in &update.parts {
             let Some(share) = part.share else { continue };
 
-            let factors = self.factors(update.learning_rate * share, part.n_earlier_updates + 1);
+            let decay = self.weight_decay * update.decay_growth;
+            let factors = self.factors(update.learning_rate * share, decay, part.n_earlier_updates + 1);
             for (omitted, ranges) in self.grouped(&update.layout.parameters[part.parameters.clone()]) {
                 let mut factors = factors;
                 match omitted {
@@ -115,6 +116,9 @@ impl Optimizer for AdamW {
 fn is_weight(parameter: &Parameter) -> bool {
     matches!(
         parameter.role,
-        ParameterRole::Convolution | ParameterRole::Linear | ParameterRole::ClassifierWeight
+        ParameterRole::Convolution
+            | ParameterRole::Linear
+            | ParameterRole::DinoWeight
+            | ParameterRole::ClassifierWeight
     )
 }

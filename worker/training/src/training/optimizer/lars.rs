@@ -1,56 +1,88 @@
-//! LARS as published (arXiv 1708.03888), with weight decay on every parameter unless the recipe exempts vectors.
-
-use std::cell::OnceCell;
+//! SGD with a rate and a weight decay for each parameter: LARS as published (arXiv 1708.03888), LARC without clipping, and SGD that
+//! exempts vectors from its decay.
 
 use m2t_common::network::layout::{Parameter, ParameterRole};
-use m2t_common::recipe::{Training, WeightDecayOn};
+use m2t_common::recipe::{OptimizerKind, Training, WeightDecayOn};
 use m2t_encoder::model::to_vec;
 use m2t_torch::flat::{self, SgdUpdate};
 use m2t_torch::stream::constant;
 use tch::Tensor;
 
-use super::{Optimizer, Update, n_rows, row_norms, rows};
+use super::{Optimizer, Update, of_each_row, parameter_norms, rows};
 
-/// buf ← 0.9·buf + a·(g + wd·p); p ← p − buf. The parameter's rate a is *inside* the buffer.
+/// buf ← 0.9·buf + a·(g + wd·p), where a is the parameter's rate. LARS has the learning rate in a, and so *inside* the buffer:
+/// p ← p − buf. The others have it outside: p ← p − lr·buf.
 #[derive(Debug)]
 pub struct Lars {
+    kind: OptimizerKind,
     momentum: f64,
     weight_decay: f64,
     exempts_vectors: bool,
     trust_coefficient: f64,
-    /// On a GPU: the parameter to which each of the [`rows`] belongs.
-    owners: OnceCell<Tensor>,
+    vector_share: f64,
 }
 
 const FLAT: &str = "parameters, buffer and gradient are flat vectors of one layout";
+/// Of lightly and of apex.
+const LARC_EPSILON: f64 = 1e-8;
 
 impl Lars {
     pub fn new(training: &Training) -> Self {
         Self {
+            kind: training.optimizer,
             momentum: training.momentum,
             weight_decay: training.weight_decay,
             exempts_vectors: training.weight_decay_on == WeightDecayOn::Matrices,
             trust_coefficient: training.trust_coefficient,
-            owners: OnceCell::new(),
+            vector_share: training.vector_lr_share,
         }
     }
 
-    /// Returns a = lr·η·‖p‖/(‖g‖ + wd·‖p‖) for convolution and linear weights if ‖p‖·‖g‖ > 1e-8, otherwise
-    /// lr; times the share of its part. Norms and rates have one float64 per parameter.
+    /// Returns a = lr·η·‖p‖/(‖g‖ + wd·‖p‖) for the parameters that adapt, unless a norm vanishes, and otherwise lr; times their shares.
+    /// Norms and rates have one float64 per parameter.
     fn rates(&self, update: &Update<'_>, norms: impl Fn(&Tensor) -> Tensor) -> Tensor {
+        let parameters = &update.layout.parameters;
         let p = norms(update.parameters);
         let g = norms(update.gradient);
-        let lr = update.learning_rate;
-        let adapts: Vec<bool> = update.layout.parameters.iter().map(is_adapted).collect();
-        let adapts = constant(&adapts, p.device()).logical_and(&(&p * &g).gt(1e-8));
-        let adapted = &p * (lr * self.trust_coefficient) / (g + p * self.weight_decay);
-        let rates = adapted.where_scalarother(&adapts, lr);
+        let [lr, _] = self.learning_rates(update);
+        let adapts = Vec::from_iter(parameters.iter().map(|own| self.adapts(own)));
+        let adapts = constant(&adapts, p.device());
 
+        let divisor = &g + &p * (self.weight_decay * update.decay_growth);
+        let trusted = &p * (lr * self.trust_coefficient);
+        let mut rates = if self.kind == OptimizerKind::Larc {
+            // A parameter without a gradient does not decay.
+            let adapted = trusted * g.sign() / (divisor + LARC_EPSILON);
+            adapted.where_scalarother(&adapts.logical_and(&p.gt(0.0)), lr)
+        } else {
+            (trusted / divisor).where_scalarother(&adapts.logical_and(&(&p * &g).gt(1e-8)), lr)
+        };
+
+        if self.vector_share != 1.0 {
+            let share = |own: &Parameter| if is_vector(own) { self.vector_share } else { 1.0 };
+            rates *= constant(&Vec::from_iter(parameters.iter().map(share)), p.device());
+        }
         for part in update.parts.iter().filter(|part| part.share != Some(1.0)) {
             let mut of_part = rates.narrow(0, part.parameters.start as i64, part.parameters.len() as i64);
             of_part *= part.share.unwrap_or(0.0);
         }
         rates
+    }
+
+    /// Returns the learning rates inside and outside the buffer.
+    fn learning_rates(&self, update: &Update<'_>) -> [f64; 2] {
+        match self.kind {
+            OptimizerKind::Lars => [update.learning_rate, 1.0],
+            _ => [1.0, update.learning_rate],
+        }
+    }
+
+    fn adapts(&self, parameter: &Parameter) -> bool {
+        match self.kind {
+            OptimizerKind::Lars => is_weight(parameter),
+            OptimizerKind::Larc => self.decays(parameter),
+            _ => false,
+        }
     }
 
     /// Needs few passes over memory, for a CPU.
@@ -68,63 +100,59 @@ impl Lars {
 
         let [mut p, mut buffer, g] = [&*update.parameters, &*update.buffers[0], update.gradient].map(split);
         for (i, rate) in to_vec(&self.rates(update, norms)).into_iter().enumerate() {
-            let factors = self.factors(rate, self.decay(&update.layout.parameters[i]));
-            flat::sgd_update([&mut p[i], &mut buffer[i]], &g[i], factors).expect(FLAT);
+            let decays = self.decays(&update.layout.parameters[i]);
+            let decay = f64::from(decays) * self.weight_decay * update.decay_growth;
+            flat::sgd_update(
+                [&mut p[i], &mut buffer[i]],
+                &g[i],
+                self.factors(update, rate, decay),
+            )
+            .expect(FLAT);
         }
     }
 
     /// Needs few kernels and reads no number back, for a GPU.
     fn update_all(&self, mut update: Update<'_>) {
-        let n_rows: Vec<i64> = update.layout.parameters.iter().map(n_rows).collect();
-        let lengths = constant(&n_rows, update.gradient.device());
+        let layout = update.layout;
+        let rates = self.rates(&update, |flat| parameter_norms(flat, layout));
+        let rates = of_each_row(&rates.to_kind(update.gradient.kind()), layout);
 
-        let norms = |flat: &Tensor| {
-            let squares = row_norms(flat).square_();
-            Tensor::segment_reduce(&squares, "sum", Some(&lengths), None, None, 0, true, 0.0).sqrt_()
-        };
-
-        let owners = self
-            .owners
-            .get_or_init(|| Tensor::repeat_interleave(&lengths, n_rows.iter().sum::<i64>()));
-        let rates = self
-            .rates(&update, norms)
-            .to_kind(update.gradient.kind())
-            .index_select(0, owners);
-
-        let mut decay = rows(update.parameters) * self.weight_decay;
+        let mut decay = rows(update.parameters) * (self.weight_decay * update.decay_growth);
         if self.exempts_vectors {
-            let decays = Vec::from_iter(update.layout.parameters.iter().map(|own| self.decay(own) > 0.0));
-            decay *= constant(&decays, decay.device())
-                .index_select(0, owners)
-                .unsqueeze(1);
+            let decays = Vec::from_iter(layout.parameters.iter().map(|own| self.decays(own)));
+            decay *= of_each_row(&constant(&decays, decay.device()), layout);
         }
 
-        let scaled = (rows(update.gradient) + decay) * rates.unsqueeze(1);
-        let factors = self.factors(1.0, 0.0);
+        let scaled = (rows(update.gradient) + decay) * rates;
+        let factors = self.factors(&update, 1.0, 0.0);
         flat::sgd_update([update.parameters, update.buffers[0]], &scaled.view(-1), factors).expect(FLAT);
     }
 
-    fn decay(&self, parameter: &Parameter) -> f64 {
-        if self.exempts_vectors && parameter.shape.len() < 2 {
-            0.0
-        } else {
-            self.weight_decay
-        }
+    fn decays(&self, parameter: &Parameter) -> bool {
+        !(self.exempts_vectors && is_vector(parameter))
     }
 
-    fn factors(&self, inner: f64, decay: f64) -> SgdUpdate {
+    fn factors(&self, update: &Update<'_>, inner: f64, decay: f64) -> SgdUpdate {
+        let [_, outer] = self.learning_rates(update);
         SgdUpdate {
             momentum: self.momentum,
             inner,
             decay,
-            outer: 1.0,
+            outer,
         }
     }
 }
 
-fn is_adapted(parameter: &Parameter) -> bool {
+fn is_vector(parameter: &Parameter) -> bool {
+    parameter.shape.len() < 2
+}
+
+fn is_weight(parameter: &Parameter) -> bool {
     match parameter.role {
-        ParameterRole::Convolution | ParameterRole::Linear | ParameterRole::ClassifierWeight => true,
+        ParameterRole::Convolution
+        | ParameterRole::Linear
+        | ParameterRole::DinoWeight
+        | ParameterRole::ClassifierWeight => true,
         ParameterRole::Other => parameter.shape.iter().filter(|side| **side > 1).count() > 1,
         ParameterRole::NormWeight
         | ParameterRole::NormBias

@@ -31,7 +31,7 @@ impl Optimizer for Sgd {
             let factors = SgdUpdate {
                 momentum: self.momentum,
                 inner: 1.0,
-                decay: self.weight_decay,
+                decay: self.weight_decay * update.decay_growth,
                 outer: update.learning_rate * share,
             };
             let changed = [&mut part.of(update.parameters), &mut part.of(update.buffers[0])];

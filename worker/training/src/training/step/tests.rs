@@ -1,5 +1,6 @@
 //! The parts of a step on one device. What holds for every kind of step in a group is in the table of `process/tests.rs`.
 
+mod methods;
 mod whole_batch;
 
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -150,7 +151,8 @@ fn the_check_of_some_slice_notices_a_wrong_step_of_muon() {
 const OTHER_VALUES: &str = "hidden_dim=6 projector_layers=3 projector_lr_share=0.5 temperature=0.5 momentum=0.5 adam_beta2=0.5 \
     weight_decay=0.1 weight_decay_on=weights weight_decay_on=matrices clip_grad_norm=0.01 trust_coefficient=0.1 parameter_momentum=0.5 \
     final_parameter_momentum=0.5 statistics_momentum=0.25 teacher_norm=batch milestones=[1] encoder_statistics=fixed frozen_steps=1 \
-    frozen_share=0.5 encoder_lr_share=0.5 initial_blocks=identity initial_filters=cosine initial_loss_scale=2";
+    frozen_share=0.5 encoder_lr_share=0.5 initial_blocks=identity initial_filters=cosine initial_loss_scale=2 \
+    projector_kind=simclr final_lr_share=0.5 vector_lr_share=0.5 weight_decay_growth=9 clip_each_parameter=true";
 
 #[test]
 fn a_changed_key_is_refused_or_changes_the_weights() {
@@ -158,6 +160,7 @@ fn a_changed_key_is_refused_or_changes_the_weights() {
     for method in [
         "optimizer=sgd",
         "optimizer=lars teacher_norm=batch",
+        "optimizer=larc teacher_norm=batch clip_grad_norm=0.01",
         "optimizer=adamw loss=infonce",
         "optimizer=muon loss=infonce_student",
     ] {

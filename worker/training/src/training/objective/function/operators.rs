@@ -4,11 +4,10 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use itertools::{EitherOrBoth, Itertools};
+use m2t_common::recipe::LossFunction;
 use m2t_torch::stream::upload;
 use tch::{Device, Kind, Scalar, TchError, Tensor};
 
-/// The largest tensor, which has 1 GiB in float32.
-const MOST_ELEMENTS: f64 = (1 << 28) as f64;
 const MOST_DIMENSIONS: usize = 8;
 
 pub(super) struct Value {
@@ -326,7 +325,7 @@ fn copied(into: &Tensor, source: &Tensor) -> Result<Tensor> {
 fn admit(shape: &[i64]) -> Result<()> {
     let n_elements: f64 = shape.iter().map(|size| (*size).max(1) as f64).product();
     ensure!(
-        n_elements <= MOST_ELEMENTS && shape.len() <= MOST_DIMENSIONS,
+        n_elements <= LossFunction::MOST_ELEMENTS && shape.len() <= MOST_DIMENSIONS,
         "a tensor of the shape {shape:?} is too large"
     );
     Ok(())

@@ -16,7 +16,7 @@ fn dino(keys: &str) -> Bench {
 fn untrained_dino(keys: &str) -> Bench {
     let toml = format!(
         "arch = 'resnet18'\nchannels = 2\nhidden_dim = 8\nlow_dim = 4\npixels = 16\nworld = 3\nbatch = 12\nsteps = 3\nwarmup_epochs = 0\n\
-         loss_function = 'dino'\nloss_options.n_prototypes = 8\nviews.small = 0\n{keys}"
+         loss_function = 'dino'\nloss_options.n_prototypes = 8\nviews.small = 0\nstudent_norm = 'batch'\nteacher_norm = 'batch'\n{keys}"
     );
     let source = RecipeSource::Experiment {
         name: "dino",
