@@ -4,6 +4,9 @@ use std::path::Path;
 
 use anyhow::Result;
 use m2t_common::network::Arch;
+use m2t_common::recipe::gpu_memory::{ALLOWANCE, GpuStep};
+use m2t_common::recipe::presets;
+use m2t_common::recipe::resolve::{RecipeSource, resolve};
 use serde_json::{Value, json};
 use testbed::{FakeGpus, GpuCounts, PublishedCard, count_automatic, lose_a_quarter, synthesise};
 
@@ -54,7 +57,7 @@ pub(crate) struct Options {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "resnet,views,timm,muon,presets,automatic,loss"
+        default_value = "resnet,views,timm,muon,presets,methods,automatic,loss"
     )]
     parts: Vec<Part>,
 }
@@ -66,6 +69,7 @@ enum Part {
     Timm,
     Muon,
     Presets,
+    Methods,
     Automatic,
     Loss,
 }
@@ -83,6 +87,7 @@ pub(super) fn run(folder: &Path, options: &Options) -> Result<()> {
             Part::Timm => against_timm(&gpus, &data)?,
             Part::Muon => muon(&gpus, &data),
             Part::Presets => presets(folder),
+            Part::Methods => methods(folder)?,
             Part::Automatic => automatic(&gpus, &data),
             Part::Loss => after_a_loss(folder),
         }
@@ -184,6 +189,38 @@ fn after_a_loss(folder: &Path) {
         });
         println!("{line}");
     }
+}
+
+/// One GPU cannot hold a whole published batch. So it takes two ranks of the published network, and then the loss of the whole batch
+/// on a tiny network.
+fn methods(folder: &Path) -> Result<()> {
+    let data = synthesise(&folder.join("many"), 420, 1);
+    let gpus = FakeGpus::new(folder.join("large")).dry().with("FAKE_GPU_MIB", 81_000);
+
+    for preset in presets::of_methods() {
+        let published = resolve(RecipeSource::Preset(&preset), &[], None)?;
+        let two_ranks = format!("world=2 batch={}", 2 * published.training.batch_per_rank());
+        let tiny = "world=1 arch=resnet18 channels=2 pixels=8 drop_path=0";
+
+        for (case, keys) in [("two_ranks", two_ranks.as_str()), ("whole_batch", tiny)] {
+            let all = format!("{keys} steps=1 warmup_epochs=0 run.measured_images=0 run.online_probe=false run.on_collapse=warn");
+            let sets = Vec::from_iter(all.split(' ').map(str::to_owned));
+            let recipe = resolve(RecipeSource::Preset(&preset), &sets, None)?;
+            let estimate = GpuStep::of(&recipe).bytes(recipe.training.batch_per_rank().into()) - ALLOWANCE;
+
+            let output = tempfile::tempdir_in(folder)?;
+            let mut train = gpus.m2t(&format!("train --listen 127.0.0.1:0 -d gpu:1 -f {preset} --set {}", sets.join(" --set ")));
+            let counts = gpus.count(train.arg("--data").arg(&data).arg("--output").arg(output.path()));
+            let line = json!({
+                "bench": "gpu-counts",
+                "case": format!("{preset}_{case}"),
+                "estimate_mib": estimate >> 20,
+                "allocated_mib": counts.peak_allocated >> 20,
+            });
+            println!("{line}");
+        }
+    }
+    Ok(())
 }
 
 fn presets(folder: &Path) {

@@ -20,7 +20,7 @@ const MACHINES: [&str; 2] = ["m0", "m1"];
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    #[arg(long, value_delimiter = ',', default_value = "slow,distant,scaling")]
+    #[arg(long, value_delimiter = ',', default_value = "slow,distant,norms,scaling")]
     parts: Vec<Part>,
     /// Devices of each machine
     #[arg(long, value_delimiter = ',', default_value = "1,2")]
@@ -40,6 +40,7 @@ pub(crate) struct Options {
 enum Part {
     Slow,
     Distant,
+    Norms,
     Scaling,
 }
 
@@ -68,6 +69,10 @@ pub(crate) fn run(folder: &Path, n_timed: u32, options: &Options) -> Result<()> 
                 Link::RoundTrip(Duration::from_millis(options.milliseconds)),
                 8,
             ),
+            Part::Norms => {
+                norms(folder, n_steps)?;
+                continue;
+            }
             Part::Scaling => {
                 scaling(folder, n_steps, options.data.as_deref())?;
                 continue;
@@ -176,6 +181,27 @@ impl Link {
         let interfaces = [0, 1].map(|i| network.machine(i).interface().to_owned());
         Ok((network, interfaces))
     }
+}
+
+/// Times momentum statistics against synchronised BatchNorm, on two machines whose packets take 1 ms.
+fn norms(folder: &Path, n_steps: usize) -> Result<()> {
+    let seconds = |student: &str, teacher: &str| {
+        let mut settings = ClusterSettings::endless(folder);
+        settings.world = 2;
+        settings.min_devices = Some(2);
+        let keys = format!(
+            "arch=resnet18 channels=16 batch=32 pixels=32 reduction=exact32 run.measured_images=0 student_norm={student} teacher_norm={teacher}"
+        );
+
+        let (network, _) = Link::RoundTrip(Duration::from_millis(2)).connect()?;
+        let mut cluster = Cluster::new(settings).within(network);
+        cluster.coordinator_options = keys.split(' ').map(|key| format!("--set={key}")).collect();
+        anyhow::Ok(step_seconds(&mut cluster, 1, n_steps))
+    };
+
+    let line = Measurement::new("network", "momentum_statistics", "s", &seconds("batch", "momentum")?);
+    println!("{}", line.against("synchronised", &seconds("synchronised", "synchronised")?));
+    Ok(())
 }
 
 /// Times the automatic recipe for two machines of one core on gigabit Ethernet, against that for one of them.

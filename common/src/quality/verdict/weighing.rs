@@ -33,6 +33,8 @@ pub(super) enum Doubt {
     /// A distillation can learn the teacher's features of its images by heart.
     #[display("it trained on the evaluation's images, which may explain the gain")]
     TrainedOn,
+    #[display("its weights have hardly moved, so only its BatchNorm statistics can explain the gain")]
+    Unmoved,
     /// The largest class has this share of the images, which the accuracy does not exceed.
     #[display("k-NN does no better than always guessing the largest class ({:.1} %)", 100.0 * _0)]
     Guess(f64),
@@ -89,6 +91,8 @@ impl<'a> Weighing<'a> {
         let mut doubts = Vec::from_iter(circumstances.is_collapsed.then_some(Doubt::Collapsed));
         doubts.extend(main.end.has_doubtful_classes().then_some(Doubt::Classes));
         doubts.extend(main.end.is_inflated().then_some(Doubt::Copies));
+        let is_unmoved = !recipe.can_have_moved_encoder(main.end.step);
+        doubts.extend((is_unmoved && main.change == Change::Better).then_some(Doubt::Unmoved));
         if let Some(context) = main.end.context {
             let n_images = main.end.n_images;
             let is_learnt = recipe.training.distill.is_some() && context.is_mostly_trained_on(n_images);
