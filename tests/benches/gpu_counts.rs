@@ -195,7 +195,9 @@ fn after_a_loss(folder: &Path) {
 /// on a tiny network.
 fn methods(folder: &Path) -> Result<()> {
     let data = synthesise(&folder.join("many"), 420, 1);
-    let gpus = FakeGpus::new(folder.join("large")).dry().with("FAKE_GPU_MIB", 81_000);
+    let gpus = FakeGpus::new(folder.join("large"))
+        .dry()
+        .with("FAKE_GPU_MIB", 81_000);
 
     for preset in presets::of_methods() {
         let published = resolve(RecipeSource::Preset(&preset), &[], None)?;
@@ -203,13 +205,18 @@ fn methods(folder: &Path) -> Result<()> {
         let tiny = "world=1 arch=resnet18 channels=2 pixels=8 drop_path=0";
 
         for (case, keys) in [("two_ranks", two_ranks.as_str()), ("whole_batch", tiny)] {
-            let all = format!("{keys} steps=1 warmup_epochs=0 run.measured_images=0 run.online_probe=false run.on_collapse=warn");
+            let all = format!(
+                "{keys} steps=1 warmup_epochs=0 run.measured_images=0 run.online_probe=false run.on_collapse=warn"
+            );
             let sets = Vec::from_iter(all.split(' ').map(str::to_owned));
             let recipe = resolve(RecipeSource::Preset(&preset), &sets, None)?;
             let estimate = GpuStep::of(&recipe).bytes(recipe.training.batch_per_rank().into()) - ALLOWANCE;
 
             let output = tempfile::tempdir_in(folder)?;
-            let mut train = gpus.m2t(&format!("train --listen 127.0.0.1:0 -d gpu:1 -f {preset} --set {}", sets.join(" --set ")));
+            let mut train = gpus.m2t(&format!(
+                "train --listen 127.0.0.1:0 -d gpu:1 -f {preset} --set {}",
+                sets.join(" --set ")
+            ));
             let counts = gpus.count(train.arg("--data").arg(&data).arg("--output").arg(output.path()));
             let line = json!({
                 "bench": "gpu-counts",

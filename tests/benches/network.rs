@@ -199,8 +199,16 @@ fn norms(folder: &Path, n_steps: usize) -> Result<()> {
         anyhow::Ok(step_seconds(&mut cluster, 1, n_steps))
     };
 
-    let line = Measurement::new("network", "momentum_statistics", "s", &seconds("batch", "momentum")?);
-    println!("{}", line.against("synchronised", &seconds("synchronised", "synchronised")?));
+    let line = Measurement::new(
+        "network",
+        "momentum_statistics",
+        "s",
+        &seconds("batch", "momentum")?,
+    );
+    println!(
+        "{}",
+        line.against("synchronised", &seconds("synchronised", "synchronised")?)
+    );
     Ok(())
 }
 

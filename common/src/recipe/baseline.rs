@@ -63,8 +63,13 @@ impl Recipe {
     pub fn can_have_moved_encoder(&self, step: crate::Step) -> bool {
         let own = &self.training.warm_start;
         let n_steps = step.0.saturating_sub(own.frozen_steps) as f64;
-        let has_rates = self.peak_learning_rate() * own.encoder_lr_share * n_steps >= 1e-5 && own.frozen_share < 1.0;
-        has_rates || self.history.as_ref().is_some_and(|history| !history.changes.is_empty())
+        let has_rates =
+            self.peak_learning_rate() * own.encoder_lr_share * n_steps >= 1e-5 && own.frozen_share < 1.0;
+        has_rates
+            || self
+                .history
+                .as_ref()
+                .is_some_and(|history| !history.changes.is_empty())
     }
 
     /// Returns the weight of an early step's batch in the running statistics of the run's result.

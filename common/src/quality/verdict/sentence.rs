@@ -329,7 +329,9 @@ fn advice(weighing: &Weighing<'_>, recipe: &Recipe) -> String {
             None => "compare it with m2t knn --side random".to_owned(),
         },
         (Change::Better, ..) if has(Doubt::Collapsed) => "do not use it".to_owned(),
-        (Change::Better, ..) if has(Doubt::Unmoved) => "train the encoder, or at a higher learning rate".to_owned(),
+        (Change::Better, ..) if has(Doubt::Unmoved) => {
+            "train the encoder, or at a higher learning rate".to_owned()
+        }
         (Change::Better, ..) if has(Doubt::Copies) || has(Doubt::TrainedOn) => {
             let command = if is_of_masks { "probe" } else { "knn" };
             format!("compare both with m2t {command} --val on new images")

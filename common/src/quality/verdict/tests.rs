@@ -74,6 +74,24 @@ fn a_gain_that_the_statistics_of_the_views_explain_is_no_gain() {
 }
 
 #[test]
+fn an_encoder_whose_weights_cannot_have_moved_is_not_called_better() {
+    let lines = [(0, 200), (50, 240)].map(|(step, n)| paired(step, EncoderKind::Teacher, 64, 0..n));
+    for (keys, expected) in [
+        ("lr256 = 1e-6", Change::Better),
+        ("lr256 = 1e-9", Change::Unknown),
+        ("encoder_lr_share = 0", Change::Unknown),
+        ("frozen_steps = 50", Change::Unknown),
+    ] {
+        let comparison = compare(&lines, &recipe(64, keys), Stage::Ended).unwrap();
+        assert_eq!(comparison.change, expected, "{keys}");
+        assert_eq!(
+            comparison.text.contains("hardly moved"),
+            expected == Change::Unknown
+        );
+    }
+}
+
+#[test]
 fn too_little_spread_or_rank_is_a_collapse() {
     for (spread, rank, is_collapsed) in [
         (0.6, 40.0, false),
