@@ -15,7 +15,7 @@ import first_runs
 import speed
 from job import Figures, Job, Session
 from peers import Peers
-from recovery import recovery
+from recovery import recovery, synchronised
 from results import Results
 
 
@@ -43,7 +43,7 @@ SIDE_BY_SIDE = {
     "vit": Check(first_runs.vit),
 }
 GROUPS = {
-    "correctness": [*SIDE_BY_SIDE, "recovery"],
+    "correctness": [*SIDE_BY_SIDE, "recovery", "synchronised"],
     "m2t": [*speed.STEPS, "run", "resident_run"],
     "pytorch": [f"{name}_pytorch" for name in [*speed.STEPS, "run"]],
 }
@@ -71,6 +71,7 @@ def carry_out(session: Session, results: Results) -> None:
         n_trainers = session.card.n_processes - len(peers.processes)
         side_by_side(take, chosen, n_trainers)
         take("recovery", functools.partial(recovery, n_trainers))
+        take("synchronised", functools.partial(synchronised, n_trainers))
         peers.await_compilers(until)
 
         for name, step in speed.STEPS.items():

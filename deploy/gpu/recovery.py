@@ -1,4 +1,4 @@
-"""Trains the published ResNet-50 through the coordinator and two workers. One of them is killed, and returns."""
+"""Trains a published recipe through the coordinator and two workers. One of them is killed, and returns."""
 
 import itertools
 import json
@@ -19,9 +19,17 @@ FAULTS = {
 
 def recovery(n_trainers: int, job: Job) -> Figures:
     """The workers share the GPU, which has room for `n_trainers` with the card's batch."""
-    batch = job.card.batch if n_trainers > 1 else max(2, job.card.batch // 4)
+    return survive(job, PRESET, job.card.batch if n_trainers > 1 else max(2, job.card.batch // 4))
+
+
+def synchronised(n_trainers: int, job: Job) -> Figures:
+    """DINO synchronises both networks' BatchNorm. The survivor holds eight views of both ranks at once."""
+    return survive(job, "dino_resnet50", max(2, job.card.batch // (8 if n_trainers > 1 else 16)))
+
+
+def survive(job: Job, preset: str, batch: int) -> Figures:
     job.figures["batch_per_worker"] = batch
-    recipe = ("-f", PRESET, "--world", 2, "-b", 2 * batch, f"--set=run.verify_every={N_STEPS - 1}", ANY_FEATURES)
+    recipe = ("-f", preset, "--world", 2, "-b", 2 * batch, f"--set=run.verify_every={N_STEPS - 1}", ANY_FEATURES)
     place = ("--data", photographs(job), "--output", "run", "--listen", "127.0.0.1:0", "--http", "off")
     coordinator = job.start("m2t-coordinator", *recipe, *place, "--start-devices", 2, *job.keys())
 
