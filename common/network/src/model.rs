@@ -65,15 +65,15 @@ impl Model {
         }
     }
 
-    /// Like [`Self::encoder_sets`], with the widths of the heads that it has.
+    /// Like [`Self::encoder_sets`], with the heads that it has.
     pub fn sets(&self) -> Vec<String> {
         let widths = [("hidden_dim", self.hidden_dim), ("low_dim", self.low_dim)];
         let present = widths.into_iter().filter(|(_, width)| *width > 0);
 
         let mut sets = self.encoder_sets();
         sets.extend(present.map(|(key, width)| format!("{key}={width}")));
-        sets.extend((self.projector_layers == 3).then(|| "projector_layers=3".to_owned()));
-        if self.projector_kind != ProjectorKind::Byol {
+        if self.hidden_dim > 0 {
+            sets.push(format!("projector_layers={}", self.projector_layers));
             sets.push(format!(
                 "projector_kind={}",
                 serde_json::json!(self.projector_kind)

@@ -2,7 +2,7 @@
 
 use super::keys::{Changer, Key};
 use super::schedule::{LearningRateSchedule, Schedule, Stretch};
-use super::{Dtype, EncoderStatistics, Recipe, ViewKind, key};
+use super::{Dtype, EncoderStatistics, OptimizerKind, Recipe, ViewKind, WeightDecayOn, key};
 use crate::Step;
 
 impl Recipe {
@@ -64,6 +64,11 @@ impl Recipe {
         // SGD and LARS have one buffer each, but that of LARS includes the learning rate.
         let shares_buffers = own.optimizer.buffers() == other.optimizer.buffers()
             && (own.optimizer == other.optimizer || own.optimizer.has_adamw() || step == Step(0));
+        // So does that of SGD include the shares of the learning rate, if vectors are exempt.
+        let [had_exemptions, has_exemptions] =
+            [own, other].map(|own| own.weight_decay_on == WeightDecayOn::Matrices);
+        let rescales_sgd =
+            own.optimizer == OptimizerKind::Sgd && had_exemptions != has_exemptions && step > Step(0);
         // Only a state in float16 has a loss scale.
         let needs_scale = other.dtype == Dtype::Float16 && own.dtype != Dtype::Float16;
 
@@ -78,6 +83,7 @@ impl Recipe {
                 self.has_patch_loss() != branch.has_patch_loss(),
             ),
             ("`optimizer` to one with other buffers", !shares_buffers),
+            ("`weight_decay_on` with SGD", rescales_sgd),
             (
                 "`dtype` to float16, or to or from float64",
                 needs_scale || (own.dtype == Dtype::Float64) != (other.dtype == Dtype::Float64),

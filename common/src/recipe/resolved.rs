@@ -113,6 +113,11 @@ impl ValueOrigin {
         matches!(self, Self::File { .. } | Self::Set(_) | Self::World(_))
     }
 
+    /// Whether it is a run's `automatic.toml`.
+    pub(super) fn is_generated(&self) -> bool {
+        matches!(self, Self::File { name, .. } if name.strip_suffix(".toml") == Some(super::presets::AUTOMATIC))
+    }
+
     /// Returns the position in the stack. The highest layer wins.
     pub(super) fn precedence(&self) -> u8 {
         match self {

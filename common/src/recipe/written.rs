@@ -72,8 +72,7 @@ fn settle_idle_keys(given: &Recipe, layers: &mut Layers, before: &Layers) -> Vec
 
         let origin = layers.origin(&key);
         let is_overridden = layers.origin(cause.name).precedence() > origin.precedence();
-        let is_generated = matches!(&origin, ValueOrigin::File { name, .. } if name.strip_suffix(".toml") == Some(presets::AUTOMATIC));
-        if !origin.is_users() || is_generated || is_neutral || is_overridden {
+        if !origin.is_users() || origin.is_generated() || is_neutral || is_overridden {
             layers.put(&key, former.clone(), &before.origin(&key));
             continue;
         }

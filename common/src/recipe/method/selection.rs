@@ -45,7 +45,7 @@ impl Layers {
         let is_above = |key: &str| origin.precedence() > self.origin(key).precedence();
         let norm = match self.text(LOSS) {
             "momentum2_teacher" => Some("momentum"),
-            "byol" if self.text(key::teacher_norm.name) == "momentum" => Some("synchronised"),
+            "byol" if self.text(key::teacher_norm.name) != "synchronised" => Some("batch"),
             _ => None,
         };
 

@@ -6,7 +6,9 @@ use super::length::{n_steps, usual_steps};
 use super::network;
 use crate::recipe::draft::Draft;
 use crate::recipe::keys::Key;
-use crate::recipe::{Base, LossKind, Method, ResolvedRecipe, ValueOrigin, WeightsOrigin, key};
+use crate::recipe::{
+    Base, LossKind, Method, ResolvedRecipe, TeacherNormKind, ValueOrigin, WeightsOrigin, key,
+};
 
 /// From so many steps on, GPUs take the published method, and that method takes settings like the published ones.
 pub(super) const LONG: u64 = 30_000;
@@ -22,11 +24,25 @@ const OF_MOMENTUM_TEACHER: [&Key; 2] = [&key::teacher_norm.key, &key::statistics
 
 /// Gives a method its published heads, views, norms and options. Precedes the rules that need their cost.
 pub(super) fn suit_method(draft: &mut Draft<'_>) {
-    if draft.facts.earlier().is_some() || matches!(draft.origin(key::loss), ValueOrigin::Preset(_)) {
+    let of_loss = draft.origin(key::loss);
+    // These have all keys of their method.
+    if matches!(of_loss, ValueOrigin::Preset(_)) || of_loss.is_generated() {
         return;
     }
 
     let method = draft.recipe.training.loss;
+    let earlier = draft.facts.earlier().map(|earlier| &earlier.recipe.training);
+    // The name has only ruled out momentum statistics.
+    if method == Method::Byol && draft.origin(key::teacher_norm) == of_loss {
+        let norm = earlier.map_or(TeacherNormKind::Synchronised, |earlier| earlier.teacher_norm);
+        if norm != TeacherNormKind::Momentum {
+            draft.refine(key::teacher_norm, norm, "as in byol");
+        }
+    }
+    if earlier.is_some() {
+        return;
+    }
+
     let mut keys = method.keys(&draft.recipe.model);
     if *draft.base == Base::Automatic {
         // Other rules choose these, for every method alike.

@@ -333,3 +333,45 @@ fn a_loss_has_a_teacher_only_for_targets_and_a_predictor_if_it_reads_predictions
     }
     assert!(!new(&["loss=dino"]).has_predictor());
 }
+
+#[test]
+fn byol_synchronises_a_new_run_and_keeps_the_norms_of_an_earlier_one() {
+    let [named, plain] = [new(&["loss=byol"]), new(&["teacher_norm=batch"])];
+    let norms = named.synchronised_norms();
+    assert!(norms.student && norms.teacher && !plain.synchronised_norms().any());
+
+    for (earlier, next) in itertools::iproduct!([&named, &plain], [resumed, continued]) {
+        assert_eq!(
+            next(earlier, &["loss=byol"]).synchronised_norms(),
+            earlier.synchronised_norms()
+        );
+    }
+}
+
+#[test]
+fn the_choices_that_the_last_release_recorded_get_no_further_keys_of_their_method() {
+    let toml = "loss = 'function_student'\nloss_function = 'simclr'\nlow_dim = 128";
+    let source = RecipeSource::Experiment {
+        name: "automatic",
+        toml,
+    };
+    let recipe = resolve_with_origins(source, &[], None).unwrap().recipe;
+
+    assert_eq!(
+        (recipe.method(), &recipe.augment),
+        (Method::Simclr, &Recipe::default().augment)
+    );
+    assert!(!recipe.synchronised_norms().any() && recipe.model.hidden_dim == 4096);
+}
+
+#[test]
+fn a_branch_of_sgd_keeps_its_exemptions() {
+    let [plain, exempting] = [new(&[]), new(&["weight_decay_on=matrices"])];
+    assert!(plain.forbids_branch(&exempting, Step(0)).is_none());
+    assert!(
+        plain
+            .forbids_branch(&exempting, Step(1))
+            .unwrap()
+            .contains("weight_decay_on")
+    );
+}

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use itertools::Itertools;
 use m2t_common::Recipe;
 use m2t_common::network::Stem;
+use m2t_common::network::heads::ProjectorKind;
 use m2t_encoder::hardware::Hardware;
 use m2t_encoder::state::activations;
 use m2t_torch::TorchError;
@@ -220,6 +221,7 @@ fn widths(recipe: &Recipe) -> BTreeSet<i64> {
     // A device may get its backbone only from its group.
     let model = &recipe.model;
     let mut widths = BTreeSet::from([model.hidden_dim.into()]);
+    widths.extend((model.projector_kind == ProjectorKind::Simclr).then_some(i64::from(model.low_dim)));
     widths.extend(recipe.has_patch_loss().then_some(model.feature_width()));
     if let Some(backbone) = &model.backbone {
         widths.extend(backbone.norm_widths.iter().copied().map(i64::from));

@@ -260,7 +260,8 @@ impl LossContext {
         })
     }
 
-    /// A term without a gradient, such as an accuracy, is only logged. It is a mean over the calls, whose factors add up to `n_calls`.
+    /// A term without a gradient, such as an accuracy, is only logged. It is a mean over the calls, whose factors add up to `n_calls`,
+    /// and 0 where it is not finite.
     pub(super) fn measured(&self, terms: &Tensor, n_calls: f64) -> Terms {
         let logged = terms.detach();
         if !self.is_measure.contains(&true) || !terms.requires_grad() {
@@ -272,7 +273,9 @@ impl LossContext {
 
         let is_measure = constant(&self.is_measure, terms.device());
         Terms {
-            logged: (&logged / n_calls).where_self(&is_measure, &logged),
+            logged: (&logged / n_calls)
+                .nan_to_num(0.0, 0.0, 0.0)
+                .where_self(&is_measure, &logged),
             minimised: terms.masked_fill(&is_measure, 0),
         }
     }
@@ -345,7 +348,15 @@ impl LossContext {
     ) -> anyhow::Result<Option<Value>> {
         let (kind, device) = self.options;
         if let Some((_, tensor)) = inputs.iter().find(|(own, _)| *own == name) {
-            return Ok(Some(Value::of_tensor(tensor.to_kind(kind))));
+            // A term on the features of a frozen encoder is still a part of the loss.
+            let is_frozen = name == "features" && !tensor.requires_grad();
+            let tensor = tensor.to_kind(kind);
+            let tensor = if is_frozen {
+                tensor.detach().set_requires_grad(true)
+            } else {
+                tensor
+            };
+            return Ok(Some(Value::of_tensor(tensor)));
         }
         if let Some(size) = self.sizes.get(name) {
             return Ok(Some(Value::of_number(Tensor::from(*size))));

@@ -71,7 +71,10 @@ fn each_key_that_a_published_method_accepts_changes_its_weights() {
 #[test]
 fn a_term_without_a_gradient_is_logged_as_a_mean_and_not_minimised() {
     let plain = "loss_function='m2t-loss 1 own;prediction;target;mul %0 %1;mean %2 0 1;term product %3;end'";
-    let measuring = plain.replace(";end", ";full 0.25;term accuracy %4;end");
+    let measuring = plain.replace(
+        ";end",
+        ";full 0.25;term accuracy %4;full nan;term precision %5;end",
+    );
 
     for sees in ["loss_sees=batch", "loss_sees=rank"] {
         let [(one, without), (other, with)] =
@@ -83,6 +86,14 @@ fn a_term_without_a_gradient_is_logged_as_a_mean_and_not_minimised() {
             with.loss_parts
         );
     }
+}
+
+#[test]
+fn a_term_on_the_features_counts_while_the_encoder_is_frozen() {
+    let loss = "loss_function='m2t-loss 1 own;prediction;mean %0 0 1;term own %1;features;mean %2 0 1;term level %3;end'";
+    let (_, step) = two_steps(&decided(&[loss, "loss_sees=rank", "frozen_steps=3"]).unwrap());
+    let [own, level] = ["loss_own", "loss_level"].map(|name| step.loss_parts[name]);
+    assert!(level > 0.01 && (own + level - step.loss).abs() < 1e-5, "{step:?}");
 }
 
 #[test]
