@@ -14,7 +14,7 @@ KEYS = {"steps": 3, "dtype": "float64", "run.measured_images": 0, "run.evaluate"
 
 def published(prediction, target):
     cosine = (functional.normalize(prediction) * functional.normalize(target)).sum(1).mean()
-    return {"constant": torch.ones_like(cosine) * 2, "cosine": -2 * cosine}
+    return {"constant": 2 + 0 * cosine, "cosine": -2 * cosine, "measure": torch.ones_like(cosine)}
 
 
 def of_eight(projection, target):
@@ -69,7 +69,7 @@ for key in ("loss", "gradient_norm"):
 assert len(own["loss"]) == 4
 for loss, measures in zip(own["loss"], own["measures"], strict=True):
     assert abs(measures["loss_constant"] + measures["loss_cosine"] - loss) < 1e-9, measures
-    assert abs(measures["loss_constant"] - 6) < 1e-9, measures
+    assert abs(measures["loss_constant"] - 6) < 1e-9 and abs(measures["loss_measure"] - 1) < 1e-9, measures
 for metrics in (built_in, own):
     kinds = [metrics["measures"][-1][f"loss_{kind}_views"] for kind in ("large", "small", "cutout")]
     assert abs(sum(kinds) - metrics["loss"][-1]) < 1e-9 and len(set(kinds)) == 3, kinds

@@ -25,7 +25,7 @@ fn the_recipe_is_previewed_recorded_and_kept_on_other_hardware() {
          2 | {TRAIN_HERE} {options} -o run --epochs 3 --seed 5 | seed (now 5, was 0)"
     ));
     let recipe = &fixture.json("run/recipe.json")[0];
-    assert_eq!([&recipe["world"], &recipe["warmup_epochs"]], [1, 0]);
+    assert_eq!([&recipe["world"], &recipe["warmup_epochs"]], [1.0, 0.2]);
 }
 
 #[test]

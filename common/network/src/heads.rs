@@ -1,10 +1,8 @@
 //! The layout of the heads on an encoder: projector, predictor, and the classifier of a linear evaluation.
 
-use serde::{Deserialize, Serialize};
-
-use crate::Model;
 use crate::graph::feature_map::MapShape;
 use crate::layout::{LayoutPrefix, NormId, ParameterId, ParameterLayout, ParameterRole};
+use crate::{Model, ProjectorKind};
 
 /// Precedes the names of the head on the feature map.
 pub const PATCH_HEAD: &str = "fc.patches.";
@@ -14,19 +12,6 @@ pub const FURTHER_PREDICTOR: &str = "fc.predictors.";
 pub const MIDDLE: [&str; 2] = ["fc.middle.0", "fc.middle.1"];
 /// The BatchNorm layer after `fc.3`.
 pub const LAST_NORM: &str = "fc.last_norm";
-
-/// What follows the linear layers of a projector, by the method that is known for it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum ProjectorKind {
-    /// BatchNorm and ReLU after each hidden layer.
-    #[default]
-    Byol,
-    /// The same, and BatchNorm after the last layer.
-    Simclr,
-    /// GELU after each hidden layer, and no BatchNorm.
-    Dino,
-}
 
 /// An encoder with the heads that pretrain it.
 #[derive(Clone, Debug)]

@@ -20,7 +20,7 @@ pub use family::layers::{
 };
 pub use family::resnet::{BlockKind, ResnetShape};
 pub use layout::{EPSILON, PREFIX};
-pub use model::Model;
+pub use model::{Model, ProjectorKind};
 pub use module::BackboneError;
 pub use network::{DEFINITION, Network};
 pub use summary::BackboneSummary;

@@ -6,7 +6,6 @@ use crate::BackboneSummary;
 use crate::arch::{Arch, Blueprint};
 use crate::family::layers::{self, Convolution, Layer, Stem};
 use crate::graph::{Size, cost};
-use crate::heads::ProjectorKind;
 use crate::summary::LAST_STAGES;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +28,19 @@ pub struct Model {
     /// Present if `arch` is [`Arch::Backbone`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backbone: Option<Box<BackboneSummary>>,
+}
+
+/// What follows the linear layers of a projector, by the method that is known for it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ProjectorKind {
+    /// BatchNorm and ReLU after each hidden layer.
+    #[default]
+    Byol,
+    /// The same, and BatchNorm after the last layer.
+    Simclr,
+    /// GELU after each hidden layer, and no BatchNorm.
+    Dino,
 }
 
 impl Model {

@@ -15,8 +15,7 @@ use toml::Table;
 
 use super::layers::leaves;
 use super::{LossFunction, Recipe};
-use crate::network::Model;
-use crate::network::heads::ProjectorKind;
+use crate::network::{Model, ProjectorKind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -3,7 +3,7 @@
 use super::{
     Distillation, Dtype, LossTensor, Method, Model, Recipe, RecipeError, TeacherStatistics, ViewKinds,
 };
-use crate::network::heads::ProjectorKind;
+use crate::network::ProjectorKind;
 
 /// More than the name, shape and position of a tensor take in the file's header.
 const HEADER_BYTES_A_TENSOR: u64 = 160;

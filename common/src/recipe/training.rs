@@ -11,12 +11,11 @@ use super::{
     Distillation, LinearHead, LossSees, Method, Recipe, StudentNormKind, TeacherNormKind, ViewKinds,
     WarmStart, key,
 };
-use crate::network::heads::ProjectorKind;
+use crate::network::ProjectorKind;
 
 pub(super) mod network {
     use super::keys;
-    use crate::network::heads::ProjectorKind;
-    use crate::network::{Arch, BackboneSummary, Model, Stem};
+    use crate::network::{Arch, BackboneSummary, Model, ProjectorKind, Stem};
 
     keys! {
         impl Model = "" in model {

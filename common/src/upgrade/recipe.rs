@@ -3,8 +3,6 @@
 
 use toml::{Table, Value};
 
-use crate::recipe::Method;
-
 /// The nested form left these keys out at these values, whatever the defaults are today.
 const OMITTED: &str = r#"
 projector_layers = 2
@@ -187,18 +185,15 @@ pub fn keys(table: &mut Table) {
 
 /// A recipe that release 0.18 printed has a method's name, and lacks the keys that the name would now set.
 fn keep_printed_method(table: &mut Table) {
-    let name = table
-        .get("loss_function")
-        .and_then(Value::as_str)
-        .unwrap_or_default();
-    let Some(method) = Method::of_name(name).filter(|_| table.contains_key("augment_on")) else {
+    let loss = table.get("loss_function").and_then(Value::as_str);
+    let Some(name) = loss.filter(|name| !name.contains(' ') && table.contains_key("augment_on")) else {
         return;
     };
-    table.entry("projector_kind").or_insert("byol".into());
-    table.entry("student_norm").or_insert("batch".into());
-    if method == Method::Dino {
+    if name == "dino" {
         take(table, "loss_options.teacher_momentum");
     }
+    table.entry("projector_kind").or_insert("byol".into());
+    table.entry("student_norm").or_insert("batch".into());
 }
 
 /// Removes a key, in whose name dots separate tables.

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use m2t_common::network::Network;
 use m2t_common::network::heads::Heads;
 use m2t_common::network::layout::Parameter;
-use m2t_common::recipe::{CpuKernels, Recipe};
+use m2t_common::recipe::{CpuKernels, Dtype, Recipe};
 use m2t_torch::stream::constant;
 use m2t_weights::state_spec::{StateSpec, heads_of};
 use tch::kind::Element;
@@ -43,7 +43,7 @@ impl Networks {
         let encoder = GraphEncoder::new(Arc::clone(network), recipe.training.cpu_kernels);
         Self {
             heads: heads_of(recipe, network),
-            kind: crate::state::kind(recipe),
+            kind: kind(recipe),
             encoder: if recipe.has_patch_loss() {
                 encoder.with_map()
             } else {
@@ -110,6 +110,14 @@ impl Networks {
         self.encoder
             .encode_dropping(images, dropped, weights, norm)
             .features
+    }
+}
+
+/// Kind of the state's tensors.
+pub fn kind(recipe: &Recipe) -> Kind {
+    match recipe.training.dtype {
+        Dtype::Float32 | Dtype::Bfloat16 | Dtype::Float16 => Kind::Float,
+        Dtype::Float64 => Kind::Double,
     }
 }
 
@@ -206,7 +214,7 @@ pub fn view(flat: &Tensor, offset: i64, shape: &[i64]) -> Tensor {
 
 #[cfg(test)]
 mod tests {
-    use m2t_common::network::{Arch, Model, Stem};
+    use m2t_common::network::{Arch, Model, ProjectorKind, Stem};
 
     use super::*;
 
@@ -218,7 +226,7 @@ mod tests {
             hidden_dim: 4096,
             low_dim: 256,
             projector_layers: 2,
-            projector_kind: m2t_common::network::heads::ProjectorKind::Byol,
+            projector_kind: ProjectorKind::Byol,
             backbone: None,
         }
     }

@@ -28,6 +28,7 @@ use tch::{Device, Kind, Tensor};
 
 use crate::model::{initial, view};
 
+pub use crate::model::kind;
 pub use frozen::{BufferPool, FrozenState};
 pub use online_probe::OnlineProbe;
 pub use parameters::Parameters;
@@ -290,14 +291,6 @@ pub fn trained_part(spec: &StateSpec, flat: &Tensor) -> Tensor {
 /// Returns what the state of a recipe without a backbone consists of.
 pub fn spec(recipe: &Recipe) -> Arc<StateSpec> {
     StateSpec::of(recipe, None).expect("only a backbone needs its file")
-}
-
-/// Kind of the state's tensors.
-pub fn kind(recipe: &Recipe) -> Kind {
-    match recipe.training.dtype {
-        Dtype::Float32 | Dtype::Bfloat16 | Dtype::Float16 => Kind::Float,
-        Dtype::Float64 => Kind::Double,
-    }
 }
 
 pub fn activations(recipe: &Recipe) -> Kind {

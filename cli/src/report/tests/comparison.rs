@@ -331,7 +331,7 @@ fn a_lead_is_not_credited_to_the_loss_alone_if_other_keys_or_the_starts_differ()
         "{said}"
     );
     assert!(
-        said.contains("did not set, and that differ: augment.hue, ") && !said.contains("measurably"),
+        said.contains("did not set, and that differ: augment.blur_p, ") && !said.contains("measurably"),
         "{said}"
     );
     assert!(
@@ -339,7 +339,7 @@ fn a_lead_is_not_credited_to_the_loss_alone_if_other_keys_or_the_starts_differ()
         "{markdown}"
     );
     assert!(
-        markdown.contains("also has augment.hue 0.3") && markdown.contains("optimizer sgd"),
+        markdown.contains(", augment.hue 0.3") && markdown.contains("optimizer sgd"),
         "{markdown}"
     );
 

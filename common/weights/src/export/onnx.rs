@@ -8,8 +8,8 @@ mod operators;
 mod preprocessing;
 
 use m2t_common::network::graph::Unary;
-use m2t_common::network::heads::{LAST_NORM, MIDDLE, ProjectorKind};
-use m2t_common::network::{EPSILON, Model};
+use m2t_common::network::heads::{LAST_NORM, MIDDLE};
+use m2t_common::network::{EPSILON, Model, ProjectorKind};
 use prost::Message;
 use safetensors::Dtype;
 

@@ -5,8 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use m2t_common::network::heads::ProjectorKind;
-use m2t_common::network::{Arch, BlockKind, EPSILON, LayerName, Model, ResnetShape, Stem};
+use m2t_common::network::{Arch, BlockKind, EPSILON, LayerName, Model, ProjectorKind, ResnetShape, Stem};
 use m2t_common::{counted, some_of};
 
 use super::selection::{OWN, PUBLISHED, SourceKind};

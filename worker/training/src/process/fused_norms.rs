@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
 use m2t_common::Recipe;
+use m2t_common::network::ProjectorKind;
 use m2t_common::network::Stem;
-use m2t_common::network::heads::ProjectorKind;
 use m2t_encoder::hardware::Hardware;
 use m2t_encoder::state::activations;
 use m2t_torch::TorchError;
