@@ -101,7 +101,7 @@ def every_export_equals_its_run():
 
 def every_projector_is_exported():
     for kind, n_layers in [("byol", 2), ("simclr", 3), ("dino", 3)]:
-        keys = {"pixels": PIXELS, "projector_kind": kind, "projector_layers": n_layers}
+        keys = {"pixels": PIXELS, "hidden_dim": 512, "projector_kind": kind, "projector_layers": n_layers}
         import_run("small.pth#input=imagenet", kind, keys)
         run("step", kind)
         expected = embed(kind, projector=True)
