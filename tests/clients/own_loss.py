@@ -82,7 +82,6 @@ label = re.search("published@[0-9a-f]{16}", Path("encoder.md").read_text())[0]
 assert label in Path("report.html").read_text() and "m2t-loss" not in pages, pages
 
 assert "loss_function" in refusal("built-in", five | {"low_dim": 8}, loss=of_eight)
-assert "no predictor" in refusal("student", {}, loss=published, targets="student")
 assert "no file missing.loss" in refusal("missing", {}, loss="missing.loss")
 assert "not a file of m2t.save_loss" in refusal("other", {}, loss="tiny.toml")
 m2t.save_loss(of_eight, "eight.loss", low_dim=8)

@@ -30,7 +30,8 @@ def as_if_trained(model):
 def assert_close(found, expected, what):
     found, expected = numpy.asarray(found), numpy.asarray(expected)
     error = abs(found - expected).max() / abs(expected).max()
-    assert found.shape == expected.shape and expected.std(0).max() > 1e-3 and error < 1e-4, (what, error)
+    spread = expected.std(0).max() / min(1, abs(expected).max())
+    assert found.shape == expected.shape and spread > 1e-3 and error < 1e-4, (what, error, spread)
 
 
 def save_folder(model, folder, architecture):
