@@ -233,7 +233,8 @@ def train(name, method, arrays, noise):
     if method.momentum:
         state |= {f"teacher.{key}": x for key, x in named(*teacher).items()}
     if method.criterion:
-        state |= {"student.loss.dino.centre": method.criterion.center[0, 0], "student.loss.dino.teacher_prototypes": used}
+        state["student.loss.dino.centre"] = method.criterion.center[0, 0]
+        state["student.loss.dino.teacher_prototypes"] = used
     return state
 
 

@@ -158,12 +158,9 @@ class WholeBatch(RunWithViews):
 
     def dino(self, step, z, k):
         prototypes = self.student["loss.dino.prototypes"]
-        loss = self.dino_loss(cosines(k, self.teacher_prototypes), cosines(z, prototypes), teacher_temp=0.04)
-
-        # A loss runs before the optimizer, so the teacher's prototypes follow one step behind.
-        momentum = 1 - 0.01 * (1 + math.cos(math.pi * step / self.case["total_steps"])) / 2
+        momentum = 1 - 0.1 * (1 + math.cos(math.pi * step / self.case["total_steps"])) / 2
         self.teacher_prototypes = momentum * self.teacher_prototypes + (1 - momentum) * prototypes.detach()
-        return loss
+        return self.dino_loss(cosines(k, self.teacher_prototypes), cosines(z, prototypes), teacher_temp=0.04)
 
     def swav(self, step, z, _):
         scores = cosines(z, self.student["loss.swav.prototypes"])
