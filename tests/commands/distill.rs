@@ -274,12 +274,6 @@ fn gpus_in_float64_have_the_losses_of_the_cpu_with_a_mobilenet_and_patches() {
         "{PATCHES} --set arch=mobilenet_v3_small --set stem=imagenet --set channels=16 --set pixels=40 --set steps=2 \
          --set dtype=float64 --set encoder_statistics=matched --set run.verify_every=1 --set run.measured_images=0"
     );
-    for (key, problem) in [
-        ("stem=small", "does not exist for a"),
-        ("channels=12", "a multiple of 8"),
-    ] {
-        fixture.expect(&format!("{TRAIN} {keys} --set {key}"), 2, problem);
-    }
     fixture.run(&format!("{TRAIN} {keys} -o cpu"), 0);
 
     let gpus = FakeGpus::new(fixture.path("gpus"));

@@ -83,7 +83,7 @@ impl Layers {
 
     /// Adds a preset on top. If the layers have one already, it adds only what differs between the two.
     fn preset(&mut self, name: &str) -> Result<(), RecipeError> {
-        let Some(table) = presets::find(name) else {
+        let Some(table) = Self::keys_of_preset(name) else {
             let choices = choices(name, &presets::complete_recipes());
             return Err(RecipeError::Argument(format!(
                 "no preset is called {name:?}; {choices} (`m2t recipe` lists them; an experiment file's name ends in .toml)"
@@ -93,7 +93,7 @@ impl Layers {
             return Ok(());
         };
 
-        let former = presets::find(&former).unwrap_or_default();
+        let former = Self::keys_of_preset(&former).unwrap_or_default();
         for (key, _) in leaves(&former).into_iter().chain(leaves(&table)) {
             let value = lookup(&table, &key).or(lookup(presets::defaults(), &key));
             if let Some(value) = value.filter(|value| lookup(&former, &key) != Some(value)) {

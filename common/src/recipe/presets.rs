@@ -7,9 +7,8 @@ use std::sync::LazyLock;
 use itertools::Itertools;
 use toml::Table;
 
+use super::Recipe;
 use super::error::RecipeError;
-use super::layers::{Layers, leaves};
-use super::{Method, Recipe, ValueOrigin};
 
 /// The name of a recipe that m2t has chosen, in place of a preset's.
 pub(super) const AUTOMATIC: &str = "automatic";
@@ -53,28 +52,13 @@ pub fn complete_recipes() -> Vec<String> {
     .concat()
 }
 
-/// Returns the keys that a preset sets on top of the defaults.
+/// Returns the keys that a preset sets on top of the defaults. That of a published method also gets the keys of its method.
 pub fn find(name: &str) -> Option<Table> {
-    let mut tables = [PRESETS, OTHER_FILES, MORE_VIEWS, DEMONSTRATIONS, PEERS]
+    let mut tables = [PRESETS, METHODS, OTHER_FILES, MORE_VIEWS, DEMONSTRATIONS, PEERS]
         .map(parsed)
         .into_iter();
     let found = tables.find_map(|mut table| table.remove(name));
-    found.map_or_else(|| of_method(name), |value| value.try_into().ok())
-}
-
-fn of_method(name: &str) -> Option<Table> {
-    let own: Table = parsed(METHODS).remove(name)?.try_into().ok()?;
-    let method = Method::of_name(own.get("loss")?.as_str()?)?;
-    let mut model = Recipe::default().model;
-    if let Some(arch) = own.get("arch") {
-        model.arch = arch.clone().try_into().ok()?;
-    }
-
-    let mut layers = Layers::default();
-    for (key, value) in method.keys(&model).into_iter().chain(leaves(&own)) {
-        layers.put(&key, value, &ValueOrigin::Default);
-    }
-    Some(layers.table)
+    found.and_then(|value| value.try_into().ok())
 }
 
 pub(super) fn defaults() -> &'static Table {

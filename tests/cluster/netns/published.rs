@@ -129,7 +129,8 @@ fn a_worker_without_a_token_is_told_which_file_to_copy() {
     coordinator.wait_for_text("listening on");
     let other_home = site.path("other");
     let worker = || {
-        let mut command = site.command(1, &format!("m2t-worker {}", site.coordinator()));
+        let mut command = site.command(1, &format!("m2t-worker {} --trainer", site.coordinator()));
+        command.arg(Binaries::get().path("m2t-fake-trainer"));
         Process::start("m2t-worker", command.env("HOME", &other_home))
     };
     let mut refused = worker();

@@ -1,13 +1,36 @@
-//! Makes `loss`, `loss_function` and `teacher_norm` agree with whichever of them the highest layer has set.
+//! Makes `loss`, `loss_function` and `teacher_norm` agree with whichever of them the highest layer has set, and gives a preset the keys of
+//! its method.
+
+use toml::Table;
 
 use super::Method;
 use crate::recipe::layers::Layers;
-use crate::recipe::{LossFunction, ValueOrigin, key};
+use crate::recipe::{LossFunction, Recipe, ValueOrigin, key, presets};
 
 const LOSS: &str = key::loss.key.name;
 const PROGRAM: &str = key::loss_function.key.name;
 
 impl Layers {
+    /// Returns the keys of a preset. That of a published method lies on the keys of its method.
+    pub(in crate::recipe) fn keys_of_preset(name: &str) -> Option<Table> {
+        let own = presets::find(name)?;
+        if !presets::of_methods().iter().any(|preset| preset == name) {
+            return Some(own);
+        }
+
+        let method = Method::of_name(own.get(LOSS)?.as_str()?)?;
+        let mut model = Recipe::default().model;
+        if let Some(arch) = own.get(key::arch.name) {
+            model.arch = arch.clone().try_into().ok()?;
+        }
+        let mut layers = Self::default();
+        for (key, value) in method.keys(&model) {
+            layers.put(&key, value, &ValueOrigin::Default);
+        }
+        layers.lay(own, |_| ValueOrigin::Default);
+        Some(layers.table)
+    }
+
     /// `former` has the layers below the request. `--loss` puts its name or its file into `loss_function`.
     pub(in crate::recipe) fn select_method(&mut self, former: &Self) {
         let Some(stated) = self.method() else {

@@ -137,6 +137,8 @@ fn impossible_values_are_refused_with_the_bounds() {
          | views.hole_area=[0.4, 0.2] | --set | [0.4, 0.2] runs backwards
         arch = "vit_tiny" ⏎ views.small = 2 | views.small_pixels=8 | --set | views.small_pixels = 8 & give at least 16
         arch = "vit_tiny" | drop_tokens=[1, 0] | --set | between 0 and 0.9
+        arch = "mobilenet_v3_small" | stem=small | --set | does not exist for a
+        arch = "mobilenet_v3_small" | channels=12 | --set | a multiple of 8
          | projector_layers=4 | --set | projector_layers = 4 & between 2 and 3
         base = "linear_byol" | views.small=2 | --set | views.small = 2 & compares two views
          | augment.blur_sigma=[2.0, nan] | --set | augment.blur_sigma & between 0 and 100
