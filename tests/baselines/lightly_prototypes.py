@@ -22,6 +22,7 @@ from torch import Tensor, nn
 from torch.nn import functional as F
 from torch.utils.data import DataLoader
 from torchvision.datasets import ImageFolder
+from torchvision.models.resnet import BasicBlock
 
 CHANNELS, PIXELS, HIDDEN, LOW, BATCH = 16, 32, 256, 64, 64
 # The share of the run in which the prototypes do not train.
@@ -63,7 +64,7 @@ class Swav(nn.Module):
         self.prototypes.normalize()
         self.prototypes.requires_grad_(step >= FROZEN * n_steps)
         scores = [self.prototypes(F.normalize(view)) for view in passes(self.student, views)]
-        loss: Tensor = SwaVLoss()(scores[:2], scores[2:])
+        loss: Tensor = SwaVLoss(sinkhorn_epsilon=0.02)(scores[:2], scores[2:])
         return loss
 
 
@@ -84,7 +85,13 @@ def main() -> None:
     transform = DINOTransform(PIXELS, (0.2, 1.0), PIXELS // 2, (0.05, 0.14), n_local_views=2, **plain)
     loader = DataLoader(ImageFolder(given.train, transform), BATCH, shuffle=True, drop_last=True)
 
-    method = {"dino": Dino, "swav": Swav}[given.method](resnet18(CHANNELS), given.prototypes)
+    encoder = resnet18(CHANNELS)
+    # As with m2t's `initial_blocks = "identity"`.
+    for block in encoder.children():
+        if isinstance(block, BasicBlock) and block.downsample is None:
+            nn.init.zeros_(block.bn2.weight)
+
+    method = {"dino": Dino, "swav": Swav}[given.method](encoder, given.prototypes)
     method.to(memory_format=torch.channels_last)
     optimizer = torch.optim.AdamW(method.parameters(), lr=given.lr, weight_decay=0.05)
     n_steps = given.epochs * len(loader)

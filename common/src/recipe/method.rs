@@ -63,6 +63,8 @@ pub(super) struct About {
     #[serde(default)]
     vit_keys: Table,
     #[serde(default)]
+    pub(super) small_keys: Table,
+    #[serde(default)]
     pub(super) bounds: BTreeMap<String, [f64; 2]>,
 }
 

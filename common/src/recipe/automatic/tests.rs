@@ -421,6 +421,7 @@ fn a_method_by_name_is_scaled_to_the_data_and_keeps_the_users_sizes() {
     let small = chosen(&situation, "loss_function=dino").keys();
     assert_eq!(small["loss_options.n_prototypes"], 256);
     assert_eq!(small["loss_options.frozen_share"], 0.01);
+    assert_eq!(small["loss_options.teacher_temperature"], 0.01);
     assert_eq!([&small["hidden_dim"], &small["views.small"]], [1024, 4]);
     assert_eq!(small["student_norm"], "synchronised");
 
@@ -433,6 +434,7 @@ fn a_method_by_name_is_scaled_to_the_data_and_keeps_the_users_sizes() {
     assert_eq!(large["loss_options.n_prototypes"], 65_536);
     assert_eq!([&large["hidden_dim"], &large["views.small"]], [2048, 6]);
     assert_eq!(large["parameter_momentum"], 0.996);
+    assert_eq!(large["loss_options.teacher_temperature"], 0.04);
 }
 
 #[test]

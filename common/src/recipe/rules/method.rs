@@ -6,6 +6,7 @@ use super::length::{n_steps, usual_steps};
 use super::network;
 use crate::recipe::draft::Draft;
 use crate::recipe::keys::Key;
+use crate::recipe::layers::leaves;
 use crate::recipe::{
     Base, LossKind, Method, ResolvedRecipe, TeacherNormKind, ValueOrigin, WeightsOrigin, key,
 };
@@ -17,7 +18,7 @@ const LEAST_CONTRASTED: u64 = 4;
 /// As in DINO on ImageNet.
 const IMAGES_PER_PROTOTYPE: u64 = 20;
 const LEAST_PROTOTYPES: u64 = 64;
-/// Begins the reason for a size that is smaller than published.
+/// Begins the reason for a value that is smaller than published.
 const SCALED: &str = "scaled to the data and the devices, from";
 /// Only a momentum teacher has these keys, so they would be refused with any other method.
 const OF_MOMENTUM_TEACHER: [&Key; 2] = [&key::teacher_norm.key, &key::statistics_momentum.key];
@@ -52,7 +53,7 @@ pub(super) fn suit_method(draft: &mut Draft<'_>) {
     let scaled = scaled_down(draft, &keys).unwrap_or_default();
     draft.overrule_all(keys, &reason);
     for (name, [own, published]) in scaled {
-        draft.overrule_all(vec![(name, own.into())], &format!("{SCALED} {published}"));
+        draft.overrule_all(vec![(name, own)], &format!("{SCALED} {published}"));
     }
 }
 
@@ -67,33 +68,36 @@ pub(super) fn record_others(draft: &mut Draft<'_>) -> Option<()> {
     Some(())
 }
 
-/// Returns the sizes that are too large for an automatic run, each with a smaller and with its published value.
-fn scaled_down(draft: &Draft<'_>, keys: &[(String, Value)]) -> Option<Vec<(String, [i64; 2])>> {
+/// Returns the keys whose published values do not suit an automatic run, each with a better and with its published value.
+fn scaled_down(draft: &Draft<'_>, keys: &[(String, Value)]) -> Option<Vec<(String, [Value; 2])>> {
     let situation = draft.automatic()?;
     let n_prototypes = (situation.data.n_samples / IMAGES_PER_PROTOTYPE).next_power_of_two();
-    let mut limits = vec![(
+    let limit = |name: &str, most: u64| (name.to_owned(), Value::Integer(most as i64));
+
+    let mut limits = vec![limit(
         "loss_options.n_prototypes",
-        n_prototypes.max(LEAST_PROTOTYPES) as i64,
+        n_prototypes.max(LEAST_PROTOTYPES),
     )];
     if !network::is_large(&situation) {
         limits.extend([
-            (key::hidden_dim.name, 1024),
-            (key::low_dim.name, 1024),
-            (key::views::small.name, 4),
-            ("loss_options.n_directions", 256),
+            limit(key::hidden_dim.name, 1024),
+            limit(key::low_dim.name, 1024),
+            limit(key::views::small.name, 4),
+            limit("loss_options.n_directions", 256),
         ]);
+        limits.extend(leaves(&draft.recipe.training.loss.about().small_keys));
     }
 
-    let scaled = limits.into_iter().filter_map(|(name, most)| {
-        let (_, published) = keys.iter().rfind(|(own, _)| own == name)?;
-        let published = published.as_integer().filter(|published| *published > most)?;
-        Some((name.to_owned(), [most, published]))
+    let scaled = limits.into_iter().filter_map(|(name, own)| {
+        let (_, published) = keys.iter().rfind(|(other, _)| *other == name)?;
+        let fits = own.is_integer() && published.as_integer() <= own.as_integer();
+        (!fits).then(|| (name, [own, published.clone()]))
     });
     Some(scaled.collect())
 }
 
 impl ResolvedRecipe {
-    /// Describes each size of the method that is smaller than published.
+    /// Describes each value of the method that is smaller than published.
     pub fn scaled_sizes(&self) -> impl Iterator<Item = String> {
         self.entries.iter().filter_map(|entry| {
             let ValueOrigin::Chosen(reason) = &entry.origin else {
