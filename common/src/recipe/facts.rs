@@ -137,6 +137,14 @@ pub struct Situation {
     pub is_pretrained: bool,
 }
 
+impl Situation {
+    /// Whether the run can afford networks of the published size, and has the images for them.
+    pub(super) fn is_large(&self) -> bool {
+        const MANY_IMAGES: u64 = 100_000;
+        self.devices.processor.is_gpu() && self.data.n_samples >= MANY_IMAGES
+    }
+}
+
 impl Facts {
     pub fn situation(&self) -> Option<Situation> {
         Some(Situation {

@@ -3,7 +3,6 @@
 use toml::Value;
 
 use super::length::{n_steps, usual_steps};
-use super::network;
 use crate::recipe::draft::Draft;
 use crate::recipe::keys::Key;
 use crate::recipe::layers::leaves;
@@ -78,7 +77,7 @@ fn scaled_down(draft: &Draft<'_>, keys: &[(String, Value)]) -> Option<Vec<(Strin
         "loss_options.n_prototypes",
         n_prototypes.max(LEAST_PROTOTYPES),
     )];
-    if !network::is_large(&situation) {
+    if !situation.is_large() {
         limits.extend([
             limit(key::hidden_dim.name, 1024),
             limit(key::low_dim.name, 1024),

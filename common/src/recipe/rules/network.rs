@@ -6,11 +6,9 @@ use super::tokens;
 use crate::network::{Arch, PUBLISHED_CHANNELS, Stem};
 use crate::recipe::baseline::{STRIDE, suited_pixels, weights_pixels};
 use crate::recipe::draft::Draft;
-use crate::recipe::facts::{Situation, Weights};
+use crate::recipe::facts::Weights;
 use crate::recipe::key;
 
-/// From so many images on, GPUs train a network of the published size.
-const MANY_IMAGES: u64 = 100_000;
 /// A run from pretrained weights gives up image size only to train on so many images, over all epochs.
 const LEAST_IMAGES: u64 = 4096;
 
@@ -101,15 +99,10 @@ fn choose_pixels(draft: &mut Draft<'_>) -> Option<()> {
     Some(())
 }
 
-/// Whether the run can afford networks of the published size, and has the images for them.
-pub(super) fn is_large(situation: &Situation) -> bool {
-    situation.devices.processor.is_gpu() && situation.data.n_samples >= MANY_IMAGES
-}
-
 fn choose_network(draft: &mut Draft<'_>) -> Option<()> {
     let situation = draft.automatic()?;
     let is_gpu = situation.devices.processor.is_gpu();
-    let is_large = is_large(&situation);
+    let is_large = situation.is_large();
     let arch = if is_large { Arch::Resnet50 } else { Arch::Resnet18 };
     draft.choose(key::arch, arch, "for the data and the devices");
 
