@@ -21,8 +21,10 @@ const PARAMETER_COPIES: f64 = 7.0;
 const MUON_COPIES: f64 = 0.5;
 /// The backward pass keeps the input and the output of each norm.
 const KEPT_PER_ACTIVATION: f64 = 2.0;
-/// Scores, their softmax, and the gradients of both.
-const SCORE_COPIES: f64 = 4.0;
+/// Scores, their softmax, the gradients of both, and a temporary copy.
+const SCORE_COPIES: f64 = 5.0;
+/// LeJEPA's phases, with sine and cosine, and their gradients.
+const PHASE_COPIES: f64 = 6.5;
 /// For the views, and the temporary tensors of the first layers.
 const BYTES_PER_PIXEL: f64 = 130.0;
 /// For a view that waits: its values in float32, and the bytes of this step and of the next.
@@ -137,7 +139,12 @@ impl GpuStep {
             .iter()
             .map(|own| own.shape.iter().product::<i64>() as f64)
             .sum();
-        self.loss_bytes = (SCORE_COPIES * recipe.n_scores(views) + PARAMETER_COPIES * n_state)
+        let n_copies = if recipe.method() == Method::Lejepa {
+            PHASE_COPIES
+        } else {
+            SCORE_COPIES
+        };
+        self.loss_bytes = (n_copies * recipe.n_scores(views) + PARAMETER_COPIES * n_state)
             * training.dtype.parameter_bytes();
         self
     }
