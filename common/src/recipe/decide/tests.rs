@@ -62,7 +62,7 @@ automatic | 3409 laptop | initial_blocks=dirac initial_filters=cosine temperatur
 automatic initial_blocks=identity | 3409 laptop | initial_filters=random temperature=0.2 lr256=0.003 augment.crop_area=[0.2,1.0]
 automatic arch=resnet50 | 3409 laptop | optimizer=adamw initial_blocks=identity initial_filters=random lr256=0.003
 automatic arch=mobilenet_v3_small | 3409 laptop | initial_blocks=identity initial_filters=random
-automatic loss=distance | 3409 laptop | initial_blocks=identity initial_filters=random
+automatic loss=distance | 3409 laptop | initial_blocks=dirac initial_filters=cosine
 automatic loss=infonce_student | 3409 laptop init | initial_blocks=random initial_filters=random temperature=0.2
 automatic steps=30000 | 3409 gpus | initial_blocks=random initial_filters=random
 clothing_demo loss=infonce_student | 3409 laptop | initial_blocks=random initial_filters=random

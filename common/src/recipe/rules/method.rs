@@ -138,13 +138,18 @@ fn cause_of_published(draft: &Draft<'_>) -> Option<String> {
         return Some(format!("fewer than {LEAST_CONTRASTED} images per rank"));
     }
 
-    let n_steps = if draft.has_users_length() {
-        n_steps(draft)
-    } else {
-        usual_steps(draft)?
-    };
+    let n_steps = expected_steps(draft)?;
     let is_long = n_steps >= LONG && draft.automatic()?.devices.processor.is_gpu();
     is_long.then(|| format!("the length of {n_steps} steps"))
+}
+
+/// Returns the length of the run before its rule has chosen one.
+pub(super) fn expected_steps(draft: &Draft<'_>) -> Option<u64> {
+    if draft.has_users_length() {
+        Some(n_steps(draft))
+    } else {
+        usual_steps(draft)
+    }
 }
 
 /// Whether an automatic run without `--distill` should take its pretrained weights as the frozen teacher. The other methods can ruin a ViT.

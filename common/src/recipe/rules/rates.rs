@@ -2,7 +2,7 @@
 //! settings reach.
 
 use super::length::n_steps;
-use super::method::{LONG, contrasts};
+use super::method::{LONG, contrasts, expected_steps};
 use super::tokens::has_sparse_views;
 use crate::network::BlockKind;
 use crate::recipe::draft::Draft;
@@ -100,8 +100,8 @@ fn choose_patch_filters(draft: &mut Draft<'_>) -> Option<()> {
 /// Cosine filters alone lose accuracy on blood cells, so of the convnets only those that can have Dirac blocks get them.
 fn choose_dirac(draft: &mut Draft<'_>) -> Option<()> {
     let has_basic_blocks = draft.recipe.model.arch.resnet()?.block == BlockKind::Basic;
-    let is_named = draft.recipe.method().has_program() && !draft.recipe.method().is_custom();
-    let gains = is_named || draft.recipe.method().has_own_targets();
+    // A long run of Momentum² Teacher keeps the published settings.
+    let gains = contrasts(draft) || (!draft.distils() && expected_steps(draft)? < LONG);
     if draft.automatic()?.is_pretrained || !gains || !has_basic_blocks {
         return None;
     }
