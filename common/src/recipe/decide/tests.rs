@@ -36,7 +36,7 @@ automatic steps=40000 loss=distance | 50000 laptop | lr256=0.15 weight_decay=0.0
 automatic batch=99 epochs=30 | 3409 server | world=3 pixels=128 dtype=bfloat16 warmup_epochs=3 run.loader_threads=4
 automatic optimizer=adamw | 3409 laptop | loss=infonce_student lr256=0.004 projector_lr_share=1.0 parameter_momentum=0.0 augment.hue=0.1
 automatic loss=infonce | 3409 laptop | optimizer=adamw weight_decay=0.05 encoder_lr_share=1.0 parameter_momentum=0.9644
-automatic optimizer=adamw loss=distance | 3409 laptop | loss=momentum2_teacher lr256=0.003 encoder_lr_share=1.0
+automatic optimizer=adamw loss=distance | 3409 laptop | loss=momentum2_teacher lr256=0.0015 encoder_lr_share=1.0
 automatic | 3409 laptop | optimizer=muon lr256=0.006 projector_lr_share=0.2 momentum=0.9 weight_decay=0.05
 automatic steps=100 | 3409 laptop | optimizer=muon lr256=0.004
 automatic batch=8 | 3409 laptop | optimizer=adamw projector_lr_share=1.0
