@@ -11,7 +11,7 @@ use m2t_common::recipe::keys::Key;
 use m2t_common::recipe::{
     Base, Facts, ResolvedEntry, ResolvedRecipe, automatic, decide, load, presets, resume,
 };
-use m2t_common::{UsageError, refuse, usage};
+use m2t_common::{UsageError, counted, refuse, usage};
 use m2t_data::Index;
 use m2t_decision::{RunRequest, StoredRun};
 use m2t_machine::devices::Devices;
@@ -296,11 +296,11 @@ fn as_toml(ResolvedRecipe { recipe, entries, .. }: &ResolvedRecipe) -> String {
     let training = &recipe.training;
     let batch = recipe.global_batch();
     text + &format!(
-        "\n# batch per rank      {} images: {batch} over {} ranks\n\
+        "\n# batch per rank      {} images: {batch} over {}\n\
          # peak learning rate  {}: lr256 * {batch} / 256\n\
          # digest              {} (of the keys that a run must keep)\n",
         training.batch_per_rank(),
-        training.world,
+        counted(training.world.into(), "rank"),
         rounded(recipe.peak_learning_rate()),
         recipe.digest(),
     )

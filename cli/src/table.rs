@@ -115,7 +115,8 @@ fn facts(status: &Status) -> Vec<(&'static str, String)> {
     let batch_per_rank = status.batch_per_rank;
     let batch = u64::from(world) * u64::from(batch_per_rank);
     let fewest = counted(status.min_devices.into(), "device");
-    let ranks = format!("{world} ranks of {batch_per_rank} images (batch {batch}), on at least {fewest}");
+    let ranks = counted(world.into(), "rank");
+    let ranks = format!("{ranks} of {batch_per_rank} images (batch {batch}), on at least {fewest}");
 
     let experiment = status.title();
     let mut run = format!("{experiment}, generation {}", status.generation);
@@ -363,7 +364,10 @@ fn progress(at: &RunProgress) -> Vec<(&'static str, String)> {
         ("speed", speed),
     ];
     if let n @ 1.. = at.replaced {
-        rows.push(("replaced", format!("{n} files that could not be read")));
+        rows.push((
+            "replaced",
+            format!("{} that could not be read", counted(n, "file")),
+        ));
     }
     rows
 }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
-use m2t_common::UsageError;
+use m2t_common::{UsageError, counted};
 use m2t_data::IndexError;
 use m2t_data::pack::unpack::{self, UnpackError};
 use m2t_data::pack::{self, Choice, Pack, PackError};
@@ -88,11 +88,11 @@ pub fn pack(options: PackOptions, out: &mut impl Write) -> anyhow::Result<ExitCo
             tell(&done.notes);
             writeln!(
                 out,
-                "{}: {} images, {}, in {} files, {} of them from an earlier command; fingerprint {}",
+                "{}: {} images, {}, in {}, {} of them from an earlier command; fingerprint {}",
                 what.to.display(),
                 HumanCount(done.n_samples),
                 HumanBytes(done.bytes),
-                HumanCount(done.n_shards as u64),
+                counted(done.n_shards as u64, "file"),
                 HumanCount(done.n_there as u64),
                 done.fingerprint
             )?;

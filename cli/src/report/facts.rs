@@ -228,7 +228,8 @@ fn world(run: &RunReport) -> Option<String> {
     let world = run.number("world")?;
     let batch = run.number("batch")?;
     let each = batch.checked_div(world)?;
-    Some(format!("{world} ranks × {each} images = {batch} per step"))
+    let ranks = counted(world.into(), "rank");
+    Some(format!("{ranks} × {each} images = {batch} per step"))
 }
 
 fn data(run: &RunReport) -> Option<String> {

@@ -89,7 +89,7 @@ pub(super) fn fleet(status: &Status) -> String {
     let work = if status.is_elastic {
         "share elastic batches".to_owned()
     } else {
-        format!("host the {} ranks", status.world)
+        format!("host the {}", counted(status.world.into(), "rank"))
     };
     format!("{machines}, {n_training} of {} devices {work}", devices.count())
 }

@@ -261,10 +261,10 @@ impl Greeting<'_> {
 
 fn describe_world(settings: &CoreSettings) -> String {
     let recipe = &settings.recipe;
-    let world = recipe.training.world;
+    let ranks = counted(recipe.training.world.into(), "rank");
     let per_rank = recipe.training.batch_per_rank();
     format!(
-        "world {world} ranks, batch {} images, batch_per_rank {per_rank}",
+        "world {ranks}, batch {} images, batch_per_rank {per_rank}",
         recipe.global_batch()
     )
 }

@@ -47,7 +47,7 @@ fn threads(n_cpus: u64, Requirements { devices, recipe, .. }: &Requirements) -> 
 
     let devices = counted(n, "device");
     let threads = counted(each, kind);
-    let found = format!("{devices} with {threads} each, on {n_cpus} CPUs");
+    let found = format!("{devices} with {threads} each, on {}", counted(n_cpus, "CPU"));
     let mend = format!("use fewer --devices, or give this machine {} CPUs", n * each);
     Finding::ok("threads", found).or_warn((n * each > n_cpus).then_some(mend))
 }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow};
+use m2t_common::counted;
 use m2t_common::protocol::status::Status;
 use m2t_coordinator_client::CoordinatorEndpoint;
 use m2t_proto::wire;
@@ -45,10 +46,10 @@ async fn query_coordinator(coordinator: &CoordinatorEndpoint) -> Result<Coordina
         let status = Status::try_from(answer.into_inner()).map_err(|error| {
             anyhow!("the coordinator at {coordinator} is of another version ({error}); install one build on all machines")
         })?;
-        let world = status.world;
+        let ranks = counted(status.world.into(), "rank");
         let phase = crate::table::phase_name(status.phase);
         calls.push(CoordinatorInfo {
-            run: format!("{} with {world} ranks: {phase}", status.experiment),
+            run: format!("{} with {ranks}: {phase}", status.experiment),
             round_trip,
             ahead_ms: ahead(theirs, sent, round_trip),
         });
