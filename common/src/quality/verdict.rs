@@ -419,7 +419,7 @@ pub struct Course<'a> {
     /// Of step 0, if the run evaluated it: with the statistics of its views, if it has moved on and those are better.
     pub start: Option<&'a EvaluationLine>,
     pub end: &'a EvaluationLine,
-    /// The latest of equally good ones.
+    /// The latest of equally good ones. If that is of step 0, it is `start`.
     pub best: &'a EvaluationLine,
 }
 
@@ -432,10 +432,12 @@ impl<'a> Course<'a> {
             line.encoder == EncoderKind::Calibrated && line.is_comparable(end) && end.step > Step(0)
         };
         let starts = evaluations.iter().filter(is_calibrated).chain(own());
+        let start = most_accurate(starts.filter(|line| line.step == Step(0)));
+        let best = most_accurate(own())?;
         Some(Self {
-            start: most_accurate(starts.filter(|line| line.step == Step(0))),
+            start,
             end,
-            best: most_accurate(own())?,
+            best: start.filter(|_| best.step == Step(0)).unwrap_or(best),
         })
     }
 }

@@ -71,6 +71,9 @@ fn a_gain_that_the_statistics_of_the_views_explain_is_no_gain() {
         [0.595]
     );
     assert_eq!(Course::of(&lines, Method::Knn).unwrap().start, lines.last());
+
+    lines[1] = paired(9, EncoderKind::Teacher, pixels, 0..100);
+    assert_eq!(Course::of(&lines, Method::Knn).unwrap().best, &lines[2]);
 }
 
 #[test]
