@@ -17,7 +17,7 @@ use m2t_common::recipe::{
 use m2t_common::{Recipe, UsageError, refuse, usage};
 use m2t_program::annotations::AnnotationArgs;
 use m2t_program::time::TimeBudget;
-use m2t_run_files::{DataLocation, WeightsSource, begun_recipe, read_recipe};
+use m2t_run_files::{DataLocation, WeightsOption, WeightsSource, begun_recipe, read_recipe};
 
 use crate::branch::{self, Parent};
 use crate::stored::StoredRun;
@@ -212,7 +212,11 @@ impl RunRequest {
             let file = output.join(m2t_run_files::RECIPE);
             let names_inputs = !self.data.is_empty() || self.init.is_some() || self.distill.is_some();
             self.names_only_folder = !names_inputs;
-            if begun_recipe(&output).is_some() || self.branch().is_some() || continued.is_some() {
+            if begun_recipe(&output).is_some()
+                || self.branch().is_some()
+                || continued.is_some()
+                || self.continues_automatic_run()
+            {
                 self.experiment = Some(automatic::NAME.to_owned());
             } else if !names_inputs && self.world.is_none() && file.is_file() {
                 self.experiment = Some(file.display().to_string());
@@ -225,6 +229,16 @@ impl RunRequest {
         let own = location.filter(|own| own.path.exists() || !Path::new(USUAL_DATA).exists());
         self.data.extend(own.map(|own| own.path));
         self
+    }
+
+    /// Whether `#continue` names an automatic run, and no `--world` selects a published recipe.
+    fn continues_automatic_run(&self) -> bool {
+        let continued = self
+            .init
+            .as_ref()
+            .filter(|init| init.has(WeightsOption::Continue));
+        let earlier = continued.and_then(|init| begun_recipe(init.location()));
+        self.world.is_none() && earlier.is_some_and(|recipe| recipe.name == automatic::NAME)
     }
 
     /// Returns the images of the run that `--init` takes the weights of, if the command would have no others.

@@ -70,8 +70,12 @@ impl WeightsSource {
     }
 
     pub fn is_branch(&self) -> bool {
+        self.has(WeightsOption::Branch)
+    }
+
+    pub fn has(&self, option: WeightsOption<'_>) -> bool {
         let mut options = self.options().filter_map(WeightsOption::parse);
-        options.any(|option| option == WeightsOption::Branch)
+        options.any(|own| own == option)
     }
 
     /// Returns a source that means the same in every working directory.

@@ -157,6 +157,22 @@ fn a_request_passes_each_of_its_options_on() {
 }
 
 #[test]
+fn an_automatic_run_continues_on_other_images_with_an_automatic_recipe() {
+    let desk = Desk::with_parent("");
+    desk.store("own", "-f automatic --set channels=4");
+    let name = |options: &str| desk.recipe(&format!("--data @other -o @new {options}")).name;
+
+    assert_eq!(name("--init @own#continue"), "automatic");
+    for options in [
+        "--init @own",
+        "--init @own#continue --world 32",
+        "--init @parent#continue",
+    ] {
+        assert_ne!(name(&format!("{options} -b 32")), "automatic", "{options}");
+    }
+}
+
+#[test]
 fn a_branch_may_not_change_its_state_or_its_batches() {
     let desk = Desk::with_parent("");
     let of_new_run = "arch=resnet34 channels=8 stem=small hidden_dim=8 low_dim=4 projector_layers=3 world=1 batch=32 kept_out=4 seed=9 \
