@@ -203,6 +203,9 @@ impl RunRequest {
     /// begun, the automatic recipe is its own.
     #[must_use]
     pub fn completed(mut self) -> Self {
+        if self.experiment.is_none() && self.continues_automatic_run() {
+            self.experiment = Some(automatic::NAME.to_owned());
+        }
         let Ok(Some(output)) = self.named_output() else {
             return self;
         };
@@ -212,11 +215,7 @@ impl RunRequest {
             let file = output.join(m2t_run_files::RECIPE);
             let names_inputs = !self.data.is_empty() || self.init.is_some() || self.distill.is_some();
             self.names_only_folder = !names_inputs;
-            if begun_recipe(&output).is_some()
-                || self.branch().is_some()
-                || continued.is_some()
-                || self.continues_automatic_run()
-            {
+            if begun_recipe(&output).is_some() || self.branch().is_some() || continued.is_some() {
                 self.experiment = Some(automatic::NAME.to_owned());
             } else if !names_inputs && self.world.is_none() && file.is_file() {
                 self.experiment = Some(file.display().to_string());

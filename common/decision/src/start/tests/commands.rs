@@ -160,15 +160,14 @@ fn a_request_passes_each_of_its_options_on() {
 fn an_automatic_run_continues_on_other_images_with_an_automatic_recipe() {
     let desk = Desk::with_parent("");
     desk.store("own", "-f automatic --set channels=4");
-    let name = |options: &str| desk.recipe(&format!("--data @other -o @new {options}")).name;
+    let is_automatic = |options: &str| {
+        let line = format!("--data other --init {}/{options}", desk.0.path().display());
+        parse(line.split_whitespace()).completed().is_automatic()
+    };
 
-    assert_eq!(name("--init @own#continue"), "automatic");
-    for options in [
-        "--init @own",
-        "--init @own#continue --world 32",
-        "--init @parent#continue",
-    ] {
-        assert_ne!(name(&format!("{options} -b 32")), "automatic", "{options}");
+    assert!(is_automatic("own#continue"));
+    for options in ["own", "own#continue --world 32", "parent#continue"] {
+        assert!(!is_automatic(options), "{options}");
     }
 }
 
