@@ -295,6 +295,26 @@ fn who_does_not_answer_in_time_is_done_without() {
 }
 
 #[test]
+fn a_survivor_has_two_of_its_long_steps_to_leave_the_group() {
+    let mut story = Story::training(2);
+    for step in 1..=5 {
+        story.news_of_all(&DeviceEvent::Stepped(StepReport {
+            duration: Duration::from_secs(20),
+            ..report(step)
+        }));
+    }
+    story.fail(2, 1, "killed by signal 9");
+    story.hold(&[(1, 0), (1, 1)], 5);
+
+    for _ in 0..20 {
+        story.wait(2_000, &[1, 2]);
+        assert_eq!(story.core.status().phase, PhaseName::Regrouping);
+    }
+    story.wait(3_000, &[1, 2]);
+    assert_eq!(story.core.status().phase, PhaseName::Forming);
+}
+
+#[test]
 fn replacements_are_waited_for_if_asked_to() {
     for replacement_comes in [false, true] {
         let mut story = Story::training(1);

@@ -62,6 +62,30 @@ fn images_without_labels_are_pretrained_on_without_evaluations() {
 }
 
 #[test]
+fn a_grid_of_heads_chooses_on_the_validation_split_and_never_on_a_test_split() {
+    let sets = [
+        "linear.classes=2",
+        "linear.digest='x'",
+        "run.evaluate_on='../other'",
+    ]
+    .map(str::to_owned);
+    let grid = resolve(RecipeSource::Preset("linear_grid"), &sets, None).unwrap();
+
+    for (split, chooses) in [("val", true), ("test", false)] {
+        let place = tempfile::tempdir().unwrap();
+        let train = data_set(&place.path().join("train"), &["a", "b"]);
+        data_set(&place.path().join(split), &["a", "b"]);
+        std::fs::create_dir_all(place.path().join("other/a")).unwrap();
+        std::fs::write(place.path().join("other/a/2.jpg"), "").unwrap();
+        data_set(&place.path().join("other"), &["a", "b"]);
+
+        let found = validation(&grid, &train, &Cache::none()).unwrap();
+        let expected = chooses.then(|| place.path().join(split));
+        assert_eq!(found.map(|index| index.root().to_owned()), expected);
+    }
+}
+
+#[test]
 fn few_labels_judge_only_a_pretraining_that_cross_validates_without_classes() {
     let place = tempfile::tempdir().unwrap();
     let classes = data_set(&place.path().join("classes"), &["a", "b"]);
