@@ -228,7 +228,7 @@ fn world(run: &RunReport) -> Option<String> {
     let world = run.number("world")?;
     let batch = run.number("batch")?;
     let each = batch.checked_div(world)?;
-    let ranks = counted(world.into(), "rank");
+    let ranks = counted(world, "rank");
     Some(format!("{ranks} × {each} images = {batch} per step"))
 }
 
