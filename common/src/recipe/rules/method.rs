@@ -143,7 +143,7 @@ fn cause_of_published(draft: &Draft<'_>) -> Option<String> {
     is_long.then(|| format!("the length of {n_steps} steps"))
 }
 
-/// Returns the length of the run before its rule has chosen one.
+/// Returns the user's number of steps, or else the usual one. Rules that apply before the length is chosen need it.
 pub(super) fn expected_steps(draft: &Draft<'_>) -> Option<u64> {
     if draft.has_users_length() {
         Some(n_steps(draft))
