@@ -126,6 +126,21 @@ fn a_slow_device_a_failing_mirror_and_an_excluded_machine_are_shown() {
 }
 
 #[test]
+fn a_click_reaches_an_element_that_moves_away_from_the_pointer() {
+    let Some(program) = chromium() else { return };
+    let mut browser = Browser::start(&program, DESK);
+    browser.evaluate(
+        "document.body.innerHTML = '<p hidden>news</p><p id=wanted>wanted</p>'; \
+         window.clicked = []; \
+         document.body.onmousedown = () => { document.querySelector('p').hidden = false; }; \
+         document.body.onclick = (event) => clicked.push(event.target.id);",
+    );
+
+    browser.click("#wanted");
+    assert_eq!(browser.evaluate("clicked.join()"), "wanted");
+}
+
+#[test]
 fn beyond_loopback_the_page_is_served_in_tls_and_a_viewer_steers_nothing() {
     let Some(program) = chromium() else { return };
     let mut cluster = Cluster::new(patient());

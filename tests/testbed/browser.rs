@@ -188,26 +188,32 @@ impl Browser {
         }
     }
 
-    /// Clicks on the centre of an element once it is visible and has stopped moving.
+    /// Clicks on the centre of an element once it is visible. A page that updates itself can move the element away from
+    /// the pointer; such a click is kept from the page, and repeated.
     pub fn click(&mut self, selector: &str) {
+        let guard = format!(
+            "window.hasMissed = true; \
+             addEventListener('click', (event) => {{ \
+               window.hasMissed = !document.querySelector({selector:?})?.contains(event.target); \
+               if (window.hasMissed) {{ event.preventDefault(); event.stopImmediatePropagation(); }} \
+             }}, {{ capture: true, once: true }})"
+        );
         let deadline = Instant::now() + PATIENCE;
-        let mut middle = self.middle(selector);
         loop {
-            std::thread::sleep(LOOK);
-            let next = self.middle(selector);
-            if next == middle && !next.is_null() {
-                break;
+            let middle = self.middle(selector);
+            if !middle.is_null() {
+                self.evaluate(&guard);
+                for kind in ["mousePressed", "mouseReleased"] {
+                    let event = json!({ "type": kind, "x": middle[0], "y": middle[1], "button": "left", "clickCount": 1 });
+                    self.call("Input.dispatchMouseEvent", &event);
+                }
+                // A click that has loaded another page leaves no such variable.
+                if self.evaluate("window.hasMissed") != true {
+                    return;
+                }
             }
-            assert!(
-                Instant::now() < deadline,
-                "{selector} is invisible or still moving: {next}"
-            );
-            middle = next;
-        }
-        for kind in ["mousePressed", "mouseReleased"] {
-            let event =
-                json!({ "type": kind, "x": middle[0], "y": middle[1], "button": "left", "clickCount": 1 });
-            self.call("Input.dispatchMouseEvent", &event);
+            assert!(Instant::now() < deadline, "{selector} is invisible or covered");
+            std::thread::sleep(LOOK);
         }
     }
 
