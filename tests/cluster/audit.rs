@@ -157,7 +157,11 @@ fn assert_each_forged_digest_is_exposed_by_the_next(run: &FinishedRun) {
     run.forge_manifests();
     expect("metrics.jsonl does not match its checksum in seal.b3");
     run.forge_seal();
-    assert!(run.cluster.audit().contains("not compared with the journal"));
+    let said = run.cluster.audit();
+    assert!(
+        said.contains("not compared with the journal: this folder has none"),
+        "{said}"
+    );
 }
 
 fn assert_flipped_bytes_are_found(run: &FinishedRun, n_flips: u32) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -60,7 +61,12 @@ impl Digests {
                     _ => digests.stored_seal.is_some(),
                 };
                 ensure!(!is_fault, problem);
-                digests.without_journal = Some(problem);
+                digests.without_journal = Some(match error {
+                    JournalError::Read(cause) if cause.kind() == ErrorKind::NotFound => {
+                        "this folder has none, as is usual for a copy of a run".to_owned()
+                    }
+                    _ => problem,
+                });
             }
         }
         Ok(digests)
