@@ -465,14 +465,19 @@ impl PreparedRun {
         let listening = CoordinatorFile::Listening(listeners.addresses());
         output::announce(self.folder(), Some(&listening));
 
-        let (data, settings) = match self {
-            Self::Opened(opened) => (&opened.settings.data, Some(&opened.settings)),
-            Self::Undecided(run) => (&run.site.data, None),
+        let (data, settings, recipe) = match self {
+            Self::Opened(opened) => (
+                &opened.settings.data,
+                Some(&opened.settings),
+                &opened.settings.recipe,
+            ),
+            Self::Undecided(run) => (&run.site.data, None, &run.undecided.provisional),
         };
         let greeting = Greeting {
             data,
             output: self.folder(),
             settings,
+            heartbeat_timeout: recipe.run.heartbeat_timeout,
             security: self.security().map(Arc::as_ref),
         };
         greeting.text(args, listeners)

@@ -2,7 +2,10 @@
 //!
 //! The survey of an automatic recipe and the core apply this one rule, and the coordinator prints it at its start.
 
-use m2t_common::counted;
+use std::time::Duration;
+
+use m2t_common::recipe::timeouts::RunTimeouts;
+use m2t_common::{counted, span};
 
 /// Each number is `None` if no option or recipe gives it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,7 +23,7 @@ impl ExpectedCluster {
     }
 
     /// Returns the rule as a line for people; `None` if half is no less than all.
-    pub fn describe_half(self) -> Option<String> {
+    pub fn describe_half(self, heartbeat_timeout: Duration) -> Option<String> {
         let numbers = [(self.n_devices, "device"), (self.n_machines, "machine")];
         let numbers = Vec::from_iter(numbers.into_iter().filter_map(|(n, noun)| Some((n?, noun))));
         if numbers.is_empty() || numbers.iter().any(|(n, _)| *n < 2) {
@@ -33,7 +36,8 @@ impl ExpectedCluster {
                 .map(|(n, noun)| counted(n.div_ceil(2).into(), noun)),
         );
         Some(format!(
-            "if no further machine joins, the run begins with {}",
+            "if no further machine joins for {}, the run begins with {}",
+            span(RunTimeouts::of(heartbeat_timeout).startup_or_drain()),
             halves.join(" or ")
         ))
     }

@@ -3,6 +3,7 @@
 use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use m2t_common::counted;
 use m2t_common::protocol::access::Role;
@@ -24,6 +25,7 @@ pub(super) struct Greeting<'a> {
     pub(super) output: &'a Path,
     /// `None` until an automatic recipe is decided.
     pub(super) settings: Option<&'a CoreSettings>,
+    pub(super) heartbeat_timeout: Duration,
     pub(super) security: Option<&'a Security>,
 }
 
@@ -55,11 +57,6 @@ impl Ending {
 /// Whether `m2t train` shows these lines among the few rows that a terminal gets.
 pub(super) fn is_among_rows() -> bool {
     std::env::var_os(TERMINAL_ENV_VAR).is_some_and(|value| value == BRIEF)
-}
-
-/// A minimum that a person has given is never halved.
-fn describe_half(args: &Args, expected: ExpectedCluster) -> Option<String> {
-    expected.describe_half().filter(|_| !args.is_minimum_given())
 }
 
 /// Whether these lines reach a terminal, directly or through `m2t train`.
@@ -173,7 +170,7 @@ impl Greeting<'_> {
                 }
                 _ => "experiment automatic, chosen when the machines have joined".to_owned(),
             };
-            let half = describe_half(args, args.expected_cluster());
+            let half = self.describe_half(args, args.expected_cluster());
             return [experiment].into_iter().chain(half).collect();
         };
 
@@ -201,8 +198,14 @@ impl Greeting<'_> {
             describe_world(settings),
             format!("devices {start}{or_fewer} to begin, at least {min} to continue"),
         ];
-        lines.extend(describe_half(args, expected));
+        lines.extend(self.describe_half(args, expected));
         lines
+    }
+
+    /// A minimum that a person has given is never halved.
+    fn describe_half(&self, args: &Args, expected: ExpectedCluster) -> Option<String> {
+        let half = expected.describe_half(self.heartbeat_timeout);
+        half.filter(|_| !args.is_minimum_given())
     }
 
     /// Returns the published figure that the run aims at, and how it measures its own on the way.
