@@ -86,7 +86,7 @@ recipe. It starts no run, so it refuses --extend, --mirror, --start-devices and
 Exit codes: 0 success; 2 the recipe, the data or the weights are invalid.";
 
 /// A longer value does not move the columns of the other lines.
-const MAX_ALIGNED: usize = 200;
+const MAX_ALIGNED: usize = 80;
 
 const DIFF_CODES: &str = "\
 Exit codes: 0 they differ at most in keys that a resumed run may change, or that
@@ -278,7 +278,7 @@ fn read(path: &Path) -> std::io::Result<String> {
 fn as_toml(ResolvedRecipe { recipe, entries, .. }: &ResolvedRecipe) -> String {
     let lines = entries.iter().map(line).collect_vec();
     let name = &recipe.name;
-    let width = widest(lines.iter()).min(MAX_ALIGNED);
+    let width = column_width(lines.iter());
     let mut text = format!("# {name}: every key, with the origin of its value\n\n");
 
     let mut table = "";
@@ -405,8 +405,7 @@ fn diff(names: [&str; 2], out: &mut impl Write) -> anyhow::Result<ExitCode> {
         rows.insert(0, ["key", names[0], names[1]].map(str::to_owned));
     }
 
-    let [first, second, third] =
-        [0, 1, 2].map(|column| widest(rows.iter().map(|row| &row[column])).min(MAX_ALIGNED));
+    let [first, second, third] = [0, 1, 2].map(|column| column_width(rows.iter().map(|row| &row[column])));
     let is_free = |key: &str| key != "key" && Key::find(key).is_none_or(|key| !key.is_kept());
     let can_change_result = |key: &str| is_free(key) && Key::find(key).is_some_and(Key::changes_weights);
     for [key, mine, theirs] in &rows {
@@ -433,6 +432,10 @@ fn diff(names: [&str; 2], out: &mut impl Write) -> anyhow::Result<ExitCode> {
     };
     writeln!(out, "{verdict}")?;
     Ok(u8::from(one != other).into())
+}
+
+fn column_width<'a>(cells: impl Iterator<Item = &'a String>) -> usize {
+    widest(cells.filter(|cell| cell.chars().count() <= MAX_ALIGNED))
 }
 
 #[cfg(test)]

@@ -78,7 +78,10 @@ pub(super) fn hint(gain: f64) -> String {
 
 /// Returns the heading of the machines.
 pub(super) fn fleet(status: &Status) -> String {
-    let machines = counted(status.machines.len() as u64, "machine");
+    let mut machines = counted(status.machines.len() as u64, "machine");
+    if !status.lost_machines.is_empty() {
+        machines += &format!(" and {} lost", status.lost_machines.len());
+    }
     let devices = status.machines.iter().flat_map(|machine| &machine.devices);
     let n_training = devices.clone().filter(|device| !device.shard.is_empty()).count();
 
