@@ -71,14 +71,19 @@ impl Recipe {
         } else {
             n_held_out
         };
-        let mut n_calibrating = 0;
-        if run.evaluate != EvaluationMode::Off {
-            let n_images = |n_views: u64| (n_views * plan.sampler.n_samples).min(Self::CALIBRATION_IMAGES);
-            let n_views = self.views_of_statistics().len() as u64;
-            n_calibrating = n_images(self.calibrates_baseline().into()) + n_images(n_views);
-            n_calibrating += n_views.min(1) * (n_training + n_held_out);
-        }
+        let n_calibrating = self.n_calibrating(plan.sampler.n_samples, n_training + n_held_out);
         measures + encoders + n_calibrating as f64 * cost.pass + n_new as f64 * cost.teacher
+    }
+
+    /// Returns the passes that the calibrated baselines add to the first evaluation, which has `n_labelled` images.
+    pub(super) fn n_calibrating(&self, n_samples: u64, n_labelled: u64) -> u64 {
+        if self.run.evaluate == EvaluationMode::Off {
+            return 0;
+        }
+
+        let n_images = |n_views: u64| (n_views * n_samples).min(Self::CALIBRATION_IMAGES);
+        let n_views = self.views_of_statistics().len() as u64;
+        n_images(self.calibrates_baseline().into()) + n_images(n_views) + n_views.min(1) * n_labelled
     }
 
     /// Returns the cost of all evaluations on masks.

@@ -166,7 +166,8 @@ fn choose_evaluations(draft: &mut Draft<'_>, work: &Work) -> Option<u64> {
     } else {
         pass
     };
-    Some(work.interval((budget / n_images - start) / later))
+    let calibration = pass * draft.recipe.n_calibrating(data.n_samples, images[0] + images[1]) as f64;
+    Some(work.interval(((budget - calibration) / n_images - start) / later))
 }
 
 /// Whoever describes the annotations wants a named recipe to be evaluated on them.
