@@ -22,9 +22,6 @@ use serde_json::json;
 
 /// A higher `lr256` would ruin a run with AdamW.
 const MOST_OF_ADAMW: f64 = 0.02;
-const LESS_GREY: &str = "--set augment.grayscale_p=0.2";
-const LESS_HUE: &str = "--set augment.hue=0.1";
-const NO_SOLARISATION: &str = "--set 'augment.solarize_p=[0,0]'";
 
 pub struct Overview {
     rows: Vec<Row>,
@@ -113,7 +110,7 @@ impl Overview {
                     rows.push((name, format!("{text}; saved {interval}")));
                 }
                 "saves" if interval.is_some() => {}
-                "views" if colour_cure(recipe).is_empty() => {}
+                "views" => {}
                 _ => rows.push((name, text)),
             }
         }
@@ -337,8 +334,13 @@ fn high_rate(resolved: &ResolvedRecipe) -> Option<String> {
 
     let recipe = &resolved.recipe;
     let rate = recipe.training.lr256;
-    (recipe.training.optimizer.has_adamw() && rate > MOST_OF_ADAMW).then(|| {
-        format!("lr256 = {rate} is very high for AdamW or Muon; stay below {MOST_OF_ADAMW}, or set another optimizer")
+    // Beside Muon, a predictor gains by a higher rate than the encoder's.
+    let most = match recipe.training.optimizer {
+        OptimizerKind::Muon if recipe.has_predictor() => 10.0 * MOST_OF_ADAMW,
+        _ => MOST_OF_ADAMW,
+    };
+    (recipe.training.optimizer.has_adamw() && rate > most).then(|| {
+        format!("lr256 = {rate} is very high for AdamW or Muon; stay below {most}, or set another optimizer")
     })
 }
 
@@ -357,35 +359,7 @@ fn views(situation: &Situation, resolved: &ResolvedRecipe) -> String {
     {
         crops += &format!(", and no small views, because {reason}");
     }
-    let cure = colour_cure(recipe);
-    if cure.is_empty() {
-        return crops;
-    }
-
-    let loss = if is_grey(recipe) {
-        "mostly grey"
-    } else {
-        "in other colours"
-    };
-    format!("{crops}, {loss}; if colour matters, {cure}")
-}
-
-fn is_grey(recipe: &Recipe) -> bool {
-    recipe.augment.grayscale_p > 0.5
-}
-
-/// Returns the options with which the views keep their colours; none if they do.
-fn colour_cure(recipe: &Recipe) -> String {
-    // A quarter of the circle of hues turns red into green or violet.
-    let has_any_hue = recipe.augment.hue >= 0.25;
-    // The published recipe solarises one view of ten.
-    let is_often_solarised = recipe.augment.solarize_p.iter().sum::<f64>() > 0.5;
-    let cures = [
-        is_grey(recipe).then_some(LESS_GREY),
-        has_any_hue.then_some(LESS_HUE),
-        is_often_solarised.then_some(NO_SOLARISATION),
-    ];
-    cures.into_iter().flatten().join(" ")
+    crops
 }
 
 fn rates(recipe: &Recipe, plan: &TrainingPlan) -> String {

@@ -122,7 +122,7 @@ fn the_choices_follow_data_and_devices() {
     let small = chosen(&laptop(50), "");
     assert_eq!(
         (small.model.arch, small.training.pixels, small.global_batch()),
-        (Arch::Resnet18, 64, 16)
+        (Arch::Resnet18, 96, 16)
     );
     assert_eq!(
         (small.training.threads_per_device, small.run.evaluate),
@@ -246,23 +246,6 @@ fn warm_starts_tiny_ranks_and_long_runs_on_gpus_keep_the_published_method() {
     let blocks = |situation, sets| chosen(situation, sets).training.initial_blocks;
     assert_eq!(blocks(&gpu, "steps=29999"), InitialBlocks::Dirac);
     assert_eq!(blocks(&gpu, "steps=30000"), InitialBlocks::Random);
-}
-
-#[test]
-fn only_the_published_loss_hides_the_colour_of_few_images_in_small_views() {
-    assert!(chosen(&laptop(3409), "").augment.grayscale_p <= 0.2);
-
-    let grey = |situation: &Situation, sets: &str| {
-        let recipe = chosen(situation, &format!("loss=distance {sets}"));
-        recipe.augment.grayscale_p > 0.2
-    };
-    let warm = Situation {
-        pretrained: Some(Vec::new()),
-        ..laptop(3409)
-    };
-    assert!(grey(&laptop(3409), ""));
-    assert!(!grey(&laptop(3409), "pixels=128") && !grey(&laptop(3409), "augment.grayscale_p=0.1"));
-    assert!(!grey(&laptop(10_000), "") && !grey(&warm, ""));
 }
 
 #[test]

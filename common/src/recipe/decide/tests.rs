@@ -11,9 +11,20 @@ use crate::recipe::{Framing, OptimizerKind, TeacherCost, TeacherFacts, TeacherVi
 /// `--set` and `--world=N`. Facts are a number of images, `apart` or `within` for the held-out ones, a machine, `init`,
 /// and `teacher`. `wide` gives each image three tiles, `384px` and `518px` are the teacher's size, and `file` makes it a file of features.
 const TABLE: &str = "
-automatic | 48 apart laptop | pixels=64 batch=16 world=1 epochs=100 warmup_epochs=10 loss=infonce_student lr256=0.012 augment.hue=0.1
-automatic loss=distance | 48 apart laptop | optimizer=sgd lr256=8.0 augment.hue=0.5
-automatic | 3409 laptop | views.small=4 views.small_pixels=32 views.cutout=0 views.blur_p=0.0
+automatic | 48 apart laptop | pixels=96 batch=16 world=1 epochs=100 warmup_epochs=10 loss=infonce_student lr256=0.012 augment.hue=0.1
+automatic loss=distance | 3409 laptop | optimizer=muon lr256=0.06 encoder_lr_share=0.1 projector_lr_share=0.0 augment.hue=0.1
+automatic loss=byol | 3409 laptop | optimizer=muon lr256=0.06 encoder_lr_share=0.1 augment.grayscale_p=0.2
+automatic loss=distance optimizer=sgd | 3409 laptop | lr256=4.0 encoder_lr_share=0.1
+automatic loss=distance arch=resnet50 | 3409 laptop | optimizer=sgd lr256=4.0
+automatic loss=distance optimizer=muon steps=40000 | 3409 laptop | lr256=0.004 encoder_lr_share=1.0
+automatic | 9469 laptop 20m | pixels=64 views.small_pixels=32
+automatic | 9469 laptop 8h | pixels=96
+automatic | 9469 laptop 24h | pixels=128
+automatic | 9469 laptop 72h | pixels=224
+automatic | 9469 server 20m | pixels=96
+automatic | 9469 gpus 20m | pixels=224
+automatic loss=dino | 9469 laptop | pixels=96
+automatic | 3409 laptop | views.small=4 views.small_pixels=48 views.cutout=0 views.blur_p=0.0
 automatic arch=vit_tiny pixels=224 | 3409 gpus | views.small=4 views.small_pixels=96 views.blur_p=0.5
 automatic loss=distance | 3409 laptop | views.small=0
 automatic loss=infonce | 3409 laptop | views.small=0
@@ -21,7 +32,7 @@ automatic loss=infonce_student | 3409 laptop init | views.small=0
 automatic | 1281167 apart gpus | views.small=0
 automatic views.small=0 optimizer=adamw | 3409 laptop | views.small=0 lr256=0.0015 temperature=0.1
 automatic augment.crop_area=[0.8,1] | 3409 laptop | views.small=0
-automatic views.cutout=1 | 3409 laptop | views.small=0 views.cutout_pixels=64
+automatic views.cutout=1 | 3409 laptop | views.small=0 views.cutout_pixels=96
 automatic pixels=224 views.small=1 views.small_crop_area=[0.01,0.1] | 3409 laptop | images.reduce_to=1152
 mulan_resnet50 pixels=128 | 3409 | views.small_pixels=48 views.cutout_pixels=128
 automatic lr256=0.4 | 3409 laptop | loss=infonce_student optimizer=muon
@@ -30,16 +41,16 @@ automatic optimizer=lars parameter_momentum=0.5 | 3409 laptop | loss=infonce_stu
 automatic optimizer=sgd | 3409 laptop | loss=infonce_student lr256=0.04
 automatic teacher_norm=batch | 3409 laptop | loss=byol
 automatic | 48 within laptop | run.evaluate=light run.evaluate_on=. run.evaluate_every=5 threads_per_device=2
-automatic loss=distance | 50000 laptop | epochs=3 warmup_epochs=1 run.evaluate=off augment.crop_area=[0.2,1.0] dtype=float32
+automatic loss=distance pixels=64 optimizer=sgd | 50000 laptop | epochs=3 warmup_epochs=1 run.evaluate=off augment.crop_area=[0.2,1.0] dtype=float32
 automatic steps=40000 | 50000 laptop | loss=infonce_student batch=128 weight_decay=0.05 augment.grayscale_p=0.2
 automatic steps=40000 loss=distance | 50000 laptop | lr256=0.15 weight_decay=0.0005 warmup_epochs=5 initial_blocks=random
 automatic batch=99 epochs=30 | 3409 server | world=3 pixels=128 dtype=bfloat16 warmup_epochs=3 run.loader_threads=4
 automatic optimizer=adamw | 3409 laptop | loss=infonce_student lr256=0.004 projector_lr_share=1.0 parameter_momentum=0.0 augment.hue=0.1
-automatic loss=infonce | 3409 laptop | optimizer=adamw weight_decay=0.05 encoder_lr_share=1.0 parameter_momentum=0.9644
+automatic loss=infonce | 3409 laptop | optimizer=adamw weight_decay=0.05 encoder_lr_share=1.0 parameter_momentum=0.918
 automatic optimizer=adamw loss=distance | 3409 laptop | loss=momentum2_teacher lr256=0.0015 encoder_lr_share=1.0
 automatic | 3409 laptop | optimizer=muon lr256=0.006 projector_lr_share=0.2 momentum=0.9 weight_decay=0.05
 automatic steps=100 | 3409 laptop | optimizer=muon lr256=0.004
-automatic batch=8 | 3409 laptop | optimizer=adamw projector_lr_share=1.0
+automatic batch=8 pixels=64 | 3409 laptop | optimizer=adamw projector_lr_share=1.0
 automatic pixels=32 | 50000 laptop | optimizer=muon
 automatic | 3409 gpus | optimizer=muon
 automatic arch=vit_tiny | 3409 laptop | pixels=128 drop_tokens=[0.85,0.75] views.small_pixels=64 augment.blur_p=[0.0,0.0]
@@ -47,11 +58,11 @@ automatic arch=vit_tiny | 3409 laptop | optimizer=muon lr256=0.008 projector_lr_
 automatic arch=vit_tiny | 3409 laptop | frozen_share=0.027
 automatic arch=vit_small | 3409 laptop | frozen_share=0.014 optimizer=muon
 automatic arch=vit_tiny initial_filters=random | 3409 laptop | frozen_share=0.0
-automatic arch=vit_tiny drop_tokens=[0,0] | 3409 laptop | pixels=64 optimizer=adamw initial_filters=random temperature=0.2
+automatic arch=vit_tiny drop_tokens=[0,0] | 3409 laptop | pixels=96 optimizer=adamw initial_filters=random temperature=0.2
 automatic arch=vit_tiny pixels=128 | 3409 laptop | drop_tokens=[0.0,0.0] optimizer=adamw views.small_pixels=48
-automatic arch=vit_tiny loss=infonce | 3409 laptop | pixels=64 drop_tokens=[0.0,0.0]
-automatic arch=vit_tiny loss=byol | 3409 laptop | pixels=64 drop_tokens=[0.0,0.0]
-automatic arch=vit_tiny | 3409 laptop teacher | pixels=64 drop_tokens=[0.0,0.0]
+automatic arch=vit_tiny loss=infonce | 3409 laptop | pixels=96 drop_tokens=[0.0,0.0]
+automatic arch=vit_tiny loss=byol | 3409 laptop | pixels=96 drop_tokens=[0.0,0.0]
+automatic arch=vit_tiny | 3409 laptop teacher | pixels=96 drop_tokens=[0.0,0.0]
 automatic arch=vit_tiny | 3409 server | drop_tokens=[0.0,0.0] optimizer=adamw
 automatic arch=vit_tiny | 3409 gpus | drop_tokens=[0.0,0.0] optimizer=adamw
 automatic arch=vit_tiny pixels=64 optimizer=muon | 3409 laptop | loss=infonce_student lr256=0.004
@@ -154,6 +165,9 @@ fn facts(words: &str) -> Facts {
     for word in words.split_whitespace() {
         match word {
             "8h" => facts.time = Some(std::time::Duration::from_hours(8)),
+            "24h" => facts.time = Some(std::time::Duration::from_hours(24)),
+            "72h" => facts.time = Some(std::time::Duration::from_hours(72)),
+            "20m" => facts.time = Some(std::time::Duration::from_mins(20)),
             "5s" => facts.time = Some(std::time::Duration::from_secs(5)),
             "apart" => facts.data.as_mut().unwrap().held_out = HeldOut::Apart(16),
             "within" => facts.data.as_mut().unwrap().held_out = HeldOut::WithinData,
@@ -214,12 +228,9 @@ fn facts(words: &str) -> Facts {
 #[test]
 fn a_time_budget_decides_the_length_for_which_the_rates_are_chosen() {
     let recipe = |words| {
-        let request = Request {
-            base: Base::Automatic,
-            sets: Vec::new(),
-            world: None,
-        };
-        decide(&request, &facts(words)).unwrap().recipe
+        decide(&request("automatic pixels=64"), &facts(words))
+            .unwrap()
+            .recipe
     };
     let n_steps = |words| recipe(words).plan(2_000).unwrap().schedule.total_steps;
 
@@ -282,7 +293,7 @@ fn muon_is_left_out_where_it_would_not_fit_beside_the_batch() {
 #[test]
 fn a_continued_run_chooses_its_rate_again_for_another_optimizer() {
     let mut facts = facts("3409 laptop");
-    let earlier = decide(&request("automatic loss=distance"), &facts)
+    let earlier = decide(&request("automatic loss=distance optimizer=sgd"), &facts)
         .unwrap()
         .recipe;
     facts.weights = Some(Weights::New(Pretrained {

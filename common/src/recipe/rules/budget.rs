@@ -29,9 +29,18 @@ pub(super) fn work(draft: &Draft<'_>, pixels: u32) -> f64 {
 
 /// Returns the share of the run's time that a frozen teacher takes, if a target costs so many multiply-adds.
 pub(super) fn share_of_teacher(draft: &Draft<'_>, multiply_adds: f64) -> Option<f64> {
+    Some(multiply_adds * n_targets(draft)? / (speed(draft)? * seconds(draft)?))
+}
+
+/// Returns the hours for which the run may compute, summed over the cores of all CPU devices.
+pub(super) fn core_hours(draft: &Draft<'_>) -> Option<f64> {
+    let devices = draft.automatic()?.devices;
+    Some(f64::from(devices.n_cores) * f64::from(devices.n_devices) * seconds(draft)? / 3600.0)
+}
+
+fn seconds(draft: &Draft<'_>) -> Option<f64> {
     let given = draft.facts.time.map(|time| time.as_secs_f64());
-    let seconds = given.or(usual_seconds(draft))?;
-    Some(multiply_adds * n_targets(draft)? / (speed(draft)? * seconds))
+    given.or(usual_seconds(draft))
 }
 
 fn usual_seconds(draft: &Draft<'_>) -> Option<f64> {

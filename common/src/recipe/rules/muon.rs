@@ -12,8 +12,12 @@ const MOST_SLOWDOWN: f64 = 1.6;
 /// Follows the batch, the views and the initialisation, and precedes the length, which depends on the cost of a step.
 pub(super) fn apply(draft: &mut Draft<'_>) -> Option<()> {
     let is_new = !draft.automatic()?.is_pretrained;
-    let is_tuned = starts_from_dirac(draft) || has_sparse_views(draft);
-    let saves_steps = is_new && is_tuned && draft.recipe.method() == Method::InfonceStudent;
+    let is_tuned = match draft.recipe.method() {
+        Method::InfonceStudent => starts_from_dirac(draft) || has_sparse_views(draft),
+        Method::Momentum2Teacher | Method::Byol => starts_from_dirac(draft),
+        _ => false,
+    };
+    let saves_steps = is_new && is_tuned;
 
     if saves_steps && slowdown(draft) <= MOST_SLOWDOWN && fits_gpus_with(draft, OptimizerKind::Muon) {
         let reason = "reaches an accuracy in less time";

@@ -1,7 +1,7 @@
 //! `pixels`, `run.weights_pixels`, `arch`, `stem`, `hidden_dim` and `low_dim`. Pretrained weights have brought their own
 //! network and framing.
 
-use super::budget::affordable_images;
+use super::budget::{affordable_images, core_hours};
 use super::tokens;
 use crate::network::{Arch, PUBLISHED_CHANNELS, Stem};
 use crate::recipe::baseline::{STRIDE, suited_pixels, weights_pixels};
@@ -78,11 +78,11 @@ fn choose_pixels_for_weights(draft: &mut Draft<'_>) -> Option<()> {
 
 fn choose_pixels(draft: &mut Draft<'_>) -> Option<()> {
     let situation = draft.automatic()?;
-    let devices = situation.devices;
-    let affordable = match devices.n_cores.saturating_mul(devices.n_devices) {
-        _ if devices.processor.is_gpu() => 224,
-        0..16 => 64,
-        16..64 => 128,
+    let affordable = match core_hours(draft)? {
+        _ if situation.devices.processor.is_gpu() => 224,
+        ..3.0 => 64,
+        ..32.0 => 96,
+        ..128.0 => 128,
         _ => 224,
     };
     tokens::choose(draft, affordable);

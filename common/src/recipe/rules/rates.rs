@@ -24,6 +24,8 @@ const MUON_RATES: [f64; 2] = [1e-3, 1.5e-3];
 const SPARSE_VIEWS_RATE: f64 = 2e-3;
 /// The peak rate of SGD with InfoNCE, at that batch. From three times as much on, a short run on clothing loses accuracy.
 const SGD_RATE: f64 = 0.01;
+/// In a short run with a predictor, the encoder has this share of the predictor's rate.
+const BEHIND_PREDICTOR: f64 = 0.1;
 /// The length for which the settings of pretrained weights, and the rate from Dirac blocks, are tuned.
 const TUNED_STEPS: f64 = 200.0;
 /// The same for a run whose targets come from no momentum teacher.
@@ -163,14 +165,16 @@ fn for_muon(draft: &mut Draft<'_>, batch: u64, n_steps: u64) -> Option<()> {
     } else {
         MUON_RATES[0]
     };
+    let has_fast_predictor = !contrasts(draft) && !draft.distils() && n_steps < LONG;
+    let share = if has_fast_predictor { BEHIND_PREDICTOR } else { 1.0 };
     let reason = "for Muon; grows with the root of the batch";
-    draft.choose(key::lr256, lr256(peak, batch), reason);
+    draft.choose(key::lr256, lr256(peak / share, batch), reason);
+    draft.choose(key::encoder_lr_share, share, "for Muon");
     if draft.recipe.method().kind() == LossKind::InfoNce {
         let share = if is_sparse { 0.5 } else { 0.2 };
         let reason = "Muon's rate is too high for the heads";
         draft.choose(key::projector_lr_share, share, reason);
     }
-    draft.choose(key::encoder_lr_share, 1.0, "for Muon");
     draft.choose(key::weight_decay, 0.05, "for Muon");
     Some(())
 }
@@ -272,7 +276,11 @@ fn for_short_run(draft: &mut Draft<'_>, batch: u64) {
 
     let reason = "the predictor's; grows with the root of the batch";
     draft.choose(key::lr256, lr256(1.0, batch), reason);
-    draft.choose(key::encoder_lr_share, 0.1, "so that the predictor keeps up");
+    draft.choose(
+        key::encoder_lr_share,
+        BEHIND_PREDICTOR,
+        "so that the predictor keeps up",
+    );
     let reason = "a random projector keeps the features' rank";
     draft.choose(key::projector_lr_share, 0.0, reason);
 

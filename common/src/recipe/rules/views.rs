@@ -6,8 +6,6 @@ use crate::recipe::Base;
 use crate::recipe::draft::Draft;
 use crate::recipe::key;
 
-/// Below so many images, colour and brightness alone tell one from the others.
-const FEW_IMAGES: u64 = 10_000;
 const LITTLE_DETAIL: &str = "small views have little detail to lose";
 
 pub(super) fn apply(draft: &mut Draft<'_>) {
@@ -73,29 +71,13 @@ fn choose_for_teacher(draft: &mut Draft<'_>) -> Option<()> {
 
 /// Views from 128 pixels on are the published ones, if the student sees all of them.
 fn choose_for_low_resolution(draft: &mut Draft<'_>) -> Option<()> {
-    let situation = draft.automatic()?;
+    draft.automatic()?;
     if draft.recipe.training.pixels >= 128 && !has_sparse_views(draft) {
         return None;
     }
 
-    if !contrasts(draft) && !situation.is_pretrained && situation.data.n_samples < FEW_IMAGES {
-        hide_colour(draft);
-    }
     draft.choose(key::augment::crop_area, [0.2, 1.0], LITTLE_DETAIL);
     draft.choose(key::augment::blur_p, [0.0, 0.0], LITTLE_DETAIL);
     draft.choose(key::augment::solarize_p, [0.0, 0.0], LITTLE_DETAIL);
     Some(())
-}
-
-fn hide_colour(draft: &mut Draft<'_>) {
-    let reason = "without colour, a view must show the shape";
-    draft.choose(key::augment::crop_area, [0.6, 1.0], reason);
-
-    let reason = "few images could be told apart by colour alone";
-    draft.choose(key::augment::brightness, 0.6, reason);
-    draft.choose(key::augment::contrast, 0.6, reason);
-    draft.choose(key::augment::saturation, 0.8, reason);
-    draft.choose(key::augment::hue, 0.5, reason);
-    draft.choose(key::augment::grayscale_p, 0.8, reason);
-    draft.choose(key::augment::solarize_p, [0.5, 0.5], reason);
 }

@@ -1,7 +1,5 @@
 //! Command lines on stored runs: what each decides or refuses. A run here is only the manifest of one checkpoint.
 
-use std::path::Path;
-
 use clap::{Args, FromArgMatches};
 use m2t_common::protocol::manifest::{FORMAT, FileEntry, Manifest, STATE_FILE};
 use m2t_common::quality::MeasureLog;
@@ -12,7 +10,7 @@ use m2t_run_files::checkpoints::CheckpointFolder;
 use m2t_run_files::{SEAL, WeightsSource, begun_recipe};
 use m2t_trainer_client::{NewImages, WeightsReader};
 
-use crate::{Decided, Observations, Overview, RunRequest, Sources, StoredRun, Undecided};
+use crate::{Decided, RunRequest, Sources, StoredRun, Undecided};
 
 /// Three steps per epoch.
 const OWN: &str = "arch = 'resnet18'\nchannels = 4\nhidden_dim = 16\nlow_dim = 8\npixels = 16\nworld = 2\nbatch = 16\n\
@@ -389,45 +387,4 @@ fn a_preset_reports_the_keys_that_gave_way_unless_it_is_resumed() {
             .adjustments()
             .is_empty()
     );
-}
-
-#[test]
-fn views_that_lose_their_colour_are_reported_until_every_cause_is_reset() {
-    let grey = "--set augment.grayscale_p=0.2";
-    let hue = "--set augment.hue=0.1";
-    let solarisation = "--set 'augment.solarize_p=[0,0]'";
-    let seen = Observations {
-        init: None,
-        labels: Path::new(""),
-        images_per_second: None,
-        warning: None,
-        copies: None,
-    };
-
-    for (sets, warning) in [
-        (
-            format!("{grey} {solarisation}"),
-            format!(", in other colours; if colour matters, {hue}"),
-        ),
-        (
-            format!("{grey} {hue}"),
-            format!(", in other colours; if colour matters, {solarisation}"),
-        ),
-        (
-            hue.to_owned(),
-            format!(", mostly grey; if colour matters, {grey} {solarisation}"),
-        ),
-        (format!("{grey} {hue} {solarisation}"), String::new()),
-    ] {
-        let line = format!(
-            "-f automatic -o @new -b 2 --set loss=distance --set channels=8 --set hidden_dim=16 {sets}"
-        );
-        let Decided { resolved, facts, .. } = Desk::new().decide(&line.replace('\'', "")).unwrap();
-        let plan = resolved.recipe.plan(48).unwrap();
-        let said = Overview::of(&resolved, &facts, &plan, &seen).unwrap().to_string();
-        assert!(
-            said.contains(&format!("crops of 60 to 100 % of an image{warning}\n")),
-            "{said}"
-        );
-    }
 }
