@@ -86,8 +86,8 @@ pub(crate) enum Change<'a> {
 pub(crate) struct PaceReport<'a> {
     pub(crate) goodput: Option<Goodput>,
     pub(crate) traffic: Option<Traffic>,
-    /// How long a group with a deadline still trains.
-    pub(crate) timed_remaining: Option<Duration>,
+    /// The time until the run ends, with the evaluations that are to come.
+    pub(crate) remaining: Option<Duration>,
     /// The newest speeds, whether or not they were worth a regroup.
     pub(crate) slowdowns: &'a Slowdowns,
 }
@@ -154,10 +154,11 @@ impl Pacing {
     }
 
     pub(crate) fn report(&self, run: &RunView<'_>) -> PaceReport<'_> {
+        let timed = self.deadline.remaining(&self.history, run);
         PaceReport {
             goodput: self.goodput.total(&self.history, run),
             traffic: traffic::of(&self.history, run),
-            timed_remaining: self.deadline.remaining(&self.history, run),
+            remaining: timed.or_else(|| forecast::remaining(&self.history, run)),
             slowdowns: &self.balance.measured,
         }
     }

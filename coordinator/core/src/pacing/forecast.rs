@@ -85,6 +85,14 @@ impl<'a> Forecast<'a> {
     }
 }
 
+/// Returns how long the run takes to its present last step. `None` if it waits, or has not yet timed a step.
+pub(super) fn remaining(history: &StepHistory, run: &RunView<'_>) -> Option<Duration> {
+    let step = history.seconds_per_step().filter(|_| run.cluster.has_group())?;
+    let forecast = Forecast::of(&run.journal.placement, run.committed, step, history, run)?;
+    let last = Step(run.plan?.schedule.total_steps);
+    Some(duration_of(forecast.seconds_to(last)))
+}
+
 /// Saturates at both ends.
 pub(super) fn duration_of(seconds: f64) -> Duration {
     Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or(Duration::MAX)

@@ -55,6 +55,8 @@ struct TimedStep {
     busy: Duration,
     /// The seconds of a stall that does not recur.
     stalled: f64,
+    /// The seconds of the evaluation that came before the step, which are part of its duration.
+    evaluating: f64,
     exchange: Option<StepExchange>,
     /// In the order of the placement. Empty unless all have measured their times.
     devices: Vec<PacedStep>,
@@ -99,6 +101,7 @@ impl StepHistory {
             whole,
             busy: whole.saturating_sub(longest(|report| report.data_wait)),
             stalled: 0.0,
+            evaluating: 0.0,
             exchange: StepExchange::of_all(reports),
             devices: super::compare_devices(reports, context).unwrap_or_default(),
         };
@@ -130,6 +133,7 @@ impl StepHistory {
             .next()
             .filter(|lines| (before.step..timed.step).contains(&lines[0].step));
         let evaluating = evaluation.map_or(0.0, |lines| self.seconds_of(lines));
+        timed.evaluating = evaluating;
         let n_steps = timed.step.0.saturating_sub(before.step.0);
         let reported = (first.duration.as_secs_f64() - evaluating).max(0.0);
         let observed = (timed.at.since(before.at).as_secs_f64() - evaluating).max(0.0);
@@ -223,12 +227,12 @@ impl StepHistory {
         self.is_slow.clear();
     }
 
-    /// Returns the mean duration in seconds, without single stalls; `None` before the first step.
+    /// Returns the mean duration in seconds, without evaluations and single stalls; `None` before the first step.
     pub(crate) fn seconds_per_step(&self) -> Option<f64> {
         let n_steps = self.newest().count();
         let total: f64 = self
             .newest()
-            .map(|step| step.whole.as_secs_f64() - step.stalled)
+            .map(|step| (step.whole.as_secs_f64() - step.evaluating - step.stalled).max(0.0))
             .sum();
         (n_steps > 0).then(|| total / n_steps as f64)
     }

@@ -34,7 +34,7 @@ impl Core {
             .progress
             .plan
             .as_ref()
-            .map(|plan| self.run_progress(plan, pace.timed_remaining));
+            .map(|plan| self.run_progress(plan, pace.remaining));
         let remaining = progress.as_ref().and_then(|progress| progress.remaining);
 
         Status {
@@ -212,17 +212,13 @@ impl Core {
         }
     }
 
-    fn run_progress(&self, plan: &TrainingPlan, timed_remaining: Option<Duration>) -> RunProgress {
+    fn run_progress(&self, plan: &TrainingPlan, remaining: Option<Duration>) -> RunProgress {
         let next = self.progress.committed;
         let rates = plan.schedule.at(next);
         let latest = self.progress.latest.as_ref();
-        let left = plan.schedule.total_steps.saturating_sub(next.0);
 
         // A run that waits has no speed, whatever it was before.
         let moving = latest.filter(|_| self.phase.group().is_some());
-        // Unknown until the generation has committed a step.
-        let speed = moving.and(self.pacing.history().seconds_per_step());
-        let remaining = speed.and_then(|seconds| Duration::try_from_secs_f64(seconds * left as f64).ok());
 
         RunProgress {
             step: next,
@@ -237,7 +233,7 @@ impl Core {
             images_per_second: moving.map_or(0.0, |latest| latest.images_per_second),
             data_wait: moving.map_or(0.0, |latest| latest.data_wait),
             bottleneck: moving.and_then(|latest| latest.bottleneck),
-            remaining: timed_remaining.or(remaining),
+            remaining,
             replaced: self.journal.damaged.len() as u64,
         }
     }

@@ -293,6 +293,26 @@ fn a_run_follows_a_change_of_speed_on_the_same_machines() {
 }
 
 #[test]
+fn without_a_deadline_the_expected_end_counts_each_evaluation_once() {
+    let mut run = TimedRun::new(4 * STEPS_PER_EPOCH, None, 500);
+    run.evaluation_time = MINUTE;
+
+    // Before and just after an evaluation.
+    let ends = [100, STEPS_PER_EPOCH + 2].map(|step| {
+        while run.story.core.progress.committed < Step(step) {
+            run.run_until(run.story.now + 1);
+        }
+        run.story.core.status().ends_at.unwrap().0
+    });
+    run.run_until(HOUR);
+    assert!(
+        ends.iter().all(|end| end.abs_diff(run.story.now) < SECOND),
+        "{ends:?} for {}",
+        run.story.now
+    );
+}
+
+#[test]
 fn long_evaluations_count() {
     let mut run = TimedRun::new(1_000, Some(HOUR), 500);
     run.evaluation_time = 3 * MINUTE;
